@@ -2,7 +2,7 @@
 # Installs what a step needs, and only what is missing: scripts/need.sh make|compiler|rust|cluster|etcd3|pip|kernel …
 #
 #   make      GNU make
-#   compiler  a C compiler and linker, for the Rust crates that contain C
+#   compiler  a C compiler and linker, for the Rust crates that contain C, and OpenSSL with its headers
 #   rust      checks that Rust is there and says how to get it: not from the distribution, which is too old
 #   cluster   PostgreSQL, and the small tools of the demo and the tests
 #   etcd3     etcd, for `make demo DCS=etcd3` and the tests
@@ -54,6 +54,9 @@ need() {
     compiler)
       want cc gcc
       if ! [ -e /usr/include/stdio.h ]; then missing+=(libc6-dev); fi
+      want pkg-config pkg-config
+      if ! [ -e /usr/include/openssl/ssl.h ]; then missing+=(libssl-dev); fi
+      want openssl openssl
       want curl curl
       if ! [ -e /etc/ssl/certs/ca-certificates.crt ]; then missing+=(ca-certificates); fi
       ;;

@@ -1,0 +1,3 @@
+//! Networking that several crates share: TLS, certificate reload, addresses, DNS and the HTTP(S) client.
+
+pub mod tls;

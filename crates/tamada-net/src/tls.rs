@@ -1,0 +1,18 @@
+//! TLS on the system's OpenSSL, so that every certificate that libpq or Patroni accepts works here too.
+//!
+//! OpenSSL is initialised by the first [`TlsClient::load`] or [`TlsServer::load`]; a process without TLS never runs it.
+
+mod cert_reload;
+mod client;
+mod context;
+mod error;
+mod host_name;
+mod server;
+mod stream;
+
+pub use cert_reload::{FromFiles, Reloading};
+pub use client::{ClientOptions, Roots, TlsClient, Verify};
+pub use context::{Identity, TlsVersion};
+pub use error::{HandshakeError, LoadError, PeerAlert};
+pub use server::{ClientAuth, ServerOptions, TlsServer};
+pub use stream::TlsStream;
