@@ -301,16 +301,6 @@ fn file_mode(data_dir: &Path) -> u32 {
     if group { 0o640 } else { 0o600 }
 }
 
-/// For initdb and clones: the directory itself, with PostgreSQL's permissions.
-pub(crate) fn create_data_dir(config: &PostgresConfig) -> Result<(), PgError> {
-    use std::os::unix::fs::DirBuilderExt as _;
-    fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(&config.data_dir)
-        .map_err(PgError::file("creating data directory", &config.data_dir))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

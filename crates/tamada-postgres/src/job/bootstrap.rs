@@ -175,7 +175,7 @@ impl Postgres {
                 Emptied::First => super::remove::clear(&config.data_dir)?,
                 Emptied::Not => crate::markers::mark_inside(&config.data_dir),
             }
-            files::create_data_dir(config)
+            Ok(())
         })
         .await?;
         let notes = self.0.notes.clone();
@@ -187,7 +187,7 @@ impl Postgres {
                 crate::markers::unmark_inside(&config.data_dir)
                     .map_err(PgError::file("removing the note in", &config.data_dir))?;
                 notes.erase(Underway::Copy);
-                Ok(())
+                restrict_permissions(&config.data_dir)
             })
             .await?;
         }
@@ -224,6 +224,17 @@ impl Postgres {
         self.memory().major = major;
         Ok(())
     }
+}
+
+/// PostgreSQL starts only with mode 0700 or 0750, and neither `mkdir` in a script nor pg_basebackup ensures that.
+fn restrict_permissions(data_dir: &Path) -> Result<(), PgError> {
+    use std::os::unix::fs::PermissionsExt as _;
+    let mode = std::fs::metadata(data_dir).map_err(PgError::file("reading", data_dir))?.permissions().mode();
+    if mode & 0o027 == 0 {
+        return Ok(());
+    }
+    std::fs::set_permissions(data_dir, std::fs::Permissions::from_mode(0o700))
+        .map_err(PgError::file("setting the permissions of", data_dir))
 }
 
 const MARK_EVERY: Duration = Duration::from_millis(20);
