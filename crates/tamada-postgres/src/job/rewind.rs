@@ -100,7 +100,25 @@ impl Postgres {
         }
         self.tell_of_loss(discarded);
         self.erase_rewind_note().await?;
+        if let Err(error) = self.write_wal_record(&from, upstream).await {
+            tracing::warn!(
+                "could not write a WAL record on {}; this member may refuse connections until the next write there: {}",
+                from.name,
+                error.in_words()
+            );
+        }
         Ok(JobEnd::Done)
+    }
+
+    /// Makes the source write a WAL record, so that the rewound server can reach a consistent state.
+    ///
+    /// pg_rewind sets the minimum recovery point to the source's insert position. At the start of a WAL page or segment,
+    /// that position lies behind the page header, beyond the last record of an idle primary.
+    async fn write_wal_record(&self, from: &From, upstream: &Upstream) -> Result<(), PgError> {
+        let (host, port) = self.place(upstream).await.unwrap_or((from.host.clone(), from.port));
+        let mut client = self.connect_to(&host, port).await?;
+        // Any role may take a transaction ID, and a transaction that has one writes a commit record.
+        client.ask("SET synchronous_commit TO local; SELECT pg_catalog.txid_current()").await.map(drop)
     }
 
     pub(super) async fn history_of(&self, source: &Upstream) -> Result<(Vec<(Timeline, Lsn)>, Timeline), String> {

@@ -12,6 +12,7 @@ mod failover_slots;
 mod frozen;
 mod promote;
 mod rewind;
+mod rewind_idle_primary;
 mod setup;
 mod slots;
 mod standby_cluster;
