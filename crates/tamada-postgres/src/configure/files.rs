@@ -232,6 +232,8 @@ pub(crate) fn save_backups(config: &PostgresConfig) {
 
 /// After a clone: files that the copy did not bring along come back from their backups (4.6).
 pub(crate) fn restore_backups(config: &PostgresConfig) -> Result<(), PgError> {
+    fs::create_dir_all(&config.config_dir).map_err(PgError::file("creating directory", &config.config_dir))?;
+    keep_host_conf(config)?;
     for file in managed(config).into_iter().filter(|file| !file.exists()) {
         match fs::read_to_string(backup_of(config, &file)) {
             Ok(text) => write(config, &file, &text)?,
@@ -240,6 +242,21 @@ pub(crate) fn restore_backups(config: &PostgresConfig) -> Result<(), PgError> {
         }
     }
     Ok(())
+}
+
+/// A hand-written `postgresql.conf` in a separate `config_dir` belongs to this host: it becomes the base file, instead of
+/// the source's. If the base file exists or `custom_conf` replaces it, the file is kept as `postgresql.conf.orig`.
+fn keep_host_conf(config: &PostgresConfig) -> Result<(), PgError> {
+    let path = conf_path(config);
+    let handwritten = fs::read(&path).is_ok_and(|text| !text.starts_with(HEADER.as_bytes()));
+    if config.config_dir == config.data_dir || !handwritten {
+        return Ok(());
+    }
+    let base = config.custom_conf.is_none().then(|| config.config_dir.join(base_name(config)));
+    let mut names = base.into_iter().chain([path.with_extension("conf.orig")]);
+    let Some(kept) = names.find(|name| !name.exists()) else { return Ok(()) };
+    tracing::info!("keeping this host's {} as {}", path.display(), kept.display());
+    fs::rename(&path, &kept).map_err(PgError::file("keeping the original configuration as", &kept))
 }
 
 /// The directories that parameters name must exist, and we must be able to write there (4.7).
