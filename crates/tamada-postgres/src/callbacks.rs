@@ -13,7 +13,7 @@ use tokio::process::{Child, Command};
 use tokio::sync::Notify;
 
 use crate::Postgres;
-use crate::process::{child, table};
+use crate::process::{child, secrets, table};
 use crate::words;
 
 /// An event that operators may want to hear of.
@@ -144,7 +144,7 @@ impl Line {
 
 fn start(words: Vec<String>) -> Option<(Child, Vec<String>)> {
     let (program, rest) = words.split_first()?;
-    match Command::new(program).args(rest).stdin(Stdio::null()).spawn() {
+    match secrets::hide_from(&mut Command::new(program)).args(rest).stdin(Stdio::null()).spawn() {
         Ok(child) => Some((child, words)),
         Err(error) => {
             tracing::error!("Failed to execute {words:?}: {error}");

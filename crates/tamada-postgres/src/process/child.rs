@@ -12,7 +12,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::{Child, Command};
 
-use super::table;
+use super::{secrets, table};
 use crate::PgError;
 use crate::job::CancelToken;
 
@@ -48,7 +48,7 @@ pub(crate) fn command(program: &Path) -> Command {
 
 /// Runs a short program and collects what it says; it is killed at the deadline.
 pub(crate) async fn ask(mut command: Command, within: Duration) -> Result<Output, PgError> {
-    command.stdout(Stdio::piped()).stderr(Stdio::piped());
+    secrets::hide_from(&mut command).stdout(Stdio::piped()).stderr(Stdio::piped());
     let name = name(&command);
     match tokio::time::timeout(within, command.output()).await {
         Err(_) => Err(PgError::TimedOut(within)),
@@ -79,7 +79,7 @@ pub(crate) async fn run_told(
     if cancel.is_cancelled() {
         return Err(PgError::Cancelled);
     }
-    die_with_us(&mut command);
+    die_with_us(secrets::hide_from(&mut command));
     let tool = name(&command);
     let mut child = command.spawn().map_err(|source| PgError::NotRun { tool: tool.clone(), source })?;
     let group = child.id().and_then(|pid| Pid::from_raw(pid as i32));
@@ -102,7 +102,7 @@ pub(crate) async fn run_collecting(
     if cancel.is_cancelled() {
         return Err(PgError::Cancelled);
     }
-    die_with_us(&mut command);
+    die_with_us(secrets::hide_from(&mut command));
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     let tool = name(&command);
     let mut child = command.spawn().map_err(|source| PgError::NotRun { tool: tool.clone(), source })?;

@@ -5,6 +5,7 @@ mod node;
 
 mod adoption;
 mod bootstrap;
+mod child_environment;
 mod clone;
 mod configuration;
 mod crash;
