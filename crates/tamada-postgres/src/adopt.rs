@@ -11,7 +11,6 @@ use crate::configure::reload::Hear;
 use crate::configure::{controlled, files};
 use crate::connect::Patience;
 use crate::inspect::data_dir::{self, Files};
-use crate::markers::Underway;
 use crate::{PgError, Postgres};
 
 /// A server that does not answer within this time is adopted as it is, and looked at again and again.
@@ -21,9 +20,9 @@ impl Postgres {
     pub async fn adopt(&self) {
         let (config, notes) = (self.config(), self.0.notes.clone());
         let look = move || {
-            // pg_basebackup's second process, for one, goes on streaming when the first is killed with its agent.
-            notes.end_leftover_work(Underway::Copy);
-            notes.end_leftover_work(Underway::Rewind);
+            if let Err(error) = crate::storage::recover(&config, &notes) {
+                tracing::error!("could not clean up after an interrupted copy or rewind: {}", error.in_words());
+            }
             data_dir::look(&config.data_dir, &notes)
         };
         match self.0.disk.looking.work(LIMIT, look).await {

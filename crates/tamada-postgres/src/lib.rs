@@ -9,6 +9,7 @@
 //! | how a server is started, stopped, cloned, rewound | `job/` |
 //! | what stands in postgresql.conf and why | `configure/` |
 //! | what a crash in the middle leaves behind | `markers.rs` |
+//! | which files a copy or a rewind may remove | `storage/` |
 
 mod address;
 mod adopt;
@@ -31,6 +32,7 @@ mod process;
 mod running;
 mod setup;
 mod slots;
+mod storage;
 mod supervisor;
 mod synchronous;
 #[cfg(test)]

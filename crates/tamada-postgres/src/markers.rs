@@ -29,6 +29,10 @@ pub(crate) enum Underway {
     Rewind,
     /// Beside the one of the rewind: from which timeline, and where that began.
     RewindSource,
+    /// The storage layout before a copy, as JSON.
+    Layout,
+    /// The host's files that were moved out of a program's way, as JSON.
+    Preserved,
 }
 
 impl Underway {
@@ -37,6 +41,8 @@ impl Underway {
             Underway::Copy => "copy-underway",
             Underway::Rewind => "rewind-underway",
             Underway::RewindSource => "rewind-source",
+            Underway::Layout => "copy-layout",
+            Underway::Preserved => "preserved-list",
         }
     }
 }
@@ -56,14 +62,17 @@ impl Places {
         Self(beside.into_iter().chain(fallback).collect())
     }
 
-    fn path(place: &Path, what: Underway) -> PathBuf {
-        let mut path = place.as_os_str().to_owned();
-        path.push(format!(".{}", what.suffix()));
-        PathBuf::from(path)
+    /// The paths with this suffix, the preferred one first.
+    pub fn paths(&self, suffix: &str) -> impl Iterator<Item = PathBuf> {
+        self.0.iter().map(move |place| place.with_added_extension(suffix))
     }
 
     pub fn find(&self, what: Underway) -> Option<PathBuf> {
-        self.0.iter().map(|place| Self::path(place, what)).find(|path| path.exists())
+        self.paths(what.suffix()).find(|path| path.exists())
+    }
+
+    pub fn read(&self, what: Underway) -> Option<String> {
+        fs::read_to_string(self.find(what)?).ok()
     }
 
     pub fn write(&self, what: Underway) -> io::Result<()> {
@@ -73,8 +82,7 @@ impl Places {
     /// Writes the note; in the worst place that works rather than not at all.
     pub fn write_text(&self, what: Underway, text: &str) -> io::Result<()> {
         let mut result = Err(io::Error::other("there is no place for a note"));
-        for place in &self.0 {
-            let path = Self::path(place, what);
+        for path in self.paths(what.suffix()) {
             result = fs::create_dir_all(path.parent().unwrap_or(Path::new("/"))).and_then(|()| durable(&path, text));
             if result.is_ok() {
                 break;
@@ -93,7 +101,7 @@ impl Places {
     }
 
     pub fn erase(&self, what: Underway) {
-        for path in self.0.iter().map(|place| Self::path(place, what)) {
+        for path in self.paths(what.suffix()) {
             if let Err(error) = fs::remove_file(&path)
                 && error.kind() != io::ErrorKind::NotFound
             {
@@ -104,7 +112,7 @@ impl Places {
 
     /// Ends work that outlived the agent that began it.
     pub fn end_leftover_work(&self, what: Underway) {
-        let Some(text) = self.find(what).and_then(|path| fs::read_to_string(path).ok()) else { return };
+        let Some(text) = self.read(what) else { return };
         let mut words = text.split_whitespace();
         let same_boot = words.next() == Some(table::boot_id());
         let mut number = || words.next().and_then(|word| word.parse::<u64>().ok());
@@ -144,9 +152,11 @@ pub(crate) fn unmark_inside(data_dir: &Path) -> io::Result<()> {
 
 fn durable(path: &Path, text: &str) -> io::Result<()> {
     use std::io::Write as _;
-    let mut file = fs::File::create(path)?;
+    let new = path.with_added_extension("new");
+    let mut file = fs::File::create(&new)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
+    fs::rename(new, path)?;
     fs::File::open(path.parent().unwrap_or(Path::new("/")))?.sync_all()
 }
 

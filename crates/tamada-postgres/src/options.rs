@@ -3,6 +3,9 @@
 //! They come as a map or as a list, and some would break what we rely on. What to do with a wrong one is the caller's
 //! choice: initdb refuses to begin, the others go on without it.
 
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
 use serde_json::Value;
 use tamada_model::PgMajor;
 use tamada_model::document::{scalar_text, truthy};
@@ -91,7 +94,29 @@ pub(crate) fn options(configured: &Value, program: For) -> Options {
     out
 }
 
+/// The inverse of [`Options::tablespace_mapping`], for one pair.
+pub(crate) fn tablespace_mapping_option(from: &Path, to: &Path) -> String {
+    let escaped = |path: &Path| path.to_string_lossy().replace('=', r"\=");
+    format!("--tablespace-mapping={}={}", escaped(from), escaped(to))
+}
+
 impl Options {
+    /// The value of `waldir`; the tools use the last one.
+    pub fn wal_dir(&self) -> Option<PathBuf> {
+        self.words.iter().rev().find_map(|word| word.strip_prefix("--waldir=")).map(PathBuf::from)
+    }
+
+    /// The pairs `OLD=NEW` of `tablespace-mapping`, where `\=` is part of a path. pg_basebackup uses the first match.
+    pub fn tablespace_mapping(&self) -> BTreeMap<PathBuf, PathBuf> {
+        let values = self.words.iter().rev().filter_map(|word| word.strip_prefix("--tablespace-mapping="));
+        let pairs = values.filter_map(|value| {
+            let (at, _) = value.match_indices('=').find(|(at, _)| !value[..*at].ends_with('\\'))?;
+            let path = |text: &str| PathBuf::from(text.replace(r"\=", "="));
+            Some((path(&value[..at]), path(&value[at + 1..])))
+        });
+        pairs.collect()
+    }
+
     fn add_item(&mut self, program: For, item: &Value) {
         match item {
             Value::String(name) => self.add(program, name, None),

@@ -85,6 +85,8 @@ pub(crate) struct Memory {
     pub bootstrapping: bool,
     /// A custom bootstrap runs; set when its method is done, cleared at the end of post_bootstrap or when abandoned.
     pub custom_bootstrap: Option<CustomBootstrap>,
+    /// The storage layout before the last bootstrap or copy began; taken when that is rolled back.
+    pub copy_layout: Option<crate::storage::Layout>,
     /// What to tell when a started server is ready (postgres.md 9.3). Cleared when told.
     pub pending_callback: Option<Callback>,
     /// From pg_control; cleared when the directory is emptied or copied. Stale: a wrong identity is published.
@@ -170,6 +172,7 @@ impl Postgres {
             callback_called: false,
             bootstrapping: false,
             custom_bootstrap: None,
+            copy_layout: None,
             pending_callback: None,
             system_id: None,
             control: None,

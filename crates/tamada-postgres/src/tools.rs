@@ -60,13 +60,17 @@ impl Tools {
 
     /// Whether the program is there and may be executed.
     pub fn has(&self, tool: Tool) -> bool {
-        let path = self.path(tool);
-        if path.components().count() > 1 {
-            return is_executable(&path);
-        }
-        let directories = std::env::var_os("PATH").unwrap_or_default();
-        std::env::split_paths(&directories).any(|directory| is_executable(&directory.join(&path)))
+        can_run(&self.path(tool))
     }
+}
+
+/// Whether a program exists and may be executed; a bare name is looked for in `PATH`.
+pub(crate) fn can_run(program: &Path) -> bool {
+    if program.components().count() > 1 {
+        return is_executable(program);
+    }
+    let directories = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&directories).any(|directory| is_executable(&directory.join(program)))
 }
 
 fn is_executable(path: &Path) -> bool {

@@ -54,11 +54,24 @@ pub(crate) fn is_empty(data_dir: &Path) -> io::Result<bool> {
     };
     for entry in entries {
         let name = entry?.file_name();
+        // A link or mount point for the WAL may be prepared before the first copy.
+        if name == "pg_wal" && is_empty(&data_dir.join(&name)).is_ok_and(|empty| empty) {
+            continue;
+        }
         if name != "lost+found" && !name.to_string_lossy().starts_with('.') {
             return Ok(false);
         }
     }
     Ok(true)
+}
+
+pub(crate) fn has_control_file(data_dir: &Path) -> bool {
+    data_dir.join("global/pg_control").exists()
+}
+
+/// Whether the directory holds a cluster that is not an unfinished copy.
+pub(crate) fn is_complete(data_dir: &Path, markers: &markers::Places) -> bool {
+    has_control_file(data_dir) && !markers.leftover(data_dir)
 }
 
 pub(crate) fn major(data_dir: &Path) -> Option<PgMajor> {

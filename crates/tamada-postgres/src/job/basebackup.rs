@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use super::JobHand;
-use super::bootstrap::Emptied;
 use super::clone::Source;
-use crate::options::{For, options};
+use super::fill::Filler;
+use crate::options::{For, Options, options, tablespace_mapping_option};
 use crate::process::child;
+use crate::storage::staging::{Destinations, Targets};
 use crate::tools::Tool;
 use crate::{PgError, Postgres};
 
@@ -18,7 +19,7 @@ impl Postgres {
         let options = options(&self.config().basebackup, For::BaseBackup(self.0.program_version.major()));
         options.complaints.iter().for_each(|complaint| tracing::error!("{complaint}"));
         for attempt in 1..=ATTEMPTS {
-            let code = self.try_basebackup(source, &options.words, hand).await?;
+            let code = self.try_basebackup(source, &options, hand).await?;
             if code == 0 {
                 return Ok(());
             }
@@ -34,11 +35,22 @@ impl Postgres {
         Err(PgError::Misconfigured("pg_basebackup failed twice; its messages are in our log".to_owned()))
     }
 
-    async fn try_basebackup(&self, source: &Source, words: &[String], hand: &JobHand) -> Result<i32, PgError> {
-        let mut command = child::command(&self.tools().path(Tool::PgBasebackup));
-        command.arg(format!("--pgdata={}", self.data_dir().display())).args(["-X", "stream"]);
-        command.arg(format!("--dbname={}", source.dsn)).args(words);
-        command.envs(source.passfile.as_ref().map(|file| ("PGPASSFILE", file)));
-        self.fill_directory(command, Emptied::First, hand).await
+    async fn try_basebackup(&self, source: &Source, options: &Options, hand: &JobHand) -> Result<i32, PgError> {
+        let destinations = Destinations {
+            wal_dir: options.wal_dir(),
+            mapping: options.tablespace_mapping(),
+            source_tablespaces: self.source_tablespaces(source).await,
+        };
+        let command = |targets: &Targets| {
+            let mut command = child::command(&self.tools().path(Tool::PgBasebackup));
+            command.arg(format!("--pgdata={}", targets.data_dir.display())).args(["-X", "stream"]);
+            // The first mapping and the last `waldir` win, so these two replace the configured ones.
+            command.args(targets.mapping.iter().map(|(from, to)| tablespace_mapping_option(from, to)));
+            command.arg(format!("--dbname={}", source.dsn)).args(&options.words);
+            command.args(targets.wal_dir.as_ref().map(|directory| format!("--waldir={}", directory.display())));
+            command.envs(source.passfile.as_ref().map(|file| ("PGPASSFILE", file)));
+            command
+        };
+        self.run_replica_method(Filler::Tool, &destinations, command, hand).await
     }
 }

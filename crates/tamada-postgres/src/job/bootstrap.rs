@@ -1,14 +1,12 @@
 //! A new cluster: initdb or the operator's own method, then the first start (postgres.md 12.1–12.4).
 
-use std::convert::Infallible;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use serde_json::Value;
 use tamada_model::document::{boolean, scalar_text, truthy};
 use tamada_model::{Document, PostgresConfig, Role, Secret, State};
-use tokio::sync::oneshot;
 
+use super::fill::Filler;
 use super::remove::immediately;
 use super::start::Start;
 use super::stop::Tell;
@@ -16,9 +14,9 @@ use super::{JobHand, Outcome};
 use crate::callbacks::Callback;
 use crate::configure::{files, recovery};
 use crate::inspect::data_dir::{self, Files};
-use crate::markers::Underway;
 use crate::options::{For, options};
 use crate::process::child;
+use crate::storage::staging::{Destinations, Targets};
 use crate::supervisor::CustomBootstrap;
 use crate::tools::Tool;
 use crate::words;
@@ -42,6 +40,7 @@ impl Postgres {
     /// Whoever asks to fill the directory believes it empty; if that is wrong, nothing may be lost by it.
     /// A server whose directory was taken away from under it has nothing to lose either.
     pub(super) async fn check_empty(&self, hand: &JobHand) -> Result<(), PgError> {
+        self.memory().copy_layout = None;
         let notes = self.0.notes.clone();
         self.files(move |config| match data_dir::look(&config.data_dir, &notes) {
             Files::Empty => Ok(()),
@@ -94,8 +93,13 @@ impl Postgres {
             Some(_) | None => None,
         };
         command.args(password.as_ref().map(|file| format!("--pwfile={}", file.0.display())));
-        command.arg("-D").arg(&config.data_dir);
-        match self.fill_directory(command, Emptied::First, hand).await? {
+        let destinations = Destinations { wal_dir: user.wal_dir(), ..Destinations::default() };
+        let command = |targets: &Targets| {
+            command.args(targets.wal_dir.as_ref().map(|directory| format!("--waldir={}", directory.display())));
+            command.arg("-D").arg(&targets.data_dir);
+            command
+        };
+        match self.fill_directory(Filler::Tool, &destinations, command, hand).await? {
             0 => Ok(()),
             code => Err(PgError::Exited {
                 tool: "initdb".to_owned(),
@@ -134,7 +138,7 @@ impl Postgres {
         let words: Vec<String> = first.iter().cloned().chain(custom_words(&config, section)).collect();
         tracing::info!("Running custom bootstrap script: {program} {}", words.join(" "));
         let command = child::with(tokio::process::Command::new(program), &words);
-        match self.fill_directory(command, Emptied::First, hand).await? {
+        match self.fill_directory(Filler::Script, &Destinations::default(), |_| command, hand).await? {
             0 => Ok(()),
             code => Err(PgError::Exited {
                 tool: line,
@@ -157,67 +161,6 @@ impl Postgres {
         if keep { Ok(()) } else { self.files(files::remove_recovery).await }
     }
 
-    /// Runs a program that fills the data directory; tells its exit code. Whatever ends this half way leaves a note: also where
-    /// the program works on what was there, as that may be half changed by then.
-    pub(super) async fn fill_directory(
-        &self,
-        command: tokio::process::Command,
-        emptied: Emptied,
-        hand: &JobHand,
-    ) -> Result<i32, PgError> {
-        let notes = self.0.notes.clone();
-        self.files(move |config| {
-            notes.end_leftover_work(Underway::Copy);
-            if let Err(error) = notes.write(Underway::Copy) {
-                tracing::warn!("No note of this copy could be written ({error}); if it is cut short, clean up by hand");
-            }
-            match emptied {
-                Emptied::First => super::remove::clear(&config.data_dir)?,
-                Emptied::Not => crate::markers::mark_inside(&config.data_dir),
-            }
-            Ok(())
-        })
-        .await?;
-        let notes = self.0.notes.clone();
-        let run = child::run_told(command, &hand.cancel, |group| notes.name_group(Underway::Copy, group));
-        let code = self.marked_inside(run).await?;
-        if code == 0 {
-            let notes = self.0.notes.clone();
-            self.files(move |config| {
-                crate::markers::unmark_inside(&config.data_dir)
-                    .map_err(PgError::file("removing the note in", &config.data_dir))?;
-                notes.erase(Underway::Copy);
-                restrict_permissions(&config.data_dir)
-            })
-            .await?;
-        }
-        Ok(code)
-    }
-
-    /// Keeps the inner note alive while `run` writes.
-    async fn marked_inside<T>(&self, run: impl Future<Output = T>) -> T {
-        let (at_work, ended) = oneshot::channel();
-        let run = async {
-            let done = run.await;
-            drop(at_work);
-            done
-        };
-        tokio::join!(run, self.keep_marking(ended)).0
-    }
-
-    /// Ends with no note on its way: one that was written after the copy had been found complete would stay for ever.
-    async fn keep_marking(&self, mut ended: oneshot::Receiver<Infallible>) {
-        loop {
-            tokio::select! {
-                _ = &mut ended => return,
-                () = tokio::time::sleep(MARK_EVERY) => {}
-            }
-            let data_dir = self.data_dir();
-            // A disk that hangs holds up the program as well.
-            let _ = self.0.disk.work(MARK_WITHIN, move || crate::markers::mark_inside(&data_dir)).await;
-        }
-    }
-
     pub(super) async fn reread_version(&self) -> Result<(), PgError> {
         self.forget_data();
         let major = self.files(|config| Ok(data_dir::major(&config.data_dir))).await?;
@@ -225,20 +168,6 @@ impl Postgres {
         Ok(())
     }
 }
-
-/// PostgreSQL starts only with mode 0700 or 0750, and neither `mkdir` in a script nor pg_basebackup ensures that.
-fn restrict_permissions(data_dir: &Path) -> Result<(), PgError> {
-    use std::os::unix::fs::PermissionsExt as _;
-    let mode = std::fs::metadata(data_dir).map_err(PgError::file("reading", data_dir))?.permissions().mode();
-    if mode & 0o027 == 0 {
-        return Ok(());
-    }
-    std::fs::set_permissions(data_dir, std::fs::Permissions::from_mode(0o700))
-        .map_err(PgError::file("setting the permissions of", data_dir))
-}
-
-const MARK_EVERY: Duration = Duration::from_millis(20);
-const MARK_WITHIN: Duration = Duration::from_secs(60);
 
 /// 5.7: a recovery that ends by itself must not stop at a parameter that was raised meanwhile.
 fn custom(section: &Document) -> CustomBootstrap {
@@ -248,14 +177,6 @@ fn custom(section: &Document) -> CustomBootstrap {
     let promotes = says("recovery_target_action").is_some_and(|action| scalar_text(action) == "promote")
         || says("pause_at_recovery_target").and_then(boolean) == Some(false);
     CustomBootstrap { keeps_recovery, without_hot_standby: keeps_recovery || promotes }
-}
-
-/// Whether what lies in the directory is removed before it is filled.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Emptied {
-    First,
-    /// The method makes use of what is there (`keep_data`).
-    Not,
 }
 
 /// 12.3: scope and directory, then every key that is not ours.

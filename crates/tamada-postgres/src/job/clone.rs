@@ -1,6 +1,8 @@
 //! A copy of the cluster for this member: the replica methods in order, then the start as a standby (postgres.md 13,
 //! ha-loop.md 7.6).
 
+use std::path::PathBuf;
+
 use tamada_model::{CloneSource, Discarded, JobEnd, Role, State, Upstream};
 
 use super::remove::immediately;
@@ -8,6 +10,7 @@ use super::stop::Tell;
 use super::{JobHand, Outcome};
 use crate::configure::files;
 use crate::dsn::{self, Dsn};
+use crate::inspect::data_dir;
 use crate::pgpass;
 use crate::{PgError, Postgres};
 
@@ -16,14 +19,16 @@ pub(super) struct Source {
     /// Without password; empty when nobody needs to be running.
     pub dsn: String,
     /// The file that holds the password, if there is one.
-    pub passfile: Option<std::path::PathBuf>,
+    pub passfile: Option<PathBuf>,
+    pub server: Upstream,
 }
 
 impl Postgres {
     pub(super) async fn clone_and_follow(&self, source: &CloneSource, upstream: &Upstream, hand: &JobHand) -> Outcome {
         self.check_empty(hand).await?;
         let methods = self.methods(source);
-        self.clone_by(&methods, source, upstream, hand).await
+        self.clone_by(&methods, source, hand).await?;
+        self.start_copy(source, upstream, hand).await
     }
 
     /// ha-loop.md 20.3
@@ -43,7 +48,22 @@ impl Postgres {
         }
         let discarded = self.discarded_for(source).await;
         self.stop(&immediately(Some(self.config().retry_timeout)), Tell::Yes, hand).await?;
-        let end = self.clone_by(&methods, source, upstream, hand).await;
+        let role = self.role();
+        let end = match self.clone_by(&methods, source, hand).await {
+            Ok(()) => self.start_copy(source, upstream, hand).await,
+            Err(error) if self.has_complete_data().await? => {
+                self.reread_version().await?;
+                self.set_role(role);
+                return match error {
+                    PgError::Cancelled => Err(error),
+                    _ => Ok(JobEnd::NotNow(format!(
+                        "not reinitialized, and the data is unchanged: {}",
+                        error.in_words()
+                    ))),
+                };
+            }
+            Err(error) => Err(error),
+        };
         self.tell_of_loss(discarded);
         end
     }
@@ -67,16 +87,21 @@ impl Postgres {
         self.replicate_from(&member.host, member.port).await.map(drop)
     }
 
-    async fn clone_by(&self, methods: &[String], source: &CloneSource, upstream: &Upstream, hand: &JobHand) -> Outcome {
+    async fn has_complete_data(&self) -> Result<bool, PgError> {
+        let markers = self.0.notes.clone();
+        self.files(move |config| Ok(data_dir::is_complete(&config.data_dir, &markers))).await
+    }
+
+    async fn clone_by(&self, methods: &[String], source: &CloneSource, hand: &JobHand) -> Result<(), PgError> {
         self.enter(State::CreatingReplica, hand);
         self.forget_data();
         self.set_role(Role::Uninitialized);
         let copied = self.copy(methods, source, hand).await;
         self.enter(State::Stopped, hand);
-        if let Err(error) = copied {
-            self.remove_data_dir().await?;
-            return Err(error);
-        }
+        copied
+    }
+
+    async fn start_copy(&self, source: &CloneSource, upstream: &Upstream, hand: &JobHand) -> Outcome {
         self.after_copy().await?;
         let role = match source {
             CloneSource::Remote(_) => Role::StandbyLeader,
@@ -111,14 +136,10 @@ impl Postgres {
 
     /// The methods one after the other until one works (13.3).
     async fn copy(&self, methods: &[String], source: &CloneSource, hand: &JobHand) -> Result<(), PgError> {
-        let source = self.source(source).await?;
+        let server = self.source(source).await?;
         let mut last = PgError::Misconfigured("no replica method can be used".to_owned());
         for method in methods {
-            let section = self.config().methods.get(method).cloned();
-            let done = match (method.as_str(), section) {
-                ("basebackup", _) => self.basebackup(&source, hand).await,
-                (name, section) => self.custom_method(name, &section.unwrap_or_default(), &source, hand).await,
-            };
+            let done = self.try_method(method, source, &server, hand).await;
             match done {
                 Ok(()) => {
                     tracing::info!("replica has been created using {method}");
@@ -134,6 +155,41 @@ impl Postgres {
         Err(last)
     }
 
+    async fn try_method(
+        &self,
+        method: &str,
+        source: &CloneSource,
+        server: &Source,
+        hand: &JobHand,
+    ) -> Result<(), PgError> {
+        // An earlier method may have failed without touching the data. The next one must not remove it in vain.
+        if self.has_complete_data().await? {
+            self.find(source, &[method.to_owned()]).await?;
+        }
+        let section = self.config().methods.get(method).cloned().unwrap_or_default();
+        match method {
+            "basebackup" => self.basebackup(server, hand).await,
+            name => self.custom_method(name, &section, server, hand).await,
+        }
+    }
+
+    /// The OID and location of each tablespace of the source. A copy fills those locations before it links to them, so
+    /// after a failure nothing else leads to its files.
+    pub(super) async fn source_tablespaces(&self, source: &Source) -> Vec<(String, PathBuf)> {
+        let Some((host, port)) = self.place(&source.server).await else { return Vec::new() };
+        let sql = "SELECT oid, pg_tablespace_location(oid) FROM pg_tablespace";
+        match async { self.connect_to(&host, port).await?.ask(sql).await }.await {
+            Ok(results) => {
+                let tablespaces = results.iter().flatten().map(|row| (row.text(0), PathBuf::from(row.text(1))));
+                tablespaces.filter(|(_, location)| location.is_absolute()).collect()
+            }
+            Err(error) => {
+                tracing::info!("could not list the tablespaces of the source: {}", error.in_words());
+                Vec::new()
+            }
+        }
+    }
+
     /// The server to copy from, as the methods are told of it (13.2).
     async fn source(&self, source: &CloneSource) -> Result<Source, PgError> {
         let config = self.config();
@@ -145,14 +201,19 @@ impl Postgres {
             }),
             CloneSource::WithoutLeader => None,
         };
-        let Some((dsn, port)) = dsn else { return Ok(Source { dsn: String::new(), passfile: None }) };
+        let server = match source {
+            CloneSource::Member { member, .. } => Upstream::Member(member.clone()),
+            CloneSource::Remote(remote) => Upstream::Remote(remote.clone()),
+            CloneSource::WithoutLeader => Upstream::Nobody,
+        };
+        let Some((dsn, port)) = dsn else { return Ok(Source { dsn: String::new(), passfile: None, server }) };
         let lines =
             pgpass::lines(&pgpass::Server { host: dsn.get("host").unwrap_or_default(), port }, &config.replication);
         let has_password = self.files(move |config| {
             pgpass::write(&config.pgpass, &lines).map_err(PgError::file("writing the password file", &config.pgpass))
         });
         let passfile = has_password.await?.then(|| config.pgpass.clone());
-        Ok(Source { dsn: self.connection_string(dsn), passfile })
+        Ok(Source { dsn: self.connection_string(dsn), passfile, server })
     }
 
     fn connection_string(&self, mut dsn: Dsn) -> String {

@@ -6,11 +6,12 @@ use tamada_model::document::{scalar_text, truthy};
 use tokio::process::Command;
 
 use super::JobHand;
-use super::bootstrap::Emptied;
 use super::clone::Source;
+use super::fill::Filler;
 use crate::process::child;
-use crate::words;
+use crate::storage::staging::Destinations;
 use crate::{PgError, Postgres};
+use crate::{tools, words};
 
 impl Postgres {
     pub(super) async fn custom_method(
@@ -25,16 +26,17 @@ impl Postgres {
         let Some((program, first)) = words.split_first() else {
             return Err(PgError::Misconfigured(format!("the command of replica method {name} cannot be understood")));
         };
+        if !tools::can_run(program.as_ref()) {
+            return Err(PgError::Misconfigured(format!("{program} does not exist or is not executable")));
+        }
         let mut command = child::with(Command::new(program), first);
         command.args(self.arguments(section, source));
         command.envs(source.passfile.as_ref().map(|file| ("PGPASSFILE", file)));
         let keep = section.get("keep_data").is_some_and(truthy);
-        let emptied = if keep { Emptied::Not } else { Emptied::First };
-        let ended = self.fill_directory(command, emptied, hand).await;
-        if keep && !matches!(ended, Ok(0)) {
-            tracing::info!("Leaving data directory uncleaned");
-        }
-        match ended? {
+        let filler = if keep { Filler::ScriptKeepingData } else { Filler::Script };
+        let source_tablespaces = self.source_tablespaces(source).await;
+        let destinations = Destinations { source_tablespaces, ..Destinations::default() };
+        match self.run_replica_method(filler, &destinations, |_| command, hand).await? {
             0 => Ok(()),
             code => Err(PgError::Exited {
                 tool: line,

@@ -9,6 +9,7 @@ mod copy_slots;
 mod crash_recovery;
 mod custom_method;
 mod discarded;
+mod fill;
 mod follow;
 mod hand;
 mod post_bootstrap;

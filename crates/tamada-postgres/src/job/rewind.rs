@@ -21,6 +21,7 @@ use crate::options::{For, options};
 use crate::pgpass;
 use crate::process::child::{self, Output};
 use crate::process::pid_file;
+use crate::storage::preserve;
 use crate::supervisor::{conf_path, is_inside};
 use crate::tools::Tool;
 use crate::wal;
@@ -93,7 +94,15 @@ impl Postgres {
             }
         }
         let discarded = self.discards(&history).await;
-        let done = self.run_rewind(&from, &way(&history, timeline), hand).await?;
+        let (markers, major) = (self.0.notes.clone(), self.major());
+        let preserved = self.files(move |config| preserve::before_rewind(&config.data_dir, major, &markers)).await;
+        if let Err(error) = preserved {
+            self.restore_host_files().await?;
+            return Ok(JobEnd::NotNow(format!("pg_rewind was not run: {}", error.in_words())));
+        }
+        let done = self.run_rewind(&from, &way(&history, timeline), hand).await;
+        self.restore_host_files().await?;
+        let done = done?;
         self.memory().control = None;
         if !done {
             return Ok(self.not_rewound(&from, upstream).await);
@@ -108,6 +117,12 @@ impl Postgres {
             );
         }
         Ok(JobEnd::Done)
+    }
+
+    /// Puts back the files that were moved out of pg_rewind's way, except a trigger file that would promote the server.
+    async fn restore_host_files(&self) -> Result<(), PgError> {
+        let markers = self.0.notes.clone();
+        self.files(move |config| preserve::restore(&markers).and_then(|()| files::remove_trigger(config))).await
     }
 
     /// Makes the source write a WAL record, so that the rewound server can reach a consistent state.
@@ -156,7 +171,7 @@ impl Postgres {
         self.files(move |config| {
             let failed = || PgError::file("noting the rewind beside", &config.data_dir);
             let before = notes.find(Underway::Rewind).is_some();
-            let from = notes.find(Underway::RewindSource).and_then(|path| std::fs::read_to_string(path).ok());
+            let from = notes.read(Underway::RewindSource);
             if before && !from.is_some_and(|from| way.contains(&from)) {
                 let why = "an earlier pg_rewind was cut short, and was from another history: a new copy is needed";
                 return Err(PgError::Misconfigured(why.to_owned()));

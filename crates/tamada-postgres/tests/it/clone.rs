@@ -267,7 +267,7 @@ async fn a_stopped_standby_starts_again_and_follows() {
     standby.until("it streams", Node::streams).await;
 }
 
-async fn await_file(path: &std::path::Path) {
+pub async fn await_file(path: &std::path::Path) {
     let begin = Instant::now();
     while !path.exists() {
         assert!(begin.elapsed() < LIMIT, "{path:?} did not appear");

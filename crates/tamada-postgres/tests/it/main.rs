@@ -18,6 +18,7 @@ mod setup;
 mod slots;
 mod standby_cluster;
 mod stop;
+mod storage;
 mod synchronous;
 mod template;
 mod tls;

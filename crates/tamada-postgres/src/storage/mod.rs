@@ -1,0 +1,38 @@
+//! The directories that hold a cluster on this host, and which of their contents the agent may remove.
+//!
+//! The agent removes PostgreSQL's files and what a failed copy wrote. It never removes a directory that it did not
+//! create, a symbolic link to one, a mount point or `lost+found`. `docs/operate/bootstrap-and-replicas.md` has the rules.
+//! Everything here may wait for a disk, and runs on a blocking thread.
+
+mod failed;
+mod fingerprint;
+mod layout;
+mod ownership;
+pub(crate) mod preserve;
+pub(crate) mod staging;
+mod tree;
+
+use tamada_model::PostgresConfig;
+
+use crate::PgError;
+use crate::inspect::data_dir;
+use crate::markers::{self, Places, Underway};
+pub(crate) use layout::Layout;
+
+/// Repairs what an agent that was killed during a copy or a rewind left behind. Runs once, when the agent starts.
+pub(crate) fn recover(config: &PostgresConfig, markers: &Places) -> Result<(), PgError> {
+    // pg_basebackup's second process, for one, goes on streaming when the first is killed with its agent.
+    markers.end_leftover_work(Underway::Copy);
+    markers.end_leftover_work(Underway::Rewind);
+    preserve::restore(markers)?;
+    let data_dir = &config.data_dir;
+    if Layout::load(config, markers).is_some_and(|layout| layout.is_unchanged()) {
+        markers::unmark_inside(data_dir).map_err(PgError::file("removing the marker in", data_dir))?;
+    }
+    // The copy never began, or an operator has restored the directory since.
+    if data_dir::is_complete(data_dir, markers) {
+        markers.erase(Underway::Copy);
+        markers.erase(Underway::Layout);
+    }
+    Ok(())
+}

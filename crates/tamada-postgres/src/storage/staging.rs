@@ -1,0 +1,151 @@
+//! Where initdb and pg_basebackup write.
+//!
+//! Both refuse a directory that is not empty, even if it holds only `lost+found`. In such a data, WAL or tablespace
+//! directory they write to a subdirectory, whose contents are moved up when the copy is complete.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use tamada_model::PgMajor;
+
+use super::{Layout, ownership, tree};
+use crate::PgError;
+
+pub(super) const STAGING: &str = ".tamada-staging";
+
+/// The directories that a copy is to fill, apart from the data directory.
+#[derive(Clone, Default, Debug)]
+pub(crate) struct Destinations {
+    /// The option `waldir`.
+    pub wal_dir: Option<PathBuf>,
+    /// The option `tablespace-mapping`: from the source's location to this host's.
+    pub mapping: BTreeMap<PathBuf, PathBuf>,
+    /// The source's tablespaces: OID and location. Empty if the source could not be queried.
+    pub source_tablespaces: Vec<(String, PathBuf)>,
+}
+
+/// The directories to pass to the tool.
+pub(crate) struct Targets {
+    pub data_dir: PathBuf,
+    pub wal_dir: Option<PathBuf>,
+    /// From the source's location of a tablespace to the directory to fill, where they differ.
+    pub mapping: BTreeMap<PathBuf, PathBuf>,
+}
+
+impl Layout {
+    /// Checks that the tool would not meet another cluster's files. Called before anything is removed.
+    pub fn check_destinations(&self, destinations: &Destinations, major: PgMajor) -> Result<(), PgError> {
+        let occupied = |what: &str, file: &Path| {
+            Err(PgError::Misconfigured(format!(
+                "the {what} holds {file:?}, which does not belong to the data directory {:?}: remove it if no server \
+                 needs it, or choose another directory",
+                self.data_dir
+            )))
+        };
+        if let Some(directory) = &destinations.wal_dir {
+            let pg_wal = self.data_dir.join("pg_wal");
+            if tree::is_mount_point(&pg_wal) {
+                return Err(PgError::Misconfigured(format!("{pg_wal:?} is a mount point: remove the option waldir")));
+            }
+            if let Some(file) = self.foreign_wal(directory)? {
+                return occupied("WAL directory", &file);
+            }
+        }
+        let locations = self.tablespace_locations(destinations);
+        for (_, source) in &destinations.source_tablespaces {
+            if let Some(file) = self.foreign_tablespace(locations.get(source).unwrap_or(source), major)? {
+                return occupied("tablespace location", &file);
+            }
+        }
+        Ok(())
+    }
+
+    /// Records the destinations that hold no cluster yet: any cluster files there after a failure are the copy's.
+    pub fn claim(&mut self, destinations: &Destinations, major: PgMajor) {
+        let wal_dir = destinations.wal_dir.as_ref().filter(|directory| matches!(self.foreign_wal(directory), Ok(None)));
+        self.wal_dirs.extend(wal_dir.map(|directory| tree::resolved(directory)));
+        for location in self.tablespace_locations(destinations).values() {
+            if matches!(self.foreign_tablespace(location, major), Ok(None)) {
+                self.tablespaces.insert(tree::resolved(location));
+            }
+        }
+    }
+
+    fn foreign_wal(&self, directory: &Path) -> Result<Option<PathBuf>, PgError> {
+        let files = tree::entries_named(directory, ownership::is_wal)?;
+        let holds_wal = |file: &PathBuf| !file.is_dir();
+        Ok(files.into_iter().find(holds_wal).filter(|_| !includes(&self.wal_dirs, directory)))
+    }
+
+    fn foreign_tablespace(&self, location: &Path, major: PgMajor) -> Result<Option<PathBuf>, PgError> {
+        let files = tree::entries_named(location, |name| ownership::is_tablespace_data(name, major))?;
+        Ok(files.into_iter().next().filter(|_| !includes(&self.tablespaces, location)))
+    }
+
+    /// From the source's location to this host's: the configured one, else the one that the tablespace had here.
+    fn tablespace_locations(&self, destinations: &Destinations) -> BTreeMap<PathBuf, PathBuf> {
+        let local = self.tablespace_links.values().map(|location| (location.clone(), location.clone()));
+        let by_oid = destinations
+            .source_tablespaces
+            .iter()
+            .map(|(oid, location)| (location.clone(), self.tablespace_links.get(oid).unwrap_or(location).clone()));
+        local.chain(by_oid).chain(destinations.mapping.clone()).collect()
+    }
+
+    /// Called after [`Layout::clear`], when only the host's files are left.
+    pub fn targets(&self, destinations: &Destinations) -> Targets {
+        let wal_dir = destinations.wal_dir.clone().or_else(|| self.linked_wal_dir());
+        let locations = self.tablespace_locations(destinations).into_iter();
+        let mapping = locations.map(|(source, location)| match includes(&self.tablespaces, &location) {
+            true => (source, empty_directory_in(&location)),
+            false => (source, location),
+        });
+        Targets {
+            data_dir: empty_directory_in(&self.data_dir),
+            wal_dir: wal_dir.map(|directory| empty_directory_in(&directory)),
+            mapping: mapping.filter(|(source, target)| source != target).collect(),
+        }
+    }
+
+    /// Moves a complete copy out of the staging directories. The host's files win over the copy's.
+    pub fn unstage(&self, targets: &Targets) -> Result<(), PgError> {
+        let root = &targets.data_dir;
+        for link in tree::entries(&root.join("pg_tblspc"))?.into_iter().chain([root.join("pg_wal")]) {
+            let staging = fs::read_link(&link).ok().filter(|target| target.ends_with(STAGING));
+            if let Some((staging, directory)) = staging.as_ref().and_then(|path| Some((path, path.parent()?))) {
+                tree::merge(staging, directory)?;
+                tree::link(directory, &link)?;
+            }
+        }
+        if *root == self.data_dir {
+            return Ok(());
+        }
+        // The tool has chosen the mode, which says whether the group may read the cluster.
+        let failed = || PgError::file("setting the permissions of", &self.data_dir);
+        let mode = fs::metadata(root).map_err(failed())?.permissions().mode();
+        if mode & 0o050 != 0 {
+            fs::set_permissions(&self.data_dir, fs::Permissions::from_mode(0o750)).map_err(failed())?;
+        }
+        self.host_entries.iter().try_for_each(|name| match tree::exists(&self.data_dir.join(name)) {
+            true => tree::remove(&root.join(name)),
+            false => Ok(()),
+        })?;
+        tree::merge(root, &self.data_dir)
+    }
+}
+
+fn includes<'a>(directories: impl IntoIterator<Item = &'a PathBuf>, directory: &Path) -> bool {
+    directories.into_iter().any(|known| tree::resolved(known) == tree::resolved(directory))
+}
+
+fn empty_directory_in(directory: &Path) -> PathBuf {
+    match tree::entries(directory).unwrap_or_default().first() {
+        Some(entry) => {
+            tracing::info!("{} exists and is kept; the new files are written to {STAGING} first", entry.display());
+            directory.join(STAGING)
+        }
+        None => directory.to_owned(),
+    }
+}
