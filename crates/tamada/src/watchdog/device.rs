@@ -17,7 +17,7 @@ const FAREWELL: &[u8] = b"V";
 
 /// `linux/watchdog.h`
 const CAN_SET_TIMEOUT: u32 = 0x0080;
-const CAN_BE_STOPPED: u32 = 0x0100;
+const MAGIC_CLOSE: u32 = 0x0100;
 const GET_SUPPORT: ioctl::Opcode = opcode::read::<Support>(b'W', 0);
 const SET_TIMEOUT: ioctl::Opcode = opcode::read_write::<libc::c_int>(b'W', 6);
 const GET_TIMEOUT: ioctl::Opcode = opcode::read::<libc::c_int>(b'W', 7);
@@ -35,6 +35,27 @@ pub struct Device {
     file: File,
     path: PathBuf,
     kind: Kind,
+    disarm: Disarm,
+}
+
+/// What stops the device's timer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Disarm {
+    /// Only a close that follows the magic character.
+    MagicClose,
+    /// Any close, including the kernel's when the agent dies.
+    AnyClose,
+    Never,
+}
+
+impl Disarm {
+    fn of(options: u32, nowayout: bool) -> Self {
+        match (nowayout, options & MAGIC_CLOSE != 0) {
+            (true, _) => Self::Never,
+            (false, true) => Self::MagicClose,
+            (false, false) => Self::AnyClose,
+        }
+    }
 }
 
 enum Kind {
@@ -55,14 +76,18 @@ impl Device {
         let opened = || {
             // A pipe that nobody reads would hold us up.
             let file = OpenOptions::new().write(true).custom_flags(libc::O_NONBLOCK).open(&path)?;
-            let kind = match config.driver {
-                WatchdogDriver::Testing => Kind::Pipe(0),
-                WatchdogDriver::Default => Kind::Linux(support(&file)?),
+            let (kind, disarm) = match config.driver {
+                WatchdogDriver::Testing => (Kind::Pipe(0), Disarm::MagicClose),
+                WatchdogDriver::Default => {
+                    let support = support(&file)?;
+                    let disarm = Disarm::of(support.options, is_never_stopped(&file)?);
+                    (Kind::Linux(support), disarm)
+                }
             };
-            Ok((file, kind))
+            Ok((file, kind, disarm))
         };
-        let (file, kind) = opened().map_err(|error| told(&path, error))?;
-        Ok(Self { file, path, kind })
+        let (file, kind, disarm) = opened().map_err(|error| told(&path, error))?;
+        Ok(Self { file, path, kind, disarm })
     }
 
     pub fn can_set_timeout(&self) -> bool {
@@ -72,11 +97,12 @@ impl Device {
         }
     }
 
+    pub fn disarm(&self) -> Disarm {
+        self.disarm
+    }
+
     pub fn can_be_stopped(&self) -> bool {
-        match &self.kind {
-            Kind::Linux(support) => support.options & CAN_BE_STOPPED != 0,
-            Kind::Pipe(_) => true,
-        }
+        self.disarm != Disarm::Never
     }
 
     /// In seconds; it may take another one that it likes better.
@@ -110,7 +136,7 @@ impl Device {
         self.file.write_all(ALIVE)
     }
 
-    /// Closes it; without this it goes on counting, whoever closes it.
+    /// Writes the magic character and closes the device. A driver without magic close ignores the character.
     pub fn stop(mut self) -> io::Result<()> {
         self.file.write_all(FAREWELL)
     }
@@ -118,11 +144,7 @@ impl Device {
 
 fn support(file: &File) -> io::Result<Support> {
     // SAFETY: the kernel fills the structure, whose layout is its own; every pattern of bits is a value of it.
-    let mut support = unsafe { ioctl::ioctl(file, Getter::<GET_SUPPORT, Support>::new()) }?;
-    if is_never_stopped(file)? {
-        support.options &= !CAN_BE_STOPPED;
-    }
-    Ok(support)
+    Ok(unsafe { ioctl::ioctl(file, Getter::<GET_SUPPORT, Support>::new()) }?)
 }
 
 /// What the device can do the kernel may forbid (`nowayout`). It says so here only, if it was built to
@@ -160,5 +182,17 @@ impl fmt::Display for Device {
             write!(f, " at {}", self.path.display())?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_driver_without_magic_close_is_disarmed_by_any_close_unless_nowayout_is_set() {
+        assert_eq!(Disarm::of(CAN_SET_TIMEOUT, false), Disarm::AnyClose);
+        assert_eq!(Disarm::of(CAN_SET_TIMEOUT | MAGIC_CLOSE, false), Disarm::MagicClose);
+        assert_eq!((Disarm::of(0, true), Disarm::of(MAGIC_CLOSE, true)), (Disarm::Never, Disarm::Never));
     }
 }

@@ -22,7 +22,7 @@ use tamada_model::{Mono, Settings, WatchdogConfig, WatchdogMode};
 use tokio::sync::mpsc;
 
 use crate::clock;
-use device::Device;
+use device::{Device, Disarm};
 
 const UNSUPPORTED: &str = "Watchdog not supported";
 
@@ -85,14 +85,16 @@ impl Times {
         Self { ttl: settings.ttl, lock_ttl: settings.lock_ttl(), loop_wait: settings.loop_wait }
     }
 
-    /// 25.2, in whole seconds, as the device counts; but not less than a leader needs to give up.
+    /// 25.2, in whole seconds, as the device counts; but not less than until the leader gives up. The time that it then
+    /// needs to disconnect its clients is covered by one more keepalive within the same lease.
     fn timeout(&self, margin: Option<u32>) -> u32 {
         let ttl = u32::try_from(self.ttl.as_secs()).unwrap_or(u32::MAX);
         margin.map_or(0, |margin| ttl.saturating_sub(margin)).clamp(self.least(), self.most())
     }
 
     fn least(&self) -> u32 {
-        (self.written_for().as_secs_f64().ceil() as u32).min(self.most())
+        let gives_up_at = HeldLease::of_store(Mono::default(), self.lock_ttl).give_up_at();
+        (gives_up_at.since_boot().as_secs_f64().ceil() as u32).min(self.most())
     }
 
     /// An answer takes its time, and the lease has begun before it.
@@ -308,10 +310,15 @@ impl Keeper {
                 "Watchdog timeout {timeout} seconds does not ensure safe termination within {wanted} seconds"
             );
         }
-        if !device.can_be_stopped() {
-            tracing::warn!(
+        match device.disarm() {
+            Disarm::MagicClose => {}
+            Disarm::AnyClose => tracing::warn!(
+                "{device} does not support magic close: it resets the host if the agent hangs, but is disarmed if the \
+                 agent is killed or crashes. Load the driver with nowayout=1, or use softdog."
+            ),
+            Disarm::Never => tracing::warn!(
                 "Watchdog implementation can't be disabled. Watchdog will trigger after Tamada loses leader key."
-            );
+            ),
         }
         tracing::info!("{device} activated with {timeout} second timeout, timing slack {slack} seconds");
         Ok(())
@@ -466,7 +473,8 @@ mod tests {
         let timeout =
             |ttl, margin| Times::of(&Settings { ttl: Duration::from_secs(ttl), ..Settings::default() }).timeout(margin);
         assert_eq!((timeout(30, Some(5)), timeout(60, Some(5)), timeout(60, Some(10))), (25, 55, 50));
-        assert_eq!((timeout(20, Some(5)), timeout(30, Some(20)), timeout(30, None)), (16, 24, 24));
+        assert_eq!((timeout(20, Some(5)), timeout(21, Some(5))), (15, 16), "as in Patroni");
+        assert_eq!((timeout(30, Some(20)), timeout(30, None)), (22, 22));
     }
 
     #[test]
