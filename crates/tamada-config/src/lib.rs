@@ -2,13 +2,14 @@
 //!
 //! `load` reads what one member was told, `check` turns it into types or into a list of all complaints with their
 //! places. Nothing else validates. This crate does not know the store, PostgreSQL or the agent; apart from reading
-//! the files it touches the machine only in `probe`, for `--validate-config`.
+//! the files it touches the machine only in `probe`, for `--validate-config`, and in `directory`.
 
 mod accept;
 mod address;
 mod check;
 mod complaint;
 mod controlled;
+mod directory;
 mod effective;
 mod environment;
 mod legacy;

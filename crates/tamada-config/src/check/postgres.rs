@@ -10,6 +10,7 @@ use tamada_model::{BootstrapConfig, Credentials, Document, MemberName, PostgresC
 
 use crate::address::hosts_and_port;
 use crate::controlled;
+use crate::directory::directory;
 use crate::environment::Environment;
 use crate::path::{at, file, flag, integer, section, text, texts};
 
@@ -28,7 +29,7 @@ pub fn postgres(
     let connect_address = text(effective, "postgresql.connect_address")
         .and_then(|address| hosts_and_port(&address, Some(DEFAULT_PORT)))
         .unwrap_or_else(|| (local_host(&listen_addresses), port));
-    let data_dir = file(effective, "postgresql.data_dir").unwrap_or_default();
+    let data_dir = directory(effective, "postgresql.data_dir").unwrap_or_default();
     // Whoever copies a member of a standby cluster does it in the way of that (postgres.md 13.1).
     let of_standby_cluster = settings.standby_cluster.as_ref().and_then(|remote| remote.create_replica_methods.clone());
     let create_replica_methods = of_standby_cluster
@@ -41,7 +42,7 @@ pub fn postgres(
         listen_addresses,
         port,
         connect_address,
-        config_dir: file(effective, "postgresql.config_dir").unwrap_or_else(|| data_dir.clone()),
+        config_dir: directory(effective, "postgresql.config_dir").unwrap_or_else(|| data_dir.clone()),
         data_dir,
         config_base_name: text(effective, "postgresql.config_base_name").unwrap_or_else(|| "postgresql".to_owned()),
         custom_conf: file(effective, "postgresql.custom_conf"),

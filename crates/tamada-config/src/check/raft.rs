@@ -11,6 +11,7 @@ use tamada_model::document::scalar_text;
 use tamada_model::{Document, RaftConfig, RaftVoter, TlsFiles};
 
 use crate::address::{authority, hosts_and_port};
+use crate::directory::absolute;
 use crate::path::{at, file, secret, split_names, text};
 
 /// Addresses at which one can listen, but which nobody can call.
@@ -137,7 +138,7 @@ fn is_everywhere(address: &str) -> bool {
 
 fn is_inside_postgres(raft: &RaftConfig, effective: &Document) -> bool {
     match (&raft.voter, file(effective, "postgresql.data_dir")) {
-        (Some(voter), Some(postgres)) => voter.data_dir.starts_with(postgres),
+        (Some(voter), Some(postgres)) => absolute(&voter.data_dir).starts_with(absolute(&postgres)),
         (Some(_) | None, _) => false,
     }
 }
