@@ -18,7 +18,8 @@ pub enum GuardState {
     /// One is being started, in the place of one that is gone perhaps; or none is wanted.
     #[default]
     Starting,
-    Ready,
+    /// It runs, and has identified the postmaster with this pid.
+    Ready { postmaster: Option<u32> },
     /// There is none, and why.
     Failed(String),
 }
@@ -65,7 +66,9 @@ pub fn guarding<'v>(view: &View<'v>) -> Guarding<'v> {
         return Guarding::Missing(Watcher::Watchdog, why);
     }
     match (view.settings.guard, &view.memory.guard) {
-        (GuardMode::Off | GuardMode::Automatic, _) | (GuardMode::Required, GuardState::Ready) => Guarding::Enough,
+        (GuardMode::Off | GuardMode::Automatic, _) | (GuardMode::Required, GuardState::Ready { .. }) => {
+            Guarding::Enough
+        }
         (GuardMode::Required, GuardState::Starting) => Guarding::Awaited,
         (GuardMode::Required, GuardState::Failed(why)) => Guarding::Missing(Watcher::Guard, why),
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tamada_model::{
     AgentVersion, Answers, Cluster, DataDir, FailsafeMode, GuardMode, GuardStanding, Job, Live, Lsn, Member, Mono,
-    Origin, PostgresFacts, Report, Role, State, SynchronousMode, Tags, Timeline, Wall,
+    Origin, PostgresFacts, Process, Report, Role, State, SynchronousMode, Tags, Timeline, Wall,
 };
 
 use crate::agent::{Arm, Setup};
@@ -109,8 +109,13 @@ fn guard(told: &Told<'_>) -> Option<GuardStanding> {
         (GuardMode::Off, _, _) => None,
         (_, GuardState::Starting, _) => Some(GuardStanding::Starting),
         (_, GuardState::Failed(_), _) => Some(GuardStanding::Failed),
-        (_, GuardState::Ready, Some(Arm::Until { .. })) => Some(GuardStanding::Armed),
-        (_, GuardState::Ready, Some(Arm::Off) | None) => Some(GuardStanding::Disarmed),
+        (_, GuardState::Ready { postmaster }, Some(Arm::Until { .. })) => {
+            match told.seen.map(|seen| &seen.postgres.process) {
+                Some(Process::Running { pid, .. }) if Some(*pid) == *postmaster => Some(GuardStanding::Armed),
+                Some(Process::Running { .. } | Process::Absent) | None => Some(GuardStanding::Starting),
+            }
+        }
+        (_, GuardState::Ready { .. }, Some(Arm::Off) | None) => Some(GuardStanding::Disarmed),
     }
 }
 

@@ -59,7 +59,7 @@ pub struct Report {
 pub enum GuardStanding {
     /// The first, or one in the place of another that is gone. It will soon be there, or have failed.
     Starting,
-    /// It stops PostgreSQL when the lease ends.
+    /// It has identified the running postmaster, and stops it when the lease ends.
     Armed,
     /// It is there, and there is nothing to stop.
     Disarmed,

@@ -5,16 +5,20 @@
 //! directory, outlives its removal by a reinitialization, and ends with the process however that ends. It is seen by
 //! agents in the same network namespace; containers that share a volume are not kept apart by it.
 
-use std::fs;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::{SocketAddr, UnixListener};
 use std::path::{Path, PathBuf};
 
+use crate::real_path::{existing_ancestors, resolve};
+
+/// A socket's name holds 107 bytes, of which the path may take this many.
+const MAX_PATH: usize = 48;
+
 /// Holds the data directory as long as it lives.
 pub struct Claim {
-    _name: Option<UnixListener>,
+    _names: Vec<UnixListener>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -26,37 +30,50 @@ pub struct Taken(PathBuf);
 
 /// Only a taken name refuses; an operating system that does not know such names does not.
 pub fn claim(data_dir: &Path) -> Result<Claim, Taken> {
-    let bound = SocketAddr::from_abstract_name(name(data_dir)).and_then(|name| UnixListener::bind_addr(&name));
-    match bound {
-        Ok(listener) => Ok(Claim { _name: Some(listener) }),
+    let bind = |name| UnixListener::bind_addr(&SocketAddr::from_abstract_name(name)?);
+    match names(data_dir).into_iter().map(bind).collect::<std::io::Result<_>>() {
+        Ok(listeners) => Ok(Claim { _names: listeners }),
         Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => Err(Taken(data_dir.to_owned())),
         Err(error) => {
             tracing::warn!("could not claim the data directory {data_dir:?} for this agent: {error}");
-            Ok(Claim { _name: None })
+            Ok(Claim { _names: Vec::new() })
         }
     }
 }
 
-/// By the place on the disk, whatever links lead to it. The directory itself may come and go, so what counts is its
-/// parent, or the nearest ancestor that exists.
-fn name(data_dir: &Path) -> Vec<u8> {
-    let real = fs::canonicalize(data_dir).unwrap_or_else(|_| data_dir.to_owned());
-    let found = real.ancestors().skip(1).find_map(|parent| Some((parent, fs::metadata(parent).ok()?)));
-    let (place, rest) = match &found {
-        Some((parent, about)) => {
-            (format!("{}:{}", about.dev(), about.ino()), real.strip_prefix(parent).unwrap_or(&real))
-        }
-        None => (String::new(), real.as_path()),
-    };
-    // A socket's name holds 107 bytes; the end of a path tells more than its beginning.
-    let rest = rest.as_os_str().as_bytes();
-    let tail = &rest[rest.len().saturating_sub(48)..];
-    [format!("tamada-data/{place}/").as_bytes(), tail].concat()
+/// By the place on the disk, whatever links lead to it. The directory and its parents may be created later, so there is
+/// one name for each existing ancestor on the same file system: two agents then have at least one name in common.
+fn names(data_dir: &Path) -> Vec<Vec<u8>> {
+    let real = resolve(data_dir);
+    let mut device = None;
+    let ancestors =
+        existing_ancestors(&real).take_while(|(parent, _)| *device.get_or_insert(parent.dev()) == parent.dev());
+    let names = ancestors.map(|(parent, rest)| {
+        let rest = rest.as_os_str().as_bytes();
+        let (head, tail) = rest.split_at(rest.len().saturating_sub(MAX_PATH));
+        let head = if head.is_empty() { String::new() } else { format!("{:x}", crc32fast::hash(head)) };
+        [format!("tamada-data/{}:{}/{head}", parent.dev(), parent.ino()).as_bytes(), tail].concat()
+    });
+    names.collect()
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
+
+    #[test]
+    fn the_claim_holds_after_missing_parents_are_created() {
+        let base = std::env::temp_dir().join(format!("tamada-claim-parents-{}", std::process::id()));
+        fs::create_dir_all(&base).unwrap();
+        let long = "x".repeat(MAX_PATH);
+        let (first, second) = (base.join("a").join(&long), base.join("b").join(&long));
+        let _held = claim(&first).unwrap();
+        fs::create_dir_all(&first).unwrap();
+        assert!(claim(&first).is_err() && claim(&second).is_ok());
+        fs::remove_dir_all(&base).unwrap();
+    }
 
     #[test]
     fn one_agent_for_one_directory_by_whatever_path() {

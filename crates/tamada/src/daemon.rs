@@ -11,7 +11,7 @@ use tamada_api::server::{self, Listener};
 use tamada_config::Checked;
 use tamada_core::{Agent, HeldLease, Leave};
 use tamada_dcs::{Freshness, Store, StoreError};
-use tamada_model::{Cluster, RestApiConfig, Settings};
+use tamada_model::{Cluster, Mono, RestApiConfig, Settings};
 use tamada_postgres::Postgres;
 use tokio::sync::{mpsc, watch};
 
@@ -67,7 +67,7 @@ async fn start(mut configuration: Configuration, log: log::Handle) -> Result<Lea
     let listener = Listener::bind(&checked.restapi).map_err(Refusal::because)?;
     postgres.reconfigure(checked.postgres.clone(), false).await;
     postgres.adopt().await;
-    let ended = assemble(configuration, log, store, postgres, client, listener)?.drive().await;
+    let ended = assemble(configuration, log, store, postgres, client, listener, &cluster)?.drive().await;
     // Not before the agent: until it has left, it may need the store.
     if let Some(part) = part {
         part.end().await;
@@ -82,6 +82,7 @@ fn assemble(
     postgres: Postgres,
     client: Client,
     listener: Listener,
+    cluster: &Cluster,
 ) -> Result<Driver, Refusal> {
     let agent = Agent::new(configuration.setup());
     let (events, event_inbox) = mpsc::channel(WAITING);
@@ -92,7 +93,7 @@ fn assemble(
     tokio::spawn(execute::keep_slots(postgres.clone(), plans));
     let checked = configuration.checked();
     let (restapi, restapi_config) = watch::channel(Arc::new(checked.restapi.clone()));
-    let mut guard = Keeper::new(&checked.postgres, events.clone());
+    let mut guard = Keeper::new(postgres.clone(), &checked.postgres, obsolete_before(cluster, checked), events.clone());
     guard.set_mode(checked.settings.guard);
     let watchdog = Watchdog::start(events.clone(), &checked.watchdog, &checked.settings).map_err(Refusal::because)?;
     let hands = Hands {
@@ -121,6 +122,15 @@ fn assemble(
     serve_rest(listener, restapi_config, desk)?;
     init::notify_ready();
     Ok(Driver { agent, hands, events: event_inbox, orders: order_inbox, configuration, restapi, log })
+}
+
+/// A deadline that is left in the guard's shared file must not stop a primary that has been supervised since, for example
+/// by Patroni. That is so if the deadline passed more than a ttl ago and this member still holds the lock, or in pause.
+fn obsolete_before(cluster: &Cluster, checked: &Checked) -> Mono {
+    match checked.settings.pause || cluster.leader_name() == Some(&checked.me.name) {
+        true => Mono::new(clock::now().mono.since_boot().saturating_sub(checked.settings.ttl)),
+        false => Mono::default(),
+    }
 }
 
 /// A thread and a runtime of its own: a flood of health checks can slow itself down, but not the lease.

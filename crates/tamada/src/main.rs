@@ -16,6 +16,7 @@ mod life;
 mod log;
 mod orders;
 mod orphan;
+mod real_path;
 mod signals;
 mod store;
 mod voter;

@@ -215,7 +215,7 @@ pub fn sender(name: &str, words: &mut Words<'_>, facts: &mut PostgresFacts) {
 /// `ready`, or why there is none.
 pub fn guard(words: &mut Words<'_>) -> GuardState {
     match words.rest() {
-        "ready" => GuardState::Ready,
+        "ready" => GuardState::Ready { postmaster: None },
         "starting" => GuardState::Starting,
         why => GuardState::Failed(why.to_owned()),
     }

@@ -9,6 +9,7 @@ use tamada_model::Wall;
 use super::pid_file::PidFile;
 use super::table;
 use super::watched::Watched;
+use crate::Postgres;
 
 #[derive(Debug)]
 pub(crate) struct Postmaster {
@@ -44,6 +45,25 @@ impl Postmaster {
     }
 }
 
+impl Postgres {
+    pub fn postmaster_pid(&self) -> Option<u32> {
+        self.postmaster().map(|postmaster| postmaster.pid.cast_unsigned())
+    }
+
+    /// Resolves as soon as [`Postgres::postmaster_pid`] differs from `known`.
+    pub async fn postmaster_other_than(&self, known: Option<u32>) -> Option<u32> {
+        let mut changes = self.0.postmaster.subscribe();
+        loop {
+            let current = self.postmaster_pid();
+            if current != known {
+                return current;
+            }
+            // The sender is part of `self`, so this cannot fail.
+            let _ = changes.changed().await;
+        }
+    }
+}
+
 /// Whether the process that `file` names is the postmaster of `data_dir` (postgres.md 7.2).
 pub(crate) fn is_postmaster(file: &PidFile, data_dir: &Path, program_name: &str) -> bool {
     let me = std::process::id() as i32;
@@ -57,6 +77,8 @@ pub(crate) fn is_postmaster(file: &PidFile, data_dir: &Path, program_name: &str)
         return true;
     }
     let name = table::executable(file.pid).and_then(|path| Some(path.file_name()?.to_str()?.to_owned()));
+    // The kernel appends this after a package upgrade has replaced the program.
+    let name = name.as_deref().map(|name| name.trim_end_matches(" (deleted)"));
     if !name.is_some_and(|name| name == program_name || name == "postgres" || name == "postmaster") {
         return false;
     }

@@ -33,7 +33,8 @@ impl Watched {
         let stat = table::stat(pid).filter(|stat| !stat.zombie)?;
         let watch = match pidfd_open(Pid::from_raw(pid)?, PidfdFlags::empty()) {
             // SAFETY: an owned descriptor stays open and the same as long as its owner lives.
-            Ok(fd) => Watch::Fd(unsafe { AsyncFd::register_with_interest(fd, Interest::READABLE) }.ok()?),
+            Ok(fd) => unsafe { AsyncFd::register_with_interest(fd, Interest::READABLE) }
+                .map_or(Watch::Ticks(stat.start_ticks), Watch::Fd),
             Err(rustix::io::Errno::SRCH) => return None,
             Err(_) => Watch::Ticks(stat.start_ticks),
         };

@@ -6,6 +6,8 @@
 //!      8  order, even numbers    ┐ written in turn, so that while one is being written
 //!     16  order, odd numbers     ┘ the one before it is whole
 //!     24  answer                 the last order that was heard, and the last that was carried out
+//!     32  postmaster             the one that the agent supervises       ┐ optional: a guard or agent that does not
+//!     40  identification         whether the guard can signal it         ┘ know these records works without them
 //! ```
 //!
 //! Either side may be killed between two stores. Each record therefore ends with a checksum over its other words: one
@@ -23,7 +25,7 @@ use tamada_model::Mono;
 use super::process::Process;
 
 const MAGIC: u64 = u64::from_le_bytes(*b"tamada-g");
-/// To be changed with anything from the order on.
+/// Changes when an existing record changes, from the order on. An optional record may be added without that.
 pub const VERSION: u64 = 1;
 pub const BYTES: usize = WORDS * 8;
 const WORDS: usize = 512;
@@ -33,6 +35,8 @@ type Page = [AtomicU64; WORDS];
 const OFFICE: usize = 2;
 const ORDERS: [usize; 2] = [8, 16];
 const ANSWER: usize = 24;
+const POSTMASTER: usize = 32;
+const IDENTIFICATION: usize = 40;
 
 /// What a guard is to do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -63,6 +67,14 @@ pub struct Answer {
     pub heard: u64,
     /// The last order for which it stopped PostgreSQL.
     pub fenced: u64,
+}
+
+/// The guard's reply to the postmaster record.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Identification {
+    pub postmaster: Process,
+    /// The guard found the process running and is permitted to signal it.
+    pub can_signal: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -143,13 +155,35 @@ impl Board {
 
     /// Who obeys this page, if that can be read.
     pub fn office(&self) -> Option<Process> {
-        let [pid, started, boot] = self.read(OFFICE)?;
-        let pid = i32::try_from(pid).ok()?;
-        (boot == self.boot).then_some(Process { pid, started })
+        self.process_at(OFFICE)
     }
 
     pub fn take_office(&self, me: Process) {
         self.write(OFFICE, [me.pid as u64, me.started, self.boot]);
+    }
+
+    pub fn postmaster(&self) -> Option<Process> {
+        self.process_at(POSTMASTER)
+    }
+
+    pub fn write_postmaster(&self, postmaster: Process) {
+        self.write(POSTMASTER, [postmaster.pid as u64, postmaster.started, self.boot]);
+    }
+
+    fn process_at(&self, at: usize) -> Option<Process> {
+        let [pid, started, boot] = self.read(at)?;
+        let pid = i32::try_from(pid).ok()?;
+        (boot == self.boot).then_some(Process { pid, started })
+    }
+
+    pub fn identification(&self) -> Option<Identification> {
+        let [pid, started, can_signal, boot] = self.read(IDENTIFICATION)?;
+        let postmaster = Process { pid: i32::try_from(pid).ok()?, started };
+        (boot == self.boot).then_some(Identification { postmaster, can_signal: can_signal == 1 })
+    }
+
+    pub fn write_identification(&self, Identification { postmaster, can_signal }: Identification) {
+        self.write(IDENTIFICATION, [postmaster.pid as u64, postmaster.started, can_signal.into(), self.boot]);
     }
 
     /// Of the guard in office, which has just begun if there is none.

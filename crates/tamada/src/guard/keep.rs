@@ -4,30 +4,31 @@
 //! office. A guard that ends, or does not take notice of an order within a second, is replaced.
 
 use std::ffi::OsString;
-use std::os::fd::OwnedFd;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustix::process::{Signal, pidfd_send_signal};
+use rustix::process::Signal;
 use tamada_core::{Event, GuardState};
-use tokio::io::unix::AsyncFd;
-use tokio::io::{AsyncReadExt, Interest};
+use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 use tokio::sync::{mpsc, watch};
 
 use super::board::{Answer, Board, Duty};
+use super::handle::ProcessHandle;
 use super::keeper::without_guard;
 use super::office::ring;
 use super::place::Place;
+use super::previous::PreviousGuard;
 use super::process::Process;
-use super::stranger::Stranger;
 
 /// To start a guard takes milliseconds.
 const START: Duration = Duration::from_secs(10);
 /// To take notice of an order, too; but the machine may be busy.
 const NOTICE: Duration = Duration::from_secs(1);
+/// The first wait for a reply; each further wait is twice as long.
+const FIRST_POLL: Duration = Duration::from_millis(4);
 /// Between two attempts to start one.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -39,17 +40,20 @@ pub struct Post {
     /// The core has spoken; before, what a predecessor left is in force.
     pub spoken: bool,
     /// At whom to ring.
-    pub guard: Option<Arc<OwnedFd>>,
+    pub guard: Option<Arc<ProcessHandle>>,
+    /// The running postmaster, which the guard has to identify.
+    pub postmaster: Option<Process>,
+    /// The data directory without symbolic links, as resolved last.
+    pub data_dir: PathBuf,
 }
 
 pub struct Keep {
     pub board: Board,
     pub place: Place,
-    pub data_dir: PathBuf,
     pub program: OsString,
     pub post: watch::Sender<Post>,
     pub events: mpsc::Sender<Event>,
-    pub strangers: Vec<Stranger>,
+    pub previous: Vec<PreviousGuard>,
     /// The last order for which PostgreSQL was stopped, as far as the log knows.
     pub fenced: u64,
     /// As the log knows it, too.
@@ -60,8 +64,8 @@ pub struct Keep {
 
 /// One in office.
 struct Guard {
-    /// Readable when it has ended.
-    ends: AsyncFd<OwnedFd>,
+    process: Arc<ProcessHandle>,
+    data_dir: PathBuf,
 }
 
 impl Keep {
@@ -71,12 +75,12 @@ impl Keep {
         loop {
             match self.start().await {
                 Ok(guard) => {
-                    self.tell(GuardState::Ready).await;
                     self.stand_by(&guard).await;
                     self.tell(GuardState::Starting).await;
                 }
                 Err(why) => {
                     self.tell(GuardState::Failed(why)).await;
+                    self.terminate_previous();
                     tokio::time::sleep(PAUSE).await;
                 }
             }
@@ -97,43 +101,80 @@ impl Keep {
 
     /// Until it has to be replaced.
     async fn stand_by(&mut self, guard: &Guard) {
-        let why = tokio::select! {
-            () = guard.ended() => "has ended",
-            () = self.turns_deaf() => "does not answer",
-        };
-        tracing::error!("The guard {why}: starting another");
+        tokio::select! {
+            () = guard.process.exited() => tracing::error!("The guard has ended: starting another"),
+            () = self.supervise(guard) => {}
+        }
     }
 
-    /// Hears what it answers, until an order is not answered.
-    async fn turns_deaf(&mut self) {
+    /// Follows the guard's replies. Returns when one is missing, or when the data directory has moved.
+    async fn supervise(&mut self, guard: &Guard) {
         let mut posted = self.post.subscribe();
         loop {
-            let Post { number, spoken, .. } = *posted.borrow_and_update();
-            if self.board.answer().heard < number {
-                tokio::time::sleep(NOTICE).await;
+            let post = posted.borrow_and_update().clone();
+            if post.data_dir != guard.data_dir {
+                return tracing::info!("data_dir now leads to {}: starting a guard for it", post.data_dir.display());
             }
-            let answer = self.board.answer();
-            if answer.heard < number {
-                return;
+            let Some(answer) = self.await_reply(&post).await else {
+                return tracing::error!("The guard does not answer: starting another");
+            };
+            let state = self.state(post.postmaster);
+            self.report(answer, &state);
+            if post.spoken {
+                self.terminate_previous();
             }
-            self.report(answer);
-            if spoken {
-                // What they were on duty for is our own guard's now.
-                self.strangers.drain(..).for_each(Stranger::end);
-            }
+            self.tell(state).await;
             // The other end is our own.
             let _ = posted.changed().await;
         }
     }
 
+    /// `None` if the guard has not acknowledged the command and the postmaster in time.
+    async fn await_reply(&self, post: &Post) -> Option<Answer> {
+        let mut waited = Duration::ZERO;
+        loop {
+            let answer = self.board.answer();
+            let checked = self.board.identification().map(|identification| identification.postmaster);
+            if answer.heard >= post.number && (post.postmaster.is_none() || checked == self.board.postmaster()) {
+                return Some(answer);
+            }
+            if waited >= NOTICE {
+                return None;
+            }
+            let pause = waited.max(FIRST_POLL);
+            tokio::time::sleep(pause).await;
+            waited += pause;
+        }
+    }
+
+    fn state(&self, postmaster: Option<Process>) -> GuardState {
+        match self.board.identification().filter(|identification| Some(identification.postmaster) == postmaster) {
+            Some(found) if found.can_signal => {
+                GuardState::Ready { postmaster: Some(found.postmaster.pid.cast_unsigned()) }
+            }
+            Some(found) if found.postmaster.is_running() => GuardState::Failed(format!(
+                "it is not permitted to signal the postmaster (pid {})",
+                found.postmaster.pid
+            )),
+            Some(_) | None => GuardState::Ready { postmaster: None },
+        }
+    }
+
+    /// Once the core has sent its first command, the deadline of an earlier agent's guard is out of date.
+    fn terminate_previous(&mut self) {
+        if self.post.borrow().spoken {
+            self.previous.drain(..).for_each(PreviousGuard::terminate);
+        }
+    }
+
     /// What has become of it since, for the log.
-    fn report(&mut self, answer: Answer) {
+    fn report(&mut self, answer: Answer, state: &GuardState) {
         if answer.fenced != self.fenced {
             self.fenced = answer.fenced;
             tracing::error!("The guard has stopped PostgreSQL: the lease had ended and nobody had renewed it");
         }
         let armed = self.board.order().is_some_and(|order| match order.duty {
-            Duty::Fence { .. } => true,
+            Duty::Fence { .. } => self.armed || matches!(state, GuardState::Ready { postmaster: Some(_) }),
             Duty::Rest | Duty::Go => false,
         });
         if armed != self.armed {
@@ -148,7 +189,8 @@ impl Keep {
     /// Returns when it is in office. One that was there before it has been ended.
     async fn start(&self) -> Result<Guard, String> {
         let text = |error: std::io::Error| format!("it cannot be started: {error}");
-        let mut starting = self.command().map_err(text)?.spawn().map_err(text)?;
+        let data_dir = self.post.borrow().data_dir.clone();
+        let mut starting = self.command(&data_dir).map_err(text)?.spawn().map_err(text)?;
         let mut said = Vec::new();
         let listening = async {
             if let Some(output) = &mut starting.stdout {
@@ -161,28 +203,27 @@ impl Keep {
         let in_time = tokio::time::timeout(START, listening).await.is_ok();
         let said = String::from_utf8_lossy(&said);
         let (who, rest) = said.trim().split_once('\n').unwrap_or((said.trim(), ""));
-        let process = process(who).and_then(Process::hold);
+        let process = process(who).and_then(ProcessHandle::open);
         match (process, rest.strip_prefix("ready ")) {
-            (Some(process), Some(powers)) => self.welcome(process, who, powers),
+            (Some(process), Some(powers)) => Ok(Guard { process: self.welcome(process, who, powers), data_dir }),
             (Some(process), None) if !in_time => {
                 // It might come to itself at any time.
-                let _ = pidfd_send_signal(process, Signal::KILL);
+                let _ = process.signal(Signal::KILL);
                 Err(format!("it was not ready within {START:?}"))
             }
             (Some(_) | None, _) => Err(format!("it cannot begin: {rest}")),
         }
     }
 
-    fn command(&self) -> std::io::Result<Command> {
+    fn command(&self, data_dir: &Path) -> std::io::Result<Command> {
         // This very binary, also if its file was replaced meanwhile.
         let mut command = Command::new("/proc/self/exe");
-        command.arg0("tamada").arg("guard").arg(&self.place.path).arg(&self.data_dir).arg(&self.program);
+        command.arg0("tamada").arg("guard").arg(&self.place.path).arg(data_dir).arg(&self.program);
         command.env_clear().stdin(Stdio::from(self.place.file.try_clone()?)).stdout(Stdio::piped());
         Ok(command)
     }
 
-    fn welcome(&self, process: OwnedFd, who: &str, powers: &str) -> Result<Guard, String> {
-        let ends = heard(&process).map_err(|error| format!("its end cannot be heard: {error}"))?;
+    fn welcome(&self, process: ProcessHandle, who: &str, powers: &str) -> Arc<ProcessHandle> {
         tracing::info!("The guard is on duty: process {} ({powers})", who.split(' ').next().unwrap_or(who));
         let bell = Arc::new(process);
         let mut before = None;
@@ -190,28 +231,16 @@ impl Keep {
         if let Some(before) = before {
             // It ended the one that it found in office. That may have been another than ours: one that took the office,
             // and was not ready in time.
-            let _ = pidfd_send_signal(&*before, Signal::KILL);
+            let _ = before.signal(Signal::KILL);
         }
         // What was ordered while it began.
-        ring(&*bell);
-        Ok(Guard { ends })
+        ring(&bell);
+        bell
     }
-}
-
-fn heard(process: &OwnedFd) -> std::io::Result<AsyncFd<OwnedFd>> {
-    // SAFETY: an owned descriptor stays open and the same as long as its owner lives.
-    Ok(unsafe { AsyncFd::register_with_interest(process.try_clone()?, Interest::READABLE) }?)
 }
 
 /// `4711 987654`
 fn process(who: &str) -> Option<Process> {
     let (pid, started) = who.split_once(' ')?;
     Some(Process { pid: pid.parse().ok()?, started: started.parse().ok()? })
-}
-
-impl Guard {
-    async fn ended(&self) {
-        // An error could only mean a closed descriptor.
-        let _ = self.ends.readable().await;
-    }
 }

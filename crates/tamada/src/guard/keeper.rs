@@ -9,19 +9,27 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use tamada_core::{Arm, Event, GuardState, HeldLease};
-use tamada_model::{GuardMode, PostgresConfig};
+use tamada_model::{GuardMode, Mono, PostgresConfig};
+use tamada_postgres::Postgres;
 use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
 
 use super::board::{Board, Duty, Kind, Order};
+use super::handle::ProcessHandle;
 use super::keep::{Keep, Post};
 use super::office;
 use super::place::{self, Medium};
+use super::previous::PreviousGuard;
 use super::process::{Process, boot};
-use super::stranger::Stranger;
+use super::track::track_postmaster;
+use crate::real_path;
 
 pub struct Keeper {
+    postgres: Postgres,
+    /// As configured, with its symbolic links.
     data_dir: PathBuf,
+    /// An earlier agent's deadline from before this instant is not taken over.
+    obsolete_before: Mono,
     /// What the configuration calls PostgreSQL's program; empty if nothing.
     program: OsString,
     events: mpsc::Sender<Event>,
@@ -51,10 +59,15 @@ enum Speaker {
 }
 
 impl Keeper {
-    pub fn new(postgres: &PostgresConfig, events: mpsc::Sender<Event>) -> Self {
-        let data_dir = place::resolve(&postgres.data_dir);
-        let program = postgres.bin_names.get("postgres").cloned().unwrap_or_default();
-        Self { data_dir, program: program.into(), events, mode: GuardMode::Off, said: None, charge: None }
+    pub fn new(
+        postgres: Postgres,
+        config: &PostgresConfig,
+        obsolete_before: Mono,
+        events: mpsc::Sender<Event>,
+    ) -> Self {
+        let program = config.bin_names.get("postgres").cloned().unwrap_or_default().into();
+        let data_dir = config.data_dir.clone();
+        Self { postgres, data_dir, obsolete_before, program, events, mode: GuardMode::Off, said: None, charge: None }
     }
 
     /// In force at once; a guard that is not wanted any more goes.
@@ -71,16 +84,19 @@ impl Keeper {
     pub fn publish(&mut self, arm: Arm) {
         let first = self.said.replace(arm).is_none();
         match (self.mode, &self.charge) {
-            (GuardMode::Off, _) => {
-                self.switch_off();
-                if first {
-                    let left = place::of_any_version(&self.data_dir);
-                    left.into_iter().filter_map(Stranger::find).for_each(Stranger::end);
-                }
-            }
+            (GuardMode::Off, _) => self.switch_off(),
             (GuardMode::Automatic | GuardMode::Required, Some(charge)) => charge.writer.order(duty(arm), Speaker::Core),
             (GuardMode::Automatic | GuardMode::Required, None) => {}
         }
+        if first && self.charge.is_none() {
+            self.previous_guards().into_iter().for_each(PreviousGuard::terminate);
+            place::remove(&self.data_dir);
+        }
+    }
+
+    fn previous_guards(&self) -> Vec<PreviousGuard> {
+        let postmaster = self.postgres.postmaster_pid().and_then(|pid| Process::of(pid.cast_signed()));
+        PreviousGuard::find(&real_path::resolve(&self.data_dir), postmaster)
     }
 
     /// What a predecessor said stays in force, but no longer than `lease`.
@@ -124,6 +140,16 @@ fn duty(arm: Arm) -> Duty {
     }
 }
 
+/// The latest deadline that earlier agents have left, unless it is obsolete.
+fn inherited(duties: impl Iterator<Item = Duty>, obsolete_before: Mono) -> Duty {
+    let deadlines = duties.filter_map(|duty| match duty {
+        Duty::Fence { at, ends_at } => Some((at, ends_at)),
+        Duty::Rest | Duty::Go => None,
+    });
+    let latest = deadlines.max().filter(|(_, ends_at)| *ends_at >= obsolete_before);
+    latest.map_or(Duty::Rest, |(at, ends_at)| Duty::Fence { at, ends_at })
+}
+
 impl Charge {
     fn begin(keeper: &Keeper) -> io::Result<Self> {
         let place = place::open(&keeper.data_dir)?;
@@ -141,22 +167,26 @@ impl Charge {
         if board.kind() != Kind::Ours {
             board.begin();
         }
-        let (speaker, duty) = match (keeper.said, board.order().map(|order| order.duty)) {
-            (Some(arm), _) => (Speaker::Core, duty(arm)),
-            (None, Some(left @ Duty::Fence { .. })) => (Speaker::Predecessor, left),
-            (None, Some(Duty::Rest | Duty::Go) | None) => (Speaker::Predecessor, Duty::Rest),
+        let mut previous = keeper.previous_guards();
+        // A guard that reads the same file is replaced by the new guard itself.
+        previous.retain(|guard| !guard.reads(&place.file));
+        let left = previous.iter().filter_map(PreviousGuard::duty).chain(board.order().map(|order| order.duty));
+        let (speaker, duty) = match keeper.said {
+            Some(arm) => (Speaker::Core, duty(arm)),
+            None => (Speaker::Predecessor, inherited(left, keeper.obsolete_before)),
         };
         // Until ours is in office, whoever is there hears us too.
-        let guard = board.office().and_then(Process::hold).map(Arc::new);
-        let post = watch::Sender::new(Post { guard, ..Post::default() });
+        let guard = board.office().and_then(ProcessHandle::open).map(Arc::new);
+        let data_dir = real_path::resolve(&keeper.data_dir);
+        let post = watch::Sender::new(Post { guard, data_dir, ..Post::default() });
+        let track = track_postmaster(keeper.postgres.clone(), keeper.data_dir.clone(), board, post.clone());
         let keep = Keep {
             board,
             place,
-            data_dir: keeper.data_dir.clone(),
             program: keeper.program.clone(),
             post: post.clone(),
             events: keeper.events.clone(),
-            strangers: Stranger::of_other_versions(&keeper.data_dir),
+            previous,
             fenced: board.answer().fenced,
             armed: false,
             told: None,
@@ -164,7 +194,8 @@ impl Charge {
         let writer = Writer { board, me: Process::me(), post };
         // A guard that begins finds an order, and who gave it.
         writer.order(duty, speaker);
-        Ok(Self { writer, task: tokio::spawn(keep.keep()).abort_handle() })
+        let task = tokio::spawn(async { tokio::join!(track, keep.keep()) });
+        Ok(Self { writer, task: task.abort_handle() })
     }
 }
 
@@ -193,9 +224,16 @@ impl Writer {
 mod tests {
     use std::time::Duration;
 
-    use tamada_model::Mono;
-
     use super::*;
+
+    #[test]
+    fn the_latest_deadline_is_inherited_unless_it_is_obsolete() {
+        let at = |seconds| Mono::new(Duration::from_secs(seconds));
+        let fence = |seconds| Duty::Fence { at: at(seconds), ends_at: at(seconds + 1) };
+        let left = [fence(10), Duty::Rest, fence(50), Duty::Go];
+        assert_eq!(inherited(left.into_iter(), at(0)), fence(50));
+        assert_eq!(inherited(left.into_iter(), at(60)), Duty::Rest);
+    }
 
     #[test]
     fn what_a_predecessor_said_is_shortened_and_never_prolonged() {

@@ -10,19 +10,21 @@
 //!                 └──────answers────────┘
 //! ```
 //!
-//! The guard knows a data directory and an instant, and decides nothing. It cannot be stopped by what stops the agent:
-//! it has no connections, allocates nothing, touches no disk, and is no child of the agent. See
-//! `docs/decisions/0006-guard.md`.
+//! The guard knows a data directory, its postmaster and an instant, and decides nothing. It cannot be stopped by what
+//! stops the agent: it has no connections, allocates nothing, touches no disk, and is no child of the agent.
+//! See `docs/decisions/0006-guard.md`.
 
 mod board;
+mod handle;
 mod keep;
 mod keeper;
 mod memory;
 mod office;
 mod place;
+mod previous;
 mod process;
 mod servers;
-mod stranger;
+mod track;
 mod watch;
 
 #[cfg(test)]
@@ -30,3 +32,5 @@ mod counting;
 
 pub use keeper::Keeper;
 pub use office::run;
+pub use previous::is_armed_for;
+pub use process::command_lines;

@@ -10,15 +10,16 @@
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Write};
-use std::os::fd::{AsFd, FromRawFd, OwnedFd};
+use std::os::fd::{FromRawFd, OwnedFd};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use rustix::mm::{MlockAllFlags, mlockall};
-use rustix::process::{Resource, Rlimit, Signal, getrlimit, pidfd_send_signal, setrlimit};
+use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 use rustix::time::{TimerfdClockId, TimerfdFlags, timerfd_create};
 
 use super::board::Board;
+use super::handle::ProcessHandle;
 use super::memory;
 use super::process::{Process, boot};
 use super::servers::Servers;
@@ -54,9 +55,9 @@ fn serve(path: PathBuf, data_dir: PathBuf, program: OsString) -> ExitCode {
         let powers = [lock_memory(), raise_priority(), evade_oom_killer()].join(", ");
         let before = watch.board.office();
         watch.board.take_office(watch.me);
-        if let Some(before) = before.and_then(Process::hold) {
+        if let Some(before) = before.and_then(ProcessHandle::open) {
             // It may have gone by itself.
-            let _ = pidfd_send_signal(before, Signal::KILL);
+            let _ = before.signal(Signal::KILL);
         }
         say(format_args!("ready {powers}"));
         close_output();
@@ -96,14 +97,17 @@ fn prepare(me: Process, path: PathBuf, data_dir: PathBuf, program: OsString) -> 
     // A rehearsal: what it will need once is in memory then, and stays there.
     servers.count();
     let timer = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?;
-    me.hold().ok_or_else(|| io::Error::other("the kernel has no process descriptors: Linux 5.3 is needed"))?;
     Ok(Watch { board, me, servers, timer, bell, file, path, data_dir, agent: Agent::default() })
 }
 
 fn close_what_was_inherited() {
-    // SAFETY: nothing beyond the standard descriptors is open here that anybody in this process knows of. A kernel that
-    // has no such call leaves them open, which costs nothing but the descriptors.
-    unsafe { libc::syscall(libc::SYS_close_range, 3, libc::c_uint::MAX, 0) };
+    // Listed in /proc, because close_range(2) needs Linux 5.9.
+    let entries = std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
+    let open: Vec<i32> = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
+    for fd in open.into_iter().filter(|fd| *fd > libc::STDERR_FILENO) {
+        // SAFETY: nothing in this process owns these descriptors. That of the listing is closed already, and gives EBADF.
+        unsafe { libc::close(fd) };
+    }
 }
 
 /// No signal ends this process or interrupts it; one can be read.
@@ -156,7 +160,7 @@ fn evade_oom_killer() -> &'static str {
 }
 
 /// For the agent: rings at whoever holds the office.
-pub fn ring(guard: &impl AsFd) {
-    // One that is gone is noticed by its descriptor.
-    let _ = pidfd_send_signal(guard, BELL);
+pub fn ring(guard: &ProcessHandle) {
+    // One that is gone is noticed by the task that supervises it.
+    let _ = guard.signal(BELL);
 }

@@ -12,6 +12,9 @@ use rustix::fs::{FallocateFlags, FlockOperation, fallocate, flock, fstatfs};
 use rustix::io::Errno;
 
 use super::board;
+use crate::real_path::{existing_ancestors, resolve};
+
+const PREFIX: &str = "tamada-guard-";
 
 /// The first that can be used. The last is a disk on most systems, and better than nothing.
 const FOLDERS: [&str; 3] = ["/dev/shm", "/run/postgresql", "/tmp"];
@@ -44,26 +47,16 @@ pub fn open(data_dir: &Path) -> io::Result<Place> {
     Err(failure)
 }
 
-/// Files that versions of us use, or used, for this data directory.
-pub fn of_any_version(data_dir: &Path) -> Vec<PathBuf> {
-    let ours = name(data_dir, board::VERSION);
-    let any = ours.trim_end_matches(|letter: char| letter.is_ascii_digit());
-    let entries = FOLDERS.into_iter().flat_map(|folder| fs::read_dir(folder).into_iter().flatten().flatten());
-    entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(any)).map(|entry| entry.path()).collect()
+pub fn is_shared_file(path: &Path) -> bool {
+    path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(PREFIX.as_bytes()))
 }
 
-pub fn of_other_versions(data_dir: &Path) -> Vec<PathBuf> {
-    let ours = name(data_dir, board::VERSION);
-    let mut files = of_any_version(data_dir);
-    files.retain(|file| file.file_name().is_some_and(|name| name != ours.as_str()));
-    files
-}
-
-/// `None`: nobody has made it, or it cannot be ours.
-pub fn open_present(path: &Path) -> Option<File> {
-    let file = options().open(path).ok()?;
-    let whole = file.metadata().is_ok_and(|about| about.len() >= board::BYTES as u64);
-    (whole && is_ours(&file).is_ok()).then_some(file)
+/// For an agent without a guard: a later agent must not take over a deadline that this one never extended.
+pub fn remove(data_dir: &Path) {
+    for folder in FOLDERS.map(Path::new) {
+        // Usually there is none.
+        let _ = fs::remove_file(folder.join(name(data_dir, board::VERSION)));
+    }
 }
 
 fn options() -> fs::OpenOptions {
@@ -120,38 +113,26 @@ fn medium(file: &File) -> io::Result<Medium> {
 /// For a guard that goes: the next agent may just have opened the file, and must then find it where it is.
 pub fn remove_unless_used(file: &File, path: &Path) {
     if flock(file, FlockOperation::NonBlockingLockExclusive).is_ok() {
-        // One that is gone already, or cannot be removed, does no harm.
+        remove_if_linked(file, path);
+    }
+}
+
+/// If the file was removed already, `path` may name the file of a newer guard.
+pub fn remove_if_linked(file: &File, path: &Path) {
+    if file.metadata().is_ok_and(|metadata| metadata.nlink() > 0) {
+        // A file that cannot be removed does no harm.
         let _ = rustix::fs::unlink(path);
     }
 }
 
-/// By the place on the disk, whatever links lead to it.
+/// By the place on the disk, whatever links lead to it: the nearest existing ancestor, and the path below that.
 fn name(data_dir: &Path, version: u64) -> String {
     let real = resolve(data_dir);
-    let parent = real.parent().and_then(|parent| fs::metadata(parent).ok());
-    let (device, inode) = parent.map_or((0, 0), |parent| (parent.dev(), parent.ino()));
+    let nearest = existing_ancestors(&real).next();
+    let (device, inode, rest) = nearest.map_or((0, 0, &*real), |(parent, rest)| (parent.dev(), parent.ino(), rest));
     let mut sum = Fnv::default();
-    sum.write(real.file_name().unwrap_or_default().as_encoded_bytes());
-    format!("tamada-guard-{device:x}-{inode:x}-{:016x}.v{version}", sum.finish())
-}
-
-/// Without links, also where the directory itself is not there yet.
-pub fn resolve(path: &Path) -> PathBuf {
-    resolve_links(path, 16)
-}
-
-fn resolve_links(path: &Path, most: u32) -> PathBuf {
-    if let Ok(real) = fs::canonicalize(path) {
-        return real;
-    }
-    let parent = path.parent().unwrap_or(Path::new("/"));
-    match fs::read_link(path) {
-        Ok(target) if most > 0 => resolve_links(&parent.join(target), most - 1),
-        Ok(_) | Err(_) => match (fs::canonicalize(parent), path.file_name()) {
-            (Ok(parent), Some(name)) => parent.join(name),
-            (_, _) => path.to_owned(),
-        },
-    }
+    sum.write(rest.as_os_str().as_encoded_bytes());
+    format!("{PREFIX}{device:x}-{inode:x}-{:016x}.v{version}", sum.finish())
 }
 
 /// FNV-1a: the standard library's may differ from one release to the next, and two of them must agree here.
@@ -197,6 +178,7 @@ mod tests {
         assert_eq!(name(&base.join("link"), 1), before);
         assert_ne!(name(&base.join("other"), 1), before);
         assert_ne!(name(&base.join("data"), 2), before);
+        assert_ne!(name(&base.join("a/data"), 1), name(&base.join("b/data"), 1), "the parents are missing");
         fs::remove_dir_all(&base).unwrap();
     }
 
@@ -223,6 +205,9 @@ mod tests {
         drop(first);
         remove_unless_used(&second, &path);
         assert!(!path.exists());
+        let _newer = open_there(&path).unwrap();
+        remove_unless_used(&second, &path);
+        assert!(path.exists(), "the name belongs to another file now");
         fs::remove_dir_all(&base).unwrap();
     }
 }

@@ -1,10 +1,10 @@
-//! A process of this machine, named so that no other can be taken for it. Nothing here allocates.
+//! A process of this machine, named so that no other can be taken for it. Only [`boot`] and [`command_lines`]
+//! allocate.
 
-use std::ffi::CStr;
+use std::ffi::{CStr, OsStr, OsString};
+use std::fs;
 use std::io::{Read, Write};
-use std::os::fd::OwnedFd;
-
-use rustix::process::{Pid, PidfdFlags, pidfd_open};
+use std::os::unix::ffi::OsStrExt;
 
 /// Numbers are given again; together with the start they are not.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -19,6 +19,7 @@ pub struct Process {
 pub struct Stat {
     pub parent: i32,
     pub started: u64,
+    pub zombie: bool,
 }
 
 impl Process {
@@ -27,11 +28,28 @@ impl Process {
         Self { pid, started: stat(pid).map_or(0, |stat| stat.started) }
     }
 
-    /// A descriptor that stands for this very process. `None`: it is gone.
-    pub fn hold(self) -> Option<OwnedFd> {
-        let held = pidfd_open(Pid::from_raw(self.pid)?, PidfdFlags::NONBLOCK).ok()?;
-        (stat(self.pid)?.started == self.started).then_some(held)
+    pub fn of(pid: i32) -> Option<Self> {
+        stat(pid).map(|stat| Self { pid, started: stat.started })
     }
+
+    pub fn is_running(self) -> bool {
+        stat(self.pid).is_some_and(|stat| stat.started == self.started && !stat.zombie)
+    }
+}
+
+/// The processes of this PID namespace that this user may inspect, each with its arguments.
+pub fn command_lines() -> impl Iterator<Item = (Process, Vec<OsString>)> {
+    let own_namespace = fs::read_link("/proc/self/ns/pid").ok();
+    fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(move |entry| {
+        let pid = entry.file_name().to_str()?.parse().ok()?;
+        if fs::read_link(entry.path().join("ns/pid")).ok() != own_namespace {
+            return None;
+        }
+        let process = Process::of(pid)?;
+        let line = fs::read(entry.path().join("cmdline")).ok()?;
+        let arguments = line.strip_suffix(&[0])?.split(|byte| *byte == 0);
+        Some((process, arguments.map(|argument| OsStr::from_bytes(argument).to_owned()).collect()))
+    })
 }
 
 /// The name of something that `/proc` says about a process.
@@ -62,9 +80,10 @@ pub fn stat(pid: i32) -> Option<Stat> {
 /// The program's name stands in parentheses and may contain anything, so we count from the last one.
 fn parse(text: &str) -> Option<Stat> {
     let mut fields = text.rsplit_once(") ")?.1.split(' ');
-    let parent = fields.nth(1)?.parse().ok()?;
+    let zombie = matches!(fields.next()?, "Z" | "X");
+    let parent = fields.next()?.parse().ok()?;
     let started = fields.nth(17)?.parse().ok()?;
-    Some(Stat { parent, started })
+    Some(Stat { parent, started, zombie })
 }
 
 /// This boot of the machine, as a number. Zero if it cannot be told.
@@ -83,8 +102,8 @@ mod tests {
     #[test]
     fn a_process_is_held_under_its_own_start_only() {
         let me = Process::me();
-        assert!(me.started > 0 && me.hold().is_some());
-        assert!(Process { started: me.started + 1, ..me }.hold().is_none());
+        assert!(me.started > 0 && me.is_running());
+        assert!(!Process { started: me.started + 1, ..me }.is_running());
         assert_eq!(stat(me.pid).map(|stat| stat.parent), Some(std::os::unix::process::parent_id().cast_signed()));
         assert!(boot() != 0 && boot() == boot());
     }
@@ -92,6 +111,6 @@ mod tests {
     #[test]
     fn a_name_with_parentheses_does_not_confuse_us() {
         let line = "42 (a) b (c) S 7 42 42 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 1 0 987654 100 200";
-        assert_eq!(parse(line), Some(Stat { parent: 7, started: 987_654 }));
+        assert_eq!(parse(line), Some(Stat { parent: 7, started: 987_654, zombie: false }));
     }
 }

@@ -1,6 +1,8 @@
-//! The processes of one PostgreSQL: everything that works in its data directory and is PostgreSQL.
+//! The processes of one PostgreSQL: the postmaster that the agent named, its children, and everything that works in the
+//! data directory and is PostgreSQL.
 //!
-//! The agent might have told the guard a process id instead. But then:
+//! The pid covers a directory that was renamed, and a program that hides its working directory (`setcap`). The pid
+//! alone is not enough:
 //!
 //! 1. The agent starts a postmaster, and is killed before it has told its id.
 //! 2. Or the postmaster is killed: its backends live on, each a group of its own, and go on committing.
@@ -19,9 +21,11 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use rustix::fs::{CWD, Mode, OFlags, RawDir, SeekFrom, open, readlinkat_raw, seek};
-use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal};
+use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 
-use super::process::{ProcPath, stat};
+use super::board::Identification;
+use super::handle::ProcessHandle;
+use super::process::{ProcPath, Process, stat};
 
 pub struct Servers {
     whose: Whose,
@@ -30,6 +34,7 @@ pub struct Servers {
 }
 
 struct Whose {
+    postmaster: Option<Process>,
     data_dir: Box<[u8]>,
     program: Box<[u8]>,
     /// Ours. A container on the same host may call another directory by the same name. `None`: the kernel knows no
@@ -51,7 +56,7 @@ pub struct Told {
     pub found: u32,
     pub reached: u32,
     /// One of them, to be waited for.
-    pub first: Option<OwnedFd>,
+    pub first: Option<ProcessHandle>,
     looked: Looked,
 }
 
@@ -71,7 +76,7 @@ pub enum Left {
 
 /// What has become of a signal to one process.
 enum Reached {
-    Yes(Option<OwnedFd>),
+    Yes(Option<ProcessHandle>),
     /// It is there and cannot be told.
     No,
     Gone,
@@ -93,6 +98,7 @@ impl Servers {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         Ok(Self {
             whose: Whose {
+                postmaster: None,
                 data_dir: data_dir.as_os_str().as_bytes().into(),
                 program: program.as_bytes().into(),
                 namespace: own_namespace(),
@@ -102,22 +108,30 @@ impl Servers {
         })
     }
 
+    /// Includes this postmaster from now on. `None` if it is included already.
+    pub fn identify(&mut self, postmaster: Process) -> Option<Identification> {
+        (self.whose.postmaster.replace(postmaster) != Some(postmaster)).then(|| {
+            let permitted = Pid::from_raw(postmaster.pid).is_some_and(|pid| test_kill_process(pid).is_ok());
+            Identification { postmaster, can_signal: permitted && postmaster.is_running() }
+        })
+    }
+
     /// How many there are.
     pub fn count(&mut self) -> u32 {
         let mut count = 0;
-        self.each(|_, _| count += 1);
+        self.each(Whom::Everybody, |_, _| count += 1);
         count
     }
 
     pub fn tell(&mut self, whom: Whom, signal: Signal) -> Told {
         let (mut found, mut reached, mut first) = (0, 0, None);
-        let looked = self.each(|whose, pid| {
+        let looked = self.each(whom, |whose, pid| {
             let is_meant = match whom {
                 Whom::Everybody => true,
                 Whom::Postmasters => !stat(pid).is_some_and(|stat| whose.is_server(stat.parent)),
             };
             let Some(process) = Pid::from_raw(pid).filter(|_| is_meant) else { return };
-            match whose.reach(process, pidfd_open(process, PidfdFlags::NONBLOCK).ok(), signal) {
+            match whose.reach(process, Process::of(pid).and_then(ProcessHandle::open), signal) {
                 Reached::Yes(held) => {
                     (found, reached) = (found + 1, reached + 1);
                     first = first.take().or(held);
@@ -129,7 +143,25 @@ impl Servers {
         Told { found, reached, first, looked }
     }
 
-    fn each(&mut self, mut act: impl FnMut(&Whose, i32)) -> Looked {
+    /// The named postmaster comes first if it is to stop its children. Otherwise it comes last, because its children
+    /// may be recognisable only while it is their parent.
+    fn each(&mut self, whom: Whom, mut act: impl FnMut(&Whose, i32)) -> Looked {
+        let named = self.whose.postmaster.filter(|postmaster| postmaster.is_running()).map(|process| process.pid);
+        let (first, last) = match whom {
+            Whom::Postmasters => (named, None),
+            Whom::Everybody => (None, named),
+        };
+        first.inspect(|pid| act(&self.whose, *pid));
+        let coverage = self.scan(|whose, pid| {
+            if Some(pid) != named {
+                act(whose, pid);
+            }
+        });
+        last.inspect(|pid| act(&self.whose, *pid));
+        coverage
+    }
+
+    fn scan(&mut self, mut act: impl FnMut(&Whose, i32)) -> Looked {
         if seek(&self.processes, SeekFrom::Start(0)).is_err() {
             return Looked::InPart;
         }
@@ -159,12 +191,12 @@ fn own_namespace() -> Option<Box<[u8]>> {
 impl Whose {
     /// The number may have changed hands before it was held, so we look again. If it cannot be held, for want of
     /// descriptors or memory, the number must do: better the smallest chance of an error than a primary that goes on.
-    fn reach(&self, process: Pid, held: Option<OwnedFd>, signal: Signal) -> Reached {
+    fn reach(&self, process: Pid, held: Option<ProcessHandle>, signal: Signal) -> Reached {
         if !self.is_server(process.as_raw_nonzero().get()) {
             return Reached::Gone;
         }
         let sent = match &held {
-            Some(held) => pidfd_send_signal(held, signal),
+            Some(held) => held.signal(signal),
             None => kill_process(process, signal),
         };
         match sent {
@@ -175,7 +207,15 @@ impl Whose {
 
     /// One that has ended works nowhere, even if its parent has not collected it yet.
     fn is_server(&self, pid: i32) -> bool {
-        self.works_in_data_dir(pid) && self.is_postgres(pid) && self.is_of_our_namespace(pid)
+        (self.works_in_data_dir(pid) && self.is_postgres(pid) && self.is_of_our_namespace(pid))
+            || self.is_postmaster_or_child(pid)
+    }
+
+    fn is_postmaster_or_child(&self, pid: i32) -> bool {
+        self.postmaster.is_some_and(|postmaster| {
+            let related = stat(pid).is_some_and(|stat| !stat.zombie && [pid, stat.parent].contains(&postmaster.pid));
+            related && postmaster.is_running()
+        })
     }
 
     fn works_in_data_dir(&self, pid: i32) -> bool {
@@ -304,6 +344,25 @@ mod tests {
         other.kill().unwrap();
         other.wait().unwrap();
         std::fs::remove_dir_all(&base).unwrap();
+    }
+
+    #[test]
+    fn the_named_postmaster_and_its_children_are_found_in_any_directory() {
+        let mut postmaster = Command::new("sh").args(["-c", "sleep 600 & wait"]).spawn().unwrap();
+        let process = Process::of(postmaster.id().cast_signed()).unwrap();
+        let mut servers = Servers::new(Path::new("/nowhere"), OsStr::new("postgres")).unwrap();
+        let reused = Process { started: process.started - 1, ..process };
+        assert_eq!(servers.identify(reused), Some(Identification { postmaster: reused, can_signal: false }));
+        assert_eq!(servers.count(), 0);
+
+        assert_eq!(servers.identify(process), Some(Identification { postmaster: process, can_signal: true }));
+        while servers.count() < 2 {
+            std::thread::yield_now();
+        }
+        // A stopped postmaster leaves its children to the guard.
+        kill_process(Pid::from_child(&postmaster), Signal::STOP).unwrap();
+        assert_eq!(servers.tell(Whom::Everybody, Signal::KILL).reached, 2);
+        assert_eq!(postmaster.wait().unwrap().signal(), Some(libc::SIGKILL));
     }
 
     #[test]

@@ -12,7 +12,7 @@
 //! Nothing here allocates, and nothing touches a disk.
 
 use std::io::Write;
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -22,6 +22,7 @@ use rustix::time::{Itimerspec, TimerfdTimerFlags, timerfd_settime};
 use tamada_model::Mono;
 
 use super::board::{Answer, Board, Duty, Order};
+use super::handle::{POLL_INTERVAL, ProcessHandle, sleep, timespec};
 use super::place;
 use super::process::Process;
 use super::servers::{Left, Servers, Whom};
@@ -51,7 +52,7 @@ pub struct Watch {
 #[derive(Default)]
 pub struct Agent {
     who: Option<Process>,
-    held: Option<OwnedFd>,
+    held: Option<ProcessHandle>,
     /// As it was looked at last.
     gone: bool,
 }
@@ -59,10 +60,10 @@ pub struct Agent {
 impl Agent {
     fn follow(&mut self, agent: Process) {
         if self.who != Some(agent) {
-            *self = Self { who: Some(agent), held: agent.hold(), gone: false };
+            *self = Self { who: Some(agent), held: ProcessHandle::open(agent), gone: false };
         }
         self.gone = match &self.held {
-            Some(held) => wait_for(&[held.as_fd()], Duration::ZERO),
+            Some(held) => held.wait(Duration::ZERO),
             None => true,
         };
     }
@@ -118,7 +119,10 @@ impl Watch {
         Then::Wait
     }
 
-    fn acknowledge(&self, order: &Order) {
+    fn acknowledge(&mut self, order: &Order) {
+        if let Some(identification) = self.board.postmaster().and_then(|postmaster| self.servers.identify(postmaster)) {
+            self.board.write_identification(identification);
+        }
         let before = self.board.answer();
         if before.heard != order.number {
             self.board.write_answer(Answer { heard: order.number, ..before });
@@ -132,7 +136,7 @@ impl Watch {
             let told = self.servers.tell(Whom::Postmasters, Signal::QUIT);
             stopped += told.reached;
             if let Some(postmaster) = told.first {
-                wait_for(&[postmaster.as_fd()], clock::now().mono.until(kill_at));
+                postmaster.wait(clock::now().mono.until(kill_at));
             }
         }
         let mut round = ROUND;
@@ -148,7 +152,7 @@ impl Watch {
             if self.board.order().is_some_and(|newer| newer.number != order.number) {
                 return Fenced::Countermanded;
             }
-            wait_for(&[], round);
+            sleep(round);
             round = (round * 2).min(LOOK_AGAIN);
         }
         if stopped > 0 {
@@ -203,25 +207,17 @@ impl Watch {
             PollFd::new(&self.timer, PollFlags::empty()),
         ];
         // One whose end is known would always be ready. One that has ended since is heard.
-        if let Some(agent) = self.agent.held.as_ref().filter(|_| !self.agent.gone) {
-            fds[2] = PollFd::new(agent, PollFlags::IN);
+        let mut timeout = None;
+        match self.agent.held.as_ref().filter(|_| !self.agent.gone).map(ProcessHandle::pidfd) {
+            Some(Some(pidfd)) => fds[2] = PollFd::from_borrowed_fd(pidfd, PollFlags::IN),
+            Some(None) => timeout = Some(timespec(POLL_INTERVAL)),
+            None => {}
         }
-        let _ = poll(&mut fds, None);
+        let _ = poll(&mut fds, timeout.as_ref());
         let mut heard = [0; 256];
         // Neither blocks.
         let _ = rustix::io::read(&self.timer, &mut heard[..]);
         let _ = rustix::io::read(&self.bell, &mut heard[..]);
-    }
-}
-
-/// For one of them (there is one at the most), or as long.
-fn wait_for(fds: &[BorrowedFd<'_>], within: Duration) -> bool {
-    let within = Timespec { tv_sec: within.as_secs().cast_signed(), tv_nsec: within.subsec_nanos().into() };
-    match fds.first() {
-        Some(fd) => {
-            poll(&mut [PollFd::from_borrowed_fd(*fd, PollFlags::IN)], Some(&within)).is_ok_and(|ready| ready > 0)
-        }
-        None => poll(&mut [], Some(&within)).is_ok_and(|ready| ready > 0),
     }
 }
 
