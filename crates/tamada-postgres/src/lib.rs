@@ -45,4 +45,5 @@ pub use callbacks::Callback;
 pub use error::{PgError, SetupError};
 pub use job::{CancelToken, Cancellation, JobHand, JobProgress};
 pub use look::Look;
+pub use process::primary::RunningPrimary;
 pub use supervisor::Postgres;

@@ -41,6 +41,12 @@ pub fn claim(data_dir: &Path) -> Result<Claim, Taken> {
     }
 }
 
+/// Whether some agent has claimed the directory. Unlike [`claim`], this cannot get in the way of an agent that is starting.
+pub fn is_held(data_dir: &Path) -> bool {
+    let (sockets, names) = (std::fs::read("/proc/net/unix").unwrap_or_default(), names(data_dir));
+    sockets.split(|byte| *byte == b'\n').any(|line| names.iter().any(|name| line.ends_with(name)))
+}
+
 /// By the place on the disk, whatever links lead to it. The directory and its parents may be created later, so there is
 /// one name for each existing ancestor on the same file system: two agents then have at least one name in common.
 fn names(data_dir: &Path) -> Vec<Vec<u8>> {
@@ -72,6 +78,7 @@ mod tests {
         let _held = claim(&first).unwrap();
         fs::create_dir_all(&first).unwrap();
         assert!(claim(&first).is_err() && claim(&second).is_ok());
+        assert!(is_held(&first) && !is_held(&base.join("other")));
         fs::remove_dir_all(&base).unwrap();
     }
 

@@ -9,6 +9,8 @@ use tamada_config::{Checked, Complaint, Environment, LoadFailure, Local};
 use tamada_core::Setup;
 use tamada_model::{Document, Stamp, Stamped, document};
 
+const CACHE_FILE: &str = "patroni.dynamic.json";
+
 pub struct Configuration {
     local: Local,
     dynamic: Document,
@@ -41,7 +43,7 @@ impl Configuration {
         let checked = tamada_config::check(&local, None).map_err(Unusable::Wrong)?;
         let dynamic = checked.bootstrap_dcs.clone();
         let mut configuration = Self { local, dynamic, judged: None, checked };
-        if let Some(cached) = configuration.cached() {
+        if let Some(cached) = read_cache(&configuration.checked.postgres.data_dir) {
             configuration.adopt(cached);
         }
         Ok(configuration)
@@ -101,6 +103,13 @@ impl Configuration {
             return Change::Nothing;
         }
         match tamada_config::check(&local, Some(&self.dynamic)) {
+            // The guard and the claim are bound to the directory.
+            Ok(checked) if checked.postgres.data_dir != self.checked.postgres.data_dir => {
+                tracing::error!(
+                    "the configuration was not reloaded: changing postgresql.data_dir needs an agent restart"
+                );
+                Change::Nothing
+            }
             Ok(checked) => {
                 self.local = local;
                 self.checked = checked;
@@ -121,27 +130,28 @@ impl Configuration {
     }
 
     fn cache_file(&self) -> PathBuf {
-        self.checked.postgres.data_dir.join("patroni.dynamic.json")
+        self.checked.postgres.data_dir.join(CACHE_FILE)
     }
 
-    fn cached(&self) -> Option<Document> {
-        let text = std::fs::read_to_string(self.cache_file()).ok()?;
-        match serde_json::from_str(&text).ok()? {
-            Value::Object(document) if !document.is_empty() => Some(document),
-            Value::Object(_) | Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Array(_) => {
-                None
+    /// Writes the cache file on another thread, because the disk may hang.
+    pub fn save_cache(&self) {
+        let (file, text) = (self.cache_file(), Value::Object(self.dynamic.clone()).to_string());
+        tokio::task::spawn_blocking(move || {
+            if let Err(error) = write_cache(&file, &text) {
+                tracing::warn!("could not write {}: {error}", file.display());
             }
-        }
-    }
-
-    /// The text and place of the cache file, for writing it away from the loop.
-    pub fn cache(&self) -> (PathBuf, String) {
-        (self.cache_file(), Value::Object(self.dynamic.clone()).to_string())
+        });
     }
 }
 
+/// The dynamic configuration as the last agent cached it in the data directory.
+pub fn read_cache(data_dir: &Path) -> Option<Document> {
+    let text = std::fs::read_to_string(data_dir.join(CACHE_FILE)).ok()?;
+    serde_json::from_str(&text).ok().filter(|document: &Document| !document.is_empty())
+}
+
 /// Replaces the cache file at once or not at all; only where there is a data directory.
-pub fn write_cache(file: &Path, text: &str) -> std::io::Result<()> {
+fn write_cache(file: &Path, text: &str) -> std::io::Result<()> {
     use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
     let Some(directory) = file.parent() else {
         return Ok(());

@@ -1,6 +1,7 @@
 //! From a configuration file to a running agent: parse, check, build, run, drain (ha-loop.md 2.1). Nothing is touched
 //! before everything that can be checked was checked.
 
+use std::fmt::Display;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -9,65 +10,73 @@ use std::time::Duration;
 use tamada_api::client::Client;
 use tamada_api::server::{self, Listener};
 use tamada_config::Checked;
-use tamada_core::{Agent, HeldLease, Leave};
-use tamada_dcs::{Freshness, Store, StoreError};
-use tamada_model::{Cluster, Mono, RestApiConfig, Settings};
+use tamada_core::{Agent, Leave};
+use tamada_model::{Cluster, LogConfig, Mono, RestApiConfig};
 use tamada_postgres::Postgres;
 use tokio::sync::{mpsc, watch};
 
 use crate::configuration::Configuration;
+use crate::dcs_wait::DcsWait;
 use crate::desk::Counter;
 use crate::drive::Driver;
 use crate::execute::Hands;
 use crate::guard::Keeper;
 use crate::life::{self, Refusal};
-use crate::store::Opened;
+use crate::signals::Signals;
+use crate::store::{Opened, Part};
+use crate::unsupervised::{self, Exit};
 use crate::watchdog::Watchdog;
-use crate::{claim, clock, execute, gather, init, log, orphan, store};
+use crate::{claim, clock, execute, gather, init, log};
 
 /// How long a member of our name may take to show that it lives (2.2).
 const NAMESAKE: Duration = Duration::from_secs(3);
-/// How long to wait between attempts to reach the store at start.
-const STORE_RETRY: Duration = Duration::from_secs(1);
 /// Events and requests that may wait for the agent; more would mean that it hangs.
 const WAITING: usize = 64;
 
 pub fn run(path: Option<PathBuf>) -> ExitCode {
+    let data_dirs = unsupervised::configured_data_dirs(path.as_deref());
     let configuration = match Configuration::load(path.as_deref()) {
         Ok(configuration) => configuration,
-        Err(unusable) => {
-            eprintln!("{unusable}");
-            return ExitCode::FAILURE;
-        }
+        Err(unusable) => return fail(unusable, data_dirs),
     };
-    let config = configuration.checked().log.clone();
-    life::live(&config, |log| start(configuration, log))
+    match log::install(&configuration.checked().log) {
+        Ok(log) => life::run(&log, start(configuration, log.clone())),
+        Err(error) => fail(error, vec![configuration.checked().postgres.data_dir.clone()]),
+    }
+}
+
+/// For an error that comes before the configured log exists.
+fn fail(error: impl Display, data_dirs: Vec<PathBuf>) -> ExitCode {
+    eprintln!("{error}");
+    life::live(&LogConfig::default(), |_| async {
+        unsupervised::secure_without_configuration(data_dirs).await;
+        Ok(Leave::Refusing)
+    })
 }
 
 async fn start(mut configuration: Configuration, log: log::Handle) -> Result<Leave, Refusal> {
+    let mut signals = Signals::new().map_err(Refusal::because)?;
     configuration.say_adjustments();
-    let checked = configuration.checked();
-    let postgres = Postgres::open(checked.postgres.clone()).await.map_err(Refusal::because)?;
-    // Before the store is waited for: whoever waits in vain stops the primary it finds (`orphan.rs`).
-    let _ours = claim::claim(&checked.postgres.data_dir).map_err(Refusal::because)?;
-    let Opened { store, part } = match store::open(&checked.store, checked.store_scope.clone()).await {
-        Ok(opened) => opened,
-        Err(why) => return Err(leave(why, checked, &postgres, predecessors(&checked.settings)).await),
+    let data_dir = configuration.checked().postgres.data_dir.clone();
+    // Comes first, because only the agent that holds the claim may stop a primary that it finds.
+    let _ours = claim::claim(&data_dir).map_err(Refusal::because)?;
+    let prepared = prepare(&mut configuration, &log, &mut signals).await;
+    let paused = configuration.checked().settings.pause;
+    let built = prepared.and_then(|prepared| prepared.map(|parts| assemble(configuration, log, parts)).transpose());
+    let (driver, part) = match built {
+        Ok(Some(built)) => built,
+        Ok(None) => {
+            init::notify_stopping();
+            unsupervised::secure_primary(&data_dir, paused, Exit::Requested).await;
+            return Ok(Leave::AsAsked);
+        }
+        Err(refusal) => {
+            tracing::error!(critical = true, "{refusal}");
+            unsupervised::secure_primary(&data_dir, paused, Exit::Failure).await;
+            return Ok(Leave::Refusing);
+        }
     };
-    let client = Client::new(&checked.ctl);
-    let cluster = first_reading(&*store, checked, &postgres).await?;
-    refuse_namesake(&cluster, &configuration, &client).await?;
-    if let Some(config) = &cluster.config {
-        configuration.follow_store(config);
-    }
-    let checked = configuration.checked();
-    let settings = &checked.settings;
-    store.set_times(settings.store_times());
-    // The last thing that can fail, before the first that touches anything.
-    let listener = Listener::bind(&checked.restapi).map_err(Refusal::because)?;
-    postgres.reconfigure(checked.postgres.clone(), false).await;
-    postgres.adopt().await;
-    let ended = assemble(configuration, log, store, postgres, client, listener, &cluster)?.drive().await;
+    let ended = driver.drive(signals).await;
     // Not before the agent: until it has left, it may need the store.
     if let Some(part) = part {
         part.end().await;
@@ -75,15 +84,48 @@ async fn start(mut configuration: Configuration, log: log::Handle) -> Result<Lea
     ended.map_err(Refusal::because)
 }
 
-fn assemble(
-    configuration: Configuration,
-    log: log::Handle,
-    store: Arc<dyn Store>,
+/// What the agent is built from.
+struct Prepared {
+    dcs: Opened,
+    cluster: Cluster,
     postgres: Postgres,
     client: Client,
     listener: Listener,
-    cluster: &Cluster,
-) -> Result<Driver, Refusal> {
+}
+
+/// `None` if a signal asked the agent to exit.
+async fn prepare(
+    configuration: &mut Configuration,
+    log: &log::Handle,
+    signals: &mut Signals,
+) -> Result<Option<Prepared>, Refusal> {
+    let postgres = Postgres::open(configuration.checked().postgres.clone()).await.map_err(Refusal::because)?;
+    let Some((dcs, cluster)) = DcsWait::new(configuration, &postgres, log).run(signals).await? else { return Ok(None) };
+    let was_paused = configuration.checked().settings.pause;
+    if let Some(config) = &cluster.config {
+        configuration.follow_store(config);
+    }
+    let checked = configuration.checked();
+    let client = Client::new(&checked.ctl);
+    refuse_namesake(&cluster, configuration, &client).await?;
+    dcs.store.set_times(checked.settings.store_times());
+    // The last thing that can fail, before the first that touches anything.
+    let listener = Listener::bind(&checked.restapi).map_err(Refusal::because)?;
+    if checked.settings.pause != was_paused {
+        // A later agent that cannot read the DCS learns from the cache whether it may stop a primary.
+        configuration.save_cache();
+    }
+    postgres.reconfigure(checked.postgres.clone(), false).await;
+    postgres.adopt().await;
+    Ok(Some(Prepared { dcs, cluster, postgres, client, listener }))
+}
+
+fn assemble(
+    configuration: Configuration,
+    log: log::Handle,
+    parts: Prepared,
+) -> Result<(Driver, Option<Part>), Refusal> {
+    let Prepared { dcs: Opened { store, part }, cluster, postgres, client, listener } = parts;
     let agent = Agent::new(configuration.setup());
     let (events, event_inbox) = mpsc::channel(WAITING);
     let (orders, order_inbox) = mpsc::channel(WAITING);
@@ -93,7 +135,8 @@ fn assemble(
     tokio::spawn(execute::keep_slots(postgres.clone(), plans));
     let checked = configuration.checked();
     let (restapi, restapi_config) = watch::channel(Arc::new(checked.restapi.clone()));
-    let mut guard = Keeper::new(postgres.clone(), &checked.postgres, obsolete_before(cluster, checked), events.clone());
+    let mut guard =
+        Keeper::new(postgres.clone(), &checked.postgres, obsolete_before(&cluster, checked), events.clone());
     guard.set_mode(checked.settings.guard);
     let watchdog = Watchdog::start(events.clone(), &checked.watchdog, &checked.settings).map_err(Refusal::because)?;
     let hands = Hands {
@@ -121,7 +164,7 @@ fn assemble(
     let desk = Counter { reports: latest, orders, looks, client };
     serve_rest(listener, restapi_config, desk)?;
     init::notify_ready();
-    Ok(Driver { agent, hands, events: event_inbox, orders: order_inbox, configuration, restapi, log })
+    Ok((Driver { agent, hands, events: event_inbox, orders: order_inbox, configuration, restapi, log }, part))
 }
 
 /// A deadline that is left in the guard's shared file must not stop a primary that has been supervised since, for example
@@ -142,62 +185,6 @@ fn serve_rest(listener: Listener, config: watch::Receiver<Arc<RestApiConfig>>, d
         .spawn(move || runtime.block_on(server::serve_on(listener, config, desk)))
         .map_err(Refusal::because)?;
     Ok(())
-}
-
-/// The store is waited for as long as it takes. One that answers and refuses us will not change its mind; but if our
-/// predecessor left a primary running, it is stopped first, as for a store that is away: the others may be let in, and
-/// one of them is promoted.
-async fn first_reading(store: &dyn Store, checked: &Checked, postgres: &Postgres) -> Result<Cluster, Refusal> {
-    let settings = &checked.settings;
-    let mut told: Option<String> = None;
-    let predecessors = predecessors(settings);
-    let give_up = predecessors.give_up_at();
-    loop {
-        let left = clock::now().mono.until(give_up);
-        let within = if left.is_zero() { settings.retry_timeout } else { left.min(settings.retry_timeout) };
-        match store.read(Freshness::Linearizable, within).await {
-            Ok(cluster) => return Ok(cluster),
-            Err(StoreError::Refused(why)) if settings.pause || !orphan::runs(postgres).await => {
-                return Err(Refusal(why));
-            }
-            Err(StoreError::Refused(why)) if clock::now().mono.until(give_up).is_zero() => {
-                return Err(leave(why, checked, postgres, predecessors).await);
-            }
-            Err(StoreError::Refused(why)) => {
-                if told.as_ref() != Some(&why) {
-                    tracing::error!("{why}");
-                }
-                told = Some(why);
-            }
-            Err(StoreError::Unreachable(why)) => {
-                if told.as_ref() != Some(&why) {
-                    tracing::warn!("Can not get cluster from dcs: {why}");
-                    tracing::info!("waiting on {}", checked.store.name());
-                }
-                told = Some(why);
-            }
-        }
-        let left = clock::now().mono.until(give_up);
-        if left.is_zero() && !settings.pause {
-            orphan::stop(postgres, predecessors.fence_at()).await;
-        }
-        tokio::time::sleep(if left.is_zero() { STORE_RETRY } else { left.min(STORE_RETRY) }).await;
-    }
-}
-
-/// The lease under which a primary may run that we find: at the longest.
-fn predecessors(settings: &Settings) -> HeldLease {
-    HeldLease::of_store(clock::now().mono, settings.lock_ttl())
-}
-
-/// For an agent that will never be able to use the store: nobody comes after it who would stop a primary.
-async fn leave(why: String, checked: &Checked, postgres: &Postgres, predecessors: HeldLease) -> Refusal {
-    while !checked.settings.pause && orphan::runs(postgres).await {
-        tracing::error!("{why}");
-        orphan::stop(postgres, predecessors.fence_at()).await;
-        tokio::time::sleep(STORE_RETRY).await;
-    }
-    Refusal(why)
 }
 
 /// 2.2: any HTTP answer from the address under our name means that another agent uses it.

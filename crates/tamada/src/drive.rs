@@ -10,7 +10,7 @@ use tamada_model::{Cluster, LogConfig, Request, RestApiConfig};
 use tokio::sync::{mpsc, watch};
 
 use crate::alarm::Alarm;
-use crate::configuration::{Change, Configuration, write_cache};
+use crate::configuration::{Change, Configuration};
 use crate::desk::Order;
 use crate::execute::Hands;
 use crate::signals::{Signals, Told};
@@ -36,8 +36,7 @@ enum Woken {
 }
 
 impl Driver {
-    pub async fn drive(mut self) -> io::Result<Leave> {
-        let mut signals = Signals::new()?;
+    pub async fn drive(mut self, mut signals: Signals) -> io::Result<Leave> {
         let alarm = Alarm::new()?;
         let mut bell = self.hands.store.changed();
         let mut next_request: RequestId = 1;
@@ -170,7 +169,7 @@ impl Driver {
         });
         self.apply_log(&checked.log);
         self.reconfigure_postgres(force);
-        self.save_cache();
+        self.configuration.save_cache();
         self.handle(Event::Setup(Box::new(self.configuration.setup())))
     }
 
@@ -187,15 +186,6 @@ impl Driver {
         tokio::spawn(async move {
             reconfigured.await;
             let _ = events.send(Event::Wake).await;
-        });
-    }
-
-    fn save_cache(&self) {
-        let (file, text) = self.configuration.cache();
-        tokio::task::spawn_blocking(move || {
-            if let Err(error) = write_cache(&file, &text) {
-                tracing::warn!("could not write {}: {error}", file.display());
-            }
         });
     }
 

@@ -24,13 +24,17 @@ pub fn live<F>(log: &LogConfig, life: impl FnOnce(log::Handle) -> F) -> ExitCode
 where
     F: Future<Output = Result<Leave, Refusal>>,
 {
-    let log = match log::install(log) {
-        Ok(log) => log,
+    match log::install(log) {
+        Ok(log) => run(&log, life(log.clone())),
         Err(error) => {
             eprintln!("{error}");
-            return ExitCode::FAILURE;
+            ExitCode::FAILURE
         }
-    };
+    }
+}
+
+/// The same with a log that is installed already.
+pub fn run(log: &log::Handle, life: impl Future<Output = Result<Leave, Refusal>>) -> ExitCode {
     let ended = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .max_blocking_threads(4)
@@ -38,7 +42,7 @@ where
         .build()
         .map_err(Refusal::because)
         .and_then(|runtime| {
-            let ended = runtime.block_on(life(log.clone()));
+            let ended = runtime.block_on(life);
             runtime.shutdown_background();
             ended
         });

@@ -6,6 +6,7 @@ mod claim;
 mod clock;
 mod configuration;
 mod daemon;
+mod dcs_wait;
 mod desk;
 mod drive;
 mod execute;
@@ -19,6 +20,7 @@ mod orphan;
 mod real_path;
 mod signals;
 mod store;
+mod unsupervised;
 mod voter;
 mod watchdog;
 
@@ -113,6 +115,7 @@ fn stay(words: Vec<OsString>, run: fn(Option<PathBuf>) -> ExitCode) -> ExitCode 
     if words.len() > 1 {
         return wrong_usage("one configuration file or directory at the most");
     }
+    signals::defer();
     if let Some(status) = init::as_pid_1() {
         return status;
     }

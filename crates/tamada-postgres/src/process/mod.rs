@@ -6,6 +6,7 @@ pub(crate) mod launch;
 pub(crate) mod orphans;
 pub(crate) mod pid_file;
 pub(crate) mod postmaster;
+pub(crate) mod primary;
 pub(crate) mod secrets;
 pub(crate) mod table;
 pub(crate) mod watched;

@@ -1,0 +1,57 @@
+//! A running primary, found and stopped with nothing but its data directory: for an agent that cannot start, and may have
+//! neither a valid configuration nor PostgreSQL's programs.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::time::Duration;
+
+use rustix::process::Signal;
+
+use super::postmaster::{Postmaster, is_postmaster};
+use super::{child, pid_file, table};
+use crate::inspect::data_dir::recovery_configured;
+
+/// A fast shutdown disconnects the clients at once; this is the time for its checkpoint.
+const FAST_TIMEOUT: Duration = Duration::from_secs(5);
+const IMMEDIATE_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub struct RunningPrimary(Postmaster);
+
+impl RunningPrimary {
+    /// Reads files in the data directory, and needs a Tokio runtime.
+    pub fn find(data_dir: &Path) -> Option<Self> {
+        let file = pid_file::read(data_dir).filter(|file| !file.single_user && !recovery_configured(data_dir))?;
+        // A copy of a data directory may contain the pid file of its source.
+        let identity = |path: &Path| fs::metadata(path).ok().map(|metadata| (metadata.dev(), metadata.ino()));
+        let working_directory = identity(format!("/proc/{}/cwd", file.pid).as_ref());
+        let is_copy = working_directory.is_some() && working_directory != identity(data_dir);
+        if is_copy || !is_postmaster(&file, data_dir, "postgres") {
+            return None;
+        }
+        Postmaster::watch(file.pid, file.started, file.port).map(Self)
+    }
+
+    pub fn pid(&self) -> u32 {
+        self.0.pid.cast_unsigned()
+    }
+
+    /// Tamada and Patroni pass these options, which `pg_ctl start` and the distributions' scripts do not.
+    pub fn was_started_by_an_agent(&self) -> bool {
+        let command_line = table::title(self.0.pid);
+        command_line.contains(" --config-file=") && command_line.contains(" --cluster_name=")
+    }
+
+    /// A fast shutdown, then an immediate one, then SIGKILL.
+    pub async fn stop(&self) -> io::Result<()> {
+        for (signal, timeout) in [(Signal::INT, FAST_TIMEOUT), (Signal::QUIT, IMMEDIATE_TIMEOUT)] {
+            self.0.signal(signal)?;
+            if self.0.exited_within(timeout).await {
+                return Ok(());
+            }
+        }
+        child::kill_all(&table::descendants(self.0.pid));
+        self.0.signal(Signal::KILL)
+    }
+}

@@ -1,0 +1,148 @@
+//! Waiting for the first read of the DCS when the agent starts.
+//!
+//! The wait has no limit. Meanwhile SIGTERM ends it, SIGHUP reloads the configuration and reconnects, and a primary that
+//! an earlier agent left running is stopped before its lease can have ended (`orphan.rs`).
+
+use std::time::Duration;
+
+use tamada_config::Checked;
+use tamada_core::HeldLease;
+use tamada_dcs::{Freshness, StoreError};
+use tamada_model::Cluster;
+use tamada_postgres::Postgres;
+
+use crate::configuration::Configuration;
+use crate::life::Refusal;
+use crate::signals::{Signals, Told};
+use crate::store::{self, Opened};
+use crate::{clock, log, orphan};
+
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+pub struct DcsWait<'a> {
+    configuration: &'a mut Configuration,
+    postgres: &'a Postgres,
+    log: &'a log::Handle,
+    /// The longest lease under which a primary that is found running may still accept writes.
+    lease: HeldLease,
+    /// The error that was logged last, so that it is not repeated every second.
+    logged: Option<String>,
+}
+
+impl<'a> DcsWait<'a> {
+    pub fn new(configuration: &'a mut Configuration, postgres: &'a Postgres, log: &'a log::Handle) -> Self {
+        let lease = HeldLease::of_store(clock::now().mono, configuration.checked().settings.lock_ttl());
+        Self { configuration, postgres, log, lease, logged: None }
+    }
+
+    /// `None` if a signal asked the agent to exit.
+    pub async fn run(mut self, signals: &mut Signals) -> Result<Option<(Opened, Cluster)>, Refusal> {
+        let mut dcs = self.open().await?;
+        loop {
+            let mut signal = tokio::select! {
+                biased;
+                signal = signals.next() => Some(signal),
+                read = dcs.store.read(Freshness::Linearizable, self.limit(self.checked().settings.retry_timeout)) => {
+                    match read {
+                        Ok(cluster) => break Ok(Some((dcs, cluster))),
+                        Err(error) => self.read_failed(error).await.map(|()| None)?,
+                    }
+                }
+            };
+            if signal != Some(Told::Stop) && self.time_left().is_zero() && !self.checked().settings.pause {
+                orphan::stop(self.postgres, self.lease.fence_at()).await;
+            }
+            if signal.is_none() {
+                signal = tokio::time::timeout(self.limit(RETRY_INTERVAL), signals.next()).await.ok();
+            }
+            match signal {
+                None => {}
+                Some(Told::Reload) => dcs = self.reload(dcs).await?,
+                Some(Told::Stop) => {
+                    tracing::info!("shutting down while waiting for the DCS");
+                    if let Some(part) = dcs.part {
+                        part.end().await;
+                    }
+                    return Ok(None);
+                }
+            }
+        }
+    }
+
+    fn checked(&self) -> &Checked {
+        self.configuration.checked()
+    }
+
+    /// Until a running primary has to be stopped.
+    fn time_left(&self) -> Duration {
+        clock::now().mono.until(self.lease.give_up_at())
+    }
+
+    /// Shortens a wait that would delay stopping the primary.
+    fn limit(&self, wait: Duration) -> Duration {
+        Some(self.time_left()).filter(|left| !left.is_zero()).map_or(wait, |left| left.min(wait))
+    }
+
+    async fn open(&self) -> Result<Opened, Refusal> {
+        match store::open(&self.checked().store, self.checked().store_scope.clone()).await {
+            Ok(dcs) => Ok(dcs),
+            Err(error) => Err(self.fail(error).await),
+        }
+    }
+
+    /// A DCS that rejects this member ends the agent. While a primary runs, the agent keeps trying for as long as the
+    /// lease allows, and then stops the primary first: the other members may be accepted, and one of them promoted.
+    async fn read_failed(&mut self, error: StoreError) -> Result<(), Refusal> {
+        match error {
+            StoreError::Refused(why) if self.checked().settings.pause || !orphan::runs(self.postgres).await => {
+                return Err(Refusal(why));
+            }
+            StoreError::Refused(why) if self.time_left().is_zero() => return Err(self.fail(why).await),
+            StoreError::Refused(why) | StoreError::Unreachable(why) if self.logged.as_ref() == Some(&why) => {}
+            StoreError::Refused(why) => {
+                tracing::error!("{why}");
+                self.logged = Some(why);
+            }
+            StoreError::Unreachable(why) => {
+                tracing::warn!("Can not get cluster from dcs: {why}");
+                tracing::info!("waiting on {}", self.checked().store.name());
+                self.logged = Some(why);
+            }
+        }
+        Ok(())
+    }
+
+    /// For an agent that will never be able to use the DCS: stops a running primary before the agent exits.
+    async fn fail(&self, why: String) -> Refusal {
+        while !self.checked().settings.pause && orphan::runs(self.postgres).await {
+            tracing::error!("{why}");
+            orphan::stop(self.postgres, self.lease.fence_at()).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+        Refusal(why)
+    }
+
+    async fn reload(&mut self, dcs: Opened) -> Result<Opened, Refusal> {
+        tracing::info!("reloading the configuration while waiting for the DCS");
+        let before = (self.checked().store.clone(), self.checked().store_scope.clone());
+        self.configuration.reload();
+        self.logged = None;
+        let Checked { store, store_scope, log, .. } = self.checked();
+        if let Err(error) = self.log.apply(log) {
+            tracing::error!("the log configuration could not be applied: {error}");
+        }
+        match dcs.part {
+            Some(_) if (store, store_scope) == (&before.0, &before.1) => Ok(dcs),
+            // The voter has to release its port and its directory first.
+            Some(part) => {
+                part.end().await;
+                self.open().await
+            }
+            // Reconnects even if the settings are unchanged, because certificate files may have been replaced.
+            None => Ok(store::open(store, store_scope.clone()).await.unwrap_or_else(|error| {
+                tracing::error!("keeping the previous DCS settings: {error}");
+                dcs
+            })),
+        }
+    }
+}

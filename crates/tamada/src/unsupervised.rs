@@ -1,0 +1,117 @@
+//! A primary that is running when the agent exits before its first HA cycle.
+//!
+//! No agent renews that primary's leader lock, so another member will be promoted. The primary is stopped, unless it is
+//! fenced otherwise or is not this agent's to stop. In either case the log says what became of it.
+
+mod data_dirs;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use tamada_model::document::boolean;
+use tamada_postgres::RunningPrimary;
+
+use crate::{claim, configuration, guard, real_path};
+pub use data_dirs::of_this_agent as configured_data_dirs;
+
+/// A few small files are read; a file system that takes longer hangs.
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Exit {
+    Failure,
+    /// SIGTERM or SIGINT, which stop a primary at any other time too.
+    Requested,
+}
+
+/// Why a primary is left running.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Exemption {
+    Paused,
+    Patroni(i32),
+    Guarded,
+    /// It may be a standalone server that the operator is about to put under an agent.
+    NotStartedByAnAgent,
+    /// The agent never acts on PostgreSQL as root.
+    Root,
+    /// The configuration names no data directory, so the primary may belong to another member.
+    NotConfigured,
+}
+
+/// For an agent that holds the claim on `data_dir`.
+pub async fn secure_primary(data_dir: &Path, paused: bool, exit: Exit) {
+    secure(data_dir, paused.then_some(Exemption::Paused), exit).await;
+}
+
+/// For an agent that has no usable configuration. `data_dirs` is what could still be read from it.
+pub async fn secure_without_configuration(data_dirs: Vec<PathBuf>) {
+    if data_dirs.is_empty() {
+        for data_dir in data_dirs::of_postmasters().into_iter().filter(|data_dir| !claim::is_held(data_dir)) {
+            secure(&data_dir, Some(Exemption::NotConfigured), Exit::Failure).await;
+        }
+    }
+    for data_dir in data_dirs {
+        // If the claim is taken, a running agent supervises the directory.
+        if let Ok(_claim) = claim::claim(&data_dir) {
+            let paused = configuration::read_cache(&data_dir).and_then(|dynamic| boolean(dynamic.get("pause")?));
+            secure_primary(&data_dir, paused == Some(true), Exit::Failure).await;
+        }
+    }
+}
+
+async fn secure(data_dir: &Path, known: Option<Exemption>, exit: Exit) {
+    let configured = data_dir.to_owned();
+    let inspecting = tokio::task::spawn_blocking(move || {
+        let primary = RunningPrimary::find(&configured)?;
+        Some((exemption(&primary, &real_path::resolve(&configured), known, exit), primary))
+    });
+    let data_dir = data_dir.display();
+    let Ok(Ok(found)) = tokio::time::timeout(INSPECT_TIMEOUT, inspecting).await else {
+        return tracing::error!("could not check for a running primary: {data_dir} does not respond");
+    };
+    let Some((exemption, primary)) = found else { return };
+    let server = format!("the primary in {data_dir} (pid {})", primary.pid());
+    let left_writable = |reason: &str| {
+        tracing::error!(
+            critical = true,
+            "{server} is still running and writable, without an agent or a guard: {reason}. If it belongs to a cluster, \
+             another member may be promoted. Start its agent, or stop it with: pg_ctl stop -D {data_dir}"
+        );
+    };
+    match exemption {
+        Some(Exemption::Paused) => {
+            tracing::warn!("{server} is left running and writable, because the cluster is paused")
+        }
+        Some(Exemption::Patroni(pid)) => tracing::warn!("{server} is left running: Patroni (pid {pid}) manages it"),
+        Some(Exemption::Guarded) => tracing::warn!(
+            "{server} is still running; the guard stops it before the leader lock expires, unless an agent starts by then"
+        ),
+        Some(Exemption::NotStartedByAnAgent) => left_writable("it was not stopped, because no agent started it"),
+        Some(Exemption::Root) => left_writable("it was not stopped, because this agent runs as root"),
+        Some(Exemption::NotConfigured) => {
+            left_writable("it was not stopped, because the configuration does not name it")
+        }
+        None => {
+            tracing::warn!("stopping {server}: the agent is exiting, and the leader lock will expire");
+            if let Err(error) = primary.stop().await {
+                left_writable(&format!("it could not be stopped ({error})"));
+            }
+        }
+    }
+}
+
+fn exemption(primary: &RunningPrimary, data_dir: &Path, known: Option<Exemption>, exit: Exit) -> Option<Exemption> {
+    if let Some(pid) = data_dirs::patroni_of(data_dir) {
+        return Some(Exemption::Patroni(pid));
+    }
+    if guard::is_armed_for(data_dir, primary.pid()) {
+        // After a failure, the operator has the rest of the lease to correct the mistake without a failover.
+        return match exit {
+            Exit::Failure => Some(Exemption::Guarded),
+            Exit::Requested => known,
+        };
+    }
+    known
+        .or((!primary.was_started_by_an_agent()).then_some(Exemption::NotStartedByAnAgent))
+        .or(rustix::process::geteuid().is_root().then_some(Exemption::Root))
+}
