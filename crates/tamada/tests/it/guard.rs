@@ -32,7 +32,7 @@ fn pair_with(kind: Kind, extra: &str) -> (Town, usize, usize) {
     (town, leader, 1 - leader)
 }
 
-fn wait_for_standing(town: &Town, at: usize, standing: &str) {
+pub fn wait_for_standing(town: &Town, at: usize, standing: &str) {
     wait("the status page says how the guard stands", || (town.status(at)?["guard"] == standing).then_some(()));
 }
 
@@ -48,7 +48,7 @@ fn guards(town: &Town, at: usize) -> Vec<u32> {
     processes::all().filter(is_guard).collect()
 }
 
-fn wait_for_guard(town: &Town, at: usize, besides: Option<u32>) -> u32 {
+pub fn wait_for_guard(town: &Town, at: usize, besides: Option<u32>) -> u32 {
     wait("one guard is on duty", || match guards(town, at)[..] {
         [guard] if Some(guard) != besides => Some(guard),
         _ => None,
@@ -56,7 +56,7 @@ fn wait_for_guard(town: &Town, at: usize, besides: Option<u32>) -> u32 {
 }
 
 /// The page that a guard reads.
-fn page_of(guard: u32) -> PathBuf {
+pub fn page_of(guard: u32) -> PathBuf {
     fs::read_link(format!("/proc/{guard}/fd/0")).expect("it is its standard input")
 }
 
