@@ -9,6 +9,8 @@ pub enum Failure {
     Usage(String),
     /// `Error: <message>`.
     Command(String),
+    /// The action failed, and standard output already says why.
+    Reported,
     /// A question was interrupted, or nobody is there to answer.
     Aborted,
 }
@@ -21,7 +23,7 @@ impl Failure {
     pub fn exit_code(&self) -> u8 {
         match self {
             Failure::Usage(_) => 2,
-            Failure::Command(_) | Failure::Aborted => 1,
+            Failure::Command(_) | Failure::Reported | Failure::Aborted => 1,
         }
     }
 
@@ -29,6 +31,7 @@ impl Failure {
         match self {
             Failure::Usage(text) => console.complain(text),
             Failure::Command(message) => console.complain(&format!("Error: {message}")),
+            Failure::Reported => {}
             Failure::Aborted => console.complain("Aborted!"),
         }
     }

@@ -1,7 +1,6 @@
-//! What members answered to an action, told one line each (ctl.md 4).
+//! The results of one action on several members.
 //!
-//! An answer of any status is told and the command goes on. A member that gives none is told too, the others still get
-//! their request, and the command ends with exit code 1: a script must notice.
+//! Each failure is printed when it happens. The command exits 1 if the action failed on any member.
 
 use tamada_api::client::{CallError, Heard};
 use tamada_model::MemberName;
@@ -15,6 +14,7 @@ pub struct Outcomes {
     /// As failures call it: `restart`.
     action: &'static str,
     silent: Vec<MemberName>,
+    failed: bool,
 }
 
 /// Why there is no answer to a request that was to change something.
@@ -27,7 +27,7 @@ pub fn unheard(error: CallError) -> String {
 
 impl Outcomes {
     pub fn of(action: &'static str) -> Self {
-        Self { action, silent: Vec::new() }
+        Self { action, silent: Vec::new(), failed: false }
     }
 
     /// The answer, unless there is none.
@@ -52,10 +52,34 @@ impl Outcomes {
         console.say(format_args!("Failed: {action} for member {name}, status code={status}, ({body})"));
     }
 
-    pub fn end(self) -> Result<(), Failure> {
-        if self.silent.is_empty() {
-            return Ok(());
+    /// Prints the member's error response and counts it as a failure.
+    pub fn fail(&mut self, console: &mut Console, name: &MemberName, response: &Heard) {
+        self.say_failed(console, name, response);
+        self.mark_failed();
+    }
+
+    /// Counts a failure that the caller has printed.
+    pub fn mark_failed(&mut self) {
+        self.failed = true;
+    }
+
+    pub fn any_failed(&self) -> bool {
+        self.failed || !self.silent.is_empty()
+    }
+
+    /// `unknown` has the names on the command line that the action could not be applied to.
+    pub fn end(self, unknown: &[MemberName]) -> Result<(), Failure> {
+        let mut problems = Vec::new();
+        if !self.silent.is_empty() {
+            problems.push(format!("No answer to {} from members {}", self.action, listed(&self.silent)));
         }
-        Err(Failure::Command(format!("No answer to {} from members {}", self.action, listed(&self.silent))))
+        if !unknown.is_empty() {
+            problems.push(format!("Could not {} {}: no such member", self.action, listed(unknown)));
+        }
+        match problems.as_slice() {
+            [] if self.failed => Err(Failure::Reported),
+            [] => Ok(()),
+            _ => Err(Failure::Command(problems.join(". "))),
+        }
     }
 }

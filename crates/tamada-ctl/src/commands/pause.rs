@@ -85,6 +85,7 @@ async fn tell(tool: &mut Tool, given: &Given, named: &NamedCluster, turn: Turn, 
         (status, body) => {
             let verb = turn.verb();
             tool.console.say(format_args!("Failed: {verb} cluster management status code={status}, ({body})"));
+            return Err(Failure::Reported);
         }
     }
     Ok(())
@@ -101,22 +102,21 @@ async fn wait_for_all(tool: &mut Tool, before: &NamedCluster, turn: Turn) -> Res
     tool.console.flush();
     let loop_wait = loop_wait(before);
     let deadline = Deadline::after(Duration::from_secs(loop_wait) + POLL_PAUSE);
-    let slow = loop {
-        let now = tool.read_again(before).await?;
-        let behind = behind(before, &now, turn);
-        if behind.is_empty() || deadline.left() < POLL_PAUSE {
-            // A member whose key never changed meanwhile is gone rather than slow.
-            break behind.into_iter().filter(|name| changed(before, &now, name)).collect::<Vec<_>>();
+    loop {
+        let expired = deadline.left().is_zero();
+        let behind = behind(before, &tool.read_again(before).await?, turn);
+        if behind.is_empty() {
+            succeed(tool, turn);
+            return Ok(());
         }
-        sleep(POLL_PAUSE).await;
-    };
-    if slow.is_empty() {
-        succeed(tool, turn);
-    } else {
-        let slow = listed(&slow);
-        tool.console.say(format_args!("{slow} members didn't recognized pause state after {loop_wait} seconds"));
+        // A member whose key does not change may be dead, but it may also hang and still act on the old state.
+        if expired {
+            let behind = listed(&behind);
+            tool.console.say(format_args!("{behind} members didn't recognized pause state after {loop_wait} seconds"));
+            return Err(Failure::Reported);
+        }
+        sleep(POLL_PAUSE.min(deadline.left())).await;
     }
-    Ok(())
 }
 
 /// Members of before that do not show the new state yet.
@@ -124,8 +124,4 @@ fn behind(before: &NamedCluster, now: &NamedCluster, turn: Turn) -> Vec<MemberNa
     let was_there = |name| before.cluster.members.get(name).is_some_and(|member| member.api_url.is_some());
     let members = now.cluster.members.iter().filter(|(name, member)| was_there(*name) && member.pause != turn.pauses());
     members.map(|(name, _)| name.clone()).collect()
-}
-
-fn changed(before: &NamedCluster, now: &NamedCluster, name: &MemberName) -> bool {
-    before.cluster.members.get(name) != now.cluster.members.get(name)
 }

@@ -1,11 +1,12 @@
 //! `reinit`: replicas throw their data away and copy it anew (ctl.md 4.3).
 
+mod wait;
+
 use std::time::Duration;
 
 use hyper::Method;
-use serde_json::{Value, json};
-use tamada_model::{MemberName, State};
-use tokio::time::sleep;
+use serde_json::json;
+use tamada_model::MemberName;
 
 use crate::cli::{FORCE, FROM_LEADER, Given, WAIT};
 use crate::console::Consent;
@@ -18,33 +19,33 @@ use crate::tool::{Request, Tool};
 
 /// The member starts the copy and answers; with force it cancels what runs first.
 const PATIENCE: Duration = Duration::from_secs(60);
-const POLL_PAUSE: Duration = Duration::from_secs(2);
-const POLL_PATIENCE: Duration = Duration::from_secs(5);
-/// A member that does not answer this often in a row is not waited for any longer. A copy itself may take days.
-const SILENT_POLLS_MAX: u32 = 30;
 
 pub async fn run(tool: &mut Tool, given: &Given) -> Result<(), Failure> {
-    let Chosen { named, members } = choose(tool, given, Wanted::Replica, "replica").await?;
+    let Chosen { named, members, unknown } = choose(tool, given, Wanted::Replica, "replica").await?;
     let chosen = match given.arguments(1) {
-        [] if given.flag(&FORCE) => Vec::new(),
+        [] if given.flag(&FORCE) => return Err(Failure::command("Name the members to reinitialize")),
         [] => vec![ask_member(tool, members).await?],
         _ => members,
     };
-    if !chosen.is_empty() {
-        let question = format!("Are you sure you want to reinitialize members {}?", listed(&chosen));
-        selection::confirm(tool, given, &question, "Aborted reinitialize").await?;
-    }
+    let question = format!("Are you sure you want to reinitialize members {}?", listed(&chosen));
+    selection::confirm(tool, given, &question, "Aborted reinitialize").await?;
     let mut outcomes = Outcomes::of("reinitialize");
     let mut started = Vec::new();
     for name in &chosen {
+        let member = selection::record(&named.cluster, name)?;
+        let watched = if given.flag(&WAIT) { Some(wait::Watched::new(tool, name, member).await) } else { None };
         if reinitialize(tool, given, &named, name, &mut outcomes).await? == Begun::Yes {
-            started.push(name.clone());
+            started.extend(watched);
         }
     }
-    if given.flag(&WAIT) {
-        wait_for(tool, &named, started).await?;
+    let named_leader =
+        named.cluster.leader_name().filter(|leader| given.arguments(1).iter().any(|name| name == leader.as_str()));
+    if let Some(leader) = named_leader {
+        tool.console.say(format_args!("Failed: reinitialize for member {leader}, it is the leader"));
+        outcomes.mark_failed();
     }
-    outcomes.end()
+    wait::until_finished(tool, &named, started, &mut outcomes).await?;
+    outcomes.end(&unknown)
 }
 
 async fn ask_member(tool: &mut Tool, replicas: Vec<MemberName>) -> Result<MemberName, Failure> {
@@ -82,52 +83,13 @@ async fn reinitialize(
         }
         outcomes.say_failed(&mut tool.console, name, &heard);
         if given.flag(&FORCE) || !heard.text().ends_with(" already in progress") {
-            return Ok(Begun::No);
+            break;
         }
         match tool.console.confirm("Do you want to cancel it and reinitialize anyway?").await? {
             Consent::Given => force = true,
-            Consent::Refused => return Ok(Begun::No),
+            Consent::Refused => break,
         }
     }
-}
-
-/// Asks the members until none is copying any more.
-async fn wait_for(tool: &mut Tool, named: &NamedCluster, mut copying: Vec<MemberName>) -> Result<(), Failure> {
-    let mut silent_polls = 0;
-    let mut told = 0;
-    while let Some(name) = copying.first().cloned() {
-        if told != copying.len() {
-            tool.console.say(format_args!("Waiting for reinitialize to complete on: {}", listed(&copying)));
-            tool.console.flush();
-            told = copying.len();
-        }
-        sleep(POLL_PAUSE).await;
-        let mut ended = None;
-        for name in &copying {
-            match state(tool, named, name).await? {
-                Some(state) if state != State::CreatingReplica.text() => {
-                    ended = Some(name.clone());
-                    break;
-                }
-                Some(_) => silent_polls = 0,
-                None => silent_polls += 1,
-            }
-        }
-        if let Some(ended) = ended {
-            tool.console.say(format_args!("Reinitialize is completed on: {ended}"));
-            copying.retain(|name| *name != ended);
-            silent_polls = 0;
-        } else if silent_polls > SILENT_POLLS_MAX {
-            return Err(Failure::Command(format!("Member {name} does not answer any more, gave up waiting for it")));
-        }
-    }
-    Ok(())
-}
-
-/// `None`: no usable answer.
-async fn state(tool: &Tool, named: &NamedCluster, name: &MemberName) -> Result<Option<String>, Failure> {
-    let request = Request { method: Method::GET, path: "/patroni", body: None, within: POLL_PATIENCE };
-    let answer = tool.call(selection::record(&named.cluster, name)?, request).await;
-    let status: Option<Value> = answer.ok().and_then(|heard| serde_json::from_slice(&heard.body).ok());
-    Ok(status.and_then(|status| status.get("state")?.as_str().map(str::to_owned)))
+    outcomes.mark_failed();
+    Ok(Begun::No)
 }

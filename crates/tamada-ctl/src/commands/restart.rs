@@ -4,10 +4,12 @@ use std::time::Duration;
 
 use hyper::Method;
 use serde_json::{Map, Value};
+use tamada_api::client::Heard;
 use tamada_model::{MemberName, units};
 
 use crate::cli::{ANY, FORCE, Given, PENDING, PG_VERSION, SCHEDULED, TIMEOUT};
 use crate::clock::{self, When};
+use crate::console::Console;
 use crate::failure::Failure;
 use crate::members::NamedCluster;
 use crate::outcome::Outcomes;
@@ -19,15 +21,17 @@ const PATIENCE_FLUSH: Duration = Duration::from_secs(10);
 /// Stopping may take long: a checkpoint of much memory to slow disks. This comes on top of the start's own limit.
 const PATIENCE_STOP: Duration = Duration::from_secs(900);
 const START_TIMEOUT: Duration = Duration::from_secs(300);
+/// The response of a member that `--pending` or `--pg-version` excludes. It keeps running, so that is not a failure.
+const CONDITIONS_NOT_MET: &str = "restart conditions are not satisfied";
 
 pub async fn run(tool: &mut Tool, given: &Given) -> Result<(), Failure> {
-    let Chosen { named, members: mut chosen } = choose_by_role(tool, given).await?;
-    if given.flag(&ANY) {
-        chosen = pick_one(chosen);
-    }
+    let Chosen { named, members: mut chosen, unknown } = choose_by_role(tool, given).await?;
     let when = ask_when(tool, given).await?;
     if when == When::Now && given.flag(&PENDING) {
         chosen.retain(|name| named.cluster.members.get(name).is_some_and(|member| member.pending_restart));
+    }
+    if given.flag(&ANY) {
+        chosen = pick_one(chosen);
     }
     confirm(tool, given, &chosen, &when).await?;
     let version = ask_version(tool, given).await?;
@@ -35,7 +39,7 @@ pub async fn run(tool: &mut Tool, given: &Given) -> Result<(), Failure> {
         return Err(Failure::command("Can't schedule restart in the paused state"));
     }
     let body = body(given, &when, version);
-    restart_each(tool, given, &named, &chosen, &body).await
+    restart_each(tool, given, &named, &chosen, &body).await?.end(&unknown)
 }
 
 /// Any one will do, so the microseconds of the clock are chance enough.
@@ -121,32 +125,50 @@ fn body(given: &Given, when: &When, version: String) -> Value {
     Value::Object(body)
 }
 
+/// Immediate restarts stop at the first failure: its cause, such as a bad parameter, would stop the other servers too.
 async fn restart_each(
     tool: &mut Tool,
     given: &Given,
     named: &NamedCluster,
     chosen: &[MemberName],
     body: &Value,
-) -> Result<(), Failure> {
+) -> Result<Outcomes, Failure> {
+    let scheduled = body.get("schedule").is_some();
     let mut outcomes = Outcomes::of("restart");
-    for name in chosen {
+    for (position, name) in chosen.iter().enumerate() {
         let member = selection::record(&named.cluster, name)?;
-        if given.flag(&FORCE) && body.get("schedule").is_some() && member.scheduled_restart.is_some() {
+        if given.flag(&FORCE) && scheduled && member.scheduled_restart.is_some() {
             drop_schedule(tool, named, name).await?;
         }
         let within = patience(given, named);
         let request = Request { method: Method::POST, path: "/restart", body: Some(body), within };
         let answer = tool.call(member, request).await;
-        let Some(heard) = outcomes.note(&mut tool.console, name, answer) else { continue };
-        match heard.status {
-            200 => tool.console.say(format_args!("Success: restart on member {name}")),
-            202 => tool.console.say(format_args!("Success: restart scheduled on member {name}")),
-            409 => tool.console.say(format_args!("Failed: another restart is already scheduled on member {name}")),
-            _ => outcomes.say_failed(&mut tool.console, name, &heard),
+        if let Some(response) = outcomes.note(&mut tool.console, name, answer) {
+            report(&mut tool.console, &mut outcomes, name, &response);
         }
         tool.console.flush();
+        let remaining = &chosen[position + 1..];
+        if outcomes.any_failed() && !scheduled && !remaining.is_empty() {
+            return Err(Failure::Command(format!(
+                "Stopped because the restart of {name} failed. Members not restarted: {}",
+                listed(remaining)
+            )));
+        }
     }
-    outcomes.end()
+    Ok(outcomes)
+}
+
+fn report(console: &mut Console, outcomes: &mut Outcomes, name: &MemberName, response: &Heard) {
+    match response.status {
+        200 => console.say(format_args!("Success: restart on member {name}")),
+        202 => console.say(format_args!("Success: restart scheduled on member {name}")),
+        409 => {
+            console.say(format_args!("Failed: another restart is already scheduled on member {name}"));
+            outcomes.mark_failed();
+        }
+        503 if response.text() == CONDITIONS_NOT_MET => outcomes.say_failed(console, name, response),
+        _ => outcomes.fail(console, name, response),
+    }
 }
 
 /// A new schedule replaces the old one; only trouble is worth a line.

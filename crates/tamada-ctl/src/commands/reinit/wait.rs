@@ -1,0 +1,111 @@
+//! `reinit --wait`: polls the members until PostgreSQL runs on the new data, or the attempt has failed.
+
+use std::time::Duration;
+
+use hyper::Method;
+use serde_json::Value;
+use tamada_model::{Member, MemberName, State};
+use tokio::time::sleep;
+
+use crate::failure::Failure;
+use crate::members::NamedCluster;
+use crate::outcome::Outcomes;
+use crate::selection::{self, listed};
+use crate::tool::{Request, Tool};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+const POLL_TIMEOUT: Duration = Duration::from_secs(5);
+/// The wait ends after this many polls in a row without a response. The base backup itself may take days.
+const MAX_UNANSWERED_POLLS: u32 = 30;
+/// A member is stopped for a moment before and after the base backup, so one such poll proves no failure.
+const MAX_IDLE_POLLS: u32 = 3;
+
+/// One member that is being reinitialized.
+pub struct Watched {
+    name: MemberName,
+    /// `postmaster_start_time` before the request, if PostgreSQL was running.
+    old_start_time: Option<Value>,
+    idle_polls: u32,
+    unanswered_polls: u32,
+}
+
+enum Progress {
+    Working,
+    Completed,
+    Failed(String),
+}
+
+impl Watched {
+    /// Must be called before the request is sent.
+    pub async fn new(tool: &Tool, name: &MemberName, member: &Member) -> Self {
+        let old_start_time = status(tool, member).await.and_then(|status| start_time(&status).cloned());
+        Self { name: name.clone(), old_start_time, idle_polls: 0, unanswered_polls: 0 }
+    }
+
+    fn observe(&mut self, status: Option<&Value>) -> Progress {
+        let Some(text) = status.and_then(|status| status.get("state")?.as_str()) else {
+            self.unanswered_polls += 1;
+            if self.unanswered_polls > MAX_UNANSWERED_POLLS {
+                return Progress::Failed("it no longer responds".to_owned());
+            }
+            return Progress::Working;
+        };
+        self.unanswered_polls = 0;
+        let same_server = self.old_start_time.is_some() && status.and_then(start_time) == self.old_start_time.as_ref();
+        let is = |state: State| text == state.text();
+        if is(State::Running) && !same_server {
+            return Progress::Completed;
+        }
+        if [State::Stopping, State::CreatingReplica, State::Starting, State::Restarting].into_iter().any(is) {
+            return Progress::Working;
+        }
+        self.idle_polls += 1;
+        if self.idle_polls < MAX_IDLE_POLLS {
+            Progress::Working
+        } else if same_server {
+            Progress::Failed("PostgreSQL still runs on the old data".to_owned())
+        } else {
+            Progress::Failed(format!("its state is \"{text}\""))
+        }
+    }
+}
+
+pub async fn until_finished(
+    tool: &mut Tool,
+    named: &NamedCluster,
+    mut watched: Vec<Watched>,
+    outcomes: &mut Outcomes,
+) -> Result<(), Failure> {
+    let mut announced = 0;
+    while !watched.is_empty() {
+        if announced != watched.len() {
+            let names: Vec<MemberName> = watched.iter().map(|member| member.name.clone()).collect();
+            tool.console.say(format_args!("Waiting for reinitialize to complete on: {}", listed(&names)));
+            tool.console.flush();
+            announced = watched.len();
+        }
+        sleep(POLL_INTERVAL).await;
+        for mut member in std::mem::take(&mut watched) {
+            let name = member.name.clone();
+            let status = status(tool, selection::record(&named.cluster, &name)?).await;
+            match member.observe(status.as_ref()) {
+                Progress::Working => watched.push(member),
+                Progress::Completed => tool.console.say(format_args!("Reinitialize is completed on: {name}")),
+                Progress::Failed(reason) => {
+                    tool.console.say(format_args!("Failed: reinitialize for member {name}, {reason}; see its log"));
+                    outcomes.mark_failed();
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn status(tool: &Tool, member: &Member) -> Option<Value> {
+    let request = Request { method: Method::GET, path: "/patroni", body: None, within: POLL_TIMEOUT };
+    serde_json::from_slice(&tool.call(member, request).await.ok()?.body).ok()
+}
+
+fn start_time(status: &Value) -> Option<&Value> {
+    status.get("postmaster_start_time").filter(|time| !time.is_null())
+}
