@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# Installs what a step needs, and only what is missing: scripts/need.sh make|compiler|rust|cluster|etcd3|pip|kernel …
+# Installs what a step needs, and only what is missing: scripts/need.sh make|compiler|rust|cluster|etcd3|linters|pip|kernel …
 #
 #   make      GNU make
 #   compiler  a C compiler and linker, for the Rust crates that contain C, and OpenSSL with its headers
 #   rust      checks that Rust is there and says how to get it: not from the distribution, which is too old
 #   cluster   PostgreSQL, and the small tools of the demo and the tests
 #   etcd3     etcd, for `make demo DCS=etcd3` and the tests
+#   linters   shellcheck, and what installs Python's linters
 #   pip       Python's installer, which fetches Patroni for one test
 #   kernel    User-mode Linux, for the test of a kernel's watchdog; only where the distribution has it
 #
@@ -63,6 +64,10 @@ need() {
     rust) check_rust ;;
     etcd3) want_etcd ;;
     pip) if ! python3 -m pip --version >/dev/null 2>&1; then missing+=(python3-pip); fi ;;
+    linters)
+      want shellcheck shellcheck
+      need pip
+      ;;
     kernel) want linux.uml user-mode-linux ;;
     cluster)
       want_postgres
@@ -73,7 +78,7 @@ need() {
       want ip iproute2
       if ! [ -e /usr/share/zoneinfo/Europe/Berlin ]; then missing+=(tzdata); fi
       ;;
-    *) fail "need.sh knows make, compiler, rust, cluster, etcd3, pip and kernel, not '$1'." ;;
+    *) fail "need.sh knows make, compiler, rust, cluster, etcd3, linters, pip and kernel, not '$1'." ;;
   esac
 }
 

@@ -67,16 +67,12 @@ doc_tests() {
   return "$result"
 }
 
-# The simulator's seeds are each commit's own.
-commit=$(git rev-parse --verify --quiet HEAD 2>/dev/null || echo 0000000000)
-export TAMADA_SEEDS=${TAMADA_SEEDS:-$((16#${commit:0:10}))}
-
 say "PostgreSQL: $("$TAMADA_TEST_PG_BIN/postgres" --version), $TAMADA_TEST_PG_BIN"
-say "seeds:      $TAMADA_SEEDS and the next 1999"
 if [ -z "${TAMADA_TEST_PG17_BIN:-}" ]; then find_postgres_17; fi
 say "etcd:       $(etcd --version | head -n 1)"
 step cargo fmt --all --check
 step cargo clippy --locked --workspace --all-targets -- -D warnings
+step scripts/lint-scripts.sh
 step cargo xtask tidy
 step doc_tests
 run_tests   # last, so that its summary ends the output

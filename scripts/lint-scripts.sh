@@ -1,0 +1,38 @@
+#!/usr/bin/env bash
+# Lints the repository's scripts: shellcheck for shell, ruff for Python, and mypy for Python that is not a test.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+. scripts/lib.sh
+
+# These scripts are older than the checks, and exempt from them.
+exempt=(
+  .ci/run
+  scripts/{chaos,demo,lib,need,soak,test}.sh
+  scripts/measure/{commit-stall,common,store-outage}.py
+  crates/tamada-ctl/tests/scenes/record.py
+)
+
+shell=() python=() typed=()
+while IFS= read -r -d '' file; do
+  if [[ " ${exempt[*]} " == *" $file "* || ! -f $file ]]; then continue; fi
+  interpreter=''
+  if [ -x "$file" ]; then read -r interpreter <"$file" || true; fi
+  if [[ $file == *.py || $interpreter == '#!'*python* ]]; then
+    python+=("$file")
+    if [[ $file != */tests/* ]]; then typed+=("$file"); fi
+  elif [[ $file == *.sh || $interpreter == '#!'*sh ]]; then
+    shell+=("$file")
+  fi
+done < <(find . \( -name .git -o -name target \) -prune -o -type f -printf '%P\0')
+
+shellcheck --external-sources "${shell[@]}"
+
+if [ ${#python[@]} -gt 0 ]; then
+  linters=${CARGO_TARGET_DIR:-target}/python-linters
+  if ! [ -x "$linters/bin/mypy" ]; then python3 -m pip install --quiet --target "$linters" ruff==0.17.8 mypy==2.5.0; fi
+  "$linters/bin/ruff" check --no-cache "${python[@]}"
+  if [ ${#typed[@]} -gt 0 ]; then
+    PYTHONPATH=$linters python3 -m mypy --strict --scripts-are-modules --cache-dir "$linters/cache" "${typed[@]}"
+  fi
+fi
+say "${#shell[@]} shell and ${#python[@]} Python scripts pass."
