@@ -30,6 +30,7 @@ mod guard_identity;
 mod losses;
 mod mixed;
 mod processes;
+mod readme;
 mod refusals;
 mod slots;
 mod standby_cluster;
