@@ -10,7 +10,7 @@ use super::source::Source;
 /// Path from the root, with `/`, to text.
 pub struct Tree(BTreeMap<String, String>);
 
-const FOLDERS: [&str; 4] = ["crates", "xtask", "docs", "scripts"];
+const FOLDERS: [&str; 5] = ["crates", "xtask", "docs", "scripts", "fixtures"];
 /// A test's certificate or dump is nobody's business here.
 const KINDS: [&str; 5] = ["rs", "toml", "md", "txt", "sh"];
 

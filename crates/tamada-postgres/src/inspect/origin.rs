@@ -124,6 +124,13 @@ mod tests {
     }
 
     #[test]
+    fn the_fingerprints_of_format_1_are_read() {
+        let data_dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fixtures/format-1/agent");
+        let read: Vec<_> = noted(&data_dir).iter().map(|origin| (origin.timeline.number(), origin.checksum)).collect();
+        assert_eq!(read, [(2, 0x8409_9B64), (3, 0x29A0_7C51)]);
+    }
+
+    #[test]
     fn an_empty_place_has_no_record() {
         let mut header = [0; RECORD_HEADER];
         assert_eq!(checksum(&header, Lsn::new(0x152_D680)), None);

@@ -280,6 +280,19 @@ mod tests {
     }
 
     #[test]
+    fn the_file_of_format_1_is_read() {
+        let page = blank_page();
+        let (words, _) = include_bytes!("../../../../fixtures/format-1/agent/guard").as_chunks();
+        page.iter().zip(words).for_each(|(word, bytes)| word.store(u64::from_le_bytes(*bytes), Ordering::Relaxed));
+        let board = Board { page, boot: 11_893_081_699_907_734_122 };
+        let duty = Duty::Fence { at: instant(1_674_116_277_717), ends_at: instant(1_675_066_277_717) };
+        assert_eq!(board.kind(), Kind::Ours);
+        assert_eq!(board.order(), Some(Order { number: 100, duty, agent: Process { pid: 25, started: 126_190 } }));
+        assert_eq!(board.office(), Some(Process { pid: 89, started: 126_359 }));
+        assert_eq!(board.answer(), Answer { heard: 100, fenced: 0 });
+    }
+
+    #[test]
     fn a_writer_that_dies_half_way_leaves_the_order_before_it_in_force() {
         for cut in 0..8 {
             let (torn, whole) = (Board::of_test(), Board::of_test());

@@ -36,6 +36,7 @@ mod slots;
 mod standby_cluster;
 mod startup;
 mod store;
+mod stored_formats;
 mod synchronous;
 mod town;
 mod voters;
