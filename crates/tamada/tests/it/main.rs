@@ -39,5 +39,6 @@ mod store;
 mod stored_formats;
 mod synchronous;
 mod town;
+mod upgrade;
 mod voters;
 mod watchdog;
