@@ -39,7 +39,7 @@ pub(crate) fn local_host(listen: &str) -> String {
 }
 
 /// The first absolute directory; where nothing is configured, the one that PostgreSQL's packages were built with.
-fn socket(configured: Option<&str>, port: u16) -> Option<Host> {
+pub(crate) fn socket(configured: Option<&str>, port: u16) -> Option<Host> {
     match configured {
         Some(list) => {
             let mut directories = list.split(',').map(|directory| directory.trim().trim_matches('"'));

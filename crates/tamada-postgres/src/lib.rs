@@ -18,6 +18,7 @@ mod client;
 mod clock;
 mod configure;
 mod connect;
+mod conninfo;
 mod disk;
 mod divergence;
 mod dsn;
@@ -42,6 +43,8 @@ mod wal;
 mod words;
 
 pub use callbacks::Callback;
+pub use client::{ResultColumn, ResultSet, Session};
+pub use conninfo::{ConnInfo, ConnInfoError};
 pub use error::{PgError, SetupError};
 pub use job::{CancelToken, Cancellation, JobHand, JobProgress};
 pub use look::Look;

@@ -28,6 +28,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "tamada-config",
             "tamada-dcs",
             "tamada-raft",
+            "tamada-postgres",
             "tamada-api",
             "tamada-wire",
             "tamada-net",

@@ -6,6 +6,7 @@
 //! or was dropped half way, is out of step and must be dropped too.
 
 mod rows;
+mod session;
 mod startup;
 mod stream;
 mod tls;
@@ -19,6 +20,7 @@ use tamada_model::{PgVersion, Secret};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 pub(crate) use rows::{Row, Rows};
+pub use session::{ResultColumn, ResultSet, Session};
 pub(crate) use stream::Host;
 pub(crate) use tls::SslOptions;
 

@@ -1,0 +1,137 @@
+//! A session for the command-line tools: arbitrary SQL, with the names and types of the result's columns.
+
+use std::time::Duration;
+
+use bytes::BytesMut;
+use fallible_iterator::FallibleIterator as _;
+use postgres_protocol::message::backend::{DataRowBody, Message, RowDescriptionBody};
+use postgres_protocol::message::frontend;
+use tamada_model::{PgVersion, Secret};
+
+use super::{Client, Host, Row, Target, refusal, unreachable};
+use crate::{ConnInfo, PgError};
+
+const DEFAULT_PORT: u16 = 5432;
+/// libpq has no default limit; a command that a script runs should end.
+const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+const COPY_UNSUPPORTED: &str = "COPY FROM STDIN and COPY TO STDOUT are not supported; use psql";
+
+pub struct Session {
+    client: Client,
+    unix_socket: bool,
+    in_transaction: bool,
+}
+
+pub struct ResultColumn {
+    pub name: String,
+    pub type_oid: u32,
+}
+
+/// The rows of one statement, in PostgreSQL's text format.
+pub struct ResultSet {
+    pub columns: Vec<ResultColumn>,
+    pub rows: Vec<Vec<Option<String>>>,
+}
+
+impl Session {
+    pub async fn connect(info: &ConnInfo) -> Result<Self, PgError> {
+        let target = target(info)?;
+        let timeout = number(info, "connect_timeout")?.filter(|seconds| *seconds > 0);
+        let timeout = timeout.map_or(DEFAULT_CONNECT_TIMEOUT, |seconds| Duration::from_secs(seconds.into()));
+        let connected = tokio::time::timeout(timeout, Client::connect(&target)).await;
+        let client = connected.unwrap_or_else(|_| Err(unreachable(&target.at(), PgError::TimedOut(timeout))))?;
+        Ok(Self { client, unix_socket: matches!(target.host, Host::Socket(_)), in_transaction: false })
+    }
+
+    pub fn server_version(&self) -> PgVersion {
+        self.client.version
+    }
+
+    pub fn uses_unix_socket(&self) -> bool {
+        self.unix_socket
+    }
+
+    /// Whether the last call of [`Self::execute`] left a transaction block open.
+    pub fn in_transaction(&self) -> bool {
+        self.in_transaction
+    }
+
+    /// Runs one or several statements without a time limit. Returns the result of the last one that returns rows.
+    pub async fn execute(&mut self, sql: &str) -> Result<Option<ResultSet>, PgError> {
+        let at = self.client.at.clone();
+        let mut request = BytesMut::new();
+        frontend::query(sql, &mut request)
+            .map_err(|error| PgError::Misconfigured(format!("the SQL text cannot be sent: {error}")))?;
+        self.client.send(&request).await?;
+        let (mut result, mut error) = (None, None);
+        loop {
+            // After a FATAL error the server closes the connection, and that error is the better explanation.
+            match self.client.receive().await.map_err(|closed| error.take().unwrap_or(closed))? {
+                Message::RowDescription(body) => {
+                    result = Some(ResultSet::new(&body).map_err(|error| unreachable(&at, error))?);
+                }
+                Message::DataRow(body) => {
+                    if let Some(result) = &mut result {
+                        result.push(&body).map_err(|error| unreachable(&at, error))?;
+                    }
+                }
+                Message::CopyInResponse(_) => {
+                    request.clear();
+                    frontend::copy_fail(COPY_UNSUPPORTED, &mut request).map_err(|error| unreachable(&at, error))?;
+                    self.client.send(&request).await?;
+                }
+                Message::CopyOutResponse(_) => error = Some(PgError::Misconfigured(COPY_UNSUPPORTED.to_owned())),
+                Message::ErrorResponse(body) => error = Some(refusal(&at, body.fields())),
+                Message::ReadyForQuery(body) => {
+                    self.in_transaction = body.status() != b'I';
+                    return error.map_or(Ok(result), Err);
+                }
+                _ => {}
+            }
+        }
+    }
+}
+
+impl ResultSet {
+    fn new(description: &RowDescriptionBody) -> std::io::Result<Self> {
+        let columns = description
+            .fields()
+            .map(|field| Ok(ResultColumn { name: field.name().to_owned(), type_oid: field.type_oid() }));
+        Ok(Self { columns: columns.collect()?, rows: Vec::new() })
+    }
+
+    fn push(&mut self, body: &DataRowBody) -> std::io::Result<()> {
+        let row = Row::read(body)?;
+        self.rows.push((0..self.columns.len()).map(|column| row.get(column).map(str::to_owned)).collect());
+        Ok(())
+    }
+}
+
+fn target(info: &ConnInfo) -> Result<Target, PgError> {
+    let port = number(info, "port")?.unwrap_or(DEFAULT_PORT);
+    let host = info.get("host").or(info.get("hostaddr")).map(Host::new);
+    let host = host.or_else(|| crate::address::socket(None, port));
+    let user = info.user();
+    let application_name = info.get("application_name").or(info.get("fallback_application_name"));
+    let mut ssl = info.security_options();
+    ssl.extend(info.get("passfile").map(|path| ("passfile".to_owned(), path.to_owned())));
+    Ok(Target {
+        host: host.unwrap_or_else(|| Host::new("localhost")),
+        port,
+        password: info.get("password").map(Secret::new),
+        database: info.get("dbname").unwrap_or(&user).to_owned(),
+        user,
+        application_name: application_name.unwrap_or_default().to_owned(),
+        options: info.get("options").unwrap_or_default().to_owned(),
+        replication: false,
+        limit: None,
+        ssl,
+        local: false,
+    })
+}
+
+/// The value is not quoted: in a URI with an unescaped `/`, a part of the password takes the place of the port.
+fn number(info: &ConnInfo, keyword: &str) -> Result<Option<u16>, PgError> {
+    let invalid = |_| PgError::Misconfigured(format!("connection option \"{keyword}\" is not a valid number"));
+    info.get(keyword).map(|text| text.trim().parse().map_err(invalid)).transpose()
+}
