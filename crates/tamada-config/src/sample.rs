@@ -7,19 +7,21 @@ use serde_json::{Value, json};
 use tamada_model::document::{boolean, patch};
 use tamada_model::{Document, PgMajor, PgVersion};
 
+use crate::address::authority;
 use crate::controlled;
 use crate::environment::Environment;
 use crate::path::{at, section_mut, text};
+use crate::private_file::{create_parent, write_private};
 use crate::probe::{self, Programs};
 use crate::rows::STORES;
 use crate::yaml::{Dump, dump_with};
 
 /// What only a person can fill in.
-const FILL_IN: &str = "#FIXME";
+pub(crate) const FILL_IN: &str = "#FIXME";
 
 /// The sample as text: this host's name and address, the installed PostgreSQL's habits, variables over all.
 pub fn sample(environment: &Environment) -> String {
-    let (host, address) = probe::host().unwrap_or_else(|| (FILL_IN.to_owned(), FILL_IN.to_owned()));
+    let (host, address) = this_host();
     let mut document = template(&host, &address);
     patch(&mut document, &environment.settings().document);
     let major = installed_major(&document, environment);
@@ -27,16 +29,24 @@ pub fn sample(environment: &Environment) -> String {
     written(&document)
 }
 
-/// Writes the text to the file, making its directory if need be.
+/// Writes the sample, creating its directory. With a password from the environment, only the owner can read it.
 pub fn write_sample(text: &str, file: &Path) -> io::Result<()> {
-    if let Some(directory) = file.parent().filter(|directory| !directory.as_os_str().is_empty()) {
-        std::fs::create_dir_all(directory)?;
+    // `@` marks credentials in a URL.
+    let has_password = |line: &str| line.contains("password: ") && !line.contains(FILL_IN) || line.contains('@');
+    if text.lines().any(has_password) {
+        return write_private(text, file);
     }
+    create_parent(file)?;
     std::fs::write(file, text)
 }
 
-fn template(host: &str, address: &str) -> Document {
-    let at = |port: u16| format!("{address}:{port}");
+/// The host's name and address, or placeholders.
+pub(crate) fn this_host() -> (String, String) {
+    probe::host().unwrap_or_else(|| (FILL_IN.to_owned(), FILL_IN.to_owned()))
+}
+
+pub(crate) fn template(host: &str, address: &str) -> Document {
+    let at = |port: u16| authority(address, port);
     let Value::Object(document) = json!({
         "scope": FILL_IN,
         "name": host,
@@ -63,7 +73,6 @@ fn template(host: &str, address: &str) -> Document {
             "sync_priority": 1,
             "noloadbalance": false,
             "clonefrom": true,
-            "nosync": false,
             "nostream": false,
         },
         "bootstrap": {"dcs": {
@@ -114,7 +123,7 @@ fn fit_to_version(document: &mut Document, major: Option<PgMajor>) {
 }
 
 /// In the order of importance, with comments about `bootstrap`.
-fn written(document: &Document) -> String {
+pub(crate) fn written(document: &Document) -> String {
     let mut lines = Vec::new();
     let before = ["scope", "namespace", "name", "log", "restapi", "ctl", "citus"].into_iter().chain(STORES);
     before.for_each(|name| lines.extend(block_of(document, name)));

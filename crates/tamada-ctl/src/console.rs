@@ -9,6 +9,7 @@ use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
 
 use crate::failure::Failure;
+use crate::password::HiddenInput;
 
 pub struct Console {
     out: Box<dyn Write>,
@@ -96,6 +97,22 @@ impl Console {
                 return Ok(answer);
             }
         }
+    }
+
+    /// Prompts on standard error, so that the prompt does not mix with a redirected result.
+    pub async fn ask_password(&mut self, prompt: &str) -> Result<String, Failure> {
+        let hidden = match self.answers {
+            Answers::StandardInput => Some(HiddenInput::begin()),
+            Answers::Given(_) => None,
+        };
+        let _hidden =
+            hidden.transpose().map_err(|error| Failure::Command(format!("Cannot hide the input: {error}")))?;
+        self.flush();
+        // The password can be read without the prompt.
+        let _ = write!(self.err, "{prompt}: ");
+        let password = self.answers.next().await;
+        self.complain("");
+        password.ok_or(Failure::Aborted)
     }
 
     /// An empty answer means `default`.

@@ -12,6 +12,7 @@ mod format;
 mod log;
 mod members;
 mod outcome;
+mod password;
 mod roles;
 mod selection;
 mod setup;
@@ -25,6 +26,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 pub use console::Console;
+pub use password::HiddenInput;
 pub use surroundings::Surroundings;
 
 use cli::Heard;

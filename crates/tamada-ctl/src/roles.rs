@@ -2,7 +2,8 @@
 
 use tamada_model::{Cluster, Member, MemberName, Role};
 
-use crate::cli::{Given, ROLE};
+use crate::cli::{Given, MEMBER, ROLE};
+use crate::failure::Failure;
 
 /// What `--role` may ask for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -37,6 +38,13 @@ impl Wanted {
             Wanted::Any => true,
         }
     }
+}
+
+pub fn refuse_role_with_member(given: &Given) -> Result<(), Failure> {
+    if given.flag(&ROLE) && given.flag(&MEMBER) {
+        return Err(Failure::command("--role and --member are mutually exclusive options"));
+    }
+    Ok(())
 }
 
 /// In the order of their names.

@@ -4,6 +4,7 @@
 mod alarm;
 mod claim;
 mod clock;
+mod command_line;
 mod configuration;
 mod daemon;
 mod dcs_wait;
@@ -11,6 +12,7 @@ mod desk;
 mod drive;
 mod execute;
 mod gather;
+mod generate_config;
 mod guard;
 mod init;
 mod life;
@@ -25,20 +27,13 @@ mod voter;
 mod watchdog;
 
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use tamada_config::{Environment, ListenPorts};
 
-const USAGE: &str = "\
-Usage: tamada run [CONFIG]        keep PostgreSQL available on this machine
-       tamada CONFIG              the same
-       tamada voter [CONFIG]      vote in the embedded store, without PostgreSQL
-       tamada ctl COMMAND …       see and steer clusters (also: tamadactl)
-       tamada --validate-config [-i] [-p] [CONFIG]
-       tamada --generate-sample-config [FILE]
-       tamada --version
-Without CONFIG the configuration is taken from PATRONI_* environment variables.";
+use command_line::{Action, Program, USAGE};
+use generate_config::GenerateError;
 
 fn main() -> ExitCode {
     init::slim_memory();
@@ -48,7 +43,7 @@ fn main() -> ExitCode {
     let words: Vec<OsString> = words.collect();
     match name.as_str() {
         "tamadactl" | "patronictl" => tamada_ctl::main(words, &name),
-        "patroni_raft_controller" => controller(words, &name),
+        "patroni_raft_controller" => start(Program::Voter, words, &name),
         _ => obey(words, &name),
     }
 }
@@ -62,69 +57,59 @@ fn obey(mut words: Vec<OsString>, name: &str) -> ExitCode {
         }
         Some("run") => {
             words.remove(0);
-            stay(words, daemon::run)
+            start(Program::Agent, words, name)
         }
         Some("voter") => {
             words.remove(0);
-            stay(words, voter::run)
+            start(Program::Voter, words, name)
         }
         // Started by the agent, and for nobody else.
         Some("guard") => {
             words.remove(0);
             guard::run(words)
         }
-        Some("--version" | "-V") => say_version(name),
-        Some("--help" | "-h") => {
+        Some(_) | None => start(Program::Agent, words, name),
+    }
+}
+
+fn start(program: Program, arguments: Vec<OsString>, name: &str) -> ExitCode {
+    match command_line::parse(program, arguments) {
+        Ok(Action::Run { config }) => {
+            signals::defer();
+            init::as_pid_1().unwrap_or_else(|| match program {
+                Program::Agent => daemon::run(config),
+                Program::Voter => voter::run(config),
+            })
+        }
+        Ok(Action::Validate { config, ports, print }) => validate(config, ports, print),
+        Ok(Action::GenerateSample { file }) => exit_code(sample(file.as_deref())),
+        Ok(Action::Generate { file, dsn }) => exit_code(generate_config::run(dsn.as_deref(), file.as_deref())),
+        Ok(Action::Help) => {
             println!("{USAGE}");
             ExitCode::SUCCESS
         }
-        Some("--validate-config") => validate(&words[1..]),
-        Some("--generate-sample-config") => sample(&words[1..]),
-        Some(option) if option.starts_with('-') => wrong_usage(&format!("unknown option {option}")),
-        Some(_) | None => stay(words, daemon::run),
+        Ok(Action::Version) => {
+            println!("{name} {}", env!("CARGO_PKG_VERSION"));
+            ExitCode::SUCCESS
+        }
+        Err(error) => {
+            eprintln!("{USAGE}\n\nError: {error}");
+            ExitCode::from(2)
+        }
     }
 }
 
-/// The original's voter: `patroni_raft_controller [--version] [CONFIG]`.
-fn controller(words: Vec<OsString>, name: &str) -> ExitCode {
-    match words.first().and_then(|word| word.to_str()) {
-        Some("--version" | "-V") => say_version(name),
-        Some(_) | None => stay(words, voter::run),
+fn exit_code(outcome: Result<(), GenerateError>) -> ExitCode {
+    match outcome {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("{error}");
+            ExitCode::FAILURE
+        }
     }
 }
 
-fn say_version(name: &str) -> ExitCode {
-    println!("{name} {}", env!("CARGO_PKG_VERSION"));
-    ExitCode::SUCCESS
-}
-
-fn wrong_usage(problem: &str) -> ExitCode {
-    eprintln!("{USAGE}\n\nError: {problem}");
-    ExitCode::from(2)
-}
-
-/// Runs what stays until it is told to end, with one configuration at the most.
-fn stay(words: Vec<OsString>, run: fn(Option<PathBuf>) -> ExitCode) -> ExitCode {
-    if words.iter().any(|word| word == "--help" || word == "-h") {
-        println!("{USAGE}");
-        return ExitCode::SUCCESS;
-    }
-    if let Some(option) = words.iter().find(|word| word.to_string_lossy().starts_with('-')) {
-        return wrong_usage(&format!("unknown option {}", option.to_string_lossy()));
-    }
-    if words.len() > 1 {
-        return wrong_usage("one configuration file or directory at the most");
-    }
-    signals::defer();
-    if let Some(status) = init::as_pid_1() {
-        return status;
-    }
-    run(words.into_iter().next().map(PathBuf::from))
-}
-
-fn validate(words: &[OsString]) -> ExitCode {
-    let has = |flags: [&str; 2]| words.iter().any(|word| flags.iter().any(|flag| word == flag));
-    let file = words.iter().find(|word| !word.to_string_lossy().starts_with('-')).map(PathBuf::from);
+fn validate(file: Option<PathBuf>, ports: ListenPorts, print: bool) -> ExitCode {
     let (environment, _) = Environment::take_from_process();
     let local = match tamada_config::load(file.as_deref(), environment) {
         Ok(local) => local,
@@ -133,30 +118,23 @@ fn validate(words: &[OsString]) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let ports = if has(["-i", "--ignore-listen-port"]) { ListenPorts::MayBeTaken } else { ListenPorts::MustBeFree };
     let problems = tamada_config::validate(&local, ports);
     if !problems.is_empty() {
         eprintln!("{}", problems.join("\n"));
         return ExitCode::FAILURE;
     }
-    if has(["-p", "--print"]) {
+    if print {
         print!("{}", local.to_yaml());
     }
     ExitCode::SUCCESS
 }
 
-fn sample(words: &[OsString]) -> ExitCode {
+fn sample(file: Option<&Path>) -> Result<(), GenerateError> {
     let (environment, _) = Environment::take_from_process();
     let text = tamada_config::sample(&environment);
-    let Some(file) = words.first().map(PathBuf::from) else {
+    let Some(path) = file else {
         print!("{text}");
-        return ExitCode::SUCCESS;
+        return Ok(());
     };
-    match tamada_config::write_sample(&text, &file) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("{}: {error}", file.display());
-            ExitCode::FAILURE
-        }
-    }
+    tamada_config::write_sample(&text, path).map_err(|source| GenerateError::Write { path: path.to_owned(), source })
 }

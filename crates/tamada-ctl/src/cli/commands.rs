@@ -59,6 +59,14 @@ pub const RESTORE_COMMAND: OptionSpec =
 pub const PRIMARY_SLOT_NAME: OptionSpec =
     option(&["--primary-slot-name"], Takes::Text, "Replication slot to use there; it must exist");
 
+pub const COMMAND: OptionSpec = option(&["--command", "-c"], Takes::Text, "Run this SQL");
+pub const FILE: OptionSpec = option(&["--file", "-f"], Takes::Text, "Run the SQL in this file; - is standard input");
+pub const QUERY_FORMAT: OptionSpec = option(&["--format"], Takes::Text, "Print as tsv (default), pretty, json or yaml");
+pub const DELIMITER: OptionSpec = option(&["--delimiter"], Takes::Text, "Column separator for tsv; default: tab");
+pub const USERNAME: OptionSpec = option(&["-U", "--username"], Takes::Text, "Connect as this database user");
+pub const PASSWORD: OptionSpec = option(&["--password"], Takes::Nothing, "Prompt for the password");
+pub const DBNAME: OptionSpec = option(&["-d", "--dbname"], Takes::Text, "Connect to this database");
+
 const fn argument(name: &'static str, many: Many) -> ArgumentSpec {
     ArgumentSpec { name, many, takes: Takes::Text }
 }
@@ -88,6 +96,27 @@ pub const STORE: CommandSpec = CommandSpec {
     about: "See and change the embedded store",
     arguments: &[argument("COMMAND", Many::One), argument("ARGS", Many::Any)],
     options: &[&HELP],
+};
+
+pub const QUERY: CommandSpec = CommandSpec {
+    name: "query",
+    about: "Run SQL on a member, by default on the leader",
+    arguments: &[A_CLUSTER],
+    options: &[
+        &GROUP,
+        &QUERY_FORMAT,
+        &FILE,
+        &PASSWORD,
+        &USERNAME,
+        &WATCH_TWO,
+        &WATCH,
+        &ROLE,
+        &MEMBER,
+        &DELIMITER,
+        &COMMAND,
+        &DBNAME,
+        &HELP,
+    ],
 };
 
 /// All but `store` are the original's too.
@@ -146,6 +175,7 @@ pub const COMMANDS: &[CommandSpec] = &[
         arguments: &[A_CLUSTER],
         options: &[&FORCE, &HELP],
     },
+    QUERY,
     CommandSpec {
         name: "reinit",
         about: "Throw a replica's data away and copy it anew",

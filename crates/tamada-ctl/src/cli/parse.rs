@@ -127,6 +127,11 @@ pub fn subcommand(prog: &str, command: &'static CommandSpec, words: &[String]) -
     Ok(Heard::Said(Given { options, arguments }))
 }
 
+/// The usage error for an option value that the command itself found unusable.
+pub fn invalid_value(prog: &str, command: &'static CommandSpec, option: &OptionSpec, reason: &str) -> Failure {
+    Line { prog, command }.mistake(&format!("Invalid value for {}: {reason}", option.hint()))
+}
+
 /// May options come behind arguments?
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Interspersed {
@@ -234,7 +239,7 @@ impl Line<'_> {
                     None => Ok(Value::Set),
                     Some(text) => convert(option.takes, text),
                 };
-                let wrong = |reason| self.mistake(&format!("Invalid value for {}: {reason}", option.hint()));
+                let wrong = |reason: String| invalid_value(self.prog, self.command, option, &reason);
                 Ok((option.id(), value.map_err(wrong)?))
             })
             .collect()

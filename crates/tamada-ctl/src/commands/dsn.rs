@@ -10,9 +10,7 @@ use crate::tool::Tool;
 pub async fn run(tool: &mut Tool, given: &Given) -> Result<(), Failure> {
     let wanted = Wanted::given(given);
     let name = given.text(&MEMBER).map(MemberName::new);
-    if wanted.is_some() && name.is_some() {
-        return Err(Failure::command("--role and --member are mutually exclusive options"));
-    }
+    roles::refuse_role_with_member(given)?;
     let group = tool.group(given)?;
     let scope = tool.scope(given.argument(0))?;
     let cluster = tool.read(&scope, group).await?.cluster;

@@ -8,6 +8,7 @@ mod handover;
 mod history;
 mod list;
 mod pause;
+mod query;
 mod reinit;
 mod reload;
 mod remove;
@@ -32,6 +33,7 @@ pub async fn run(tool: &mut Tool, command: &CommandSpec, given: &Given) -> Resul
         "list" => list::list(tool, given).await,
         "pause" => pause::run(tool, given, pause::Turn::Pause).await,
         "promote-cluster" => cluster_role::promote(tool, given).await,
+        "query" => query::run(tool, given).await,
         "reinit" => reinit::run(tool, given).await,
         "reload" => reload::run(tool, given).await,
         "remove" => remove::run(tool, given).await,

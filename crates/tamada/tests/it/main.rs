@@ -20,6 +20,7 @@ macro_rules! over_each_store {
 }
 
 mod chaos;
+mod command_line;
 mod embedded;
 mod everyday;
 mod failsafe;

@@ -1,0 +1,175 @@
+//! Parses the command lines of the agent and the voter. Options may come in any order, as in Patroni.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use clap::error::{ContextKind, ErrorKind};
+use clap::{Arg, ArgAction, ArgGroup, Command, value_parser};
+use tamada_config::ListenPorts;
+
+pub const USAGE: &str = "\
+Usage: tamada run [CONFIG]        keep PostgreSQL available on this machine
+       tamada CONFIG              the same
+       tamada voter [CONFIG]      vote in the embedded store, without PostgreSQL
+       tamada ctl COMMAND …       see and steer clusters (also: tamadactl)
+       tamada --validate-config [-i] [-p] [CONFIG]
+       tamada --generate-sample-config [FILE]
+       tamada --generate-config [--dsn DSN] [FILE]
+       tamada --version
+Without CONFIG the configuration is taken from PATRONI_* environment variables.";
+
+const VALIDATE: &str = "validate-config";
+const SAMPLE: &str = "generate-sample-config";
+const GENERATE: &str = "generate-config";
+const IGNORE_PORT: &str = "ignore-listen-port";
+const PRINT: &str = "print";
+const DSN: &str = "dsn";
+const FILE: &str = "file";
+const MODE: &str = "mode";
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Program {
+    Agent,
+    Voter,
+}
+
+#[derive(PartialEq, Eq, Debug)]
+pub enum Action {
+    Run { config: Option<PathBuf> },
+    Validate { config: Option<PathBuf>, ports: ListenPorts, print: bool },
+    GenerateSample { file: Option<PathBuf> },
+    Generate { file: Option<PathBuf>, dsn: Option<String> },
+    Help,
+    Version,
+}
+
+#[derive(PartialEq, Eq, Debug, thiserror::Error)]
+pub enum UsageError {
+    #[error("unknown option {0}")]
+    UnknownOption(String),
+    #[error("one configuration file or directory at the most")]
+    ExtraArgument,
+    #[error("--{VALIDATE}, --{SAMPLE} and --{GENERATE} exclude each other")]
+    SeveralModes,
+    #[error("--{option} can be used only with --{mode}")]
+    NeedsMode { option: &'static str, mode: &'static str },
+    #[error("{0}")]
+    Other(String),
+}
+
+pub fn parse(program: Program, arguments: Vec<OsString>) -> Result<Action, UsageError> {
+    let matches = match grammar(program).try_get_matches_from(arguments) {
+        Ok(matches) => matches,
+        Err(error) => return classify(&error),
+    };
+    let file = matches.get_one::<OsString>(FILE).map(PathBuf::from);
+    if file.as_ref().is_some_and(|file| file.as_os_str() == "-") {
+        return Err(UsageError::UnknownOption("-".to_owned()));
+    }
+    if program == Program::Voter {
+        return Ok(Action::Run { config: file });
+    }
+    let dsn = matches.get_one::<String>(DSN).cloned();
+    if matches.get_flag(VALIDATE) {
+        let ports = if matches.get_flag(IGNORE_PORT) { ListenPorts::MayBeTaken } else { ListenPorts::MustBeFree };
+        return Ok(Action::Validate { config: file, ports, print: matches.get_flag(PRINT) });
+    }
+    if matches.get_flag(SAMPLE) {
+        return Ok(Action::GenerateSample { file });
+    }
+    if matches.get_flag(GENERATE) {
+        return Ok(Action::Generate { file, dsn });
+    }
+    // An operator who forgot the mode wanted a check or a file, so the agent must not start.
+    if let Some(option) = [IGNORE_PORT, PRINT].into_iter().find(|option| matches.get_flag(option)) {
+        return Err(UsageError::NeedsMode { option, mode: VALIDATE });
+    }
+    if dsn.is_some() {
+        return Err(UsageError::NeedsMode { option: DSN, mode: GENERATE });
+    }
+    Ok(Action::Run { config: file })
+}
+
+fn grammar(program: Program) -> Command {
+    let flag = |name: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue);
+    let common = Command::new("tamada")
+        .no_binary_name(true)
+        .infer_long_args(true)
+        .args_override_self(true)
+        .version(env!("CARGO_PKG_VERSION"))
+        .disable_help_flag(true)
+        .arg(flag("help").short('h').action(ArgAction::Help))
+        .arg(Arg::new(FILE).value_parser(value_parser!(OsString)));
+    match program {
+        Program::Voter => common,
+        Program::Agent => common
+            .args([VALIDATE, SAMPLE, GENERATE].map(|mode| flag(mode).group(MODE)))
+            .group(ArgGroup::new(MODE))
+            .args([flag(IGNORE_PORT).short('i'), flag(PRINT).short('p'), Arg::new(DSN).long(DSN)]),
+    }
+}
+
+/// An extra argument is not quoted: it may be the password in a connection string that lacks its quotes.
+fn classify(error: &clap::Error) -> Result<Action, UsageError> {
+    let argument = error.get(ContextKind::InvalidArg).map(ToString::to_string).unwrap_or_default();
+    match error.kind() {
+        ErrorKind::DisplayHelp => Ok(Action::Help),
+        ErrorKind::DisplayVersion => Ok(Action::Version),
+        ErrorKind::UnknownArgument if argument.starts_with('-') => Err(UsageError::UnknownOption(argument)),
+        ErrorKind::UnknownArgument => Err(UsageError::ExtraArgument),
+        ErrorKind::ArgumentConflict => Err(UsageError::SeveralModes),
+        _ => {
+            let text = error.to_string();
+            Err(UsageError::Other(text.lines().next().unwrap_or_default().trim_start_matches("error: ").to_owned()))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parsed(program: Program, line: &str) -> Result<Action, UsageError> {
+        parse(program, line.split_whitespace().map(OsString::from).collect())
+    }
+
+    #[test]
+    fn options_may_come_in_any_order() {
+        for line in [
+            "--validate-config -i -p c.yml",
+            "c.yml --validate-config -ip",
+            "-pi c.yml --validate-config -i",
+            "--print --validate --ignore-listen-port -- c.yml",
+        ] {
+            let expected =
+                Action::Validate { config: Some("c.yml".into()), ports: ListenPorts::MayBeTaken, print: true };
+            assert_eq!(parsed(Program::Agent, line), Ok(expected), "{line}");
+        }
+        for line in ["--generate-config --dsn port=1 c.yml", "c.yml --dsn=port=1 --generate-config"] {
+            let expected = Action::Generate { file: Some("c.yml".into()), dsn: Some("port=1".to_owned()) };
+            assert_eq!(parsed(Program::Agent, line), Ok(expected), "{line}");
+        }
+        for program in [Program::Agent, Program::Voter] {
+            assert_eq!(parsed(program, "c.yml --version"), Ok(Action::Version));
+            assert_eq!(parsed(program, "-V"), Ok(Action::Version));
+            assert_eq!(parsed(program, "c.yml -h"), Ok(Action::Help));
+            assert_eq!(parsed(program, ""), Ok(Action::Run { config: None }));
+        }
+    }
+
+    #[test]
+    fn mistakes_never_start_the_agent() {
+        for (line, expected) in [
+            ("c.yml --bogus", "unknown option --bogus"),
+            ("--validate-config a.yml b.yml", "one configuration file"),
+            ("--validate-config --generate-config", "exclude each other"),
+            ("c.yml -i", "--ignore-listen-port can be used only with --validate-config"),
+            ("c.yml --dsn=port=1", "--dsn can be used only with --generate-config"),
+            ("--generate-config --dsn", "a value is required"),
+        ] {
+            let message = parsed(Program::Agent, line).unwrap_err().to_string();
+            assert!(message.contains(expected), "{line}: {message}");
+        }
+        assert!(parsed(Program::Voter, "c.yml --validate-config").is_err());
+    }
+}
