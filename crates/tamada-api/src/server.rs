@@ -18,6 +18,7 @@ mod query;
 mod route;
 mod rules;
 mod switchover;
+mod tls;
 
 use std::net::SocketAddr;
 use std::sync::{Arc, RwLock};
@@ -35,6 +36,7 @@ use answer::DateHeader;
 use connection::Connections;
 use pages::StatusCache;
 use rules::Rules;
+use tls::Tls;
 
 /// How long to wait before trying again to get a socket or a file descriptor: long enough not to burn the processor,
 /// short enough that nobody waits for it.
@@ -78,6 +80,7 @@ pub async fn serve_on<D: Desk>(listener: Listener, mut config: watch::Receiver<A
 struct Server<D> {
     desk: D,
     rules: RwLock<Arc<Rules>>,
+    tls: Tls,
     connections: Arc<Connections>,
     status: StatusCache,
     date: DateHeader,
@@ -88,6 +91,7 @@ impl<D: Desk> Server<D> {
         Self {
             desk,
             rules: RwLock::new(Arc::new(Rules::new(config))),
+            tls: Tls::new(config),
             connections: Arc::new(Connections::default()),
             status: StatusCache::default(),
             date: DateHeader::default(),
@@ -106,9 +110,7 @@ impl<D: Desk> Server<D> {
     /// Host names in the allowlist are looked up once per configuration, beside the service: until then, and if they
     /// are unknown, nobody comes in by them.
     fn follow(self: Arc<Self>, config: &RestApiConfig) {
-        if listen::wants_tls(config) {
-            warn!("restapi.certfile is set, but this version can not serve TLS: going on without");
-        }
+        self.tls.configure(config);
         let rules = Arc::new(Rules::new(config));
         self.set_rules(rules.clone());
         if rules.has_host_names() {

@@ -5,7 +5,6 @@
 //! the files it touches the machine only in `probe`, for `--validate-config`, and in `directory`.
 
 mod accept;
-mod address;
 mod check;
 mod complaint;
 mod controlled;
@@ -25,6 +24,8 @@ mod sample;
 pub mod timing;
 mod validate;
 pub mod yaml;
+
+use tamada_net::address;
 
 pub use check::{Checked, CtlChecked, VoterChecked, check, check_for_ctl, check_for_voter, store_of_url};
 pub use complaint::{Complaint, LoadFailure, Place, lines};

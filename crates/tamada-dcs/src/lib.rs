@@ -5,19 +5,18 @@ mod bell;
 pub mod clock;
 #[cfg(feature = "conformance")]
 pub mod conformance;
-pub mod dns;
 pub mod embedded;
 pub mod etcd;
-pub mod names;
 mod ours;
 pub mod port;
-mod text;
-pub mod tls;
+mod tls;
 pub mod tree;
 
 use std::sync::Arc;
 
 use tamada_model::{StoreConfig, StoreScope};
+use tamada_net::text;
+pub use tamada_net::{dns, names};
 
 pub use port::{Answer, Freshness, Renewal, Store, StoreError, Written};
 

@@ -1,34 +1,15 @@
-//! TLS towards a store, with the certificates of the configuration.
+//! The TLS options of the etcd client.
 
-use std::sync::Arc;
+use tamada_model::Etcd3Config;
+use tamada_net::tls::{ClientOptions, Identity, Roots};
 
-use rustls::pki_types::ServerName;
-use tamada_model::TlsFiles;
-use tamada_raft::link::tls;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
-
-use crate::text::chain;
-
-/// How we speak TLS; cheap to clone.
-#[derive(Clone)]
-pub struct Tls(TlsConnector);
-
-impl Tls {
-    /// Reads the files; blocks. `protocol` is what we will speak inside. The error is a sentence for the operator.
-    pub fn load(files: &TlsFiles, protocol: &'static str) -> Result<Self, String> {
-        let TlsFiles { cert, key, ca } = files.clone();
-        let mut config = tls::client_config(&tls::TlsFiles { cert, key, ca })?;
-        config.alpn_protocols = vec![protocol.as_bytes().to_vec()];
-        Ok(Self(TlsConnector::from(Arc::new(config))))
-    }
-
-    pub async fn wrap<S>(&self, host: &str, stream: S) -> Result<TlsStream<S>, String>
-    where
-        S: AsyncRead + AsyncWrite + Unpin,
-    {
-        let name = ServerName::try_from(host.to_owned()).map_err(|e| format!("{host}: {e}"))?;
-        self.0.connect(name, stream).await.map_err(|e| format!("TLS: {}", chain(&e)))
+/// `protocol` is the application protocol to negotiate.
+pub fn options(config: &Etcd3Config, protocol: &'static str) -> ClientOptions {
+    let password = config.key_password.as_ref().map(|password| password.expose().to_owned());
+    ClientOptions {
+        roots: config.tls.ca.clone().map_or(Roots::System, Roots::File),
+        identity: config.tls.cert.clone().map(|cert| Identity { cert, key: config.tls.key.clone(), password }),
+        alpn: Some(protocol),
+        ..ClientOptions::default()
     }
 }

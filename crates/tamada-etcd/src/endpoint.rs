@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tamada_raft::Client;
 use tamada_raft::link::TlsFiles;
-use tokio::net::{TcpListener, TcpStream, lookup_host};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use tracing::{info, warn};
@@ -77,20 +77,8 @@ impl Drop for EtcdEndpoint {
 
 /// On the first of the host's addresses that can be had.
 async fn listen(address: &str) -> Result<TcpListener, String> {
-    let (host, port) = address.rsplit_once(':').ok_or("not an address with a port")?;
-    let port: u16 = port.parse().map_err(|_| "not an address with a port")?;
-    let bound = match host {
-        // One socket for both kinds of addresses, where the host has both.
-        "" | "*" => match TcpListener::bind(("::", port)).await {
-            Ok(listener) => Ok(listener),
-            Err(_) => TcpListener::bind(("0.0.0.0", port)).await,
-        },
-        host => {
-            let host = host.trim_start_matches('[').trim_end_matches(']');
-            let found: Vec<_> = lookup_host((host, port)).await.map_err(|e| e.to_string())?.collect();
-            TcpListener::bind(&found[..]).await
-        }
-    };
+    let candidates = tamada_net::address::resolve_listen(address).await.map_err(|e| e.to_string())?;
+    let bound = TcpListener::bind(&candidates[..]).await;
     bound.map_err(|e| match e.kind() {
         std::io::ErrorKind::AddrInUse => "another program is using this port; stop it or change raft.etcd_addr".into(),
         _ => e.to_string(),

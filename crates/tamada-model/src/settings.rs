@@ -365,6 +365,8 @@ pub struct Etcd3Config {
     pub username: Option<String>,
     pub password: Option<Secret>,
     pub tls: TlsFiles,
+    /// For an encrypted `tls.key`.
+    pub key_password: Option<Secret>,
 }
 
 /// Where to find etcd, in the order of precedence of configuration.md 3.3.

@@ -1,3 +1,16 @@
 //! Networking that several crates share: TLS, certificate reload, addresses, DNS and the HTTP(S) client.
 
+pub mod address;
+pub mod clock;
+pub mod dns;
+pub mod http;
+pub mod names;
+pub mod text;
 pub mod tls;
+
+use tokio::io::{AsyncRead, AsyncWrite};
+
+/// A byte stream, with or without TLS.
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}

@@ -1,12 +1,14 @@
 //! TLS on the system's OpenSSL, so that every certificate that libpq or Patroni accepts works here too.
 //!
-//! OpenSSL is initialised by the first [`TlsClient::load`] or [`TlsServer::load`]; a process without TLS never runs it.
+//! OpenSSL is loaded by the first [`TlsClient::load`] or [`TlsServer::load`]; a process without TLS never runs it.
 
 mod cert_reload;
 mod client;
 mod context;
 mod error;
 mod host_name;
+#[cfg(lazy_openssl)]
+mod library;
 mod server;
 mod stream;
 

@@ -9,6 +9,8 @@ use tamada_config::{Checked, Complaint, Environment, LoadFailure, Local};
 use tamada_core::Setup;
 use tamada_model::{Document, Stamp, Stamped, document};
 
+use crate::tls_files;
+
 const CACHE_FILE: &str = "patroni.dynamic.json";
 
 pub struct Configuration {
@@ -25,6 +27,8 @@ pub enum Unusable {
     Unloadable(#[from] LoadFailure),
     #[error("{}", tamada_config::lines(.0))]
     Wrong(Vec<Complaint>),
+    #[error("{0}")]
+    Tls(#[from] tamada_api::tls::UnusableTls),
 }
 
 /// What a new configuration means for those who use it.
@@ -41,6 +45,7 @@ impl Configuration {
         let (environment, _) = Environment::take_from_process();
         let local = tamada_config::load(path, environment)?;
         let checked = tamada_config::check(&local, None).map_err(Unusable::Wrong)?;
+        tls_files::check(&checked, None)?;
         let dynamic = checked.bootstrap_dcs.clone();
         let mut configuration = Self { local, dynamic, judged: None, checked };
         if let Some(cached) = read_cache(&configuration.checked.postgres.data_dir) {
@@ -107,6 +112,12 @@ impl Configuration {
             Ok(checked) if checked.postgres.data_dir != self.checked.postgres.data_dir => {
                 tracing::error!(
                     "the configuration was not reloaded: changing postgresql.data_dir needs an agent restart"
+                );
+                Change::Nothing
+            }
+            Ok(checked) if let Err(error) = tls_files::check(&checked, Some(&self.checked)) => {
+                tracing::error!(
+                    "Exception when reloading local configuration: {error}; the previous one stays in force"
                 );
                 Change::Nothing
             }

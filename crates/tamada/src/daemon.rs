@@ -106,7 +106,7 @@ async fn prepare(
         configuration.follow_store(config);
     }
     let checked = configuration.checked();
-    let client = Client::new(&checked.ctl);
+    let client = Client::for_agent(&checked.ctl);
     refuse_namesake(&cluster, configuration, &client).await?;
     dcs.store.set_times(checked.settings.store_times());
     // The last thing that can fail, before the first that touches anything.

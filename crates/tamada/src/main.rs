@@ -22,6 +22,7 @@ mod orphan;
 mod real_path;
 mod signals;
 mod store;
+mod tls_files;
 mod unsupervised;
 mod voter;
 mod watchdog;

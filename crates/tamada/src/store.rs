@@ -165,11 +165,11 @@ impl Endpoint {
 /// Where clients on other hosts find it: at the address where it listens, or, if that is every address of this host, at
 /// the host under which the other voters know us.
 fn advertised(raft: &RaftConfig, address: &str) -> Option<String> {
-    let (host, port) = address.rsplit_once(':')?;
+    let (host, Some(port)) = tamada_net::address::split(address) else { return None };
     if !["*", "0.0.0.0", "[::]"].contains(&host) {
         return Some(address.to_owned());
     }
-    let (our_host, _) = raft.voter.as_ref()?.self_addr.rsplit_once(':')?;
+    let (our_host, _) = tamada_net::address::split(&raft.voter.as_ref()?.self_addr);
     Some(format!("{our_host}:{port}"))
 }
 

@@ -87,6 +87,10 @@ fn manifest(name: &str, path: &str, text: &str, allowed: &[&str]) -> Vec<Complai
     if manifest.name.as_deref() != Some(name) {
         complaints.push(Complaint::about(path, format!("the package is not named as its folder, {name}")));
     }
+    if name != "tamada-net" && text.lines().any(|line| line.contains("openssl") && !line.starts_with('#')) {
+        complaints
+            .push(Complaint::about(path, "only tamada-net may depend on OpenSSL: it loads it before the first call"));
+    }
     for (used, line) in manifest.ours {
         // A crate may name itself among its dev-dependencies, to switch on features for its tests.
         if used != name && !allowed.contains(&used.as_str()) {

@@ -1,6 +1,6 @@
 //! Who may change something (rest-api.md 1.2). Reading is free for all.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use hyper::HeaderMap;
@@ -16,20 +16,31 @@ use super::rules::Rules;
 /// Members' host names are looked up for every request; a name server that does not answer means "not a member".
 const LOOK_UP_WITHIN: Duration = Duration::from_secs(2);
 
-/// The address, the certificate (with TLS, later), the password: the first that fails answers.
+/// The client of a connection.
+#[derive(Clone, Copy)]
+pub(super) struct Peer {
+    pub address: SocketAddr,
+    /// It presented a certificate, which the TLS handshake verified.
+    pub has_certificate: bool,
+}
+
+/// The address, the certificate, the password: the first that fails answers.
 ///
 /// A member that asks whether it may lead on may come from another address than its `api_url` has, and is let in unless
 /// addresses are listed. Where they are, known members need not be (in the original they do).
 pub(super) async fn check(
     rules: &Rules,
     report: &Report,
-    peer: IpAddr,
+    peer: Peer,
     headers: &HeaderMap,
     change: Change,
 ) -> Result<(), Answer> {
     let is_looked_at = if change == Change::Failsafe { rules.lists_addresses() } else { rules.has_allowlist() };
-    if is_looked_at && !rules.allows(peer) && !is_member(rules, report, peer).await {
+    if is_looked_at && !rules.allows(peer.address.ip()) && !is_member(rules, report, peer.address.ip()).await {
         return Err(Answer::text(StatusCode::FORBIDDEN, "Access is denied"));
+    }
+    if rules.requires_certificate() && !peer.has_certificate {
+        return Err(Answer::text(StatusCode::FORBIDDEN, "client certificate required"));
     }
     check_password(rules, headers)
 }
@@ -101,13 +112,19 @@ impl From<IpAddr> for Net {
 }
 
 impl Net {
-    /// `10.0.0.0/8`, `10.0.0.1`, `fd00::/8`; `None` for a host name.
+    /// `10.0.0.0/8`, `10.0.0.0/255.0.0.0`, `10.0.0.1`, `fd00::/8`; `None` for a host name.
     pub fn parse(text: &str) -> Option<Self> {
         let text = text.trim();
         let (address, prefix) = text.split_once('/').map_or((text, None), |(address, prefix)| (address, Some(prefix)));
         let address: IpAddr = address.parse().ok()?;
         let longest = if address.is_ipv4() { 32 } else { 128 };
-        let prefix = prefix.map_or(Some(longest), |prefix| prefix.parse().ok().filter(|bits| *bits <= longest))?;
+        let prefix = prefix.map_or(Some(longest), |prefix| {
+            prefix
+                .parse()
+                .ok()
+                .or_else(|| netmask_bits(prefix).filter(|_| address.is_ipv4()))
+                .filter(|bits| *bits <= longest)
+        })?;
         Some(Self { address, prefix })
     }
 
@@ -127,6 +144,12 @@ impl Net {
     }
 }
 
+/// `255.255.0.0` is 16 bits.
+fn netmask_bits(netmask: &str) -> Option<u32> {
+    let mask = netmask.parse::<std::net::Ipv4Addr>().ok()?.to_bits();
+    (mask.leading_ones() == mask.count_ones()).then_some(mask.leading_ones())
+}
+
 fn same(a: IpAddr, b: IpAddr) -> bool {
     a.to_canonical() == b.to_canonical()
 }
@@ -141,6 +164,8 @@ mod tests {
             ("10.0.0.0/8", "10.200.3.4", true),
             ("10.0.0.0/8", "11.0.0.1", false),
             ("10.1.2.3/8", "10.200.3.4", true),
+            ("10.1.0.0/255.255.0.0", "10.1.3.4", true),
+            ("10.1.0.0/255.255.0.0", "10.2.3.4", false),
             ("0.0.0.0/0", "8.8.8.8", true),
             ("0.0.0.0/0", "::1", false),
             ("127.0.0.1", "127.0.0.1", true),
@@ -154,7 +179,7 @@ mod tests {
             let net = Net::parse(net).unwrap();
             assert_eq!(net.contains(address.parse().unwrap()), inside, "{net:?} {address}");
         }
-        for name in ["example.org", "10.0.0.0/33", "10.0.0.0/x", ""] {
+        for name in ["example.org", "10.0.0.0/33", "10.0.0.0/x", "10.0.0.0/255.0.255.0", ""] {
             assert_eq!(Net::parse(name), None, "{name}");
         }
     }

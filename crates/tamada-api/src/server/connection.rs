@@ -16,12 +16,14 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use socket2::{SockRef, TcpKeepalive};
 use tamada_model::Mono;
+use tamada_net::Stream;
 use tokio::net::TcpStream;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
-use super::{Desk, Server};
+use super::access::Peer;
+use super::{Desk, Server, tls};
 
 /// Far more than load balancers and dashboards need. A process may usually open 1024 files, and the agent must never
 /// miss one because of its clients.
@@ -51,12 +53,49 @@ pub(super) async fn converse<D: Desk>(server: Arc<Server<D>>, stream: TcpStream,
     }
 }
 
-async fn talk<D: Desk>(server: Arc<Server<D>>, stream: TcpStream, peer: SocketAddr, place: &Place) {
+async fn talk<D: Desk>(server: Arc<Server<D>>, mut stream: TcpStream, peer: SocketAddr, place: &Place) {
+    let first = async {
+        sleep(FIRST_REQUEST_WITHIN).await;
+        if place.has_asked() {
+            std::future::pending::<()>().await;
+        }
+    };
+    tokio::select! {
+        () = serve(&server, &mut stream, peer, place) => {}
+        () = first => debug!("{peer}: no request within {} seconds", FIRST_REQUEST_WITHIN.as_secs()),
+        () = place.leave.notified() => debug!("{peer}: closed to make room"),
+    }
+}
+
+/// The TLS handshake, if TLS is on, and then the requests.
+async fn serve<D: Desk>(server: &Server<D>, stream: &mut TcpStream, address: SocketAddr, place: &Place) {
+    let mut tls_changes = server.tls.subscribe();
+    let settings = tls_changes.borrow_and_update().clone();
+    let Some(settings) = settings else {
+        return serve_http(server, stream, Peer { address, has_certificate: false }, place, tls_changes).await;
+    };
+    if let Some(mut encrypted) = server.tls.accept(&settings, stream, address).await {
+        let peer = Peer { address, has_certificate: encrypted.peer_certificate().is_some() };
+        serve_http(server, &mut encrypted, peer, place, tls_changes).await;
+    }
+    tls::linger(stream).await;
+}
+
+/// A kept connection must not outlive the TLS settings that admitted it: after a change it is closed as soon as it has
+/// been served.
+async fn serve_http<D: Desk>(
+    server: &Server<D>,
+    stream: &mut dyn Stream,
+    peer: Peer,
+    place: &Place,
+    mut tls_changes: watch::Receiver<tls::Settings>,
+) {
+    let requested = Notify::new();
     let service = service_fn(|request| {
         place.begin();
-        let server = &server;
+        requested.notify_one();
         async move {
-            let response = server.answer(peer.ip(), request).await;
+            let response = server.answer(peer, request).await;
             place.end(server.desk.now().mono);
             Ok::<_, Infallible>(response)
         }
@@ -70,16 +109,21 @@ async fn talk<D: Desk>(server: Arc<Server<D>>, stream: TcpStream, peer: SocketAd
         .auto_date_header(false)
         .serve_connection(TokioIo::new(stream), service);
     let mut connection = std::pin::pin!(connection);
-    let first = async {
-        sleep(FIRST_REQUEST_WITHIN).await;
-        if place.has_asked() {
-            std::future::pending::<()>().await;
+    let outdated = async {
+        let _ = tls_changes.changed().await;
+        // A graceful shutdown would drop a connection whose first request has not arrived yet.
+        requested.notified().await;
+    };
+    let end = tokio::select! {
+        biased;
+        end = &mut connection => end,
+        () = outdated => {
+            connection.as_mut().graceful_shutdown();
+            connection.await
         }
     };
-    tokio::select! {
-        end = &mut connection => if let Err(error) = end { debug!("{peer}: {error}") },
-        () = first => debug!("{peer}: no request within {} seconds", FIRST_REQUEST_WITHIN.as_secs()),
-        () = place.leave.notified() => debug!("{peer}: closed to make room"),
+    if let Err(error) = end {
+        debug!("{}: {error}", peer.address);
     }
 }
 

@@ -1,9 +1,10 @@
 //! Getting the socket (rest-api.md 1, "Listener").
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs};
+use std::net::{Ipv6Addr, SocketAddr, TcpListener};
 
 use socket2::{Domain, Protocol, Socket, Type};
 use tamada_model::RestApiConfig;
+use tamada_net::address::listen_candidates;
 
 /// The original queues five connections and drops the rest for a second. Queueing costs nothing, so the configured
 /// number only ever makes the queue longer.
@@ -31,10 +32,7 @@ impl Listener {
         let (host, port) = &config.listen;
         let backlog = config.request_queue_size.max(BACKLOG_MIN);
         let error = |why: String| ListenError { host: host.clone(), port: *port, why };
-        if wants_tls(config) {
-            return Err(error(NO_TLS.into()));
-        }
-        let candidates = candidates(host, *port).map_err(|why| error(format!("unknown host ({why})")))?;
+        let candidates = listen_candidates(host, *port).map_err(|why| error(format!("unknown host ({why})")))?;
         let mut last = "the host has no address".to_owned();
         for address in candidates {
             match listen(address, backlog).and_then(|socket| Ok((socket.local_addr()?, socket))) {
@@ -57,21 +55,6 @@ impl Listener {
 
     pub(super) fn into_tokio(self) -> std::io::Result<tokio::net::TcpListener> {
         tokio::net::TcpListener::from_std(self.socket)
-    }
-}
-
-/// Whoever asked for TLS must not get passwords in plain text instead.
-const NO_TLS: &str = "restapi.certfile is set, but this version can not serve TLS; remove it to serve without";
-
-pub(super) fn wants_tls(config: &RestApiConfig) -> bool {
-    config.tls.cert.is_some()
-}
-
-/// All interfaces: one socket for IPv6 and IPv4 where the host has IPv6, else IPv4.
-fn candidates(host: &str, port: u16) -> std::io::Result<Vec<SocketAddr>> {
-    match host {
-        "" | "*" => Ok(vec![(Ipv6Addr::UNSPECIFIED, port).into(), (Ipv4Addr::UNSPECIFIED, port).into()]),
-        host => Ok((host.trim_start_matches('[').trim_end_matches(']'), port).to_socket_addrs()?.collect()),
     }
 }
 

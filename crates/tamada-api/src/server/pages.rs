@@ -1,6 +1,5 @@
 //! What can be read, all of it from the report (rest-api.md 3, 4, 5).
 
-use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -25,7 +24,7 @@ const FRESHEN: Duration = Duration::from_millis(500);
 
 impl<D: Desk> Server<D> {
     /// From request to response; always there is one.
-    pub(super) async fn answer(&self, peer: IpAddr, request: Request<Incoming>) -> Response<AnswerBody> {
+    pub(super) async fn answer(&self, peer: access::Peer, request: Request<Incoming>) -> Response<AnswerBody> {
         let version = request.version();
         let rules = self.rules();
         if Query::parse(request.uri().query()).get("lag").is_some() {

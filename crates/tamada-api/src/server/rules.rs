@@ -7,7 +7,7 @@ use std::time::Duration;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use hyper::header::{HeaderName, HeaderValue};
-use tamada_model::{AgentVersion, RestApiConfig, ServerTokens};
+use tamada_model::{AgentVersion, RestApiConfig, ServerTokens, VerifyClient};
 use tracing::warn;
 
 use super::access::Net;
@@ -44,7 +44,7 @@ impl Rules {
             allowed,
             host_names,
             server_header: server_header(config.server_tokens),
-            extra_headers: config.http_extra_headers.iter().filter_map(extra_header).collect(),
+            extra_headers: extra_headers(config),
         }
     }
 
@@ -73,6 +73,11 @@ impl Rules {
         self.lists_addresses() || self.config.allowlist_include_members
     }
 
+    /// Whether a request that changes something needs a client certificate.
+    pub fn requires_certificate(&self) -> bool {
+        self.config.tls.cert.is_some() && self.config.verify_client != VerifyClient::None
+    }
+
     pub fn lists_addresses(&self) -> bool {
         !self.config.allowlist.is_empty()
     }
@@ -88,11 +93,25 @@ fn server_header(tokens: ServerTokens) -> HeaderValue {
     }
 }
 
-fn extra_header((name, value): &(String, String)) -> Option<(HeaderName, HeaderValue)> {
+/// With TLS, `https_extra_headers` are added, and replace `http_extra_headers` of the same name.
+fn extra_headers(config: &RestApiConfig) -> Vec<(HeaderName, HeaderValue)> {
+    let parse = |key, headers: &[(String, String)]| -> Vec<_> {
+        headers.iter().filter_map(|header| extra_header(key, header)).collect()
+    };
+    let mut headers = parse("http_extra_headers", &config.http_extra_headers);
+    if config.tls.cert.is_some() {
+        let https = parse("https_extra_headers", &config.https_extra_headers);
+        headers.retain(|(name, _)| https.iter().all(|(other, _)| other != name));
+        headers.extend(https);
+    }
+    headers
+}
+
+fn extra_header(key: &str, (name, value): &(String, String)) -> Option<(HeaderName, HeaderValue)> {
     match (HeaderName::try_from(name), HeaderValue::try_from(value)) {
         (Ok(name), Ok(value)) => Some((name, value)),
         (Err(_), _) | (_, Err(_)) => {
-            warn!("restapi.http_extra_headers: {name} is not a valid header, ignoring it");
+            warn!("restapi.{key}: {name} is not a valid header, ignoring it");
             None
         }
     }

@@ -79,7 +79,7 @@ async fn an_error_says_whether_it_may_have_happened() {
     assert!(matches!(Client::default().get(&url, moment).await, Err(CallError::Unanswered(_))));
     drop(listener);
     assert!(matches!(Client::default().get(&url, SOON).await, Err(CallError::Unreachable(_))));
-    assert!(matches!(Client::default().get("https://h/", SOON).await, Err(CallError::Impossible(_))));
+    assert!(matches!(Client::default().get("ftp://h/", SOON).await, Err(CallError::Impossible(_))));
     let (url, _asked) = answering("").await;
     assert!(matches!(Client::default().get(&url, SOON).await, Err(CallError::Unanswered(_))));
 }

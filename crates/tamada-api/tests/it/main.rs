@@ -8,3 +8,4 @@ mod listen;
 mod orders;
 mod patience;
 mod switchover;
+mod tls;

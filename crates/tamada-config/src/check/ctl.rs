@@ -52,6 +52,7 @@ pub fn check_for_ctl(local: &Local, dcs_url: Option<&str>) -> Result<CtlChecked,
         document.extend(replaced);
     }
     let mut complaints = required::pairs(local, &document);
+    complaints.extend(super::restapi::problems(local, &document));
     complaints.extend(required::unacceptable(local, &document, is_ours));
     complaints.extend(required::store_problems(local, &document));
     if !complaints.is_empty() {
@@ -68,15 +69,14 @@ pub fn check_for_ctl(local: &Local, dcs_url: Option<&str>) -> Result<CtlChecked,
 }
 
 fn is_ours(path: &str) -> bool {
-    ["scope", "namespace", "ctl", "restapi.authentication", "restapi.cafile"].contains(&path)
+    ["scope", "namespace", "ctl", "restapi.auth", "restapi.authentication", "restapi.cafile"].contains(&path)
         || ["ctl.", "restapi.authentication.", "etcd3", "raft"].iter().any(|section| path.starts_with(section))
 }
 
 /// The `ctl` section; what it does not say comes from `restapi` (configuration.md 3.2).
 pub fn ctl(document: &Document) -> CtlConfig {
     CtlConfig {
-        authentication: basic_auth(document, "ctl.authentication")
-            .or_else(|| basic_auth(document, "restapi.authentication")),
+        authentication: basic_auth(document, "ctl").or_else(|| basic_auth(document, "restapi")),
         insecure: flag(document, "ctl.insecure"),
         tls: TlsFiles {
             cert: file(document, "ctl.certfile"),
@@ -98,13 +98,8 @@ pub fn store_of_url(url: &str) -> Result<Document, String> {
         None => (String::new(), url),
     };
     let (address, path) = rest.find('/').map_or((rest, ""), |at| rest.split_at(at));
-    let (host, port) = match address.rsplit_once(':') {
-        Some((host, port)) if !port.contains(']') => {
-            let port = if port.is_empty() { None } else { Some(port.parse().map_err(|_| bad_port(url))?) };
-            (host, port)
-        }
-        Some(_) | None => (address, None),
-    };
+    let (host, port) = crate::address::split(address);
+    let port = port.filter(|port| !port.is_empty()).map(str::parse).transpose().map_err(|_| bad_port(url))?;
     let (scheme, default_port) = scheme_of(&scheme, port)?;
     let host = match host.rsplit('@').next().unwrap_or_default() {
         "" => "localhost",

@@ -30,6 +30,7 @@ pub fn etcd3(effective: &Document) -> Etcd3Config {
             key: file(effective, "etcd3.key"),
             ca: file(effective, "etcd3.cacert"),
         },
+        key_password: secret(effective, "etcd3.key_password"),
     }
 }
 
@@ -88,9 +89,8 @@ impl Url {
         let authority = rest.split(['/', '?', '#']).next()?;
         let (user, address) =
             authority.rsplit_once('@').map_or((None, authority), |(user, address)| (Some(user), address));
-        let has_port = address.rsplit_once(':').is_some_and(|(_, port)| !port.contains(']'));
-        let (host, port) = if has_port { hosts_and_port(address, None)? } else { (address.to_owned(), DEFAULT_PORT) };
-        let host = host.trim_matches(['[', ']']).to_owned();
+        let (host, port) = hosts_and_port(address, Some(DEFAULT_PORT))?;
+        let host = crate::address::unbracket(&host).to_owned();
         let (username, password) = user.map_or((None, None), |user| match user.split_once(':') {
             Some((name, password)) => (Some(unescape(name)), Some(Secret::new(unescape(password)))),
             None => (Some(unescape(user)), None),

@@ -65,11 +65,13 @@ pub fn check(local: &Local, dynamic: Option<&Document>) -> Result<Checked, Vec<C
     let (timing, readable) = understood(dynamic, origin, local, &mut complaints, &mut adjustments);
     let effective = effective::effective(local.document(), &readable, &mut adjustments);
     complaints.extend(required::across(local, &effective));
+    complaints.extend(restapi::problems(local, &effective));
     if !complaints.is_empty() {
         return Err(complaints);
     }
     let settings = settings::settings(&readable, &effective, timing, &mut adjustments);
     let restapi = restapi::restapi(&effective);
+    adjustments.extend(restapi::warnings(&effective));
     let postgres = postgres::postgres(&effective, &settings, local.environment(), &mut adjustments);
     let me = me::me(&effective, &restapi, &postgres);
     adjustments.extend(me::contradictions(&me));

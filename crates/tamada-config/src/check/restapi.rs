@@ -1,11 +1,15 @@
 //! The `restapi` section (configuration.md 3.1).
 
 use serde_json::Value;
-use tamada_model::document::scalar_text;
-use tamada_model::{BasicAuth, Document, RestApiConfig, ServerTokens, TlsFiles, VerifyClient};
+use tamada_model::document::{scalar_text, truthy};
+use tamada_model::{BasicAuth, Document, RestApiConfig, Secret, ServerTokens, TlsFiles, VerifyClient};
 
 use crate::address::hosts_and_port;
+use crate::complaint::Complaint;
+use crate::local::Local;
 use crate::path::{at, file, flag, integer, secret, section, split_names, text};
+
+use super::required::complaint;
 
 pub fn restapi(effective: &Document) -> RestApiConfig {
     let address = |path: &str| text(effective, path).and_then(|text| hosts_and_port(&text, None));
@@ -13,7 +17,7 @@ pub fn restapi(effective: &Document) -> RestApiConfig {
     RestApiConfig {
         connect_address: address("restapi.connect_address").unwrap_or_else(|| listen.clone()),
         listen,
-        authentication: basic_auth(effective, "restapi.authentication"),
+        authentication: basic_auth(effective, "restapi"),
         allowlist: allowlist(effective),
         allowlist_include_members: flag(effective, "restapi.allowlist_include_members"),
         http_extra_headers: headers(effective, "restapi.http_extra_headers"),
@@ -32,11 +36,73 @@ pub fn restapi(effective: &Document) -> RestApiConfig {
     }
 }
 
-/// Both keys are there, or the check has complained.
-pub fn basic_auth(effective: &Document, path: &str) -> Option<BasicAuth> {
-    let username = at(effective, &format!("{path}.username")).map(scalar_text)?;
-    let password = secret(effective, &format!("{path}.password")).unwrap_or_default();
-    Some(BasicAuth { username, password })
+/// The credentials of the section `restapi` or `ctl`: `authentication`, else the older `auth: user:password`.
+/// [`problems`] and `required::pairs` have refused incomplete ones.
+pub fn basic_auth(effective: &Document, section: &str) -> Option<BasicAuth> {
+    if let Some(username) = at(effective, &format!("{section}.authentication.username")).map(scalar_text) {
+        let password = secret(effective, &format!("{section}.authentication.password")).unwrap_or_default();
+        return Some(BasicAuth { username, password });
+    }
+    let auth = text(effective, &format!("{section}.auth"))?;
+    let (username, password) = auth.split_once(':')?;
+    Some(BasicAuth { username: username.to_owned(), password: Secret::new(password) })
+}
+
+/// Credentials that are configured but unusable must not leave the API open.
+pub fn problems(local: &Local, effective: &Document) -> Vec<Complaint> {
+    let problem = |name: &str| {
+        let (auth, authentication) = (format!("{name}.auth"), format!("{name}.authentication"));
+        let username_is_null = section(effective, &authentication)
+            .is_some_and(|users| users.get("username").is_some_and(Value::is_null))
+            && at(effective, &format!("{authentication}.password")).is_some();
+        if basic_auth(effective, name).is_some() {
+            None
+        } else if username_is_null {
+            Some(complaint(local, &authentication, "has a password, but `username` is empty".to_owned()))
+        } else {
+            let problem = "is not username:password (put it in quotes if it consists of digits)";
+            text(effective, &auth).map(|_| complaint(local, &auth, problem.to_owned()))
+        }
+    };
+    ["restapi", "ctl"].into_iter().filter_map(problem).collect()
+}
+
+/// Settings of `restapi` and `ctl` that have no effect as they are combined, or that keep members apart.
+pub fn warnings(effective: &Document) -> Vec<String> {
+    let is_set = |path: &str| at(effective, path).is_some_and(truthy);
+    let verifies = verify_client(effective) != VerifyClient::None;
+    let mut warnings = Vec::new();
+    for section in ["restapi", "ctl"] {
+        if is_set(&format!("{section}.auth")) && is_set(&format!("{section}.authentication.username")) {
+            warnings.push(format!("{section}.auth is ignored, because {section}.authentication is set"));
+        }
+    }
+    let needs = [
+        ("restapi.keyfile", "restapi.certfile"),
+        ("restapi.keyfile_password", "restapi.certfile"),
+        ("restapi.ciphers", "restapi.certfile"),
+        ("restapi.https_extra_headers", "restapi.certfile"),
+        ("ctl.keyfile", "ctl.certfile"),
+        ("ctl.keyfile_password", "ctl.certfile"),
+    ];
+    let unused = needs.into_iter().filter(|(key, needed)| is_set(key) && !is_set(needed));
+    warnings.extend(unused.map(|(key, needed)| format!("{key} has no effect without {needed}")));
+    let mut warn_if = |applies: bool, warning: &str| warnings.extend(applies.then(|| warning.to_owned()));
+    let has_tls = is_set("restapi.certfile");
+    warn_if(
+        verifies && !has_tls,
+        "restapi.verify_client has no effect without restapi.certfile: the REST API accepts clients without a certificate",
+    );
+    warn_if(
+        verifies && has_tls && !is_set("restapi.cafile"),
+        "restapi.verify_client is set without restapi.cafile: no client certificate will be accepted",
+    );
+    warn_if(
+        verifies && has_tls && !is_set("ctl.certfile"),
+        "restapi.verify_client is set without ctl.certfile: members that require a client certificate will refuse \
+         this member's failsafe requests and, with verify_client: required, its queries in the leader race",
+    );
+    warnings
 }
 
 fn allowlist(effective: &Document) -> Vec<String> {

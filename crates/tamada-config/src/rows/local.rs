@@ -72,7 +72,7 @@ pub(super) const LOG: &[Row] = &[
 
 pub(super) const CTL: &[Row] = &[
     local("ctl", Kind::Section, "How we talk to the REST API of members."),
-    local("ctl.insecure", Kind::Bool, "Do not verify the certificates of members.")
+    local("ctl.insecure", Kind::Bool, "`tamadactl` verifies no certificate; with `ctl.certfile`, no host name.")
         .default("false")
         .env("PATRONI_CTL_INSECURE"),
     local("ctl.cacert", Kind::Text, "File of certificate authorities.")
@@ -81,6 +81,7 @@ pub(super) const CTL: &[Row] = &[
     local("ctl.certfile", Kind::Text, "Client certificate.").env("PATRONI_CTL_CERTFILE"),
     local("ctl.keyfile", Kind::Text, "Key of the client certificate.").env("PATRONI_CTL_KEYFILE"),
     local("ctl.keyfile_password", Kind::Secret, "Password of that key.").env("PATRONI_CTL_KEYFILE_PASSWORD"),
+    local("ctl.auth", Kind::Secret, "`username:password`; `ctl.authentication` overrides it."),
     local("ctl.authentication", Kind::Section, "Whom we claim to be; both keys or none.")
         .default("restapi.authentication"),
     local("ctl.authentication.username", Kind::Scalar, "User name.").env("PATRONI_CTL_USERNAME"),
@@ -100,6 +101,7 @@ pub(super) const RESTAPI: &[Row] = &[
         .required()
         .default("restapi.listen")
         .env("PATRONI_RESTAPI_CONNECT_ADDRESS"),
+    local("restapi.auth", Kind::Secret, "`username:password`; `restapi.authentication` overrides it."),
     local("restapi.authentication", Kind::Section, "Who may change things; both keys or none."),
     local("restapi.authentication.username", Kind::Text, "User name.").required().env("PATRONI_RESTAPI_USERNAME"),
     local("restapi.authentication.password", Kind::Secret, "Password.").required().env("PATRONI_RESTAPI_PASSWORD"),
@@ -108,7 +110,8 @@ pub(super) const RESTAPI: &[Row] = &[
         .env("PATRONI_RESTAPI_KEYFILE"),
     local("restapi.keyfile_password", Kind::Secret, "Password of that key.").env("PATRONI_RESTAPI_KEYFILE_PASSWORD"),
     local("restapi.cafile", Kind::Text, "Certificate authorities of clients.").env("PATRONI_RESTAPI_CAFILE"),
-    local("restapi.ciphers", Kind::Text, "Cipher suites that are allowed.").env("PATRONI_RESTAPI_CIPHERS"),
+    local("restapi.ciphers", Kind::Text, "Allowed cipher suites, as an OpenSSL cipher list.")
+        .env("PATRONI_RESTAPI_CIPHERS"),
     local(
         "restapi.verify_client",
         Kind::Choice(&["none", "optional", "required"], Case::Exact),

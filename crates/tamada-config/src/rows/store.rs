@@ -49,6 +49,9 @@ pub(super) const ROWS: &[Row] = &[
     local("etcd3.key", Kind::Text, "Key of the client certificate, unless it is in the same file.")
         .restart()
         .swept("PATRONI_ETCD3_KEY"),
+    local("etcd3.key_password", Kind::Secret, "Password of that key, if it is encrypted.")
+        .restart()
+        .if_section("PATRONI_ETCD3_KEY_PASSWORD"),
     local("exhibitor", Kind::Section, "Exhibitor. Not built yet.").one_of("store").restart(),
     local("kubernetes", Kind::Section, "Kubernetes objects. Not built yet.").one_of("store").restart(),
     local("raft", Kind::Section, "The embedded store: agents that vote, and need no store besides.")

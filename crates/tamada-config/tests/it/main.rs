@@ -7,6 +7,7 @@ mod files;
 mod generated;
 mod merging;
 mod raft;
+mod rest_security;
 mod scene;
 mod sections;
 mod settings;

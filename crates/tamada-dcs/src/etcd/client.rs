@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use tamada_etcd::messages::{Call, Headed, ResponseHeader, StatusRequest};
 use tamada_model::{Etcd3Config, Mono, StoreTimes};
+use tamada_net::tls::{Reloading, TlsClient};
 use tonic::Status;
 use tracing::{debug, info, warn};
 
@@ -71,6 +72,7 @@ pub struct Client {
     pub(super) myself: Weak<Client>,
     pub(super) dns: Dns,
     pub(super) names: Names,
+    tls: Reloading<TlsClient>,
     pub(super) endpoints: Mutex<Endpoints>,
     pub(super) asked: Mutex<Asked>,
     live: Mutex<Option<Live>>,
@@ -126,6 +128,7 @@ impl Client {
         let configured = configured(&config);
         Arc::new_cyclic(|myself| Self {
             login: Login::new(config.username.clone(), config.password.clone()),
+            tls: Reloading::lazy(crate::tls::options(&config, HTTP2)),
             config,
             myself: myself.clone(),
             dns: Dns::System,
@@ -403,7 +406,7 @@ impl Client {
     }
 
     async fn connect(&self, endpoint: &Endpoint, share: Deadline) -> Result<Live, String> {
-        let tls = if endpoint.https { Some(self.tls(HTTP2, share).await?) } else { None };
+        let tls = if endpoint.https { Some(super::topology::load_tls(&self.tls, share).await?) } else { None };
         let limit = Deadline::after((share.left() / 2).min(CONNECT_AT_MOST));
         let opened = limit.limit(Connection::open(endpoint, &self.names, tls.as_ref(), limit)).await;
         let connection = opened.ok_or("no connection in time")??;

@@ -1,6 +1,7 @@
 //! Nodes from SRV records (dcs-layout.md 9.1, "SRV").
 
 use serde_json::Value;
+use tamada_net::tls::TlsClient;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::endpoints::Endpoint;
@@ -8,7 +9,6 @@ use super::rpc::reach;
 use crate::clock::Deadline;
 use crate::dns::{Dns, Offer};
 use crate::names::Names;
-use crate::tls::Tls;
 
 /// Service name, and whether it names peers: these are asked for the client addresses of their members.
 const SERVICES: [(&str, Offers); 6] = [
@@ -33,7 +33,7 @@ pub struct Search<'a> {
     pub dns: &'a Dns,
     pub names: &'a Names,
     /// For peers that speak TLS.
-    pub tls: Option<&'a Tls>,
+    pub tls: Option<&'a TlsClient>,
     pub limit: Deadline,
 }
 

@@ -6,6 +6,8 @@
 
 use std::fmt;
 
+use tamada_net::address::{authority, unbracket};
+
 /// One node's client address.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Endpoint {
@@ -24,7 +26,7 @@ impl Endpoint {
             _ => return None,
         };
         let uri: http::Uri = format!("{scheme}://{rest}").parse().ok()?;
-        let host = uri.host()?.trim_start_matches('[').trim_end_matches(']').to_owned();
+        let host = unbracket(uri.host()?).to_owned();
         Some(Self { https, host, port: uri.port_u16().unwrap_or(2379) })
     }
 }
@@ -32,11 +34,7 @@ impl Endpoint {
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let scheme = if self.https { "https" } else { "http" };
-        if self.host.contains(':') {
-            write!(f, "{scheme}://[{}]:{}", self.host, self.port)
-        } else {
-            write!(f, "{scheme}://{}:{}", self.host, self.port)
-        }
+        write!(f, "{scheme}://{}", authority(&self.host, self.port))
     }
 }
 

@@ -20,7 +20,8 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use prost::Message;
 use tamada_etcd::messages::Call;
 use tamada_model::Mono;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tamada_net::Stream;
+use tamada_net::tls::TlsClient;
 use tokio::task::JoinSet;
 use tonic::body::Body;
 use tonic::metadata::{Ascii, MetadataValue};
@@ -31,7 +32,6 @@ use super::endpoints::Endpoint;
 use crate::clock::{Deadline, mono};
 use crate::names::Names;
 use crate::text::chain;
-use crate::tls::Tls;
 
 /// As TLS negotiates it.
 pub const HTTP2: &str = "h2";
@@ -68,7 +68,12 @@ pub struct Connection {
 }
 
 impl Connection {
-    pub async fn open(endpoint: &Endpoint, names: &Names, tls: Option<&Tls>, limit: Deadline) -> Result<Self, String> {
+    pub async fn open(
+        endpoint: &Endpoint,
+        names: &Names,
+        tls: Option<&TlsClient>,
+        limit: Deadline,
+    ) -> Result<Self, String> {
         let pipe = reach(endpoint, names, tls, limit).await?;
         let origin = endpoint.to_string().parse().map_err(|e| format!("not an address: {e}"))?;
         let tasks = Arc::new(Tasks::default());
@@ -157,14 +162,14 @@ pub fn is_unsent(status: &Status) -> bool {
 pub async fn reach(
     endpoint: &Endpoint,
     names: &Names,
-    tls: Option<&Tls>,
+    tls: Option<&TlsClient>,
     limit: Deadline,
-) -> Result<Box<dyn Pipe>, String> {
+) -> Result<Box<dyn Stream>, String> {
     let tcp = names.connect(&endpoint.host, endpoint.port, limit).await?;
     tcp.set_nodelay(true).map_err(|e| e.to_string())?;
     match tls {
-        Some(tls) => match limit.limit(tls.wrap(&endpoint.host, tcp)).await {
-            Some(wrapped) => Ok(Box::new(wrapped?)),
+        Some(tls) => match limit.limit(tls.connect(&endpoint.host, tcp)).await {
+            Some(wrapped) => Ok(Box::new(wrapped.map_err(|e| e.to_string())?)),
             None => Err("TLS: no answer in time".to_owned()),
         },
         None => Ok(Box::new(tcp)),
@@ -195,10 +200,6 @@ fn settings(spawner: Spawner) -> http2::Builder<Spawner> {
         .keep_alive_while_idle(false);
     builder
 }
-
-/// What HTTP/2 runs over; boxed, so that its machinery is compiled once.
-pub trait Pipe: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Pipe for T {}
 
 /// The tasks of one connection; they end with it.
 #[derive(Default)]

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use tamada_model::{Etcd3Config, StoreScope, StoreTimes};
+use tamada_net::tls::TlsClient;
 
 use super::client::Client;
 use super::lease::Lease;
 use super::rpc::HTTP2;
 use crate::StoreError;
 use crate::ours::Ours;
-use crate::tls::Tls;
+use crate::tls;
 use crate::tree::{Tree, TreeStore};
 
 /// One cluster's keys in etcd, as one member sees them.
@@ -23,7 +24,8 @@ impl Etcd {
     /// Nothing is asked yet; only the certificate files must be readable.
     pub fn open(config: &Etcd3Config, scope: StoreScope) -> Result<TreeStore<Self>, StoreError> {
         if config.https {
-            Tls::load(&config.tls, HTTP2).map_err(|why| StoreError::Refused(format!("etcd3: {why}")))?;
+            TlsClient::load(&tls::options(config, HTTP2))
+                .map_err(|why| StoreError::Refused(format!("etcd3: {why}")))?;
         }
         let client = Client::new(config.clone(), scope.times);
         Ok(TreeStore::new(Self { client, ours: Ours::new(scope), lease: Lease::default() }))

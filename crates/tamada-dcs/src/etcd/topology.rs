@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use tamada_etcd::messages::MemberListRequest;
 use tamada_model::{Mono, TlsFiles};
+use tamada_net::tls::{Reloading, TlsClient};
 use tracing::debug;
 
 use super::client::{Client, configured, locked};
 use super::discovery::Search;
 use super::endpoints::Endpoint;
 use crate::clock::{Deadline, mono};
-use crate::tls::Tls;
+use crate::tls;
 
 /// The member list is asked for anew after this many ttl (dcs-layout.md 9.1).
 const MEMBERS_EVERY_TTLS: u32 = 10;
@@ -30,6 +31,11 @@ pub struct Asked {
     srv: Option<Mono>,
 }
 
+/// The TLS configuration for a new connection. Renewed certificates need no restart.
+pub(super) async fn load_tls(tls: &Reloading<TlsClient>, share: Deadline) -> Result<TlsClient, String> {
+    share.limit(tls.get()).await.ok_or("timed out reading the certificate files")?.map_err(|e| e.to_string())
+}
+
 impl Client {
     /// Fills the row of nodes from SRV records, if these are configured. A failure is fatal only while no node is known.
     pub(super) async fn find_nodes(&self, share: Deadline) -> Result<(), String> {
@@ -40,7 +46,7 @@ impl Client {
         let limit = Deadline::after(share.left() / 2);
         let tls = match self.config.tls == TlsFiles::default() {
             true => None,
-            false => Some(self.tls(HTTP1, limit).await?),
+            false => Some(load_tls(&Reloading::lazy(tls::options(&self.config, HTTP1)), limit).await?),
         };
         let search = Search { dns: &self.dns, names: &self.names, tls: tls.as_ref(), limit };
         match search.nodes(domain, suffix.as_deref()).await {
@@ -56,13 +62,6 @@ impl Client {
                 Ok(())
             }
         }
-    }
-
-    /// Read anew each time, so that renewed certificates need no restart.
-    pub(super) async fn tls(&self, protocol: &'static str, share: Deadline) -> Result<Tls, String> {
-        let files = self.config.tls.clone();
-        let loaded = share.limit(tokio::task::spawn_blocking(move || Tls::load(&files, protocol))).await;
-        loaded.ok_or("certificate files do not answer")?.map_err(|e| e.to_string())?
     }
 
     /// In the background: it must not take time from the call that made us connect.

@@ -14,6 +14,7 @@ mod space;
 mod srv;
 mod support;
 mod tls;
+mod tls_legacy;
 mod unclear;
 mod voters;
 mod watch;

@@ -114,7 +114,7 @@ async fn both_sides_show_certificates_of_one_authority() {
     answers(good.clone()).await;
     done(open_a(&good, "tls").acquire_leader(SOON).await);
 
-    refused(&papers.config(&server, "other-ca", Some("client")), "UnknownIssuer").await;
+    refused(&papers.config(&server, "other-ca", Some("client")), "unable to get local issuer certificate").await;
     refused(&papers.config(&server, "ca", None), "https://127.0.0.1").await;
 }
 
@@ -125,7 +125,7 @@ async fn a_certificate_that_is_its_own_authority_is_believed_when_configured() {
     papers.self_signed("twin", own_authority());
     let server = papers.server("server", &[]);
     answers(papers.config(&server, "server", None)).await;
-    refused(&papers.config(&server, "twin", None), "invalid peer certificate").await;
+    refused(&papers.config(&server, "twin", None), "certificate verify failed").await;
 }
 
 #[tokio::test]
@@ -140,9 +140,9 @@ async fn its_name_and_dates_are_checked_all_the_same() {
     early.not_before = date_time_ymd(2140, 1, 1);
     early.not_after = date_time_ymd(2141, 1, 1);
     for (name, params, complaint) in [
-        ("elsewhere", elsewhere, "not valid for name"),
+        ("elsewhere", elsewhere, "does not match host name"),
         ("expired", expired, "expired"),
-        ("early", early, "not valid yet"),
+        ("early", early, "not yet valid"),
     ] {
         papers.self_signed(name, params);
         let server = papers.server(name, &[]);

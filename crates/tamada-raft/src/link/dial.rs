@@ -77,8 +77,7 @@ impl Dialer {
     }
 
     fn host(&self) -> &str {
-        let host = self.address.rsplit_once(':').map_or(self.address.as_str(), |(host, _)| host);
-        host.trim_start_matches('[').trim_end_matches(']')
+        tamada_net::address::unbracket(tamada_net::address::split(&self.address).0)
     }
 
     fn unreached(&self, why: &str) -> CallError {

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -178,14 +178,7 @@ async fn begins_with_tls(tcp: &TcpStream) -> Result<bool, Stranger> {
 
 /// All interfaces: one socket for IPv6 and IPv4 where the host has IPv6, else IPv4.
 async fn bind(address: &str) -> io::Result<TcpListener> {
-    let port = |port: &str| port.parse().map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "it has no port"));
-    let candidates: Vec<SocketAddr> = match address.rsplit_once(':') {
-        Some(("" | "*", number)) => {
-            let port: u16 = port(number)?;
-            vec![(Ipv6Addr::UNSPECIFIED, port).into(), (Ipv4Addr::UNSPECIFIED, port).into()]
-        }
-        Some(_) | None => tokio::net::lookup_host(address).await?.collect(),
-    };
+    let candidates = tamada_net::address::resolve_listen(address).await?;
     let mut last = io::Error::new(io::ErrorKind::NotFound, "its name has no address");
     for candidate in candidates {
         match bind_one(candidate) {

@@ -280,8 +280,8 @@ fn understood(result: Result<(), NotProposed>) -> Changed {
 }
 
 fn check_address(address: &str) -> Changed {
-    let port = address.rsplit_once(':').filter(|(host, _)| !host.is_empty()).map(|(_, port)| port.parse::<u16>());
-    match port {
+    let (host, port) = tamada_net::address::split(address);
+    match port.filter(|_| !host.is_empty()).map(str::parse::<u16>) {
         Some(Ok(port)) if port > 0 => Ok(()),
         Some(_) | None => Err(refused(format!("{address:?} is no address: it is written host:port"))),
     }

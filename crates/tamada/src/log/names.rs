@@ -12,7 +12,7 @@ const FAMILY: &str = "patroni";
 const NAMES: &[(&str, &[&str])] = &[
     (FAMILY, &[PROGRAM]),
     ("patroni.__main__", &["tamada.daemon", "tamada.drive"]),
-    ("patroni.api", &["tamada_api.server", "tamada.desk", "tamada.orders"]),
+    ("patroni.api", &["tamada_api.server", "tamada_net.tls", "tamada.desk", "tamada.orders"]),
     ("patroni.config", &["tamada_config", "tamada.configuration"]),
     ("patroni.daemon", &["tamada.daemon"]),
     ("patroni.dcs", &["tamada_dcs", "tamada_raft"]),

@@ -33,6 +33,7 @@ mod mixed;
 mod processes;
 mod readme;
 mod refusals;
+mod rest_tls;
 mod slots;
 mod standby_cluster;
 mod startup;

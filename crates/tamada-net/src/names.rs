@@ -8,13 +8,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tamada_model::Mono;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 
-use crate::clock::{Deadline, mono};
+use crate::clock::Deadline;
 
-/// dcs-layout.md 9.1, "DNS".
+/// How long the addresses of a name are cached, as in Patroni.
 const KEEP: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Default)]
@@ -23,8 +22,8 @@ pub struct Names(Arc<Mutex<BTreeMap<String, Known>>>);
 #[derive(Default)]
 struct Known {
     addresses: Vec<IpAddr>,
-    /// When they were found; `None`: to be asked for again.
-    found: Option<Mono>,
+    /// `None`: the name must be resolved again.
+    expires: Option<Deadline>,
     complaint: Option<String>,
     /// Closed when the look-up under way has ended.
     under_way: Option<watch::Receiver<()>>,
@@ -55,7 +54,7 @@ impl Names {
         let mut under_way = {
             let mut names = self.lock();
             let known = names.entry(host.to_owned()).or_default();
-            if known.found.is_some_and(|found| mono().since(found) < KEEP) {
+            if known.expires.is_some_and(|expires| !expires.has_passed()) {
                 return Ok(known.addresses.clone());
             }
             known.under_way.get_or_insert_with(|| self.look_up(host)).clone()
@@ -90,7 +89,7 @@ impl Names {
         known.under_way = None;
         match found {
             Ok(addresses) => {
-                *known = Known { addresses, found: Some(mono()), ..Known::default() };
+                *known = Known { addresses, expires: Some(Deadline::after(KEEP)), ..Known::default() };
                 known.addresses.dedup();
             }
             Err(why) => known.complaint = Some(why.to_string()),
@@ -100,7 +99,7 @@ impl Names {
     /// None of its addresses answered: they may have changed.
     fn doubt(&self, host: &str) {
         if let Some(known) = self.lock().get_mut(host) {
-            known.found = None;
+            known.expires = None;
         }
     }
 
@@ -120,7 +119,7 @@ mod tests {
         let names = Names::default();
         let found = names.addresses("localhost", Deadline::after(SECOND * 5)).await.unwrap();
         assert!(found.iter().all(IpAddr::is_loopback) && !found.is_empty());
-        assert!(names.lock()["localhost"].found.is_some());
+        assert!(names.lock()["localhost"].expires.is_some());
         names.doubt("localhost");
         assert_eq!(names.addresses("localhost", Deadline::after(SECOND * 5)).await.unwrap(), found);
     }

@@ -2,9 +2,12 @@
 
 use hyper::Uri;
 
+use crate::address::unbracket;
+
 /// A URL taken apart.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Address {
+    pub https: bool,
     /// Without the brackets of IPv6.
     pub host: String,
     pub port: u16,
@@ -22,14 +25,15 @@ impl Address {
         let uri: Uri = url.parse().map_err(|error| BadUrl(format!("{url}: {error}")))?;
         let default_port = match uri.scheme_str() {
             Some("http") => 80,
-            Some("https") => return Err(BadUrl(format!("{url}: https is not supported by this version"))),
-            Some(_) | None => return Err(BadUrl(format!("{url}: not an http URL"))),
+            Some("https") => 443,
+            Some(_) | None => return Err(BadUrl(format!("{url}: not an http or https URL"))),
         };
         let host = uri.host().filter(|host| !host.is_empty()).ok_or_else(|| BadUrl(format!("{url}: no host")))?;
         let port = uri.port_u16().unwrap_or(default_port);
         let path_and_query = uri.path_and_query().map_or("/", |path| path.as_str());
         Ok(Self {
-            host: host.trim_start_matches('[').trim_end_matches(']').to_owned(),
+            https: uri.scheme_str() == Some("https"),
+            host: unbracket(host).to_owned(),
             port,
             authority: format!("{host}:{port}"),
             path_and_query: path_and_query.to_owned(),
@@ -48,7 +52,9 @@ mod tests {
         assert_eq!(address.authority, "[::1]:8009");
         assert_eq!(address.path_and_query, "/patroni?a=b");
         assert_eq!(Address::parse("http://h").unwrap().path_and_query, "/");
-        for bad in ["ftp://h/", "h:8008", "/patroni", "https://h/", ""] {
+        let address = Address::parse("https://h").unwrap();
+        assert_eq!((address.https, address.port), (true, 443));
+        for bad in ["ftp://h/", "h:8008", "/patroni", ""] {
             assert!(Address::parse(bad).is_err(), "{bad}");
         }
     }

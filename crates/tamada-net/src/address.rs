@@ -1,0 +1,86 @@
+//! `host:port`, as configuration files and URLs write it.
+
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+
+/// Splits at the last colon that is not inside brackets. The host keeps its brackets, and the port is not checked.
+pub fn split(address: &str) -> (&str, Option<&str>) {
+    match address.rsplit_once(':') {
+        Some((host, port)) if !port.contains(']') => (host, Some(port)),
+        Some(_) | None => (address, None),
+    }
+}
+
+/// Removes the brackets of an IPv6 address.
+pub fn unbracket(host: &str) -> &str {
+    host.trim_matches(['[', ']'])
+}
+
+/// A host or a comma-separated list of hosts, without brackets, and the port. `None` if the port is not a number, or
+/// is missing and has no default.
+pub fn hosts_and_port(text: &str, default_port: Option<u16>) -> Option<(String, u16)> {
+    let (hosts, port) = split(text);
+    let port = port.map_or(default_port, |port| port.trim().parse().ok())?;
+    if !hosts.contains(':') {
+        return Some((hosts.to_owned(), port));
+    }
+    let bare: Vec<_> = hosts.split(',').map(|host| unbracket(host.trim())).collect();
+    Some((bare.join(","), port))
+}
+
+/// The addresses that a listener tries in turn. An empty host or `*` means all interfaces: one socket for IPv6 and
+/// IPv4 where the machine has IPv6, else IPv4. Blocks while a host name is resolved.
+pub fn listen_candidates(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+    match host {
+        "" | "*" => Ok(vec![(Ipv6Addr::UNSPECIFIED, port).into(), (Ipv4Addr::UNSPECIFIED, port).into()]),
+        host => Ok((unbracket(host), port).to_socket_addrs()?.collect()),
+    }
+}
+
+/// [`listen_candidates`] for `host:port`, without blocking.
+pub async fn resolve_listen(address: &str) -> io::Result<Vec<SocketAddr>> {
+    let no_port = || io::Error::new(io::ErrorKind::InvalidInput, "not an address with a port");
+    let (host, port) = hosts_and_port(address, None).ok_or_else(no_port)?;
+    if matches!(host.as_str(), "" | "*") {
+        return listen_candidates(&host, port);
+    }
+    Ok(tokio::net::lookup_host((unbracket(&host), port)).await?.collect())
+}
+
+/// `host:port`, with brackets where an IPv6 address needs them.
+pub fn authority(host: &str, port: u16) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_split_at_the_last_colon() {
+        type Expected = Option<(&'static str, u16)>;
+        let table: &[(&str, Option<u16>, Expected)] = &[
+            ("127.0.0.1", Some(5432), Some(("127.0.0.1", 5432))),
+            ("127.0.0.1:5400", Some(5432), Some(("127.0.0.1", 5400))),
+            ("127.0.0.1,192.168.0.101:5400", Some(5432), Some(("127.0.0.1,192.168.0.101", 5400))),
+            ("a,[fe80::1], 0:0:0:0:0:0:0:0:5400", Some(5432), Some(("a,fe80::1,0:0:0:0:0:0:0:0", 5400))),
+            ("[::1]:8008", None, Some(("::1", 8008))),
+            ("[::1]", Some(5432), Some(("::1", 5432))),
+            ("[::1]", None, None),
+            (":8008", None, Some(("", 8008))),
+            ("*:8008", None, Some(("*", 8008))),
+            ("localhost", None, None),
+            ("localhost:http", None, None),
+            ("localhost:70000", None, None),
+        ];
+        for (text, default, expected) in table {
+            assert_eq!(hosts_and_port(text, *default), expected.map(|(h, p)| (h.to_owned(), p)), "{text}");
+        }
+    }
+
+    #[test]
+    fn ipv6_gets_its_brackets_back() {
+        assert_eq!(authority("::1", 8008), "[::1]:8008");
+        assert_eq!(authority("db", 8008), "db:8008");
+    }
+}

@@ -1,0 +1,28 @@
+//! Deadlines.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// When a call must be over.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Deadline(Instant);
+
+impl Deadline {
+    pub fn after(within: Duration) -> Self {
+        Self(Instant::now() + within)
+    }
+
+    pub fn left(self) -> Duration {
+        self.0.saturating_duration_since(Instant::now())
+    }
+
+    pub fn has_passed(self) -> bool {
+        self.left().is_zero()
+    }
+
+    /// The answer, unless the deadline passes first.
+    pub async fn limit<T>(self, answer: impl Future<Output = T>) -> Option<T> {
+        tokio::time::timeout_at(self.0, answer).await.ok()
+    }
+}

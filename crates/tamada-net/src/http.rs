@@ -1,0 +1,134 @@
+//! A small HTTP(S) client: one request, one connection, one deadline.
+//!
+//! Requests are rare and memory is scarce, so there is no pool. A request ends with a response of any status, or with
+//! an error that says whether the server may have acted on it.
+
+mod url;
+
+use std::borrow::Cow;
+use std::error::Error;
+use std::io;
+use std::time::Duration;
+
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::Bytes;
+use hyper::header::{CONNECTION, HOST, USER_AGENT};
+use hyper::{HeaderMap, Method};
+use hyper_util::rt::TokioIo;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use crate::Stream;
+use crate::text::chain;
+use crate::tls::{PeerAlert, Reloading, TlsClient};
+use url::{Address, BadUrl};
+
+/// Larger responses are refused. A cluster of hundreds of members needs far less.
+const BODY_MAX: usize = 8 * 1024 * 1024;
+
+#[derive(Clone, Debug)]
+pub struct Request {
+    pub method: Method,
+    pub url: String,
+    pub headers: HeaderMap,
+    pub body: Bytes,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Response {
+    pub status: u16,
+    pub headers: HeaderMap,
+    pub body: Bytes,
+}
+
+impl Response {
+    pub fn text(&self) -> Cow<'_, str> {
+        String::from_utf8_lossy(&self.body)
+    }
+}
+
+/// Why there is no response.
+#[derive(Debug, thiserror::Error)]
+pub enum RequestError {
+    /// The URL or the TLS files are unusable. Nothing was sent, and a retry will not help.
+    #[error("{0}")]
+    Impossible(String),
+    /// The connection or the TLS handshake failed, so the server has not read the request.
+    #[error("{0}")]
+    Unreachable(String),
+    /// The request was sent, and the server may have acted on it.
+    #[error("{0}")]
+    Unanswered(String),
+}
+
+/// Sends the request and reads the whole response before `limit` has passed. `tls` is loaded for `https` URLs only.
+pub async fn send(request: Request, tls: &Reloading<TlsClient>, limit: Duration) -> Result<Response, RequestError> {
+    let mut is_sent = false;
+    timeout(limit, attempt(request, tls, &mut is_sent)).await.unwrap_or_else(|_| {
+        let why = format!("timed out after {:.1} seconds", limit.as_secs_f64());
+        Err(if is_sent { RequestError::Unanswered(why) } else { RequestError::Unreachable(why) })
+    })
+}
+
+async fn attempt(request: Request, tls: &Reloading<TlsClient>, is_sent: &mut bool) -> Result<Response, RequestError> {
+    let address = Address::parse(&request.url).map_err(|BadUrl(why)| RequestError::Impossible(why))?;
+    let mut message = hyper::Request::builder()
+        .method(request.method)
+        .uri(address.path_and_query.as_str())
+        .header(HOST, &address.authority)
+        .header(USER_AGENT, concat!("Tamada/", env!("CARGO_PKG_VERSION")))
+        .header(CONNECTION, "close")
+        .body(Full::new(request.body))
+        .map_err(impossible)?;
+    message.headers_mut().extend(request.headers);
+    let stream = connect(&address, tls).await?;
+    *is_sent = true;
+    exchange(stream, message).await.map_err(|error| match peer_alert(&*error) {
+        Some(alert) => not_sent(alert),
+        None => RequestError::Unanswered(chain(&*error)),
+    })
+}
+
+/// Connects to the first of the host's addresses that accepts. The caller's deadline covers all of them.
+async fn connect(address: &Address, tls: &Reloading<TlsClient>) -> Result<Box<dyn Stream>, RequestError> {
+    let tls = if address.https { Some(tls.get().await.map_err(impossible)?) } else { None };
+    let stream = TcpStream::connect((address.host.as_str(), address.port)).await.map_err(not_sent)?;
+    stream.set_nodelay(true).map_err(not_sent)?;
+    match tls {
+        Some(tls) => Ok(Box::new(tls.connect(&address.host, stream).await.map_err(not_sent)?)),
+        None => Ok(Box::new(stream)),
+    }
+}
+
+type AnyError = Box<dyn Error + Send + Sync>;
+
+/// The connection is driven here and closed with this future, so a timeout leaves no task behind.
+async fn exchange(stream: Box<dyn Stream>, message: hyper::Request<Full<Bytes>>) -> Result<Response, AnyError> {
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+    let mut response = std::pin::pin!(async move {
+        let (head, body) = sender.send_request(message).await?.into_parts();
+        let body = Limited::new(body, BODY_MAX).collect().await?;
+        Ok::<_, AnyError>(Response { status: head.status.as_u16(), headers: head.headers, body: body.to_bytes() })
+    });
+    let ended = tokio::select! {
+        biased;
+        ended = connection => ended,
+        response = &mut response => return response,
+    };
+    // Data that arrived before the server closed is still to be read. If the connection failed before the request was
+    // written, its own error is the one that names the cause.
+    response.await.map_err(|error| ended.err().map_or(error, AnyError::from))
+}
+
+fn peer_alert<'e>(error: &'e (dyn Error + 'static)) -> Option<&'e PeerAlert> {
+    let mut causes = std::iter::successors(Some(error), |&error| error.source());
+    causes.find_map(|cause| cause.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref())
+}
+
+fn impossible(error: impl ToString) -> RequestError {
+    RequestError::Impossible(error.to_string())
+}
+
+fn not_sent(error: impl ToString) -> RequestError {
+    RequestError::Unreachable(error.to_string())
+}
