@@ -261,6 +261,8 @@ pub enum Reason {
     LeaseDue,
     // Just promoted: others compare themselves with what was published by somebody else.
     PositionUnpublished,
+    /// The leader's WAL position or slots differ from `/status`.
+    StatusChanged,
     PromotionUnderWay,
     // Synchronous replication, before the promotion.
     PreparingForCommits,

@@ -20,6 +20,7 @@ pub fn explanation(reason: &Reason) -> String {
         Reason::PreparingForCommits => {
             "whom commits are to wait for is settled before this member leads, or they would wait for nobody".into()
         }
+        Reason::StatusChanged => "the WAL position or the slots have changed since /status was written".into(),
         Reason::PositionUnpublished => "PostgreSQL is a new primary: where it is, is published at once".into(),
         Reason::PromotionUnderWay => "promotion was begun; PostgreSQL is not writable yet".into(),
         Reason::PostgresSilent { because } => format!("PostgreSQL does not answer ({because}); promoted once it does"),

@@ -20,6 +20,9 @@ pub struct Memory {
     /// Our right to lead. Set by a successful acquire, renewal or take; cleared by release, by losing, and whenever a
     /// freshly read cluster does not name us. Stale: a second primary.
     pub lease: Option<HeldLease>,
+    /// The `asked_at` of the lease that this member gave up when it demoted itself without the DCS. The next renewal has
+    /// another `asked_at`, so the field is never cleared.
+    pub abandoned_lease: Option<Mono>,
     /// Who may take the lock, and has to be asked if we are to lead on without the store. Stale: somebody leads whom we did
     /// not ask.
     pub electors: Electors,
@@ -148,6 +151,8 @@ pub struct Memory {
     /// Copies of logical slots that have not proven themselves yet; cleared when all have, and lasted. Stale: a slot that
     /// is of use is copied late.
     pub slot_copies: Option<Copies>,
+    /// The slots that `slot_copies` counts, cleared with it. Only these wait for its backoff.
+    pub copied_slot_names: std::collections::BTreeSet<String>,
     /// Whether our data may be older than the key `sync` says. Stale: we do not lead where commits wait for standbys.
     pub caught_up: CaughtUp,
     /// Since when a promotion waits for what commits are to wait for. Cleared by the promotion, and when the lock is taken.
@@ -350,6 +355,9 @@ impl Memory {
             Mark::AtStake(at_stake) => self.at_stake.clone_from(at_stake),
             Mark::SteppingDown(mode) => {
                 self.step_down = Some(StepDown::begun(*mode));
+                if matches!(mode, StepDownMode::Offline | StepDownMode::ImmediateNoLock) {
+                    self.abandoned_lease = self.lease.map(|lease| lease.asked_at);
+                }
                 // What was started before is stopped now, and not lost.
                 self.recovering = false;
                 self.crashed = false;
@@ -404,6 +412,11 @@ impl Memory {
             Mark::CopyingSlots => self.slot_copies = Some(Copies::one_more(self.slot_copies, now.mono)),
             Mark::DropScheduledRestart => self.scheduled_restart = None,
         }
+    }
+
+    /// The lease by which this member presents itself as the leader. It ends with a demotion, before the lock expires.
+    pub fn lease_in_use(&self) -> Option<HeldLease> {
+        self.lease.filter(|lease| Some(lease.asked_at) != self.abandoned_lease)
     }
 
     pub fn lease_runs(&self, now: Mono) -> Option<HeldLease> {

@@ -17,6 +17,7 @@ pub fn sentence(reason: &Reason, me: &str) -> Option<String> {
         Reason::PromotingWithLock => "promoted self to leader because I had the session lock".into(),
         Reason::LeaseDue
         | Reason::PositionUnpublished
+        | Reason::StatusChanged
         | Reason::PreparingForCommits
         | Reason::LettingGo { .. }
         | Reason::LockIsFree

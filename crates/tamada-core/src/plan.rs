@@ -208,7 +208,7 @@ fn then(decision: &Decision) -> Then {
 
 /// The next step of synchronous replication follows from what this one has brought about; and a new role is to stand in
 /// our record, where others wait for it.
-fn moves_on(chore: &Chore) -> bool {
+pub(crate) fn moves_on(chore: &Chore) -> bool {
     match chore {
         Chore::SetSync { .. } | Chore::DeleteSync(_) | Chore::SetSyncNames(_) | Chore::FireRoleChange(_) => true,
         Chore::ClearFailover(_)

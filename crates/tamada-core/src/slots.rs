@@ -19,7 +19,7 @@ use crate::{View, upstream};
 pub use permanent::complaints;
 pub use proof::CopyProofs;
 use publish::may_advance_to;
-pub use publish::{positions, slots_of_present, status};
+pub use publish::{is_status_due, positions, slots_of_present, status};
 pub use when_to_copy::{Copies, copy, unproven};
 
 /// `None`: `/config` is missing, or there is nothing to do because slots are switched off.

@@ -40,13 +40,13 @@ pub fn report(told: &Told<'_>) -> Report {
     Report {
         name: told.setup.me.name.clone(),
         scope: told.setup.me.scope.clone(),
-        state: state(told.memory, told.seen, &told.job),
+        state: state(told.memory, told.seen, &told.job, settings.pause),
         role: told.seen.map_or(Role::Uninitialized, |seen| seen.postgres.role),
         postgres: told.seen.map(|seen| seen.postgres.clone()),
         cluster: told.cluster_seen.map(|reading| reading.cluster.clone()),
         cluster_seen_at: told.cluster_seen.map(|reading| reading.asked_at),
         dcs_last_seen: told.cluster_seen.map_or(Wall::default(), |reading| reading.told_at),
-        lease_until: told.memory.lease.map(|lease| lease.ends_at()),
+        lease_until: told.memory.lease_in_use().map(|lease| lease.ends_at()),
         ttl: settings.ttl,
         loop_wait: settings.loop_wait,
         pause: settings.pause,
@@ -127,16 +127,21 @@ fn action(job: &JobView) -> Option<String> {
 }
 
 /// The state to show: a job's own, `crashed` when PostgreSQL vanished under our eyes (ha-loop.md 4.7), else what the
-/// last job left behind.
-pub fn state(memory: &Memory, seen: Option<&Observation>, job: &JobView) -> State {
+/// last job left behind. In pause the operator manages PostgreSQL, so a server that is down is `stopped`.
+pub fn state(memory: &Memory, seen: Option<&Observation>, job: &JobView, pause: bool) -> State {
     if let JobView::Running { state: Some(state), .. } = job {
         return *state;
     }
     let Some(seen) = seen else {
         return State::Stopped;
     };
-    if memory.crashed && !seen.postgres.process.is_running() {
-        return State::Crashed;
+    if !seen.postgres.process.is_running() {
+        if pause && *job == JobView::Idle {
+            return State::Stopped;
+        }
+        if memory.crashed {
+            return State::Crashed;
+        }
     }
     match &seen.postgres.answers {
         Answers::Rejecting if seen.postgres.state == State::Running => State::Starting,
@@ -152,7 +157,7 @@ pub fn member(setup: &Setup, memory: &Memory, seen: &Observation, job: &JobView)
         conn_url: Some(me.conn_url.clone()),
         api_url: Some(me.api_url.clone()),
         proxy_url: me.proxy_url.clone(),
-        state: Some(state(memory, Some(seen), job).text().to_owned()),
+        state: Some(state(memory, Some(seen), job, setup.settings.pause).text().to_owned()),
         role: Some(facts.role),
         version: Some(AgentVersion::SPOKEN.to_owned()),
         tags: effective_tags(setup, memory),

@@ -98,6 +98,9 @@ impl Agent {
         if postgres.copied_slots.as_ref().is_some_and(|slots| *slots == CopiedSlots::default()) {
             self.memory.slot_copies.take_if(|copies| copies.next() <= now.mono);
         }
+        if self.memory.slot_copies.is_none() {
+            self.memory.copied_slot_names.clear();
+        }
         self.memory.previous_wal = self.memory.wal;
         if let Some(live) = postgres.answers.live() {
             self.memory.wal = Some(live.wal_position());
@@ -322,6 +325,9 @@ impl Agent {
     pub(super) fn learn_job_end(&mut self, job: &Job, end: &JobEnd, effects: &mut Vec<Effect>) {
         // It may have been a start, which writes the file anew.
         self.memory.sync_names_asked = None;
+        if let Job::CopySlots { slots, .. } = job {
+            self.memory.copied_slot_names.extend(slots.iter().map(|slot| slot.name.clone()));
+        }
         match job {
             Job::Bootstrap => {
                 let ok = matches!(end, JobEnd::Done | JobEnd::StillStarting);

@@ -94,10 +94,18 @@ impl Agent {
             ) => Duration::from_secs(1),
             Some(Reason::ActionInProgress { .. }) if self.memory.step_down.is_some() => Duration::from_secs(1),
             Some(_) if self.memory.sync_proof.awaits() => Duration::from_millis(200),
+            Some(Reason::Following { .. }) if self.awaits_slot_copy() => Duration::from_millis(500),
             Some(_) if self.memory.rewind.is_open() => Duration::from_secs(1),
             Some(_) => loop_wait,
         };
         moving.min(loop_wait)
+    }
+
+    /// A logical slot is to be copied as soon as this standby streams, and no event announces that.
+    fn awaits_slot_copy(&self) -> bool {
+        let Some(postgres) = self.seen.as_ref().map(|seen| &seen.postgres) else { return false };
+        let has_work = postgres.copied_slots.as_ref().is_some_and(|slots| !slots.to_copy.is_empty());
+        has_work && !self.setup.settings.pause && postgres.answers.live().is_some_and(|live| !live.is_streaming())
     }
 
     fn prepares_for_long(&self) -> bool {

@@ -423,6 +423,7 @@ fn instants(words: &mut Words<'_>, memory: &mut Memory, now: Now) -> bool {
         let count = words.number() as u32;
         assert!(words.eat("times, last"), "slots were copied `2 times, last 30 s ago`");
         memory.slot_copies = ago(words).map(|last| Copies { count, last });
+        memory.copied_slot_names.insert("cdc".to_owned());
     } else if words.eat("commits were to wait for") {
         memory.sync_names_asked = Some((SyncNames::parse(words.rest()), now.mono));
     } else if words.eat("was at") {

@@ -16,7 +16,7 @@ use super::{clues, show};
 use crate::decide::decide;
 use crate::plan::{WriteOutcome, plan};
 use crate::view::{Asked, JobView, Observation, Seen, View};
-use crate::{Beside, Consents, Fact, HeldLease, Memory, Step, Verdict, history};
+use crate::{Beside, Consents, Fact, HeldLease, Memory, Reason, Step, Verdict, history};
 
 pub struct Scene {
     pub me: Me,
@@ -295,6 +295,10 @@ impl Scene {
                     Ok(()) => {}
                     Err(unanswered) => return unanswered,
                 },
+                // A case shows the decision that follows the write of `/status`; `stories/status.txt` shows the write.
+                Step::Do(decision) if decision.because == Reason::StatusChanged => {
+                    seen.asked.renewal = Some(WriteOutcome::Done);
+                }
                 Step::Do(decision) => match (&decision.verdict, self.renewal.take()) {
                     (Verdict::Renew, Some(outcome)) => self.renewed(outcome, &mut seen.asked),
                     (_, _) => return show::decision(&decision, &plan(&decision, &view)),

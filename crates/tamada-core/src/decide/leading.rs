@@ -10,10 +10,12 @@ use crate::decision::{Chore, Decision, Fact, Note, Reason, Step, Unfit, Verdict}
 use crate::guard::{Guarding, Watcher, awaited, guarding};
 use crate::history::{self, Needed};
 use crate::memory::{CheckpointAfterPromote, Mark, Rewind, StepDownMode};
+use crate::plan::moves_on;
 use crate::plant::{Plant, is_planted};
 use crate::race::Candidacy;
 use crate::restart::InThisPass;
 use crate::switchover::{Handling, on_leader};
+use crate::upstream::leads_standby_cluster;
 use crate::view::View;
 use crate::{HeldLease, failsafe, race, restart, slots, synchronous};
 
@@ -56,9 +58,21 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
                 Some(source) => standby_leader::decide(view, cluster, source),
                 None => enforce(view, cluster, lease),
             };
-            beside(step, chores, notes)
+            publish_first(view, cluster, lease, beside(step, chores, notes))
         }
     }
+}
+
+/// A cycle with nothing urgent to do writes a changed `/status` first, and is then decided again. The write goes with a
+/// renewal, which makes it conditional on the leader lock.
+fn publish_first(view: &View<'_>, cluster: &Cluster, lease: HeldLease, step: Step) -> Step {
+    let is_routine = match &step {
+        Step::Do(decision) => decision.verdict == Verdict::Stay && !decision.chores.iter().any(moves_on),
+        Step::Ask(_) => false,
+    };
+    let publishes = view.is_primary() || leads_standby_cluster(view);
+    let is_due = || view.seen.asked.renewal.is_none() && slots::is_status_due(view, cluster, lease.asked_at);
+    if is_routine && publishes && is_due() { Decision::new(Verdict::Renew, Reason::StatusChanged).into() } else { step }
 }
 
 /// 1. b is promoted, a little behind what a published last, and dies before it publishes anything itself.

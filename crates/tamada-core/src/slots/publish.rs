@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use tamada_model::{Cluster, Lsn, Slot, Status};
+use tamada_model::{Cluster, Lsn, Mono, Slot, Status};
 
 use super::{advances, others, retains};
 use crate::View;
@@ -19,6 +19,16 @@ pub fn status(view: &View<'_>, cluster: &Cluster) -> Option<Status> {
     // What a standby leader has received may be on a later one than what it has replayed.
     let timeline = view.timeline().filter(|_| view.is_primary());
     Some(Status { optime, slots, retain_slots: retained(view, cluster), timeline, origin, ended: false })
+}
+
+/// Whether the leader has to write `/status` in this cycle, although its lease needs no renewal yet.
+///
+/// Candidates compare their lag with the published position, so it must not be older than `loop_wait`. An idle leader
+/// writes nothing, and cycles in quick succession share one write unless the set of slots has changed.
+pub fn is_status_due(view: &View<'_>, cluster: &Cluster, last_renewal: Mono) -> bool {
+    let Some(current) = status(view, cluster).filter(|current| *current != cluster.status) else { return false };
+    let same_slots = current.slots.keys().eq(cluster.status.slots.keys());
+    !same_slots || view.now.mono.since(last_renewal) >= view.settings.loop_wait / 10
 }
 
 /// With retention all of them, and our own, which is made by whoever leads next; else the permanent ones. `None`: it cannot

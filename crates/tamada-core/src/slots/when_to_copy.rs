@@ -6,7 +6,8 @@
 //! 2. It is copied again, PostgreSQL restarts again; the reason is still there.
 //! 3. Readers of this standby are thrown out in every loop, for ever.
 //!
-//! Therefore the next copy is waited for longer each time, until all have lasted for as long as that.
+//! Therefore the next copy is waited for longer each time, until all have lasted for as long as that. A slot that has not
+//! been copied yet does not wait.
 
 use std::time::Duration;
 
@@ -62,24 +63,22 @@ pub fn copy(view: &View<'_>, cluster: &Cluster, plan: &SlotPlan) -> Option<Decis
     let wanted = |slot: &&LogicalSlot| found.to_copy.contains(&slot.name);
     let slots: Vec<LogicalSlot> = plan.logical.iter().filter(wanted).cloned().collect();
     let SlotPlace::Standby { leader: Some(from), .. } = plan.place.clone() else { return None };
-    if slots.is_empty() || !may_restart(view, cluster) {
+    let has_new = slots.iter().any(|slot| !view.memory.copied_slot_names.contains(&slot.name));
+    let backs_off = !has_new && view.memory.slot_copies.is_some_and(|copies| view.now.mono < copies.next());
+    if slots.is_empty() || backs_off || !may_restart(view, cluster) {
         return None;
     }
     let names = slots.iter().map(|slot| slot.name.clone()).collect();
     let because = Reason::CopyingSlots { leader: from.name.clone(), slots: names };
-    let before = view.memory.slot_copies.filter(|copies| copies.count > 0);
+    let before = view.memory.slot_copies.filter(|copies| copies.count > 0 && !has_new);
     let warning = before.map(|copies| copies.warning(view.now.mono));
     Some(Decision::run(Job::CopySlots { from, slots }, because).mark(Mark::CopyingSlots).notes(warning))
 }
 
-/// We are in step with the leader, nobody is about to need us, and the last copy is long enough ago. A leader that goes on
+/// We are in step with the leader, and no failover is about to need us. A leader that goes on
 /// without the store could not choose another standby to wait for (ha-loop.md 17.10).
 fn may_restart(view: &View<'_>, cluster: &Cluster) -> bool {
-    is_in_step(view, cluster)
-        && !view.settings.pause
-        && cluster.failover.is_none()
-        && view.memory.promise.is_none()
-        && view.memory.slot_copies.is_none_or(|copies| copies.next() <= view.now.mono)
+    is_in_step(view, cluster) && !view.settings.pause && cluster.failover.is_none() && view.memory.promise.is_none()
 }
 
 /// For whoever is promoted with them.
