@@ -12,11 +12,13 @@ mod leader;
 mod lease;
 mod login;
 mod ops;
+mod restore;
 pub mod rpc;
 mod sort;
 mod store;
 mod topology;
 mod tries;
+mod version;
 mod watch;
 mod writes;
 

@@ -20,6 +20,8 @@ pub struct Embedded {
     newest: AtomicU64,
     /// Up to where the watch has told us everything; 0: it has to begin anew. Stale: it tells some of it again.
     pub(super) watched: AtomicU64,
+    /// Notified when the revision goes back. A watch that waits for a later revision would stay silent until then.
+    pub(super) rolled_back: tokio::sync::Notify,
 }
 
 impl Embedded {
@@ -36,6 +38,7 @@ impl Embedded {
             lease: Lease::default(),
             newest: AtomicU64::new(0),
             watched: AtomicU64::new(0),
+            rolled_back: tokio::sync::Notify::new(),
         }
     }
 
@@ -54,7 +57,7 @@ impl Embedded {
     /// The majority has spoken, so what we were told before is no more.
     pub(super) fn believe(&self, revision: Revision) {
         self.newest.store(revision, Ordering::Relaxed);
-        self.watched.store(0, Ordering::Relaxed);
+        self.rolled_back.notify_one();
     }
 }
 

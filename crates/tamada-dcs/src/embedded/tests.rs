@@ -192,3 +192,18 @@ async fn a_lease_that_ended_is_replaced() {
     done(a.acquire(soon()).await);
     assert_ne!(a.ensure_lease(soon()).await.expect("a lease"), lease);
 }
+
+#[tokio::test]
+async fn the_watch_starts_over_when_the_revision_goes_back() {
+    let scene = Scene::new();
+    let member = std::sync::Arc::new(scene.member("a"));
+    // As after a restore: the member has seen a revision that the store has not reached.
+    member.seen(1_000_000);
+    let watch = crate::bell::Bell::hang(member.clone());
+    let mut changed = watch.listen();
+    soon().limit(changed.changed()).await.expect("the watch begins").expect("it runs");
+    member.read(crate::Freshness::Linearizable, soon()).await.expect("the store answers");
+    soon().limit(changed.changed()).await.expect("the watch begins again").expect("it runs");
+    assert!(matches!(scene.member("b").acquire(soon()).await, Written::Done(_)));
+    soon().limit(changed.changed()).await.expect("the new leader is noticed").expect("it runs");
+}

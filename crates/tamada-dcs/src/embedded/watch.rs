@@ -14,6 +14,16 @@ use crate::tree::Watched;
 
 impl Watched for Embedded {
     async fn watch(&self, bell: &Ringer) {
+        tokio::select! {
+            biased;
+            () = self.rolled_back.notified() => self.watched.store(0, Ordering::Relaxed),
+            () = self.resume_watch(bell) => {}
+        }
+    }
+}
+
+impl Embedded {
+    async fn resume_watch(&self, bell: &Ringer) {
         let (told, seen) = (self.watched.load(Ordering::Relaxed), self.seen_so_far());
         // A voter that lags would tell as news what we were told before, so the beginning is not left to it.
         let known = if told == 0 { seen } else { told };
@@ -33,9 +43,7 @@ impl Watched for Embedded {
             }
         }
     }
-}
 
-impl Embedded {
     async fn listen(&self, mut watch: Watch, bell: &Ringer) {
         loop {
             match watch.next().await {

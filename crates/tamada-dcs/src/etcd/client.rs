@@ -10,19 +10,20 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use tamada_etcd::messages::{Call, Headed, ResponseHeader, StatusRequest};
+use tamada_etcd::messages::{Call, Headed, RangeRequest, ResponseHeader, StatusRequest};
 use tamada_model::{Etcd3Config, Mono, StoreTimes};
 use tamada_net::tls::{Reloading, TlsClient};
 use tonic::Status;
 use tracing::{debug, info, warn};
 
 use super::endpoints::{Endpoint, Endpoints};
-use super::guard::{Belief, Guard, Hearing, Seen, Standing, Vouched};
+use super::guard::{Belief, Guard, Hearing, Reset, Seen, Standing, Vouched};
 use super::login::Login;
 use super::rpc::{Answers, Connection, HTTP2, Token};
 use super::sort::{Sorted, sort, words};
 use super::topology::Asked;
 use super::tries::Tries;
+use super::version::VersionCheck;
 use crate::StoreError;
 use crate::clock::{Deadline, mono};
 use crate::dns::Dns;
@@ -31,6 +32,7 @@ use crate::names::Names;
 /// A living node of ours answers a connection attempt within this, or is not worth waiting for.
 const CONNECT_AT_MOST: Duration = Duration::from_secs(1);
 const LATE: &str = "no answer in time";
+const RESET: &str = "etcd was restored or replaced during the request";
 /// Who says nothing at all for so long is left, and whatever else waits for it asks elsewhere.
 const SILENCE: Duration = Duration::from_millis(800);
 /// How often a call logs in anew before it believes the refusal.
@@ -79,6 +81,9 @@ pub struct Client {
     /// Held while a connection is made: one is enough for everybody.
     connecting: tokio::sync::Mutex<()>,
     guard: Mutex<Guard>,
+    /// A key that this member may read, for checking a node.
+    probe_key: Vec<u8>,
+    version_check: VersionCheck,
     login: Login,
     times: Mutex<StoreTimes>,
 }
@@ -124,7 +129,7 @@ impl Failed {
 }
 
 impl Client {
-    pub fn new(config: Etcd3Config, times: StoreTimes) -> Arc<Self> {
+    pub fn new(config: Etcd3Config, times: StoreTimes, probe_key: Vec<u8>) -> Arc<Self> {
         let configured = configured(&config);
         Arc::new_cyclic(|myself| Self {
             login: Login::new(config.username.clone(), config.password.clone()),
@@ -138,6 +143,8 @@ impl Client {
             live: Mutex::default(),
             connecting: tokio::sync::Mutex::default(),
             guard: Mutex::default(),
+            probe_key,
+            version_check: VersionCheck::default(),
             times: Mutex::new(times),
         })
     }
@@ -153,6 +160,10 @@ impl Client {
     /// How far the store's history has come, as far as we were told.
     pub fn seen(&self) -> Seen {
         locked(&self.guard).seen()
+    }
+
+    pub fn last_reset(&self) -> Option<Reset> {
+        locked(&self.guard).last_reset()
     }
 
     /// A question whose answer is ordered by the majority.
@@ -174,12 +185,14 @@ impl Client {
         let mut tries = Tries::new(deadline);
         let mut logins = 0;
         let mut late = None;
+        let epoch = self.seen().epoch;
         loop {
+            let conflicts = locked(&self.guard).unconfirmed_conflicts();
             let Some(share) = tries.next(locked(&self.endpoints).count()) else {
                 self.leave_if_silent(late);
                 return Err(tries.end());
             };
-            match self.attempt(&request, standing, &mut late, share).await {
+            match self.attempt(&request, standing, epoch, &mut late, share).await {
                 Ok(Try::Answered(answer)) => {
                     self.leave(late);
                     return Ok(Heard { answer, maybe_before: tries.maybe_done() });
@@ -195,7 +208,10 @@ impl Client {
                 }
                 Err(Failed::Elsewhere { why, maybe_done }) => {
                     tries.failed(why, maybe_done);
-                    tries.pause().await;
+                    // After a restore the leader's lease is running out, so a conflict is confirmed without delay.
+                    if locked(&self.guard).unconfirmed_conflicts() <= conflicts {
+                        tries.pause().await;
+                    }
                 }
                 Err(Failed::WithNewToken(why)) => {
                     logins += 1;
@@ -212,29 +228,34 @@ impl Client {
         &self,
         request: &C,
         standing: Standing,
+        epoch: u64,
         late: &mut Option<Question<C::Answer>>,
         share: Deadline,
     ) -> Result<Try<C::Answer>, Failed> {
-        let Some(mut slow) = late.take() else { return self.ask(request, standing, None, share).await };
+        let Some(mut slow) = late.take() else { return self.ask(request, standing, epoch, None, share).await };
         tokio::select! {
             answer = &mut slow.answer => self.heard(&slow, standing, answer),
-            tried = self.ask(request, standing, Some(&slow.live), share) => {
+            tried = self.ask(request, standing, epoch, Some(&slow.live), share) => {
                 *late = Some(slow);
                 tried
             }
         }
     }
 
-    /// `slow`: not over this connection.
+    /// `slow`: not over this connection. A request of an earlier `epoch` is not sent: it was made for other data.
     async fn ask<C: Call>(
         &self,
         request: &C,
         standing: Standing,
+        epoch: u64,
         slow: Option<&Live>,
         share: Deadline,
     ) -> Result<Try<C::Answer>, Failed> {
         let live = self.connection(slow, share).await?;
         let token = self.token(&live, share).await?;
+        if self.seen().epoch != epoch {
+            return Err(Failed::Final(Trouble::NotSent(RESET.to_owned())));
+        }
         let (connection, request, with) = (live.connection.clone(), request.clone(), token.clone());
         let answer = Box::pin(async move { connection.call(request, with.as_ref()).await });
         let mut question = Question { live, asked: mono(), token, before: self.seen(), answer };
@@ -253,6 +274,9 @@ impl Client {
         let live = &question.live;
         let answer = answer.map_err(|status| self.failed_with(live, question.token.as_ref(), status))?;
         match self.judge(&live.endpoint, answer.header(), question.before, standing) {
+            Ok(()) if self.seen().epoch != question.before.epoch => {
+                Err(Failed::Final(Trouble::Unclear(RESET.to_owned())))
+            }
             Ok(()) => Ok(Try::Answered(answer)),
             Err(why) => Err(Failed::Elsewhere { why: self.abandon(live, &why), maybe_done: true }),
         }
@@ -333,12 +357,15 @@ impl Client {
             true => Vouched::ByConfiguration,
             false => Vouched::ByClusterOnly,
         };
-        let hearing = Hearing { before, standing, vouched, ttl: self.times().ttl, now: mono() };
+        let voters = locked(&self.endpoints).voters();
+        let hearing = Hearing { before, standing, vouched, voters, ttl: self.times().ttl, now: mono() };
         match locked(&self.guard).judge(header, hearing) {
             Belief::Believed => Ok(()),
             Belief::Disbelieved(why) => Err(format!("not believed: {why}")),
             Belief::NewHistory(why) => {
-                warn!("etcd tells another history than before ({why}); accepting it, as no node tells the old one");
+                warn!(
+                    "etcd was restored from a snapshot, wiped or replaced ({endpoint}: {why}); continuing with its present data"
+                );
                 Ok(())
             }
         }
@@ -423,10 +450,36 @@ impl Client {
         let before = self.seen();
         match share.limit(connection.call(StatusRequest {}, None)).await {
             Some(Ok(status)) if status.leader == 0 => Err("it knows no raft leader".to_owned()),
-            Some(Ok(status)) => self.judge(endpoint, status.header(), before, Standing::Local),
-            Some(Err(status)) if sort(&status) == Sorted::LogIn => Ok(()),
+            Some(Ok(status)) => {
+                self.version_check.warn_once(endpoint, &status.version);
+                match status.header().is_some_and(|header| locked(&self.guard).is_suspect(header)) {
+                    true => self.probe(endpoint, connection, share).await,
+                    false => self.judge(endpoint, status.header(), before, Standing::Local),
+                }
+            }
+            Some(Err(status)) if sort(&status) == Sorted::LogIn => match before == Seen::default() {
+                true => Ok(()),
+                false => self.probe(endpoint, connection, share).await,
+            },
             Some(Err(status)) => Err(status.message().to_owned()),
             None => Err("no answer in time".to_owned()),
+        }
+    }
+
+    /// A linearizable read, which a node that merely lags passes and a restored or foreign one fails.
+    async fn probe(&self, endpoint: &Endpoint, connection: &Connection, share: Deadline) -> Result<(), String> {
+        let before = self.seen();
+        let token = share.limit(self.login.token(connection)).await.ok_or(LATE)?;
+        let token = token.map_err(|trouble| trouble.into_error().to_string())?;
+        let request = RangeRequest { key: self.probe_key.clone(), ..RangeRequest::default() };
+        match share.limit(connection.call(request, token.as_ref())).await.ok_or(LATE)? {
+            Ok(response) => self.judge(endpoint, response.header(), before, Standing::Ordered),
+            Err(status) => {
+                if sort(&status) == Sorted::LogIn {
+                    self.login.forget(token.as_ref());
+                }
+                Err(words(&status))
+            }
         }
     }
 }

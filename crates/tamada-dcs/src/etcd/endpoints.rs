@@ -43,11 +43,13 @@ impl fmt::Display for Endpoint {
 pub struct Endpoints {
     configured: Vec<Endpoint>,
     row: Vec<Endpoint>,
+    /// The number of voting members in etcd's member list, once that was read.
+    voters: Option<usize>,
 }
 
 impl Endpoints {
     pub fn new(configured: Vec<Endpoint>) -> Self {
-        Self { row: configured.clone(), configured }
+        Self { row: configured.clone(), configured, voters: None }
     }
 
     pub fn current(&self) -> Option<&Endpoint> {
@@ -57,6 +59,15 @@ impl Endpoints {
     /// How many nodes there are to try.
     pub fn count(&self) -> usize {
         self.row.len()
+    }
+
+    /// The size of the etcd cluster. Without a member list, each configured endpoint counts as a member.
+    pub fn voters(&self) -> usize {
+        self.voters.unwrap_or(self.configured.len())
+    }
+
+    pub fn set_voters(&mut self, voters: usize) {
+        self.voters = Some(voters).filter(|voters| *voters > 0);
     }
 
     pub fn is_configured(&self, endpoint: &Endpoint) -> bool {

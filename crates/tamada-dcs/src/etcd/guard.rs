@@ -1,22 +1,28 @@
-//! Which answers to believe.
+//! Which responses of etcd to believe.
 //!
-//! A node that was cut off, restored from a backup, or belongs to another cluster answers quickly and politely, about a
-//! world that is not ours. So we remember how far the store's history had come (cluster, raft term, revision), and what
-//! lies behind that is not believed: the caller asks another node.
+//! A node that was cut off, restored from a snapshot or belongs to another cluster responds normally, but with other
+//! data. The client therefore remembers cluster ID, raft term and revision, and rejects a response that conflicts with
+//! them; the caller tries another node.
 //!
-//! 1. An operator restores etcd from last night's backup. Its revisions start again below what we have seen.
-//! 2. Refusing for ever would leave the cluster without a leader until somebody restarts every agent.
-//! 3. But while one single node still tells the history we know, the others are the odd ones.
+//! When the whole of etcd was restored, wiped or replaced, every node conflicts, and the client has to start over. It
+//! does so in two cases, both judged by linearizable responses only, because these prove a quorum:
 //!
-//! Therefore, when for a whole ttl nobody has told the history we know, and a node with a raft leader tells another, the
-//! other is the truth now. By then every lease that anybody held in the old one has ended. Only nodes that stand in the
-//! configuration may teach us so: an address learned from the cluster itself can be as vague as `localhost`, and lead
-//! to somebody else's store.
+//! * A majority of etcd's members serves the new data. The old cluster then has no quorum and renews no lease any more.
+//!   Leases that it granted may still run: `restore.rs` deals with them.
+//! * No node has served the old data for a whole ttl.
+//!
+//! Only a configured endpoint can cause a reset. An address from etcd's member list may be as vague as `localhost`, and
+//! lead to an unrelated etcd.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tamada_etcd::messages::ResponseHeader;
 use tamada_model::Mono;
+
+/// Conflicting responses in a row before a reset. Each comes over a new connection, so that a load balancer in front of
+/// one rebuilt node gets the chance to choose a healthy one.
+const CONFIRMATIONS: u32 = 3;
 
 /// How far the store's history had come, as far as we were told.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -24,6 +30,18 @@ pub struct Seen {
     cluster_id: u64,
     pub raft_term: u64,
     pub revision: i64,
+    /// The number of resets so far. Terms and revisions compare only within an epoch.
+    pub epoch: u64,
+}
+
+/// The client has accepted that etcd was restored, wiped or replaced.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Reset {
+    pub epoch: u64,
+    /// etcd's revision at that moment.
+    pub revision: i64,
+    /// By then every lease that the old cluster granted has expired.
+    pub old_leases_end: Mono,
 }
 
 /// What the answer's revision says about the node.
@@ -49,6 +67,8 @@ pub struct Hearing {
     pub before: Seen,
     pub standing: Standing,
     pub vouched: Vouched,
+    /// The number of voting members of the etcd cluster that was in use.
+    pub voters: usize,
     pub ttl: Duration,
     pub now: Mono,
 }
@@ -64,9 +84,17 @@ pub enum Belief {
 #[derive(Debug, Default)]
 pub struct Guard {
     seen: Seen,
-    /// Since when only other histories than ours were told. Set by the first such answer, cleared by any believed one.
-    /// Stale: we would trust a cut-off node too early.
-    contradicted_since: Option<Mono>,
+    /// Set by a conflicting linearizable response, cleared by a consistent one.
+    conflict: Option<Conflict>,
+    reset: Option<Reset>,
+}
+
+#[derive(Debug)]
+struct Conflict {
+    since: Mono,
+    responses: u32,
+    /// Cluster ID and member ID of the nodes that sent them.
+    members: BTreeSet<(u64, u64)>,
 }
 
 impl Guard {
@@ -74,22 +102,52 @@ impl Guard {
         self.seen
     }
 
+    pub fn last_reset(&self) -> Option<Reset> {
+        self.reset
+    }
+
+    /// The number of conflicting responses, as long as more are needed to confirm them.
+    pub fn unconfirmed_conflicts(&self) -> Option<u32> {
+        self.conflict.as_ref().map(|conflict| conflict.responses).filter(|responses| *responses < CONFIRMATIONS)
+    }
+
+    /// Whether a node with this header may lag or serve other data; a linearizable read shows which.
+    pub fn is_suspect(&self, header: &ResponseHeader) -> bool {
+        contradiction(header, self.seen, Standing::Ordered).is_some()
+    }
+
     pub fn judge(&mut self, header: &ResponseHeader, hearing: Hearing) -> Belief {
+        if hearing.before.epoch != self.seen.epoch {
+            return Belief::Disbelieved("the request was sent before etcd was restored or replaced".to_owned());
+        }
         // Only the revision and the term may be overtaken; which cluster is ours is known at every moment.
         let before = Seen { cluster_id: self.seen.cluster_id, ..hearing.before };
-        let Some(why) = contradiction(header, before, hearing.standing) else {
-            self.contradicted_since = None;
-            self.advance(header);
-            return Belief::Believed;
-        };
-        if hearing.vouched == Vouched::ByClusterOnly {
+        match (contradiction(header, before, hearing.standing), hearing.standing) {
+            (Some(why), Standing::Ordered) => return self.conflicts(header, hearing, why),
+            (Some(why), Standing::Local) => return Belief::Disbelieved(why),
+            (None, Standing::Ordered) => self.conflict = None,
+            // A restored node passes this check, which ignores the revision.
+            (None, Standing::Local) => {}
+        }
+        self.advance(header);
+        Belief::Believed
+    }
+
+    fn conflicts(&mut self, header: &ResponseHeader, hearing: Hearing, why: String) -> Belief {
+        let conflict =
+            self.conflict.get_or_insert(Conflict { since: hearing.now, responses: 0, members: BTreeSet::new() });
+        conflict.responses = conflict.responses.saturating_add(1);
+        conflict.members.insert((header.cluster_id, header.member_id));
+        let agreeing = conflict.members.iter().filter(|(cluster_id, _)| *cluster_id == header.cluster_id).count();
+        let by_majority = agreeing > hearing.voters / 2 && conflict.responses >= CONFIRMATIONS;
+        let by_timeout = hearing.now.since(conflict.since) >= hearing.ttl;
+        if hearing.vouched == Vouched::ByClusterOnly || !(by_majority || by_timeout) {
             return Belief::Disbelieved(why);
         }
-        let since = *self.contradicted_since.get_or_insert(hearing.now);
-        if hearing.now.since(since) < hearing.ttl {
-            return Belief::Disbelieved(why);
-        }
-        *self = Self::default();
+        let epoch = self.seen.epoch + 1;
+        let old_leases_end = if by_timeout { hearing.now } else { hearing.now + hearing.ttl };
+        let reset = Some(Reset { epoch, revision: header.revision, old_leases_end });
+        *self = Self { seen: Seen { epoch, ..Seen::default() }, conflict: None, reset };
         self.advance(header);
         Belief::NewHistory(why)
     }
@@ -133,7 +191,7 @@ mod tests {
 
     fn hearing(guard: &Guard, seconds: u64) -> Hearing {
         let (standing, vouched) = (Standing::Ordered, Vouched::ByConfiguration);
-        Hearing { before: guard.seen(), standing, vouched, ttl: TTL, now: at(seconds) }
+        Hearing { before: guard.seen(), standing, vouched, voters: 3, ttl: TTL, now: at(seconds) }
     }
 
     fn told(guard: &mut Guard, header: ResponseHeader, seconds: u64) -> Belief {
@@ -149,7 +207,7 @@ mod tests {
             assert!(matches!(told(&mut guard, other, 1), Belief::Disbelieved(_)));
         }
         assert_eq!(told(&mut guard, header(7, 4, 100), 2), Belief::Believed);
-        assert_eq!(guard.seen(), Seen { cluster_id: 7, raft_term: 4, revision: 100 });
+        assert_eq!(guard.seen(), Seen { cluster_id: 7, raft_term: 4, revision: 100, epoch: 0 });
     }
 
     #[test]
@@ -179,8 +237,34 @@ mod tests {
         assert!(matches!(told(&mut guard, header(8, 1, 5), 41), Belief::Disbelieved(_)));
         assert!(matches!(told(&mut guard, header(8, 1, 6), 70), Belief::Disbelieved(_)));
         assert!(matches!(told(&mut guard, header(8, 1, 7), 71), Belief::NewHistory(_)));
-        assert_eq!(guard.seen(), Seen { cluster_id: 8, raft_term: 1, revision: 7 });
+        assert_eq!(guard.seen(), Seen { cluster_id: 8, raft_term: 1, revision: 7, epoch: 1 });
         assert!(matches!(told(&mut guard, header(7, 3, 101), 72), Belief::Disbelieved(_)));
+    }
+
+    #[test]
+    fn a_status_response_of_a_restored_node_does_not_restart_the_timeout() {
+        let mut guard = Guard::default();
+        told(&mut guard, header(7, 2, 100), 0);
+        told(&mut guard, header(7, 2, 19), 1);
+        let local = Hearing { standing: Standing::Local, ..hearing(&guard, 20) };
+        assert_eq!(guard.judge(&header(7, 2, 19), local), Belief::Believed);
+        assert!(matches!(told(&mut guard, header(7, 2, 19), 31), Belief::NewHistory(_)));
+        assert_eq!(guard.last_reset(), Some(Reset { epoch: 1, revision: 19, old_leases_end: at(31) }));
+    }
+
+    #[test]
+    fn a_majority_of_restored_members_is_accepted_at_once_and_a_minority_is_not() {
+        let mut guard = Guard::default();
+        told(&mut guard, header(7, 2, 100), 0);
+        let in_flight = hearing(&guard, 1);
+        for _ in 0..10 {
+            assert!(matches!(told(&mut guard, header(7, 2, 19), 1), Belief::Disbelieved(_)));
+        }
+        let second = ResponseHeader { member_id: 2, ..header(7, 2, 19) };
+        assert!(matches!(told(&mut guard, second, 2), Belief::NewHistory(_)));
+        assert_eq!(guard.last_reset(), Some(Reset { epoch: 1, revision: 19, old_leases_end: at(32) }));
+        assert!(matches!(guard.judge(&header(7, 2, 101), in_flight), Belief::Disbelieved(_)));
+        assert_eq!(guard.seen().revision, 19);
     }
 
     #[test]

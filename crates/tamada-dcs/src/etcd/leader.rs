@@ -23,74 +23,16 @@ use crate::tree::Lock;
 use crate::{Renewal, Written};
 
 impl Lock for Etcd {
-    /// Create-only. A repeated try that finds our own name under our own lease has found its predecessor's success.
     async fn acquire(&self, deadline: Deadline) -> Written {
-        let key = self.ours.keys.key(LEADER);
-        let request = |lease| {
-            txn([is_absent(key.clone())], [put_under(lease, key.clone(), self.ours.name())], [look(key.clone())])
-        };
-        let term = self.client.seen().raft_term;
-        match self.under_lease(Assurance::Now, deadline, request).await {
-            Ok((lease, heard)) => {
-                let written = match taken(&heard.answer) {
-                    Taken::Put => done(heard.answer.header.as_ref()),
-                    Taken::Found(kv) if self.holds(&kv, lease) => Written::Done(stamp(kv.mod_revision)),
-                    Taken::Found(_) | Taken::FoundNothing | Taken::Deleted => Written::Beaten,
-                };
-                let written = self.in_one_term(written, term, lease, deadline).await;
-                self.judge_acquired(&written);
-                written
-            }
-            Err(trouble) => written(trouble),
-        }
+        self.locking(self.create_lock(deadline), deadline).await
     }
 
-    /// The lease is kept alive, and at the same time we look (by the majority) whether the key is ours under it, and with the
-    /// look write what is to be written along: usually one keep-alive and one read, which cost etcd no disk write.
-    ///
-    /// Either may be carried out first. A lease that lives after the look has lived at the look; and an etcd that has elected a
-    /// leader after we asked grants it a whole ttl anew.
     async fn renew(&self, renewal: Renewal, deadline: Deadline) -> Written {
-        let term = self.client.seen().raft_term;
-        let mut news = self.ours.news(&renewal);
-        let (lease, confirmed) = match self.renew_both(&mut news, deadline).await {
-            Ok(renewed) => renewed,
-            Err(trouble) => return written(trouble),
-        };
-        let written = match confirmed {
-            Ok(Confirmed::Ours(kv)) => {
-                self.in_one_term(Written::Done(stamp(kv.mod_revision)), term, lease, deadline).await
-            }
-            Ok(Confirmed::Anothers) => Written::Beaten,
-            Ok(Confirmed::NotUnderLease) => self.take_back(&news, deadline).await,
-            Err(trouble) => written(trouble),
-        };
-        match &written {
-            Written::Done(_) => {
-                self.ours.leads(true);
-                self.ours.remember(&news);
-            }
-            Written::Beaten => self.ours.leads(false),
-            Written::Unclear(_) | Written::Failed(_) => {}
-        }
-        written
+        self.locking(self.renew_lock(renewal, deadline), deadline).await
     }
 
     async fn take(&self, deadline: Deadline) -> Written {
-        let key = self.ours.keys.key(LEADER);
-        let request = |lease: LeaseId| PutRequest {
-            key: key.clone(),
-            value: self.ours.name(),
-            lease: lease.0,
-            ..PutRequest::default()
-        };
-        match self.under_lease(Assurance::Now, deadline, request).await {
-            Ok((_, heard)) => {
-                self.ours.leads(true);
-                done(heard.answer.header.as_ref())
-            }
-            Err(trouble) => written(trouble),
-        }
+        self.locking(self.overwrite_lock(deadline), deadline).await
     }
 
     /// `status` and the deletion in one transaction: whoever sees the key gone sees the last position. When the key is
@@ -136,6 +78,76 @@ impl Lock for Etcd {
 }
 
 impl Etcd {
+    /// Create-only. A repeated try that finds our own name under our own lease has found its predecessor's success.
+    async fn create_lock(&self, deadline: Deadline) -> Written {
+        let key = self.ours.keys.key(LEADER);
+        let request = |lease| {
+            txn([is_absent(key.clone())], [put_under(lease, key.clone(), self.ours.name())], [look(key.clone())])
+        };
+        let term = self.client.seen().raft_term;
+        match self.under_lease(Assurance::Now, deadline, request).await {
+            Ok((lease, heard)) => {
+                let written = match taken(&heard.answer) {
+                    Taken::Put => done(heard.answer.header.as_ref()),
+                    Taken::Found(kv) if self.holds(&kv, lease) => Written::Done(stamp(kv.mod_revision)),
+                    Taken::Found(_) | Taken::FoundNothing | Taken::Deleted => Written::Beaten,
+                };
+                let written = self.in_one_term(written, term, lease, deadline).await;
+                self.judge_acquired(&written);
+                written
+            }
+            Err(trouble) => written(trouble),
+        }
+    }
+
+    /// The lease is kept alive, and at the same time we look (by the majority) whether the key is ours under it, and with the
+    /// look write what is to be written along: usually one keep-alive and one read, which cost etcd no disk write.
+    ///
+    /// Either may be carried out first. A lease that lives after the look has lived at the look; and an etcd that has elected a
+    /// leader after we asked grants it a whole ttl anew.
+    async fn renew_lock(&self, renewal: Renewal, deadline: Deadline) -> Written {
+        let term = self.client.seen().raft_term;
+        let mut news = self.ours.news(&renewal);
+        let (lease, confirmed) = match self.renew_both(&mut news, deadline).await {
+            Ok(renewed) => renewed,
+            Err(trouble) => return written(trouble),
+        };
+        let written = match confirmed {
+            Ok(Confirmed::Ours(kv)) => {
+                self.in_one_term(Written::Done(stamp(kv.mod_revision)), term, lease, deadline).await
+            }
+            Ok(Confirmed::Anothers) => Written::Beaten,
+            Ok(Confirmed::NotUnderLease) => self.take_back(&news, deadline).await,
+            Err(trouble) => written(trouble),
+        };
+        match &written {
+            Written::Done(_) => {
+                self.ours.leads(true);
+                self.ours.remember(&news);
+            }
+            Written::Beaten => self.ours.leads(false),
+            Written::Unclear(_) | Written::Failed(_) => {}
+        }
+        written
+    }
+
+    async fn overwrite_lock(&self, deadline: Deadline) -> Written {
+        let key = self.ours.keys.key(LEADER);
+        let request = |lease: LeaseId| PutRequest {
+            key: key.clone(),
+            value: self.ours.name(),
+            lease: lease.0,
+            ..PutRequest::default()
+        };
+        match self.under_lease(Assurance::Now, deadline, request).await {
+            Ok((_, heard)) => {
+                self.ours.leads(true);
+                done(heard.answer.header.as_ref())
+            }
+            Err(trouble) => written(trouble),
+        }
+    }
+
     fn judge_acquired(&self, written: &Written) {
         match written {
             Written::Done(_) => self.ours.leads(true),

@@ -18,10 +18,11 @@ use hyper::body::Incoming;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use prost::Message;
-use tamada_etcd::messages::Call;
+use tamada_etcd::messages::{Call, LeaseKeepAliveRequest};
 use tamada_model::Mono;
 use tamada_net::Stream;
 use tamada_net::tls::TlsClient;
+use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tonic::body::Body;
 use tonic::metadata::{Ascii, MetadataValue};
@@ -87,10 +88,29 @@ impl Connection {
 
     /// Sends `request` and waits for its one answer. Only what carries [`is_unsent`] is sure not to have arrived.
     pub async fn call<C: Call>(&self, request: C, token: Option<&Token>) -> Result<C::Answer, Status> {
-        let codec = ProstCodec::<C, C::Answer>::default();
-        let answer = self.grpc().unary(dressed(request, token), PathAndQuery::from_static(C::PATH), codec).await;
+        let answer = if C::PATH == LeaseKeepAliveRequest::PATH {
+            self.call_on_stream(request, token).await
+        } else {
+            let codec = ProstCodec::<C, C::Answer>::default();
+            let answer = self.grpc().unary(dressed(request, token), PathAndQuery::from_static(C::PATH), codec).await;
+            answer.map(tonic::Response::into_inner)
+        };
         *self.answered.lock().unwrap_or_else(PoisonError::into_inner) = mono();
-        Ok(answer?.into_inner())
+        answer
+    }
+
+    /// One exchange on a bidirectional stream. The request side stays open until the response has come, because
+    /// `etcd grpc-proxy` drops pending responses when it closes.
+    async fn call_on_stream<C: Call>(&self, request: C, token: Option<&Token>) -> Result<C::Answer, Status> {
+        let (keep_open, closed) = oneshot::channel::<()>();
+        let requests = stream::iter([request]).chain(stream::pending()).take_until(closed);
+        let (path, codec) = (PathAndQuery::from_static(C::PATH), ProstCodec::<C, C::Answer>::default());
+        let mut responses = self.grpc().streaming(dressed(requests, token), path, codec).await?.into_inner();
+        let response = responses.message().await?;
+        drop(keep_open);
+        // etcd counts a cancelled stream as a failed request in its metrics, so the stream is read to its end.
+        self.tasks.spawn(async move { drop(responses.message().await) });
+        response.ok_or_else(|| Status::unavailable("the stream ended without a response"))
     }
 
     /// Any question.

@@ -1,12 +1,14 @@
 //! What one member needs of etcd: a client, one lease, and what it wrote last.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use tamada_model::{Etcd3Config, StoreScope, StoreTimes};
 use tamada_net::tls::TlsClient;
+use tamada_wire::keys::LEADER;
 
 use super::client::Client;
 use super::lease::Lease;
+use super::restore::LockMemory;
 use super::rpc::HTTP2;
 use crate::StoreError;
 use crate::ours::Ours;
@@ -18,6 +20,7 @@ pub struct Etcd {
     pub(super) client: Arc<Client>,
     pub(super) ours: Ours,
     pub(super) lease: Lease,
+    pub(super) lock_memory: Mutex<LockMemory>,
 }
 
 impl Etcd {
@@ -27,8 +30,10 @@ impl Etcd {
             TlsClient::load(&tls::options(config, HTTP2))
                 .map_err(|why| StoreError::Refused(format!("etcd3: {why}")))?;
         }
-        let client = Client::new(config.clone(), scope.times);
-        Ok(TreeStore::new(Self { client, ours: Ours::new(scope), lease: Lease::default() }))
+        let times = scope.times;
+        let ours = Ours::new(scope);
+        let client = Client::new(config.clone(), times, ours.keys.key(LEADER));
+        Ok(TreeStore::new(Self { client, ours, lease: Lease::default(), lock_memory: Mutex::default() }))
     }
 }
 

@@ -85,6 +85,7 @@ impl Client {
         match self.call_local(MemberListRequest {}, deadline).await {
             Ok(list) => {
                 let voters = list.members.iter().filter(|member| !member.is_learner);
+                locked(&self.endpoints).set_voters(voters.clone().count());
                 let urls = voters.flat_map(|member| &member.client_urls);
                 locked(&self.endpoints).learn(urls.filter_map(|url| Endpoint::parse(url)).collect());
             }

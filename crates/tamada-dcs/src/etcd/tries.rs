@@ -71,7 +71,7 @@ impl Tries {
     pub fn after(self, last: Trouble) -> Trouble {
         match last {
             Trouble::Said(status, before) => Trouble::Said(status, before || self.maybe_done),
-            Trouble::Refused(why) if self.maybe_done => Trouble::Unclear(why),
+            Trouble::Refused(why) | Trouble::NotSent(why) if self.maybe_done => Trouble::Unclear(why),
             other @ (Trouble::Refused(_) | Trouble::NotSent(_) | Trouble::Unclear(_)) => other,
         }
     }

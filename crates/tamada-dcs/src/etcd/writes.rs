@@ -20,11 +20,14 @@ use crate::{Freshness, StoreError, Written};
 impl Keyed for Etcd {
     /// The whole tree in one range.
     async fn read(&self, freshness: Freshness, deadline: Deadline) -> Result<Cluster, StoreError> {
-        let answer = match freshness {
-            Freshness::Linearizable => self.read_ordered(deadline).await,
-            Freshness::Monotonic => self.read_monotonic(deadline).await,
+        let kvs = loop {
+            let epoch = self.client.seen().epoch;
+            match self.read_tree(freshness, deadline).await {
+                Err(_) if self.client.seen().epoch != epoch => {}
+                response => break response.map_err(Trouble::into_error)?.kvs,
+            }
         };
-        let kvs = answer.map_err(Trouble::into_error)?.kvs;
+        self.remember_leader(&kvs);
         let entries: Vec<_> = kvs.iter().filter_map(|kv| self.entry(kv)).collect();
         self.ours.compare(&entries);
         Ok(parse_cluster(entries))
@@ -110,6 +113,14 @@ impl Keyed for Etcd {
 }
 
 impl Etcd {
+    async fn read_tree(&self, freshness: Freshness, deadline: Deadline) -> Result<RangeResponse, Trouble> {
+        self.recover_lock(deadline).await?;
+        match freshness {
+            Freshness::Linearizable => self.read_ordered(deadline).await,
+            Freshness::Monotonic => self.read_monotonic(deadline).await,
+        }
+    }
+
     async fn read_ordered(&self, deadline: Deadline) -> Result<RangeResponse, Trouble> {
         Ok(self.client.call(self.whole_tree(), deadline).await?.answer)
     }

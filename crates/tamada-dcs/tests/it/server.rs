@@ -158,6 +158,26 @@ impl Server {
         self.child.wait().expect("it is our child");
     }
 
+    /// Saves a copy of the data directory for [`Self::restore`].
+    pub fn snapshot(&self) {
+        self.freeze();
+        let copy = Command::new("cp").current_dir(&self.directory).args(["-a", "member", "snapshot"]).status();
+        assert!(copy.expect("cp runs").success());
+        self.thaw();
+    }
+
+    /// Restarts the server from its snapshot, or without data if none was saved.
+    pub async fn restore(&mut self) {
+        self.kill();
+        let (member, snapshot) = (self.directory.join("member"), self.directory.join("snapshot"));
+        std::fs::remove_dir_all(&member).expect("the server has data");
+        if snapshot.exists() {
+            std::fs::rename(snapshot, member).expect("both are in one directory");
+        }
+        self.start_again();
+        self.answers().await;
+    }
+
     /// Starts it again with its data.
     pub fn start_again(&mut self) {
         self.child = self.plan.spawn(&self.directory);

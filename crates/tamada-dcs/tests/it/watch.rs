@@ -65,7 +65,8 @@ async fn another_history_is_believed_only_after_a_ttl_without_the_old_one() {
     let proxy = Proxy::to(known.plan.port).await;
     // Long beside what a busy machine may add to the first reading.
     let ttl = Duration::from_secs(15);
-    let store = open(&fixed(&[proxy.port]), "history", "a", ttl);
+    // The second node is down, so no majority shows the new data.
+    let store = open(&fixed(&[proxy.port, tamada_testing::free_port()]), "history", "a", ttl);
     let elsewhere = open_a(&other.config(), "history");
     done(store.acquire_leader(SOON).await);
     done(store.touch_member(&record(1), SOON).await);
