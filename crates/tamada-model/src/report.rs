@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::{Cluster, Mono, PostgresFacts, Role, ScheduledRestart, State, SystemId, Tags, Wall};
+use crate::{Answers, Cluster, Mono, PostgresFacts, Process, Role, ScheduledRestart, State, SystemId, Tags, Wall};
 
 /// Published after every pass and read without asking anybody (rest-api.md 2).
 #[derive(Clone, PartialEq, Debug)]
@@ -79,12 +79,35 @@ impl GuardStanding {
 }
 
 impl Report {
-    /// A younger look at PostgreSQL than the last pass had. What answers now is not in the state it was in when it did not.
+    /// Takes in facts about PostgreSQL that are newer than those of the last HA cycle.
     pub fn see_anew(&mut self, postgres: Arc<PostgresFacts>) {
-        if postgres.answers.live().is_some() {
-            self.state = postgres.state;
-        }
+        self.state = match (&postgres.answers, postgres.state) {
+            (Answers::Live(_), state) => state,
+            // A job's state, or a crash, is known to the HA cycle only.
+            _ if self.state != State::Running => self.state,
+            (Answers::Rejecting, State::Running) => State::Starting,
+            (Answers::Unasked, State::Running) if self.pause => State::Stopped,
+            (Answers::Unasked, State::Running) => State::Crashed,
+            (Answers::Unasked | Answers::Rejecting | Answers::Silent { .. }, state) => state,
+        };
+        self.role = postgres.role;
         self.postgres = Some(postgres);
+    }
+
+    /// Records the postmaster's exit without waiting for the next probe. `state` is what the supervisor expected.
+    pub fn postmaster_exited(&mut self, state: State, now: Mono) {
+        let Some(before) = self.postgres.as_deref().cloned() else { return };
+        let (process, answers) = (Process::Absent, Answers::Unasked);
+        self.see_anew(Arc::new(PostgresFacts { seen_at: now, process, answers, state, ..before }));
+    }
+
+    /// Keeps the facts of `published` if they are newer. An HA cycle that waited for the DCS reports facts that are up to
+    /// `retry_timeout` old.
+    pub fn keep_newer_facts(&mut self, published: &Report) {
+        let seen_at = self.postgres.as_ref().map(|facts| facts.seen_at);
+        if let Some(newer) = published.postgres.as_ref().filter(|facts| Some(facts.seen_at) > seen_at) {
+            self.see_anew(newer.clone());
+        }
     }
 
     /// Whether this member's own lease runs at `now` (rest-api.md 3.1 "locked").

@@ -131,7 +131,7 @@ fn assemble(
     let (orders, order_inbox) = mpsc::channel(WAITING);
     let (reports, latest) = watch::channel(Arc::new(agent.report(clock::now())));
     let (slots, plans) = watch::channel(None);
-    tokio::spawn(execute::keep_logical_slots(postgres.clone(), plans.clone()));
+    tokio::spawn(execute::keep_logical_slots(postgres.clone(), plans.clone(), events.clone()));
     tokio::spawn(execute::keep_slots(postgres.clone(), plans));
     let checked = configuration.checked();
     let (restapi, restapi_config) = watch::channel(Arc::new(checked.restapi.clone()));
@@ -153,6 +153,7 @@ fn assemble(
         replies: Default::default(),
         leader: None,
         store_is_readable: false,
+        shutdown: watch::Sender::new(false),
         paused: checked.settings.pause,
         loop_wait: checked.settings.loop_wait,
         said: None,

@@ -84,6 +84,7 @@ impl Driver {
                 }
             }
             Event::JobEnded { id, .. } => self.hands.job_ended(*id),
+            Event::Shutdown => drop(self.hands.shutdown.send_replace(true)),
             Event::Wake
             | Event::Tick
             | Event::Gathered(_)
@@ -95,8 +96,7 @@ impl Driver {
             | Event::Request(..)
             | Event::Setup(_)
             | Event::Guard(_)
-            | Event::Watchdog(_)
-            | Event::Shutdown => {}
+            | Event::Watchdog(_) => {}
         }
         self.handle(event)
     }
@@ -221,9 +221,13 @@ impl Driver {
     /// The postmaster's end is heard at once, whoever started it.
     fn watch_postmaster(&self) {
         let (postgres, events) = (self.hands.postgres.clone(), self.hands.events.clone());
+        let reports = self.hands.reports.clone();
         tokio::spawn(async move {
             loop {
                 postgres.postmaster_exit().await;
+                // Health checks must not wait for the next HA cycle, which may be waiting for the DCS.
+                reports
+                    .send_modify(|report| Arc::make_mut(report).postmaster_exited(postgres.state(), clock::now().mono));
                 if events.send(Event::Wake).await.is_err() {
                     return;
                 }

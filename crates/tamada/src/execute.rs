@@ -35,6 +35,8 @@ pub struct Hands {
     /// Who led when the store was last read; for the log's `Lock owner` line.
     pub leader: Option<MemberName>,
     pub store_is_readable: bool,
+    /// Whether shutdown has been requested.
+    pub shutdown: watch::Sender<bool>,
     pub paused: bool,
     pub loop_wait: Duration,
     /// The explanation told last.
@@ -52,7 +54,10 @@ impl Hands {
             Effect::Observe { within, leader_timeline } => {
                 self.watchdog.look();
                 let (store, postgres) = (self.store.clone(), self.postgres.clone());
-                self.spawn(async move { gather::observe(&*store, &postgres, within, leader_timeline).await });
+                let cancelled = gather::shutdown_timeout(self.shutdown.subscribe(), self.store_is_readable);
+                self.spawn(
+                    async move { gather::observe(&*store, &postgres, within, leader_timeline, cancelled).await },
+                );
             }
             Effect::Gather(facts) => {
                 let (postgres, client) = (self.postgres.clone(), self.client.clone());
@@ -79,8 +84,9 @@ impl Hands {
             }
             Effect::Log(note) => log(&note),
             Effect::Say(sentence) => self.say(&sentence),
-            Effect::Tell(report) => {
+            Effect::Tell(mut report) => {
                 self.explain(&report);
+                Arc::make_mut(&mut report).keep_newer_facts(&self.reports.borrow());
                 self.reports.send_replace(report);
             }
             Effect::Touch { record, within } => {
@@ -267,9 +273,13 @@ pub async fn keep_slots(postgres: Postgres, mut plans: Plans) {
 }
 
 /// The same for logical ones, which take long: physical slots do not wait for them.
-pub async fn keep_logical_slots(postgres: Postgres, mut plans: Plans) {
+pub async fn keep_logical_slots(postgres: Postgres, mut plans: Plans, events: mpsc::Sender<Event>) {
     while let Some(plan) = next(&mut plans).await {
-        complain(postgres.keep_logical_slots(&plan).await);
+        match postgres.keep_logical_slots(&plan).await {
+            // The receiver is gone only when the process is about to end.
+            Ok(true) => drop(events.send(Event::Wake).await),
+            round => complain(round.map(drop)),
+        }
     }
 }
 

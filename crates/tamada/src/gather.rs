@@ -22,15 +22,36 @@ const DIVERGENCE: Duration = Duration::from_secs(2);
 /// Whoever cascades from one that does not answer has the leader, and looks with every pass: it must not hold that up.
 const CHOSEN: Duration = Duration::from_millis(500);
 
-pub async fn observe(store: &dyn Store, postgres: &Postgres, within: Duration, leader: Option<Timeline>) -> Event {
+/// During shutdown, how long a read of the DCS may take. The read is needed only to release the leader lock.
+const READ_AT_SHUTDOWN: Duration = Duration::from_secs(3);
+/// The same when the previous read has failed.
+const REREAD_AT_SHUTDOWN: Duration = Duration::from_millis(500);
+
+/// Ends when shutdown has been requested and a read of the DCS has had its time since.
+pub async fn shutdown_timeout(mut shutdown: watch::Receiver<bool>, dcs_was_readable: bool) {
+    // An error means that the agent has ended, and nothing waits for the read any more.
+    let _ = shutdown.wait_for(|requested| *requested).await;
+    tokio::time::sleep(if dcs_was_readable { READ_AT_SHUTDOWN } else { REREAD_AT_SHUTDOWN }).await;
+}
+
+/// `cancelled` ends the read of the DCS before `within` has passed.
+pub async fn observe(
+    store: &dyn Store,
+    postgres: &Postgres,
+    within: Duration,
+    leader: Option<Timeline>,
+    cancelled: impl Future<Output = ()>,
+) -> Event {
     let asked_at = clock::now().mono;
     let look = Look { leader_timeline: leader, within: LOOK.min(within) };
-    let (cluster, facts) = tokio::join!(store.read(Freshness::Linearizable, within), postgres.look(look));
-    Event::Observed {
-        asked_at,
-        cluster: cluster.map(Arc::new).map_err(|error| error.to_string()),
-        postgres: Arc::new(facts),
-    }
+    let read = async {
+        tokio::select! {
+            cluster = store.read(Freshness::Linearizable, within) => cluster.map_err(|error| error.to_string()),
+            () = cancelled => Err("no response, and the agent is shutting down".to_owned()),
+        }
+    };
+    let (cluster, facts) = tokio::join!(read, postgres.look(look));
+    Event::Observed { asked_at, cluster: cluster.map(Arc::new), postgres: Arc::new(facts) }
 }
 
 /// For a fresh look at PostgreSQL; answered when the report has it.

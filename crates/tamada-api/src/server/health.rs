@@ -1,10 +1,12 @@
 //! Health checks: which code a path asks for, and whether it is 200 now (rest-api.md 3.1, 3.2).
 //!
 //! Load balancers decide by these codes who gets writes, so everything here is judged at the moment of the answer:
-//! `/primary` is 200 only while our own lease runs, whatever the last pass thought.
+//! `/primary` is 200 only while our own lease runs and PostgreSQL runs as a primary, whatever the last HA cycle found.
+
+use std::time::Duration;
 
 use tamada_model::document::scalar_text;
-use tamada_model::{Role, Tags};
+use tamada_model::{Answers, Role, Tags};
 use tamada_wire::rest::Shown;
 
 use super::query::Query;
@@ -22,6 +24,26 @@ pub(super) fn is_healthy(path: &str, query: &Query, shown: &Shown) -> bool {
         Selected::Known(_) if !shown.is_fresh() => false,
         Selected::Known(kind) => check.kind(kind) && check.tags_match(),
         Selected::Nothing => false,
+    }
+}
+
+/// How old the facts about PostgreSQL may be for a health check. A flood of checks costs one query in this time.
+const MAX_AGE: Duration = Duration::from_millis(250);
+/// The same for a leader that is about to become writable: load balancers are waiting for it.
+const MAX_AGE_BEFORE_PRIMARY: Duration = Duration::from_millis(10);
+
+/// The age beyond which PostgreSQL is probed before a health check is answered.
+pub(super) fn max_age(shown: &Shown) -> Duration {
+    let awaited = shown.is_locked() && !shown.report().is_standby_cluster && !runs_as_primary(shown);
+    if awaited { MAX_AGE_BEFORE_PRIMARY } else { MAX_AGE }
+}
+
+/// A primary that is too busy to answer the agent still counts: taking it out of the load balancer would not help.
+fn runs_as_primary(shown: &Shown) -> bool {
+    match shown.report().postgres.as_ref().map(|facts| &facts.answers) {
+        Some(Answers::Live(live)) => live.is_primary(),
+        Some(Answers::Silent { .. }) => shown.report().role.is_primary(),
+        Some(Answers::Unasked | Answers::Rejecting) | None => false,
     }
 }
 
@@ -108,18 +130,20 @@ impl Check<'_> {
 
     fn primary(&self) -> bool {
         match self.standing() {
-            Standing::ByRole(role) => role == Role::Primary,
-            Standing::Locked { standby_cluster } => !standby_cluster,
+            Standing::ByRole(role) => role == Role::Primary && runs_as_primary(self.shown),
+            Standing::Locked { standby_cluster } => !standby_cluster && runs_as_primary(self.shown),
             Standing::Unlocked => false,
         }
     }
 
     fn standby_leader(&self) -> bool {
         let role = self.shown.role();
+        let facts = self.shown.report().postgres.as_ref();
+        let is_up = facts.is_some_and(|facts| matches!(facts.answers, Answers::Live(_) | Answers::Silent { .. }));
         match self.standing() {
-            Standing::ByRole(role) => role == Role::StandbyLeader,
+            Standing::ByRole(role) => is_up && role == Role::StandbyLeader,
             Standing::Locked { standby_cluster } => {
-                standby_cluster && (role == Role::Replica || role == Role::StandbyLeader)
+                is_up && standby_cluster && (role == Role::Replica || role == Role::StandbyLeader)
             }
             Standing::Unlocked => false,
         }
@@ -192,7 +216,6 @@ pub(super) fn receiver_position(shown: &Shown) -> Option<tamada_model::Lsn> {
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
-    use std::time::Duration;
 
     use serde_json::{Value, json};
     use tamada_model::{Answers, Lsn, Mono, PostgresFacts, Report, Standing, State, Tags};
@@ -325,11 +348,34 @@ mod tests {
     }
 
     #[test]
-    fn the_lock_counts_before_the_promotion_is_over() {
+    fn the_lock_alone_makes_a_leader_but_no_primary() {
         let lease_until = Some(scene::now() + Duration::from_secs(20));
-        let promoting = Report { lease_until, ..scene::standby() };
-        assert_eq!(codes("/primary", std::slice::from_ref(&promoting), scene::now()), "+");
-        assert_eq!(codes("/replica", &[promoting], scene::now()), "+");
+        let in_recovery = Report { lease_until, ..scene::standby() };
+        let with = |answers| {
+            let mut report = scene::leader();
+            change_facts(&mut report, |facts| facts.answers = answers);
+            report
+        };
+        let overloaded = with(Answers::Silent { because: "timeout".into() });
+        let reports = [in_recovery, with(Answers::Unasked), with(Answers::Rejecting), overloaded];
+        assert_eq!(codes("/leader", &reports, scene::now()), "++++");
+        assert_eq!(codes("/primary", &reports, scene::now()), "---+");
+        assert_eq!(codes("/read-only", &reports, scene::now()), "+--+");
+        assert_eq!(codes("/replica", &reports, scene::now()), "+---");
+    }
+
+    #[test]
+    fn a_report_with_older_facts_does_not_bring_back_a_postmaster_that_exited() {
+        let mut published = [scene::leader(), scene::standby(), standby_leader()];
+        let mut late = published.clone();
+        for (published, late) in published.iter_mut().zip(&mut late) {
+            published.postmaster_exited(State::Running, scene::now() + Duration::from_secs(1));
+            late.keep_newer_facts(published);
+            assert_eq!(late.state, State::Crashed);
+        }
+        for path in ["/primary", "/standby-leader", "/replica", "/read-only", "/health", "/async"] {
+            assert_eq!(codes(path, &late, scene::now()), "---", "{path}");
+        }
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use hyper::body::{Bytes, Incoming};
 use hyper::{Request, Response, StatusCode};
 use serde_json::Value;
-use tamada_model::{MemberName, Now, Report, Timeline};
+use tamada_model::{Answers, MemberName, Now, Report};
 use tamada_wire::json;
 use tamada_wire::rest::{self, ClusterMode, Shown, Timing};
 
@@ -17,28 +17,32 @@ use super::{Desk, Server, access, health, probe};
 
 /// A report this young is as good as a new one.
 const YOUNG: Duration = Duration::from_millis(50);
-/// For a load balancer's question about a replica's lag.
+/// How old the facts about PostgreSQL may be for `/metrics`.
 const RECENT: Duration = Duration::from_secs(1);
 /// Far below the two seconds that peers wait.
 const FRESHEN: Duration = Duration::from_millis(500);
+/// How long a health check waits for a probe of PostgreSQL before it is answered from the facts at hand.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(40);
 
 impl<D: Desk> Server<D> {
     /// From request to response; always there is one.
     pub(super) async fn answer(&self, peer: access::Peer, request: Request<Incoming>) -> Response<AnswerBody> {
         let version = request.version();
         let rules = self.rules();
-        if Query::parse(request.uri().query()).get("lag").is_some() {
-            let leader = |report: &Report| report.cluster.as_ref()?.leader_member()?.timeline;
-            self.freshen(RECENT, leader(&self.desk.report())).await;
-        }
         let answer = match Route::of(request.method(), request.uri().path()) {
             Route::Look(look) => {
-                if look == Look::Status {
-                    self.freshen(YOUNG, None).await;
+                match look {
+                    Look::Status => self.freshen().await,
+                    Look::Health | Look::Readiness => self.probe_if_stale(health::max_age).await,
+                    Look::Metrics => self.probe_if_stale(|_| RECENT).await,
+                    Look::Liveness | Look::Cluster | Look::History | Look::Config | Look::Failsafe => {}
                 }
                 self.look(look, &request)
             }
-            Route::HealthCode => Answer::Code(self.health(&request).0),
+            Route::HealthCode => {
+                self.probe_if_stale(health::max_age).await;
+                Answer::Code(self.health(&request).0)
+            }
             Route::Unsupported => Answer::Page(StatusCode::NOT_IMPLEMENTED),
             Route::Change(change) => {
                 let report = self.desk.report();
@@ -54,14 +58,24 @@ impl<D: Desk> Server<D> {
     /// `GET /patroni` is what peers ask in a race. Between two passes the published WAL position grows old by up to
     /// `loop_wait`, and a member that looks behind although it is not would lose commits to one that has fewer. So this
     /// one page is served from a report that is young, or as young as can be had in a moment.
-    ///
-    /// A replica that stops replaying falls far behind meanwhile, too: whoever asks how far is told what was so a second ago.
-    async fn freshen(&self, age: Duration, leader_timeline: Option<Timeline>) {
+    async fn freshen(&self) {
         let report = self.desk.report();
-        let is_young = report.postgres.as_ref().is_some_and(|facts| self.desk.now().mono.since(facts.seen_at) < age);
+        let is_young = report.postgres.as_ref().is_some_and(|facts| self.desk.now().mono.since(facts.seen_at) < YOUNG);
         if !is_young {
             // In vain when PostgreSQL hangs: then what is known is told as it is.
-            let _ = tokio::time::timeout(FRESHEN, self.desk.freshen(leader_timeline)).await;
+            let _ = tokio::time::timeout(FRESHEN, self.desk.freshen(None)).await;
+        }
+    }
+
+    /// Role, state and lag can change between two HA cycles, so PostgreSQL is probed if the facts are older than `max_age`.
+    async fn probe_if_stale(&self, max_age: fn(&Shown) -> Duration) {
+        let (report, now) = (self.desk.report(), self.desk.now().mono);
+        let Some(facts) = &report.postgres else { return };
+        if now.since(facts.seen_at) >= max_age(&Shown::new(&report, now)) {
+            let leader_timeline = report.cluster.as_ref().and_then(|cluster| cluster.leader_member()?.timeline);
+            // A server that did not answer the last probe is not waited for; a later check gets the result.
+            let timeout = if matches!(facts.answers, Answers::Silent { .. }) { Duration::ZERO } else { PROBE_TIMEOUT };
+            let _ = tokio::time::timeout(timeout, self.desk.freshen(leader_timeline)).await;
         }
     }
 

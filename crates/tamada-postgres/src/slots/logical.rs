@@ -24,45 +24,54 @@ const LONG: &str = "SET statement_timeout = '10min'";
 const STEP: u64 = 1 << 30;
 
 impl Postgres {
-    /// One round of looking after the permanent logical slots.
-    pub async fn keep_logical_slots(&self, plan: &SlotPlan) -> Result<(), PgError> {
+    /// One round of looking after the permanent logical slots. Returns whether the HA cycle has new work: a slot was
+    /// created and is to be published, or a slot was found that is to be copied.
+    pub async fn keep_logical_slots(&self, plan: &SlotPlan) -> Result<bool, PgError> {
         if plan.logical.is_empty() {
             self.memory().copied.proofs.start_over();
-            return Ok(());
+            return Ok(false);
         }
-        let Some(existing) = self.memory().slots.clone() else { return Ok(()) };
+        let Some(existing) = self.memory().slots.clone() else { return Ok(false) };
         match &plan.place {
             SlotPlace::Primary => self.make_logical_slots(plan, &existing).await,
             SlotPlace::Standby { leader, feedback_slot } => {
                 for (slot, at, known) in behind(plan, &existing) {
                     self.move_on(slot, at, known).await?;
                 }
-                let Some(leader) = leader else { return Ok(()) };
+                let Some(leader) = leader else { return Ok(false) };
                 self.memory().copied.proofs.follow(&leader.name, feedback_slot.as_deref());
                 let is_ready =
                     |slot: &LogicalSlot| self.memory().copied.proofs.is_proven(&slot.name) && is_here(&existing, slot);
                 if !self.syncs_itself() && plan.logical.iter().all(is_ready) {
                     self.memory().copied.proofs.conclude(CopiedSlots::default());
-                    return Ok(());
+                    return Ok(false);
                 }
-                self.compare_with_leader(plan, leader, feedback_slot.as_deref()).await
+                let before = self.slots_to_copy();
+                self.compare_with_leader(plan, leader, feedback_slot.as_deref()).await?;
+                Ok(self.slots_to_copy().iter().any(|name| !before.contains(name)))
             }
         }
     }
 
-    async fn make_logical_slots(&self, plan: &SlotPlan, existing: &[Slot]) -> Result<(), PgError> {
+    fn slots_to_copy(&self) -> Vec<String> {
+        self.memory().copied.proofs.found().map(|found| found.to_copy.clone()).unwrap_or_default()
+    }
+
+    /// Returns whether a slot was created.
+    async fn make_logical_slots(&self, plan: &SlotPlan, existing: &[Slot]) -> Result<bool, PgError> {
         self.memory().copied.proofs.start_over();
+        let mut created = false;
         for wanted in &plan.logical {
             match existing.iter().find(|slot| slot.name == wanted.name) {
-                None => self.make_logical_slot(wanted).await?,
+                None => created |= self.make_logical_slot(wanted).await?,
                 Some(slot) if slot.is_lost() => self.tell(&wanted.name, LOST),
                 Some(_) => {}
             }
         }
-        Ok(())
+        Ok(created)
     }
 
-    async fn make_logical_slot(&self, wanted: &LogicalSlot) -> Result<(), PgError> {
+    async fn make_logical_slot(&self, wanted: &LogicalSlot) -> Result<bool, PgError> {
         let LogicalSlot { name, database, plugin, lsn } = wanted;
         let sql = format!(
             "SELECT lsn, ('x' || substr(pg_walfile_name(lsn), 1, 8))::bit(32)::int \
@@ -75,7 +84,7 @@ impl Postgres {
             let mut client = self.long_session(database).await?;
             client.ask_row(&sql).await
         };
-        match made.await {
+        let created = match made.await {
             Ok(row) => {
                 if let (Some(begins), Some(timeline)) = (row.lsn(0), row.timeline(1))
                     && let Some(missed) = missed(begins, timeline, *lsn)
@@ -84,17 +93,19 @@ impl Postgres {
                         "Logical replication slot '{name}' was not here and begins anew at {begins}: {missed}"
                     );
                 }
+                row.lsn(0).is_some()
             }
             Err(PgError::Refused { message, .. }) => {
                 self.tell(
                     name,
                     &format!("Failed to create logical replication slot '{name}' plugin='{plugin}': {message}"),
                 );
+                false
             }
             Err(error) => return Err(error),
-        }
+        };
         self.memory().slots = None;
-        Ok(())
+        Ok(created)
     }
 
     async fn long_session(&self, database: &str) -> Result<Client, PgError> {

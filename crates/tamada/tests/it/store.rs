@@ -113,6 +113,15 @@ impl Town {
         }
     }
 
+    /// Runs `etcdctl` against this cluster's etcd, and returns its output.
+    pub fn etcdctl(&self, arguments: &[&str]) -> String {
+        let Store::Etcd(etcd) = &self.store else { panic!("this cluster has no etcd") };
+        let mut command = self.command(Path::new("etcdctl"));
+        command.env("ETCDCTL_API", "3").arg(format!("--endpoints={}:{}", etcd.host, etcd.port)).args(arguments);
+        let output = self.outside().work(move || command.output()).expect("etcdctl is installed; see make test");
+        String::from_utf8_lossy(&output.stdout).trim().to_owned()
+    }
+
     pub fn store_is_gone(&self) -> bool {
         match &self.store {
             Store::Etcd(etcd) => etcd.process.is_none(),

@@ -1,0 +1,113 @@
+//! What members publish and what health checks answer: between HA cycles, without the DCS, and after its restore.
+
+use std::fs;
+
+use serde_json::{Value, json};
+
+use crate::store::Kind;
+use crate::town::{Timing, Town as TestCluster, wait};
+
+/// A renewal or a request to the DCS takes longer than any wait of a test, so neither can be what ends the wait.
+const SLOW: Timing = Timing { ttl: 900, loop_wait: 1, retry_timeout: 300 };
+
+fn start(members: usize, timing: Timing) -> TestCluster {
+    let mut cluster = TestCluster::new(Kind::Etcd, members);
+    cluster.go_by(timing);
+    for member in 0..members {
+        cluster.start(member);
+        cluster.wait_for_cluster(member);
+    }
+    cluster
+}
+
+fn key(cluster: &TestCluster, name: &str) -> String {
+    cluster.etcdctl(&["get", "--print-value-only", &format!("/service/town/{name}")])
+}
+
+fn json_key(cluster: &TestCluster, name: &str) -> Value {
+    serde_json::from_str(&key(cluster, name)).unwrap_or_default()
+}
+
+fn wait_for_code(cluster: &TestCluster, member: usize, path: &str, code: u16) {
+    wait(&format!("{path} answers {code}"), || (cluster.get(member, path)?.0 == code).then_some(()));
+}
+
+#[test]
+fn the_position_is_published_between_renewals_and_a_server_killed_in_pause_is_stopped() {
+    let cluster = start(1, SLOW);
+    for table in ["t1", "t2"] {
+        cluster.sql(0, &format!("create table {table} ()")).expect("the primary is writable");
+        let position = cluster.sql(0, "select pg_current_wal_flush_lsn() - '0/0'").expect("the primary runs");
+        let position: u64 = position.parse().expect("a number");
+        wait("/status has the position", || {
+            (json_key(&cluster, "status")["optime"].as_u64()? >= position).then_some(())
+        });
+    }
+
+    cluster.configure(0, &json!({"pause": true}));
+    wait("the member is paused", || json_key(&cluster, "members/a")["pause"].as_bool());
+    cluster.kill_postgres(0);
+    wait("the member key says stopped", || (json_key(&cluster, "members/a")["state"] == "stopped").then_some(()));
+}
+
+#[test]
+fn health_checks_and_shutdown_do_not_wait_for_a_frozen_dcs() {
+    let mut cluster = start(2, SLOW);
+    cluster.freeze_store_for(0);
+    cluster.kill_postgres(0);
+    for path in ["/primary", "/read-only", "/health"] {
+        wait_for_code(&cluster, 0, path, 503);
+    }
+    wait_for_code(&cluster, 1, "/replica?replication_state=streaming", 503);
+    wait_for_code(&cluster, 1, "/replica", 200);
+    cluster.sql(1, "select pg_promote()").expect("the standby runs");
+    wait_for_code(&cluster, 1, "/replica", 503);
+    assert_eq!(cluster.stop(1), Some(0));
+    assert_eq!(cluster.postmaster(1), None);
+}
+
+#[test]
+fn a_leader_that_demoted_itself_fails_the_leader_checks_before_its_lease_ends() {
+    let mut cluster = start(1, Timing { ttl: 13, loop_wait: 1, retry_timeout: 5 });
+    cluster.store.kill();
+    wait("the server is a standby", || (cluster.sql(0, "select pg_is_in_recovery()").ok()? == "t").then_some(()));
+    for path in ["/primary", "/leader", "/readiness"] {
+        assert_eq!(cluster.get(0, path).expect("the agent runs").0, 503, "{path}");
+    }
+    wait_for_code(&cluster, 0, "/replica", 200);
+}
+
+#[test]
+fn the_primary_stays_when_etcd_is_restored_and_when_it_is_wiped() {
+    let mut cluster = start(2, SLOW);
+    let postmaster = cluster.postmaster(0);
+    cluster.etcdctl(&["snapshot", "save", "snapshot.db"]);
+    for (round, restore) in [true, false].into_iter().enumerate() {
+        // Every member has seen a revision that the restored etcd will not reach by itself.
+        for _ in 0..25 {
+            cluster.etcdctl(&["put", "/other", "value"]);
+        }
+        cluster.configure(0, &json!({"member_slots_ttl": 600 + round}));
+        wait("the replica has read it", || {
+            let config: Value = serde_json::from_str(&cluster.get(1, "/config")?.1).ok()?;
+            (config["member_slots_ttl"] == 600 + round).then_some(())
+        });
+
+        cluster.store.kill();
+        fs::remove_dir_all(cluster.base.join("etcd")).expect("etcd has data");
+        if restore {
+            cluster.etcdctl(&["snapshot", "restore", "snapshot.db", "--data-dir", "etcd"]);
+            assert!(cluster.base.join("etcd").exists());
+        }
+        cluster.start_store();
+        for member in 0..2 {
+            let warnings = || cluster.log(member).matches("etcd was restored from a snapshot").count();
+            wait("the member notices", || (warnings() > round).then_some(()));
+        }
+        wait("the keys are back", || {
+            let all_there = ["config", "initialize", "members/b"].iter().all(|name| !key(&cluster, name).is_empty());
+            (all_there && key(&cluster, "leader") == "a").then_some(())
+        });
+        assert_eq!((cluster.wait_for_cluster(1), cluster.postmaster(0)), (0, postmaster));
+    }
+}
