@@ -5,7 +5,7 @@
 
 use serde_json::Value;
 use tamada_model::Document;
-use tamada_model::document::{boolean, scalar_text};
+use tamada_model::document::scalar_text;
 use tamada_model::units;
 
 /// One controlled parameter.
@@ -72,11 +72,11 @@ impl Controlled {
             Check::NotSettable => None,
             Check::WalLevel => {
                 let level = text.to_lowercase();
-                (value.is_string() && ["hot_standby", "replica", "logical"].contains(&level.as_str()))
+                (value.is_string() && ["archive", "hot_standby", "replica", "logical"].contains(&level.as_str()))
                     .then(|| value.clone())
             }
-            Check::True => (boolean(value) == Some(true)).then(|| value.clone()),
-            Check::Bool => boolean(value).map(|_| value.clone()),
+            Check::True => (units::boolean(&text) == Some(true)).then(|| value.clone()),
+            Check::Bool => units::boolean(&text).map(|_| value.clone()),
             Check::AtLeast(least, unit) => {
                 units::integer(&text, unit).filter(|number| *number >= least)?;
                 Some(units::integer(&text, None).map_or_else(|| value.clone(), Value::from))
@@ -115,6 +115,8 @@ mod tests {
             ("hot_standby", json!("off"), None),
             ("wal_log_hints", json!("no"), Some(json!("no"))),
             ("track_commit_timestamp", json!("maybe"), None),
+            ("track_commit_timestamp", json!("t"), Some(json!("t"))),
+            ("max_connections", json!("0100"), Some(json!(64))),
             ("listen_addresses", json!("*"), None),
         ];
         for (name, value, expected) in table {

@@ -36,11 +36,31 @@ pub fn integer(text: &str, base_unit: Option<&str>) -> Option<i64> {
 
 /// A real number, perhaps with a unit.
 pub fn real(text: &str, base_unit: Option<&str>) -> Option<f64> {
-    let (value, rest) = leading_real(text.trim())?;
+    let text = text.trim();
+    let (value, rest) = match leading_integer(text) {
+        Some((whole, rest)) if hex_digits(text.trim_start_matches(['-', '+'])).is_some() => (whole as f64, rest),
+        Some(_) | None => leading_real(text)?,
+    };
     match rest.trim() {
         "" => Some(value),
         unit => convert(value, unit, base_unit?),
     }
+}
+
+/// A boolean: `on`, `off`, `true`, `false`, `yes`, `no`, `1` or `0` in any case, or an unambiguous prefix of one.
+pub fn boolean(text: &str) -> Option<bool> {
+    let text = text.to_ascii_lowercase();
+    let abbreviates = |words: [&str; 4]| words.iter().any(|word| word.starts_with(&text));
+    let (on, off) = (abbreviates(["on", "true", "yes", "1"]), abbreviates(["off", "false", "no", "0"]));
+    (on != off).then_some(on)
+}
+
+/// A positive number of `base_unit` in the largest unit that loses nothing: 16384 of `8kB` is `128MB`.
+pub fn with_unit(number: i64, base_unit: &str) -> Option<String> {
+    let (table, base_size) = base_of(base_unit)?;
+    let total = u128::try_from(number).ok().filter(|number| *number > 0)? * base_size as u128;
+    let (name, size) = table.iter().find(|(_, size)| total.is_multiple_of(*size as u128))?;
+    Some(format!("{}{name}", total / *size as u128))
 }
 
 fn as_integer(value: f64) -> Option<i64> {
@@ -50,11 +70,9 @@ fn as_integer(value: f64) -> Option<i64> {
 
 /// The number converted to the base unit, rounded to a multiple of the next smaller unit as PostgreSQL does.
 fn convert(value: f64, unit: &str, base: &str) -> Option<f64> {
-    let (multiplier, base_unit) = leading_integer(base).map_or((1.0, base), |(n, rest)| (n as f64, rest));
-    let table = table_of(base_unit)?;
-    let base_size = size_in(table, base_unit)?;
+    let (table, base_size) = base_of(base)?;
     let at = table.iter().position(|(name, _)| *name == unit)?;
-    let converted = value * (table[at].1 / base_size / multiplier);
+    let converted = value * (table[at].1 / base_size);
     Some(match table.get(at + 1) {
         Some((_, smaller)) => {
             let step = smaller / base_size;
@@ -62,6 +80,13 @@ fn convert(value: f64, unit: &str, base: &str) -> Option<f64> {
         }
         None => converted,
     })
+}
+
+/// The units that convert to `base`, and the size of `base` in the smallest of them.
+fn base_of(base: &str) -> Option<(Table, f64)> {
+    let (multiplier, base_unit) = leading_integer(base).map_or((1.0, base), |(n, rest)| (n as f64, rest));
+    let table = table_of(base_unit)?;
+    Some((table, multiplier * size_in(table, base_unit)?))
 }
 
 fn table_of(base_unit: &str) -> Option<Table> {
@@ -80,8 +105,7 @@ fn size_in(table: Table, unit: &str) -> Option<f64> {
 fn leading_integer(text: &str) -> Option<(i128, &str)> {
     let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
     let sign = if text.starts_with('-') { -1 } else { 1 };
-    let hex = unsigned.strip_prefix("0x").filter(|rest| rest.starts_with(|c: char| c.is_ascii_hexdigit()));
-    let (digits, radix) = match hex {
+    let (digits, radix) = match hex_digits(unsigned) {
         Some(rest) => (rest, 16),
         None if unsigned.starts_with('0') => (unsigned, 8),
         None => (unsigned, 10),
@@ -89,6 +113,11 @@ fn leading_integer(text: &str) -> Option<(i128, &str)> {
     let end = digits.find(|c: char| !c.is_digit(radix)).unwrap_or(digits.len());
     let number = i128::from_str_radix(&digits[..end], radix).ok()?;
     Some((sign * number, &digits[end..]))
+}
+
+fn hex_digits(unsigned: &str) -> Option<&str> {
+    let digits = unsigned.strip_prefix("0x").or_else(|| unsigned.strip_prefix("0X"))?;
+    digits.starts_with(|c: char| c.is_ascii_hexdigit()).then_some(digits)
 }
 
 /// The decimal or scientific number at the beginning and what follows it.
@@ -102,7 +131,7 @@ fn leading_real(text: &str) -> Option<(f64, &str)> {
     };
     let begin = usize::from(text.starts_with(['-', '+']));
     let mut end = digits_from(begin);
-    if bytes.get(end) == Some(&b'.') && digits_from(end + 1) > end + 1 {
+    if bytes.get(end) == Some(&b'.') {
         end = digits_from(end + 1);
     }
     if end == begin {
@@ -129,6 +158,12 @@ mod tests {
             (" -0x7f ", None, Some(-127)),
             ("0644", None, Some(420)),
             ("09", None, None),
+            ("0X1F", None, Some(31)),
+            ("0x10MB", Some("kB"), Some(16384)),
+            ("010s", Some("ms"), Some(8000)),
+            ("010.", None, Some(10)),
+            (".", None, None),
+            ("12kB", Some("8kB"), Some(2)),
             ("1.5", None, Some(2)),
             ("2.5", None, Some(2)),
             (".9", None, Some(1)),
@@ -158,5 +193,27 @@ mod tests {
         assert_eq!(real("2ms", Some("ms")), Some(2.0));
         assert_eq!(real("2.5s", Some("ms")), Some(2500.0));
         assert_eq!(real("x", None), None);
+        assert_eq!(real("010", None), Some(10.0));
+        assert_eq!(real("0x10", None), Some(16.0));
+    }
+
+    #[test]
+    fn booleans_may_be_abbreviated_unless_that_is_ambiguous() {
+        for (texts, expected) in [
+            (["ON", "t", "Ye", "1"], Some(true)),
+            (["of", "F", "n", "0"], Some(false)),
+            (["o", "", "onn", " on"], None),
+        ] {
+            assert_eq!(texts.map(boolean), [expected; 4], "{texts:?}");
+        }
+    }
+
+    #[test]
+    fn numbers_are_printed_in_the_largest_exact_unit() {
+        assert_eq!(with_unit(16384, "8kB").as_deref(), Some("128MB"));
+        assert_eq!(with_unit(300, "s").as_deref(), Some("5min"));
+        assert_eq!(with_unit(1025, "kB").as_deref(), Some("1025kB"));
+        assert_eq!(with_unit(-1, "ms"), None);
+        assert_eq!(with_unit(100, ""), None);
     }
 }
