@@ -1,5 +1,6 @@
 //! Names that must not be mistaken for one another.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 
@@ -18,7 +19,24 @@ impl MemberName {
 
     /// Whether a connection that calls itself `application_name` is this member's. PostgreSQL does not mind case there.
     pub fn is_application(&self, application_name: &str) -> bool {
-        self.0.eq_ignore_ascii_case(application_name)
+        self.application_name().eq_ignore_ascii_case(application_name)
+    }
+
+    /// What this member's WAL receiver calls itself, and what `synchronous_standby_names` lists: the name, or its
+    /// [alias](Self::alias) if the name would not arrive intact. PostgreSQL replaces everything but printable ASCII,
+    /// keeps 63 bytes, and takes `*` for any standby.
+    pub fn application_name(&self) -> Cow<'_, str> {
+        let is_intact = self.0.len() <= 63 && self.0.bytes().all(|byte| matches!(byte, b' '..=b'~'));
+        if is_intact && self.as_str() != "*" { Cow::Borrowed(self.as_str()) } else { Cow::Owned(self.alias()) }
+    }
+
+    /// A substitute for a name that some format cannot carry: a readable prefix and the FNV-1a hash of the whole name,
+    /// at most 63 bytes of `[A-Za-z0-9_.-]`. Members of all releases must compute the same alias.
+    pub fn alias(&self) -> String {
+        let plain = |c: char| if c.is_ascii_alphanumeric() || c == '-' || c == '.' { c } else { '_' };
+        let prefix: String = self.0.chars().take(46).map(plain).collect();
+        let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
+        format!("{prefix}-{:016x}", self.0.bytes().fold(0xcbf2_9ce4_8422_2325, step))
     }
 
     /// It can be its slot's name as it is.
@@ -116,6 +134,21 @@ mod tests {
         assert_eq!(MemberName::new("Node-1.a").slot_name(), "node_1_a");
         assert_eq!(MemberName::new("a b").slot_name(), "au0032b");
         assert_eq!(MemberName::new("x".repeat(70)).slot_name().len(), 63);
+    }
+
+    #[test]
+    fn only_names_that_postgresql_would_alter_get_an_alias() {
+        for name in ["Node-1.a", "a b,c", &"x".repeat(63)] {
+            assert_eq!(MemberName::new(name).application_name(), name);
+        }
+        assert_eq!(MemberName::new("a").alias(), "a-af63dc4c8601ec8c");
+        let long = "x".repeat(63);
+        for pair in [["nö".to_owned(), "nä".to_owned()], [format!("{long}1"), format!("{long}2")]] {
+            let [first, second] = pair.map(MemberName::new);
+            let sent = first.application_name();
+            assert_eq!(MemberName::new(&sent).application_name(), sent);
+            assert!(first.is_application(&sent) && !second.is_application(&sent));
+        }
     }
 
     #[test]

@@ -56,7 +56,7 @@ impl SyncNames {
     pub fn text(&self, major: PgMajor) -> String {
         let nobody = BTreeSet::from([MemberName::new(NOBODY_YET)]);
         let names = if self.names.is_empty() { &nobody } else { &self.names };
-        let list = names.iter().map(|name| quoted(name.as_str())).collect::<Vec<String>>().join(",");
+        let list = names.iter().map(|name| quoted(&name.application_name())).collect::<Vec<String>>().join(",");
         let counts = major >= PgMajor::of_old(9, 6);
         match self.way {
             SyncWay::Off => String::new(),

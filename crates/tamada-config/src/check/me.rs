@@ -35,6 +35,26 @@ fn works_without_leader(effective: &Document, method: &str) -> bool {
     method != "basebackup" && flag(effective, &format!("postgresql.{method}.no_leader"))
 }
 
+/// Warnings about a member name that PostgreSQL or the `/sync` key cannot hold as it is.
+pub fn name_warnings(name: &MemberName) -> Vec<String> {
+    let (text, slot) = (name.as_str(), name.slot_name());
+    let mut warnings = Vec::new();
+    if name.application_name() != text || text.contains(',') || text.trim() != text {
+        warnings.push(format!(
+            "name {text:?} is not valid as an application_name or in the /sync key, so the alias {} is used there; \
+             this member can be a synchronous standby only while the leader is a Tamada release that knows aliases",
+            name.alias()
+        ));
+    }
+    if slot.len() == 63 && !name.is_slot_name() {
+        warnings.push(format!(
+            "name {text:?} fills all 63 characters of its replication slot name {slot}; members whose names differ \
+             only beyond that share a slot, and only one of them can stream"
+        ));
+    }
+    warnings
+}
+
 /// Tags that contradict each other (log-lines.md 15).
 pub fn contradictions(me: &Me) -> Vec<String> {
     let line = |(flag, set, priority, number): (&str, bool, &str, i64)| {
@@ -42,4 +62,19 @@ pub fn contradictions(me: &Me) -> Vec<String> {
         format!("Conflicting configuration between {flag}: {set} and {priority}: {number}. Defaulting to {flag}: {set}")
     };
     me.tags.contradictions().into_iter().map(line).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_that_need_an_alias_or_overflow_a_slot_name_are_warned_about() {
+        let long = "x".repeat(64);
+        for (name, count) in [("pg-1.example", 0), ("nöde", 1), ("a,b", 1), (long.as_str(), 2)] {
+            let warnings = name_warnings(&name.into());
+            assert_eq!(warnings.len(), count, "{warnings:?}");
+            assert!(warnings.iter().all(|warning| warning.contains(name)), "{warnings:?}");
+        }
+    }
 }

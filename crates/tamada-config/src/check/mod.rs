@@ -75,6 +75,7 @@ pub fn check(local: &Local, dynamic: Option<&Document>) -> Result<Checked, Vec<C
     let postgres = postgres::postgres(&effective, &settings, local.environment(), &mut adjustments);
     let me = me::me(&effective, &restapi, &postgres);
     adjustments.extend(me::contradictions(&me));
+    adjustments.extend(me::name_warnings(&me.name));
     let store = store::store(&effective);
     adjustments.extend(store::doubts(&store, &effective));
     Ok(Checked {

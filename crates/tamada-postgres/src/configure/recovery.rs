@@ -118,7 +118,7 @@ fn stream_from(
 ) -> Vec<String> {
     let mut conninfo = dsn::to_server(host, port, &config.replication);
     conninfo.set("dbname", &config.database);
-    conninfo.set("application_name", config.name.as_str());
+    conninfo.set("application_name", config.name.application_name());
     if let Some(service) = &config.krbsrvname {
         conninfo.set("krbsrvname", service);
     }
@@ -143,7 +143,7 @@ fn follow_remote(
     let Some(host) = &remote.host else { return Vec::new() };
     let mut conninfo = dsn::to_server(host, remote.port.unwrap_or(5432), &config.replication);
     conninfo.set("dbname", &config.database);
-    conninfo.set("application_name", config.name.as_str());
+    conninfo.set("application_name", config.name.application_name());
     conninfo.add_defaults(major);
     if let Some(slot) = remote.primary_slot_name.as_ref().filter(|_| config.use_slots) {
         parameters.insert("primary_slot_name".into(), tamada_model::MemberName::new(slot).slot_name());

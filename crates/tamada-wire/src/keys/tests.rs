@@ -169,3 +169,13 @@ fn config_keeps_what_it_does_not_know() {
     let config = cluster(&[("config", text)]).config.unwrap();
     assert_eq!(config_json(&config.value), text);
 }
+
+#[test]
+fn a_synchronous_standby_may_have_a_comma_in_its_name() {
+    let standbys = vec!["b,c".into(), "d".into()];
+    let sync = tamada_model::SyncState { leader: Some("a".into()), standbys, ..Default::default() };
+    let text = sync_json(&sync);
+    assert_eq!(parse_sync(text.as_bytes()), sync);
+    let listed = format!(r#""sync_standby":"{},d""#, sync.standbys[0].alias());
+    assert!(text.contains(&listed), "{text}");
+}

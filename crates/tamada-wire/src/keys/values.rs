@@ -155,11 +155,14 @@ pub fn parse_sync(value: &[u8]) -> SyncState {
     let Some(object) = json::object(value) else { return SyncState::default() };
     let Some(leader) = name(&object, "leader") else { return SyncState::default() };
     let standbys = text(&object, "sync_standby").unwrap_or_default();
+    let aliases = object.get(ALIASES);
+    let member =
+        |listed: &str| MemberName::new(aliases.and_then(|names| names.get(listed)?.as_str()).unwrap_or(listed));
     let quorum = object.get("quorum").and_then(lsn).unwrap_or_default().bytes();
     SyncState {
         leader: Some(leader),
         quorum: u32::try_from(quorum).unwrap_or(u32::MAX),
-        standbys: standbys.split(',').map(str::trim).filter(|name| !name.is_empty()).map(MemberName::from).collect(),
+        standbys: standbys.split(',').map(str::trim).filter(|name| !name.is_empty()).map(member).collect(),
         binds_voters: text(&object, FAILSAFE).is_some_and(|mode| mode == BY_QUORUM),
         course: object
             .get(TIMELINE)
@@ -173,13 +176,28 @@ const FAILSAFE: &str = "failsafe";
 const BY_QUORUM: &str = "quorum";
 const TIMELINE: &str = "timeline";
 const PROMOTED_FROM: &str = "promoted_from";
+/// Alias → member name, for names that the comma-separated `sync_standby` cannot hold. A reader that ignores this field
+/// sees an unknown standby, and never mistakes a part of the name for another member.
+const ALIASES: &str = "aliases";
 
 pub fn sync_json(sync: &SyncState) -> String {
-    let mut standbys: Vec<&str> = sync.standbys.iter().map(MemberName::as_str).collect();
+    let mut aliases = Document::new();
+    let mut listed = |name: &MemberName| {
+        let text = name.as_str();
+        if text.contains(',') || text.trim() != text {
+            aliases.insert(name.alias(), text.into());
+            return name.alias();
+        }
+        text.to_owned()
+    };
+    let mut standbys: Vec<String> = sync.standbys.iter().map(&mut listed).collect();
     standbys.sort_unstable();
     let standbys = (!standbys.is_empty()).then(|| standbys.join(","));
     let leader = sync.leader.as_ref().map(MemberName::as_str);
     let mut object = json!({"leader": leader, "quorum": sync.quorum, "sync_standby": standbys});
+    if !aliases.is_empty() {
+        object[ALIASES] = aliases.into();
+    }
     if sync.binds_voters {
         object[FAILSAFE] = BY_QUORUM.into();
     }
