@@ -332,6 +332,9 @@ impl Tags {
 /// Parameters that wait for a restart: name → (value in force, value wanted).
 pub type PendingRestart = BTreeMap<String, ChangedValue>;
 
+/// Configuration that is wanted and not in force, for another reason than a restart: parameter or file name → reason.
+pub type PendingConfiguration = BTreeMap<String, String>;
+
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ChangedValue {
     pub old: String,

@@ -21,6 +21,7 @@ pub struct PostgresFacts {
     /// What this instance is, as far as the supervisor brought it there (ha-loop.md 4.5, 4.6).
     pub role: Role,
     pub pending_restart: PendingRestart,
+    pub pending_configuration: crate::PendingConfiguration,
     /// Whether any start, stop, restart or role change was done by this agent, or its instance was adopted and
     /// announced (ha-loop.md 3, "callback called").
     pub callback_called: bool,

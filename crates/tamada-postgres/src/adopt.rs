@@ -7,9 +7,7 @@ use tamada_model::{ControlState, Live, Role, State};
 
 use crate::address::Addresses;
 use crate::clock::Deadline;
-use crate::configure::reload::Hear;
-use crate::configure::{controlled, files};
-use crate::connect::Patience;
+use crate::configure::files;
 use crate::inspect::data_dir::{self, Files};
 use crate::{PgError, Postgres};
 
@@ -28,6 +26,9 @@ impl Postgres {
         match self.0.disk.looking.work(LIMIT, look).await {
             Ok(Files::Present(seen)) => {
                 self.memory().major = seen.major;
+                if let Err(error) = self.adopt_files(seen.recovery_configured, seen.pid_file.is_some()).await {
+                    tracing::warn!("cannot read the existing configuration files: {}", error.in_words());
+                }
                 match self.recognise(seen.pid_file.as_ref()) {
                     Some(_) => self.adopt_running(seen.recovery_configured).await,
                     None => self.adopt_stopped(seen.recovery_configured).await,
@@ -35,6 +36,21 @@ impl Postgres {
             }
             Ok(Files::Empty | Files::Unreadable(_)) | Err(_) => self.set_role(Role::Uninitialized),
         }
+    }
+
+    /// What an earlier agent wrote is the configuration in force, whether or not the server accepts a connection.
+    async fn adopt_files(&self, is_standby: bool, has_started: bool) -> Result<(), PgError> {
+        self.load_last_good().await?;
+        if is_standby {
+            let own = self.files_soon(files::read_own).await?;
+            self.memory().recovery = own.map(|own| own.recovery).unwrap_or_default();
+        }
+        let mut memory = self.memory();
+        // Patroni and older releases keep no record of the last start. Their file is the best evidence of it.
+        if has_started && memory.last_good.record.parameters.is_empty() {
+            memory.last_good.record.parameters = memory.parameters.clone();
+        }
+        Ok(())
     }
 
     /// A stopped former primary is `demoted`: whatever it was before, it must not come back as one by itself.
@@ -76,50 +92,20 @@ impl Postgres {
         let role = if live.is_primary() { Role::Primary } else { Role::Replica };
         self.set_state(State::Running);
         self.set_role(role);
-        if let Err(error) = self.adopt_configuration(live, role).await {
+        if let Err(error) = self.adopt_configuration(live).await {
             tracing::warn!("The running PostgreSQL's configuration could not be taken over: {}", error.in_words());
         }
     }
 
-    async fn adopt_configuration(&self, live: &Live, role: Role) -> Result<(), PgError> {
-        self.read_parameters().await?;
-        if live.standby().is_some() {
+    async fn adopt_configuration(&self, live: &Live) -> Result<(), PgError> {
+        if live.standby().is_some() && self.memory().recovery.is_empty() {
             let in_force = self.ask_in_force().await?;
             let set = in_force.into_iter().filter(|(_, current)| !current.value.is_empty());
             self.memory().recovery = set.map(|(name, current)| (name, current.value)).collect();
         }
-        let config = self.config();
-        self.files_soon(files_directories).await?;
-        if live.is_primary() {
-            // Everything as wanted; what needs a restart is told as pending.
-            self.put_into_force(true, Hear::No).await;
-            return Ok(());
-        }
-        // A standby keeps its files until it is known whom it shall follow: the first comparison sees to that.
-        let wanted = self.wanted_parameters(&config, role).await?;
-        if self.files_soon(move |config| files::write_access(config, &wanted, role)).await? {
-            self.signal_reload().await?;
-        }
-        Ok(())
-    }
-
-    /// What the server was given: the configuration we compare the next one with.
-    async fn read_parameters(&self) -> Result<(), PgError> {
-        let names: Vec<String> = controlled::adopted_names().map(|name| format!("'{name}'")).collect();
-        let sql = format!(
-            "SELECT name, current_setting(name) FROM pg_settings \
-             WHERE (source IN ('command line', 'environment variable') OR sourcefile = {} OR name IN ({})) \
-             AND name NOT IN ('listen_addresses', 'port', 'cluster_name', 'config_file', 'data_directory', 'hba_file', \
-             'ident_file', 'server_version')",
-            postgres_protocol::escape::escape_literal(&self.conf_path().display().to_string()),
-            names.join(", ")
-        );
-        let mut client = self.connect_locally("heartbeat", Patience::Short).await?;
-        let rows = client.ask(&sql).await?.into_iter().next().unwrap_or_default();
-        let given = rows.iter().map(|row| (row.text(0), row.text(1)));
-        let given = given.filter(|(name, _)| !crate::configure::recovery::is_recovery_parameter(name)).collect();
-        self.memory().parameters = given;
-        Ok(())
+        let directories = self.files_soon(files_directories).await;
+        self.converge(None).await;
+        directories
     }
 }
 

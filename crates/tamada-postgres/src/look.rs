@@ -11,6 +11,7 @@ use tamada_model::{
 };
 
 use crate::clock::{Deadline, now};
+use crate::configure::converge;
 use crate::inspect::data_dir::{self, Files, Seen};
 use crate::inspect::{control, history, monitor, origin, standby_timeline};
 use crate::process::pid_file::Status;
@@ -36,7 +37,11 @@ impl Postgres {
         let deadline = Deadline::after(look.within);
         let (config, notes) = (self.config(), self.0.notes.clone());
         // Half of the time at most, so that a hanging volume leaves some for the server.
-        let files = self.0.disk.looking.work(look.within / 2, move || data_dir::look(&config.data_dir, &notes)).await;
+        let watched = self.memory().schedule.watched();
+        let read = move || (data_dir::look(&config.data_dir, &notes), converge::fingerprint(&watched));
+        let read = self.0.disk.looking.work(look.within / 2, read).await;
+        let fingerprint = read.as_ref().ok().map(|(_, fingerprint)| *fingerprint);
+        let files = read.map(|(files, _)| files);
         let (data, process, status) = match files {
             Ok(Files::Present(seen)) => self.look_at_present(*seen, deadline).await,
             Ok(Files::Empty) => {
@@ -48,6 +53,9 @@ impl Postgres {
         };
         let answers = self.ask_server(status, look.leader_timeline, deadline).await;
         self.settle(&answers).await;
+        if let (Some(fingerprint), DataDir::Present(_)) = (fingerprint, &data) {
+            self.converge_if_needed(fingerprint);
+        }
         let data = self.with_origin(data, &answers, deadline).await;
         let can_rewind = self.can_rewind(deadline).await;
         let memory = self.memory();
@@ -59,6 +67,7 @@ impl Postgres {
             state: memory.state,
             role: memory.role,
             pending_restart: memory.pending_restart.clone(),
+            pending_configuration: memory.pending.all(),
             callback_called: memory.callback_called,
             can_rewind,
             discarded: memory.discarded,
@@ -252,6 +261,7 @@ impl Postgres {
         // Who ends meanwhile may have changed what was just told.
         let is_underway = self.0.sync_names_writers.load(Ordering::Relaxed) > 0;
         let mut live = monitor::ask(&mut client).await?;
+        self.resolve_aliases(&mut live.synchronous.names);
         live.synchronous.coming = match is_underway {
             true => ComingNames::Underway,
             false => self.unread_sync_names(&live),

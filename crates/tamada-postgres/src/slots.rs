@@ -13,7 +13,6 @@ use tamada_model::document::scalar_text;
 use tamada_model::{CameBy, Document, Lsn, Slot, SlotPlace, SlotPlan, SlotUser, Timeline, WantedSlot};
 
 use crate::client::Client;
-use crate::configure::reload::Hear;
 use crate::inspect::monitor;
 use crate::{PgError, Postgres};
 
@@ -134,7 +133,7 @@ impl Postgres {
             return Ok(());
         }
         self.memory().feedback = Some(on);
-        let applied = if before == on { Ok(()) } else { self.apply(false, Hear::No).await };
+        let applied = if before == on { Ok(()) } else { self.apply().await };
         if applied.is_err() {
             self.memory().feedback = Some(before);
         }

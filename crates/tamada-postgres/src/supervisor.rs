@@ -7,16 +7,19 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
 use tamada_model::{
-    Control, Discarded, Lsn, Origin, PendingRestart, PgMajor, PgVersion, PostgresConfig, Role, Slot, State, SyncNames,
-    SystemId, Timeline, WalReceiver,
+    Control, Discarded, Lsn, MemberName, Origin, PendingRestart, PgMajor, PgVersion, PostgresConfig, Role, Slot, State,
+    SyncNames, SystemId, Timeline, WalReceiver,
 };
 use tokio::sync::{OwnedMutexGuard, watch};
 
 use crate::address::Addresses;
 use crate::callbacks::{Callback, Callbacks};
 use crate::client::Client;
+use crate::configure::converge::Schedule;
+use crate::configure::last_good::LastGood;
 use crate::configure::parameters::role_class;
-use crate::configure::reload::Hear;
+use crate::configure::pending::Pending;
+use crate::configure::reload::ReloadState;
 use crate::configure::upstream::RecoveryCache;
 use crate::configure::validate::Knowledge;
 use crate::disk::Disk;
@@ -77,8 +80,16 @@ pub(crate) struct Memory {
     pub role: Role,
     /// Set by jobs and when a start-up is seen to have ended.
     pub state: State,
-    /// Set at start and at each reload.
+    /// Set at start and by each verification of the configuration.
     pub pending_restart: PendingRestart,
+    pub pending: Pending,
+    pub schedule: Schedule,
+    pub reload: ReloadState,
+    pub last_good: LastGood,
+    /// The parameters of a server that was launched and is not ready yet.
+    pub launched_with: Option<BTreeMap<String, String>>,
+    /// `application_name` → member, for the members whose name is not their `application_name`.
+    pub aliases: BTreeMap<String, MemberName>,
     /// Set by the first callback event, never cleared (ha-loop.md 24.2).
     pub callback_called: bool,
     /// Between winning the initialize race and the end of post_bootstrap: no callbacks (24.3).
@@ -104,7 +115,7 @@ pub(crate) struct Memory {
     pub replay: Replay,
     /// Where the running server listens; set at start and at adoption.
     pub addresses: Addresses,
-    /// The parameters last put into force; compared at reload.
+    /// The parameters last written to `postgresql.conf`.
     pub parameters: BTreeMap<String, String>,
     /// Nobody knows whether these stand in `postgresql.conf`: a write has failed, or there was none since we began. Cleared by
     /// the next one. Stale: one too many, and until then no standby becomes synchronous.
@@ -169,6 +180,12 @@ impl Postgres {
             role: Role::Uninitialized,
             state: State::Stopped,
             pending_restart: PendingRestart::new(),
+            pending: Pending::default(),
+            schedule: Schedule::default(),
+            reload: ReloadState::default(),
+            last_good: LastGood::default(),
+            launched_with: None,
+            aliases: BTreeMap::new(),
             callback_called: false,
             bootstrapping: false,
             custom_bootstrap: None,
@@ -294,8 +311,7 @@ impl Postgres {
         let has_none =
             config.role_parameters.is_empty() && config.role_pg_hba.is_empty() && config.role_pg_ident.is_empty();
         if is_another && !has_none && self.postmaster().is_some() {
-            let postgres = self.clone();
-            tokio::spawn(async move { postgres.put_into_force(false, Hear::No).await });
+            self.converge_in_background();
         }
     }
 

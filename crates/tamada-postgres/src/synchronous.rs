@@ -6,13 +6,12 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use tamada_model::{ComingNames, Live, SyncNames};
+use tamada_model::{Cluster, ComingNames, Live, MemberName, SyncNames};
 
 use crate::client::Client;
 use crate::clock::Deadline;
 use crate::configure::files;
 use crate::configure::parameters::{SYNC_NAMES, manages_sync_names};
-use crate::configure::reload::Hear;
 use crate::connect::Patience;
 use crate::process::watched::Watched;
 use crate::supervisor::AtWork;
@@ -44,13 +43,13 @@ impl Postgres {
         let _at_work = AtWork::begin(&self.0.sync_names_writers);
         let text = names.text(self.major());
         {
-            let mut client = self.connect_locally("heartbeat", Patience::Short).await?;
             let alone = self.alone().await?;
+            self.note_aliases(&names.names);
             let before = self.memory().sync_names.replace(names);
             if !manages_sync_names(&self.config()) {
                 return Ok(());
             }
-            if let Err(error) = self.apply_alone(&alone, &mut client, false, Hear::No).await {
+            if let Err(error) = self.apply_alone(&alone).await {
                 self.memory().sync_names = before;
                 return Err(error);
             }
@@ -106,6 +105,10 @@ impl Postgres {
         if let Some(names) = decided {
             return Ok(names.text(self.major()));
         }
+        // The file may have been edited or removed since.
+        if let Some(written) = self.memory().parameters.get(SYNC_NAMES) {
+            return Ok(written.clone());
+        }
         let written = self.files(|config| files::written(config, SYNC_NAMES)).await?;
         Ok(written.unwrap_or_default())
     }
@@ -115,10 +118,30 @@ impl Postgres {
         if !live.is_primary() || !manages_sync_names(&self.config()) {
             return ComingNames::Nothing;
         }
-        let memory = self.memory();
-        let written = memory.parameters.get(SYNC_NAMES).map(|text| SyncNames::parse(text)).unwrap_or_default();
-        let is_unread = memory.conf_is_unclear || written != live.synchronous.names;
+        let mut written =
+            self.memory().parameters.get(SYNC_NAMES).map(|text| SyncNames::parse(text)).unwrap_or_default();
+        self.resolve_aliases(&mut written);
+        let is_unread = self.memory().conf_is_unclear || written != live.synchronous.names;
         if is_unread { ComingNames::Unread } else { ComingNames::Nothing }
+    }
+
+    /// Remembers which members the aliases in `synchronous_standby_names` stand for.
+    pub fn note_members(&self, cluster: &Cluster) {
+        self.note_aliases(cluster.members.keys().chain(cluster.sync.iter().flat_map(|sync| &sync.value.standbys)));
+    }
+
+    fn note_aliases<'a>(&self, names: impl IntoIterator<Item = &'a MemberName>) {
+        for name in names.into_iter().filter(|name| name.application_name() != name.as_str()) {
+            self.memory().aliases.insert(name.alias(), name.clone());
+        }
+    }
+
+    /// The core compares these names with the members' own.
+    pub(crate) fn resolve_aliases(&self, names: &mut SyncNames) {
+        let aliases = &self.memory().aliases;
+        if !aliases.is_empty() {
+            names.names = names.names.iter().map(|name| aliases.get(name.as_str()).unwrap_or(name).clone()).collect();
+        }
     }
 
     pub(crate) fn watch_senders(&self, live: &Live) {

@@ -70,6 +70,7 @@ fn facts(live: Live, role: Role) -> PostgresFacts {
         state: State::Running,
         role,
         pending_restart: PendingRestart::new(),
+        pending_configuration: Default::default(),
         callback_called: true,
         discarded: None,
         can_rewind: false,

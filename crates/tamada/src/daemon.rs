@@ -115,6 +115,8 @@ async fn prepare(
         // A later agent that cannot read the DCS learns from the cache whether it may stop a primary.
         configuration.save_cache();
     }
+    postgres.set_paused(checked.settings.pause);
+    postgres.note_members(&cluster);
     postgres.reconfigure(checked.postgres.clone(), false).await;
     postgres.adopt().await;
     Ok(Some(Prepared { dcs, cluster, postgres, client, listener }))

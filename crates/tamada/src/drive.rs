@@ -126,6 +126,7 @@ impl Driver {
     /// A freshly read cluster brings its configuration along; we go by it before anything is decided.
     fn learn(&mut self, cluster: &Cluster) -> Option<Leave> {
         self.hands.leader = cluster.leader_name().cloned();
+        self.hands.postgres.note_members(cluster);
         let config = cluster.config.as_ref()?;
         match self.configuration.follow_store(config) {
             Change::Nothing => None,
@@ -156,6 +157,7 @@ impl Driver {
         let checked = self.configuration.checked();
         let settings = &checked.settings;
         self.hands.paused = settings.pause;
+        self.hands.postgres.set_paused(settings.pause);
         self.hands.loop_wait = settings.loop_wait;
         self.hands.guard.set_mode(settings.guard);
         self.hands.watchdog.configure(&checked.watchdog, settings);

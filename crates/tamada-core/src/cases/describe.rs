@@ -269,6 +269,7 @@ impl Ours {
             state: self.state.unwrap_or(state),
             role,
             pending_restart: self.pending_restart.then(|| ("max_connections".into(), changed)).into_iter().collect(),
+            pending_configuration: Default::default(),
             callback_called: !self.adopted,
             discarded: None,
             can_rewind: self.can_rewind,

@@ -1,33 +1,50 @@
 //! Whether two spellings of a parameter's value mean the same (postgres.md 5.8.1).
 
-use super::units::{self, Unit};
+use std::path::{Component, Path, PathBuf};
+
+use tamada_model::units::{boolean, integer, real};
+
+use super::units;
 
 /// One row of `pg_settings`.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Setting {
+    pub name: String,
     pub value: String,
-    pub unit: Option<Unit>,
+    pub unit: Option<String>,
     pub kind: String,
     pub context: String,
+    pub source: String,
+    pub boot_value: String,
 }
 
 impl Setting {
     pub fn same(&self, other: &str) -> bool {
+        self.equal(&self.value, other)
+    }
+
+    pub fn equal(&self, a: &str, b: &str) -> bool {
+        let unit = self.unit.as_deref();
         match self.kind.as_str() {
-            "bool" => truth(&self.value).is_some_and(|value| Some(value) == truth(other)),
-            "integer" => both(units::integer(&self.value, self.unit), units::integer(other, self.unit)),
-            "real" => both(units::number(&self.value, self.unit), units::number(other, self.unit)),
-            "enum" => match (truth(&self.value), truth(other)) {
-                (Some(a), Some(b)) => a == b,
-                (_, _) => self.value.eq_ignore_ascii_case(other),
-            },
-            _ => self.value == other,
+            "bool" => both(boolean(a), boolean(b)),
+            "integer" => both(integer(a, unit), integer(b, unit)),
+            "real" => both(real(a, unit), real(b, unit)),
+            "enum" => a.eq_ignore_ascii_case(b) || both(boolean(a), boolean(b)),
+            _ if PATHS.contains(&self.name.as_str()) => normal_path(a) == normal_path(b),
+            _ => a == b,
         }
     }
 
-    /// For people: in the largest unit that loses nothing.
+    /// As `SHOW` would print it.
     pub fn pretty(&self, value: &str) -> String {
-        units::pretty(value, self.unit)
+        let unit = self.unit.as_deref();
+        let shown = match self.kind.as_str() {
+            "integer" if is_file_mode(&self.name) => integer(value, None).map(|mode| format!("{mode:04o}")),
+            "integer" => Some(units::pretty(value, unit)),
+            "bool" | "enum" => boolean(value).map(|on| if on { "on" } else { "off" }.to_owned()),
+            _ => None,
+        };
+        shown.unwrap_or_else(|| value.to_owned())
     }
 
     pub fn needs_restart(&self) -> bool {
@@ -35,16 +52,27 @@ impl Setting {
     }
 }
 
-fn both<T: PartialEq>(a: Option<T>, b: Option<T>) -> bool {
-    a.is_some() && a == b
+/// The server shows these in a normal form, not as they were written.
+const PATHS: [&str; 3] = ["hba_file", "ident_file", "external_pid_file"];
+
+fn normal_path(text: &str) -> PathBuf {
+    let mut normal = PathBuf::new();
+    for component in std::path::absolute(text).as_deref().unwrap_or(Path::new(text)).components() {
+        if component == Component::ParentDir {
+            normal.pop();
+        } else {
+            normal.push(component);
+        }
+    }
+    normal
 }
 
-pub(crate) fn truth(text: &str) -> Option<bool> {
-    match text.to_lowercase().as_str() {
-        "on" | "true" | "yes" | "1" => Some(true),
-        "off" | "false" | "no" | "0" => Some(false),
-        _ => None,
-    }
+pub(crate) fn is_file_mode(name: &str) -> bool {
+    ["unix_socket_permissions", "log_file_mode"].contains(&name)
+}
+
+fn both<T: PartialEq>(a: Option<T>, b: Option<T>) -> bool {
+    a.is_some() && a == b
 }
 
 /// `wal_buffers = -1` means a 32nd of shared_buffers, at least 8 blocks and at most one segment (5.8.3). In blocks.
@@ -57,21 +85,19 @@ mod tests {
     use super::*;
 
     fn setting(kind: &str, value: &str, unit: Option<&str>) -> Setting {
-        Setting {
-            value: value.into(),
-            unit: unit.and_then(units::unit),
-            kind: kind.into(),
-            context: "postmaster".into(),
-        }
+        Setting { value: value.into(), unit: unit.map(str::to_owned), kind: kind.into(), ..Setting::default() }
     }
 
     #[test]
     fn spellings_of_one_value_are_the_same() {
         assert!(setting("integer", "16384", Some("8kB")).same("128MB"));
+        assert!(setting("integer", "0700", None).same("448"));
         assert!(setting("bool", "on", None).same("True"));
+        assert!(setting("bool", "off", None).same("of"));
         assert!(setting("enum", "on", None).same("true"));
         assert!(setting("enum", "replica", None).same("REPLICA"));
         assert!(setting("real", "0.5", None).same("0.50"));
+        assert!(Setting { name: "hba_file".into(), ..setting("string", "/a/hba", None) }.same("/a/b/..//hba"));
         assert!(!setting("integer", "100", None).same("many"));
         assert!(!setting("string", "a", None).same("A"));
         assert_eq!(setting("integer", "16384", Some("8kB")).pretty("16384"), "128MB");

@@ -4,10 +4,8 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
-use tamada_model::document::{boolean, scalar_text};
-use tamada_model::{Document, PgMajor, PostgresConfig};
-
-use super::units;
+use tamada_model::document::scalar_text;
+use tamada_model::{Document, PgMajor, PostgresConfig, units};
 
 struct Controlled {
     name: &'static str,
@@ -112,7 +110,7 @@ fn asked(row: &Controlled, parameters: &Document) -> Option<Value> {
     }
     // 5.3: n segments of 16 MB.
     let segments = units::integer(&scalar_text(parameters.get(WAL_KEEP_SEGMENTS)?), None)?;
-    Some(Value::String(format!("{}MB", segments * 16)))
+    Some(Value::String(format!("{}MB", segments.saturating_mul(16))))
 }
 
 fn accepted(value: &Value, valid: Valid) -> Option<String> {
@@ -121,16 +119,19 @@ fn accepted(value: &Value, valid: Valid) -> Option<String> {
         Valid::Nothing => None,
         Valid::WalLevel => {
             let level = text.to_lowercase();
-            ["hot_standby", "replica", "logical"].contains(&level.as_str()).then_some(level)
+            ["hot_standby", "replica", "logical"]
+                .contains(&level.as_str())
+                .then_some(level)
+                .or_else(|| text.eq_ignore_ascii_case("archive").then(|| "replica".to_owned()))
         }
-        Valid::OnlyTrue => boolean(value).filter(|on| *on).map(|_| "on".to_owned()),
+        Valid::OnlyTrue => units::boolean(&text).filter(|on| *on).map(|_| "on".to_owned()),
         Valid::AtLeast(least) => {
             units::integer(&text, None).filter(|number| *number >= least).map(|number| number.to_string())
         }
         Valid::AtLeastMegabytes(least) => {
-            units::integer(&text, units::unit("MB")).filter(|number| *number >= least).map(|_| text)
+            units::integer(&text, Some("MB")).filter(|number| *number >= least).map(|_| text)
         }
-        Valid::Boolean => boolean(value).map(|_| text),
+        Valid::Boolean => units::boolean(&text).map(|_| text),
     }
 }
 
@@ -143,7 +144,6 @@ pub(crate) fn command_line(parameters: &BTreeMap<String, String>) -> Vec<String>
         .collect()
 }
 
-/// Names that adoption reads from a running server: all but those that only we can know.
-pub(crate) fn adopted_names() -> impl Iterator<Item = &'static str> {
-    TABLE.iter().filter(|row| !matches!(row.valid, Valid::Nothing)).map(|row| row.name)
+pub(crate) fn is_on_command_line(name: &str) -> bool {
+    TABLE.iter().any(|row| row.name == name && row.place == Place::CommandLine)
 }

@@ -3,10 +3,15 @@
 
 use std::collections::BTreeMap;
 
+use serde_json::Value;
 use tamada_model::document::scalar_text;
-use tamada_model::{ChangedValue, Control, Document, PendingRestart, PgMajor, PostgresConfig, Role, SynchronousMode};
+use tamada_model::{
+    ChangedValue, Control, PendingConfiguration, PendingRestart, PgMajor, PostgresConfig, Role, SynchronousMode, units,
+};
 
-use super::{controlled, files, recovery, units};
+use super::converge::SLOW_RETRY;
+use super::pending::Step;
+use super::{controlled, files, recovery};
 use crate::inspect::control;
 use crate::{PgError, Postgres};
 
@@ -22,23 +27,64 @@ pub(crate) fn role_class(role: Role) -> &'static str {
 }
 
 impl Postgres {
-    /// What postgresql.conf should say for `role`; anything PostgreSQL would refuse is left out with a warning.
+    /// What postgresql.conf should say for `role`. A value that PostgreSQL would refuse is reported and not applied.
     pub(crate) async fn wanted_parameters(&self, config: &PostgresConfig, role: Role) -> Result<Parameters, PgError> {
-        let major = self.major();
-        let (mut parameters, mut warnings) = controlled::values(config, major);
-        for (name, value) in configured(config, role, &mut warnings) {
-            parameters.entry(name).or_insert(value);
-        }
+        self.load_last_good().await?;
+        let (mut parameters, mut problems) = self.valid_parameters(config, role).await;
+        problems.extend(self.drop_missing_libraries(&mut parameters).await);
+        self.keep_previous_values(&mut parameters, &mut problems).await;
         if manages_sync_names(config) {
             parameters.insert(SYNC_NAMES.to_owned(), self.sync_names().await?);
         }
         if self.feedback().await {
             parameters.insert(FEEDBACK.to_owned(), "on".to_owned());
         }
+        let mut memory = self.memory();
+        problems.extend(memory.last_good.replace_blocked(&mut parameters));
+        memory.pending.report(Step::Parameters, problems);
+        Ok(parameters)
+    }
+
+    /// The configured parameters that PostgreSQL accepts, and why it refuses the others.
+    pub(super) async fn valid_parameters(
+        &self,
+        config: &PostgresConfig,
+        role: Role,
+    ) -> (Parameters, PendingConfiguration) {
+        let (mut parameters, mut warnings) = controlled::values(config, self.major());
+        parameters.extend(configured(config, role, &mut warnings));
         make_absolute(config, &mut parameters);
         self.0.knowledge.warn(warnings);
-        self.0.knowledge.sift(self.tools(), &mut parameters).await;
-        Ok(parameters)
+        let refused = self.0.knowledge.sift(self.tools(), &mut parameters).await;
+        (parameters, refused)
+    }
+
+    /// A list that is already in the file stays: a library that is absent during a package upgrade must not be dropped.
+    async fn drop_missing_libraries(&self, parameters: &mut Parameters) -> PendingConfiguration {
+        let mut problems = self.missing_libraries(parameters).await;
+        let mut memory = self.memory();
+        for (name, problem) in &mut problems {
+            *problem = format!("library \"{problem}\" in {name} is not installed on this host");
+            if memory.parameters.get(name) != parameters.get(name) {
+                parameters.remove(name);
+                problem.push_str(", so the value is not applied");
+            }
+            memory.schedule.run_within(SLOW_RETRY);
+        }
+        problems
+    }
+
+    /// A refused value must not reset the parameter to its default.
+    async fn keep_previous_values(&self, parameters: &mut Parameters, problems: &mut PendingConfiguration) {
+        let was_refused = |name: &String| problems.contains_key(name) && !parameters.contains_key(name);
+        let mut previous: Parameters = self.memory().parameters.clone();
+        previous.retain(|name, _| was_refused(name));
+        // An older release may have written the refused value itself.
+        self.0.knowledge.sift(self.tools(), &mut previous).await;
+        for (name, value) in previous {
+            problems.entry(name.clone()).or_default().push_str(&format!("; keeping '{value}'"));
+            parameters.insert(name, value);
+        }
     }
 }
 
@@ -64,26 +110,41 @@ pub(crate) fn manages_sync_names(config: &PostgresConfig) -> bool {
 }
 
 /// The operator's parameters, without those that are not the operator's to set.
-fn configured(config: &PostgresConfig, role: Role, warnings: &mut Vec<String>) -> Vec<(String, String)> {
-    let mut merged: Document = config.parameters.clone();
-    for (name, value) in config.role_parameters.get(role_class(role)).into_iter().flatten() {
-        if controlled::is_controlled(name) {
-            warnings.push(format!("Role-based config attempted to override protected parameter '{name}', ignoring"));
+fn configured(config: &PostgresConfig, role: Role, warnings: &mut Vec<String>) -> Parameters {
+    fn by_lower_name<'a>((name, value): (&'a String, &'a Value)) -> (String, (&'a String, &'a Value)) {
+        (name.to_ascii_lowercase(), (name, value))
+    }
+    let mut merged: BTreeMap<String, (&String, &Value)> = config.parameters.iter().map(by_lower_name).collect();
+    for (lower, given) in config.role_parameters.get(role_class(role)).into_iter().flatten().map(by_lower_name) {
+        if controlled::is_controlled(&lower) {
+            warnings.push(format!("Role-based config attempted to override protected parameter '{lower}', ignoring"));
         } else {
-            merged.insert(name.clone(), value.clone());
+            merged.insert(lower, given);
         }
     }
     let managed_sync_names = manages_sync_names(config);
     merged
         .into_iter()
-        .filter(|(name, value)| {
+        .filter(|(name, (_, value))| {
             !(value.is_null()
                 || controlled::is_controlled(name)
                 || recovery::is_recovery_parameter(name)
                 || (managed_sync_names && name == SYNC_NAMES))
         })
-        .map(|(name, value)| (name, scalar_text(&value)))
+        .map(|(lower, (given, value))| {
+            let text = value_text(&lower, value);
+            // The agent finds built-in parameters by their lower-case names. Only these have capitals of their own.
+            let keeps_case =
+                lower.contains('.') || ["datestyle", "intervalstyle", "timezone"].contains(&lower.as_str());
+            (if keeps_case { given.clone() } else { lower }, text)
+        })
         .collect()
+}
+
+/// YAML reads `archive_command: true` as a boolean, and the shell has no command `True`.
+fn value_text(name: &str, value: &Value) -> String {
+    let flag = value.as_bool().filter(|_| name.ends_with("_command"));
+    flag.map_or_else(|| scalar_text(value), |flag| flag.to_string())
 }
 
 fn make_absolute(config: &PostgresConfig, parameters: &mut Parameters) {

@@ -9,9 +9,10 @@ use std::fs;
 use std::path::Path;
 use std::time::SystemTime;
 
-use tamada_model::{Asks, PgMajor, RecoveryMatch, Role, Upstream, WalReceiver};
+use tamada_model::{Asks, PgMajor, RecoveryMatch, Role, Upstream, WalReceiver, units};
 
-use super::{files, recovery, units};
+use super::pending::Step;
+use super::recovery::{self, Recovery};
 use crate::callbacks::Callback;
 use crate::connect::Patience;
 use crate::dsn::{DEFAULTS, Dsn};
@@ -51,12 +52,36 @@ const OTHERS: [&str; 5] = [
     "restore_command",
 ];
 
+const DELAY: &str = "recovery_min_apply_delay";
+
 /// Never compared (11.7.4).
 const IGNORED: [&str; 2] = ["recovery_target_inclusive", "recovery_target_action"];
 
 impl Postgres {
+    /// How `upstream` is followed. An invalid delay would stop the server at start, so the previous one is kept.
+    pub(crate) fn wanted_recovery(&self, upstream: &Upstream) -> Recovery {
+        let mut wanted = recovery::following(&self.config(), upstream, self.major());
+        let is_valid = |name: &str, value: &str| match name {
+            DELAY => units::integer(value, Some("ms")).is_some_and(|ms| (0..=i64::from(i32::MAX)).contains(&ms)),
+            _ => !value.contains('\0'),
+        };
+        let mut memory = self.memory();
+        let mut problems = BTreeMap::new();
+        wanted.parameters.retain(|name, value| {
+            if is_valid(name, value) {
+                return true;
+            }
+            problems
+                .insert(name.clone(), format!("recovery parameter {name} has an invalid value, which is not applied"));
+            let previous = memory.recovery.get(name).filter(|previous| is_valid(name, previous));
+            previous.inspect(|previous| value.clone_from(previous)).is_some()
+        });
+        memory.pending.report(Step::Recovery, problems);
+        wanted
+    }
+
     pub async fn recovery_match(&self, upstream: &Upstream) -> RecoveryMatch {
-        let wanted = recovery::following(&self.config(), upstream, self.major());
+        let wanted = self.wanted_recovery(upstream);
         let passwords = wanted.passwords.clone();
         let seen = self.files_soon(move |config| {
             let passwords_fit = passwords.is_empty() || password_lines(&config.pgpass) == passwords;
@@ -96,6 +121,8 @@ impl Postgres {
         }
         let in_force = match self.ask_in_force().await {
             Ok(in_force) => in_force,
+            // The server runs and refuses the agent, which must not keep it from following a new leader.
+            Err(PgError::Refused { .. }) => return self.recovery_as_written(),
             Err(error) => {
                 tracing::debug!("The recovery parameters in force could not be read: {}", error.in_words());
                 return None;
@@ -103,6 +130,15 @@ impl Postgres {
         };
         self.memory().recovery_cache = RecoveryCache { read_at: Some(depends), in_force: in_force.clone() };
         Some(in_force)
+    }
+
+    fn recovery_as_written(&self) -> Option<AllInForce> {
+        let written = Some(self.memory().recovery.clone()).filter(|written| !written.is_empty())?;
+        let unset = OTHERS
+            .iter()
+            .chain(&["primary_conninfo", "primary_slot_name"])
+            .map(|name| ((*name).to_owned(), String::new()));
+        Some(unset.chain(written).map(|(name, value)| (name, InForce { value, ..InForce::default() })).collect())
     }
 
     pub(crate) async fn ask_in_force(&self) -> Result<AllInForce, PgError> {
@@ -128,11 +164,13 @@ impl Postgres {
     pub async fn change_upstream_by_reload(&self, upstream: &Upstream, role: Role) -> Result<(), PgError> {
         let changes = self.changes_role(role);
         let alone = self.alone().await?;
+        let before = self.memory().recovery.clone();
         self.write_recovery(upstream).await?;
-        let config = self.config();
-        let parameters = self.wanted_parameters(&config, role).await?;
-        self.write_conf(&alone, parameters.clone()).await?;
-        self.files_soon(move |config| files::write_access(config, &parameters, role)).await?;
+        if let Err(error) = self.write_files(&alone, &self.config(), role).await {
+            // Only the HA cycle may retry this: by then that upstream may be the wrong one.
+            self.memory().recovery = before;
+            return Err(error);
+        }
         self.signal_reload().await?;
         let mut memory = self.memory();
         memory.role = role;
@@ -204,9 +242,8 @@ fn asks(
 }
 
 fn same_delay(wanted: &str, current: &str) -> bool {
-    let ms = units::unit("ms");
-    let wanted = if wanted.is_empty() { "0" } else { wanted };
-    units::integer(wanted, ms) == units::integer(current, ms)
+    let milliseconds = |delay: &str| if delay.is_empty() { Some(0) } else { units::integer(delay, Some("ms")) };
+    milliseconds(wanted) == milliseconds(current)
 }
 
 /// Every key we want must have the value we want; what else is there does not matter (11.7.6).

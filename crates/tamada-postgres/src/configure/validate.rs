@@ -1,94 +1,100 @@
 //! Which parameters PostgreSQL would accept, asked of PostgreSQL itself.
 //!
-//! A parameter with a wrong name or value keeps the server from starting, and then one typing mistake in the cluster's
-//! configuration stops every node at its next restart. So what cannot be right is left out or brought into range, with
-//! a warning (postgres.md 5.9, 5.10). The original ships a table of rules per version for that; the installed programs
-//! know the same and are never out of date: `postgres --describe-config` lists names, types and ranges, and for what
-//! it does not tell (words of enumerations, hidden parameters) `postgres -C` tries the value and says yes or no.
+//! One wrong name or value keeps the server from starting, and the cluster's configuration reaches every member. Numbers
+//! are brought into the range that `postgres --describe-config` lists, as Patroni does. Then `postgres -C` reads the
+//! parameters from a file in memory, so that the check uses the same parser and hooks as a start.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, PoisonError};
+use std::fs::File;
+use std::io::Write as _;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use rustix::fs::{MemfdFlags, memfd_create};
+use tamada_model::PendingConfiguration;
 use tokio::sync::OnceCell;
 
-use super::units::{self, Unit};
+use super::compare::is_file_mode;
+use super::parameters::Parameters;
+use super::{files, units};
 use crate::process::child;
 use crate::tools::{Tool, Tools};
 
 /// The program only reads its own tables; more means the disk with the programs hangs.
 const LIMIT: Duration = Duration::from_secs(5);
 
-#[derive(Clone, Copy, PartialEq, Debug)]
-enum Kind {
-    Bool,
-    Integer { min: f64, max: f64 },
-    Real { min: f64, max: f64 },
-    Enum,
-    String,
+/// A line of `postgres --describe-config`.
+#[derive(Clone, PartialEq, Debug)]
+struct Description {
+    /// `bool`, `integer`, `real`, `enum` or `string`.
+    kind: String,
+    range: Option<(f64, f64)>,
+    needs_restart: bool,
 }
+
+type Assignment = (String, String);
 
 /// What the installed programs told us; asked once.
 #[derive(Default)]
 pub(crate) struct Knowledge {
-    described: OnceCell<BTreeMap<String, Kind>>,
-    /// (name, value) → accepted.
-    tried: Mutex<BTreeMap<(String, String), bool>>,
+    /// By lower-case name.
+    described: OnceCell<BTreeMap<String, Description>>,
+    /// `Err` holds PostgreSQL's message.
+    tried: Mutex<BTreeMap<Assignment, Result<(), String>>>,
     warned: Mutex<BTreeSet<String>>,
-}
-
-/// What becomes of one parameter.
-#[derive(Debug, PartialEq)]
-enum Verdict {
-    Keep,
-    Replace(String, String),
-    Remove(String),
+    pub libdir: OnceCell<Option<String>>,
 }
 
 impl Knowledge {
-    /// Leaves in `parameters` what PostgreSQL will accept. Each warning is given once.
-    pub async fn sift(&self, tools: &Tools, parameters: &mut BTreeMap<String, String>) {
-        let described = self.described.get_or_init(|| describe(tools)).await;
-        // Without an answer from the programs nothing can be judged; the start will show.
-        if described.is_empty() {
-            return;
-        }
-        let mut doubtful = Vec::new();
-        let mut warnings = Vec::new();
-        parameters.retain(|name, value| match judge(described.get(name).copied(), name, value) {
-            None => {
-                doubtful.push((name.clone(), value.clone()));
-                true
-            }
-            Some(Verdict::Keep) => true,
-            Some(Verdict::Replace(new, warning)) => {
-                *value = new;
-                warnings.push(warning);
-                true
-            }
-            Some(Verdict::Remove(warning)) => {
-                warnings.push(warning);
-                false
-            }
+    /// Leaves in `parameters` what PostgreSQL will accept, and returns the reason for each removal. A value stays if the
+    /// programs cannot be run.
+    pub async fn sift(&self, tools: &Tools, parameters: &mut Parameters) -> PendingConfiguration {
+        let described = self.described.get_or_try_init(|| describe(tools)).await.ok();
+        let description = |name: &str| described?.get(&name.to_ascii_lowercase());
+        let mut refused = PendingConfiguration::new();
+        parameters.retain(|name, value| {
+            let Some(cause) = unwritable(name, value) else { return true };
+            refused.insert(name.clone(), refusal(description(name), name, value, cause));
+            false
         });
-        for (name, value) in doubtful {
-            if !self.accepts(tools, &name, &value).await {
-                warnings.push(refusal(described.get(&name).copied(), &name, &value));
-                parameters.remove(&name);
-            }
-        }
-        self.warn(warnings);
+        let clamp = |(name, value): (&String, &mut String)| clamp(description(name)?, name, value);
+        self.warn(parameters.iter_mut().filter_map(clamp).collect());
+        self.try_new_values(tools, parameters).await;
+        let tried = self.tried();
+        parameters.retain(|name, value| {
+            let Some(Err(cause)) = tried.get(&(name.clone(), value.clone())) else { return true };
+            refused.insert(name.clone(), refusal(description(name), name, value, cause));
+            false
+        });
+        refused
     }
 
-    async fn accepts(&self, tools: &Tools, name: &str, value: &str) -> bool {
-        let key = (name.to_owned(), value.to_owned());
-        let known = self.tried.lock().unwrap_or_else(PoisonError::into_inner).get(&key).copied();
-        if let Some(known) = known {
-            return known;
+    /// One run checks all new values; a refused set is halved until the bad ones are found.
+    async fn try_new_values(&self, tools: &Tools, parameters: &Parameters) {
+        let new: Vec<Assignment> =
+            parameters.clone().into_iter().filter(|pair| !self.tried().contains_key(pair)).collect();
+        let mut sets = vec![new.as_slice()];
+        while let Some(set) = sets.pop().filter(|set| !set.is_empty()) {
+            match try_values(tools, set).await {
+                None => return,
+                Some(Err(_)) if set.len() > 1 => sets.extend(<[_; 2]>::from(set.split_at(set.len() / 2))),
+                Some(verdict) => self.tried().extend(set.iter().map(|pair| (pair.clone(), verdict.clone()))),
+            }
         }
-        let Some(accepted) = try_value(tools, name, value).await else { return true };
-        self.tried.lock().unwrap_or_else(PoisonError::into_inner).insert(key, accepted);
-        accepted
+    }
+
+    fn tried(&self) -> MutexGuard<'_, BTreeMap<Assignment, Result<(), String>>> {
+        self.tried.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A refusal may depend on the host, for example on its locales or time zones.
+    pub fn forget_refusals(&self) {
+        self.tried().retain(|_, verdict| verdict.is_ok());
+    }
+
+    pub fn needs_restart(&self, name: &str) -> bool {
+        let description = self.described.get().and_then(|all| all.get(&name.to_ascii_lowercase()));
+        description.is_some_and(|description| description.needs_restart)
     }
 
     /// The same mistake is found at every start and reload; saying it once is enough.
@@ -103,89 +109,96 @@ impl Knowledge {
     }
 }
 
-/// `None`: only PostgreSQL itself can say.
-fn judge(kind: Option<Kind>, name: &str, value: &str) -> Option<Verdict> {
+/// Why `name = 'value'` would be something else than one assignment in a configuration file.
+fn unwritable(name: &str, value: &str) -> Option<&'static str> {
+    let is_letter = |c: char| c.is_ascii_alphabetic() || c == '_' || !c.is_ascii();
+    let is_identifier =
+        |part: &str| part.starts_with(is_letter) && part.chars().all(|c| is_letter(c) || c.is_ascii_digit());
+    if !name.split('.').all(is_identifier) {
+        return Some("a name consists of letters, digits and underscores, with one dot for a custom parameter");
+    }
+    if ["include", "include_dir", "include_if_exists"].iter().any(|directive| name.eq_ignore_ascii_case(directive)) {
+        return Some("this is a directive, not a parameter (use postgresql.custom_conf)");
+    }
+    value.contains('\0').then_some("the value contains a NUL character")
+}
+
+/// Brings a number into its range, and returns the warning. A file mode is refused instead: `770` without the leading
+/// zero would become 0777.
+fn clamp(description: &Description, name: &str, value: &mut String) -> Option<String> {
+    let (min, max) = description.range.filter(|_| !is_file_mode(name))?;
     let unit = units::of_parameter(name);
-    Some(match kind {
-        // A name of an extension's; its rules are known only when it is loaded.
-        None if name.contains('.') => Verdict::Keep,
-        None | Some(Kind::Enum) => return None,
-        Some(Kind::String) => Verdict::Keep,
-        Some(Kind::Bool) => match value.to_lowercase().as_str() {
-            "on" | "off" | "true" | "false" | "yes" | "no" | "1" | "0" => Verdict::Keep,
-            _ => Verdict::Remove(refusal(kind, name, value)),
-        },
-        Some(Kind::Integer { min, max } | Kind::Real { min, max }) => match units::number(value, unit) {
-            Some(number) => in_range(name, value, Range { number, min, max }, unit),
-            None if unit.is_none() && units::number(value.trim_end_matches(char::is_alphabetic), None).is_some() => {
-                // A number in a unit we know nothing about.
-                return None;
-            }
-            None => Verdict::Remove(refusal(kind, name, value)),
-        },
-    })
+    let number = match description.kind.as_str() {
+        "integer" => tamada_model::units::integer(value, unit)? as f64,
+        _ => tamada_model::units::real(value, unit)?,
+    };
+    let (limit, change) = match number {
+        _ if number < min => (min, "too low, increasing"),
+        _ if number > max => (max, "too big, decreasing"),
+        _ => return None,
+    };
+    let asked = std::mem::replace(value, limit.to_string());
+    let shown = if description.kind == "integer" { units::pretty(value, unit) } else { value.clone() };
+    Some(format!("Value={asked} of parameter={name} is {change} to {shown}"))
 }
 
-struct Range {
-    number: f64,
-    min: f64,
-    max: f64,
-}
-
-fn in_range(name: &str, value: &str, range: Range, unit: Option<Unit>) -> Verdict {
-    let Range { number, min, max } = range;
-    let shown = |limit: f64| unit.map_or_else(|| limit.to_string(), |unit| unit.show(limit));
-    if number < min {
-        let warning = format!("Value={value} of parameter={name} is too low, increasing to {}", shown(min));
-        Verdict::Replace(min.to_string(), warning)
-    } else if number > max {
-        let warning = format!("Value={value} of parameter={name} is too big, decreasing to {}", shown(max));
-        Verdict::Replace(max.to_string(), warning)
-    } else {
-        Verdict::Keep
+fn refusal(description: Option<&Description>, name: &str, value: &str, cause: &str) -> String {
+    match description {
+        None => format!("Removing unexpected parameter={name} value={value} from the config: {cause}"),
+        Some(Description { kind, .. }) => {
+            format!("Removing {kind} parameter={name} from the config due to the invalid value={value}: {cause}")
+        }
     }
 }
 
-fn refusal(kind: Option<Kind>, name: &str, value: &str) -> String {
-    let kind = match kind {
-        None => return format!("Removing unexpected parameter={name} value={value} from the config"),
-        Some(Kind::Bool) => "bool",
-        Some(Kind::Integer { .. }) => "integer",
-        Some(Kind::Real { .. }) => "real",
-        Some(Kind::Enum) => "enum",
-        Some(Kind::String) => "string",
-    };
-    format!("Removing {kind} parameter={name} from the config due to the invalid value={value}")
-}
-
-async fn describe(tools: &Tools) -> BTreeMap<String, Kind> {
+async fn describe(tools: &Tools) -> Result<BTreeMap<String, Description>, ()> {
     let command = child::with(child::command(&tools.path(Tool::Postgres)), ["--describe-config"]);
     match child::ask(command, LIMIT).await {
-        Ok(output) if output.ok() => output.stdout.lines().filter_map(description).collect(),
-        Ok(_) | Err(_) => BTreeMap::new(),
+        Ok(output) if output.ok() => Ok(output.stdout.lines().filter_map(description).collect()),
+        Ok(_) | Err(_) => Err(()),
     }
 }
 
 /// name, context, group, type, default, min, max, …
-fn description(line: &str) -> Option<(String, Kind)> {
+fn description(line: &str) -> Option<(String, Description)> {
     let fields: Vec<&str> = line.split('\t').collect();
-    let range = || Some((fields.get(5)?.parse().ok()?, fields.get(6)?.parse().ok()?));
-    let kind = match *fields.get(3)? {
-        "BOOLEAN" => Kind::Bool,
-        "INTEGER" => range().map(|(min, max)| Kind::Integer { min, max })?,
-        "REAL" => range().map(|(min, max)| Kind::Real { min, max })?,
-        "ENUM" => Kind::Enum,
-        _ => Kind::String,
+    let [name, context, _, kind, _, min, max, ..] = fields[..] else { return None };
+    let description = Description {
+        kind: kind.to_ascii_lowercase().replace("boolean", "bool"),
+        range: min.parse().ok().zip(max.parse().ok()),
+        needs_restart: context == "postmaster",
     };
-    Some(((*fields.first()?).to_owned(), kind))
+    Some((name.to_ascii_lowercase(), description))
 }
 
-/// Lets the program read the value and print it; `None` if it could not be run.
-async fn try_value(tools: &Tools, name: &str, value: &str) -> Option<bool> {
+/// Lets the program read the values; `None` if it gave no verdict. A file in memory works on a full disk, and keeps
+/// secrets off the command line.
+async fn try_values(tools: &Tools, values: &[Assignment]) -> Option<Result<(), String>> {
+    let mut text = String::new();
+    values.iter().for_each(|(name, value)| files::setting(&mut text, name, value));
+    let mut file = File::from(memfd_create("postgresql.conf", MemfdFlags::CLOEXEC).ok()?);
+    file.write_all(text.as_bytes()).ok()?;
     let mut command = child::command(&tools.path(Tool::Postgres));
     // Any directory will do: nothing is read from it but the file we name.
-    command.args(["-C", name, "-D", "/", "--config-file=/dev/null"]).arg(format!("--{name}={value}"));
-    child::ask(command, LIMIT).await.ok().map(|output| output.ok())
+    command.args(["-C", "port", "-D", "/", "--config-file=/dev/stdin"]).stdin(file);
+    command.args([
+        "--lc_messages=C",
+        "--log_min_messages=warning",
+        "--log_line_prefix=",
+        "--log_error_verbosity=default",
+    ]);
+    let output = child::ask(command, LIMIT).await.ok()?;
+    if output.ok() {
+        return Some(Ok(()));
+    }
+    output.stderr.contains("contains errors").then(|| Err(complaint(&output.stderr)))
+}
+
+/// PostgreSQL's message, detail and hint, without the lines about the makeshift file.
+fn complaint(stderr: &str) -> String {
+    let messages = stderr.lines().filter_map(|line| Some(line.split_once(":  ")?.1));
+    let relevant = messages.filter(|text| !text.starts_with("skipping missing") && !text.ends_with("contains errors"));
+    relevant.map(|text| text.replace(" in file \"/dev/stdin\" line 1", "")).collect::<Vec<_>>().join("; ")
 }
 
 /// The value that would be in force after a restart, as `postgres -C` computes it from the files.
@@ -205,31 +218,34 @@ pub(crate) async fn value_after_restart(
 mod tests {
     use super::*;
 
-    #[test]
-    fn descriptions_are_read() {
-        let line = "archive_timeout\tsighup\tGroup\tINTEGER\t0\t0\t1073741823\tSets.\t";
-        assert_eq!(
-            description(line),
-            Some(("archive_timeout".into(), Kind::Integer { min: 0.0, max: 1_073_741_823.0 }))
-        );
-        assert!(description("nonsense").is_none());
+    fn clamped(name: &str, range: &str, value: &str) -> (String, Option<String>) {
+        let (_, description) = description(&format!("{name}\tuser\tGroup\tINTEGER\t0\t{range}\tSets.\t")).unwrap();
+        let mut value = value.to_owned();
+        let warning = clamp(&description, name, &mut value);
+        (value, warning)
     }
 
     #[test]
     fn numbers_are_brought_into_range() {
-        let kind = Some(Kind::Integer { min: 16.0, max: 100.0 });
-        assert_eq!(judge(kind, "shared_buffers", "256kB"), Some(Verdict::Keep));
-        let Some(Verdict::Replace(value, warning)) = judge(kind, "shared_buffers", "64kB") else { panic!() };
-        assert_eq!(value, "16");
-        assert_eq!(warning, "Value=64kB of parameter=shared_buffers is too low, increasing to 128kB");
-        assert!(matches!(judge(kind, "shared_buffers", "many"), Some(Verdict::Remove(_))));
+        let warning = "Value=64kB of parameter=shared_buffers is too low, increasing to 128kB";
+        assert_eq!(clamped("shared_buffers", "16\t100", "64kB"), ("16".into(), Some(warning.into())));
+        assert_eq!(clamped("shared_buffers", "16\t100", "1e3").0, "100");
+        for value in ["256kB", "0144", "0x64", "100.4", "15.5", "many"] {
+            assert_eq!(clamped("shared_buffers", "16\t100", value), (value.into(), None));
+        }
     }
 
     #[test]
-    fn words_are_left_to_postgresql() {
-        assert_eq!(judge(Some(Kind::Enum), "archive_mode", "always"), None);
-        assert_eq!(judge(None, "allow_in_place_tablespaces", "on"), None);
-        assert_eq!(judge(None, "pg_stat_statements.max", "many"), Some(Verdict::Keep));
-        assert!(matches!(judge(Some(Kind::Bool), "autovacuum", "perhaps"), Some(Verdict::Remove(_))));
+    fn a_file_mode_is_never_widened() {
+        assert_eq!(clamped("unix_socket_permissions", "0\t511", "770"), ("770".into(), None));
+    }
+
+    #[test]
+    fn only_identifiers_reach_the_file() {
+        for name in ["my-ext.level", "a\nfsync", "a b", "a=1 #", "", "a.", "1a", "Include_Dir"] {
+            assert!(unwritable(name, "1").is_some(), "{name:?}");
+        }
+        assert!(unwritable("my.text", "a\0b").is_some());
+        assert_eq!(unwritable("my_ext.größe2", "a'\nb"), None);
     }
 }

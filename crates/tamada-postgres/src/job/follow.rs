@@ -7,7 +7,7 @@ use tamada_model::{Role, State, Upstream};
 use super::start::Start;
 use super::{JobHand, Outcome};
 use crate::callbacks::Callback;
-use crate::configure::{files, recovery};
+use crate::configure::files;
 use crate::{PgError, Postgres};
 
 impl Postgres {
@@ -56,7 +56,7 @@ impl Postgres {
 
     /// Signal file, password file, and the parameters for the next postgresql.conf.
     pub(crate) async fn write_recovery(&self, upstream: &Upstream) -> Result<(), PgError> {
-        let wanted = recovery::following(&self.config(), upstream, self.major());
+        let wanted = self.wanted_recovery(upstream);
         let written = wanted.clone();
         self.files(move |config| files::write_recovery(config, &written)).await?;
         self.memory().recovery = wanted.parameters;

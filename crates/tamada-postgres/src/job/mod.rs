@@ -19,6 +19,7 @@ mod restart;
 mod rewind;
 pub(crate) mod stale_histories;
 mod start;
+mod start_fallback;
 mod stop;
 
 use tamada_model::{Job, JobEnd, State};

@@ -115,13 +115,13 @@ impl Postgres {
         let config = self.config();
         let parameters = self.wanted_parameters(&config, Role::Primary).await?;
         let own_hba = parameters.contains_key("hba_file");
-        let written = parameters.clone();
+        let (written, access) = (parameters.clone(), self.wanted_access(&config, &parameters, Role::Primary));
         self.files(move |config| {
             files::restore_hba(config)?;
             files::remove_recovery(config)?;
             files::write_conf(config, &written, &Default::default())?;
             files::clean_auto_conf(config)?;
-            files::write_access(config, &written, Role::Primary).map(drop)
+            files::write_access(config, &access)
         })
         .await?;
         if own_hba || !self.memory().pending_restart.is_empty() || self.needs_restart(&parameters).await {

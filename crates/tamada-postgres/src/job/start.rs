@@ -5,6 +5,7 @@
 //! of a dead predecessor is waited for, and the postmaster is launched. Its own pid file tells when it is ready, so no
 //! connection is attempted before, and its log stays clean.
 
+use std::collections::BTreeMap;
 use std::net::{TcpListener, ToSocketAddrs as _};
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,8 @@ use super::{JobHand, Outcome};
 use crate::callbacks::Callback;
 use crate::clock::Deadline;
 use crate::configure::parameters::{Parameters, raise_to_minimums};
-use crate::configure::{controlled, files};
+use crate::configure::reload::CONF;
+use crate::configure::{controlled, converge, files};
 use crate::inspect::data_dir;
 use crate::markers::Underway;
 use crate::process::launch::{self, Launch};
@@ -66,16 +68,17 @@ impl Postgres {
         let limit = start.limit.unwrap_or(if config.pg_ctl_timeout.is_zero() { MINUTE } else { config.pg_ctl_timeout });
         let deadline = Deadline::after(limit);
         self.begin(&start, hand);
-        let parameters = self.prepare(&config, start.role).await?;
-        if !start.role.is_primary() {
+        let ended = self.start_or_fall_back(start.role, deadline, hand).await;
+        self.conclude(ended, hand).await
+    }
+
+    pub(super) async fn start_once(&self, role: Role, deadline: Deadline, hand: &JobHand) -> Result<Started, PgError> {
+        let parameters = self.prepare(&self.config(), role).await?;
+        if !role.is_primary() {
             self.put_histories_aside_for_start().await?;
         }
-        let begun = self.launch(&parameters, deadline, hand).await;
-        let ended = match begun {
-            Ok(postmaster) => self.await_ready(&postmaster, deadline, hand).await,
-            Err(error) => Err(error),
-        };
-        self.conclude(ended, hand).await
+        let postmaster = self.launch(&parameters, deadline, hand).await?;
+        self.await_ready(&postmaster, deadline, hand).await
     }
 
     fn begin(&self, start: &Start, hand: &JobHand) {
@@ -133,29 +136,35 @@ impl Postgres {
                 self.memory().pending_restart = pending;
             }
         }
-        let (recovery, custom) = {
-            let memory = self.memory();
-            (memory.recovery.clone(), memory.custom_bootstrap)
+        let custom = self.memory().custom_bootstrap;
+        let recovery = match role.is_primary() {
+            true => self.memory().recovery.clone(),
+            false => self.recovery_to_write().await.unwrap_or_default(),
         };
+        let access = self.wanted_access(config, &wanted, role);
+        let mut texts: BTreeMap<_, _> = access.iter().map(|(file, text)| (file.name(), text.clone())).collect();
+        texts.insert(CONF, files::render(config, &wanted, &recovery));
         if custom.is_some_and(|custom| custom.without_hot_standby) {
             parameters.insert("hot_standby".into(), "off".into());
         }
-        let written = parameters.clone();
-        self.files(move |config| {
+        // Values raised for a standby go to the command line only, so that the file does not differ from what is wanted.
+        let written = wanted.clone();
+        let loaded = self.files(move |config| {
             files::check_directories(config, &written)?;
             files::write_conf(config, &written, &recovery)?;
             match custom {
-                Some(custom) => files::write_trust(config, custom.keeps_recovery),
-                None => {
-                    files::clean_auto_conf(config).and_then(|()| files::write_access(config, &written, role)).map(drop)
-                }
+                Some(custom) => files::write_trust(config, custom.keeps_recovery)?,
+                None => files::clean_auto_conf(config).and_then(|()| files::write_access(config, &access))?,
             }
-        })
-        .await?;
+            Ok(converge::fingerprint(&files::loaded_by_server(config)))
+        });
+        let loaded = loaded.await?;
         let addresses =
             crate::address::Addresses::new(config, parameters.get("unix_socket_directories").map(String::as_str));
         let mut memory = self.memory();
         memory.addresses = addresses;
+        (memory.reload.written, memory.reload.loaded) = (texts, Some(loaded));
+        memory.launched_with = Some(wanted.clone());
         memory.wrote(wanted);
         Ok(parameters)
     }
@@ -172,7 +181,8 @@ impl Postgres {
                 "processes of the previous server still hold its shared memory: end them".to_owned(),
             ));
         }
-        if !hand.cancel.commit() {
+        // An earlier attempt of this job may have committed already; a fence since then must still prevent this one.
+        if hand.cancel.is_cancelled() || !hand.cancel.commit() {
             tracing::info!("PostgreSQL start cancelled.");
             return Err(PgError::Cancelled);
         }
@@ -247,6 +257,7 @@ impl Postgres {
             Ok(Started::StillStarting) => tracing::warn!("Timed out waiting for PostgreSQL to start"),
             Err(PgError::Cancelled) if self.postmaster().is_some() => {}
             Err(_) => {
+                self.memory().launched_with = None;
                 self.enter(State::StartFailed, hand);
                 self.save_backups().await;
             }
@@ -265,6 +276,10 @@ impl Postgres {
             self.fire(callback, role);
         }
         self.save_backups().await;
+        let launched_with = self.memory().launched_with.take();
+        if let Some(parameters) = launched_with {
+            self.update_last_good(|record| record.parameters = parameters).await;
+        }
     }
 
     /// Not of the makeshift configuration of a custom bootstrap (4.6).

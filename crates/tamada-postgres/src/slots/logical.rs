@@ -9,7 +9,6 @@ use tamada_model::{CopiedSlots, LogicalSlot, Lsn, Slot, SlotPlace, SlotPlan, Tim
 
 use super::slot_files::{self, has_wal};
 use crate::client::Client;
-use crate::configure::compare::truth;
 use crate::connect::Patience;
 use crate::inspect::{control, monitor};
 use crate::{PgError, Postgres};
@@ -218,7 +217,10 @@ impl Postgres {
     }
 
     fn syncs_itself(&self) -> bool {
-        self.memory().parameters.get("sync_replication_slots").is_some_and(|value| truth(value) == Some(true))
+        self.memory()
+            .parameters
+            .get("sync_replication_slots")
+            .is_some_and(|value| tamada_model::units::boolean(value) == Some(true))
     }
 
     /// `None`: it is no primary, and has nothing to compare with.

@@ -4,13 +4,17 @@
 mod node;
 
 mod adoption;
+mod bad_parameters;
 mod bootstrap;
 mod child_environment;
 mod clone;
 mod configuration;
+mod convergence;
 mod crash;
 mod failover_slots;
 mod frozen;
+mod member_names;
+mod pending_restart;
 mod promote;
 mod rewind;
 mod rewind_idle_primary;

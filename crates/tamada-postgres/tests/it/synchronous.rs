@@ -46,7 +46,7 @@ fn told(facts: &PostgresFacts) -> (SyncNames, ComingNames) {
     (synchronous.names.clone(), synchronous.coming)
 }
 
-/// The postmaster takes no new connections, which the change needs; the look has one.
+/// The postmaster neither reloads nor takes new connections, which the change needs; the look has one.
 #[tokio::test]
 async fn a_look_tells_that_they_are_about_to_change() {
     let node = Node::primary_with("a", |config, _| config.synchronous_mode = SynchronousMode::On).await;

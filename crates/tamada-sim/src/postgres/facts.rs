@@ -58,6 +58,7 @@ impl Fleet {
             state: notes.state,
             role: notes.role,
             pending_restart: PendingRestart::new(),
+            pending_configuration: Default::default(),
             callback_called: notes.callback_called,
             discarded: None,
             can_rewind: self.traits.use_pg_rewind && self.known_control(node).is_some(),

@@ -84,6 +84,8 @@ fn put_member(report: &Report, fields: &mut Fields) {
     let reasons = report.postgres.as_ref().and_then(|facts| keys::reasons_object(&facts.pending_restart));
     fields.truth("pending_restart", reasons.is_some());
     fields.maybe("pending_restart_reason", reasons);
+    let pending = report.postgres.as_ref().map(|facts| &facts.pending_configuration);
+    fields.maybe("pending_configuration", pending.filter(|items| !items.is_empty()).map(|items| json!(items)));
     fields.maybe("scheduled_restart", report.scheduled_restart.as_ref().map(shown_restart));
     fields.truth("watchdog_failed", report.watchdog_failed);
     fields.truth("restored", report.restored);

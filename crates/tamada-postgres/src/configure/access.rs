@@ -1,0 +1,95 @@
+//! The wanted text of `pg_hba.conf` and `pg_ident.conf`.
+//!
+//! The first matching rule wins, so leaving one out can admit clients that it was meant to stop. A list with a bad entry
+//! is therefore refused whole, as PostgreSQL does on reload, and the last good file stays.
+
+use std::path::PathBuf;
+
+use tamada_model::{PendingConfiguration, PostgresConfig, Role};
+
+use super::files;
+use super::parameters::{Parameters, role_class};
+use super::pending::Step;
+use crate::Postgres;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum AccessFile {
+    Hba,
+    Ident,
+}
+
+impl AccessFile {
+    pub const ALL: [Self; 2] = [Self::Hba, Self::Ident];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Hba => "pg_hba.conf",
+            Self::Ident => "pg_ident.conf",
+        }
+    }
+
+    /// The parameter that moves the file elsewhere, and out of the agent's care.
+    pub fn parameter(self) -> &'static str {
+        match self {
+            Self::Hba => "hba_file",
+            Self::Ident => "ident_file",
+        }
+    }
+
+    pub fn path(self, config: &PostgresConfig) -> PathBuf {
+        config.config_dir.join(self.name())
+    }
+
+    pub fn entries(self, config: &PostgresConfig, role: Role) -> Option<&Vec<String>> {
+        let (by_role, common) = match self {
+            Self::Hba => (&config.role_pg_hba, &config.pg_hba),
+            Self::Ident => (&config.role_pg_ident, &config.pg_ident),
+        };
+        by_role.get(role_class(role)).or(common.as_ref())
+    }
+}
+
+impl Postgres {
+    /// The text of each file that the configuration has a list for.
+    pub(crate) fn wanted_access(
+        &self,
+        config: &PostgresConfig,
+        parameters: &Parameters,
+        role: Role,
+    ) -> Vec<(AccessFile, String)> {
+        let mut memory = self.memory();
+        let (mut wanted, mut problems) = (Vec::new(), PendingConfiguration::new());
+        for file in AccessFile::ALL.into_iter().filter(|file| !parameters.contains_key(file.parameter())) {
+            let Some(entries) = file.entries(config, role) else { continue };
+            let lines: Vec<String> = entries.iter().filter(|entry| is_one_line(entry)).cloned().collect();
+            let text = files::listed(&lines);
+            let refusal = malformed(file, entries).or_else(|| memory.last_good.refusal_of(file, &text));
+            let Some(refusal) = refusal else {
+                wanted.push((file, text));
+                continue;
+            };
+            let kept = memory.last_good.access(file).cloned();
+            let outcome =
+                if kept.is_some() { "keeping the previous rules" } else { "there are no previous rules to keep" };
+            problems.insert(file.name().to_owned(), format!("{} is not applied: {refusal}; {outcome}", file.name()));
+            // An empty list leaves the file as initdb or the clone made it.
+            wanted.extend(kept.or((!lines.is_empty()).then_some(text)).map(|text| (file, text)));
+        }
+        memory.pending.report(Step::Access, problems);
+        wanted
+    }
+}
+
+/// A line break at the end, as YAML's `|` and `>` leave it, adds no rule.
+fn is_one_line(entry: &str) -> bool {
+    !entry.trim_end().contains(['\n', '\r', '\0'])
+}
+
+/// The entry itself is not quoted: it may hold an LDAP or RADIUS secret.
+fn malformed(file: AccessFile, entries: &[String]) -> Option<String> {
+    if let Some(index) = entries.iter().position(|entry| !is_one_line(entry)) {
+        return Some(format!("entry {} contains a line break or NUL (give each rule an entry of its own)", index + 1));
+    }
+    let is_rule = |entry: &String| entry.trim_start().starts_with(|first: char| first != '#');
+    (file == AccessFile::Hba && !entries.iter().any(is_rule)).then(|| "the list has no rules".to_owned())
+}

@@ -1,0 +1,135 @@
+//! Keeps the configuration of a running server equal to the wanted one.
+//!
+//! A round writes the files and reloads (`reload.rs`, without a connection), then asks the server what it makes of them
+//! (`verify.rs`). Every HA cycle compares a fingerprint of the files' metadata, the postmaster and the role with the
+//! previous one, and starts a round only if it differs or a retry is due. An idle cycle costs a few `stat` calls.
+
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use tamada_model::{PostgresConfig, Role};
+
+use super::parameters::{manages_sync_names, role_class};
+use crate::Postgres;
+use crate::clock::Deadline;
+use crate::supervisor::AtWork;
+
+/// After a failed write. Health checks can cause many cycles a second, so the interval is a time, not a cycle.
+pub(super) const RETRY: Duration = Duration::from_secs(1);
+/// For retries that cost the server a log line or a process.
+pub(super) const SLOW_RETRY: Duration = Duration::from_secs(5);
+/// For what no fingerprint shows, such as a new file in an `include_dir`.
+const FULL_CHECK: Duration = Duration::from_secs(300);
+
+/// When the next round is needed.
+#[derive(Default)]
+pub(crate) struct Schedule {
+    watched: Arc<[PathBuf]>,
+    fingerprint: Option<(u64, i32, &'static str)>,
+    due: Option<Deadline>,
+    rounds_running: Arc<AtomicUsize>,
+}
+
+impl Schedule {
+    pub fn run_within(&mut self, time: Duration) {
+        if self.due.is_none_or(|due| due.left() > time) {
+            self.due = Some(Deadline::after(time));
+        }
+    }
+
+    pub fn watch(&mut self, files: impl IntoIterator<Item = PathBuf>) {
+        self.watched = files.into_iter().collect();
+    }
+
+    pub fn watched(&self) -> Arc<[PathBuf]> {
+        Arc::clone(&self.watched)
+    }
+}
+
+/// Changes when one of the files is written, replaced, removed or given other permissions. May block on the disk.
+pub(crate) fn fingerprint(files: &[PathBuf]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    for file in files {
+        let metadata = std::fs::metadata(file).ok();
+        metadata.map(|file| (file.ino(), file.size(), file.ctime(), file.ctime_nsec())).hash(&mut hasher);
+    }
+    hasher.finish()
+}
+
+impl Postgres {
+    /// Takes a new configuration, at once; a running server is told if anything changed, or if `force` (SIGHUP) says so.
+    /// What fails is retried by later HA cycles.
+    pub fn reconfigure(&self, config: PostgresConfig, force: bool) -> impl Future<Output = ()> + Send + use<> {
+        let changes_sync_names = manages_sync_names(&self.config()) != manages_sync_names(&config);
+        self.replace_config(config);
+        let at_work = changes_sync_names.then(|| AtWork::begin(&self.0.sync_names_writers));
+        let round = AtWork::begin(&self.memory().schedule.rounds_running);
+        let postgres = self.clone();
+        async move {
+            let _round = round;
+            if force {
+                postgres.0.knowledge.forget_refusals();
+                postgres.memory().last_good.unblock();
+            }
+            if postgres.memory().custom_bootstrap.is_some() {
+                tracing::info!("Skipping PostgreSQL configuration update while in custom bootstrap.");
+            } else if postgres.postmaster().is_some() && postgres.role() != Role::Uninitialized {
+                postgres.memory().reload.request(force);
+                return postgres.converge(at_work).await;
+            }
+            postgres.memory().schedule.run_within(Duration::ZERO);
+        }
+    }
+
+    /// In pause a changed configuration is still applied, as by Patroni, but files edited by hand are left alone.
+    pub fn set_paused(&self, paused: bool) {
+        let mut memory = self.memory();
+        memory.reload.paused = paused;
+        memory.schedule.run_within(Duration::ZERO);
+    }
+
+    /// Called in every HA cycle with the [`fingerprint`] of the watched files. Never waits for the round it starts.
+    pub(crate) fn converge_if_needed(&self, files: u64) {
+        let Some(pid) = self.0.postmaster.borrow().as_ref().map(|postmaster| postmaster.pid) else { return };
+        let mut memory = self.memory();
+        // A job writes the files itself. A server must not be reloaded before its promotion is complete.
+        let is_unsettled = self.is_busy() || matches!(memory.role, Role::Promoted | Role::Uninitialized);
+        if is_unsettled || memory.custom_bootstrap.is_some() {
+            return;
+        }
+        let fingerprint = Some((files, pid, role_class(memory.role)));
+        let schedule = &mut memory.schedule;
+        let is_needed = schedule.fingerprint != fingerprint || schedule.due.is_some_and(Deadline::has_passed);
+        if is_needed && schedule.rounds_running.load(Ordering::Relaxed) == 0 {
+            schedule.fingerprint = fingerprint;
+            drop(memory);
+            self.converge_in_background();
+        }
+    }
+
+    pub(crate) fn converge_in_background(&self) {
+        let round = AtWork::begin(&self.memory().schedule.rounds_running);
+        let postgres = self.clone();
+        tokio::spawn(async move {
+            postgres.converge(None).await;
+            drop(round);
+        });
+    }
+
+    /// One round. `changing_sync_names` ends with the write, so that the verification does not hold up the HA cycle.
+    pub(crate) async fn converge(&self, changing_sync_names: Option<AtWork>) {
+        self.memory().schedule.due = Some(Deadline::after(FULL_CHECK));
+        // New values are checked before the lock is taken: a change of the synchronous standbys must not wait for that.
+        drop(self.valid_parameters(&self.config(), self.role()).await);
+        if let Err(error) = self.apply().await {
+            tracing::debug!("the configuration is not applied yet: {}", error.in_words());
+            self.memory().schedule.run_within(RETRY);
+        }
+        drop(changing_sync_names);
+        self.verify().await;
+    }
+}

@@ -1,0 +1,135 @@
+//! The last configuration that is known to work, and the wanted values that are blocked because they do not.
+//!
+//! Some values pass every check and still stop the server at start (`huge_pages`, a missing certificate). The record is
+//! kept in the data directory, because the next start may follow a reboot.
+
+use std::collections::BTreeMap;
+use std::fs;
+
+use serde_json::{Value, json};
+use tamada_model::{PendingConfiguration, PostgresConfig};
+
+use super::access::AccessFile;
+use super::files;
+use super::parameters::Parameters;
+use crate::{PgError, Postgres};
+
+const FILE: &str = "tamada.last-good.json";
+
+#[derive(Clone, Default, PartialEq)]
+pub(crate) struct Record {
+    /// What the server last started with; empty if unknown.
+    pub parameters: Parameters,
+    /// The texts that the server last parsed without an error.
+    pub access: BTreeMap<AccessFile, String>,
+}
+
+#[derive(Default)]
+pub(crate) struct LastGood {
+    pub record: Record,
+    is_loaded: bool,
+    /// Name → the value that stops the server at start; `None` if removing the parameter does.
+    blocked_parameters: BTreeMap<String, Option<String>>,
+    /// The text that the server cannot load, and why.
+    blocked_access: BTreeMap<AccessFile, (String, String)>,
+}
+
+impl LastGood {
+    pub fn access(&self, file: AccessFile) -> Option<&String> {
+        self.record.access.get(&file)
+    }
+
+    pub fn block_parameter(&mut self, name: String, value: Option<String>) {
+        self.blocked_parameters.insert(name, value);
+    }
+
+    /// Returns whether that text was not blocked yet.
+    pub fn block_access(&mut self, file: AccessFile, text: String, reason: String) -> bool {
+        self.blocked_access.insert(file, (text.clone(), reason)).is_none_or(|(before, _)| before != text)
+    }
+
+    /// Gives every blocked value another try: the operator may have repaired the host.
+    pub fn unblock(&mut self) {
+        self.blocked_parameters.clear();
+        self.blocked_access.clear();
+    }
+
+    pub fn refusal_of(&self, file: AccessFile, text: &str) -> Option<String> {
+        self.blocked_access.get(&file).filter(|(blocked, _)| blocked == text).map(|(_, reason)| reason.clone())
+    }
+
+    /// Replaces blocked values by those of the last start, and returns the reasons.
+    pub fn replace_blocked(&self, parameters: &mut Parameters) -> PendingConfiguration {
+        let mut problems = PendingConfiguration::new();
+        for (name, blocked) in &self.blocked_parameters {
+            if parameters.get(name) != blocked.as_ref() {
+                continue;
+            }
+            let good = self.record.parameters.get(name);
+            parameters.remove(name);
+            parameters.extend(good.map(|good| (name.clone(), good.clone())));
+            let [blocked, good] =
+                [blocked.as_ref(), good].map(|value| value.map_or("unset".to_owned(), |value| format!("= '{value}'")));
+            let reason = format!(
+                "PostgreSQL does not start with {name} {blocked} (its log has the cause); using {name} {good}, as at \
+                 the last successful start"
+            );
+            problems.insert(name.clone(), reason);
+        }
+        problems
+    }
+}
+
+impl Postgres {
+    /// Reads what an earlier agent left in the data directory. Does nothing after the first success.
+    pub(crate) async fn load_last_good(&self) -> Result<(), PgError> {
+        if self.memory().last_good.is_loaded {
+            return Ok(());
+        }
+        let (own, record) = self.files_soon(|config| Ok((files::read_own(config)?, read(config)))).await?;
+        let mut memory = self.memory();
+        if !std::mem::replace(&mut memory.last_good.is_loaded, true) {
+            memory.parameters = own.map(|own| own.parameters).unwrap_or_default();
+            memory.last_good.record = record.unwrap_or_else(|access| Record { access, ..Record::default() });
+        }
+        Ok(())
+    }
+
+    /// Changes the record. A record that cannot be saved still serves this agent.
+    pub(crate) async fn update_last_good(&self, change: impl FnOnce(&mut Record)) {
+        let record = {
+            let record = &mut self.memory().last_good.record;
+            change(record);
+            record.clone()
+        };
+        let saved =
+            self.files_soon(move |config| files::write(config, &config.data_dir.join(FILE), &text(config, &record)));
+        if let Err(error) = saved.await {
+            self.0.knowledge.warn(vec![format!("cannot save the last good configuration: {}", error.in_words())]);
+        }
+    }
+}
+
+/// The record of this member. A clone or rewind brings the source's, which names the source's paths: without a record
+/// of its own, the result is `Err` with the access files that an agent has written.
+fn read(config: &PostgresConfig) -> Result<Record, BTreeMap<AccessFile, String>> {
+    let each_file = |text: &dyn Fn(AccessFile) -> Option<String>| {
+        AccessFile::ALL.into_iter().filter_map(|file| Some((file, text(file)?))).collect()
+    };
+    let stored = fs::read(config.data_dir.join(FILE)).ok().and_then(|text| serde_json::from_slice(&text).ok());
+    let Some(stored) = stored.filter(|stored: &Value| stored["member"] == config.name.as_str()) else {
+        return Err(each_file(&|file| fs::read_to_string(file.path(config)).ok().filter(|text| files::is_own(text))));
+    };
+    Ok(Record {
+        parameters: serde_json::from_value(stored["parameters"].clone()).unwrap_or_default(),
+        access: each_file(&|file| stored[file.name()].as_str().map(str::to_owned)),
+    })
+}
+
+fn text(config: &PostgresConfig, record: &Record) -> String {
+    let mut stored = json!({"member": config.name.as_str(), "parameters": record.parameters});
+    for (file, text) in &record.access {
+        stored[file.name()] = text.as_str().into();
+    }
+    stored.to_string()
+}

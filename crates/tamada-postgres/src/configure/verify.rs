@@ -1,0 +1,246 @@
+//! Asks the running server what it makes of its configuration files: what a restart would change, and what it cannot use.
+//!
+//! `pg_settings.pending_restart` is not used. It stays set after some changes are undone, and it is set by file entries
+//! that the command line overrides. Instead each running value is compared with the one that the next start would get.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use tamada_model::units::integer;
+use tamada_model::{ChangedValue, PendingConfiguration, PendingRestart, PgMajor, PostgresConfig, State};
+
+use super::access::AccessFile;
+use super::compare::{Setting, automatic_wal_buffers};
+use super::converge::{RETRY, SLOW_RETRY};
+use super::parameters::Parameters;
+use super::pending::Step;
+use super::{controlled, files, recovery};
+use crate::client::{Client, Row};
+use crate::connect::Patience;
+use crate::{PgError, Postgres};
+
+const QUERY: &str = "\
+SELECT lower(name), setting, unit, vartype, context, source, boot_val FROM pg_settings;
+SELECT lower(name), setting, sourcefile, sourceline, error FROM pg_file_settings
+ WHERE sourcefile IS NOT NULL ORDER BY seqno;
+SELECT FROM pg_stat_ssl WHERE ssl LIMIT 1";
+
+/// One row of `pg_file_settings`. A syntax error has no name.
+struct FileEntry {
+    name: String,
+    value: String,
+    file: String,
+    line: String,
+    error: Option<String>,
+}
+
+struct ServerView {
+    settings: BTreeMap<String, Setting>,
+    entries: Vec<FileEntry>,
+    serves_tls: bool,
+    /// The text of each managed access file on disk, and the server's first complaint about it.
+    access: Vec<(AccessFile, String, Option<String>)>,
+}
+
+impl Postgres {
+    /// Updates `pending_restart`. Without an answer the previous findings stay, and the check is retried.
+    pub(super) async fn verify(&self) {
+        let version = || (self.postmaster().map(|postmaster| postmaster.pid), self.memory().reload.generation);
+        let before = version();
+        if before.0.is_none() || self.state().is_starting() || self.state() == State::Stopping {
+            return self.memory().schedule.run_within(RETRY);
+        }
+        let config = self.config();
+        match self.ask_server_view(&config).await {
+            _ if version() != before => self.memory().schedule.run_within(Duration::ZERO),
+            Ok(view) => {
+                self.report_findings(&config, &view);
+                self.note_what_works(view).await;
+            }
+            Err(PgError::Rejecting { .. }) => self.memory().schedule.run_within(SLOW_RETRY),
+            Err(error) => {
+                let reason = format!("cannot check which configuration is in force, will retry: {}", error.in_words());
+                let mut memory = self.memory();
+                memory.pending.report(Step::Verify, [("verification".to_owned(), reason)].into());
+                memory.schedule.run_within(SLOW_RETRY);
+            }
+        }
+    }
+
+    /// Uses a connection of its own: the monitoring connection may be the last one that `pg_hba.conf` has let in.
+    async fn ask_server_view(&self, config: &PostgresConfig) -> Result<ServerView, PgError> {
+        let mut client = self.connect_locally("heartbeat", Patience::Short).await?;
+        let mut results = client.ask(QUERY).await?.into_iter();
+        let mut next = || results.next().unwrap_or_default();
+        let mut view = ServerView {
+            settings: next().iter().map(|row| (row.text(0), setting(row))).collect(),
+            entries: next().iter().map(file_entry).collect(),
+            serves_tls: !next().is_empty(),
+            access: Vec::new(),
+        };
+        for file in AccessFile::ALL.into_iter().filter(|file| file.entries(config, self.role()).is_some()) {
+            let path = file.path(config);
+            if !view.settings.get(file.parameter()).is_some_and(|setting| setting.same(&path.to_string_lossy())) {
+                continue;
+            }
+            let error = access_error(&mut client, file).await?;
+            let text =
+                self.files_soon(move |_| std::fs::read_to_string(&path).map_err(PgError::file("reading", &path)));
+            view.access.push((file, text.await?, error));
+        }
+        Ok(view)
+    }
+
+    fn report_findings(&self, config: &PostgresConfig, view: &ServerView) {
+        let mut memory = self.memory();
+        // After a syntax error the server lists only a part of the entries.
+        if view.entries.iter().all(|entry| !entry.name.is_empty()) {
+            let pending = view.pending_restart(&memory.parameters);
+            log_pending_restart(&memory.pending_restart, &pending, &memory.parameters);
+            memory.pending_restart = pending;
+        }
+        let problems = view.problems(&memory.parameters);
+        memory.pending.report(Step::Verify, problems);
+        let included = view.entries.iter().map(|entry| PathBuf::from(&entry.file));
+        memory.schedule.watch(files::watched(config).into_iter().chain(included).collect::<BTreeSet<_>>());
+    }
+
+    /// An access file that the server cannot parse is replaced at once: the server would not start with it.
+    async fn note_what_works(&self, view: ServerView) {
+        let (mut good, mut must_restore) = (Vec::new(), false);
+        for (file, text, error) in view.access {
+            let mut memory = self.memory();
+            match error {
+                _ if memory.reload.written.get(file.name()) != Some(&text) => {}
+                Some(error) => must_restore |= memory.last_good.block_access(file, text, error),
+                None => good.push((file, text)),
+            }
+        }
+        let ssl = self.memory().parameters.get("ssl").filter(|_| view.serves_tls).cloned();
+        let update = self.update_last_good(|record| {
+            record.access.extend(good);
+            // TLS that a reload has turned on must not be turned off by a fallback to the last start.
+            record.parameters.extend(ssl.filter(|_| !record.parameters.is_empty()).map(|on| ("ssl".to_owned(), on)));
+        });
+        update.await;
+        if must_restore && self.apply().await.is_err() {
+            self.memory().schedule.run_within(RETRY);
+        }
+    }
+}
+
+async fn access_error(client: &mut Client, file: AccessFile) -> Result<Option<String>, PgError> {
+    // A rule that has a type and an error is valid and can never match, such as `hostssl` with SSL off.
+    let invalid = match file {
+        AccessFile::Hba => "pg_hba_file_rules WHERE type IS NULL",
+        AccessFile::Ident if client.version.major() >= PgMajor::of(15) => {
+            "pg_ident_file_mappings WHERE error IS NOT NULL"
+        }
+        AccessFile::Ident => return Ok(None),
+    };
+    let results = client.ask(&format!("SELECT line_number, error FROM {invalid} LIMIT 1")).await?;
+    Ok(results.iter().flatten().next().map(|row| {
+        let entry = row.number::<usize>(0).unwrap_or_default().saturating_sub(files::HEADER.lines().count());
+        format!("entry {entry} is invalid: {}", row.get(1).unwrap_or("see PostgreSQL's log"))
+    }))
+}
+
+fn setting(row: &Row) -> Setting {
+    Setting {
+        name: row.text(0),
+        value: row.text(1),
+        unit: row.get(2).map(str::to_owned),
+        kind: row.text(3),
+        context: row.text(4),
+        source: row.text(5),
+        boot_value: row.text(6),
+    }
+}
+
+fn file_entry(row: &Row) -> FileEntry {
+    let error = row.get(4).map(str::to_owned);
+    FileEntry { name: row.text(0), value: row.text(1), file: row.text(2), line: row.text(3), error }
+}
+
+impl ServerView {
+    fn last_entry(&self, name: &str) -> Option<&FileEntry> {
+        self.entries.iter().rev().find(|entry| entry.name.eq_ignore_ascii_case(name))
+    }
+
+    fn pending_restart(&self, written: &Parameters) -> PendingRestart {
+        let change = |setting: &Setting| {
+            let next =
+                self.value_at_next_start(setting, written).filter(|next| !self.is_running_with(setting, next))?;
+            Some((
+                setting.name.clone(),
+                ChangedValue { old: setting.pretty(&setting.value), new: setting.pretty(next) },
+            ))
+        };
+        // The agent restarts a standby by itself for its recovery parameters, and the rest are not the files' to set.
+        let counts = |setting: &&Setting| {
+            let is_fixed = ["hot_standby", "config_file", "data_directory"].contains(&setting.name.as_str());
+            setting.needs_restart() && !is_fixed && !recovery::is_recovery_parameter(&setting.name)
+        };
+        self.settings.values().filter(counts).filter_map(change).collect()
+    }
+
+    /// The command line wins over the files, and a parameter that is no longer set returns to its default.
+    fn value_at_next_start<'a>(&'a self, setting: &'a Setting, written: &'a Parameters) -> Option<&'a str> {
+        let on_command_line = written.get(&setting.name).filter(|_| controlled::is_on_command_line(&setting.name));
+        let was_set = ["configuration file", "command line"].contains(&setting.source.as_str());
+        let in_files = || self.last_entry(&setting.name).map(|entry| &entry.value);
+        on_command_line.or_else(in_files).or(was_set.then_some(&setting.boot_value)).map(String::as_str)
+    }
+
+    fn is_running_with(&self, setting: &Setting, next: &str) -> bool {
+        // The server has replaced a default such as -1 by a computed value, and would do so again.
+        let is_computed = ["default", "override"].contains(&setting.source.as_str());
+        if setting.same(next) || is_computed && setting.equal(&setting.boot_value, next) {
+            return true;
+        }
+        let number = |name: &str| integer(&self.settings.get(name)?.value, None);
+        match setting.name.as_str() {
+            "wal_buffers" if integer(next, None) == Some(-1) => {
+                let segment =
+                    number("wal_segment_size").zip(number("wal_block_size")).map(|(size, block)| size / block);
+                let automatic =
+                    number("shared_buffers").zip(segment).map(|(shared, most)| automatic_wal_buffers(shared, most));
+                automatic == number("wal_buffers")
+            }
+            // The server shortens this name and replaces what is not ASCII.
+            "cluster_name" => next.len() > 63 || !next.is_ascii(),
+            _ => false,
+        }
+    }
+
+    /// Entries that the server cannot apply, and written values that another file overrides.
+    fn problems(&self, written: &Parameters) -> PendingConfiguration {
+        let mut problems = PendingConfiguration::new();
+        for (name, value) in written.iter().filter(|(name, _)| !controlled::is_on_command_line(name)) {
+            let Some(entry) = self.last_entry(name) else { continue };
+            let same = |setting: &Setting| setting.equal(value, &entry.value);
+            if *value != entry.value && !self.settings.get(&entry.name).is_some_and(same) {
+                problems.insert(name.clone(), format!("{name} is overridden by {} line {}", entry.file, entry.line));
+            }
+        }
+        for FileEntry { name, file, line, error, .. } in &self.entries {
+            let waits_for_restart = self.settings.get(name).is_some_and(Setting::needs_restart);
+            if let Some(error) = error.as_ref().filter(|_| !waits_for_restart) {
+                let item = if name.is_empty() { file } else { name };
+                problems.insert(item.clone(), format!("PostgreSQL cannot apply {file} line {line} ({item}): {error}"));
+            }
+        }
+        problems
+    }
+}
+
+fn log_pending_restart(before: &PendingRestart, now: &PendingRestart, written: &Parameters) {
+    for (name, change) in now.iter().filter(|(name, change)| before.get(*name) != Some(change)) {
+        let origin = if written.contains_key(name) { "" } else { " (not set in postgresql.parameters)" };
+        tracing::info!("restart pending: {name} changes from '{}' to '{}'{origin}", change.old, change.new);
+    }
+    if now.is_empty() && !before.is_empty() {
+        tracing::info!("a restart is no longer pending");
+    }
+}
