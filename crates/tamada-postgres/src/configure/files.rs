@@ -114,7 +114,7 @@ fn quote(value: &str) -> String {
     value.replace('\\', "\\\\").replace('\'', "''").replace('\n', "\\n")
 }
 
-/// Writes postgresql.conf, after keeping the original as the base file (4.1, 4.2). Returns whether it changed.
+/// Writes postgresql.conf, after keeping a file of another origin as the base file. Returns whether it changed.
 pub(crate) fn write_conf(
     config: &PostgresConfig,
     parameters: &Parameters,

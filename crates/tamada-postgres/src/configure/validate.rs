@@ -191,11 +191,11 @@ async fn try_values(tools: &Tools, values: &[Assignment]) -> Option<Result<(), S
     if output.ok() {
         return Some(Ok(()));
     }
-    output.stderr.contains("contains errors").then(|| Err(complaint(&output.stderr)))
+    output.stderr.contains("contains errors").then(|| Err(error_message(&output.stderr)))
 }
 
 /// PostgreSQL's message, detail and hint, without the lines about the makeshift file.
-fn complaint(stderr: &str) -> String {
+fn error_message(stderr: &str) -> String {
     let messages = stderr.lines().filter_map(|line| Some(line.split_once(":  ")?.1));
     let relevant = messages.filter(|text| !text.starts_with("skipping missing") && !text.ends_with("contains errors"));
     relevant.map(|text| text.replace(" in file \"/dev/stdin\" line 1", "")).collect::<Vec<_>>().join("; ")

@@ -39,7 +39,7 @@ struct ServerView {
     settings: BTreeMap<String, Setting>,
     entries: Vec<FileEntry>,
     serves_tls: bool,
-    /// The text of each managed access file on disk, and the server's first complaint about it.
+    /// The text of each managed access file on disk, and the server's first error in it.
     access: Vec<(AccessFile, String, Option<String>)>,
 }
 
