@@ -5,6 +5,7 @@ pub mod cluster;
 pub mod document;
 pub mod failsafe;
 pub mod job;
+pub mod libpq;
 pub mod member;
 pub mod names;
 pub mod position;

@@ -5,6 +5,7 @@
 //! configuration never does: a value that cannot be used is passed over, and a document that cannot be understood is
 //! rejected with complaints of its own, so that the caller keeps the one in force.
 
+mod authentication;
 mod ctl;
 mod etcd3;
 mod log;
@@ -66,6 +67,7 @@ pub fn check(local: &Local, dynamic: Option<&Document>) -> Result<Checked, Vec<C
     let effective = effective::effective(local.document(), &readable, &mut adjustments);
     complaints.extend(required::across(local, &effective));
     complaints.extend(restapi::problems(local, &effective));
+    complaints.extend(authentication::errors(local, &effective));
     if !complaints.is_empty() {
         return Err(complaints);
     }
@@ -73,6 +75,7 @@ pub fn check(local: &Local, dynamic: Option<&Document>) -> Result<Checked, Vec<C
     let restapi = restapi::restapi(&effective);
     adjustments.extend(restapi::warnings(&effective));
     let postgres = postgres::postgres(&effective, &settings, local.environment(), &mut adjustments);
+    adjustments.extend(authentication::warnings(&effective));
     let me = me::me(&effective, &restapi, &postgres);
     adjustments.extend(me::contradictions(&me));
     adjustments.extend(me::name_warnings(&me.name));

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tamada_model::document::{scalar_text, truthy};
-use tamada_model::{BootstrapConfig, Credentials, Document, MemberName, PostgresConfig, Secret, Settings};
+use tamada_model::{BootstrapConfig, Document, MemberName, PostgresConfig, Settings};
 
+use super::authentication::credentials;
 use crate::address::hosts_and_port;
 use crate::controlled;
-use crate::directory::directory;
+use crate::directory::{absolute, directory};
 use crate::environment::Environment;
 use crate::path::{at, file, flag, integer, section, text, texts};
 
@@ -48,7 +49,7 @@ pub fn postgres(
         custom_conf: file(effective, "postgresql.custom_conf"),
         bin_dir: file(effective, "postgresql.bin_dir").unwrap_or_default(),
         bin_names: commands(effective, "postgresql.bin_name"),
-        pgpass: file(effective, "postgresql.pgpass").unwrap_or_else(|| home(environment).join("pgpass")),
+        pgpass: absolute(&file(effective, "postgresql.pgpass").unwrap_or_else(|| home(environment).join("pgpass"))),
         database: text(effective, "postgresql.database").unwrap_or_else(|| "postgres".to_owned()),
         krbsrvname: text(effective, "postgresql.krbsrvname"),
         superuser: credentials(effective, "superuser").unwrap_or_default(),
@@ -120,30 +121,6 @@ fn role_parameters(effective: &Document, adjustments: &mut Vec<String>) -> BTree
 fn commands(effective: &Document, path: &str) -> BTreeMap<String, String> {
     let all = section(effective, path).into_iter().flatten();
     all.filter(|(_, value)| truthy(value)).map(|(name, value)| (name.clone(), scalar_text(value))).collect()
-}
-
-/// Keys that libpq may be given; anything else is dropped, so that no options or timeouts slip in (configuration.md 3.6).
-const CONNECTION_OPTIONS: [&str; 10] = [
-    "sslmode",
-    "sslcert",
-    "sslkey",
-    "sslpassword",
-    "sslrootcert",
-    "sslcrl",
-    "sslcrldir",
-    "gssencmode",
-    "channel_binding",
-    "sslnegotiation",
-];
-
-fn credentials(effective: &Document, user: &str) -> Option<Credentials> {
-    let given = section(effective, &format!("postgresql.authentication.{user}"))?;
-    let option = |key: &&str| Some(((*key).to_owned(), text(given, key)?));
-    Some(Credentials {
-        username: text(given, "username"),
-        password: text(given, "password").map(Secret::new),
-        options: CONNECTION_OPTIONS.iter().filter_map(option).collect(),
-    })
 }
 
 /// The settings of all custom methods that may be used.

@@ -1,5 +1,6 @@
 //! What a person writes, and what a member makes of it.
 
+mod authentication;
 mod bench;
 mod complaints;
 mod environment;
