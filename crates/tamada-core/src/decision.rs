@@ -266,7 +266,7 @@ pub enum Reason {
     PromotionUnderWay,
     // Synchronous replication, before the promotion.
     PreparingForCommits,
-    // A standby that is to be promoted does not answer.
+    // The monitoring query fails on a standby that is to be promoted, or on a new cluster.
     PostgresSilent {
         because: String,
     },

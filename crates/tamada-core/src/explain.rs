@@ -1,7 +1,7 @@
 //! What a person asking "why?" should read: what was compared, and what comes next. It stands in the report beside the
 //! sentence, whose words are the original's.
 
-use tamada_model::{FailoverKind, Lsn, MemberName, Timeline, Upstream};
+use tamada_model::{Answers, FailoverKind, Lsn, MemberName, Timeline, Upstream};
 
 use crate::decision::{GoesOn, InStandbyCluster, Missing, Reason, Unfit};
 
@@ -23,7 +23,7 @@ pub fn explanation(reason: &Reason) -> String {
         Reason::StatusChanged => "the WAL position or the slots have changed since /status was written".into(),
         Reason::PositionUnpublished => "PostgreSQL is a new primary: where it is, is published at once".into(),
         Reason::PromotionUnderWay => "promotion was begun; PostgreSQL is not writable yet".into(),
-        Reason::PostgresSilent { because } => format!("PostgreSQL does not answer ({because}); promoted once it does"),
+        Reason::PostgresSilent { because } => query_failure(because),
         Reason::RenewalRefused { was_primary, paused } => refused(*was_primary, *paused).into(),
         Reason::NotPrimaryWhilePaused => "in pause nobody is promoted unless named: a standby needs no lock".into(),
         Reason::WaitingForOwnPromotion => "we were named as candidate; PostgreSQL is not primary yet".into(),
@@ -182,6 +182,21 @@ pub fn explanation(reason: &Reason) -> String {
         Reason::LeavingPaused => "the agent ends; paused, so PostgreSQL and the lock stay as they are".into(),
         Reason::RestartInitiated => "the planned restart is due, and its conditions hold".into(),
     }
+}
+
+/// The explanation, followed by the error of the monitoring query if that failed: it is usually the real cause.
+pub(crate) fn with_query_failure(reason: &Reason, answers: Option<&Answers>) -> String {
+    let explanation = explanation(reason);
+    match answers {
+        Some(Answers::Silent { because }) if !matches!(reason, Reason::PostgresSilent { .. }) => {
+            format!("{explanation}; {}", query_failure(because))
+        }
+        Some(Answers::Silent { .. } | Answers::Unasked | Answers::Rejecting | Answers::Live(_)) | None => explanation,
+    }
+}
+
+fn query_failure(error: &str) -> String {
+    format!("the agent cannot query PostgreSQL: {error}")
 }
 
 fn repointing(leader: &MemberName, to: &Upstream, restart: bool) -> String {

@@ -67,7 +67,10 @@ pub fn report(told: &Told<'_>) -> Report {
         action: action(&told.job),
         next_pass: told.next_pass,
         sentence: told.sentence.to_owned(),
-        because: told.because.map(explain::explanation).unwrap_or_default(),
+        because: told
+            .because
+            .map(|reason| explain::with_query_failure(reason, told.seen.map(|seen| &seen.postgres.answers)))
+            .unwrap_or_default(),
     }
 }
 

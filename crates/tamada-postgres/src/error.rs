@@ -16,6 +16,9 @@ pub enum PgError {
     /// It is there and rejects connections for now: starting up or shutting down.
     #[error("PostgreSQL at {at} accepts no connections: {why}")]
     Rejecting { at: String, why: String },
+    /// The server is there, but TLS or authentication cannot be completed as configured. The operator has to act.
+    #[error("connection to PostgreSQL at {at} failed: {why}")]
+    ConnectionFailed { at: String, why: String },
     #[error("no answer within {:.1} s", .0.as_secs_f64())]
     TimedOut(Duration),
     /// PostgreSQL understood and said no.

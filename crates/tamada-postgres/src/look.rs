@@ -22,6 +22,8 @@ use crate::{PgError, Postgres};
 /// Two small files.
 const ORIGIN_PATIENCE: Duration = Duration::from_secs(1);
 
+const NO_ANSWER: &str = "no answer in time";
+
 /// What is asked of a look.
 #[derive(Clone, Copy, Debug)]
 pub struct Look {
@@ -230,7 +232,13 @@ impl Postgres {
             | State::Crashed => {}
         }
         let asked = deadline.bound(self.ask_twice(&postmaster)).await;
-        let mut answers = asked.unwrap_or_else(|| Answers::Silent { because: "no answer in time".to_owned() });
+        let (mut answers, error) = match asked {
+            Some(Ok(live)) => (Answers::Live(Box::new(live)), None),
+            Some(Err(error @ PgError::Rejecting { .. })) => (Answers::Rejecting, Some(error.in_words())),
+            Some(Err(error)) => (Answers::Silent { because: error.in_words() }, Some(error.in_words())),
+            None => (Answers::Silent { because: NO_ANSWER.to_owned() }, Some(NO_ANSWER.to_owned())),
+        };
+        self.log_query_error(error, &answers);
         if let Answers::Live(live) = &mut answers
             && let Standing::Standby(standby) = &mut live.standing
         {
@@ -243,17 +251,23 @@ impl Postgres {
     }
 
     /// The monitoring query is tried at most twice: a connection may have been closed since the last look (2.5).
-    async fn ask_twice(&self, postmaster: &Postmaster) -> Answers {
-        let mut because = String::new();
-        for _ in 0..2 {
-            match self.ask_once(postmaster).await {
-                Ok(live) => return Answers::Live(Box::new(live)),
-                Err(PgError::Rejecting { .. }) => return Answers::Rejecting,
-                Err(error @ PgError::Refused { .. }) => return Answers::Silent { because: error.in_words() },
-                Err(error) => because = error.in_words(),
-            }
+    async fn ask_twice(&self, postmaster: &Postmaster) -> Result<Live, PgError> {
+        match self.ask_once(postmaster).await {
+            Err(PgError::Unreachable { .. } | PgError::TimedOut(_)) => self.ask_once(postmaster).await,
+            other => other,
         }
-        Answers::Silent { because }
+    }
+
+    /// Logs why the monitoring query fails, whatever the HA cycle decides: once for each new error, and when it ends.
+    fn log_query_error(&self, error: Option<String>, answers: &Answers) {
+        let previous = std::mem::replace(&mut self.memory().query_error, error.clone());
+        match error {
+            _ if error == previous => {}
+            None => tracing::info!("the agent can query PostgreSQL again"),
+            // A server that starts or stops is no fault.
+            Some(error) if *answers == Answers::Rejecting => tracing::info!("{error}"),
+            Some(error) => tracing::error!("the agent cannot query PostgreSQL: {error}"),
+        }
     }
 
     pub(crate) async fn ask_once(&self, postmaster: &Postmaster) -> Result<Live, PgError> {

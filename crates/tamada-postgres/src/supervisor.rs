@@ -140,6 +140,8 @@ pub(crate) struct Memory {
     pub copied: Copied,
     /// The server process that moves a logical slot on.
     pub advancing: Option<i32>,
+    /// The error of the last monitoring query; it is logged when it changes.
+    pub query_error: Option<String>,
     /// Whether `pg_rewind --help` works; asked once.
     pub rewind_works: Option<bool>,
     /// The server of this version is running, as it said itself.
@@ -209,6 +211,7 @@ impl Postgres {
             feedback: None,
             copied: Copied::default(),
             advancing: None,
+            query_error: None,
             rewind_works: None,
             server_version: None,
             major: None,

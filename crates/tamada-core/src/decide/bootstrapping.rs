@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use tamada_model::{Cluster, Job, Role};
+use tamada_model::{Answers, Cluster, Job, Role};
 
 use crate::decision::{Chore, Decision, Note, Reason, Step, Verdict};
 use crate::lease::HeldLease;
@@ -24,7 +24,12 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>, stage: Bootstrap) -> Step
         Bootstrap::Creating if view.is_primary() && view.live().is_some() => {
             Decision::run(Job::PostBootstrap, Reason::RunningPostBootstrap).chore(Chore::SetRole(Role::Primary)).into()
         }
-        Bootstrap::Creating => Decision::stay(Reason::RecoveryAfterBootstrap).into(),
+        Bootstrap::Creating => match &view.postgres().answers {
+            Answers::Silent { because } => Decision::stay(Reason::PostgresSilent { because: because.clone() }).into(),
+            Answers::Unasked | Answers::Rejecting | Answers::Live(_) => {
+                Decision::stay(Reason::RecoveryAfterBootstrap).into()
+            }
+        },
         // It may have been stopped while the store was away. Whoever has the lock starts it.
         Bootstrap::Prepared => match view.system_id() {
             Some(_) if let Some(upkeep) = synchronous::before_first_commits(view) => upkeep.before_leading().into(),
