@@ -9,22 +9,52 @@ use crate::client::Host;
 /// Where the server listens for us: fixed at its start, whatever the configuration says afterwards (2.2).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Addresses {
-    /// For queries.
-    pub queries: Host,
-    /// For the replication protocol.
-    pub replication: Host,
+    queries: Listener,
+    replication: Listener,
     pub port: u16,
 }
+
+#[derive(Clone, Copy)]
+pub(crate) enum Protocol {
+    Sql,
+    Replication,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum Listener {
+    Known(Host),
+    /// `unix_socket_directories` is not configured: the directory can be found only while the server runs.
+    DefaultSocket,
+}
+
+/// Where builds of PostgreSQL put the socket by default: the distributions' packages, and a build from source.
+pub(crate) const DEFAULT_SOCKET_DIRECTORIES: [&str; 2] = ["/var/run/postgresql", "/tmp"];
 
 impl Addresses {
     /// `sockets`: the wanted `unix_socket_directories`, if configured.
     pub fn new(config: &PostgresConfig, sockets: Option<&str>) -> Self {
-        let tcp = Host::Tcp(local_host(&config.listen_addresses));
-        let socket = || socket(sockets, config.port).unwrap_or_else(|| tcp.clone());
+        let tcp = || Host::Tcp(local_host(&config.listen_addresses));
+        let listener = |use_socket| match (use_socket, sockets) {
+            (false, _) => Listener::Known(tcp()),
+            (true, Some(list)) => Listener::Known(configured_socket(list).unwrap_or_else(tcp)),
+            (true, None) => Listener::DefaultSocket,
+        };
         Self {
-            queries: if config.use_unix_socket { socket() } else { tcp.clone() },
-            replication: if config.use_unix_socket_repl { socket() } else { tcp.clone() },
+            queries: listener(config.use_unix_socket),
+            replication: listener(config.use_unix_socket_repl),
             port: config.port,
+        }
+    }
+
+    /// The host of a server that runs on `port`.
+    pub fn host(&self, protocol: Protocol, port: u16) -> Host {
+        let listener = match protocol {
+            Protocol::Sql => &self.queries,
+            Protocol::Replication => &self.replication,
+        };
+        match listener {
+            Listener::Known(host) => host.clone(),
+            Listener::DefaultSocket => default_socket(std::env::var_os("PGHOST").map(PathBuf::from), port),
         }
     }
 }
@@ -38,19 +68,18 @@ pub(crate) fn local_host(listen: &str) -> String {
     addresses.first().map_or("localhost", |first| first).to_owned()
 }
 
-/// The first absolute directory; where nothing is configured, the one that PostgreSQL's packages were built with.
-pub(crate) fn socket(configured: Option<&str>, port: u16) -> Option<Host> {
-    match configured {
-        Some(list) => {
-            let mut directories = list.split(',').map(|directory| directory.trim().trim_matches('"'));
-            directories.find(|directory| directory.starts_with('/')).map(|directory| Host::Socket(directory.into()))
-        }
-        None => {
-            let built_in = ["/var/run/postgresql", "/tmp"].map(PathBuf::from);
-            let here = |directory: &&PathBuf| holds_socket(directory, port);
-            built_in.iter().find(here).or(built_in.first()).cloned().map(Host::Socket)
-        }
-    }
+/// The first absolute directory.
+fn configured_socket(list: &str) -> Option<Host> {
+    let mut directories = list.split(',').map(|directory| directory.trim().trim_matches('"'));
+    directories.find(|directory| directory.starts_with('/')).map(|directory| Host::Socket(directory.into()))
+}
+
+/// The first of `PGHOST` and the default directories that has the server's socket.
+fn default_socket(pghost: Option<PathBuf>, port: u16) -> Host {
+    let pghost = pghost.filter(|host| host.is_absolute());
+    let mut candidates = pghost.into_iter().chain(DEFAULT_SOCKET_DIRECTORIES.map(PathBuf::from));
+    let found = candidates.find(|directory| holds_socket(directory, port));
+    Host::Socket(found.unwrap_or_else(|| DEFAULT_SOCKET_DIRECTORIES[0].into()))
 }
 
 fn holds_socket(directory: &Path, port: u16) -> bool {
@@ -70,8 +99,17 @@ mod tests {
 
     #[test]
     fn the_first_absolute_directory_holds_our_socket() {
-        assert_eq!(socket(Some("., /run/pg, /tmp"), 1), Some(Host::Socket("/run/pg".into())));
-        assert_eq!(socket(Some("."), 1), None);
-        assert!(socket(None, 1).is_some());
+        assert_eq!(configured_socket("., /run/pg, /tmp"), Some(Host::Socket("/run/pg".into())));
+        assert_eq!(configured_socket("."), None);
+    }
+
+    #[test]
+    fn pghost_is_used_only_if_it_has_the_socket() {
+        let directory = std::env::temp_dir().join(format!("tamada-socket-{}", std::process::id()));
+        std::fs::create_dir_all(&directory).unwrap();
+        std::fs::write(directory.join(".s.PGSQL.1"), "").unwrap();
+        assert_eq!(default_socket(Some(directory.clone()), 1), Host::Socket(directory.clone()));
+        assert_ne!(default_socket(Some(directory.clone()), 2), Host::Socket(directory.clone()));
+        std::fs::remove_dir_all(directory).unwrap();
     }
 }

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use tamada_model::{Credentials, PostgresConfig};
 
+use crate::address::Protocol;
 use crate::client::{Client, Host, Target};
-use crate::{PgError, Postgres};
+use crate::{PgError, Postgres, session};
 
 /// A server on this host that does not take us within this time hangs (postgres.md 2.3).
 pub(crate) const CONNECT: Duration = Duration::from_secs(3);
@@ -13,9 +14,7 @@ pub(crate) const CONNECT: Duration = Duration::from_secs(3);
 /// Statements have two seconds by the server's clock; a server that hangs does not look at it.
 const ANSWER: Duration = Duration::from_secs(4);
 
-const QUIET: &str = "-c statement_timeout=2000 -c pg_stat_statements.track=none -c search_path=pg_catalog";
-/// For work that takes as long as it takes: CHECKPOINT, users, slots.
-const PATIENT: &str = "-c statement_timeout=0 -c pg_stat_statements.track=none -c search_path=pg_catalog";
+const STATEMENT_TIMEOUT_MS: u32 = 2000;
 
 /// How long a session's statements may take.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -40,17 +39,14 @@ impl Postgres {
         database: Option<&str>,
     ) -> Result<Client, PgError> {
         let config = self.config();
-        let (host, port) = {
-            let memory = self.memory();
-            (memory.addresses.queries.clone(), memory.addresses.port)
-        };
+        let (host, port) = self.local_address(Protocol::Sql);
         let target = Target {
             host,
-            port: self.running_port().unwrap_or(port),
+            port,
             application_name: format!("Patroni {name}"),
             options: match patience {
-                Patience::Short => QUIET.to_owned(),
-                Patience::Long => PATIENT.to_owned(),
+                Patience::Short => session::options(self.major(), STATEMENT_TIMEOUT_MS),
+                Patience::Long => session::options(self.major(), 0),
             },
             replication: false,
             limit: match patience {
@@ -59,7 +55,7 @@ impl Postgres {
             },
             local: true,
             database: database.unwrap_or(&config.database).to_owned(),
-            ..as_user(&config.superuser)
+            ..as_user(&self.local_credentials(&config.superuser))
         };
         connect(&target).await
     }
@@ -67,16 +63,25 @@ impl Postgres {
     /// A replication session with our own server.
     pub(crate) async fn replicate_locally(&self) -> Result<Client, PgError> {
         let config = self.config();
-        let (host, port) = {
-            let memory = self.memory();
-            (memory.addresses.replication.clone(), memory.addresses.port)
-        };
-        let port = self.running_port().unwrap_or(port);
-        connect(&Target { host, port, local: true, ..replicating(&config) }).await
+        let (host, port) = self.local_address(Protocol::Replication);
+        let credentials = self.local_credentials(&config.replication);
+        connect(&Target { host, port, local: true, ..replicating(&config, &credentials) }).await
     }
 
-    fn running_port(&self) -> Option<u16> {
-        self.postmaster().and_then(|postmaster| postmaster.port)
+    /// Where the local server listens now.
+    pub(crate) fn local_address(&self, protocol: Protocol) -> (Host, u16) {
+        let addresses = self.memory().addresses.clone();
+        let port = self.postmaster().and_then(|postmaster| postmaster.port).unwrap_or(addresses.port);
+        (addresses.host(protocol, port), port)
+    }
+
+    /// During a custom bootstrap the agent's own `pg_hba.conf` says `trust`, so there is no SCRAM exchange to bind.
+    pub(crate) fn local_credentials(&self, configured: &Credentials) -> Credentials {
+        let mut credentials = configured.clone();
+        if self.memory().custom_bootstrap.is_some() {
+            credentials.options.insert("channel_binding".to_owned(), "prefer".to_owned());
+        }
+        credentials
     }
 
     /// A session on another server with the credentials for rewinding (postgres.md 14.2).
@@ -86,7 +91,7 @@ impl Postgres {
             host: Host::new(host),
             port,
             application_name: "Patroni".to_owned(),
-            options: QUIET.to_owned(),
+            options: session::options(self.major(), STATEMENT_TIMEOUT_MS),
             database: config.database.clone(),
             ..as_user(rewind_credentials(&config))
         };
@@ -96,7 +101,7 @@ impl Postgres {
     /// A replication session on another server.
     pub(crate) async fn replicate_from(&self, host: &str, port: u16) -> Result<Client, PgError> {
         let config = self.config();
-        connect(&Target { host: Host::new(host), port, ..replicating(&config) }).await
+        connect(&Target { host: Host::new(host), port, ..replicating(&config, &config.replication) }).await
     }
 }
 
@@ -106,6 +111,8 @@ pub(crate) fn rewind_credentials(config: &PostgresConfig) -> &Credentials {
 }
 
 fn as_user(credentials: &Credentials) -> Target {
+    let mut ssl = credentials.options.clone();
+    ssl.insert("client_encoding".to_owned(), session::CLIENT_ENCODING.to_owned());
     Target {
         host: Host::Tcp(String::new()),
         port: 0,
@@ -116,17 +123,17 @@ fn as_user(credentials: &Credentials) -> Target {
         options: String::new(),
         replication: false,
         limit: Some(ANSWER),
-        ssl: credentials.options.clone(),
+        ssl,
         local: false,
     }
 }
 
-fn replicating(config: &PostgresConfig) -> Target {
+fn replicating(config: &PostgresConfig, credentials: &Credentials) -> Target {
     Target {
         replication: true,
-        options: "-c statement_timeout=2000".to_owned(),
+        options: format!("-c statement_timeout={STATEMENT_TIMEOUT_MS}"),
         database: config.database.clone(),
-        ..as_user(&config.replication)
+        ..as_user(credentials)
     }
 }
 

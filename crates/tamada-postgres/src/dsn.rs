@@ -76,11 +76,20 @@ impl Dsn {
         }
     }
 
-    /// The string for programs and servers of `major`; keys it does not know are left out.
+    /// A copy for the log.
+    pub fn redacted(&self) -> Self {
+        let mut redacted = self.clone();
+        redacted.remove("password");
+        redacted.remove("sslpassword");
+        redacted
+    }
+
+    /// The string for programs and servers of `major`. A key that is newer than `major` is left out only if it has its
+    /// default value. Otherwise libpq, which may be newer than the server, obeys it or refuses it by name.
     pub fn text(&self, major: PgMajor) -> String {
         let mut text = String::new();
         for (key, since) in KEYS {
-            if let Some(value) = self.get(key).filter(|_| since <= major) {
+            if let Some(value) = self.get(key).filter(|value| since <= major || !DEFAULTS.contains(&(key, value))) {
                 let space = if text.is_empty() { "" } else { " " };
                 // Writing into a String cannot fail.
                 let _ = write!(text, "{space}{key}={}", escape(value));
@@ -115,7 +124,7 @@ fn known(key: &str, major: PgMajor) -> bool {
 fn escape(value: &str) -> String {
     let mut escaped = String::with_capacity(value.len());
     for c in value.chars() {
-        if c == '\'' || c == '\\' || c == ' ' {
+        if c == '\'' || c == '\\' || c.is_ascii_whitespace() {
             escaped.push('\\');
         }
         escaped.push(c);
@@ -170,9 +179,21 @@ mod tests {
         dsn.set("host", "10.0.0.1");
         dsn.set("user", "re pl'x\\");
         dsn.set("application_name", "a");
-        dsn.set("sslnegotiation", "direct");
+        dsn.set("sslnegotiation", "postgres");
         assert_eq!(dsn.text(PgMajor::of(15)), r"user=re\ pl\'x\\ host=10.0.0.1 port=5432 application_name=a");
-        assert!(dsn.text(PgMajor::of(17)).ends_with("sslnegotiation=direct"));
+        assert!(dsn.text(PgMajor::of(17)).ends_with("sslnegotiation=postgres"));
+    }
+
+    #[test]
+    fn a_security_option_is_not_dropped_for_an_older_version() {
+        let dsn = Dsn::parse("sslcrldir=/crl sslnegotiation=direct").unwrap();
+        assert_eq!(dsn.text(PgMajor::of(13)), "sslcrldir=/crl sslnegotiation=direct");
+    }
+
+    #[test]
+    fn the_log_gets_no_key_password() {
+        let dsn = Dsn::parse("sslkey=/k sslpassword=secret").unwrap();
+        assert_eq!(dsn.redacted().text(PgMajor::of(15)), "sslkey=/k");
     }
 
     #[test]

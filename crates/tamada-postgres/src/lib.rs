@@ -31,6 +31,7 @@ mod options;
 mod pgpass;
 mod process;
 mod running;
+mod session;
 mod setup;
 mod slots;
 mod storage;

@@ -3,7 +3,7 @@
 
 use std::fs;
 use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
 use tamada_model::Credentials;
@@ -35,16 +35,23 @@ pub(crate) fn write(path: &Path, lines: &[String]) -> io::Result<bool> {
     }
     let mut text = lines.join("\n");
     text.push('\n');
-    if fs::read_to_string(path).is_ok_and(|old| old == text) {
+    if is_private(path) && fs::read_to_string(path).is_ok_and(|old| old == text) {
         return Ok(true);
     }
     let mut new = path.as_os_str().to_owned();
     new.push(".new");
     let new = Path::new(&new);
     let mut file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(new)?;
+    // A leftover file keeps its mode when it is opened.
+    file.set_permissions(fs::Permissions::from_mode(0o600))?;
     file.write_all(text.as_bytes())?;
     fs::rename(new, path)?;
     Ok(true)
+}
+
+/// libpq ignores a password file that the group or others can access.
+fn is_private(path: &Path) -> bool {
+    fs::metadata(path).is_ok_and(|file| file.permissions().mode() & 0o077 == 0)
 }
 
 fn hosts(host: &str) -> Vec<String> {
@@ -53,6 +60,7 @@ fn hosts(host: &str) -> Vec<String> {
     if hosts.iter().any(|host| host.starts_with('/')) {
         hosts.push("localhost".to_owned());
     }
+    hosts.dedup();
     if hosts.is_empty() { vec!["*".to_owned()] } else { hosts }
 }
 
@@ -66,7 +74,6 @@ fn escape(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::os::unix::fs::PermissionsExt as _;
     use tamada_model::Secret;
 
     fn credentials(password: &str) -> Credentials {
@@ -89,6 +96,9 @@ mod tests {
         assert!(write(&path, &["a:1:*:u:p".into()]).unwrap());
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         assert_eq!(fs::read_to_string(&path).unwrap(), "a:1:*:u:p\n");
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
+        assert!(write(&path, &["a:1:*:u:p".into()]).unwrap());
+        assert!(is_private(&path), "the mode is repaired although the content is right");
         fs::remove_file(path).unwrap();
     }
 }

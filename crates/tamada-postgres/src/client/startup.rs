@@ -24,7 +24,7 @@ fn parameters(target: &Target) -> Vec<(&str, &str)> {
         ("user", target.user.as_str()),
         ("database", target.database.as_str()),
         ("application_name", target.application_name.as_str()),
-        ("client_encoding", "UTF8"),
+        ("client_encoding", target.ssl.get("client_encoding").map_or("UTF8", String::as_str)),
     ];
     if !target.options.is_empty() {
         parameters.push(("options", target.options.as_str()));

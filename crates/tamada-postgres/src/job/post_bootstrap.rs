@@ -10,10 +10,11 @@ use tamada_model::{Credentials, JobEnd, PostgresConfig, Role, State};
 use tokio::process::Command;
 
 use super::{JobHand, Outcome};
-use crate::client::{Client, Host};
+use crate::address::Protocol;
+use crate::client::Client;
 use crate::configure::files;
 use crate::connect::Patience;
-use crate::dsn::Dsn;
+use crate::dsn;
 use crate::pgpass;
 use crate::process::child;
 use crate::words;
@@ -78,8 +79,13 @@ impl Postgres {
             return Err(PgError::Misconfigured(format!("post_init script {line} cannot be understood")));
         };
         let mut command = child::with(Command::new(program), words);
-        command.arg(self.local_dsn(config)).env("PGOPTIONS", "-c synchronous_commit=local -c statement_timeout=0");
-        let lines = pgpass::lines(&pgpass::Server { host: "localhost", port: config.port }, &config.superuser);
+        let (host, port) = self.local_address(Protocol::Sql);
+        let host = host.to_string();
+        let mut dsn = dsn::to_server(&host, port, &self.local_credentials(&config.superuser));
+        dsn.set("dbname", &config.database);
+        command.arg(dsn.text(self.major())).env("PGOPTIONS", "-c synchronous_commit=local -c statement_timeout=0");
+        // A script may ignore its argument and connect to localhost.
+        let lines = pgpass::lines(&pgpass::Server { host: &format!("{host},localhost"), port }, &config.superuser);
         if self.files(move |config| write_passwords(config, &lines)).await? {
             command.env("PGPASSFILE", &config.pgpass);
         }
@@ -92,20 +98,6 @@ impl Postgres {
                 Err(error)
             }
         }
-    }
-
-    /// Our own server as superuser, without password.
-    fn local_dsn(&self, config: &PostgresConfig) -> String {
-        let mut dsn = Dsn::default();
-        dsn.set("dbname", &config.database);
-        dsn.add_credentials(&config.superuser);
-        let addresses = self.memory().addresses.clone();
-        match &addresses.queries {
-            Host::Tcp(host) => dsn.set("host", host),
-            Host::Socket(directory) => dsn.set("host", directory.display().to_string()),
-        }
-        dsn.set("port", addresses.port.to_string());
-        dsn.text(self.major())
     }
 
     /// After a custom bootstrap: the real access list and no recovery configuration (12.5.5).

@@ -275,10 +275,11 @@ impl Postgres {
         let mut dsn = dsn::to_server(&from.host, from.port, credentials);
         dsn.set("dbname", &config.database);
         dsn.set("target_session_attrs", "read-write");
-        let dsn = dsn.text(self.0.program_version.major());
-        tracing::info!("running pg_rewind from {dsn}");
+        let major = self.0.program_version.major();
+        tracing::info!("running pg_rewind from {}", dsn.redacted().text(major));
+        let dsn = dsn.text(major);
         let mut command = child::command(&self.tools().path(Tool::PgRewind));
-        command.env("PGOPTIONS", "-c statement_timeout=0");
+        command.env("PGOPTIONS", crate::session::options(major, 0));
         let lines = pgpass::lines(&pgpass::Server { host: &from.host, port: from.port }, credentials);
         let program = self.tools().file_name(Tool::Postgres).to_owned();
         let (has_password, left_behind) = self

@@ -18,6 +18,7 @@ mod pending_restart;
 mod promote;
 mod rewind;
 mod rewind_idle_primary;
+mod session;
 mod setup;
 mod slots;
 mod standby_cluster;

@@ -1,0 +1,78 @@
+//! Defaults that are meant for applications do not stop the agent, and its scripts get the password.
+
+use serde_json::json;
+use tamada_model::*;
+use tamada_postgres::Look;
+
+use crate::node::{LIMIT, Node, bin_dir, fast_stop};
+
+/// The monitoring query on a new connection.
+async fn probe(node: &Node) -> Live {
+    let postgres = tamada_postgres::Postgres::open(node.config.clone()).await.unwrap();
+    match postgres.look(Look { leader_timeline: None, within: LIMIT }).await.answers {
+        Answers::Live(live) => *live,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[tokio::test]
+async fn role_and_database_defaults_stop_neither_monitoring_nor_rewind() {
+    let a = Node::primary("a").await;
+    let b = Node::standby_of(&a, "b").await;
+    // This session starts before the defaults apply.
+    let on_a = a.connect().await;
+    let defaults = "CREATE ROLE app; \
+        CREATE FUNCTION public.pg_is_in_recovery() RETURNS bool LANGUAGE sql AS 'SELECT 1/0 = 1'; \
+        ALTER ROLE postgres SET role = app; \
+        ALTER ROLE postgres SET search_path = public, pg_catalog; \
+        ALTER ROLE postgres SET statement_timeout = 1; \
+        ALTER ROLE postgres SET lock_timeout = 1; \
+        ALTER ROLE postgres SET client_encoding = SJIS; \
+        ALTER DATABASE postgres SET DateStyle = German; \
+        ALTER DATABASE postgres SET default_transaction_isolation = serializable; \
+        ALTER DATABASE postgres SET default_transaction_read_only = on";
+    on_a.batch_execute(defaults).await.unwrap();
+    b.receives_all_of(&a).await;
+    let end = probe(&a).await.wal_position();
+    let has_replayed = |live: &Live| live.standby().is_some_and(|standby| standby.replayed >= Some(end));
+    b.until("the defaults are replayed", |facts| facts.answers.live().is_some_and(has_replayed)).await;
+
+    assert!(probe(&b).await.is_streaming());
+    assert_eq!(probe(&a).await.replication[0].state, "streaming", "only a privileged role sees the state");
+
+    assert_eq!(b.run(Job::Promote { wait: LIMIT }).await, JobEnd::Done);
+    on_a.batch_execute("CREATE TABLE only_on_a AS SELECT 1").await.unwrap();
+    assert!(b.postgres.checkpoint_after_promote().await.unwrap());
+    a.run(Job::Stop(fast_stop())).await;
+    let rewind = Job::Rewind { from: b.upstream(), timeline: Timeline::new(2), from_agent_can_be_trusted: false };
+    assert_eq!(a.run(rewind).await, JobEnd::Done);
+}
+
+/// The database is not UTF-8, the session is read-only by default, and the server is not on localhost.
+#[tokio::test]
+async fn post_bootstrap_works_with_one_listen_address_and_unusual_defaults() {
+    let restore_command = "cp /архив/%f %p";
+    let node = Node::with("a", |config, dir| {
+        config.listen_addresses = "127.0.0.2".into();
+        config.pg_hba = Some(vec!["host all all 127.0.0.0/8 scram-sha-256".into()]);
+        config.bootstrap.initdb = json!([{"encoding": "LATIN1"}, {"locale": "C"}, "no-sync", {"wal-segsize": "1"}]);
+        config.parameters.insert("default_transaction_read_only".into(), "on".into());
+        config.superuser.password = Some(Secret::new("пароль"));
+        let (psql, output) = (bin_dir().join("psql"), dir.join("user"));
+        let script = format!("{} -XAtw -o {} -c 'SELECT current_user' -d", psql.display(), output.display());
+        config.bootstrap.post_bootstrap = Some(script);
+    })
+    .await;
+    node.bootstrap().await;
+    assert_eq!(std::fs::read_to_string(node.dir().join("user")).unwrap(), "postgres\n");
+
+    let auto_conf = node.config.data_dir.join("postgresql.auto.conf");
+    std::fs::write(auto_conf, format!("restore_command = '{restore_command}'\n")).unwrap();
+    node.signal(libc::SIGHUP);
+    let facts = node
+        .until("the setting is in force", |facts| {
+            facts.answers.live().is_some_and(|live| !live.restore_command.is_empty())
+        })
+        .await;
+    assert_eq!(facts.answers.live().unwrap().restore_command, restore_command);
+}
