@@ -36,7 +36,7 @@ impl Addresses {
         let tcp = || Host::Tcp(local_host(&config.listen_addresses));
         let listener = |use_socket| match (use_socket, sockets) {
             (false, _) => Listener::Known(tcp()),
-            (true, Some(list)) => Listener::Known(configured_socket(list).unwrap_or_else(tcp)),
+            (true, Some(list)) => Listener::Known(socket(Some(list), config.port).unwrap_or_else(tcp)),
             (true, None) => Listener::DefaultSocket,
         };
         Self {
@@ -68,10 +68,15 @@ pub(crate) fn local_host(listen: &str) -> String {
     addresses.first().map_or("localhost", |first| first).to_owned()
 }
 
-/// The first absolute directory.
-fn configured_socket(list: &str) -> Option<Host> {
-    let mut directories = list.split(',').map(|directory| directory.trim().trim_matches('"'));
-    directories.find(|directory| directory.starts_with('/')).map(|directory| Host::Socket(directory.into()))
+/// The first absolute directory; where nothing is configured, the one that PostgreSQL's packages were built with.
+pub(crate) fn socket(configured: Option<&str>, port: u16) -> Option<Host> {
+    match configured {
+        Some(list) => {
+            let mut directories = list.split(',').map(|directory| directory.trim().trim_matches('"'));
+            directories.find(|directory| directory.starts_with('/')).map(|directory| Host::Socket(directory.into()))
+        }
+        None => Some(default_socket(None, port)),
+    }
 }
 
 /// The first of `PGHOST` and the default directories that has the server's socket.
@@ -99,8 +104,8 @@ mod tests {
 
     #[test]
     fn the_first_absolute_directory_holds_our_socket() {
-        assert_eq!(configured_socket("., /run/pg, /tmp"), Some(Host::Socket("/run/pg".into())));
-        assert_eq!(configured_socket("."), None);
+        assert_eq!(socket(Some("., /run/pg, /tmp"), 1), Some(Host::Socket("/run/pg".into())));
+        assert_eq!(socket(Some("."), 1), None);
     }
 
     #[test]

@@ -45,8 +45,8 @@ impl Postgres {
             port,
             application_name: format!("Patroni {name}"),
             options: match patience {
-                Patience::Short => session::options(self.major(), STATEMENT_TIMEOUT_MS),
-                Patience::Long => session::options(self.major(), 0),
+                Patience::Short => session::superuser_options(self.major(), STATEMENT_TIMEOUT_MS),
+                Patience::Long => session::superuser_options(self.major(), 0),
             },
             replication: false,
             limit: match patience {
@@ -116,7 +116,7 @@ fn as_user(credentials: &Credentials) -> Target {
     Target {
         host: Host::Tcp(String::new()),
         port: 0,
-        user: credentials.username.clone().unwrap_or_else(our_user_name),
+        user: credentials.username.clone().unwrap_or_default(),
         password: credentials.password.clone(),
         database: String::new(),
         application_name: "Patroni".to_owned(),
@@ -146,12 +146,15 @@ async fn connect(target: &Target) -> Result<Client, PgError> {
 
 /// libpq's default: the operating system's name of the user we run as.
 pub(crate) fn our_user_name() -> String {
-    let uid = rustix::process::geteuid().as_raw().to_string();
-    let passwd = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
-    let name = passwd.lines().find_map(|line| {
+    let name = user_name(rustix::process::geteuid().as_raw());
+    name.or_else(|| std::env::var("USER").ok()).unwrap_or_else(|| "postgres".to_owned())
+}
+
+pub(crate) fn user_name(uid: u32) -> Option<String> {
+    let uid = uid.to_string();
+    std::fs::read_to_string("/etc/passwd").ok()?.lines().find_map(|line| {
         let mut fields = line.split(':');
         let name = fields.next()?;
         (fields.nth(1)? == uid).then(|| name.to_owned())
-    });
-    name.or_else(|| std::env::var("USER").ok()).unwrap_or_else(|| "postgres".to_owned())
+    })
 }

@@ -6,7 +6,10 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use tamada_model::libpq::SYSTEM_ROOTS;
 use tamada_model::{Credentials, PgMajor, PostgresConfig, UpstreamMember};
+
+use crate::client::defaults;
 
 /// Every key we ever write, in the order of writing, with the first version that knows it.
 const KEYS: [(&str, PgMajor); 20] = [
@@ -67,11 +70,19 @@ impl Dsn {
         }
     }
 
-    /// Fills in what libpq would assume, as far as `major` knows the key.
+    /// Fills in what libpq would assume, as far as `major` knows the key. A built-in default must not override what
+    /// the environment, a service file or `sslrootcert=system` asks for.
     pub fn add_defaults(&mut self, major: PgMajor) {
-        for (key, value) in DEFAULTS {
+        if defaults::service_name().is_some() {
+            return;
+        }
+        let environment = defaults::from_environment();
+        let roots = self.0.get("sslrootcert").or(environment.get("sslrootcert"));
+        let has_system_roots = roots.is_some_and(|roots| roots == SYSTEM_ROOTS);
+        for (key, built_in) in DEFAULTS {
+            let built_in = if key == "sslmode" && has_system_roots { "verify-full" } else { built_in };
             if known(key, major) && self.get(key).is_none() {
-                self.set(key, value);
+                self.set(key, environment.get(key).map_or(built_in, String::as_str));
             }
         }
     }
@@ -220,6 +231,9 @@ mod tests {
         let mut old = Dsn::default();
         old.add_defaults(PgMajor::of(12));
         assert_eq!(old.text(PgMajor::of(12)), "sslmode=prefer gssencmode=prefer");
+        let mut system = Dsn::parse("sslrootcert=system").unwrap();
+        system.add_defaults(PgMajor::of(16));
+        assert_eq!(system.get("sslmode"), Some("verify-full"));
         let mut new = Dsn::default();
         new.set("sslmode", "require");
         new.add_defaults(PgMajor::of(17));

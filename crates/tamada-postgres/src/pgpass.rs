@@ -50,7 +50,7 @@ pub(crate) fn write(path: &Path, lines: &[String]) -> io::Result<bool> {
 }
 
 /// libpq ignores a password file that the group or others can access.
-fn is_private(path: &Path) -> bool {
+pub(crate) fn is_private(path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|file| file.permissions().mode() & 0o077 == 0)
 }
 

@@ -5,8 +5,9 @@
 
 use tamada_model::PgMajor;
 
-/// Each setting, with the first version that has it: an unknown name in the startup packet is fatal.
-const SETTINGS: [(&str, PgMajor); 8] = [
+/// Each setting, with the first version that has it: an unknown name in the startup packet is fatal. So is a setting
+/// that the user may not change, and the rewind user need not be a superuser.
+const SETTINGS: [(&str, PgMajor); 7] = [
     ("search_path=pg_catalog", PgMajor::of(9)),
     // `ALTER ROLE … SET role` would drop the login role's privileges.
     ("role=none", PgMajor::of(9)),
@@ -16,7 +17,6 @@ const SETTINGS: [(&str, PgMajor); 8] = [
     ("lock_timeout=0", PgMajor::of(9)),
     ("idle_session_timeout=0", PgMajor::of(14)),
     ("transaction_timeout=0", PgMajor::of(17)),
-    ("pg_stat_statements.track=none", PgMajor::of(9)),
 ];
 
 /// No conversion: the agent compares settings and names with the bytes in its files, and a conversion fails on text
@@ -28,4 +28,9 @@ pub(crate) fn options(major: PgMajor, statement_timeout_ms: u32) -> String {
     let known = SETTINGS.iter().filter(|(_, since)| *since <= major);
     known
         .fold(format!("-c statement_timeout={statement_timeout_ms}"), |all, (setting, _)| format!("{all} -c {setting}"))
+}
+
+/// For the superuser's sessions on the local server, which also stay out of `pg_stat_statements`.
+pub(crate) fn superuser_options(major: PgMajor, statement_timeout_ms: u32) -> String {
+    format!("{} -c pg_stat_statements.track=none", options(major, statement_timeout_ms))
 }

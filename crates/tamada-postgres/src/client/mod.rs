@@ -5,12 +5,16 @@
 //! background, so one client serves everything. A client whose call failed for time,
 //! or was dropped half way, is out of step and must be dropped too.
 
+mod authentication;
+pub(crate) mod defaults;
+mod passfile;
 mod rows;
 mod session;
 mod startup;
 mod stream;
 mod tls;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -22,18 +26,20 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 pub(crate) use rows::{Row, Rows};
 pub use session::{ResultColumn, ResultSet, Session};
 pub(crate) use stream::Host;
-pub(crate) use tls::SslOptions;
 
 use crate::PgError;
 use fallible_iterator::FallibleIterator as _;
-use stream::{Stream, Wrap};
-use tls::Encryption;
+use stream::Stream;
+
+/// Connection options by their libpq keywords: TLS, authentication and `client_encoding`.
+pub(crate) type SslOptions = BTreeMap<String, String>;
 
 /// Where and as whom to connect.
 #[derive(Clone, Debug)]
 pub(crate) struct Target {
     pub host: Host,
     pub port: u16,
+    /// Empty: libpq's default.
     pub user: String,
     pub password: Option<Secret>,
     pub database: String,
@@ -44,7 +50,7 @@ pub(crate) struct Target {
     pub replication: bool,
     /// How long an answer may take; `None` where the caller has a limit of its own.
     pub limit: Option<Duration>,
-    /// The TLS keys of the user's section.
+    /// An option that is missing here has libpq's default.
     pub ssl: SslOptions,
     /// A server on this machine.
     pub local: bool,
@@ -55,11 +61,8 @@ impl Target {
         format!("{}:{}", self.host, self.port)
     }
 
-    fn encryption(&self) -> Encryption {
-        match self.host {
-            Host::Socket(_) => Encryption::Never,
-            Host::Tcp(_) => tls::encryption(&self.ssl, self.local),
-        }
+    fn failed(&self, why: impl ToString) -> PgError {
+        PgError::ConnectionFailed { at: self.at(), why: why.to_string() }
     }
 }
 
@@ -74,38 +77,7 @@ pub(crate) struct Client {
 
 impl Client {
     pub async fn connect(target: &Target) -> Result<Self, PgError> {
-        match target.encryption() {
-            Encryption::Never => Self::open(target, Wrap::Plain).await,
-            Encryption::Always => Self::open(target, Wrap::Tls).await,
-            Encryption::IfRefused => match Self::open(target, Wrap::Plain).await {
-                Err(PgError::Refused { sqlstate, message }) if sqlstate == INVALID_AUTHORIZATION => {
-                    let refused = PgError::Refused { sqlstate, message };
-                    Self::open(target, Wrap::Tls).await.map_err(|_| refused)
-                }
-                other => other,
-            },
-            Encryption::IfOffered => match Self::open(target, Wrap::TlsIfOffered).await {
-                // A handshake that fails, or an access list that wants no encryption.
-                Err(PgError::Unreachable { .. }) => Self::open(target, Wrap::Plain).await,
-                Err(PgError::Refused { sqlstate, .. }) if sqlstate == INVALID_AUTHORIZATION => {
-                    Self::open(target, Wrap::Plain).await
-                }
-                other => other,
-            },
-        }
-    }
-
-    async fn open(target: &Target, wrap: Wrap) -> Result<Self, PgError> {
-        let stream = Stream::open(target, wrap).await.map_err(|error| unreachable(&target.at(), error))?;
-        let mut client = Self {
-            stream,
-            buffer: BytesMut::new(),
-            at: target.at(),
-            limit: target.limit,
-            version: PgVersion::from_number(0),
-        };
-        startup::start(&mut client, target).await?;
-        Ok(client)
+        startup::connect(&defaults::apply(target).await?).await
     }
 
     /// Runs one or several statements; one set of rows for each that returns any.
@@ -133,7 +105,15 @@ impl Client {
         let mut sets: Vec<Rows> = Vec::new();
         let mut refused = None;
         loop {
-            match self.receive().await? {
+            let message = match (self.receive().await, &refused) {
+                (Ok(message), _) => message,
+                // After a FATAL error the server closes the connection; its message is the cause.
+                (Err(_), Some(PgError::Refused { message: why, .. } | PgError::Unreachable { why, .. })) => {
+                    return Err(unreachable(&self.at, why));
+                }
+                (Err(error), _) => return Err(error),
+            };
+            match message {
                 Message::RowDescription(_) => sets.push(Rows::new()),
                 Message::DataRow(body) => {
                     let row = Row::read(&body).map_err(|error| unreachable(&self.at, error))?;
@@ -171,12 +151,15 @@ impl Client {
     }
 }
 
+/// Reads files on another thread: a home directory can be on a volume that hangs.
+async fn blocking<T: Send + 'static>(read: impl FnOnce() -> T + Send + 'static) -> Result<T, PgError> {
+    tokio::task::spawn_blocking(read).await.map_err(|error| PgError::Thread(std::io::Error::other(error)))
+}
+
 fn unreachable(at: &str, why: impl ToString) -> PgError {
     PgError::Unreachable { at: at.to_owned(), why: why.to_string() }
 }
 
-/// "invalid_authorization_specification": no entry of the access list fits a connection like this.
-const INVALID_AUTHORIZATION: &str = "28000";
 /// "cannot_connect_now": starting up, shutting down, in recovery without hot standby.
 const CANNOT_CONNECT_NOW: &str = "57P03";
 /// The server ends our session: administrator's wish, crash of another backend.

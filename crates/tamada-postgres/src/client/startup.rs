@@ -1,22 +1,85 @@
-//! From an open stream to a ready session: the start-up packet and whatever proof of identity the server asks for.
+//! From a target to a ready session: the attempts that `sslmode` allows, the startup packet, and authentication.
 
 use bytes::BytesMut;
-use fallible_iterator::FallibleIterator as _;
-use postgres_protocol::authentication::md5_hash;
-use postgres_protocol::authentication::sasl::{ChannelBinding, SCRAM_SHA_256, ScramSha256};
-use postgres_protocol::message::backend::{AuthenticationSaslBody, Message};
+use postgres_protocol::message::backend::Message;
 use postgres_protocol::message::frontend;
 use tamada_model::PgVersion;
+use tamada_model::libpq::{Security, SslMode};
 
-use super::{Client, Target, refusal, unreachable};
+use super::authentication::authenticate;
+use super::stream::{Negotiated, Stream};
+use super::{Client, Host, Target, refusal};
 use crate::PgError;
 
-pub(super) async fn start(client: &mut Client, target: &Target) -> Result<(), PgError> {
+/// The SQLSTATE class of a `pg_hba.conf` rejection and of a failed authentication.
+const INVALID_AUTHORIZATION: &str = "28";
+
+/// `target` has its defaults applied.
+pub(super) async fn connect(target: &Target) -> Result<Client, PgError> {
+    let security = Security::parse(&target.ssl).map_err(|invalid| target.failed(invalid))?;
+    let plain = || async { start(Stream::open(target).await?, target, security).await };
+    let Host::Tcp(_) = target.host else { return plain().await };
+    let encrypt = |tcp| async move { start(Stream::encrypt(tcp, target, security).await?, target, security).await };
+    match security.sslmode {
+        SslMode::Disable => plain().await,
+        SslMode::Allow => match plain().await {
+            Err(first) if allows_fallback(&first) => match Stream::negotiate(target, security).await? {
+                Negotiated::Tls(tcp) => encrypt(tcp).await.map_err(|second| both(target, second, first)),
+                Negotiated::Declined(_) => Err(first),
+            },
+            other => other,
+        },
+        SslMode::Prefer => match Stream::negotiate(target, security).await? {
+            Negotiated::Declined(tcp) => start(Stream::Tcp(tcp), target, security).await,
+            Negotiated::Tls(tcp) => match encrypt(tcp).await {
+                Err(first) if allows_fallback(&first) => plain().await.map_err(|second| both(target, first, second)),
+                other => other,
+            },
+        },
+        SslMode::Require | SslMode::VerifyCa | SslMode::VerifyFull => {
+            match Stream::negotiate(target, security).await? {
+                Negotiated::Tls(tcp) => encrypt(tcp).await,
+                Negotiated::Declined(_) => Err(target.failed("server does not support SSL, but SSL was required")),
+            }
+        }
+    }
+}
+
+/// Whether the same attempt may succeed with the other choice of encryption.
+fn allows_fallback(error: &PgError) -> bool {
+    matches!(error, PgError::ConnectionFailed { .. })
+        || matches!(error, PgError::Refused { sqlstate, .. } if sqlstate.starts_with(INVALID_AUTHORIZATION))
+}
+
+/// Both attempts failed. The error of the fallback alone ("no pg_hba.conf entry … no encryption") would hide the cause.
+fn both(target: &Target, with_tls: PgError, without_tls: PgError) -> PgError {
+    let cause = |error: &PgError| match error {
+        PgError::ConnectionFailed { why, .. } => why.clone(),
+        other => other.in_words(),
+    };
+    if !allows_fallback(&without_tls) {
+        return without_tls;
+    }
+    if !allows_fallback(&with_tls) || cause(&with_tls) == cause(&without_tls) {
+        return with_tls;
+    }
+    target.failed(format!("with TLS: {}; without TLS: {}", cause(&with_tls), cause(&without_tls)))
+}
+
+async fn start(stream: Stream, target: &Target, security: Security) -> Result<Client, PgError> {
     let mut packet = BytesMut::new();
-    frontend::startup_message(parameters(target), &mut packet).map_err(|error| unreachable(&client.at, error))?;
-    client.send(&packet).await?;
-    authenticate(client, target).await?;
-    await_ready(client).await
+    frontend::startup_message(parameters(target), &mut packet).map_err(|error| target.failed(error))?;
+    let version = PgVersion::from_number(0);
+    let mut client = Client { stream, buffer: BytesMut::new(), at: target.at(), limit: target.limit, version };
+    // In TLS 1.3 the server's rejection of a client certificate arrives only now. If it has closed the connection
+    // already, the write fails without a reason, and the read gives the alert.
+    let _ = client.send(&packet).await;
+    match authenticate(&mut client, target, security.channel_binding).await {
+        Err(PgError::Unreachable { why, .. }) if client.stream.tls().is_some() => return Err(target.failed(why)),
+        other => other?,
+    }
+    await_ready(&mut client).await?;
+    Ok(client)
 }
 
 fn parameters(target: &Target) -> Vec<(&str, &str)> {
@@ -33,69 +96,6 @@ fn parameters(target: &Target) -> Vec<(&str, &str)> {
         parameters.push(("replication", "true"));
     }
     parameters
-}
-
-async fn authenticate(client: &mut Client, target: &Target) -> Result<(), PgError> {
-    let password = || {
-        let secret = target.password.as_ref().map(|secret| secret.expose().as_bytes());
-        secret.ok_or_else(|| {
-            denied(format!("the server wants a password for \"{}\" and none is configured", target.user))
-        })
-    };
-    loop {
-        match client.receive().await? {
-            Message::AuthenticationOk => return Ok(()),
-            Message::AuthenticationCleartextPassword => send_password(client, password()?).await?,
-            Message::AuthenticationMd5Password(body) => {
-                let hash = md5_hash(target.user.as_bytes(), password()?, body.salt());
-                send_password(client, hash.as_bytes()).await?;
-            }
-            Message::AuthenticationSasl(body) => scram(client, &body, password()?).await?,
-            Message::ErrorResponse(body) => return Err(refusal(&client.at, body.fields())),
-            Message::NoticeResponse(_) => {}
-            _ => return Err(denied("the server asks for a kind of authentication that is not supported".to_owned())),
-        }
-    }
-}
-
-fn denied(message: String) -> PgError {
-    PgError::Refused { sqlstate: "28000".to_owned(), message }
-}
-
-async fn send_password(client: &mut Client, password: &[u8]) -> Result<(), PgError> {
-    let mut packet = BytesMut::new();
-    frontend::password_message(password, &mut packet).map_err(|error| unreachable(&client.at, error))?;
-    client.send(&packet).await
-}
-
-async fn scram(client: &mut Client, offer: &AuthenticationSaslBody, password: &[u8]) -> Result<(), PgError> {
-    let offered = offer.mechanisms().any(|name| Ok(name == SCRAM_SHA_256)).unwrap_or(false);
-    if !offered {
-        return Err(denied("the server offers no SCRAM-SHA-256".to_owned()));
-    }
-    let mut scram = ScramSha256::new(password, ChannelBinding::unsupported());
-    let mut packet = BytesMut::new();
-    frontend::sasl_initial_response(SCRAM_SHA_256, scram.message(), &mut packet)
-        .map_err(|error| unreachable(&client.at, error))?;
-    client.send(&packet).await?;
-    let Message::AuthenticationSaslContinue(body) = proof(client).await? else { return Err(out_of_step()) };
-    scram.update(body.data()).map_err(|error| denied(error.to_string()))?;
-    packet.clear();
-    frontend::sasl_response(scram.message(), &mut packet).map_err(|error| unreachable(&client.at, error))?;
-    client.send(&packet).await?;
-    let Message::AuthenticationSaslFinal(body) = proof(client).await? else { return Err(out_of_step()) };
-    scram.finish(body.data()).map_err(|error| denied(error.to_string()))
-}
-
-async fn proof(client: &mut Client) -> Result<Message, PgError> {
-    match client.receive().await? {
-        Message::ErrorResponse(body) => Err(refusal(&client.at, body.fields())),
-        other => Ok(other),
-    }
-}
-
-fn out_of_step() -> PgError {
-    denied("the server broke off the SCRAM exchange".to_owned())
 }
 
 async fn await_ready(client: &mut Client) -> Result<(), PgError> {

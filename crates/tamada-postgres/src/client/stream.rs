@@ -8,13 +8,14 @@ use std::task::{Context, Poll};
 
 use bytes::BytesMut;
 use postgres_protocol::message::frontend;
-use rustls::pki_types::ServerName;
+use tamada_model::libpq::Security;
+use tamada_net::tls::TlsStream;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
-use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
 
-use super::{Target, tls};
+use super::{Target, tls, unreachable};
+use crate::PgError;
+use crate::connect::user_name;
 
 /// Where a server listens.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -47,52 +48,81 @@ pub(super) enum Stream {
     Tls(Box<TlsStream<TcpStream>>),
 }
 
-/// Whether this attempt is encrypted.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Wrap {
-    Plain,
-    Tls,
-    TlsIfOffered,
+/// A TCP connection on which the server was asked for TLS.
+pub(super) enum Negotiated {
+    /// The handshake is next.
+    Tls(TcpStream),
+    Declined(TcpStream),
 }
 
 impl Stream {
-    pub async fn open(target: &Target, wrap: Wrap) -> io::Result<Self> {
-        match &target.host {
-            Host::Socket(directory) => {
-                UnixStream::connect(directory.join(format!(".s.PGSQL.{}", target.port))).await.map(Stream::Unix)
+    /// A stream without TLS.
+    pub async fn open(target: &Target) -> Result<Self, PgError> {
+        let Host::Socket(directory) = &target.host else { return open_tcp(target).await.map(Stream::Tcp) };
+        let socket = UnixStream::connect(directory.join(format!(".s.PGSQL.{}", target.port))).await;
+        let socket = socket.map_err(|error| unreachable(&target.at(), error))?;
+        check_peer(&socket, target)?;
+        Ok(Stream::Unix(socket))
+    }
+
+    pub async fn negotiate(target: &Target, security: Security) -> Result<Negotiated, PgError> {
+        let mut stream = open_tcp(target).await?;
+        if security.direct_tls {
+            return Ok(Negotiated::Tls(stream));
+        }
+        match request_tls(&mut stream).await.map_err(|error| unreachable(&target.at(), error))? {
+            b'S' => Ok(Negotiated::Tls(stream)),
+            b'N' => Ok(Negotiated::Declined(stream)),
+            // The text of the error is not shown, because the server is not authenticated yet.
+            b'E' => Err(unreachable(&target.at(), "server sent an error response during SSL exchange")),
+            other => {
+                Err(target.failed(format!("received invalid response to SSL negotiation: {:?}", char::from(other))))
             }
-            Host::Tcp(host) => {
-                let mut stream = connect(host, target.port).await?;
-                stream.set_nodelay(true)?;
-                let direct = wrap == Wrap::Tls && tls::is_direct(&target.ssl);
-                let encrypt = wrap != Wrap::Plain && (direct || is_offered(&mut stream).await?);
-                match (encrypt, wrap) {
-                    (true, _) => handshake(stream, host, target).await,
-                    (false, Wrap::Tls) => {
-                        Err(io::Error::other("the server does not support SSL, but SSL was required"))
-                    }
-                    (false, Wrap::Plain | Wrap::TlsIfOffered) => Ok(Stream::Tcp(stream)),
-                }
-            }
+        }
+    }
+
+    pub async fn encrypt(stream: TcpStream, target: &Target, security: Security) -> Result<Self, PgError> {
+        let options = target.ssl.clone();
+        let client = super::blocking(move || tls::load(&options, security.sslmode)).await?;
+        let client = client.map_err(|error| target.failed(error))?;
+        let hint = if security.direct_tls { " (sslnegotiation \"direct\" needs PostgreSQL 17 or later)" } else { "" };
+        let stream = client.connect(&target.host.to_string(), stream).await;
+        let stream = stream.map_err(|error| target.failed(format!("{error}{hint}")))?;
+        if security.direct_tls && stream.alpn() != Some(tls::ALPN.as_bytes()) {
+            return Err(target.failed(format!("the server did not negotiate PostgreSQL's protocol by ALPN{hint}")));
+        }
+        Ok(Stream::Tls(Box::new(stream)))
+    }
+
+    pub fn tls(&self) -> Option<&TlsStream<TcpStream>> {
+        match self {
+            Stream::Tls(stream) => Some(stream),
+            Stream::Tcp(_) | Stream::Unix(_) => None,
         }
     }
 }
 
-/// Asks whether the server can encrypt: it answers with a single letter.
-async fn is_offered(stream: &mut TcpStream) -> io::Result<bool> {
+async fn open_tcp(target: &Target) -> Result<TcpStream, PgError> {
+    let stream = connect(&target.host.to_string(), target.port).await;
+    let stream = stream.and_then(|stream| stream.set_nodelay(true).map(|()| stream));
+    stream.map_err(|error| unreachable(&target.at(), error))
+}
+
+/// Reads exactly one byte, so that nothing sent before the handshake can pass for encrypted data.
+async fn request_tls(stream: &mut TcpStream) -> io::Result<u8> {
     let mut request = BytesMut::new();
     frontend::ssl_request(&mut request);
     stream.write_all(&request).await?;
-    Ok(stream.read_u8().await? == b'S')
+    stream.read_u8().await
 }
 
-async fn handshake(stream: TcpStream, host: &str, target: &Target) -> io::Result<Stream> {
-    let ssl = target.ssl.clone();
-    // It reads certificates from files.
-    let config = tokio::task::spawn_blocking(move || tls::client_config(&ssl)).await.map_err(io::Error::other)??;
-    let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-    let stream = TlsConnector::from(config).connect(name, stream).await?;
-    Ok(Stream::Tls(Box::new(stream)))
+/// libpq's `requirepeer`: the operating system user that must own the server's end of the socket.
+fn check_peer(socket: &UnixStream, target: &Target) -> Result<(), PgError> {
+    let Some(required) = target.ssl.get("requirepeer") else { return Ok(()) };
+    let uid = socket.peer_cred().map_err(|error| target.failed(error))?.uid();
+    let actual = user_name(uid).unwrap_or_else(|| uid.to_string());
+    let problem = || format!("requirepeer specifies \"{required}\", but actual peer user name is \"{actual}\"");
+    (actual == *required).then_some(()).ok_or_else(|| target.failed(problem()))
 }
 
 /// `localhost` is not worth a resolver's thread at each attempt while a server starts.

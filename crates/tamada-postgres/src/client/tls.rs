@@ -1,207 +1,130 @@
-//! Encryption as libpq's `sslmode` understands it.
+//! From libpq's TLS options and its files in `~/.postgresql` to a TLS client.
 //!
-//! | sslmode | on the wire | certificate |
-//! |---|---|---|
-//! | disable | plain | – |
-//! | allow | plain; encrypted if that is refused | not checked |
-//! | prefer (default) | encrypted if the server can, else plain | not checked |
-//! | require | encrypted | not checked, unless `sslrootcert` is given: then as verify-ca |
-//! | verify-ca | encrypted | must come from `sslrootcert` |
-//! | verify-full | encrypted | … and be made out for the host |
-//!
-//! On connections to our own machine encryption protects nothing and costs a handshake, so there `prefer` means what
-//! `allow` means elsewhere: it is used where the server's access list insists.
+//! As in libpq, the server's certificate is verified in every `sslmode` if the root certificate file exists, and a
+//! file that does not exist counts as not configured. Unlike libpq, the agent warns if that file was named explicitly.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::io;
-use std::sync::Arc;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
-use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use tamada_model::libpq::{InvalidOption, SYSTEM_ROOTS, SslMode, choice};
+use tamada_net::tls::{ClientOptions, Identity, LoadError, Roots, TlsClient, TlsVersion, Verify};
 
-/// When a connection is encrypted.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Encryption {
-    Never,
-    IfRefused,
-    IfOffered,
-    Always,
+use super::{SslOptions, defaults};
+
+pub(super) const ALPN: &str = "postgresql";
+
+const VERSIONS: [(&str, TlsVersion); 4] = [
+    ("tlsv1", TlsVersion::V1_0),
+    ("tlsv1.1", TlsVersion::V1_1),
+    ("tlsv1.2", TlsVersion::V1_2),
+    ("tlsv1.3", TlsVersion::V1_3),
+];
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum TlsSetupError {
+    #[error("root certificate file {0:?} does not exist; provide it, or set sslrootcert")]
+    NoRoots(PathBuf),
+    #[error(transparent)]
+    Option(#[from] InvalidOption),
+    #[error(transparent)]
+    Load(#[from] LoadError),
 }
 
-/// How the server's certificate is judged.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Trust {
-    Anybody,
-    Authority,
-    AuthorityAndName,
-}
-
-/// A section's TLS keys, as libpq names them.
-pub(crate) type SslOptions = BTreeMap<String, String>;
-
-pub(crate) fn encryption(options: &SslOptions, local: bool) -> Encryption {
-    match options.get("sslmode").map(String::as_str) {
-        Some("disable") => Encryption::Never,
-        Some("allow") => Encryption::IfRefused,
-        Some("require" | "verify-ca" | "verify-full") => Encryption::Always,
-        Some(_) | None if local => Encryption::IfRefused,
-        Some(_) | None => Encryption::IfOffered,
-    }
-}
-
-fn trust(options: &SslOptions) -> Trust {
-    match options.get("sslmode").map(String::as_str) {
-        Some("verify-full") => Trust::AuthorityAndName,
-        Some("verify-ca") => Trust::Authority,
-        Some("require") if options.contains_key("sslrootcert") => Trust::Authority,
-        Some(_) | None => Trust::Anybody,
-    }
-}
-
-/// PostgreSQL 17: no request in clear before the handshake.
-pub(crate) fn is_direct(options: &SslOptions) -> bool {
-    options.get("sslnegotiation").map(String::as_str) == Some("direct")
-}
-
-/// Reads the files that the options name; made anew for each connection, so that renewed certificates count.
-pub(crate) fn client_config(options: &SslOptions) -> io::Result<Arc<ClientConfig>> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let verifier = Arc::new(Verifier::new(options, &provider)?);
-    let builder = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(io::Error::other)?
-        .dangerous()
-        .with_custom_certificate_verifier(verifier);
-    let mut config = match (options.get("sslcert"), options.get("sslkey")) {
-        (Some(cert), Some(key)) => {
-            let key = PrivateKeyDer::from_pem_file(key).map_err(io::Error::other)?;
-            builder.with_client_auth_cert(certificates(cert)?, key).map_err(io::Error::other)?
-        }
-        (Some(_) | None, _) => builder.with_no_client_auth(),
+/// Reads the files. This is done for each connection, so renewed certificates and CRLs need no reload.
+pub(super) fn load(options: &SslOptions, mode: SslMode) -> Result<TlsClient, TlsSetupError> {
+    let roots = roots(options, mode)?;
+    let verify = match &roots {
+        None => Verify::None,
+        Some(_) if mode == SslMode::VerifyFull => Verify::ChainAndHost,
+        Some(_) => Verify::Chain,
     };
-    config.alpn_protocols = vec![b"postgresql".to_vec()];
-    Ok(Arc::new(config))
+    let (crl_file, crl_dir) = revocation_lists(options, verify);
+    Ok(TlsClient::load(&ClientOptions {
+        verify,
+        roots: roots.unwrap_or_default(),
+        identity: identity(options)?,
+        crl_file,
+        crl_dir,
+        alpn: Some(ALPN),
+        disable_sni: options.get("sslsni").is_some_and(|sni| !sni.starts_with('1')),
+        min_version: version(options, "ssl_min_protocol_version")?,
+        max_version: version(options, "ssl_max_protocol_version")?,
+    })?)
 }
 
-fn certificates(path: &str) -> io::Result<Vec<CertificateDer<'static>>> {
-    CertificateDer::pem_file_iter(path).and_then(Iterator::collect).map_err(io::Error::other)
+fn roots(options: &SslOptions, mode: SslMode) -> Result<Option<Roots>, TlsSetupError> {
+    if options.get("sslrootcert").is_some_and(|roots| roots == SYSTEM_ROOTS) {
+        return Ok(Some(Roots::System));
+    }
+    let path = path(options, "sslrootcert", "root.crt");
+    if mode >= SslMode::VerifyCa && is_missing(&path) {
+        return Err(TlsSetupError::NoRoots(path));
+    }
+    Ok(existing(options, "sslrootcert", path).map(Roots::File))
 }
 
-#[derive(Debug)]
-struct Verifier {
-    trust: Trust,
-    provider: Arc<CryptoProvider>,
-    anchors: Vec<CertificateDer<'static>>,
-    web: Option<Arc<WebPkiServerVerifier>>,
-}
-
-impl Verifier {
-    fn new(options: &SslOptions, provider: &Arc<CryptoProvider>) -> io::Result<Self> {
-        let trust = trust(options);
-        let provider = Arc::clone(provider);
-        if trust == Trust::Anybody {
-            return Ok(Self { trust, provider, anchors: Vec::new(), web: None });
+/// The CRL file and the CRL directory.
+fn revocation_lists(options: &SslOptions, verify: Verify) -> (Option<PathBuf>, Option<PathBuf>) {
+    let configured: Vec<&str> = ["sslcrl", "sslcrldir"].into_iter().filter(|key| options.contains_key(*key)).collect();
+    if verify == Verify::None {
+        for key in configured {
+            warn_once(format!("{key} has no effect: without a root certificate the server is not verified"));
         }
-        let path = options.get("sslrootcert").ok_or_else(|| io::Error::other("sslrootcert is not configured"))?;
-        let anchors = certificates(path)?;
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(anchors.iter().cloned());
-        let web = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
-            .build()
-            .map_err(io::Error::other)?;
-        Ok(Self { trust, provider, anchors, web: Some(web) })
+        return (None, None);
     }
-
-    /// Without a name to insist on, a certificate for another host is as good.
-    fn name_matters(&self) -> bool {
-        self.trust == Trust::AuthorityAndName
+    if configured.is_empty() {
+        return (existing(options, "sslcrl", path(options, "sslcrl", "root.crl")), None);
     }
-
-    /// The usual self-signed certificate calls itself an authority and is therefore refused as a server's. It is as
-    /// good as any if it is, byte for byte, one of those we trust; its dates were found right before this was said.
-    fn is_own_anchor(&self, leaf: &CertificateDer<'_>, name: &ServerName<'_>) -> Result<(), rustls::Error> {
-        if !self.anchors.iter().any(|anchor| anchor.as_ref() == leaf.as_ref()) {
-            return Err(CertificateError::UnknownIssuer.into());
-        }
-        if self.name_matters() {
-            rustls::client::verify_server_name(&ParsedCertificate::try_from(leaf)?, name)?;
-        }
-        Ok(())
-    }
+    let given = |key: &str| existing(options, key, options.get(key)?.into());
+    (given("sslcrl"), given("sslcrldir"))
 }
 
-impl ServerCertVerifier for Verifier {
-    fn verify_server_cert(
-        &self,
-        leaf: &CertificateDer<'_>,
-        chain: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        let Some(web) = &self.web else { return Ok(ServerCertVerified::assertion()) };
-        match web.verify_server_cert(leaf, chain, name, ocsp, now) {
-            Err(rustls::Error::InvalidCertificate(
-                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-            )) if !self.name_matters() => Ok(ServerCertVerified::assertion()),
-            Err(rustls::Error::InvalidCertificate(CertificateError::Other(why)))
-                if why.to_string().contains("CaUsedAsEndEntity") =>
-            {
-                self.is_own_anchor(leaf, name).map(|()| ServerCertVerified::assertion())
-            }
-            verdict => verdict,
-        }
+fn identity(options: &SslOptions) -> Result<Option<Identity>, InvalidOption> {
+    if choice(options, "sslcertmode", &[("disable", false), ("allow", true)])? == Some(false) {
+        return Ok(None);
     }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, cert, signed, &self.provider.signature_verification_algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, cert, signed, &self.provider.signature_verification_algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
-    }
+    Ok(existing(options, "sslcert", path(options, "sslcert", "postgresql.crt")).map(|cert| Identity {
+        cert,
+        key: Some(path(options, "sslkey", "postgresql.key")),
+        password: options.get("sslpassword").cloned(),
+    }))
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// These values are the only ones that libpq reads in any case of letters.
+fn version(options: &SslOptions, key: &'static str) -> Result<Option<TlsVersion>, InvalidOption> {
+    let lowercase = options.get(key).map(|value| (key.to_owned(), value.to_lowercase()));
+    choice(&lowercase.into_iter().collect(), key, &VERSIONS)
+}
 
-    fn options(pairs: &[(&str, &str)]) -> SslOptions {
-        pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
+/// The configured path, else the default file in `~/.postgresql`.
+fn path(options: &SslOptions, key: &str, default: &str) -> PathBuf {
+    let in_home = || Some(defaults::in_home(".postgresql")?.join(default));
+    options.get(key).map(PathBuf::from).or_else(in_home).unwrap_or_default()
+}
+
+/// A default file behind a directory that the agent may not enter counts as missing, too: `HOME` often stays root's
+/// after a change of user. For a configured file that is an error, which loading it reports.
+fn existing(options: &SslOptions, key: &str, path: PathBuf) -> Option<PathBuf> {
+    if !options.contains_key(key) {
+        return path.exists().then_some(path);
     }
-
-    #[test]
-    fn encryption_follows_the_mode() {
-        assert_eq!(encryption(&options(&[]), false), Encryption::IfOffered);
-        assert_eq!(encryption(&options(&[]), true), Encryption::IfRefused);
-        assert_eq!(encryption(&options(&[("sslmode", "disable")]), false), Encryption::Never);
-        assert_eq!(encryption(&options(&[("sslmode", "verify-full")]), true), Encryption::Always);
+    if is_missing(&path) {
+        warn_once(format!("{key} has no effect: {path:?} does not exist"));
+        return None;
     }
+    Some(path)
+}
 
-    #[test]
-    fn a_root_certificate_is_reason_to_check() {
-        assert_eq!(trust(&options(&[("sslmode", "require")])), Trust::Anybody);
-        assert_eq!(trust(&options(&[("sslmode", "require"), ("sslrootcert", "/ca")])), Trust::Authority);
-        assert_eq!(trust(&options(&[("sslmode", "verify-full")])), Trust::AuthorityAndName);
-        assert!(client_config(&options(&[("sslmode", "verify-full")])).is_err(), "no root certificate");
+fn is_missing(path: &Path) -> bool {
+    path.metadata().is_err_and(|error| matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory))
+}
+
+/// The agent connects often, and the configuration has only a few files to warn about.
+fn warn_once(message: String) {
+    static LOGGED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    if LOGGED.lock().unwrap_or_else(PoisonError::into_inner).insert(message.clone()) {
+        tracing::warn!("{message}");
     }
 }

@@ -13,6 +13,7 @@ mod convergence;
 mod crash;
 mod failover_slots;
 mod frozen;
+mod libpq;
 mod member_names;
 mod pending_restart;
 mod promote;

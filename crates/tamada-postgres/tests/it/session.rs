@@ -4,7 +4,7 @@ use serde_json::json;
 use tamada_model::*;
 use tamada_postgres::Look;
 
-use crate::node::{LIMIT, Node, bin_dir, fast_stop};
+use crate::node::{LIMIT, Node, bin_dir, credentials, fast_stop};
 
 /// The monitoring query on a new connection.
 async fn probe(node: &Node) -> Live {
@@ -17,12 +17,20 @@ async fn probe(node: &Node) -> Live {
 
 #[tokio::test]
 async fn role_and_database_defaults_stop_neither_monitoring_nor_rewind() {
-    let a = Node::primary("a").await;
-    let b = Node::standby_of(&a, "b").await;
+    // With this module loaded, only a superuser may set its parameters.
+    let configure = |config: &mut PostgresConfig, _: &std::path::Path| {
+        config.parameters.insert("shared_preload_libraries".into(), "pg_stat_statements".into());
+        config.rewind = Some(credentials("rewinder"));
+    };
+    let a = Node::primary_with("a", configure).await;
+    assert_eq!(a.run(Job::PostBootstrap).await, JobEnd::Done, "it creates the rewind user");
+    let b = Node::standby_with(&a, "b", configure).await;
     // This session starts before the defaults apply.
     let on_a = a.connect().await;
     let defaults = "CREATE ROLE app; \
         CREATE FUNCTION public.pg_is_in_recovery() RETURNS bool LANGUAGE sql AS 'SELECT 1/0 = 1'; \
+        GRANT app TO rewinder; \
+        ALTER ROLE rewinder SET role = app; \
         ALTER ROLE postgres SET role = app; \
         ALTER ROLE postgres SET search_path = public, pg_catalog; \
         ALTER ROLE postgres SET statement_timeout = 1; \

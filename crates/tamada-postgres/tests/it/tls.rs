@@ -57,7 +57,7 @@ async fn asking(leader: &Node, mode: &str, root: &Path) -> Result<Comparison, St
 }
 
 /// Some builds of PostgreSQL cannot encrypt at all; there is nothing to test with them.
-fn cannot_encrypt() -> bool {
+pub fn cannot_encrypt() -> bool {
     let postgres = std::process::Command::new(crate::node::bin_dir().join("postgres"))
         .args(["-C", "ssl", "-D", "/", "--config-file=/dev/null", "--ssl=on"])
         .output();
@@ -104,5 +104,7 @@ async fn a_strangers_certificate_is_refused() {
     let (other, _) = certificate(node.dir(), "other", "127.0.0.1");
     let why = asking(&node, "verify-ca", &other).await.unwrap_err();
     assert!(why.contains("certificate"), "{why}");
-    asking(&node, "prefer", &other).await.unwrap();
+    // As in libpq, `prefer` verifies too, and then tries without TLS, which this server rejects.
+    let why = asking(&node, "prefer", &other).await.unwrap_err();
+    assert!(why.contains("certificate verify failed") && why.contains("no pg_hba.conf entry"), "{why}");
 }

@@ -1,0 +1,79 @@
+//! Looks a password up in libpq's password file, `~/.pgpass` by default.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use tamada_model::Secret;
+
+use super::{Host, Target, defaults};
+use crate::address::DEFAULT_SOCKET_DIRECTORIES;
+use crate::pgpass;
+
+/// The password on the first line that matches, or why there is none. Reads a file.
+pub(super) fn find(target: &Target) -> Result<Secret, String> {
+    let path = target.ssl.get("passfile").map(PathBuf::from).or_else(|| defaults::in_home(".pgpass"));
+    let path = path.ok_or("there is no home directory with a password file")?;
+    let file = format!("password file \"{}\"", path.display());
+    if path.exists() && !(path.is_file() && pgpass::is_private(&path)) {
+        return Err(format!("{file} is ignored: it must be a plain file with permissions u=rw (0600) or less"));
+    }
+    let bytes = fs::read(&path).map_err(|error| format!("{file} cannot be read: {error}"))?;
+    let text = String::from_utf8_lossy(&bytes);
+    let password = text.lines().filter(|line| !line.starts_with('#')).find_map(|line| password_for(line, target));
+    password.filter(|password| !password.is_empty()).ok_or_else(|| format!("{file} has no matching line"))
+}
+
+fn password_for(line: &str, target: &Target) -> Option<Secret> {
+    let mut fields = fields(line).into_iter();
+    let mut next_is =
+        |names: &[&str]| fields.next().is_some_and(|field| field.is_wildcard() || names.contains(&field.text.as_str()));
+    let host = target.host.to_string();
+    let alias = if is_localhost(target) { "localhost" } else { &host };
+    let database = if target.replication { "replication" } else { &target.database };
+    let matches = next_is(&[&host, alias])
+        && next_is(&[&target.port.to_string()])
+        && next_is(&[&target.database, database])
+        && next_is(&[&target.user]);
+    fields.next().filter(|_| matches).map(|field| Secret::new(field.text))
+}
+
+/// `localhost` also stands for the default socket. For the agent's own server that is whichever socket it has, because
+/// libpq's default directory depends on its build.
+fn is_localhost(target: &Target) -> bool {
+    match &target.host {
+        Host::Socket(directory) => {
+            target.local || DEFAULT_SOCKET_DIRECTORIES.iter().any(|default| directory == Path::new(default))
+        }
+        Host::Tcp(_) => false,
+    }
+}
+
+#[derive(Default)]
+struct Field {
+    text: String,
+    has_escape: bool,
+}
+
+impl Field {
+    fn is_wildcard(&self) -> bool {
+        self.text == "*" && !self.has_escape
+    }
+}
+
+/// Splits at colons; a backslash escapes the next character.
+fn fields(line: &str) -> Vec<Field> {
+    let (mut fields, mut field) = (Vec::new(), Field::default());
+    let mut chars = line.chars();
+    while let Some(c) = chars.next() {
+        match c {
+            ':' => fields.push(std::mem::take(&mut field)),
+            '\\' => {
+                field.has_escape = true;
+                field.text.push(chars.next().unwrap_or(c));
+            }
+            _ => field.text.push(c),
+        }
+    }
+    fields.push(field);
+    fields
+}
