@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tamada_model::{
     Answers, Cluster, Course, Live, Lsn, Member, MemberName, Members, PeerAnswer, PeerStatus, Role, SynchronousMode,
-    Timeline, WalBytes,
+    Timeline, WalBytes, peer_timeout,
 };
 
 use crate::decision::{Fact, Note, Unfit};
@@ -496,7 +496,7 @@ pub fn members_to_ask(view: &View<'_>, cluster: &Cluster, besides: Option<&Membe
 /// commits. A member whose key has run out is dead to the store as well; waiting long for it would only prolong the
 /// outage, and it is asked only in case it still runs as primary.
 pub fn questions(view: &View<'_>, cluster: &Cluster, members: &Members) -> BTreeSet<PeerQuestion> {
-    let full = (view.settings.ttl / 10).clamp(Duration::from_millis(300), Duration::from_secs(2));
+    let full = peer_timeout(view.settings.ttl);
     let brief = Duration::from_millis(100);
     members
         .iter()

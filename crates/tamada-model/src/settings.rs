@@ -74,6 +74,11 @@ impl Settings {
     }
 }
 
+/// How long a member waits for another member's `GET /patroni` in a leader race or a switchover.
+pub fn peer_timeout(ttl: Duration) -> Duration {
+    (ttl / 10).clamp(Duration::from_millis(300), Duration::from_secs(2))
+}
+
 impl Default for Settings {
     fn default() -> Self {
         Self {

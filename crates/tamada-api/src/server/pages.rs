@@ -6,7 +6,7 @@ use std::time::Duration;
 use hyper::body::{Bytes, Incoming};
 use hyper::{Request, Response, StatusCode};
 use serde_json::Value;
-use tamada_model::{Answers, MemberName, Now, Report};
+use tamada_model::{Answers, MemberName, Now, Report, peer_timeout};
 use tamada_wire::json;
 use tamada_wire::rest::{self, ClusterMode, Shown, Timing};
 
@@ -19,10 +19,14 @@ use super::{Desk, Server, access, health, probe};
 const YOUNG: Duration = Duration::from_millis(50);
 /// How old the facts about PostgreSQL may be for `/metrics`.
 const RECENT: Duration = Duration::from_secs(1);
-/// Far below the two seconds that peers wait.
-const FRESHEN: Duration = Duration::from_millis(500);
 /// How long a health check waits for a probe of PostgreSQL before it is answered from the facts at hand.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(40);
+
+/// How long `GET /patroni` waits for a probe of PostgreSQL. The reply must reach a peer before that peer gives up, or a
+/// member with a slow PostgreSQL counts as unreachable.
+fn status_probe_timeout(ttl: Duration) -> Duration {
+    (peer_timeout(ttl) / 2).min(Duration::from_millis(500))
+}
 
 impl<D: Desk> Server<D> {
     /// From request to response; always there is one.
@@ -63,7 +67,7 @@ impl<D: Desk> Server<D> {
         let is_young = report.postgres.as_ref().is_some_and(|facts| self.desk.now().mono.since(facts.seen_at) < YOUNG);
         if !is_young {
             // In vain when PostgreSQL hangs: then what is known is told as it is.
-            let _ = tokio::time::timeout(FRESHEN, self.desk.freshen(None)).await;
+            let _ = tokio::time::timeout(status_probe_timeout(report.ttl), self.desk.freshen(None)).await;
         }
     }
 
@@ -179,6 +183,19 @@ impl StatusCache {
                 *last = Some(Rendered { report: report.clone(), timing, body: body.clone() });
                 body
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_status_is_sent_before_a_peer_stops_waiting() {
+        for (ttl, probe, peer) in [(1, 150, 300), (5, 250, 500), (30, 500, 2000)] {
+            let ttl = Duration::from_secs(ttl);
+            assert_eq!((status_probe_timeout(ttl).as_millis(), peer_timeout(ttl).as_millis()), (probe, peer));
         }
     }
 }
