@@ -110,14 +110,13 @@ async fn exchange(stream: Box<dyn Stream>, message: hyper::Request<Full<Bytes>>)
         let body = Limited::new(body, BODY_MAX).collect().await?;
         Ok::<_, AnyError>(Response { status: head.status.as_u16(), headers: head.headers, body: body.to_bytes() })
     });
-    let ended = tokio::select! {
+    tokio::select! {
+        // The request is queued before the connection first runs, so that it receives the connection's error.
         biased;
-        ended = connection => ended,
-        response = &mut response => return response,
-    };
-    // Data that arrived before the server closed is still to be read. If the connection failed before the request was
-    // written, its own error is the one that names the cause.
-    response.await.map_err(|error| ended.err().map_or(error, AnyError::from))
+        result = &mut response => result,
+        // Data that arrived before the server closed is still to be read.
+        _ = connection => response.await,
+    }
 }
 
 fn peer_alert<'e>(error: &'e (dyn Error + 'static)) -> Option<&'e PeerAlert> {
