@@ -138,7 +138,7 @@ impl Layout {
             files.iter().try_for_each(|file| tree::remove(file))?;
         }
         let files = self.internal_files()?;
-        if files.iter().any(|file| !file.is_symlink()) {
+        if files.iter().any(|file| tree::name(file) != "pg_wal") {
             tracing::info!("Removing data directory: {}", self.data_dir.display());
         }
         let stuck: Vec<(PathBuf, PgError)> =
