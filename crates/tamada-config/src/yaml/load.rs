@@ -1,47 +1,56 @@
 //! From text to a value, remembering on which line each part was written.
+//!
+//! No error quotes the input: any part of it may be a password.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::rc::Rc;
 
-use saphyr_parser::{Event, Marker, Parser, ScalarStyle, Span, StrInput, Tag};
 use serde_json::{Map, Value};
 use tamada_model::document::scalar_text;
 
+use super::events::{CORE_TAG_PREFIX, Event, Events, Position, Yaml12};
+use super::libyaml::Yaml11;
+use super::limits::{Budget, Limit, MAX_DEPTH, Usage};
 use super::scalar::{self, Reads};
 
 /// A document, and the line on which each dotted path was written.
-#[derive(Clone, PartialEq, Debug)]
+#[derive(Clone, PartialEq, Debug, Default)]
 pub struct Loaded {
     pub value: Value,
     pub lines: BTreeMap<String, usize>,
+    /// Keys that a mapping has twice, with the line of the occurrence that is ignored.
+    pub duplicates: BTreeMap<String, usize>,
 }
 
-/// Text that is not one YAML document. Line and column count from 1.
+/// Text that is not one YAML document within the limits. Line and column count from 1.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("line {line}, column {column}: {problem}")]
 pub struct YamlError {
     pub line: usize,
     pub column: usize,
-    pub problem: String,
+    pub problem: Problem,
 }
 
-/// A section within a section within …: deeper is a mistake or an attack on our stack.
-const DEEPEST: usize = 128;
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum Problem {
+    /// Reported by the parser.
+    #[error("{0}")]
+    Syntax(String),
+    #[error("{0}")]
+    Invalid(&'static str),
+    #[error(transparent)]
+    Limit(#[from] Limit),
+}
 
-/// Aliases of aliases can make a small text enormous; no configuration has this many values.
-const MOST_VALUES: usize = 200_000;
+impl From<&'static str> for Problem {
+    fn from(message: &'static str) -> Self {
+        Problem::Invalid(message)
+    }
+}
 
 /// The one document in the text; an empty text is `null`.
 pub fn load(text: &str) -> Result<Loaded, YamlError> {
-    let mut composer = Composer { events: Parser::new_from_str(text), anchors: BTreeMap::new() };
-    let root = composer.document()?;
-    let mut lines = BTreeMap::new();
-    let mut values = 0;
-    let value = match root {
-        Some(root) => root.into_value("", &mut lines, &mut values)?,
-        None => Value::Null,
-    };
-    Ok(Loaded { value, lines })
+    load_within(text, &mut Budget::default())
 }
 
 /// The value alone.
@@ -49,13 +58,60 @@ pub fn parse(text: &str) -> Result<Value, YamlError> {
     load(text).map(|loaded| loaded.value)
 }
 
-fn error(at: Marker, problem: impl Into<String>) -> YamlError {
-    YamlError { line: at.line(), column: at.col() + 1, problem: problem.into() }
+/// Like [`load`], for one of several texts to which the limits apply together.
+pub fn load_within(text: &str, budget: &mut Budget) -> Result<Loaded, YamlError> {
+    budget.add_text(text).map_err(|limit| Position { line: 1, column: 1 }.error(limit))?;
+    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    refuse_nul(text)?;
+    let mut loaded = Loaded::default();
+    if let Some(root) = compose(text, &mut budget.parsed)? {
+        loaded.value = root.expand("", &mut loaded, &mut budget.expanded)?;
+    }
+    Ok(loaded)
+}
+
+/// The YAML 1.2 parser takes a NUL for the end of the text, and would drop the rest of a damaged file.
+fn refuse_nul(text: &str) -> Result<(), YamlError> {
+    let Some((before, _)) = text.split_once('\0') else { return Ok(()) };
+    let last_line = before.rsplit('\n').next().unwrap_or_default();
+    let at = Position { line: before.split('\n').count(), column: last_line.chars().count() + 1 };
+    Err(at.error("found a NUL byte: the file is damaged, or is UTF-16 without a byte order mark"))
+}
+
+/// libyaml decides what a text means. What it refuses is tried as YAML 1.2, which earlier releases of Tamada read.
+fn compose(text: &str, usage: &mut Usage) -> Result<Option<Rc<Node>>, YamlError> {
+    let before = *usage;
+    let error = match compose_yaml_1_1(text, usage) {
+        Err(error @ YamlError { problem: Problem::Syntax(_), .. }) => error,
+        result => return result,
+    };
+    *usage = before;
+    Composer::new(Yaml12::new(text), usage).document().map_err(|second| match second.problem {
+        Problem::Limit(_) => second,
+        Problem::Syntax(_) | Problem::Invalid(_) => error,
+    })
+}
+
+/// PyYAML reads `{a:[1]}` as `{a: [1]}`, and libyaml refuses it, so the space is added and the text parsed again. Each
+/// attempt counts towards the limits.
+fn compose_yaml_1_1(text: &str, usage: &mut Usage) -> Result<Option<Rc<Node>>, YamlError> {
+    let mut text = text.to_owned();
+    loop {
+        let mut composer = Composer::new(Yaml11::new(&text), usage);
+        let result = composer.document();
+        let Err(error @ YamlError { problem: Problem::Syntax(_), .. }) = &result else { return result };
+        let Some(offset) = composer.events.missing_space() else { return result };
+        composer.count(text.len(), Position { line: error.line, column: error.column })?;
+        drop(composer);
+        text.insert(offset, ' ');
+    }
 }
 
 /// A part of the document, shared by its aliases.
 struct Node {
-    at: Marker,
+    at: Position,
+    /// Levels of nesting below this node, through aliases too.
+    height: usize,
     content: Content,
 }
 
@@ -67,40 +123,51 @@ enum Content {
 
 #[derive(Clone)]
 struct Entry {
-    key: String,
+    key: Rc<str>,
     line: usize,
+    /// The line of an earlier entry with the same key.
+    replaces: Option<usize>,
     node: Rc<Node>,
 }
 
-impl Node {
-    fn into_value(
-        self: &Rc<Self>,
-        path: &str,
-        lines: &mut BTreeMap<String, usize>,
-        values: &mut usize,
-    ) -> Result<Value, YamlError> {
-        *values += 1;
-        if *values > MOST_VALUES {
-            return Err(error(self.at, "too many values (aliases that repeat aliases?)"));
+impl Content {
+    fn height(&self) -> usize {
+        match self {
+            Content::Scalar(_) => 0,
+            Content::List(items) => 1 + items.iter().map(|item| item.height).max().unwrap_or(0),
+            Content::Mapping(entries) => 1 + entries.iter().map(|entry| entry.node.height).max().unwrap_or(0),
         }
+    }
+
+    fn text_length(&self) -> usize {
+        match self {
+            Content::Scalar(value) => value.as_str().map_or(0, str::len),
+            Content::List(_) | Content::Mapping(_) => 0,
+        }
+    }
+}
+
+impl Node {
+    fn expand(&self, path: &str, loaded: &mut Loaded, usage: &mut Usage) -> Result<Value, YamlError> {
+        usage.add_value(path.len() + self.content.text_length()).map_err(|limit| self.at.error(limit))?;
         match &self.content {
             Content::Scalar(value) => Ok(value.clone()),
             Content::List(items) => {
                 let mut list = Vec::with_capacity(items.len());
                 for (index, item) in items.iter().enumerate() {
                     let path = join(path, &index.to_string());
-                    lines.insert(path.clone(), item.at.line());
-                    list.push(item.into_value(&path, lines, values)?);
+                    list.push(item.expand(&path, loaded, usage)?);
+                    loaded.lines.insert(path, item.at.line);
                 }
                 Ok(Value::Array(list))
             }
             Content::Mapping(entries) => {
-                let mut map = Map::new();
-                for Entry { key, line, node } in entries {
+                let mut map = Map::with_capacity(entries.len());
+                for Entry { key, line, replaces, node } in entries {
                     let path = join(path, key);
-                    forget_below(lines, &path);
-                    lines.insert(path.clone(), *line);
-                    map.insert(key.clone(), node.into_value(&path, lines, values)?);
+                    map.insert(key.to_string(), node.expand(&path, loaded, usage)?);
+                    loaded.duplicates.extend(replaces.map(|earlier| (path.clone(), earlier)));
+                    loaded.lines.insert(path, *line);
                 }
                 Ok(Value::Object(map))
             }
@@ -112,83 +179,53 @@ fn join(path: &str, key: &str) -> String {
     if path.is_empty() { key.to_owned() } else { format!("{path}.{key}") }
 }
 
-/// A repeated key replaces what an earlier one said; so do its lines.
-fn forget_below(lines: &mut BTreeMap<String, usize>, path: &str) {
-    if lines.contains_key(path) {
-        let below = format!("{path}.");
-        lines.retain(|known, _| !known.starts_with(&below));
+struct Composer<'u, E> {
+    events: E,
+    anchors: HashMap<String, Rc<Node>>,
+    usage: &'u mut Usage,
+}
+
+impl<'u, E: Events> Composer<'u, E> {
+    fn new(events: E, usage: &'u mut Usage) -> Self {
+        Self { events, anchors: HashMap::new(), usage }
     }
-}
 
-struct Composer<'t> {
-    events: Parser<'t, StrInput<'t>>,
-    anchors: BTreeMap<usize, Rc<Node>>,
-}
-
-impl<'t> Composer<'t> {
-    fn next(&mut self) -> Result<(Event<'t>, Span), YamlError> {
-        match self.events.next_event() {
-            Some(Ok(event)) => Ok(event),
-            Some(Err(scan)) => Err(error(*scan.marker(), scan.info())),
-            None => Ok((Event::StreamEnd, Span::default())),
-        }
+    fn count(&mut self, bytes: usize, at: Position) -> Result<(), YamlError> {
+        self.usage.add_value(bytes).map_err(|limit| at.error(limit))
     }
 
     fn document(&mut self) -> Result<Option<Rc<Node>>, YamlError> {
-        let mut root = None;
-        loop {
-            let (event, span) = self.next()?;
-            match event {
-                Event::StreamEnd => return Ok(root),
-                Event::StreamStart | Event::DocumentEnd | Event::Nothing => {}
-                Event::DocumentStart(_) if root.is_some() => {
-                    return Err(error(span.start, "expected a single document, but found another one"));
-                }
-                Event::DocumentStart(_) => {
-                    let first = self.next()?;
-                    root = Some(self.node(first, 0)?);
-                }
-                Event::Alias(_)
-                | Event::Scalar(..)
-                | Event::SequenceStart(..)
-                | Event::SequenceEnd
-                | Event::MappingStart(..)
-                | Event::MappingEnd => {
-                    return Err(error(span.start, "expected the start of a document"));
-                }
-            }
+        let (Event::DocumentStart, _) = self.events.next_event()? else { return Ok(None) };
+        let first = self.events.next_event()?;
+        let root = self.node(first, 0)?;
+        match self.events.next_event()? {
+            (Event::StreamEnd, _) => Ok(Some(root)),
+            (_, at) => Err(at.error("expected a single document, but found another one")),
         }
     }
 
-    fn node(&mut self, (event, span): (Event<'t>, Span), depth: usize) -> Result<Rc<Node>, YamlError> {
-        if depth > DEEPEST {
-            return Err(error(span.start, "nested too deeply"));
+    fn node(&mut self, (event, at): (Event, Position), depth: usize) -> Result<Rc<Node>, YamlError> {
+        if depth > MAX_DEPTH {
+            return Err(at.error(Limit::Depth));
         }
         let (anchor, content) = match event {
-            Event::Alias(id) => {
-                return self
-                    .anchors
-                    .get(&id)
-                    .cloned()
-                    .ok_or_else(|| error(span.start, "an alias inside its own anchor"));
+            Event::Alias(anchor) => {
+                let undefined = "found an undefined alias; put a value that starts with * in quotes";
+                return self.anchors.get(&anchor).cloned().ok_or_else(|| at.error(undefined));
             }
-            Event::Scalar(text, style, anchor, tag) => {
-                (anchor, Content::Scalar(scalar_value(&text, style, tag.as_deref(), span)?))
+            Event::Scalar { text, plain, anchor, tag } => {
+                let value = scalar_value(text, plain, tag.as_deref()).map_err(|problem| at.error(problem))?;
+                (anchor, Content::Scalar(value))
             }
-            Event::SequenceStart(anchor, _) => (anchor, Content::List(self.list(depth)?)),
-            Event::MappingStart(anchor, _) => (anchor, Content::Mapping(self.mapping(depth)?)),
-            Event::SequenceEnd
-            | Event::MappingEnd
-            | Event::DocumentStart(_)
-            | Event::DocumentEnd
-            | Event::StreamStart
-            | Event::StreamEnd
-            | Event::Nothing => {
-                return Err(error(span.start, "expected a value"));
-            }
+            Event::SequenceStart(anchor) => (anchor, Content::List(self.list(depth)?)),
+            Event::MappingStart(anchor) => (anchor, Content::Mapping(self.mapping(depth)?)),
+            Event::End | Event::DocumentStart | Event::StreamEnd => return Err(at.error("expected a value")),
         };
-        let node = Rc::new(Node { at: span.start, content });
-        if anchor > 0 {
+        let node = Rc::new(Node { at, height: content.height(), content });
+        if node.height > MAX_DEPTH {
+            return Err(at.error(Limit::Depth));
+        }
+        if let Some(anchor) = anchor {
             self.anchors.insert(anchor, node.clone());
         }
         Ok(node)
@@ -197,10 +234,12 @@ impl<'t> Composer<'t> {
     fn list(&mut self, depth: usize) -> Result<Vec<Rc<Node>>, YamlError> {
         let mut items = Vec::new();
         loop {
-            match self.next()? {
-                (Event::SequenceEnd, _) => return Ok(items),
-                event => items.push(self.node(event, depth + 1)?),
+            let (event, at) = self.events.next_event()?;
+            if let Event::End = event {
+                return Ok(items);
             }
+            self.count(0, at)?;
+            items.push(self.node((event, at), depth + 1)?);
         }
     }
 
@@ -208,45 +247,57 @@ impl<'t> Composer<'t> {
     fn mapping(&mut self, depth: usize) -> Result<Vec<Entry>, YamlError> {
         let (mut merged, mut own) = (Vec::new(), Vec::new());
         loop {
-            let event = self.next()?;
-            if let (Event::MappingEnd, _) = event {
-                merged.append(&mut own);
-                return Ok(merged);
+            let (event, at) = self.events.next_event()?;
+            if let Event::End = event {
+                merged.extend(unique(own, |earlier, later| Entry { replaces: Some(earlier.line), ..later }));
+                return Ok(unique(merged, |_, later| later));
             }
-            let is_merge = matches!(&event.0, Event::Scalar(text, ScalarStyle::Plain, _, None)
+            let is_merge = matches!(&event, Event::Scalar { text, plain: true, tag: None, .. }
                 if scalar::reads_as(text) == Reads::Merge);
-            let key = self.node(event, depth + 1)?;
-            let value = self.next()?;
+            let key = self.node((event, at), depth + 1)?;
+            self.count(key.content.text_length(), at)?;
+            let value = self.events.next_event()?;
             let value = self.node(value, depth + 1)?;
             if is_merge {
-                merged.extend(entries_to_merge(&value, key.at)?);
+                self.merge(&value, at, &mut merged)?;
             } else {
-                own.push(Entry { key: key_text(&key)?, line: key.at.line(), node: value });
+                own.push(Entry { key: key_text(&key)?.into(), line: at.line, replaces: None, node: value });
             }
         }
+    }
+
+    /// Merges a mapping, or a list of them of which the earlier ones win.
+    fn merge(&mut self, value: &Rc<Node>, at: Position, merged: &mut Vec<Entry>) -> Result<(), YamlError> {
+        let sources = match &value.content {
+            Content::List(items) => items.as_slice(),
+            Content::Mapping(_) | Content::Scalar(_) => std::slice::from_ref(value),
+        };
+        for source in sources.iter().rev() {
+            let Content::Mapping(entries) = &source.content else {
+                return Err(at.error("expected a mapping or a list of mappings for merging"));
+            };
+            self.count(0, at)?;
+            for entry in entries {
+                self.count(entry.key.len(), at)?;
+                merged.push(Entry { line: at.line, replaces: None, ..entry.clone() });
+            }
+        }
+        Ok(())
     }
 }
 
-/// A mapping, or a list of them of which the earlier ones win.
-fn entries_to_merge(value: &Node, at: Marker) -> Result<Vec<Entry>, YamlError> {
-    let here =
-        |entries: &[Entry]| entries.iter().map(|entry| Entry { line: at.line(), ..entry.clone() }).collect::<Vec<_>>();
-    match &value.content {
-        Content::Mapping(entries) => Ok(here(entries)),
-        Content::List(items) => {
-            let mut merged = Vec::new();
-            for item in items.iter().rev() {
-                match &item.content {
-                    Content::Mapping(entries) => merged.extend(here(entries)),
-                    Content::Scalar(_) | Content::List(_) => {
-                        return Err(error(item.at, "expected a mapping for merging"));
-                    }
-                }
-            }
-            Ok(merged)
+/// One entry per key, at the position of the key's first occurrence.
+fn unique(entries: Vec<Entry>, replace: impl Fn(&Entry, Entry) -> Entry) -> Vec<Entry> {
+    let mut positions = HashMap::with_capacity(entries.len());
+    let mut result: Vec<Entry> = Vec::with_capacity(entries.len());
+    for entry in entries {
+        let position = *positions.entry(entry.key.clone()).or_insert(result.len());
+        match result.get_mut(position) {
+            Some(earlier) => *earlier = replace(earlier, entry),
+            None => result.push(entry),
         }
-        Content::Scalar(_) => Err(error(at, "expected a mapping or a list of mappings for merging")),
     }
+    result
 }
 
 /// Keys are text in JSON: what is not text becomes what JSON would write (`true`, `null`, `10`).
@@ -255,32 +306,24 @@ fn key_text(key: &Node) -> Result<String, YamlError> {
         Content::Scalar(Value::Bool(value)) => Ok(value.to_string()),
         Content::Scalar(Value::Null) => Ok("null".to_owned()),
         Content::Scalar(value) => Ok(scalar_text(value)),
-        Content::List(_) | Content::Mapping(_) => Err(error(key.at, "a list or mapping cannot be a key")),
+        Content::List(_) | Content::Mapping(_) => Err(key.at.error("a list or mapping cannot be a key")),
     }
 }
 
-fn scalar_value(text: &str, style: ScalarStyle, tag: Option<&Tag>, span: Span) -> Result<Value, YamlError> {
+fn scalar_value(text: String, plain: bool, tag: Option<&str>) -> Result<Value, &'static str> {
+    const UNKNOWN_TAG: &str = "unknown tag; put a value that starts with ! in quotes";
     let kind = match tag {
-        None if style == ScalarStyle::Plain => "",
-        None => "str",
-        Some(tag) if tag.is_yaml_core_schema() => tag.suffix.as_str(),
-        Some(Tag { handle, suffix })
-            if (handle == "!" && suffix.is_empty()) || (handle.is_empty() && suffix == "!") =>
-        {
-            "str"
-        }
-        Some(Tag { handle, suffix }) => {
-            return Err(error(span.start, format!("unknown tag {handle}{suffix}")));
-        }
+        None if plain => "",
+        None | Some("!") => "str",
+        Some(tag) => tag.strip_prefix(CORE_TAG_PREFIX).ok_or(UNKNOWN_TAG)?,
     };
     let value = match kind {
-        "" => scalar::value_of(text),
-        "str" | "binary" => Some(Value::String(text.to_owned())),
+        "" | "int" | "timestamp" => scalar::value_of(&text),
+        "str" | "binary" => Some(Value::String(text)),
         "null" => Some(Value::Null),
-        "bool" => scalar::boolean(text).map(Value::Bool),
-        "int" | "timestamp" => scalar::value_of(text),
-        "float" => scalar::value_of(text).map(|value| value.as_f64().map_or(value, Value::from)),
-        other => return Err(error(span.start, format!("unknown tag !!{other}"))),
+        "bool" => scalar::boolean(&text.to_lowercase()).map(Value::Bool),
+        "float" => scalar::value_of(&text).map(|value| value.as_f64().map_or(value, Value::from)),
+        _ => return Err(UNKNOWN_TAG),
     };
-    value.ok_or_else(|| error(span.start, format!("`{text}` has no value")))
+    value.ok_or("not a valid number or boolean; put the value in quotes if it is text")
 }

@@ -81,7 +81,7 @@ fn aliases_cannot_exhaust_memory() {
         let aliases = vec![format!("*a{}", level - 1); 10].join(", ");
         text += &format!("a{level}: &a{level} [{aliases}]\n");
     }
-    assert!(parse(&text).expect_err("too much").problem.contains("too many values"));
+    assert!(parse(&text).expect_err("too much").to_string().contains("too many values"));
     let deep = "[".repeat(500) + &"]".repeat(500);
     assert!(parse(&deep).is_err());
 }
