@@ -9,7 +9,9 @@ use tamada_model::units;
 
 use crate::address::hosts_and_port;
 use crate::path::{is_scalar, split_names};
+use crate::redact;
 use crate::rows::{Kind, Range};
+use crate::timing::MAX_SECONDS;
 
 /// `Err` says what is wrong and what would be right, without the value.
 pub fn acceptable(kind: Kind, value: &Value) -> Result<(), String> {
@@ -21,7 +23,9 @@ pub fn acceptable(kind: Kind, value: &Value) -> Result<(), String> {
         Kind::Bool | Kind::Truth => when(boolean(value).is_some(), "is not a boolean (true or false)"),
         Kind::Integer(range) => integer(range, value),
         Kind::Real { least, above } => real(least, above, value),
-        Kind::Seconds(_) => when(number(value).is_some(), "is not a number of seconds"),
+        Kind::Seconds(_) => {
+            when(number(value).is_some_and(|seconds| seconds < MAX_SECONDS), "is not a number of seconds")
+        }
         Kind::Choice(choices, _) => choice(choices, value),
         Kind::Texts => when(value.is_string() || of_scalars(value), "is not a list of texts"),
         Kind::Names => when(value.is_string() || of_scalars(value), "is not a list of names"),
@@ -102,7 +106,7 @@ fn peers(default_port: Option<u16>, value: &Value) -> Result<(), String> {
         }
     };
     match items.iter().find(|item| item.contains("://") || hosts_and_port(item, default_port).is_none()) {
-        Some(item) => Err(format!("`{item}` in it is not host:port")),
+        Some(item) => Err(format!("`{}` in it is not host:port", redact::address(item))),
         None => Ok(()),
     }
 }

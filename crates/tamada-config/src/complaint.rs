@@ -59,16 +59,6 @@ pub struct Complaint {
     pub problem: String,
 }
 
-impl Complaint {
-    /// About the dynamic configuration: the caller keeps the one in force instead of stopping.
-    pub fn is_dynamic(&self) -> bool {
-        match self.place {
-            Some(Place::Dynamic) => true,
-            Some(Place::File { .. } | Place::Variable { .. }) | None => false,
-        }
-    }
-}
-
 impl fmt::Display for Complaint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(place) = &self.place {

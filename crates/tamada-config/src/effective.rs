@@ -5,16 +5,15 @@
 //! one knows this machine's addresses and files; in between either may say, and the local one wins. What stands on
 //! the wrong side is passed over, as the original does.
 
+use std::collections::HashMap;
+
 use serde_json::Value;
 use tamada_model::Document;
-use tamada_model::document::{scalar_text, truthy};
+use tamada_model::document::truthy;
 
-use crate::accept;
-use crate::complaint::{Complaint, Place};
 use crate::controlled;
 use crate::legacy;
-use crate::path::{at, remove, section};
-use crate::rows::{self, Kind};
+use crate::path::section;
 
 /// Keys of `postgresql` that only files may set.
 const LOCAL_ONLY: [&str; 7] =
@@ -23,45 +22,10 @@ const LOCAL_ONLY: [&str; 7] =
 /// Root keys that files cannot override.
 const DYNAMIC_ONLY: [&str; 5] = ["ttl", "loop_wait", "retry_timeout", "standby_cluster", "postgresql"];
 
-/// The dynamic document without what makes no sense. Single values that cannot be read are passed over with a warning;
-/// a section of the wrong shape rejects the whole document.
-pub fn readable(dynamic: &Document, warnings: &mut Vec<String>) -> Result<Document, Vec<Complaint>> {
-    let mut readable = dynamic.clone();
-    let mut complaints = Vec::new();
-    for path in ["postgresql", "postgresql.parameters", "standby_cluster"] {
-        match at(dynamic, path) {
-            Some(value) if !value.is_object() && truthy(value) => complaints.push(rejected(path)),
-            Some(value) if !value.is_object() => remove(&mut readable, path),
-            Some(_) | None => {}
-        }
-    }
-    if !complaints.is_empty() {
-        return Err(complaints);
-    }
-    drop_unreadable(&mut readable, warnings);
-    Ok(readable)
-}
-
-fn rejected(path: &str) -> Complaint {
-    Complaint { path: path.to_owned(), place: Some(Place::Dynamic), problem: "is not a dictionary".to_owned() }
-}
-
-fn drop_unreadable(dynamic: &mut Document, warnings: &mut Vec<String>) {
-    let single =
-        |row: &&rows::Row| row.is_dynamic() && row.is_literal() && !row.path.starts_with("postgresql.parameters.");
-    for row in rows::all().filter(single) {
-        let Some(value) = at(dynamic, row.path) else { continue };
-        if let Err(problem) = accept::acceptable(row.kind, value) {
-            let shown = if row.kind == Kind::Secret { "…".to_owned() } else { scalar_text(value) };
-            warnings.push(format!("dynamic configuration: {}={shown} {problem}, ignored", row.path));
-            remove(dynamic, row.path);
-        }
-    }
-}
-
-/// Merges the layers. `dynamic` is readable; refused parameters in it are named in the warnings.
+/// Merges the layers. `dynamic` has valid values only; refused parameters in it are named in the warnings.
 pub fn effective(local: &Document, dynamic: &Document, warnings: &mut Vec<String>) -> Document {
-    let mut parameters = controlled::defaults();
+    let mut parameters = Parameters::default();
+    controlled::defaults().into_iter().for_each(|(name, value)| set_parameter(&mut parameters, &name, value));
     let mut postgresql = section(dynamic, "postgresql").cloned().unwrap_or_default();
     if let Some(Value::Object(wanted)) = postgresql.shift_remove("parameters") {
         take_dynamic_parameters(&mut parameters, &wanted, warnings);
@@ -69,13 +33,13 @@ pub fn effective(local: &Document, dynamic: &Document, warnings: &mut Vec<String
     postgresql.retain(|key, _| !LOCAL_ONLY.contains(&key.as_str()));
     let mut result = Document::new();
     overlay_local(local, &mut result, &mut postgresql, &mut parameters);
-    postgresql.insert("parameters".to_owned(), Value::Object(parameters));
+    postgresql.insert("parameters".to_owned(), Value::Object(parameters.values));
     result.insert("postgresql".to_owned(), Value::Object(postgresql));
     legacy::rewrite(&mut result);
     result
 }
 
-fn take_dynamic_parameters(parameters: &mut Document, wanted: &Document, warnings: &mut Vec<String>) {
+fn take_dynamic_parameters(parameters: &mut Parameters, wanted: &Document, warnings: &mut Vec<String>) {
     for (name, value) in wanted {
         match controlled::find(name) {
             None => set_parameter(parameters, name, value.clone()),
@@ -87,16 +51,23 @@ fn take_dynamic_parameters(parameters: &mut Document, wanted: &Document, warning
     }
 }
 
-/// Names of parameters are the same in any case; the last spelling stays.
-fn set_parameter(parameters: &mut Document, name: &str, value: Value) {
-    let other_spelling = parameters.keys().find(|known| *known != name && known.eq_ignore_ascii_case(name)).cloned();
-    if let Some(known) = other_spelling {
-        parameters.shift_remove(&known);
-    }
-    parameters.insert(name.to_owned(), value);
+#[derive(Default)]
+struct Parameters {
+    values: Document,
+    /// From the lower-case name to the name in `values`.
+    spellings: HashMap<String, String>,
 }
 
-fn overlay_local(local: &Document, result: &mut Document, postgresql: &mut Document, parameters: &mut Document) {
+/// Names of parameters are the same in any case; the last spelling stays.
+fn set_parameter(parameters: &mut Parameters, name: &str, value: Value) {
+    let earlier = parameters.spellings.insert(name.to_ascii_lowercase(), name.to_owned());
+    if let Some(other_spelling) = earlier.filter(|earlier| earlier != name) {
+        parameters.values.shift_remove(&other_spelling);
+    }
+    parameters.values.insert(name.to_owned(), value);
+}
+
+fn overlay_local(local: &Document, result: &mut Document, postgresql: &mut Document, parameters: &mut Parameters) {
     for (key, value) in local {
         match key.as_str() {
             "postgresql" => overlay_local_postgresql(value, postgresql, parameters),
@@ -109,7 +80,7 @@ fn overlay_local(local: &Document, result: &mut Document, postgresql: &mut Docum
     }
 }
 
-fn overlay_local_postgresql(local: &Value, postgresql: &mut Document, parameters: &mut Document) {
+fn overlay_local_postgresql(local: &Value, postgresql: &mut Document, parameters: &mut Parameters) {
     let Value::Object(local) = local else { return };
     for (key, value) in local {
         match (key.as_str(), value) {

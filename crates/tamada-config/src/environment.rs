@@ -7,14 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde_json::Value;
-use tamada_model::document::boolean;
+use tamada_model::document::{self, boolean};
 use tamada_model::{Document, units};
 
-use crate::complaint::{Place, Places};
+use crate::complaint::{Complaint, Place, Places};
+use crate::keys::nearest;
 use crate::path;
 use crate::probe;
 use crate::rows::{self, Env, Kind, Row};
-use crate::yaml;
+use crate::yaml::{self, Budget, Limit};
 
 /// The whole configuration as one document; then nothing else is read.
 pub const CONFIGURATION: &str = "PATRONI_CONFIGURATION";
@@ -74,13 +75,31 @@ pub struct Environment {
     variables: BTreeMap<String, String>,
 }
 
-/// What the variables say, in the shape of a configuration file.
+/// What the variables or a file say, in the shape of a configuration file.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Settings {
     pub document: Document,
     pub places: Places,
     /// Values that could not be read and are left out.
     pub warnings: Vec<String>,
+}
+
+impl Settings {
+    /// Applies settings of higher precedence.
+    pub(crate) fn overlay(&mut self, other: Settings) {
+        document::patch(&mut self.document, &other.document);
+        self.places.extend(other.places);
+        self.warnings.extend(other.warnings);
+    }
+}
+
+/// The state of one pass over the variables.
+#[derive(Default)]
+struct Reading {
+    settings: Settings,
+    budget: Budget,
+    /// The first variable that exceeded a limit.
+    error: Option<Complaint>,
 }
 
 impl Environment {
@@ -117,43 +136,73 @@ impl Environment {
         self.variables.keys().filter(|name| is_ours(name)).cloned().collect()
     }
 
+    /// Leaves out a variable that exceeds a limit.
     pub fn settings(&self) -> Settings {
-        let mut settings = Settings::default();
+        self.read().settings
+    }
+
+    /// Fails on a variable that exceeds a limit.
+    pub(crate) fn checked_settings(&self) -> Result<Settings, Complaint> {
+        let Reading { settings, error, .. } = self.read();
+        error.map_or(Ok(settings), Err)
+    }
+
+    /// Warnings for the variables that `PATRONI_CONFIGURATION` makes ineffective.
+    pub(crate) fn replaced_by_configuration(&self) -> impl Iterator<Item = String> {
+        let ignored = self.recognised().into_iter().filter(|name| name != CONFIGURATION);
+        ignored.map(|name| format!("{name} is ignored because {CONFIGURATION} is set"))
+    }
+
+    fn read(&self) -> Reading {
+        let mut reading = Reading::default();
         for row in rows::all() {
             if let Env::Own(name) = row.env {
-                self.put(&mut settings, name, row.path, Form::of(row));
+                self.put(&mut reading, name, row.path, Form::of(row));
             }
         }
         for name in self.variables.keys() {
             if let Some((section, suffix, form)) = swept(name)
                 && section != "CITUS"
             {
-                self.put(&mut settings, name, &format!("{}.{}", section.to_lowercase(), suffix.to_lowercase()), form);
+                self.put(&mut reading, name, &format!("{}.{}", section.to_lowercase(), suffix.to_lowercase()), form);
             }
         }
         for row in rows::all() {
-            if let Env::IfSection(name) = row.env
-                && settings.document.contains_key(row.section())
-            {
-                self.put(&mut settings, name, row.path, Form::of(row));
+            let Env::IfSection(name) = row.env else { continue };
+            if reading.settings.document.contains_key(row.section()) {
+                self.put(&mut reading, name, row.path, Form::of(row));
+            } else if self.value_of(name).is_some() {
+                let section = row.section();
+                let warning = format!("{name} is ignored unless another variable sets the address of {section}");
+                reading.settings.warnings.push(warning);
             }
         }
-        settings
+        reading.settings.warnings.extend(self.unknown());
+        reading
     }
 
-    fn put(&self, settings: &mut Settings, name: &str, path: &str, form: Form) {
-        let Some((name, text)) = self.value_of(name) else { return };
-        match form.read(text) {
-            Some(value) => {
-                let (section, key) = path.rsplit_once('.').map_or((None, path), |(section, key)| (Some(section), key));
-                let target = match section {
-                    Some(section) => path::section_mut(&mut settings.document, section),
-                    None => &mut settings.document,
-                };
-                target.insert(key.to_owned(), value);
-                settings.places.insert(path.to_owned(), Place::Variable { name: Arc::from(name), line: None });
+    fn unknown(&self) -> impl Iterator<Item = String> {
+        let recognised = self.recognised();
+        let is_unknown = move |name: &&String| name.starts_with(PREFIX) && recognised.binary_search(name).is_err();
+        self.variables.keys().filter(is_unknown).map(|name| {
+            let known = rows::all().filter_map(|row| row.env.name()?.strip_prefix(PREFIX));
+            let hint = nearest(&name[PREFIX.len()..], known).map(|known| format!("; did you mean {PREFIX}{known}?"));
+            format!("{name}: unknown variable, ignored{}", hint.unwrap_or_default())
+        })
+    }
+
+    fn put(&self, reading: &mut Reading, name: &str, path: &str, form: Form) {
+        let Some((name, text)) = self.value_of(name).filter(|_| reading.error.is_none()) else { return };
+        let place = Place::Variable { name: Arc::from(name), line: None };
+        match form.read(text, &mut reading.budget) {
+            Ok(Some(value)) => {
+                path::set(&mut reading.settings.document, path, value);
+                reading.settings.places.insert(path.to_owned(), place);
             }
-            None => settings.warnings.push(format!("{name} is not {}, ignored", form.noun())),
+            Ok(None) => reading.settings.warnings.push(format!("{name} is not {}, ignored", form.noun())),
+            Err(limit) => {
+                reading.error = Some(Complaint { path: String::new(), place: Some(place), problem: limit.to_string() });
+            }
         }
     }
 
@@ -232,29 +281,37 @@ impl Form {
         }
     }
 
-    fn read(self, text: &str) -> Option<Value> {
-        match self {
+    /// `None` if the text does not have this form.
+    fn read(self, text: &str, budget: &mut Budget) -> Result<Option<Value>, Limit> {
+        Ok(match self {
             Form::Text => Some(Value::from(text)),
             Form::Integer => units::integer(text, None).map(Value::from),
             Form::Real => units::real(text, None).map(Value::from),
             Form::Bool => boolean(&Value::from(text)).map(Value::from),
-            Form::List => list(text),
-            Form::Map => map(text),
             Form::LogFormat if has_placeholder(text) => Some(Value::from(text)),
-            Form::LogFormat => list(text),
-        }
+            Form::List | Form::LogFormat => list(text, budget)?,
+            Form::Map => map(text, budget)?,
+        })
     }
 }
 
-fn list(text: &str) -> Option<Value> {
+fn list(text: &str, budget: &mut Budget) -> Result<Option<Value>, Limit> {
     let bare = !text.trim().starts_with('-') && !text.contains('[');
     let text = if bare { format!("[{text}]") } else { text.to_owned() };
-    yaml::parse(&text).ok().filter(Value::is_array)
+    Ok(parse(&text, budget)?.filter(Value::is_array))
 }
 
-fn map(text: &str) -> Option<Value> {
+fn map(text: &str, budget: &mut Budget) -> Result<Option<Value>, Limit> {
     let text = if text.trim().starts_with('{') { text.to_owned() } else { format!("{{{text}}}") };
-    yaml::parse(&text).ok().filter(Value::is_object)
+    Ok(parse(&text, budget)?.filter(Value::is_object))
+}
+
+fn parse(text: &str, budget: &mut Budget) -> Result<Option<Value>, Limit> {
+    match yaml::load_within(text, budget).map_err(|error| error.problem) {
+        Ok(loaded) => Ok(Some(loaded.value)),
+        Err(yaml::Problem::Limit(limit)) => Err(limit),
+        Err(yaml::Problem::Syntax(_) | yaml::Problem::Invalid(_)) => Ok(None),
+    }
 }
 
 /// `%(word)` occurs.

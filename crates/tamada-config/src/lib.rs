@@ -9,16 +9,20 @@ mod check;
 mod complaint;
 mod controlled;
 mod directory;
+pub mod dynamic;
 mod effective;
 mod environment;
 mod generate;
+mod keys;
 mod legacy;
 mod local;
 mod path;
 mod private_file;
 mod probe;
 mod python;
+mod redact;
 mod reference;
+mod restart_only;
 pub mod rows;
 mod sample;
 pub mod timing;
@@ -27,14 +31,18 @@ pub mod yaml;
 
 use tamada_net::address;
 
-pub use check::{Checked, CtlChecked, VoterChecked, check, check_for_ctl, check_for_voter, store_of_url};
+pub use check::{
+    Checked, CtlChecked, VoterChecked, check, check_for_ctl, check_for_voter, check_running, store_of_url,
+};
 pub use complaint::{Complaint, LoadFailure, Place, lines};
 pub use environment::Environment;
 pub use generate::{Generated, RunningServer, generate};
+pub use keys::in_local as ignored_keys;
 pub use local::{Local, Source, load};
 pub use private_file::{print_private, write_private};
 pub use probe::ListenPorts;
 pub use python::text as python_text;
 pub use reference::reference_markdown;
+pub use restart_only::StartValues;
 pub use sample::{sample, write_sample};
-pub use validate::validate;
+pub use validate::{Problem, validate};

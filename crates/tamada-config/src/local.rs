@@ -8,8 +8,14 @@ use serde_json::Value;
 use tamada_model::{Document, document};
 
 use crate::complaint::{Complaint, LoadFailure, Place, Places, place_of};
-use crate::environment::{CONFIGURATION, Environment};
-use crate::yaml;
+use crate::environment::{CONFIGURATION, Environment, Settings};
+use crate::redact;
+use crate::yaml::{self, Budget};
+
+/// The limit on the number of files in a configuration directory.
+const MAX_FILES: usize = 1000;
+/// Repeated keys that are named per file.
+const MAX_DUPLICATES: usize = 20;
 
 /// What one member was told, before it is checked.
 #[derive(Clone, PartialEq, Debug)]
@@ -65,7 +71,11 @@ impl Local {
 
     /// Where a setting was written; for one inside a section, at least where the section is.
     pub fn place(&self, path: &str) -> Option<Place> {
-        place_of(&self.places, path).cloned().or_else(|| self.path().map(whole_file))
+        // A section that only variables make has no place of its own.
+        let below = format!("{path}.");
+        let first_below = self.places.range(below.clone()..).next().filter(|(key, _)| key.starts_with(&below));
+        let place = self.places.get(path).or(first_below.map(|(_, place)| place));
+        place.or_else(|| place_of(&self.places, path)).cloned().or_else(|| self.path().map(whole_file))
     }
 
     /// The file that was asked for, if it is not there.
@@ -110,27 +120,14 @@ fn whole_file(path: &Path) -> Place {
 fn from_variables(environment: Environment) -> Result<Local, LoadFailure> {
     if let Some(text) = environment.get(CONFIGURATION) {
         let place = |line| Place::Variable { name: Arc::from(CONFIGURATION), line: Some(line) };
-        let read = read_document(text, &place).map_err(one)?;
-        if let Some((document, places)) = read.filter(|(document, _)| !document.is_empty()) {
-            return Ok(Local {
-                document,
-                places,
-                source: Source::Variable,
-                environment,
-                warnings: Vec::new(),
-                missing: None,
-            });
+        let read = read_document(text, &place, &mut Budget::default()).map_err(one)?;
+        if let Some(Settings { document, places, mut warnings }) = read.filter(|read| !read.document.is_empty()) {
+            warnings.extend(environment.replaced_by_configuration());
+            return Ok(Local { document, places, source: Source::Variable, environment, warnings, missing: None });
         }
     }
-    let settings = environment.settings();
-    Ok(Local {
-        document: settings.document,
-        places: settings.places,
-        source: Source::Environment,
-        warnings: settings.warnings,
-        environment,
-        missing: None,
-    })
+    let Settings { document, places, warnings } = environment.checked_settings().map_err(one)?;
+    Ok(Local { document, places, source: Source::Environment, warnings, environment, missing: None })
 }
 
 fn one(complaint: Complaint) -> LoadFailure {
@@ -138,25 +135,26 @@ fn one(complaint: Complaint) -> LoadFailure {
 }
 
 fn from_path(path: &Path, environment: Environment) -> Result<Local, LoadFailure> {
-    let (mut document, mut places) = (Document::new(), Places::new());
+    let (mut all, mut budget) = (Settings::default(), Budget::default());
     let mut complaints = Vec::new();
     for file in files_of(path).map_err(one)? {
-        match read_file(&file) {
-            Ok((more, their_places)) => {
-                document::patch(&mut document, &more);
-                places.extend(their_places);
-            }
+        match read_file(&file, &mut budget) {
+            Ok(settings) => all.overlay(settings),
             Err(complaint) => complaints.push(complaint),
+        }
+        if budget.is_exhausted() {
+            break;
         }
     }
     if !complaints.is_empty() {
         return Err(LoadFailure { complaints });
     }
-    let settings = environment.settings();
-    document::patch(&mut document, &settings.document);
-    places.extend(settings.places);
-    let source = Source::Path(path.to_owned());
-    Ok(Local { document, places, source, environment, warnings: settings.warnings, missing: None })
+    all.overlay(environment.checked_settings().map_err(one)?);
+    if environment.get(CONFIGURATION).is_some_and(|text| !text.is_empty()) {
+        all.warnings.push(format!("{CONFIGURATION} is ignored because a configuration file is given"));
+    }
+    let Settings { document, places, warnings } = all;
+    Ok(Local { document, places, source: Source::Path(path.to_owned()), environment, warnings, missing: None })
 }
 
 /// The file itself, or the `.yml` and `.yaml` files of a directory in the order of their names.
@@ -173,6 +171,9 @@ fn files_of(path: &Path) -> Result<Vec<PathBuf>, Complaint> {
         (name.ends_with(".yml") || name.ends_with(".yaml")) && path.is_file()
     };
     let mut files: Vec<_> = entries.filter_map(Result::ok).map(|entry| entry.path()).filter(is_yaml).collect();
+    if files.len() > MAX_FILES {
+        return Err(complaint(path, format!("too many files: the limit is {MAX_FILES}")));
+    }
     files.sort();
     Ok(files)
 }
@@ -181,24 +182,36 @@ fn complaint(path: &Path, problem: String) -> Complaint {
     Complaint { path: String::new(), place: Some(whole_file(path)), problem }
 }
 
-fn read_file(file: &Path) -> Result<(Document, Places), Complaint> {
-    let bytes = std::fs::read(file).map_err(|error| complaint(file, format!("cannot be read: {error}")))?;
-    let text = String::from_utf8(bytes).map_err(|_| complaint(file, "is not UTF-8 text".to_owned()))?;
+fn read_file(file: &Path, budget: &mut Budget) -> Result<Settings, Complaint> {
+    let text = std::fs::File::open(file).map_err(yaml::ReadError::from).and_then(|file| budget.read_text(file));
+    let text = text.map_err(|error| complaint(file, error.to_string()))?;
     let shared = Arc::new(file.to_owned());
     let place = |line| Place::File { file: shared.clone(), line };
-    read_document(&text, &place)?
+    read_document(&text, &place, budget)?
         .ok_or_else(|| complaint(file, format!("invalid config file {}: it is empty", file.display())))
 }
 
 /// `None`: the text holds nothing.
-fn read_document(text: &str, place: &dyn Fn(usize) -> Place) -> Result<Option<(Document, Places)>, Complaint> {
+fn read_document(
+    text: &str,
+    place: &dyn Fn(usize) -> Place,
+    budget: &mut Budget,
+) -> Result<Option<Settings>, Complaint> {
     let wrong = |line, problem: String| Complaint { path: String::new(), place: Some(place(line)), problem };
-    let loaded = yaml::load(text)
-        .map_err(|error| wrong(error.line, format!("not valid YAML at column {}: {}", error.column, error.problem)))?;
+    let loaded = yaml::load_within(text, budget).map_err(|error| match error.problem {
+        yaml::Problem::Limit(limit) => wrong(error.line, limit.to_string()),
+        yaml::Problem::Syntax(_) | yaml::Problem::Invalid(_) => {
+            wrong(error.line, format!("not valid YAML at column {}: {}", error.column, error.problem))
+        }
+    })?;
     match loaded.value {
         Value::Object(document) => {
+            let duplicate = |(path, line): (&String, &usize)| {
+                format!("{}: {}: is ignored because the key is repeated below", place(*line), redact::key(path))
+            };
+            let warnings = loaded.duplicates.iter().take(MAX_DUPLICATES).map(duplicate).collect();
             let places = loaded.lines.into_iter().map(|(path, line)| (path, place(line))).collect();
-            Ok(Some((document, places)))
+            Ok(Some(Settings { document, places, warnings }))
         }
         Value::Null => Ok(None),
         Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Array(_) => {

@@ -34,6 +34,14 @@ pub fn section_mut<'d>(document: &'d mut Document, path: &str) -> &'d mut Docume
     here
 }
 
+/// Puts the value at the path, making the sections above it.
+pub fn set(document: &mut Document, path: &str, value: Value) {
+    match path.rsplit_once('.') {
+        Some((above, key)) => section_mut(document, above).insert(key.to_owned(), value),
+        None => document.insert(path.to_owned(), value),
+    };
+}
+
 /// Removes the value at the path.
 pub fn remove(document: &mut Document, path: &str) {
     match path.rsplit_once('.') {
@@ -76,6 +84,14 @@ pub fn texts(document: &Document, path: &str) -> Option<Vec<String>> {
         Value::Array(items) => Some(items.iter().filter_map(Value::as_str).map(str::to_owned).collect()),
         Value::String(text) => Some(split_names(text)),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::Object(_) => None,
+    }
+}
+
+/// The lines of a file such as pg_hba.conf: a list, or one text with line breaks.
+pub fn file_lines(document: &Document, path: &str) -> Option<Vec<String>> {
+    match at(document, path)?.as_str() {
+        Some(text) => Some(text.lines().map(str::to_owned).collect()),
+        None => texts(document, path),
     }
 }
 

@@ -48,7 +48,7 @@ pub fn listen(address: &str, many: bool, ports: ListenPorts) -> Result<(), Strin
 pub fn reachable(address: &str) -> Result<(), String> {
     let (host, port) = split(address)?;
     let answered = addresses(&host, port)?.iter().any(|address| answers(*address));
-    if answered { Ok(()) } else { Err(format!("{address} is not reachable")) }
+    if answered { Ok(()) } else { Err(format!("{} is not reachable", crate::redact::address(address))) }
 }
 
 fn split(address: &str) -> Result<(String, u16), String> {

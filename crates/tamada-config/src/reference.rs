@@ -111,7 +111,7 @@ fn seconds(beat: Beat) -> String {
     format!("seconds from {usual}{where_shorter}, fractions allowed")
 }
 
-fn integers(range: Range) -> String {
+pub fn integers(range: Range) -> String {
     let unit = range.unit.map_or_else(String::new, |unit| format!(", in {unit} or with a unit"));
     match (range.least, range.most) {
         (i64::MIN, i64::MAX) => format!("integer{unit}"),

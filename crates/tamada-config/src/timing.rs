@@ -44,6 +44,9 @@ pub struct Timing {
     pub retry_timeout: Duration,
 }
 
+/// Longer times would overflow the arithmetic on deadlines.
+pub const MAX_SECONDS: f64 = 1e9;
+
 /// What is used when nobody says.
 pub const DEFAULT: Timing =
     Timing { ttl: Duration::from_secs(30), loop_wait: Duration::from_secs(10), retry_timeout: Duration::from_secs(10) };
@@ -100,11 +103,11 @@ fn not_a_number(key: &str) -> Complaint {
 
 fn seconds(value: Option<&Value>, default: f64) -> Option<f64> {
     let value = match value {
-        None => return Some(default),
+        None | Some(Value::Null) => return Some(default),
         Some(Value::Bool(flag)) => return Some(f64::from(u8::from(*flag))),
         Some(value) => scalar_text(value).trim().parse::<f64>().ok()?,
     };
-    (value.is_finite() && value < 1e9).then_some(value.max(0.0))
+    (value.is_finite() && value < MAX_SECONDS).then_some(value.max(0.0))
 }
 
 fn at_least(key: &str, value: f64, least: f64, warnings: &mut Vec<String>) -> Millis {
@@ -249,7 +252,7 @@ mod tests {
 
     #[test]
     fn what_is_not_a_number_rejects_the_document() {
-        assert_eq!(read(json!({"ttl": "soon", "loop_wait": null})).unwrap_err().len(), 2);
+        assert_eq!(read(json!({"ttl": "soon", "loop_wait": "1s"})).unwrap_err().len(), 2);
         assert_eq!(read(json!({"ttl": [30]})).unwrap_err()[0].path, "ttl");
         assert_eq!(read(json!({"ttl": " 30 "})).unwrap().0, 30.0);
     }

@@ -1,7 +1,7 @@
-//! `--validate-config`: the local configuration against the rows, more strictly than a start would (configuration.md 8).
+//! Patroni's schema check for `--validate-config`, with its problem lines: `<dotted.path> <value> <problem>`.
 //!
-//! A start accepts what it can make sense of; the validator wants what the documentation promises, looks at ports,
-//! programs and the data directory, and prints the original's problem lines: `<dotted.path> <value> <problem>`.
+//! It is stricter than a start: it wants the documented types, and looks at ports, programs and the data directory.
+//! Most of its problems are therefore advice, and only those marked fatal decide the exit code.
 
 use serde_json::Value;
 use tamada_model::Document;
@@ -13,11 +13,19 @@ use crate::check::RESERVED_NAME;
 use crate::local::Local;
 use crate::path::{at, text};
 use crate::probe::{self, ListenPorts, Programs};
-use crate::python;
+use crate::redact::{self, shown};
 use crate::rows::{self, Case, Kind, Layer, Need, Range, Row, SUPPORTED_STORES};
 
-/// All problems, one line each; empty: the configuration is good.
-pub fn validate(local: &Local, ports: ListenPorts) -> Vec<String> {
+/// One problem line.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Problem {
+    pub line: String,
+    /// The member cannot work: it cannot listen on an address, or cannot use the data directory.
+    pub is_fatal: bool,
+}
+
+/// All problems; empty: the configuration is good.
+pub fn validate(local: &Local, ports: ListenPorts) -> Vec<Problem> {
     let document = local.document();
     let bin_dir = text(document, "postgresql.bin_dir");
     let programs = Programs::new(bin_dir.as_deref(), local.environment().get("PATH"));
@@ -30,7 +38,7 @@ struct Validator<'d> {
     document: &'d Document,
     ports: ListenPorts,
     programs: Programs,
-    problems: Vec<String>,
+    problems: Vec<Problem>,
 }
 
 /// Which rows are compared with which document, and what to put before their paths.
@@ -75,7 +83,7 @@ fn wrong_value() -> String {
 
 impl Validator<'_> {
     fn report(&mut self, path: &str, value: &str, problem: &str) {
-        self.problems.push(format!("{path} {value} {problem}"));
+        self.problems.push(Problem { line: format!("{path} {value} {problem}"), is_fatal: false });
     }
 
     fn section(&mut self, walk: &Walk<'_>, section: &str) {
@@ -127,7 +135,8 @@ impl Validator<'_> {
             _ if walk.layer == Layer::Dynamic && row.kind == Kind::Binary => {}
             kind => {
                 if let Err(problem) = self.single(kind, value) {
-                    self.report(&path, &shown(row, value), &problem);
+                    let is_fatal = value.is_string() && matches!(kind, Kind::Listen { .. } | Kind::DataDir);
+                    self.problems.push(Problem { line: format!("{path} {} {problem}", shown(kind, value)), is_fatal });
                 }
             }
         }
@@ -213,7 +222,7 @@ impl Validator<'_> {
                 Ok(()) => self.binaries(path),
                 Err(problem) => self.report(path, "", &problem),
             },
-            None => self.report(path, &python::text(value), "is not a string"),
+            None => self.report(path, &shown(Kind::Map, value), "is not a string"),
         }
     }
 
@@ -234,10 +243,10 @@ impl Validator<'_> {
             }
             Value::Array(items) => {
                 for (index, item) in items.iter().enumerate().filter(|(_, item)| !item.is_string()) {
-                    self.report(&format!("{path}.{index}"), &python::text(item), "is not a string");
+                    self.report(&format!("{path}.{index}"), &shown(Kind::Text, item), "is not a string");
                 }
             }
-            value => self.report(path, &python::text(value), "is not a list"),
+            value => self.report(path, &shown(Kind::Map, value), "is not a list"),
         }
     }
 
@@ -249,11 +258,11 @@ impl Validator<'_> {
             Value::Array(items) => {
                 for (index, item) in items.iter().enumerate().filter(|(_, item)| !item.is_string() && !item.is_object())
                 {
-                    self.report(&format!("{path}.{index}"), &python::text(item), "is not a string");
-                    self.report(&format!("{path}.{index}"), &python::text(item), "is not a dictionary");
+                    self.report(&format!("{path}.{index}"), &shown(Kind::Text, item), "is not a string");
+                    self.report(&format!("{path}.{index}"), &shown(Kind::Text, item), "is not a dictionary");
                 }
             }
-            value => self.report(path, &python::text(value), "is not a list"),
+            value => self.report(path, &shown(Kind::Map, value), "is not a list"),
         }
     }
 
@@ -262,30 +271,23 @@ impl Validator<'_> {
             Value::String(hosts) => {
                 let unreachable = hosts.split(',').find_map(|host| probe::reachable(host.trim()).err());
                 if let Some(problem) = unreachable {
-                    self.report(path, hosts, &failed(problem));
+                    self.report(path, &redact::address(hosts), &failed(problem));
                 }
             }
             Value::Array(items) if items.is_empty() => self.report(path, "[]", "is an empty list"),
             Value::Array(items) => {
                 for (index, item) in items.iter().enumerate() {
                     if let Err(problem) = reachable(item) {
-                        self.report(&format!("{path}.{index}"), &python::text(item), &problem);
+                        self.report(&format!("{path}.{index}"), &shown(Kind::Text, item), &problem);
                     }
                 }
             }
             value => {
-                self.report(path, &python::text(value), "is not a string");
-                self.report(path, &python::text(value), "is not a list");
+                self.report(path, &shown(Kind::Map, value), "is not a string");
+                self.report(path, &shown(Kind::Map, value), "is not a list");
             }
         }
     }
-}
-
-/// The value for a problem line; hidden where it is a secret, or stands where secrets belong.
-fn shown(row: &Row, value: &Value) -> String {
-    let misplaced = row.path.contains("authentication") && (value.is_string() || value.is_array());
-    let is_secret = row.kind == Kind::Secret || (row.kind == Kind::Section && misplaced);
-    if is_secret { "…".to_owned() } else { python::text(value) }
 }
 
 fn reachable(value: &Value) -> Result<(), String> {

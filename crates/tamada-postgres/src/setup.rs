@@ -22,7 +22,13 @@ impl Postgres {
         if rustix::process::geteuid().is_root() {
             return Err(SetupError::RunsAsRoot);
         }
-        let tools = Tools::new(&config);
+        let version = Self::check_setup(&config).await?;
+        Ok(Self::assemble(config, version))
+    }
+
+    /// Checks the programs and the data directory, and changes nothing. Root may call it for another user.
+    pub async fn check_setup(config: &PostgresConfig) -> Result<PgVersion, SetupError> {
+        let tools = Tools::new(config);
         check_programs(&tools)?;
         let version = program_version(&tools).await?;
         if version.major() < OLDEST {
@@ -34,7 +40,7 @@ impl Postgres {
         if let Ok(Ok(checked)) = tokio::time::timeout(LIMIT, look).await {
             checked?;
         }
-        Ok(Self::assemble(config, version))
+        Ok(version)
     }
 }
 
@@ -66,7 +72,7 @@ fn check_data_dir(config: &PostgresConfig, programs: PgMajor, place: String) -> 
         Ok(about) => about,
     };
     let we = rustix::process::geteuid().as_raw();
-    if about.uid() != we {
+    if about.uid() != we && we != 0 {
         return Err(SetupError::WrongOwner { data_dir: data_dir.clone(), owner: about.uid(), we });
     }
     let mode = about.permissions().mode() & 0o7777;

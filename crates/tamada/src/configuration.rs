@@ -1,10 +1,12 @@
 //! The configuration in force: the local one as last read, the dynamic one as last accepted, and what both make
 //! together (configuration.md 1, 6).
 
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use serde_json::Value;
+use tamada_config::dynamic::{Resolved, resolve};
 use tamada_config::{Checked, Complaint, Environment, LoadFailure, Local};
 use tamada_core::Setup;
 use tamada_model::{Document, Stamp, Stamped, document};
@@ -15,7 +17,10 @@ const CACHE_FILE: &str = "patroni.dynamic.json";
 
 pub struct Configuration {
     local: Local,
+    /// The values in force: an invalid value in `/config` has been replaced by the last valid one.
     dynamic: Document,
+    /// `/config` with its record of last valid values brought up to date, if the DCS lacks that.
+    to_store: Option<Stamped<Document>>,
     /// The store's `/config` that was judged last; another one is looked at anew.
     judged: Option<Stamp>,
     checked: Checked,
@@ -25,8 +30,9 @@ pub struct Configuration {
 pub enum Unusable {
     #[error("{0}")]
     Unloadable(#[from] LoadFailure),
-    #[error("{}", tamada_config::lines(.0))]
-    Wrong(Vec<Complaint>),
+    /// With the warnings about ignored keys: a misspelt key often explains a missing one.
+    #[error("{}{}", tamada_config::lines(.0), .1.iter().map(|line| format!("\nWARNING: {line}")).collect::<String>())]
+    Wrong(Vec<Complaint>, Vec<String>),
     #[error("{0}")]
     Tls(#[from] tamada_api::tls::UnusableTls),
 }
@@ -44,12 +50,20 @@ impl Configuration {
     pub fn load(path: Option<&Path>) -> Result<Self, Unusable> {
         let (environment, _) = Environment::take_from_process();
         let local = tamada_config::load(path, environment)?;
-        let checked = tamada_config::check(&local, None).map_err(Unusable::Wrong)?;
+        Self::of(local)
+    }
+
+    pub fn of(local: Local) -> Result<Self, Unusable> {
+        let checked = tamada_config::check(&local, None)
+            .map_err(|errors| Unusable::Wrong(errors, tamada_config::ignored_keys(&local, &Document::new())))?;
         tls_files::check(&checked, None)?;
         let dynamic = checked.bootstrap_dcs.clone();
-        let mut configuration = Self { local, dynamic, judged: None, checked };
+        let mut configuration = Self { local, dynamic, to_store: None, judged: None, checked };
         if let Some(cached) = read_cache(&configuration.checked.postgres.data_dir) {
-            configuration.adopt(cached);
+            let cached = resolve(&cached, &configuration.dynamic).in_force;
+            if let Ok(checked) = tamada_config::check(&configuration.local, Some(&cached)) {
+                (configuration.dynamic, configuration.checked) = (cached, checked);
+            }
         }
         Ok(configuration)
     }
@@ -68,18 +82,28 @@ impl Configuration {
             return Change::Nothing;
         }
         self.judged = Some(config.stamp.clone());
-        if document::same(&Value::Object(self.dynamic.clone()), &Value::Object((*config.value).clone())) {
+        let Resolved { in_force, to_store, warnings } = resolve(&config.value, &self.dynamic);
+        warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        self.to_store = (to_store != *config.value).then(|| Stamped { stamp: config.stamp.clone(), value: to_store });
+        if document::same(&Value::Object(self.dynamic.clone()), &Value::Object(in_force.clone())) {
             return Change::Nothing;
         }
-        self.adopt((*config.value).clone())
+        self.adopt(in_force)
+    }
+
+    /// What the leader should write over that version of `/config`, so that all members use the same values.
+    pub fn to_store(&self) -> Option<&Stamped<Document>> {
+        self.to_store.as_ref()
     }
 
     fn adopt(&mut self, dynamic: Document) -> Change {
-        match tamada_config::check(&self.local, Some(&dynamic)) {
+        match tamada_config::check_running(&self.local, &dynamic, &self.checked.start_values) {
             Ok(checked) => {
+                let logged: HashSet<_> = self.checked.adjustments.iter().collect();
+                let new = checked.adjustments.iter().filter(|warning| !logged.contains(warning));
+                new.for_each(|warning| tracing::warn!("{warning}"));
                 self.dynamic = dynamic;
                 self.checked = checked;
-                self.say_adjustments();
                 Change::Something
             }
             Err(complaints) => {
@@ -103,18 +127,11 @@ impl Configuration {
                 return Change::Nothing;
             }
         };
-        if self.local.says_the_same(&local) {
+        if self.local.says_the_same(&local) && self.local.warnings() == local.warnings() {
             tracing::info!("No local configuration items changed.");
             return Change::Nothing;
         }
-        match tamada_config::check(&local, Some(&self.dynamic)) {
-            // The guard and the claim are bound to the directory.
-            Ok(checked) if checked.postgres.data_dir != self.checked.postgres.data_dir => {
-                tracing::error!(
-                    "the configuration was not reloaded: changing postgresql.data_dir needs an agent restart"
-                );
-                Change::Nothing
-            }
+        match tamada_config::check_running(&local, &self.dynamic, &self.checked.start_values) {
             Ok(checked) if let Err(error) = tls_files::check(&checked, Some(&self.checked)) => {
                 tracing::error!(
                     "Exception when reloading local configuration: {error}; the previous one stays in force"

@@ -24,6 +24,7 @@ mod signals;
 mod store;
 mod tls_files;
 mod unsupervised;
+mod validate_config;
 mod voter;
 mod watchdog;
 
@@ -31,7 +32,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use tamada_config::{Environment, ListenPorts};
+use tamada_config::Environment;
 
 use command_line::{Action, Program, USAGE};
 use generate_config::GenerateError;
@@ -82,7 +83,7 @@ fn start(program: Program, arguments: Vec<OsString>, name: &str) -> ExitCode {
                 Program::Voter => voter::run(config),
             })
         }
-        Ok(Action::Validate { config, ports, print }) => validate(config, ports, print),
+        Ok(Action::Validate { config, ports, print }) => validate_config::run(config.as_deref(), ports, print),
         Ok(Action::GenerateSample { file }) => exit_code(sample(file.as_deref())),
         Ok(Action::Generate { file, dsn }) => exit_code(generate_config::run(dsn.as_deref(), file.as_deref())),
         Ok(Action::Help) => {
@@ -108,26 +109,6 @@ fn exit_code(outcome: Result<(), GenerateError>) -> ExitCode {
             ExitCode::FAILURE
         }
     }
-}
-
-fn validate(file: Option<PathBuf>, ports: ListenPorts, print: bool) -> ExitCode {
-    let (environment, _) = Environment::take_from_process();
-    let local = match tamada_config::load(file.as_deref(), environment) {
-        Ok(local) => local,
-        Err(failure) => {
-            eprintln!("{failure}");
-            return ExitCode::FAILURE;
-        }
-    };
-    let problems = tamada_config::validate(&local, ports);
-    if !problems.is_empty() {
-        eprintln!("{}", problems.join("\n"));
-        return ExitCode::FAILURE;
-    }
-    if print {
-        print!("{}", local.to_yaml());
-    }
-    ExitCode::SUCCESS
 }
 
 fn sample(file: Option<&Path>) -> Result<(), GenerateError> {

@@ -76,6 +76,7 @@ impl Configured {
     }
 
     fn follow(&mut self, fresh: Self, log: &log::Handle) {
+        fresh.checked.adjustments.iter().for_each(|warning| tracing::warn!("{warning}"));
         if fresh.checked.raft != self.checked.raft {
             tracing::warn!("what changed in the section `raft` is in force when this voter is started again");
         }

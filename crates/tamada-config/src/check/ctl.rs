@@ -114,7 +114,7 @@ pub fn store_of_url(url: &str) -> Result<Document, String> {
 }
 
 fn bad_port(url: &str) -> String {
-    format!("the port in the DCS url {url} is not a number")
+    format!("the port in the DCS url {} is not a number", crate::redact::address(url))
 }
 
 fn scheme_of(scheme: &str, port: Option<u16>) -> Result<(&'static str, u16), String> {

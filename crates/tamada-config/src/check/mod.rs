@@ -2,8 +2,7 @@
 //!
 //! First each row looks at its value, then the rules that span several values, and only if nobody complains are the
 //! settings built; building never fails. What is wrong in the files stops a start. What is wrong in the dynamic
-//! configuration never does: a value that cannot be used is passed over, and a document that cannot be understood is
-//! rejected with complaints of its own, so that the caller keeps the one in force.
+//! configuration never does: an invalid value is skipped with a warning.
 
 mod authentication;
 mod ctl;
@@ -21,20 +20,21 @@ mod voter;
 mod watchdog;
 
 use serde_json::Value;
+use tamada_model::document::truthy;
 use tamada_model::{
     CtlConfig, Document, LogConfig, Me, PostgresConfig, RestApiConfig, Settings, StoreConfig, StoreScope,
     WatchdogConfig,
 };
 
 use crate::complaint::Complaint;
-use crate::effective;
 use crate::local::Local;
 use crate::path::at;
-use crate::rows;
-use crate::timing;
+use crate::restart_only::StartValues;
+use crate::{dynamic, effective, keys, rows, timing};
 
 pub use ctl::{CtlChecked, check_for_ctl, store_of_url};
 pub use required::RESERVED_NAME;
+pub use slots::permanent as permanent_slots;
 pub use voter::{VoterChecked, check_for_voter};
 
 /// Everything a member needs to know, in types.
@@ -53,24 +53,51 @@ pub struct Checked {
     pub adjustments: Vec<String>,
     /// The first dynamic configuration of a new cluster: `bootstrap.dcs` as written.
     pub bootstrap_dcs: Document,
+    /// For [`check_running`].
+    pub start_values: StartValues,
 }
 
 /// Checks the local configuration together with the dynamic one. Without a dynamic configuration `bootstrap.dcs`
 /// takes its place (configuration.md 1.7).
 pub fn check(local: &Local, dynamic: Option<&Document>) -> Result<Checked, Vec<Complaint>> {
-    let mut adjustments = local.warnings().to_vec();
+    check_with(local, dynamic, None)
+}
+
+/// Like [`check`], for an agent that is running: changes that need a restart of the agent are named and left out.
+pub fn check_running(local: &Local, dynamic: &Document, start_values: &StartValues) -> Result<Checked, Vec<Complaint>> {
+    check_with(local, Some(dynamic), Some(start_values))
+}
+
+fn check_with(
+    local: &Local,
+    stored: Option<&Document>,
+    start_values: Option<&StartValues>,
+) -> Result<Checked, Vec<Complaint>> {
     let mut complaints = required::the_rows(local);
     let initial = bootstrap_dcs(local.document());
-    let origin = if dynamic.is_some() { Origin::Store } else { Origin::BootstrapDcs };
-    let dynamic = dynamic.unwrap_or(&initial);
-    let (timing, readable) = understood(dynamic, origin, local, &mut complaints, &mut adjustments);
-    let effective = effective::effective(local.document(), &readable, &mut adjustments);
+    if stored.is_none() {
+        complaints.extend(initial_errors(local, &initial));
+    }
+    let dynamic::Resolved { in_force: readable, warnings, .. } =
+        dynamic::resolve(stored.unwrap_or(&initial), &Document::new());
+    let mut adjustments = local.warnings().to_vec();
+    adjustments.extend(keys::in_local(local, &readable));
+    adjustments.extend(warnings);
+    if stored.is_some() {
+        adjustments.extend(keys::in_dynamic(&readable, local.document()));
+    }
+    let mut effective = effective::effective(local.document(), &readable, &mut adjustments);
     complaints.extend(required::across(local, &effective));
     complaints.extend(restapi::problems(local, &effective));
     complaints.extend(authentication::errors(local, &effective));
     if !complaints.is_empty() {
         return Err(complaints);
     }
+    if let Some(start_values) = start_values {
+        start_values.restore(&mut effective, &mut adjustments);
+    }
+    let (timing, corrections) = timing::timing(&readable, rows::chosen_store(&effective))?;
+    adjustments.extend(corrections);
     let settings = settings::settings(&readable, &effective, timing, &mut adjustments);
     let restapi = restapi::restapi(&effective);
     adjustments.extend(restapi::warnings(&effective));
@@ -93,43 +120,18 @@ pub fn check(local: &Local, dynamic: Option<&Document>) -> Result<Checked, Vec<C
         restapi,
         adjustments,
         bootstrap_dcs: initial,
+        start_values: start_values.cloned().unwrap_or_else(|| StartValues::of(&effective)),
     })
 }
 
-/// Where the dynamic configuration under check came from.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Origin {
-    Store,
-    /// The local file: complaints then name the place in it.
-    BootstrapDcs,
-}
-
-fn understood(
-    dynamic: &Document,
-    origin: Origin,
-    local: &Local,
-    complaints: &mut Vec<Complaint>,
-    adjustments: &mut Vec<String>,
-) -> (timing::Timing, Document) {
-    let mut trouble = Vec::new();
-    let (timing, corrected) =
-        timing::timing(dynamic, rows::chosen_store(local.document())).unwrap_or_else(|complaints| {
-            trouble.extend(complaints);
-            (timing::DEFAULT, Vec::new())
-        });
-    adjustments.extend(corrected);
-    let readable = effective::readable(dynamic, adjustments).unwrap_or_else(|complaints| {
-        trouble.extend(complaints);
-        Document::new()
-    });
-    complaints.extend(trouble.into_iter().map(|complaint| match origin {
-        Origin::Store => complaint,
-        Origin::BootstrapDcs => {
-            let path = format!("bootstrap.dcs.{}", complaint.path);
-            Complaint { place: local.place(&path), path, ..complaint }
-        }
-    }));
-    (timing, readable)
+/// Errors in `bootstrap.dcs` that stop a start: a new cluster has no earlier timing or sections to fall back on.
+fn initial_errors(local: &Local, initial: &Document) -> Vec<Complaint> {
+    let timing = timing::timing(initial, None).err().unwrap_or_default();
+    let timing = timing.into_iter().map(|complaint| (complaint.path, complaint.problem));
+    let is_misshapen = |path: &&str| at(initial, path).is_some_and(|value| !value.is_object() && truthy(value));
+    let sections = ["postgresql", "postgresql.parameters", "standby_cluster"].into_iter().filter(is_misshapen);
+    let errors = timing.chain(sections.map(|path| (path.to_owned(), "is not a dictionary".to_owned())));
+    errors.map(|(path, problem)| required::complaint(local, &format!("bootstrap.dcs.{path}"), problem)).collect()
 }
 
 fn bootstrap_dcs(local: &Document) -> Document {

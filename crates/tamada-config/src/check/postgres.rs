@@ -13,7 +13,7 @@ use crate::address::hosts_and_port;
 use crate::controlled;
 use crate::directory::{absolute, directory};
 use crate::environment::Environment;
-use crate::path::{at, file, flag, integer, section, text, texts};
+use crate::path::{at, file, file_lines, flag, integer, section, text, texts};
 
 const DEFAULT_PORT: u16 = 5432;
 const ROLES: [&str; 3] = ["primary", "replica", "standby_leader"];
@@ -61,10 +61,10 @@ pub fn postgres(
         use_pg_rewind: settings.use_pg_rewind,
         parameters: section(effective, "postgresql.parameters").cloned().unwrap_or_default(),
         role_parameters: role_parameters(effective, adjustments),
-        pg_hba: texts(effective, "postgresql.pg_hba"),
-        role_pg_hba: by_role(|role| texts(effective, &of(&format!("pg_hba_{role}")))),
-        pg_ident: texts(effective, "postgresql.pg_ident"),
-        role_pg_ident: by_role(|role| texts(effective, &of(&format!("pg_ident_{role}")))),
+        pg_hba: file_lines(effective, "postgresql.pg_hba"),
+        role_pg_hba: by_role(|role| file_lines(effective, &of(&format!("pg_hba_{role}")))),
+        pg_ident: file_lines(effective, "postgresql.pg_ident"),
+        role_pg_ident: by_role(|role| file_lines(effective, &of(&format!("pg_ident_{role}")))),
         recovery_conf: section(effective, "postgresql.recovery_conf").cloned().unwrap_or_default(),
         source_archive: source_archive(settings),
         source_delay: settings.standby_cluster.as_ref().and_then(|source| source.recovery_min_apply_delay.clone()),
@@ -146,7 +146,7 @@ fn bootstrap(effective: &Document) -> BootstrapConfig {
     BootstrapConfig {
         method,
         initdb: at(effective, "bootstrap.initdb").cloned().unwrap_or(Value::Null),
-        pg_hba: texts(effective, "bootstrap.pg_hba").unwrap_or_default(),
+        pg_hba: file_lines(effective, "bootstrap.pg_hba").unwrap_or_default(),
         post_bootstrap: text(effective, "bootstrap.post_bootstrap"),
         has_users: at(effective, "bootstrap.users").is_some(),
     }

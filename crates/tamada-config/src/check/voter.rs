@@ -39,6 +39,7 @@ pub fn check_for_voter(local: &Local) -> Result<VoterChecked, Vec<Complaint>> {
         return Err(complaints);
     };
     let mut adjustments = local.warnings().to_vec();
+    adjustments.extend(crate::keys::in_sections(local, &["raft", "log"]));
     adjustments.extend(raft::doubts(&raft, document));
     Ok(VoterChecked { log: log::log(document, &mut adjustments), raft, voter, adjustments })
 }

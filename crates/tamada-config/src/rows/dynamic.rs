@@ -9,6 +9,8 @@ const fn at_least(least: i64) -> Kind {
     Kind::Integer(Range::from(least))
 }
 
+const TIMEOUT: Kind = Kind::Integer(Range::from(0).unit("s"));
+
 pub(super) const ROWS: &[Row] = &[
     dynamic(
         "ttl",
@@ -28,12 +30,12 @@ pub(super) const ROWS: &[Row] = &[
         .default("-1"),
     dynamic("max_timelines_history", Kind::Integer(Range::ANY), "Promotions kept in the history; 0: all.").default("0"),
     dynamic("check_timeline", Kind::Truth, "A new leader must be on the newest timeline.").default("false"),
-    dynamic("primary_start_timeout", at_least(0), "Seconds that a crashed primary may take to come back.")
+    dynamic("primary_start_timeout", TIMEOUT, "Seconds that a crashed primary may take to come back.")
         .default("300"),
-    dynamic("master_start_timeout", Kind::Scalar, "Old name of `primary_start_timeout`."),
-    dynamic("primary_stop_timeout", at_least(0), "Seconds that a primary may take to stop in synchronous mode.")
+    dynamic("master_start_timeout", TIMEOUT, "Old name of `primary_start_timeout`."),
+    dynamic("primary_stop_timeout", TIMEOUT, "Seconds that a primary may take to stop in synchronous mode.")
         .default("0"),
-    dynamic("master_stop_timeout", Kind::Scalar, "Old name of `primary_stop_timeout`."),
+    dynamic("master_stop_timeout", TIMEOUT, "Old name of `primary_stop_timeout`."),
     dynamic(
         "primary_race_backoff",
         Kind::Integer(Range::ANY),

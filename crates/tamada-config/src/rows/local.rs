@@ -17,7 +17,7 @@ pub(super) const ROOT: &[Row] = &[
         .default("service")
         .env("PATRONI_NAMESPACE"),
     local("thread_pool_size", THREADS, "Accepted for compatibility; there is no thread pool.")
-        .restart()
+        .ignored()
         .default("5")
         .env("PATRONI_THREAD_POOL_SIZE"),
     local(
@@ -25,7 +25,7 @@ pub(super) const ROOT: &[Row] = &[
         Kind::Integer(Range::from(65536).unit("B").typed().multiple_of(65536)),
         "Accepted for compatibility; there is no thread pool.",
     )
-    .restart()
+    .ignored()
     .default("524288")
     .env("PATRONI_THREAD_STACK_SIZE"),
 ];
@@ -91,7 +91,7 @@ pub(super) const CTL: &[Row] = &[
 pub(super) const RESTAPI: &[Row] = &[
     local("restapi", Kind::Section, "The REST API of this member.").required(),
     local("restapi.thread_pool_size", THREADS, "Accepted for compatibility; there is no thread pool.")
-        .restart()
+        .ignored()
         .default("5")
         .env("PATRONI_RESTAPI_THREAD_POOL_SIZE"),
     local("restapi.listen", Kind::Listen { many: false }, "Address to listen on; an empty host or `*` is all of them.")
@@ -159,7 +159,7 @@ pub(super) const BOOTSTRAP: &[Row] = &[
     local("bootstrap.post_bootstrap", Kind::Scalar, "Command to run in the new cluster; formerly `post_init`.")
         .bootstrap(),
     local("bootstrap.post_init", Kind::Scalar, "Old name of `post_bootstrap`.").bootstrap(),
-    local("bootstrap.users", Kind::Anything, "No longer supported; only noted in the log.").bootstrap(),
+    local("bootstrap.users", Kind::Anything, "No longer supported; create users in `post_bootstrap`.").ignored(),
     local("bootstrap.<method>", Kind::Section, "A custom way to make the data directory.").bootstrap(),
     local("bootstrap.<method>.command", Kind::Scalar, "Command, with its arguments.").bootstrap(),
     local("bootstrap.<method>.no_params", Kind::Truth, "Do not add `--scope` and `--datadir`.")

@@ -99,7 +99,14 @@ pub enum Kind {
     Anything,
 }
 
-/// Limits of an integer. They bind `--validate-config` only: at run time the rules of each setting apply.
+impl Kind {
+    /// Whether the value is a list or a mapping.
+    pub fn is_collection(self) -> bool {
+        matches!(self, Kind::Section | Kind::Map | Kind::Maps | Kind::Texts | Kind::Names | Kind::Options)
+    }
+}
+
+/// Limits of an integer. A value outside them gets a warning, and the rules of each setting apply to it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Range {
     pub least: i64,
@@ -183,6 +190,8 @@ pub enum Applies {
     PostgresRestart,
     /// Only while a new cluster is made.
     Bootstrap,
+    /// Patroni has the parameter and Tamada has no use for it; setting it gets a warning.
+    Never,
 }
 
 impl fmt::Display for Applies {
@@ -192,6 +201,7 @@ impl fmt::Display for Applies {
             Applies::Restart => "agent restart",
             Applies::PostgresRestart => "PostgreSQL restart",
             Applies::Bootstrap => "new cluster",
+            Applies::Never => "never",
         })
     }
 }
@@ -252,6 +262,10 @@ impl Row {
 
     const fn bootstrap(self) -> Row {
         Row { applies: Applies::Bootstrap, ..self }
+    }
+
+    const fn ignored(self) -> Row {
+        Row { applies: Applies::Never, ..self }
     }
 
     /// The last part of the path.

@@ -64,7 +64,7 @@ pub(super) const ROWS: &[Row] = &[
     both("postgresql.config_base_name", Kind::Scalar, "Name of the configuration file without `.conf`.")
         .restart()
         .default("postgresql"),
-    both("postgresql.database", Kind::Scalar, "Database for our own connections.").restart().default("postgres"),
+    both("postgresql.database", Kind::Scalar, "Database for our own connections.").default("postgres"),
     both("postgresql.krbsrvname", Kind::Scalar, "Kerberos service name for connections."),
     both(
         "postgresql.parameters",

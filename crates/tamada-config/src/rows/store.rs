@@ -40,8 +40,8 @@ pub(super) const ROWS: &[Row] = &[
         .default("false")
         .swept("PATRONI_ETCD3_USE_PROXIES"),
     local("etcd3.protocol", Kind::Text, "`http` or `https`.").restart().default("http").swept("PATRONI_ETCD3_PROTOCOL"),
-    local("etcd3.username", Kind::Text, "User name.").if_section("PATRONI_ETCD3_USERNAME"),
-    local("etcd3.password", Kind::Secret, "Password.").if_section("PATRONI_ETCD3_PASSWORD"),
+    local("etcd3.username", Kind::Text, "User name.").restart().if_section("PATRONI_ETCD3_USERNAME"),
+    local("etcd3.password", Kind::Secret, "Password.").restart().if_section("PATRONI_ETCD3_PASSWORD"),
     local("etcd3.cacert", Kind::Text, "Certificate authorities of the servers.")
         .restart()
         .swept("PATRONI_ETCD3_CACERT"),
@@ -116,6 +116,6 @@ pub(super) const ROWS: &[Row] = &[
 const fn ignored(path: &'static str, variable: &'static str) -> Row {
     let seconds = Kind::Real { least: 0.0, above: true };
     local(path, seconds, "Accepted and ignored: it paced the original's store, and ours paces itself.")
-        .restart()
+        .ignored()
         .env(variable)
 }

@@ -108,26 +108,15 @@ fn timing_in_the_file_is_told_with_its_line() {
 }
 
 #[test]
-fn a_dynamic_document_that_cannot_be_understood_is_rejected_as_a_whole() {
-    assert_eq!(
-        complaints(&with(""), Some("{ttl: soon, loop_wait: 5, postgresql: {parameters: [a]}}")),
-        [
-            "dynamic configuration: ttl: is not a number of seconds",
-            "dynamic configuration: postgresql.parameters: is not a dictionary",
-        ]
-    );
-}
-
-#[test]
 fn single_dynamic_values_that_make_no_sense_are_passed_over() {
     let checked =
         dynamic("{maximum_lag_on_failover: 1MB, postgresql: {pg_ctl_timeout: soon}, synchronous_mode: maybe}");
     assert_eq!(
         checked.adjustments,
         [
-            "dynamic configuration: postgresql.pg_ctl_timeout=soon is not an integer, ignored",
-            "dynamic configuration: maximum_lag_on_failover=1MB is not an integer, ignored",
-            "dynamic configuration: synchronous_mode=maybe is not one of off, on, quorum, ignored",
+            "dynamic configuration: postgresql.pg_ctl_timeout=soon is not an integer, ignored; the default applies",
+            "dynamic configuration: maximum_lag_on_failover=1MB is not an integer, ignored; the default applies",
+            "dynamic configuration: synchronous_mode=maybe is not one of off, on, quorum, ignored; the default applies",
         ]
     );
     assert_eq!(checked.settings.maximum_lag_on_failover.bytes(), 1_048_576);

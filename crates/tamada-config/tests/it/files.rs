@@ -33,10 +33,11 @@ fn all_broken_files_are_named_at_once() {
     let told = scene.told(&failure.to_string());
     assert_eq!(
         told,
-        "1.yml:2: not valid YAML at column 1: while parsing a flow sequence, expected ',' or ']'\n\
+        "1.yml:2: not valid YAML at column 1: did not find expected ',' or ']' while parsing a flow sequence \
+         that starts on line 1\n\
          2.yml:1: invalid config file: the top level must be sections (`key: value`)\n\
          3.yml: invalid config file 3.yml: it is empty\n\
-         5.yml: is not UTF-8 text"
+         5.yml: is not UTF-8 text (line 1); save it as UTF-8"
     );
 }
 

@@ -26,8 +26,9 @@ fn controlled_parameters_come_from_the_dynamic_configuration_only() {
         "wal_keep_size": "64MB",
     });
     assert_eq!(serde_json::Value::Object(checked.postgres.parameters), expected);
+    assert!(checked.adjustments[0].contains("postgresql.parameters.max_connections: is ignored here"));
     assert_eq!(
-        checked.adjustments,
+        checked.adjustments[1..],
         [
             "postgresql parameter max_wal_senders=1 failed validation, defaulting to 10",
             "postgresql parameter port=9 failed validation, defaulting to None",

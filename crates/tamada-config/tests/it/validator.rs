@@ -36,7 +36,7 @@ fn good(scene: &Scene) -> String {
 /// Problems of a text, with the scene's directory cut off.
 fn problems(scene: &Scene, text: &str) -> Vec<String> {
     let lines = validate(&scene.load(text), ListenPorts::MustBeFree);
-    lines.iter().map(|line| scene.told(line)).collect()
+    lines.iter().map(|problem| scene.told(&problem.line)).collect()
 }
 
 /// Problems of the good configuration with more sections.
@@ -54,7 +54,7 @@ fn a_good_configuration_has_no_problems() {
 fn what_is_missing_is_told() {
     let local = load(None, Environment::default()).expect("nothing");
     assert_eq!(
-        validate(&local, ListenPorts::MustBeFree),
+        validate(&local, ListenPorts::MustBeFree).into_iter().map(|problem| problem.line).collect::<Vec<_>>(),
         [
             "name  is not defined.",
             "scope  is not defined.",

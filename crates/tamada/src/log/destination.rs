@@ -30,6 +30,15 @@ pub struct FileTarget {
 }
 
 impl Target {
+    /// Whether the file could be opened for writing, or created.
+    pub fn check(&self) -> Result<(), LogError> {
+        let Self::File(FileTarget { path, .. }) = self else { return Ok(()) };
+        // The `.` makes the call fail if the directory is a file.
+        let existing = if path.exists() { path.clone() } else { path.with_file_name(".") };
+        rustix::fs::access(&existing, rustix::fs::Access::WRITE_OK)
+            .map_err(|error| LogError::File { path: path.clone(), source: error.into() })
+    }
+
     pub fn of(config: &LogConfig) -> Self {
         match &config.dir {
             None => Self::StandardError,

@@ -84,6 +84,12 @@ pub fn install(config: &LogConfig) -> Result<Handle, LogError> {
     Ok(handle)
 }
 
+/// Whether [`install`] would succeed. Creates no file.
+pub fn check(config: &LogConfig) -> Result<(), LogError> {
+    Setup::new(config, &Home::find())?;
+    destination::Target::of(config).check()
+}
+
 fn begin(config: &LogConfig) -> Result<(Collector, Handle), LogError> {
     let home = Home::find();
     let queue = Arc::new(Queue::new(config.max_queue_size));

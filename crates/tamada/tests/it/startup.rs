@@ -110,7 +110,7 @@ fn while_waiting_for_the_dcs_sighup_reloads_and_sigterm_stops_the_primary() {
 
     edit_configuration(&cluster, "/pg-a", "/pg-other");
     signal(agent, Signal::HUP);
-    wait("a new data_dir is refused", || cluster.log(0).contains("data_dir needs an agent restart").then_some(()));
+    wait("a new data_dir is not applied", || cluster.log(0).contains("data_dir has changed").then_some(()));
 
     cluster.kill_agent(0);
     cluster.write_configuration(0, GUARD_OFF);

@@ -1,0 +1,102 @@
+//! Invalid values in the dynamic configuration: each is skipped alone, and its last valid value stays in force.
+//!
+//! Falling back to the default would let a typo switch off synchronous mode or promote a standby cluster. Each member's
+//! memory is not enough either: a member that joins later has none. So while `/config` holds an invalid value, it also
+//! holds the last valid one under [`LAST_VALID`], and every reader comes to the same result.
+
+use serde_json::Value;
+use tamada_model::Document;
+use tamada_model::document::truthy;
+
+use crate::accept::acceptable;
+use crate::path::{at, remove, set};
+use crate::redact::shown;
+use crate::rows::{self, Kind, Row};
+use crate::{check, effective, keys, timing};
+
+/// The key of `/config` that maps the dotted path of each invalid value to the value in force; `null` is the default.
+pub const LAST_VALID: &str = "last_valid_values";
+
+/// A dynamic configuration after its invalid values were replaced.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Resolved {
+    /// What members use: valid values only, and no [`LAST_VALID`].
+    pub in_force: Document,
+    /// What `/config` should hold: the document as written, with [`LAST_VALID`] brought up to date.
+    pub to_store: Document,
+    pub warnings: Vec<String>,
+}
+
+/// The values in force, for a reader that knows nothing but `/config`.
+pub fn in_force(stored: &Document) -> Document {
+    resolve(stored, &Document::new()).in_force
+}
+
+/// `previous` was in force before; it supplies the values that `stored` has no record of.
+pub fn resolve(stored: &Document, previous: &Document) -> Resolved {
+    let mut in_force = stored.clone();
+    let recorded = in_force.shift_remove(LAST_VALID).unwrap_or_default();
+    let (mut last_valid, mut warnings) = (Document::new(), Vec::new());
+    for row in rows::all().filter(|row| is_checked(row)) {
+        let Some(value) = at(&in_force, row.path) else { continue };
+        let Err(problem) = acceptable(row.kind, value) else { continue };
+        let mut fallback = None;
+        if !means_unset(row.kind, value) {
+            fallback = recorded.get(row.path).or_else(|| at(previous, row.path));
+            fallback = fallback.filter(|value| !value.is_null() && acceptable(row.kind, value).is_ok());
+            last_valid.insert(row.path.to_owned(), fallback.cloned().unwrap_or_default());
+            warnings.push(skipped(row, value, &problem, fallback));
+        }
+        match fallback {
+            Some(value) => set(&mut in_force, row.path, value.clone()),
+            None => remove(&mut in_force, row.path),
+        }
+    }
+    let mut to_store = stored.clone();
+    if last_valid.is_empty() {
+        to_store.shift_remove(LAST_VALID);
+    } else {
+        to_store.insert(LAST_VALID.to_owned(), Value::Object(last_valid));
+    }
+    Resolved { in_force, to_store, warnings }
+}
+
+/// Resolves an operator's change of `/config`. The warnings name every invalid value, and whatever else members will
+/// ignore or adjust because of this change. `dcs` is the name of the DCS section, which sets the shortest `ttl`.
+pub fn review_change(before: &Document, after: &Document, dcs: &str) -> Resolved {
+    let previous = in_force(before);
+    let mut after = after.clone();
+    after.shift_remove(LAST_VALID);
+    let mut resolved = resolve(&after, &previous);
+    let known = other_warnings(&previous, dcs);
+    let others = other_warnings(&resolved.in_force, dcs);
+    resolved.warnings.extend(others.into_iter().filter(|warning| !known.contains(warning)));
+    resolved
+}
+
+fn other_warnings(in_force: &Document, dcs: &str) -> Vec<String> {
+    let mut warnings = timing::timing(in_force, Some(dcs)).map(|(_, warnings)| warnings).unwrap_or_default();
+    effective::effective(&Document::new(), in_force, &mut warnings);
+    check::permanent_slots(in_force, &mut warnings);
+    warnings.extend(keys::in_dynamic(in_force, &Document::new()));
+    warnings
+}
+
+/// The values of PostgreSQL parameters have rules of their own.
+fn is_checked(row: &Row) -> bool {
+    row.is_dynamic() && row.is_literal() && !row.path.starts_with("postgresql.parameters.")
+}
+
+/// `standby_cluster: false` and `port: ''` remove a setting, as they do in Patroni.
+fn means_unset(kind: Kind, value: &Value) -> bool {
+    value == "" || (kind.is_collection() && !truthy(value))
+}
+
+fn skipped(row: &Row, value: &Value, problem: &str, fallback: Option<&Value>) -> String {
+    let outcome = match fallback {
+        None => "the default applies".to_owned(),
+        Some(value) if value.is_object() || value.is_array() => "the last valid value stays in force".to_owned(),
+        Some(value) => format!("the last valid value, {}, stays in force", shown(row.kind, value)),
+    };
+    format!("dynamic configuration: {}={} {problem}, ignored; {outcome}", row.path, shown(row.kind, value))
+}

@@ -1,0 +1,121 @@
+//! Keys that are spelt correctly and in the right place, but do not do what they say.
+
+use serde_json::Value;
+use tamada_model::Document;
+use tamada_model::document::{boolean, scalar_text, truthy};
+
+use super::{DYNAMIC_ONLY, Finding, MAX_WARNINGS, nearest};
+use crate::path::{at, section, text};
+use crate::rows::{self, Kind, Layer};
+use crate::{controlled, redact};
+
+/// If the first key is set, the others are not read.
+const OVERRIDES: &[(&str, &[&str])] = &[
+    ("name", &["postgresql.name"]),
+    ("etcd3", &["raft"]),
+    ("etcd3.proxy", &["etcd3.url", "etcd3.srv"]),
+    ("etcd3.proxy", REPLACED_BY_URL),
+    ("etcd3.url", REPLACED_BY_URL),
+    ("etcd3.hosts", &["etcd3.host"]),
+    ("etcd3.srv", &["etcd3.discovery_srv", "etcd3.srv_domain"]),
+    ("bootstrap.post_bootstrap", &["bootstrap.post_init"]),
+    ("postgresql.create_replica_methods", &["postgresql.create_replica_method"]),
+    ("primary_start_timeout", &["master_start_timeout"]),
+    ("primary_stop_timeout", &["master_stop_timeout"]),
+    ("permanent_replication_slots", &["permanent_slots", "slots"]),
+    ("permanent_slots", &["slots"]),
+];
+
+const REPLACED_BY_URL: &[&str] =
+    &["etcd3.host", "etcd3.hosts", "etcd3.port", "etcd3.protocol", "etcd3.username", "etcd3.password"];
+
+const SLOT_KEYS: [&str; 4] = ["type", "database", "plugin", "cluster_type"];
+
+pub(super) fn find(document: &Document, layer: Layer) -> Vec<Finding> {
+    let mut findings = overridden(document);
+    match layer {
+        Layer::Local => {
+            findings.extend(shared_parameters(document));
+            findings.extend(bootstrap_method(document));
+            findings.extend(etcd_tls_files(document));
+            findings.extend(tag_values(document));
+        }
+        Layer::Dynamic | Layer::Both => findings.extend(slot_keys(document).take(MAX_WARNINGS + 1)),
+    }
+    findings
+}
+
+fn finding(path: impl Into<String>, problem: impl Into<String>) -> Finding {
+    Finding { path: path.into(), problem: problem.into() }
+}
+
+fn overridden(document: &Document) -> Vec<Finding> {
+    let is_set = |path: &str| at(document, path).is_some_and(|value| truthy(value) || value.is_number());
+    let mut findings = Vec::new();
+    for (winner, losers) in OVERRIDES.iter().filter(|(winner, _)| is_set(winner)) {
+        let ignored = losers.iter().filter(|loser| is_set(loser));
+        findings.extend(ignored.map(|loser| finding(*loser, format!("is ignored because {winner} is set"))));
+    }
+    findings
+}
+
+/// PostgreSQL parameters that a member may not set for itself.
+fn shared_parameters(local: &Document) -> impl Iterator<Item = Finding> {
+    let names = section(local, "postgresql.parameters").into_iter().flat_map(Document::keys);
+    names.filter_map(|name| {
+        let problem = match controlled::find(name)?.name {
+            "listen_addresses" | "port" => "is ignored: postgresql.listen sets it",
+            "cluster_name" => "is ignored: scope sets it",
+            _ => DYNAMIC_ONLY,
+        };
+        Some(finding(format!("postgresql.parameters.{name}"), problem))
+    })
+}
+
+fn bootstrap_method(local: &Document) -> Option<Finding> {
+    let method = text(local, "bootstrap.method").filter(|method| method != "initdb")?;
+    let problem = format!("is ignored because bootstrap.{}.command is not set; initdb is used", redact::key(&method));
+    text(local, &format!("bootstrap.{method}.command")).is_none().then(|| finding("bootstrap.method", problem))
+}
+
+/// Certificates do not switch TLS on.
+fn etcd_tls_files(local: &Document) -> Vec<Finding> {
+    let scheme = ["etcd3.proxy", "etcd3.url", "etcd3.protocol"].iter().find_map(|path| text(local, path));
+    if scheme.is_some_and(|scheme| scheme.to_lowercase().starts_with("https")) {
+        return Vec::new();
+    }
+    let files = ["etcd3.cacert", "etcd3.cert", "etcd3.key"].into_iter().filter(|path| text(local, path).is_some());
+    files
+        .map(|path| finding(path, "is ignored, and the connection is not encrypted: the protocol is not https"))
+        .collect()
+}
+
+/// As in Patroni, any text in a boolean tag is true, and a priority that is not a number is 1.
+fn tag_values(local: &Document) -> impl Iterator<Item = Finding> {
+    rows::all().filter_map(|row| {
+        let value = at(local, row.path)?;
+        if row.kind == Kind::TagBool && truthy(value) && boolean(value) != Some(true) {
+            return Some(finding(row.path, "is not a boolean and counts as true; write true or false without quotes"));
+        }
+        let is_invalid_priority = row.kind == Kind::TagPriority && scalar_text(value).trim().parse::<i64>().is_err();
+        is_invalid_priority.then(|| finding(row.path, "is not an integer and counts as 1"))
+    })
+}
+
+/// Unknown properties of permanent slots and of the entries of `ignore_slots`.
+fn slot_keys(dynamic: &Document) -> impl Iterator<Item = Finding> {
+    let permanent = ["slots", "permanent_slots", "permanent_replication_slots"].into_iter().flat_map(|key| {
+        let slots = section(dynamic, key).into_iter().flatten();
+        slots.map(move |(name, slot)| (format!("{key}.{}", redact::key(name)), slot, None))
+    });
+    let ignored = dynamic.get("ignore_slots").and_then(Value::as_array).into_iter().flatten().enumerate();
+    let ignored = ignored.map(|(index, slot)| (format!("ignore_slots.{index}"), slot, Some("name")));
+    permanent.chain(ignored).flat_map(|(path, slot, extra_key)| {
+        let known = move || SLOT_KEYS.into_iter().chain(extra_key);
+        let keys = slot.as_object().into_iter().flat_map(Document::keys);
+        keys.filter(move |key| !known().any(|known| known == key.as_str())).map(move |key| {
+            let hint = nearest(key, known()).map(|known| format!("; did you mean {known}?")).unwrap_or_default();
+            finding(format!("{path}.{}", redact::key(key)), format!("unknown key, ignored{hint}"))
+        })
+    })
+}

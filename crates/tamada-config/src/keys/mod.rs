@@ -1,0 +1,197 @@
+//! Warnings about keys that have no effect. Every key is obeyed, refused, or named here.
+//!
+//! This file compares the keys of a document with the rows. `ineffective` has the rules for keys that are known, but
+//! lose against another key.
+
+mod ineffective;
+mod nearest;
+
+use serde_json::Value;
+use tamada_model::document::scalar_text;
+use tamada_model::{Document, units};
+
+use crate::complaint::{Complaint, Place};
+use crate::local::Local;
+use crate::path::{at, text, texts};
+use crate::rows::{self, Applies, Kind, Layer, Row, STORES, SUPPORTED_STORES};
+use crate::{dynamic, redact};
+
+pub use nearest::nearest;
+
+/// More warnings than this mean the wrong file, and would flood the log.
+const MAX_WARNINGS: usize = 100;
+
+/// Keys that `legacy` moves into `postgresql.authentication`, with the user whose rows describe them.
+const LEGACY_USERS: [(&str, &str); 3] = [
+    ("postgresql.replication", "postgresql.authentication.replication"),
+    ("postgresql.superuser", "postgresql.authentication.superuser"),
+    ("postgresql.pg_rewind", "postgresql.authentication.superuser"),
+];
+
+/// A key without effect.
+struct Finding {
+    path: String,
+    problem: String,
+}
+
+/// Warnings about the local configuration, `bootstrap.dcs` included. `dynamic` may name custom replica methods.
+pub fn in_local(local: &Local, dynamic: &Document) -> Vec<String> {
+    let document = local.document();
+    let mut findings = find(document, Layer::Local, dynamic);
+    if let Some(Value::Object(dcs)) = at(document, "bootstrap.dcs") {
+        let prefixed = |finding: Finding| Finding { path: format!("bootstrap.dcs.{}", finding.path), ..finding };
+        findings.extend(find(dcs, Layer::Dynamic, document).into_iter().map(prefixed));
+    }
+    warnings(findings, |path| local.place(path))
+}
+
+/// Warnings about some top-level sections of the local configuration.
+pub fn in_sections(local: &Local, sections: &[&str]) -> Vec<String> {
+    let mut document = local.document().clone();
+    document.retain(|key, _| sections.contains(&key.as_str()));
+    warnings(find(&document, Layer::Local, &Document::new()), |path| local.place(path))
+}
+
+/// Warnings about the dynamic configuration. `local` may name custom replica methods.
+pub fn in_dynamic(dynamic: &Document, local: &Document) -> Vec<String> {
+    warnings(find(dynamic, Layer::Dynamic, local), |_| Some(Place::Dynamic))
+}
+
+fn warnings(findings: Vec<Finding>, place: impl Fn(&str) -> Option<Place>) -> Vec<String> {
+    let is_cut = findings.len() > MAX_WARNINGS;
+    let line = |Finding { path, problem }| Complaint { place: place(&path), path, problem }.to_string();
+    let lines = findings.into_iter().take(MAX_WARNINGS).map(line);
+    lines.chain(is_cut.then(|| format!("more than {MAX_WARNINGS} keys are ignored; the rest is not listed"))).collect()
+}
+
+fn find(document: &Document, layer: Layer, other_layer: &Document) -> Vec<Finding> {
+    let lists = ["postgresql.create_replica_methods", "postgresql.create_replica_method"];
+    let lists = lists.into_iter().chain(["standby_cluster.create_replica_methods"]);
+    let names = lists.flat_map(|list| [texts(document, list), texts(other_layer, list)]).flatten().flatten();
+    let mut methods: Vec<_> = names.map(|name| format!("postgresql.{name}")).collect();
+    methods.extend(text(document, "bootstrap.method").map(|name| format!("bootstrap.{name}")));
+    let mut search = Search { root: document, layer, methods, findings: Vec::new() };
+    search.section(document, "", "");
+    search.findings.extend(ineffective::find(document, layer));
+    search.findings
+}
+
+struct Search<'d> {
+    root: &'d Document,
+    /// `Local` or `Dynamic`.
+    layer: Layer,
+    /// The paths of the custom methods in use.
+    methods: Vec<String>,
+    findings: Vec<Finding>,
+}
+
+fn join(section: &str, key: &str) -> String {
+    if section.is_empty() { key.to_owned() } else { format!("{section}.{key}") }
+}
+
+fn rows_in(section: &str) -> impl Iterator<Item = &'static Row> {
+    rows::all().filter(move |row| row.is_literal() && row.section() == section)
+}
+
+impl Search<'_> {
+    fn report(&mut self, path: String, problem: impl Into<String>) {
+        self.findings.push(Finding { path, problem: problem.into() });
+    }
+
+    fn belongs_here(&self, row: &Row) -> bool {
+        row.layer == self.layer || row.layer == Layer::Both
+    }
+
+    /// `written` is the path in the document, `section` that of its rows. They differ for legacy keys.
+    fn section(&mut self, entries: &Document, written: &str, section: &str) {
+        let known: Vec<_> = rows_in(section).collect();
+        for (key, value) in entries {
+            if self.findings.len() > MAX_WARNINGS {
+                return;
+            }
+            match known.iter().find(|row| row.key() == key) {
+                Some(row) => self.known(row, join(written, key), value),
+                None => self.without_row(written, section, key, value),
+            }
+        }
+    }
+
+    fn known(&mut self, row: &Row, path: String, value: &Value) {
+        let is_unsupported = row.path == "citus" || STORES.contains(&row.path) && !SUPPORTED_STORES.contains(&row.path);
+        match (row.kind, value) {
+            (_, Value::Null) => {}
+            _ if !self.belongs_here(row) => self.report(path, wrong_layer(row)),
+            _ if row.applies == Applies::Never => self.report(path, "has no effect in Tamada, ignored"),
+            _ if is_unsupported => self.report(path, "is not supported, ignored"),
+            _ if row.path == "bootstrap.dcs" => {}
+            (Kind::Section, Value::Object(entries)) => self.section(entries, &path, row.path),
+            (Kind::Integer(range), value) => {
+                let number = units::integer(&scalar_text(value), range.unit);
+                if let Some(number) = number.filter(|number| !(range.least..=range.most).contains(number)) {
+                    let allowed = crate::reference::integers(range);
+                    self.report(path, format!("{number} is out of range ({allowed}) and may not be used as written"));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn without_row(&mut self, written: &str, section: &str, key: &str, value: &Value) {
+        let path = join(written, key);
+        let is_local = self.layer == Layer::Local;
+        if let Some((_, user)) = LEGACY_USERS.iter().find(|(legacy, _)| is_local && *legacy == path) {
+            let replaced_by = if key == "pg_rewind" { user } else { "postgresql.authentication" };
+            return match value {
+                _ if at(self.root, replaced_by).is_some() => {
+                    self.report(path, format!("is ignored because {replaced_by} is set"))
+                }
+                Value::Object(entries) => self.section(entries, &path, user),
+                _ => {}
+            };
+        }
+        let takes_methods = section == "postgresql" || section == "bootstrap";
+        let is_method = takes_methods && (value.get("command").is_some() || self.methods.contains(&path));
+        let is_read = if is_local { path == "postgresql.name" } else { path == dynamic::LAST_VALID };
+        if is_method || is_read {
+            return;
+        }
+        if section == "tags" {
+            if let Some(tag) = nearest::misspelt_tag(key, rows_in(section).map(Row::key)) {
+                let problem = format!("is only published as a custom tag; did you mean tags.{tag}?");
+                self.report(join(written, &redact::key(key)), problem);
+            }
+        } else if value.is_null() && rows_in(section).any(|row| row.kind == Kind::Secret) {
+            // In `{password: a,b}` the comma ends the password, and its second half becomes a key.
+            let problem = "has an unknown key without a value, ignored; put a password that has a comma in quotes";
+            self.report(written.to_owned(), problem);
+        } else {
+            let hint = self.suggestion(section, key).map(|known| format!("; did you mean {known}?"));
+            self.report(join(written, &redact::key(key)), format!("unknown key, ignored{}", hint.unwrap_or_default()));
+        }
+    }
+
+    /// A similar key of the same section, or else the closest place where exactly this key is known.
+    fn suggestion(&self, section: &str, key: &str) -> Option<String> {
+        let candidates = rows_in(section).filter(|row| self.layer == Layer::Local || row.is_dynamic());
+        let in_section = nearest(&redact::key(key), candidates.map(Row::key));
+        in_section.map(|known| join(section, known)).or_else(|| {
+            let elsewhere = rows::all().filter(|row| row.is_literal() && (row.key() == key || row.path == key));
+            let row = elsewhere.min_by_key(|row| (!row.path.starts_with(section), !self.belongs_here(row)))?;
+            Some(match row.layer {
+                _ if row.path == key => format!("nested sections instead of the dots in {key}"),
+                Layer::Dynamic if self.layer == Layer::Local => format!("bootstrap.dcs.{}", row.path),
+                Layer::Local | Layer::Dynamic | Layer::Both => row.path.to_owned(),
+            })
+        })
+    }
+}
+
+const DYNAMIC_ONLY: &str = "is ignored here: it belongs to the dynamic configuration; set it with tamadactl \
+                            edit-config, or under bootstrap.dcs for a new cluster";
+
+fn wrong_layer(row: &Row) -> &'static str {
+    match row.layer {
+        Layer::Dynamic => DYNAMIC_ONLY,
+        Layer::Local | Layer::Both => "is ignored here: it belongs to each member's local configuration",
+    }
+}

@@ -1,0 +1,39 @@
+//! Decides what a message may quote from a configuration, so that no error or warning prints a password.
+
+use serde_json::Value;
+
+use crate::python;
+use crate::rows::Kind;
+
+const HIDDEN: &str = "…";
+const MAX_QUOTED_LENGTH: usize = 200;
+
+/// A value for a message. Misplaced text may hold a password, such as a connection string where a section belongs or a
+/// line that YAML joined to the one before, so only single words are quoted.
+pub fn shown(kind: Kind, value: &Value) -> String {
+    let is_safe = match value {
+        _ if kind == Kind::Secret => false,
+        Value::Null | Value::Bool(_) | Value::Number(_) => true,
+        Value::String(text) => !kind.is_collection() && is_single_word(text),
+        Value::Array(items) => items.is_empty(),
+        Value::Object(entries) => entries.is_empty(),
+    };
+    if is_safe { python::text(value) } else { HIDDEN.to_owned() }
+}
+
+fn is_single_word(text: &str) -> bool {
+    let may_precede_password = |c: char| c.is_whitespace() || c.is_control() || c == '@' || c == '=';
+    text.len() <= MAX_QUOTED_LENGTH && !text.contains(may_precede_password)
+}
+
+/// An address or URL without the user name and password in it.
+pub fn address(text: &str) -> String {
+    text.rsplit_once('@').map_or_else(|| text.to_owned(), |(_, host)| format!("{HIDDEN}@{host}"))
+}
+
+/// A key up to the first character that no key has: `{password:secret}` lacks a space, so all of it is the key.
+pub fn key(key: &str) -> String {
+    let is_in_key = |c: &char| c.is_alphanumeric() || ['_', '-', '.'].contains(c);
+    let name: String = key.chars().take_while(is_in_key).take(MAX_QUOTED_LENGTH).collect();
+    if name.len() == key.len() { name } else { name + HIDDEN }
+}

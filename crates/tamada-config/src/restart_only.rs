@@ -1,0 +1,66 @@
+//! Settings that the agent reads only when it starts.
+//!
+//! A reload must not apply half of such a change: with a new `name` or `data_dir`, the HA cycle would use the new value
+//! while the leader lock and the guard still use the old one.
+
+use std::fmt;
+
+use serde_json::Value;
+use tamada_model::Document;
+use tamada_model::document::same;
+
+use crate::path::{at, remove, set};
+use crate::rows::{self, Applies, Kind, Layer, Row};
+
+/// The values that those settings had when the agent started.
+#[derive(Clone)]
+pub struct StartValues(Document);
+
+/// Prints nothing: the passwords of the DCS are among the values.
+impl fmt::Debug for StartValues {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("StartValues")
+    }
+}
+
+impl PartialEq for StartValues {
+    fn eq(&self, other: &Self) -> bool {
+        restart_rows().all(|row| !self.differs(&other.0, row))
+    }
+}
+
+fn restart_rows() -> impl Iterator<Item = &'static Row> {
+    rows::all().filter(|row| row.applies == Applies::Restart)
+}
+
+impl StartValues {
+    pub(crate) fn of(effective: &Document) -> Self {
+        let mut values = Document::new();
+        for row in restart_rows() {
+            if let Some(value) = at(effective, row.path) {
+                set(&mut values, row.path, value.clone());
+            }
+        }
+        Self(values)
+    }
+
+    fn differs(&self, effective: &Document, row: &Row) -> bool {
+        let value = |document| at(document, row.path).unwrap_or(&Value::Null);
+        !same(value(&self.0), value(effective))
+    }
+
+    /// Names each setting that differs from its value at start, and puts the local ones back.
+    pub(crate) fn restore(&self, effective: &mut Document, warnings: &mut Vec<String>) {
+        let changed: Vec<_> = restart_rows().filter(|row| self.differs(effective, row)).collect();
+        for row in changed {
+            if row.kind != Kind::Section {
+                warnings.push(format!("{} has changed; the change takes effect when the agent is restarted", row.path));
+            }
+            match at(&self.0, row.path) {
+                _ if row.layer != Layer::Local => {}
+                Some(value) => set(effective, row.path, value.clone()),
+                None => remove(effective, row.path),
+            }
+        }
+    }
+}

@@ -1,0 +1,61 @@
+//! One invalid value in the dynamic configuration is skipped alone, and all readers agree on what replaces it.
+
+use tamada_config::dynamic::{LAST_VALID, in_force, resolve, review_change};
+use tamada_config::rows::{self, Kind};
+
+use crate::scene::{document, dynamic};
+
+#[test]
+fn no_invalid_value_keeps_a_pause_from_applying() {
+    for row in rows::all().filter(|row| row.is_dynamic() && row.is_literal()) {
+        let invalid = if matches!(row.kind, Kind::Section | Kind::Map | Kind::Maps) { "x" } else { "[[x]]" };
+        let nested = row.path.rsplit('.').fold(invalid.to_owned(), |value, key| format!("{{{key}: {value}}}"));
+        let checked = dynamic(&format!("{{pause: true, check_timeline: true, {}", &nested[1..]));
+        assert!(checked.settings.pause || row.path == "pause", "{}", row.path);
+        assert!(checked.settings.check_timeline || row.path == "check_timeline", "{}", row.path);
+        assert!(checked.adjustments.iter().any(|line| line.contains(row.key())), "{}", row.path);
+    }
+}
+
+#[test]
+fn the_last_valid_value_stays_in_force_for_a_reader_without_memory() {
+    let before = document("{ttl: 40, synchronous_mode: quorum, standby_cluster: {host: h}, loop_wait: 5}");
+    let after = document("{ttl: 30s, synchronous_mode: qorum, standby_cluster: h, loop_wait: 3, pause: maybe}");
+    let change = review_change(&before, &after, "etcd3");
+    assert_eq!(change.to_store["ttl"], "30s", "what the operator wrote is kept");
+    assert_eq!(change.warnings.len(), 4, "{:?}", change.warnings);
+    assert_eq!(
+        change.warnings[0],
+        "dynamic configuration: ttl=30s is not a number of seconds, ignored; the last valid value, 40, stays in force"
+    );
+    let expected = document("{ttl: 40, synchronous_mode: quorum, standby_cluster: {host: h}, loop_wait: 3}");
+    assert_eq!(in_force(&change.to_store), expected);
+    let other_memory = document("{ttl: 99, pause: true}");
+    assert_eq!(resolve(&change.to_store, &other_memory).in_force, expected);
+}
+
+#[test]
+fn the_record_survives_a_second_mistake_and_goes_with_the_correction() {
+    let first = review_change(&document("{ttl: 40}"), &document("{ttl: 30s}"), "etcd3").to_store;
+    let second = review_change(&first, &document("{ttl: 1min}"), "etcd3").to_store;
+    assert_eq!(in_force(&second)["ttl"], 40);
+    let mut corrected = second.clone();
+    corrected["ttl"] = 60.into();
+    let change = review_change(&second, &corrected, "etcd3");
+    assert!(!change.to_store.contains_key(LAST_VALID) && change.warnings.is_empty(), "{change:?}");
+}
+
+#[test]
+fn empty_values_remove_a_setting() {
+    let previous = document("{ttl: 40, standby_cluster: {host: h}, slots: {a: {}}}");
+    let resolved = resolve(&document("{ttl: '', standby_cluster: false, slots: []}"), &previous);
+    assert!(resolved.in_force.is_empty() && resolved.warnings.is_empty(), "{resolved:?}");
+}
+
+#[test]
+fn a_change_reports_what_it_adds_and_not_older_unknown_keys() {
+    let after = document("{owner: dba, synchronus_mode: true, postgresql: {parameters: {max_connections: many}}}");
+    let warnings = review_change(&document("{owner: dba}"), &after, "etcd3").warnings.join("\n");
+    assert!(warnings.contains("did you mean synchronous_mode?") && warnings.contains("max_connections"), "{warnings}");
+    assert!(!warnings.contains("owner"), "{warnings}");
+}

@@ -1,0 +1,94 @@
+//! `--validate-config`: runs the checks of a start, and changes nothing.
+//!
+//! The exit code is 1 if the agent would refuse to start, and 0 otherwise. Standard error gets the errors, the warnings
+//! that the agent would log, and as notes what only Patroni's stricter schema objects to.
+
+use std::path::Path;
+use std::process::ExitCode;
+
+use tamada_api::server::Listener;
+use tamada_config::{Checked, Environment, ListenPorts, Problem};
+use tamada_model::StoreConfig;
+use tamada_postgres::Postgres;
+
+use crate::configuration::Configuration;
+use crate::log;
+
+pub fn run(path: Option<&Path>, ports: ListenPorts, print: bool) -> ExitCode {
+    let (environment, _) = Environment::take_from_process();
+    let local = match tamada_config::load(path, environment) {
+        Ok(local) => local,
+        Err(failure) => {
+            eprintln!("{failure}");
+            return ExitCode::FAILURE;
+        }
+    };
+    let (fatal, notes): (Vec<_>, Vec<_>) =
+        tamada_config::validate(&local, ports).into_iter().partition(|problem| problem.is_fatal);
+    let mut errors: Vec<_> = fatal.into_iter().map(|problem| problem.line).collect();
+    let warnings = match Configuration::of(local.clone()) {
+        Ok(configuration) => {
+            // A port that was just reported as taken need not be reported again.
+            let ports = if errors.is_empty() { ports } else { ListenPorts::MayBeTaken };
+            errors.extend(host_errors(configuration.checked(), ports));
+            configuration.checked().adjustments.clone()
+        }
+        Err(unusable) => {
+            errors.push(unusable.to_string());
+            Vec::new()
+        }
+    };
+    errors.iter().for_each(|error| eprintln!("{error}"));
+    warnings.iter().for_each(|warning| eprintln!("WARNING: {warning}"));
+    notes.iter().for_each(|Problem { line, .. }| eprintln!("NOTE: {line}"));
+    if !errors.is_empty() {
+        return ExitCode::FAILURE;
+    }
+    if print {
+        print!("{}", local.to_yaml());
+    }
+    ExitCode::SUCCESS
+}
+
+/// What a start would refuse on this host: the log, PostgreSQL's programs and data, the DCS client, the REST API.
+fn host_errors(checked: &Checked, ports: ListenPorts) -> Vec<String> {
+    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => runtime,
+        Err(error) => return vec![error.to_string()],
+    };
+    let errors = runtime.block_on(async {
+        [
+            log::check(&checked.log).err().map(|error| error.to_string()),
+            Postgres::check_setup(&checked.postgres).await.err().map(|error| error.to_string()),
+            dcs_error(checked),
+            restapi_error(checked, ports),
+        ]
+    });
+    runtime.shutdown_background();
+    errors.into_iter().flatten().collect()
+}
+
+fn dcs_error(checked: &Checked) -> Option<String> {
+    match &checked.store {
+        StoreConfig::Etcd3(_) => {
+            tamada_dcs::open(&checked.store, checked.store_scope.clone()).err().map(|error| error.to_string())
+        }
+        // Opening the embedded store would write to its directory.
+        StoreConfig::Raft(raft) => {
+            let files = [("raft.cacert", &raft.tls.ca), ("raft.cert", &raft.tls.cert), ("raft.key", &raft.tls.key)];
+            files.into_iter().find_map(|(key, file)| {
+                let file = file.as_ref()?;
+                std::fs::File::open(file).err().map(|error| format!("{key}: cannot read {}: {error}", file.display()))
+            })
+        }
+    }
+}
+
+fn restapi_error(checked: &Checked, ports: ListenPorts) -> Option<String> {
+    let mut restapi = checked.restapi.clone();
+    if ports == ListenPorts::MayBeTaken {
+        // Any free port shows whether the address and the certificates can be used.
+        restapi.listen.1 = 0;
+    }
+    Listener::bind(&restapi).err().map(|error| error.to_string())
+}
