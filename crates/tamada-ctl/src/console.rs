@@ -153,7 +153,9 @@ impl Console {
     /// Everything that is left on standard input.
     pub async fn read_all(&mut self) -> io::Result<String> {
         match &mut self.answers {
-            Answers::StandardInput => blocking(|| io::read_to_string(io::stdin())).await,
+            Answers::StandardInput => {
+                blocking(|| tamada_config::yaml::read_text(io::stdin()).map_err(io::Error::other)).await
+            }
             Answers::Given(answers) => Ok(answers.drain(..).map(|answer| answer + "\n").collect()),
         }
     }

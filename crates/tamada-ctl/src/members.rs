@@ -23,7 +23,12 @@ pub struct NamedCluster {
 
 impl NamedCluster {
     pub fn mode(&self) -> ClusterMode {
-        self.cluster.config.as_ref().map(|config| ClusterMode::of_config(&config.value)).unwrap_or_default()
+        ClusterMode::of_config(&self.config_in_force())
+    }
+
+    /// The dynamic configuration as members use it: invalid values are replaced by the last valid ones.
+    pub fn config_in_force(&self) -> tamada_model::Document {
+        self.cluster.config.as_ref().map(|config| tamada_config::dynamic::in_force(&config.value)).unwrap_or_default()
     }
 
     fn title(&self) -> String {

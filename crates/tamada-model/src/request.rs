@@ -35,6 +35,8 @@ pub struct Reinitialize {
 pub struct Reply {
     pub status: u16,
     pub body: ReplyBody,
+    /// What was accepted but will be ignored or adjusted; sent as headers.
+    pub warnings: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Debug)]
@@ -49,18 +51,18 @@ pub enum ReplyBody {
 
 impl Reply {
     pub fn text(status: u16, text: impl Into<String>) -> Self {
-        Self { status, body: ReplyBody::Text(text.into()) }
+        Self { status, body: ReplyBody::Text(text.into()), warnings: Vec::new() }
     }
 
     pub fn json(status: u16, value: Value) -> Self {
-        Self { status, body: ReplyBody::Json(value) }
+        Self { status, body: ReplyBody::Json(value), warnings: Vec::new() }
     }
 
     pub fn accepted(position: Option<Lsn>) -> Self {
-        Self { status: 200, body: ReplyBody::Accepted(position) }
+        Self { status: 200, body: ReplyBody::Accepted(position), warnings: Vec::new() }
     }
 
     pub fn page(status: u16) -> Self {
-        Self { status, body: ReplyBody::Page }
+        Self { status, body: ReplyBody::Page, warnings: Vec::new() }
     }
 }

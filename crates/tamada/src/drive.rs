@@ -128,10 +128,20 @@ impl Driver {
         self.hands.leader = cluster.leader_name().cloned();
         self.hands.postgres.note_members(cluster);
         let config = cluster.config.as_ref()?;
-        match self.configuration.follow_store(config) {
+        let change = self.configuration.follow_store(config);
+        self.record_last_valid_values();
+        match change {
             Change::Nothing => None,
             Change::Something => self.apply(Force::No),
         }
+    }
+
+    /// The leader completes a `/config` that another tool wrote. A failed write is repeated in the next HA cycle.
+    fn record_last_valid_values(&self) {
+        let is_leader = self.hands.leader.as_ref() == Some(&self.hands.name);
+        let Some(config) = self.configuration.to_store().filter(|_| is_leader).cloned() else { return };
+        let (store, timeout) = (self.hands.store.clone(), self.agent.settings().retry_timeout);
+        tokio::spawn(async move { store.set_config(&config.value, Some(&config.stamp), timeout).await });
     }
 
     fn reload(&mut self) -> Option<Leave> {
@@ -208,8 +218,9 @@ impl Driver {
             Request::SetFailover(_) | Request::ClearFailover | Request::PatchConfig(_) | Request::PutConfig(_) => {
                 let (store, events) = (self.hands.store.clone(), self.hands.events.clone());
                 let within = self.agent.settings().retry_timeout;
+                let dcs = self.configuration.checked().store.name();
                 tokio::spawn(async move {
-                    if let Some(reply) = orders::write(&*store, &request, within).await {
+                    if let Some(reply) = orders::write(&*store, dcs, &request, within).await {
                         // Whoever asked may have gone; the write counts all the same.
                         let _ = answer.send(reply);
                     }

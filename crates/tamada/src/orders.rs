@@ -4,16 +4,17 @@
 use std::time::Duration;
 
 use serde_json::Value;
+use tamada_config::dynamic::{Resolved, review_change};
 use tamada_dcs::{Freshness, Store, Written};
 use tamada_model::{Document, FailoverRequest, Reply, Request, Stamped, document};
 
-/// `None`: this is for the agent.
-pub async fn write(store: &dyn Store, request: &Request, within: Duration) -> Option<Reply> {
+/// `None`: this is for the agent. `dcs` is the name of the DCS in use.
+pub async fn write(store: &dyn Store, dcs: &str, request: &Request, within: Duration) -> Option<Reply> {
     Some(match request {
         Request::SetFailover(wish) => set_failover(store, wish, within).await,
         Request::ClearFailover => clear_failover(store, within).await,
-        Request::PatchConfig(patch) => patch_config(store, patch, within).await,
-        Request::PutConfig(config) => put_config(store, config, within).await,
+        Request::PatchConfig(patch) => patch_config(store, dcs, patch, within).await,
+        Request::PutConfig(config) => put_config(store, dcs, config, within).await,
         Request::Restart(_)
         | Request::ScheduleRestart(..)
         | Request::CancelScheduledRestart
@@ -56,24 +57,29 @@ async fn current_config(store: &dyn Store, within: Duration) -> Option<Stamped<D
     Some(Stamped { stamp: config.stamp, value: (*config.value).clone() })
 }
 
-async fn patch_config(store: &dyn Store, patch: &Document, within: Duration) -> Reply {
-    let Some(Stamped { stamp, mut value }) = current_config(store, within).await else {
+async fn patch_config(store: &dyn Store, dcs: &str, patch: &Document, within: Duration) -> Reply {
+    let Some(Stamped { stamp, value: before }) = current_config(store, within).await else {
         return Reply::page(503);
     };
-    if document::patch(&mut value, patch) && !is_done(&store.set_config(&value, Some(&stamp), within).await) {
+    let mut after = before.clone();
+    document::patch(&mut after, patch);
+    let Resolved { to_store, warnings, .. } = review_change(&before, &after, dcs);
+    if to_store != before && !is_done(&store.set_config(&to_store, Some(&stamp), within).await) {
         return Reply::page(409);
     }
-    Reply::json(200, Value::Object(value))
+    Reply { warnings, ..Reply::json(200, Value::Object(to_store)) }
 }
 
-async fn put_config(store: &dyn Store, config: &Document, within: Duration) -> Reply {
-    let wanted = Value::Object(config.clone());
+async fn put_config(store: &dyn Store, dcs: &str, config: &Document, within: Duration) -> Reply {
     let current = current_config(store, within).await;
+    let before = current.as_ref().map(|current| current.value.clone()).unwrap_or_default();
+    let Resolved { to_store, warnings, .. } = review_change(&before, config, dcs);
+    let wanted = Value::Object(to_store.clone());
     let same = current.as_ref().is_some_and(|current| document::same(&Value::Object(current.value.clone()), &wanted));
     // Over what was read and nothing else: a write that a node of the store carries out late must not undo newer ones.
     let judged = current.map(|current| current.stamp);
-    if !same && !is_done(&store.set_config(config, judged.as_ref(), within).await) {
+    if !same && !is_done(&store.set_config(&to_store, judged.as_ref(), within).await) {
         return Reply::page(502);
     }
-    Reply::json(200, wanted)
+    Reply { warnings, ..Reply::json(200, wanted) }
 }

@@ -35,6 +35,18 @@ pub(super) enum Answer {
     Challenge(&'static str),
     /// The error page of the status.
     Page(StatusCode),
+    /// Another answer with a `Tamada-Warning` header for each warning.
+    Warned(Box<Answer>, Vec<String>),
+}
+
+/// Clients and proxies limit the number and size of headers.
+const MAX_WARNINGS: usize = 12;
+const MAX_WARNING_LENGTH: usize = 250;
+
+/// Only printable ASCII is safe in a header.
+fn warning_header(warning: &str) -> Option<HeaderValue> {
+    let ascii = warning.replace('…', "...").replace(|c: char| c != ' ' && !c.is_ascii_graphic(), "?");
+    HeaderValue::from_str(&ascii[..ascii.len().min(MAX_WARNING_LENGTH)]).ok()
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -75,6 +87,13 @@ impl Answer {
     pub fn into_response(self, version: Version, rules: &Rules, date: HeaderValue) -> Response<AnswerBody> {
         let old = version < Version::HTTP_11;
         let (status, headers, body) = match self {
+            Answer::Warned(answer, warnings) => {
+                let mut response = answer.into_response(version, rules, date);
+                for warning in warnings.iter().take(MAX_WARNINGS).filter_map(|warning| warning_header(warning)) {
+                    response.headers_mut().append(HeaderName::from_static("tamada-warning"), warning);
+                }
+                return response;
+            }
             Answer::Code(status) => (status, HeaderMap::new(), Bytes::new()),
             Answer::Body { status, kind, body } => (status, normal_headers(kind, None, rules, date), body),
             Answer::Accepted(position) => {
@@ -148,12 +167,13 @@ fn page(status: StatusCode) -> String {
 impl From<Reply> for Answer {
     fn from(reply: Reply) -> Self {
         let status = StatusCode::from_u16(reply.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        match reply.body {
+        let answer = match reply.body {
             ReplyBody::Text(text) => Answer::text(status, text),
             ReplyBody::Json(value) => Answer::json(status, &value),
             ReplyBody::Accepted(position) => Answer::Accepted(position.map(Lsn::bytes)),
             ReplyBody::Page => Answer::Page(status),
-        }
+        };
+        if reply.warnings.is_empty() { answer } else { Answer::Warned(Box::new(answer), reply.warnings) }
     }
 }
 

@@ -164,7 +164,9 @@ mod tests {
     fn refusal(answer: &Answer) -> String {
         match answer {
             Answer::Body { status, body, .. } => format!("{} {}", status.as_u16(), String::from_utf8_lossy(body)),
-            Answer::Code(_) | Answer::Accepted(_) | Answer::Challenge(_) | Answer::Page(_) => format!("{answer:?}"),
+            Answer::Code(_) | Answer::Accepted(_) | Answer::Challenge(_) | Answer::Page(_) | Answer::Warned(..) => {
+                format!("{answer:?}")
+            }
         }
     }
 

@@ -76,9 +76,12 @@ impl<D: Desk> Server<D> {
         let failed = || Answer::text(StatusCode::SERVICE_UNAVAILABLE, "failed to write failover key into DCS");
         match self.ask(Request::SetFailover(request)).await {
             Answer::Code(status) | Answer::Body { status, .. } if status.is_success() => Ok(()),
-            Answer::Code(_) | Answer::Body { .. } | Answer::Accepted(_) | Answer::Challenge(_) | Answer::Page(_) => {
-                Err(failed())
-            }
+            Answer::Code(_)
+            | Answer::Body { .. }
+            | Answer::Accepted(_)
+            | Answer::Challenge(_)
+            | Answer::Page(_)
+            | Answer::Warned(..) => Err(failed()),
         }
     }
 }

@@ -7,7 +7,11 @@ mod diff;
 mod editor;
 mod pager;
 
+use std::fs::File;
+use std::path::Path;
+
 use serde_json::Value;
+use tamada_config::dynamic::{LAST_VALID, Resolved, review_change};
 use tamada_config::yaml;
 use tamada_dcs::Written;
 use tamada_model::{Document, document};
@@ -25,20 +29,31 @@ pub async fn run(tool: &mut Tool, given: &Given) -> Result<(), Failure> {
     let Some(before) = named.cluster.config.as_ref() else {
         return Err(Failure::Command(format!("The config key does not exist in the cluster {scope}")));
     };
-    let after = changed(tool, given, &scope, &before.value).await?;
-    if after == *before.value {
+    // The record of last valid values is not the operator's to edit: it is worked out below.
+    let mut written = (*before.value).clone();
+    written.shift_remove(LAST_VALID);
+    let after = changed(tool, given, &scope, &written).await?;
+    let dcs = if tool.embedded_store().is_ok() { "raft" } else { "etcd3" };
+    let Resolved { to_store, warnings, .. } = review_change(&before.value, &after, dcs);
+    if after == written {
+        warn(tool, &warnings);
         if !given.flag(&QUIET) {
             tool.console.say("Not changed");
         }
         return Ok(());
     }
     if !given.flag(&QUIET) {
-        show_difference(tool, &before.value, &after).await?;
+        show_difference(tool, &written, &after).await?;
     }
+    warn(tool, &warnings);
     if agreed(tool, given).await? == Consent::Refused {
         return Ok(());
     }
-    write(tool, &named, &after).await
+    write(tool, &named, &to_store).await
+}
+
+fn warn(tool: &mut Tool, warnings: &[String]) {
+    warnings.iter().for_each(|warning| tool.console.complain(&format!("Warning: {warning}")));
 }
 
 /// Replaced, then merged, then single settings; or, if none is given, what comes back from the editor.
@@ -66,12 +81,21 @@ async fn changed(tool: &mut Tool, given: &Given, scope: &str, before: &Document)
 /// A YAML mapping from a file, or from standard input for `-`.
 async fn read(tool: &mut Tool, file: &str) -> Result<Document, Failure> {
     let shown = if file == "-" { "standard input" } else { file };
-    let unreadable = |error| Failure::Command(format!("{shown} cannot be read: {error}"));
     let text = match file {
-        "-" => tool.console.read_all().await.map_err(unreadable)?,
-        file => std::fs::read_to_string(file).map_err(unreadable)?,
+        "-" => tool.console.read_all().await.map_err(|error| Failure::Command(format!("{shown}: {error}")))?,
+        file => read_file(Path::new(file))?,
     };
     mapping(&text).map_err(|problem| Failure::Command(format!("{shown}: {problem}")))
+}
+
+fn read_file(file: &Path) -> Result<String, Failure> {
+    let text = File::open(file).map_err(yaml::ReadError::from).and_then(yaml::read_text);
+    text.map_err(|error| match error {
+        yaml::ReadError::Limit(_) => Failure::Command(format!("{}: {error}", file.display())),
+        yaml::ReadError::Io(_) | yaml::ReadError::NotUtf8 { .. } | yaml::ReadError::NotUtf16 => {
+            Failure::Command(format!("{} {error}", file.display()))
+        }
+    })
 }
 
 /// Configuration is a mapping; a text of anything else is a slip of somebody's.

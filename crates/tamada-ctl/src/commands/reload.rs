@@ -38,6 +38,5 @@ pub async fn run(tool: &mut Tool, given: &Given) -> Result<(), Failure> {
 
 /// As the dynamic configuration has it.
 pub fn loop_wait(named: &NamedCluster) -> u64 {
-    let configured = named.cluster.config.as_ref().and_then(|config| config.value.get("loop_wait"));
-    configured.and_then(Value::as_u64).unwrap_or(10)
+    named.config_in_force().get("loop_wait").and_then(Value::as_u64).unwrap_or(10)
 }

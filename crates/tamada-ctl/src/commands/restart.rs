@@ -185,8 +185,7 @@ async fn drop_schedule(tool: &mut Tool, named: &NamedCluster, name: &MemberName)
 
 /// The member answers when it is up again, or has given up.
 fn patience(given: &Given, named: &NamedCluster) -> Duration {
-    let config = named.cluster.config.as_ref().map(|config| &config.value);
-    let configured = || config.and_then(|config| config.get("primary_start_timeout")).and_then(Value::as_u64);
+    let configured = || named.config_in_force().get("primary_start_timeout").and_then(Value::as_u64);
     let wanted = given.text(&TIMEOUT).and_then(|text| units::integer(text, Some("s")));
     let wanted = wanted.and_then(|seconds| u64::try_from(seconds).ok()).or_else(configured);
     wanted.map_or(START_TIMEOUT, Duration::from_secs).saturating_add(PATIENCE_STOP)

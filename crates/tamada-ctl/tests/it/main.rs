@@ -56,7 +56,10 @@ fn files(directory: &Path) -> Vec<PathBuf> {
 fn check(etcd: &Etcd, file: &Path, recording: Recording) -> Option<String> {
     let expected = with_corrected_exit_codes(&fs::read_to_string(file).expect("a scene is text"));
     let name = file.file_stem().expect("a file with a name").to_string_lossy();
-    let happened = play::play(etcd, &name, &expected);
+    let mut happened = play::play(etcd, &name, &expected);
+    if file.parent().is_some_and(|directory| directory.ends_with("original")) {
+        happened = without_warnings(&happened);
+    }
     if happened == expected {
         return None;
     }
@@ -85,4 +88,13 @@ fn with_corrected_exit_codes(recording: &str) -> String {
         }
     }
     corrected.join("\n") + "\n"
+}
+
+/// Patroni's `edit-config` prints no warnings and records no last valid values; `own/invalid_values.txt` covers both.
+fn without_warnings(output: &str) -> String {
+    let without_record = |line: &str| match line.split_once(r#","last_valid_values":{"#) {
+        Some((before, record)) => format!("{before}{}", record.split_once('}').map_or("", |(_, after)| after)),
+        None => line.to_owned(),
+    };
+    output.split_inclusive('\n').filter(|line| !line.starts_with("! Warning: ")).map(without_record).collect()
 }

@@ -21,6 +21,7 @@ macro_rules! over_each_store {
 
 mod chaos;
 mod command_line;
+mod configuration;
 mod dcs_outage;
 mod embedded;
 mod everyday;

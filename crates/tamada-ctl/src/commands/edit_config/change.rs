@@ -1,5 +1,7 @@
 //! Single settings: `-s a.b.c=value`, `-p work_mem=4MB`.
 
+use std::fmt::Display;
+
 use serde_json::Value;
 use tamada_config::yaml;
 use tamada_model::Document;
@@ -25,8 +27,13 @@ impl Setting {
     fn parse(text: &str) -> Result<Self, Failure> {
         let invalid = || Failure::Command(format!("Invalid parameter setting {text}"));
         let (path, value) = text.split_once('=').ok_or_else(invalid)?;
-        let value = yaml::parse(value)
-            .map_err(|error| Failure::Command(format!("Invalid parameter setting {text}: {error}")))?;
+        // The value is not quoted in the message: it may be a password.
+        let invalid_value =
+            |error: &dyn Display| Failure::Command(format!("Invalid parameter setting {path}: {error}"));
+        let value = yaml::parse(value).map_err(|error| invalid_value(&error))?;
+        if path.split('.').count() + depth(&value) > yaml::MAX_DEPTH {
+            return Err(invalid_value(&yaml::Limit::Depth));
+        }
         // Parameters of extensions have dots in their names.
         let path = match path.strip_prefix(PARAMETERS) {
             Some(parameter) => vec!["postgresql".to_owned(), "parameters".to_owned(), parameter.to_owned()],
@@ -37,6 +44,14 @@ impl Setting {
 
     pub fn apply(self, document: &mut Document) {
         put(document, &self.path, self.value);
+    }
+}
+
+fn depth(value: &Value) -> usize {
+    match value {
+        Value::Array(items) => 1 + items.iter().map(depth).max().unwrap_or(0),
+        Value::Object(entries) => 1 + entries.values().map(depth).max().unwrap_or(0),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => 0,
     }
 }
 

@@ -10,7 +10,7 @@ use tamada_config::yaml;
 use tamada_model::Document;
 use tokio::process::Command;
 
-use super::mapping;
+use super::{mapping, read_file};
 use crate::failure::Failure;
 use crate::tool::Tool;
 
@@ -65,7 +65,7 @@ async fn run(tool: &mut Tool, editor: &Path, file: &Path) -> Result<String, Fail
         let code = status.code().map_or_else(|| status.to_string(), |code| code.to_string());
         return Err(Failure::Command(format!("Editor exited with return code {code}")));
     }
-    fs::read_to_string(file).map_err(|error| Failure::Command(format!("{} cannot be read: {error}", file.display())))
+    read_file(file)
 }
 
 /// Nothing depends on it: a file left over in the temporary directory is only untidy.
