@@ -36,50 +36,54 @@ impl Postgres {
     /// 2. `hot_standby_feedback` is not needed any more. `postgresql.conf` cannot be written, because the disk is full.
     ///
     /// Therefore the slots do not wait for that.
-    pub async fn sync_slots(&self, plan: &SlotPlan) -> Result<(), PgError> {
+    ///
+    /// Returns whether a slot was created, which the leader has to publish.
+    pub async fn sync_slots(&self, plan: &SlotPlan) -> Result<bool, PgError> {
         let feedback = self.enforce_feedback(plan.feedback).await;
         let made = self.make_as_planned(plan).await;
         if let (Err(error), Err(_)) = (&feedback, &made) {
             tracing::error!("hot_standby_feedback could not be set: {}", error.in_words());
         }
-        made.and(feedback)
+        made.and_then(|created| feedback.map(|()| created))
     }
 
-    async fn make_as_planned(&self, plan: &SlotPlan) -> Result<(), PgError> {
+    async fn make_as_planned(&self, plan: &SlotPlan) -> Result<bool, PgError> {
         let seen = self.memory().slots.clone();
         if seen.is_some_and(|existing| acts(plan, &existing).is_empty()) {
-            return Ok(());
+            return Ok(false);
         }
-        let Some(postmaster) = self.postmaster() else { return Ok(()) };
+        let Some(postmaster) = self.postmaster() else { return Ok(false) };
         let mut client = self.heartbeat(postmaster.pid).await?;
         let existing = monitor::slots(&mut client).await?;
         self.memory().slots = None;
+        let mut created = false;
         for act in acts(plan, &existing) {
-            self.perform(&mut client, act, &plan.place).await?;
+            created |= self.perform(&mut client, act, &plan.place).await?;
         }
         self.keep_heartbeat(postmaster.pid, client);
-        Ok(())
+        Ok(created)
     }
 
-    async fn perform(&self, client: &mut Client, act: Act, place: &SlotPlace) -> Result<(), PgError> {
+    /// Returns whether there is a new slot.
+    async fn perform(&self, client: &mut Client, act: Act, place: &SlotPlace) -> Result<bool, PgError> {
         match act {
             Act::Create(name, came_by) => match self.came_our_way(came_by).await? {
                 true => self.create(client, &name).await,
                 false => {
                     self.tell(&name, &format!("No replication slot '{name}' yet: its data came another way than ours"));
-                    Ok(())
+                    Ok(false)
                 }
             },
             Act::Drop(name, why) => {
                 tracing::info!("Trying to drop {why}");
-                drop_slot(client, &name).await.map(drop)
+                drop_slot(client, &name).await.map(|_| false)
             }
-            Act::Advance(name, to) => advance(client, &name, to, place).await,
+            Act::Advance(name, to) => advance(client, &name, to, place).await.map(|()| false),
             Act::Renew(name, because) => {
                 tracing::warn!("Dropping physical replication slot {name} because {because}");
                 match drop_slot(client, &name).await? {
-                    true => self.create(client, &name).await,
-                    false => Ok(()),
+                    true => self.create(client, &name).await.map(|_| false),
+                    false => Ok(false),
                 }
             }
         }
@@ -104,7 +108,7 @@ impl Postgres {
     /// 3. They keep WAL until the disk is full.
     ///
     /// Therefore a refusal is told, and the others have their turn.
-    async fn create(&self, client: &mut Client, name: &str) -> Result<(), PgError> {
+    async fn create(&self, client: &mut Client, name: &str) -> Result<bool, PgError> {
         let quoted = escape_literal(name);
         let sql = format!(
             "SELECT pg_create_physical_replication_slot({quoted}, true) \
@@ -113,9 +117,9 @@ impl Postgres {
         match client.ask(&sql).await {
             Err(PgError::Refused { message, .. }) => {
                 self.tell(name, &format!("Failed to create physical replication slot '{name}': {message}"));
-                Ok(())
+                Ok(false)
             }
-            other => other.map(drop),
+            other => other.map(|_| true),
         }
     }
 

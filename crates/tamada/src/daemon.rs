@@ -134,7 +134,7 @@ fn assemble(
     let (reports, latest) = watch::channel(Arc::new(agent.report(clock::now())));
     let (slots, plans) = watch::channel(None);
     tokio::spawn(execute::keep_logical_slots(postgres.clone(), plans.clone(), events.clone()));
-    tokio::spawn(execute::keep_slots(postgres.clone(), plans));
+    tokio::spawn(execute::keep_slots(postgres.clone(), plans, events.clone()));
     let checked = configuration.checked();
     let (restapi, restapi_config) = watch::channel(Arc::new(checked.restapi.clone()));
     let mut guard =

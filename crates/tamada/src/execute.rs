@@ -266,20 +266,16 @@ type Plans = watch::Receiver<Option<Arc<SlotPlan>>>;
 
 /// Makes the slots what was wanted last, one round after the other: a slow server must not hold up anything that
 /// matters, and no plan is forgotten, for a standby may already wait for its slot.
-pub async fn keep_slots(postgres: Postgres, mut plans: Plans) {
+pub async fn keep_slots(postgres: Postgres, mut plans: Plans, events: mpsc::Sender<Event>) {
     while let Some(plan) = next(&mut plans).await {
-        complain(postgres.sync_slots(&plan).await);
+        end_slot_round(postgres.sync_slots(&plan).await, &events).await;
     }
 }
 
 /// The same for logical ones, which take long: physical slots do not wait for them.
 pub async fn keep_logical_slots(postgres: Postgres, mut plans: Plans, events: mpsc::Sender<Event>) {
     while let Some(plan) = next(&mut plans).await {
-        match postgres.keep_logical_slots(&plan).await {
-            // The receiver is gone only when the process is about to end.
-            Ok(true) => drop(events.send(Event::Wake).await),
-            round => complain(round.map(drop)),
-        }
+        end_slot_round(postgres.keep_logical_slots(&plan).await, &events).await;
     }
 }
 
@@ -289,9 +285,12 @@ async fn next(plans: &mut Plans) -> Option<Arc<SlotPlan>> {
     plans.borrow_and_update().clone()
 }
 
-fn complain(done: Result<(), PgError>) {
-    match done {
-        Ok(()) => {}
+/// A new slot starts an HA cycle, so that the leader publishes it without waiting for `loop_wait`.
+async fn end_slot_round(created: Result<bool, PgError>, events: &mpsc::Sender<Event>) {
+    match created {
+        // The receiver is gone only when the process is about to end.
+        Ok(true) => drop(events.send(Event::Wake).await),
+        Ok(false) => {}
         // Ours or the leader's is being stopped or started, which others tell; the next plan comes soon.
         Err(error @ (PgError::Unreachable { .. } | PgError::Rejecting { .. })) => {
             tracing::debug!("slots are left for now: {}", error.in_words());

@@ -23,7 +23,7 @@ async fn they_become_as_planned() {
     let ignore = vec![document(json!({"name": "backup", "type": "physical"}))];
     let mut plan =
         SlotPlan { wanted: vec![wanted("b", SlotUser::Here, None)], keep_unknown: true, ignore, ..SlotPlan::default() };
-    node.postgres.sync_slots(&plan).await.unwrap();
+    assert!(node.postgres.sync_slots(&plan).await.unwrap(), "the slot b is new");
     assert_eq!(names(&node).await, "b backup stranger");
     plan.keep_unknown = false;
     node.postgres.sync_slots(&plan).await.unwrap();
@@ -74,7 +74,8 @@ async fn one_too_many_does_not_keep_the_others_from_moving_on() {
     let now = Lsn::parse(&node.sql("SELECT pg_current_wal_flush_lsn()").await.unwrap());
     wanted[4].lsn = now;
     wanted.insert(0, WantedSlot { name: "one_too_many".into(), ..wanted[0].clone() });
-    node.postgres.sync_slots(&SlotPlan { wanted, ..SlotPlan::default() }).await.unwrap();
+    let created = node.postgres.sync_slots(&SlotPlan { wanted, ..SlotPlan::default() }).await.unwrap();
+    assert!(!created, "a slot that was refused must not start one HA cycle after the other");
     assert_eq!(names(&node).await, "b c d e z");
     let at = node.sql("SELECT restart_lsn FROM pg_replication_slots WHERE slot_name = 'z'").await;
     assert_eq!(Lsn::parse(&at.unwrap()), now);
