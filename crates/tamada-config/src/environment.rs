@@ -161,9 +161,10 @@ impl Environment {
             }
         }
         for name in self.variables.keys() {
-            if let Some((section, suffix, form)) = swept(name)
-                && section != "CITUS"
-            {
+            let Some((section, suffix, form)) = swept(name) else { continue };
+            if section == "CITUS" {
+                reading.settings.warnings.push(format!("{name}: unknown variable, ignored"));
+            } else {
                 self.put(&mut reading, name, &format!("{}.{}", section.to_lowercase(), suffix.to_lowercase()), form);
             }
         }

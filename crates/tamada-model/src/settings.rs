@@ -297,7 +297,6 @@ pub struct CtlConfig {
 pub struct LogConfig {
     pub json: bool,
     pub level: LogLevel,
-    pub traceback_level: LogLevel,
     /// `%(asctime)s %(levelname)s: %(message)s`; for json the list of (field, name to show).
     pub format: String,
     pub json_fields: Vec<(String, String)>,
@@ -318,7 +317,6 @@ impl Default for LogConfig {
         Self {
             json: false,
             level: LogLevel::Info,
-            traceback_level: LogLevel::Error,
             format: "%(asctime)s %(levelname)s: %(message)s".into(),
             json_fields: Vec::new(),
             dateformat: None,

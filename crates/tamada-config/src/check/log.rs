@@ -14,7 +14,6 @@ pub fn log(effective: &Document, adjustments: &mut Vec<String>) -> LogConfig {
     LogConfig {
         json,
         level: level_at("log.level").unwrap_or(unset.level),
-        traceback_level: level_at("log.traceback_level").unwrap_or(unset.traceback_level),
         format,
         json_fields,
         dateformat: text(effective, "log.dateformat"),

@@ -121,6 +121,8 @@ impl Search<'_> {
         match (row.kind, value) {
             (_, Value::Null) => {}
             _ if !self.belongs_here(row) => self.report(path, wrong_layer(row)),
+            // Generated files spell out defaults, and a default asks for nothing.
+            _ if row.applies == Applies::Never && scalar_text(value) == row.default => {}
             _ if row.applies == Applies::Never => self.report(path, "has no effect in Tamada, ignored"),
             _ if is_unsupported => self.report(path, "is not supported, ignored"),
             _ if row.path == "bootstrap.dcs" => {}
@@ -178,7 +180,7 @@ impl Search<'_> {
             let elsewhere = rows::all().filter(|row| row.is_literal() && (row.key() == key || row.path == key));
             let row = elsewhere.min_by_key(|row| (!row.path.starts_with(section), !self.belongs_here(row)))?;
             Some(match row.layer {
-                _ if row.path == key => format!("nested sections instead of the dots in {key}"),
+                _ if row.path == key && key.contains('.') => format!("nested sections instead of the dots in {key}"),
                 Layer::Dynamic if self.layer == Layer::Local => format!("bootstrap.dcs.{}", row.path),
                 Layer::Local | Layer::Dynamic | Layer::Both => row.path.to_owned(),
             })

@@ -39,8 +39,9 @@ pub(super) const LOG: &[Row] = &[
     local(
         "log.traceback_level",
         Kind::Choice(&["DEBUG", "ERROR"], Case::Any),
-        "`DEBUG`: chains of causes are shown only when the level is DEBUG.",
+        "Accepted for compatibility; the log has no tracebacks.",
     )
+    .ignored()
     .default("ERROR")
     .env("PATRONI_LOG_TRACEBACK_LEVEL"),
     local("log.format", Kind::LogFormat, "Pattern of a line, or for `json` a list of fields and `{field: name}`.")

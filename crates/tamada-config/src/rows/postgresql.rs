@@ -51,8 +51,8 @@ pub(super) const ROWS: &[Row] = &[
     both("postgresql.bin_name.postgres", Kind::Binary, "Name of postgres.")
         .restart()
         .env("PATRONI_POSTGRESQL_BIN_POSTGRES"),
-    both("postgresql.bin_name.pg_isready", Kind::Binary, "Name of pg_isready.")
-        .restart()
+    both("postgresql.bin_name.pg_isready", Kind::Binary, "Accepted for compatibility; pg_isready is not run.")
+        .ignored()
         .env("PATRONI_POSTGRESQL_BIN_PG_ISREADY"),
     both("postgresql.bin_name.pg_rewind", Kind::Binary, "Name of pg_rewind.")
         .restart()

@@ -53,14 +53,19 @@ fn each_variable_becomes_its_setting() {
         ("PATRONI_ZOOKEEPER_USE_SSL", "false", json!({"zookeeper": {"use_ssl": "false"}})),
         ("PATRONI_KUBERNETES_LABELS", "app: x", json!({"kubernetes": {"labels": {"app": "x"}}})),
         ("PATRONI_ANYTHING_HOST", "h", json!({"anything": {"host": "h"}})),
-        ("PATRONI_ETCD3_USERNAME", "alone", json!({})),
-        ("PATRONI_CITUS_HOST", "no", json!({})),
-        ("PATRONI_TAGS_NOSYNC", "no", json!({})),
         ("PATRONI_NAME", "", json!({})),
         ("HOME", "/root", json!({})),
     ];
     for (name, value, expected) in table {
         assert_eq!(made_of(&[(name, value)]), (expected, vec![]), "{name}={value}");
+    }
+}
+
+#[test]
+fn a_variable_that_sets_nothing_gets_a_warning() {
+    for name in ["PATRONI_ETCD3_USERNAME", "PATRONI_CITUS_HOST", "PATRONI_TAGS_NOSYNC"] {
+        let (document, warnings) = made_of(&[(name, "x")]);
+        assert!(document == json!({}) && warnings.concat().starts_with(name), "{name}: {document} {warnings:?}");
     }
 }
 

@@ -4,6 +4,7 @@
 //! nothing reads it.
 
 use std::path::Path;
+use std::sync::LazyLock;
 
 use serde_json::{Value, json};
 use tamada_config::rows::{self, Env, Kind, Row};
@@ -11,7 +12,7 @@ use tamada_config::{Checked, Environment, check, lines, load};
 use tamada_model::Document;
 use tamada_model::document::{patch, scalar_text};
 
-use crate::scene::{Scene, document, variables, with};
+use crate::scene::{Scene, checked, document, variables, with};
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Source {
@@ -19,6 +20,8 @@ enum Source {
     Variable,
     Dynamic,
 }
+
+static BASE: LazyLock<Checked> = LazyLock::new(|| checked(&with("")));
 
 /// Keys whose values have a syntax of their own.
 const SPECIAL_VALUES: [(&str, [&str; 2]); 11] = [
@@ -71,6 +74,10 @@ fn fixture(path: &str) -> (Document, Document) {
         _ if path.starts_with("raft") => "{etcd3: null, raft: {self_addr: 'h:9', data_dir: /r, cert: c}}".to_owned(),
         _ if path.starts_with("restapi.authentication.") => format!("{{restapi: {users}}}"),
         _ if path.starts_with("ctl.authentication.") => format!("{{ctl: {users}}}"),
+        _ if path.ends_with(".sslnegotiation") => {
+            let user = path.split('.').nth(2).unwrap();
+            format!("{{postgresql: {{authentication: {{{user}: {{sslmode: require}}}}}}}}")
+        }
         _ => "{}".to_owned(),
     };
     patch(&mut local, &document(&more));
@@ -99,7 +106,7 @@ fn outcome(row: &Row, source: Source, value: Value) -> (Option<Checked>, String)
     match check(&local, Some(&dynamic)) {
         Ok(checked) => {
             let messages = checked.adjustments.join("\n");
-            let start_values = crate::scene::checked(&with("")).start_values;
+            let start_values = BASE.start_values.clone();
             (
                 Some(Checked { adjustments: Vec::new(), bootstrap_dcs: Document::new(), start_values, ..checked }),
                 messages,
@@ -181,7 +188,7 @@ fn source_below(directory: &Path) -> String {
 fn the_program_reads_what_the_keys_are_checked_into() {
     let source = source_below(Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap());
     let mut unread = Vec::new();
-    for row in keys() {
+    for row in keys().filter(|row| row.applies != rows::Applies::Never) {
         let layer = if row.is_local() { Source::File } else { Source::Dynamic };
         let [first, second] = two_values(row).map(|value| format!("{:#?}", outcome(row, layer, value).0));
         let Some(difference) = first.lines().zip(second.lines()).position(|(a, b)| a != b) else { continue };

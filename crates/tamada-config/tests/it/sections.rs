@@ -9,11 +9,11 @@ use crate::scene::{Scene, checked, complaints, variables, with, with_postgresql}
 #[test]
 fn log() {
     let log = checked(&with(
-        "log: {level: warn, traceback_level: debug, format: '%(message)s', dateformat: '%H', dir: /l, mode: 0600, \
+        "log: {level: warn, format: '%(message)s', dateformat: '%H', dir: /l, mode: 0600, \
          file_num: 2, file_size: 100, loggers: {a: ERROR, b: odd}, deduplicate_heartbeat_logs: on, max_queue_size: 5}\n",
     ))
     .log;
-    assert_eq!((log.level, log.traceback_level), (LogLevel::Warning, LogLevel::Debug));
+    assert_eq!(log.level, LogLevel::Warning);
     assert_eq!((log.format.as_str(), log.dateformat.as_deref()), ("%(message)s", Some("%H")));
     assert_eq!((log.mode, log.file_num, log.file_size, log.max_queue_size), (Some(0o600), 2, 100, 5));
     assert_eq!(log.loggers.into_iter().collect::<Vec<_>>(), [("a".to_owned(), LogLevel::Error)]);
