@@ -16,6 +16,7 @@ pub(crate) struct Setting {
     pub context: String,
     pub source: String,
     pub boot_value: String,
+    pub range: Option<(f64, f64)>,
 }
 
 impl Setting {
@@ -32,6 +33,17 @@ impl Setting {
             "enum" => a.eq_ignore_ascii_case(b) || both(boolean(a), boolean(b)),
             _ if PATHS.contains(&self.name.as_str()) => normal_path(a) == normal_path(b),
             _ => a == b,
+        }
+    }
+
+    /// Whether a number or boolean is valid. The rules of an extension's parameter are known only to the running server.
+    pub fn accepts(&self, value: &str) -> bool {
+        let in_range = |number: f64| self.range.is_none_or(|(min, max)| (min..=max).contains(&number));
+        match self.kind.as_str() {
+            "bool" => boolean(value).is_some(),
+            "integer" => integer(value, self.unit.as_deref()).is_some_and(|number| in_range(number as f64)),
+            "real" => real(value, self.unit.as_deref()).is_some_and(in_range),
+            _ => true,
         }
     }
 

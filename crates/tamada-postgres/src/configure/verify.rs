@@ -21,7 +21,7 @@ use crate::connect::Patience;
 use crate::{PgError, Postgres};
 
 const QUERY: &str = "\
-SELECT lower(name), setting, unit, vartype, context, source, boot_val FROM pg_settings;
+SELECT lower(name), setting, unit, vartype, context, source, boot_val, min_val, max_val FROM pg_settings;
 SELECT lower(name), setting, sourcefile, sourceline, error FROM pg_file_settings
  WHERE sourcefile IS NOT NULL ORDER BY seqno;
 SELECT FROM pg_stat_ssl WHERE ssl LIMIT 1";
@@ -97,7 +97,7 @@ impl Postgres {
         // After a syntax error the server lists only a part of the entries.
         if view.entries.iter().all(|entry| !entry.name.is_empty()) {
             let pending = view.pending_restart(&memory.parameters);
-            log_pending_restart(&memory.pending_restart, &pending, &memory.parameters);
+            log_pending_restart(&memory.pending_restart, &pending, view);
             memory.pending_restart = pending;
         }
         let problems = view.problems(&memory.parameters);
@@ -155,6 +155,7 @@ fn setting(row: &Row) -> Setting {
         context: row.text(4),
         source: row.text(5),
         boot_value: row.text(6),
+        range: row.number(7).zip(row.number(8)),
     }
 }
 
@@ -170,8 +171,9 @@ impl ServerView {
 
     fn pending_restart(&self, written: &Parameters) -> PendingRestart {
         let change = |setting: &Setting| {
-            let next =
-                self.value_at_next_start(setting, written).filter(|next| !self.is_running_with(setting, next))?;
+            let next = self
+                .value_at_next_start(setting, written)
+                .filter(|next| setting.accepts(next) && !self.is_running_with(setting, next))?;
             Some((
                 setting.name.clone(),
                 ChangedValue { old: setting.pretty(&setting.value), new: setting.pretty(next) },
@@ -224,8 +226,9 @@ impl ServerView {
                 problems.insert(name.clone(), format!("{name} is overridden by {} line {}", entry.file, entry.line));
             }
         }
-        for FileEntry { name, file, line, error, .. } in &self.entries {
-            let waits_for_restart = self.settings.get(name).is_some_and(Setting::needs_restart);
+        for FileEntry { name, value, file, line, error } in &self.entries {
+            let waits_for_restart =
+                self.settings.get(name).is_some_and(|known| known.needs_restart() && known.accepts(value));
             if let Some(error) = error.as_ref().filter(|_| !waits_for_restart) {
                 let item = if name.is_empty() { file } else { name };
                 problems.insert(item.clone(), format!("PostgreSQL cannot apply {file} line {line} ({item}): {error}"));
@@ -235,10 +238,15 @@ impl ServerView {
     }
 }
 
-fn log_pending_restart(before: &PendingRestart, now: &PendingRestart, written: &Parameters) {
+fn log_pending_restart(before: &PendingRestart, now: &PendingRestart, view: &ServerView) {
     for (name, change) in now.iter().filter(|(name, change)| before.get(*name) != Some(change)) {
-        let origin = if written.contains_key(name) { "" } else { " (not set in postgresql.parameters)" };
-        tracing::info!("restart pending: {name} changes from '{}' to '{}'{origin}", change.old, change.new);
+        tracing::info!("restart pending: {name} changes from '{}' to '{}'", change.old, change.new);
+        if view.last_entry(name).is_some_and(|entry| entry.file.ends_with("postgresql.auto.conf")) {
+            tracing::info!(
+                "PostgreSQL configuration parameters requiring restart ({name}) seem to be changed bypassing Patroni \
+                 config. Setting 'Pending restart' flag"
+            );
+        }
     }
     if now.is_empty() && !before.is_empty() {
         tracing::info!("a restart is no longer pending");

@@ -3,7 +3,7 @@
 use serde_json::json;
 use tamada_model::*;
 
-use crate::node::Node;
+use crate::node::{Node, document};
 
 fn changes(facts: &PostgresFacts) -> Vec<String> {
     facts.pending_restart.iter().map(|(name, change)| format!("{name}: {}->{}", change.old, change.new)).collect()
@@ -63,4 +63,16 @@ async fn a_value_raised_for_a_standby_is_pending_until_it_is_the_wanted_one() {
     assert_eq!(changes(&standby.look().await), ["max_connections: 80->50"]);
     standby.set_parameters(json!({"max_connections": 80})).await;
     until_pending(&standby, &[]).await;
+}
+
+#[tokio::test]
+async fn an_invalid_value_of_an_extension_needs_no_restart() {
+    let preload = document(json!({"shared_preload_libraries": "pg_stat_statements"}));
+    let mut node = Node::primary_with("a", |config, _| config.parameters.extend(preload)).await;
+    node.set_parameters(json!({"pg_stat_statements.max": 200})).await;
+    until_pending(&node, &["pg_stat_statements.max: 5000->200"]).await;
+    node.set_parameters(json!({"pg_stat_statements.max": 1})).await;
+    let facts =
+        node.until("it is shown", |facts| facts.pending_configuration.contains_key("pg_stat_statements.max")).await;
+    assert_eq!(changes(&facts), [""; 0]);
 }
