@@ -60,7 +60,11 @@ impl Postgres {
         let mut memory = self.memory();
         let (mut wanted, mut problems) = (Vec::new(), PendingConfiguration::new());
         for file in AccessFile::ALL.into_iter().filter(|file| !parameters.contains_key(file.parameter())) {
-            let Some(entries) = file.entries(config, role) else { continue };
+            let Some(entries) = file.entries(config, role) else {
+                // The operator edits this file from now on.
+                memory.last_good.record.access.remove(&file);
+                continue;
+            };
             let lines: Vec<String> = entries.iter().filter(|entry| is_one_line(entry)).cloned().collect();
             let text = files::listed(&lines);
             let refusal = malformed(file, entries).or_else(|| memory.last_good.refusal_of(file, &text));
@@ -73,7 +77,7 @@ impl Postgres {
                 if kept.is_some() { "keeping the previous rules" } else { "there are no previous rules to keep" };
             problems.insert(file.name().to_owned(), format!("{} is not applied: {refusal}; {outcome}", file.name()));
             // An empty list leaves the file as initdb or the clone made it.
-            wanted.extend(kept.or((!lines.is_empty()).then_some(text)).map(|text| (file, text)));
+            wanted.extend(kept.or((!entries.is_empty()).then_some(text)).map(|text| (file, text)));
         }
         memory.pending.report(Step::Access, problems);
         wanted

@@ -174,7 +174,7 @@ pub(crate) fn write_trust(config: &PostgresConfig, keeps_recovery: bool) -> Resu
 pub(crate) fn restore_hba(config: &PostgresConfig) -> Result<(), PgError> {
     let path = config.config_dir.join("pg_hba.conf");
     match fs::read_to_string(backup_of(config, &path)) {
-        Ok(text) if config.pg_hba.is_none() => write(config, &path, &text),
+        Ok(text) if config.pg_hba.as_ref().is_none_or(Vec::is_empty) => write(config, &path, &text),
         Ok(_) | Err(_) => Ok(()),
     }
 }
@@ -198,7 +198,7 @@ fn append_hba(config: &PostgresConfig) -> Result<(), PgError> {
 /// bootstrap only this host may come in, without password, until the users are made.
 pub(crate) fn prepare_first_start(config: &PostgresConfig) -> Result<(), PgError> {
     let own_file = config.parameters.get("hba_file").is_some_and(|value| !value.is_null());
-    if config.pg_hba.is_none() && !own_file {
+    if config.pg_hba.as_ref().is_none_or(Vec::is_empty) && !own_file {
         append_hba(config)?;
     }
     save_backups(config);

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fs;
 
 use serde_json::{Value, json};
-use tamada_model::{PendingConfiguration, PostgresConfig};
+use tamada_model::{PendingConfiguration, PostgresConfig, Role};
 
 use super::access::AccessFile;
 use super::files;
@@ -93,6 +93,19 @@ impl Postgres {
             memory.last_good.record = record.unwrap_or_else(|access| Record { access, ..Record::default() });
         }
         Ok(())
+    }
+
+    /// Before the agent first replaces an access file that the server has run with, that file is the last good one.
+    pub(crate) async fn remember_unmanaged_access(&self, config: &PostgresConfig, role: Role) {
+        for file in AccessFile::ALL.into_iter().filter(|file| file.entries(config, role).is_some()) {
+            if self.memory().last_good.access(file).is_some() {
+                continue;
+            }
+            if let Ok(Some(text)) = self.files_soon(move |config| Ok(fs::read_to_string(file.path(config)).ok())).await
+            {
+                self.memory().last_good.record.access.entry(file).or_insert(text);
+            }
+        }
     }
 
     /// Changes the record. A record that cannot be saved still serves this agent.

@@ -105,6 +105,10 @@ impl Postgres {
         role: Role,
     ) -> Result<bool, PgError> {
         let wanted = self.wanted_parameters(config, role).await?;
+        // A custom bootstrap runs with makeshift rules that must never come back.
+        if self.memory().custom_bootstrap.is_none() {
+            self.remember_unmanaged_access(config, role).await;
+        }
         let access = self.wanted_access(config, &wanted, role);
         // The server may have been stopped meanwhile, and a job may be replacing the data directory.
         self.postmaster().ok_or_else(not_running)?;

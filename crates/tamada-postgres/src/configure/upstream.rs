@@ -122,7 +122,7 @@ impl Postgres {
         let in_force = match self.ask_in_force().await {
             Ok(in_force) => in_force,
             // The server runs and refuses the agent, which must not keep it from following a new leader.
-            Err(PgError::Refused { .. }) => return self.recovery_as_written(),
+            Err(PgError::Refused { .. } | PgError::ConnectionFailed { .. }) => return self.recovery_as_written(),
             Err(error) => {
                 tracing::debug!("The recovery parameters in force could not be read: {}", error.in_words());
                 return None;

@@ -141,6 +141,10 @@ impl Postgres {
             true => self.memory().recovery.clone(),
             false => self.recovery_to_write().await.unwrap_or_default(),
         };
+        let has_started_before = !self.memory().last_good.record.parameters.is_empty();
+        if has_started_before && custom.is_none() {
+            self.remember_unmanaged_access(config, role).await;
+        }
         let access = self.wanted_access(config, &wanted, role);
         let mut texts: BTreeMap<_, _> = access.iter().map(|(file, text)| (file.name(), text.clone())).collect();
         texts.insert(CONF, files::render(config, &wanted, &recovery));

@@ -101,6 +101,17 @@ async fn a_bad_pg_hba_leaves_the_previous_rules_in_place() {
 }
 
 #[tokio::test]
+async fn a_first_pg_hba_with_a_typo_does_not_cost_the_operators_file() {
+    let mut node = Node::primary("a").await;
+    let operators = node.read("pg_hba.conf");
+    node.run(Job::Stop(fast_stop())).await;
+    node.set_hba(&["hots all all ::1/128 trust"]).await;
+    assert_eq!(node.run(Job::StartPrimary { timeout: LIMIT }).await, JobEnd::Done);
+    assert_eq!(node.read("pg_hba.conf"), operators);
+    assert_eq!(pending(&node).await, ["pg_hba.conf"]);
+}
+
+#[tokio::test]
 async fn an_invalid_apply_delay_keeps_the_previous_one() {
     let primary = Node::primary("a").await;
     let delay = |text: &str| document(json!({"recovery_min_apply_delay": text}));

@@ -202,6 +202,8 @@ fn what_waits_and_what_fails_is_shown() {
     assert_eq!(fields(&report, &names), json!([true, true, true, restart, true, "failed"]));
     let reason = json!({"max_connections": {"old_value": "100", "new_value": "200"}});
     assert_eq!(fields(&report, &["pending_restart_reason"]), json!([reason]));
+    change_facts(&mut report, |facts| facts.pending_configuration = [("ssl".to_owned(), "why".to_owned())].into());
+    assert_eq!(fields(&report, &["pending_configuration"]), json!([{"ssl": "why"}]));
 }
 
 #[test]
