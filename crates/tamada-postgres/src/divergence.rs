@@ -498,7 +498,7 @@ const LATE: &str = "no answer in time";
 async fn answered<T>(asked: impl Future<Output = Result<T, PgError>>) -> Result<Option<T>, String> {
     match asked.await {
         Ok(answer) => Ok(Some(answer)),
-        Err(error @ PgError::Refused { .. }) => {
+        Err(error @ (PgError::Refused { .. } | PgError::ConnectionFailed { .. })) => {
             tracing::debug!("The end of our WAL could not be compared with the leader's: {}", error.in_words());
             Ok(None)
         }

@@ -21,6 +21,7 @@ use bytes::BytesMut;
 use postgres_protocol::message::backend::{ErrorFields, Message};
 use postgres_protocol::message::frontend;
 use tamada_model::{PgVersion, Secret};
+use tamada_net::tls::PeerAlert;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 pub(crate) use rows::{Row, Rows};
@@ -145,6 +146,9 @@ impl Client {
             match self.stream.read_buf(&mut self.buffer).await {
                 Ok(0) => return Err(unreachable(&self.at, "the connection was closed")),
                 Ok(_) => {}
+                Err(error) if error.get_ref().is_some_and(|inner| inner.is::<PeerAlert>()) => {
+                    return Err(PgError::ConnectionFailed { at: self.at.clone(), why: error.to_string() });
+                }
                 Err(error) => return Err(unreachable(&self.at, error)),
             }
         }

@@ -32,7 +32,10 @@ pub(super) async fn connect(target: &Target) -> Result<Client, PgError> {
         SslMode::Prefer => match Stream::negotiate(target, security).await? {
             Negotiated::Declined(tcp) => start(Stream::Tcp(tcp), target, security).await,
             Negotiated::Tls(tcp) => match encrypt(tcp).await {
-                Err(first) if allows_fallback(&first) => plain().await.map_err(|second| both(target, first, second)),
+                // The handshake may also fail because a proxy or the server closes the connection.
+                Err(first) if allows_fallback(&first) || matches!(first, PgError::Unreachable { .. }) => {
+                    plain().await.map_err(|second| both(target, first, second))
+                }
                 other => other,
             },
         },
@@ -74,10 +77,7 @@ async fn start(stream: Stream, target: &Target, security: Security) -> Result<Cl
     // In TLS 1.3 the server's rejection of a client certificate arrives only now. If it has closed the connection
     // already, the write fails without a reason, and the read gives the alert.
     let _ = client.send(&packet).await;
-    match authenticate(&mut client, target, security.channel_binding).await {
-        Err(PgError::Unreachable { why, .. }) if client.stream.tls().is_some() => return Err(target.failed(why)),
-        other => other?,
-    }
+    authenticate(&mut client, target, security.channel_binding).await?;
     await_ready(&mut client).await?;
     Ok(client)
 }

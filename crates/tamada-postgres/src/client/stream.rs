@@ -9,7 +9,7 @@ use std::task::{Context, Poll};
 use bytes::BytesMut;
 use postgres_protocol::message::frontend;
 use tamada_model::libpq::Security;
-use tamada_net::tls::TlsStream;
+use tamada_net::tls::{HandshakeError, TlsStream};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 
@@ -87,7 +87,11 @@ impl Stream {
         let client = client.map_err(|error| target.failed(error))?;
         let hint = if security.direct_tls { " (sslnegotiation \"direct\" needs PostgreSQL 17 or later)" } else { "" };
         let stream = client.connect(&target.host.to_string(), stream).await;
-        let stream = stream.map_err(|error| target.failed(format!("{error}{hint}")))?;
+        let stream = stream.map_err(|error| {
+            let why = format!("{error}{hint}");
+            // A connection that broke says nothing about the configuration.
+            if matches!(error, HandshakeError::Io(_)) { unreachable(&target.at(), why) } else { target.failed(why) }
+        })?;
         if security.direct_tls && stream.alpn() != Some(tls::ALPN.as_bytes()) {
             return Err(target.failed(format!("the server did not negotiate PostgreSQL's protocol by ALPN{hint}")));
         }

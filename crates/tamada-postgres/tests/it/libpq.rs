@@ -247,3 +247,30 @@ async fn a_standby_streams_with_an_encrypted_key_and_channel_binding() {
     let conninfo = &standby.receiver.as_ref().unwrap().conninfo;
     assert!(conninfo.contains("channel_binding=require") && conninfo.contains("sslcrl="), "{conninfo}");
 }
+
+/// Many clusters allow only replication connections from other members. The login then fails with and without TLS.
+#[tokio::test]
+async fn timelines_are_compared_although_the_leader_rejects_the_rewind_user() {
+    if cannot_encrypt() {
+        return;
+    }
+    let (a, mut b) = crate::rewind::diverged().await;
+    let pki = files();
+    for (name, file) in [("ssl_cert_file", "server.crt"), ("ssl_key_file", "server.key")] {
+        b.config.parameters.insert(name.into(), pki.path(file).display().to_string().into());
+    }
+    b.config.parameters.insert("ssl".into(), "on".into());
+    b.config.pg_hba = Some(vec![HBA[0].to_owned(), "host replication all all scram-sha-256".to_owned()]);
+    b.postgres.reconfigure(b.config.clone(), true).await;
+    let begin = std::time::Instant::now();
+    while b.sql("SHOW ssl").await.as_deref() != Some("on") {
+        assert!(begin.elapsed() < LIMIT, "the leader does not reload");
+    }
+    a.run(Job::Stop(node::fast_stop())).await;
+    let config = PostgresConfig { rewind: Some(node::credentials("rejected")), ..a.config.clone() };
+    a.postgres.reconfigure(config, false).await;
+    let comparison = crate::rewind::compared(&a, &b).await;
+    let error = comparison.leader_unready.unwrap();
+    assert!(error.contains("with TLS") && error.contains("without TLS"), "{error}");
+    assert_eq!(comparison.leader_timeline, Timeline::FIRST.next());
+}
