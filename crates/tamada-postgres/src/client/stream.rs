@@ -4,7 +4,7 @@ use std::fmt;
 use std::io;
 use std::path::PathBuf;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 
 use bytes::BytesMut;
 use postgres_protocol::message::frontend;
@@ -137,6 +137,15 @@ async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
     match TcpStream::connect(("127.0.0.1", port)).await {
         Ok(stream) => Ok(stream),
         Err(first) => TcpStream::connect(("::1", port)).await.map_err(|_| first),
+    }
+}
+
+impl Drop for Stream {
+    /// Sends `close_notify` if that needs no waiting. Without it the server logs "Connection reset by peer".
+    fn drop(&mut self) {
+        if let Stream::Tls(stream) = self {
+            let _ = Pin::new(stream).poll_shutdown(&mut Context::from_waker(Waker::noop()));
+        }
     }
 }
 

@@ -246,6 +246,8 @@ async fn a_standby_streams_with_an_encrypted_key_and_channel_binding() {
     assert_eq!(standby.timeline, Some(Timeline::FIRST), "the agent's own replication connection works");
     let conninfo = &standby.receiver.as_ref().unwrap().conninfo;
     assert!(conninfo.contains("channel_binding=require") && conninfo.contains("sslcrl="), "{conninfo}");
+    b.run(Job::Stop(node::fast_stop())).await;
+    assert!(!b.log().contains("could not receive data from client"), "TLS is closed cleanly: {}", b.log());
 }
 
 /// Many clusters allow only replication connections from other members. The login then fails with and without TLS.
