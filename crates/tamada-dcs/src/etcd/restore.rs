@@ -7,6 +7,7 @@
 //! * Any other member uses etcd again as soon as the key names the leader that it knew.
 //! * Failing that, it waits until every old lease has expired. It never takes a restored key with its own name for the
 //!   lock, because it would be promoted without a leader race.
+//! * A member that waits keeps its member key alive, so that the leader race after the wait includes it.
 
 use tamada_etcd::messages::KeyValue;
 use tamada_model::Mono;
@@ -15,12 +16,13 @@ use tracing::warn;
 
 use super::client::{Trouble, locked};
 use super::guard::Reset;
-use super::lease::Assurance;
+use super::lease::{Assurance, LeaseId};
 use super::ops::{delete, is_at, put_under, range, txn};
 use super::store::Etcd;
 use super::writes::{before_the_write, written};
 use crate::Written;
 use crate::clock::{Deadline, mono};
+use crate::tree::Keyed;
 
 /// What this member knew about the leader lock before a reset.
 #[derive(Default)]
@@ -98,6 +100,7 @@ impl Etcd {
         }
         let left = mono().until(reset.old_leases_end);
         if !left.is_zero() {
+            self.keep_member_key(found.as_ref(), deadline).await;
             return Err(Trouble::NotSent(format!(
                 "etcd was restored or replaced; waiting up to {:.0} s for the leader to write its lock again, or for its \
                  lease to expire",
@@ -107,5 +110,17 @@ impl Etcd {
         let Some(restored) = found.filter(|kv| names_me && kv.mod_revision <= reset.revision) else { return Ok(true) };
         let request = txn([is_at(restored.key.clone(), restored.mod_revision)], [delete(restored.key)], []);
         Ok(self.client.call(request, deadline).await?.answer.succeeded)
+    }
+
+    /// The agent does not write its member key while reads fail. A candidate waits only briefly for a member without a
+    /// key, and could be promoted although that member has more WAL.
+    async fn keep_member_key(&self, leader_key: Option<&KeyValue>, deadline: Deadline) {
+        let Some(record) = locked(&self.member_record).clone() else { return };
+        // A restored leader key has to expire, so its lease is not renewed.
+        if let Some(key) = leader_key {
+            self.lease.lost(LeaseId(key.lease));
+        }
+        // A failed write is repeated with the next read.
+        let _ = self.touch(record, deadline).await;
     }
 }

@@ -21,6 +21,8 @@ pub struct Etcd {
     pub(super) ours: Ours,
     pub(super) lease: Lease,
     pub(super) lock_memory: Mutex<LockMemory>,
+    /// The value that the agent last gave for its member key, whether or not etcd has it.
+    pub(super) member_record: Mutex<Option<String>>,
 }
 
 impl Etcd {
@@ -33,7 +35,13 @@ impl Etcd {
         let times = scope.times;
         let ours = Ours::new(scope);
         let client = Client::new(config.clone(), times, ours.keys.key(LEADER));
-        Ok(TreeStore::new(Self { client, ours, lease: Lease::default(), lock_memory: Mutex::default() }))
+        Ok(TreeStore::new(Self {
+            client,
+            ours,
+            lease: Lease::default(),
+            lock_memory: Mutex::default(),
+            member_record: Mutex::default(),
+        }))
     }
 }
 

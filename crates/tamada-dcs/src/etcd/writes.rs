@@ -7,7 +7,7 @@ use tamada_model::{Cluster, Stamp};
 use tamada_wire::keys::{Entry, parse_cluster};
 use tracing::error;
 
-use super::client::{Heard, Trouble};
+use super::client::{Heard, Trouble, locked};
 use super::lease::{Assurance, LeaseId};
 use super::ops::{Taken, delete, has_value, is_absent, is_at, look, put, revision, stamp, taken, txn};
 use super::sort::{is_lease_lost, words};
@@ -35,6 +35,7 @@ impl Keyed for Etcd {
 
     /// Our own key, under our lease; skipped when the store has exactly this.
     async fn touch(&self, value: String, deadline: Deadline) -> Written {
+        *locked(&self.member_record) = Some(value.clone());
         let assurance = Assurance::Within(self.client.times().member_renewed_within());
         let lease = match self.lease.ensure(&self.client, assurance, deadline).await {
             Ok(lease) => lease,
@@ -64,6 +65,7 @@ impl Keyed for Etcd {
     }
 
     async fn delete_member(&self, deadline: Deadline) -> Written {
+        *locked(&self.member_record) = None;
         self.ours.publish(None);
         self.delete_key(self.ours.member_key(), deadline).await
     }

@@ -123,3 +123,18 @@ async fn without_the_leader_a_restored_lock_is_dropped_after_a_ttl() {
     assert!(mono().since(restored) >= ttl);
     done(b.acquire_leader(SOON).await);
 }
+
+#[tokio::test]
+async fn a_member_that_waits_for_the_leader_keeps_its_member_key() {
+    let mut server = Server::alone(newest()).await;
+    let b = open(&server.config(), "waiting", "b", LONG);
+    write_often(&b).await;
+    // Another ttl makes the next write take a new lease, as it does when the old one is found missing.
+    b.set_times(times(LONG / 2));
+
+    server.restore().await;
+    assert_locked_out(&b).await;
+    let observer = open(&server.config(), "waiting", "c", LONG);
+    let cluster = observer.read(Freshness::Linearizable, SOON).await.expect("a new client has nothing to wait for");
+    assert_eq!(cluster.members.len(), 1);
+}
