@@ -15,7 +15,7 @@ use crate::configuration::Configuration;
 use crate::life::Refusal;
 use crate::signals::{Signals, Told};
 use crate::store::{self, Opened};
-use crate::{clock, log, orphan};
+use crate::{clock, log, orphan, unsupervised};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -49,7 +49,7 @@ impl<'a> DcsWait<'a> {
                     }
                 }
             };
-            if signal != Some(Told::Stop) && self.time_left().is_zero() && !self.checked().settings.pause {
+            if signal != Some(Told::Stop) && self.time_left().is_zero() && self.may_stop_primary() {
                 orphan::stop(self.postgres, self.lease.fence_at()).await;
             }
             if signal.is_none() {
@@ -73,6 +73,11 @@ impl<'a> DcsWait<'a> {
         self.configuration.checked()
     }
 
+    /// A Patroni that manages the data directory renews the leader lock itself, whatever this agent can reach.
+    fn may_stop_primary(&self) -> bool {
+        !self.checked().settings.pause && unsupervised::patroni_of(&self.checked().postgres.data_dir).is_none()
+    }
+
     /// Until a running primary has to be stopped.
     fn time_left(&self) -> Duration {
         clock::now().mono.until(self.lease.give_up_at())
@@ -94,7 +99,7 @@ impl<'a> DcsWait<'a> {
     /// lease allows, and then stops the primary first: the other members may be accepted, and one of them promoted.
     async fn read_failed(&mut self, error: StoreError) -> Result<(), Refusal> {
         match error {
-            StoreError::Refused(why) if self.checked().settings.pause || !orphan::runs(self.postgres).await => {
+            StoreError::Refused(why) if !self.may_stop_primary() || !orphan::runs(self.postgres).await => {
                 return Err(Refusal(why));
             }
             StoreError::Refused(why) if self.time_left().is_zero() => return Err(self.fail(why).await),
@@ -114,7 +119,7 @@ impl<'a> DcsWait<'a> {
 
     /// For an agent that will never be able to use the DCS: stops a running primary before the agent exits.
     async fn fail(&self, why: String) -> Refusal {
-        while !self.checked().settings.pause && orphan::runs(self.postgres).await {
+        while self.may_stop_primary() && orphan::runs(self.postgres).await {
             tracing::error!("{why}");
             orphan::stop(self.postgres, self.lease.fence_at()).await;
             tokio::time::sleep(RETRY_INTERVAL).await;

@@ -12,7 +12,7 @@ use tamada_model::document::boolean;
 use tamada_postgres::RunningPrimary;
 
 use crate::{claim, configuration, guard, real_path};
-pub use data_dirs::of_this_agent as configured_data_dirs;
+pub use data_dirs::{of_this_agent as configured_data_dirs, patroni_of};
 
 /// A few small files are read; a file system that takes longer hangs.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -101,7 +101,7 @@ async fn secure(data_dir: &Path, known: Option<Exemption>, exit: Exit) {
 }
 
 fn exemption(primary: &RunningPrimary, data_dir: &Path, known: Option<Exemption>, exit: Exit) -> Option<Exemption> {
-    if let Some(pid) = data_dirs::patroni_of(data_dir) {
+    if let Some(pid) = patroni_of(data_dir) {
         return Some(Exemption::Patroni(pid));
     }
     if guard::is_armed_for(data_dir, primary.pid()) {

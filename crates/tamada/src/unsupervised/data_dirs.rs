@@ -1,8 +1,9 @@
 //! Finding data directories without a valid configuration: in the text of a broken file, and in the process table.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io::Read;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use crate::guard::command_lines;
@@ -28,17 +29,28 @@ pub fn of_postmasters() -> Vec<PathBuf> {
     postmasters.filter_map(|(process, _)| working_directory(process.pid)).collect()
 }
 
-/// The pid of a Patroni that manages this directory, or may do so because its files name no directory.
+/// The pid of a Patroni that manages this directory, or may do so because its configuration names no directory.
 pub fn patroni_of(data_dir: &Path) -> Option<i32> {
     command_lines().find_map(|(process, arguments)| {
         let name = |argument: &OsString| Some(Path::new(argument).file_name()?.to_str()?.to_owned());
         name(arguments.first()?).filter(|program| program.contains("python"))?;
         let script = arguments.iter().position(|a| matches!(name(a).as_deref(), Some("patroni" | "patroni.py")))?;
         let directory = working_directory(process.pid)?;
-        let named: Vec<_> = arguments[script + 1..].iter().flat_map(|file| in_files(&directory.join(file))).collect();
-        let manages = named.is_empty() || named.iter().any(|path| resolve(&directory.join(path)) == data_dir);
+        let named: Vec<PathBuf> = match data_dir_variable(process.pid) {
+            Some(path) => vec![path],
+            None => arguments[script + 1..].iter().flat_map(|file| in_files(&directory.join(file))).collect(),
+        };
+        let manages = named.is_empty() || named.iter().any(|path| resolve(&directory.join(path)) == resolve(data_dir));
         manages.then_some(process.pid)
     })
+}
+
+/// `PATRONI_POSTGRESQL_DATA_DIR` of another process, which overrides its files.
+fn data_dir_variable(pid: i32) -> Option<PathBuf> {
+    let environment = fs::read(format!("/proc/{pid}/environ")).ok()?;
+    let mut variables = environment.split(|byte| *byte == 0);
+    let value = variables.find_map(|variable| variable.strip_prefix(b"PATRONI_POSTGRESQL_DATA_DIR="))?;
+    (!value.is_empty()).then(|| PathBuf::from(OsStr::from_bytes(value)))
 }
 
 fn working_directory(pid: i32) -> Option<PathBuf> {

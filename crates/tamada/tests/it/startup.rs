@@ -3,7 +3,9 @@
 use std::fs;
 use std::net::TcpListener;
 use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::process::CommandExt;
 use std::path::Path;
+use std::process::Stdio;
 
 use rustix::process::Signal;
 use tamada_testing::free_port;
@@ -89,6 +91,28 @@ fn a_failed_start_leaves_a_guarded_or_paused_or_unidentified_primary_running_and
     let log = fail_to_start(&mut cluster, WRONG_BIN_DIR.0, WRONG_BIN_DIR.1);
     assert!(log.contains("because no agent started it"), "{log}");
     assert_eq!(cluster.sql(0, "select pg_is_in_recovery()").as_deref(), Ok("f"));
+}
+
+#[test]
+fn a_failed_start_leaves_the_primary_of_a_running_patroni_alone() {
+    let mut cluster = Town::new(Kind::Etcd, 1);
+    cluster.write_configuration(0, GUARD_OFF);
+    let postmaster = start_primary(&mut cluster);
+    cluster.kill_agent(0);
+    // A process with Patroni's command line and environment, which exits when its input is closed.
+    let mut command = cluster.command(Path::new("/bin/sh"));
+    command.arg0("python3").args(["-c", "read line", "patroni"]).stdin(Stdio::piped());
+    let mut patroni = command.env("PATRONI_POSTGRESQL_DATA_DIR", cluster.data_dir(0)).spawn().unwrap();
+
+    let section = cluster.store.section(&cluster.base, Some(0));
+    let missing_ca = format!("etcd3: {{hosts: '127.0.0.1:{}', protocol: https, cacert: /missing}}", free_port());
+    for (from, to) in [WRONG_BIN_DIR, INVALID_YAML, (&section, &missing_ca)] {
+        let log = fail_to_start(&mut cluster, from, to);
+        assert!(log.contains(&format!("Patroni (pid {}) manages it", patroni.id())), "{to}: {log}");
+        assert_eq!(cluster.postmaster(0), Some(postmaster), "{to}");
+    }
+    drop(patroni.stdin.take());
+    patroni.wait().unwrap();
 }
 
 fn start_without_dcs(cluster: &mut Town) {
