@@ -94,6 +94,7 @@ impl Postgres {
             markers.end_leftover_work(Underway::Copy);
             preserve::restore(&markers)?;
             let mut layout = Layout::survey(config, &markers)?;
+            layout.exclude_shared(major);
             match filler {
                 Filler::Tool => layout.check_destinations(&destinations, major)?,
                 Filler::ScriptKeepingData if data_dir::is_complete(&config.data_dir, &markers) => {

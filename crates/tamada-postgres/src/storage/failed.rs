@@ -19,6 +19,7 @@ impl Layout {
     /// Moves the cluster's files to the `.failed` directories as far as possible, and links those to each other.
     pub fn keep_for_diagnosis(&mut self, major: PgMajor) -> Result<(), PgError> {
         self.follow_links();
+        self.exclude_shared(major);
         let Some(kept) = keep(&self.data_dir, &self.internal_files()?) else { return Ok(()) };
         let links = tree::entries(&kept.join("pg_tblspc"))?.into_iter().chain([kept.join("pg_wal")]);
         for link in links {

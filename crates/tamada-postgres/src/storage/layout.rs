@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tamada_model::{PgMajor, PostgresConfig};
 
 use super::staging::STAGING;
-use super::{failed, fingerprint, ownership, tree};
+use super::{failed, fingerprint, other_servers, ownership, tree};
 use crate::PgError;
 use crate::inspect::data_dir;
 use crate::markers::{Places, Underway};
@@ -78,6 +78,29 @@ impl Layout {
         self.tablespaces.extend(links.iter().map(|(_, location)| tree::resolved(location)));
     }
 
+    /// Gives up the directories in which another running server keeps files with the same names as this member's.
+    pub fn exclude_shared(&mut self, major: PgMajor) {
+        if self.wal_dirs.is_empty() && self.tablespaces.is_empty() {
+            return;
+        }
+        for server in other_servers::running(&self.data_dir) {
+            let mut is_shared = self.wal_dirs.remove(&server.wal_dir);
+            if self.linked_wal_dir().as_ref() == Some(&server.wal_dir) {
+                self.wal_link = None;
+            }
+            for location in server.tablespaces.iter().filter(|_| server.major == Some(major)) {
+                is_shared |= self.tablespaces.remove(location);
+            }
+            if is_shared {
+                tracing::warn!(
+                    "{} links to the WAL or a tablespace of the server running in {}; that server's files are kept",
+                    self.data_dir.display(),
+                    server.data_dir.display()
+                );
+            }
+        }
+    }
+
     /// The target of the link `pg_wal`, as an absolute path.
     pub(super) fn linked_wal_dir(&self) -> Option<PathBuf> {
         self.wal_link.as_ref().map(|link| tree::resolved(&tree::resolved(&self.data_dir).join(link)))
@@ -124,6 +147,7 @@ impl Layout {
     /// Removes the cluster's files, and leaves the directories that held them.
     pub fn clear(&mut self, major: PgMajor, markers: &Places) -> Result<(), PgError> {
         self.follow_links();
+        self.exclude_shared(major);
         self.fingerprint = None;
         self.save(markers);
         // First, so that a half removed directory does not look like a database.

@@ -7,6 +7,7 @@
 mod failed;
 mod fingerprint;
 mod layout;
+mod other_servers;
 mod ownership;
 pub(crate) mod preserve;
 pub(crate) mod staging;

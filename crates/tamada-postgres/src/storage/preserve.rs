@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::Access;
 use tamada_model::PgMajor;
 
-use super::{ownership, tree};
+use super::{other_servers, ownership, tree};
 use crate::PgError;
 use crate::markers::{Places, Underway};
 
@@ -31,6 +31,7 @@ pub(crate) fn before_rewind(data_dir: &Path, major: PgMajor, markers: &Places) -
     let locations = ownership::tablespace_links(data_dir).into_iter().map(|(_, location)| location);
     let mut in_use: BTreeSet<PathBuf> =
         locations.chain([data_dir.join("pg_wal")]).map(|directory| tree::resolved(&directory)).collect();
+    check_not_shared(data_dir, &in_use)?;
     for directory in &in_use {
         let is_foreign = |name: &str| !ownership::is_wal(name) && !ownership::is_tablespace_data(name, major);
         entries.extend(tree::entries_named(directory, is_foreign)?);
@@ -57,6 +58,19 @@ pub(crate) fn before_rewind(data_dir: &Path, major: PgMajor, markers: &Places) -
         if content.exists() && !content.is_symlink() && tree::size(&content) <= SMALL {
             // If pg_rewind needs an entry that cannot be read, it says so itself.
             let _ = tree::copy(&content, entry);
+        }
+    }
+    Ok(())
+}
+
+/// pg_rewind would change or delete the files of a server that shares a directory, and moving them would break it too.
+fn check_not_shared(data_dir: &Path, directories: &BTreeSet<PathBuf>) -> Result<(), PgError> {
+    for server in other_servers::running(data_dir) {
+        if let Some(shared) = server.tablespaces.iter().chain([&server.wal_dir]).find(|d| directories.contains(*d)) {
+            return Err(PgError::Misconfigured(format!(
+                "{shared:?} is also used by the server running in {:?}: stop that server, or reinitialize this member",
+                server.data_dir
+            )));
         }
     }
     Ok(())

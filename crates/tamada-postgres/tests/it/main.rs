@@ -25,6 +25,7 @@ mod slots;
 mod standby_cluster;
 mod stop;
 mod storage;
+mod storage_of_others;
 mod synchronous;
 mod template;
 mod tls;

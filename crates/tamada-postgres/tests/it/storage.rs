@@ -12,12 +12,12 @@ use crate::clone::await_file;
 use crate::node::{LIMIT, Node, bin_dir, clone_from, document, fast_stop};
 use crate::rewind::rewind_from;
 
-fn write(path: PathBuf, text: &str) {
+pub fn write(path: PathBuf, text: &str) {
     fs::create_dir_all(path.parent().unwrap()).unwrap();
     fs::write(path, text).unwrap();
 }
 
-fn names(directory: &Path) -> Vec<String> {
+pub fn names(directory: &Path) -> Vec<String> {
     let entries = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
     let mut names: Vec<String> = entries.collect();
     names.sort();
@@ -36,7 +36,7 @@ fn reinit_from(primary: &Node) -> Job {
 }
 
 /// Makes a shell script the only replica method. It gets the data directory as `$1`.
-async fn use_script(node: &Node, script: &str, keep_data: bool) {
+pub async fn use_script(node: &Node, script: &str, keep_data: bool) {
     let file = node.dir().join("method.sh");
     fs::write(&file, script).unwrap();
     let command = format!("/bin/sh {} {}", file.display(), node.config.data_dir.display());
@@ -56,7 +56,7 @@ fn basebackup_script(primary: &Node) -> String {
 }
 
 /// Stops a job where it is once `file` exists, as SIGKILL of the agent does.
-async fn interrupt(node: &Node, job: Job, file: &Path) {
+pub async fn interrupt(node: &Node, job: Job, file: &Path) {
     let postgres = node.postgres.clone();
     let running = tokio::spawn(async move { postgres.run(job, JobHand::new(State::Stopped)).await });
     await_file(file).await;
@@ -70,7 +70,7 @@ async fn start_standby(node: &Node, primary: &Node) {
     node.until("it streams", Node::streams).await;
 }
 
-async fn primary_with_tablespace() -> Node {
+pub async fn primary_with_tablespace() -> Node {
     let primary = Node::primary("a").await;
     let location = primary.dir().join("ts");
     fs::create_dir(&location).unwrap();
