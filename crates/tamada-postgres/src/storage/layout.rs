@@ -126,7 +126,7 @@ impl Layout {
     pub fn obstacles(&self, config: &PostgresConfig) -> Vec<PathBuf> {
         let names = self.host_entries.iter().filter(|name| *name != tree::LOST_AND_FOUND);
         let entries = names.map(|name| self.data_dir.join(name));
-        entries.filter(|entry| !tree::is_mount_point(entry) && !config.pgpass.starts_with(entry)).collect()
+        entries.filter(|entry| !tree::contains_mount_point(entry) && !config.pgpass.starts_with(entry)).collect()
     }
 
     /// The member's files in a WAL directory or tablespace location.
@@ -141,7 +141,12 @@ impl Layout {
 
     /// Everything in the data directory that does not belong to the host.
     pub(super) fn internal_files(&self) -> Result<Vec<PathBuf>, PgError> {
-        tree::entries_named(&self.data_dir, |name| name != tree::LOST_AND_FOUND && !self.host_entries.contains(name))
+        // A volume may have been mounted since the layout was recorded.
+        let is_volume =
+            |name: &str| !ownership::is_managed(name) && tree::contains_mount_point(&self.data_dir.join(name));
+        tree::entries_named(&self.data_dir, |name| {
+            name != tree::LOST_AND_FOUND && !self.host_entries.contains(name) && !is_volume(name)
+        })
     }
 
     /// Removes the cluster's files, and leaves the directories that held them.

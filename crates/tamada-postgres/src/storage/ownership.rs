@@ -64,8 +64,8 @@ pub(super) fn host_entries(config: &PostgresConfig) -> Result<BTreeSet<String>, 
         let name = tree::name(entry);
         let is_configured =
             configured.iter().any(|path| path.starts_with(entry) || path.starts_with(root.join(&*name)));
-        let is_layout = name == tree::LOST_AND_FOUND || entry.is_symlink() || tree::is_mount_point(entry);
-        !is_managed(&name) && (name.starts_with('.') || is_layout || is_configured)
+        let is_layout = || name == tree::LOST_AND_FOUND || entry.is_symlink() || tree::contains_mount_point(entry);
+        !is_managed(&name) && (name.starts_with('.') || is_configured || is_layout())
     };
     let entries = tree::entries(&config.data_dir)?.into_iter().filter(belongs_to_host);
     Ok(entries.map(|entry| tree::name(&entry).into_owned()).collect())

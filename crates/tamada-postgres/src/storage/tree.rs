@@ -59,6 +59,12 @@ pub(super) fn is_mount_point(path: &Path) -> bool {
         || (is_directory(path) && path.parent().and_then(device).is_some_and(|parent| Some(parent) != device(path)))
 }
 
+/// Whether the entry is a mount point, or a directory with one below it.
+pub(super) fn contains_mount_point(path: &Path) -> bool {
+    is_mount_point(path)
+        || (is_directory(path) && entries(path).unwrap_or_default().iter().any(|entry| contains_mount_point(entry)))
+}
+
 /// Removes a file, link or directory. A mount point is emptied instead, and keeps its `lost+found`.
 pub(super) fn remove(path: &Path) -> Result<(), PgError> {
     let removed = if is_directory(path) {
