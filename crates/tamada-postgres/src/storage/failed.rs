@@ -20,7 +20,10 @@ impl Layout {
     pub fn keep_for_diagnosis(&mut self, major: PgMajor) -> Result<(), PgError> {
         self.follow_links();
         self.exclude_shared(major);
-        let Some(kept) = keep(&self.data_dir, &self.internal_files()?) else { return Ok(()) };
+        let mut files = self.internal_files()?;
+        // pg_control moves first, so that a half moved directory does not look like a database.
+        files.sort_by_key(|file| tree::name(file) != "global");
+        let Some(kept) = keep(&self.data_dir, &files) else { return Ok(()) };
         let links = tree::entries(&kept.join("pg_tblspc"))?.into_iter().chain([kept.join("pg_wal")]);
         for link in links {
             let Some(directory) = ownership::link_target(&link).map(|target| tree::resolved(&target)) else { continue };
