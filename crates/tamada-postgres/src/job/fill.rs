@@ -92,7 +92,7 @@ impl Postgres {
         let (markers, major) = (self.0.notes.clone(), self.0.program_version.major());
         let layout = self.files(move |config| {
             markers.end_leftover_work(Underway::Copy);
-            preserve::restore(&markers)?;
+            preserve::restore_interrupted(&markers)?;
             let mut layout = Layout::survey(config, &markers)?;
             layout.exclude_shared(major);
             match filler {

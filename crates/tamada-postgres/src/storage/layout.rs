@@ -204,10 +204,14 @@ impl Layout {
         if self.tablespace_links.is_empty() && markers.find(Underway::Copy).is_none() {
             markers.erase(Underway::Layout);
         } else {
-            self.rolled_back = true;
-            self.save(markers);
+            self.save_as_rolled_back(markers);
         }
         Ok(())
+    }
+
+    pub(super) fn save_as_rolled_back(&mut self, markers: &Places) {
+        self.rolled_back = true;
+        self.save(markers);
     }
 
     /// Gives a complete copy the host's layout and the permissions that PostgreSQL requires.

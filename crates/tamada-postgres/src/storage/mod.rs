@@ -25,8 +25,14 @@ pub(crate) fn recover(config: &PostgresConfig, markers: &Places) -> Result<(), P
     // pg_basebackup's second process, for one, goes on streaming when the first is killed with its agent.
     markers.end_leftover_work(Underway::Copy);
     markers.end_leftover_work(Underway::Rewind);
-    preserve::restore(markers)?;
     let data_dir = &config.data_dir;
+    // An operator has emptied the directory after an interrupted rewind. The files that return must not count as data.
+    let is_emptied = markers.find(Underway::Copy).is_none() && data_dir::is_empty(data_dir).is_ok_and(|empty| empty);
+    if is_emptied && markers.find(Underway::Preserved).is_some() {
+        Layout::survey(config, markers)?.save_as_rolled_back(markers);
+        markers.write(Underway::Copy).map_err(PgError::file("writing the marker next to", data_dir))?;
+    }
+    preserve::restore_interrupted(markers)?;
     if Layout::load(config, markers).is_some_and(|layout| layout.is_unchanged()) {
         markers::unmark_inside(data_dir).map_err(PgError::file("removing the marker in", data_dir))?;
     }

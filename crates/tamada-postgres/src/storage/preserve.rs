@@ -25,7 +25,7 @@ type Moves = Vec<(PathBuf, PathBuf)>;
 /// Sets aside everything in the data, WAL and tablespace directories that is not the cluster's. Small entries of the data
 /// directory are replaced with a copy meanwhile.
 pub(crate) fn before_rewind(data_dir: &Path, major: PgMajor, markers: &Places) -> Result<(), PgError> {
-    restore(markers)?;
+    restore_interrupted(markers)?;
     let mut entries = tree::entries_named(data_dir, |name| !ownership::is_managed(name))?;
     let targets: Vec<(PathBuf, PathBuf)> = entries.iter().map(|entry| (entry.clone(), tree::resolved(entry))).collect();
     let locations = ownership::tablespace_links(data_dir).into_iter().map(|(_, location)| location);
@@ -101,12 +101,35 @@ pub(crate) fn set_aside(data_dir: &Path, mut entries: Vec<PathBuf>, markers: &Pl
     Ok(moves)
 }
 
+fn listed(markers: &Places) -> Option<Moves> {
+    serde_json::from_str(&markers.read(Underway::Preserved)?).ok()
+}
+
+/// Puts back what an interrupted job set aside. An entry that has taken one of the names since may be the operator's, so
+/// it is moved to `<data_dir>.preserved` instead of being removed.
+pub(crate) fn restore_interrupted(markers: &Places) -> Result<(), PgError> {
+    // `tree::copy` keeps both, so the temporary copies that `before_rewind` made compare as equal.
+    let time_and_size = |path: &Path| {
+        (fs::metadata(path).and_then(|metadata| metadata.modified()).ok(), tree::size(&tree::resolved(path)))
+    };
+    for (original, kept) in listed(markers).unwrap_or_default() {
+        if tree::exists(&kept) && tree::exists(&original) && time_and_size(&kept) != time_and_size(&original) {
+            let mut names = (1..u32::MAX).map(|number| tree::sibling(&kept, &format!("replaced.{number}")));
+            let replaced = names.find(|name| !tree::exists(name)).unwrap_or_default();
+            tree::relocate(&original, &replaced)?;
+            tracing::warn!(
+                "restoring {} as it was before the interrupted copy or rewind; the newer version is kept as {}",
+                original.display(),
+                replaced.display()
+            );
+        }
+    }
+    restore(markers)
+}
+
 /// Puts back what was set aside, in place of whatever has the name now.
 pub(crate) fn restore(markers: &Places) -> Result<(), PgError> {
-    let Some(moves) = markers.read(Underway::Preserved).and_then(|list| serde_json::from_str::<Moves>(&list).ok())
-    else {
-        return Ok(());
-    };
+    let Some(moves) = listed(markers) else { return Ok(()) };
     for (original, kept) in moves.iter().filter(|(_, kept)| tree::exists(kept)) {
         tree::remove(original)?;
         // A custom method may have removed the data directory.
