@@ -107,7 +107,12 @@ pub fn bin_dir(directory: &str) -> Result<(), String> {
 
 /// The version that `postgres --version` tells.
 pub fn postgres_version(postgres: &Path) -> Option<PgVersion> {
-    let output = output_in_time(Command::new(postgres).arg("--version"))?;
+    let mut command = Command::new(postgres);
+    // As for a running server: these variables may hold the agent's passwords.
+    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("PATRONI_")) {
+        command.env_remove(name);
+    }
+    let output = output_in_time(command.arg("--version"))?;
     let number = output.split_whitespace().find(|word| word.starts_with(|c: char| c.is_ascii_digit()))?;
     PgVersion::parse(number)
 }
