@@ -162,13 +162,14 @@ pub fn data_dir(directory: &str, installed: impl FnOnce() -> Option<PgVersion>) 
     ))
 }
 
-/// Hidden files and `lost+found` do not count, a control file always does.
+/// Hidden files, `lost+found` and an empty `pg_wal` do not count, a control file always does.
 fn is_empty(directory: &Path) -> bool {
     if directory.join("global").join("pg_control").is_file() {
         return false;
     }
     let Ok(entries) = fs::read_dir(directory) else { return true };
-    let counts = |name: &str| !name.starts_with('.') && name != "lost+found";
+    let is_empty_wal = |name: &str| name == "pg_wal" && is_empty(&directory.join(name));
+    let counts = |name: &str| !name.starts_with('.') && name != "lost+found" && !is_empty_wal(name);
     !entries.filter_map(Result::ok).any(|entry| counts(&entry.file_name().to_string_lossy()))
 }
 

@@ -274,6 +274,9 @@ fn the_data_directory_is_looked_at() {
     std::fs::create_dir(&data).expect("new");
     std::fs::create_dir(data.join("lost+found")).expect("new");
     assert_eq!(problem(), "", "as good as empty");
+    std::fs::create_dir(data.join("pg_wal")).expect("new");
+    assert_eq!(problem(), "", "an empty pg_wal is not data");
+    std::fs::remove_dir(data.join("pg_wal")).expect("empty");
     std::fs::write(data.join("something"), "").expect("writable");
     assert_eq!(problem(), "postgresql.data_dir data didn't pass validation: doesn't look like a valid data directory");
     std::fs::write(data.join("PG_VERSION"), "15\n").expect("writable");
