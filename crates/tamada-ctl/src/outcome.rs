@@ -1,6 +1,6 @@
-//! The results of one action on several members.
+//! What members answered to an action, told one line each (ctl.md 4).
 //!
-//! Each failure is printed when it happens. The command exits 1 if the action failed on any member.
+//! An error response is printed and leaves the exit code 0, as in patronictl. A member that does not respond makes it 1.
 
 use tamada_api::client::{CallError, Heard};
 use tamada_model::MemberName;
@@ -14,7 +14,6 @@ pub struct Outcomes {
     /// As failures call it: `restart`.
     action: &'static str,
     silent: Vec<MemberName>,
-    failed: bool,
 }
 
 /// Why there is no answer to a request that was to change something.
@@ -27,7 +26,7 @@ pub fn unheard(error: CallError) -> String {
 
 impl Outcomes {
     pub fn of(action: &'static str) -> Self {
-        Self { action, silent: Vec::new(), failed: false }
+        Self { action, silent: Vec::new() }
     }
 
     /// The answer, unless there is none.
@@ -52,34 +51,10 @@ impl Outcomes {
         console.say(format_args!("Failed: {action} for member {name}, status code={status}, ({body})"));
     }
 
-    /// Prints the member's error response and counts it as a failure.
-    pub fn fail(&mut self, console: &mut Console, name: &MemberName, response: &Heard) {
-        self.say_failed(console, name, response);
-        self.mark_failed();
-    }
-
-    /// Counts a failure that the caller has printed.
-    pub fn mark_failed(&mut self) {
-        self.failed = true;
-    }
-
-    pub fn any_failed(&self) -> bool {
-        self.failed || !self.silent.is_empty()
-    }
-
-    /// `unknown` has the names on the command line that the action could not be applied to.
-    pub fn end(self, unknown: &[MemberName]) -> Result<(), Failure> {
-        let mut problems = Vec::new();
-        if !self.silent.is_empty() {
-            problems.push(format!("No answer to {} from members {}", self.action, listed(&self.silent)));
+    pub fn end(self) -> Result<(), Failure> {
+        if self.silent.is_empty() {
+            return Ok(());
         }
-        if !unknown.is_empty() {
-            problems.push(format!("Could not {} {}: no such member", self.action, listed(unknown)));
-        }
-        match problems.as_slice() {
-            [] if self.failed => Err(Failure::Reported),
-            [] => Ok(()),
-            _ => Err(Failure::Command(problems.join(". "))),
-        }
+        Err(Failure::Command(format!("No answer to {} from members {}", self.action, listed(&self.silent))))
     }
 }

@@ -14,8 +14,6 @@ use crate::tool::Tool;
 pub struct Chosen {
     pub named: NamedCluster,
     pub members: Vec<MemberName>,
-    /// Names on the command line that have no member key in the DCS.
-    pub unknown: Vec<MemberName>,
 }
 
 /// Reads the cluster of the first argument, shows it, and picks those members of the second that have the role; all
@@ -36,12 +34,7 @@ pub async fn choose(tool: &mut Tool, given: &Given, wanted: Wanted, role_shown: 
             return Err(Failure::Command(format!("No {role_shown} among provided members")));
         }
     }
-    let unknown = names
-        .iter()
-        .map(|name| MemberName::new(name.as_str()))
-        .filter(|name| named.cluster.member(name).is_none())
-        .collect();
-    Ok(Chosen { named, members, unknown })
+    Ok(Chosen { named, members })
 }
 
 /// By `--role`, anybody without it.

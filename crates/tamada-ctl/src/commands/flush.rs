@@ -24,7 +24,7 @@ pub async fn run(tool: &mut Tool, given: &Given) -> Result<(), Failure> {
 }
 
 async fn flush_restarts(tool: &mut Tool, given: &Given) -> Result<(), Failure> {
-    let Chosen { named, members, unknown } = choose_by_role(tool, given).await?;
+    let Chosen { named, members } = choose_by_role(tool, given).await?;
     let question = format!("Are you sure you want to flush members {}?", listed(&members));
     selection::confirm(tool, given, &question, "Aborted flush").await?;
     let mut outcomes = Outcomes::of("flush scheduled restart");
@@ -39,10 +39,10 @@ async fn flush_restarts(tool: &mut Tool, given: &Given) -> Result<(), Failure> {
         let Some(heard) = outcomes.note(&mut tool.console, name, answer) else { continue };
         match heard.status {
             200 => tool.console.say(format_args!("Success: flush scheduled restart for member {name}")),
-            _ => outcomes.fail(&mut tool.console, name, &heard),
+            _ => outcomes.say_failed(&mut tool.console, name, &heard),
         }
     }
-    outcomes.end(&unknown)
+    outcomes.end()
 }
 
 async fn flush_switchover(tool: &mut Tool, given: &Given) -> Result<(), Failure> {
@@ -59,13 +59,10 @@ async fn flush_switchover(tool: &mut Tool, given: &Given) -> Result<(), Failure>
         match tool.call(member, request).await {
             Err(error) => tool.console.warn(format_args!("Member {name} is not accessible: {error}")),
             Ok(heard) => match (heard.status, heard.text()) {
-                (200, body) => {
-                    tool.console.say(format_args!("Success: {body}"));
+                (status @ (200 | 404), body) => {
+                    let outcome = if status == 200 { "Success" } else { "Failed" };
+                    tool.console.say(format_args!("{outcome}: {body}"));
                     return Ok(());
-                }
-                (404, body) => {
-                    tool.console.say(format_args!("Failed: {body}"));
-                    return Err(Failure::Reported);
                 }
                 (status, body) => {
                     tool.console.say(format_args!("Failed: member={name}, status_code={status}, ({body})"));

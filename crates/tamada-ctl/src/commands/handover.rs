@@ -11,17 +11,13 @@ use tamada_api::client::{CallError, Heard};
 use tamada_model::{Cluster, FailoverRequest, MemberName};
 
 use crate::cli::{CANDIDATE, FORCE, GROUP, Given, LEADER, SCHEDULED};
-use crate::clock::{self, Deadline, When};
+use crate::clock::{self, When};
 use crate::commands::reload::loop_wait;
 use crate::failure::Failure;
 use crate::format::Format;
 use crate::members::{self, Columns, NamedCluster};
 use crate::selection;
 use crate::tool::{Request, Tool, must_be_done};
-
-const DEFAULT_TTL: f64 = 30.0;
-const MAX_WAIT_SECONDS: u64 = 600;
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Act {
@@ -207,62 +203,19 @@ async fn confirm(tool: &mut Tool, given: &Given, named: &NamedCluster, wish: &Wi
 
 async fn carry_out(tool: &mut Tool, named: &NamedCluster, wish: &Wish) -> Result<(), Failure> {
     tool.console.flush();
-    let outcome = match request(tool, named, wish).await {
+    match request(tool, named, wish).await {
         Ok(heard) if heard.status == 200 || heard.status == 202 => {
             tool.console.say(format_args!("{} {}", clock::fine_stamp(), heard.text()));
-            // The status is 200 even when a member other than the candidate took over.
-            if heard.text().contains("\" instead of \"") { Err(Failure::Reported) } else { Ok(()) }
         }
         Ok(heard) => {
             say_refused(tool, wish.act, &heard);
-            return Err(Failure::Reported);
+            return Ok(());
         }
-        Err(error) => {
-            fall_back(tool, named, wish, &error).await?;
-            match wish.when {
-                When::Now => wait_for_new_leader(tool, named, wish.act, wish.candidate.as_ref()).await,
-                When::At(_) => Ok(()),
-            }
-        }
-    };
+        Err(error) => fall_back(tool, named, wish, &error).await?,
+    }
     let now = tool.read_again(named).await?;
     members::show(&mut tool.console, &now, Format::Pretty, Columns::AsNeeded);
-    outcome
-}
-
-/// A request written to the DCS gets no response, so the leader key has to show whether it was carried out.
-async fn wait_for_new_leader(
-    tool: &mut Tool,
-    before: &NamedCluster,
-    act: Act,
-    candidate: Option<&MemberName>,
-) -> Result<(), Failure> {
-    tool.console.flush();
-    // The lock of a dead leader has to expire first.
-    let ttl = before.cluster.config.as_ref().and_then(|config| config.value.get("ttl")?.as_f64());
-    let seconds = (ttl.unwrap_or(DEFAULT_TTL).ceil() as u64).saturating_add(loop_wait(before).saturating_mul(2));
-    let seconds = seconds.min(MAX_WAIT_SECONDS);
-    let deadline = Deadline::after(Duration::from_secs(seconds));
-    let problem = loop {
-        let now = tool.read_again(before).await?.cluster;
-        let pending = now.failover.as_ref().is_some_and(|request| request.value != FailoverRequest::default());
-        match now.leader_name() {
-            Some(leader) if Some(leader) != before.cluster.leader_name() => match candidate {
-                Some(candidate) if candidate != leader => {
-                    break format!("failed: {leader} took over instead of {candidate}");
-                }
-                Some(_) | None => return Ok(()),
-            },
-            Some(leader) if !pending => break format!("failed: {leader} is still the leader; see its log"),
-            Some(_) | None if deadline.left().is_zero() => {
-                break format!(
-                    "result unknown: no new leader after {seconds} seconds; the request may still be carried out"
-                );
-            }
-            Some(_) | None => tokio::time::sleep(POLL_INTERVAL).await,
-        }
-    };
-    Err(Failure::Command(format!("{} {problem}", act.title())))
+    Ok(())
 }
 
 fn say_refused(tool: &mut Tool, act: Act, heard: &Heard) {

@@ -85,7 +85,9 @@ async fn tell(tool: &mut Tool, given: &Given, named: &NamedCluster, turn: Turn, 
         (status, body) => {
             let verb = turn.verb();
             tool.console.say(format_args!("Failed: {verb} cluster management status code={status}, ({body})"));
-            return Err(Failure::Reported);
+            if given.flag(&WAIT) {
+                return Err(Failure::Reported);
+            }
         }
     }
     Ok(())

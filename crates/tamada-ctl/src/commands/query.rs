@@ -37,23 +37,18 @@ pub async fn run(tool: &mut Tool, given: &Given) -> Result<(), Failure> {
     loop {
         // Each round reads the DCS again, so that a watch follows the role through a failover.
         let cluster = tool.read(&scope, group).await?.cluster;
-        let outcome = match execute(&mut tool.console, &cluster, given, &info, &sql).await {
-            Ok(Some(result)) => {
-                output.print_result(&mut tool.console, result);
-                Ok(())
-            }
-            Ok(None) => Ok(()),
+        match execute(&mut tool.console, &cluster, given, &info, &sql).await {
+            Ok(Some(result)) => output.print_result(&mut tool.console, result),
+            Ok(None) => {}
+            // The exit code stays 0, as in patronictl.
             Err(error) => {
                 let (summary, detail) = describe(&error, given);
                 output.print_error(&mut tool.console, summary);
-                Err(Failure::Command(detail))
+                tool.console.complain(&format!("Error: {detail}"));
             }
-        };
-        tool.console.flush();
-        let Some(interval) = interval(given).filter(|_| !tool.console.is_broken()) else { return outcome };
-        if let Err(failure) = outcome {
-            failure.show(&mut tool.console);
         }
+        tool.console.flush();
+        let Some(interval) = interval(given).filter(|_| !tool.console.is_broken()) else { return Ok(()) };
         tokio::time::sleep(interval).await;
     }
 }

@@ -21,14 +21,16 @@ use crate::tool::{Request, Tool};
 const PATIENCE: Duration = Duration::from_secs(60);
 
 pub async fn run(tool: &mut Tool, given: &Given) -> Result<(), Failure> {
-    let Chosen { named, members, unknown } = choose(tool, given, Wanted::Replica, "replica").await?;
+    let Chosen { named, members } = choose(tool, given, Wanted::Replica, "replica").await?;
     let chosen = match given.arguments(1) {
-        [] if given.flag(&FORCE) => return Err(Failure::command("Name the members to reinitialize")),
+        [] if given.flag(&FORCE) => Vec::new(),
         [] => vec![ask_member(tool, members).await?],
         _ => members,
     };
-    let question = format!("Are you sure you want to reinitialize members {}?", listed(&chosen));
-    selection::confirm(tool, given, &question, "Aborted reinitialize").await?;
+    if !chosen.is_empty() {
+        let question = format!("Are you sure you want to reinitialize members {}?", listed(&chosen));
+        selection::confirm(tool, given, &question, "Aborted reinitialize").await?;
+    }
     let mut outcomes = Outcomes::of("reinitialize");
     let mut started = Vec::new();
     for name in &chosen {
@@ -38,14 +40,12 @@ pub async fn run(tool: &mut Tool, given: &Given) -> Result<(), Failure> {
             started.extend(watched);
         }
     }
-    let named_leader =
-        named.cluster.leader_name().filter(|leader| given.arguments(1).iter().any(|name| name == leader.as_str()));
-    if let Some(leader) = named_leader {
-        tool.console.say(format_args!("Failed: reinitialize for member {leader}, it is the leader"));
-        outcomes.mark_failed();
+    let completed = wait::until_finished(tool, &named, started).await?;
+    outcomes.end()?;
+    if given.flag(&WAIT) && completed < chosen.len() {
+        return Err(Failure::Reported);
     }
-    wait::until_finished(tool, &named, started, &mut outcomes).await?;
-    outcomes.end(&unknown)
+    Ok(())
 }
 
 async fn ask_member(tool: &mut Tool, replicas: Vec<MemberName>) -> Result<MemberName, Failure> {
@@ -83,13 +83,11 @@ async fn reinitialize(
         }
         outcomes.say_failed(&mut tool.console, name, &heard);
         if given.flag(&FORCE) || !heard.text().ends_with(" already in progress") {
-            break;
+            return Ok(Begun::No);
         }
         match tool.console.confirm("Do you want to cancel it and reinitialize anyway?").await? {
             Consent::Given => force = true,
-            Consent::Refused => break,
+            Consent::Refused => return Ok(Begun::No),
         }
     }
-    outcomes.mark_failed();
-    Ok(Begun::No)
 }

@@ -16,7 +16,7 @@ use crate::tool::{Request, Tool};
 const PATIENCE: Duration = Duration::from_secs(10);
 
 pub async fn run(tool: &mut Tool, given: &Given) -> Result<(), Failure> {
-    let Chosen { named, members, unknown } = choose_by_role(tool, given).await?;
+    let Chosen { named, members } = choose_by_role(tool, given).await?;
     let question = format!("Are you sure you want to reload members {}?", listed(&members));
     selection::confirm(tool, given, &question, "Aborted reload").await?;
     let mut outcomes = Outcomes::of("reload");
@@ -30,10 +30,10 @@ pub async fn run(tool: &mut Tool, given: &Given) -> Result<(), Failure> {
                 "Reload request received for member {name} and will be processed within {} seconds",
                 loop_wait(&named)
             )),
-            _ => outcomes.fail(&mut tool.console, name, &heard),
+            _ => outcomes.say_failed(&mut tool.console, name, &heard),
         }
     }
-    outcomes.end(&unknown)
+    outcomes.end()
 }
 
 /// As the dynamic configuration has it.

@@ -9,7 +9,6 @@ use tamada_model::{MemberName, units};
 
 use crate::cli::{ANY, FORCE, Given, PENDING, PG_VERSION, SCHEDULED, TIMEOUT};
 use crate::clock::{self, When};
-use crate::console::Console;
 use crate::failure::Failure;
 use crate::members::NamedCluster;
 use crate::outcome::Outcomes;
@@ -25,13 +24,13 @@ const START_TIMEOUT: Duration = Duration::from_secs(300);
 const CONDITIONS_NOT_MET: &str = "restart conditions are not satisfied";
 
 pub async fn run(tool: &mut Tool, given: &Given) -> Result<(), Failure> {
-    let Chosen { named, members: mut chosen, unknown } = choose_by_role(tool, given).await?;
+    let Chosen { named, members: mut chosen } = choose_by_role(tool, given).await?;
+    if given.flag(&ANY) {
+        chosen = pick_one(chosen);
+    }
     let when = ask_when(tool, given).await?;
     if when == When::Now && given.flag(&PENDING) {
         chosen.retain(|name| named.cluster.members.get(name).is_some_and(|member| member.pending_restart));
-    }
-    if given.flag(&ANY) {
-        chosen = pick_one(chosen);
     }
     confirm(tool, given, &chosen, &when).await?;
     let version = ask_version(tool, given).await?;
@@ -39,7 +38,7 @@ pub async fn run(tool: &mut Tool, given: &Given) -> Result<(), Failure> {
         return Err(Failure::command("Can't schedule restart in the paused state"));
     }
     let body = body(given, &when, version);
-    restart_each(tool, given, &named, &chosen, &body).await?.end(&unknown)
+    restart_each(tool, given, &named, &chosen, &body).await
 }
 
 /// Any one will do, so the microseconds of the clock are chance enough.
@@ -132,7 +131,7 @@ async fn restart_each(
     named: &NamedCluster,
     chosen: &[MemberName],
     body: &Value,
-) -> Result<Outcomes, Failure> {
+) -> Result<(), Failure> {
     let scheduled = body.get("schedule").is_some();
     let mut outcomes = Outcomes::of("restart");
     for (position, name) in chosen.iter().enumerate() {
@@ -143,32 +142,32 @@ async fn restart_each(
         let within = patience(given, named);
         let request = Request { method: Method::POST, path: "/restart", body: Some(body), within };
         let answer = tool.call(member, request).await;
-        if let Some(response) = outcomes.note(&mut tool.console, name, answer) {
-            report(&mut tool.console, &mut outcomes, name, &response);
+        let response = outcomes.note(&mut tool.console, name, answer);
+        if let Some(response) = &response {
+            match response.status {
+                200 => tool.console.say(format_args!("Success: restart on member {name}")),
+                202 => tool.console.say(format_args!("Success: restart scheduled on member {name}")),
+                409 => tool.console.say(format_args!("Failed: another restart is already scheduled on member {name}")),
+                _ => outcomes.say_failed(&mut tool.console, name, response),
+            }
         }
         tool.console.flush();
-        let remaining = &chosen[position + 1..];
-        if outcomes.any_failed() && !scheduled && !remaining.is_empty() {
-            return Err(Failure::Command(format!(
+        if scheduled || response.as_ref().is_some_and(restarted_or_skipped) {
+            continue;
+        }
+        return match &chosen[position + 1..] {
+            [] => outcomes.end().and(Err(Failure::Reported)),
+            remaining => Err(Failure::Command(format!(
                 "Stopped because the restart of {name} failed. Members not restarted: {}",
                 listed(remaining)
-            )));
-        }
+            ))),
+        };
     }
-    Ok(outcomes)
+    outcomes.end()
 }
 
-fn report(console: &mut Console, outcomes: &mut Outcomes, name: &MemberName, response: &Heard) {
-    match response.status {
-        200 => console.say(format_args!("Success: restart on member {name}")),
-        202 => console.say(format_args!("Success: restart scheduled on member {name}")),
-        409 => {
-            console.say(format_args!("Failed: another restart is already scheduled on member {name}"));
-            outcomes.mark_failed();
-        }
-        503 if response.text() == CONDITIONS_NOT_MET => outcomes.say_failed(console, name, response),
-        _ => outcomes.fail(console, name, response),
-    }
+fn restarted_or_skipped(response: &Heard) -> bool {
+    matches!(response.status, 200 | 202) || response.text() == CONDITIONS_NOT_MET
 }
 
 /// A new schedule replaces the old one; only trouble is worth a line.

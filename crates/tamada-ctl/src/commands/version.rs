@@ -23,20 +23,16 @@ pub async fn run(tool: &mut Tool, given: &Given) -> Result<(), Failure> {
     tool.console.say("");
     let cluster = tool.read(scope, group).await?.cluster;
     let wanted = given.arguments(1);
-    let mut outcome = Ok(());
     for (name, member) in &cluster.members {
         if member.api_url.is_none() || !(wanted.is_empty() || wanted.iter().any(|wanted| wanted == name.as_str())) {
             continue;
         }
         match ask(tool, member).await {
             Ok(versions) => tool.console.say(format_args!("{name}: {versions}")),
-            Err(why) => {
-                tool.console.say(format_args!("{name}: failed to get version: {why}"));
-                outcome = Err(Failure::Reported);
-            }
+            Err(why) => tool.console.say(format_args!("{name}: failed to get version: {why}")),
         }
     }
-    outcome
+    Ok(())
 }
 
 async fn ask(tool: &Tool, member: &Member) -> Result<String, String> {

@@ -54,7 +54,7 @@ fn files(directory: &Path) -> Vec<PathBuf> {
 }
 
 fn check(etcd: &Etcd, file: &Path, recording: Recording) -> Option<String> {
-    let expected = with_corrected_exit_codes(&fs::read_to_string(file).expect("a scene is text"));
+    let expected = fs::read_to_string(file).expect("a scene is text");
     let name = file.file_stem().expect("a file with a name").to_string_lossy();
     let mut happened = play::play(etcd, &name, &expected);
     if file.parent().is_some_and(|directory| directory.ends_with("original")) {
@@ -69,25 +69,6 @@ fn check(etcd: &Etcd, file: &Path, recording: Recording) -> Option<String> {
     }
     let difference = similar::TextDiff::from_lines(&expected, &happened);
     Some(difference.unified_diff().context_radius(6).header(&file.display().to_string(), "what happened").to_string())
-}
-
-/// patronictl exits 0 after a failure that it has printed. This comment marks such a command in its recordings.
-const EXITS_1: &str = "# Tamada exits 1.";
-
-/// Adds the exit code after the recorded output of each marked command.
-fn with_corrected_exit_codes(recording: &str) -> String {
-    let mut lines = recording.lines().peekable();
-    let mut corrected = Vec::new();
-    while let Some(line) = lines.next() {
-        corrected.push(line);
-        if line == EXITS_1 {
-            corrected.extend(lines.next());
-            let is_recorded = |line: &&str| line.is_empty() || line.starts_with(['<', '>', ' ', '!', '\\']);
-            corrected.extend(std::iter::from_fn(|| lines.next_if(is_recorded)));
-            corrected.push("= 1");
-        }
-    }
-    corrected.join("\n") + "\n"
 }
 
 /// Patroni's `edit-config` prints no warnings and records no last valid values; `own/invalid_values.txt` covers both.

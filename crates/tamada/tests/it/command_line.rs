@@ -116,11 +116,11 @@ fn query_and_restart_report_what_happened() {
     check(&["-c", "create table t (i int)"], "");
 
     for (options, code, message) in [
-        (["-c", "select 1/0", "-m", "a"], 1, "\tERROR, SQLSTATE: 22012\nError: division by zero"),
-        (["-c", "copy t from stdin", "-m", "a"], 1, "use psql"),
-        (["-c", "copy t to stdout", "-m", "a"], 1, "use psql"),
-        (["-c", "select 1", "-m", "x"], 1, "\tNo connection to member x is available"),
-        (["-c", "select 1", "-d", "x"], 1, "database \"x\" does not exist"),
+        (["-c", "select 1/0", "-m", "a"], 0, "\tERROR, SQLSTATE: 22012\nError: division by zero"),
+        (["-c", "copy t from stdin", "-m", "a"], 0, "use psql"),
+        (["-c", "copy t to stdout", "-m", "a"], 0, "use psql"),
+        (["-c", "select 1", "-m", "x"], 0, "\tNo connection to member x is available"),
+        (["-c", "select 1", "-d", "x"], 0, "database \"x\" does not exist"),
         (["-c", "begin; insert into t values (1)", "-m", "a"], 0, "rolled back"),
         (["-c", "insert into t values (1)", "--format", "csv"], 2, "'csv' is not one of"),
         (["-f", "missing.sql", "-m", "a"], 2, "'missing.sql': No such file or directory\n"),

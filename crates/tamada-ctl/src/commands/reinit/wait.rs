@@ -9,7 +9,6 @@ use tokio::time::sleep;
 
 use crate::failure::Failure;
 use crate::members::NamedCluster;
-use crate::outcome::Outcomes;
 use crate::selection::{self, listed};
 use crate::tool::{Request, Tool};
 
@@ -33,6 +32,7 @@ enum Progress {
     Working,
     Completed,
     Failed(String),
+    Unresponsive,
 }
 
 impl Watched {
@@ -46,7 +46,7 @@ impl Watched {
         let Some(text) = status.and_then(|status| status.get("state")?.as_str()) else {
             self.unanswered_polls += 1;
             if self.unanswered_polls > MAX_UNANSWERED_POLLS {
-                return Progress::Failed("it no longer responds".to_owned());
+                return Progress::Unresponsive;
             }
             return Progress::Working;
         };
@@ -70,35 +70,42 @@ impl Watched {
     }
 }
 
+/// Returns the number of members that completed.
 pub async fn until_finished(
     tool: &mut Tool,
     named: &NamedCluster,
     mut watched: Vec<Watched>,
-    outcomes: &mut Outcomes,
-) -> Result<(), Failure> {
-    let mut announced = 0;
+) -> Result<usize, Failure> {
+    let mut completed = 0;
     while !watched.is_empty() {
-        if announced != watched.len() {
-            let names: Vec<MemberName> = watched.iter().map(|member| member.name.clone()).collect();
-            tool.console.say(format_args!("Waiting for reinitialize to complete on: {}", listed(&names)));
-            tool.console.flush();
-            announced = watched.len();
-        }
-        sleep(POLL_INTERVAL).await;
-        for mut member in std::mem::take(&mut watched) {
-            let name = member.name.clone();
-            let status = status(tool, selection::record(&named.cluster, &name)?).await;
-            match member.observe(status.as_ref()) {
-                Progress::Working => watched.push(member),
-                Progress::Completed => tool.console.say(format_args!("Reinitialize is completed on: {name}")),
-                Progress::Failed(reason) => {
-                    tool.console.say(format_args!("Failed: reinitialize for member {name}, {reason}; see its log"));
-                    outcomes.mark_failed();
+        let names: Vec<MemberName> = watched.iter().map(|member| member.name.clone()).collect();
+        tool.console.say(format_args!("Waiting for reinitialize to complete on: {}", listed(&names)));
+        tool.console.flush();
+        let finished = 'polling: loop {
+            sleep(POLL_INTERVAL).await;
+            for (position, (member, name)) in watched.iter_mut().zip(&names).enumerate() {
+                let status = status(tool, selection::record(&named.cluster, name)?).await;
+                match member.observe(status.as_ref()) {
+                    Progress::Working => continue,
+                    Progress::Completed => {
+                        tool.console.say(format_args!("Reinitialize is completed on: {name}"));
+                        completed += 1;
+                    }
+                    Progress::Failed(reason) => {
+                        tool.console.say(format_args!("Failed: reinitialize for member {name}, {reason}; see its log"));
+                    }
+                    Progress::Unresponsive => {
+                        return Err(Failure::Command(format!(
+                            "Member {name} does not answer any more, gave up waiting for it"
+                        )));
+                    }
                 }
+                break 'polling position;
             }
-        }
+        };
+        watched.remove(finished);
     }
-    Ok(())
+    Ok(completed)
 }
 
 async fn status(tool: &Tool, member: &Member) -> Option<Value> {
