@@ -150,12 +150,15 @@ impl Console {
         self.answers.next().await.ok_or(Failure::Aborted)
     }
 
-    /// Everything that is left on standard input.
+    /// Everything that is left on standard input, within the size limit for YAML.
     pub async fn read_all(&mut self) -> io::Result<String> {
+        self.read_with(|input| tamada_config::yaml::read_text(input).map_err(io::Error::other)).await
+    }
+
+    /// Everything that is left on standard input, as `read` decodes it.
+    pub async fn read_with(&mut self, read: fn(io::Stdin) -> io::Result<String>) -> io::Result<String> {
         match &mut self.answers {
-            Answers::StandardInput => {
-                blocking(|| tamada_config::yaml::read_text(io::stdin()).map_err(io::Error::other)).await
-            }
+            Answers::StandardInput => blocking(move || read(io::stdin())).await,
             Answers::Given(answers) => Ok(answers.drain(..).map(|answer| answer + "\n").collect()),
         }
     }

@@ -58,7 +58,7 @@ async fn read_sql(tool: &mut Tool, given: &Given) -> Result<String, Failure> {
         (Some(_), Some(_)) => return Err(Failure::command("--file and --command are mutually exclusive options")),
         (None, None) => return Err(Failure::command("You need to specify either --command or --file")),
         (None, Some(sql)) => return Ok(sql.to_owned()),
-        (Some("-"), None) => ("-", tool.console.read_all().await),
+        (Some("-"), None) => ("-", tool.console.read_with(std::io::read_to_string).await),
         (Some(path), None) => (path, tokio::fs::read_to_string(path).await),
     };
     text.map_err(|error| {
