@@ -44,6 +44,12 @@ impl StartValues {
         Self(values)
     }
 
+    /// These values, except that the `postgresql` section is that of `earlier`.
+    pub fn with_postgresql_of(mut self, earlier: &Self) -> Self {
+        self.0.extend(earlier.0.get("postgresql").map(|section| ("postgresql".to_owned(), section.clone())));
+        self
+    }
+
     fn differs(&self, effective: &Document, row: &Row) -> bool {
         let value = |document| at(document, row.path).unwrap_or(&Value::Null);
         !same(value(&self.0), value(effective))

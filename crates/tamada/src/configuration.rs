@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use tamada_config::dynamic::{Resolved, resolve};
-use tamada_config::{Checked, Complaint, Environment, LoadFailure, Local};
+use tamada_config::{Checked, Complaint, Environment, LoadFailure, Local, StartValues};
 use tamada_core::Setup;
 use tamada_model::{Document, Stamp, Stamped, document};
 
@@ -118,6 +118,19 @@ impl Configuration {
 
     /// Reads the files again (SIGHUP, `POST /reload`). A file that cannot be used changes nothing.
     pub fn reload(&mut self) -> Change {
+        self.reload_keeping(|_, start_values| start_values.clone())
+    }
+
+    /// A reload while the agent waits for the DCS at start. Only PostgreSQL's directories and programs are in use by
+    /// then, so a corrected DCS address or name still applies.
+    pub fn reload_before_dcs(&mut self) -> Change {
+        self.reload_keeping(|local, start_values| match tamada_config::check(local, None) {
+            Ok(checked) => checked.start_values.with_postgresql_of(start_values),
+            Err(_) => start_values.clone(),
+        })
+    }
+
+    fn reload_keeping(&mut self, kept: impl FnOnce(&Local, &StartValues) -> StartValues) -> Change {
         let local = match self.local.reload() {
             None => return Change::Nothing,
             Some(Ok(local)) => local,
@@ -131,7 +144,7 @@ impl Configuration {
             tracing::info!("No local configuration items changed.");
             return Change::Nothing;
         }
-        match tamada_config::check_running(&local, &self.dynamic, &self.checked.start_values) {
+        match tamada_config::check_running(&local, &self.dynamic, &kept(&local, &self.checked.start_values)) {
             Ok(checked) if let Err(error) = tls_files::check(&checked, Some(&self.checked)) => {
                 tracing::error!(
                     "Exception when reloading local configuration: {error}; the previous one stays in force"

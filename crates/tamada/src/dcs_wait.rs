@@ -130,7 +130,7 @@ impl<'a> DcsWait<'a> {
     async fn reload(&mut self, dcs: Opened) -> Result<Opened, Refusal> {
         tracing::info!("reloading the configuration while waiting for the DCS");
         let before = (self.checked().store.clone(), self.checked().store_scope.clone());
-        self.configuration.reload();
+        self.configuration.reload_before_dcs();
         self.logged = None;
         let Checked { store, store_scope, log, .. } = self.checked();
         if let Err(error) = self.log.apply(log) {
