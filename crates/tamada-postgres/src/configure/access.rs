@@ -65,8 +65,7 @@ impl Postgres {
                 memory.last_good.record.access.remove(&file);
                 continue;
             };
-            let lines: Vec<String> = entries.iter().filter(|entry| is_one_line(entry)).cloned().collect();
-            let text = files::listed(&lines);
+            let text = files::listed(entries);
             let refusal = malformed(file, entries).or_else(|| memory.last_good.refusal_of(file, &text));
             let Some(refusal) = refusal else {
                 wanted.push((file, text));
@@ -76,24 +75,21 @@ impl Postgres {
             let outcome =
                 if kept.is_some() { "keeping the previous rules" } else { "there are no previous rules to keep" };
             problems.insert(file.name().to_owned(), format!("{} is not applied: {refusal}; {outcome}", file.name()));
-            // An empty list leaves the file as initdb or the clone made it.
-            wanted.extend(kept.or((!entries.is_empty()).then_some(text)).map(|text| (file, text)));
+            // An empty list, or one that PostgreSQL would misread, leaves the file as initdb or the clone made it.
+            let is_writable = !entries.is_empty() && !text.contains('\0');
+            wanted.extend(kept.or(is_writable.then_some(text)).map(|text| (file, text)));
         }
         memory.pending.report(Step::Access, problems);
         wanted
     }
 }
 
-/// A line break at the end, as YAML's `|` and `>` leave it, adds no rule.
-fn is_one_line(entry: &str) -> bool {
-    !entry.trim_end().contains(['\n', '\r', '\0'])
-}
-
-/// The entry itself is not quoted: it may hold an LDAP or RADIUS secret.
+/// An entry may have several lines, as in Patroni. It is not quoted: it may hold an LDAP or RADIUS secret.
 fn malformed(file: AccessFile, entries: &[String]) -> Option<String> {
-    if let Some(index) = entries.iter().position(|entry| !is_one_line(entry)) {
-        return Some(format!("entry {} contains a line break or NUL (give each rule an entry of its own)", index + 1));
+    if let Some(index) = entries.iter().position(|entry| entry.contains('\0')) {
+        return Some(format!("entry {} contains a NUL character", index + 1));
     }
-    let is_rule = |entry: &String| entry.trim_start().starts_with(|first: char| first != '#');
-    (file == AccessFile::Hba && !entries.iter().any(is_rule)).then(|| "the list has no rules".to_owned())
+    let is_rule = |line: &str| line.trim_start().starts_with(|first: char| first != '#');
+    let has_rules = entries.iter().flat_map(|entry| entry.lines()).any(is_rule);
+    (file == AccessFile::Hba && !has_rules).then(|| "the list has no rules".to_owned())
 }

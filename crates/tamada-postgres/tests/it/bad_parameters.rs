@@ -85,7 +85,7 @@ async fn a_bad_pg_hba_leaves_the_previous_rules_in_place() {
     assert_eq!(pending(&node).await, [""; 0]);
     let good = node.read("pg_hba.conf");
     let cases: [(&[&str], &str); 3] = [
-        (&[OPEN[0], "host a a ::1/128 reject\nlocal all all trust"], "entry 2 contains a line break"),
+        (&[OPEN[0], "host a a ::1/128 reject\0"], "entry 2 contains a NUL"),
         (&[], "no rules"),
         (&[OPEN[0], "host all all ::1/128 trsut"], "entry 2 is invalid: invalid authentication method"),
     ];
@@ -98,6 +98,15 @@ async fn a_bad_pg_hba_leaves_the_previous_rules_in_place() {
     }
     restart(&node).await;
     assert_eq!(node.read("pg_hba.conf"), good);
+}
+
+#[tokio::test]
+async fn a_pg_hba_entry_may_hold_several_lines() {
+    let entry = format!("# comment\nhost app app ::1/128 reject\n{}\n", OPEN[0]);
+    let node = Node::primary_with("a", |config, _| config.pg_hba = hba(&[entry.as_str()])).await;
+    let methods = node.sql("SELECT string_agg(auth_method, ',' ORDER BY line_number) FROM pg_hba_file_rules").await;
+    assert_eq!(methods.as_deref(), Some("reject,trust"));
+    assert_eq!(pending(&node).await, [""; 0]);
 }
 
 #[tokio::test]
