@@ -142,9 +142,10 @@ fn clamp(description: &Description, name: &str, value: &mut String) -> Option<St
     Some(format!("Value={asked} of parameter={name} is {change} to {shown}"))
 }
 
+/// The value of an unknown name is hidden: it may be a secret from the local file, and `GET /patroni` needs no password.
 fn refusal(description: Option<&Description>, name: &str, value: &str, cause: &str) -> String {
     match description {
-        None => format!("Removing unexpected parameter={name} value={value} from the config: {cause}"),
+        None => format!("Removing unexpected parameter={name} value=… from the config: {cause}"),
         Some(Description { kind, .. }) => {
             format!("Removing {kind} parameter={name} from the config due to the invalid value={value}: {cause}")
         }
@@ -238,6 +239,12 @@ mod tests {
     #[test]
     fn a_file_mode_is_never_widened() {
         assert_eq!(clamped("unix_socket_permissions", "0\t511", "770"), ("770".into(), None));
+    }
+
+    #[test]
+    fn the_value_of_an_unknown_parameter_is_not_quoted() {
+        let message = refusal(None, "my-app.jwt_secret", "hunter2", "invalid name");
+        assert!(message.contains("my-app.jwt_secret") && !message.contains("hunter2"), "{message}");
     }
 
     #[test]
