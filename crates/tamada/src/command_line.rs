@@ -58,6 +58,10 @@ pub enum UsageError {
 }
 
 pub fn parse(program: Program, arguments: Vec<OsString>) -> Result<Action, UsageError> {
+    // clap stops at the first mistake, but a request for help is answered even after one.
+    if arguments.iter().any(|word| word == "--help" || word == "-h") {
+        return Ok(Action::Help);
+    }
     let matches = match grammar(program).try_get_matches_from(arguments) {
         Ok(matches) => matches,
         Err(error) => return classify(&error),
@@ -153,6 +157,7 @@ mod tests {
             assert_eq!(parsed(program, "c.yml --version"), Ok(Action::Version));
             assert_eq!(parsed(program, "-V"), Ok(Action::Version));
             assert_eq!(parsed(program, "c.yml -h"), Ok(Action::Help));
+            assert_eq!(parsed(program, "a.yml b.yml --bogus --help"), Ok(Action::Help));
             assert_eq!(parsed(program, ""), Ok(Action::Run { config: None }));
         }
     }
