@@ -285,7 +285,8 @@ pub(crate) fn restore_backups(config: &PostgresConfig) -> Result<(), PgError> {
 }
 
 /// A hand-written `postgresql.conf` in a separate `config_dir` belongs to this host: it becomes the base file, instead of
-/// the source's. If the base file exists or `custom_conf` replaces it, the file is kept as `postgresql.conf.orig`.
+/// the source's. If the base file exists or `custom_conf` replaces it, the file is kept as `postgresql.conf.orig`, with a
+/// number if that name is taken too.
 fn keep_host_conf(config: &PostgresConfig) -> Result<(), PgError> {
     let path = conf_path(config);
     let handwritten = fs::read(&path).is_ok_and(|text| !text.starts_with(HEADER.as_bytes()));
@@ -293,8 +294,9 @@ fn keep_host_conf(config: &PostgresConfig) -> Result<(), PgError> {
         return Ok(());
     }
     let base = config.custom_conf.is_none().then(|| config.config_dir.join(base_name(config)));
-    let mut names = base.into_iter().chain([path.with_extension("conf.orig")]);
-    let Some(kept) = names.find(|name| !name.exists()) else { return Ok(()) };
+    let numbered = (1_u64..).map(|number| path.with_extension(format!("conf.orig.{number}")));
+    let mut names = base.into_iter().chain([path.with_extension("conf.orig")]).chain(numbered);
+    let kept = names.find(|name| !name.exists()).expect("the numbers do not end");
     tracing::info!("keeping this host's {} as {}", path.display(), kept.display());
     fs::rename(&path, &kept).map_err(PgError::file("keeping the original configuration as", &kept))
 }
@@ -399,6 +401,20 @@ mod tests {
         config.pgpass = dir.join("pgpass");
         config.data_dir = dir;
         config
+    }
+
+    #[test]
+    fn no_handwritten_file_in_config_dir_is_overwritten() {
+        let config = PostgresConfig { data_dir: "/data".into(), ..scratch("host-conf") };
+        let kept = ["postgresql.base.conf", "postgresql.conf.orig", "postgresql.conf.orig.1", "postgresql.conf.orig.2"];
+        for name in kept {
+            fs::write(conf_path(&config), name).unwrap();
+            keep_host_conf(&config).unwrap();
+        }
+        for name in kept {
+            assert_eq!(fs::read_to_string(config.config_dir.join(name)).unwrap(), name);
+        }
+        fs::remove_dir_all(&config.config_dir).unwrap();
     }
 
     #[test]
