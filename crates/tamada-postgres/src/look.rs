@@ -23,6 +23,8 @@ use crate::{PgError, Postgres};
 const ORIGIN_PATIENCE: Duration = Duration::from_secs(1);
 
 const NO_ANSWER: &str = "no answer in time";
+/// How long a monitoring query waits for another one to release the kept connection.
+const TURN_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// What is asked of a look.
 #[derive(Clone, Copy, Debug)]
@@ -252,6 +254,8 @@ impl Postgres {
 
     /// The monitoring query is tried at most twice: a connection may have been closed since the last look (2.5).
     async fn ask_twice(&self, postmaster: &Postmaster) -> Result<Live, PgError> {
+        // A query that hangs is not waited for: this one then opens a connection of its own.
+        let _turn = tokio::time::timeout(TURN_TIMEOUT, self.0.monitoring.lock()).await;
         match self.ask_once(postmaster).await {
             Err(PgError::Unreachable { .. } | PgError::TimedOut(_)) => self.ask_once(postmaster).await,
             other => other,

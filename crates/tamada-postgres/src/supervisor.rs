@@ -46,6 +46,8 @@ pub(crate) struct Inner {
     /// The kept connection of the monitoring query, and the postmaster it belongs to. Empty while it is in use or out
     /// of order.
     pub heartbeat: Mutex<Option<(i32, Client)>>,
+    /// Held during the monitoring query, so that a health check and the HA cycle take turns on the kept connection.
+    pub monitoring: tokio::sync::Mutex<()>,
     /// Jobs at work; while there is one, looks leave role and state alone.
     pub jobs: Arc<AtomicUsize>,
     config: RwLock<Arc<PostgresConfig>>,
@@ -225,6 +227,7 @@ impl Postgres {
             knowledge: Knowledge::default(),
             postmaster: watch::Sender::new(None),
             heartbeat: Mutex::new(None),
+            monitoring: tokio::sync::Mutex::new(()),
             jobs: Arc::default(),
             config: RwLock::new(Arc::new(config)),
             senders: watch::Sender::new(Vec::new()),
