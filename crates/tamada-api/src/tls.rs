@@ -1,8 +1,10 @@
 //! From the `restapi` and `ctl` sections to TLS options.
 
+use std::path::Path;
+
 use tamada_model::{CtlConfig, RestApiConfig, Secret, TlsFiles, VerifyClient};
 use tamada_net::tls::{
-    ClientAuth, ClientOptions, Identity, LoadError, Roots, ServerOptions, TlsClient, TlsServer, Verify,
+    ClientAuth, ClientOptions, FromFiles, Identity, LoadError, Roots, ServerOptions, TlsClient, TlsServer, Verify,
 };
 
 /// The TLS settings of a section cannot be used.
@@ -24,6 +26,36 @@ pub fn check_agent_client(config: &CtlConfig) -> Result<(), UnusableTls> {
     TlsClient::load(&client_options(config, true)).map(drop).map_err(|error| UnusableTls { section: "ctl", error })
 }
 
+/// What will make HTTPS requests fail, now or once a member serves HTTPS. Loads the configured files, and so may block.
+/// Without any, OpenSSL is not loaded.
+pub fn file_warnings(restapi: &RestApiConfig, ctl: &CtlConfig) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let trusting = |ca: &Path| ClientOptions { roots: Roots::File(ca.to_owned()), ..ClientOptions::default() };
+    if let Some(options) = server_options(restapi) {
+        warnings.extend(load_warnings::<TlsServer>("restapi", &options));
+    } else if let Some(ca) = &restapi.tls.ca {
+        warnings.extend(load_warnings::<TlsClient>("restapi.cafile", &trusting(ca)));
+    }
+    // `ctl.cacert` defaults to `restapi.cafile`.
+    if let Some(ca) = &ctl.tls.ca
+        && ctl.tls.ca != restapi.tls.ca
+    {
+        warnings.extend(load_warnings::<TlsClient>("ctl.cacert", &trusting(ca)));
+    }
+    if ctl.tls.cert.is_some() {
+        let identity_only = ClientOptions { verify: Verify::None, ..client_options(ctl, true) };
+        warnings.extend(load_warnings::<TlsClient>("ctl", &identity_only));
+    }
+    warnings
+}
+
+fn load_warnings<T: FromFiles>(key: &str, options: &T::Options) -> Vec<String> {
+    match T::from_files(options) {
+        Ok(loaded) => loaded.warnings(options).iter().map(|warning| format!("{key}: {warning}")).collect(),
+        Err(error) => vec![format!("{key}: {error}; HTTPS requests to members may fail")],
+    }
+}
+
 /// `None`: the API is served without TLS.
 pub fn server_options(config: &RestApiConfig) -> Option<ServerOptions> {
     Some(ServerOptions {
@@ -35,6 +67,7 @@ pub fn server_options(config: &RestApiConfig) -> Option<ServerOptions> {
         },
         ca: config.tls.ca.clone(),
         ciphers: config.ciphers.clone(),
+        host: Some(config.connect_address.0.clone()),
     })
 }
 

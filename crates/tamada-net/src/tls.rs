@@ -9,6 +9,7 @@ mod error;
 mod host_name;
 #[cfg(lazy_openssl)]
 mod library;
+mod own_certificate;
 mod server;
 mod stream;
 

@@ -142,6 +142,7 @@ impl Configuration {
         };
         if self.local.says_the_same(&local) && self.local.warnings() == local.warnings() {
             tracing::info!("No local configuration items changed.");
+            self.log_tls_warnings();
             return Change::Nothing;
         }
         match tamada_config::check_running(&local, &self.dynamic, &kept(&local, &self.checked.start_values)) {
@@ -168,6 +169,11 @@ impl Configuration {
         for line in &self.checked.adjustments {
             tracing::warn!("{line}");
         }
+        self.log_tls_warnings();
+    }
+
+    fn log_tls_warnings(&self) {
+        tls_files::warnings(&self.checked).iter().for_each(|warning| tracing::warn!("{warning}"));
     }
 
     fn cache_file(&self) -> PathBuf {

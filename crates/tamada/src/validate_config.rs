@@ -12,7 +12,7 @@ use tamada_model::StoreConfig;
 use tamada_postgres::Postgres;
 
 use crate::configuration::Configuration;
-use crate::log;
+use crate::{log, tls_files};
 
 pub fn run(path: Option<&Path>, ports: ListenPorts, print: bool) -> ExitCode {
     let (environment, _) = Environment::take_from_process();
@@ -31,7 +31,7 @@ pub fn run(path: Option<&Path>, ports: ListenPorts, print: bool) -> ExitCode {
             // A port that was just reported as taken need not be reported again.
             let ports = if errors.is_empty() { ports } else { ListenPorts::MayBeTaken };
             errors.extend(host_errors(configuration.checked(), ports));
-            configuration.checked().adjustments.clone()
+            [configuration.checked().adjustments.clone(), tls_files::warnings(configuration.checked())].concat()
         }
         Err(unusable) => {
             errors.push(unusable.to_string());

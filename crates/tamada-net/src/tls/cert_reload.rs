@@ -23,6 +23,9 @@ pub trait FromFiles: Clone + Send + 'static {
     fn files(options: &Self::Options) -> Vec<&Path>;
 
     fn from_files(options: &Self::Options) -> Result<Self, LoadError>;
+
+    /// Why peers will reject the certificate that was loaded with these options.
+    fn warnings(&self, options: &Self::Options) -> Vec<String>;
 }
 
 /// A [`super::TlsClient`] or [`super::TlsServer`] that follows its files. Clones share the loaded configuration.
@@ -97,6 +100,7 @@ impl<T: FromFiles> Shared<T> {
                 Ok(config) => {
                     let names: Vec<_> = files.iter().map(|path| path.to_string_lossy()).collect();
                     info!("reloaded TLS files {}", names.join(", "));
+                    config.warnings(&self.options).iter().for_each(|warning| warn!("{warning}"));
                     Loaded { config, fingerprint, error: None }
                 }
                 Err(error) => {

@@ -13,8 +13,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use super::cert_reload::FromFiles;
 use super::context::{self, Identity, TlsVersion};
 use super::error::{HandshakeError, LoadError};
-use super::host_name;
 use super::stream::TlsStream;
+use super::{host_name, own_certificate};
 
 /// How much of the server's certificate is checked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -154,5 +154,10 @@ impl FromFiles for TlsClient {
 
     fn from_files(options: &ClientOptions) -> Result<Self, LoadError> {
         Self::load(options)
+    }
+
+    fn warnings(&self, options: &ClientOptions) -> Vec<String> {
+        let Some(identity) = &options.identity else { return Vec::new() };
+        own_certificate::warnings(&self.context, &identity.cert, None)
     }
 }

@@ -11,6 +11,7 @@ use super::cert_reload::FromFiles;
 use super::client::Roots;
 use super::context::{self, Identity};
 use super::error::{HandshakeError, LoadError, reason};
+use super::own_certificate;
 use super::stream::TlsStream;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -31,6 +32,8 @@ pub struct ServerOptions {
     pub ca: Option<PathBuf>,
     /// An OpenSSL cipher list. TLS 1.3 is restricted only if the list names TLS 1.3 suites.
     pub ciphers: Option<String>,
+    /// The name or address under which clients connect. A certificate for another host only causes a warning.
+    pub host: Option<String>,
 }
 
 /// A loaded server configuration; cheap to clone.
@@ -106,5 +109,9 @@ impl FromFiles for TlsServer {
 
     fn from_files(options: &ServerOptions) -> Result<Self, LoadError> {
         Self::load(options)
+    }
+
+    fn warnings(&self, options: &ServerOptions) -> Vec<String> {
+        own_certificate::warnings(&self.context, &options.identity.cert, options.host.as_deref())
     }
 }

@@ -15,7 +15,7 @@ pub fn identity(pki: &Pki, name: &str) -> Identity {
 
 pub fn server_options(pki: &Pki, name: &str) -> ServerOptions {
     let ca = Some(pki.path("ca.crt"));
-    ServerOptions { identity: identity(pki, name), client_auth: ClientAuth::None, ca, ciphers: None }
+    ServerOptions { identity: identity(pki, name), client_auth: ClientAuth::None, ca, ciphers: None, host: None }
 }
 
 pub fn client_options(pki: &Pki) -> ClientOptions {

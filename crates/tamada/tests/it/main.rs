@@ -42,6 +42,7 @@ mod startup;
 mod store;
 mod stored_formats;
 mod synchronous;
+mod tls_warnings;
 mod town;
 mod upgrade;
 mod voters;
