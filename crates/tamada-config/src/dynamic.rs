@@ -9,18 +9,20 @@ use tamada_model::Document;
 use tamada_model::document::truthy;
 
 use crate::accept::acceptable;
-use crate::path::{at, remove, set};
+use crate::path::{at, remove, section, set};
 use crate::redact::shown;
 use crate::rows::{self, Kind, Row};
-use crate::{check, effective, keys, timing};
+use crate::{check, controlled, effective, keys, timing};
 
 /// The key of `/config` that maps the dotted path of each invalid value to the value in force; `null` is the default.
 pub const LAST_VALID: &str = "last_valid_values";
 
+const PARAMETERS: &str = "postgresql.parameters";
+
 /// A dynamic configuration after its invalid values were replaced.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Resolved {
-    /// What members use: valid values only, and no [`LAST_VALID`].
+    /// What members use, without [`LAST_VALID`]. Only a PostgreSQL parameter can still be invalid.
     pub in_force: Document,
     /// What `/config` should hold: the document as written, with [`LAST_VALID`] brought up to date.
     pub to_store: Document,
@@ -45,12 +47,29 @@ pub fn resolve(stored: &Document, previous: &Document) -> Resolved {
             fallback = recorded.get(row.path).or_else(|| at(previous, row.path));
             fallback = fallback.filter(|value| !value.is_null() && acceptable(row.kind, value).is_ok());
             last_valid.insert(row.path.to_owned(), fallback.cloned().unwrap_or_default());
-            warnings.push(skipped(row, value, &problem, fallback));
+            warnings.push(skipped(row.path, row.kind, value, &problem, fallback));
         }
         match fallback {
             Some(value) => set(&mut in_force, row.path, value.clone()),
             None => remove(&mut in_force, row.path),
         }
+    }
+    for (name, value) in section(&in_force, PARAMETERS).cloned().unwrap_or_default() {
+        let Some(parameter) = controlled::find(&name).filter(|parameter| parameter.default.is_some()) else { continue };
+        if value.is_null() || means_unset(Kind::Scalar, &value) || parameter.accept(&value).is_some() {
+            continue;
+        }
+        let path = format!("{PARAMETERS}.{}", parameter.name);
+        let is_valid = |value: &&Value| parameter.accept(value).is_some();
+        let earlier = section(previous, PARAMETERS).into_iter().flatten();
+        let earlier = earlier.filter(|(other, _)| other.eq_ignore_ascii_case(&name)).map(|(_, value)| value);
+        let fallback = recorded.get(&path).or(earlier.rev().find(is_valid)).filter(is_valid);
+        // Without a fallback the value stays, and `effective` replaces it by the default with Patroni's warning.
+        if let Some(valid) = fallback {
+            warnings.push(skipped(&path, Kind::Scalar, &value, "failed validation", fallback));
+            set(&mut in_force, &format!("{PARAMETERS}.{name}"), valid.clone());
+        }
+        last_valid.insert(path, fallback.cloned().unwrap_or_default());
     }
     let mut to_store = stored.clone();
     if last_valid.is_empty() {
@@ -92,11 +111,11 @@ fn means_unset(kind: Kind, value: &Value) -> bool {
     value == "" || (kind.is_collection() && !truthy(value))
 }
 
-fn skipped(row: &Row, value: &Value, problem: &str, fallback: Option<&Value>) -> String {
+fn skipped(path: &str, kind: Kind, value: &Value, problem: &str, fallback: Option<&Value>) -> String {
     let outcome = match fallback {
         None => "the default applies".to_owned(),
         Some(value) if value.is_object() || value.is_array() => "the last valid value stays in force".to_owned(),
-        Some(value) => format!("the last valid value, {}, stays in force", shown(row.kind, value)),
+        Some(value) => format!("the last valid value, {}, stays in force", shown(kind, value)),
     };
-    format!("dynamic configuration: {}={} {problem}, ignored; {outcome}", row.path, shown(row.kind, value))
+    format!("dynamic configuration: {path}={} {problem}, ignored; {outcome}", shown(kind, value))
 }

@@ -59,3 +59,19 @@ fn a_change_reports_what_it_adds_and_not_older_unknown_keys() {
     assert!(warnings.contains("did you mean synchronous_mode?") && warnings.contains("max_connections"), "{warnings}");
     assert!(!warnings.contains("owner"), "{warnings}");
 }
+
+#[test]
+fn a_shared_parameter_keeps_its_last_valid_value() {
+    let config = |entry: &str| document(&format!("postgresql:\n  parameters:\n    {entry}"));
+    let change = review_change(&config("Max_Connections: 200"), &config("max_connections: 2OO"), "etcd3");
+    let warning = "dynamic configuration: postgresql.parameters.max_connections=2OO failed validation, ignored; \
+                   the last valid value, 200, stays in force";
+    assert_eq!(change.warnings, [warning]);
+    let second = review_change(&change.to_store, &config("max_connections: 3"), "etcd3").to_store;
+    assert_eq!(in_force(&second), config("max_connections: 200"));
+    let corrected = config("max_connections: 300");
+    assert_eq!(review_change(&second, &corrected, "etcd3").to_store, corrected);
+
+    let never_valid = review_change(&config("work_mem: 1MB"), &config("max_connections: 2OO"), "etcd3").to_store;
+    assert_eq!(resolve(&never_valid, &corrected).in_force, in_force(&never_valid));
+}
