@@ -87,6 +87,7 @@ fn check_with(
         adjustments.extend(keys::in_dynamic(&readable, local.document()));
     }
     let mut effective = effective::effective(local.document(), &readable, &mut adjustments);
+    adjustments.extend(keys::local_overrides(local, &readable));
     complaints.extend(required::across(local, &effective));
     complaints.extend(restapi::problems(local, &effective));
     complaints.extend(authentication::errors(local, &effective));

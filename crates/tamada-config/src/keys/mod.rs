@@ -7,14 +7,14 @@ mod ineffective;
 mod nearest;
 
 use serde_json::Value;
-use tamada_model::document::scalar_text;
+use tamada_model::document::{boolean, same, scalar_text};
 use tamada_model::{Document, units};
 
 use crate::complaint::{Complaint, Place};
 use crate::local::Local;
-use crate::path::{at, text, texts};
+use crate::path::{at, is_scalar, section, text, texts};
 use crate::rows::{self, Applies, Kind, Layer, Row, STORES, SUPPORTED_STORES};
-use crate::{dynamic, redact};
+use crate::{controlled, dynamic, redact};
 
 pub use nearest::nearest;
 
@@ -55,6 +55,29 @@ pub fn in_sections(local: &Local, sections: &[&str]) -> Vec<String> {
 /// Warnings about the dynamic configuration. `local` may name custom replica methods.
 pub fn in_dynamic(dynamic: &Document, local: &Document) -> Vec<String> {
     warnings(find(dynamic, Layer::Dynamic, local), |_| Some(Place::Dynamic))
+}
+
+/// Warnings about local `postgresql` keys and parameters that hide a different value of the dynamic configuration.
+pub fn local_overrides(local: &Local, dynamic: &Document) -> Vec<String> {
+    let is_equal = |a: &Value, b: &Value| same(a, b) || (boolean(a).is_some() && boolean(a) == boolean(b));
+    let mut findings = Vec::new();
+    for path in ["postgresql", "postgresql.parameters"] {
+        let (Some(ours), Some(shared)) = (section(local.document(), path), section(dynamic, path)) else { continue };
+        for (key, value) in ours {
+            let hidden = if path == "postgresql" {
+                let has_one_layer = rows_in(path).any(|row| row.key() == key && row.layer != Layer::Both);
+                shared.get(key).filter(|_| key != "parameters" && !has_one_layer)
+            } else {
+                let entry = shared.iter().rfind(|(name, _)| name.eq_ignore_ascii_case(key));
+                entry.map(|(_, hidden)| hidden).filter(|_| controlled::find(key).is_none())
+            };
+            if hidden.is_some_and(|hidden| !hidden.is_null() && !is_equal(value, hidden)) {
+                let problem = "overrides a different value in the dynamic configuration".to_owned();
+                findings.push(Finding { path: join(path, &redact::key(key)), problem });
+            }
+        }
+    }
+    warnings(findings, |path| local.place(path))
 }
 
 fn warnings(findings: Vec<Finding>, place: impl Fn(&str) -> Option<Place>) -> Vec<String> {
@@ -168,6 +191,8 @@ impl Search<'_> {
             self.report(written.to_owned(), problem);
         } else {
             let hint = self.suggestion(section, key).map(|known| format!("; did you mean {known}?"));
+            let may_be_parameter = !is_local && ["", "postgresql"].contains(&section) && is_scalar(value);
+            let hint = hint.or_else(|| may_be_parameter.then(|| PARAMETER_HINT.to_owned()));
             self.report(join(written, &redact::key(key)), format!("unknown key, ignored{}", hint.unwrap_or_default()));
         }
     }
@@ -187,6 +212,8 @@ impl Search<'_> {
         })
     }
 }
+
+const PARAMETER_HINT: &str = "; a PostgreSQL parameter belongs under postgresql.parameters (edit-config -p)";
 
 const DYNAMIC_ONLY: &str = "is ignored here: it belongs to the dynamic configuration; set it with tamadactl \
                             edit-config, or under bootstrap.dcs for a new cluster";

@@ -50,6 +50,7 @@ fn dynamic_keys_without_effect_are_named() {
             "{failsave_mode: true}",
             "dynamic configuration: failsave_mode: unknown key, ignored; did you mean failsafe_mode?",
         ),
+        ("{work_mem: 8MB}", "belongs under postgresql.parameters (edit-config -p)"),
         ("{use_pg_rewind: true}", "did you mean postgresql.use_pg_rewind?"),
         ("{postgresql: {listen: 'h:1'}}", "postgresql.listen: is ignored here"),
         ("{slots: {a: {database: d, plugn: p}}}", "slots.a.plugn: unknown key, ignored; did you mean plugin?"),
@@ -92,4 +93,11 @@ fn free_form_sections_get_no_warnings() {
 fn pg_hba_as_one_text_is_split_into_lines() {
     let postgres = checked(&with_postgresql("pg_hba: |\n  local all all peer\n  host all all ::1/128 md5")).postgres;
     assert_eq!(postgres.pg_hba.unwrap(), ["local all all peer", "host all all ::1/128 md5"]);
+}
+
+#[test]
+fn a_local_value_that_hides_a_different_dynamic_one_is_named() {
+    let text = with_postgresql("pg_hba: [a]\npg_ident: [same]\nparameters: {jit: 'off'}");
+    let shared = "{postgresql: {pg_hba: [b], pg_ident: [same], parameters: {jit: false, work_mem: 1MB}}}";
+    assert_one(&checked_with(&text, Some(shared)).adjustments, "postgresql.pg_hba: overrides a different value");
 }

@@ -28,12 +28,15 @@ fn controlled_parameters_come_from_the_dynamic_configuration_only() {
     assert_eq!(serde_json::Value::Object(checked.postgres.parameters), expected);
     assert!(checked.adjustments[0].contains("postgresql.parameters.max_connections: is ignored here"));
     assert_eq!(
-        checked.adjustments[1..],
+        checked.adjustments[1..3],
         [
             "postgresql parameter max_wal_senders=1 failed validation, defaulting to 10",
             "postgresql parameter port=9 failed validation, defaulting to None",
         ]
     );
+    assert_eq!(checked.adjustments.len(), 5, "{:?}", checked.adjustments);
+    assert!(checked.adjustments[3].contains("postgresql.parameters.work_mem: overrides"));
+    assert!(checked.adjustments[4].contains("postgresql.parameters.Shared_Buffers: overrides"));
 }
 
 #[test]
