@@ -71,6 +71,19 @@ impl RunningServer {
         self.parameters.get(name).map_or("", String::as_str)
     }
 
+    /// Whether the parameter names the file that the agent uses anyway. Its absolute path would be wrong on a replica
+    /// with other directories.
+    fn is_default_file(&self, name: &str) -> bool {
+        let config_file = Path::new(self.parameter("config_file"));
+        let default = match name {
+            "config_file" => config_file.with_extension("conf"),
+            "hba_file" => config_file.with_file_name("pg_hba.conf"),
+            "ident_file" => config_file.with_file_name("pg_ident.conf"),
+            _ => return false,
+        };
+        Path::new(self.parameter(name)) == default
+    }
+
     fn listen_addresses(&self) -> impl Iterator<Item = &str> {
         self.parameter("listen_addresses").split(',').map(str::trim).filter(|address| !address.is_empty())
     }
@@ -144,7 +157,10 @@ fn records(content: &str) -> Vec<String> {
 
 fn set_parameters(document: &mut Document, server: &RunningServer, notes: &mut Vec<String>) {
     for (name, value) in &server.parameters {
-        if DERIVED_PARAMETERS.contains(&name.as_str()) || name.starts_with("recovery_target") {
+        if DERIVED_PARAMETERS.contains(&name.as_str())
+            || name.starts_with("recovery_target")
+            || server.is_default_file(name)
+        {
             continue;
         }
         let mut value = Value::from(value.as_str());
@@ -236,6 +252,12 @@ mod tests {
         assert!(outside["postgresql"]["pg_hba"].is_null());
         assert_eq!(outside["postgresql"]["config_dir"], "/etc/pg");
         assert_eq!(outside["postgresql"]["config_base_name"], "main");
+    }
+
+    #[test]
+    fn only_files_outside_their_default_location_are_named() {
+        let config = generated(&[("hba_file", "/data/pg_hba.conf"), ("ident_file", "/etc/pg_ident.conf")]);
+        assert_eq!(config["postgresql"]["parameters"], json!({"ident_file": "/etc/pg_ident.conf"}));
     }
 
     #[test]

@@ -7,6 +7,7 @@ use tamada_model::document::{boolean, scalar_text, truthy};
 use super::{DYNAMIC_ONLY, Finding, MAX_WARNINGS, nearest};
 use crate::path::{at, section, text};
 use crate::rows::{self, Kind, Layer};
+use crate::sample::FILL_IN;
 use crate::{controlled, redact};
 
 /// If the first key is set, the others are not read.
@@ -39,6 +40,7 @@ pub(super) fn find(document: &Document, layer: Layer) -> Vec<Finding> {
             findings.extend(bootstrap_method(document));
             findings.extend(etcd_tls_files(document));
             findings.extend(tag_values(document));
+            findings.extend(placeholders(document));
         }
         Layer::Dynamic | Layer::Both => findings.extend(slot_keys(document).take(MAX_WARNINGS + 1)),
     }
@@ -100,6 +102,13 @@ fn tag_values(local: &Document) -> impl Iterator<Item = Finding> {
         let is_invalid_priority = row.kind == Kind::TagPriority && scalar_text(value).trim().parse::<i64>().is_err();
         is_invalid_priority.then(|| finding(row.path, "is not an integer and counts as 1"))
     })
+}
+
+/// Values that a generated file leaves for the operator to fill in. In an address, a port follows the placeholder.
+fn placeholders(local: &Document) -> impl Iterator<Item = Finding> {
+    let is_placeholder = |value: String| value.split(':').next() == Some(FILL_IN);
+    let unfilled = rows::all().filter(move |row| text(local, row.path).is_some_and(is_placeholder));
+    unfilled.map(|row| finding(row.path, format!("is still the placeholder {FILL_IN}; replace it")))
 }
 
 /// Unknown properties of permanent slots and of the entries of `ignore_slots`.

@@ -101,3 +101,14 @@ fn a_local_value_that_hides_a_different_dynamic_one_is_named() {
     let shared = "{postgresql: {pg_hba: [b], pg_ident: [same], parameters: {jit: false, work_mem: 1MB}}}";
     assert_one(&checked_with(&text, Some(shared)).adjustments, "postgresql.pg_hba: overrides a different value");
 }
+
+#[test]
+fn placeholders_are_named() {
+    for (from, to, key) in [
+        ("batman", "'#FIXME'", "scope"),
+        ("username: r", "username: '#FIXME'", "replication.username"),
+        ("username: s", "username: s, password: '#FIXME'", "superuser.password"),
+    ] {
+        assert_one(&checked(&with("").replace(from, to)).adjustments, &format!("{key}: is still the placeholder"));
+    }
+}
