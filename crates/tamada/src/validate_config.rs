@@ -30,8 +30,10 @@ pub fn run(path: Option<&Path>, ports: ListenPorts, print: bool) -> ExitCode {
         Ok(configuration) => {
             // A port that was just reported as taken need not be reported again.
             let ports = if errors.is_empty() { ports } else { ListenPorts::MayBeTaken };
-            errors.extend(host_errors(configuration.checked(), ports));
-            [configuration.checked().adjustments.clone(), tls_files::warnings(configuration.checked())].concat()
+            let mut warnings = configuration.checked().adjustments.clone();
+            warnings.extend(tls_files::warnings(configuration.checked()));
+            errors.extend(host_errors(configuration.checked(), ports, &mut warnings));
+            warnings
         }
         Err(unusable) => {
             errors.push(unusable.to_string());
@@ -51,12 +53,14 @@ pub fn run(path: Option<&Path>, ports: ListenPorts, print: bool) -> ExitCode {
 }
 
 /// What a start would refuse on this host: the log, PostgreSQL's programs and data, the DCS client, the REST API.
-fn host_errors(checked: &Checked, ports: ListenPorts) -> Vec<String> {
+/// Parameters that PostgreSQL refuses do not stop a start, and are added to `warnings`.
+fn host_errors(checked: &Checked, ports: ListenPorts, warnings: &mut Vec<String>) -> Vec<String> {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return vec![error.to_string()],
     };
     let errors = runtime.block_on(async {
+        warnings.extend(Postgres::check_parameters(&checked.postgres).await);
         [
             log::check(&checked.log).err().map(|error| error.to_string()),
             Postgres::check_setup(&checked.postgres).await.err().map(|error| error.to_string()),

@@ -1,7 +1,7 @@
 //! The parameters this node's server shall run with, from the configuration, the role and the version (postgres.md 5.1–
 //! 5.6).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 use tamada_model::document::scalar_text;
@@ -11,8 +11,10 @@ use tamada_model::{
 
 use super::converge::SLOW_RETRY;
 use super::pending::Step;
+use super::validate::Knowledge;
 use super::{controlled, files, recovery};
 use crate::inspect::control;
+use crate::tools::Tools;
 use crate::{PgError, Postgres};
 
 pub(crate) type Parameters = BTreeMap<String, String>;
@@ -57,6 +59,18 @@ impl Postgres {
         self.0.knowledge.warn(warnings);
         let refused = self.0.knowledge.sift(self.tools(), &mut parameters).await;
         (parameters, refused)
+    }
+
+    /// The warnings of a start, in any role, about names and values that PostgreSQL refuses. Needs no data directory.
+    pub async fn check_parameters(config: &PostgresConfig) -> BTreeSet<String> {
+        let (tools, knowledge) = (Tools::new(config), Knowledge::default());
+        let mut warnings = BTreeSet::new();
+        for role in [Role::Primary, Role::Replica, Role::StandbyLeader] {
+            let mut parameters = configured(config, role, &mut Vec::new());
+            warnings.extend(knowledge.sift(&tools, &mut parameters).await.into_values());
+        }
+        warnings.extend(knowledge.into_warnings());
+        warnings
     }
 
     /// A list that is already in the file stays: a library that is absent during a package upgrade must not be dropped.

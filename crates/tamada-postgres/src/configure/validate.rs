@@ -97,6 +97,10 @@ impl Knowledge {
         description.is_some_and(|description| description.needs_restart)
     }
 
+    pub fn into_warnings(self) -> BTreeSet<String> {
+        self.warned.into_inner().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// The same mistake is found at every start and reload; saying it once is enough.
     pub fn warn(&self, warnings: Vec<String>) {
         let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);

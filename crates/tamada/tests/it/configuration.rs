@@ -143,3 +143,14 @@ fn validate_config_gives_the_verdict_of_a_start() {
     cluster.wait_for_cluster(0);
     wait_for_log(&cluster, 0, warning);
 }
+
+#[test]
+fn validate_config_warns_about_parameters_that_postgresql_refuses() {
+    let cluster = TestCluster::new(Kind::Etcd, 1);
+    let text = fs::read_to_string(cluster.config(0)).unwrap();
+    fs::write(cluster.config(0), text.replace("shared_buffers", "shared_bufers")).unwrap();
+    let (code, messages) = validate(&cluster);
+    assert_eq!(code, Some(0), "{messages}");
+    assert_eq!(messages.matches("WARNING: Removing").count(), 1, "{messages}");
+    assert!(messages.contains("WARNING: Removing unexpected parameter=shared_bufers"), "{messages}");
+}
