@@ -31,6 +31,12 @@ pub fn postgres(
         .and_then(|address| hosts_and_port(&address, Some(DEFAULT_PORT)))
         .unwrap_or_else(|| (local_host(&listen_addresses), port));
     let data_dir = directory(effective, "postgresql.data_dir").unwrap_or_default();
+    if file(effective, "postgresql.data_dir").is_some_and(|path| path.is_relative()) {
+        adjustments.push(format!(
+            "postgresql.data_dir is relative to the working directory and resolves to {}; use an absolute path",
+            data_dir.display()
+        ));
+    }
     // Whoever copies a member of a standby cluster does it in the way of that (postgres.md 13.1).
     let of_standby_cluster = settings.standby_cluster.as_ref().and_then(|remote| remote.create_replica_methods.clone());
     let create_replica_methods = of_standby_cluster

@@ -112,3 +112,9 @@ fn placeholders_are_named() {
         assert_one(&checked(&with("").replace(from, to)).adjustments, &format!("{key}: is still the placeholder"));
     }
 }
+
+#[test]
+fn a_relative_data_dir_is_named_with_its_absolute_path() {
+    let expected = format!("resolves to {};", std::env::current_dir().unwrap().join("pg").display());
+    assert_one(&checked(&with("").replace("/data", "pg")).adjustments, &expected);
+}

@@ -100,6 +100,7 @@ impl Postgres {
             log_pending_restart(&memory.pending_restart, &pending, view);
             memory.pending_restart = pending;
         }
+        self.0.knowledge.warn(view.ignored_alter_system(&memory.parameters));
         let problems = view.problems(&memory.parameters);
         memory.pending.report(Step::Verify, problems);
         let included = view.entries.iter().map(|entry| PathBuf::from(&entry.file));
@@ -214,6 +215,21 @@ impl ServerView {
             "cluster_name" => next.len() > 63 || !next.is_ascii(),
             _ => false,
         }
+    }
+
+    /// Warnings about `ALTER SYSTEM` values that lose against the postmaster's command line.
+    fn ignored_alter_system(&self, written: &Parameters) -> Vec<String> {
+        let warning = |(name, value): (&String, &String)| {
+            let entry = self.last_entry(name).filter(|entry| entry.file.ends_with("postgresql.auto.conf"))?;
+            let differs = *value != entry.value && !self.settings.get(name)?.equal(value, &entry.value);
+            differs.then(|| {
+                format!(
+                    "ALTER SYSTEM SET {name} = '{}' has no effect: the agent passes '{value}' on the command line",
+                    entry.value
+                )
+            })
+        };
+        written.iter().filter(|(name, _)| controlled::is_on_command_line(name)).filter_map(warning).collect()
     }
 
     /// Entries that the server cannot apply, and written values that another file overrides.
