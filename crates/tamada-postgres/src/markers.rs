@@ -124,7 +124,10 @@ impl Places {
             && let Some(group) = Pid::from_raw(group)
             && kill_process_group(group, Signal::KILL).is_ok()
         {
-            tracing::warn!("Ended work on the data directory that had outlived its agent (process group {group:?})");
+            tracing::warn!(
+                "killed the remaining processes of a clone or rewind (process group {})",
+                group.as_raw_pid()
+            );
         }
     }
 
