@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use tamada_testing::free_port;
 
 use crate::ground::Ground;
-use crate::town::{Town, signal, wait};
+use crate::town::{Town, in_own_session, signal, wait};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
@@ -146,6 +146,7 @@ impl Town {
         command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
         command.args(["--initial-cluster", &format!("default={peer}"), "--log-level", "error"]);
         command.stdout(Stdio::null()).stderr(self.log_file("etcd"));
+        in_own_session(&mut command);
         let process = self.ground.machine(self.place_of_store()).spawn(command);
         if let Store::Etcd(etcd) = &mut self.store {
             etcd.process = Some(process.expect("etcd is installed; see make test"));
@@ -161,6 +162,7 @@ impl Town {
         let file = self.witness_config(witness);
         let mut command = self.command(&self.base.join("tamada"));
         command.arg("voter").arg(file).stdout(Stdio::null()).stderr(self.log_file(&format!("witness-{witness}")));
+        in_own_session(&mut command);
         let process = self.ground.machine(self.place_of_store()).spawn(command).expect("the binary was copied");
         self.voters_mut().witnesses[witness] = Some(process);
     }

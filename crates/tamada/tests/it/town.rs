@@ -86,6 +86,13 @@ fn user() -> User {
     User { uid: number(2), gid: number(3), is_other: true }
 }
 
+/// Starts the process as a service manager would. Linux may share the processors equally among sessions, and every process
+/// of PostgreSQL is a session: all agents and DCS servers in the test runner's session would get the share of one backend.
+pub fn in_own_session(command: &mut Command) {
+    // SAFETY: between fork and exec, this makes one system call.
+    unsafe { command.pre_exec(|| Ok(rustix::process::setsid().map(drop)?)) };
+}
+
 pub fn pg_bin() -> PathBuf {
     std::env::var_os("TAMADA_TEST_PG_BIN").map_or_else(|| "/usr/lib/postgresql/15/bin".into(), PathBuf::from)
 }
@@ -246,7 +253,8 @@ impl Town {
     pub fn start_program(&mut self, at: usize, program: &Path, words: &[&OsStr]) {
         let log = self.log_file(&self.members[at].name);
         let mut command = self.command(program);
-        command.args(words).arg("run").arg(self.config(at)).stdout(Stdio::null()).stderr(log).process_group(0);
+        command.args(words).arg("run").arg(self.config(at)).stdout(Stdio::null()).stderr(log);
+        in_own_session(&mut command);
         self.members[at].agent = Some(self.ground.machine(at).spawn(command).expect("the binary was copied"));
     }
 
