@@ -154,6 +154,6 @@ async fn an_address_that_cannot_be_listened_on_is_explained() {
     assert_eq!(why(address).await, expected);
     let expected = "raft.bind_addr 192.0.2.1:2222: this machine does not have that address";
     assert_eq!(why("192.0.2.1:2222".to_owned()).await, expected);
-    assert_eq!(why("*:x".to_owned()).await, "raft.bind_addr *:x: it has no port");
+    assert_eq!(why("*:x".to_owned()).await, "raft.bind_addr *:x: not an address with a port");
     assert!(Listener::bind("*:0", &open()).await.is_ok());
 }
