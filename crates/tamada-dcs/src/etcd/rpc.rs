@@ -42,6 +42,8 @@ const SEND_BUFFER_BYTES: usize = 64 * 1024;
 /// etcd closes connections that ping more often than every 5 s (`--grpc-keepalive-min-time`).
 const PING_EVERY: Duration = Duration::from_millis(5500);
 const PING_ANSWER_WITHIN: Duration = Duration::from_secs(3);
+/// How long a keepalive waits for the end of the previous one's stream, which takes one round trip.
+const STREAM_CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The token that etcd gave us for our password; never printed.
 #[derive(Clone)]
@@ -66,6 +68,8 @@ pub struct Connection {
     origin: Uri,
     tasks: Arc<Tasks>,
     answered: Arc<Mutex<Mono>>,
+    /// Locked while a keepalive's stream is being closed.
+    closing: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Connection {
@@ -83,7 +87,7 @@ impl Connection {
             .await
             .map_err(|e| format!("no HTTP/2: {}", chain(&e)))?;
         tasks.spawn(async move { drop(driver.await) });
-        Ok(Self { sender, origin, tasks, answered: Arc::new(Mutex::new(mono())) })
+        Ok(Self { closing: Arc::default(), sender, origin, tasks, answered: Arc::new(Mutex::new(mono())) })
     }
 
     /// Sends `request` and waits for its one answer. Only what carries [`is_unsent`] is sure not to have arrived.
@@ -101,7 +105,11 @@ impl Connection {
 
     /// One exchange on a bidirectional stream. The request side stays open until the response has come, because
     /// `etcd grpc-proxy` drops pending responses when it closes.
+    ///
+    /// The previous stream has to end first. A proxy that still serves it adds the new request to that stream's schedule,
+    /// and answers a third of the lease later.
     async fn call_on_stream<C: Call>(&self, request: C, token: Option<&Token>) -> Result<C::Answer, Status> {
+        drop(tokio::time::timeout(STREAM_CLOSE_TIMEOUT, self.closing.lock()).await);
         let (keep_open, closed) = oneshot::channel::<()>();
         let requests = stream::iter([request]).chain(stream::pending()).take_until(closed);
         let (path, codec) = (PathAndQuery::from_static(C::PATH), ProstCodec::<C, C::Answer>::default());
@@ -109,7 +117,11 @@ impl Connection {
         let response = responses.message().await?;
         drop(keep_open);
         // etcd counts a cancelled stream as a failed request in its metrics, so the stream is read to its end.
-        self.tasks.spawn(async move { drop(responses.message().await) });
+        let closing = self.closing.clone().try_lock_owned();
+        self.tasks.spawn(async move {
+            drop(responses.message().await);
+            drop(closing);
+        });
         response.ok_or_else(|| Status::unavailable("the stream ended without a response"))
     }
 
