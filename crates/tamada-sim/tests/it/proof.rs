@@ -6,7 +6,7 @@ use tamada_model::FailsafeMode;
 use tamada_sim::campaign::{finds, run};
 use tamada_sim::diary::Diary;
 use tamada_sim::fault::{Fault, Planned};
-use tamada_sim::plant::{PLANTS, Plants};
+use tamada_sim::plant::{PLANTS, Plant, Plants};
 use tamada_sim::scenario;
 use tamada_sim::script::{Script, Times};
 use tamada_sim::swarm;
@@ -27,13 +27,25 @@ fn the_fixed_seeds_violate_no_invariant() {
     assert!(broken.is_empty(), "`tamada-sim replay SEED` prints the trace of\n{}", broken.join("\n"));
 }
 
-/// The seed that found it last is asked first. Whoever changes the core or the swarm makes other runs of all seeds; then
-/// any of the first will do.
+/// Whether the faults of the seed that found the mutant find it again when messages and jobs take other times.
+fn finds_with_other_timing(plant: &Plant, timing: u64) -> bool {
+    let violates = |plants| {
+        let script = Script { seed: plant.seed + timing, ..swarm::script(plant.seed) };
+        World::new(script, plants, Diary::Closed).run().violation.is_some()
+    };
+    violates(plant.plants()) && !violates(Plants::none())
+}
+
+/// The seed that found a mutant last is tried first. A change to the core shifts the timing of every run, so that seed's
+/// faults are then tried with other timings, in turn with the first seeds.
 #[test]
 fn each_planted_fault_is_found_and_the_same_seed_without_it_is_clean() {
     be_quiet_about_panics();
     let wrong = each(PLANTS, |plant| {
-        let found = plant.seeds(SEEDS).any(|seed| finds(seed, plant).is_some());
+        let found = plant
+            .seeds(SEEDS)
+            .zip(1..)
+            .any(|(seed, timing)| finds(seed, plant).is_some() || finds_with_other_timing(plant, timing));
         (!found).then(|| format!("{}: {SEEDS} seeds do not find it", plant.name))
     });
     assert!(wrong.is_empty(), "tamada-sim plants NAME looks further\n{}", wrong.join("\n"));
