@@ -80,9 +80,12 @@ fn a_cluster_moves_to_mutual_tls_by_reload_and_switches_over() {
 
     let (output, code) = cluster.ctl(replica, &["-k", "edit-config", "--set", "failsafe_mode=true", "--force"]);
     assert_eq!(code, Some(0), "{output}");
-    wait("the failsafe topology is known", || {
-        (curl(&cluster, &pki, replica, "/failsafe")?.matches("https://").count() == 2).then_some(())
-    });
+    // A member that has not read the new configuration before the DCS goes down refuses the failsafe request.
+    for at in [leader, replica] {
+        wait("both members know the failsafe topology", || {
+            (curl(&cluster, &pki, at, "/failsafe")?.matches("https://").count() == 2).then_some(())
+        });
+    }
     cluster.store.kill();
     wait("failsafe is acknowledged over TLS", || cluster.log(replica).contains("/failsafe: Accepted").then_some(()));
 }
