@@ -15,6 +15,7 @@ mod orders;
 mod pages;
 mod probe;
 mod query;
+mod refresh;
 mod route;
 mod rules;
 mod switchover;
@@ -83,6 +84,7 @@ struct Server<D> {
     tls: Tls,
     connections: Arc<Connections>,
     status: StatusCache,
+    refresher: refresh::Refresher,
     date: DateHeader,
 }
 
@@ -94,6 +96,7 @@ impl<D: Desk> Server<D> {
             tls: Tls::new(config),
             connections: Arc::new(Connections::default()),
             status: StatusCache::default(),
+            refresher: refresh::Refresher::default(),
             date: DateHeader::default(),
         }
     }

@@ -27,7 +27,7 @@ pub(super) fn is_healthy(path: &str, query: &Query, shown: &Shown) -> bool {
     }
 }
 
-/// How old the facts about PostgreSQL may be for a health check. A flood of checks costs one query in this time.
+/// How old the facts about PostgreSQL may be for a health check. A flood of checks costs about five queries a second.
 const MAX_AGE: Duration = Duration::from_millis(250);
 /// The same for a leader that is about to become writable: load balancers are waiting for it.
 const MAX_AGE_BEFORE_PRIMARY: Duration = Duration::from_millis(10);

@@ -1,32 +1,19 @@
 //! What can be read, all of it from the report (rest-api.md 3, 4, 5).
 
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use hyper::body::{Bytes, Incoming};
 use hyper::{Request, Response, StatusCode};
 use serde_json::Value;
-use tamada_model::{Answers, MemberName, Now, Report, peer_timeout};
+use tamada_model::{MemberName, Now, Report};
 use tamada_wire::json;
 use tamada_wire::rest::{self, ClusterMode, Shown, Timing};
 
 use super::answer::{Answer, AnswerBody, Kind};
 use super::query::Query;
+use super::refresh::Freshness;
 use super::route::{Look, Route};
 use super::{Desk, Server, access, health, probe};
-
-/// A report this young is as good as a new one.
-const YOUNG: Duration = Duration::from_millis(50);
-/// How old the facts about PostgreSQL may be for `/metrics`.
-const RECENT: Duration = Duration::from_secs(1);
-/// How long a health check waits for a probe of PostgreSQL before it is answered from the facts at hand.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(40);
-
-/// How long `GET /patroni` waits for a probe of PostgreSQL. The reply must reach a peer before that peer gives up, or a
-/// member with a slow PostgreSQL counts as unreachable.
-fn status_probe_timeout(ttl: Duration) -> Duration {
-    (peer_timeout(ttl) / 2).min(Duration::from_millis(500))
-}
 
 impl<D: Desk> Server<D> {
     /// From request to response; always there is one.
@@ -36,15 +23,17 @@ impl<D: Desk> Server<D> {
         let answer = match Route::of(request.method(), request.uri().path()) {
             Route::Look(look) => {
                 match look {
-                    Look::Status => self.freshen().await,
-                    Look::Health | Look::Readiness => self.probe_if_stale(health::max_age).await,
-                    Look::Metrics => self.probe_if_stale(|_| RECENT).await,
+                    Look::Status => self.refresher.refresh(&self.desk, Freshness::of_status).await,
+                    Look::Health | Look::Readiness => {
+                        self.refresher.refresh(&self.desk, Freshness::of_health_check).await
+                    }
+                    Look::Metrics => self.refresher.refresh(&self.desk, Freshness::of_metrics).await,
                     Look::Liveness | Look::Cluster | Look::History | Look::Config | Look::Failsafe => {}
                 }
                 self.look(look, &request)
             }
             Route::HealthCode => {
-                self.probe_if_stale(health::max_age).await;
+                self.refresher.refresh(&self.desk, Freshness::of_health_check).await;
                 Answer::Code(self.health(&request).0)
             }
             Route::Unsupported => Answer::Page(StatusCode::NOT_IMPLEMENTED),
@@ -57,30 +46,6 @@ impl<D: Desk> Server<D> {
             }
         };
         answer.into_response(version, &rules, self.date.at(self.desk.now().wall))
-    }
-
-    /// `GET /patroni` is what peers ask in a race. Between two passes the published WAL position grows old by up to
-    /// `loop_wait`, and a member that looks behind although it is not would lose commits to one that has fewer. So this
-    /// one page is served from a report that is young, or as young as can be had in a moment.
-    async fn freshen(&self) {
-        let report = self.desk.report();
-        let is_young = report.postgres.as_ref().is_some_and(|facts| self.desk.now().mono.since(facts.seen_at) < YOUNG);
-        if !is_young {
-            // In vain when PostgreSQL hangs: then what is known is told as it is.
-            let _ = tokio::time::timeout(status_probe_timeout(report.ttl), self.desk.freshen(None)).await;
-        }
-    }
-
-    /// Role, state and lag can change between two HA cycles, so PostgreSQL is probed if the facts are older than `max_age`.
-    async fn probe_if_stale(&self, max_age: fn(&Shown) -> Duration) {
-        let (report, now) = (self.desk.report(), self.desk.now().mono);
-        let Some(facts) = &report.postgres else { return };
-        if now.since(facts.seen_at) >= max_age(&Shown::new(&report, now)) {
-            let leader_timeline = report.cluster.as_ref().and_then(|cluster| cluster.leader_member()?.timeline);
-            // A server that did not answer the last probe is not waited for; a later check gets the result.
-            let timeout = if matches!(facts.answers, Answers::Silent { .. }) { Duration::ZERO } else { PROBE_TIMEOUT };
-            let _ = tokio::time::timeout(timeout, self.desk.freshen(leader_timeline)).await;
-        }
     }
 
     fn look(&self, look: Look, request: &Request<Incoming>) -> Answer {
@@ -183,19 +148,6 @@ impl StatusCache {
                 *last = Some(Rendered { report: report.clone(), timing, body: body.clone() });
                 body
             }
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_status_is_sent_before_a_peer_stops_waiting() {
-        for (ttl, probe, peer) in [(1, 150, 300), (5, 250, 500), (30, 500, 2000)] {
-            let ttl = Duration::from_secs(ttl);
-            assert_eq!((status_probe_timeout(ttl).as_millis(), peer_timeout(ttl).as_millis()), (probe, peer));
         }
     }
 }

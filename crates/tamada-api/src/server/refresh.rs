@@ -1,0 +1,155 @@
+//! When a request makes the agent probe PostgreSQL, and how long the request waits for the result.
+//!
+//! Role, state and WAL position change between two HA cycles. Each page therefore has a maximum age for the facts that it
+//! shows. Under steady load the probe starts shortly before that age is reached, so no request has to wait for it.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use tamada_model::{Answers, Mono, Report, Timeline, peer_timeout};
+use tamada_wire::rest::Shown;
+
+use super::{Desk, health};
+
+/// Peers compare the WAL positions of `GET /patroni` in the leader race. With an old position, this member would lose to
+/// one that has fewer commits.
+const STATUS_MAX_AGE: Duration = Duration::from_millis(50);
+const METRICS_MAX_AGE: Duration = Duration::from_secs(1);
+/// How long a health check or a scrape waits for a probe before it is answered from the facts at hand.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(40);
+
+/// What a page requires of the facts about PostgreSQL.
+pub(super) struct Freshness {
+    max_age: Duration,
+    timeout: Duration,
+    /// A standby that is known to be on this timeline is not asked for its timeline again.
+    leader_timeline: Option<Timeline>,
+}
+
+impl Freshness {
+    pub fn of_status(report: &Report, _: Mono) -> Self {
+        Self { max_age: STATUS_MAX_AGE, timeout: status_probe_timeout(report.ttl), leader_timeline: None }
+    }
+
+    pub fn of_health_check(report: &Report, now: Mono) -> Self {
+        Self::with_max_age(report, health::max_age(&Shown::new(report, now)))
+    }
+
+    pub fn of_metrics(report: &Report, _: Mono) -> Self {
+        Self::with_max_age(report, METRICS_MAX_AGE)
+    }
+
+    fn with_max_age(report: &Report, max_age: Duration) -> Self {
+        // A server that did not answer the last probe is not waited for; a later request gets the result.
+        let responds = report.postgres.as_ref().is_some_and(|facts| !matches!(facts.answers, Answers::Silent { .. }));
+        Self {
+            max_age,
+            timeout: if responds { PROBE_TIMEOUT } else { Duration::ZERO },
+            leader_timeline: report.cluster.as_ref().and_then(|cluster| cluster.leader_member()?.timeline),
+        }
+    }
+}
+
+/// The reply must reach a peer before that peer gives up, or a member with a slow PostgreSQL counts as unreachable.
+fn status_probe_timeout(ttl: Duration) -> Duration {
+    (peer_timeout(ttl) / 2).min(Duration::from_millis(500))
+}
+
+#[derive(Default)]
+pub(super) struct Refresher {
+    /// The time of the facts for which an early probe was started, so that many requests start only one.
+    started_for: Mutex<Option<Mono>>,
+}
+
+impl Refresher {
+    /// Returns when the facts are as fresh as `freshness` requires, or its timeout has passed.
+    pub async fn refresh(&self, agent: &impl Desk, freshness: fn(&Report, Mono) -> Freshness) {
+        let (report, now) = (agent.report(), agent.now().mono);
+        let Freshness { max_age, timeout, leader_timeline } = freshness(&report, now);
+        match report.postgres.as_ref().map(|facts| facts.seen_at).filter(|seen_at| now.since(*seen_at) < max_age) {
+            Some(seen_at) if now.since(seen_at) >= max_age * 3 / 4 && self.is_first_for(seen_at) => {
+                tokio::spawn(agent.freshen(leader_timeline));
+            }
+            Some(_) => {}
+            // If PostgreSQL hangs, the page shows the last known facts.
+            None => drop(tokio::time::timeout(timeout, agent.freshen(leader_timeline)).await),
+        }
+    }
+
+    fn is_first_for(&self, seen_at: Mono) -> bool {
+        self.started_for.lock().unwrap_or_else(PoisonError::into_inner).replace(seen_at) != Some(seen_at)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::{Pin, pin};
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicU32, Ordering};
+    use std::task::{Context, Waker};
+
+    use tamada_model::{Now, Request, Wall};
+    use tamada_wire::scene;
+    use tokio::sync::watch;
+
+    use super::*;
+    use crate::client::Client;
+    use crate::server::Asking;
+
+    /// An agent whose facts have a fixed age, and whose probes never end.
+    #[derive(Clone)]
+    struct SlowAgent {
+        age: Duration,
+        probes: Arc<AtomicU32>,
+    }
+
+    impl Desk for SlowAgent {
+        fn report(&self) -> Arc<Report> {
+            Arc::new(scene::standby())
+        }
+
+        fn reports(&self) -> watch::Receiver<Arc<Report>> {
+            watch::channel(self.report()).1
+        }
+
+        fn ask(&self, _: Request) -> Asking {
+            Box::pin(std::future::pending())
+        }
+
+        fn freshen(&self, _: Option<Timeline>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+            self.probes.fetch_add(1, Ordering::Relaxed);
+            Box::pin(std::future::pending())
+        }
+
+        fn now(&self) -> Now {
+            let seen_at = self.report().postgres.as_ref().expect("the fixture has facts").seen_at;
+            Now { mono: seen_at + self.age, wall: Wall::default() }
+        }
+
+        fn client(&self) -> Client {
+            Client::default()
+        }
+    }
+
+    #[tokio::test]
+    async fn aging_facts_are_probed_once_without_waiting_and_stale_facts_are_waited_for() {
+        for (age, expected_waits, expected_probes) in [(100, 0, 0), (200, 0, 1), (250, 3, 3)] {
+            let agent = SlowAgent { age: Duration::from_millis(age), probes: Arc::default() };
+            let refresher = Refresher::default();
+            let check = || {
+                pin!(refresher.refresh(&agent, Freshness::of_health_check))
+                    .poll(&mut Context::from_waker(Waker::noop()))
+            };
+            let waits = (0..3).filter(|_| check().is_pending()).count();
+            assert_eq!((waits, agent.probes.load(Ordering::Relaxed)), (expected_waits, expected_probes), "{age} ms");
+        }
+    }
+
+    #[test]
+    fn the_status_is_sent_before_a_peer_stops_waiting() {
+        for (ttl, probe, peer) in [(1, 150, 300), (5, 250, 500), (30, 500, 2000)] {
+            let ttl = Duration::from_secs(ttl);
+            assert_eq!((status_probe_timeout(ttl).as_millis(), peer_timeout(ttl).as_millis()), (probe, peer));
+        }
+    }
+}
