@@ -18,6 +18,7 @@ tamada-sim run [--seeds N] [--first SEED] [--time SECONDS] [--threads N]   seeds
 tamada-sim replay SEED [--plant NAME]      who knew, decided and did what
 tamada-sim shrink SEED [--plant NAME]      the fewest faults and the shortest time that still break it
 tamada-sim twice SEED                      twice the same bytes?
+tamada-sim fingerprints [--seeds N]        a hash of each run's actions, to compare two builds
 tamada-sim scenarios [NUMBER]              the scenarios by their numbers
 tamada-sim plants [--seeds N] [NAME]       each planted fault, and a seed that finds it";
 
@@ -27,6 +28,7 @@ pub enum Command {
     Replay(Script, Plants),
     Shrink(Script, Plants),
     Twice(u64),
+    Fingerprints { seeds: u64 },
     Scenarios(Option<u32>),
     Plants { seeds: u64, name: Option<String> },
     Help,
@@ -52,6 +54,7 @@ impl Command {
                 Command::Shrink(swarm::script(words.seed()?), plants)
             }
             "twice" => Command::Twice(words.seed()?),
+            "fingerprints" => Command::Fingerprints { seeds: words.option("--seeds")?.unwrap_or(2000) },
             "scenarios" => Command::Scenarios(words.next().map(|word| number(&word)).transpose()?),
             "plants" => Command::Plants { seeds: words.option("--seeds")?.unwrap_or(2000), name: words.next() },
             "" | "help" | "--help" | "-h" => Command::Help,
@@ -70,6 +73,7 @@ impl Command {
             Command::Replay(script, plants) => replay(script, plants),
             Command::Shrink(script, plants) => smallest(script, plants),
             Command::Twice(seed) => twice(seed),
+            Command::Fingerprints { seeds } => fingerprints(seeds),
             Command::Scenarios(number) => scenarios(number),
             Command::Plants { seeds, name } => plants(seeds, name.as_deref()),
             Command::Help => {
@@ -181,6 +185,14 @@ fn twice(seed: u64) -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+fn fingerprints(seeds: u64) -> ExitCode {
+    for seed in (1..=seeds).map(swarm::in_turn) {
+        let outcome = tamada_sim::campaign::run(seed, Plants::none());
+        println!("{seed} {:016x} {} events", outcome.fingerprint, outcome.happened);
+    }
+    ExitCode::SUCCESS
 }
 
 fn scenarios(number: Option<u32>) -> ExitCode {

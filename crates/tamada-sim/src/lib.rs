@@ -16,6 +16,7 @@ pub mod chance;
 mod clock;
 pub mod diary;
 pub mod fault;
+mod fingerprint;
 pub mod invariant;
 pub mod ledger;
 pub mod member;

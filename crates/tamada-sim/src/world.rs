@@ -26,6 +26,7 @@ use tamada_wire::keys;
 
 use crate::chance::Chance;
 use crate::diary::Diary;
+use crate::fingerprint::Fingerprint;
 use crate::invariant::{Promises, Violation};
 use crate::ledger::Ledger;
 use crate::member::{Heard, Member, Runs};
@@ -64,6 +65,7 @@ pub struct World {
     /// Not here while it looks at the world.
     promises: Option<Box<Promises>>,
     happened: u64,
+    fingerprint: Fingerprint,
 }
 
 /// Something that happens at its moment.
@@ -164,6 +166,8 @@ pub struct Outcome {
     /// Until when it went.
     pub simulated: Duration,
     pub happened: u64,
+    /// A hash of the agents' actions, without their log messages.
+    pub fingerprint: u64,
     pub acknowledged: u64,
     pub lost: u64,
     pub promotions: u64,
@@ -217,6 +221,7 @@ impl World {
             ends: Moment::new(script.faults_end + script.heals_within),
             promises: Some(Box::new(Promises::new(&script))),
             happened: 0,
+            fingerprint: Fingerprint::default(),
             script,
         };
         world.settle();
@@ -296,6 +301,7 @@ impl World {
             violation,
             simulated: self.now.since(Moment::default()),
             happened: self.happened,
+            fingerprint: self.fingerprint.value(),
             acknowledged: self.ledger.acknowledged(),
             lost: self.ledger.lost(),
             promotions: self.ledger.promotions,

@@ -378,6 +378,7 @@ impl World {
     // --- effects
 
     fn carry_out(&mut self, host: Host, effect: Effect) {
+        self.fingerprint.add(self.now, host, &effect);
         match effect {
             Effect::Observe { within, leader_timeline } => self.observe(host, within, leader_timeline),
             Effect::Gather(facts) => self.gather(host, &facts),

@@ -60,6 +60,13 @@ fn the_same_seed_is_the_same_run() {
     }
 }
 
+#[test]
+fn the_fingerprint_changes_with_the_actions_and_not_with_tracing() {
+    let fingerprint = |seed, trace| World::new(swarm::script(seed), Plants::none(), trace).run().fingerprint;
+    assert_eq!(fingerprint(1, Diary::open()), fingerprint(1, Diary::Closed));
+    assert_ne!(fingerprint(1, Diary::Closed), fingerprint(2, Diary::Closed));
+}
+
 /// Scenario 20, for those who are there: for ten leases nobody can read the store.
 #[test]
 fn in_failsafe_mode_a_store_that_is_away_stops_nobodys_primary() {
