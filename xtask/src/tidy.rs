@@ -3,8 +3,8 @@
 //! Each check is a function from the files' text to complaints, so that its tests can show it a tree that breaks the
 //! rule. They read text, not syntax: a little less exact than a parser, and instant to build.
 
-mod arrows;
 mod cases;
+mod dependencies;
 mod docs;
 mod lints;
 mod purity;
@@ -21,36 +21,36 @@ use tree::Tree;
 
 /// One breach of one rule, with its place.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Complaint {
+pub struct Violation {
     path: String,
     /// Counted from 1; 0 where the whole file is meant.
     line: usize,
-    what: String,
+    message: String,
 }
 
-impl Complaint {
-    fn at(path: &str, line: usize, what: impl Into<String>) -> Self {
-        Self { path: path.to_owned(), line, what: what.into() }
+impl Violation {
+    fn at(path: &str, line: usize, message: impl Into<String>) -> Self {
+        Self { path: path.to_owned(), line, message: message.into() }
     }
 
-    fn about(path: &str, what: impl Into<String>) -> Self {
-        Self::at(path, 0, what)
+    fn about(path: &str, message: impl Into<String>) -> Self {
+        Self::at(path, 0, message)
     }
 }
 
-impl fmt::Display for Complaint {
+impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.line {
-            0 => write!(f, "{}: {}", self.path, self.what),
-            line => write!(f, "{}:{line}: {}", self.path, self.what),
+            0 => write!(f, "{}: {}", self.path, self.message),
+            line => write!(f, "{}:{line}: {}", self.path, self.message),
         }
     }
 }
 
-type Check = fn(&Tree) -> Vec<Complaint>;
+type Check = fn(&Tree) -> Vec<Violation>;
 
 const CHECKS: [Check; 7] =
-    [arrows::check, purity::check, words::check, size::check, lints::check, docs::check, cases::check];
+    [dependencies::check, purity::check, words::check, size::check, lints::check, docs::check, cases::check];
 
 pub fn run(root: &Path) -> ExitCode {
     let tree = match Tree::read(root) {
@@ -60,10 +60,10 @@ pub fn run(root: &Path) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let mut complaints: Vec<Complaint> = CHECKS.iter().flat_map(|check| check(&tree)).collect();
-    complaints.sort();
-    complaints.iter().for_each(|complaint| println!("{complaint}"));
-    match complaints.len() {
+    let mut violations: Vec<Violation> = CHECKS.iter().flat_map(|check| check(&tree)).collect();
+    violations.sort();
+    violations.iter().for_each(|violation| println!("{violation}"));
+    match violations.len() {
         0 => {
             println!("tidy: {} files, nothing to complain about", tree.len());
             ExitCode::SUCCESS
@@ -77,6 +77,6 @@ pub fn run(root: &Path) -> ExitCode {
 
 /// For the checks' own tests: what they say about a tree of the given files.
 #[cfg(test)]
-fn complaints(check: Check, files: &[(&str, &str)]) -> Vec<String> {
-    check(&Tree::of(files)).iter().map(Complaint::to_string).collect()
+fn violations(check: Check, files: &[(&str, &str)]) -> Vec<String> {
+    check(&Tree::of(files)).iter().map(Violation::to_string).collect()
 }

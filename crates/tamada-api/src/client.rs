@@ -1,6 +1,6 @@
 //! The REST client of members and of `tamadactl`: the `ctl` section's credentials and certificates on an HTTP request.
 
-mod ask;
+mod peers;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use tamada_model::{BasicAuth, CtlConfig};
 use tamada_net::http::{self, Request};
 use tamada_net::tls::{Reloading, TlsClient};
 
-pub use ask::Asked;
+pub use peers::PeerRequests;
 pub use tamada_net::http::{RequestError as CallError, Response as Heard};
 
 use crate::tls::client_options;
@@ -77,12 +77,12 @@ impl Client {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub async fn get(&self, url: &str, within: Duration) -> Result<Heard, CallError> {
-        self.send(Call { method: Method::GET, url: url.to_owned(), body: None }, within).await
+    pub async fn get(&self, url: &str, timeout: Duration) -> Result<Heard, CallError> {
+        self.send(Call { method: Method::GET, url: url.to_owned(), body: None }, timeout).await
     }
 
     /// Sends the request and reads the whole answer, all before `within` has passed.
-    pub async fn send(&self, call: Call, within: Duration) -> Result<Heard, CallError> {
+    pub async fn send(&self, call: Call, timeout: Duration) -> Result<Heard, CallError> {
         let State { authentication, tls } = self.state().clone();
         let mut headers = HeaderMap::new();
         if call.body.is_some() {
@@ -93,7 +93,7 @@ impl Client {
             headers.insert(AUTHORIZATION, value);
         }
         let body = call.body.unwrap_or_default().into();
-        http::send(Request { method: call.method, url: call.url, headers, body }, &tls, within).await
+        http::send(Request { method: call.method, url: call.url, headers, body }, &tls, timeout).await
     }
 }
 

@@ -5,21 +5,21 @@
 //! clients cost a socket each, bounded in number and time (`connection.rs`).
 
 mod access;
-mod answer;
+mod agent_handle;
 mod body;
 mod connection;
-mod desk;
 mod health;
 mod listen;
-mod orders;
-mod pages;
+mod policy;
 mod probe;
 mod query;
+mod read;
 mod refresh;
+mod response;
 mod route;
-mod rules;
 mod switchover;
 mod tls;
+mod write;
 
 use std::net::SocketAddr;
 use std::sync::{Arc, RwLock};
@@ -30,39 +30,39 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tracing::{error, info, warn};
 
-pub use desk::{Asking, Desk};
+pub use agent_handle::{AgentHandle, ReplyFuture};
 pub use listen::{ListenError, Listener};
 
-use answer::DateHeader;
 use connection::Connections;
-use pages::StatusCache;
-use rules::Rules;
+use policy::Policy;
+use read::StatusCache;
+use response::DateHeader;
 use tls::Tls;
 
 /// How long to wait before trying again to get a socket or a file descriptor: long enough not to burn the processor,
 /// short enough that nobody waits for it.
-const TRY_AGAIN: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Binds to `listen` and serves until `config` is dropped. An error only if the first socket cannot be had; a later
 /// one is logged and tried again.
-pub async fn serve<D: Desk>(config: watch::Receiver<Arc<RestApiConfig>>, desk: D) -> Result<(), ListenError> {
+pub async fn serve<D: AgentHandle>(config: watch::Receiver<Arc<RestApiConfig>>, agent: D) -> Result<(), ListenError> {
     let listener = Listener::bind(&config.borrow())?;
-    serve_on(listener, config, desk).await;
+    serve_on(listener, config, agent).await;
     Ok(())
 }
 
 /// As [`serve`], on a socket bound before, so that whoever starts us learns early that the port is taken.
-pub async fn serve_on<D: Desk>(listener: Listener, mut config: watch::Receiver<Arc<RestApiConfig>>, desk: D) {
-    let mut door = Door::open(listener);
-    let server = Arc::new(Server::new(desk, &config.borrow()));
+pub async fn serve_on<D: AgentHandle>(listener: Listener, mut config: watch::Receiver<Arc<RestApiConfig>>, agent: D) {
+    let mut acceptor = Acceptor::open(listener);
+    let server = Arc::new(Server::new(agent, &config.borrow()));
     config.mark_changed();
     loop {
         tokio::select! {
-            accepted = door.accept() => match accepted {
-                Ok((stream, peer)) => server.clone().welcome(stream, peer),
+            accepted = acceptor.accept() => match accepted {
+                Ok((stream, peer)) => server.clone().spawn_connection(stream, peer),
                 Err(error) => {
                     warn!("REST API can not accept connections: {error}");
-                    tokio::time::sleep(TRY_AGAIN).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
             },
             changed = config.changed() => {
@@ -70,8 +70,8 @@ pub async fn serve_on<D: Desk>(listener: Listener, mut config: watch::Receiver<A
                     return;
                 }
                 let new = config.borrow_and_update().clone();
-                server.clone().follow(&new);
-                door.follow(&new);
+                server.clone().reconfigure(&new);
+                acceptor.reconfigure(&new);
             }
         }
     }
@@ -79,8 +79,8 @@ pub async fn serve_on<D: Desk>(listener: Listener, mut config: watch::Receiver<A
 
 /// Everything the answers are made of.
 struct Server<D> {
-    desk: D,
-    rules: RwLock<Arc<Rules>>,
+    agent: D,
+    policy: RwLock<Arc<Policy>>,
     tls: Tls,
     connections: Arc<Connections>,
     status: StatusCache,
@@ -88,11 +88,11 @@ struct Server<D> {
     date: DateHeader,
 }
 
-impl<D: Desk> Server<D> {
-    fn new(desk: D, config: &RestApiConfig) -> Self {
+impl<D: AgentHandle> Server<D> {
+    fn new(agent: D, config: &RestApiConfig) -> Self {
         Self {
-            desk,
-            rules: RwLock::new(Arc::new(Rules::new(config))),
+            agent,
+            policy: RwLock::new(Arc::new(Policy::new(config))),
             tls: Tls::new(config),
             connections: Arc::new(Connections::default()),
             status: StatusCache::default(),
@@ -101,55 +101,55 @@ impl<D: Desk> Server<D> {
         }
     }
 
-    fn rules(&self) -> Arc<Rules> {
+    fn policy(&self) -> Arc<Policy> {
         // Nothing that could panic runs while the lock is held; a poisoned one still holds whole rules.
-        self.rules.read().unwrap_or_else(std::sync::PoisonError::into_inner).clone()
+        self.policy.read().unwrap_or_else(std::sync::PoisonError::into_inner).clone()
     }
 
-    fn set_rules(&self, rules: Arc<Rules>) {
-        *self.rules.write().unwrap_or_else(std::sync::PoisonError::into_inner) = rules;
+    fn set_policy(&self, policy: Arc<Policy>) {
+        *self.policy.write().unwrap_or_else(std::sync::PoisonError::into_inner) = policy;
     }
 
     /// Host names in the allowlist are looked up once per configuration, beside the service: until then, and if they
     /// are unknown, nobody comes in by them.
-    fn follow(self: Arc<Self>, config: &RestApiConfig) {
+    fn reconfigure(self: Arc<Self>, config: &RestApiConfig) {
         self.tls.configure(config);
-        let rules = Arc::new(Rules::new(config));
-        self.set_rules(rules.clone());
-        if rules.has_host_names() {
+        let policy = Arc::new(Policy::new(config));
+        self.set_policy(policy.clone());
+        if policy.has_host_names() {
             tokio::spawn(async move {
-                let resolved = rules.resolved().await;
-                if Arc::ptr_eq(&self.rules(), &rules) {
-                    self.set_rules(Arc::new(resolved));
+                let resolved = policy.resolved().await;
+                if Arc::ptr_eq(&self.policy(), &policy) {
+                    self.set_policy(Arc::new(resolved));
                 }
             });
         }
     }
 
-    fn welcome(self: Arc<Self>, stream: TcpStream, peer: SocketAddr) {
-        if let Some(ticket) = self.connections.admit(self.desk.now().mono) {
-            tokio::spawn(connection::converse(self, stream, peer, ticket));
+    fn spawn_connection(self: Arc<Self>, stream: TcpStream, peer: SocketAddr) {
+        if let Some(permit) = self.connections.admit(self.agent.now().mono) {
+            tokio::spawn(connection::handle(self, stream, peer, permit));
         }
     }
 }
 
 /// The socket in use, or the wish for one.
-struct Door {
+struct Acceptor {
     listener: Option<tokio::net::TcpListener>,
     /// The configuration that `listener` belongs to, or shall belong to.
     config: RestApiConfig,
     /// The failure to get the socket was logged; once is enough until it is there.
-    complained: bool,
+    failure_logged: bool,
 }
 
-impl Door {
+impl Acceptor {
     fn open(listener: Listener) -> Self {
-        let mut door = Self { listener: None, config: listener.config().clone(), complained: false };
-        door.take(listener);
-        door
+        let mut acceptor = Self { listener: None, config: listener.config().clone(), failure_logged: false };
+        acceptor.adopt(listener);
+        acceptor
     }
 
-    fn take(&mut self, listener: Listener) {
+    fn adopt(&mut self, listener: Listener) {
         match listener.into_tokio() {
             Ok(listener) => self.listener = Some(listener),
             Err(error) => error!("REST API can not listen: {error}"),
@@ -157,12 +157,12 @@ impl Door {
     }
 
     /// After a change of `listen` the old socket goes first: the new address may overlap with it.
-    fn follow(&mut self, config: &RestApiConfig) {
-        let moves = config.listen != self.config.listen;
+    fn reconfigure(&mut self, config: &RestApiConfig) {
+        let address_changed = config.listen != self.config.listen;
         self.config = config.clone();
-        if moves {
+        if address_changed {
             self.listener = None;
-            self.complained = false;
+            self.failure_logged = false;
             self.bind();
         }
     }
@@ -171,12 +171,12 @@ impl Door {
         match Listener::bind(&self.config) {
             Ok(listener) => {
                 info!("REST API listens on {}", listener.address());
-                self.complained = false;
-                self.take(listener);
+                self.failure_logged = false;
+                self.adopt(listener);
             }
-            Err(_) if self.complained => {}
+            Err(_) if self.failure_logged => {}
             Err(error) => {
-                self.complained = true;
+                self.failure_logged = true;
                 error!("{error}");
             }
         }
@@ -188,7 +188,7 @@ impl Door {
             match &self.listener {
                 Some(listener) => return listener.accept().await,
                 None => {
-                    tokio::time::sleep(TRY_AGAIN).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                     self.bind();
                 }
             }

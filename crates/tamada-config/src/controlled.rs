@@ -77,8 +77,8 @@ impl Controlled {
             }
             Check::True => (units::boolean(&text) == Some(true)).then(|| value.clone()),
             Check::Bool => units::boolean(&text).map(|_| value.clone()),
-            Check::AtLeast(least, unit) => {
-                units::integer(&text, unit).filter(|number| *number >= least)?;
+            Check::AtLeast(min, unit) => {
+                units::integer(&text, unit).filter(|number| *number >= min)?;
                 Some(units::integer(&text, None).map_or_else(|| value.clone(), Value::from))
             }
         }

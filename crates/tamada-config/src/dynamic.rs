@@ -8,7 +8,7 @@ use serde_json::Value;
 use tamada_model::Document;
 use tamada_model::document::truthy;
 
-use crate::accept::acceptable;
+use crate::accept::check_value;
 use crate::path::{at, remove, section, set};
 use crate::redact::shown;
 use crate::rows::{self, Kind, Row};
@@ -41,11 +41,11 @@ pub fn resolve(stored: &Document, previous: &Document) -> Resolved {
     let (mut last_valid, mut warnings) = (Document::new(), Vec::new());
     for row in rows::all().filter(|row| is_checked(row)) {
         let Some(value) = at(&in_force, row.path) else { continue };
-        let Err(problem) = acceptable(row.kind, value) else { continue };
+        let Err(problem) = check_value(row.kind, value) else { continue };
         let mut fallback = None;
         if !means_unset(row.kind, value) {
             fallback = recorded.get(row.path).or_else(|| at(previous, row.path));
-            fallback = fallback.filter(|value| !value.is_null() && acceptable(row.kind, value).is_ok());
+            fallback = fallback.filter(|value| !value.is_null() && check_value(row.kind, value).is_ok());
             last_valid.insert(row.path.to_owned(), fallback.cloned().unwrap_or_default());
             warnings.push(skipped(row.path, row.kind, value, &problem, fallback));
         }

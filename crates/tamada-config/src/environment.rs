@@ -10,7 +10,7 @@ use serde_json::Value;
 use tamada_model::document::{self, boolean};
 use tamada_model::{Document, units};
 
-use crate::complaint::{Complaint, Place, Places};
+use crate::error::{Location, Locations, ValidationError};
 use crate::keys::nearest;
 use crate::path;
 use crate::probe;
@@ -23,20 +23,20 @@ pub const CONFIGURATION: &str = "PATRONI_CONFIGURATION";
 const PREFIX: &str = "PATRONI_";
 
 /// Former names, used where the new name is not set.
-const FORMER: [(&str, &str); 3] = [
+const OLD_NAMES: [(&str, &str); 3] = [
     ("PATRONI_LOGLEVEL", "PATRONI_LOG_LEVEL"),
     ("PATRONI_LOGFORMAT", "PATRONI_LOG_FORMAT"),
     ("PATRONI_LOG_DATEFMT", "PATRONI_LOG_DATEFORMAT"),
 ];
 
 /// Suffixes that are understood after any section's name.
-const SWEPT: &[(Form, &[&str])] = &[
-    (Form::Integer, &["PORT"]),
-    (Form::List, &["HOSTS", "PORTS", "CHECKS", "SERVICE_TAGS", "RETRIABLE_HTTP_CODES"]),
-    (Form::Map, &["LABELS", "SET_ACLS", "AUTH_DATA", "BOOTSTRAP_LABELS"]),
-    (Form::Bool, &["USE_PROXIES", "REGISTER_SERVICE", "USE_ENDPOINTS", "BYPASS_API_SERVICE", "VERIFY"]),
+const GENERIC_SUFFIXES: &[(Syntax, &[&str])] = &[
+    (Syntax::Integer, &["PORT"]),
+    (Syntax::List, &["HOSTS", "PORTS", "CHECKS", "SERVICE_TAGS", "RETRIABLE_HTTP_CODES"]),
+    (Syntax::Map, &["LABELS", "SET_ACLS", "AUTH_DATA", "BOOTSTRAP_LABELS"]),
+    (Syntax::Bool, &["USE_PROXIES", "REGISTER_SERVICE", "USE_ENDPOINTS", "BYPASS_API_SERVICE", "VERIFY"]),
     (
-        Form::Text,
+        Syntax::Text,
         &[
             "HOST",
             "PROTOCOL",
@@ -79,7 +79,7 @@ pub struct Environment {
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Settings {
     pub document: Document,
-    pub places: Places,
+    pub locations: Locations,
     /// Values that could not be read and are left out.
     pub warnings: Vec<String>,
 }
@@ -88,18 +88,18 @@ impl Settings {
     /// Applies settings of higher precedence.
     pub(crate) fn overlay(&mut self, other: Settings) {
         document::patch(&mut self.document, &other.document);
-        self.places.extend(other.places);
+        self.locations.extend(other.locations);
         self.warnings.extend(other.warnings);
     }
 }
 
 /// The state of one pass over the variables.
 #[derive(Default)]
-struct Reading {
+struct ParseState {
     settings: Settings,
     budget: Budget,
     /// The first variable that exceeded a limit.
-    error: Option<Complaint>,
+    error: Option<ValidationError>,
 }
 
 impl Environment {
@@ -130,8 +130,8 @@ impl Environment {
         let is_ours = |name: &str| {
             name == CONFIGURATION
                 || known.contains(name)
-                || FORMER.iter().any(|(former, _)| *former == name)
-                || swept(name).is_some()
+                || OLD_NAMES.iter().any(|(former, _)| *former == name)
+                || generic_variable(name).is_some()
         };
         self.variables.keys().filter(|name| is_ours(name)).cloned().collect()
     }
@@ -142,8 +142,8 @@ impl Environment {
     }
 
     /// Fails on a variable that exceeds a limit.
-    pub(crate) fn checked_settings(&self) -> Result<Settings, Complaint> {
-        let Reading { settings, error, .. } = self.read();
+    pub(crate) fn checked_settings(&self) -> Result<Settings, ValidationError> {
+        let ParseState { settings, error, .. } = self.read();
         error.map_or(Ok(settings), Err)
     }
 
@@ -153,33 +153,33 @@ impl Environment {
         ignored.map(|name| format!("{name} is ignored because {CONFIGURATION} is set"))
     }
 
-    fn read(&self) -> Reading {
-        let mut reading = Reading::default();
+    fn read(&self) -> ParseState {
+        let mut state = ParseState::default();
         for row in rows::all() {
             if let Env::Own(name) = row.env {
-                self.put(&mut reading, name, row.path, Form::of(row));
+                self.put(&mut state, name, row.path, Syntax::of(row));
             }
         }
         for name in self.variables.keys() {
-            let Some((section, suffix, form)) = swept(name) else { continue };
+            let Some((section, suffix, syntax)) = generic_variable(name) else { continue };
             if section == "CITUS" {
-                reading.settings.warnings.push(format!("{name}: unknown variable, ignored"));
+                state.settings.warnings.push(format!("{name}: unknown variable, ignored"));
             } else {
-                self.put(&mut reading, name, &format!("{}.{}", section.to_lowercase(), suffix.to_lowercase()), form);
+                self.put(&mut state, name, &format!("{}.{}", section.to_lowercase(), suffix.to_lowercase()), syntax);
             }
         }
         for row in rows::all() {
             let Env::IfSection(name) = row.env else { continue };
-            if reading.settings.document.contains_key(row.section()) {
-                self.put(&mut reading, name, row.path, Form::of(row));
+            if state.settings.document.contains_key(row.section()) {
+                self.put(&mut state, name, row.path, Syntax::of(row));
             } else if self.value_of(name).is_some() {
                 let section = row.section();
                 let warning = format!("{name} is ignored unless another variable sets the address of {section}");
-                reading.settings.warnings.push(warning);
+                state.settings.warnings.push(warning);
             }
         }
-        reading.settings.warnings.extend(self.unknown());
-        reading
+        state.settings.warnings.extend(self.unknown());
+        state
     }
 
     fn unknown(&self) -> impl Iterator<Item = String> {
@@ -192,17 +192,18 @@ impl Environment {
         })
     }
 
-    fn put(&self, reading: &mut Reading, name: &str, path: &str, form: Form) {
-        let Some((name, text)) = self.value_of(name).filter(|_| reading.error.is_none()) else { return };
-        let place = Place::Variable { name: Arc::from(name), line: None };
-        match form.read(text, &mut reading.budget) {
+    fn put(&self, state: &mut ParseState, name: &str, path: &str, syntax: Syntax) {
+        let Some((name, text)) = self.value_of(name).filter(|_| state.error.is_none()) else { return };
+        let location = Location::Variable { name: Arc::from(name), line: None };
+        match syntax.read(text, &mut state.budget) {
             Ok(Some(value)) => {
-                path::set(&mut reading.settings.document, path, value);
-                reading.settings.places.insert(path.to_owned(), place);
+                path::set(&mut state.settings.document, path, value);
+                state.settings.locations.insert(path.to_owned(), location);
             }
-            Ok(None) => reading.settings.warnings.push(format!("{name} is not {}, ignored", form.noun())),
+            Ok(None) => state.settings.warnings.push(format!("{name} is not {}, ignored", syntax.noun())),
             Err(limit) => {
-                reading.error = Some(Complaint { path: String::new(), place: Some(place), problem: limit.to_string() });
+                state.error =
+                    Some(ValidationError { path: String::new(), location: Some(location), problem: limit.to_string() });
             }
         }
     }
@@ -211,29 +212,29 @@ impl Environment {
     fn value_of<'a>(&'a self, name: &'a str) -> Option<(&'a str, &'a str)> {
         let set = |name: &'a str| self.get(name).filter(|text| !text.is_empty()).map(|text| (name, text));
         set(name).or_else(|| {
-            let (former, _) = FORMER.iter().find(|(_, new)| *new == name)?;
+            let (former, _) = OLD_NAMES.iter().find(|(_, new)| *new == name)?;
             set(former)
         })
     }
 }
 
 /// Section, suffix and form of a variable such as `PATRONI_ETCD3_HOST`, unless a row of its own reads it.
-fn swept(name: &str) -> Option<(&str, &str, Form)> {
+fn generic_variable(name: &str) -> Option<(&str, &str, Syntax)> {
     let (section, suffix) = name.strip_prefix(PREFIX)?.split_once('_')?;
-    let (form, _) = SWEPT.iter().find(|(_, suffixes)| suffixes.contains(&suffix))?;
-    (!section.is_empty() && !has_row_of_its_own(name)).then_some((section, suffix, *form))
+    let (syntax, _) = GENERIC_SUFFIXES.iter().find(|(_, suffixes)| suffixes.contains(&suffix))?;
+    (!section.is_empty() && !has_row_of_its_own(name)).then_some((section, suffix, *syntax))
 }
 
 fn has_row_of_its_own(name: &str) -> bool {
     rows::all().any(|row| match row.env {
         Env::Own(own) => own == name,
-        Env::None | Env::IfSection(_) | Env::Swept(_) => false,
+        Env::None | Env::IfSection(_) | Env::Generic(_) => false,
     })
 }
 
 /// How the text of a variable is read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Form {
+enum Syntax {
     Text,
     Integer,
     Real,
@@ -244,15 +245,15 @@ enum Form {
     LogFormat,
 }
 
-impl Form {
+impl Syntax {
     fn of(row: &Row) -> Self {
         match row.kind {
-            Kind::Integer(_) | Kind::TagPriority => Form::Integer,
-            Kind::Real { .. } | Kind::Seconds(_) => Form::Real,
-            Kind::Bool | Kind::Truth | Kind::TagBool => Form::Bool,
-            Kind::Texts | Kind::Names | Kind::Options | Kind::Maps | Kind::Peers { .. } => Form::List,
-            Kind::Map | Kind::Section => Form::Map,
-            Kind::LogFormat => Form::LogFormat,
+            Kind::Integer(_) | Kind::TagPriority => Syntax::Integer,
+            Kind::Real { .. } | Kind::Seconds(_) => Syntax::Real,
+            Kind::Bool | Kind::Truthy | Kind::TagBool => Syntax::Bool,
+            Kind::Texts | Kind::Names | Kind::Options | Kind::Maps | Kind::Peers { .. } => Syntax::List,
+            Kind::Map | Kind::Section => Syntax::Map,
+            Kind::LogFormat => Syntax::LogFormat,
             Kind::Text
             | Kind::Secret
             | Kind::Scalar
@@ -266,32 +267,32 @@ impl Form {
             | Kind::WatchdogMode
             | Kind::SynchronousMode
             | Kind::FailsafeMode
-            | Kind::Anything => Form::Text,
+            | Kind::Anything => Syntax::Text,
         }
     }
 
     fn noun(self) -> &'static str {
         match self {
-            Form::Text => "a text",
-            Form::Integer => "an integer",
-            Form::Real => "a number",
-            Form::Bool => "a boolean",
-            Form::List => "a list",
-            Form::Map => "a mapping",
-            Form::LogFormat => "a log format",
+            Syntax::Text => "a text",
+            Syntax::Integer => "an integer",
+            Syntax::Real => "a number",
+            Syntax::Bool => "a boolean",
+            Syntax::List => "a list",
+            Syntax::Map => "a mapping",
+            Syntax::LogFormat => "a log format",
         }
     }
 
     /// `None` if the text does not have this form.
     fn read(self, text: &str, budget: &mut Budget) -> Result<Option<Value>, Limit> {
         Ok(match self {
-            Form::Text => Some(Value::from(text)),
-            Form::Integer => units::integer(text, None).map(Value::from),
-            Form::Real => units::real(text, None).map(Value::from),
-            Form::Bool => boolean(&Value::from(text)).map(Value::from),
-            Form::LogFormat if has_placeholder(text) => Some(Value::from(text)),
-            Form::List | Form::LogFormat => list(text, budget)?,
-            Form::Map => map(text, budget)?,
+            Syntax::Text => Some(Value::from(text)),
+            Syntax::Integer => units::integer(text, None).map(Value::from),
+            Syntax::Real => units::real(text, None).map(Value::from),
+            Syntax::Bool => boolean(&Value::from(text)).map(Value::from),
+            Syntax::LogFormat if has_placeholder(text) => Some(Value::from(text)),
+            Syntax::List | Syntax::LogFormat => list(text, budget)?,
+            Syntax::Map => map(text, budget)?,
         })
     }
 }

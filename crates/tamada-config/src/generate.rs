@@ -12,8 +12,8 @@ use crate::address::authority;
 use crate::controlled::{self, CONTROLLED};
 use crate::environment::Environment;
 use crate::path::{remove, section_mut, text};
-use crate::rows::chosen_store;
-use crate::sample::{self, FILL_IN};
+use crate::rows::chosen_dcs;
+use crate::sample::{self, PLACEHOLDER};
 
 const FILE_PARAMETERS: [&str; 4] = ["data_directory", "config_file", "hba_file", "ident_file"];
 
@@ -104,7 +104,7 @@ pub fn generate(server: &RunningServer, environment: &Environment) -> Generated 
     let superuser = server.superuser.iter().map(|(key, value)| (key.clone(), Value::from(value.as_str())));
     section_mut(&mut document, "postgresql.authentication.superuser").extend(superuser);
     notes.extend(remaining_steps(&document, server));
-    Generated { text: sample::written(&document), notes }
+    Generated { text: sample::render(&document), notes }
 }
 
 fn set_connection(document: &mut Document, server: &RunningServer, host_address: &str) {
@@ -115,7 +115,7 @@ fn set_connection(document: &mut Document, server: &RunningServer, host_address:
         listen.iter().any(|address| is_wildcard(address) || *address == host_address && !is_loopback(address));
     let specific = listen.iter().copied().find(|address| !covers_host && !is_loopback(address));
     remove(document, "postgresql.authentication.superuser.password");
-    section_mut(document, "postgresql.authentication.replication").insert("username".to_owned(), FILL_IN.into());
+    section_mut(document, "postgresql.authentication.replication").insert("username".to_owned(), PLACEHOLDER.into());
     let postgresql = section_mut(document, "postgresql");
     postgresql.insert("listen".to_owned(), format!("{}:{port}", listen.join(",")).into());
     postgresql.insert("connect_address".to_owned(), authority(specific.unwrap_or(host_address), port).into());
@@ -188,12 +188,12 @@ fn remaining_steps(document: &Document, server: &RunningServer) -> Vec<String> {
         "postgresql.authentication.replication.password",
     ]
     .into_iter()
-    .filter(|path| text(document, path).is_some_and(|value| value.starts_with(FILL_IN)))
+    .filter(|path| text(document, path).is_some_and(|value| value.starts_with(PLACEHOLDER)))
     .collect();
     if !placeholders.is_empty() {
         notes.push(format!("Replace the placeholder in {}.", placeholders.join(", ")));
     }
-    if chosen_store(document).is_none() {
+    if chosen_dcs(document).is_none() {
         notes.push("Add a DCS section: raft for the embedded store, or etcd3.".to_owned());
     }
     for path in ["restapi.connect_address", "postgresql.connect_address"] {

@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn old_shapes_become_todays() {
+    fn old_keys_are_rewritten() {
         check(
             json!({"zookeeper": {"hosts": "h", "exhibitor": {"port": 1}}, "postgresql": {"authentication": {}}}),
             json!({"postgresql": {"authentication": {}}, "exhibitor": {"port": 1}}),

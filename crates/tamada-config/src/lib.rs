@@ -6,12 +6,12 @@
 
 mod accept;
 mod check;
-mod complaint;
 mod controlled;
 mod directory;
 pub mod dynamic;
 mod effective;
 mod environment;
+mod error;
 mod generate;
 mod keys;
 mod legacy;
@@ -32,13 +32,13 @@ pub mod yaml;
 use tamada_net::address;
 
 pub use check::{
-    Checked, CtlChecked, VoterChecked, check, check_for_ctl, check_for_voter, check_running, store_of_url,
+    CheckedConfig, CtlSettings, VoterSettings, check, check_for_ctl, check_for_voter, check_running, dcs_from_url,
 };
-pub use complaint::{Complaint, LoadFailure, Place, lines};
 pub use environment::Environment;
+pub use error::{LoadError, Location, ValidationError, format_errors};
 pub use generate::{Generated, RunningServer, generate};
 pub use keys::in_local as ignored_keys;
-pub use local::{Local, Source, load};
+pub use local::{LocalConfig, Source, load};
 pub use private_file::{print_private, write_private};
 pub use probe::ListenPorts;
 pub use python::text as python_text;

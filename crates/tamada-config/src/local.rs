@@ -7,8 +7,8 @@ use std::sync::Arc;
 use serde_json::Value;
 use tamada_model::{Document, document};
 
-use crate::complaint::{Complaint, LoadFailure, Place, Places, place_of};
 use crate::environment::{CONFIGURATION, Environment, Settings};
+use crate::error::{LoadError, Location, Locations, ValidationError, location_of};
 use crate::redact;
 use crate::yaml::{self, Budget};
 
@@ -19,9 +19,9 @@ const MAX_DUPLICATES: usize = 20;
 
 /// What one member was told, before it is checked.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Local {
+pub struct LocalConfig {
     document: Document,
-    places: Places,
+    locations: Locations,
     source: Source,
     environment: Environment,
     warnings: Vec<String>,
@@ -42,17 +42,17 @@ pub enum Source {
 
 /// Finds the configuration: the path if it is there, else `PATRONI_CONFIGURATION`, else single variables.
 /// An empty result is not a failure here; `check` complains about it.
-pub fn load(path: Option<&Path>, environment: Environment) -> Result<Local, LoadFailure> {
+pub fn load(path: Option<&Path>, environment: Environment) -> Result<LocalConfig, LoadError> {
     match path.filter(|path| !path.as_os_str().is_empty() && path.exists()) {
         Some(path) => from_path(path, environment),
         None => {
             let missing = path.filter(|path| !path.as_os_str().is_empty()).map(Path::to_owned);
-            Ok(Local { missing, ..from_variables(environment)? })
+            Ok(LocalConfig { missing, ..from_variables(environment)? })
         }
     }
 }
 
-impl Local {
+impl LocalConfig {
     pub fn document(&self) -> &Document {
         &self.document
     }
@@ -70,12 +70,12 @@ impl Local {
     }
 
     /// Where a setting was written; for one inside a section, at least where the section is.
-    pub fn place(&self, path: &str) -> Option<Place> {
+    pub fn location(&self, path: &str) -> Option<Location> {
         // A section that only variables make has no place of its own.
         let below = format!("{path}.");
-        let first_below = self.places.range(below.clone()..).next().filter(|(key, _)| key.starts_with(&below));
-        let place = self.places.get(path).or(first_below.map(|(_, place)| place));
-        place.or_else(|| place_of(&self.places, path)).cloned().or_else(|| self.path().map(whole_file))
+        let first_below = self.locations.range(below.clone()..).next().filter(|(key, _)| key.starts_with(&below));
+        let location = self.locations.get(path).or(first_below.map(|(_, location)| location));
+        location.or_else(|| location_of(&self.locations, path)).cloned().or_else(|| self.path().map(whole_file))
     }
 
     /// The file that was asked for, if it is not there.
@@ -93,18 +93,18 @@ impl Local {
     }
 
     /// Reads the files again under the variables of the start; `None` if there are no files (configuration.md 1.1).
-    pub fn reload(&self) -> Option<Result<Local, LoadFailure>> {
+    pub fn reload(&self) -> Option<Result<LocalConfig, LoadError>> {
         self.path().map(|path| from_path(path, self.environment.clone()))
     }
 
     /// The configuration as one YAML document, variables included, as `--validate-config --print` shows it.
     pub fn to_yaml(&self) -> String {
-        let how = yaml::Dump { width: 80, ..yaml::Dump::default() };
+        let how = yaml::DumpOptions { width: 80, ..yaml::DumpOptions::default() };
         yaml::dump_with(&Value::Object(self.document.clone()), how)
     }
 
     /// Says the same, whatever the lines (configuration.md 1.4).
-    pub fn says_the_same(&self, other: &Local) -> bool {
+    pub fn has_same_content(&self, other: &LocalConfig) -> bool {
         same_documents(&self.document, &other.document)
     }
 }
@@ -113,91 +113,99 @@ fn same_documents(a: &Document, b: &Document) -> bool {
     a.len() == b.len() && a.iter().all(|(key, value)| b.get(key).is_some_and(|other| document::same(value, other)))
 }
 
-fn whole_file(path: &Path) -> Place {
-    Place::File { file: Arc::new(path.to_owned()), line: 0 }
+fn whole_file(path: &Path) -> Location {
+    Location::File { file: Arc::new(path.to_owned()), line: 0 }
 }
 
-fn from_variables(environment: Environment) -> Result<Local, LoadFailure> {
+fn from_variables(environment: Environment) -> Result<LocalConfig, LoadError> {
     if let Some(text) = environment.get(CONFIGURATION) {
-        let place = |line| Place::Variable { name: Arc::from(CONFIGURATION), line: Some(line) };
-        let read = read_document(text, &place, &mut Budget::default()).map_err(one)?;
-        if let Some(Settings { document, places, mut warnings }) = read.filter(|read| !read.document.is_empty()) {
+        let location = |line| Location::Variable { name: Arc::from(CONFIGURATION), line: Some(line) };
+        let read = read_document(text, &location, &mut Budget::default()).map_err(one)?;
+        if let Some(Settings { document, locations, mut warnings }) = read.filter(|read| !read.document.is_empty()) {
             warnings.extend(environment.replaced_by_configuration());
-            return Ok(Local { document, places, source: Source::Variable, environment, warnings, missing: None });
+            return Ok(LocalConfig {
+                document,
+                locations,
+                source: Source::Variable,
+                environment,
+                warnings,
+                missing: None,
+            });
         }
     }
-    let Settings { document, places, warnings } = environment.checked_settings().map_err(one)?;
-    Ok(Local { document, places, source: Source::Environment, warnings, environment, missing: None })
+    let Settings { document, locations, warnings } = environment.checked_settings().map_err(one)?;
+    Ok(LocalConfig { document, locations, source: Source::Environment, warnings, environment, missing: None })
 }
 
-fn one(complaint: Complaint) -> LoadFailure {
-    LoadFailure { complaints: vec![complaint] }
+fn one(error: ValidationError) -> LoadError {
+    LoadError { errors: vec![error] }
 }
 
-fn from_path(path: &Path, environment: Environment) -> Result<Local, LoadFailure> {
+fn from_path(path: &Path, environment: Environment) -> Result<LocalConfig, LoadError> {
     let (mut all, mut budget) = (Settings::default(), Budget::default());
-    let mut complaints = Vec::new();
+    let mut errors = Vec::new();
     for file in files_of(path).map_err(one)? {
         match read_file(&file, &mut budget) {
             Ok(settings) => all.overlay(settings),
-            Err(complaint) => complaints.push(complaint),
+            Err(error) => errors.push(error),
         }
         if budget.is_exhausted() {
             break;
         }
     }
-    if !complaints.is_empty() {
-        return Err(LoadFailure { complaints });
+    if !errors.is_empty() {
+        return Err(LoadError { errors });
     }
     all.overlay(environment.checked_settings().map_err(one)?);
     if environment.get(CONFIGURATION).is_some_and(|text| !text.is_empty()) {
         all.warnings.push(format!("{CONFIGURATION} is ignored because a configuration file is given"));
     }
-    let Settings { document, places, warnings } = all;
-    Ok(Local { document, places, source: Source::Path(path.to_owned()), environment, warnings, missing: None })
+    let Settings { document, locations, warnings } = all;
+    Ok(LocalConfig { document, locations, source: Source::Path(path.to_owned()), environment, warnings, missing: None })
 }
 
 /// The file itself, or the `.yml` and `.yaml` files of a directory in the order of their names.
-fn files_of(path: &Path) -> Result<Vec<PathBuf>, Complaint> {
+fn files_of(path: &Path) -> Result<Vec<PathBuf>, ValidationError> {
     if path.is_file() {
         return Ok(vec![path.to_owned()]);
     }
     if !path.is_dir() {
-        return Err(complaint(path, "invalid config path: neither a file nor a directory".to_owned()));
+        return Err(file_error(path, "invalid config path: neither a file nor a directory".to_owned()));
     }
-    let entries = std::fs::read_dir(path).map_err(|error| complaint(path, format!("cannot be read: {error}")))?;
+    let entries = std::fs::read_dir(path).map_err(|error| file_error(path, format!("cannot be read: {error}")))?;
     let is_yaml = |path: &PathBuf| {
         let name = path.to_string_lossy();
         (name.ends_with(".yml") || name.ends_with(".yaml")) && path.is_file()
     };
     let mut files: Vec<_> = entries.filter_map(Result::ok).map(|entry| entry.path()).filter(is_yaml).collect();
     if files.len() > MAX_FILES {
-        return Err(complaint(path, format!("too many files: the limit is {MAX_FILES}")));
+        return Err(file_error(path, format!("too many files: the limit is {MAX_FILES}")));
     }
     files.sort();
     Ok(files)
 }
 
-fn complaint(path: &Path, problem: String) -> Complaint {
-    Complaint { path: String::new(), place: Some(whole_file(path)), problem }
+fn file_error(path: &Path, problem: String) -> ValidationError {
+    ValidationError { path: String::new(), location: Some(whole_file(path)), problem }
 }
 
-fn read_file(file: &Path, budget: &mut Budget) -> Result<Settings, Complaint> {
+fn read_file(file: &Path, budget: &mut Budget) -> Result<Settings, ValidationError> {
     let text = std::fs::File::open(file).map_err(yaml::ReadError::from).and_then(|file| budget.read_text(file));
-    let text = text.map_err(|error| complaint(file, error.to_string()))?;
+    let text = text.map_err(|error| file_error(file, error.to_string()))?;
     let shared = Arc::new(file.to_owned());
-    let place = |line| Place::File { file: shared.clone(), line };
-    read_document(&text, &place, budget)?
-        .ok_or_else(|| complaint(file, format!("invalid config file {}: it is empty", file.display())))
+    let location = |line| Location::File { file: shared.clone(), line };
+    read_document(&text, &location, budget)?
+        .ok_or_else(|| file_error(file, format!("invalid config file {}: it is empty", file.display())))
 }
 
 /// `None`: the text holds nothing.
 fn read_document(
     text: &str,
-    place: &dyn Fn(usize) -> Place,
+    location: &dyn Fn(usize) -> Location,
     budget: &mut Budget,
-) -> Result<Option<Settings>, Complaint> {
-    let wrong = |line, problem: String| Complaint { path: String::new(), place: Some(place(line)), problem };
+) -> Result<Option<Settings>, ValidationError> {
+    let wrong =
+        |line, problem: String| ValidationError { path: String::new(), location: Some(location(line)), problem };
     let loaded = yaml::load_within(text, budget).map_err(|error| match error.problem {
         yaml::Problem::Limit(limit) => wrong(error.line, limit.to_string()),
         yaml::Problem::Syntax(_) | yaml::Problem::Invalid(_) => {
@@ -207,11 +215,11 @@ fn read_document(
     match loaded.value {
         Value::Object(document) => {
             let duplicate = |(path, line): (&String, &usize)| {
-                format!("{}: {}: is ignored because the key is repeated below", place(*line), redact::key(path))
+                format!("{}: {}: is ignored because the key is repeated below", location(*line), redact::key(path))
             };
             let warnings = loaded.duplicates.iter().take(MAX_DUPLICATES).map(duplicate).collect();
-            let places = loaded.lines.into_iter().map(|(path, line)| (path, place(line))).collect();
-            Ok(Some(Settings { document, places, warnings }))
+            let locations = loaded.lines.into_iter().map(|(path, line)| (path, location(line))).collect();
+            Ok(Some(Settings { document, locations, warnings }))
         }
         Value::Null => Ok(None),
         Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Array(_) => {

@@ -18,7 +18,7 @@ use tamada_model::{PgMajor, PgVersion};
 use crate::address::hosts_and_port;
 
 /// A person waits for the answer; a host that does not answer in this time does not count as reachable.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Whether a taken port is a problem (`-i` says no: the running member has it).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -36,7 +36,7 @@ pub fn listen(address: &str, many: bool, ports: ListenPorts) -> Result<(), Strin
     }
     let mut taken = false;
     for host in hosts {
-        taken |= addresses(host, port)?.iter().any(|address| answers(*address));
+        taken |= addresses(host, port)?.iter().any(|address| accepts_connections(*address));
     }
     match ports {
         ListenPorts::MustBeFree if taken => Err(format!("Port {port} is already in use.")),
@@ -47,7 +47,7 @@ pub fn listen(address: &str, many: bool, ports: ListenPorts) -> Result<(), Strin
 /// Asks whether `host:port` answers.
 pub fn reachable(address: &str) -> Result<(), String> {
     let (host, port) = split(address)?;
-    let answered = addresses(&host, port)?.iter().any(|address| answers(*address));
+    let answered = addresses(&host, port)?.iter().any(|address| accepts_connections(*address));
     if answered { Ok(()) } else { Err(format!("{} is not reachable", crate::redact::address(address))) }
 }
 
@@ -64,8 +64,8 @@ fn addresses(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
     (host, port).to_socket_addrs().map(Iterator::collect).map_err(|error| error.to_string())
 }
 
-fn answers(address: SocketAddr) -> bool {
-    TcpStream::connect_timeout(&address, PATIENCE).is_ok()
+fn accepts_connections(address: SocketAddr) -> bool {
+    TcpStream::connect_timeout(&address, TIMEOUT).is_ok()
 }
 
 /// Finds programs in one directory, or in the directories of `PATH`.
@@ -73,16 +73,16 @@ fn answers(address: SocketAddr) -> bool {
 pub struct Programs {
     directories: Vec<PathBuf>,
     /// As problem lines name the place.
-    pub place: String,
+    pub description: String,
 }
 
 impl Programs {
     pub fn new(bin_dir: Option<&str>, path: Option<&str>) -> Self {
         match bin_dir.filter(|directory| !directory.is_empty()) {
-            Some(directory) => Self { directories: vec![PathBuf::from(directory)], place: directory.to_owned() },
+            Some(directory) => Self { directories: vec![PathBuf::from(directory)], description: directory.to_owned() },
             None => {
                 let directories = path.unwrap_or_default().split(':').filter(|part| !part.is_empty());
-                Self { directories: directories.map(PathBuf::from).collect(), place: "$PATH".to_owned() }
+                Self { directories: directories.map(PathBuf::from).collect(), description: "$PATH".to_owned() }
             }
         }
     }
@@ -112,13 +112,13 @@ pub fn postgres_version(postgres: &Path) -> Option<PgVersion> {
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("PATRONI_")) {
         command.env_remove(name);
     }
-    let output = output_in_time(command.arg("--version"))?;
+    let output = output_with_timeout(command.arg("--version"))?;
     let number = output.split_whitespace().find(|word| word.starts_with(|c: char| c.is_ascii_digit()))?;
     PgVersion::parse(number)
 }
 
 /// What the command prints, if it ends in time.
-fn output_in_time(command: &mut Command) -> Option<String> {
+fn output_with_timeout(command: &mut Command) -> Option<String> {
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().ok()?;
     let mut stdout = child.stdout.take()?;
     let (done, output) = mpsc::channel();
@@ -127,7 +127,7 @@ fn output_in_time(command: &mut Command) -> Option<String> {
         let read = stdout.read_to_string(&mut text).map(|_| text);
         let _ = done.send(read);
     });
-    let text = output.recv_timeout(PATIENCE);
+    let text = output.recv_timeout(TIMEOUT);
     let _ = child.kill();
     let _ = child.wait();
     text.ok()?.ok()

@@ -2,8 +2,8 @@
 
 use std::fmt::Write;
 
-use crate::rows::{self, Kind, Layer, Need, Range, Row};
-use crate::timing::Beat;
+use crate::rows::{self, Kind, Layer, Range, Requirement, Row};
+use crate::timing::Timer;
 
 /// Markdown, one table per section.
 pub fn reference_markdown() -> String {
@@ -59,10 +59,10 @@ fn head(page: &mut String, section: Option<&str>) {
 
 fn line(page: &mut String, row: &Row) {
     let code = |text: &str| if text.is_empty() { String::new() } else { format!("`{}`", text.replace('|', "\\|")) };
-    let needed = match row.need {
-        Need::Required => " **required**",
-        Need::OneOf(_) => " (one of these)",
-        Need::Optional | Need::AtMostOneOf(_) => "",
+    let needed = match row.requirement {
+        Requirement::Required => " **required**",
+        Requirement::OneOf(_) => " (one of these)",
+        Requirement::Optional | Requirement::AtMostOneOf(_) => "",
     };
     let _ = writeln!(
         page,
@@ -71,7 +71,7 @@ fn line(page: &mut String, row: &Row) {
         code(row.env.name().unwrap_or_default()),
         values(row.kind),
         code(row.default),
-        row.applies,
+        row.takes_effect,
         row.help
     );
 }
@@ -80,11 +80,11 @@ fn values(kind: Kind) -> String {
     let word = match kind {
         Kind::Section => "section",
         Kind::Text | Kind::Secret | Kind::Scalar => "text",
-        Kind::Bool | Kind::Truth | Kind::TagBool => "true, false",
+        Kind::Bool | Kind::Truthy | Kind::TagBool => "true, false",
         Kind::Integer(range) => return integers(range),
         Kind::TagPriority => "integer from 0",
-        Kind::Real { least, above: true } => return format!("number above {least}"),
-        Kind::Real { least, above: false } => return format!("number from {least}"),
+        Kind::Real { min, above: true } => return format!("number above {min}"),
+        Kind::Real { min, above: false } => return format!("number from {min}"),
         Kind::Seconds(beat) => return seconds(beat),
         Kind::Choice(choices, _) => return choices.join(", "),
         Kind::Texts | Kind::Names => "list of texts",
@@ -105,18 +105,18 @@ fn values(kind: Kind) -> String {
     word.to_owned()
 }
 
-fn seconds(beat: Beat) -> String {
-    let (usual, embedded) = (beat.least(None), beat.least(Some("raft")));
+fn seconds(beat: Timer) -> String {
+    let (usual, embedded) = (beat.min(None), beat.min(Some("raft")));
     let where_shorter = if embedded < usual { format!(" ({embedded} with `raft`)") } else { String::new() };
     format!("seconds from {usual}{where_shorter}, fractions allowed")
 }
 
 pub fn integers(range: Range) -> String {
     let unit = range.unit.map_or_else(String::new, |unit| format!(", in {unit} or with a unit"));
-    match (range.least, range.most) {
+    match (range.min, range.max) {
         (i64::MIN, i64::MAX) => format!("integer{unit}"),
-        (least, i64::MAX) => format!("integer from {least}{unit}"),
-        (i64::MIN, most) => format!("integer up to {most}{unit}"),
-        (least, most) => format!("{least} to {most}{unit}"),
+        (min, i64::MAX) => format!("integer from {min}{unit}"),
+        (i64::MIN, max) => format!("integer up to {max}{unit}"),
+        (min, max) => format!("{min} to {max}{unit}"),
     }
 }

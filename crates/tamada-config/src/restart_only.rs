@@ -10,7 +10,7 @@ use tamada_model::Document;
 use tamada_model::document::same;
 
 use crate::path::{at, remove, set};
-use crate::rows::{self, Applies, Kind, Layer, Row};
+use crate::rows::{self, Kind, Layer, Row, TakesEffect};
 
 /// The values that those settings had when the agent started.
 #[derive(Clone)]
@@ -30,7 +30,7 @@ impl PartialEq for StartValues {
 }
 
 fn restart_rows() -> impl Iterator<Item = &'static Row> {
-    rows::all().filter(|row| row.applies == Applies::Restart)
+    rows::all().filter(|row| row.takes_effect == TakesEffect::Restart)
 }
 
 impl StartValues {

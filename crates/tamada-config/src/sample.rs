@@ -13,11 +13,11 @@ use crate::environment::Environment;
 use crate::path::{at, section_mut, text};
 use crate::private_file::{create_parent, write_private};
 use crate::probe::{self, Programs};
-use crate::rows::STORES;
-use crate::yaml::{Dump, dump_with};
+use crate::rows::DCS_SECTIONS;
+use crate::yaml::{DumpOptions, dump_with};
 
 /// What only a person can fill in.
-pub(crate) const FILL_IN: &str = "#FIXME";
+pub(crate) const PLACEHOLDER: &str = "#FIXME";
 
 /// The sample as text: this host's name and address, the installed PostgreSQL's habits, variables over all.
 pub fn sample(environment: &Environment) -> String {
@@ -26,13 +26,13 @@ pub fn sample(environment: &Environment) -> String {
     patch(&mut document, &environment.settings().document);
     let major = installed_major(&document, environment);
     fit_to_version(&mut document, major);
-    written(&document)
+    render(&document)
 }
 
 /// Writes the sample, creating its directory. With a password from the environment, only the owner can read it.
 pub fn write_sample(text: &str, file: &Path) -> io::Result<()> {
     // `@` marks credentials in a URL.
-    let has_password = |line: &str| line.contains("password: ") && !line.contains(FILL_IN) || line.contains('@');
+    let has_password = |line: &str| line.contains("password: ") && !line.contains(PLACEHOLDER) || line.contains('@');
     if text.lines().any(has_password) {
         return write_private(text, file);
     }
@@ -42,13 +42,13 @@ pub fn write_sample(text: &str, file: &Path) -> io::Result<()> {
 
 /// The host's name and address, or placeholders.
 pub(crate) fn this_host() -> (String, String) {
-    probe::host().unwrap_or_else(|| (FILL_IN.to_owned(), FILL_IN.to_owned()))
+    probe::host().unwrap_or_else(|| (PLACEHOLDER.to_owned(), PLACEHOLDER.to_owned()))
 }
 
 pub(crate) fn template(host: &str, address: &str) -> Document {
     let at = |port: u16| authority(address, port);
     let Value::Object(document) = json!({
-        "scope": FILL_IN,
+        "scope": PLACEHOLDER,
         "name": host,
         "restapi": {"connect_address": at(8008), "listen": at(8008)},
         "log": {
@@ -59,13 +59,13 @@ pub(crate) fn template(host: &str, address: &str) -> Document {
             "max_queue_size": 1000,
         },
         "postgresql": {
-            "data_dir": FILL_IN,
+            "data_dir": PLACEHOLDER,
             "connect_address": at(5432),
             "listen": at(5432),
             "bin_dir": "",
             "authentication": {
-                "superuser": {"username": "postgres", "password": FILL_IN},
-                "replication": {"username": "replicator", "password": FILL_IN},
+                "superuser": {"username": "postgres", "password": PLACEHOLDER},
+                "replication": {"username": "replicator", "password": PLACEHOLDER},
             },
         },
         "tags": {
@@ -111,7 +111,7 @@ fn fit_to_version(document: &mut Document, major: Option<PgMajor>) {
     if from(PgMajor::of(11)) {
         let rewind = section_mut(postgresql, "authentication.rewind");
         rewind.entry("username").or_insert_with(|| Value::from("rewind_user"));
-        rewind.entry("password").or_insert_with(|| Value::from(FILL_IN));
+        rewind.entry("password").or_insert_with(|| Value::from(PLACEHOLDER));
     }
     let hints = at(document, "bootstrap.dcs.postgresql.parameters.wal_log_hints").and_then(boolean) == Some(true);
     let shared = section_mut(document, "bootstrap.dcs.postgresql");
@@ -123,9 +123,9 @@ fn fit_to_version(document: &mut Document, major: Option<PgMajor>) {
 }
 
 /// In the order of importance, with comments about `bootstrap`.
-pub(crate) fn written(document: &Document) -> String {
+pub(crate) fn render(document: &Document) -> String {
     let mut lines = Vec::new();
-    let before = ["scope", "namespace", "name", "log", "restapi", "ctl", "citus"].into_iter().chain(STORES);
+    let before = ["scope", "namespace", "name", "log", "restapi", "ctl", "citus"].into_iter().chain(DCS_SECTIONS);
     before.for_each(|name| lines.extend(block_of(document, name)));
     lines.extend(bootstrap(document));
     ["postgresql", "guard", "watchdog", "tags"].into_iter().for_each(|name| lines.extend(block_of(document, name)));
@@ -140,7 +140,7 @@ fn block_of(document: &Document, name: &str) -> Vec<String> {
 
 fn block(name: &str, value: &Value, indent: &str) -> String {
     let one = Value::Object(Document::from_iter([(name.to_owned(), value.clone())]));
-    let text = dump_with(&one, Dump { width: 80, ..Dump::default() });
+    let text = dump_with(&one, DumpOptions { width: 80, ..DumpOptions::default() });
     format!("{indent}{}", text.trim().replace('\n', &format!("\n{indent}")))
 }
 

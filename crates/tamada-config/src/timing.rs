@@ -13,20 +13,20 @@ use serde_json::Value;
 use tamada_model::Document;
 use tamada_model::document::scalar_text;
 
-use crate::complaint::{Complaint, Place};
+use crate::error::{Location, ValidationError};
 
 /// One of the three.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Beat {
+pub enum Timer {
     Ttl,
     LoopWait,
     RetryTimeout,
 }
 
-impl Beat {
+impl Timer {
     /// The least that the store can keep, in seconds. etcd grants no lease below two.
-    pub fn least(self, store: Option<&str>) -> f64 {
-        match (self, store) {
+    pub fn min(self, dcs: Option<&str>) -> f64 {
+        match (self, dcs) {
             (Self::LoopWait, _) => 0.1,
             (Self::Ttl, Some("raft")) => 0.5,
             (Self::RetryTimeout, Some("raft")) => 0.1,
@@ -77,28 +77,28 @@ impl fmt::Display for Millis {
 
 /// Reads the three numbers of a dynamic configuration, corrects them to what the store can keep, and says what was
 /// corrected. A value that is not a number rejects the document.
-pub fn timing(dynamic: &Document, store: Option<&str>) -> Result<(Timing, Vec<String>), Vec<Complaint>> {
+pub fn timing(dynamic: &Document, dcs: Option<&str>) -> Result<(Timing, Vec<String>), Vec<ValidationError>> {
     let mut warnings = Vec::new();
-    let mut complaints = Vec::new();
-    let mut read = |key: &str, default: f64, beat: Beat| match seconds(dynamic.get(key), default) {
-        Some(value) => at_least(key, value, beat.least(store), &mut warnings),
+    let mut errors = Vec::new();
+    let mut read = |key: &str, default: f64, timer: Timer| match seconds(dynamic.get(key), default) {
+        Some(value) => at_least(key, value, timer.min(dcs), &mut warnings),
         None => {
-            complaints.push(not_a_number(key));
+            errors.push(not_a_number(key));
             Millis::of_seconds(default)
         }
     };
-    let loop_wait = read("loop_wait", 10.0, Beat::LoopWait);
-    let retry_timeout = read("retry_timeout", 10.0, Beat::RetryTimeout);
-    let ttl = read("ttl", 30.0, Beat::Ttl);
-    if !complaints.is_empty() {
-        return Err(complaints);
+    let loop_wait = read("loop_wait", 10.0, Timer::LoopWait);
+    let retry_timeout = read("retry_timeout", 10.0, Timer::RetryTimeout);
+    let ttl = read("ttl", 30.0, Timer::Ttl);
+    if !errors.is_empty() {
+        return Err(errors);
     }
-    Ok((fitted(ttl, loop_wait, retry_timeout, &mut warnings), warnings))
+    Ok((fit_into_ttl(ttl, loop_wait, retry_timeout, &mut warnings), warnings))
 }
 
-fn not_a_number(key: &str) -> Complaint {
+fn not_a_number(key: &str) -> ValidationError {
     let problem = "is not a number of seconds".to_owned();
-    Complaint { path: key.to_owned(), place: Some(Place::Dynamic), problem }
+    ValidationError { path: key.to_owned(), location: Some(Location::Dynamic), problem }
 }
 
 fn seconds(value: Option<&Value>, default: f64) -> Option<f64> {
@@ -110,16 +110,16 @@ fn seconds(value: Option<&Value>, default: f64) -> Option<f64> {
     (value.is_finite() && value < MAX_SECONDS).then_some(value.max(0.0))
 }
 
-fn at_least(key: &str, value: f64, least: f64, warnings: &mut Vec<String>) -> Millis {
-    let (value, least) = (Millis::of_seconds(value), Millis::of_seconds(least));
-    if value < least {
-        warnings.push(format!("{key}={value} can't be smaller than {least}, adjusting..."));
-        return least;
+fn at_least(key: &str, value: f64, min: f64, warnings: &mut Vec<String>) -> Millis {
+    let (value, min) = (Millis::of_seconds(value), Millis::of_seconds(min));
+    if value < min {
+        warnings.push(format!("{key}={value} can't be smaller than {min}, adjusting..."));
+        return min;
     }
     value
 }
 
-fn fitted(ttl: Millis, loop_wait: Millis, retry_timeout: Millis, warnings: &mut Vec<String>) -> Timing {
+fn fit_into_ttl(ttl: Millis, loop_wait: Millis, retry_timeout: Millis, warnings: &mut Vec<String>) -> Timing {
     let timing = |loop_wait: Millis, retry_timeout: Millis| Timing {
         ttl: ttl.duration(),
         loop_wait: loop_wait.duration(),
@@ -157,18 +157,18 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn read(document: Value) -> Result<(f64, f64, f64, Vec<String>), Vec<Complaint>> {
+    fn read(document: Value) -> Result<(f64, f64, f64, Vec<String>), Vec<ValidationError>> {
         read_for("etcd3", document)
     }
 
-    fn read_for(store: &str, document: Value) -> Result<(f64, f64, f64, Vec<String>), Vec<Complaint>> {
+    fn read_for(dcs: &str, document: Value) -> Result<(f64, f64, f64, Vec<String>), Vec<ValidationError>> {
         let Value::Object(document) = document else { panic!("not an object") };
-        let (t, warnings) = timing(&document, Some(store))?;
+        let (t, warnings) = timing(&document, Some(dcs))?;
         Ok((t.ttl.as_secs_f64(), t.loop_wait.as_secs_f64(), t.retry_timeout.as_secs_f64(), warnings))
     }
 
     #[test]
-    fn whole_seconds_come_out_as_the_originals() {
+    fn whole_seconds_match_patroni() {
         // ttl, loop_wait, retry_timeout → loop_wait, retry_timeout
         let table = [
             ((30, 10, 10), (10.0, 10.0)),
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn whole_seconds_do_so_everywhere() {
+    fn whole_seconds_match_patroni_for_all_combinations() {
         for (ttl, loop_wait, retry) in (20..45).flat_map(|t| (1..32).flat_map(move |l| (3..24).map(move |r| (t, l, r))))
         {
             let expected = match () {
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn fractions_fit_too() {
+    fn fractions_are_adjusted_too() {
         assert_eq!(read(json!({"ttl": 2, "loop_wait": 0.2, "retry_timeout": 0.8})).unwrap(), (2.0, 0.2, 0.8, vec![]));
         let (_, l, r, warnings) = read(json!({"ttl": "2.5", "loop_wait": 0.5, "retry_timeout": 3})).unwrap();
         assert_eq!((l, r), (0.5, 1.0));
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn the_embedded_store_keeps_shorter_times() {
+    fn the_embedded_store_allows_shorter_timeouts() {
         let brief = || json!({"ttl": 0.5, "loop_wait": 0.1, "retry_timeout": 0.2});
         assert_eq!(read_for("raft", brief()).unwrap(), (0.5, 0.1, 0.2, vec![]));
         let (ttl, l, r, warnings) = read_for("etcd3", brief()).unwrap();
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn corrections_are_told_in_the_originals_words() {
+    fn adjustments_use_patronis_warnings() {
         let (ttl, l, r, warnings) = read(json!({"ttl": 1, "loop_wait": 0, "retry_timeout": 0.1})).unwrap();
         assert_eq!((ttl, l, r), (2.0, 0.1, 0.3));
         assert_eq!(
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_number_rejects_the_document() {
+    fn a_value_that_is_not_a_number_is_an_error() {
         assert_eq!(read(json!({"ttl": "soon", "loop_wait": "1s"})).unwrap_err().len(), 2);
         assert_eq!(read(json!({"ttl": [30]})).unwrap_err()[0].path, "ttl");
         assert_eq!(read(json!({"ttl": " 30 "})).unwrap().0, 30.0);

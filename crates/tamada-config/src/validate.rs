@@ -10,11 +10,11 @@ use tamada_model::units;
 
 use crate::address::hosts_and_port;
 use crate::check::RESERVED_NAME;
-use crate::local::Local;
+use crate::local::LocalConfig;
 use crate::path::{at, text};
 use crate::probe::{self, ListenPorts, Programs};
 use crate::redact::{self, shown};
-use crate::rows::{self, Case, Kind, Layer, Need, Range, Row, SUPPORTED_STORES};
+use crate::rows::{self, Case, Kind, Layer, Range, Requirement, Row, SUPPORTED_DCS};
 
 /// One problem line.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -25,7 +25,7 @@ pub struct Problem {
 }
 
 /// All problems; empty: the configuration is good.
-pub fn validate(local: &Local, ports: ListenPorts) -> Vec<Problem> {
+pub fn validate(local: &LocalConfig, ports: ListenPorts) -> Vec<Problem> {
     let document = local.document();
     let bin_dir = text(document, "postgresql.bin_dir");
     let programs = Programs::new(bin_dir.as_deref(), local.environment().get("PATH"));
@@ -63,7 +63,7 @@ impl Walk<'_> {
 
     /// The rows of the same group that have a value.
     fn present_in_group(&self, row: &Row) -> Vec<&'static str> {
-        let group = self.rows_in(row.section()).filter(|other| other.need == row.need);
+        let group = self.rows_in(row.section()).filter(|other| other.requirement == row.requirement);
         group.filter(|other| at(self.root, other.path).is_some()).map(Row::key).collect()
     }
 
@@ -88,21 +88,23 @@ impl Validator<'_> {
 
     fn section(&mut self, walk: &Walk<'_>, section: &str) {
         for row in walk.rows_in(section) {
-            match (at(walk.root, row.path), row.need) {
-                (None, need) => self.missing(walk, row, need),
-                (Some(_), Need::AtMostOneOf(_)) if walk.present_in_group(row).len() > 1 => self.too_many(walk, row),
+            match (at(walk.root, row.path), row.requirement) {
+                (None, requirement) => self.missing(walk, row, requirement),
+                (Some(_), Requirement::AtMostOneOf(_)) if walk.present_in_group(row).len() > 1 => {
+                    self.too_many(walk, row)
+                }
                 (Some(value), _) => self.value(walk, row, value),
             }
         }
     }
 
-    fn missing(&mut self, walk: &Walk<'_>, row: &Row, need: Need) {
-        let is_missed = match need {
-            Need::Required => walk.layer == Layer::Local,
-            Need::OneOf(_) => walk.present_in_group(row).is_empty(),
-            Need::Optional | Need::AtMostOneOf(_) => false,
+    fn missing(&mut self, walk: &Walk<'_>, row: &Row, requirement: Requirement) {
+        let is_required = match requirement {
+            Requirement::Required => walk.layer == Layer::Local,
+            Requirement::OneOf(_) => walk.present_in_group(row).is_empty(),
+            Requirement::Optional | Requirement::AtMostOneOf(_) => false,
         };
-        if is_missed {
+        if is_required {
             self.report(&walk.path(row), "", "is not defined.");
         }
         if row.kind == Kind::BinDir && walk.layer == Layer::Local {
@@ -147,8 +149,8 @@ impl Validator<'_> {
             let Some(Value::Object(dcs)) = at(walk.root, row.path) else { return };
             return self.section(&Walk { root: dcs, layer: Layer::Dynamic, shown: "bootstrap.dcs." }, "");
         }
-        if row.need == Need::OneOf("store") && !SUPPORTED_STORES.contains(&row.path) {
-            let problem = format!("is not supported yet, use {}", SUPPORTED_STORES.join(" or "));
+        if row.requirement == Requirement::OneOf("store") && !SUPPORTED_DCS.contains(&row.path) {
+            let problem = format!("is not supported yet, use {}", SUPPORTED_DCS.join(" or "));
             return self.report(path, "", &problem);
         }
         self.section(walk, row.path);
@@ -162,8 +164,8 @@ impl Validator<'_> {
             Kind::Bool | Kind::TagBool => check(value.is_boolean(), "is not a boolean"),
             Kind::Integer(range) => integer(range, value),
             Kind::TagPriority => integer(Range::from(0).typed(), value),
-            Kind::Real { .. } => crate::accept::acceptable(kind, value).map_err(|_| wrong_value()),
-            Kind::Seconds(beat) => seconds(beat.least(rows::chosen_store(self.document)), value),
+            Kind::Real { .. } => crate::accept::check_value(kind, value).map_err(|_| wrong_value()),
+            Kind::Seconds(beat) => seconds(beat.min(rows::chosen_dcs(self.document)), value),
             Kind::Choice(choices, case) => check(is_chosen(choices, case, value), &wrong_value()),
             Kind::Maps => check(value.is_array(), "is not a list"),
             Kind::Listen { many } => self.listen(many, value),
@@ -175,7 +177,7 @@ impl Validator<'_> {
             Kind::WatchdogMode => watchdog_mode(value),
             Kind::SynchronousMode => synchronous_mode(value),
             Kind::Scalar
-            | Kind::Truth
+            | Kind::Truthy
             | Kind::FailsafeMode
             | Kind::Anything
             | Kind::Texts
@@ -205,13 +207,13 @@ impl Validator<'_> {
     fn binary(&self, value: &Value) -> Result<(), String> {
         match value.as_str().ok_or("is not a string")? {
             "" => Err(failed("is an empty string")),
-            name if self.programs.find(name).is_none() => Err(failed(self.lacks(name))),
+            name if self.programs.find(name).is_none() => Err(failed(self.missing_program(name))),
             _ => Ok(()),
         }
     }
 
-    fn lacks(&self, program: &str) -> String {
-        format!("does not contain '{program}' in '{}'", self.programs.place)
+    fn missing_program(&self, program: &str) -> String {
+        format!("does not contain '{program}' in '{}'", self.programs.description)
     }
 
     fn bin_dir(&mut self, walk: &Walk<'_>, path: &str, value: &Value) {
@@ -230,7 +232,7 @@ impl Validator<'_> {
         for name in ["pg_ctl", "initdb", "pg_controldata", "pg_basebackup", "postgres", "pg_isready"] {
             let program = self.program(name);
             if self.programs.find(&program).is_none() {
-                self.report(path, "", &self.lacks(&program));
+                self.report(path, "", &self.missing_program(&program));
             }
         }
     }
@@ -300,13 +302,13 @@ fn integer(range: Range, value: &Value) -> Result<(), String> {
         return Err("is not an integer".to_owned());
     }
     let number = units::integer(&scalar_text(value), range.unit);
-    let holds = number.is_some_and(|n| n >= range.least && n <= range.most && n % range.multiple_of == 0);
+    let holds = number.is_some_and(|n| n >= range.min && n <= range.max && n % range.multiple_of == 0);
     if holds { Ok(()) } else { Err(wrong_value()) }
 }
 
-fn seconds(least: f64, value: &Value) -> Result<(), String> {
+fn seconds(min: f64, value: &Value) -> Result<(), String> {
     let number = scalar_text(value).trim().parse::<f64>();
-    if number.is_ok_and(|number| number >= least) { Ok(()) } else { Err(wrong_value()) }
+    if number.is_ok_and(|number| number >= min) { Ok(()) } else { Err(wrong_value()) }
 }
 
 fn is_chosen(choices: &[&str], case: Case, value: &Value) -> bool {

@@ -15,12 +15,12 @@ mod event;
 mod failsafe;
 mod fence;
 mod jobs;
-mod learn;
-mod pace;
-mod said;
-mod second_look;
+mod log_filter;
+mod publish;
+mod recheck;
 mod serve;
-mod told;
+mod timing;
+mod update;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -28,19 +28,19 @@ use std::time::Duration;
 
 use tamada_model::{Cluster, Mono, Now, PostgresFacts, Request, Settings, SynchronousMode};
 
+use crate::agent_state::{AgentState, CheckpointAfterPromote};
 use crate::decide::decide;
-use crate::decision::{Decision, Leave, Note, Reason, Step};
+use crate::decision::{Decision, Exit, Note, Reason, Step};
 use crate::lease::HeldLease;
-use crate::memory::{CheckpointAfterPromote, Memory};
-use crate::plan::{Act, DcsWrite, Plan, Then, WriteOutcome, plan};
+use crate::plan::{Action, DcsWrite, Plan, Then, WriteOutcome, plan};
 use crate::plant::{Plant, is_planted};
+use crate::report::LastRead;
 use crate::synchronous::{self, Proof};
-use crate::tell::LastReading;
-use crate::view::{Asked, Observation, Seen, View};
+use crate::view::{DcsRead, Gathered, Observation, View};
 
-use jobs::Running;
-use said::Said;
-use second_look::SecondLook;
+use jobs::RunningJob;
+use log_filter::LogFilter;
+use recheck::Recheck;
 
 pub use arm::Arm;
 pub use event::{Effect, Event, JobId, RequestId, Setup};
@@ -48,94 +48,94 @@ pub use event::{Effect, Event, JobId, RequestId, Setup};
 #[derive(Debug, Default)]
 enum Stage {
     #[default]
-    Resting,
+    Idle,
     Observing,
     Gathering,
     Acting(Box<Acting>),
-    Touching,
+    PublishingMember,
 }
 
 /// What is being done about our member record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Record {
-    AtRest,
+enum MemberWrite {
+    Idle,
     /// To the store.
-    OnItsWay,
+    InFlight,
     /// The same, and there is news since, which waits: two at once could overtake each other.
-    Outdated,
+    InFlightOutdated,
 }
 
 #[derive(Debug)]
 struct Acting {
-    acts: VecDeque<Act>,
-    chores: VecDeque<Act>,
+    actions: VecDeque<Action>,
+    housekeeping: VecDeque<Action>,
     /// The one in flight, and when it was asked for.
-    asked_at: Mono,
-    flying: Option<Flying>,
+    sent_at: Mono,
+    in_flight: Option<InFlight>,
     then: Then,
 }
 
 #[derive(Clone, PartialEq, Debug)]
-enum Flying {
+enum InFlight {
     Write { write: DcsWrite, essential: bool },
     Command,
 }
 
 /// An operator's request that waits to be served.
 #[derive(Debug)]
-struct Waiting {
+struct PendingRequest {
     id: RequestId,
     request: Request,
     /// The world was looked at since it came.
-    seen: bool,
+    observed: bool,
     /// What ran was cancelled for it: it is next.
-    pressing: bool,
+    urgent: bool,
 }
 
 #[derive(Debug)]
 pub struct Agent {
     setup: Setup,
-    memory: Memory,
+    state: AgentState,
     stage: Stage,
-    seen: Option<Box<Observation>>,
+    observed: Option<Box<Observation>>,
     /// When the cluster was last read, on both clocks.
-    cluster_seen: Option<LastReading>,
-    running: Option<Running>,
+    last_read: Option<LastRead>,
+    running: Option<RunningJob>,
     next_job: JobId,
-    waiting: VecDeque<Waiting>,
+    pending: VecDeque<PendingRequest>,
     /// A pass is to follow at once.
-    again: bool,
+    cycle_requested: bool,
     /// Something ended since we began to look: the look shows a world that is no more.
-    overtaken: bool,
+    observation_stale: bool,
     /// At the store, before the lock is taken.
-    second_look: SecondLook,
+    recheck: Recheck,
     /// A promotion, a start as primary or a primary's restart ended, and no look has shown yet how.
-    promoted_unseen: bool,
-    last_pass: Option<Now>,
+    promotion_unobserved: bool,
+    last_cycle: Option<Now>,
     /// Not before then, after a failure: the same thing would only fail again.
     not_before: Option<Mono>,
     /// Long actions that failed in a row, and store writes.
-    failures: u32,
+    failed_jobs: u32,
     failed_writes: u32,
     /// We have left; whatever still comes in is not for us.
-    left: bool,
+    exited: bool,
     /// The last decision's reason, for whoever asks why.
-    because: Option<Reason>,
+    reason: Option<Reason>,
     /// It was another one than before.
-    is_news: bool,
-    sentence: String,
-    said: Said,
-    fenced: Option<Mono>,
+    status_changed: bool,
+    status_message: String,
+    log_filter: LogFilter,
+    fenced_lease: Option<Mono>,
     /// What the guard was told last.
     armed: Option<Arm>,
     /// The ttl that what a predecessor told it was cut down to.
-    inherited: Option<Duration>,
+    inherited_ttl: Option<Duration>,
     /// Until when, by what we told last, we hold the lock.
-    told_lease: Option<Mono>,
+    published_lease_end: Option<Mono>,
     /// Rewinds that failed in a row.
     failed_rewinds: u32,
-    record: Record,
-    store_dark_since: Option<Mono>,
+    member_write: MemberWrite,
+    dcs_unreachable_since: Option<Mono>,
 }
 
 impl Agent {
@@ -143,38 +143,38 @@ impl Agent {
         Self {
             setup,
             // Our predecessor may have written the key `sync` with its last breath.
-            memory: Memory { sync_key_unclear: true, ..Memory::default() },
-            stage: Stage::Resting,
-            seen: None,
-            cluster_seen: None,
+            state: AgentState { sync_key_indeterminate: true, ..AgentState::default() },
+            stage: Stage::Idle,
+            observed: None,
+            last_read: None,
             running: None,
             next_job: 1,
-            waiting: VecDeque::new(),
-            again: false,
-            overtaken: false,
-            second_look: SecondLook::NotYet,
-            promoted_unseen: false,
-            last_pass: None,
+            pending: VecDeque::new(),
+            cycle_requested: false,
+            observation_stale: false,
+            recheck: Recheck::NotYet,
+            promotion_unobserved: false,
+            last_cycle: None,
             not_before: None,
-            failures: 0,
+            failed_jobs: 0,
             failed_writes: 0,
-            left: false,
-            because: None,
-            is_news: false,
-            sentence: String::new(),
-            said: Said::default(),
-            fenced: None,
+            exited: false,
+            reason: None,
+            status_changed: false,
+            status_message: String::new(),
+            log_filter: LogFilter::default(),
+            fenced_lease: None,
             armed: None,
-            inherited: None,
-            told_lease: None,
+            inherited_ttl: None,
+            published_lease_end: None,
             failed_rewinds: 0,
-            record: Record::AtRest,
-            store_dark_since: None,
+            member_write: MemberWrite::Idle,
+            dcs_unreachable_since: None,
         }
     }
 
-    pub fn memory(&self) -> &Memory {
-        &self.memory
+    pub fn state(&self) -> &AgentState {
+        &self.state
     }
 
     pub fn settings(&self) -> &Settings {
@@ -186,47 +186,47 @@ impl Agent {
         let mut effects = Vec::new();
         self.fence_if_late(now, &mut effects);
         match event {
-            Event::Wake => self.again = true,
+            Event::Wake => self.cycle_requested = true,
             Event::Tick => {}
-            Event::Observed { asked_at, cluster, postgres } => {
-                self.observed(asked_at, cluster, postgres, now, &mut effects)
+            Event::Observed { asked_at: sent_at, cluster, postgres } => {
+                self.on_observed(sent_at, cluster, postgres, now, &mut effects)
             }
-            Event::Gathered(asked) => self.gathered(*asked, now, &mut effects),
-            Event::Wrote(outcome) => self.wrote(outcome, now, &mut effects),
-            Event::Commanded => self.commanded(now, &mut effects),
-            Event::Touched => self.touched(),
+            Event::Gathered(asked) => self.on_gathered(*asked, now, &mut effects),
+            Event::WriteDone(outcome) => self.on_write_done(outcome, now, &mut effects),
+            Event::CommandDone => self.on_command_done(now, &mut effects),
+            Event::MemberPublished => self.on_member_published(),
             Event::JobProgress { id, state, shut_down } => self.job_progress(id, state, shut_down),
-            Event::JobEnded { .. } if is_planted(Plant::JobEndLost) && !self.is_resting() => {}
+            Event::JobEnded { .. } if is_planted(Plant::JobEndLost) && !self.is_idle() => {}
             Event::JobEnded { id, end } => self.job_ended(id, end, now, &mut effects),
             Event::Checkpointed(done) => {
                 let checkpoint = if done { CheckpointAfterPromote::Done } else { CheckpointAfterPromote::Missing };
-                if self.memory.checkpoint == CheckpointAfterPromote::Asked {
-                    self.memory.checkpoint = checkpoint;
+                if self.state.checkpoint == CheckpointAfterPromote::Requested {
+                    self.state.checkpoint = checkpoint;
                 }
-                self.again |= done;
+                self.cycle_requested |= done;
             }
-            Event::Request(id, Request::Failsafe(claim)) => self.claimed(id, claim, now, &mut effects),
+            Event::Request(id, Request::Failsafe(claim)) => self.on_failsafe_request(id, claim, now, &mut effects),
             Event::Request(id, request) => {
-                self.waiting.push_back(Waiting { id, request, seen: false, pressing: false });
-                self.again = true;
+                self.pending.push_back(PendingRequest { id, request, observed: false, urgent: false });
+                self.cycle_requested = true;
             }
-            Event::Setup(setup) => self.set_up(*setup, now),
+            Event::Setup(setup) => self.reconfigure(*setup, now),
             Event::Guard(state) => {
-                self.memory.guard = state;
-                self.again = true;
+                self.state.guard = state;
+                self.cycle_requested = true;
             }
             Event::Watchdog(state) => {
-                self.memory.watchdog = state;
-                self.again = true;
+                self.state.watchdog = state;
+                self.cycle_requested = true;
             }
             Event::Shutdown => {
-                self.memory.leaving = true;
-                self.again = true;
+                self.state.shutting_down = true;
+                self.cycle_requested = true;
             }
         }
-        self.go_on(now, &mut effects);
-        self.take_back(now, &mut effects);
-        self.bound_predecessor(now, &mut effects);
+        self.advance(now, &mut effects);
+        self.publish_shortened_lease(now, &mut effects);
+        self.limit_inherited_deadline(now, &mut effects);
         self.arm(&mut effects);
         effects
     }
@@ -248,140 +248,140 @@ impl Agent {
     ///
     /// Therefore what is known of who has everything is forgotten while the mode is off. (With a restart in between: found by
     /// the simulator, seed 39592167011998.)
-    fn set_up(&mut self, setup: Setup, now: Now) {
+    fn reconfigure(&mut self, setup: Setup, now: Now) {
         let ttl = setup.settings.lock_ttl();
         let resumed = self.setup.settings.pause && !setup.settings.pause;
         let counts = |lease: &HeldLease| !resumed || now.mono < lease.fence_at();
-        self.memory.lease = self.memory.lease.map(|lease| lease.at_most(ttl, now.mono)).filter(counts);
+        self.state.lease = self.state.lease.map(|lease| lease.at_most(ttl, now.mono)).filter(counts);
         self.setup = setup;
         if synchronous::mode(&self.setup.settings) == SynchronousMode::Off {
-            self.memory.sync_proof = Proof::default();
+            self.state.sync_proof = Proof::default();
         }
-        self.again = true;
+        self.cycle_requested = true;
     }
 
-    pub fn is_resting(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         match self.stage {
-            Stage::Resting => true,
-            Stage::Observing | Stage::Gathering | Stage::Acting(_) | Stage::Touching => false,
+            Stage::Idle => true,
+            Stage::Observing | Stage::Gathering | Stage::Acting(_) | Stage::PublishingMember => false,
         }
     }
 
     fn cluster(&self) -> Option<&Arc<Cluster>> {
-        match &self.seen.as_ref()?.cluster {
-            Seen::Fresh { fact, .. } => Some(fact),
-            Seen::Dark { .. } => None,
+        match &self.observed.as_ref()?.cluster {
+            DcsRead::Fresh { fact, .. } => Some(fact),
+            DcsRead::Unreachable { .. } => None,
         }
     }
 
     /// Begins a pass if one is wanted and none is under way; serves waiting requests between passes.
-    fn go_on(&mut self, now: Now, effects: &mut Vec<Effect>) {
-        if !self.may_begin(now) || self.left {
+    fn advance(&mut self, now: Now, effects: &mut Vec<Effect>) {
+        if !self.may_start_cycle(now) || self.exited {
             return;
         }
         self.serve_requests(now, effects);
         let held_off = self.not_before.is_some_and(|not_before| now.mono < not_before);
-        if held_off || now.mono < self.next_pass(now) {
+        if held_off || now.mono < self.next_cycle(now) {
             return;
         }
-        self.again = false;
+        self.cycle_requested = false;
         self.not_before = None;
-        self.last_pass = Some(now);
+        self.last_cycle = Some(now);
         self.observe(now, effects);
     }
 
-    pub(super) fn may_begin(&self, now: Now) -> bool {
+    pub(super) fn may_start_cycle(&self, now: Now) -> bool {
         // What the store hears last of one that leaves is that it is gone.
-        let is_heard = !self.memory.leaving || self.record == Record::AtRest;
-        is_heard && (self.is_resting() || self.renews_meanwhile(now))
+        let member_key_settled = !self.state.shutting_down || self.member_write == MemberWrite::Idle;
+        member_key_settled && (self.is_idle() || self.renewal_due_while_publishing(now))
     }
 
     /// Where the store answers after a second, a lease of five does not last until our record is there as well: when it is due,
     /// the next pass begins beside that.
-    fn renews_meanwhile(&self, now: Now) -> bool {
+    fn renewal_due_while_publishing(&self, now: Now) -> bool {
         let is_due = |lease: HeldLease| now.mono >= lease.renew_at();
-        matches!(self.stage, Stage::Touching) && self.memory.lease.is_some_and(is_due)
+        matches!(self.stage, Stage::PublishingMember) && self.state.lease.is_some_and(is_due)
     }
 
     fn observe(&mut self, now: Now, effects: &mut Vec<Effect>) {
         self.stage = Stage::Observing;
-        self.overtaken = false;
-        let within = self.patience(now, self.setup.settings.retry_timeout);
-        effects.push(Effect::Observe { within, leader_timeline: self.memory.leader_timeline });
+        self.observation_stale = false;
+        let timeout = self.timeout(now, self.setup.settings.retry_timeout);
+        effects.push(Effect::Observe { timeout, leader_timeline: self.state.leader_timeline });
     }
 
-    fn view<'a>(&'a self, seen: &'a Observation, now: Now) -> View<'a> {
-        let now = match &seen.cluster {
-            Seen::Fresh { at, .. } if is_planted(Plant::OldViewReused) => Now { mono: *at, ..now },
-            Seen::Fresh { .. } | Seen::Dark { .. } => now,
+    fn view<'a>(&'a self, observed: &'a Observation, now: Now) -> View<'a> {
+        let now = match &observed.cluster {
+            DcsRead::Fresh { at, .. } if is_planted(Plant::OldViewReused) => Now { mono: *at, ..now },
+            DcsRead::Fresh { .. } | DcsRead::Unreachable { .. } => now,
         };
         View {
             me: &self.setup.me,
             settings: &self.setup.settings,
             dynamic: &self.setup.dynamic,
-            seen,
-            memory: &self.memory,
+            observed,
+            state: &self.state,
             now,
         }
     }
 
-    fn observed(
+    fn on_observed(
         &mut self,
-        asked_at: Mono,
+        sent_at: Mono,
         cluster: Result<Arc<Cluster>, String>,
         postgres: Arc<PostgresFacts>,
         now: Now,
         effects: &mut Vec<Effect>,
     ) {
-        if self.overtaken && !is_planted(Plant::OvertakenLookCounts) {
+        if self.observation_stale && !is_planted(Plant::OvertakenLookCounts) {
             return self.observe(now, effects);
         }
         let cluster = match cluster {
             Err(_) if is_planted(Plant::OutageIsEmptyCluster) => {
-                Seen::Fresh { at: asked_at, fact: Arc::new(Cluster::default()) }
+                DcsRead::Fresh { at: sent_at, fact: Arc::new(Cluster::default()) }
             }
             Ok(fact) => {
-                let last = self.cluster_seen.as_ref().map(|last| last.asked_at);
+                let last = self.last_read.as_ref().map(|last| last.requested_at);
                 let was_long_ago = last.is_none_or(|last| now.mono.since(last) >= self.setup.settings.lock_ttl());
                 if was_long_ago {
                     // Somebody may have had the lock in between.
-                    self.memory.request_at_loss = None;
+                    self.state.request_at_loss = None;
                 }
-                self.cluster_seen = Some(LastReading { cluster: fact.clone(), asked_at, told_at: now.wall });
-                let was_dark = self.store_dark_since.take().is_some();
-                self.learn_electors(&fact, was_dark || was_long_ago, now);
-                let fact = self.as_promised(fact, asked_at, now);
-                self.learn_cluster(&fact, now);
-                Seen::Fresh { at: asked_at, fact }
+                self.last_read = Some(LastRead { cluster: fact.clone(), requested_at: sent_at, received_at: now.wall });
+                let was_unreachable = self.dcs_unreachable_since.take().is_some();
+                self.update_failsafe_members(&fact, was_unreachable || was_long_ago, now);
+                let fact = self.apply_failsafe_grant(fact, sent_at, now);
+                self.update_from_cluster(&fact, now);
+                DcsRead::Fresh { at: sent_at, fact }
             }
-            Err(because) => {
-                let since = *self.store_dark_since.get_or_insert(asked_at);
+            Err(reason) => {
+                let since = *self.dcs_unreachable_since.get_or_insert(sent_at);
                 // What was waited for before says nothing about who is there when the store is back.
-                self.memory.race_opened = None;
-                Seen::Dark { since, because }
+                self.state.race_opened = None;
+                DcsRead::Unreachable { since, error: reason }
             }
         };
-        self.learn_postgres(&postgres, now);
-        self.promoted_unseen = false;
-        let asked = self.answers_that_hold(&cluster);
-        self.seen = Some(Box::new(Observation { cluster, postgres, job: self.job_view(), asked }));
-        self.waiting.iter_mut().for_each(|waiting| waiting.seen = true);
+        self.update_from_postgres(&postgres, now);
+        self.promotion_unobserved = false;
+        let asked = self.reusable_responses(&cluster);
+        self.observed = Some(Box::new(Observation { cluster, postgres, job: self.job_view(), gathered: asked }));
+        self.pending.iter_mut().for_each(|pending| pending.observed = true);
         self.decide_and_act(now, effects);
     }
 
-    fn gathered(&mut self, asked: Asked, now: Now, effects: &mut Vec<Effect>) {
-        asked.consents.iter().for_each(|consents| self.learn_consents(consents, now));
-        let Some(seen) = &mut self.seen else {
+    fn on_gathered(&mut self, asked: Gathered, now: Now, effects: &mut Vec<Effect>) {
+        asked.failsafe_acks.iter().for_each(|consents| self.on_failsafe_acks(consents, now));
+        let Some(observed) = &mut self.observed else {
             return;
         };
-        let own = std::mem::take(&mut seen.asked);
-        seen.asked = Asked {
+        let own = std::mem::take(&mut observed.gathered);
+        observed.gathered = Gathered {
             peers: asked.peers.or(own.peers),
             recovery_match: asked.recovery_match.or(own.recovery_match),
             divergence: own.divergence.into_iter().chain(asked.divergence).collect(),
             history_file: asked.history_file.or(own.history_file),
-            origin: asked.origin.or(own.origin),
-            consents: asked.consents.or(own.consents),
+            fingerprint: asked.fingerprint.or(own.fingerprint),
+            failsafe_acks: asked.failsafe_acks.or(own.failsafe_acks),
             renewal: own.renewal,
         };
         self.decide_and_act(now, effects);
@@ -393,35 +393,35 @@ impl Agent {
     ///
     /// Therefore a look that was overtaken by the end of a job is thrown away, whenever that is noticed.
     fn decide_and_act(&mut self, now: Now, effects: &mut Vec<Effect>) {
-        let overtaken = self.overtaken && !is_planted(Plant::OvertakenLookCounts);
-        if overtaken || self.view_is_old(now) {
+        let observation_stale = self.observation_stale && !is_planted(Plant::OvertakenLookCounts);
+        if observation_stale || self.view_is_stale(now) {
             return self.observe(now, effects);
         }
-        if self.serve_pressing(now, effects) {
-            self.stage = Stage::Resting;
-            self.again = true;
+        if self.serve_urgent(now, effects) {
+            self.stage = Stage::Idle;
+            self.cycle_requested = true;
             return;
         }
-        let Some(mut seen) = self.seen.take() else {
+        let Some(mut observed) = self.observed.take() else {
             return;
         };
         // What the job told while facts were gathered counts.
-        seen.job = self.job_view();
-        let step = decide(&self.view(&seen, now));
+        observed.job = self.job_view();
+        let step = decide(&self.view(&observed, now));
         match step {
-            Step::Ask(facts) => {
+            Step::Gather(facts) => {
                 self.stage = Stage::Gathering;
                 effects.push(Effect::Gather(facts));
-                self.seen = Some(seen);
+                self.observed = Some(observed);
             }
-            Step::Do(decision) if self.wants_second_look(&decision, &seen, now) => {
-                self.seen = Some(seen);
+            Step::Decided(decision) if self.needs_recheck(&decision, &observed, now) => {
+                self.observed = Some(observed);
                 self.observe(now, effects);
             }
-            Step::Do(decision) => {
-                let plan = plan(&decision, &self.view(&seen, now));
-                self.seen = Some(seen);
-                self.begin(decision, plan, now, effects);
+            Step::Decided(decision) => {
+                let plan = plan(&decision, &self.view(&observed, now));
+                self.observed = Some(observed);
+                self.start_plan(decision, plan, now, effects);
             }
         }
     }
@@ -430,152 +430,155 @@ impl Agent {
     // 2. a wakes and goes on with its old view, in which the key was its own.
     // 3. It takes the free key back, and leads on without b's commits.
     // A reading takes `retry_timeout` at the most; a view that is older was made before a gap.
-    fn view_is_old(&self, now: Now) -> bool {
+    fn view_is_stale(&self, now: Now) -> bool {
         if is_planted(Plant::OldViewReused) || is_planted(Plant::PromotionUnchecked) {
             return false;
         }
-        let most = self.setup.settings.retry_timeout + self.setup.settings.ttl / 10;
-        match self.seen.as_ref().map(|seen| &seen.cluster) {
-            Some(Seen::Fresh { at, .. }) => now.mono.since(*at) > most,
-            Some(Seen::Dark { .. }) | None => false,
+        let max_age = self.setup.settings.retry_timeout + self.setup.settings.ttl / 10;
+        match self.observed.as_ref().map(|observed| &observed.cluster) {
+            Some(DcsRead::Fresh { at, .. }) => now.mono.since(*at) > max_age,
+            Some(DcsRead::Unreachable { .. }) | None => false,
         }
     }
 
-    fn begin(&mut self, decision: Decision, plan: Plan, now: Now, effects: &mut Vec<Effect>) {
-        for mark in &plan.marks {
-            self.memory.apply(mark, now);
+    fn start_plan(&mut self, decision: Decision, plan: Plan, now: Now, effects: &mut Vec<Effect>) {
+        for update in &plan.updates {
+            self.state.apply(update, now);
         }
         // A little less than `loop_wait`, so that a heartbeat that comes somewhat early is heard.
-        let every = self.setup.settings.loop_wait * 4 / 5;
-        let news = self.said.is_news(&decision.because, plan.sentence.as_deref(), now.mono, every);
-        effects.extend(plan.notes.into_iter().filter(|note| self.said.note(note, news)).map(Effect::Log));
+        let interval = self.setup.settings.loop_wait * 4 / 5;
+        let changed =
+            self.log_filter.admits_status(&decision.reason, plan.status_message.as_deref(), now.mono, interval);
+        effects
+            .extend(plan.notes.into_iter().filter(|note| self.log_filter.admits_note(note, changed)).map(Effect::Log));
         // A first write that fails makes the sentence untrue; it is then spoken by whatever is decided next.
-        let waits = plan.acts.first().is_some_and(|act| match act {
-            Act::Dcs(_) => true,
-            Act::Command(_) | Act::Start(_) | Act::Cancel | Act::Fence | Act::Leave(_) => false,
+        let awaits_write = plan.actions.first().is_some_and(|act| match act {
+            Action::Dcs(_) => true,
+            Action::Command(_) | Action::Start(_) | Action::Cancel | Action::Fence | Action::Exit(_) => false,
         });
-        if let Some(sentence) = plan.sentence {
-            self.sentence = sentence.clone();
-            if !waits && news {
-                effects.push(Effect::Say(sentence));
+        if let Some(status_message) = plan.status_message {
+            self.status_message = status_message.clone();
+            if !awaits_write && changed {
+                effects.push(Effect::LogStatus(status_message));
             }
         }
-        self.because = Some(decision.because);
-        self.is_news = news;
+        self.reason = Some(decision.reason);
+        self.status_changed = changed;
         self.stage = Stage::Acting(Box::new(Acting {
-            acts: plan.acts.into(),
-            chores: plan.chores.into(),
-            asked_at: now.mono,
-            flying: None,
+            actions: plan.actions.into(),
+            housekeeping: plan.housekeeping.into(),
+            sent_at: now.mono,
+            in_flight: None,
             then: plan.then,
         }));
-        self.act(now, effects);
+        self.run_actions(now, effects);
     }
 
     /// Does acts until one has to be awaited, or none is left.
-    fn act(&mut self, now: Now, effects: &mut Vec<Effect>) {
+    fn run_actions(&mut self, now: Now, effects: &mut Vec<Effect>) {
         loop {
             let Stage::Acting(acting) = &mut self.stage else {
                 return;
             };
-            let (act, essential) = match acting.acts.pop_front() {
+            let (act, essential) = match acting.actions.pop_front() {
                 Some(act) => (act, true),
-                None => match acting.chores.pop_front() {
+                None => match acting.housekeeping.pop_front() {
                     Some(act) => (act, false),
-                    None => return self.finish(now, effects),
+                    None => return self.finish_cycle(now, effects),
                 },
             };
             match act {
-                Act::Dcs(write) => {
-                    effects.extend(beginning(&write, essential).map(Effect::Log));
-                    acting.asked_at = now.mono;
-                    acting.flying = Some(Flying::Write { write: write.clone(), essential });
-                    let within = self.patience(now, self.setup.settings.retry_timeout);
-                    effects.push(Effect::Dcs { write, within });
+                Action::Dcs(write) => {
+                    effects.extend(log_before_write(&write, essential).map(Effect::Log));
+                    acting.sent_at = now.mono;
+                    acting.in_flight = Some(InFlight::Write { write: write.clone(), essential });
+                    let timeout = self.timeout(now, self.setup.settings.retry_timeout);
+                    effects.push(Effect::Dcs { write, timeout });
                     return;
                 }
-                Act::Command(command) => {
-                    acting.flying = Some(Flying::Command);
+                Action::Command(command) => {
+                    acting.in_flight = Some(InFlight::Command);
                     effects.push(Effect::Command(command));
                     return;
                 }
-                Act::Start(job) => self.start(job, None, now, effects),
-                Act::Cancel => self.cancel(effects),
-                Act::Fence => effects.push(Effect::Fence),
-                Act::Leave(how) => self.leave(how, effects),
+                Action::Start(job) => self.start(job, None, now, effects),
+                Action::Cancel => self.cancel(effects),
+                Action::Fence => effects.push(Effect::Fence),
+                Action::Exit(how) => self.exit(how, effects),
             }
         }
     }
 
-    fn leave(&mut self, how: Leave, effects: &mut Vec<Effect>) {
-        self.left = true;
-        effects.push(Effect::Leave(how));
+    fn exit(&mut self, how: Exit, effects: &mut Vec<Effect>) {
+        self.exited = true;
+        effects.push(Effect::Exit(how));
     }
 
-    fn commanded(&mut self, now: Now, effects: &mut Vec<Effect>) {
+    fn on_command_done(&mut self, now: Now, effects: &mut Vec<Effect>) {
         if let Stage::Acting(acting) = &mut self.stage {
-            acting.flying = None;
+            acting.in_flight = None;
         }
-        self.act(now, effects);
+        self.run_actions(now, effects);
     }
 
-    fn wrote(&mut self, outcome: WriteOutcome, now: Now, effects: &mut Vec<Effect>) {
+    fn on_write_done(&mut self, outcome: WriteOutcome, now: Now, effects: &mut Vec<Effect>) {
         let Stage::Acting(acting) = &mut self.stage else {
             return;
         };
-        let asked_at = acting.asked_at;
-        let Some(Flying::Write { write, essential }) = acting.flying.take() else {
+        let sent_at = acting.sent_at;
+        let Some(InFlight::Write { write, essential }) = acting.in_flight.take() else {
             return;
         };
         if outcome != WriteOutcome::Done && essential {
-            acting.acts.clear();
+            acting.actions.clear();
         }
-        self.learn_write(&write, &outcome, asked_at, now, effects);
+        self.update_from_write(&write, &outcome, sent_at, now, effects);
         let Stage::Acting(acting) = &self.stage else {
             return;
         };
-        if acting.then == Then::DecideAgain && acting.acts.is_empty() {
+        if acting.then == Then::DecideAgain && acting.actions.is_empty() {
             self.decide_and_act(now, effects);
         } else {
-            self.act(now, effects);
+            self.run_actions(now, effects);
         }
     }
 
     /// The end of a pass: look again, or tell the world and rest.
-    fn finish(&mut self, now: Now, effects: &mut Vec<Effect>) {
+    fn finish_cycle(&mut self, now: Now, effects: &mut Vec<Effect>) {
         let Stage::Acting(acting) = std::mem::take(&mut self.stage) else {
             return;
         };
-        if acting.then == Then::LookAgain {
-            self.again = true;
+        if acting.then == Then::ObserveAgain {
+            self.cycle_requested = true;
         }
-        self.tell(now, effects);
-        let dark = self.cluster().is_none();
-        let unnamed = self.memory.join_aborted;
+        self.publish_report(now, effects);
+        let dcs_unreachable = self.cluster().is_none();
+        let join_aborted = self.state.join_aborted;
         // A pass that is followed by another at once leaves the record to that one: nobody waits for a store write
         // between winning the lock and promoting.
-        if dark || unnamed || acting.then == Then::LookAgain {
+        if dcs_unreachable || join_aborted || acting.then == Then::ObserveAgain {
             return;
         }
-        if self.record != Record::AtRest {
-            self.record = Record::Outdated;
-        } else if let Some(record) = self.member_record() {
-            (self.stage, self.record) = (Stage::Touching, Record::OnItsWay);
-            let within = self.patience(now, self.setup.settings.retry_timeout.min(Duration::from_secs(2)));
-            effects.push(Effect::Touch { record: Box::new(record), within });
+        if self.member_write != MemberWrite::Idle {
+            self.member_write = MemberWrite::InFlightOutdated;
+        } else if let Some(member_write) = self.member_record() {
+            (self.stage, self.member_write) = (Stage::PublishingMember, MemberWrite::InFlight);
+            let timeout = self.timeout(now, self.setup.settings.retry_timeout.min(Duration::from_secs(2)));
+            effects.push(Effect::PublishMember { record: Box::new(member_write), timeout });
         }
     }
 
-    fn touched(&mut self) {
-        self.again |= std::mem::replace(&mut self.record, Record::AtRest) == Record::Outdated;
-        if matches!(self.stage, Stage::Touching) {
-            self.stage = Stage::Resting;
+    fn on_member_published(&mut self) {
+        self.cycle_requested |=
+            std::mem::replace(&mut self.member_write, MemberWrite::Idle) == MemberWrite::InFlightOutdated;
+        if matches!(self.stage, Stage::PublishingMember) {
+            self.stage = Stage::Idle;
         }
     }
 }
 
 /// 12.3: what the original says when the winner of the race clears or reduces the request.
-fn beginning(write: &DcsWrite, essential: bool) -> Option<Note> {
+fn log_before_write(write: &DcsWrite, essential: bool) -> Option<Note> {
     match write {
         DcsWrite::ClearFailover(_) if essential => {
             Some(Note::info("Cleaning up failover key after acquiring leader lock..."))

@@ -6,56 +6,56 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_model::{
-    Document, FailoverKind, HistoryEntry, Job, Lsn, MemberName, Role, ShutdownPosition, SlotPlan, Stamp, SyncNames,
-    SyncState, SystemId, Timeline, Upstream, WalBytes,
+    Document, FailoverKind, HistoryEntry, Job, KeyVersion, Lsn, MemberName, Role, ShutdownPosition, SlotPlan,
+    SyncNames, SyncState, SystemId, Timeline, Upstream, WalBytes,
 };
 
 use crate::HeldLease;
-use crate::failsafe::FailsafeQuestion;
-use crate::guard::Watcher;
-use crate::memory::{Mark, StepDownMode};
+use crate::agent_state::{DemotionMode, StateUpdate};
+use crate::failsafe::FailsafeQuery;
+use crate::fencing::FencingDevice;
 use crate::synchronous;
-use crate::view::PeerQuestion;
+use crate::view::PeerQuery;
 
 /// What a look at the view yields: more questions, or a decision.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Step {
     /// Gather these and decide again.
-    Ask(BTreeSet<Fact>),
-    Do(Decision),
+    Gather(BTreeSet<Fact>),
+    Decided(Decision),
 }
 
 impl Step {
-    pub fn ask(fact: Fact) -> Self {
-        Step::Ask(BTreeSet::from([fact]))
+    pub fn gather(fact: Fact) -> Self {
+        Step::Gather(BTreeSet::from([fact]))
     }
 }
 
 /// A fact that is gathered only when a decision needs it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Fact {
-    Peers(BTreeSet<PeerQuestion>),
+    Peers(BTreeSet<PeerQuery>),
     /// How the running recovery configuration compares with following this upstream.
     RecoveryMatch(Upstream),
     /// Whether our data left this server's history.
-    Divergence(Beside, Upstream),
+    Divergence(CompareWith, Upstream),
     /// The local history file of this timeline.
     HistoryFile(Timeline),
     /// What a timeline that our data came through began with.
-    Origin(Timeline),
+    TimelineFingerprint(Timeline),
     /// Whether all others let us lead on without the store.
-    Failsafe(Box<FailsafeQuestion>),
+    Failsafe(Box<FailsafeQuery>),
 }
 
 /// What the server is to us whose history ours is compared with.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Beside {
+pub enum CompareWith {
     /// The leader; for the leader of a standby cluster its source.
     Leader,
     /// A standby cluster's source, for whom its leader cannot tell.
     Source,
     /// The member that ours cascades from.
-    Chosen,
+    CascadeUpstream,
 }
 
 impl Fact {
@@ -63,11 +63,11 @@ impl Fact {
         match self {
             Fact::Peers(_) => 0,
             Fact::RecoveryMatch(_) => 1,
-            Fact::Divergence(Beside::Leader, _) => 2,
-            Fact::Divergence(Beside::Source, _) => 3,
-            Fact::Divergence(Beside::Chosen, _) => 4,
+            Fact::Divergence(CompareWith::Leader, _) => 2,
+            Fact::Divergence(CompareWith::Source, _) => 3,
+            Fact::Divergence(CompareWith::CascadeUpstream, _) => 4,
             Fact::HistoryFile(_) => 5,
-            Fact::Origin(_) => 6,
+            Fact::TimelineFingerprint(_) => 6,
             Fact::Failsafe(_) => 7,
         }
     }
@@ -88,47 +88,47 @@ impl Ord for Fact {
 #[derive(Clone, PartialEq, Debug)]
 pub struct Decision {
     pub verdict: Verdict,
-    pub because: Reason,
-    pub chores: Vec<Chore>,
-    pub marks: Vec<Mark>,
+    pub reason: Reason,
+    pub housekeeping: Vec<Housekeeping>,
+    pub updates: Vec<StateUpdate>,
     /// What the log should say besides the sentence.
     pub notes: Vec<Note>,
 }
 
 impl Decision {
-    pub fn new(verdict: Verdict, because: Reason) -> Self {
-        Self { verdict, because, chores: Vec::new(), marks: Vec::new(), notes: Vec::new() }
+    pub fn new(verdict: Verdict, reason: Reason) -> Self {
+        Self { verdict, reason, housekeeping: Vec::new(), updates: Vec::new(), notes: Vec::new() }
     }
 
-    pub fn stay(because: Reason) -> Self {
-        Self::new(Verdict::Stay, because)
+    pub fn stay(reason: Reason) -> Self {
+        Self::new(Verdict::Stay, reason)
     }
 
-    pub fn run(job: Job, because: Reason) -> Self {
-        Self::new(Verdict::Run(job), because)
+    pub fn run(job: Job, reason: Reason) -> Self {
+        Self::new(Verdict::Run(job), reason)
     }
 
-    pub fn chore(mut self, chore: Chore) -> Self {
-        self.chores.push(chore);
+    pub fn with_task(mut self, with_task: Housekeeping) -> Self {
+        self.housekeeping.push(with_task);
         self
     }
 
-    pub fn chores(mut self, chores: impl IntoIterator<Item = Chore>) -> Self {
-        self.chores.extend(chores);
+    pub fn with_tasks(mut self, housekeeping: impl IntoIterator<Item = Housekeeping>) -> Self {
+        self.housekeeping.extend(housekeeping);
         self
     }
 
     pub fn write_sync(self, write: synchronous::Write) -> Self {
         let asked = match &write {
-            synchronous::Write::Parameter(names) => Some(Mark::SyncNamesAsked(names.clone())),
-            synchronous::Write::Key { .. } | synchronous::Write::Forget(_) => None,
+            synchronous::Write::Parameter(names) => Some(StateUpdate::SyncNamesRequested(names.clone())),
+            synchronous::Write::Key { .. } | synchronous::Write::DeleteKey(_) => None,
         };
-        let decision = self.chore(write.into());
-        asked.into_iter().fold(decision, Decision::mark)
+        let decision = self.with_task(write.into());
+        asked.into_iter().fold(decision, Decision::update)
     }
 
-    pub fn mark(mut self, mark: Mark) -> Self {
-        self.marks.push(mark);
+    pub fn update(mut self, update: StateUpdate) -> Self {
+        self.updates.push(update);
         self
     }
 
@@ -145,7 +145,7 @@ impl Decision {
 
 impl From<Decision> for Step {
     fn from(decision: Decision) -> Self {
-        Step::Do(decision)
+        Step::Decided(decision)
     }
 }
 
@@ -160,7 +160,7 @@ pub enum Verdict {
     /// There is no other way to say "promote" than with a lease in hand.
     Promote(HeldLease),
     /// Stop PostgreSQL and stop being leader, in this mode.
-    StepDown(StepDownMode),
+    Demote(DemotionMode),
     /// Give the key back, with the last position if PostgreSQL stopped cleanly.
     Release(Option<ShutdownPosition>),
     /// Create `initialize`, then make the cluster.
@@ -174,27 +174,27 @@ pub enum Verdict {
     ClaimInitialize(SystemId),
     Run(Job),
     /// Cancel the running job, then step down.
-    CancelAndStepDown(StepDownMode),
+    CancelAndDemote(DemotionMode),
     /// Follow this upstream by reloading (11.9).
     Repoint {
         upstream: Upstream,
         role: Role,
     },
-    Leave(Leave),
+    Exit(Exit),
 }
 
 /// Why the process ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Leave {
-    AsAsked,
+pub enum Exit {
+    Requested,
     /// Exit status 1.
-    Refusing,
+    Failure,
 }
 
 /// Smaller things to do along with a verdict. None of them decides who leads.
 #[derive(Clone, PartialEq, Debug)]
-pub enum Chore {
-    ClearFailover(Stamp),
+pub enum Housekeeping {
+    ClearFailover(KeyVersion),
     WriteHistory(Vec<HistoryEntry>),
     /// Write the system identifier over a missing or invalid one (5 step 5).
     RepairInitialize(SystemId),
@@ -205,13 +205,13 @@ pub enum Chore {
     FireOnStart,
     CheckpointAfterPromote,
     ResumeReplay,
-    PutHistoriesAside,
+    MoveHistoryFilesAside,
     SyncSlots(Arc<SlotPlan>),
     SetSync {
         sync: SyncState,
-        judged: Option<Stamp>,
+        expected_version: Option<KeyVersion>,
     },
-    DeleteSync(Stamp),
+    DeleteSync(KeyVersion),
     SetSyncNames(SyncNames),
 }
 
@@ -265,10 +265,10 @@ pub enum Reason {
     StatusChanged,
     PromotionUnderWay,
     // Synchronous replication, before the promotion.
-    PreparingForCommits,
+    PreparingSyncReplication,
     // The monitoring query fails on a standby that is to be promoted, or on a new cluster.
-    PostgresSilent {
-        because: String,
+    PostgresUnresponsive {
+        reason: String,
     },
     RenewalRefused {
         was_primary: bool,
@@ -278,10 +278,10 @@ pub enum Reason {
     WaitingForOwnPromotion,
     PrePromoteRefused,
     // A guard, or a watchdog, is required.
-    WaitingFor(Watcher),
-    Unwatched {
-        by: Watcher,
-        because: String,
+    WaitingFor(FencingDevice),
+    FencingUnavailable {
+        by: FencingDevice,
+        reason: String,
         was_primary: bool,
     },
     LeaseTooShortToPromote {
@@ -296,11 +296,11 @@ pub enum Reason {
         leader: MemberName,
     },
     // `unfit`: why we do not lead, where nobody does.
-    PausedWithNobodyToFollow {
-        unfit: Option<Unfit>,
+    PausedWithoutUpstream {
+        ineligible: Option<Ineligible>,
     },
     PausedPrimaryWithoutLock {
-        unfit: Option<Unfit>,
+        ineligible: Option<Ineligible>,
     },
     PrimaryWithoutLock {
         leader: MemberName,
@@ -310,7 +310,7 @@ pub enum Reason {
         was_primary: bool,
     },
     // First to nobody: what is compared with the leader has to stand still.
-    LettingGo {
+    DetachingFromUpstream {
         leader: MemberName,
     },
     Repointing {
@@ -322,31 +322,31 @@ pub enum Reason {
         from: MemberName,
     },
     DivergedBeyondRewind,
-    DivergenceUnclear {
+    DivergenceUnknown {
         leader: MemberName,
-        because: String,
+        reason: String,
     },
     // The same, and it is not pointed at the leader before that is known.
     NotYetFollowing {
         leader: MemberName,
-        because: String,
+        reason: String,
     },
     // Its history left ours before the end of our data.
-    LeftBehind {
+    AheadOfLeadersFork {
         leader: MemberName,
     },
     // We left its history for this timeline, whose number it has not come to.
-    PastLeader {
+    TimelineAheadOfLeader {
         leader: MemberName,
         timeline: Timeline,
     },
     // Behind us and the leader are two timelines of this number, and what is here may not be replaced.
-    NamesakeTimelines {
+    TimelineIdCollision {
         leader: MemberName,
         timeline: Timeline,
     },
     // A pg_rewind began here and never ended.
-    RewindCutShort(GoesOn),
+    RewindInterrupted(RewindResumes),
     WaitingForLeadersCheckpoint {
         leader: MemberName,
     },
@@ -367,31 +367,31 @@ pub enum Reason {
     },
     NotHealthiest {
         was_primary: bool,
-        because: Unfit,
+        reason: Ineligible,
     },
     RaceBackoff {
         seconds: u64,
     },
     LockNotObtained,
     // store
-    StoreDark {
-        because: String,
+    DcsUnreachable {
+        reason: String,
     },
-    StoreDarkAndLeading {
-        because: String,
-        patience: Duration,
+    DcsUnreachableLeaseValid {
+        reason: String,
+        timeout: Duration,
     },
-    StoreDarkForTooLong {
-        because: String,
+    DcsUnreachableLeaseEnding {
+        reason: String,
     },
     // Failsafe mode: all others have agreed.
-    LeadingByConsent {
-        because: String,
+    LeadingByFailsafe {
+        reason: String,
     },
-    LeadingByQuorum {
-        because: String,
+    LeadingByFailsafeQuorum {
+        reason: String,
     },
-    StoreDarkRestartingReadOnly,
+    DcsUnreachableRestartingReadOnly,
     // no data, identity
     InitializeWon,
     InitializeLost,
@@ -407,7 +407,7 @@ pub enum Reason {
     EmptyDataWhileLeader,
     UnreadableDataWhileLeader,
     DataUnreadable {
-        because: String,
+        reason: String,
     },
     EmptyDataWhilePaused,
     InvalidSystemId,
@@ -422,9 +422,9 @@ pub enum Reason {
     RecoveryAfterBootstrap,
     RunningPostBootstrap,
     BootstrapDone,
-    ClusterIsMade,
+    ClusterInitialized,
     BootstrapFailed,
-    BootstrapForsaken,
+    BootstrapAbandoned,
     // down
     FailingOverAfterCrash,
     StartingPrimaryAfterFailure,
@@ -458,7 +458,7 @@ pub enum Reason {
     LostLockWhileStarting,
     // stepping down
     Stopping {
-        mode: StepDownMode,
+        mode: DemotionMode,
     },
     ReleasingKey,
     // The WAL has ended, the postmaster lives on (archiving), and nobody has all of it yet.
@@ -474,9 +474,9 @@ pub enum Reason {
     SwitchoverAbandoned {
         needed: Option<Lsn>,
     },
-    SteppedDown,
-    Leaving,
-    LeavingPaused,
+    Demoted,
+    ShuttingDown,
+    ShuttingDownPaused,
     RestartInitiated,
 }
 
@@ -485,28 +485,28 @@ pub enum Reason {
 pub enum InStandbyCluster {
     LeaderWithLock { source: MemberName },
     NewLeader { source: MemberName, won_race: bool },
-    LeaderInDoubt { source: MemberName, because: String },
+    LeaderMayHaveDiverged { source: MemberName, reason: String },
     Following { leader: MemberName },
     // There may be none.
     Primary { has_lock: bool },
-    Begun { source: MemberName },
+    Bootstrapping { source: MemberName },
     StartingAsLeader { source: MemberName },
     // Nobody leads: WAL comes from outside meanwhile.
-    StartingBesideSource { source: MemberName },
+    StartingFromSource { source: MemberName },
 }
 
 /// When a rewind that was cut short goes on.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum GoesOn {
-    OnceSomebodyLeads,
+pub enum RewindResumes {
+    OnceThereIsALeader,
     /// It does not call itself primary yet, or has no address.
-    OnceLeading {
+    OnceLeaderIsPrimary {
         leader: MemberName,
     },
     /// It is not known where the leader is.
-    OnceReadable {
+    OnceLeaderIsReachable {
         leader: MemberName,
-        because: String,
+        reason: String,
     },
     /// It failed, or would find nothing to do.
     Never,
@@ -533,8 +533,8 @@ pub enum Missing {
 
 /// Why this member is not the one to lead (12.5 and following), with the numbers compared.
 #[derive(Clone, PartialEq, Debug)]
-pub enum Unfit {
-    PromotionRefusedLately {
+pub enum Ineligible {
+    PrePromoteFailedRecently {
         seconds_left: u64,
     },
     Starting,
@@ -544,27 +544,27 @@ pub enum Unfit {
         cluster: Timeline,
     },
     /// Another was elected since this primary led.
-    LedSince {
-        who: MemberName,
+    SupersededBy {
+        member: MemberName,
     },
     // Of the same number, and another.
-    TimelineBesideCluster {
+    TimelineForkDiffers {
         mine: Timeline,
         began: Lsn,
         clusters: Lsn,
     },
     // Begun at the same place, by another.
-    TwinOfClustersTimeline {
+    TimelineFingerprintDiffers {
         mine: Timeline,
     },
     // Of a later one, which did not come from the cluster's.
-    TimelinePastCluster {
+    TimelineNotFromCluster {
         mine: Timeline,
         cluster: Timeline,
         left: Lsn,
     },
     // Ours came from the cluster's, before the leader wrote what it told last.
-    LeftCluster {
+    ForkedBeforeLeadersPosition {
         mine: Timeline,
         cluster: Timeline,
         left: Lsn,
@@ -577,21 +577,21 @@ pub enum Unfit {
     },
     // `unheard` may lead on without the store, and did not know that we may take the lock.
     NotInFailsafe {
-        unheard: MemberName,
+        unreachable: MemberName,
     },
     /// It has promised that to a leader without the store, which we may not hear.
-    LetsAnotherLead {
-        who: MemberName,
+    PeerAckedFailsafe {
+        member: MemberName,
     },
     // A predecessor of this agent may have let a primary lead on; `unheard` may be it.
-    MayHavePromised {
-        unheard: MemberName,
+    MayHaveAckedFailsafe {
+        unreachable: MemberName,
         seconds_left: u64,
     },
     // `None`: it is just starting.
-    Unwatched {
-        by: Watcher,
-        because: Option<String>,
+    FencingUnavailable {
+        by: FencingDevice,
+        reason: Option<String>,
     },
     LagsBehindLeader {
         mine: Lsn,
@@ -601,25 +601,25 @@ pub enum Unfit {
     PositionUnknown,
     TimelineUnknown,
     PrimaryAlive {
-        who: MemberName,
+        member: MemberName,
     },
     OthersMayBeBack {
         seconds_left: u64,
     },
     // Found to be on another timeline of the leader's number; leads only if an operator names it.
-    NeedsCopy,
+    NeedsReinitialize,
     OutrankedByTimeline {
-        who: MemberName,
+        member: MemberName,
         theirs: Timeline,
         mine: Timeline,
     },
     OutrankedByPosition {
-        who: MemberName,
+        member: MemberName,
         theirs: Lsn,
         mine: Lsn,
     },
     OutrankedByPriority {
-        who: MemberName,
+        member: MemberName,
         theirs: i64,
         mine: i64,
     },
@@ -628,7 +628,7 @@ pub enum Unfit {
         standbys: Vec<MemberName>,
     },
     // Our data is a new copy, and may lack what was acknowledged.
-    MadeAnew,
+    NotCaughtUpSinceClone,
     // So many members of the quorum are not ahead of it, itself aside; so many more may be.
     QuorumNotReached {
         votes: usize,

@@ -1,9 +1,9 @@
 //! What a person asking "why?" should read: what was compared, and what comes next. It stands in the report beside the
 //! sentence, whose words are the original's.
 
-use tamada_model::{Answers, FailoverKind, Lsn, MemberName, Timeline, Upstream};
+use tamada_model::{FailoverKind, Lsn, MemberName, Probe, Timeline, Upstream};
 
-use crate::decision::{GoesOn, InStandbyCluster, Missing, Reason, Unfit};
+use crate::decision::{InStandbyCluster, Ineligible, Missing, Reason, RewindResumes};
 
 /// The reason in words for whoever has the database down.
 pub fn explanation(reason: &Reason) -> String {
@@ -17,13 +17,13 @@ pub fn explanation(reason: &Reason) -> String {
         }
         Reason::PromotingWithLock => "we hold the lock, and PostgreSQL is a standby".into(),
         Reason::LeaseDue => "it is time to renew the lock".into(),
-        Reason::PreparingForCommits => {
+        Reason::PreparingSyncReplication => {
             "whom commits are to wait for is settled before this member leads, or they would wait for nobody".into()
         }
         Reason::StatusChanged => "the WAL position or the slots have changed since /status was written".into(),
         Reason::PositionUnpublished => "PostgreSQL is a new primary: where it is, is published at once".into(),
         Reason::PromotionUnderWay => "promotion was begun; PostgreSQL is not writable yet".into(),
-        Reason::PostgresSilent { because } => query_failure(because),
+        Reason::PostgresUnresponsive { reason: because } => query_failure(because),
         Reason::RenewalRefused { was_primary, paused } => refused(*was_primary, *paused).into(),
         Reason::NotPrimaryWhilePaused => "in pause nobody is promoted unless named: a standby needs no lock".into(),
         Reason::WaitingForOwnPromotion => "we were named as candidate; PostgreSQL is not primary yet".into(),
@@ -31,47 +31,47 @@ pub fn explanation(reason: &Reason) -> String {
             "pre_promote failed: the lock goes back, and we stay out of the race for ttl".into()
         }
         Reason::WaitingFor(watcher) => format!("a {watcher} is required, and ours is just starting"),
-        Reason::Unwatched { by, because, .. } => {
+        Reason::FencingUnavailable { by, reason: because, .. } => {
             format!("a {by} is required, and there is none ({because}): another member must lead")
         }
         Reason::LeaseTooShortToPromote { left } => format!("only {left:.1?} of the lease are left: renewing first"),
         Reason::RequestedDemotion { kind, to } => demotion(*kind, to.as_ref()),
         Reason::Following { leader } => format!("{leader} holds the lock; our recovery configuration points to it"),
-        Reason::PausedWithNobodyToFollow { unfit: None } => "paused, and there is nobody we should follow".into(),
-        Reason::PausedPrimaryWithoutLock { unfit: None } => {
+        Reason::PausedWithoutUpstream { ineligible: None } => "paused, and there is nobody we should follow".into(),
+        Reason::PausedPrimaryWithoutLock { ineligible: None } => {
             "another holds the lock; in pause what runs is left running, and the end of the pause will stop it".into()
         }
-        Reason::PausedWithNobodyToFollow { unfit: Some(because) }
-        | Reason::PausedPrimaryWithoutLock { unfit: Some(because) } => {
-            format!("paused, and nobody leads. We do not: {}", unfit(because))
+        Reason::PausedWithoutUpstream { ineligible: Some(because) }
+        | Reason::PausedPrimaryWithoutLock { ineligible: Some(because) } => {
+            format!("paused, and nobody leads. We do not: {}", ineligibility(because))
         }
         Reason::PrimaryWithoutLock { leader } => format!("{leader} holds the lock: our writes would be lost"),
         Reason::FollowingAfterLostRace { leader, .. } => format!("{leader} was faster to take the lock"),
-        Reason::LettingGo { leader } => {
+        Reason::DetachingFromUpstream { leader } => {
             format!("{leader} leads: away from whom we followed before, so that what is here stands still for a look")
         }
         Reason::Repointing { leader, to, restart } => repointing(leader, to, *restart),
         Reason::Diverged { from } => format!("our WAL went on after {from} left our timeline; rewinding to the fork"),
         Reason::DivergedBeyondRewind => "our WAL left the leader's history and cannot be rewound: copying anew".into(),
-        Reason::DivergenceUnclear { because, .. } => {
+        Reason::DivergenceUnknown { reason: because, .. } => {
             format!("cannot tell whether our data left the leader's history ({because}); looking again")
         }
-        Reason::NotYetFollowing { leader, because } => format!(
+        Reason::NotYetFollowing { leader, reason: because } => format!(
             "cannot tell whether our data left the history of {leader} ({because}): not pointed at it yet; looking again"
         ),
-        Reason::LeftBehind { leader } => format!(
+        Reason::AheadOfLeadersFork { leader } => format!(
             "{leader} leads on from before the end of our data: not pointed at it, because PostgreSQL would confirm commits \
              that are not here. If no rewind comes, reinitialize this member"
         ),
-        Reason::PastLeader { leader, timeline } => format!(
+        Reason::TimelineAheadOfLeader { leader, timeline } => format!(
             "our timeline {timeline} left the history of {leader}, which may yet begin a {timeline} of its own: not pointed \
              at it before a rewind. If none comes, reinitialize this member"
         ),
-        Reason::NamesakeTimelines { leader, timeline } => format!(
+        Reason::TimelineIdCollision { leader, timeline } => format!(
             "our timeline {timeline} is not that of {leader}, though the number is the same: PostgreSQL would mix them, \
              and what is here cannot be rewound; it follows nobody until you reinitialize this member"
         ),
-        Reason::RewindCutShort(until) => cut_short(until),
+        Reason::RewindInterrupted(until) => interrupted_rewind(until),
         Reason::WaitingForLeadersCheckpoint { leader } => {
             format!("a rewind is needed; it begins once {leader} has finished its checkpoint after promotion")
         }
@@ -84,31 +84,31 @@ pub fn explanation(reason: &Reason) -> String {
         }
         Reason::InStandbyCluster(because) => in_standby_cluster(because),
         Reason::LockIsFree => "nobody holds the lock, and nobody who was asked is better placed".into(),
-        Reason::NotAllowedToPromote { .. } => unfit(&Unfit::NoFailover),
-        Reason::NotHealthiest { because, .. } => unfit(because),
+        Reason::NotAllowedToPromote { .. } => ineligibility(&Ineligible::NoFailover),
+        Reason::NotHealthiest { reason: because, .. } => ineligibility(because),
         Reason::RaceBackoff { seconds } => {
             format!("primary_race_backoff: the old primary may only have lost the store; racing in {seconds} s")
         }
         Reason::LockNotObtained => {
             "the store refused us the free lock: whoever gets it may write, so we must not".into()
         }
-        Reason::StoreDark { because } => {
+        Reason::DcsUnreachable { reason: because } => {
             format!("the store does not answer ({because}); nothing changes until it does")
         }
-        Reason::StoreDarkAndLeading { because, patience } => format!(
+        Reason::DcsUnreachableLeaseValid { reason: because, timeout: patience } => format!(
             "the store does not answer ({because}); our lease still runs: giving up in {patience:.1?} unless it answers"
         ),
-        Reason::StoreDarkForTooLong { because } => format!(
+        Reason::DcsUnreachableLeaseEnding { reason: because } => format!(
             "the store has not answered ({because}) and the lease is about to end; stopping before anybody else may lead"
         ),
-        Reason::LeadingByConsent { because } => format!(
+        Reason::LeadingByFailsafe { reason: because } => format!(
             "the store does not answer ({because}); all other members have promised not to lead, and are asked again in time"
         ),
-        Reason::LeadingByQuorum { because } => format!(
+        Reason::LeadingByFailsafeQuorum { reason: because } => format!(
             "the store does not answer ({because}); so many have promised to elect nobody that the others cannot, and are \
              asked again in time"
         ),
-        Reason::StoreDarkRestartingReadOnly => {
+        Reason::DcsUnreachableRestartingReadOnly => {
             "the store does not answer, and we led: readers get their data back".into()
         }
         Reason::InitializeWon => "there is no cluster yet, and this member makes it".into(),
@@ -120,7 +120,9 @@ pub fn explanation(reason: &Reason) -> String {
         Reason::WaitingForLeaderToBootstrap { missing, .. } => self::missing(missing),
         Reason::EmptyDataWhileLeader => "without data we cannot lead; another member must".into(),
         Reason::UnreadableDataWhileLeader => "a leader must reach its data; another member must lead".into(),
-        Reason::DataUnreadable { because } => format!("{because}; nothing is started or deleted until it can be read"),
+        Reason::DataUnreadable { reason: because } => {
+            format!("{because}; nothing is started or deleted until it can be read")
+        }
         Reason::EmptyDataWhilePaused => "paused: the data directory is filled when the pause ends".into(),
         Reason::InvalidSystemId => "pg_control could not be read; reinitialize this member to get a new copy".into(),
         Reason::ForeignSystemId { theirs, ours } => format!(
@@ -135,11 +137,11 @@ pub fn explanation(reason: &Reason) -> String {
             "the new cluster is writable; users and the post_bootstrap script follow".into()
         }
         Reason::BootstrapDone => "everything is prepared: the cluster's keys are written, and we lead".into(),
-        Reason::BootstrapForsaken => {
+        Reason::BootstrapAbandoned => {
             "for a whole ttl nobody has been at the new cluster: its empty `initialize` goes, and all may race anew"
                 .into()
         }
-        Reason::ClusterIsMade => "the cluster is made, and our data is what it has: going on as a member".into(),
+        Reason::ClusterInitialized => "the cluster is made, and our data is what it has: going on as a member".into(),
         Reason::BootstrapFailed => "the new cluster could not be made; its data was moved aside to *.failed".into(),
         Reason::FailingOverAfterCrash => "primary_start_timeout is 0, PostgreSQL is down, and another can lead".into(),
         Reason::StartingPrimaryAfterFailure => "the lock is ours and PostgreSQL is down: starting it as it was".into(),
@@ -177,21 +179,21 @@ pub fn explanation(reason: &Reason) -> String {
             "PostgreSQL has stopped; the lock is given away as soon as a standby proves to have WAL up to {needed}"
         ),
         Reason::SwitchoverAbandoned { needed } => abandoned(*needed),
-        Reason::SteppedDown => "stepping down is over; what comes next is decided anew".into(),
-        Reason::Leaving => "the agent was told to end: PostgreSQL stops first".into(),
-        Reason::LeavingPaused => "the agent ends; paused, so PostgreSQL and the lock stay as they are".into(),
+        Reason::Demoted => "stepping down is over; what comes next is decided anew".into(),
+        Reason::ShuttingDown => "the agent was told to end: PostgreSQL stops first".into(),
+        Reason::ShuttingDownPaused => "the agent ends; paused, so PostgreSQL and the lock stay as they are".into(),
         Reason::RestartInitiated => "the planned restart is due, and its conditions hold".into(),
     }
 }
 
 /// The explanation, followed by the error of the monitoring query if that failed: it is usually the real cause.
-pub(crate) fn with_query_failure(reason: &Reason, answers: Option<&Answers>) -> String {
+pub(crate) fn with_query_failure(reason: &Reason, answers: Option<&Probe>) -> String {
     let explanation = explanation(reason);
     match answers {
-        Some(Answers::Silent { because }) if !matches!(reason, Reason::PostgresSilent { .. }) => {
+        Some(Probe::Failed { error: because }) if !matches!(reason, Reason::PostgresUnresponsive { .. }) => {
             format!("{explanation}; {}", query_failure(because))
         }
-        Some(Answers::Silent { .. } | Answers::Unasked | Answers::Rejecting | Answers::Live(_)) | None => explanation,
+        Some(Probe::Failed { .. } | Probe::Skipped | Probe::Rejecting | Probe::Live(_)) | None => explanation,
     }
 }
 
@@ -203,7 +205,7 @@ fn repointing(leader: &MemberName, to: &Upstream, restart: bool) -> String {
     let whom = match to {
         // By tag `replicatefrom`.
         Upstream::Member(member) if member.name != *leader => member.name.as_str(),
-        Upstream::Member(_) | Upstream::Remote(_) | Upstream::Nobody => "it",
+        Upstream::Member(_) | Upstream::Remote(_) | Upstream::None => "it",
     };
     let how = if restart { "needs a restart" } else { "by a reload" };
     format!("{leader} leads: pointing to {whom} {how}")
@@ -217,14 +219,14 @@ fn in_standby_cluster(because: &InStandbyCluster) -> String {
         InStandbyCluster::NewLeader { source, .. } => {
             format!("the lock of the standby cluster is ours: following its source, {source}, ourselves")
         }
-        InStandbyCluster::LeaderInDoubt { because, .. } => because.clone(),
+        InStandbyCluster::LeaderMayHaveDiverged { reason: because, .. } => because.clone(),
         InStandbyCluster::Following { leader } => {
             format!("{leader} holds the lock of this standby cluster; our recovery configuration points to it")
         }
         InStandbyCluster::Primary { .. } => {
             "`standby_cluster` is configured: this cluster follows another, and takes no writes itself".into()
         }
-        InStandbyCluster::Begun { source } => {
+        InStandbyCluster::Bootstrapping { source } => {
             format!("there is no cluster yet, and this member makes it as a copy of {source}")
         }
         InStandbyCluster::StartingAsLeader { source } => {
@@ -232,7 +234,7 @@ fn in_standby_cluster(because: &InStandbyCluster) -> String {
                 "PostgreSQL is down and the lock of the standby cluster is ours: starting it as a standby of {source}"
             )
         }
-        InStandbyCluster::StartingBesideSource { source } => {
+        InStandbyCluster::StartingFromSource { source } => {
             format!("PostgreSQL is down and nobody leads the standby cluster: starting it as a standby of {source}")
         }
     }
@@ -270,19 +272,19 @@ fn abandoned(needed: Option<Lsn>) -> String {
     }
 }
 
-fn cut_short(until: &GoesOn) -> String {
+fn interrupted_rewind(until: &RewindResumes) -> String {
     match until {
-        GoesOn::Never => {
+        RewindResumes::Never => {
             "a pg_rewind ended half way, and another would not help; the files may be a mixture: reinitialize this member"
                 .into()
         }
-        GoesOn::OnceLeading { leader } => {
+        RewindResumes::OnceLeaderIsPrimary { leader } => {
             format!("a pg_rewind was cut short; rewinding again as soon as {leader} can be rewound from")
         }
-        GoesOn::OnceReadable { leader, because } => {
+        RewindResumes::OnceLeaderIsReachable { leader, reason: because } => {
             format!("a pg_rewind was cut short; rewinding again as soon as {leader} can be rewound from ({because})")
         }
-        GoesOn::OnceSomebodyLeads => "a pg_rewind was cut short; rewinding again as soon as another member leads".into(),
+        RewindResumes::OnceThereIsALeader => "a pg_rewind was cut short; rewinding again as soon as another member leads".into(),
     }
 }
 
@@ -318,85 +320,85 @@ fn missing(what: &Missing) -> String {
 }
 
 /// Why this member does not lead.
-fn unfit(because: &Unfit) -> String {
+fn ineligibility(because: &Ineligible) -> String {
     match because {
-        Unfit::PromotionRefusedLately { seconds_left } => {
+        Ineligible::PrePromoteFailedRecently { seconds_left } => {
             format!("our pre_promote script refused lately; back in the race in {seconds_left} s")
         }
-        Unfit::Starting => "PostgreSQL is still starting here".into(),
-        Unfit::ForeignSystemId => "this data belongs to another cluster".into(),
-        Unfit::TimelineBehindCluster { mine: Some(mine), cluster } => {
+        Ineligible::Starting => "PostgreSQL is still starting here".into(),
+        Ineligible::ForeignSystemId => "this data belongs to another cluster".into(),
+        Ineligible::TimelineBehindCluster { mine: Some(mine), cluster } => {
             format!(
                 "our timeline {mine} is behind the cluster's {cluster}: leading would discard a promotion. A manual \
                  failover to this member would accept that"
             )
         }
-        Unfit::TimelineBehindCluster { mine: None, cluster } => {
+        Ineligible::TimelineBehindCluster { mine: None, cluster } => {
             format!("our timeline is unknown, the cluster's is {cluster}: leading might discard a promotion")
         }
-        Unfit::Paused => "the cluster is paused: nobody is promoted unless named".into(),
-        Unfit::NoFailover => {
+        Ineligible::Paused => "the cluster is paused: nobody is promoted unless named".into(),
+        Ineligible::NoFailover => {
             "tag nofailover (or failover_priority 0) forbids this member to lead: another must take the lock, or an \
              operator take the tag away"
                 .into()
         }
-        Unfit::CandidateIsAnother { candidate } => format!("{candidate} was named and is able to lead: waiting for it"),
-        Unfit::Unwatched { by, because: None } => format!("a {by} is required, and ours is just starting"),
-        Unfit::Unwatched { by, because: Some(because) } => {
+        Ineligible::CandidateIsAnother { candidate } => format!("{candidate} was named and is able to lead: waiting for it"),
+        Ineligible::FencingUnavailable { by, reason: None } => format!("a {by} is required, and ours is just starting"),
+        Ineligible::FencingUnavailable { by, reason: Some(because) } => {
             format!("a {by} is required, and there is none here ({because})")
         }
-        Unfit::LetsAnotherLead { who } => format!("{who} lets another lead without the store: waiting until that ends"),
-        Unfit::NotInFailsafe { unheard } => not_in_failsafe(unheard),
-        Unfit::MayHavePromised { unheard, seconds_left } => may_have_promised(unheard, *seconds_left),
-        Unfit::LagsBehindLeader { mine, leader, allowed } => format!(
+        Ineligible::PeerAckedFailsafe { member } => format!("{member} lets another lead without the store: waiting until that ends"),
+        Ineligible::NotInFailsafe { unreachable } => not_in_failsafe(unreachable),
+        Ineligible::MayHaveAckedFailsafe { unreachable, seconds_left } => may_have_acked_failsafe(unreachable, *seconds_left),
+        Ineligible::LagsBehindLeader { mine, leader, allowed } => format!(
             "we have WAL up to {mine}, the leader last told {leader}: more than maximum_lag_on_failover ({allowed} \
              bytes) would be lost. A manual failover to this member would accept that"
         ),
-        Unfit::PositionUnknown => "our WAL position is unknown (PostgreSQL does not answer)".into(),
-        Unfit::LedSince { who } => led_since(who),
-        Unfit::TimelineBesideCluster { mine, began, clusters } => format!(
+        Ineligible::PositionUnknown => "our WAL position is unknown (PostgreSQL does not answer)".into(),
+        Ineligible::SupersededBy { member } => superseded_by(member),
+        Ineligible::TimelineForkDiffers { mine, began, clusters } => format!(
             "our timeline {mine} began at {began}, the last leader's at {clusters}: it is another of the same number, and \
              leading would discard a promotion. A manual failover to this member would accept that"
         ),
-        Unfit::TwinOfClustersTimeline { mine } => format!(
+        Ineligible::TimelineFingerprintDiffers { mine } => format!(
             "our timeline {mine} and the last leader's of that number began at one place, and with another record each: \
              leading would discard a promotion. A manual failover to this member would accept that"
         ),
-        Unfit::TimelinePastCluster { mine, cluster, left } => format!(
+        Ineligible::TimelineNotFromCluster { mine, cluster, left } => format!(
             "our timeline {mine} does not come from the last leader's, {cluster}, which began at {left}: leading would \
              discard a promotion. A manual failover to this member would accept that"
         ),
-        Unfit::LeftCluster { mine, cluster, left, leader } => left_cluster(*mine, *cluster, *left, *leader),
-        Unfit::TimelineUnknown => "our timeline is unknown and check_timeline is on".into(),
-        Unfit::PrimaryAlive { who } => format!("{who} still runs as primary: it stops, or takes its lock again"),
-        Unfit::OthersMayBeBack { seconds_left } => {
+        Ineligible::ForkedBeforeLeadersPosition { mine, cluster, left, leader } => forked_before_leaders_position(*mine, *cluster, *left, *leader),
+        Ineligible::TimelineUnknown => "our timeline is unknown and check_timeline is on".into(),
+        Ineligible::PrimaryAlive { member } => format!("{member} still runs as primary: it stops, or takes its lock again"),
+        Ineligible::OthersMayBeBack { seconds_left } => {
             format!("others who may have more are not back, or are just starting: waiting for them, {seconds_left} s")
         }
-        Unfit::NeedsCopy => {
+        Ineligible::NeedsReinitialize => {
             "our data was found not to be the last leader's, and cannot be rewound: reinitialize this member, or name it \
              in a manual failover if nobody else has any"
                 .into()
         }
-        Unfit::OutrankedByTimeline { who, theirs, mine } => {
-            format!("{who} is on timeline {theirs}, we are on {mine}, which was left: {}", waiting_for(who))
+        Ineligible::OutrankedByTimeline { member, theirs, mine } => {
+            format!("{member} is on timeline {theirs}, we are on {mine}, which was left: {}", waiting_for(member))
         }
-        Unfit::OutrankedByPosition { who, theirs, mine } => {
-            format!("{who} has WAL up to {theirs}, we up to {mine}: {}", waiting_for(who))
+        Ineligible::OutrankedByPosition { member, theirs, mine } => {
+            format!("{member} has WAL up to {theirs}, we up to {mine}: {}", waiting_for(member))
         }
-        Unfit::OutrankedByPriority { who, theirs, mine } => {
-            format!("{who} has the same WAL and failover_priority {theirs}, ours is {mine}: waiting for it to lead")
+        Ineligible::OutrankedByPriority { member, theirs, mine } => {
+            format!("{member} has the same WAL and failover_priority {theirs}, ours is {mine}: waiting for it to lead")
         }
-        Unfit::NotSynchronous { standbys } => not_synchronous(standbys),
-        Unfit::MadeAnew => MADE_ANEW.into(),
-        Unfit::QuorumNotReached { votes, needed } => format!(
+        Ineligible::NotSynchronous { standbys } => not_synchronous(standbys),
+        Ineligible::NotCaughtUpSinceClone => NOT_CAUGHT_UP.into(),
+        Ineligible::QuorumNotReached { votes, needed } => format!(
             "{votes} synchronous members are known to have no more than we, {needed} have to be: somebody who does not \
              answer may have commits that we lack. A manual failover to this member, asked for since the leader was lost, \
              would accept that"
         ),
-        Unfit::OldLeaderOfSwitchover { successors } => {
+        Ineligible::OldLeaderOfSwitchover { successors } => {
             format!("the switchover was away from us, and others could lead: {successors}")
         }
-        Unfit::BehindPublishedPosition { mine, published } => {
+        Ineligible::BehindPublishedPosition { mine, published } => {
             format!(
                 "the former leader ended at {published}, we have WAL up to {mine}: the rest, or who has it, goes first"
             )
@@ -413,42 +415,42 @@ fn not_synchronous(standbys: &[MemberName]) -> String {
     )
 }
 
-const MADE_ANEW: &str = "our data was made anew, and has not caught up with a leader since: commits that waited for this \
+const NOT_CAUGHT_UP: &str = "our data was made anew, and has not caught up with a leader since: commits that waited for this \
                          member may be missing. A manual failover to it would accept that";
 
 /// `who` has more. It may need votes that it never gets, because it lacks something that only we have. (Found by the
 /// simulator, seed 1107311753008.)
-fn waiting_for(who: &MemberName) -> String {
+fn waiting_for(member: &MemberName) -> String {
     format!(
-        "waiting for {who} to lead. If it never does, a manual failover to this member is possible, and loses what only {who} \
+        "waiting for {member} to lead. If it never does, a manual failover to this member is possible, and loses what only {member} \
          has"
     )
 }
 
-fn left_cluster(mine: Timeline, cluster: Timeline, left: Lsn, leader: Lsn) -> String {
+fn forked_before_leaders_position(mine: Timeline, cluster: Timeline, left: Lsn, leader: Lsn) -> String {
     format!(
         "our timeline {mine} left the last leader's, {cluster}, at {left}, and that one told {leader}: more than \
          maximum_lag_on_failover would be lost. A manual failover to this member would accept that"
     )
 }
 
-fn not_in_failsafe(unheard: &MemberName) -> String {
+fn not_in_failsafe(unreachable: &MemberName) -> String {
     format!(
-        "the key /failsafe does not name us: {unheard} may lead on without the store, and has not asked us; waiting for it to \
+        "the key /failsafe does not name us: {unreachable} may lead on without the store, and has not asked us; waiting for it to \
          answer, or for a manual failover to this member that is asked for from now on"
     )
 }
 
-fn led_since(who: &MemberName) -> String {
+fn superseded_by(member: &MemberName) -> String {
     format!(
-        "{who} was elected since this member led, and may have acknowledged what we lack. A manual failover to this member \
+        "{member} was elected since this member led, and may have acknowledged what we lack. A manual failover to this member \
          would accept that"
     )
 }
 
-fn may_have_promised(unheard: &MemberName, seconds_left: u64) -> String {
+fn may_have_acked_failsafe(unreachable: &MemberName, seconds_left: u64) -> String {
     format!(
-        "this agent has just begun, and before that it may have let {unheard} lead on without the store: waiting up to \
+        "this agent has just begun, and before that it may have let {unreachable} lead on without the store: waiting up to \
          {seconds_left} s for it to answer"
     )
 }

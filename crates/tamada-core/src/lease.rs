@@ -20,17 +20,17 @@ use tamada_model::Mono;
 /// Proof that we may lead, and from when it counts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HeldLease {
-    pub asked_at: Mono,
+    pub requested_at: Mono,
     pub ttl: Duration,
     pub by: Grantor,
     /// How long the answer took.
-    pub took: Duration,
+    pub latency: Duration,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Grantor {
     /// The lock is ours.
-    Store,
+    Dcs,
     /// Nobody takes the lock: all who could have promised that.
     Members,
     /// Nobody can be elected for it: so many voters have promised to vote for nobody.
@@ -39,66 +39,66 @@ pub enum Grantor {
 
 /// How a lease stands at an instant.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Standing {
+pub enum LeaseState {
     /// Runs, and was renewed lately.
     Held,
     /// Runs, and it is time to renew it.
     Due,
     /// Runs, but no renewal has succeeded for so long that PostgreSQL must be stopped now to be down in time.
     Ending,
-    Gone,
+    Expired,
 }
 
 impl HeldLease {
-    pub fn of_store(asked_at: Mono, ttl: Duration) -> Self {
-        Self { asked_at, ttl, by: Grantor::Store, took: Duration::ZERO }
+    pub fn from_dcs(requested_at: Mono, ttl: Duration) -> Self {
+        Self { requested_at, ttl, by: Grantor::Dcs, latency: Duration::ZERO }
     }
 
     pub fn ends_at(&self) -> Mono {
-        self.asked_at + self.ttl
+        self.requested_at + self.ttl
     }
 
     /// The same, but at its end not later than a lease of `ttl` that were asked for now.
     pub fn at_most(self, ttl: Duration, now: Mono) -> Self {
-        Self { ttl: self.ttl.min(now.since(self.asked_at) + ttl), ..self }
+        Self { ttl: self.ttl.min(now.since(self.requested_at) + ttl), ..self }
     }
 
     /// When the next renewal should be asked for: a good third of the ttl after the last. With the defaults the lock lasts 29 s,
     /// and a third of that would wake us just before the pass that comes after 10. A slow store is asked earlier, as it has to
     /// be read before that: else one late answer would be enough to give up.
     pub fn renew_at(&self) -> Mono {
-        self.asked_at + (self.ttl * 7 / 20).saturating_sub(self.took * 2)
+        self.requested_at + (self.ttl * 7 / 20).saturating_sub(self.latency * 2)
     }
 
     /// When to stop hoping and begin a fast shutdown: a quarter before the end. PostgreSQL sends its clients away at once, and
     /// has the rest for its checkpoint. The original gives up when one call has failed for `retry_timeout`, however much is left.
-    pub fn give_up_at(&self) -> Mono {
-        self.asked_at + self.ttl * 3 / 4
+    pub fn demote_at(&self) -> Mono {
+        self.requested_at + self.ttl * 3 / 4
     }
 
     /// So long a last question to the others may take when it is time to stop: a quarter of what is left for that.
-    pub fn last_question(&self, now: Mono) -> Duration {
+    pub fn last_failsafe_timeout(&self, now: Mono) -> Duration {
         now.until(self.fence_at()) / 4
     }
 
     /// When a PostgreSQL that is still up must be killed: late enough for a fast shutdown to have its chance, early
     /// enough for SIGQUIT to do its work before the end.
     pub fn fence_at(&self) -> Mono {
-        self.asked_at + (self.ttl - fence_margin(self.ttl))
+        self.requested_at + (self.ttl - fence_margin(self.ttl))
     }
 
-    pub fn standing(&self, now: Mono) -> Standing {
+    pub fn state(&self, now: Mono) -> LeaseState {
         // A pass that comes before the renewal is due renews too: better than waking again for it alone, and the store may be
         // away for longer.
         let early = self.ttl / 8;
         if now >= self.ends_at() {
-            Standing::Gone
-        } else if now >= self.give_up_at() {
-            Standing::Ending
+            LeaseState::Expired
+        } else if now >= self.demote_at() {
+            LeaseState::Ending
         } else if now + early >= self.renew_at() {
-            Standing::Due
+            LeaseState::Due
         } else {
-            Standing::Held
+            LeaseState::Held
         }
     }
 }
@@ -113,30 +113,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lease_counts_from_the_asking_and_everything_happens_before_its_end() {
-        let lease = HeldLease::of_store(Mono::new(Duration::from_secs(100)), Duration::from_secs(30));
+    fn lease_counts_from_the_request_and_deadlines_precede_its_end() {
+        let lease = HeldLease::from_dcs(Mono::new(Duration::from_secs(100)), Duration::from_secs(30));
         let at = |seconds: u64| Mono::new(Duration::from_secs(100 + seconds));
-        assert_eq!(lease.standing(at(1)), Standing::Held);
-        assert_eq!(lease.standing(at(10)), Standing::Due);
-        assert_eq!(lease.standing(at(24)), Standing::Ending);
-        assert_eq!(lease.standing(at(30)), Standing::Gone);
-        assert!(lease.renew_at() < lease.give_up_at());
-        assert!(lease.give_up_at() < lease.fence_at());
+        assert_eq!(lease.state(at(1)), LeaseState::Held);
+        assert_eq!(lease.state(at(10)), LeaseState::Due);
+        assert_eq!(lease.state(at(24)), LeaseState::Ending);
+        assert_eq!(lease.state(at(30)), LeaseState::Expired);
+        assert!(lease.renew_at() < lease.demote_at());
+        assert!(lease.demote_at() < lease.fence_at());
         assert!(lease.fence_at() < lease.ends_at());
     }
 
     #[test]
-    fn a_slow_store_is_asked_earlier() {
+    fn slow_dcs_is_renewed_earlier() {
         let at = |millis| Mono::new(Duration::from_millis(millis));
-        let lease = HeldLease::of_store(at(0), Duration::from_secs(6));
-        let after = |took| HeldLease { took: Duration::from_millis(took), ..lease }.renew_at();
+        let lease = HeldLease::from_dcs(at(0), Duration::from_secs(6));
+        let after = |latency| HeldLease { latency: Duration::from_millis(latency), ..lease }.renew_at();
         assert_eq!((after(0), after(400), after(3000)), (at(2100), at(1300), at(0)));
     }
 
     #[test]
-    fn a_shorter_ttl_ends_it_sooner_and_never_in_the_past() {
+    fn shorter_ttl_shortens_the_lease_but_not_into_the_past() {
         let at = |seconds| Mono::new(Duration::from_secs(seconds));
-        let lease = HeldLease::of_store(at(100), Duration::from_secs(30));
+        let lease = HeldLease::from_dcs(at(100), Duration::from_secs(30));
         assert_eq!(lease.at_most(Duration::from_secs(20), at(104)).ends_at(), at(124));
         assert_eq!(lease.at_most(Duration::from_secs(5), at(110)).ends_at(), at(115));
         assert_eq!(lease.at_most(Duration::from_secs(60), at(104)), lease);

@@ -10,28 +10,28 @@
 //! It deliberately knows nothing about wire formats, stores, SQL or how PostgreSQL is started.
 
 pub mod agent;
+pub mod agent_state;
 pub mod bootstrap;
 pub mod decide;
 pub mod decision;
 pub mod divergence;
 pub mod explain;
 pub mod failsafe;
-pub mod guard;
+pub mod fencing;
 mod history;
 pub mod lease;
-pub mod memory;
-pub mod phrase;
 pub mod plan;
 pub mod plant;
 pub mod race;
+pub mod report;
 pub mod requests;
 pub mod restart;
 pub mod schedule;
 pub mod situation;
 pub mod slots;
+pub mod status_message;
 pub mod switchover;
 pub mod synchronous;
-pub mod tell;
 pub mod upstream;
 pub mod view;
 
@@ -39,11 +39,13 @@ pub mod view;
 mod cases;
 
 pub use agent::{Agent, Arm, Effect, Event, JobId, RequestId, Setup};
-pub use decision::{Beside, Chore, Decision, Fact, GoesOn, Leave, Note, NoteLevel, Reason, Step, Unfit, Verdict};
-pub use failsafe::{Consents, FailsafeQuestion};
-pub use guard::{GuardState, WatchdogState};
+pub use agent_state::{AgentState, StateUpdate};
+pub use decision::{
+    CompareWith, Decision, Exit, Fact, Housekeeping, Ineligible, Note, NoteLevel, Reason, RewindResumes, Step, Verdict,
+};
+pub use failsafe::{FailsafeAcks, FailsafeQuery};
+pub use fencing::{GuardState, WatchdogState};
 pub use lease::{Grantor, HeldLease};
-pub use memory::{Mark, Memory};
 pub use plan::{Command, DcsWrite, Plan, WriteOutcome};
 pub use situation::{Situation, situation};
-pub use view::{Asked, JobView, Observation, PeerQuestion, Seen, View};
+pub use view::{DcsRead, Gathered, JobView, Observation, PeerQuery, View};

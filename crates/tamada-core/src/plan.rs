@@ -6,16 +6,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_model::{
-    CheckpointFirst, CloneSource, Document, FailoverRequest, HistoryEntry, Job, MemberName, RemoteMember, Role,
-    ShutdownPosition, SlotPlan, Stamp, Status, Stop, StopMode, SyncNames, SyncState, SynchronousMode, SystemId,
+    CheckpointFirst, CloneSource, Document, FailoverRequest, HistoryEntry, Job, KeyVersion, MemberName, RemoteMember,
+    Role, ShutdownPosition, SlotPlan, Status, Stop, StopMode, SyncNames, SyncState, SynchronousMode, SystemId,
     Upstream,
 };
 
+use crate::agent_state::{DemotionMode, StateUpdate};
 use crate::decide::rewind_allowed;
-use crate::decision::{Chore, Decision, Leave, Note, Reason, Verdict};
-use crate::memory::{Mark, StepDownMode};
-use crate::phrase;
+use crate::decision::{Decision, Exit, Housekeeping, Note, Reason, Verdict};
 use crate::plant::{Plant, is_planted};
+use crate::status_message;
 use crate::switchover::request_for_now;
 use crate::upstream::leads_standby_cluster;
 use crate::view::{JobView, View};
@@ -37,26 +37,26 @@ pub enum DcsWrite {
     BeginBootstrap,
     SetInitialize {
         id: SystemId,
-        judged: Option<Stamp>,
+        expected_version: Option<KeyVersion>,
     },
-    DeleteInitialize(Stamp),
+    DeleteInitialize(KeyVersion),
     SetConfig(Document),
-    ClearFailover(Stamp),
+    ClearFailover(KeyVersion),
     SetFailover {
         request: FailoverRequest,
-        judged: Stamp,
+        expected_version: KeyVersion,
     },
     SetHistory(Vec<HistoryEntry>),
     SetSync {
         sync: SyncState,
-        judged: Option<Stamp>,
+        expected_version: Option<KeyVersion>,
     },
-    DeleteSync(Stamp),
+    DeleteSync(KeyVersion),
 }
 
 impl DcsWrite {
     /// To have it, or to keep it: done, it makes us the leader from when we asked.
-    pub fn asks_for_lock(&self) -> bool {
+    pub fn requests_lock(&self) -> bool {
         match self {
             DcsWrite::Acquire | DcsWrite::Renew { .. } | DcsWrite::Take => true,
             DcsWrite::Release { .. }
@@ -78,9 +78,9 @@ impl DcsWrite {
 pub enum WriteOutcome {
     Done,
     /// The store refused it for good.
-    Beaten,
+    Conflict,
     /// It may or may not have happened.
-    Unclear(String),
+    Indeterminate(String),
     /// It certainly did not happen; nothing is known about the key.
     Failed(String),
 }
@@ -97,7 +97,7 @@ pub enum Command {
     FireOnStart,
     ResumeReplay,
     /// History files that keep a standby from the leader's timeline.
-    PutHistoriesAside,
+    MoveHistoryFilesAside,
     SyncSlots(Arc<SlotPlan>),
     /// For whom commits are to wait. Ends when the server says so itself, or does not for long.
     SetSyncNames(SyncNames),
@@ -106,25 +106,25 @@ pub enum Command {
 }
 
 #[derive(Clone, PartialEq, Debug)]
-pub enum Act {
+pub enum Action {
     Dcs(DcsWrite),
     Command(Command),
     Start(Job),
     Cancel,
     /// SIGQUIT to the postmaster, at once.
     Fence,
-    Leave(Leave),
+    Exit(Exit),
 }
 
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Plan {
     /// Each needs the one before to have succeeded.
-    pub acts: Vec<Act>,
+    pub actions: Vec<Action>,
     /// Done afterwards whatever happened; their failure is tried again in a later pass.
-    pub chores: Vec<Act>,
-    pub marks: Vec<Mark>,
+    pub housekeeping: Vec<Action>,
+    pub updates: Vec<StateUpdate>,
     pub notes: Vec<Note>,
-    pub sentence: Option<String>,
+    pub status_message: Option<String>,
     pub then: Then,
 }
 
@@ -132,27 +132,27 @@ pub struct Plan {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Then {
     #[default]
-    Rest,
+    Wait,
     /// Decide once more on the same view, with the outcome of the renewal.
     DecideAgain,
     /// The world has changed through us: look at once.
-    LookAgain,
+    ObserveAgain,
 }
 
 pub fn plan(decision: &Decision, view: &View<'_>) -> Plan {
     let mut plan = Plan {
-        acts: acts(&decision.verdict, view),
-        chores: decision.chores.iter().map(|wanted| chore(wanted, view)).collect(),
-        marks: decision.marks.clone(),
+        actions: actions(&decision.verdict, view),
+        housekeeping: decision.housekeeping.iter().map(|wanted| housekeeping_action(wanted, view)).collect(),
+        updates: decision.updates.clone(),
         notes: decision.notes.clone(),
-        sentence: phrase::sentence(&decision.because, view.me.name.as_str()),
+        status_message: status_message::status_message(&decision.reason, view.me.name.as_str()),
         then: then(decision),
     };
     match &decision.verdict {
-        Verdict::StepDown(mode) => step_down(&mut plan, *mode),
+        Verdict::Demote(mode) => demote(&mut plan, *mode),
         // Said again in every pass until the job has ended.
-        Verdict::CancelAndStepDown(mode) if stepping_down(view) == Some(*mode) => {}
-        Verdict::CancelAndStepDown(mode) => step_down(&mut plan, *mode),
+        Verdict::CancelAndDemote(mode) if current_demotion(view) == Some(*mode) => {}
+        Verdict::CancelAndDemote(mode) => demote(&mut plan, *mode),
         Verdict::Stay
         | Verdict::Renew
         | Verdict::Acquire
@@ -165,21 +165,21 @@ pub fn plan(decision: &Decision, view: &View<'_>) -> Plan {
         | Verdict::ClaimInitialize(_)
         | Verdict::Run(_)
         | Verdict::Repoint { .. }
-        | Verdict::Leave(_) => {}
+        | Verdict::Exit(_) => {}
     }
     // 23.2: nothing is suspected that could not be acted on.
-    plan.marks.retain(|mark| *mark != Mark::SuspectDivergence || rewind_allowed(view));
+    plan.updates.retain(|update| *update != StateUpdate::SuspectDivergence || rewind_allowed(view));
     plan
 }
 
-fn stepping_down(view: &View<'_>) -> Option<StepDownMode> {
-    view.memory.step_down.as_ref().map(|step_down| step_down.mode)
+fn current_demotion(view: &View<'_>) -> Option<DemotionMode> {
+    view.state.demotion.as_ref().map(|demote| demote.mode)
 }
 
-fn step_down(plan: &mut Plan, mode: StepDownMode) {
-    plan.marks.push(Mark::SuspectDivergence);
-    plan.marks.push(Mark::SteppingDown(mode));
-    if mode != StepDownMode::Shutdown {
+fn demote(plan: &mut Plan, mode: DemotionMode) {
+    plan.updates.push(StateUpdate::SuspectDivergence);
+    plan.updates.push(StateUpdate::Demoting(mode));
+    if mode != DemotionMode::Shutdown {
         plan.notes.push(Note::info(format!("Demoting self ({})", mode.text())));
     }
 }
@@ -191,45 +191,48 @@ fn then(decision: &Decision) -> Then {
         | Verdict::Release(_)
         | Verdict::FinishBootstrap(_)
         | Verdict::ClearInitialize
-        | Verdict::ClaimInitialize(_) => Then::LookAgain,
-        Verdict::Stay if ends_a_stage(&decision.because) || decision.chores.iter().any(moves_on) => Then::LookAgain,
+        | Verdict::ClaimInitialize(_) => Then::ObserveAgain,
+        Verdict::Stay if ends_a_stage(&decision.reason) || decision.housekeeping.iter().any(needs_immediate_cycle) => Then::ObserveAgain,
         Verdict::Stay
         // Whether the reload took is seen in the next pass; at once, a reload that does not take would never let us rest.
         | Verdict::Repoint { .. }
         | Verdict::Promote(_)
-        | Verdict::StepDown(_)
+        | Verdict::Demote(_)
         | Verdict::BeginBootstrap
         | Verdict::AbandonBootstrap
         | Verdict::Run(_)
-        | Verdict::CancelAndStepDown(_)
-        | Verdict::Leave(_) => Then::Rest,
+        | Verdict::CancelAndDemote(_)
+        | Verdict::Exit(_) => Then::Wait,
     }
 }
 
 /// The next step of synchronous replication follows from what this one has brought about; and a new role is to stand in
 /// our record, where others wait for it.
-pub(crate) fn moves_on(chore: &Chore) -> bool {
-    match chore {
-        Chore::SetSync { .. } | Chore::DeleteSync(_) | Chore::SetSyncNames(_) | Chore::FireRoleChange(_) => true,
-        Chore::ClearFailover(_)
-        | Chore::WriteHistory(_)
-        | Chore::RepairInitialize(_)
-        | Chore::RepairConfig(_)
-        | Chore::SetRole(_)
-        | Chore::FireOnStart
-        | Chore::CheckpointAfterPromote
-        | Chore::ResumeReplay
-        | Chore::PutHistoriesAside
-        | Chore::SyncSlots(_) => false,
+pub(crate) fn needs_immediate_cycle(task: &Housekeeping) -> bool {
+    match task {
+        Housekeeping::SetSync { .. }
+        | Housekeeping::DeleteSync(_)
+        | Housekeeping::SetSyncNames(_)
+        | Housekeeping::FireRoleChange(_) => true,
+        Housekeeping::ClearFailover(_)
+        | Housekeeping::WriteHistory(_)
+        | Housekeeping::RepairInitialize(_)
+        | Housekeeping::RepairConfig(_)
+        | Housekeeping::SetRole(_)
+        | Housekeeping::FireOnStart
+        | Housekeeping::CheckpointAfterPromote
+        | Housekeeping::ResumeReplay
+        | Housekeeping::MoveHistoryFilesAside
+        | Housekeeping::SyncSlots(_) => false,
     }
 }
 
 /// Nothing was done but to find that something is over; what comes next is decided in a pass of its own.
-fn ends_a_stage(because: &Reason) -> bool {
+fn ends_a_stage(reason: &Reason) -> bool {
     matches!(
-        because,
-        Reason::ClusterIsMade
-            | Reason::SteppedDown
+        reason,
+        Reason::ClusterInitialized
+            | Reason::Demoted
             | Reason::SwitchoverAbandoned { .. }
             | Reason::ForeignSystemId { .. }
     )
@@ -241,64 +244,64 @@ fn ends_a_stage(because: &Reason) -> bool {
 ///
 /// Therefore the key is written, and removed, only as we have seen it; and whoever gives up removes the one that it has created
 /// before anything else, however long it was away. (Found by the simulator, seed 18701538656333, and by a reader.)
-fn set_initialize(view: &View<'_>, id: SystemId) -> Act {
-    Act::Dcs(DcsWrite::SetInitialize { id, judged: initialize_seen(view) })
+fn set_initialize(view: &View<'_>, id: SystemId) -> Action {
+    Action::Dcs(DcsWrite::SetInitialize { id, expected_version: initialize_version(view) })
 }
 
-fn delete_initialize(judged: Stamp) -> Act {
-    Act::Dcs(DcsWrite::DeleteInitialize(judged))
+fn delete_initialize(expected_version: KeyVersion) -> Action {
+    Action::Dcs(DcsWrite::DeleteInitialize(expected_version))
 }
 
-fn initialize_seen(view: &View<'_>) -> Option<Stamp> {
-    view.cluster()?.initialize.as_ref().map(|key| key.stamp.clone())
+fn initialize_version(view: &View<'_>) -> Option<KeyVersion> {
+    view.cluster()?.initialize.as_ref().map(|key| key.version.clone())
 }
 
 /// The key that our unfinished bootstrap created. Once it is filled in, the cluster is made.
-fn our_initialize(view: &View<'_>) -> Option<Stamp> {
-    let is_in_the_making = view.cluster()?.is_in_the_making();
-    initialize_seen(view).filter(|seen| is_in_the_making && Some(seen) == view.memory.our_initialize.as_ref())
+fn our_initialize(view: &View<'_>) -> Option<KeyVersion> {
+    let is_bootstrapping = view.cluster()?.is_bootstrapping();
+    initialize_version(view).filter(|seen| is_bootstrapping && Some(seen) == view.state.our_initialize.as_ref())
 }
 
-fn acts(verdict: &Verdict, view: &View<'_>) -> Vec<Act> {
+fn actions(verdict: &Verdict, view: &View<'_>) -> Vec<Action> {
     match verdict {
         Verdict::Stay => Vec::new(),
-        Verdict::Renew => vec![Act::Dcs(DcsWrite::Renew { status: status(view), failsafe: failsafe(view) })],
+        Verdict::Renew => vec![Action::Dcs(DcsWrite::Renew { status: status(view), failsafe: failsafe(view) })],
         Verdict::Acquire => acquire(view),
         Verdict::Promote(lease) => {
             // At both ends of the promise: whoever decided had a running lease; it must still run.
             let unchecked = is_planted(Plant::PromotionUnchecked);
             assert!(unchecked || view.now.mono < lease.ends_at(), "promoting without a running lease");
             let wait = view.settings.loop_wait.max(Duration::from_secs(1));
-            vec![Act::Start(Job::Promote { wait })]
+            vec![Action::Start(Job::Promote { wait })]
         }
-        Verdict::StepDown(mode) if mode.releases_key() && is_planted(Plant::ReleaseBeforeStop) => {
-            vec![Act::Dcs(DcsWrite::Release { last: None }), Act::Start(Job::Stop(stop(*mode, view)))]
+        Verdict::Demote(mode) if mode.releases_key() && is_planted(Plant::ReleaseBeforeStop) => {
+            vec![Action::Dcs(DcsWrite::Release { last: None }), Action::Start(Job::Stop(stop(*mode, view)))]
         }
-        Verdict::StepDown(mode) => vec![Act::Start(Job::Stop(stop(*mode, view)))],
-        Verdict::Release(last) => vec![Act::Dcs(DcsWrite::Release { last: *last })],
-        Verdict::BeginBootstrap => vec![Act::Dcs(DcsWrite::BeginBootstrap), Act::Start(bootstrap(view))],
+        Verdict::Demote(mode) => vec![Action::Start(Job::Stop(stop(*mode, view)))],
+        Verdict::Release(last) => vec![Action::Dcs(DcsWrite::Release { last: *last })],
+        Verdict::BeginBootstrap => vec![Action::Dcs(DcsWrite::BeginBootstrap), Action::Start(bootstrap(view))],
         Verdict::FinishBootstrap(id) => finish_bootstrap(view, *id),
-        Verdict::ClearInitialize => initialize_seen(view).map(delete_initialize).into_iter().collect(),
+        Verdict::ClearInitialize => initialize_version(view).map(delete_initialize).into_iter().collect(),
         Verdict::AbandonBootstrap => {
             // Another may begin as soon as the key is gone.
-            let fence = view.is_running().then_some(Act::Fence);
+            let fence = view.is_running().then_some(Action::Fence);
             let key = our_initialize(view).map(delete_initialize);
-            fence.into_iter().chain(key).chain([Act::Start(Job::AbandonBootstrap)]).collect()
+            fence.into_iter().chain(key).chain([Action::Start(Job::AbandonBootstrap)]).collect()
         }
         Verdict::ClaimInitialize(id) => vec![set_initialize(view, *id)],
-        Verdict::Run(job) => vec![Act::Start(job.clone())],
-        Verdict::CancelAndStepDown(mode) => cancel(*mode, view),
+        Verdict::Run(job) => vec![Action::Start(job.clone())],
+        Verdict::CancelAndDemote(mode) => cancel(*mode, view),
         Verdict::Repoint { upstream, role } => {
-            vec![Act::Command(Command::Repoint { upstream: upstream.clone(), role: *role })]
+            vec![Action::Command(Command::Repoint { upstream: upstream.clone(), role: *role })]
         }
-        Verdict::Leave(how) => vec![Act::Leave(*how)],
+        Verdict::Exit(how) => vec![Action::Exit(*how)],
     }
 }
 
 /// Only an idle leader's position is worth telling (9.5): renewals during long actions leave `/status` alone.
 fn status(view: &View<'_>) -> Option<Status> {
     let cluster = view.cluster()?;
-    match &view.seen.job {
+    match &view.observed.job {
         JobView::Idle if view.is_primary() || leads_standby_cluster(view) => slots::status(view, cluster),
         JobView::Idle | JobView::Running { .. } => None,
     }
@@ -309,25 +312,25 @@ fn status(view: &View<'_>) -> Option<Status> {
 fn failsafe(view: &View<'_>) -> Option<BTreeMap<MemberName, String>> {
     let is_named = |members: &&BTreeMap<MemberName, String>| !members.is_empty();
     match view.settings.failsafe_mode.is_on() {
-        true => view.cluster().map(|_| view.memory.electors.to_write(view)),
+        true => view.cluster().map(|_| view.state.electors.to_write(view)),
         false => view.cluster()?.failsafe.as_ref().filter(is_named).map(|_| BTreeMap::new()),
     }
 }
 
 /// 12.3: whoever wins clears the request; in pause its candidate stays named until it is primary.
-fn acquire(view: &View<'_>) -> Vec<Act> {
-    let mut acts = vec![Act::Dcs(DcsWrite::Acquire)];
+fn acquire(view: &View<'_>) -> Vec<Action> {
+    let mut actions = vec![Action::Dcs(DcsWrite::Acquire)];
     let request = view.cluster().and_then(|cluster| cluster.failover.as_ref());
-    acts.extend(request.map(|request| {
+    actions.extend(request.map(|request| {
         let value = &request.value;
         if view.settings.pause && value.leader.is_some() && value.candidate.is_some() {
             let reduced = FailoverRequest { leader: None, ..value.clone() };
-            Act::Dcs(DcsWrite::SetFailover { request: reduced, judged: request.stamp.clone() })
+            Action::Dcs(DcsWrite::SetFailover { request: reduced, expected_version: request.version.clone() })
         } else {
-            Act::Dcs(DcsWrite::ClearFailover(request.stamp.clone()))
+            Action::Dcs(DcsWrite::ClearFailover(request.version.clone()))
         }
     }));
-    acts
+    actions
 }
 
 /// 7.1: a standby cluster begins as a copy of its source.
@@ -339,47 +342,47 @@ fn bootstrap(view: &View<'_>) -> Job {
     view.settings.standby_cluster.as_ref().map_or(Job::Bootstrap, copy)
 }
 
-fn finish_bootstrap(view: &View<'_>, id: SystemId) -> Vec<Act> {
+fn finish_bootstrap(view: &View<'_>, id: SystemId) -> Vec<Action> {
     let (role, callback) = match view.settings.standby_cluster {
         None => (Role::Primary, Command::FireOnStart),
         Some(_) => (Role::StandbyLeader, Command::FireRoleChange(Role::StandbyLeader)),
     };
-    let acts = [
+    let actions = [
         set_initialize(view, id),
-        Act::Dcs(DcsWrite::SetConfig(view.dynamic.clone())),
-        Act::Dcs(DcsWrite::Take),
-        Act::Command(Command::SetRole(role)),
+        Action::Dcs(DcsWrite::SetConfig(view.dynamic.clone())),
+        Action::Dcs(DcsWrite::Take),
+        Action::Command(Command::SetRole(role)),
     ];
-    acts.into_iter().chain(view.is_running().then_some(Act::Command(callback))).collect()
+    actions.into_iter().chain(view.is_running().then_some(Action::Command(callback))).collect()
 }
 
 /// A stop is never cancelled, only made harder; any other action is, and PostgreSQL stopped when it has ended.
-fn cancel(mode: StepDownMode, view: &View<'_>) -> Vec<Act> {
-    let stopping = match &view.seen.job {
+fn cancel(mode: DemotionMode, view: &View<'_>) -> Vec<Action> {
+    let stopping = match &view.observed.job {
         JobView::Running { job: Job::Stop(_), .. } => true,
         JobView::Running { .. } | JobView::Idle => false,
     };
     match mode {
-        StepDownMode::ImmediateNoLock | StepDownMode::Immediate if stopping => vec![Act::Fence],
-        StepDownMode::ImmediateNoLock | StepDownMode::Immediate => vec![Act::Fence, Act::Cancel],
-        StepDownMode::Offline | StepDownMode::Graceful | StepDownMode::StandbyCluster | StepDownMode::Shutdown => {
+        DemotionMode::ImmediateNoLock | DemotionMode::Immediate if stopping => vec![Action::Fence],
+        DemotionMode::ImmediateNoLock | DemotionMode::Immediate => vec![Action::Fence, Action::Cancel],
+        DemotionMode::Offline | DemotionMode::Graceful | DemotionMode::StandbyCluster | DemotionMode::Shutdown => {
             if stopping {
                 Vec::new()
             } else {
-                vec![Act::Cancel]
+                vec![Action::Cancel]
             }
         }
     }
 }
 
 /// The stop that fits a mode (15.1).
-fn stop(mode: StepDownMode, view: &View<'_>) -> Stop {
+fn stop(mode: DemotionMode, view: &View<'_>) -> Stop {
     let (stop_mode, checkpoint, purpose) = match mode {
-        StepDownMode::Graceful => (StopMode::Fast, CheckpointFirst::Yes, requested_by(view)),
-        StepDownMode::Offline => (StopMode::Fast, CheckpointFirst::No, "demotion".into()),
-        StepDownMode::StandbyCluster => (StopMode::Fast, CheckpointFirst::No, "demoting to a standby cluster".into()),
-        StepDownMode::Shutdown => (StopMode::Fast, CheckpointFirst::No, "shutdown".into()),
-        StepDownMode::Immediate | StepDownMode::ImmediateNoLock => {
+        DemotionMode::Graceful => (StopMode::Fast, CheckpointFirst::Yes, requested_by(view)),
+        DemotionMode::Offline => (StopMode::Fast, CheckpointFirst::No, "demotion".into()),
+        DemotionMode::StandbyCluster => (StopMode::Fast, CheckpointFirst::No, "demoting to a standby cluster".into()),
+        DemotionMode::Shutdown => (StopMode::Fast, CheckpointFirst::No, "shutdown".into()),
+        DemotionMode::Immediate | DemotionMode::ImmediateNoLock => {
             (StopMode::Immediate, CheckpointFirst::No, "starting after demotion".into())
         }
     };
@@ -390,24 +393,26 @@ fn stop(mode: StepDownMode, view: &View<'_>) -> Stop {
 
 fn requested_by(view: &View<'_>) -> String {
     let request = view.cluster().and_then(|cluster| request_for_now(view, cluster));
-    request.map_or("demotion".into(), |request| format!("{}: demote", request.value.kind().act()))
+    request.map_or("demotion".into(), |request| format!("{}: demote", request.value.kind().full_name()))
 }
 
-fn chore(wanted: &Chore, view: &View<'_>) -> Act {
+fn housekeeping_action(wanted: &Housekeeping, view: &View<'_>) -> Action {
     match wanted {
-        Chore::ClearFailover(stamp) => Act::Dcs(DcsWrite::ClearFailover(stamp.clone())),
-        Chore::WriteHistory(entries) => Act::Dcs(DcsWrite::SetHistory(entries.clone())),
-        Chore::RepairInitialize(id) => set_initialize(view, *id),
-        Chore::RepairConfig(config) => Act::Dcs(DcsWrite::SetConfig(config.clone())),
-        Chore::SetRole(role) => Act::Command(Command::SetRole(*role)),
-        Chore::FireRoleChange(role) => Act::Command(Command::FireRoleChange(*role)),
-        Chore::FireOnStart => Act::Command(Command::FireOnStart),
-        Chore::CheckpointAfterPromote => Act::Command(Command::CheckpointAfterPromote),
-        Chore::ResumeReplay => Act::Command(Command::ResumeReplay),
-        Chore::PutHistoriesAside => Act::Command(Command::PutHistoriesAside),
-        Chore::SetSync { sync, judged } => Act::Dcs(DcsWrite::SetSync { sync: sync.clone(), judged: judged.clone() }),
-        Chore::DeleteSync(judged) => Act::Dcs(DcsWrite::DeleteSync(judged.clone())),
-        Chore::SetSyncNames(names) => Act::Command(Command::SetSyncNames(names.clone())),
-        Chore::SyncSlots(plan) => Act::Command(Command::SyncSlots(plan.clone())),
+        Housekeeping::ClearFailover(version) => Action::Dcs(DcsWrite::ClearFailover(version.clone())),
+        Housekeeping::WriteHistory(entries) => Action::Dcs(DcsWrite::SetHistory(entries.clone())),
+        Housekeeping::RepairInitialize(id) => set_initialize(view, *id),
+        Housekeeping::RepairConfig(config) => Action::Dcs(DcsWrite::SetConfig(config.clone())),
+        Housekeeping::SetRole(role) => Action::Command(Command::SetRole(*role)),
+        Housekeeping::FireRoleChange(role) => Action::Command(Command::FireRoleChange(*role)),
+        Housekeeping::FireOnStart => Action::Command(Command::FireOnStart),
+        Housekeeping::CheckpointAfterPromote => Action::Command(Command::CheckpointAfterPromote),
+        Housekeeping::ResumeReplay => Action::Command(Command::ResumeReplay),
+        Housekeeping::MoveHistoryFilesAside => Action::Command(Command::MoveHistoryFilesAside),
+        Housekeeping::SetSync { sync, expected_version } => {
+            Action::Dcs(DcsWrite::SetSync { sync: sync.clone(), expected_version: expected_version.clone() })
+        }
+        Housekeeping::DeleteSync(expected_version) => Action::Dcs(DcsWrite::DeleteSync(expected_version.clone())),
+        Housekeeping::SetSyncNames(names) => Action::Command(Command::SetSyncNames(names.clone())),
+        Housekeeping::SyncSlots(plan) => Action::Command(Command::SyncSlots(plan.clone())),
     }
 }

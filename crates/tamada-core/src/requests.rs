@@ -5,17 +5,17 @@ use tamada_model::{
     CloneSource, Cluster, Job, JobEnd, Member, Reinitialize, Reply, Request, RestartConditions, ScheduledRestart,
 };
 
-use crate::memory::Rewind;
+use crate::agent_state::Rewind;
 use crate::restart::{conditions_hold, job};
 use crate::view::View;
 use crate::{Note, upstream};
 
 #[derive(Clone, PartialEq, Debug)]
-pub enum Answer {
+pub enum Response {
     Reply(Reply),
     Note(Reply, Note),
     /// The scheduled restart is this from now on.
-    Plan(Option<ScheduledRestart>),
+    SetScheduledRestart(Option<ScheduledRestart>),
     Restart(Job),
     Reinitialize(Job),
     /// Cancel what runs, then ask again.
@@ -23,56 +23,56 @@ pub enum Answer {
 }
 
 /// `busy`: the text of the running long action.
-pub fn serve(view: &View<'_>, request: &Request, busy: Option<&str>) -> Answer {
-    let busy = busy.or(half_done(view));
+pub fn serve(view: &View<'_>, request: &Request, busy: Option<&str>) -> Response {
+    let busy = busy.or(unfinished_operation(view));
     match request {
         Request::Restart(conditions) => restart(view, conditions, busy),
         Request::ScheduleRestart(conditions, schedule) => {
             if view.settings.pause {
-                return Answer::Reply(Reply::text(500, "Can't schedule restart in the paused state"));
+                return Response::Reply(Reply::text(500, "Can't schedule restart in the paused state"));
             }
-            if view.memory.scheduled_restart.is_some() {
-                return Answer::Reply(Reply::text(409, "Another restart is already scheduled"));
+            if view.state.scheduled_restart.is_some() {
+                return Response::Reply(Reply::text(409, "Another restart is already scheduled"));
             }
-            Answer::Plan(Some(ScheduledRestart {
+            Response::SetScheduledRestart(Some(ScheduledRestart {
                 schedule: schedule.clone(),
                 conditions: conditions.clone(),
                 postmaster_start_time: view.live().map(|live| live.postmaster_start_time),
             }))
         }
-        Request::CancelScheduledRestart if view.memory.scheduled_restart.is_none() => {
-            Answer::Reply(Reply::text(404, "no restarts are scheduled"))
+        Request::CancelScheduledRestart if view.state.scheduled_restart.is_none() => {
+            Response::Reply(Reply::text(404, "no restarts are scheduled"))
         }
-        Request::CancelScheduledRestart => Answer::Plan(None),
-        Request::Reinitialize(wish) => reinitialize(view, *wish, busy),
+        Request::CancelScheduledRestart => Response::SetScheduledRestart(None),
+        Request::Reinitialize(options) => reinitialize(view, *options, busy),
         Request::SetFailover(_)
         | Request::ClearFailover
         | Request::PatchConfig(_)
         | Request::PutConfig(_)
         | Request::Reload
-        | Request::Failsafe(_) => Answer::Reply(Reply::page(501)),
+        | Request::Failsafe(_) => Response::Reply(Reply::page(501)),
     }
 }
 
 /// What is under way although no job runs: PostgreSQL must not be started or replaced in its middle.
-fn half_done(view: &View<'_>) -> Option<&'static str> {
-    if view.memory.leaving {
+fn unfinished_operation(view: &View<'_>) -> Option<&'static str> {
+    if view.state.shutting_down {
         Some("shutdown")
-    } else if view.memory.step_down.is_some() {
+    } else if view.state.demotion.is_some() {
         Some("demotion")
-    } else if view.memory.bootstrap.is_some() {
+    } else if view.state.bootstrap.is_some() {
         Some("bootstrap")
     } else {
         None
     }
 }
 
-fn restart(view: &View<'_>, conditions: &RestartConditions, busy: Option<&str>) -> Answer {
+fn restart(view: &View<'_>, conditions: &RestartConditions, busy: Option<&str>) -> Response {
     if let Err(note) = conditions_hold(view, conditions) {
-        return Answer::Note(Reply::text(503, "restart conditions are not satisfied"), note);
+        return Response::Note(Reply::text(503, "restart conditions are not satisfied"), note);
     }
     if let Some(action) = busy {
-        return Answer::Reply(in_progress(action));
+        return Response::Reply(in_progress(action));
     }
     let refused = match () {
         () if would_become_a_primary(view) => Some("without the lock it must not start as primary"),
@@ -81,9 +81,9 @@ fn restart(view: &View<'_>, conditions: &RestartConditions, busy: Option<&str>) 
     };
     if let Some(because) = refused {
         let note = Note::warning(format!("not proceeding with the restart: PostgreSQL does not run, and {because}"));
-        return Answer::Note(Reply::text(503, "restart failed"), note);
+        return Response::Note(Reply::text(503, "restart failed"), note);
     }
-    Answer::Restart(job(view, conditions))
+    Response::Restart(job(view, conditions))
 }
 
 /// A restart starts PostgreSQL as it was configured last. Where it does not run, that may be as a primary whose lock is
@@ -96,40 +96,40 @@ fn restart(view: &View<'_>, conditions: &RestartConditions, busy: Option<&str>) 
 /// Therefore the lease counts, too, and whether we have begun to give the lock back.
 fn would_become_a_primary(view: &View<'_>) -> bool {
     let is_standby = view.present().is_some_and(|present| present.recovery_configured);
-    let leads = view.has_lock() && view.memory.lease_runs(view.now.mono).is_some() && !view.memory.release_unclear;
+    let leads = view.has_lock() && view.state.valid_lease(view.now.mono).is_some() && !view.state.release_indeterminate;
     !view.is_running() && !is_standby && !leads && !view.settings.pause
 }
 
 /// As it was configured last, it would ask whom it followed before, and may mix two histories. (Found by the simulator, seed
 /// 17592186258743.)
 fn is_kept_down(view: &View<'_>) -> bool {
-    !view.is_running() && view.memory.rewind == Rewind::Useless && !view.settings.pause
+    !view.is_running() && view.state.rewind == Rewind::Impossible && !view.settings.pause
 }
 
 fn in_progress(action: &str) -> Reply {
     Reply::text(503, format!("{action} already in progress"))
 }
 
-fn reinitialize(view: &View<'_>, wish: Reinitialize, busy: Option<&str>) -> Answer {
+fn reinitialize(view: &View<'_>, options: Reinitialize, busy: Option<&str>) -> Response {
     let Some(cluster) = view.cluster().filter(|cluster| !cluster.is_unlocked()) else {
-        return Answer::Reply(Reply::text(503, "Cluster has no leader, can not reinitialize"));
+        return Response::Reply(Reply::text(503, "Cluster has no leader, can not reinitialize"));
     };
-    if view.has_lock() || view.memory.lease.is_some() {
-        return Answer::Reply(Reply::text(503, "I am the leader, can not reinitialize"));
+    if view.has_lock() || view.state.lease.is_some() {
+        return Response::Reply(Reply::text(503, "I am the leader, can not reinitialize"));
     }
-    let Some(source) = source(view, cluster, wish) else {
-        return Answer::Reply(Reply::text(503, "Cluster has no leader, can not reinitialize"));
+    let Some(source) = source(view, cluster, options) else {
+        return Response::Reply(Reply::text(503, "Cluster has no leader, can not reinitialize"));
     };
-    if !gives_copies(cluster, &source) {
-        return Answer::Reply(Reply::text(503, "PostgreSQL of the leader does not run, can not reinitialize"));
+    if !source_is_running(cluster, &source) {
+        return Response::Reply(Reply::text(503, "PostgreSQL of the leader does not run, can not reinitialize"));
     }
     match busy {
-        Some(_) if wish.force => Answer::CancelFirst,
-        Some(action) => Answer::Reply(in_progress(action)),
-        None => Answer::Reinitialize(Job::Reinitialize {
+        Some(_) if options.force => Response::CancelFirst,
+        Some(action) => Response::Reply(in_progress(action)),
+        None => Response::Reinitialize(Job::Reinitialize {
             source,
-            then_follow: upstream::of_a_copy(view, cluster),
-            only_basebackup: wish.from_leader,
+            then_follow: upstream::after_clone(view, cluster),
+            only_basebackup: options.from_leader,
         }),
     }
 }
@@ -138,15 +138,15 @@ fn reinitialize(view: &View<'_>, wish: Reinitialize, busy: Option<&str>) -> Answ
 /// 2. An operator reinitializes b: the data is removed, and there is nothing to copy.
 ///
 /// Therefore nothing is removed while the source does not run. (The original removes it.)
-fn gives_copies(cluster: &Cluster, source: &CloneSource) -> bool {
+fn source_is_running(cluster: &Cluster, source: &CloneSource) -> bool {
     match source {
         CloneSource::Member { member, .. } => cluster.member(&member.name).is_some_and(Member::is_running),
         CloneSource::Remote(_) | CloneSource::WithoutLeader => true,
     }
 }
 
-fn source(view: &View<'_>, cluster: &Cluster, wish: Reinitialize) -> Option<CloneSource> {
-    if wish.from_leader {
+fn source(view: &View<'_>, cluster: &Cluster, options: Reinitialize) -> Option<CloneSource> {
+    if options.from_leader {
         return upstream::leader(view, cluster).map(|member| CloneSource::Member { member, is_leader: true });
     }
     upstream::clone_source(view, cluster)
@@ -157,8 +157,10 @@ pub fn restart_reply(end: &JobEnd) -> Reply {
     match end {
         JobEnd::Done => Reply::text(200, "restarted successfully"),
         JobEnd::StillStarting => Reply::text(503, "postgres is still starting"),
-        JobEnd::Stopped(_) | JobEnd::PrePromoteRefused | JobEnd::Cancelled | JobEnd::Failed(_) | JobEnd::NotNow(_) => {
-            Reply::text(503, "restart failed")
-        }
+        JobEnd::Stopped(_)
+        | JobEnd::PrePromoteRefused
+        | JobEnd::Cancelled
+        | JobEnd::Failed(_)
+        | JobEnd::Deferred(_) => Reply::text(503, "restart failed"),
     }
 }

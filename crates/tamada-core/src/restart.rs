@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tamada_model::{Job, PgVersion, RestartConditions};
 
-use crate::schedule::{Due, due, in_words};
-use crate::{Decision, Mark, Note, Reason, View};
+use crate::schedule::{Due, due, format_timestamp};
+use crate::{Decision, Note, Reason, StateUpdate, View};
 
 /// `Err`: the log line that says which condition does not hold.
 pub fn conditions_hold(view: &View<'_>, conditions: &RestartConditions) -> Result<(), Note> {
@@ -35,52 +35,53 @@ fn timeout(view: &View<'_>, conditions: &RestartConditions) -> Duration {
 enum Planned {
     Nothing,
     Later(Note),
-    Forget(Vec<Note>),
+    Cancel(Vec<Note>),
     Restart(Duration, Note),
 }
 
 /// The planned restart as part of a pass.
-pub enum InThisPass {
+pub enum ScheduledRestartStep {
     Restart(Box<Decision>),
     /// Nothing is to be done but to remember and to log.
-    Aside(Vec<Mark>, Vec<Note>),
+    NoRestart(Vec<StateUpdate>, Vec<Note>),
 }
 
-pub fn in_this_pass(view: &View<'_>) -> InThisPass {
+pub fn scheduled_step(view: &View<'_>) -> ScheduledRestartStep {
     match planned(view) {
-        Planned::Nothing => InThisPass::Aside(Vec::new(), Vec::new()),
-        Planned::Later(note) => InThisPass::Aside(Vec::new(), vec![note]),
-        Planned::Forget(notes) => InThisPass::Aside(vec![Mark::DropScheduledRestart], notes),
+        Planned::Nothing => ScheduledRestartStep::NoRestart(Vec::new(), Vec::new()),
+        Planned::Later(note) => ScheduledRestartStep::NoRestart(Vec::new(), vec![note]),
+        Planned::Cancel(notes) => ScheduledRestartStep::NoRestart(vec![StateUpdate::DropScheduledRestart], notes),
         Planned::Restart(timeout, note) => {
             let restart = Decision::run(Job::Restart { timeout: Some(timeout) }, Reason::RestartInitiated)
-                .mark(Mark::DropScheduledRestart)
-                .mark(Mark::Recovering)
-                .mark(Mark::StartTimeout(Some(timeout)))
+                .update(StateUpdate::DropScheduledRestart)
+                .update(StateUpdate::Recovering)
+                .update(StateUpdate::StartTimeout(Some(timeout)))
                 .note(note);
-            InThisPass::Restart(Box::new(restart))
+            ScheduledRestartStep::Restart(Box::new(restart))
         }
     }
 }
 
 fn planned(view: &View<'_>) -> Planned {
-    let Some(plan) = view.memory.scheduled_restart.as_ref().filter(|_| !view.settings.pause) else {
+    let Some(plan) = view.state.scheduled_restart.as_ref().filter(|_| !view.settings.pause) else {
         return Planned::Nothing;
     };
     if let (Some(then), Some(now)) = (plan.postmaster_start_time, view.live().map(|live| live.postmaster_start_time))
         && then != now
     {
-        let text = format!("Cancelling scheduled restart: postgres restart has already happened at {}", in_words(now));
-        return Planned::Forget(vec![Note::info(text)]);
+        let text =
+            format!("Cancelling scheduled restart: postgres restart has already happened at {}", format_timestamp(now));
+        return Planned::Cancel(vec![Note::info(text)]);
     }
     match due(Some(&plan.schedule), "restart", view.now.wall, view.settings.loop_wait) {
         Due::Unscheduled => Planned::Nothing,
         Due::Later(note) => Planned::Later(note),
-        Due::Stale(note) => Planned::Forget(vec![note]),
+        Due::Stale(note) => Planned::Cancel(vec![note]),
         Due::Now(note) => match conditions_hold(view, &plan.conditions) {
             Ok(()) => Planned::Restart(timeout(view, &plan.conditions), note),
             Err(reason) => {
                 let refusal = Note::warning("Scheduled restart: restart conditions are not satisfied");
-                Planned::Forget(vec![note, reason, refusal])
+                Planned::Cancel(vec![note, reason, refusal])
             }
         },
     }

@@ -37,7 +37,7 @@ pub fn due(schedule: Option<&Schedule>, what: &str, now: Wall, loop_wait: Durati
 }
 
 /// As the original prints times that come from PostgreSQL: `2026-07-23 12:26:40+00:00`.
-pub fn in_words(at: Wall) -> String {
+pub fn format_timestamp(at: Wall) -> String {
     let (day, of_day) = (at.seconds().div_euclid(86_400), at.seconds().rem_euclid(86_400));
     // Days are counted from 0000-03-01, so that a leap day ends its year; 719468 lie before 1970.
     let days = day + 719_468;
@@ -76,7 +76,7 @@ mod tests {
 
     #[test]
     fn times_are_printed_as_postgresql_prints_them() {
-        let at = |seconds: i64, micros: i64| in_words(Wall::from_micros(seconds * 1_000_000 + micros));
+        let at = |seconds: i64, micros: i64| format_timestamp(Wall::from_micros(seconds * 1_000_000 + micros));
         assert_eq!(at(0, 0), "1970-01-01 00:00:00+00:00");
         assert_eq!(at(1_709_208_000, 0), "2024-02-29 12:00:00+00:00");
         assert_eq!(at(1_784_809_600, 120_000), "2026-07-23 12:26:40.120000+00:00");

@@ -3,33 +3,33 @@
 
 use std::sync::Arc;
 
-use tamada_model::{Answers, Cluster, DataDir, Job, Mono, Present, ShutdownPosition, State};
+use tamada_model::{Cluster, DataDir, DataDirInfo, Job, Mono, Probe, ShutdownPosition, State};
 
-use crate::memory::{Bootstrap, StepDown};
+use crate::agent_state::{Bootstrap, Demotion};
 use crate::plant::{Plant, is_planted};
-use crate::view::{JobView, Seen, View};
+use crate::view::{DcsRead, JobView, View};
 
 #[derive(Clone, Debug)]
 pub enum Situation<'v> {
     /// We are to go: the operating system asked, or a start was refused.
-    Leaving {
+    ShuttingDown {
         cluster: Option<&'v Arc<Cluster>>,
-        busy: Option<Work<'v>>,
+        busy: Option<ActiveJob<'v>>,
     },
     /// The store cannot be read.
-    Dark {
-        because: &'v str,
-        busy: Option<Work<'v>>,
+    DcsUnreachable {
+        error: &'v str,
+        busy: Option<ActiveJob<'v>>,
     },
     /// A long action runs.
     Busy {
         cluster: &'v Arc<Cluster>,
-        work: Work<'v>,
+        active: ActiveJob<'v>,
     },
     /// We stopped PostgreSQL to step down; the key, or its successor, is still to be dealt with.
-    SteppingDown {
+    Demoting {
         cluster: &'v Arc<Cluster>,
-        step_down: &'v StepDown,
+        demotion: &'v Demotion,
     },
     /// We won the initialize race, and the cluster is not finished.
     Bootstrapping {
@@ -41,13 +41,13 @@ pub enum Situation<'v> {
         unreadable: Option<&'v str>,
     },
     /// The data's identity is unknown, or another cluster's.
-    Stranger {
+    SystemIdMismatch {
         identity: Identity,
     },
     /// PostgreSQL does not run.
     Down {
         cluster: &'v Arc<Cluster>,
-        present: &'v Present,
+        present: &'v DataDirInfo,
     },
     /// PostgreSQL runs and does not accept connections yet.
     Starting {
@@ -68,14 +68,14 @@ pub enum Situation<'v> {
 
 /// The long action at work.
 #[derive(Clone, Copy, Debug)]
-pub struct Work<'v> {
+pub struct ActiveJob<'v> {
     pub job: &'v Job,
     pub since: Mono,
     pub state: Option<State>,
     pub shut_down: Option<ShutdownPosition>,
 }
 
-impl Work<'_> {
+impl ActiveJob<'_> {
     /// Or leaves PostgreSQL one.
     pub fn makes_primary(&self, view: &View<'_>) -> bool {
         let restarts = matches!(self.job, Job::Restart { .. });
@@ -90,42 +90,42 @@ pub enum Identity {
 }
 
 pub fn situation<'v>(view: &View<'v>) -> Situation<'v> {
-    let busy = work(view);
-    if view.memory.leaving || view.memory.join_aborted {
-        return Situation::Leaving { cluster: view.cluster(), busy };
+    let busy = active_job(view);
+    if view.state.shutting_down || view.state.join_aborted {
+        return Situation::ShuttingDown { cluster: view.cluster(), busy };
     }
-    let cluster = match &view.seen.cluster {
-        Seen::Fresh { fact, .. } => fact,
-        Seen::Dark { because, .. } => return Situation::Dark { because, busy },
+    let cluster = match &view.observed.cluster {
+        DcsRead::Fresh { fact, .. } => fact,
+        DcsRead::Unreachable { error, .. } => return Situation::DcsUnreachable { error, busy },
     };
-    if let Some(work) = busy.filter(|_| !is_planted(Plant::TwoJobs)) {
-        return Situation::Busy { cluster, work };
+    if let Some(active) = busy.filter(|_| !is_planted(Plant::TwoJobs)) {
+        return Situation::Busy { cluster, active };
     }
-    if let Some(step_down) = &view.memory.step_down {
-        return Situation::SteppingDown { cluster, step_down };
+    if let Some(demotion) = &view.state.demotion {
+        return Situation::Demoting { cluster, demotion };
     }
-    if let Some(stage) = view.memory.bootstrap {
+    if let Some(stage) = view.state.bootstrap {
         return Situation::Bootstrapping { cluster, stage };
     }
-    at_rest(view, cluster)
+    idle_situation(view, cluster)
 }
 
 /// No long action, nothing half done: what the data and PostgreSQL are, then who leads.
-fn at_rest<'v>(view: &View<'v>, cluster: &'v Arc<Cluster>) -> Situation<'v> {
-    let present = match &view.seen.postgres.data {
+fn idle_situation<'v>(view: &View<'v>, cluster: &'v Arc<Cluster>) -> Situation<'v> {
+    let present = match &view.observed.postgres.data {
         DataDir::Empty => return Situation::NoData { cluster, unreadable: None },
-        DataDir::Unreadable(because) => return Situation::NoData { cluster, unreadable: Some(because) },
-        DataDir::Present(present) => present,
+        DataDir::Unreadable(error) => return Situation::NoData { cluster, unreadable: Some(error) },
+        DataDir::DataDirInfo(present) => present,
     };
     if let Some(identity) = identity(view, present, cluster) {
-        return Situation::Stranger { identity };
+        return Situation::SystemIdMismatch { identity };
     }
     if !view.is_running() {
         return Situation::Down { cluster, present };
     }
-    match view.seen.postgres.answers {
-        Answers::Rejecting => return Situation::Starting { cluster },
-        Answers::Unasked | Answers::Silent { .. } | Answers::Live(_) => {}
+    match view.observed.postgres.probe {
+        Probe::Rejecting => return Situation::Starting { cluster },
+        Probe::Skipped | Probe::Failed { .. } | Probe::Live(_) => {}
     }
     match cluster.leader_name() {
         Some(leader) if *leader == view.me.name => Situation::Leading { cluster },
@@ -134,18 +134,18 @@ fn at_rest<'v>(view: &View<'v>, cluster: &'v Arc<Cluster>) -> Situation<'v> {
     }
 }
 
-fn work<'v>(view: &View<'v>) -> Option<Work<'v>> {
-    match &view.seen.job {
+fn active_job<'v>(view: &View<'v>) -> Option<ActiveJob<'v>> {
+    match &view.observed.job {
         JobView::Idle => None,
         JobView::Running { job, since, state, shut_down } => {
-            Some(Work { job, since: *since, state: *state, shut_down: *shut_down })
+            Some(ActiveJob { job, since: *since, state: *state, shut_down: *shut_down })
         }
     }
 }
 
 /// An identifier that could not be read keeps PostgreSQL from being started. One that runs is led and followed by its
 /// lock all the same: left to itself, it might go on as a primary beside another.
-fn identity(view: &View<'_>, present: &Present, cluster: &Cluster) -> Option<Identity> {
+fn identity(view: &View<'_>, present: &DataDirInfo, cluster: &Cluster) -> Option<Identity> {
     match (present.system_id, cluster.system_id()) {
         (None, _) if view.is_running() => None,
         (None, _) => Some(Identity::Unknown),

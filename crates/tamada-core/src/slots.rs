@@ -9,25 +9,27 @@ mod when_to_copy;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tamada_model::{CameBy, Cluster, Live, Member, MemberName, PgMajor, SlotPlace, SlotPlan, SlotUser, WantedSlot};
+use tamada_model::{
+    Cluster, ConsumerHistory, Live, Member, MemberName, PgMajor, SlotConsumer, SlotPlace, SlotPlan, WantedSlot,
+};
 
-use crate::memory::Rewind;
+use crate::agent_state::Rewind;
 use crate::plant::{Plant, is_planted};
 use crate::upstream::Follower;
 use crate::{View, upstream};
 
-pub use permanent::complaints;
+pub use permanent::configuration_errors;
 pub use proof::CopyProofs;
 use publish::may_advance_to;
 pub use publish::{is_status_due, positions, slots_of_present, status};
-pub use when_to_copy::{Copies, copy, unproven};
+pub use when_to_copy::{CopyBackoff, copy, unproven};
 
 /// `None`: `/config` is missing, or there is nothing to do because slots are switched off.
 pub fn plan(view: &View<'_>, cluster: &Cluster) -> Option<Arc<SlotPlan>> {
     let live = view.live().filter(|_| cluster.config.is_some())?;
     let mut plan = SlotPlan {
         place: place(view, cluster),
-        is_led: upstream::leader(view, cluster).is_some() || upstream::leads_standby_cluster(view),
+        has_leader: upstream::leader(view, cluster).is_some() || upstream::leads_standby_cluster(view),
         keep_unknown: view.settings.pause,
         ignore: view.settings.ignore_slots.clone(),
         ..SlotPlan::default()
@@ -48,7 +50,7 @@ fn place(view: &View<'_>, cluster: &Cluster) -> SlotPlace {
     if view.is_primary() {
         return SlotPlace::Primary;
     }
-    let feedback_slot = permanent::heard_through(view, cluster).map(|name| name.slot_name());
+    let feedback_slot = permanent::feedback_member(view, cluster).map(|name| name.slot_name());
     SlotPlace::Standby { leader: upstream::leader(view, cluster), feedback_slot }
 }
 
@@ -57,21 +59,27 @@ fn of_members(view: &View<'_>, cluster: &Cluster) -> BTreeMap<String, WantedSlot
     let leader_is_old = is_old(cluster.leader_member());
     for (name, member) in others(view, cluster) {
         let user = match streams_from_us(view, cluster, name, member) {
-            true => SlotUser::Here,
-            false if keeps_for_others(view, member) => SlotUser::Elsewhere,
+            true => SlotConsumer::Here,
+            false if keeps_for_others(view, member) => SlotConsumer::Elsewhere,
             false => continue,
         };
         let slot = name.slot_name();
-        let told = may_advance_to(view, cluster, &slot);
+        let published = may_advance_to(view, cluster, &slot);
         // An old leader does not tell of members; of those that cascade it does not know.
-        let tells_itself = leader_is_old || member.tags.replicatefrom().is_some();
-        let lsn = if tells_itself { told.max(member.xlog_location) } else { told };
-        wanted
-            .insert(slot.clone(), WantedSlot { name: slot, user, lsn, came_by: came_by(view, cluster, Some(member)) });
+        let uses_member_key = leader_is_old || member.tags.replicatefrom().is_some();
+        let lsn = if uses_member_key { published.max(member.xlog_location) } else { published };
+        wanted.insert(
+            slot.clone(),
+            WantedSlot { name: slot, consumer: user, lsn, history: required_history(view, cluster, Some(member)) },
+        );
     }
     for slot in kept_for_absent(view, cluster) {
-        let away =
-            WantedSlot { name: slot.clone(), user: SlotUser::Away, lsn: None, came_by: came_by(view, cluster, None) };
+        let away = WantedSlot {
+            name: slot.clone(),
+            consumer: SlotConsumer::Absent,
+            lsn: None,
+            history: required_history(view, cluster, None),
+        };
         wanted.entry(slot.clone()).or_insert(away);
     }
     wanted
@@ -84,23 +92,24 @@ fn of_members(view: &View<'_>, cluster: &Cluster) -> BTreeMap<String, WantedSlot
 ///
 /// Therefore nobody is let in who tells that it came another way. Where our own history may have changed, silence does not
 /// do either; and whoever still shows as streaming has not told anything since it streamed from here.
-fn came_by(view: &View<'_>, cluster: &Cluster, member: Option<&Member>) -> CameBy {
-    let tells = |member: &Member| member.timeline.is_some() && !(member.is_streaming() && leads(view, cluster));
+fn required_history(view: &View<'_>, cluster: &Cluster, member: Option<&Member>) -> ConsumerHistory {
+    let reports_timeline =
+        |member: &Member| member.timeline.is_some() && !(member.is_streaming() && leads(view, cluster));
     match member {
-        _ if is_planted(Plant::StrangersLetIn) => CameBy::Ours,
-        Some(member) if tells(member) || !view.memory.has_followed => {
-            member.origin.map_or(CameBy::Ours, CameBy::Origin)
+        _ if is_planted(Plant::StrangersLetIn) => ConsumerHistory::Compatible,
+        Some(member) if reports_timeline(member) || !view.state.was_standby_cluster => {
+            member.fingerprint.map_or(ConsumerHistory::Compatible, ConsumerHistory::Fingerprint)
         }
-        None if !view.memory.has_followed => CameBy::Ours,
-        Some(_) | None => CameBy::Unknown,
+        None if !view.state.was_standby_cluster => ConsumerHistory::Compatible,
+        Some(_) | None => ConsumerHistory::Unknown,
     }
 }
 
 /// What the leader tells to keep; and what we as leader are going to tell with our next renewal.
 fn kept_for_absent<'a>(view: &View<'a>, cluster: &'a Cluster) -> impl Iterator<Item = &'a String> {
-    let keeps = retains(view) && !view.me.tags.nofailover();
+    let keeps = retains_member_slots(view) && !view.me.tags.nofailover();
     let own = view.me.name.slot_name();
-    let ours = view.memory.retained_slots.keys().filter(|_| view.memory.lease.is_some());
+    let ours = view.state.retained_slots.keys().filter(|_| view.state.lease.is_some());
     cluster.status.retain_slots.iter().chain(ours).filter(move |slot| keeps && **slot != own)
 }
 
@@ -120,15 +129,17 @@ fn leads(view: &View<'_>, cluster: &Cluster) -> bool {
 fn streams_from_us(view: &View<'_>, cluster: &Cluster, name: &MemberName, member: &Member) -> bool {
     let is_upstream = member.tags.replicatefrom().as_ref() == Some(&view.me.name);
     if leads(view, cluster) {
-        let gets_nothing = !member.is_streaming();
-        is_upstream || gets_nothing && !retains(view) || Follower::recorded(name, member).chosen(cluster).is_none()
+        let is_not_streaming = !member.is_streaming();
+        is_upstream
+            || is_not_streaming && !retains_member_slots(view)
+            || Follower::recorded(name, member).cascade_upstream(cluster).is_none()
     } else {
         is_upstream && cluster.leader_name() != Some(name)
     }
 }
 
 /// We stream, and are on the leader's timeline.
-fn is_in_step(view: &View<'_>, cluster: &Cluster) -> bool {
+fn streams_on_leader_timeline(view: &View<'_>, cluster: &Cluster) -> bool {
     let leaders = cluster.leader_member().and_then(|leader| leader.timeline);
     view.live().is_some_and(Live::is_streaming) && leaders.is_none_or(|leaders| Some(leaders) == view.timeline())
 }
@@ -137,23 +148,24 @@ fn is_in_step(view: &View<'_>, cluster: &Cluster) -> bool {
 /// doubt.
 fn is_on_leaders_history(view: &View<'_>, cluster: &Cluster) -> bool {
     let leaders = cluster.leader_member().and_then(|leader| leader.timeline);
-    let is_same = leaders.is_some() && leaders == view.timeline() && view.memory.rewind == Rewind::Unsuspected;
-    is_same || is_in_step(view, cluster)
+    let is_same = leaders.is_some() && leaders == view.timeline() && view.state.rewind == Rewind::Unchecked;
+    is_same || streams_on_leader_timeline(view, cluster)
 }
 
 /// Slots can be moved on where nobody streams.
-fn advances(view: &View<'_>) -> bool {
+fn can_advance_slots(view: &View<'_>) -> bool {
     // A file that could not be read for once makes no old server.
     view.present().and_then(|present| present.major).is_none_or(|major| major >= PgMajor::of(11))
 }
 
-fn retains(view: &View<'_>) -> bool {
-    advances(view) && !view.settings.member_slots_ttl.is_zero()
+fn retains_member_slots(view: &View<'_>) -> bool {
+    can_advance_slots(view) && !view.settings.member_slots_ttl.is_zero()
 }
 
 /// With retention a slot is kept ready on every node that may lead; a nofailover node keeps only its cascade's.
 fn keeps_for_others(view: &View<'_>, member: &Member) -> bool {
-    retains(view) && (!view.me.tags.nofailover() || member.tags.replicatefrom().as_ref() == Some(&view.me.name))
+    retains_member_slots(view)
+        && (!view.me.tags.nofailover() || member.tags.replicatefrom().as_ref() == Some(&view.me.name))
 }
 
 fn is_old(leader: Option<&Member>) -> bool {

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_model::{
-    Cluster, FailoverKind, FailoverRequest, Live, Lsn, Member, MemberName, Members, PeerAnswer, PeerStatus,
-    ShutdownPosition, Stamped, Timeline, WalBytes,
+    Cluster, FailoverKind, FailoverRequest, Live, Lsn, Member, MemberName, Members, PeerResponse, PeerStatus,
+    ShutdownPosition, Timeline, Versioned, WalBytes,
 };
 
-use crate::decision::{Chore, Fact, Note, Unfit};
-use crate::memory::CaughtUp;
+use crate::agent_state::CaughtUp;
+use crate::decision::{Fact, Housekeeping, Ineligible, Note};
 use crate::race::{self, Candidacy};
 use crate::schedule::{Due, due};
-use crate::synchronous::election::electorate;
+use crate::synchronous::election::sync_voters;
 use crate::upstream::leads_standby_cluster;
 use crate::{View, failsafe};
 
@@ -26,7 +26,7 @@ pub enum Handling {
     Wait(Note),
     Ask(Fact),
     /// It cannot or need not be done: delete it.
-    Drop(Chore, Vec<Note>),
+    Drop(Housekeeping, Vec<Note>),
     Demote {
         kind: FailoverKind,
         to: Option<MemberName>,
@@ -49,7 +49,7 @@ pub fn on_leader(view: &View<'_>, cluster: &Cluster) -> Handling {
         return Handling::Nothing;
     }
     let mut notes = Vec::new();
-    match due(request.value.scheduled_at.as_ref(), kind.bare(), view.now.wall, view.settings.loop_wait) {
+    match due(request.value.scheduled_at.as_ref(), kind.short_name(), view.now.wall, view.settings.loop_wait) {
         Due::Unscheduled => {}
         Due::Now(note) => notes.push(note),
         Due::Later(note) => return Handling::Wait(note),
@@ -64,18 +64,22 @@ pub fn on_leader(view: &View<'_>, cluster: &Cluster) -> Handling {
             "switchover: waits until this leader is promoted; a manual failover would not",
         ));
     }
-    match possible(view, cluster, Wanted { candidate: request.value.candidate.as_ref(), must_have: None, kind }) {
-        Possible::Ask(fact) => Handling::Ask(fact),
-        Possible::Yes(found) => {
+    match find_successors(
+        view,
+        cluster,
+        SuccessorQuery { candidate: request.value.candidate.as_ref(), must_have: None, kind },
+    ) {
+        Successors::Ask(fact) => Handling::Ask(fact),
+        Successors::Yes(found) => {
             notes.extend(found.notes);
             Handling::Demote { kind, to: request.value.candidate.clone(), notes }
         }
-        Possible::No(why) => {
+        Successors::No(why) => {
             notes.extend(why);
             notes.push(Note::warning(format!(
                 "{}: no healthy members found, {} is not possible",
-                kind.act(),
-                kind.bare()
+                kind.full_name(),
+                kind.short_name()
             )));
             drop_request(request, notes)
         }
@@ -90,24 +94,24 @@ pub fn on_leader(view: &View<'_>, cluster: &Cluster) -> Handling {
 ///
 /// Therefore a request for later has no say in what happens now. One whose time has passed meanwhile has: stopping takes
 /// time.
-pub fn request_for_now<'c>(view: &View<'_>, cluster: &'c Cluster) -> Option<&'c Stamped<FailoverRequest>> {
+pub fn request_for_now<'c>(view: &View<'_>, cluster: &'c Cluster) -> Option<&'c Versioned<FailoverRequest>> {
     cluster.failover.as_ref().filter(|request| {
         let kind = request.value.kind();
-        match due(request.value.scheduled_at.as_ref(), kind.bare(), view.now.wall, view.settings.loop_wait) {
+        match due(request.value.scheduled_at.as_ref(), kind.short_name(), view.now.wall, view.settings.loop_wait) {
             Due::Later(_) => false,
             Due::Unscheduled | Due::Now(_) | Due::Stale(_) => true,
         }
     })
 }
 
-fn drop_request(request: &Stamped<FailoverRequest>, mut notes: Vec<Note>) -> Handling {
+fn drop_request(request: &Versioned<FailoverRequest>, mut notes: Vec<Note>) -> Handling {
     notes.push(Note::info("Cleaning up failover key"));
-    Handling::Drop(Chore::ClearFailover(request.stamp.clone()), notes)
+    Handling::Drop(Housekeeping::ClearFailover(request.version.clone()), notes)
 }
 
 /// Why the request makes no sense for us, as a log line.
 fn objection(view: &View<'_>, request: &FailoverRequest) -> Option<Note> {
-    let (act, bare) = (request.kind().act(), request.kind().bare());
+    let (act, bare) = (request.kind().full_name(), request.kind().short_name());
     let me = &view.me.name;
     if let Some(leader) = request.leader.as_ref().filter(|leader| *leader != me) {
         return Some(Note::warning(format!("{act}: leader name does not match: {leader} != {me}")));
@@ -144,9 +148,9 @@ fn is_switchover(cluster: &Cluster) -> bool {
 
 /// What a request says about our candidacy when nobody leads (14.8).
 #[derive(Clone, PartialEq, Debug)]
-pub enum Claim {
+pub enum RequestEffect {
     /// As if there were no request.
-    RequestIsVoid,
+    Ignored,
     Candidacy(Candidacy),
 }
 
@@ -157,26 +161,26 @@ pub enum Claim {
 ///
 /// Therefore, where no such member may lead, the votes decide, as after any failure. (Found by the simulator, seed
 /// 9903205025084.)
-pub fn without_leader(view: &View<'_>, cluster: &Cluster, request: &FailoverRequest) -> Claim {
+pub fn without_leader(view: &View<'_>, cluster: &Cluster, request: &FailoverRequest) -> RequestEffect {
     let me = &view.me.name;
-    let electorate = electorate(view, cluster).filter(|_| request.leader.is_some());
+    let electorate = sync_voters(view, cluster).filter(|_| request.leader.is_some());
     let excluded = electorate.and_then(|voters| {
         let may_lead = |(name, member): (&MemberName, &Arc<Member>)| voters.lists(name) && !member.tags.nofailover();
         voters.excludes(me, cluster.members.iter().any(may_lead))
     });
-    if let Some(unfit) = excluded {
-        return Claim::Candidacy(Candidacy::unfit(unfit));
+    if let Some(ineligible) = excluded {
+        return RequestEffect::Candidacy(Candidacy::ineligible(ineligible));
     }
     match &request.candidate {
-        Some(candidate) if candidate == me => Claim::Candidacy(named_candidate(view, cluster, request)),
+        Some(candidate) if candidate == me => RequestEffect::Candidacy(named_candidate(view, cluster, request)),
         Some(candidate) => another_candidate(view, cluster, request, candidate),
-        None if view.settings.pause => Claim::Candidacy(Candidacy::unfit(Unfit::Paused)),
-        None => Claim::Candidacy(without_candidate(view, cluster, request)),
+        None if view.settings.pause => RequestEffect::Candidacy(Candidacy::ineligible(Ineligible::Paused)),
+        None => RequestEffect::Candidacy(without_candidate(view, cluster, request)),
     }
 }
 
 /// How long the last WAL may be on its way: a receiver that waits for a host that died would wait for a minute.
-const LAST_WAL_PATIENCE: Duration = Duration::from_secs(2);
+const LAST_WAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The operator named us: no comparison with others (14.8 a).
 ///
@@ -196,18 +200,18 @@ const LAST_WAL_PATIENCE: Duration = Duration::from_secs(2);
 /// Therefore it is looked at how its timeline began, too. (Found by the simulator, seed 7031304225.)
 fn named_candidate(view: &View<'_>, cluster: &Cluster, request: &FailoverRequest) -> Candidacy {
     let mine = view.live().map(Live::wal_position).unwrap_or_default();
-    if failsafe::is_bound(cluster) && may_be_asked_of_leader(view, cluster) {
+    if failsafe::is_quorum_failsafe(cluster) && predates_lock_loss(view, cluster) {
         let late = "manual failover: it was asked for before we saw that nobody leads, so votes decide; ask again to do without";
         let notes = if request.leader.is_none() { vec![Note::warning(late)] } else { Vec::new() };
         return with_notes(notes, as_after_a_failure(view, cluster, None));
     }
     if request.leader.is_none() {
-        return Candidacy::Fit(Vec::new());
+        return Candidacy::Eligible(Vec::new());
     }
-    let published_says_all = electorate(view, cluster)
-        .is_none_or(|voters| !voters.votes() && view.memory.caught_up != CaughtUp::NotSinceRestored);
-    if published_says_all && has_published(cluster, view.timeline(), mine) {
-        return race::beside_cluster(view, cluster).unwrap_or(Candidacy::Fit(Vec::new()));
+    let published_is_sufficient = sync_voters(view, cluster)
+        .is_none_or(|voters| !voters.is_quorum() && view.state.caught_up != CaughtUp::NotSinceRestored);
+    if published_is_sufficient && has_published(cluster, view.timeline(), mine) {
+        return race::check_timeline_collision(view, cluster).unwrap_or(Candidacy::Eligible(Vec::new()));
     }
     match request.leader.as_ref() == Some(&view.me.name) {
         true => as_after_a_failure(view, cluster, None),
@@ -220,73 +224,80 @@ fn named_candidate(view: &View<'_>, cluster: &Cluster, request: &FailoverRequest
 ///
 /// Therefore, where a leader may go on without the store, a request that may have been made while somebody led is no leave
 /// to lead past whom we do not hear. One that we saw come while nobody had the lock is: whoever makes it has looked.
-pub fn may_be_asked_of_leader(view: &View<'_>, cluster: &Cluster) -> bool {
-    let request = cluster.failover.as_ref().map(|request| &request.stamp);
-    view.memory.request_at_loss.as_ref().is_some_and(|first| first.as_ref() == request)
+pub fn predates_lock_loss(view: &View<'_>, cluster: &Cluster) -> bool {
+    let request = cluster.failover.as_ref().map(|request| &request.version);
+    view.state.request_at_loss.as_ref().is_some_and(|first| first.as_ref() == request)
 }
 
 /// What the leader told last, on the timeline that it was on: positions say nothing across timelines.
 fn has_published(cluster: &Cluster, timeline: Option<Timeline>, position: Lsn) -> bool {
-    race::came_to(cluster).is_none_or(|last| timeline == Some(last)) && position >= cluster.status.optime
+    race::cluster_timeline(cluster).is_none_or(|last| timeline == Some(last)) && position >= cluster.status.optime
 }
 
 /// Of what the leader told last, or of the timeline that it was on. Its last promotion may not be known yet.
 fn lacks_published(view: &View<'_>, cluster: &Cluster) -> bool {
-    let mine = race::counted_position(view, cluster).unwrap_or_default();
+    let mine = race::own_effective_position(view, cluster).unwrap_or_default();
     mine < cluster.status.optime || view.timeline() < cluster.timeline()
 }
 
 /// We lack what the leader published last, and it is not long ago that the lock became free.
-fn behind_published(view: &View<'_>, cluster: &Cluster) -> Option<Unfit> {
+fn behind_published(view: &View<'_>, cluster: &Cluster) -> Option<Ineligible> {
     let published = cluster.status.optime;
-    let mine = race::counted_position(view, cluster).unwrap_or_default();
+    let mine = race::own_effective_position(view, cluster).unwrap_or_default();
     (lacks_published(view, cluster) && may_yet_arrive(view))
-        .then_some(Unfit::BehindPublishedPosition { mine, published })
+        .then_some(Ineligible::BehindPublishedPosition { mine, published })
 }
 
 fn may_yet_arrive(view: &View<'_>) -> bool {
-    let waited = view.memory.race_opened.map_or(Duration::ZERO, |opened| view.now.mono.since(opened));
-    waited < LAST_WAL_PATIENCE
+    let waited = view.state.race_opened.map_or(Duration::ZERO, |opened| view.now.mono.since(opened));
+    waited < LAST_WAL_TIMEOUT
 }
 
-fn another_candidate(view: &View<'_>, cluster: &Cluster, request: &FailoverRequest, candidate: &MemberName) -> Claim {
-    let act = request.kind().act();
+fn another_candidate(
+    view: &View<'_>,
+    cluster: &Cluster,
+    request: &FailoverRequest,
+    candidate: &MemberName,
+) -> RequestEffect {
+    let act = request.kind().full_name();
     let member = cluster.members.get(candidate);
     if view.settings.pause {
         return match member {
-            None if view.is_primary() => Claim::RequestIsVoid,
-            None | Some(_) => {
-                Claim::Candidacy(Candidacy::unfit(Unfit::CandidateIsAnother { candidate: candidate.clone() }))
-            }
+            None if view.is_primary() => RequestEffect::Ignored,
+            None | Some(_) => RequestEffect::Candidacy(Candidacy::ineligible(Ineligible::CandidateIsAnother {
+                candidate: candidate.clone(),
+            })),
         };
     }
     // 14.8 c: also where whoever was named cannot lead.
-    let excluded = electorate(view, cluster).and_then(|voters| voters.excludes(&view.me.name, false));
-    if let Some(unfit) = excluded {
-        return Claim::Candidacy(Candidacy::unfit(unfit));
+    let excluded = sync_voters(view, cluster).and_then(|voters| voters.excludes(&view.me.name, false));
+    if let Some(ineligible) = excluded {
+        return RequestEffect::Candidacy(Candidacy::ineligible(ineligible));
     }
     let healthy = member.map(|member| ask_one(view, cluster, candidate, member));
     match healthy {
-        Some(Health::Ask(fact)) => Claim::Candidacy(Candidacy::Ask(fact)),
-        Some(Health::Good) => Claim::Candidacy(Candidacy::Unfit(
-            Unfit::CandidateIsAnother { candidate: candidate.clone() },
+        Some(Health::Ask(fact)) => RequestEffect::Candidacy(Candidacy::Ask(fact)),
+        Some(Health::Good) => RequestEffect::Candidacy(Candidacy::Ineligible(
+            Ineligible::CandidateIsAnother { candidate: candidate.clone() },
             vec![Note::info(format!("{act}: to {candidate}, i am {}", view.me.name))],
         )),
-        Some(Health::Bad(note)) => Claim::Candidacy(with_notes(vec![note], without_candidate(view, cluster, request))),
-        None => Claim::Candidacy(without_candidate(view, cluster, request)),
+        Some(Health::Bad(note)) => {
+            RequestEffect::Candidacy(with_notes(vec![note], without_candidate(view, cluster, request)))
+        }
+        None => RequestEffect::Candidacy(without_candidate(view, cluster, request)),
     }
 }
 
 fn with_notes(mut first: Vec<Note>, candidacy: Candidacy) -> Candidacy {
     match candidacy {
         Candidacy::Ask(fact) => Candidacy::Ask(fact),
-        Candidacy::Fit(notes) => {
+        Candidacy::Eligible(notes) => {
             first.extend(notes);
-            Candidacy::Fit(first)
+            Candidacy::Eligible(first)
         }
-        Candidacy::Unfit(because, notes) => {
+        Candidacy::Ineligible(reason, notes) => {
             first.extend(notes);
-            Candidacy::Unfit(because, first)
+            Candidacy::Ineligible(reason, first)
         }
     }
 }
@@ -305,40 +316,44 @@ fn with_notes(mut first: Vec<Note>, candidacy: Candidacy) -> Candidacy {
 ///    the original.)
 fn without_candidate(view: &View<'_>, cluster: &Cluster, request: &FailoverRequest) -> Candidacy {
     if request.leader.as_ref() == Some(&view.me.name) {
-        let wanted = Wanted { candidate: None, must_have: elected_beside_us(view, cluster), kind: request.kind() };
-        return match possible(view, cluster, wanted) {
-            Possible::Ask(fact) => Candidacy::Ask(fact),
-            Possible::Yes(found) => {
-                Candidacy::Unfit(Unfit::OldLeaderOfSwitchover { successors: found.successors }, found.notes)
+        let wanted = SuccessorQuery {
+            candidate: None,
+            must_have: wal_required_of_successor(view, cluster),
+            kind: request.kind(),
+        };
+        return match find_successors(view, cluster, wanted) {
+            Successors::Ask(fact) => Candidacy::Ask(fact),
+            Successors::Yes(found) => {
+                Candidacy::Ineligible(Ineligible::OldLeaderOfSwitchover { successors: found.successors }, found.notes)
             }
-            Possible::No(notes) => with_notes(notes, as_after_a_failure(view, cluster, None)),
+            Successors::No(notes) => with_notes(notes, as_after_a_failure(view, cluster, None)),
         };
     }
     // The old leader gave the lock away because somebody has all its WAL. If that one is slow to answer us, it is slow to
     // veto, too: who has less lets it go first.
     match behind_published(view, cluster) {
-        Some(behind) if request.leader.is_some() => Candidacy::unfit(behind),
+        Some(behind) if request.leader.is_some() => Candidacy::ineligible(behind),
         Some(_) | None => {
             // Nobody leads past the old leader who lacks what that one has.
-            let besides = request.leader.as_ref().filter(|_| !lacks_published(view, cluster));
-            as_after_a_failure(view, cluster, besides)
+            let excluded = request.leader.as_ref().filter(|_| !lacks_published(view, cluster));
+            as_after_a_failure(view, cluster, excluded)
         }
     }
 }
 
 /// What a member needs to lead while we, who led, are there: we are asked by whoever lacks what was published; and where a
 /// quorum decides, for our vote, by all. Who finds us ahead does not lead.
-fn elected_beside_us(view: &View<'_>, cluster: &Cluster) -> Option<WalEnd> {
+fn wal_required_of_successor(view: &View<'_>, cluster: &Cluster) -> Option<WalEnd> {
     let own = view.live().map(Live::wal_position)?;
-    let by_votes = electorate(view, cluster).is_some_and(|voters| voters.votes());
+    let by_votes = sync_voters(view, cluster).is_some_and(|voters| voters.is_quorum());
     let published = cluster.status.optime;
     // Beyond what was published there is the rest of the shutdown checkpoint, which nobody needs.
-    let ended = (published..=published + WalBytes::new(ENDING)).contains(&own);
+    let ended = (published..=published + WalBytes::new(MAX_SHUTDOWN_RECORD)).contains(&own);
     Some(WalEnd { timeline: view.timeline(), lsn: if ended && !by_votes { published } else { own } })
 }
 
-fn as_after_a_failure(view: &View<'_>, cluster: &Cluster, besides: Option<&MemberName>) -> Candidacy {
-    race::lag_behind_leader(view, cluster).unwrap_or_else(|| race::health_check(view, cluster, besides))
+fn as_after_a_failure(view: &View<'_>, cluster: &Cluster, excluded: Option<&MemberName>) -> Candidacy {
+    race::check_lag(view, cluster).unwrap_or_else(|| race::health_check(view, cluster, excluded))
 }
 
 enum Health {
@@ -348,31 +363,31 @@ enum Health {
 }
 
 fn ask_one(view: &View<'_>, cluster: &Cluster, name: &MemberName, member: &Arc<Member>) -> Health {
-    let act = cluster.failover.as_ref().map_or("failover", |request| request.value.kind().act());
-    let Some(answers) = &view.seen.asked.peers else {
+    let act = cluster.failover.as_ref().map_or("failover", |request| request.value.kind().full_name());
+    let Some(answers) = &view.observed.gathered.peers else {
         // Everybody is asked at once, so that a second round is not needed if this one turns out to be unfit.
         let mut members = race::members_to_ask(view, cluster, None);
         members.extend(Some((name.clone(), member.clone())).filter(|(_, member)| member.api_url.is_some()));
-        return match race::questions(view, cluster, &members) {
-            questions if questions.is_empty() => Health::Bad(unfit_note(act, name, "not reachable")),
+        return match race::peer_queries(view, cluster, &members) {
+            questions if questions.is_empty() => Health::Bad(ineligible_note(act, name, "not reachable")),
             questions => Health::Ask(Fact::Peers(questions)),
         };
     };
     match answers.get(name) {
-        Some(PeerAnswer::Answered(status)) => match limitation(status) {
-            None if is_switchover(cluster) && race::is_twin(cluster, status) => {
-                Health::Bad(unfit_note(act, name, "on another timeline of the leader's number"))
+        Some(PeerResponse::Answered(status)) => match limitation(status) {
+            None if is_switchover(cluster) && race::collides_with_cluster(cluster, status) => {
+                Health::Bad(ineligible_note(act, name, "on another timeline of the leader's number"))
             }
-            None if lags(view, cluster, status) => Health::Bad(unfit_note(act, name, "too far behind")),
-            None if is_excluded(view, cluster, name) => Health::Bad(unfit_note(act, name, "not synchronous")),
-            None if needs_more(view, cluster, name) && !may_yet_arrive(view) => {
-                Health::Bad(unfit_note(act, name, "not elected"))
+            None if lags(view, cluster, status) => Health::Bad(ineligible_note(act, name, "too far behind")),
+            None if is_excluded(view, cluster, name) => Health::Bad(ineligible_note(act, name, "not synchronous")),
+            None if needs_votes(view, cluster, name) && !may_yet_arrive(view) => {
+                Health::Bad(ineligible_note(act, name, "not elected"))
             }
             None => Health::Good,
-            Some(why) => Health::Bad(unfit_note(act, name, why)),
+            Some(why) => Health::Bad(ineligible_note(act, name, why)),
         },
-        Some(PeerAnswer::Silent { .. } | PeerAnswer::WithoutWal { .. } | PeerAnswer::Starting) | None => {
-            Health::Bad(unfit_note(act, name, "not reachable"))
+        Some(PeerResponse::Unreachable { .. } | PeerResponse::WithoutWal { .. } | PeerResponse::Starting) | None => {
+            Health::Bad(ineligible_note(act, name, "not reachable"))
         }
     }
 }
@@ -380,7 +395,7 @@ fn ask_one(view: &View<'_>, cluster: &Cluster, name: &MemberName, member: &Arc<M
 /// By a switchover it leads like any other only (see [`named_candidate`]); nobody waits for it then.
 fn lags(view: &View<'_>, cluster: &Cluster, status: &PeerStatus) -> bool {
     let switchover = is_switchover(cluster);
-    let position = race::counted(view, cluster, status.timeline, status.position);
+    let position = race::effective_position(view, cluster, status.timeline, status.position);
     let lacks = !has_published(cluster, status.timeline, status.position) && !may_yet_arrive(view);
     switchover && (lacks || cluster.status.optime - position > view.settings.maximum_lag_on_failover)
 }
@@ -392,7 +407,7 @@ fn lags(view: &View<'_>, cluster: &Cluster, status: &PeerStatus) -> bool {
 /// Therefore nobody waits for a candidate for whom commits do not wait. (The original does.)
 fn is_excluded(view: &View<'_>, cluster: &Cluster, name: &MemberName) -> bool {
     let switchover = is_switchover(cluster);
-    switchover && electorate(view, cluster).is_some_and(|voters| voters.excludes(name, true).is_some())
+    switchover && sync_voters(view, cluster).is_some_and(|voters| voters.excludes(name, true).is_some())
 }
 
 /// 1. A switchover to c is asked for, where a quorum decides; a stops. Then b is given what c does not get any more, or
@@ -402,14 +417,14 @@ fn is_excluded(view: &View<'_>, cluster: &Cluster, name: &MemberName) -> bool {
 ///
 /// Therefore nobody waits longer for a candidate that needs votes than what it lacks may take to arrive. (The second was
 /// found by the simulator, seed 1106511710116.) The same goes for one that has to hear everybody in the key `/failsafe`.
-fn needs_more(view: &View<'_>, cluster: &Cluster, name: &MemberName) -> bool {
-    let by_votes = electorate(view, cluster).is_some_and(|voters| voters.votes());
-    let hears_all = failsafe::has_joined_since(view, cluster, name);
-    let hears_all = hears_all && (is_switchover(cluster) || may_be_asked_of_leader(view, cluster));
-    by_votes && is_switchover(cluster) || hears_all || failsafe::is_bound(cluster)
+fn needs_votes(view: &View<'_>, cluster: &Cluster, name: &MemberName) -> bool {
+    let by_votes = sync_voters(view, cluster).is_some_and(|voters| voters.is_quorum());
+    let must_reach_all = failsafe::is_unlisted(view, cluster, name);
+    let must_reach_all = must_reach_all && (is_switchover(cluster) || predates_lock_loss(view, cluster));
+    by_votes && is_switchover(cluster) || must_reach_all || failsafe::is_quorum_failsafe(cluster)
 }
 
-fn unfit_note(act: &str, name: &MemberName, why: &str) -> Note {
+fn ineligible_note(act: &str, name: &MemberName, why: &str) -> Note {
     Note::warning(format!("{act}: member {name} is {why}"))
 }
 
@@ -425,7 +440,7 @@ fn limitation(status: &PeerStatus) -> Option<&'static str> {
 
 /// Could anybody take over (14.12)?
 #[derive(Clone, PartialEq, Debug)]
-pub enum Possible {
+pub enum Successors {
     Ask(Fact),
     Yes(Found),
     No(Vec<Note>),
@@ -439,7 +454,7 @@ pub struct Found {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Wanted<'a> {
+pub struct SuccessorQuery<'a> {
     pub candidate: Option<&'a MemberName>,
     /// What the successor must have; `None`: the usual lag limit applies.
     pub must_have: Option<WalEnd>,
@@ -459,33 +474,33 @@ impl From<ShutdownPosition> for WalEnd {
     }
 }
 
-pub fn possible(view: &View<'_>, cluster: &Cluster, wanted: Wanted<'_>) -> Possible {
+pub fn find_successors(view: &View<'_>, cluster: &Cluster, wanted: SuccessorQuery<'_>) -> Successors {
     let candidates = candidates(view, cluster, wanted.candidate);
     if candidates.is_empty() {
-        let note = Note::warning(format!("{}: candidates list is empty", wanted.kind.act()));
-        return Possible::No(vec![note]);
+        let note = Note::warning(format!("{}: candidates list is empty", wanted.kind.full_name()));
+        return Successors::No(vec![note]);
     }
-    let Some(answers) = &view.seen.asked.peers else {
-        return Possible::Ask(Fact::Peers(race::questions(view, cluster, &candidates)));
+    let Some(answers) = &view.observed.gathered.peers else {
+        return Successors::Ask(Fact::Peers(race::peer_queries(view, cluster, &candidates)));
     };
     let mut notes = Vec::new();
     let mut successors = 0;
     for name in candidates.keys() {
-        match fitness(view, cluster, answers.get(name), wanted.must_have) {
+        match why_ineligible(view, cluster, answers.get(name), wanted.must_have) {
             None => successors += 1,
             Some(why) => notes.push(Note::info(why.replace("<x>", name.as_str()))),
         }
     }
     if let Some(note) = quorum_missed(view, cluster, wanted, successors) {
         notes.push(note);
-        return Possible::No(notes);
+        return Successors::No(notes);
     }
-    if successors > 0 { Possible::Yes(Found { successors, notes }) } else { Possible::No(notes) }
+    if successors > 0 { Successors::Yes(Found { successors, notes }) } else { Successors::No(notes) }
 }
 
 /// Too few are left for one of them to be elected (14.12).
-fn quorum_missed(view: &View<'_>, cluster: &Cluster, wanted: Wanted<'_>, successors: usize) -> Option<Note> {
-    let voters = electorate(view, cluster).filter(|voters| voters.votes() && wanted.candidate.is_none())?;
+fn quorum_missed(view: &View<'_>, cluster: &Cluster, wanted: SuccessorQuery<'_>, successors: usize) -> Option<Note> {
+    let voters = sync_voters(view, cluster).filter(|voters| voters.is_quorum() && wanted.candidate.is_none())?;
     (successors <= voters.quorum())
         .then(|| Note::info(format!("Quorum requirement {} can not be reached", voters.quorum())))
 }
@@ -496,7 +511,7 @@ fn candidates(view: &View<'_>, cluster: &Cluster, named: Option<&MemberName>) ->
     let mut members = cluster.members.clone();
     let failover =
         cluster.failover.as_ref().is_some_and(|request| request.value.kind() == FailoverKind::ManualFailover);
-    let electorate = electorate(view, cluster).filter(|_| !failover);
+    let electorate = sync_voters(view, cluster).filter(|_| !failover);
     let is_free = cluster.leader_name().is_none();
     members.retain(|name, member| {
         *name != view.me.name
@@ -504,7 +519,7 @@ fn candidates(view: &View<'_>, cluster: &Cluster, named: Option<&MemberName>) ->
             && !member.tags.nofailover()
             && member.api_url.is_some()
             && named.is_none_or(|named| named == name)
-            && !(is_free && failsafe::has_joined_since(view, cluster, name))
+            && !(is_free && failsafe::is_unlisted(view, cluster, name))
     });
     members
 }
@@ -518,7 +533,7 @@ fn leaders_position(view: &View<'_>, cluster: &Cluster) -> Lsn {
 
 /// From the beginning of the shutdown checkpoint, WAL does not go on for longer than this: it is one record of some 120
 /// bytes, and a page may begin in it. Who has more has it from another timeline.
-const ENDING: u64 = 512;
+const MAX_SHUTDOWN_RECORD: u64 = 512;
 
 /// 1. Somebody promotes a by hand; its agent stops it, and starts it again as a standby, on timeline 2. It has not found
 ///    out yet that it cannot follow.
@@ -531,27 +546,27 @@ const ENDING: u64 = 512;
 /// it.
 fn has_other_wal(cluster: &Cluster, status: &PeerStatus, must_have: Option<WalEnd>) -> bool {
     let elsewhere = |end: WalEnd| status.timeline.zip(end.timeline).is_some_and(|(theirs, ours)| theirs != ours);
-    let has_more = |end: WalEnd| status.position > end.lsn + WalBytes::new(ENDING);
-    race::is_twin(cluster, status) || must_have.is_some_and(|end| elsewhere(end) || has_more(end))
+    let has_more = |end: WalEnd| status.position > end.lsn + WalBytes::new(MAX_SHUTDOWN_RECORD);
+    race::collides_with_cluster(cluster, status) || must_have.is_some_and(|end| elsewhere(end) || has_more(end))
 }
 
 /// `None`: it can lead. Else the log line, with `<x>` for its name.
-fn fitness(
+fn why_ineligible(
     view: &View<'_>,
     cluster: &Cluster,
-    answer: Option<&PeerAnswer>,
+    answer: Option<&PeerResponse>,
     must_have: Option<WalEnd>,
 ) -> Option<String> {
     let status = match answer {
-        Some(PeerAnswer::Answered(status)) => status,
-        Some(PeerAnswer::Silent { .. } | PeerAnswer::WithoutWal { .. } | PeerAnswer::Starting) | None => {
+        Some(PeerResponse::Answered(status)) => status,
+        Some(PeerResponse::Unreachable { .. } | PeerResponse::WithoutWal { .. } | PeerResponse::Starting) | None => {
             return Some("Member <x> is not reachable".into());
         }
     };
     if let Some(why) = limitation(status) {
         return Some(format!("Member <x> is {why}"));
     }
-    if status.restored && is_switchover(cluster) && electorate(view, cluster).is_some() {
+    if status.restored && is_switchover(cluster) && sync_voters(view, cluster).is_some() {
         return Some("Member <x> was restored from a backup, and has not caught up since".into());
     }
     if status.failsafe_active {
@@ -563,14 +578,14 @@ fn fitness(
     let lags = match must_have {
         Some(end) => status.position < end.lsn,
         None => {
-            let position = race::counted(view, cluster, status.timeline, status.position);
+            let position = race::effective_position(view, cluster, status.timeline, status.position);
             leaders_position(view, cluster) - position > view.settings.maximum_lag_on_failover
         }
     };
     if lags {
         return Some("Member <x> exceeds maximum replication lag".into());
     }
-    if !race::timeline_fits(view, cluster, status.timeline) {
+    if !race::passes_check_timeline(view, cluster, status.timeline) {
         let theirs = status.timeline.map_or(0, |timeline| timeline.number());
         let last = cluster.timeline().map_or(0, |timeline| timeline.number());
         return Some(format!("Timeline {theirs} of member <x> is behind the cluster timeline {last}"));

@@ -1,12 +1,12 @@
 //! Whom a standby follows, and whom an empty member clones from (ha-loop.md 11.2, 7.4).
 
 use tamada_model::{
-    CloneSource, Cluster, Member, MemberName, Origin, PgMajor, RemoteMember, Role, Tags, Timeline, Upstream,
-    UpstreamMember,
+    CloneSource, Cluster, Member, MemberName, PgMajor, RemoteMember, Role, Tags, Timeline, TimelineFingerprint,
+    Upstream, UpstreamMember,
 };
 
 use crate::View;
-use crate::divergence::{are_twins, leaders_origin};
+use crate::divergence::{leader_fingerprint, timelines_collide};
 
 /// The upstream wanted now. [`Upstream::Nobody`] when nobody leads, or the leader has no address. With tag `nostream`, an
 /// archive at the most.
@@ -17,9 +17,9 @@ pub fn wanted(view: &View<'_>, cluster: &Cluster) -> Upstream {
     if let Some(source) = source(view, cluster) {
         return Upstream::Remote(source.clone().into());
     }
-    let chosen = Follower::ourselves(view).chosen(cluster);
-    let name = chosen.as_ref().or(cluster.leader_name()).filter(|name| **name != view.me.name);
-    name.and_then(|name| member(cluster, name)).map_or(Upstream::Nobody, Upstream::Member)
+    let cascade_upstream = Follower::this_member(view).cascade_upstream(cluster);
+    let name = cascade_upstream.as_ref().or(cluster.leader_name()).filter(|name| **name != view.me.name);
+    name.and_then(|name| member(cluster, name)).map_or(Upstream::None, Upstream::Member)
 }
 
 /// 1. a leads, and c is being copied from it. By its tag c is to follow b.
@@ -27,9 +27,9 @@ pub fn wanted(view: &View<'_>, cluster: &Cluster) -> Upstream {
 ///
 /// Therefore a copy follows the leader of when it was begun. Whether it fits elsewhere is found out when it runs. (Found by the
 /// simulator, seeds 35194152175167 and 43990245148091.)
-pub fn of_a_copy(view: &View<'_>, cluster: &Cluster) -> Upstream {
+pub fn after_clone(view: &View<'_>, cluster: &Cluster) -> Upstream {
     match wanted(view, cluster) {
-        Upstream::Member(_) => leader(view, cluster).map_or(Upstream::Nobody, Upstream::Member),
+        Upstream::Member(_) => leader(view, cluster).map_or(Upstream::None, Upstream::Member),
         other => other,
     }
 }
@@ -39,17 +39,17 @@ pub struct Follower<'a> {
     pub name: &'a MemberName,
     pub tags: &'a Tags,
     pub timeline: Option<Timeline>,
-    pub origin: Option<Origin>,
+    pub fingerprint: Option<TimelineFingerprint>,
 }
 
 impl<'a> Follower<'a> {
-    pub fn ourselves(view: &View<'a>) -> Self {
-        let origin = view.origin();
-        Self { name: &view.me.name, tags: &view.me.tags, timeline: view.timeline(), origin }
+    pub fn this_member(view: &View<'a>) -> Self {
+        let fingerprint = view.fingerprint();
+        Self { name: &view.me.name, tags: &view.me.tags, timeline: view.timeline(), fingerprint }
     }
 
     pub fn recorded(name: &'a MemberName, member: &'a Member) -> Self {
-        Self { name, tags: &member.tags, timeline: member.timeline, origin: member.origin }
+        Self { name, tags: &member.tags, timeline: member.timeline, fingerprint: member.fingerprint }
     }
 
     /// Whom it follows instead of the leader, by tag `replicatefrom`.
@@ -59,19 +59,22 @@ impl<'a> Follower<'a> {
     ///
     /// Therefore c follows the leader as long as b does not run, has not come as far as c, or tells that it has left the
     /// leader's history, or c's. (The original leaves c without WAL meanwhile.)
-    pub fn chosen(&self, cluster: &Cluster) -> Option<MemberName> {
+    pub fn cascade_upstream(&self, cluster: &Cluster) -> Option<MemberName> {
         let name = self.tags.replicatefrom().filter(|name| name != self.name)?;
         let member = cluster.member(&name)?;
         let leads = cluster.leader_name() == Some(&name);
-        (leads || cluster.leader_member().is_none_or(|leader| self.fits(member, leader, cluster))).then_some(name)
+        (leads || cluster.leader_member().is_none_or(|leader| self.is_safe_upstream(member, leader, cluster)))
+            .then_some(name)
     }
 
     /// As far as the store tells, this replica goes the leader's way, and has not fallen behind us.
-    fn fits(&self, member: &Member, leader: &Member, cluster: &Cluster) -> bool {
+    fn is_safe_upstream(&self, member: &Member, leader: &Member, cluster: &Cluster) -> bool {
         // Who streams is on its way to the leader's timeline, or was there before its record tells.
         let keeps_up =
             member.is_streaming() || (self.timeline <= member.timeline && member.timeline <= leader.timeline);
-        let is_ours = ![leaders_origin(cluster), self.origin].iter().any(|origin| are_twins(member.origin, *origin));
+        let is_ours = ![leader_fingerprint(cluster), self.fingerprint]
+            .iter()
+            .any(|fingerprint| timelines_collide(member.fingerprint, *fingerprint));
         member.is_running() && member.role != Some(Role::Primary) && keeps_up && is_ours
     }
 }
@@ -81,7 +84,7 @@ pub fn archive(view: &View<'_>) -> Upstream {
     let source = view.settings.standby_cluster.as_ref().filter(|source| source.restore_command.is_some());
     let archive =
         source.map(|source| RemoteMember { host: None, port: None, primary_slot_name: None, ..source.clone() });
-    archive.map_or(Upstream::Nobody, |archive| Upstream::Remote(archive.into()))
+    archive.map_or(Upstream::None, |archive| Upstream::Remote(archive.into()))
 }
 
 /// The server outside of a standby cluster that this member is to follow itself: as its leader, or because there is none.
@@ -129,7 +132,7 @@ pub fn clone_source(view: &View<'_>, cluster: &Cluster) -> Option<CloneSource> {
     if cluster.is_unlocked() {
         return None;
     }
-    let empty = Follower { name: &view.me.name, tags: &view.me.tags, timeline: None, origin: None };
+    let empty = Follower { name: &view.me.name, tags: &view.me.tags, timeline: None, fingerprint: None };
     let offers: Vec<UpstreamMember> = cluster
         .members
         .iter()
@@ -137,7 +140,9 @@ pub fn clone_source(view: &View<'_>, cluster: &Cluster) -> Option<CloneSource> {
             member.tags.clonefrom()
                 && **name != view.me.name
                 && cluster.leader_name() != Some(*name)
-                && cluster.leader_member().map_or(member.is_running(), |leader| empty.fits(member, leader, cluster))
+                && cluster
+                    .leader_member()
+                    .map_or(member.is_running(), |leader| empty.is_safe_upstream(member, leader, cluster))
         })
         .filter_map(|(name, _)| self::member(cluster, name))
         .collect();

@@ -6,35 +6,36 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_model::{
-    Answers, Cluster, Divergence, Document, HistoryFile, Job, Live, Lsn, Me, MemberName, Mono, Now, Origin, PeerAnswer,
-    PostgresFacts, Present, RecoveryMatch, Role, Settings, ShutdownPosition, State, SystemId, Timeline, Upstream,
+    Cluster, DataDirInfo, Divergence, Document, HistoryFile, Job, Live, Lsn, Me, MemberName, Mono, Now, PeerResponse,
+    PostgresFacts, Probe, RecoveryMatch, Role, Settings, ShutdownPosition, State, SystemId, Timeline,
+    TimelineFingerprint, Upstream,
 };
 
-use crate::Memory;
-use crate::decision::Beside;
-use crate::failsafe::Consents;
+use crate::AgentState;
+use crate::decision::CompareWith;
+use crate::failsafe::FailsafeAcks;
 
 /// Something that was looked at, or could not be. Not seeing is a fact too.
 #[derive(Clone, PartialEq, Debug)]
-pub enum Seen<T> {
+pub enum DcsRead<T> {
     /// `at`: when we began to look.
     Fresh {
         at: Mono,
         fact: T,
     },
-    Dark {
+    Unreachable {
         since: Mono,
-        because: String,
+        error: String,
     },
 }
 
 /// The world in this pass.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Observation {
-    pub cluster: Seen<Arc<Cluster>>,
+    pub cluster: DcsRead<Arc<Cluster>>,
     pub postgres: Arc<PostgresFacts>,
     pub job: JobView,
-    pub asked: Asked,
+    pub gathered: Gathered,
 }
 
 /// The long action, as this pass sees it.
@@ -53,26 +54,26 @@ pub enum JobView {
 
 /// Facts gathered on request. `None`: not asked in this pass.
 #[derive(Clone, PartialEq, Debug, Default)]
-pub struct Asked {
-    pub peers: Option<BTreeMap<MemberName, PeerAnswer>>,
+pub struct Gathered {
+    pub peers: Option<BTreeMap<MemberName, PeerResponse>>,
     pub recovery_match: Option<(Upstream, RecoveryMatch)>,
-    pub divergence: BTreeMap<Beside, Divergence>,
+    pub divergence: BTreeMap<CompareWith, Divergence>,
     /// The inner `None`: there is no such file.
     pub history_file: Option<Option<HistoryFile>>,
     /// The inner `None`: its first record is not here.
-    pub origin: Option<Option<Origin>>,
+    pub fingerprint: Option<Option<TimelineFingerprint>>,
     /// What the others said to our leading on without the store.
-    pub consents: Option<Box<Consents>>,
+    pub failsafe_acks: Option<Box<FailsafeAcks>>,
     /// How our renewal in this pass ended.
     pub renewal: Option<crate::WriteOutcome>,
 }
 
 /// One member to be asked for its status, and how long an answer is worth waiting for.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct PeerQuestion {
+pub struct PeerQuery {
     pub name: MemberName,
     pub api_url: String,
-    pub patience: Duration,
+    pub timeout: Duration,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -81,34 +82,34 @@ pub struct View<'a> {
     pub settings: &'a Settings,
     /// The dynamic configuration in force, for repairing a lost `/config`.
     pub dynamic: &'a Document,
-    pub seen: &'a Observation,
-    pub memory: &'a Memory,
+    pub observed: &'a Observation,
+    pub state: &'a AgentState,
     pub now: Now,
 }
 
 impl<'a> View<'a> {
     /// The cluster as read in this pass; `None` while the store is dark.
     pub fn cluster(&self) -> Option<&'a Arc<Cluster>> {
-        match &self.seen.cluster {
-            Seen::Fresh { fact, .. } => Some(fact),
-            Seen::Dark { .. } => None,
+        match &self.observed.cluster {
+            DcsRead::Fresh { fact, .. } => Some(fact),
+            DcsRead::Unreachable { .. } => None,
         }
     }
 
     /// What was found in this pass about our data beside that server's.
-    pub fn divergence(&self, beside: Beside) -> Option<&'a Divergence> {
-        self.seen.asked.divergence.get(&beside)
+    pub fn divergence(&self, with: CompareWith) -> Option<&'a Divergence> {
+        self.observed.gathered.divergence.get(&with)
     }
 
     pub fn postgres(&self) -> &'a PostgresFacts {
-        &self.seen.postgres
+        &self.observed.postgres
     }
 
     pub fn live(&self) -> Option<&'a Live> {
-        self.postgres().answers.live()
+        self.postgres().probe.live()
     }
 
-    pub fn present(&self) -> Option<&'a Present> {
+    pub fn present(&self) -> Option<&'a DataDirInfo> {
         self.postgres().data.present()
     }
 
@@ -119,9 +120,9 @@ impl<'a> View<'a> {
     /// Whether PostgreSQL is writable, as far as can be known: by its own word, else by process and role (postgres.md
     /// 3.4), so that a slow primary is not demoted for a monitoring failure.
     pub fn is_primary(&self) -> bool {
-        match &self.postgres().answers {
-            Answers::Live(live) => live.is_primary(),
-            Answers::Unasked | Answers::Rejecting | Answers::Silent { .. } => {
+        match &self.postgres().probe {
+            Probe::Live(live) => live.is_primary(),
+            Probe::Skipped | Probe::Rejecting | Probe::Failed { .. } => {
                 self.is_running() && self.postgres().role.is_primary()
             }
         }
@@ -129,7 +130,7 @@ impl<'a> View<'a> {
 
     /// PostgreSQL was told to promote itself and has not done so yet. It will, whatever becomes of our lock: only its end
     /// takes the wish back.
-    pub fn promotes(&self) -> bool {
+    pub fn is_promoting(&self) -> bool {
         self.is_running() && !self.is_primary() && self.role() == Role::Promoted
     }
 
@@ -147,8 +148,8 @@ impl<'a> View<'a> {
     }
 
     /// With what our timeline began.
-    pub fn origin(&self) -> Option<Origin> {
-        self.present().and_then(|present| present.origin)
+    pub fn fingerprint(&self) -> Option<TimelineFingerprint> {
+        self.present().and_then(|present| present.fingerprint)
     }
 
     pub fn wal_position(&self) -> Option<Lsn> {
@@ -158,9 +159,9 @@ impl<'a> View<'a> {
     /// Our own timeline: a primary's current one, a standby's by IDENTIFY_SYSTEM, else its receiver's.
     pub fn timeline(&self) -> Option<Timeline> {
         let live = self.live()?;
-        match &live.standing {
-            tamada_model::Standing::Primary { timeline, .. } => Some(*timeline),
-            tamada_model::Standing::Standby(standby) => {
+        match &live.recovery {
+            tamada_model::RecoveryStatus::Primary { timeline, .. } => Some(*timeline),
+            tamada_model::RecoveryStatus::Standby(standby) => {
                 standby.timeline.or_else(|| standby.receiver.as_ref().and_then(|receiver| receiver.timeline))
             }
         }

@@ -3,35 +3,35 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use tamada_model::Wall;
-use tamada_wire::time::{self, Moment, Reading};
+use tamada_wire::time::{self, Parsed, ZonedTime};
 
 use crate::failure::Failure;
 
 /// `2026-11-23 09:00:00`, before the tables of `list -t` (ctl.md 3).
-pub fn stamp() -> String {
+pub fn timestamp() -> String {
     seconds(now())
 }
 
 /// `2026-11-23 09:00:00.12345`: five digits (ctl.md 5).
-pub fn fine_stamp() -> String {
+pub fn precise_timestamp() -> String {
     let now = now();
     format!("{}.{:05}", seconds(now), now.micros().rem_euclid(1_000_000) / 10)
 }
 
 /// `2026-11-23 09:00:00,123`, at the head of log lines (ctl.md 1).
-pub fn log_stamp() -> String {
+pub fn log_timestamp() -> String {
     let now = now();
     format!("{},{:03}", seconds(now), now.micros().rem_euclid(1_000_000) / 1000)
 }
 
 fn seconds(at: Wall) -> String {
-    Moment::local(at).iso().chars().take(19).collect::<String>().replacen('T', " ", 1)
+    ZonedTime::local(at).iso().chars().take(19).collect::<String>().replacen('T', " ", 1)
 }
 
 /// An hour from now as `2026-11-23T10:00`: the example in questions for a time.
 pub fn in_an_hour() -> String {
     let later = Wall::from_micros(now().micros() + 3_600_000_000);
-    Moment::local(later).iso().chars().take(16).collect()
+    ZonedTime::local(later).iso().chars().take(16).collect()
 }
 
 #[expect(clippy::disallowed_methods, reason = "this is the one place that reads the calendar")]
@@ -58,7 +58,7 @@ impl Deadline {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum When {
     Now,
-    At(Moment),
+    At(ZonedTime),
 }
 
 impl When {
@@ -67,10 +67,10 @@ impl When {
         if text.is_empty() || text == "now" {
             return Ok(When::Now);
         }
-        let moment = match time::read(text) {
-            Reading::Zoned(moment) => Some(moment),
-            Reading::Unzoned(local) => local.in_local_zone(),
-            Reading::Unreadable => None,
+        let moment = match time::parse(text) {
+            Parsed::Zoned(moment) => Some(moment),
+            Parsed::Unzoned(local) => local.in_local_zone(),
+            Parsed::Invalid => None,
         };
         moment.map(When::At).ok_or_else(|| {
             Failure::Command(format!(

@@ -14,23 +14,23 @@ use crate::password::HiddenInput;
 pub struct Console {
     out: Box<dyn Write>,
     err: Box<dyn Write>,
-    answers: Answers,
+    input: Input,
     terminal: bool,
     /// Standard output went away (a pager was closed): nobody reads on, so watching may end.
     broken: bool,
 }
 
 /// Where answers come from.
-enum Answers {
+enum Input {
     StandardInput,
-    Given(VecDeque<String>),
+    Scripted(VecDeque<String>),
 }
 
 /// What somebody said to a yes-or-no question.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Consent {
-    Given,
-    Refused,
+pub enum Confirmation {
+    Yes,
+    No,
 }
 
 impl Console {
@@ -40,16 +40,16 @@ impl Console {
         Self {
             out: Box::new(io::BufWriter::new(out)),
             err: Box::new(io::stderr()),
-            answers: Answers::StandardInput,
+            input: Input::StandardInput,
             terminal,
             broken: false,
         }
     }
 
     /// Not a terminal; answers are taken from `answers` until they run out.
-    pub fn scripted(out: Box<dyn Write>, err: Box<dyn Write>, answers: &[&str]) -> Self {
-        let answers = answers.iter().map(|answer| (*answer).to_owned()).collect();
-        Self { out, err, answers: Answers::Given(answers), terminal: false, broken: false }
+    pub fn scripted(out: Box<dyn Write>, err: Box<dyn Write>, input: &[&str]) -> Self {
+        let input = input.iter().map(|answer| (*answer).to_owned()).collect();
+        Self { out, err, input: Input::Scripted(input), terminal: false, broken: false }
     }
 
     pub fn is_terminal(&self) -> bool {
@@ -60,11 +60,11 @@ impl Console {
         self.broken
     }
 
-    pub fn say(&mut self, line: impl Display) {
+    pub fn print(&mut self, line: impl Display) {
         self.write(&format!("{line}\n"));
     }
 
-    pub fn complain(&mut self, line: &str) {
+    pub fn print_error(&mut self, line: &str) {
         self.flush();
         // If standard error is gone there is nobody left to tell.
         let _ = writeln!(self.err, "{line}");
@@ -72,7 +72,7 @@ impl Console {
 
     /// A log line: `2026-11-23 09:00:00,123 - WARNING - message`.
     pub fn warn(&mut self, message: impl Display) {
-        self.complain(&format!("{} - WARNING - {message}", crate::clock::log_stamp()));
+        self.print_error(&format!("{} - WARNING - {message}", crate::clock::log_timestamp()));
     }
 
     pub fn clear_screen(&mut self) {
@@ -90,7 +90,7 @@ impl Console {
     }
 
     /// Asks until there is an answer.
-    pub async fn ask(&mut self, question: &str) -> Result<String, Failure> {
+    pub async fn prompt(&mut self, question: &str) -> Result<String, Failure> {
         loop {
             let answer = self.read_after(&format!("{question}: ")).await?;
             if !answer.is_empty() {
@@ -100,46 +100,46 @@ impl Console {
     }
 
     /// Prompts on standard error, so that the prompt does not mix with a redirected result.
-    pub async fn ask_password(&mut self, prompt: &str) -> Result<String, Failure> {
-        let hidden = match self.answers {
-            Answers::StandardInput => Some(HiddenInput::begin()),
-            Answers::Given(_) => None,
+    pub async fn prompt_password(&mut self, prompt: &str) -> Result<String, Failure> {
+        let hidden = match self.input {
+            Input::StandardInput => Some(HiddenInput::begin()),
+            Input::Scripted(_) => None,
         };
         let _hidden =
             hidden.transpose().map_err(|error| Failure::Command(format!("Cannot hide the input: {error}")))?;
         self.flush();
         // The password can be read without the prompt.
         let _ = write!(self.err, "{prompt}: ");
-        let password = self.answers.next().await;
-        self.complain("");
+        let password = self.input.next().await;
+        self.print_error("");
         password.ok_or(Failure::Aborted)
     }
 
     /// An empty answer means `default`.
-    pub async fn ask_or(&mut self, question: &str, default: &str) -> Result<String, Failure> {
+    pub async fn prompt_or(&mut self, question: &str, default: &str) -> Result<String, Failure> {
         let answer = self.read_after(&format!("{question} [{default}]: ")).await?;
         Ok(if answer.is_empty() { default.to_owned() } else { answer })
     }
 
     /// Asks until the answer is a whole number.
-    pub async fn ask_number(&mut self, question: &str) -> Result<i64, Failure> {
+    pub async fn prompt_number(&mut self, question: &str) -> Result<i64, Failure> {
         loop {
-            let answer = self.ask(question).await?;
+            let answer = self.prompt(question).await?;
             match answer.trim().parse() {
                 Ok(number) => return Ok(number),
-                Err(_) => self.say(format_args!("Error: '{answer}' is not a valid integer.")),
+                Err(_) => self.print(format_args!("Error: '{answer}' is not a valid integer.")),
             }
         }
     }
 
     /// An empty answer means no.
-    pub async fn confirm(&mut self, question: &str) -> Result<Consent, Failure> {
+    pub async fn confirm(&mut self, question: &str) -> Result<Confirmation, Failure> {
         loop {
             let answer = self.read_after(&format!("{question} [y/N]: ")).await?;
             match answer.trim().to_lowercase().as_str() {
-                "y" | "yes" => return Ok(Consent::Given),
-                "n" | "no" | "" => return Ok(Consent::Refused),
-                _ => self.say("Error: invalid input"),
+                "y" | "yes" => return Ok(Confirmation::Yes),
+                "n" | "no" | "" => return Ok(Confirmation::No),
+                _ => self.print("Error: invalid input"),
             }
         }
     }
@@ -147,7 +147,7 @@ impl Console {
     async fn read_after(&mut self, prompt: &str) -> Result<String, Failure> {
         self.write(prompt);
         self.flush();
-        self.answers.next().await.ok_or(Failure::Aborted)
+        self.input.next().await.ok_or(Failure::Aborted)
     }
 
     /// Everything that is left on standard input, within the size limit for YAML.
@@ -157,19 +157,19 @@ impl Console {
 
     /// Everything that is left on standard input, as `read` decodes it.
     pub async fn read_with(&mut self, read: fn(io::Stdin) -> io::Result<String>) -> io::Result<String> {
-        match &mut self.answers {
-            Answers::StandardInput => blocking(move || read(io::stdin())).await,
-            Answers::Given(answers) => Ok(answers.drain(..).map(|answer| answer + "\n").collect()),
+        match &mut self.input {
+            Input::StandardInput => blocking(move || read(io::stdin())).await,
+            Input::Scripted(input) => Ok(input.drain(..).map(|answer| answer + "\n").collect()),
         }
     }
 }
 
-impl Answers {
+impl Input {
     /// One line without its end; `None` when no more will come.
     async fn next(&mut self) -> Option<String> {
         match self {
-            Answers::StandardInput => blocking(|| io::stdin().lines().next().transpose()).await.ok().flatten(),
-            Answers::Given(answers) => answers.pop_front(),
+            Input::StandardInput => blocking(|| io::stdin().lines().next().transpose()).await.ok().flatten(),
+            Input::Scripted(input) => input.pop_front(),
         }
     }
 }

@@ -29,10 +29,10 @@ impl Failure {
 
     pub fn show(&self, console: &mut Console) {
         match self {
-            Failure::Usage(text) => console.complain(text),
-            Failure::Command(message) => console.complain(&format!("Error: {message}")),
+            Failure::Usage(text) => console.print_error(text),
+            Failure::Command(message) => console.print_error(&format!("Error: {message}")),
             Failure::Reported => {}
-            Failure::Aborted => console.complain("Aborted!"),
+            Failure::Aborted => console.print_error("Aborted!"),
         }
     }
 }

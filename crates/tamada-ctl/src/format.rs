@@ -5,7 +5,7 @@ use tamada_config::yaml;
 use tamada_model::document::scalar_text;
 use tamada_wire::json;
 
-use crate::cli::{FORMAT, Given};
+use crate::cli::{Args, FORMAT};
 use crate::console::Console;
 use crate::table::{Align, Column, Table};
 
@@ -22,8 +22,8 @@ pub enum Format {
 
 impl Format {
     /// `--format`; the grammar lets no other words through.
-    pub fn given(given: &Given) -> Self {
-        match given.text(&FORMAT) {
+    pub fn from_args(args: &Args) -> Self {
+        match args.text(&FORMAT) {
             Some("tsv") => Format::Tsv,
             Some("json") => Format::Json,
             Some("yaml" | "yml") => Format::Yaml,
@@ -74,7 +74,7 @@ const LAGS: &[&str] = &["Receive Lag", "Replay Lag"];
 
 impl Sheet {
     pub fn print(&self, console: &mut Console, format: Format) {
-        console.say(self.text(format));
+        console.print(self.text(format));
     }
 
     pub fn text(&self, format: Format) -> String {

@@ -10,14 +10,14 @@ use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 
 use crate::clock;
-use crate::surroundings::Surroundings;
+use crate::env::Env;
 
 /// The last one set wins.
 const VARIABLES: [&str; 3] = ["LOGLEVEL", "PATRONI_LOGLEVEL", "PATRONI_LOG_LEVEL"];
 
 /// Installs the log for this process, if a variable asks for one.
-pub fn install(surroundings: &Surroundings) {
-    let wanted = VARIABLES.iter().rev().find_map(|name| surroundings.get(name));
+pub fn install(env: &Env) {
+    let wanted = VARIABLES.iter().rev().find_map(|name| env.get(name));
     if let Some(level) = wanted.and_then(level) {
         // Somebody who called us may have a log already; theirs stays.
         let _ = tracing::subscriber::set_global_default(Log { level });
@@ -58,7 +58,7 @@ impl Subscriber for Log {
             Level::WARN => "WARNING",
             other => other.as_str(),
         };
-        eprintln!("{} - {level} - {}", clock::log_stamp(), message.0);
+        eprintln!("{} - {level} - {}", clock::log_timestamp(), message.0);
     }
 
     fn enter(&self, _span: &Id) {}

@@ -34,7 +34,7 @@ impl NamedCluster {
     fn title(&self) -> String {
         let initialize = match self.cluster.initialize.as_ref().map(|key| &key.value) {
             None => "uninitialized".to_owned(),
-            Some(Initialize::Underway) => "initializing".to_owned(),
+            Some(Initialize::InProgress) => "initializing".to_owned(),
             Some(Initialize::Done(id)) => id.to_string(),
             Some(Initialize::Invalid(text)) => text.clone(),
         };
@@ -57,7 +57,7 @@ pub fn show(console: &mut Console, named: &NamedCluster, format: Format, columns
     let document = cluster_document(&named.cluster, &named.scope, named.mode());
     sheet(named, &document, format, columns).print(console, format);
     if format.is_table() {
-        footer(&document).iter().for_each(|line| console.say(line));
+        footer(&document).iter().for_each(|line| console.print(line));
     }
 }
 
@@ -70,9 +70,10 @@ fn sheet(named: &NamedCluster, document: &Value, format: Format, columns: Column
         names.extend(named.group.map(|_| "Group"));
     }
     names.extend(BASIC);
-    names.extend(OPTIONAL.iter().filter(|name| columns == Columns::All || members.iter().any(|m| m.calls_for(name))));
+    names
+        .extend(OPTIONAL.iter().filter(|name| columns == Columns::All || members.iter().any(|m| m.needs_column(name))));
     let indents = match format {
-        Format::Topology => topology::arrange(&mut members, |m| m.place()),
+        Format::Topology => topology::arrange(&mut members, |m| m.node()),
         Format::Pretty | Format::Tsv | Format::Json | Format::Yaml => vec![String::new(); members.len()],
     };
     let row = |(member, indent): (&Member, &String)| {
@@ -125,13 +126,13 @@ impl<'a> Member<'a> {
         self.0.get("host").and_then(Value::as_str)
     }
 
-    fn place(&self) -> topology::Place<'a> {
+    fn node(&self) -> topology::Node<'a> {
         let parent = self.0.get("tags").and_then(|tags| tags.get("replicatefrom")).and_then(Value::as_str);
-        topology::Place { name: self.text("name"), is_leader: self.text("role").ends_with("leader"), parent }
+        topology::Node { name: self.text("name"), is_leader: self.text("role").ends_with("leader"), parent }
     }
 
     /// Whether this member makes an optional column appear; one without an address does not.
-    fn calls_for(&self, column: &str) -> bool {
+    fn needs_column(&self, column: &str) -> bool {
         let key = match column {
             "Pending restart" => "pending_restart",
             "Pending restart reason" => "pending_restart_reason",
@@ -264,13 +265,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lags_are_whole_mebibytes_and_halves_go_to_the_even_side() {
+    fn lag_is_rounded_to_mebibytes_half_to_even() {
         let half = 1 << 19;
         assert_eq!([0, half, half + 1, 3 * half, 5 * half].map(whole_mebibytes), [0, 0, 1, 2, 2]);
     }
 
     #[test]
-    fn roles_are_titles() {
+    fn roles_are_title_cased() {
         assert_eq!(title_case("standby_leader"), "Standby Leader");
         assert_eq!(title_case("replica"), "Replica");
     }

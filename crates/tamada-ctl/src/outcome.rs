@@ -7,54 +7,54 @@ use tamada_model::MemberName;
 
 use crate::console::Console;
 use crate::failure::Failure;
-use crate::selection::listed;
+use crate::selection::join_names;
 
 /// One action, asked of several members.
 pub struct Outcomes {
     /// As failures call it: `restart`.
     action: &'static str,
-    silent: Vec<MemberName>,
+    unreachable: Vec<MemberName>,
 }
 
 /// Why there is no answer to a request that was to change something.
-pub fn unheard(error: CallError) -> String {
+pub fn describe_call_error(error: CallError) -> String {
     match error {
-        CallError::Impossible(why) | CallError::Unreachable(why) => why,
-        CallError::Unanswered(why) => format!("it may have been done all the same: {why}"),
+        CallError::Impossible(reason) | CallError::Unreachable(reason) => reason,
+        CallError::Unanswered(reason) => format!("it may have been done all the same: {reason}"),
     }
 }
 
 impl Outcomes {
     pub fn of(action: &'static str) -> Self {
-        Self { action, silent: Vec::new() }
+        Self { action, unreachable: Vec::new() }
     }
 
     /// The answer, unless there is none.
-    pub fn note(
+    pub fn record(
         &mut self,
         console: &mut Console,
         name: &MemberName,
-        answer: Result<Heard, CallError>,
+        result: Result<Heard, CallError>,
     ) -> Option<Heard> {
-        let why = match answer {
-            Ok(heard) => return Some(heard),
-            Err(error) => unheard(error),
+        let reason = match result {
+            Ok(response) => return Some(response),
+            Err(error) => describe_call_error(error),
         };
-        console.say(format_args!("Failed: {} for member {name}, no answer ({why})", self.action));
-        self.silent.push(name.clone());
+        console.print(format_args!("Failed: {} for member {name}, no answer ({reason})", self.action));
+        self.unreachable.push(name.clone());
         None
     }
 
     /// `Failed: reload for member a, status code=503, (body)`
-    pub fn say_failed(&self, console: &mut Console, name: &MemberName, heard: &Heard) {
-        let (action, status, body) = (self.action, heard.status, heard.text());
-        console.say(format_args!("Failed: {action} for member {name}, status code={status}, ({body})"));
+    pub fn print_failure(&self, console: &mut Console, name: &MemberName, response: &Heard) {
+        let (action, status, body) = (self.action, response.status, response.text());
+        console.print(format_args!("Failed: {action} for member {name}, status code={status}, ({body})"));
     }
 
-    pub fn end(self) -> Result<(), Failure> {
-        if self.silent.is_empty() {
+    pub fn finish(self) -> Result<(), Failure> {
+        if self.unreachable.is_empty() {
             return Ok(());
         }
-        Err(Failure::Command(format!("No answer to {} from members {}", self.action, listed(&self.silent))))
+        Err(Failure::Command(format!("No answer to {} from members {}", self.action, join_names(&self.unreachable))))
     }
 }

@@ -2,12 +2,12 @@
 
 use tamada_model::{Cluster, Member, MemberName, Role};
 
-use crate::cli::{Given, MEMBER, ROLE};
+use crate::cli::{Args, MEMBER, ROLE};
 use crate::failure::Failure;
 
 /// What `--role` may ask for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Wanted {
+pub enum RoleFilter {
     Leader,
     Primary,
     StandbyLeader,
@@ -16,39 +16,39 @@ pub enum Wanted {
     Any,
 }
 
-impl Wanted {
+impl RoleFilter {
     /// `--role`, if given; the grammar lets no other words through.
-    pub fn given(given: &Given) -> Option<Self> {
-        Some(match given.text(&ROLE)? {
-            "leader" => Wanted::Leader,
-            "primary" => Wanted::Primary,
-            "standby-leader" => Wanted::StandbyLeader,
-            "replica" | "standby" => Wanted::Replica,
-            _ => Wanted::Any,
+    pub fn from_args(args: &Args) -> Option<Self> {
+        Some(match args.text(&ROLE)? {
+            "leader" => RoleFilter::Leader,
+            "primary" => RoleFilter::Primary,
+            "standby-leader" => RoleFilter::StandbyLeader,
+            "replica" | "standby" => RoleFilter::Replica,
+            _ => RoleFilter::Any,
         })
     }
 
-    fn fits(self, cluster: &Cluster, name: &MemberName, member: &Member) -> bool {
+    fn matches(self, cluster: &Cluster, name: &MemberName, member: &Member) -> bool {
         let is_leader = cluster.leader_name() == Some(name);
         match self {
-            Wanted::Leader => is_leader,
-            Wanted::Primary => is_leader && member.role != Some(Role::StandbyLeader),
-            Wanted::StandbyLeader => is_leader && member.role != Some(Role::Primary),
-            Wanted::Replica => !is_leader,
-            Wanted::Any => true,
+            RoleFilter::Leader => is_leader,
+            RoleFilter::Primary => is_leader && member.role != Some(Role::StandbyLeader),
+            RoleFilter::StandbyLeader => is_leader && member.role != Some(Role::Primary),
+            RoleFilter::Replica => !is_leader,
+            RoleFilter::Any => true,
         }
     }
 }
 
-pub fn refuse_role_with_member(given: &Given) -> Result<(), Failure> {
-    if given.flag(&ROLE) && given.flag(&MEMBER) {
+pub fn refuse_role_with_member(args: &Args) -> Result<(), Failure> {
+    if args.flag(&ROLE) && args.flag(&MEMBER) {
         return Err(Failure::command("--role and --member are mutually exclusive options"));
     }
     Ok(())
 }
 
 /// In the order of their names.
-pub fn members_with(cluster: &Cluster, wanted: Wanted) -> Vec<MemberName> {
-    let fitting = cluster.members.iter().filter(|(name, member)| wanted.fits(cluster, name, member));
-    fitting.map(|(name, _)| name.clone()).collect()
+pub fn members_with(cluster: &Cluster, filter: RoleFilter) -> Vec<MemberName> {
+    let matching = cluster.members.iter().filter(|(name, member)| filter.matches(cluster, name, member));
+    matching.map(|(name, _)| name.clone()).collect()
 }

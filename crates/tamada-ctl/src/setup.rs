@@ -6,40 +6,42 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use tamada_config::{Complaint, CtlChecked, Local, check_for_ctl, lines, load, rows, store_of_url};
+use tamada_config::{
+    CtlSettings, LocalConfig, ValidationError, check_for_ctl, dcs_from_url, format_errors, load, rows,
+};
 use tamada_dcs::embedded::security;
-use tamada_dcs::{Store, StoreError};
-use tamada_model::{CtlConfig, RaftConfig, StoreConfig};
-use tamada_raft::link::Security;
+use tamada_dcs::{Dcs, DcsError};
+use tamada_model::{CtlConfig, DcsConfig, RaftConfig};
+use tamada_raft::transport::Security;
 
-use crate::cli::{CONFIG_FILE, DCS_URL, Given, INSECURE};
+use crate::cli::{Args, CONFIG_FILE, DCS_URL, INSECURE};
+use crate::env::Env;
 use crate::failure::Failure;
-use crate::surroundings::Surroundings;
 
 pub struct Setup {
-    local: Local,
+    local: LocalConfig,
     dcs_url: Option<String>,
     insecure: bool,
-    checked: Option<CtlChecked>,
+    checked: Option<CtlSettings>,
 }
 
 impl Setup {
     /// Finds and reads the configuration; the options before the command win over variables.
-    pub fn load(global: &Given, surroundings: &Surroundings) -> Result<Self, Failure> {
-        let environment = surroundings.configuration();
-        let named = global.text(&CONFIG_FILE).or_else(|| surroundings.get("PATRONICTL_CONFIG_FILE"));
+    pub fn load(global: &Args, env: &Env) -> Result<Self, Failure> {
+        let environment = env.configuration();
+        let named = global.text(&CONFIG_FILE).or_else(|| env.get("PATRONICTL_CONFIG_FILE"));
         let local = match named {
             Some(file) if std::fs::metadata(file).is_ok() => load(Some(Path::new(file)), environment),
             Some(file) => return Err(missing(file)),
             None => {
-                let default = surroundings.default_config_file();
+                let default = env.default_config_file();
                 load(default.as_deref().filter(|file| std::fs::File::open(file).is_ok()), environment)
             }
         };
-        let local = local.map_err(|failure| unusable(&failure.complaints))?;
-        let dcs_url = global.text(&DCS_URL).or_else(|| surroundings.get("DCS_URL")).map(str::to_owned);
+        let local = local.map_err(|failure| invalid_config(&failure.errors))?;
+        let dcs_url = global.text(&DCS_URL).or_else(|| env.get("DCS_URL")).map(str::to_owned);
         if let Some(url) = &dcs_url {
-            store_of_url(url).map_err(Failure::Command)?;
+            dcs_from_url(url).map_err(Failure::Command)?;
         }
         Ok(Self { local, dcs_url, insecure: global.flag(&INSECURE), checked: None })
     }
@@ -62,42 +64,42 @@ impl Setup {
     }
 
     /// The keys of one cluster; with `group` those of one of its Citus groups.
-    pub fn open(&mut self, cluster: &str, group: Option<i64>) -> Result<Arc<dyn Store>, Failure> {
+    pub fn open(&mut self, cluster: &str, group: Option<i64>) -> Result<Arc<dyn Dcs>, Failure> {
         let checked = self.checked()?;
-        let mut scope = checked.store_scope(cluster);
+        let mut scope = checked.dcs_scope(cluster);
         if let Some(group) = group {
             scope.base = format!("{}/{group}", scope.base);
         }
-        tamada_dcs::open(&checked.store, scope).map_err(|error| match error {
-            StoreError::Unreachable(why) | StoreError::Refused(why) => Failure::Command(why),
+        tamada_dcs::open(&checked.dcs, scope).map_err(|error| match error {
+            DcsError::Unreachable(why) | DcsError::Refused(why) => Failure::Command(why),
         })
     }
 
     /// The section `raft`, if that is the store.
     pub fn embedded_store(&mut self) -> Result<(RaftConfig, Security), Failure> {
-        match &self.checked()?.store {
-            StoreConfig::Raft(raft) => Ok((raft.clone(), security(raft))),
-            StoreConfig::Etcd3(_) => Err(Failure::command(
+        match &self.checked()?.dcs {
+            DcsConfig::Raft(raft) => Ok((raft.clone(), security(raft))),
+            DcsConfig::Etcd3(_) => Err(Failure::command(
                 "The store of this configuration is etcd, which has tools of its own; `store` is for the embedded one",
             )),
         }
     }
 
-    fn checked(&mut self) -> Result<&CtlChecked, Failure> {
+    fn checked(&mut self) -> Result<&CtlSettings, Failure> {
         if self.checked.is_none() {
             self.checked = Some(self.check()?);
         }
         self.checked.as_ref().ok_or_else(|| Failure::command("the configuration was not checked"))
     }
 
-    fn check(&self) -> Result<CtlChecked, Failure> {
-        let has_store = rows::STORES.iter().any(|store| self.local.document().contains_key(*store));
+    fn check(&self) -> Result<CtlSettings, Failure> {
+        let has_store = rows::DCS_SECTIONS.iter().any(|store| self.local.document().contains_key(*store));
         if !has_store && self.dcs_url.is_none() {
             return Err(Failure::command(
                 "Can not find suitable configuration of distributed configuration store\nAvailable implementations: etcd3, raft",
             ));
         }
-        check_for_ctl(&self.local, self.dcs_url.as_deref()).map_err(|complaints| unusable(&complaints))
+        check_for_ctl(&self.local, self.dcs_url.as_deref()).map_err(|errors| invalid_config(&errors))
     }
 }
 
@@ -107,6 +109,6 @@ fn missing(file: &str) -> Failure {
     ))
 }
 
-fn unusable(complaints: &[Complaint]) -> Failure {
-    Failure::Command(lines(complaints))
+fn invalid_config(errors: &[ValidationError]) -> Failure {
+    Failure::Command(format_errors(errors))
 }

@@ -7,41 +7,41 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::Value;
-use tamada_raft::link::Security;
-use tamada_raft::{Client, MemberStatus, StoreStatus, Trouble};
+use tamada_raft::transport::Security;
+use tamada_raft::{Client, MemberStatus, StoreError, StoreStatus};
 use tokio::task::JoinSet;
 
 use crate::format::{EmptyCells, Format, Sheet};
 
 /// A node asks the leader before it answers, for a second at the most.
-const ANSWER: Duration = Duration::from_secs(4);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// What each node said, by the address at which it was asked.
-pub struct Accounts {
-    by_address: BTreeMap<String, Result<StoreStatus, Trouble>>,
+pub struct NodeStatuses {
+    by_address: BTreeMap<String, Result<StoreStatus, StoreError>>,
     security: Security,
 }
 
-impl Accounts {
+impl NodeStatuses {
     /// Asks these nodes, and then those that they know of.
     pub async fn gather(addresses: Vec<String>, security: Security) -> Self {
-        let mut accounts = Self { by_address: BTreeMap::new(), security };
-        accounts.ask(addresses).await;
-        accounts.ask(accounts.not_asked()).await;
-        accounts
+        let mut nodes = Self { by_address: BTreeMap::new(), security };
+        nodes.query(addresses).await;
+        nodes.query(nodes.not_queried()).await;
+        nodes
     }
 
-    async fn ask(&mut self, addresses: Vec<String>) {
-        let mut asked = JoinSet::new();
+    async fn query(&mut self, addresses: Vec<String>) {
+        let mut requests = JoinSet::new();
         for address in addresses {
             let client = Client::remote(vec![address.clone()], self.security.clone());
-            asked.spawn(async move { (address, client.status(ANSWER).await) });
+            requests.spawn(async move { (address, client.status(STATUS_TIMEOUT).await) });
         }
-        self.by_address.extend(asked.join_all().await);
+        self.by_address.extend(requests.join_all().await);
     }
 
-    fn not_asked(&self) -> Vec<String> {
-        let mentioned = self.told().flat_map(|status| &status.members).map(|member| &member.address);
+    fn not_queried(&self) -> Vec<String> {
+        let mentioned = self.responses().flat_map(|status| &status.members).map(|member| &member.address);
         let mut fresh: Vec<String> = mentioned.filter(|address| !self.knows(address)).cloned().collect();
         fresh.sort();
         fresh.dedup();
@@ -49,35 +49,35 @@ impl Accounts {
     }
 
     fn knows(&self, address: &str) -> bool {
-        self.by_address.contains_key(address) || self.told().any(|status| status.address == address)
+        self.by_address.contains_key(address) || self.responses().any(|status| status.address == address)
     }
 
     /// What those said that answered.
-    pub fn told(&self) -> impl Iterator<Item = &StoreStatus> {
-        self.by_address.values().filter_map(|said| said.as_ref().ok())
+    pub fn responses(&self) -> impl Iterator<Item = &StoreStatus> {
+        self.by_address.values().filter_map(|result| result.as_ref().ok())
     }
 
     /// The account to believe: that of the consensus leader, or of one who follows it, in the newest term. `None`: no
     /// majority is there.
     pub fn of_majority(&self) -> Option<&StoreStatus> {
-        let follows = self.told().filter(|status| status.quorum && status.leader.is_some());
+        let follows = self.responses().filter(|status| status.quorum && status.leader.is_some());
         follows.max_by_key(|status| (status.term, status.leader.as_ref() == Some(&status.address)))
     }
 
     /// A way to the store through those that answered, its leader first.
     pub fn client(&self) -> Option<Client> {
         let leader = &self.of_majority()?.leader;
-        let mut addresses: Vec<String> = self.told().map(|status| status.address.clone()).collect();
+        let mut addresses: Vec<String> = self.responses().map(|status| status.address.clone()).collect();
         addresses.sort_by_key(|address| Some(address) != leader.as_ref());
         Some(Client::remote(addresses, self.security.clone()))
     }
 
     /// Why there is no majority, as far as that can be seen from here.
     pub fn why_no_majority(&self) -> String {
-        if self.told().next().is_none() {
-            return format!("No node of the store answers: {}", self.silent().join("; "));
+        if self.responses().next().is_none() {
+            return format!("No node of the store answers: {}", self.unreachable().join("; "));
         }
-        if self.told().all(|status| status.cluster == 0) {
+        if self.responses().all(|status| status.cluster == 0) {
             return "The store is not founded yet. That is done once, when all of raft.partner_addrs answer".to_owned();
         }
         "No majority of the store's voters is there: nothing can be written or read until enough of them are back"
@@ -86,22 +86,22 @@ impl Accounts {
 
     /// What the first said that answered, and will not talk to us.
     pub fn refusal(&self) -> Option<&str> {
-        self.by_address.values().find_map(|said| match said {
-            Err(Trouble::Refused(why)) => Some(why.as_str()),
-            Ok(_) | Err(Trouble::Unreachable(_)) => None,
+        self.by_address.values().find_map(|result| match result {
+            Err(StoreError::Refused(reason)) => Some(reason.as_str()),
+            Ok(_) | Err(StoreError::Unreachable(_)) => None,
         })
     }
 
     /// `10.0.0.3:2222: connection refused`, for each that did not answer.
-    pub fn silent(&self) -> Vec<String> {
-        self.by_address.values().filter_map(|said| Some(said.as_ref().err()?.to_string())).collect()
+    pub fn unreachable(&self) -> Vec<String> {
+        self.by_address.values().filter_map(|result| Some(result.as_ref().err()?.to_string())).collect()
     }
 
     /// The nodes as a majority knows them; without one, every node by its own word.
     pub fn sheet(&self, format: Format) -> Sheet {
         match self.of_majority() {
             Some(status) => self.members(status, format),
-            None => self.words(format),
+            None => self.self_reports(format),
         }
     }
 
@@ -117,34 +117,34 @@ impl Accounts {
         if !format.is_table() {
             columns.extend(["Store", "Term", "Revision"]);
         }
-        let title = Some(format!(" Store: {} ", number(status)));
+        let title = Some(format!(" Store: {} ", cluster_id(status)));
         Sheet { title, columns, rows: rows.into_values().collect(), empty: EmptyCells::Omitted }
     }
 
     fn member(&self, status: &StoreStatus, member: &MemberStatus, format: Format) -> Vec<Value> {
-        let leads = status.leader.as_ref() == Some(&member.address);
-        let role = match (leads, member.voter) {
+        let is_leader = status.leader.as_ref() == Some(&member.address);
+        let role = match (is_leader, member.voter) {
             (true, _) => "Leader",
             (false, true) => "Voter",
             (false, false) => "Copy",
         };
-        let own = self.told().find(|own| own.address == member.address);
-        let heard = member.heard.filter(|_| !leads);
-        let behind = member.behind.filter(|_| !leads);
+        let own = self.responses().find(|own| own.address == member.address);
+        let response = member.last_contact.filter(|_| !is_leader);
+        let behind = member.behind.filter(|_| !is_leader);
         [
             member.address.clone().into(),
             role.into(),
-            heard.map_or_else(|| if leads { empty() } else { "never".into() }, |ago| seconds(ago, format)),
+            response.map_or_else(|| if is_leader { empty() } else { "never".into() }, |ago| seconds(ago, format)),
             behind.map_or_else(empty, Value::from),
             own.map_or_else(empty, |own| size(own.disk_bytes, format)),
-            number(status).into(),
+            cluster_id(status).into(),
             status.term.into(),
             status.revision.into(),
         ]
         .into()
     }
 
-    fn words(&self, format: Format) -> Sheet {
+    fn self_reports(&self, format: Format) -> Sheet {
         let row = |status: &StoreStatus| {
             vec![
                 status.address.clone().into(),
@@ -157,7 +157,7 @@ impl Accounts {
         };
         let columns = vec!["Address", "Follows", "Term", "Revision", "Hears a majority", "Size"];
         let title = Some(" Store: no majority ".to_owned());
-        Sheet { title, columns, rows: self.told().map(row).collect(), empty: EmptyCells::Omitted }
+        Sheet { title, columns, rows: self.responses().map(row).collect(), empty: EmptyCells::Omitted }
     }
 
     /// What stands below the table.
@@ -173,8 +173,9 @@ impl Accounts {
 
     /// What an operator should look at, one sentence each.
     pub fn warnings(&self) -> Vec<String> {
-        let mut warnings: Vec<String> = self.silent().into_iter().map(|why| format!("no answer: {why}")).collect();
-        for status in self.told() {
+        let mut warnings: Vec<String> =
+            self.unreachable().into_iter().map(|reason| format!("no answer: {reason}")).collect();
+        for status in self.responses() {
             for warning in &status.warnings {
                 let line = format!("{}: {warning}", status.address);
                 // Several nodes may see the same, and then one of them is enough.
@@ -191,11 +192,11 @@ impl Accounts {
 fn invited<'s>(status: &'s StoreStatus, address: &'s String) -> (&'s String, Vec<Value>) {
     let unknown = [empty(), empty(), empty()];
     let row = [address.clone().into(), "Invited".into()].into_iter().chain(unknown);
-    (address, row.chain([number(status).into(), status.term.into(), status.revision.into()]).collect())
+    (address, row.chain([cluster_id(status).into(), status.term.into(), status.revision.into()]).collect())
 }
 
 /// As the log writes it.
-fn number(status: &StoreStatus) -> String {
+fn cluster_id(status: &StoreStatus) -> String {
     format!("{:016x}", status.cluster)
 }
 
@@ -218,11 +219,11 @@ fn empty() -> Value {
 mod tests {
     use super::*;
 
-    fn member(address: &str, voter: bool, heard: Option<Duration>, behind: Option<u64>) -> MemberStatus {
-        MemberStatus { address: address.to_owned(), node: 1, voter, heard, behind }
+    fn member(address: &str, voter: bool, response: Option<Duration>, behind: Option<u64>) -> MemberStatus {
+        MemberStatus { address: address.to_owned(), node: 1, voter, last_contact: response, behind }
     }
 
-    fn account(address: &str, leader: Option<&str>, term: u64, quorum: bool) -> StoreStatus {
+    fn node_status(address: &str, leader: Option<&str>, term: u64, quorum: bool) -> StoreStatus {
         let second = Some(Duration::from_millis(1240));
         let members = vec![
             member("a:1", true, second, Some(0)),
@@ -242,26 +243,26 @@ mod tests {
         }
     }
 
-    fn accounts(told: Vec<StoreStatus>, silent: &[&str]) -> Accounts {
-        let silent = silent.iter().map(|address| {
-            ((*address).to_owned(), Err(Trouble::Unreachable(format!("{address}: connection refused"))))
+    fn nodes(responses: Vec<StoreStatus>, unreachable: &[&str]) -> NodeStatuses {
+        let unreachable = unreachable.iter().map(|address| {
+            ((*address).to_owned(), Err(StoreError::Unreachable(format!("{address}: connection refused"))))
         });
-        let told = told.into_iter().map(|status| (status.address.clone(), Ok(status)));
-        Accounts { by_address: told.chain(silent).collect(), security: Security::default() }
+        let responses = responses.into_iter().map(|status| (status.address.clone(), Ok(status)));
+        NodeStatuses { by_address: responses.chain(unreachable).collect(), security: Security::default() }
     }
 
-    fn shown(accounts: &Accounts) -> String {
-        let mut lines = vec![accounts.sheet(Format::Pretty).text(Format::Pretty)];
-        lines.extend(accounts.footer());
+    fn shown(nodes: &NodeStatuses) -> String {
+        let mut lines = vec![nodes.sheet(Format::Pretty).text(Format::Pretty)];
+        lines.extend(nodes.footer());
         lines.join("\n")
     }
 
     #[test]
-    fn the_newest_leader_with_a_majority_is_believed() {
-        let old_leader = account("a:1", Some("a:1"), 3, false);
-        let mut leader = account("c:1", Some("c:1"), 4, true);
+    fn the_leader_of_the_newest_term_is_trusted() {
+        let old_leader = node_status("a:1", Some("a:1"), 3, false);
+        let mut leader = node_status("c:1", Some("c:1"), 4, true);
         leader.invited = vec!["d:1".to_owned()];
-        let accounts = accounts(vec![old_leader, leader], &["b:1"]);
+        let nodes = nodes(vec![old_leader, leader], &["b:1"]);
         let expected = "\
 + Store: 0000000000c0ffee --+--------+---------+
 | Address | Role    | Heard | Behind |    Size |
@@ -273,14 +274,14 @@ mod tests {
 +---------+---------+-------+--------+---------+
  Leader: c:1, term 4, revision 42
  Warning: no answer: b:1: connection refused";
-        assert_eq!(shown(&accounts), expected);
+        assert_eq!(shown(&nodes), expected);
     }
 
     #[test]
-    fn without_a_majority_each_node_speaks_for_itself() {
-        let mut alone = account("a:1", None, 5, false);
+    fn without_a_majority_each_node_is_listed_separately() {
+        let mut alone = node_status("a:1", None, 5, false);
         alone.warnings = vec!["2 voters survive the loss of none".to_owned()];
-        let accounts = accounts(vec![alone], &["b:1"]);
+        let nodes = nodes(vec![alone], &["b:1"]);
         let expected = "\
 + Store: no majority ------+----------+------------------+---------+
 | Address | Follows | Term | Revision | Hears a majority |    Size |
@@ -289,15 +290,15 @@ mod tests {
 +---------+---------+------+----------+------------------+---------+
  Warning: no answer: b:1: connection refused
  Warning: a:1: 2 voters survive the loss of none";
-        assert_eq!(shown(&accounts), expected);
-        assert!(accounts.client().is_none());
-        assert!(accounts.why_no_majority().starts_with("No majority"));
+        assert_eq!(shown(&nodes), expected);
+        assert!(nodes.client().is_none());
+        assert!(nodes.why_no_majority().starts_with("No majority"));
     }
 
     #[test]
-    fn programs_get_plain_numbers() {
-        let accounts = accounts(vec![account("c:1", Some("c:1"), 4, true)], &[]);
-        let first = accounts.sheet(Format::Json).text(Format::Json);
+    fn json_has_plain_numbers() {
+        let nodes = nodes(vec![node_status("c:1", Some("c:1"), 4, true)], &[]);
+        let first = nodes.sheet(Format::Json).text(Format::Json);
         let expected = "[{\"Address\": \"a:1\", \"Role\": \"Voter\", \"Heard\": 1.2, \"Behind\": 0, \
                         \"Store\": \"0000000000c0ffee\", \"Term\": 4, \"Revision\": 42}, ";
         assert!(first.starts_with(expected), "{first}");

@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_are_as_wide_as_their_widest_cell_on_the_screen() {
+    fn columns_fit_the_display_width_of_their_cells() {
         let rows = [["a", "5"], ["日本x", "10"]];
         let expected = [
             "+-------+----+",
@@ -120,13 +120,13 @@ mod tests {
     }
 
     #[test]
-    fn a_title_takes_the_place_of_the_border_and_no_more() {
+    fn a_title_is_cut_to_the_border() {
         check(Some(" A "), &[], &["+ A ---+----+", "| Name | TL |", "+------+----+", "+------+----+"]);
         check(Some(" longer than it "), &[], &["+ longer tha+", "| Name | TL |", "+------+----+", "+------+----+"]);
     }
 
     #[test]
-    fn cells_of_several_lines_make_rules_between_all_rows() {
+    fn multi_line_cells_add_rules_between_rows() {
         let rows = [["a\nb", "1"], ["c", "2"]];
         let rule = "+------+----+";
         check(

@@ -4,43 +4,43 @@
 //! under the leader. Members that replicate from each other in a circle hang nowhere and are not shown (ctl.md 2.1).
 
 /// Where one member belongs.
-pub struct Place<'a> {
+pub struct Node<'a> {
     pub name: &'a str,
     pub is_leader: bool,
     pub parent: Option<&'a str>,
 }
 
 /// Puts `members` into tree order and returns what stands before each name. Members in a circle are dropped.
-pub fn arrange<'a, M: Copy>(members: &mut Vec<M>, place: impl Fn(&M) -> Place<'a>) -> Vec<String> {
-    let places: Vec<Place> = members.iter().map(place).collect();
+pub fn arrange<'a, M: Copy>(members: &mut Vec<M>, node: impl Fn(&M) -> Node<'a>) -> Vec<String> {
+    let nodes: Vec<Node> = members.iter().map(node).collect();
     let mut order: Vec<(usize, usize)> = Vec::new();
-    for (at, member) in places.iter().enumerate() {
+    for (at, member) in nodes.iter().enumerate() {
         if member.is_leader {
             order.push((at, 0));
         }
     }
-    hang_below(&places, None, 1, &mut order);
+    append_children(&nodes, None, 1, &mut order);
     *members = order.iter().map(|(at, _)| members[*at]).collect();
-    order.iter().map(|(_, depth)| mark(*depth)).collect()
+    order.iter().map(|(_, depth)| indent(*depth)).collect()
 }
 
 /// Children of `parent`, each followed by its own children; of the leader for `None`.
-fn hang_below(places: &[Place], parent: Option<&str>, depth: usize, order: &mut Vec<(usize, usize)>) {
-    for (at, member) in places.iter().enumerate() {
-        if !member.is_leader && upstream(places, member) == parent {
+fn append_children(nodes: &[Node], parent: Option<&str>, depth: usize, order: &mut Vec<(usize, usize)>) {
+    for (at, member) in nodes.iter().enumerate() {
+        if !member.is_leader && upstream(nodes, member) == parent {
             order.push((at, depth));
-            hang_below(places, Some(member.name), depth + 1, order);
+            append_children(nodes, Some(member.name), depth + 1, order);
         }
     }
 }
 
-fn upstream<'a>(places: &[Place<'a>], member: &Place<'a>) -> Option<&'a str> {
+fn upstream<'a>(nodes: &[Node<'a>], member: &Node<'a>) -> Option<&'a str> {
     let is_other_replica =
-        |parent: &&str| *parent != member.name && places.iter().any(|other| other.name == *parent && !other.is_leader);
+        |parent: &&str| *parent != member.name && nodes.iter().any(|other| other.name == *parent && !other.is_leader);
     member.parent.filter(is_other_replica)
 }
 
-fn mark(depth: usize) -> String {
+fn indent(depth: usize) -> String {
     match depth {
         0 => String::new(),
         below => format!("{}+ ", "  ".repeat(below - 1)),
@@ -53,32 +53,37 @@ mod tests {
 
     /// `a<b`: a replicates from b; `*a`: a leads.
     fn tree(members: &'static str) -> String {
-        let place = |word: &&'static str| {
+        let node = |word: &&'static str| {
             let (name, parent) = word.split_once('<').map_or((*word, None), |(name, parent)| (name, Some(parent)));
-            Place { name: name.trim_start_matches('*'), is_leader: name.starts_with('*'), parent }
+            Node { name: name.trim_start_matches('*'), is_leader: name.starts_with('*'), parent }
         };
         let mut words: Vec<&'static str> = members.split(' ').collect();
-        let marks = arrange(&mut words, place);
-        words.iter().zip(marks).map(|(word, mark)| format!("{mark}{}", place(word).name)).collect::<Vec<_>>().join("|")
+        let indents = arrange(&mut words, node);
+        words
+            .iter()
+            .zip(indents)
+            .map(|(word, indent)| format!("{indent}{}", node(word).name))
+            .collect::<Vec<_>>()
+            .join("|")
     }
 
     #[test]
-    fn replicas_hang_below_those_they_replicate_from() {
+    fn replicas_are_listed_below_their_upstream() {
         assert_eq!(tree("a<c *b c d<a e<b"), "b|+ c|  + a|    + d|+ e");
     }
 
     #[test]
-    fn who_names_nobody_known_or_itself_hangs_below_the_leader() {
+    fn an_unknown_or_self_upstream_means_the_leader() {
         assert_eq!(tree("*a b<x c<c"), "a|+ b|+ c");
     }
 
     #[test]
-    fn a_circle_is_not_shown() {
+    fn a_replication_cycle_is_omitted() {
         assert_eq!(tree("*a b<c c<b d"), "a|+ d");
     }
 
     #[test]
-    fn without_a_leader_everybody_still_hangs_somewhere() {
+    fn replicas_are_listed_without_a_leader() {
         assert_eq!(tree("a b<a"), "+ a|  + b");
     }
 }

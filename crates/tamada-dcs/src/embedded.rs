@@ -25,16 +25,16 @@
 //! | compare and swap | is refused, if anybody was faster |
 //! | create `initialize`, write without comparing | happens. Nothing that we could compare would tell late from early |
 
-mod ask;
+mod backend;
 mod leader;
 mod lease;
 mod ops;
+mod request;
 mod setup;
-mod store;
 #[cfg(test)]
 mod tests;
 mod watch;
 mod writes;
 
+pub use backend::Embedded;
 pub use setup::{security, voter_config};
-pub use store::Embedded;

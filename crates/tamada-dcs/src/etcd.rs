@@ -4,22 +4,22 @@
 //! the one lease of this process, [`leader`] and [`writes`] say what the operations mean as transactions, [`watch`]
 //! rings the bell.
 
+mod attempts;
+mod backend;
+mod classify_error;
 pub mod client;
 pub mod discovery;
 pub mod endpoints;
-mod guard;
 mod leader;
 mod lease;
 mod login;
 mod ops;
 mod restore;
 pub mod rpc;
-mod sort;
-mod store;
+mod stale_response;
 mod topology;
-mod tries;
 mod version;
 mod watch;
 mod writes;
 
-pub use store::Etcd;
+pub use backend::Etcd;

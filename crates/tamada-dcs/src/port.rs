@@ -8,28 +8,28 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use tamada_model::{
-    Cluster, Document, FailoverRequest, HistoryEntry, Member, ShutdownPosition, Stamp, Status, StoreTimes, SyncState,
-    SystemId,
+    Cluster, DcsTimeouts, Document, FailoverRequest, HistoryEntry, KeyVersion, Member, ShutdownPosition, Status,
+    SyncState, SystemId,
 };
 
-pub type Answer<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// How a write ended.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Written {
+pub enum WriteResult {
     /// It is in the store under this stamp.
-    Done(Stamp),
+    Done(KeyVersion),
     /// The store refused it: the precondition does not hold. Final.
-    Beaten,
+    Conflict,
     /// Sent, but no clear answer came: it may or may not be in the store.
-    Unclear(String),
+    Indeterminate(String),
     /// Certainly not done: the store could not be reached, or refused for a reason that says nothing about the key.
-    Failed(StoreError),
+    Failed(DcsError),
 }
 
 /// Why the store could not be used; sorted by what the caller does about it.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum StoreError {
+pub enum DcsError {
     /// Nobody answered within the deadline, or only nodes that must not be believed. Try again.
     #[error("{0}")]
     Unreachable(String),
@@ -56,44 +56,64 @@ pub struct Renewal {
 
 /// One cluster's keys in one store, as one member (or an operator's tool) sees them. Every call takes the time it may
 /// use in total, however many endpoints have to be tried.
-pub trait Store: Send + Sync {
-    fn read(&self, freshness: Freshness, within: Duration) -> Answer<'_, Result<Cluster, StoreError>>;
+pub trait Dcs: Send + Sync {
+    fn read(&self, freshness: Freshness, timeout: Duration) -> BoxFuture<'_, Result<Cluster, DcsError>>;
 
     /// Creates `leader` with our name if it does not exist, under our lease. Ours already, under this lease: done. Our
     /// name under another lease (a namesake, or we before a restart): beaten; renewing takes that over.
-    fn acquire_leader(&self, within: Duration) -> Answer<'_, Written>;
+    fn acquire_leader(&self, timeout: Duration) -> BoxFuture<'_, WriteResult>;
     /// Renews our lease and makes sure `leader` is ours under it; re-creates it if it vanished, never overwrites another
     /// holder. Then `status` and `failsafe`, if given and different from what was last written; their failure does not
     /// change the answer.
-    fn renew_leader(&self, renewal: Renewal, within: Duration) -> Answer<'_, Written>;
+    fn renew_leader(&self, renewal: Renewal, timeout: Duration) -> BoxFuture<'_, WriteResult>;
     /// Writes `leader` unconditionally: the end of a bootstrap (ha-loop.md 7.9).
-    fn take_leader(&self, within: Duration) -> Answer<'_, Written>;
+    fn take_leader(&self, timeout: Duration) -> BoxFuture<'_, WriteResult>;
     /// Writes `last` to `status` (keeping slots), then deletes `leader` if it is ours.
-    fn release_leader(&self, last: Option<ShutdownPosition>, within: Duration) -> Answer<'_, Written>;
+    fn release_leader(&self, last: Option<ShutdownPosition>, timeout: Duration) -> BoxFuture<'_, WriteResult>;
 
     /// Our member key, under our lease. Skipped when the store already has exactly this under a living lease.
-    fn touch_member(&self, record: &Member, within: Duration) -> Answer<'_, Written>;
-    fn delete_member(&self, within: Duration) -> Answer<'_, Written>;
+    fn touch_member(&self, record: &Member, timeout: Duration) -> BoxFuture<'_, WriteResult>;
+    fn delete_member(&self, timeout: Duration) -> BoxFuture<'_, WriteResult>;
 
     /// Creates `initialize` with an empty value if absent.
-    fn begin_bootstrap(&self, within: Duration) -> Answer<'_, Written>;
+    fn begin_bootstrap(&self, timeout: Duration) -> BoxFuture<'_, WriteResult>;
     /// The system identifier, over the value read under `judged`; `None`: if there is none.
-    fn set_initialize(&self, id: SystemId, judged: Option<&Stamp>, within: Duration) -> Answer<'_, Written>;
-    fn delete_initialize(&self, judged: &Stamp, within: Duration) -> Answer<'_, Written>;
+    fn set_initialize(
+        &self,
+        id: SystemId,
+        expected_version: Option<&KeyVersion>,
+        timeout: Duration,
+    ) -> BoxFuture<'_, WriteResult>;
+    fn delete_initialize(&self, expected_version: &KeyVersion, timeout: Duration) -> BoxFuture<'_, WriteResult>;
 
     /// Over the value read under `judged`; `None`: unconditionally.
-    fn set_config(&self, config: &Document, judged: Option<&Stamp>, within: Duration) -> Answer<'_, Written>;
+    fn set_config(
+        &self,
+        config: &Document,
+        expected_version: Option<&KeyVersion>,
+        timeout: Duration,
+    ) -> BoxFuture<'_, WriteResult>;
     /// An empty request clears the key (writes `{}`).
-    fn set_failover(&self, request: &FailoverRequest, judged: Option<&Stamp>, within: Duration) -> Answer<'_, Written>;
+    fn set_failover(
+        &self,
+        request: &FailoverRequest,
+        expected_version: Option<&KeyVersion>,
+        timeout: Duration,
+    ) -> BoxFuture<'_, WriteResult>;
     /// Over the value read under `judged`; `None`: if there is none. Never unconditionally: a first one that was held up
     /// somewhere would say of a later leader's commits that nobody else needs them.
-    fn set_sync(&self, sync: &SyncState, judged: Option<&Stamp>, within: Duration) -> Answer<'_, Written>;
-    fn delete_sync(&self, judged: &Stamp, within: Duration) -> Answer<'_, Written>;
-    fn set_history(&self, history: &[HistoryEntry], within: Duration) -> Answer<'_, Written>;
-    fn set_status(&self, status: &Status, within: Duration) -> Answer<'_, Written>;
+    fn set_sync(
+        &self,
+        sync: &SyncState,
+        expected_version: Option<&KeyVersion>,
+        timeout: Duration,
+    ) -> BoxFuture<'_, WriteResult>;
+    fn delete_sync(&self, expected_version: &KeyVersion, timeout: Duration) -> BoxFuture<'_, WriteResult>;
+    fn set_history(&self, history: &[HistoryEntry], timeout: Duration) -> BoxFuture<'_, WriteResult>;
+    fn set_status(&self, status: &Status, timeout: Duration) -> BoxFuture<'_, WriteResult>;
 
     /// Deletes the whole tree of this cluster (`tamadactl remove`).
-    fn delete_cluster(&self, within: Duration) -> Answer<'_, Written>;
+    fn delete_cluster(&self, timeout: Duration) -> BoxFuture<'_, WriteResult>;
 
     /// A bell that rings when something changed that may concern a member (dcs-layout.md 8.2: `leader`, `config`,
     /// `failover`, `sync`, `initialize`, members coming or going; and `status` for those who do not lead), or when the
@@ -102,5 +122,5 @@ pub trait Store: Send + Sync {
     fn changed(&self) -> tokio::sync::watch::Receiver<u64>;
 
     /// New time-outs after a change of the dynamic configuration; a new ttl means a new lease at the next renewal.
-    fn set_times(&self, times: StoreTimes);
+    fn set_times(&self, times: DcsTimeouts);
 }

@@ -26,19 +26,19 @@ use tonic::body::Body;
 use tracing::debug;
 
 use crate::server::Server;
-use crate::{grpc, plain};
+use crate::{grpc, http1};
 
 /// Until the first request, and in that the handshake.
-const FIRST_REQUEST_WITHIN: Duration = Duration::from_secs(10);
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A connection that nothing is asked over. Clients of etcd notice that it is gone, and make another.
-const IDLE_MAX: Duration = Duration::from_secs(300);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// For what comes in just as an idle connection is closed.
-const FAREWELL: Duration = Duration::from_secs(1);
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 
-const PING_EVERY: Duration = Duration::from_secs(30);
-const PING_ANSWER_WITHIN: Duration = Duration::from_secs(20);
+const PING_INTERVAL: Duration = Duration::from_secs(30);
+const PING_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Calls and streams of one client at once.
 const STREAMS_MAX: u32 = 100;
@@ -48,30 +48,34 @@ const SEND_BUFFER_BYTES: usize = 64 * 1024;
 const HEAD_BYTES_MAX: u32 = 16 * 1024;
 
 /// Until the client goes, or is silent for too long.
-pub async fn converse(stream: TcpStream, peer: SocketAddr, tls: Option<TlsAcceptor>, server: Arc<Server>) {
+pub async fn serve(stream: TcpStream, peer: SocketAddr, tls: Option<TlsAcceptor>, server: Arc<Server>) {
     // A socket that cannot be set up is one that is gone, and is noticed as such.
     drop(stream.set_nodelay(true));
     // The conversation needs buffers; silence does not.
-    if !matches!(timeout(FIRST_REQUEST_WITHIN, stream.readable()).await, Ok(Ok(()))) {
+    if !matches!(timeout(FIRST_REQUEST_TIMEOUT, stream.readable()).await, Ok(Ok(()))) {
         return;
     }
     match tls {
-        None => Box::pin(talk(stream, peer, server)).await,
-        Some(tls) => match timeout(FIRST_REQUEST_WITHIN, tls.accept(stream)).await {
-            Ok(Ok(stream)) => Box::pin(talk(stream, peer, server)).await,
+        None => Box::pin(serve_http(stream, peer, server)).await,
+        Some(tls) => match timeout(FIRST_REQUEST_TIMEOUT, tls.accept(stream)).await {
+            Ok(Ok(stream)) => Box::pin(serve_http(stream, peer, server)).await,
             Ok(Err(error)) => debug!("{peer}: TLS: {error}"),
             Err(_) => debug!("{peer}: TLS: no handshake in time"),
         },
     }
 }
 
-async fn talk(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, peer: SocketAddr, server: Arc<Server>) {
-    let asked = Arc::new(Asked::default());
+async fn serve_http(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    peer: SocketAddr,
+    server: Arc<Server>,
+) {
+    let activity = Arc::new(Activity::default());
     let service = service_fn(|request| {
-        let (server, underway) = (server.clone(), asked.clone().begin());
+        let (server, in_flight) = (server.clone(), activity.clone().begin());
         async move {
-            let response = answer(server, request).await;
-            Ok::<_, Infallible>(response.map(|body| underway.until_said(body)))
+            let response = route(server, request).await;
+            Ok::<_, Infallible>(response.map(|body| in_flight.attach_to(body)))
         }
     });
     let builder = settings();
@@ -81,10 +85,10 @@ async fn talk(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, peer
             if let Err(error) = end { debug!("{peer}: {error}") }
             return;
         }
-        () = asked.too_little() => debug!("{peer}: nothing was asked for long"),
+        () = activity.idle() => debug!("{peer}: nothing was asked for long"),
     }
     connection.as_mut().graceful_shutdown();
-    drop(timeout(FAREWELL, connection).await);
+    drop(timeout(SHUTDOWN_GRACE, connection).await);
 }
 
 fn settings() -> auto::Builder<TokioExecutor> {
@@ -92,13 +96,13 @@ fn settings() -> auto::Builder<TokioExecutor> {
     builder
         .http1()
         .timer(TokioTimer::new())
-        .header_read_timeout(FIRST_REQUEST_WITHIN)
+        .header_read_timeout(FIRST_REQUEST_TIMEOUT)
         .max_buf_size(HEAD_BYTES_MAX as usize);
     builder
         .http2()
         .timer(TokioTimer::new())
-        .keep_alive_interval(PING_EVERY)
-        .keep_alive_timeout(PING_ANSWER_WITHIN)
+        .keep_alive_interval(PING_INTERVAL)
+        .keep_alive_timeout(PING_TIMEOUT)
         .max_concurrent_streams(STREAMS_MAX)
         .max_header_list_size(HEAD_BYTES_MAX)
         .initial_stream_window_size(WINDOW_BYTES)
@@ -107,58 +111,58 @@ fn settings() -> auto::Builder<TokioExecutor> {
     builder
 }
 
-async fn answer(server: Arc<Server>, request: Request<Incoming>) -> Response<Body> {
+async fn route(server: Arc<Server>, request: Request<Incoming>) -> Response<Body> {
     let is_grpc = |kind: &HeaderValue| kind.as_bytes().starts_with(b"application/grpc");
     if request.headers().get(CONTENT_TYPE).is_some_and(is_grpc) {
-        grpc::answer(server, request).await
+        grpc::handle(server, request).await
     } else {
-        plain::answer(server, request).await
+        http1::handle(server, request).await
     }
 }
 
 /// What a client has asked so far.
 #[derive(Default)]
-struct Asked {
-    times: AtomicU64,
-    underway: AtomicUsize,
+struct Activity {
+    requests: AtomicU64,
+    in_flight: AtomicUsize,
 }
 
-impl Asked {
-    fn begin(self: Arc<Self>) -> Underway {
-        self.times.fetch_add(1, Ordering::Relaxed);
-        self.underway.fetch_add(1, Ordering::Relaxed);
-        Underway(self)
+impl Activity {
+    fn begin(self: Arc<Self>) -> InFlight {
+        self.requests.fetch_add(1, Ordering::Relaxed);
+        self.in_flight.fetch_add(1, Ordering::Relaxed);
+        InFlight(self)
     }
 
     /// Returns when the client has asked nothing for too long.
-    async fn too_little(&self) {
-        let (mut seen, mut patience) = (0, FIRST_REQUEST_WITHIN);
+    async fn idle(&self) {
+        let (mut seen, mut wait) = (0, FIRST_REQUEST_TIMEOUT);
         loop {
-            sleep(patience).await;
-            let times = self.times.load(Ordering::Relaxed);
-            if times == seen && self.underway.load(Ordering::Relaxed) == 0 {
+            sleep(wait).await;
+            let requests = self.requests.load(Ordering::Relaxed);
+            if requests == seen && self.in_flight.load(Ordering::Relaxed) == 0 {
                 return;
             }
-            (seen, patience) = (times, IDLE_MAX);
+            (seen, wait) = (requests, IDLE_TIMEOUT);
         }
     }
 }
 
 /// A request, until its answer was said to the end.
-struct Underway(Arc<Asked>);
+struct InFlight(Arc<Activity>);
 
-impl Underway {
-    fn until_said(self, body: Body) -> Body {
+impl InFlight {
+    fn attach_to(self, body: Body) -> Body {
         Body::new(body.map_frame(move |frame| {
             // Kept as long as there may be another frame.
-            let Underway(_) = &self;
+            let InFlight(_) = &self;
             frame
         }))
     }
 }
 
-impl Drop for Underway {
+impl Drop for InFlight {
     fn drop(&mut self) {
-        self.0.underway.fetch_sub(1, Ordering::Relaxed);
+        self.0.in_flight.fetch_sub(1, Ordering::Relaxed);
     }
 }

@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_raft::Client;
-use tamada_raft::link::TlsFiles;
+use tamada_raft::transport::TlsFiles;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use tracing::{info, warn};
 
-use crate::access::Access;
+use crate::auth::Auth;
 use crate::connection;
 use crate::server::Server;
 use crate::tls::Tls;
@@ -27,7 +27,7 @@ const CONNECTIONS_MAX: usize = 250;
 const READ_CERTIFICATES_EVERY: Duration = Duration::from_secs(60);
 
 /// How long to wait when no connection can be accepted, which is mostly for want of file descriptors.
-const TRY_AGAIN: Duration = Duration::from_millis(500);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 pub struct EtcdEndpointConfig {
     /// `host:port`; `*` or nothing as host means all addresses.
@@ -53,11 +53,11 @@ impl EtcdEndpoint {
             Some(files) => Some(Tls::load(files).await?),
             None => None,
         };
-        let listener = listen(&config.listen).await.map_err(|why| format!("{}: {why}", config.listen))?;
+        let listener = listen(&config.listen).await.map_err(|reason| format!("{}: {reason}", config.listen))?;
         let address = listener.local_addr().map_err(|e| e.to_string())?;
         let scheme = if tls.is_some() { "https" } else { "http" };
         let advertised = config.advertise.map(|address| format!("{scheme}://{address}"));
-        let server = Arc::new(Server::new(store, Access::new(config.password.as_deref()), advertised));
+        let server = Arc::new(Server::new(store, Auth::new(config.password.as_deref()), advertised));
         info!("etcd's protocol is answered on {scheme}://{address}");
         let serving = tokio::spawn(serve(listener, tls, server)).abort_handle();
         Ok(Self { address, serving })
@@ -93,10 +93,10 @@ async fn serve(listener: TcpListener, mut tls: Option<Tls>, server: Arc<Server>)
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
-                Ok((stream, peer)) => welcome(&mut clients, stream, peer, tls.as_ref(), &server),
+                Ok((stream, peer)) => spawn_connection(&mut clients, stream, peer, tls.as_ref(), &server),
                 Err(error) => {
                     warn!("etcd endpoint can not accept connections: {error}");
-                    sleep(TRY_AGAIN).await;
+                    sleep(ACCEPT_RETRY_DELAY).await;
                 }
             },
             Some(_) = clients.join_next() => {}
@@ -105,9 +105,15 @@ async fn serve(listener: TcpListener, mut tls: Option<Tls>, server: Arc<Server>)
     }
 }
 
-fn welcome(clients: &mut JoinSet<()>, stream: TcpStream, peer: SocketAddr, tls: Option<&Tls>, server: &Arc<Server>) {
+fn spawn_connection(
+    clients: &mut JoinSet<()>,
+    stream: TcpStream,
+    peer: SocketAddr,
+    tls: Option<&Tls>,
+    server: &Arc<Server>,
+) {
     if clients.len() < CONNECTIONS_MAX {
-        clients.spawn(connection::converse(stream, peer, tls.map(Tls::acceptor), server.clone()));
+        clients.spawn(connection::serve(stream, peer, tls.map(Tls::acceptor), server.clone()));
     } else {
         warn!("etcd endpoint: {peer} is turned away, as {CONNECTIONS_MAX} clients are connected");
     }

@@ -24,7 +24,7 @@ use crate::messages::{
     PutRequest, RangeRequest, StatusRequest, TxnRequest, WATCH_PATH,
 };
 use crate::server::Server;
-use crate::server::watch::Watching;
+use crate::server::watch::WatchStream;
 
 /// What the store takes at once, and what is around it.
 const LARGE_BYTES_MAX: usize = 1536 * 1024 + 64 * 1024;
@@ -33,7 +33,7 @@ const LARGE_BYTES_MAX: usize = 1536 * 1024 + 64 * 1024;
 const SMALL_BYTES_MAX: usize = 64 * 1024;
 
 /// From the first byte of a call to the answer: what the store may take, and a slow sender.
-const CALL_WITHIN: Duration = Duration::from_secs(15);
+const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// What a call may take.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -43,33 +43,35 @@ enum Size {
     Large,
 }
 
-type Said = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
-type Answer<T> = Pin<Box<dyn Future<Output = Result<tonic::Response<T>, Status>> + Send>>;
+type ResponseFuture = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
+type UnaryFuture<T> = Pin<Box<dyn Future<Output = Result<tonic::Response<T>, Status>> + Send>>;
 
-pub async fn answer(server: Arc<Server>, request: Request<Incoming>) -> Response<Body> {
-    match welcome(&server, request.uri().path(), request.headers()) {
+pub async fn handle(server: Arc<Server>, request: Request<Incoming>) -> Response<Body> {
+    match check_request(&server, request.uri().path(), request.headers()) {
         Ok(()) => dispatch(server, request).await,
         Err(refused) => refused.into_http(),
     }
 }
 
-fn dispatch(server: Arc<Server>, request: Request<Incoming>) -> Said {
+fn dispatch(server: Arc<Server>, request: Request<Incoming>) -> ResponseFuture {
     match request.uri().path() {
-        RangeRequest::PATH => call(server, request, Size::Large, Server::range),
-        PutRequest::PATH => call(server, request, Size::Large, Server::put),
-        DeleteRangeRequest::PATH => call(server, request, Size::Large, Server::delete_range),
-        TxnRequest::PATH => call(server, request, Size::Large, Server::txn),
-        CompactionRequest::PATH => call(server, request, Size::Small, Server::compact),
-        LeaseGrantRequest::PATH => call(server, request, Size::Small, Server::lease_grant),
-        LeaseRevokeRequest::PATH => call(server, request, Size::Small, Server::lease_revoke),
-        LeaseTimeToLiveRequest::PATH => call(server, request, Size::Small, Server::lease_time_to_live),
-        LeaseLeasesRequest::PATH => call(server, request, Size::Small, Server::lease_leases),
-        LeaseKeepAliveRequest::PATH => converse(server, request, Server::lease_keep_alives),
-        WATCH_PATH => converse(server, request, |server, orders| Watching::new(server, orders).answers()),
-        MemberListRequest::PATH => call(server, request, Size::Small, Server::member_list),
-        AuthenticateRequest::PATH => call(server, request, Size::Small, Server::authenticate),
-        AlarmRequest::PATH => call(server, request, Size::Small, Server::alarm),
-        StatusRequest::PATH => call(server, request, Size::Small, Server::status),
+        RangeRequest::PATH => unary(server, request, Size::Large, Server::range),
+        PutRequest::PATH => unary(server, request, Size::Large, Server::put),
+        DeleteRangeRequest::PATH => unary(server, request, Size::Large, Server::delete_range),
+        TxnRequest::PATH => unary(server, request, Size::Large, Server::txn),
+        CompactionRequest::PATH => unary(server, request, Size::Small, Server::compact),
+        LeaseGrantRequest::PATH => unary(server, request, Size::Small, Server::lease_grant),
+        LeaseRevokeRequest::PATH => unary(server, request, Size::Small, Server::lease_revoke),
+        LeaseTimeToLiveRequest::PATH => unary(server, request, Size::Small, Server::lease_time_to_live),
+        LeaseLeasesRequest::PATH => unary(server, request, Size::Small, Server::lease_leases),
+        LeaseKeepAliveRequest::PATH => streaming(server, request, Server::lease_keep_alives),
+        WATCH_PATH => {
+            streaming(server, request, |server, requests| WatchStream::new(server, requests).into_responses())
+        }
+        MemberListRequest::PATH => unary(server, request, Size::Small, Server::member_list),
+        AuthenticateRequest::PATH => unary(server, request, Size::Small, Server::authenticate),
+        AlarmRequest::PATH => unary(server, request, Size::Small, Server::alarm),
+        StatusRequest::PATH => unary(server, request, Size::Small, Server::status),
         other => Box::pin(ready(unsupported(other).into_http())),
     }
 }
@@ -81,10 +83,10 @@ fn unsupported(path: &str) -> Status {
 }
 
 /// Whether the call may be made at all, now and by this client.
-fn welcome(server: &Server, path: &str, headers: &HeaderMap) -> Result<(), Status> {
+fn check_request(server: &Server, path: &str, headers: &HeaderMap) -> Result<(), Status> {
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
     if path != AuthenticateRequest::PATH {
-        server.admit(text("token").or_else(|| text("authorization")))?;
+        server.check_token(text("token").or_else(|| text("authorization")))?;
     }
     if needs_leader(headers) && !server.has_leader() {
         return Err(NO_LEADER.into());
@@ -97,12 +99,12 @@ fn needs_leader(headers: &HeaderMap) -> bool {
 }
 
 /// One question, one answer.
-fn call<C, A>(
+fn unary<C, A>(
     server: Arc<Server>,
     request: Request<Incoming>,
     size: Size,
     answer: impl Fn(Arc<Server>, C) -> A + Send + 'static,
-) -> Said
+) -> ResponseFuture
 where
     C: Call,
     A: Future<Output = Result<C::Answer, Status>> + Send + 'static,
@@ -117,18 +119,18 @@ where
             Size::Small => None,
             Size::Large => server.large_calls.acquire().await.ok(),
         };
-        grpc.unary(Calls { server: server.clone(), answer }, request).await
+        grpc.unary(UnaryHandler { server: server.clone(), answer }, request).await
     };
-    let called = timeout(CALL_WITHIN, called);
+    let called = timeout(CALL_TIMEOUT, called);
     Box::pin(async { called.await.unwrap_or_else(|_| Status::from(TIMED_OUT).into_http()) })
 }
 
 /// Two streams, for as long as the client likes.
-fn converse<Q, A, S>(
+fn streaming<Q, A, S>(
     server: Arc<Server>,
     request: Request<Incoming>,
-    answers: impl FnOnce(Arc<Server>, Streaming<Q>) -> S + Send + 'static,
-) -> Said
+    responses: impl FnOnce(Arc<Server>, Streaming<Q>) -> S + Send + 'static,
+) -> ResponseFuture
 where
     Q: Message + Default + Send + 'static,
     A: Message + Send + 'static,
@@ -138,14 +140,14 @@ where
         return Box::pin(ready(Status::from(TOO_MANY_REQUESTS).into_http()));
     };
     let ended = leader_lost(server.clone(), needs_leader(request.headers()), permit);
-    let answers = |orders| Answers { ended: Box::pin(ended), answers: Box::pin(answers(server, orders)) };
+    let responses = |requests| Responses { ended: Box::pin(ended), responses: Box::pin(responses(server, requests)) };
     let mut grpc = Grpc::new(ProstCodec::<A, Q>::default()).max_decoding_message_size(SMALL_BYTES_MAX);
-    Box::pin(async move { grpc.streaming(Conversation(Some(answers)), request).await })
+    Box::pin(async move { grpc.streaming(StreamHandler(Some(responses)), request).await })
 }
 
 /// A client may ask to be told when there is no leader, instead of waiting for changes that cannot come.
-async fn leader_lost(server: Arc<Server>, matters: bool, _permit: OwnedSemaphorePermit) -> Status {
-    if matters {
+async fn leader_lost(server: Arc<Server>, required: bool, _permit: OwnedSemaphorePermit) -> Status {
+    if required {
         server.leader_lost().await;
     } else {
         std::future::pending::<()>().await;
@@ -154,35 +156,35 @@ async fn leader_lost(server: Arc<Server>, matters: bool, _permit: OwnedSemaphore
 }
 
 /// What the client hears, unless this ends it.
-struct Answers<A> {
+struct Responses<A> {
     ended: Pin<Box<dyn Future<Output = Status> + Send>>,
-    answers: Pin<Box<dyn Stream<Item = Result<A, Status>> + Send>>,
+    responses: Pin<Box<dyn Stream<Item = Result<A, Status>> + Send>>,
 }
 
-impl<A> Stream for Answers<A> {
+impl<A> Stream for Responses<A> {
     type Item = Result<A, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         match self.ended.as_mut().poll(context) {
-            Poll::Ready(why) => Poll::Ready(Some(Err(why))),
-            Poll::Pending => self.answers.as_mut().poll_next(context),
+            Poll::Ready(reason) => Poll::Ready(Some(Err(reason))),
+            Poll::Pending => self.responses.as_mut().poll_next(context),
         }
     }
 }
 
-struct Calls<F> {
+struct UnaryHandler<F> {
     server: Arc<Server>,
     answer: F,
 }
 
-impl<C, F, A> UnaryService<C> for Calls<F>
+impl<C, F, A> UnaryService<C> for UnaryHandler<F>
 where
     C: Call,
     F: Fn(Arc<Server>, C) -> A,
     A: Future<Output = Result<C::Answer, Status>> + Send + 'static,
 {
     type Response = C::Answer;
-    type Future = Answer<C::Answer>;
+    type Future = UnaryFuture<C::Answer>;
 
     fn call(&mut self, request: tonic::Request<C>) -> Self::Future {
         let answer = (self.answer)(self.server.clone(), request.into_inner());
@@ -191,16 +193,16 @@ where
 }
 
 /// Begins once.
-struct Conversation<F>(Option<F>);
+struct StreamHandler<F>(Option<F>);
 
-impl<Q, F, A> StreamingService<Q> for Conversation<F>
+impl<Q, F, A> StreamingService<Q> for StreamHandler<F>
 where
-    F: FnOnce(Streaming<Q>) -> Answers<A>,
+    F: FnOnce(Streaming<Q>) -> Responses<A>,
     A: Send + 'static,
 {
     type Response = A;
-    type ResponseStream = Answers<A>;
-    type Future = Ready<Result<tonic::Response<Answers<A>>, Status>>;
+    type ResponseStream = Responses<A>;
+    type Future = Ready<Result<tonic::Response<Responses<A>>, Status>>;
 
     fn call(&mut self, request: tonic::Request<Streaming<Q>>) -> Self::Future {
         let begin = self.0.take().ok_or_else(|| Status::internal("a stream was begun twice"));

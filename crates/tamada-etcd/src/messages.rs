@@ -15,12 +15,12 @@ pub use watch::*;
 
 /// A request that etcd answers with one message, and where to send it.
 pub trait Call: Message + Default + Clone + 'static {
-    type Answer: Headed;
+    type Answer: HasHeader;
     const PATH: &'static str;
 }
 
 /// An answer that may tell where in the store's history it stands.
-pub trait Headed: Message + Default + 'static {
+pub trait HasHeader: Message + Default + 'static {
     fn header(&self) -> Option<&ResponseHeader>;
 }
 
@@ -30,7 +30,7 @@ macro_rules! calls {
             type Answer = $answer;
             const PATH: &'static str = $path;
         }
-        impl Headed for $answer {
+        impl HasHeader for $answer {
             fn header(&self) -> Option<&ResponseHeader> {
                 self.header.as_ref()
             }

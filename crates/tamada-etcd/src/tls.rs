@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use tamada_raft::link::TlsFiles;
-use tamada_raft::link::tls::server_config;
+use tamada_raft::transport::TlsFiles;
+use tamada_raft::transport::tls::server_config;
 use tokio_rustls::TlsAcceptor;
 use tracing::warn;
 
@@ -29,10 +29,10 @@ impl Tls {
                 self.acceptor = acceptor;
                 self.complaint = None;
             }
-            Err(why) if self.complaint.as_ref() == Some(&why) => {}
-            Err(why) => {
-                warn!("etcd endpoint goes on with the certificates of before: {why}");
-                self.complaint = Some(why);
+            Err(reason) if self.complaint.as_ref() == Some(&reason) => {}
+            Err(reason) => {
+                warn!("etcd endpoint goes on with the certificates of before: {reason}");
+                self.complaint = Some(reason);
             }
         }
     }

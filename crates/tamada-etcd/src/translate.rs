@@ -1,10 +1,10 @@
 //! Between etcd's messages and the store's own words. No I/O: what etcd refuses before it looks at a key ([`check`]),
 //! what a request asks of the store ([`ask`]), and what its reply is in etcd's form ([`tell`], [`shape`]).
 
-pub mod ask;
 pub mod check;
+pub mod from_store;
 pub mod shape;
-pub mod tell;
+pub mod to_store;
 
 use bytes::Bytes;
 use tamada_raft::Keys;

@@ -8,9 +8,9 @@ use crate::{Document, Lsn, Member, MemberName, ShutdownPosition, SystemId, Timel
 /// The version of one key as its store counts it (etcd: `mod_revision`). Compared for equality only; what overwrites a
 /// key carries the stamp under which it was judged.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct Stamp(Box<str>);
+pub struct KeyVersion(Box<str>);
 
-impl Stamp {
+impl KeyVersion {
     pub fn new(text: impl Into<Box<str>>) -> Self {
         Self(text.into())
     }
@@ -22,8 +22,8 @@ impl Stamp {
 
 /// A key's value with the stamp under which it was read.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Stamped<T> {
-    pub stamp: Stamp,
+pub struct Versioned<T> {
+    pub version: KeyVersion,
     pub value: T,
 }
 
@@ -31,18 +31,18 @@ pub struct Stamped<T> {
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Cluster {
     /// `None`: nobody has begun a bootstrap.
-    pub initialize: Option<Stamped<Initialize>>,
+    pub initialize: Option<Versioned<Initialize>>,
     /// The dynamic configuration; `None` when absent, unparsable or not an object.
-    pub config: Option<Stamped<Arc<Document>>>,
+    pub config: Option<Versioned<Arc<Document>>>,
     /// Who holds the lock; `None` when the key is absent or empty.
-    pub leader: Option<Stamped<MemberName>>,
+    pub leader: Option<Versioned<MemberName>>,
     pub members: Members,
     /// A request with at least one of its two names.
-    pub failover: Option<Stamped<FailoverRequest>>,
-    pub sync: Option<Stamped<SyncState>>,
+    pub failover: Option<Versioned<FailoverRequest>>,
+    pub sync: Option<Versioned<SyncState>>,
     pub status: Status,
     /// `None`: no or unreadable history. `Some([])`: the cluster is on its first timeline.
-    pub history: Option<Stamped<Vec<HistoryEntry>>>,
+    pub history: Option<Versioned<Vec<HistoryEntry>>>,
     pub failsafe: Option<BTreeMap<MemberName, String>>,
 }
 
@@ -55,13 +55,13 @@ impl Cluster {
     pub fn system_id(&self) -> Option<SystemId> {
         match self.initialize.as_ref()?.value {
             Initialize::Done(id) => Some(id),
-            Initialize::Underway | Initialize::Invalid(_) => None,
+            Initialize::InProgress | Initialize::Invalid(_) => None,
         }
     }
 
     /// Somebody has begun a bootstrap, and has not ended it.
-    pub fn is_in_the_making(&self) -> bool {
-        self.initialize.as_ref().is_some_and(|key| key.value == Initialize::Underway)
+    pub fn is_bootstrapping(&self) -> bool {
+        self.initialize.as_ref().is_some_and(|key| key.value == Initialize::InProgress)
     }
 
     pub fn is_unlocked(&self) -> bool {
@@ -95,7 +95,7 @@ impl Cluster {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Initialize {
     /// Empty value: somebody is bootstrapping right now.
-    Underway,
+    InProgress,
     Done(SystemId),
     /// Neither empty nor a system identifier; the leader repairs it.
     Invalid(String),
@@ -123,7 +123,7 @@ pub enum FailoverKind {
 
 impl FailoverKind {
     /// As it begins a log line: `switchover`, `manual failover`.
-    pub fn act(self) -> &'static str {
+    pub fn full_name(self) -> &'static str {
         match self {
             FailoverKind::Switchover => "switchover",
             FailoverKind::ManualFailover => "manual failover",
@@ -131,7 +131,7 @@ impl FailoverKind {
     }
 
     /// The bare word of log lines and REST answers: `switchover`, `failover`.
-    pub fn bare(self) -> &'static str {
+    pub fn short_name(self) -> &'static str {
         match self {
             FailoverKind::Switchover => "switchover",
             FailoverKind::ManualFailover => "failover",
@@ -157,12 +157,12 @@ pub struct SyncState {
     /// (`failsafe_mode: quorum`).
     pub binds_voters: bool,
     /// Where commits are acknowledged, by quorum; the original does not tell.
-    pub course: Option<Course>,
+    pub leader_timeline: Option<LeaderTimeline>,
 }
 
 /// On which way a cluster is led.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub struct Course {
+pub struct LeaderTimeline {
     pub timeline: Timeline,
     /// The leader is about to be promoted: it goes on to a later timeline, from there or from further. `None`: it acknowledges
     /// commits on this one.
@@ -184,7 +184,7 @@ impl SyncState {
 
     /// Whoever is listed needs votes to lead. After a change of the mode from `quorum` to `on` it takes the leader a moment to
     /// make the key follow.
-    pub fn is_by_votes(&self) -> bool {
+    pub fn needs_votes(&self) -> bool {
         self.quorum > 0 || self.binds_voters
     }
 }
@@ -199,7 +199,7 @@ pub struct Status {
     /// On which that position is. Neither the original nor a standby leader tells.
     pub timeline: Option<Timeline>,
     /// Of that timeline; of the one before, if a leader stops before it has told.
-    pub origin: Option<Origin>,
+    pub fingerprint: Option<TimelineFingerprint>,
     /// Its leader has stopped there, and wrote nothing after that. The original does not tell.
     pub ended: bool,
 }
@@ -215,7 +215,7 @@ impl Status {
 /// The checksum of a timeline's first record. The time of the promotion is in it: it tells timelines of one number apart
 /// that began at one place.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Origin {
+pub struct TimelineFingerprint {
     pub timeline: Timeline,
     pub checksum: u32,
 }

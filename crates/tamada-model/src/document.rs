@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_print_as_the_original_prints_them() {
+    fn numbers_print_as_in_patroni() {
         for (value, text) in [
             (json!(1.0), "1.0"),
             (json!(0.1), "0.1"),
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn patch_inserts_replaces_removes_and_says_so() {
+    fn patch_inserts_replaces_removes_and_reports_changes() {
         let mut target = object(json!({"a": 1, "b": {"c": "10", "d": 2}, "e": [1]}));
         assert!(!patch(&mut target, &object(json!({"b": {"c": 10}, "x": null}))));
         assert!(patch(&mut target, &object(json!({"a": null, "b": {"d": 3}, "f": {"g": null}}))));

@@ -7,7 +7,7 @@ use crate::{Lsn, MemberName};
 
 /// What the primary tells of itself when it asks.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct FailsafeClaim {
+pub struct FailsafeRequest {
     pub name: MemberName,
     pub conn_url: String,
     pub api_url: String,
@@ -19,11 +19,11 @@ pub struct FailsafeClaim {
 
 /// What a member says to it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Consent {
+pub enum FailsafeResponse {
     /// `position`: the WAL that it has, if it tells.
-    Given { position: Option<Lsn> },
+    Accepted { position: Option<Lsn> },
     /// Or no answer at all, which is the same.
-    Refused { because: String },
+    Refused { reason: String },
     /// It leads itself, or knows who has the lock.
-    Contested { because: String },
+    Contested { reason: String },
 }

@@ -8,7 +8,7 @@ use crate::{LogicalSlot, Lsn, MemberName, Role, Timeline};
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Upstream {
     /// Nobody: no `primary_conninfo`; archive and local WAL only.
-    Nobody,
+    None,
     Member(UpstreamMember),
     /// A server outside the cluster (standby cluster; ha-loop.md 29.2). Boxed: jobs and what follows from them are moved
     /// often, and few clusters have one.
@@ -140,7 +140,7 @@ impl Job {
             Job::CrashRecovery => "doing crash recovery in a single user mode".into(),
             Job::Rewind { from: Upstream::Member(member), .. } => format!("running pg_rewind from {}", member.name),
             Job::Rewind { from: Upstream::Remote(remote), .. } => format!("running pg_rewind from {}", remote.name()),
-            Job::Rewind { from: Upstream::Nobody, .. } => "running pg_rewind from nobody".into(),
+            Job::Rewind { from: Upstream::None, .. } => "running pg_rewind from nobody".into(),
             Job::Stop(stop) => stop.purpose.clone(),
             Job::AbandonBootstrap => "abandoning failed bootstrap".into(),
             Job::RemoveData => "removing data directory".into(),
@@ -194,7 +194,7 @@ pub enum JobEnd {
     Cancelled,
     /// Nothing was changed because something outside is not ready (the leader has not made its checkpoint, cannot be
     /// verified); ask again in a later pass. One sentence.
-    NotNow(String),
+    Deferred(String),
     /// One sentence that says what failed.
     Failed(String),
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use crate::document::{boolean, scalar_text, truthy};
-use crate::{AgentVersion, Discarded, Document, Lsn, MemberName, Origin, Timeline, Wall};
+use crate::{AgentVersion, Discarded, Document, Lsn, MemberName, Timeline, TimelineFingerprint, Wall};
 
 /// A `members/<name>` record as read. Fields that were absent or malformed are `None`.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -33,7 +33,7 @@ pub struct Member {
     /// What it lost in a failover. (Members of the original pass over it.)
     pub discarded: Option<Discarded>,
     /// With what its timeline began, as long as that may not be its leader's. (Members of the original pass over it.)
-    pub origin: Option<Origin>,
+    pub fingerprint: Option<TimelineFingerprint>,
     /// The store's session or lease that keeps the key alive, where the store has one.
     pub session: Option<String>,
 }
@@ -264,12 +264,12 @@ impl Tags {
     }
 
     /// The value of `nofailover` that a member publishes because of its data, and not because its operator wants it.
-    pub const NEEDS_COPY: &str = "needs a new copy";
+    pub const NEEDS_REINITIALIZE: &str = "needs a new copy";
 
     /// Whether an operator may choose it. When nobody leads, whatever its data is: that loses what only others have.
-    pub fn may_be_named(&self, nobody_leads: bool) -> bool {
-        let needs_copy = || self.0.get("nofailover").is_some_and(|value| value == Self::NEEDS_COPY);
-        !self.nofailover() || nobody_leads && needs_copy()
+    pub fn may_be_named(&self, leaderless: bool) -> bool {
+        let needs_copy = || self.0.get("nofailover").is_some_and(|value| value == Self::NEEDS_REINITIALIZE);
+        !self.nofailover() || leaderless && needs_copy()
     }
 
     /// 0 for `nofailover`; 1 unless configured.
@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn false_booleans_are_published_only_beside_their_priority() {
+    fn false_booleans_are_published_only_with_their_priority() {
         let published = tags(json!({"nofailover": false, "failover_priority": "1", "clonefrom": false, "dc": "x"}));
         assert_eq!(
             Value::Object(published.published()),

@@ -5,17 +5,17 @@ use std::fmt;
 use serde_json::Value;
 
 use crate::{
-    CopiedSlots, Lsn, MemberName, Mono, Origin, PendingRestart, PgMajor, PgVersion, Role, State, Synchronous, SystemId,
-    Timeline, Wall,
+    CopiedSlots, Lsn, MemberName, Mono, PendingRestart, PgMajor, PgVersion, Role, State, Synchronous, SystemId,
+    Timeline, TimelineFingerprint, Wall,
 };
 
 /// Everything the sampler learnt in one look.
 #[derive(Clone, PartialEq, Debug)]
 pub struct PostgresFacts {
-    pub seen_at: Mono,
+    pub observed_at: Mono,
     pub data: DataDir,
     pub process: Process,
-    pub answers: Answers,
+    pub probe: Probe,
     /// What the last job or command left behind; `crashed` is never written here but inferred (ha-loop.md 4.7).
     pub state: State,
     /// What this instance is, as far as the supervisor brought it there (ha-loop.md 4.5, 4.6).
@@ -35,23 +35,23 @@ pub struct PostgresFacts {
 
 /// What a failover may have lost, as the new leader knows it: whatever was written after `from`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct AtStake {
+pub struct PotentialLoss {
     /// Who had led; `None`: we have not seen it.
     pub leader: Option<MemberName>,
     /// Where the new one leads on.
     pub from: Lsn,
     /// The end of the WAL, as the last leader told it last. It may have gone on.
-    pub told: Lsn,
+    pub last_reported: Lsn,
 }
 
-impl AtStake {
+impl PotentialLoss {
     /// What the last leader had told of.
     pub fn known_bytes(&self) -> u64 {
-        (self.told - self.from).bytes()
+        (self.last_reported - self.from).bytes()
     }
 }
 
-impl fmt::Display for AtStake {
+impl fmt::Display for PotentialLoss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.leader {
             Some(leader) => write!(f, "what {leader} wrote after {}", self.from)?,
@@ -90,12 +90,12 @@ impl PostgresFacts {
     /// By its own word, else by what it was started as: for whoever has not taken charge of it, and knows no role.
     pub fn may_be_writable(&self) -> bool {
         let standby = match &self.data {
-            DataDir::Present(present) => present.recovery_configured,
+            DataDir::DataDirInfo(present) => present.recovery_configured,
             DataDir::Empty | DataDir::Unreadable(_) => false,
         };
-        match &self.answers {
-            Answers::Live(live) => live.is_primary(),
-            Answers::Unasked | Answers::Rejecting | Answers::Silent { .. } => self.process.is_running() && !standby,
+        match &self.probe {
+            Probe::Live(live) => live.is_primary(),
+            Probe::Skipped | Probe::Rejecting | Probe::Failed { .. } => self.process.is_running() && !standby,
         }
     }
 }
@@ -107,20 +107,20 @@ pub enum DataDir {
     Empty,
     /// Could not be looked at: the operating system's words.
     Unreadable(String),
-    Present(Box<Present>),
+    DataDirInfo(Box<DataDirInfo>),
 }
 
 impl DataDir {
-    pub fn present(&self) -> Option<&Present> {
+    pub fn present(&self) -> Option<&DataDirInfo> {
         match self {
-            DataDir::Present(present) => Some(present),
+            DataDir::DataDirInfo(present) => Some(present),
             DataDir::Empty | DataDir::Unreadable(_) => None,
         }
     }
 }
 
 #[derive(Clone, PartialEq, Debug)]
-pub struct Present {
+pub struct DataDirInfo {
     /// `None`: `PG_VERSION` missing or unreadable.
     pub major: Option<PgMajor>,
     /// From pg_control; `None` if it could not be read.
@@ -140,9 +140,9 @@ pub struct Present {
     /// known, or it is the first one.
     pub history: Vec<(Timeline, Lsn)>,
     /// Of the timeline on which a running server is. `None`: not known, or the first one.
-    pub origin: Option<Origin>,
+    pub fingerprint: Option<TimelineFingerprint>,
     /// Of a later one, of which a running standby has WAL that it has not replayed yet.
-    pub received_origin: Option<Origin>,
+    pub received_fingerprint: Option<TimelineFingerprint>,
 }
 
 impl Control {
@@ -228,23 +228,23 @@ impl Process {
 
 /// What PostgreSQL says when asked.
 #[derive(Clone, PartialEq, Debug)]
-pub enum Answers {
+pub enum Probe {
     /// Not asked: no postmaster, or a job is at work on it.
-    Unasked,
+    Skipped,
     /// Alive but rejects connections: starting up, or shutting down.
     Rejecting,
     /// Alive but did not answer in time, or the query failed.
-    Silent {
-        because: String,
+    Failed {
+        error: String,
     },
     Live(Box<Live>),
 }
 
-impl Answers {
+impl Probe {
     pub fn live(&self) -> Option<&Live> {
         match self {
-            Answers::Live(live) => Some(live),
-            Answers::Unasked | Answers::Rejecting | Answers::Silent { .. } => None,
+            Probe::Live(live) => Some(live),
+            Probe::Skipped | Probe::Rejecting | Probe::Failed { .. } => None,
         }
     }
 }
@@ -254,7 +254,7 @@ impl Answers {
 pub struct Live {
     pub server_version: PgVersion,
     pub postmaster_start_time: Wall,
-    pub standing: Standing,
+    pub recovery: RecoveryStatus,
     pub replication: Vec<WalSender>,
     pub slots: Vec<Slot>,
     /// The current setting; empty when none. Versions before 12: from the recovery configuration.
@@ -264,25 +264,25 @@ pub struct Live {
 
 impl Live {
     pub fn is_primary(&self) -> bool {
-        match self.standing {
-            Standing::Primary { .. } => true,
-            Standing::Standby(_) => false,
+        match self.recovery {
+            RecoveryStatus::Primary { .. } => true,
+            RecoveryStatus::Standby(_) => false,
         }
     }
 
     pub fn standby(&self) -> Option<&Standby> {
-        match &self.standing {
-            Standing::Primary { .. } => None,
-            Standing::Standby(standby) => Some(standby),
+        match &self.recovery {
+            RecoveryStatus::Primary { .. } => None,
+            RecoveryStatus::Standby(standby) => Some(standby),
         }
     }
 
     /// The position that is published and compared in the race: a primary's flush position, a standby's largest of
     /// received, written and replayed (ha-loop.md 1.7).
     pub fn wal_position(&self) -> Lsn {
-        match &self.standing {
-            Standing::Primary { flushed, .. } => *flushed,
-            Standing::Standby(standby) => {
+        match &self.recovery {
+            RecoveryStatus::Primary { flushed, .. } => *flushed,
+            RecoveryStatus::Standby(standby) => {
                 standby.received.unwrap_or_default().max(standby.replayed.unwrap_or_default())
             }
         }
@@ -306,7 +306,7 @@ impl Live {
 }
 
 #[derive(Clone, PartialEq, Debug)]
-pub enum Standing {
+pub enum RecoveryStatus {
     /// Not in recovery.
     Primary {
         timeline: Timeline,
@@ -323,7 +323,7 @@ pub struct Standby {
     pub replayed: Option<Lsn>,
     pub replayed_at: Option<Wall>,
     pub replay_paused: bool,
-    pub own_wal: OwnWal,
+    pub local_wal: LocalWal,
     /// The WAL receiver, if there is one; its timeline is told only with a latest end position (postgres.md 3.1).
     pub receiver: Option<WalReceiver>,
     /// By IDENTIFY_SYSTEM on a local replication connection (postgres.md 3.7); cached while it fits the leader's.
@@ -333,12 +333,12 @@ pub struct Standby {
 /// Whether a standby has come to the end of what it had when it was started. Until then it has more than it says: it lets
 /// clients in as soon as its data is consistent, and tells what it has received only when it streams again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum OwnWal {
+pub enum LocalWal {
     #[default]
-    Read,
-    Reading,
+    Replayed,
+    Replaying,
     /// By `recovery_min_apply_delay`, or a pause.
-    HeldBack,
+    Delayed,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -393,25 +393,25 @@ impl Slot {
 /// verdict is the core's.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Divergence {
-    Unread(Unread),
+    ReadError(ReadError),
     Compared(Box<Comparison>),
 }
 
 /// Whose side of the comparison could not be read, and why. Looking again may help with either; what else may be done
 /// depends on whose it is.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Unread {
+pub enum ReadError {
     /// It is gone, or about to come, or cut off. When it is back it may be on any history: nothing follows from that.
-    Leaders(String),
+    Leader(String),
     /// A crash, a server that does not answer, or a rewind that was cut short left it like that. The leader was not asked.
-    Ours(String),
+    Local(String),
 }
 
-impl fmt::Display for Unread {
+impl fmt::Display for ReadError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Unread::Leaders(why) => write!(f, "the leader cannot be asked: {why}"),
-            Unread::Ours(why) => write!(f, "our own data cannot be read: {why}"),
+            ReadError::Leader(why) => write!(f, "the leader cannot be asked: {why}"),
+            ReadError::Local(why) => write!(f, "our own data cannot be read: {why}"),
         }
     }
 }
@@ -437,42 +437,42 @@ pub struct Comparison {
     pub ahead_of_leader: bool,
     /// A history file of another timeline is here that had the number of the leader's, or a later one: PostgreSQL looks at
     /// the newest only, and never gets to the leader's timeline.
-    pub misled: Option<Misled>,
-    pub last_wal: LastWal,
+    pub stale_history_file: Option<StaleHistoryFile>,
+    pub common_timeline: CommonTimeline,
     /// Of `newest_timeline`. `None`: its first record is not here, or it is the cluster's first timeline.
-    pub local_origin: Option<Origin>,
+    pub local_fingerprint: Option<TimelineFingerprint>,
     /// For a cleanly stopped former primary: the end of its shutdown checkpoint record; `None` when unknown.
     pub shutdown_checkpoint_end: Option<Lsn>,
 }
 
 /// What such a file does to a standby.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Misled {
+pub enum StaleHistoryFile {
     /// The file tells that ours was left before our position. PostgreSQL sees that, and goes on as soon as the file is gone.
-    Halted,
+    Blocks,
     /// By the numbers the file leads on from our position. PostgreSQL has taken it for its way, and must be started without
     /// it.
-    Strayed,
+    Followed,
 }
 
 /// A timeline, and where it left which other.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Begun {
+pub struct TimelineStart {
     pub timeline: Timeline,
     pub from: (Timeline, Lsn),
 }
 
 /// The timelines of a history, (parent timeline, switchpoint), that ends with `last`, oldest first: all of them but the
 /// very first, which began with the cluster.
-pub fn begun(history: &[(Timeline, Lsn)], last: Timeline) -> impl Iterator<Item = Begun> {
+pub fn timeline_starts(history: &[(Timeline, Lsn)], last: Timeline) -> impl Iterator<Item = TimelineStart> {
     let timelines = history.iter().skip(1).map(|(timeline, _)| *timeline).chain(std::iter::once(last));
-    history.iter().zip(timelines).map(|(from, timeline)| Begun { timeline, from: *from })
+    history.iter().zip(timelines).map(|(from, timeline)| TimelineStart { timeline, from: *from })
 }
 
 /// The last timeline on which we and the leader were, as the histories tell it: the same bytes here and there? Two
 /// timelines that left the same one at the same place have one history, and nothing else tells them apart.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum LastWal {
+pub enum CommonTimeline {
     Same,
     /// There are two of this number.
     Other(Timeline),
@@ -482,15 +482,15 @@ pub enum LastWal {
 
 /// A peer's answer to `GET /patroni`, as far as the race cares (ha-loop.md 12.9).
 #[derive(Clone, PartialEq, Debug)]
-pub enum PeerAnswer {
-    Silent {
-        because: String,
+pub enum PeerResponse {
+    Unreachable {
+        error: String,
     },
     /// Its PostgreSQL is on its way: where its WAL ends will be known soon.
     Starting,
     /// Its agent lives, and does not tell where PostgreSQL is. As good as silent, but for who must be known not to lead.
     WithoutWal {
-        because: String,
+        error: String,
         role: Option<Role>,
     },
     Answered(Box<PeerStatus>),
@@ -504,12 +504,12 @@ pub struct PeerStatus {
     /// What a standby has replayed.
     pub replayed: Lsn,
     /// It was started lately, and has more than it says. The original does not tell.
-    pub reads_own_wal: bool,
+    pub replays_local_wal: bool,
     pub timeline: Option<Timeline>,
     /// The last of those that led to it, and where each was left; oldest first. The original does not tell.
     pub history: Vec<(Timeline, Lsn)>,
     /// Of that timeline. `None`: it does not know, or does not tell (the original never does).
-    pub origin: Option<Origin>,
+    pub fingerprint: Option<TimelineFingerprint>,
     pub tags: crate::Tags,
     pub watchdog_failed: bool,
     /// It leads without the store, or lets another one do so.
@@ -524,7 +524,7 @@ pub struct PeerStatus {
 
 impl PeerStatus {
     /// Without the store.
-    pub fn may_let_another_lead(&self) -> bool {
+    pub fn may_have_acked_failsafe(&self) -> bool {
         self.failsafe_active || self.failsafe_unknown
     }
 }
@@ -534,17 +534,17 @@ impl PeerStatus {
 pub enum RecoveryMatch {
     Same,
     /// A reload puts it right.
-    Reload(Asks),
+    Reload(ConfiguredUpstream),
     Restart,
 }
 
 /// Whom the recovery configuration in force asks for WAL.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Asks {
+pub enum ConfiguredUpstream {
     /// As it should; something else is to be put right.
     Wanted,
     Another,
-    Nobody,
+    None,
 }
 
 /// A local timeline history file.

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::{Answers, Cluster, Mono, PostgresFacts, Process, Role, ScheduledRestart, State, SystemId, Tags, Wall};
+use crate::{Cluster, Mono, PostgresFacts, Probe, Process, Role, ScheduledRestart, State, SystemId, Tags, Wall};
 
 /// Published after every pass and read without asking anybody (rest-api.md 2).
 #[derive(Clone, PartialEq, Debug)]
@@ -31,7 +31,7 @@ pub struct Report {
     pub is_quorum_mode: bool,
     pub failsafe_mode: bool,
     /// Of the failover by which this member came to lead.
-    pub at_stake: Option<crate::AtStake>,
+    pub potential_loss: Option<crate::PotentialLoss>,
     pub failsafe_active_until: Option<Mono>,
     /// Until then our agent's predecessor may have let another lead on. `None`: that binds nobody's vote.
     pub failsafe_unknown_until: Option<Mono>,
@@ -44,19 +44,19 @@ pub struct Report {
     pub scheduled_restart: Option<ScheduledRestart>,
     pub watchdog_failed: bool,
     /// `None`: none is wanted.
-    pub guard: Option<GuardStanding>,
+    pub guard: Option<GuardStatus>,
     /// The text of the running long action.
     pub action: Option<String>,
     /// When the next pass is due at the latest; `/liveness` measures against it.
-    pub next_pass: Mono,
+    pub next_cycle: Mono,
     /// The last pass's sentence and its reason, for people.
-    pub sentence: String,
-    pub because: String,
+    pub status_message: String,
+    pub explanation: String,
 }
 
 /// How the guard stands, for people and monitoring.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum GuardStanding {
+pub enum GuardStatus {
     /// The first, or one in the place of another that is gone. It will soon be there, or have failed.
     Starting,
     /// It has identified the running postmaster, and stops it when the lease ends.
@@ -67,28 +67,28 @@ pub enum GuardStanding {
     Failed,
 }
 
-impl GuardStanding {
+impl GuardStatus {
     pub fn text(self) -> &'static str {
         match self {
-            GuardStanding::Starting => "starting",
-            GuardStanding::Armed => "armed",
-            GuardStanding::Disarmed => "disarmed",
-            GuardStanding::Failed => "failed",
+            GuardStatus::Starting => "starting",
+            GuardStatus::Armed => "armed",
+            GuardStatus::Disarmed => "disarmed",
+            GuardStatus::Failed => "failed",
         }
     }
 }
 
 impl Report {
     /// Takes in facts about PostgreSQL that are newer than those of the last HA cycle.
-    pub fn see_anew(&mut self, postgres: Arc<PostgresFacts>) {
-        self.state = match (&postgres.answers, postgres.state) {
-            (Answers::Live(_), state) => state,
+    pub fn update_postgres(&mut self, postgres: Arc<PostgresFacts>) {
+        self.state = match (&postgres.probe, postgres.state) {
+            (Probe::Live(_), state) => state,
             // A job's state, or a crash, is known to the HA cycle only.
             _ if self.state != State::Running => self.state,
-            (Answers::Rejecting, State::Running) => State::Starting,
-            (Answers::Unasked, State::Running) if self.pause => State::Stopped,
-            (Answers::Unasked, State::Running) => State::Crashed,
-            (Answers::Unasked | Answers::Rejecting | Answers::Silent { .. }, state) => state,
+            (Probe::Rejecting, State::Running) => State::Starting,
+            (Probe::Skipped, State::Running) if self.pause => State::Stopped,
+            (Probe::Skipped, State::Running) => State::Crashed,
+            (Probe::Skipped | Probe::Rejecting | Probe::Failed { .. }, state) => state,
         };
         self.role = postgres.role;
         self.postgres = Some(postgres);
@@ -97,16 +97,16 @@ impl Report {
     /// Records the postmaster's exit without waiting for the next probe. `state` is what the supervisor expected.
     pub fn postmaster_exited(&mut self, state: State, now: Mono) {
         let Some(before) = self.postgres.as_deref().cloned() else { return };
-        let (process, answers) = (Process::Absent, Answers::Unasked);
-        self.see_anew(Arc::new(PostgresFacts { seen_at: now, process, answers, state, ..before }));
+        let (process, answers) = (Process::Absent, Probe::Skipped);
+        self.update_postgres(Arc::new(PostgresFacts { observed_at: now, process, probe: answers, state, ..before }));
     }
 
     /// Keeps the facts of `published` if they are newer. An HA cycle that waited for the DCS reports facts that are up to
     /// `retry_timeout` old.
     pub fn keep_newer_facts(&mut self, published: &Report) {
-        let seen_at = self.postgres.as_ref().map(|facts| facts.seen_at);
-        if let Some(newer) = published.postgres.as_ref().filter(|facts| Some(facts.seen_at) > seen_at) {
-            self.see_anew(newer.clone());
+        let seen_at = self.postgres.as_ref().map(|facts| facts.observed_at);
+        if let Some(newer) = published.postgres.as_ref().filter(|facts| Some(facts.observed_at) > seen_at) {
+            self.update_postgres(newer.clone());
         }
     }
 

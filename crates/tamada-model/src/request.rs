@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::{Document, FailoverRequest, FailsafeClaim, Lsn, RestartConditions, Schedule};
+use crate::{Document, FailoverRequest, FailsafeRequest, Lsn, RestartConditions, Schedule};
 
 /// A request that needs the agent (health checks do not: they read the [`crate::Report`]). Syntax was checked by
 /// whoever received it.
@@ -21,7 +21,7 @@ pub enum Request {
     /// As SIGHUP.
     Reload,
     /// Not an operator's: a primary without the store asks whether it may go on.
-    Failsafe(FailsafeClaim),
+    Failsafe(FailsafeRequest),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

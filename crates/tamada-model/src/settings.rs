@@ -69,8 +69,8 @@ impl Settings {
         self.ttl.saturating_sub(Duration::from_secs(1)).max(self.ttl.min(Duration::from_secs(4)))
     }
 
-    pub fn store_times(&self) -> StoreTimes {
-        StoreTimes { ttl: self.ttl, lock_ttl: self.lock_ttl(), retry_timeout: self.retry_timeout }
+    pub fn dcs_timeouts(&self) -> DcsTimeouts {
+        DcsTimeouts { ttl: self.ttl, lock_ttl: self.lock_ttl(), retry_timeout: self.retry_timeout }
     }
 }
 
@@ -343,12 +343,12 @@ pub enum LogLevel {
 
 /// Which store holds the cluster's keys, and how to reach it (configuration.md 3.3).
 #[derive(Clone, PartialEq, Debug)]
-pub enum StoreConfig {
+pub enum DcsConfig {
     Etcd3(Etcd3Config),
     Raft(RaftConfig),
 }
 
-impl StoreConfig {
+impl DcsConfig {
     /// As the log calls it.
     pub fn name(&self) -> &'static str {
         match self {
@@ -413,16 +413,16 @@ impl RaftConfig {
 
 /// What every store needs to know besides its own section.
 #[derive(Clone, PartialEq, Debug)]
-pub struct StoreScope {
+pub struct DcsScope {
     /// `/service/batman` – without trailing slash.
     pub base: String,
     pub name: MemberName,
-    pub times: StoreTimes,
+    pub timeouts: DcsTimeouts,
 }
 
 /// The times that a store goes by; they follow the dynamic configuration.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct StoreTimes {
+pub struct DcsTimeouts {
     /// How long anybody's lock lasts at the most, also that of a member of the original.
     pub ttl: Duration,
     /// How long ours lasts, and our member key.
@@ -430,13 +430,13 @@ pub struct StoreTimes {
     pub retry_timeout: Duration,
 }
 
-impl StoreTimes {
+impl DcsTimeouts {
     /// How old the last renewal may be for a member key that does not change.
     ///
     /// A third of its time is often enough for that, and a leader renews that often anyway. More renewals would only lengthen
     /// an outage: the lock of a lost host lasts from the last of them. Just under the third, so that a pass that comes a moment
     /// early does not leave the lease for two rounds.
-    pub fn member_renewed_within(&self) -> Duration {
+    pub fn member_renewal_interval(&self) -> Duration {
         self.lock_ttl * 4 / 15
     }
 }

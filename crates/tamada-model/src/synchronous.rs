@@ -9,13 +9,13 @@ use crate::{Lsn, MemberName, PgMajor, WalSender};
 /// yet.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct SyncNames {
-    pub way: SyncWay,
+    pub method: SyncMethod,
     pub count: u32,
     pub names: BTreeSet<MemberName>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-pub enum SyncWay {
+pub enum SyncMethod {
     /// Commits wait for nobody.
     #[default]
     Off,
@@ -26,7 +26,7 @@ pub enum SyncWay {
 }
 
 /// Stands in the list where commits shall wait and nobody is there to be waited for. The original's word: it reads ours.
-const NOBODY_YET: &str = "__patroni_strict_sync_replica_placeholder__";
+const PLACEHOLDER: &str = "__patroni_strict_sync_replica_placeholder__";
 
 impl SyncNames {
     pub fn off() -> Self {
@@ -34,11 +34,11 @@ impl SyncNames {
     }
 
     /// With a count and no names, all commits wait. Without a count, none.
-    pub fn new(way: SyncWay, count: usize, names: BTreeSet<MemberName>) -> Self {
+    pub fn new(method: SyncMethod, count: usize, names: BTreeSet<MemberName>) -> Self {
         let count = u32::try_from(count).unwrap_or(u32::MAX);
         match count {
             0 => Self::off(),
-            count => Self { way, count, names },
+            count => Self { method, count, names },
         }
     }
 
@@ -54,21 +54,23 @@ impl SyncNames {
 
     /// As the parameter's value. Before 9.6 a list has one synchronous standby, before 10 no quorum.
     pub fn text(&self, major: PgMajor) -> String {
-        let nobody = BTreeSet::from([MemberName::new(NOBODY_YET)]);
+        let nobody = BTreeSet::from([MemberName::new(PLACEHOLDER)]);
         let names = if self.names.is_empty() { &nobody } else { &self.names };
         let list = names.iter().map(|name| quoted(&name.application_name())).collect::<Vec<String>>().join(",");
         let counts = major >= PgMajor::of_old(9, 6);
-        match self.way {
-            SyncWay::Off => String::new(),
-            SyncWay::Quorum if major >= PgMajor::of(10) => format!("ANY {} ({list})", self.count),
-            SyncWay::Quorum | SyncWay::Priority if counts && names.len() > 1 => format!("{} ({list})", self.count),
-            SyncWay::Quorum | SyncWay::Priority => list,
+        match self.method {
+            SyncMethod::Off => String::new(),
+            SyncMethod::Quorum if major >= PgMajor::of(10) => format!("ANY {} ({list})", self.count),
+            SyncMethod::Quorum | SyncMethod::Priority if counts && names.len() > 1 => {
+                format!("{} ({list})", self.count)
+            }
+            SyncMethod::Quorum | SyncMethod::Priority => list,
         }
     }
 
     /// Whether commits wait for anybody at all.
     pub fn holds_commits(&self) -> bool {
-        self.way != SyncWay::Off
+        self.method != SyncMethod::Off
     }
 }
 
@@ -79,9 +81,9 @@ impl fmt::Display for SyncNames {
 }
 
 fn quoted(name: &str) -> String {
-    let mut letters = name.chars();
-    let begins = letters.next().is_some_and(|c| c.is_ascii_alphabetic() || c == '_');
-    let plain = begins && letters.all(|c| c.is_ascii_alphanumeric() || c == '_' || c == '$');
+    let mut chars = name.chars();
+    let begins = chars.next().is_some_and(|c| c.is_ascii_alphabetic() || c == '_');
+    let plain = begins && chars.all(|c| c.is_ascii_alphanumeric() || c == '_' || c == '$');
     let word = ["first", "any"].iter().any(|word| name.eq_ignore_ascii_case(word));
     if plain && !word { name.to_owned() } else { format!("\"{}\"", name.replace('"', "\"\"")) }
 }
@@ -93,19 +95,19 @@ pub struct Synchronous {
     pub commits: SyncCommits,
     /// The checkpointer, which tells all sessions whether there is anybody to wait for, was not busy with anything else
     /// (`SyncRepUpdateSyncStandbysDefined`).
-    pub checkpointer_heard: bool,
+    pub checkpointer_idle: bool,
     /// A change of `names` that the server has not heard of.
-    pub coming: ComingNames,
+    pub pending: PendingNames,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum ComingNames {
+pub enum PendingNames {
     #[default]
     Nothing,
     /// Somebody is about to write others.
-    Underway,
+    BeingWritten,
     /// Others may stand in the file. Whoever has it read next brings them into force.
-    Unread,
+    NotReloaded,
 }
 
 /// What a commit waits for at each standby: `synchronous_commit` (PostgreSQL manual, 20.5.1).
@@ -131,7 +133,7 @@ impl SyncCommits {
 impl Synchronous {
     /// `names` may be others any moment.
     pub fn may_change(&self) -> bool {
-        self.coming != ComingNames::Nothing
+        self.pending != PendingNames::Nothing
     }
 
     /// How far commits may be acknowledged on this standby's word.
@@ -155,17 +157,17 @@ enum Token {
 /// PostgreSQL's own grammar (`syncrep_gram.y`): a plain list, `n (list)`, `FIRST n (list)`, `ANY n (list)`.
 fn parse(text: &str) -> Option<SyncNames> {
     let tokens = tokens(text)?;
-    let is = |token: &Token, word: &str| matches!(token, Token::Word(said) if said.eq_ignore_ascii_case(word));
-    let (way, count, list) = match tokens.as_slice() {
+    let is = |token: &Token, word: &str| matches!(token, Token::Word(text) if text.eq_ignore_ascii_case(word));
+    let (method, count, list) = match tokens.as_slice() {
         [] => return Some(SyncNames::off()),
         [any, Token::Number(count), Token::Sign('('), list @ .., Token::Sign(')')] if is(any, "any") => {
-            (SyncWay::Quorum, *count, list)
+            (SyncMethod::Quorum, *count, list)
         }
         [first, Token::Number(count), Token::Sign('('), list @ .., Token::Sign(')')] if is(first, "first") => {
-            (SyncWay::Priority, *count, list)
+            (SyncMethod::Priority, *count, list)
         }
-        [Token::Number(count), Token::Sign('('), list @ .., Token::Sign(')')] => (SyncWay::Priority, *count, list),
-        list => (SyncWay::Priority, 1, list),
+        [Token::Number(count), Token::Sign('('), list @ .., Token::Sign(')')] => (SyncMethod::Priority, *count, list),
+        list => (SyncMethod::Priority, 1, list),
     };
     let mut names = BTreeSet::new();
     for item in list.split(|token| *token == Token::Sign(',')) {
@@ -177,29 +179,29 @@ fn parse(text: &str) -> Option<SyncNames> {
         };
         names.insert(MemberName::new(name));
     }
-    names.remove(&MemberName::new(NOBODY_YET));
-    Some(SyncNames { way, count, names })
+    names.remove(&MemberName::new(PLACEHOLDER));
+    Some(SyncNames { method, count, names })
 }
 
 fn tokens(text: &str) -> Option<Vec<Token>> {
     let mut tokens = Vec::new();
-    let mut letters = text.chars().peekable();
-    while let Some(c) = letters.next() {
-        let more = |letters: &mut std::iter::Peekable<std::str::Chars<'_>>, fits: &dyn Fn(char) -> bool| {
-            let mut said = String::from(c);
-            while let Some(next) = letters.next_if(|next| fits(*next)) {
-                said.push(next);
+    let mut chars = text.chars().peekable();
+    while let Some(c) = chars.next() {
+        let more = |chars: &mut std::iter::Peekable<std::str::Chars<'_>>, fits: &dyn Fn(char) -> bool| {
+            let mut text = String::from(c);
+            while let Some(next) = chars.next_if(|next| fits(*next)) {
+                text.push(next);
             }
-            said
+            text
         };
         match c {
             c if c.is_ascii_whitespace() => {}
             '(' | ')' | ',' | '*' => tokens.push(Token::Sign(c)),
-            '"' => tokens.push(Token::Quoted(quotation(&mut letters)?)),
-            '0'..='9' => tokens.push(Token::Number(more(&mut letters, &|c| c.is_ascii_digit()).parse().ok()?)),
+            '"' => tokens.push(Token::Quoted(quotation(&mut chars)?)),
+            '0'..='9' => tokens.push(Token::Number(more(&mut chars, &|c| c.is_ascii_digit()).parse().ok()?)),
             c if c.is_ascii_alphabetic() || c == '_' || !c.is_ascii() => {
                 let fits = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '$' || !c.is_ascii();
-                tokens.push(Token::Word(more(&mut letters, &fits)));
+                tokens.push(Token::Word(more(&mut chars, &fits)));
             }
             _ => return None,
         }
@@ -208,13 +210,13 @@ fn tokens(text: &str) -> Option<Vec<Token>> {
 }
 
 /// What follows an opening quote, up to the closing one; two of them are one.
-fn quotation(letters: &mut std::iter::Peekable<std::str::Chars<'_>>) -> Option<String> {
-    let mut said = String::new();
+fn quotation(chars: &mut std::iter::Peekable<std::str::Chars<'_>>) -> Option<String> {
+    let mut text = String::new();
     loop {
-        match letters.next()? {
-            '"' if letters.next_if_eq(&'"').is_some() => said.push('"'),
-            '"' => return Some(said),
-            c => said.push(c),
+        match chars.next()? {
+            '"' if chars.next_if_eq(&'"').is_some() => text.push('"'),
+            '"' => return Some(text),
+            c => text.push(c),
         }
     }
 }
@@ -223,13 +225,13 @@ fn quotation(letters: &mut std::iter::Peekable<std::str::Chars<'_>>) -> Option<S
 mod tests {
     use super::*;
 
-    fn names(way: SyncWay, count: usize, names: &[&str]) -> SyncNames {
-        SyncNames { way, count: count as u32, names: names.iter().map(MemberName::new).collect() }
+    fn names(method: SyncMethod, count: usize, names: &[&str]) -> SyncNames {
+        SyncNames { method, count: count as u32, names: names.iter().map(MemberName::new).collect() }
     }
 
     #[test]
-    fn what_postgresql_accepts_is_read() {
-        use SyncWay::{Priority, Quorum};
+    fn valid_values_are_parsed() {
+        use SyncMethod::{Priority, Quorum};
         assert_eq!(SyncNames::parse(""), SyncNames::off());
         assert_eq!(SyncNames::parse("b"), names(Priority, 1, &["b"]));
         assert_eq!(SyncNames::parse(" c , \"b-1\""), names(Priority, 1, &["b-1", "c"]));
@@ -241,22 +243,22 @@ mod tests {
     }
 
     #[test]
-    fn what_it_refuses_waits_for_nobody() {
+    fn invalid_values_mean_off() {
         for text in ["b,", "ANY (b)", "ANY 1 (b", "2 (b c)", "\"b", "b;c", "()"] {
             assert_eq!(SyncNames::parse(text), SyncNames::off(), "{text}");
         }
     }
 
     #[test]
-    fn what_is_written_is_read_alike() {
+    fn values_round_trip() {
         let cases = [
             (SyncNames::off(), ""),
-            (names(SyncWay::Priority, 1, &["b"]), "b"),
-            (names(SyncWay::Priority, 1, &["c", "b"]), "1 (b,c)"),
-            (names(SyncWay::Quorum, 1, &["b"]), "ANY 1 (b)"),
-            (names(SyncWay::Quorum, 2, &["first", "b-1", "c"]), "ANY 2 (\"b-1\",c,\"first\")"),
-            (names(SyncWay::Priority, 1, &[]), NOBODY_YET),
-            (names(SyncWay::Quorum, 1, &[]), "ANY 1 (__patroni_strict_sync_replica_placeholder__)"),
+            (names(SyncMethod::Priority, 1, &["b"]), "b"),
+            (names(SyncMethod::Priority, 1, &["c", "b"]), "1 (b,c)"),
+            (names(SyncMethod::Quorum, 1, &["b"]), "ANY 1 (b)"),
+            (names(SyncMethod::Quorum, 2, &["first", "b-1", "c"]), "ANY 2 (\"b-1\",c,\"first\")"),
+            (names(SyncMethod::Priority, 1, &[]), PLACEHOLDER),
+            (names(SyncMethod::Quorum, 1, &[]), "ANY 1 (__patroni_strict_sync_replica_placeholder__)"),
         ];
         for (names, text) in cases {
             assert_eq!(names.text(PgMajor::of(15)), text);
@@ -265,8 +267,8 @@ mod tests {
     }
 
     #[test]
-    fn old_servers_get_what_they_understand() {
-        let two = names(SyncWay::Quorum, 1, &["b", "c"]);
+    fn old_servers_get_the_old_syntax() {
+        let two = names(SyncMethod::Quorum, 1, &["b", "c"]);
         assert_eq!(two.text(PgMajor::of_old(9, 6)), "1 (b,c)");
         assert_eq!(two.text(PgMajor::of_old(9, 5)), "b,c");
     }

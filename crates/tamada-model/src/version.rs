@@ -81,7 +81,7 @@ pub struct AgentVersion(Vec<u32>);
 impl AgentVersion {
     /// What we publish. Peers derive features from it, so it names the version of Patroni whose behaviour we keep
     /// (dcs-layout.md 12: at least 4.1.4), not our own release.
-    pub const SPOKEN: &'static str = "4.1.4";
+    pub const COMPATIBLE: &'static str = "4.1.4";
 
     pub fn parse(text: &str) -> Option<Self> {
         text.split('.').map(|part| part.parse().ok()).collect::<Option<Vec<_>>>().filter(|v| !v.is_empty()).map(Self)

@@ -9,8 +9,8 @@ use tokio::time::Instant;
 pub struct Deadline(Instant);
 
 impl Deadline {
-    pub fn after(within: Duration) -> Self {
-        Self(Instant::now() + within)
+    pub fn after(timeout: Duration) -> Self {
+        Self(Instant::now() + timeout)
     }
 
     pub fn left(self) -> Duration {
@@ -22,7 +22,7 @@ impl Deadline {
     }
 
     /// The answer, unless the deadline passes first.
-    pub async fn limit<T>(self, answer: impl Future<Output = T>) -> Option<T> {
-        tokio::time::timeout_at(self.0, answer).await.ok()
+    pub async fn limit<T>(self, future: impl Future<Output = T>) -> Option<T> {
+        tokio::time::timeout_at(self.0, future).await.ok()
     }
 }

@@ -15,10 +15,10 @@ use crate::clock::Deadline;
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 /// resolv.conf(5) knows no more than three.
-const SERVERS_AT_MOST: usize = 3;
+const MAX_SERVERS: usize = 3;
 const ROUNDS: usize = 2;
-const ONE_ANSWER: Duration = Duration::from_millis(1000);
-const LONGEST_DATAGRAM: usize = 4096;
+const QUERY_TIMEOUT: Duration = Duration::from_millis(1000);
+const MAX_DATAGRAM: usize = 4096;
 
 /// Where to ask.
 #[derive(Clone, Debug)]
@@ -29,26 +29,26 @@ pub enum Dns {
 
 /// A host that offers a service.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Offer {
+pub struct SrvTarget {
     pub host: String,
     pub port: u16,
 }
 
 impl Dns {
     /// The offers under this name, the preferred first; none if there is no such name.
-    pub async fn srv(&self, name: &str, limit: Deadline) -> Result<Vec<Offer>, String> {
-        let question = question(name).map_err(|e| format!("{name}: {e}"))?;
+    pub async fn srv(&self, name: &str, limit: Deadline) -> Result<Vec<SrvTarget>, String> {
+        let question = build_query(name).map_err(|e| format!("{name}: {e}"))?;
         let servers = self.servers().await?;
-        let mut complaint = format!("no name server in {RESOLV_CONF}");
+        let mut last_error = format!("no name server in {RESOLV_CONF}");
         for server in servers.iter().cycle().take(servers.len() * ROUNDS) {
-            let share = Deadline::after(limit.left().min(ONE_ANSWER));
-            match share.limit(ask(*server, &question)).await {
-                Some(Ok(offers)) => return Ok(offers),
-                Some(Err(why)) => complaint = format!("name server {server}: {why}"),
-                None => complaint = format!("name server {server}: no answer in time"),
+            let share = Deadline::after(limit.left().min(QUERY_TIMEOUT));
+            match share.limit(resolve(*server, &question)).await {
+                Some(Ok(targets)) => return Ok(targets),
+                Some(Err(reason)) => last_error = format!("name server {server}: {reason}"),
+                None => last_error = format!("name server {server}: no answer in time"),
             }
         }
-        Err(complaint)
+        Err(last_error)
     }
 
     async fn servers(&self) -> Result<Vec<SocketAddr>, String> {
@@ -64,10 +64,10 @@ impl Dns {
 
 fn nameservers(resolv_conf: &str) -> Vec<SocketAddr> {
     let address = |line: &str| line.strip_prefix("nameserver")?.trim().parse::<IpAddr>().ok();
-    resolv_conf.lines().filter_map(address).take(SERVERS_AT_MOST).map(|address| SocketAddr::new(address, 53)).collect()
+    resolv_conf.lines().filter_map(address).take(MAX_SERVERS).map(|address| SocketAddr::new(address, 53)).collect()
 }
 
-fn question(name: &str) -> simple_dns::Result<Vec<u8>> {
+fn build_query(name: &str) -> simple_dns::Result<Vec<u8>> {
     let mut packet = Packet::new_query(fastrand::u16(..));
     packet.set_flags(PacketFlag::RECURSION_DESIRED);
     let (kind, class) = (QTYPE::TYPE(TYPE::SRV), QCLASS::CLASS(CLASS::IN));
@@ -75,21 +75,22 @@ fn question(name: &str) -> simple_dns::Result<Vec<u8>> {
     packet.build_bytes_vec()
 }
 
-async fn ask(server: SocketAddr, question: &[u8]) -> Result<Vec<Offer>, String> {
+async fn resolve(server: SocketAddr, question: &[u8]) -> Result<Vec<SrvTarget>, String> {
     let io = |e: std::io::Error| e.to_string();
-    let answer = ask_udp(server, question).await.map_err(io)?;
-    match read(&answer)? {
-        Some(offers) => Ok(offers),
-        None => read(&ask_tcp(server, question).await.map_err(io)?)?.ok_or_else(|| "answer cut short".to_owned()),
+    let answer = query_udp(server, question).await.map_err(io)?;
+    match parse_response(&answer)? {
+        Some(targets) => Ok(targets),
+        None => parse_response(&query_tcp(server, question).await.map_err(io)?)?
+            .ok_or_else(|| "answer cut short".to_owned()),
     }
 }
 
-async fn ask_udp(server: SocketAddr, question: &[u8]) -> std::io::Result<Vec<u8>> {
+async fn query_udp(server: SocketAddr, question: &[u8]) -> std::io::Result<Vec<u8>> {
     let any: IpAddr = if server.is_ipv4() { [0; 4].into() } else { [0; 16].into() };
     let socket = UdpSocket::bind((any, 0)).await?;
     socket.connect(server).await?;
     socket.send(question).await?;
-    let mut answer = vec![0; LONGEST_DATAGRAM];
+    let mut answer = vec![0; MAX_DATAGRAM];
     loop {
         let length = socket.recv(&mut answer).await?;
         // The first two bytes are the number of the question; what is not an answer to ours is ignored.
@@ -100,7 +101,7 @@ async fn ask_udp(server: SocketAddr, question: &[u8]) -> std::io::Result<Vec<u8>
     }
 }
 
-async fn ask_tcp(server: SocketAddr, question: &[u8]) -> std::io::Result<Vec<u8>> {
+async fn query_tcp(server: SocketAddr, question: &[u8]) -> std::io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(server).await?;
     let length = u16::try_from(question.len()).unwrap_or(u16::MAX);
     stream.write_all(&[&length.to_be_bytes(), question].concat()).await?;
@@ -111,7 +112,7 @@ async fn ask_tcp(server: SocketAddr, question: &[u8]) -> std::io::Result<Vec<u8>
 }
 
 /// `None`: it did not fit into a datagram.
-fn read(answer: &[u8]) -> Result<Option<Vec<Offer>>, String> {
+fn parse_response(answer: &[u8]) -> Result<Option<Vec<SrvTarget>>, String> {
     let packet = Packet::parse(answer).map_err(|e| format!("not a DNS answer: {e}"))?;
     if packet.has_flags(PacketFlag::TRUNCATION) {
         return Ok(None);
@@ -125,7 +126,7 @@ fn read(answer: &[u8]) -> Result<Option<Vec<Offer>>, String> {
         .answers
         .iter()
         .filter_map(|record| match &record.rdata {
-            RData::SRV(srv) => Some((srv.priority, std::cmp::Reverse(srv.weight), offer(&srv.target, srv.port))),
+            RData::SRV(srv) => Some((srv.priority, std::cmp::Reverse(srv.weight), srv_target(&srv.target, srv.port))),
             _ => None,
         })
         .collect();
@@ -133,8 +134,8 @@ fn read(answer: &[u8]) -> Result<Option<Vec<Offer>>, String> {
     Ok(Some(found.into_iter().map(|(_, _, offer)| offer).collect()))
 }
 
-fn offer(target: &Name<'_>, port: u16) -> Offer {
-    Offer { host: target.to_string().trim_end_matches('.').to_owned(), port }
+fn srv_target(target: &Name<'_>, port: u16) -> SrvTarget {
+    SrvTarget { host: target.to_string().trim_end_matches('.').to_owned(), port }
 }
 
 #[cfg(test)]
@@ -145,17 +146,17 @@ mod tests {
     use tokio::net::TcpListener;
 
     #[test]
-    fn name_servers_stand_in_resolv_conf() {
+    fn name_servers_are_read_from_resolv_conf() {
         let text = "search x\nnameserver 10.0.0.2\n# nameserver 10.0.0.9\nnameserver ::1\nnameserver nonsense\n";
         assert_eq!(nameservers(text), ["10.0.0.2:53".parse().unwrap(), "[::1]:53".parse().unwrap()]);
     }
 
-    fn answer(to: &[u8], offers: &[(u16, u16, &str)], flags: PacketFlag) -> Vec<u8> {
+    fn answer(to: &[u8], targets: &[(u16, u16, &str)], flags: PacketFlag) -> Vec<u8> {
         let query = Packet::parse(to).unwrap();
         let name = query.questions[0].qname.clone();
         let mut reply = Packet::new_reply(query.id());
         reply.set_flags(flags);
-        for (priority, weight, target) in offers {
+        for (priority, weight, target) in targets {
             let srv = SRV { priority: *priority, weight: *weight, port: 2379, target: Name::new(target).unwrap() };
             reply.answers.push(ResourceRecord::new(name.clone(), CLASS::IN, 60, RData::SRV(srv)));
         }
@@ -163,10 +164,10 @@ mod tests {
     }
 
     #[test]
-    fn offers_come_in_their_order() {
-        let question = question("_etcd-client._tcp.example.com").unwrap();
-        let offers = [(20, 0, "c.example.com"), (10, 1, "b.example.com"), (10, 5, "a.example.com")];
-        let read = read(&answer(&question, &offers, PacketFlag::RESPONSE)).unwrap().unwrap();
+    fn targets_are_sorted_by_priority_and_weight() {
+        let question = build_query("_etcd-client._tcp.example.com").unwrap();
+        let targets = [(20, 0, "c.example.com"), (10, 1, "b.example.com"), (10, 5, "a.example.com")];
+        let read = parse_response(&answer(&question, &targets, PacketFlag::RESPONSE)).unwrap().unwrap();
         let hosts: Vec<_> = read.iter().map(|offer| offer.host.as_str()).collect();
         assert_eq!(hosts, ["a.example.com", "b.example.com", "c.example.com"]);
     }
@@ -204,12 +205,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_long_answer_is_asked_for_again_over_tcp() {
+    async fn a_truncated_response_is_retried_over_tcp() {
         let (udp, tcp) = name_server().await;
         let dns = Dns::Servers(vec![udp.local_addr().unwrap()]);
         tokio::spawn(cut_short(udp));
         tokio::spawn(answer_whole(tcp));
         let found = dns.srv("_etcd-client._tcp.example.com", Deadline::after(Duration::from_secs(60))).await;
-        assert_eq!(found.unwrap(), [Offer { host: "a.example.com".into(), port: 2379 }]);
+        assert_eq!(found.unwrap(), [SrvTarget { host: "a.example.com".into(), port: 2379 }]);
     }
 }

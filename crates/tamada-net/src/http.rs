@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::Stream;
-use crate::text::chain;
+use crate::error_chain::chain;
 use crate::tls::{PeerAlert, Reloading, TlsClient};
 use url::{Address, BadUrl};
 
@@ -65,13 +65,13 @@ pub enum RequestError {
 pub async fn send(request: Request, tls: &Reloading<TlsClient>, limit: Duration) -> Result<Response, RequestError> {
     let mut is_sent = false;
     timeout(limit, attempt(request, tls, &mut is_sent)).await.unwrap_or_else(|_| {
-        let why = format!("timed out after {:.1} seconds", limit.as_secs_f64());
-        Err(if is_sent { RequestError::Unanswered(why) } else { RequestError::Unreachable(why) })
+        let reason = format!("timed out after {:.1} seconds", limit.as_secs_f64());
+        Err(if is_sent { RequestError::Unanswered(reason) } else { RequestError::Unreachable(reason) })
     })
 }
 
 async fn attempt(request: Request, tls: &Reloading<TlsClient>, is_sent: &mut bool) -> Result<Response, RequestError> {
-    let address = Address::parse(&request.url).map_err(|BadUrl(why)| RequestError::Impossible(why))?;
+    let address = Address::parse(&request.url).map_err(|BadUrl(reason)| RequestError::Impossible(reason))?;
     let mut message = hyper::Request::builder()
         .method(request.method)
         .uri(address.path_and_query.as_str())

@@ -3,9 +3,9 @@
 pub mod address;
 pub mod clock;
 pub mod dns;
+pub mod error_chain;
 pub mod http;
-pub mod names;
-pub mod text;
+pub mod resolver;
 pub mod tls;
 
 use tokio::io::{AsyncRead, AsyncWrite};

@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 
 use crate::Postgres;
 use crate::process::{child, secrets, table};
-use crate::words;
+use crate::shell_words;
 
 /// An event that operators may want to hear of.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -40,42 +40,42 @@ impl Callback {
 
 #[derive(Default)]
 pub(crate) struct Callbacks {
-    events: Arc<Line>,
-    reloads: Arc<Line>,
+    events: Arc<Queue>,
+    reloads: Arc<Queue>,
 }
 
 /// One process at a time, one event waiting.
 #[derive(Default)]
-struct Line {
-    state: Mutex<LineState>,
-    news: Notify,
+struct Queue {
+    state: Mutex<QueueState>,
+    changed: Notify,
 }
 
 #[derive(Default)]
-struct LineState {
+struct QueueState {
     waiting: Option<Vec<String>>,
-    worker: bool,
+    has_worker: bool,
 }
 
 impl Postgres {
     /// Tells the operator's program, if there is one and no bootstrap is under way (24.1, 24.3).
     pub fn fire(&self, callback: Callback, role: Role) {
-        if !self.note_callback(callback) {
+        if !self.record_callback(callback) {
             return;
         }
         let config = self.config();
         let Some(command) = config.callbacks.get(callback.text()) else { return };
-        let Some(mut words) = words::split(command).filter(|words| !words.is_empty()) else {
+        let Some(mut argv) = shell_words::split(command).filter(|argv| !argv.is_empty()) else {
             tracing::error!("Failed to execute {command}: a quote is not closed");
             return;
         };
         let role = if role == Role::Promoted { Role::Primary } else { role };
-        words.extend([callback.text(), role.text(), config.scope.as_str()].map(str::to_owned));
-        tracing::debug!(target: "patroni.postgresql.callback_executor", "CallbackExecutor.call({words:?})");
+        argv.extend([callback.text(), role.text(), config.scope.as_str()].map(str::to_owned));
+        tracing::debug!(target: "patroni.postgresql.callback_executor", "CallbackExecutor.call({argv:?})");
         match callback {
-            Callback::OnReload => self.0.callbacks.reloads.tell(words),
+            Callback::OnReload => self.0.callbacks.reloads.submit(argv),
             Callback::OnStart | Callback::OnStop | Callback::OnRestart | Callback::OnRoleChange => {
-                self.0.callbacks.events.tell(words);
+                self.0.callbacks.events.submit(argv);
             }
         }
     }
@@ -83,41 +83,41 @@ impl Postgres {
 
 impl Postgres {
     /// Remembers that somebody was told something; `false` while nobody is to be told.
-    fn note_callback(&self, callback: Callback) -> bool {
-        let mut memory = self.memory();
+    fn record_callback(&self, callback: Callback) -> bool {
+        let mut shared = self.shared();
         match callback {
             Callback::OnStart | Callback::OnStop | Callback::OnRestart | Callback::OnRoleChange => {
-                memory.callback_called |= !memory.bootstrapping;
+                shared.callback_called |= !shared.bootstrapping;
             }
             Callback::OnReload => {}
         }
-        !memory.bootstrapping
+        !shared.bootstrapping
     }
 }
 
-impl Line {
-    fn tell(self: &Arc<Self>, words: Vec<String>) {
+impl Queue {
+    fn submit(self: &Arc<Self>, argv: Vec<String>) {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        state.waiting = Some(words);
-        self.news.notify_one();
-        if !state.worker {
-            state.worker = true;
-            tokio::spawn(Arc::clone(self).work());
+        state.waiting = Some(argv);
+        self.changed.notify_one();
+        if !state.has_worker {
+            state.has_worker = true;
+            tokio::spawn(Arc::clone(self).run_worker());
         }
     }
 
     /// Lives as long as there is something to tell or something running.
-    async fn work(self: Arc<Self>) {
+    async fn run_worker(self: Arc<Self>) {
         let mut running: Option<(Child, Vec<String>)> = None;
         loop {
-            if let Some(words) = self.take() {
+            if let Some(argv) = self.take() {
                 if let Some((child, old)) = running.take() {
                     kill(child, &old).await;
                 }
-                running = start(words);
+                running = start(argv);
             }
             let Some((child, _)) = &mut running else {
-                if self.rest() {
+                if self.stop_if_idle() {
                     return;
                 } else {
                     continue;
@@ -125,7 +125,7 @@ impl Line {
             };
             tokio::select! {
                 _ = child.wait() => running = None,
-                () = self.news.notified() => {}
+                () = self.changed.notified() => {}
             }
         }
     }
@@ -135,32 +135,32 @@ impl Line {
     }
 
     /// Whether the worker may go; decided under the lock, so that no event falls between.
-    fn rest(&self) -> bool {
+    fn stop_if_idle(&self) -> bool {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        state.worker = state.waiting.is_some();
-        !state.worker
+        state.has_worker = state.waiting.is_some();
+        !state.has_worker
     }
 }
 
-fn start(words: Vec<String>) -> Option<(Child, Vec<String>)> {
-    let (program, rest) = words.split_first()?;
+fn start(argv: Vec<String>) -> Option<(Child, Vec<String>)> {
+    let (program, rest) = argv.split_first()?;
     match secrets::hide_from(&mut Command::new(program)).args(rest).stdin(Stdio::null()).spawn() {
-        Ok(child) => Some((child, words)),
+        Ok(child) => Some((child, argv)),
         Err(error) => {
-            tracing::error!("Failed to execute {words:?}: {error}");
+            tracing::error!("Failed to execute {argv:?}: {error}");
             None
         }
     }
 }
 
 /// Suspended first, so that it starts nothing more while we look for what it has started.
-async fn kill(mut running: Child, words: &[String]) {
+async fn kill(mut running: Child, argv: &[String]) {
     let Some(pid) = running.id().and_then(|pid| Pid::from_raw(pid as i32)) else { return };
     // Any of them may have ended by itself.
     let _ = kill_process(pid, Signal::STOP);
     child::kill_all(&table::descendants(pid.as_raw_nonzero().get()));
     if kill_process(pid, Signal::KILL).is_ok() {
-        tracing::warn!("Killed {words:?} because it was still running");
+        tracing::warn!("Killed {argv:?} because it was still running");
     }
     let _ = running.wait().await;
 }

@@ -6,36 +6,40 @@ use tamada_model::{Credentials, PostgresConfig};
 
 use crate::address::Protocol;
 use crate::client::{Client, Host, Target};
-use crate::{PgError, Postgres, session};
+use crate::{PgError, Postgres, session_settings};
 
 /// A server on this host that does not take us within this time hangs (postgres.md 2.3).
-pub(crate) const CONNECT: Duration = Duration::from_secs(3);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Statements have two seconds by the server's clock; a server that hangs does not look at it.
-const ANSWER: Duration = Duration::from_secs(4);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
 
 const STATEMENT_TIMEOUT_MS: u32 = 2000;
 
 /// How long a session's statements may take.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Patience {
+pub(crate) enum StatementTimeout {
     /// Two seconds a statement.
     Short,
     /// No limit by the server; the caller has one.
-    Long,
+    Unlimited,
 }
 
 impl Postgres {
     /// A session with our own server as superuser.
-    pub(crate) async fn connect_locally(&self, name: &str, patience: Patience) -> Result<Client, PgError> {
-        self.connect_to_database(name, patience, None).await
+    pub(crate) async fn connect_locally(
+        &self,
+        name: &str,
+        statement_timeout: StatementTimeout,
+    ) -> Result<Client, PgError> {
+        self.connect_to_database(name, statement_timeout, None).await
     }
 
     /// The same in another database than the configured one.
     pub(crate) async fn connect_to_database(
         &self,
         name: &str,
-        patience: Patience,
+        statement_timeout: StatementTimeout,
         database: Option<&str>,
     ) -> Result<Client, PgError> {
         let config = self.config();
@@ -44,33 +48,33 @@ impl Postgres {
             host,
             port,
             application_name: format!("Patroni {name}"),
-            options: match patience {
-                Patience::Short => session::superuser_options(self.major(), STATEMENT_TIMEOUT_MS),
-                Patience::Long => session::superuser_options(self.major(), 0),
+            options: match statement_timeout {
+                StatementTimeout::Short => session_settings::superuser_options(self.major(), STATEMENT_TIMEOUT_MS),
+                StatementTimeout::Unlimited => session_settings::superuser_options(self.major(), 0),
             },
             replication: false,
-            limit: match patience {
-                Patience::Short => Some(ANSWER),
-                Patience::Long => None,
+            timeout: match statement_timeout {
+                StatementTimeout::Short => Some(QUERY_TIMEOUT),
+                StatementTimeout::Unlimited => None,
             },
             local: true,
             database: database.unwrap_or(&config.database).to_owned(),
-            ..as_user(&self.local_credentials(&config.superuser))
+            ..target_for(&self.local_credentials(&config.superuser))
         };
         connect(&target).await
     }
 
     /// A replication session with our own server.
-    pub(crate) async fn replicate_locally(&self) -> Result<Client, PgError> {
+    pub(crate) async fn connect_replication_locally(&self) -> Result<Client, PgError> {
         let config = self.config();
         let (host, port) = self.local_address(Protocol::Replication);
         let credentials = self.local_credentials(&config.replication);
-        connect(&Target { host, port, local: true, ..replicating(&config, &credentials) }).await
+        connect(&Target { host, port, local: true, ..replication_target(&config, &credentials) }).await
     }
 
     /// Where the local server listens now.
     pub(crate) fn local_address(&self, protocol: Protocol) -> (Host, u16) {
-        let addresses = self.memory().addresses.clone();
+        let addresses = self.shared().addresses.clone();
         let port = self.postmaster().and_then(|postmaster| postmaster.port).unwrap_or(addresses.port);
         (addresses.host(protocol, port), port)
     }
@@ -78,7 +82,7 @@ impl Postgres {
     /// During a custom bootstrap the agent's own `pg_hba.conf` says `trust`, so there is no SCRAM exchange to bind.
     pub(crate) fn local_credentials(&self, configured: &Credentials) -> Credentials {
         let mut credentials = configured.clone();
-        if self.memory().custom_bootstrap.is_some() {
+        if self.shared().custom_bootstrap.is_some() {
             credentials.options.insert("channel_binding".to_owned(), "prefer".to_owned());
         }
         credentials
@@ -91,17 +95,17 @@ impl Postgres {
             host: Host::new(host),
             port,
             application_name: "Patroni".to_owned(),
-            options: session::options(self.major(), STATEMENT_TIMEOUT_MS),
+            options: session_settings::options(self.major(), STATEMENT_TIMEOUT_MS),
             database: config.database.clone(),
-            ..as_user(rewind_credentials(&config))
+            ..target_for(rewind_credentials(&config))
         };
         connect(&target).await
     }
 
     /// A replication session on another server.
-    pub(crate) async fn replicate_from(&self, host: &str, port: u16) -> Result<Client, PgError> {
+    pub(crate) async fn connect_replication_to(&self, host: &str, port: u16) -> Result<Client, PgError> {
         let config = self.config();
-        connect(&Target { host: Host::new(host), port, ..replicating(&config, &config.replication) }).await
+        connect(&Target { host: Host::new(host), port, ..replication_target(&config, &config.replication) }).await
     }
 }
 
@@ -110,9 +114,9 @@ pub(crate) fn rewind_credentials(config: &PostgresConfig) -> &Credentials {
     config.rewind.as_ref().unwrap_or(&config.superuser)
 }
 
-fn as_user(credentials: &Credentials) -> Target {
+fn target_for(credentials: &Credentials) -> Target {
     let mut ssl = credentials.options.clone();
-    ssl.insert("client_encoding".to_owned(), session::CLIENT_ENCODING.to_owned());
+    ssl.insert("client_encoding".to_owned(), session_settings::CLIENT_ENCODING.to_owned());
     Target {
         host: Host::Tcp(String::new()),
         port: 0,
@@ -122,30 +126,30 @@ fn as_user(credentials: &Credentials) -> Target {
         application_name: "Patroni".to_owned(),
         options: String::new(),
         replication: false,
-        limit: Some(ANSWER),
+        timeout: Some(QUERY_TIMEOUT),
         ssl,
         local: false,
     }
 }
 
-fn replicating(config: &PostgresConfig, credentials: &Credentials) -> Target {
+fn replication_target(config: &PostgresConfig, credentials: &Credentials) -> Target {
     Target {
         replication: true,
         options: format!("-c statement_timeout={STATEMENT_TIMEOUT_MS}"),
         database: config.database.clone(),
-        ..as_user(credentials)
+        ..target_for(credentials)
     }
 }
 
 async fn connect(target: &Target) -> Result<Client, PgError> {
-    match tokio::time::timeout(CONNECT, Client::connect(target)).await {
+    match tokio::time::timeout(CONNECT_TIMEOUT, Client::connect(target)).await {
         Ok(connected) => connected,
-        Err(_) => Err(PgError::TimedOut(CONNECT)),
+        Err(_) => Err(PgError::TimedOut(CONNECT_TIMEOUT)),
     }
 }
 
 /// libpq's default: the operating system's name of the user we run as.
-pub(crate) fn our_user_name() -> String {
+pub(crate) fn os_user_name() -> String {
     let name = user_name(rustix::process::geteuid().as_raw());
     name.or_else(|| std::env::var("USER").ok()).unwrap_or_else(|| "postgres".to_owned())
 }

@@ -14,52 +14,52 @@ use crate::PgError;
 
 pub(crate) struct Disk {
     /// Looks, one at a time.
-    pub looking: Places,
+    pub probes: ThreadLimit,
     /// What a job asks again and again until it is so.
-    pub peeking: Places,
+    pub polls: ThreadLimit,
     /// Work that each pass may begin anew.
-    pub passing: Places,
+    pub cycle_work: ThreadLimit,
 }
 
 /// For so many threads at most: what is repeated while a volume hangs must not fill the host with them.
-pub(crate) struct Places(Arc<Semaphore>);
+pub(crate) struct ThreadLimit(Arc<Semaphore>);
 
 impl Default for Disk {
     fn default() -> Self {
-        let places = |count| Places(Arc::new(Semaphore::new(count)));
-        Self { looking: places(1), peeking: places(1), passing: places(4) }
+        let limit = |count| ThreadLimit(Arc::new(Semaphore::new(count)));
+        Self { probes: limit(1), polls: limit(1), cycle_work: limit(4) }
     }
 }
 
 impl Disk {
     /// A job's work on files. Of these there is one at a time, which waits for nobody else's.
-    pub async fn work<T: Send + 'static>(
+    pub async fn run<T: Send + 'static>(
         &self,
-        within: Duration,
+        timeout: Duration,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, PgError> {
-        tokio::time::timeout(within, on_a_thread(work)).await.unwrap_or(Err(PgError::TimedOut(within)))
+        tokio::time::timeout(timeout, run_on_new_thread(work)).await.unwrap_or(Err(PgError::TimedOut(timeout)))
     }
 }
 
-impl Places {
+impl ThreadLimit {
     /// `Err` when the disk does not answer in time.
-    pub async fn work<T: Send + 'static>(
+    pub async fn run<T: Send + 'static>(
         &self,
-        within: Duration,
+        timeout: Duration,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, PgError> {
-        let places = Arc::clone(&self.0);
+        let limit = Arc::clone(&self.0);
         let work = async move {
-            let permit = places.acquire_owned().await;
-            on_a_thread(move || {
+            let permit = limit.acquire_owned().await;
+            run_on_new_thread(move || {
                 // Given back when the work ends, even if nobody waits for it any more.
                 let _permit = permit;
                 work()
             })
             .await
         };
-        tokio::time::timeout(within, work).await.unwrap_or(Err(PgError::TimedOut(within)))
+        tokio::time::timeout(timeout, work).await.unwrap_or(Err(PgError::TimedOut(timeout)))
     }
 }
 
@@ -68,14 +68,14 @@ impl Places {
 /// 3. The store is back; a look at the disk finds no thread. A healthy primary is stopped, because its data "cannot be read".
 ///
 /// Therefore those threads are not ours. One of our own takes some 30 microseconds to begin.
-async fn on_a_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, PgError> {
-    let (done, answer) = oneshot::channel();
+async fn run_on_new_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, PgError> {
+    let (done, result) = oneshot::channel();
     let thread = std::thread::Builder::new().name("disk".into()).stack_size(256 * 1024);
     // Nobody may wait for it any more.
-    let begun = thread.spawn(move || drop(done.send(catch_unwind(AssertUnwindSafe(work)))));
-    begun.map_err(PgError::Thread)?;
-    match answer.await {
-        Ok(Ok(answer)) => Ok(answer),
+    let spawned = thread.spawn(move || drop(done.send(catch_unwind(AssertUnwindSafe(work)))));
+    spawned.map_err(PgError::Thread)?;
+    match result.await {
+        Ok(Ok(result)) => Ok(result),
         Ok(Err(panic)) => std::panic::resume_unwind(panic),
         Err(_) => Err(PgError::Cancelled),
     }

@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn written_in_one_order_with_backslashes() {
+    fn keys_are_ordered_and_escaped() {
         let mut dsn = Dsn::default();
         dsn.set("port", "5432");
         dsn.set("host", "10.0.0.1");
@@ -202,13 +202,13 @@ mod tests {
     }
 
     #[test]
-    fn the_log_gets_no_key_password() {
+    fn redacted_omits_the_key_password() {
         let dsn = Dsn::parse("sslkey=/k sslpassword=secret").unwrap();
         assert_eq!(dsn.redacted().text(PgMajor::of(15)), "sslkey=/k");
     }
 
     #[test]
-    fn what_was_written_reads_back() {
+    fn text_and_parse_round_trip() {
         let mut dsn = Dsn::default();
         dsn.set("user", "re pl'x\\");
         dsn.set("host", "h");
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn libpqs_own_spelling_is_read() {
+    fn libpq_syntax_is_parsed() {
         let dsn = Dsn::parse("user = 'a b' host=x  port= 1 options='-c \\'x\\''").unwrap();
         assert_eq!(dsn.get("user"), Some("a b"));
         assert_eq!(dsn.get("port"), Some("1"));

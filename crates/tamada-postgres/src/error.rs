@@ -58,7 +58,7 @@ impl PgError {
     }
 
     /// The error and its causes in one line, for sentences shown to people.
-    pub fn in_words(&self) -> String {
+    pub fn with_causes(&self) -> String {
         let mut text = self.to_string();
         let mut cause = std::error::Error::source(self);
         while let Some(error) = cause {
@@ -110,5 +110,5 @@ pub enum SetupError {
     )]
     CannotCreate { data_dir: PathBuf, parent: PathBuf, why: String },
     #[error("{path:?} cannot be looked at ({why}): check the permissions of the directories above it.")]
-    CannotLook { path: PathBuf, why: String },
+    CannotAccess { path: PathBuf, why: String },
 }

@@ -23,7 +23,7 @@ use crate::process::table;
 
 /// What is being done to the data directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Underway {
+pub(crate) enum Marker {
     /// initdb, a custom bootstrap, or a replica method.
     Copy,
     Rewind,
@@ -35,14 +35,14 @@ pub(crate) enum Underway {
     Preserved,
 }
 
-impl Underway {
+impl Marker {
     fn suffix(self) -> &'static str {
         match self {
-            Underway::Copy => "copy-underway",
-            Underway::Rewind => "rewind-underway",
-            Underway::RewindSource => "rewind-source",
-            Underway::Layout => "copy-layout",
-            Underway::Preserved => "preserved-list",
+            Marker::Copy => "copy-underway",
+            Marker::Rewind => "rewind-underway",
+            Marker::RewindSource => "rewind-source",
+            Marker::Layout => "copy-layout",
+            Marker::Preserved => "preserved-list",
         }
     }
 }
@@ -52,9 +52,9 @@ const INNER: &str = "copy.underway";
 
 /// Where notes may lie: beside the data directory, or, where that is not ours to write, beside the pgpass file.
 #[derive(Clone, Debug)]
-pub(crate) struct Places(Vec<PathBuf>);
+pub(crate) struct Markers(Vec<PathBuf>);
 
-impl Places {
+impl Markers {
     pub fn new(data_dir: &Path, pgpass: &Path) -> Self {
         let name = data_dir.file_name().map_or("data".into(), |name| name.to_string_lossy().into_owned());
         let beside = data_dir.parent().map(|parent| parent.join(&name));
@@ -67,23 +67,24 @@ impl Places {
         self.0.iter().map(move |place| place.with_added_extension(suffix))
     }
 
-    pub fn find(&self, what: Underway) -> Option<PathBuf> {
-        self.paths(what.suffix()).find(|path| path.exists())
+    pub fn find(&self, marker: Marker) -> Option<PathBuf> {
+        self.paths(marker.suffix()).find(|path| path.exists())
     }
 
-    pub fn read(&self, what: Underway) -> Option<String> {
-        fs::read_to_string(self.find(what)?).ok()
+    pub fn read(&self, marker: Marker) -> Option<String> {
+        fs::read_to_string(self.find(marker)?).ok()
     }
 
-    pub fn write(&self, what: Underway) -> io::Result<()> {
-        self.write_text(what, &format!("{}\n", table::boot_id()))
+    pub fn write(&self, marker: Marker) -> io::Result<()> {
+        self.write_text(marker, &format!("{}\n", table::boot_id()))
     }
 
     /// Writes the note; in the worst place that works rather than not at all.
-    pub fn write_text(&self, what: Underway, text: &str) -> io::Result<()> {
+    pub fn write_text(&self, marker: Marker, text: &str) -> io::Result<()> {
         let mut result = Err(io::Error::other("there is no place for a note"));
-        for path in self.paths(what.suffix()) {
-            result = fs::create_dir_all(path.parent().unwrap_or(Path::new("/"))).and_then(|()| durable(&path, text));
+        for path in self.paths(marker.suffix()) {
+            result =
+                fs::create_dir_all(path.parent().unwrap_or(Path::new("/"))).and_then(|()| write_durably(&path, text));
             if result.is_ok() {
                 break;
             }
@@ -92,16 +93,16 @@ impl Places {
     }
 
     /// Adds the process group that does the work.
-    pub fn name_group(&self, what: Underway, group: i32) {
+    pub fn record_process_group(&self, marker: Marker, group: i32) {
         let Some(stat) = table::stat(group) else { return };
-        if let Some(path) = self.find(what) {
+        if let Some(path) = self.find(marker) {
             // Without it, at worst, a copy that outlived us is not ended before the next begins.
             let _ = fs::write(path, format!("{} {group} {}\n", table::boot_id(), stat.start_ticks));
         }
     }
 
-    pub fn erase(&self, what: Underway) {
-        for path in self.paths(what.suffix()) {
+    pub fn erase(&self, marker: Marker) {
+        for path in self.paths(marker.suffix()) {
             if let Err(error) = fs::remove_file(&path)
                 && error.kind() != io::ErrorKind::NotFound
             {
@@ -111,8 +112,8 @@ impl Places {
     }
 
     /// Ends work that outlived the agent that began it.
-    pub fn end_leftover_work(&self, what: Underway) {
-        let Some(text) = self.read(what) else { return };
+    pub fn kill_leftover_processes(&self, marker: Marker) {
+        let Some(text) = self.read(marker) else { return };
         let mut words = text.split_whitespace();
         let same_boot = words.next() == Some(table::boot_id());
         let mut number = || words.next().and_then(|word| word.parse::<u64>().ok());
@@ -132,8 +133,8 @@ impl Places {
     }
 
     /// Whether what lies in `data_dir` is the rest of a copy that never ended.
-    pub fn leftover(&self, data_dir: &Path) -> bool {
-        self.find(Underway::Copy).is_some()
+    pub fn is_unfinished_copy(&self, data_dir: &Path) -> bool {
+        self.find(Marker::Copy).is_some()
             && (data_dir.join(INNER).exists() || !data_dir.join("global/pg_control").exists())
     }
 }
@@ -153,7 +154,7 @@ pub(crate) fn unmark_inside(data_dir: &Path) -> io::Result<()> {
     }
 }
 
-fn durable(path: &Path, text: &str) -> io::Result<()> {
+fn write_durably(path: &Path, text: &str) -> io::Result<()> {
     use std::io::Write as _;
     let new = path.with_added_extension("new");
     let mut file = fs::File::create(&new)?;
@@ -168,24 +169,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_cut_short_is_told_from_a_restored_directory() {
+    fn interrupted_copy_differs_from_a_restored_directory() {
         let base = std::env::temp_dir().join(format!("tamada-notes-{}", std::process::id()));
         let data_dir = base.join("data");
         fs::create_dir_all(data_dir.join("global")).unwrap();
-        let places = Places::new(&data_dir, &base.join("pgpass"));
+        let markers = Markers::new(&data_dir, &base.join("pgpass"));
         fs::write(data_dir.join("PG_VERSION"), "15").unwrap();
-        assert!(!places.leftover(&data_dir), "no note, no garbage");
+        assert!(!markers.is_unfinished_copy(&data_dir), "no note, no garbage");
 
-        places.write(Underway::Copy).unwrap();
-        assert!(places.leftover(&data_dir), "pg_control is still missing");
+        markers.write(Marker::Copy).unwrap();
+        assert!(markers.is_unfinished_copy(&data_dir), "pg_control is still missing");
         mark_inside(&data_dir);
         fs::write(data_dir.join("global/pg_control"), "").unwrap();
-        assert!(places.leftover(&data_dir), "the inner note is still there");
+        assert!(markers.is_unfinished_copy(&data_dir), "the inner note is still there");
         unmark_inside(&data_dir).unwrap();
-        assert!(!places.leftover(&data_dir), "somebody put a whole directory in its place");
+        assert!(!markers.is_unfinished_copy(&data_dir), "somebody put a whole directory in its place");
 
-        places.erase(Underway::Copy);
-        assert!(places.find(Underway::Copy).is_none());
+        markers.erase(Marker::Copy);
+        assert!(markers.find(Marker::Copy).is_none());
         fs::remove_dir_all(base).unwrap();
     }
 }

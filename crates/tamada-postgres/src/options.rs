@@ -10,36 +10,36 @@ use serde_json::Value;
 use tamada_model::PgMajor;
 use tamada_model::document::{scalar_text, truthy};
 
-use crate::words::unquote;
+use crate::shell_words::unquote;
 
 /// The options as command-line words, and a complaint for each that was left out.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Options {
-    pub words: Vec<String>,
-    pub complaints: Vec<String>,
+    pub args: Vec<String>,
+    pub errors: Vec<String>,
 }
 
 /// Which options a program must not be given.
 #[derive(Clone, Copy)]
-pub(crate) enum For {
+pub(crate) enum Program {
     InitDb,
     BaseBackup(PgMajor),
     Rewind,
 }
 
-impl For {
+impl Program {
     fn tool(self) -> &'static str {
         match self {
-            For::InitDb => "initdb",
-            For::BaseBackup(_) => "basebackup",
-            For::Rewind => "pg_rewind",
+            Program::InitDb => "initdb",
+            Program::BaseBackup(_) => "basebackup",
+            Program::Rewind => "pg_rewind",
         }
     }
 
     fn forbidden(self) -> &'static [&'static str] {
         match self {
-            For::InitDb => &["pgdata", "nosync", "pwfile", "sync-only", "version"],
-            For::BaseBackup(_) => &[
+            Program::InitDb => &["pgdata", "nosync", "pwfile", "sync-only", "version"],
+            Program::BaseBackup(_) => &[
                 "pgdata",
                 "format",
                 "wal-method",
@@ -52,7 +52,7 @@ impl For {
                 "username",
                 "password",
             ],
-            For::Rewind => &[
+            Program::Rewind => &[
                 "target-pgdata",
                 "source-pgdata",
                 "source-server",
@@ -69,15 +69,15 @@ impl For {
 
     fn allows(self, name: &str, value: Option<&str>) -> bool {
         match self {
-            For::BaseBackup(major) if name == "compress" => {
+            Program::BaseBackup(major) if name == "compress" => {
                 major >= PgMajor::of(15) && value.is_some_and(|value| value.starts_with("server"))
             }
-            For::InitDb | For::BaseBackup(_) | For::Rewind => !self.forbidden().contains(&name),
+            Program::InitDb | Program::BaseBackup(_) | Program::Rewind => !self.forbidden().contains(&name),
         }
     }
 }
 
-pub(crate) fn options(configured: &Value, program: For) -> Options {
+pub(crate) fn options(configured: &Value, program: Program) -> Options {
     let mut out = Options::default();
     match configured {
         Value::Null => {}
@@ -88,7 +88,7 @@ pub(crate) fn options(configured: &Value, program: For) -> Options {
         }
         Value::Array(items) => items.iter().for_each(|item| out.add_item(program, item)),
         Value::Bool(_) | Value::Number(_) | Value::String(_) => {
-            out.complaints.push(format!("{} options must be list or dict", program.tool()));
+            out.errors.push(format!("{} options must be list or dict", program.tool()));
         }
     }
     out
@@ -103,12 +103,12 @@ pub(crate) fn tablespace_mapping_option(from: &Path, to: &Path) -> String {
 impl Options {
     /// The value of `waldir`; the tools use the last one.
     pub fn wal_dir(&self) -> Option<PathBuf> {
-        self.words.iter().rev().find_map(|word| word.strip_prefix("--waldir=")).map(PathBuf::from)
+        self.args.iter().rev().find_map(|arg| arg.strip_prefix("--waldir=")).map(PathBuf::from)
     }
 
     /// The pairs `OLD=NEW` of `tablespace-mapping`, where `\=` is part of a path. pg_basebackup uses the first match.
     pub fn tablespace_mapping(&self) -> BTreeMap<PathBuf, PathBuf> {
-        let values = self.words.iter().rev().filter_map(|word| word.strip_prefix("--tablespace-mapping="));
+        let values = self.args.iter().rev().filter_map(|arg| arg.strip_prefix("--tablespace-mapping="));
         let pairs = values.filter_map(|value| {
             let (at, _) = value.match_indices('=').find(|(at, _)| !value[..*at].ends_with('\\'))?;
             let path = |text: &str| PathBuf::from(text.replace(r"\=", "="));
@@ -117,32 +117,32 @@ impl Options {
         pairs.collect()
     }
 
-    fn add_item(&mut self, program: For, item: &Value) {
+    fn add_item(&mut self, program: Program, item: &Value) {
         match item {
             Value::String(name) => self.add(program, name, None),
             Value::Object(map) if map.len() == 1 => match map.iter().next() {
                 Some((name, Value::String(value))) => self.add(program, name, Some(value)),
-                Some((name, _)) => self.complain(program, name),
+                Some((name, _)) => self.reject(program, name),
                 None => {}
             },
-            other => self.complain(program, &other.to_string()),
+            other => self.reject(program, &other.to_string()),
         }
     }
 
-    fn add(&mut self, program: For, name: &str, value: Option<&str>) {
+    fn add(&mut self, program: Program, name: &str, value: Option<&str>) {
         // A list entry may carry its value itself: `waldir=/x`.
         let (bare, inline) = name.split_once('=').map_or((name, value), |(bare, inline)| (bare, Some(inline)));
         if !program.allows(bare.trim_start_matches('-'), inline) {
-            return self.complain(program, bare);
+            return self.reject(program, bare);
         }
-        self.words.push(match value {
+        self.args.push(match value {
             Some(value) => format!("--{name}={}", unquote(value)),
             None => format!("--{name}"),
         });
     }
 
-    fn complain(&mut self, program: For, what: &str) {
-        self.complaints.push(format!("{} option for {} is not allowed", what, program.tool()));
+    fn reject(&mut self, program: Program, what: &str) {
+        self.errors.push(format!("{} option for {} is not allowed", what, program.tool()));
     }
 }
 
@@ -152,28 +152,28 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn maps_and_lists_become_the_same_words() {
-        let list = options(&json!([{"encoding": "UTF8"}, "data-checksums"]), For::InitDb);
-        assert_eq!(list.words, ["--encoding=UTF8", "--data-checksums"]);
-        let map = options(&json!({"encoding": "UTF8", "waldir": "'/a b'", "no": false}), For::InitDb);
-        assert_eq!(map.words, ["--encoding=UTF8", "--waldir=/a b"]);
+    fn maps_and_lists_give_the_same_arguments() {
+        let list = options(&json!([{"encoding": "UTF8"}, "data-checksums"]), Program::InitDb);
+        assert_eq!(list.args, ["--encoding=UTF8", "--data-checksums"]);
+        let map = options(&json!({"encoding": "UTF8", "waldir": "'/a b'", "no": false}), Program::InitDb);
+        assert_eq!(map.args, ["--encoding=UTF8", "--waldir=/a b"]);
     }
 
     #[test]
-    fn forbidden_ones_are_left_out_and_named() {
+    fn forbidden_options_are_omitted_and_reported() {
         let out =
-            options(&json!([{"pgdata": "/x"}, "verbose", {"a": "1", "b": "2"}]), For::BaseBackup(PgMajor::of(15)));
-        assert_eq!(out.words, ["--verbose"]);
-        assert_eq!(out.complaints.len(), 2);
-        assert_eq!(options(&json!("text"), For::Rewind).complaints.len(), 1);
-        assert_eq!(options(&json!(["pwfile=/x"]), For::InitDb).words.len(), 0);
+            options(&json!([{"pgdata": "/x"}, "verbose", {"a": "1", "b": "2"}]), Program::BaseBackup(PgMajor::of(15)));
+        assert_eq!(out.args, ["--verbose"]);
+        assert_eq!(out.errors.len(), 2);
+        assert_eq!(options(&json!("text"), Program::Rewind).errors.len(), 1);
+        assert_eq!(options(&json!(["pwfile=/x"]), Program::InitDb).args.len(), 0);
     }
 
     #[test]
     fn compression_must_happen_on_the_server() {
         let wanted = json!([{"compress": "server-gzip"}]);
-        assert_eq!(options(&wanted, For::BaseBackup(PgMajor::of(15))).words, ["--compress=server-gzip"]);
-        assert!(options(&wanted, For::BaseBackup(PgMajor::of(14))).words.is_empty());
-        assert!(options(&json!([{"compress": "client-gzip"}]), For::BaseBackup(PgMajor::of(16))).words.is_empty());
+        assert_eq!(options(&wanted, Program::BaseBackup(PgMajor::of(15))).args, ["--compress=server-gzip"]);
+        assert!(options(&wanted, Program::BaseBackup(PgMajor::of(14))).args.is_empty());
+        assert!(options(&json!([{"compress": "client-gzip"}]), Program::BaseBackup(PgMajor::of(16))).args.is_empty());
     }
 }

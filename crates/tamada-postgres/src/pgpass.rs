@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn one_line_a_host_with_colons_escaped() {
+    fn one_line_per_host_with_colons_escaped() {
         let server = Server { host: "a,b", port: 5433 };
         assert_eq!(lines(&server, &credentials(r"x:\y")), [r"a:5433:*:re\:pl:x\:\\y", r"b:5433:*:re\:pl:x\:\\y"]);
         let socket = Server { host: "/run", port: 1 };
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_is_ours_alone() {
+    fn file_has_mode_0600() {
         let path = std::env::temp_dir().join(format!("tamada-pgpass-{}", std::process::id()));
         assert!(!write(&path, &[]).unwrap());
         assert!(write(&path, &["a:1:*:u:p".into()]).unwrap());

@@ -13,9 +13,9 @@ use crate::tools::Tool;
 use crate::{PgError, Postgres};
 
 /// Reading one small file of the data directory.
-const READ: Duration = Duration::from_secs(5);
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// A postmaster that hears SIGQUIT has ended its backends within milliseconds; no lease leaves more than this.
-const QUIT: Duration = Duration::from_millis(100);
+const QUIT_TIMEOUT: Duration = Duration::from_millis(100);
 
 impl Postgres {
     /// The running postmaster: the one we know, else the one that the pid file names (postgres.md 7.1, 7.2).
@@ -24,12 +24,12 @@ impl Postgres {
             return Ok(Some(known));
         }
         let data_dir = self.data_dir();
-        let file = self.0.disk.work(READ, move || pid_file::read(&data_dir)).await?;
-        Ok(self.recognise(file.as_ref()))
+        let file = self.0.disk.run(READ_TIMEOUT, move || pid_file::read(&data_dir)).await?;
+        Ok(self.track_postmaster(file.as_ref()))
     }
 
     /// Remembers the postmaster that `file` names, if it is ours; forgets one that is gone.
-    pub(crate) fn recognise(&self, file: Option<&PidFile>) -> Option<Arc<Postmaster>> {
+    pub(crate) fn track_postmaster(&self, file: Option<&PidFile>) -> Option<Arc<Postmaster>> {
         if let Some(known) = self.postmaster() {
             return Some(self.with_port(known, file));
         }
@@ -44,8 +44,8 @@ impl Postgres {
 
     /// A server that we launched has no port yet; it writes it down a moment later.
     fn with_port(&self, known: Arc<Postmaster>, file: Option<&PidFile>) -> Arc<Postmaster> {
-        let told = file.filter(|file| file.pid == known.pid && file.port.is_some());
-        let (None, Some(file)) = (known.port, told) else { return known };
+        let with_port = file.filter(|file| file.pid == known.pid && file.port.is_some());
+        let (None, Some(file)) = (known.port, with_port) else { return known };
         let Some(complete) = Postmaster::watch(file.pid, file.started, file.port).map(Arc::new) else { return known };
         // Same pid, so nobody who waits for its end needs to hear of it.
         self.0.postmaster.send_if_modified(|current| {
@@ -69,7 +69,7 @@ impl Postgres {
         }
         let server = self.clone();
         tokio::spawn(async move {
-            if !postmaster.exited_within(QUIT).await {
+            if !postmaster.exited_within(QUIT_TIMEOUT).await {
                 server.kill(&postmaster).await;
             }
         });
@@ -99,7 +99,7 @@ impl Postgres {
             return Ok(client);
         }
         tracing::info!("establishing a new patroni heartbeat connection to postgres");
-        self.connect_locally("heartbeat", crate::connect::Patience::Short).await
+        self.connect_locally("heartbeat", crate::connect::StatementTimeout::Short).await
     }
 
     /// The postgresql.conf that the server is started with.

@@ -13,7 +13,7 @@ use crate::{Postgres, SetupError};
 
 const OLDEST: PgMajor = PgMajor::of(13);
 /// Printing a version; more means the disk with the programs hangs.
-const LIMIT: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Postgres {
     /// Checks programs, versions and permissions. Each complaint is one sentence that says what to do; the data
@@ -23,7 +23,7 @@ impl Postgres {
             return Err(SetupError::RunsAsRoot);
         }
         let version = Self::check_setup(&config).await?;
-        Ok(Self::assemble(config, version))
+        Ok(Self::new(config, version))
     }
 
     /// Checks the programs and the data directory, and changes nothing. Root may call it for another user.
@@ -34,10 +34,10 @@ impl Postgres {
         if version.major() < OLDEST {
             return Err(SetupError::TooOld { programs: version.major() });
         }
-        let (checked, place) = (config.clone(), tools.place());
-        let look = tokio::task::spawn_blocking(move || check_data_dir(&checked, version.major(), place));
+        let (checked, place) = (config.clone(), tools.location());
+        let check = tokio::task::spawn_blocking(move || check_data_dir(&checked, version.major(), place));
         // A volume that hangs is no mistake in the set-up; the looks will show it.
-        if let Ok(Ok(checked)) = tokio::time::timeout(LIMIT, look).await {
+        if let Ok(Ok(checked)) = tokio::time::timeout(TIMEOUT, check).await {
             checked?;
         }
         Ok(version)
@@ -50,32 +50,32 @@ fn check_programs(tools: &Tools) -> Result<(), SetupError> {
     if missing.is_empty() {
         return Ok(());
     }
-    Err(SetupError::ProgramsMissing { missing: missing.join(", "), place: tools.place() })
+    Err(SetupError::ProgramsMissing { missing: missing.join(", "), place: tools.location() })
 }
 
 /// `postgres (PostgreSQL) 15.18 (Debian …)`
 async fn program_version(tools: &Tools) -> Result<PgVersion, SetupError> {
     let program = tools.path(Tool::Postgres);
     let broken = |answer: String| SetupError::ProgramBroken { program: program.display().to_string(), answer };
-    let asked = child::ask(child::with(child::command(&program), ["--version"]), LIMIT).await;
-    let output = asked.map_err(|error| broken(error.in_words()))?;
+    let result = child::output(child::with_args(child::command(&program), ["--version"]), TIMEOUT).await;
+    let output = result.map_err(|error| broken(error.with_causes()))?;
     let version = output.stdout.split_once(") ").and_then(|(_, tail)| PgVersion::parse(tail));
     version.ok_or_else(|| broken(format!("{}{}", output.stdout.trim(), output.stderr.trim())))
 }
 
 fn check_data_dir(config: &PostgresConfig, programs: PgMajor, place: String) -> Result<(), SetupError> {
     let data_dir = &config.data_dir;
-    let about = match std::fs::metadata(data_dir) {
+    let metadata = match std::fs::metadata(data_dir) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return check_parent(data_dir),
-        Err(error) => return Err(SetupError::CannotLook { path: data_dir.clone(), why: error.to_string() }),
-        Ok(about) if !about.is_dir() => return Err(SetupError::NotADirectory(data_dir.clone())),
-        Ok(about) => about,
+        Err(error) => return Err(SetupError::CannotAccess { path: data_dir.clone(), why: error.to_string() }),
+        Ok(metadata) if !metadata.is_dir() => return Err(SetupError::NotADirectory(data_dir.clone())),
+        Ok(metadata) => metadata,
     };
     let we = rustix::process::geteuid().as_raw();
-    if about.uid() != we && we != 0 {
-        return Err(SetupError::WrongOwner { data_dir: data_dir.clone(), owner: about.uid(), we });
+    if metadata.uid() != we && we != 0 {
+        return Err(SetupError::WrongOwner { data_dir: data_dir.clone(), owner: metadata.uid(), we });
     }
-    let mode = about.permissions().mode() & 0o7777;
+    let mode = metadata.permissions().mode() & 0o7777;
     let wrong_mode = || SetupError::WrongMode { data_dir: data_dir.clone(), mode };
     if mode & 0o700 != 0o700 {
         return Err(wrong_mode());

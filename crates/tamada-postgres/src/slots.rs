@@ -10,22 +10,22 @@ pub(crate) mod slot_files;
 
 use postgres_protocol::escape::escape_literal;
 use tamada_model::document::scalar_text;
-use tamada_model::{CameBy, Document, Lsn, Slot, SlotPlace, SlotPlan, SlotUser, Timeline, WantedSlot};
+use tamada_model::{ConsumerHistory, Document, Lsn, Slot, SlotConsumer, SlotPlace, SlotPlan, Timeline, WantedSlot};
 
 use crate::client::Client;
 use crate::inspect::monitor;
 use crate::{PgError, Postgres};
 
-pub(crate) use copied::Copied;
+pub(crate) use copied::SlotCopies;
 
 /// What has to be done to one slot.
 #[derive(Clone, Debug, PartialEq)]
-enum Act {
-    Create(String, CameBy),
+enum SlotAction {
+    Create(String, ConsumerHistory),
     /// And why, as the log says it.
     Drop(String, String),
     /// Dropped and made anew, and why.
-    Renew(String, String),
+    Recreate(String, String),
     Advance(String, Lsn),
 }
 
@@ -40,47 +40,50 @@ impl Postgres {
     /// Returns whether a slot was created, which the leader has to publish.
     pub async fn sync_slots(&self, plan: &SlotPlan) -> Result<bool, PgError> {
         let feedback = self.enforce_feedback(plan.feedback).await;
-        let made = self.make_as_planned(plan).await;
+        let made = self.apply_slot_plan(plan).await;
         if let (Err(error), Err(_)) = (&feedback, &made) {
-            tracing::error!("hot_standby_feedback could not be set: {}", error.in_words());
+            tracing::error!("hot_standby_feedback could not be set: {}", error.with_causes());
         }
         made.and_then(|created| feedback.map(|()| created))
     }
 
-    async fn make_as_planned(&self, plan: &SlotPlan) -> Result<bool, PgError> {
-        let seen = self.memory().slots.clone();
-        if seen.is_some_and(|existing| acts(plan, &existing).is_empty()) {
+    async fn apply_slot_plan(&self, plan: &SlotPlan) -> Result<bool, PgError> {
+        let seen = self.shared().slots.clone();
+        if seen.is_some_and(|existing| plan_actions(plan, &existing).is_empty()) {
             return Ok(false);
         }
         let Some(postmaster) = self.postmaster() else { return Ok(false) };
         let mut client = self.heartbeat(postmaster.pid).await?;
         let existing = monitor::slots(&mut client).await?;
-        self.memory().slots = None;
+        self.shared().slots = None;
         let mut created = false;
-        for act in acts(plan, &existing) {
-            created |= self.perform(&mut client, act, &plan.place).await?;
+        for action in plan_actions(plan, &existing) {
+            created |= self.perform(&mut client, action, &plan.place).await?;
         }
         self.keep_heartbeat(postmaster.pid, client);
         Ok(created)
     }
 
     /// Returns whether there is a new slot.
-    async fn perform(&self, client: &mut Client, act: Act, place: &SlotPlace) -> Result<bool, PgError> {
-        match act {
-            Act::Create(name, came_by) => match self.came_our_way(came_by).await? {
+    async fn perform(&self, client: &mut Client, action: SlotAction, place: &SlotPlace) -> Result<bool, PgError> {
+        match action {
+            SlotAction::Create(name, came_by) => match self.is_on_our_history(came_by).await? {
                 true => self.create(client, &name).await,
                 false => {
-                    self.tell(&name, &format!("No replication slot '{name}' yet: its data came another way than ours"));
+                    self.warn_about_slot(
+                        &name,
+                        &format!("No replication slot '{name}' yet: its data came another way than ours"),
+                    );
                     Ok(false)
                 }
             },
-            Act::Drop(name, why) => {
+            SlotAction::Drop(name, why) => {
                 tracing::info!("Trying to drop {why}");
                 drop_slot(client, &name).await.map(|_| false)
             }
-            Act::Advance(name, to) => advance(client, &name, to, place).await.map(|()| false),
-            Act::Renew(name, because) => {
-                tracing::warn!("Dropping physical replication slot {name} because {because}");
+            SlotAction::Advance(name, to) => advance(client, &name, to, place).await.map(|()| false),
+            SlotAction::Recreate(name, reason) => {
+                tracing::warn!("Dropping physical replication slot {name} because {reason}");
                 match drop_slot(client, &name).await? {
                     true => self.create(client, &name).await.map(|_| false),
                     false => Ok(false),
@@ -89,18 +92,18 @@ impl Postgres {
         }
     }
 
-    async fn came_our_way(&self, came_by: CameBy) -> Result<bool, PgError> {
+    async fn is_on_our_history(&self, came_by: ConsumerHistory) -> Result<bool, PgError> {
         let ours = match came_by {
-            CameBy::Origin(theirs) => self.origin(theirs.timeline).await?,
-            CameBy::Ours | CameBy::Unknown => None,
+            ConsumerHistory::Fingerprint(theirs) => self.timeline_fingerprint(theirs.timeline).await?,
+            ConsumerHistory::Compatible | ConsumerHistory::Unknown => None,
         };
-        Ok(came_by.is_ours(|_| ours, self.latest_timeline()))
+        Ok(came_by.is_compatible(|_| ours, self.latest_timeline()))
     }
 
     fn latest_timeline(&self) -> Option<Timeline> {
-        let memory = self.memory();
-        let checkpointed = memory.control.as_ref().and_then(|control| control.checkpoint_timeline);
-        memory.timeline.max(memory.origin.map(|origin| origin.timeline)).max(checkpointed)
+        let shared = self.shared();
+        let checkpointed = shared.control.as_ref().and_then(|control| control.checkpoint_timeline);
+        shared.timeline.max(shared.fingerprint.map(|origin| origin.timeline)).max(checkpointed)
     }
 
     /// 1. One slot cannot be made, because there are `max_replication_slots` already.
@@ -114,9 +117,9 @@ impl Postgres {
             "SELECT pg_create_physical_replication_slot({quoted}, true) \
              WHERE NOT EXISTS (SELECT 1 FROM pg_replication_slots WHERE slot_name = {quoted})"
         );
-        match client.ask(&sql).await {
+        match client.query(&sql).await {
             Err(PgError::Refused { message, .. }) => {
-                self.tell(name, &format!("Failed to create physical replication slot '{name}': {message}"));
+                self.warn_about_slot(name, &format!("Failed to create physical replication slot '{name}': {message}"));
                 Ok(false)
             }
             other => other.map(|_| true),
@@ -124,40 +127,40 @@ impl Postgres {
     }
 
     /// A warning about a slot, unless it was the last one given about it.
-    fn tell(&self, slot: &str, text: &str) {
-        if self.memory().copied.is_news(slot, text) {
+    fn warn_about_slot(&self, slot: &str, text: &str) {
+        if self.shared().slot_copies.is_new_warning(slot, text) {
             tracing::warn!("{text}");
         }
     }
 
     /// 3.8: whatever the operator's parameters say. A job that is at work writes the file itself.
     async fn enforce_feedback(&self, on: bool) -> Result<(), PgError> {
-        let before = self.feedback().await;
+        let before = self.needs_feedback().await;
         if before != on && self.is_busy() {
             return Ok(());
         }
-        self.memory().feedback = Some(on);
+        self.shared().feedback = Some(on);
         let applied = if before == on { Ok(()) } else { self.apply().await };
         if applied.is_err() {
-            self.memory().feedback = Some(before);
+            self.shared().feedback = Some(before);
         }
         applied
     }
 }
 
 /// Drops first: a slot of the wrong kind is in the way of the right one.
-fn acts(plan: &SlotPlan, existing: &[Slot]) -> Vec<Act> {
+fn plan_actions(plan: &SlotPlan, existing: &[Slot]) -> Vec<SlotAction> {
     let unwanted = unwanted(plan, existing);
     let found = |wanted: &WantedSlot| {
         let stays = |slot: &&Slot| !unwanted.iter().any(|(name, _)| *name == slot.name);
         existing.iter().filter(stays).find(|slot| slot.name == wanted.name)
     };
     let made = plan.wanted.iter().filter_map(|wanted| match found(wanted) {
-        None if wanted.came_by == CameBy::Unknown => None,
-        None => Some(Act::Create(wanted.name.clone(), wanted.came_by)),
-        Some(slot) => upkeep(wanted, slot),
+        None if wanted.history == ConsumerHistory::Unknown => None,
+        None => Some(SlotAction::Create(wanted.name.clone(), wanted.history)),
+        Some(slot) => maintenance_action(wanted, slot),
     });
-    unwanted.iter().cloned().map(|(name, why)| Act::Drop(name, why)).chain(made).collect()
+    unwanted.iter().cloned().map(|(name, why)| SlotAction::Drop(name, why)).chain(made).collect()
 }
 
 /// A slot that somebody uses here looks after itself. Who is expected here and streams from elsewhere tells how far it has come.
@@ -167,36 +170,36 @@ fn acts(plan: &SlotPlan, existing: &[Slot]) -> Vec<Act> {
 /// 3. b is back within `member_slots_ttl`, and the WAL that the slot kept for it is gone.
 ///
 /// Therefore only slots are cleaned whose users are known to stream from elsewhere.
-fn upkeep(wanted: &WantedSlot, slot: &Slot) -> Option<Act> {
-    if wanted.user == SlotUser::Away || slot.active {
+fn maintenance_action(wanted: &WantedSlot, slot: &Slot) -> Option<SlotAction> {
+    if wanted.consumer == SlotConsumer::Absent || slot.active {
         return None;
     }
-    let streams_elsewhere = wanted.user == SlotUser::Elsewhere;
+    let streams_elsewhere = wanted.consumer == SlotConsumer::Elsewhere;
     if let Some(xmin) = slot.xmin.or(slot.catalog_xmin).filter(|_| streams_elsewhere) {
         // A leftover, for which vacuum waits.
-        return Some(Act::Renew(wanted.name.clone(), format!("of its xmin value {xmin}")));
+        return Some(SlotAction::Recreate(wanted.name.clone(), format!("of its xmin value {xmin}")));
     }
     match (slot.restart_lsn, wanted.lsn) {
-        (None, _) => streams_elsewhere.then(|| Act::Renew(wanted.name.clone(), NOT_OURS.to_owned())),
-        (Some(at), Some(known)) if known > at => Some(Act::Advance(wanted.name.clone(), known)),
+        (None, _) => streams_elsewhere.then(|| SlotAction::Recreate(wanted.name.clone(), NO_RESTART_LSN.to_owned())),
+        (Some(at), Some(known)) if known > at => Some(SlotAction::Advance(wanted.name.clone(), known)),
         (Some(_), Some(_) | None) => None,
     }
 }
 
-const NOT_OURS: &str =
+const NO_RESTART_LSN: &str =
     "it has no restart_lsn. This slot was probably not created by Patroni, but by an external agent.";
 
 /// Not in the plan, of the wrong kind, or useless because its WAL is gone; with the log's words for it.
 fn unwanted(plan: &SlotPlan, existing: &[Slot]) -> Vec<(String, String)> {
     let ours = |slot: &&Slot| !plan.ignore.iter().any(|matcher| matches(matcher, slot));
-    let why = |slot: &Slot| Some((slot.name.clone(), unwanted_because(plan, slot)?));
+    let why = |slot: &Slot| Some((slot.name.clone(), drop_reason(plan, slot)?));
     existing.iter().filter(ours).filter_map(why).collect()
 }
 
-fn unwanted_because(plan: &SlotPlan, slot: &Slot) -> Option<String> {
+fn drop_reason(plan: &SlotPlan, slot: &Slot) -> Option<String> {
     let name = &slot.name;
     if slot.failover {
-        return left_by_a_primary(plan)
+        return is_former_primarys_failover_slot(plan)
             .then(|| format!("logical replication slot '{name}' with failover=true and synced=false"));
     }
     let is = kind(slot);
@@ -215,8 +218,8 @@ fn unwanted_because(plan: &SlotPlan, slot: &Slot) -> Option<String> {
 
 /// 15.10: PostgreSQL 17 keeps such slots itself in step with the leader's, but refuses to if it finds one of its own. On the
 /// leader of a standby cluster it would keep WAL for ever.
-fn left_by_a_primary(plan: &SlotPlan) -> bool {
-    plan.place != SlotPlace::Primary && plan.is_led && !plan.keep_unknown
+fn is_former_primarys_failover_slot(plan: &SlotPlan) -> bool {
+    plan.place != SlotPlace::Primary && plan.has_leader && !plan.keep_unknown
 }
 
 fn kind(slot: &Slot) -> String {
@@ -257,8 +260,8 @@ async fn drop_slot(client: &mut Client, name: &str) -> Result<bool, PgError> {
          WHERE slot_name = {}",
         escape_literal(name)
     );
-    match client.ask_row(&sql).await {
-        Ok(row) if row.truth(0) => tracing::warn!("Unable to drop replication slot '{name}', slot is active"),
+    match client.query_row(&sql).await {
+        Ok(row) if row.boolean(0) => tracing::warn!("Unable to drop replication slot '{name}', slot is active"),
         Ok(row) => {
             if row.get(0).is_some() {
                 tracing::info!("Dropped replication slot '{name}'");
@@ -281,12 +284,12 @@ async fn drop_slot(client: &mut Client, name: &str) -> Result<bool, PgError> {
 ///
 /// Therefore a standby's plan moves nothing on a primary.
 async fn advance(client: &mut Client, name: &str, to: Lsn, place: &SlotPlace) -> Result<(), PgError> {
-    let is_still = match place {
+    let guard = match place {
         SlotPlace::Primary => "",
         SlotPlace::Standby { .. } => "WHERE pg_is_in_recovery()",
     };
-    let sql = format!("SELECT pg_replication_slot_advance({}, '{to}') {is_still}", escape_literal(name));
-    match client.ask(&sql).await {
+    let sql = format!("SELECT pg_replication_slot_advance({}, '{to}') {guard}", escape_literal(name));
+    match client.query(&sql).await {
         // Somebody came to use it; another time.
         Err(PgError::Refused { message, .. }) => {
             tracing::debug!("Replication slot '{name}' could not be advanced to {to}: {message}");
@@ -318,11 +321,11 @@ mod tests {
     }
 
     fn wanted(name: &str) -> WantedSlot {
-        WantedSlot { name: name.into(), user: SlotUser::Here, lsn: None, came_by: CameBy::Ours }
+        WantedSlot { name: name.into(), consumer: SlotConsumer::Here, lsn: None, history: ConsumerHistory::Compatible }
     }
 
     #[test]
-    fn what_is_not_in_the_plan_goes_unless_it_is_not_ours() {
+    fn unplanned_slots_are_dropped_unless_ignored() {
         let existing = [slot("a"), slot("b"), slot("backup"), Slot { logical: true, ..slot("cdc") }];
         let plan = SlotPlan {
             wanted: vec![wanted("a")],
@@ -335,14 +338,14 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_that_lost_its_wal_is_made_anew() {
+    fn lost_slot_is_recreated() {
         let lost = Slot { wal_status: Some("lost".into()), ..slot("a") };
         let plan = SlotPlan { wanted: vec![wanted("a")], ..SlotPlan::default() };
         assert_eq!(names(&plan, &[lost]), ["a"]);
     }
 
     #[test]
-    fn a_logical_slot_that_lost_its_wal_stays_on_a_primary() {
+    fn lost_logical_slot_is_kept_on_a_primary() {
         let lost = Slot { wal_status: Some("lost".into()), ..logical("cdc", "pgoutput") };
         let mut plan = SlotPlan { logical: vec![wanted_logical("cdc")], ..SlotPlan::default() };
         assert!(names(&plan, std::slice::from_ref(&lost)).is_empty());
@@ -351,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_of_another_kind_goes_even_in_pause() {
+    fn slot_of_the_wrong_type_is_dropped_even_in_pause() {
         let existing = [logical("a", "pgoutput"), logical("cdc", "wal2json"), logical("ok", "pgoutput"), slot("x")];
         let logical = vec![wanted_logical("cdc"), wanted_logical("ok"), wanted_logical("x")];
         let plan = SlotPlan { wanted: vec![wanted("a")], logical, keep_unknown: true, ..SlotPlan::default() };
@@ -359,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_that_postgresql_keeps_in_step_itself_are_left_alone() {
+    fn failover_slots_are_left_to_postgresql() {
         let existing = [Slot { failover: true, ..logical("cdc", "pgoutput") }];
         let mut plan = SlotPlan::default();
         assert!(names(&plan, &existing).is_empty());
@@ -367,7 +370,7 @@ mod tests {
         plan.place = SlotPlace::Standby { leader: None, feedback_slot: None };
         assert!(names(&plan, &existing).is_empty());
         // It would be in the way of the leader's, or nobody would ever move it on.
-        plan.is_led = true;
+        plan.has_leader = true;
         assert_eq!(names(&plan, &existing), ["cdc"]);
     }
 
@@ -380,27 +383,28 @@ mod tests {
     }
 
     #[test]
-    fn only_what_differs_is_done() {
-        let quiet = |name: &str| WantedSlot { user: SlotUser::Elsewhere, lsn: Some(Lsn::new(10)), ..wanted(name) };
+    fn only_differences_cause_actions() {
+        let quiet =
+            |name: &str| WantedSlot { consumer: SlotConsumer::Elsewhere, lsn: Some(Lsn::new(10)), ..wanted(name) };
         let at = |name: &str, lsn| Slot { restart_lsn: Some(Lsn::new(lsn)), ..slot(name) };
         let plan = SlotPlan { wanted: vec![quiet("a"), quiet("b"), quiet("c"), wanted("d")], ..SlotPlan::default() };
         let existing = [at("a", 5), at("b", 10), Slot { xmin: Some(7), ..at("c", 10) }];
         let expected = [
-            Act::Advance("a".into(), Lsn::new(10)),
-            Act::Renew("c".into(), "of its xmin value 7".into()),
-            Act::Create("d".into(), CameBy::Ours),
+            SlotAction::Advance("a".into(), Lsn::new(10)),
+            SlotAction::Recreate("c".into(), "of its xmin value 7".into()),
+            SlotAction::Create("d".into(), ConsumerHistory::Compatible),
         ];
-        assert_eq!(acts(&plan, &existing), expected);
+        assert_eq!(plan_actions(&plan, &existing), expected);
         let expected_here = WantedSlot { lsn: Some(Lsn::new(10)), ..wanted("a") };
         let plan_of = |wanted| SlotPlan { wanted: vec![wanted], ..SlotPlan::default() };
-        assert_eq!(acts(&plan_of(expected_here), &existing[..1]), expected[..1], "it streams from elsewhere");
-        let away = WantedSlot { user: SlotUser::Away, ..wanted("c") };
-        assert!(acts(&plan_of(away), &existing[2..]).is_empty());
-        assert!(acts(&SlotPlan { wanted: vec![wanted("b")], ..plan }, &[at("b", 10)]).is_empty());
+        assert_eq!(plan_actions(&plan_of(expected_here), &existing[..1]), expected[..1], "it streams from elsewhere");
+        let away = WantedSlot { consumer: SlotConsumer::Absent, ..wanted("c") };
+        assert!(plan_actions(&plan_of(away), &existing[2..]).is_empty());
+        assert!(plan_actions(&SlotPlan { wanted: vec![wanted("b")], ..plan }, &[at("b", 10)]).is_empty());
     }
 
     #[test]
-    fn a_matcher_asks_only_for_what_it_gives() {
+    fn matcher_compares_only_the_given_attributes() {
         assert!(matches(&matcher(json!({})), &slot("a")));
         assert!(matches(&matcher(json!({"name": "a", "plugin": null})), &slot("a")));
         assert!(!matches(&matcher(json!({"name": "a", "database": "x"})), &slot("a")));

@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
 use tamada_model::{
-    Control, Discarded, Lsn, MemberName, Origin, PendingRestart, PgMajor, PgVersion, PostgresConfig, Role, Slot, State,
-    SyncNames, SystemId, Timeline, WalReceiver,
+    Control, Discarded, Lsn, MemberName, PendingRestart, PgMajor, PgVersion, PostgresConfig, Role, Slot, State,
+    SyncNames, SystemId, Timeline, TimelineFingerprint, WalReceiver,
 };
 use tokio::sync::{OwnedMutexGuard, watch};
 
@@ -21,13 +21,13 @@ use crate::configure::parameters::role_class;
 use crate::configure::pending::Pending;
 use crate::configure::reload::ReloadState;
 use crate::configure::upstream::RecoveryCache;
-use crate::configure::validate::Knowledge;
+use crate::configure::validate::Validator;
 use crate::disk::Disk;
-use crate::inspect::own_wal::Replay;
-use crate::markers::Places;
+use crate::inspect::local_wal::ReplayProgress;
+use crate::markers::Markers;
 use crate::process::postmaster::Postmaster;
-use crate::process::watched::Watched;
-use crate::slots::Copied;
+use crate::process::watched::ProcessHandle;
+use crate::slots::SlotCopies;
 use crate::tools::Tools;
 
 /// One supervised PostgreSQL. Cheap to clone; all clones are the same.
@@ -37,10 +37,10 @@ pub struct Postgres(pub(crate) Arc<Inner>);
 pub(crate) struct Inner {
     pub tools: Tools,
     pub program_version: PgVersion,
-    pub notes: Places,
+    pub markers: Markers,
     pub disk: Disk,
     pub callbacks: Callbacks,
-    pub knowledge: Knowledge,
+    pub validator: Validator,
     /// The running postmaster, if we know one; whoever waits for its end listens here.
     pub postmaster: watch::Sender<Option<Arc<Postmaster>>>,
     /// The kept connection of the monitoring query, and the postmaster it belongs to. Empty while it is in use or out
@@ -52,32 +52,32 @@ pub(crate) struct Inner {
     pub jobs: Arc<AtomicUsize>,
     config: RwLock<Arc<PostgresConfig>>,
     /// The connections of synchronous standbys, as the last look saw them.
-    pub senders: watch::Sender<Vec<Arc<Watched>>>,
+    pub senders: watch::Sender<Vec<Arc<ProcessHandle>>>,
     /// Held by whoever writes the configuration of a running server: what is written last was worked out last.
-    pub configuring: Arc<tokio::sync::Mutex<()>>,
+    pub config_lock: Arc<tokio::sync::Mutex<()>>,
     /// Those who are about to write whom commits wait for: what a look shows may be another any moment.
     pub sync_names_writers: Arc<AtomicUsize>,
-    memory: Mutex<Memory>,
+    shared: Mutex<SharedState>,
 }
 
 /// Counts some work as long as it lives, however it ends.
-pub(crate) struct AtWork(Arc<AtomicUsize>);
+pub(crate) struct InProgress(Arc<AtomicUsize>);
 
-impl AtWork {
+impl InProgress {
     pub fn begin(count: &Arc<AtomicUsize>) -> Self {
         count.fetch_add(1, Ordering::Relaxed);
         Self(Arc::clone(count))
     }
 }
 
-impl Drop for AtWork {
+impl Drop for InProgress {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 /// What outlives a look. Each line: who sets it, who clears it, what breaks if it is stale.
-pub(crate) struct Memory {
+pub(crate) struct SharedState {
     /// Set by jobs and by the core; shown to everybody. Stale: the wrong callbacks fire.
     pub role: Role,
     /// Set by jobs and when a start-up is seen to have ended.
@@ -110,18 +110,18 @@ pub(crate) struct Memory {
     pub timeline: Option<Timeline>,
     /// Of the timeline that the server is on; cleared together with that. Stale: our data is taken for another's, or
     /// another's for ours.
-    pub origin: Option<Origin>,
+    pub fingerprint: Option<TimelineFingerprint>,
     /// A timeline that the server was seen on, and where those before it were left.
     pub history: Option<(Timeline, Vec<(Timeline, Lsn)>)>,
     /// How far a standby had replayed, and since when. Stale: a standby that has just begun passes for one that is at the end.
-    pub replay: Replay,
+    pub replay: ReplayProgress,
     /// Where the running server listens; set at start and at adoption.
     pub addresses: Addresses,
     /// The parameters last written to `postgresql.conf`.
     pub parameters: BTreeMap<String, String>,
     /// Nobody knows whether these stand in `postgresql.conf`: a write has failed, or there was none since we began. Cleared by
     /// the next one. Stale: one too many, and until then no standby becomes synchronous.
-    pub conf_is_unclear: bool,
+    pub conf_is_unknown: bool,
     /// `synchronous_standby_names`, where the core decides about it. `None`: not decided since we began; what stands in
     /// the file holds. Stale: commits wait for the wrong ones until the next look.
     pub sync_names: Option<SyncNames>,
@@ -139,9 +139,9 @@ pub(crate) struct Memory {
     /// holds. Stale: the leader removes what logical slots here need, or keeps it for nobody.
     pub feedback: Option<bool>,
     /// Of the logical slots of a standby; cleared with the postmaster.
-    pub copied: Copied,
+    pub slot_copies: SlotCopies,
     /// The server process that moves a logical slot on.
-    pub advancing: Option<i32>,
+    pub advancing_backend: Option<i32>,
     /// The error of the last monitoring query; it is logged when it changes.
     pub query_error: Option<String>,
     /// Whether `pg_rewind --help` works; asked once.
@@ -159,28 +159,28 @@ pub(crate) struct CustomBootstrap {
     pub without_hot_standby: bool,
 }
 
-impl Memory {
+impl SharedState {
     /// `postgresql.conf` is written.
-    pub fn wrote(&mut self, parameters: BTreeMap<String, String>) {
+    pub fn record_written(&mut self, parameters: BTreeMap<String, String>) {
         self.parameters = parameters;
-        self.conf_is_unclear = false;
+        self.conf_is_unknown = false;
     }
 }
 
 /// Whoever has it writes the configuration alone; a thread that hangs at that keeps it.
-pub(crate) type Alone = Arc<OwnedMutexGuard<()>>;
+pub(crate) type ConfigLock = Arc<OwnedMutexGuard<()>>;
 
 impl Postgres {
     /// # Errors
     /// Somebody else hangs.
-    pub(crate) async fn alone(&self) -> Result<Alone, crate::PgError> {
-        let alone = Arc::clone(&self.0.configuring).lock_owned();
-        let alone = tokio::time::timeout(ALONE, alone).await;
-        alone.map(Arc::new).map_err(|_| crate::PgError::TimedOut(ALONE))
+    pub(crate) async fn lock_config(&self) -> Result<ConfigLock, crate::PgError> {
+        let config_lock = Arc::clone(&self.0.config_lock).lock_owned();
+        let config_lock = tokio::time::timeout(CONFIG_LOCK_TIMEOUT, config_lock).await;
+        config_lock.map(Arc::new).map_err(|_| crate::PgError::TimedOut(CONFIG_LOCK_TIMEOUT))
     }
 
-    pub(crate) fn assemble(config: PostgresConfig, program_version: PgVersion) -> Self {
-        let memory = Memory {
+    pub(crate) fn new(config: PostgresConfig, program_version: PgVersion) -> Self {
+        let shared = SharedState {
             role: Role::Uninitialized,
             state: State::Stopped,
             pending_restart: PendingRestart::new(),
@@ -198,12 +198,12 @@ impl Postgres {
             system_id: None,
             control: None,
             timeline: None,
-            origin: None,
+            fingerprint: None,
             history: None,
-            replay: Replay::default(),
+            replay: ReplayProgress::default(),
             addresses: Addresses::new(&config, sockets(&config)),
             parameters: BTreeMap::new(),
-            conf_is_unclear: true,
+            conf_is_unknown: true,
             sync_names: None,
             recovery: BTreeMap::new(),
             recovery_cache: RecoveryCache::default(),
@@ -211,8 +211,8 @@ impl Postgres {
             slots: None,
             discarded: None,
             feedback: None,
-            copied: Copied::default(),
-            advancing: None,
+            slot_copies: SlotCopies::default(),
+            advancing_backend: None,
             query_error: None,
             rewind_works: None,
             server_version: None,
@@ -221,19 +221,19 @@ impl Postgres {
         Self(Arc::new(Inner {
             tools: Tools::new(&config),
             program_version,
-            notes: Places::new(&config.data_dir, &config.pgpass),
+            markers: Markers::new(&config.data_dir, &config.pgpass),
             disk: Disk::default(),
             callbacks: Callbacks::default(),
-            knowledge: Knowledge::default(),
+            validator: Validator::default(),
             postmaster: watch::Sender::new(None),
             heartbeat: Mutex::new(None),
             monitoring: tokio::sync::Mutex::new(()),
             jobs: Arc::default(),
             config: RwLock::new(Arc::new(config)),
             senders: watch::Sender::new(Vec::new()),
-            configuring: Arc::default(),
+            config_lock: Arc::default(),
             sync_names_writers: Arc::default(),
-            memory: Mutex::new(memory),
+            shared: Mutex::new(shared),
         }))
     }
 
@@ -246,8 +246,8 @@ impl Postgres {
     }
 
     /// Held for a few assignments, never across a wait.
-    pub(crate) fn memory(&self) -> MutexGuard<'_, Memory> {
-        self.0.memory.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn shared(&self) -> MutexGuard<'_, SharedState> {
+        self.0.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn tools(&self) -> &Tools {
@@ -256,7 +256,7 @@ impl Postgres {
 
     /// The major version that counts: the data directory's, else the programs'.
     pub(crate) fn major(&self) -> PgMajor {
-        self.memory().major.unwrap_or_else(|| self.0.program_version.major())
+        self.shared().major.unwrap_or_else(|| self.0.program_version.major())
     }
 
     /// The running postmaster, if we know of one that lives.
@@ -269,15 +269,15 @@ impl Postgres {
         if pid(&self.0.postmaster.borrow()) == pid(&postmaster) {
             return;
         }
-        let mut memory = self.memory();
-        memory.timeline = None;
-        memory.origin = None;
-        memory.history = None;
-        memory.replay = Replay::default();
-        memory.server_version = None;
-        memory.slots = None;
-        memory.copied = Copied::default();
-        drop(memory);
+        let mut shared = self.shared();
+        shared.timeline = None;
+        shared.fingerprint = None;
+        shared.history = None;
+        shared.replay = ReplayProgress::default();
+        shared.server_version = None;
+        shared.slots = None;
+        shared.slot_copies = SlotCopies::default();
+        drop(shared);
         self.0.postmaster.send_replace(postmaster);
     }
 
@@ -302,31 +302,31 @@ impl Postgres {
     }
 
     pub fn role(&self) -> Role {
-        self.memory().role
+        self.shared().role
     }
 
     pub fn set_role(&self, role: Role) {
-        self.memory().role = role;
+        self.shared().role = role;
     }
 
     /// Of a server that runs on. It gets the settings, and lets in the clients, that the operator has for that role (5.1).
-    pub fn take_role(&self, role: Role) {
-        let before = std::mem::replace(&mut self.memory().role, role);
-        let is_another = before == Role::Promoted || role_class(before) != role_class(role);
+    pub fn switch_role(&self, role: Role) {
+        let before = std::mem::replace(&mut self.shared().role, role);
+        let is_different = before == Role::Promoted || role_class(before) != role_class(role);
         let config = self.config();
-        let has_none =
+        let has_no_role_settings =
             config.role_parameters.is_empty() && config.role_pg_hba.is_empty() && config.role_pg_ident.is_empty();
-        if is_another && !has_none && self.postmaster().is_some() {
+        if is_different && !has_no_role_settings && self.postmaster().is_some() {
             self.converge_in_background();
         }
     }
 
     pub fn state(&self) -> State {
-        self.memory().state
+        self.shared().state
     }
 
     pub fn set_state(&self, state: State) {
-        self.memory().state = state;
+        self.shared().state = state;
     }
 
     /// Reads and writes of a few files in or near the data directory, off the async thread.
@@ -335,16 +335,16 @@ impl Postgres {
         work: impl FnOnce(&PostgresConfig) -> Result<T, crate::PgError> + Send + 'static,
     ) -> Result<T, crate::PgError> {
         let config = self.config();
-        self.0.disk.work(FILES, move || work(&config)).await?
+        self.0.disk.run(JOB_FILES_TIMEOUT, move || work(&config)).await?
     }
 
     /// The same for work that a pass waits for.
-    pub(crate) async fn files_soon<T: Send + 'static>(
+    pub(crate) async fn files_quick<T: Send + 'static>(
         &self,
         work: impl FnOnce(&PostgresConfig) -> Result<T, crate::PgError> + Send + 'static,
     ) -> Result<T, crate::PgError> {
         let config = self.config();
-        self.0.disk.passing.work(SOON, move || work(&config)).await?
+        self.0.disk.cycle_work.run(CYCLE_FILES_TIMEOUT, move || work(&config)).await?
     }
 
     pub(crate) fn is_busy(&self) -> bool {
@@ -357,12 +357,12 @@ impl Postgres {
 }
 
 /// A job's work on files; it may have to write megabytes to a busy disk, or delete a directory of many files.
-const FILES: Duration = Duration::from_secs(600);
+const JOB_FILES_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A few small files; a disk that takes longer hangs.
-const SOON: Duration = Duration::from_secs(2);
+const CYCLE_FILES_TIMEOUT: Duration = Duration::from_secs(2);
 /// The same for a few of these.
-const ALONE: Duration = Duration::from_secs(5);
+const CONFIG_LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) fn sockets(config: &PostgresConfig) -> Option<&str> {
     config.parameters.get("unix_socket_directories").and_then(serde_json::Value::as_str)

@@ -6,27 +6,27 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use tamada_model::{Cluster, ComingNames, Live, MemberName, SyncNames};
+use tamada_model::{Cluster, Live, MemberName, PendingNames, SyncNames};
 
 use crate::client::Client;
 use crate::clock::Deadline;
 use crate::configure::files;
 use crate::configure::parameters::{SYNC_NAMES, manages_sync_names};
-use crate::connect::Patience;
-use crate::process::watched::Watched;
-use crate::supervisor::AtWork;
+use crate::connect::StatementTimeout;
+use crate::process::watched::ProcessHandle;
+use crate::supervisor::InProgress;
 use crate::{PgError, Postgres};
 
 /// A server reads its configuration within milliseconds; one that has not by then has other worries.
-const IN_FORCE: Duration = Duration::from_secs(2);
-const ASK_EVERY: Duration = Duration::from_millis(5);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The value; whether it matters; and whether somebody is synchronous, whose sender has heard of it then.
-const IN_FORCE_FOR: &str = "\
+const SYNC_STATE: &str = "\
 SELECT current_setting('synchronous_standby_names'), pg_is_in_recovery(),
        EXISTS (SELECT FROM pg_stat_replication WHERE sync_state IN ('sync', 'quorum'))";
 /// There may be none.
-const SENDERS_HEAR: Duration = Duration::from_millis(100);
+const WALSENDER_TIMEOUT: Duration = Duration::from_millis(100);
 
 impl Postgres {
     /// Commits are to wait for these from now on. Ends when the server says that they do.
@@ -40,40 +40,40 @@ impl Postgres {
     ///
     /// Therefore what could not be written is not wanted any more.
     pub async fn set_sync_names(&self, names: SyncNames) -> Result<(), PgError> {
-        let _at_work = AtWork::begin(&self.0.sync_names_writers);
+        let _in_progress = InProgress::begin(&self.0.sync_names_writers);
         let text = names.text(self.major());
         {
-            let alone = self.alone().await?;
-            self.note_aliases(&names.names);
-            let before = self.memory().sync_names.replace(names);
+            let config_lock = self.lock_config().await?;
+            self.record_aliases(&names.names);
+            let before = self.shared().sync_names.replace(names);
             if !manages_sync_names(&self.config()) {
                 return Ok(());
             }
-            if let Err(error) = self.apply_alone(&alone).await {
-                self.memory().sync_names = before;
+            if let Err(error) = self.apply_locked(&config_lock).await {
+                self.shared().sync_names = before;
                 return Err(error);
             }
         }
-        let (deadline, senders_hear) = (Deadline::after(IN_FORCE), Deadline::after(SENDERS_HEAR));
-        let mut client = self.connect_locally("heartbeat", Patience::Short).await?;
+        let (deadline, walsender_deadline) = (Deadline::after(APPLY_TIMEOUT), Deadline::after(WALSENDER_TIMEOUT));
+        let mut client = self.connect_locally("heartbeat", StatementTimeout::Short).await?;
         loop {
-            let row = client.ask_row(IN_FORCE_FOR).await?;
-            let said = row.text(0);
-            let nobody_waits = text.is_empty() || row.truth(1);
-            if said == text && (nobody_waits || row.truth(2) || senders_hear.has_passed()) {
-                if !nobody_waits {
+            let row = client.query_row(SYNC_STATE).await?;
+            let active = row.text(0);
+            let is_async = text.is_empty() || row.boolean(1);
+            if active == text && (is_async || row.boolean(2) || walsender_deadline.has_passed()) {
+                if !is_async {
                     release_waiters(&mut client).await?;
                 }
                 return if text.is_empty() { Ok(()) } else { self.hurry_checkpointer(&mut client).await };
             }
             if deadline.has_passed() {
                 let why = format!(
-                    "{SYNC_NAMES} is '{said}' although our configuration says '{text}': is it set elsewhere, by ALTER \
+                    "{SYNC_NAMES} is '{active}' although our configuration says '{text}': is it set elsewhere, by ALTER \
                      SYSTEM perhaps?"
                 );
                 return Err(PgError::Misconfigured(why));
             }
-            tokio::time::sleep(ASK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -86,11 +86,12 @@ impl Postgres {
         if client.version.number() >= 140_003 {
             return Ok(());
         }
-        let rests = "SELECT wait_event = 'CheckpointerMain' FROM pg_stat_activity WHERE backend_type = 'checkpointer'";
-        if !client.ask_row(rests).await?.truth(0) {
-            let mut session = self.connect_locally("heartbeat", Patience::Long).await?;
+        let is_idle =
+            "SELECT wait_event = 'CheckpointerMain' FROM pg_stat_activity WHERE backend_type = 'checkpointer'";
+        if !client.query_row(is_idle).await?.boolean(0) {
+            let mut session = self.connect_locally("heartbeat", StatementTimeout::Unlimited).await?;
             // It ends with the checkpoint, for which nobody waits.
-            tokio::spawn(async move { session.ask("CHECKPOINT").await });
+            tokio::spawn(async move { session.query("CHECKPOINT").await });
         }
         Ok(())
     }
@@ -101,44 +102,44 @@ impl Postgres {
     ///
     /// Therefore what stood in the file goes on until something else is decided.
     pub(crate) async fn sync_names(&self) -> Result<String, PgError> {
-        let decided = self.memory().sync_names.clone();
+        let decided = self.shared().sync_names.clone();
         if let Some(names) = decided {
             return Ok(names.text(self.major()));
         }
         // The file may have been edited or removed since.
-        if let Some(written) = self.memory().parameters.get(SYNC_NAMES) {
+        if let Some(written) = self.shared().parameters.get(SYNC_NAMES) {
             return Ok(written.clone());
         }
-        let written = self.files(|config| files::written(config, SYNC_NAMES)).await?;
+        let written = self.files(|config| files::written_value(config, SYNC_NAMES)).await?;
         Ok(written.unwrap_or_default())
     }
 
     /// Whether our file may name others than a primary goes by.
-    pub(crate) fn unread_sync_names(&self, live: &Live) -> ComingNames {
+    pub(crate) fn pending_sync_names(&self, live: &Live) -> PendingNames {
         if !live.is_primary() || !manages_sync_names(&self.config()) {
-            return ComingNames::Nothing;
+            return PendingNames::Nothing;
         }
         let mut written =
-            self.memory().parameters.get(SYNC_NAMES).map(|text| SyncNames::parse(text)).unwrap_or_default();
+            self.shared().parameters.get(SYNC_NAMES).map(|text| SyncNames::parse(text)).unwrap_or_default();
         self.resolve_aliases(&mut written);
-        let is_unread = self.memory().conf_is_unclear || written != live.synchronous.names;
-        if is_unread { ComingNames::Unread } else { ComingNames::Nothing }
+        let is_pending = self.shared().conf_is_unknown || written != live.synchronous.names;
+        if is_pending { PendingNames::NotReloaded } else { PendingNames::Nothing }
     }
 
     /// Remembers which members the aliases in `synchronous_standby_names` stand for.
-    pub fn note_members(&self, cluster: &Cluster) {
-        self.note_aliases(cluster.members.keys().chain(cluster.sync.iter().flat_map(|sync| &sync.value.standbys)));
+    pub fn record_members(&self, cluster: &Cluster) {
+        self.record_aliases(cluster.members.keys().chain(cluster.sync.iter().flat_map(|sync| &sync.value.standbys)));
     }
 
-    fn note_aliases<'a>(&self, names: impl IntoIterator<Item = &'a MemberName>) {
+    fn record_aliases<'a>(&self, names: impl IntoIterator<Item = &'a MemberName>) {
         for name in names.into_iter().filter(|name| name.application_name() != name.as_str()) {
-            self.memory().aliases.insert(name.alias(), name.clone());
+            self.shared().aliases.insert(name.alias(), name.clone());
         }
     }
 
     /// The core compares these names with the members' own.
     pub(crate) fn resolve_aliases(&self, names: &mut SyncNames) {
-        let aliases = &self.memory().aliases;
+        let aliases = &self.shared().aliases;
         if !aliases.is_empty() {
             names.names = names.names.iter().map(|name| aliases.get(name.as_str()).unwrap_or(name).clone()).collect();
         }
@@ -151,7 +152,7 @@ impl Postgres {
             if watched.iter().map(|process| process.pid).eq(pids.iter().copied()) {
                 return false;
             }
-            *watched = pids.iter().filter_map(|pid| Watched::begin(*pid)).map(Arc::new).collect();
+            *watched = pids.iter().filter_map(|pid| ProcessHandle::open(*pid)).map(Arc::new).collect();
             true
         });
     }
@@ -179,11 +180,11 @@ impl Postgres {
 async fn release_waiters(client: &mut Client) -> Result<(), PgError> {
     let write_something = "BEGIN READ WRITE; SET LOCAL synchronous_commit TO local; \
                            SELECT FROM pg_database WHERE datname = current_database() FOR KEY SHARE; COMMIT";
-    client.ask(write_something).await.map(drop)
+    client.query(write_something).await.map(drop)
 }
 
 /// Pends for ever if there are none.
-async fn any_exit(watched: &[Arc<Watched>]) {
+async fn any_exit(watched: &[Arc<ProcessHandle>]) {
     let mut exits: Vec<Pin<Box<dyn Future<Output = ()> + Send + '_>>> = Vec::new();
     for process in watched {
         exits.push(Box::pin(process.exited()));

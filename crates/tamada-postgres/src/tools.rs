@@ -54,7 +54,7 @@ impl Tools {
     }
 
     /// The directory as people should read it.
-    pub fn place(&self) -> String {
+    pub fn location(&self) -> String {
         if self.bin_dir.as_os_str().is_empty() { "PATH".to_owned() } else { self.bin_dir.display().to_string() }
     }
 

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use tamada_model::{Lsn, Timeline};
 
-use crate::inspect::last_wal::Place;
+use crate::inspect::wal_sample::SegmentPosition;
 
 /// 24 hexadecimal digits.
 fn is_segment(name: &str) -> bool {
@@ -30,12 +30,12 @@ fn timeline_of(segment: &str) -> Option<Timeline> {
 }
 
 /// Whether any WAL of that timeline is here.
-pub(crate) fn is_of(timeline: Timeline, data_dir: &Path) -> io::Result<bool> {
+pub(crate) fn has_timeline(timeline: Timeline, data_dir: &Path) -> io::Result<bool> {
     Ok(segments(data_dir)?.iter().any(|name| timeline_of(name) == Some(timeline)))
 }
 
 /// Of which timelines the segment at that place is here, and where the first one after it begins that is not.
-pub(crate) fn files_from(data_dir: &Path, place: Place) -> io::Result<BTreeMap<Timeline, Lsn>> {
+pub(crate) fn files_from(data_dir: &Path, place: SegmentPosition) -> io::Result<BTreeMap<Timeline, Lsn>> {
     let here = segments(data_dir)?;
     let timelines: BTreeSet<Timeline> = here.iter().filter_map(|name| timeline_of(name)).collect();
     let until = |timeline| {
@@ -48,8 +48,8 @@ pub(crate) fn files_from(data_dir: &Path, place: Place) -> io::Result<BTreeMap<T
 /// Segments with a `.ready` note and a file, in order.
 pub(crate) fn ready_segments(data_dir: &Path) -> Vec<String> {
     let wal = data_dir.join("pg_wal");
-    let notes = fs::read_dir(wal.join("archive_status")).into_iter().flatten().flatten();
-    let mut segments: Vec<String> = notes
+    let status_files = fs::read_dir(wal.join("archive_status")).into_iter().flatten().flatten();
+    let mut segments: Vec<String> = status_files
         .filter_map(|entry| entry.file_name().to_str()?.strip_suffix(".ready").map(str::to_owned))
         .filter(|name| is_segment(name.strip_suffix(".partial").unwrap_or(name)) && wal.join(name).exists())
         .collect();
@@ -63,7 +63,7 @@ pub(crate) fn mark_done(data_dir: &Path, segment: &str) -> io::Result<()> {
 }
 
 /// Notes about archiving mean nothing to a server that runs alone.
-pub(crate) fn forget_archive_status(data_dir: &Path) -> io::Result<()> {
+pub(crate) fn clear_archive_status(data_dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(data_dir.join("pg_wal/archive_status"))? {
         fs::remove_file(entry?.path())?;
     }
@@ -71,8 +71,8 @@ pub(crate) fn forget_archive_status(data_dir: &Path) -> io::Result<()> {
 }
 
 /// `could not open file "…/pg_wal/0000…": …` → the segment.
-pub(crate) fn missing_segment(complaint: &str) -> Option<String> {
-    complaint.lines().find_map(|line| {
+pub(crate) fn missing_segment(output: &str) -> Option<String> {
+    output.lines().find_map(|line| {
         let (_, tail) = line.split_once("could not open file \"")?;
         let (path, _) = tail.split_once("\":")?;
         let (directory, name) = path.rsplit_once('/')?;
@@ -107,12 +107,12 @@ mod tests {
     const SEGMENT: &str = "0000000200000000000000AB";
 
     #[test]
-    fn commands_are_filled_in() {
+    fn placeholders_are_expanded() {
         assert_eq!(expand("cp /a/%f %p %r %% %x", "pg_wal/1", "1"), "cp /a/1 pg_wal/1 000000010000000000000001 % %x");
     }
 
     #[test]
-    fn the_missing_segment_is_found_in_the_complaint() {
+    fn missing_segment_is_parsed_from_the_error() {
         let text =
             format!("pg_rewind: error: could not open file \"/data/pg_wal/{SEGMENT}\": No such file or directory");
         assert_eq!(missing_segment(&text).as_deref(), Some(SEGMENT));
@@ -133,7 +133,7 @@ mod tests {
         assert_eq!(ready, ["000000010000000000000001", "000000010000000000000002", "000000010000000000000003.partial"]);
         mark_done(&dir, &ready[0]).unwrap();
         assert_eq!(ready_segments(&dir).len(), 2);
-        forget_archive_status(&dir).unwrap();
+        clear_archive_status(&dir).unwrap();
         assert!(ready_segments(&dir).is_empty());
         fs::remove_dir_all(dir).unwrap();
     }

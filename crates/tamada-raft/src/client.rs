@@ -7,21 +7,21 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
-use crate::ask::{Ask, Failure, Reply};
-use crate::far::Far;
-use crate::link::Security;
-use crate::node::Near;
+use crate::node::LocalNode;
+use crate::remote::RemoteClient;
+use crate::request::{Failure, Reply, Request};
+use crate::transport::Security;
 use crate::{Change, Command, Keys, LeaseId, LeaseView, Outcome, Range, RangeReply, Refusal, Revision, Txn};
 
 /// A way to the store. Clones share it; it can be used from any runtime.
 #[derive(Clone)]
-pub struct Client(Way);
+pub struct Client(Backend);
 
 #[derive(Clone)]
-enum Way {
+enum Backend {
     /// Through the voter of this process while it lives, and then through the others.
-    Near(Near, Far),
-    Far(Far),
+    Local(LocalNode, RemoteClient),
+    Remote(RemoteClient),
 }
 
 /// How a write ended.
@@ -30,14 +30,14 @@ pub enum Submitted {
     /// A majority has it on disk, and this is what it did.
     Done(Outcome),
     /// Sent, but no clear answer came.
-    Unclear(String),
+    Indeterminate(String),
     /// Certainly not done.
-    Failed(Trouble),
+    Failed(StoreError),
 }
 
 /// Why the store could not be used; sorted by what the caller does about it.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Trouble {
+pub enum StoreError {
     /// No answer from a majority in time. Try again.
     #[error("{0}")]
     Unreachable(String),
@@ -48,7 +48,7 @@ pub enum Trouble {
 
 /// Which conditions a reading must meet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Reading {
+pub enum Consistency {
     /// Ordered after every write that was acknowledged before we asked.
     Linearizable,
     /// May lag, but is never older than this revision.
@@ -65,7 +65,7 @@ pub struct ReadReply {
 
 /// Changes as they happen. Ends when dropped.
 pub struct Watch {
-    pub(crate) began_at: Revision,
+    pub(crate) start_revision: Revision,
     pub(crate) changes: mpsc::Receiver<Result<Changes, WatchEnd>>,
 }
 
@@ -125,14 +125,14 @@ pub struct MemberStatus {
     pub node: u64,
     pub voter: bool,
     /// How long ago the consensus leader last heard from it; `None`: not since it leads, or nobody leads.
-    pub heard: Option<Duration>,
+    pub last_contact: Option<Duration>,
     /// Entries of the log that it has not confirmed yet; `None`: not known.
     pub behind: Option<u64>,
 }
 
 /// Where the node of this process stands, by what it knows itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Here {
+pub struct LocalStatus {
     pub cluster: u64,
     pub node: u64,
     pub term: u64,
@@ -142,106 +142,113 @@ pub struct Here {
 }
 
 impl Client {
-    pub(crate) fn near(node: Near, others: Far) -> Self {
-        Self(Way::Near(node, others))
+    pub(crate) fn local(node: LocalNode, others: RemoteClient) -> Self {
+        Self(Backend::Local(node, others))
     }
 
     /// Through the voters at these addresses (`host:port`). Connections are made when they are needed, on the runtime of
     /// whoever calls.
     pub fn remote(addresses: Vec<String>, security: Security) -> Self {
-        Self(Way::Far(Far::new(addresses, security)))
+        Self(Backend::Remote(RemoteClient::new(addresses, security)))
     }
 
     /// A transaction: once at most.
-    pub async fn submit(&self, txn: Txn, within: Duration) -> Submitted {
-        self.write(Command::Txn(txn), within).await
+    pub async fn submit(&self, txn: Txn, timeout: Duration) -> Submitted {
+        self.write(Command::Txn(txn), timeout).await
     }
 
     /// What is older than this revision need not be kept.
-    pub async fn compact(&self, before: Revision, within: Duration) -> Submitted {
-        self.write(Command::Compact(before), within).await
+    pub async fn compact(&self, before: Revision, timeout: Duration) -> Submitted {
+        self.write(Command::Compact(before), timeout).await
     }
 
-    pub async fn read(&self, ranges: Vec<Range>, how: Reading, within: Duration) -> Result<ReadReply, Trouble> {
-        match self.ask(Ask::Read { ranges, how }, within).await {
+    pub async fn read(
+        &self,
+        ranges: Vec<Range>,
+        consistency: Consistency,
+        timeout: Duration,
+    ) -> Result<ReadReply, StoreError> {
+        match self.request(Request::Read { ranges, consistency }, timeout).await {
             Ok(Reply::Read(read)) => Ok(read),
-            other => Err(Trouble::of(other)),
+            other => Err(StoreError::from_response(other)),
         }
     }
 
     /// The lease as the consensus leader sees it now; `None`: there is none.
-    pub async fn lease(&self, id: LeaseId, within: Duration) -> Result<Option<LeaseView>, Trouble> {
-        match self.ask(Ask::Lease(id), within).await {
+    pub async fn lease(&self, id: LeaseId, timeout: Duration) -> Result<Option<LeaseView>, StoreError> {
+        match self.request(Request::Lease(id), timeout).await {
             Ok(Reply::Lease(lease)) => Ok(lease),
-            other => Err(Trouble::of(other)),
+            other => Err(StoreError::from_response(other)),
         }
     }
 
-    pub async fn leases(&self, within: Duration) -> Result<Vec<LeaseId>, Trouble> {
-        match self.ask(Ask::Leases, within).await {
+    pub async fn leases(&self, timeout: Duration) -> Result<Vec<LeaseId>, StoreError> {
+        match self.request(Request::Leases, timeout).await {
             Ok(Reply::Leases(leases)) => Ok(leases),
-            other => Err(Trouble::of(other)),
+            other => Err(StoreError::from_response(other)),
         }
     }
 
     /// Asks nobody. `None`: this process has no node, or one that the consensus goes on without.
-    pub fn here(&self) -> Option<Here> {
+    pub fn local_status(&self) -> Option<LocalStatus> {
         match &self.0 {
-            Way::Near(node, _) if node.lives() => node.here(),
-            Way::Near(..) | Way::Far(_) => None,
+            Backend::Local(node, _) if node.is_running() => node.local_status(),
+            Backend::Local(..) | Backend::Remote(_) => None,
         }
     }
 
-    pub async fn status(&self, within: Duration) -> Result<StoreStatus, Trouble> {
-        match self.ask(Ask::Status, within).await {
+    pub async fn status(&self, timeout: Duration) -> Result<StoreStatus, StoreError> {
+        match self.request(Request::Status, timeout).await {
             Ok(Reply::Status(status)) => Ok(status),
-            other => Err(Trouble::of(other)),
+            other => Err(StoreError::from_response(other)),
         }
     }
 
     /// Answers with what was done, in a sentence.
-    pub async fn change(&self, change: MemberChange, within: Duration) -> Result<String, Trouble> {
-        match self.ask(Ask::Change(change), within).await {
-            Ok(Reply::Told(text)) => Ok(text),
-            other => Err(Trouble::of(other)),
+    pub async fn change(&self, change: MemberChange, timeout: Duration) -> Result<String, StoreError> {
+        match self.request(Request::Change(change), timeout).await {
+            Ok(Reply::Message(text)) => Ok(text),
+            other => Err(StoreError::from_response(other)),
         }
     }
 
     /// All changes of these keys: from this revision on, if it is given, else from now on.
-    pub async fn watch(&self, keys: Keys, from: Option<Revision>, within: Duration) -> Result<Watch, Trouble> {
+    pub async fn watch(&self, keys: Keys, from: Option<Revision>, timeout: Duration) -> Result<Watch, StoreError> {
         match &self.0 {
-            Way::Near(node, far) if node.lives() => match node.watch(keys.clone(), from).await {
-                Err(Trouble::Unreachable(why)) if far.knows_nobody() => Err(Trouble::Unreachable(why)),
-                Err(Trouble::Unreachable(_)) => far.watch(keys, from, within).await,
+            Backend::Local(node, remote) if node.is_running() => match node.watch(keys.clone(), from).await {
+                Err(StoreError::Unreachable(reason)) if remote.has_no_addresses() => {
+                    Err(StoreError::Unreachable(reason))
+                }
+                Err(StoreError::Unreachable(_)) => remote.watch(keys, from, timeout).await,
                 begun => begun,
             },
-            Way::Near(_, far) | Way::Far(far) => far.watch(keys, from, within).await,
+            Backend::Local(_, remote) | Backend::Remote(remote) => remote.watch(keys, from, timeout).await,
         }
     }
 
-    async fn write(&self, command: Command, within: Duration) -> Submitted {
-        match self.ask(Ask::Submit(command), within).await {
+    async fn write(&self, command: Command, timeout: Duration) -> Submitted {
+        match self.request(Request::Submit(command), timeout).await {
             Ok(Reply::Outcome(outcome)) => Submitted::Done(outcome),
-            Err(Failure::Unclear(why)) => Submitted::Unclear(why),
-            other => Submitted::Failed(Trouble::of(other)),
+            Err(Failure::Indeterminate(reason)) => Submitted::Indeterminate(reason),
+            other => Submitted::Failed(StoreError::from_response(other)),
         }
     }
 
-    async fn ask(&self, ask: Ask, within: Duration) -> Result<Reply, Failure> {
+    async fn request(&self, request: Request, timeout: Duration) -> Result<Reply, Failure> {
         match &self.0 {
-            Way::Near(node, _) if node.lives() => node.ask(ask, within).await,
-            Way::Near(_, far) | Way::Far(far) => far.ask(ask, within).await,
+            Backend::Local(node, _) if node.is_running() => node.request(request, timeout).await,
+            Backend::Local(_, remote) | Backend::Remote(remote) => remote.request(request, timeout).await,
         }
     }
 }
 
-impl Trouble {
+impl StoreError {
     /// What is left of an answer that is not the one we asked for.
-    fn of(answer: Result<Reply, Failure>) -> Self {
-        match answer {
+    fn from_response(response: Result<Reply, Failure>) -> Self {
+        match response {
             Ok(_) => Self::Refused("the store answered something else than what it was asked".to_owned()),
-            Err(Failure::Trouble(trouble)) => trouble,
-            Err(Failure::Unclear(why)) => Self::Unreachable(why),
+            Err(Failure::Store(error)) => error,
+            Err(Failure::Indeterminate(reason)) => Self::Unreachable(reason),
             Err(Failure::NotLeader) => Self::Unreachable("the store's voters have no leader now".to_owned()),
         }
     }
@@ -249,15 +256,15 @@ impl Trouble {
 
 impl Watch {
     /// The newest revision when the watch began.
-    pub fn began_at(&self) -> Revision {
-        self.began_at
+    pub fn start_revision(&self) -> Revision {
+        self.start_revision
     }
 
     pub(crate) fn ended(end: WatchEnd) -> Self {
-        let (teller, changes) = mpsc::channel(1);
+        let (sender, changes) = mpsc::channel(1);
         // There is room for one, and the receiver is here.
-        let _ = teller.try_send(Err(end));
-        Self { began_at: 0, changes }
+        let _ = sender.try_send(Err(end));
+        Self { start_revision: 0, changes }
     }
 
     /// Waits for the next changes. Nothing is lost if the waiting is given up.

@@ -17,7 +17,7 @@ use prost::Message;
 use crate::txn::{Change, Command, LeaseView, Outcome, Range, RangeReply, Refusal};
 
 pub(crate) use command::duration;
-pub(crate) use record::{RecordKind, open, seal};
+pub(crate) use record::{RecordKind, decode_record, encode_record};
 
 /// Why bytes could not be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -29,12 +29,12 @@ pub enum CodecError {
     #[error("a newer version wrote it: {0} is not known to this version")]
     Unknown(&'static str),
     #[error("it cannot be read: {0}")]
-    Garbled(String),
+    Invalid(String),
 }
 
 impl From<prost::DecodeError> for CodecError {
     fn from(error: prost::DecodeError) -> Self {
-        Self::Garbled(error.to_string())
+        Self::Invalid(error.to_string())
     }
 }
 
@@ -52,23 +52,23 @@ macro_rules! messages {
 }
 
 messages! {
-    encode_command, decode_command: Command as messages::Command, whole;
-    encode_range, decode_range: Range as messages::Range, whole;
-    encode_outcome, decode_outcome: Outcome as messages::Outcome, known;
-    encode_range_reply, decode_range_reply: RangeReply as messages::RangeReply, known;
-    encode_change, decode_change: Change as messages::Change, known;
-    encode_lease_view, decode_lease_view: LeaseView as messages::LeaseView, known;
-    encode_refusal, decode_refusal: Refusal as messages::Refusal, known;
+    encode_command, decode_command: Command as messages::Command, decode_exact;
+    encode_range, decode_range: Range as messages::Range, decode_exact;
+    encode_outcome, decode_outcome: Outcome as messages::Outcome, decode_lenient;
+    encode_range_reply, decode_range_reply: RangeReply as messages::RangeReply, decode_lenient;
+    encode_change, decode_change: Change as messages::Change, decode_lenient;
+    encode_lease_view, decode_lease_view: LeaseView as messages::LeaseView, decode_lenient;
+    encode_refusal, decode_refusal: Refusal as messages::Refusal, decode_lenient;
 }
 
 /// What is known of a message.
-fn known<M: Message + Default>(bytes: &[u8]) -> Result<M, CodecError> {
+fn decode_lenient<M: Message + Default>(bytes: &[u8]) -> Result<M, CodecError> {
     Ok(M::decode(bytes)?)
 }
 
 /// A message that is understood as a whole. What was read is as long as what it was read from, unless something in it was
 /// passed over.
-pub(crate) fn whole<M: Message + Default>(bytes: &[u8]) -> Result<M, CodecError> {
+pub(crate) fn decode_exact<M: Message + Default>(bytes: &[u8]) -> Result<M, CodecError> {
     let message = M::decode(bytes)?;
     if message.encoded_len() != bytes.len() {
         return Err(CodecError::Unknown("a part of it"));
@@ -77,12 +77,12 @@ pub(crate) fn whole<M: Message + Default>(bytes: &[u8]) -> Result<M, CodecError>
 }
 
 /// A list of messages all of which must be readable.
-pub(crate) fn all<M, T: TryFrom<M, Error = CodecError>>(messages: Vec<M>) -> Result<Vec<T>, CodecError> {
+pub(crate) fn convert_all<M, T: TryFrom<M, Error = CodecError>>(messages: Vec<M>) -> Result<Vec<T>, CodecError> {
     messages.into_iter().map(T::try_from).collect()
 }
 
 /// A part without which the message means nothing: absent if it was written by a version that knows other variants.
-pub(crate) fn needed<T>(part: Option<T>, what: &'static str) -> Result<T, CodecError> {
+pub(crate) fn required<T>(part: Option<T>, what: &'static str) -> Result<T, CodecError> {
     part.ok_or(CodecError::Unknown(what))
 }
 

@@ -16,18 +16,18 @@
 
 #![allow(clippy::result_large_err, reason = "the library's errors are as they are, and rare")]
 
-mod alone;
 mod config;
 mod entry;
-mod horizon;
+mod force_new_cluster;
+mod heartbeat;
 mod leases;
 mod log;
-mod machine;
+mod log_size_limit;
 pub(crate) mod message;
 mod propose;
-mod pulse;
+mod purge_gate;
 mod runtime;
-mod thrift;
+mod state_machine;
 mod watches;
 
 use std::fmt;
@@ -39,28 +39,28 @@ use openraft::{AnyError, LogId, StorageIOError};
 use crate::disk::Disk;
 use crate::{Command, Outcome};
 
-pub(crate) use alone::{Alone, go_on_alone};
-pub(crate) use config::{ELECTION, raft as raft_config};
+pub(crate) use config::{ELECTION_TIME, raft as raft_config};
+pub(crate) use force_new_cluster::{NewCluster, force_new_cluster};
+pub(crate) use heartbeat::{LeaderQuorum, PreVote, Quorum, Ticker, TickerNetwork};
 pub(crate) use log::LogStore;
-pub(crate) use machine::Machine;
-pub(crate) use propose::{NotProposed, Proposer};
-pub(crate) use pulse::{Backing, Canvass, Means, OwnBacking, Pulse};
-pub(crate) use thrift::keep_small;
+pub(crate) use log_size_limit::limit_log_size;
+pub(crate) use propose::{ProposeError, Proposer};
+pub(crate) use state_machine::StateMachine;
 
 openraft::declare_raft_types!(
     pub(crate) TypeConfig:
         D = Batch,
         R = Vec<Outcome>,
         NodeId = u64,
-        Node = Place,
+        Node = NodeAddr,
         SnapshotData = Bytes,
         AsyncRuntime = runtime::Runtime,
 );
 
 pub(crate) type Raft = openraft::Raft<TypeConfig>;
-pub(crate) type Membership = openraft::Membership<u64, Place>;
-pub(crate) type StoredMembership = openraft::StoredMembership<u64, Place>;
-pub(crate) type SnapshotMeta = openraft::SnapshotMeta<u64, Place>;
+pub(crate) type Membership = openraft::Membership<u64, NodeAddr>;
+pub(crate) type StoredMembership = openraft::StoredMembership<u64, NodeAddr>;
+pub(crate) type SnapshotMeta = openraft::SnapshotMeta<u64, NodeAddr>;
 type Entry = openraft::Entry<TypeConfig>;
 type StorageError = openraft::StorageError<u64>;
 
@@ -70,32 +70,32 @@ pub(crate) struct Batch(pub Vec<Command>);
 
 /// Where a node is found.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
-pub(crate) struct Place {
+pub(crate) struct NodeAddr {
     /// `host:port`.
     pub address: String,
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for NodeAddr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.address)
     }
 }
 
 /// The log and the keys of this disk, as they were when the node stopped. The error is a sentence for the operator.
-pub(crate) fn open(disk: &Disk) -> Result<(LogStore, Machine), String> {
-    let kept = disk.take_kept().ok_or("the store of this disk is open already")?;
-    let machine = Machine::open(disk, kept.snapshot.as_ref()).map_err(|error| disk.damaged(error))?;
-    let log =
-        LogStore::open(disk, machine.horizon(), machine.arrivals(), &kept).map_err(|error| disk.damaged(error))?;
+pub(crate) fn open(disk: &Disk) -> Result<(LogStore, StateMachine), String> {
+    let stored = disk.take_stored().ok_or("the store of this disk is open already")?;
+    let machine = StateMachine::open(disk, stored.snapshot.as_ref()).map_err(|error| disk.damaged(error))?;
+    let log = LogStore::open(disk, machine.purge_gate(), machine.receive_times(), &stored)
+        .map_err(|error| disk.damaged(error))?;
     Ok((log, machine))
 }
 
 /// The library stops for good when it is told this: see `disk::medium` for the one error that it is not told.
-fn unwritten(error: &io::Error) -> StorageError {
+fn write_error(error: &io::Error) -> StorageError {
     StorageIOError::write_logs(AnyError::new(error)).into()
 }
 
-fn unread(error: &(impl std::error::Error + 'static)) -> StorageError {
+fn read_error(error: &(impl std::error::Error + 'static)) -> StorageError {
     StorageIOError::read_logs(AnyError::new(error)).into()
 }
 

@@ -20,13 +20,13 @@
 //! * [`Disk::health`] says when the disk is full (it goes on by itself) or has failed (the voter must stop).
 //! * [`Disk::close`] finishes what is queued and closes the file. A full disk does not hold it up.
 
+mod backend;
+mod directory;
+mod error;
 mod file;
-mod folder;
 mod identity;
-mod medium;
 mod seen;
 mod tables;
-mod trouble;
 mod writer;
 
 use std::fmt::Display;
@@ -39,13 +39,13 @@ use bytes::Bytes;
 use redb::Database;
 use tokio::sync::{oneshot, watch};
 
+pub(crate) use backend::Fault;
+pub use backend::Health;
 pub use identity::Identity;
-pub(crate) use medium::Fault;
-pub use medium::Health;
-pub(crate) use tables::{Change, Item, Kept};
+pub(crate) use tables::{Change, Item, Stored};
 
-use folder::Folder;
-use medium::Patience;
+use backend::DiskMonitor;
+use directory::Directory;
 use writer::{Job, Queue, When};
 
 /// What no older version can read.
@@ -63,37 +63,37 @@ struct Inner {
     open: Mutex<Option<Open>>,
     identity: Mutex<Identity>,
     /// What was found, until it is taken.
-    kept: Mutex<Option<Kept>>,
+    stored: Mutex<Option<Stored>>,
     queue: Queue,
-    patience: Arc<Patience>,
+    monitor: Arc<DiskMonitor>,
 }
 
 /// Closed in this order.
 struct Open {
     database: Arc<Database>,
-    _folder: Folder,
+    _folder: Directory,
 }
 
 impl Disk {
     /// Opens what is in this folder, or begins anew if there is nothing. The error is a sentence for the operator.
     pub fn open(folder: &Path) -> Result<Self, String> {
-        Self::open_on(folder, None)
+        Self::open_with_faults(folder, None)
     }
 
     /// As [`Disk::open`], with faults for a test to cause.
-    pub(crate) fn open_on(folder: &Path, fault: Option<Arc<dyn Fault>>) -> Result<Self, String> {
-        let patience = Arc::new(Patience::default());
-        let opened = file::open(folder, Arc::clone(&patience), fault)?;
+    pub(crate) fn open_with_faults(folder: &Path, fault: Option<Arc<dyn Fault>>) -> Result<Self, String> {
+        let monitor = Arc::new(DiskMonitor::default());
+        let opened = file::open(folder, Arc::clone(&monitor), fault)?;
         let database = Arc::new(opened.database);
-        let queue = writer::start(Arc::clone(&database), opened.last, opened.seen, Arc::clone(&patience))
+        let queue = writer::start(Arc::clone(&database), opened.last, opened.seen, Arc::clone(&monitor))
             .map_err(|error| format!("no thread for the store can be started: {error}"))?;
         let inner = Inner {
             path: folder.to_owned(),
             open: Mutex::new(Some(Open { database, _folder: opened.folder })),
-            identity: Mutex::new(opened.kept.identity.clone()),
-            kept: Mutex::new(Some(opened.kept)),
+            identity: Mutex::new(opened.stored.identity.clone()),
+            stored: Mutex::new(Some(opened.stored)),
             queue,
-            patience,
+            monitor,
         };
         Ok(Self { inner: Arc::new(inner) })
     }
@@ -107,28 +107,28 @@ impl Disk {
     }
 
     pub async fn set_identity(&self, identity: Identity) -> io::Result<()> {
-        self.save(vec![Change::Keep(Item::Identity, identity.encode())]).await?;
+        self.save(vec![Change::Set(Item::Identity, identity.encode())]).await?;
         *locked(&self.inner.identity) = identity;
         Ok(())
     }
 
     /// How long the write that is under way has taken so far.
     pub fn busy_for(&self) -> Duration {
-        self.inner.patience.busy_for()
+        self.inner.monitor.busy_for()
     }
 
     pub fn health(&self) -> watch::Receiver<Health> {
-        self.inner.patience.health()
+        self.inner.monitor.health()
     }
 
     /// How much room it takes.
     pub fn bytes(&self) -> u64 {
-        folder::bytes(&self.inner.path)
+        directory::bytes(&self.inner.path)
     }
 
     /// Finishes what is queued, without waiting for room on a full disk, and closes the file.
     pub async fn close(&self) {
-        self.inner.patience.end();
+        self.inner.monitor.end();
         let (done, ended) = oneshot::channel();
         self.inner.queue.send(Job::Stop(done));
         // An error says that the writer has ended already.
@@ -139,13 +139,13 @@ impl Disk {
     }
 
     /// What was found when it was opened; once.
-    pub(crate) fn take_kept(&self) -> Option<Kept> {
-        locked(&self.inner.kept).take()
+    pub(crate) fn take_stored(&self) -> Option<Stored> {
+        locked(&self.inner.stored).take()
     }
 
     /// What to tell the operator about a record that cannot be made sense of.
     pub(crate) fn damaged(&self, what: impl Display) -> String {
-        trouble::damaged(what).sentence(&self.inner.path)
+        error::damaged(what).message(&self.inner.path)
     }
 
     /// `done` is called, on another thread, when the changes are safe, or when they will never be.
@@ -163,7 +163,7 @@ impl Disk {
         let (done, saved) = oneshot::channel();
         // Nobody waits any more if the receiver is gone; the changes are safe all the same.
         self.write(changes, move |result| drop(done.send(result)));
-        saved.await.unwrap_or_else(|_| Err(trouble::closed()))
+        saved.await.unwrap_or_else(|_| Err(error::closed()))
     }
 
     /// The records of the log from this one up to, and without, that one; in order, and fewer if there are fewer.
@@ -182,11 +182,11 @@ impl Disk {
 
     async fn read<T: Send + 'static>(
         &self,
-        what: impl FnOnce(&Database) -> Result<T, trouble::Trouble> + Send + 'static,
+        what: impl FnOnce(&Database) -> Result<T, error::DiskError> + Send + 'static,
     ) -> io::Result<T> {
-        let database = self.database().ok_or_else(trouble::closed)?;
-        let read = move || trouble::guarded(|| what(&database)).map_err(io::Error::from);
-        tokio::task::spawn_blocking(read).await.unwrap_or_else(|_| Err(trouble::closed()))
+        let database = self.database().ok_or_else(error::closed)?;
+        let read = move || error::catch_panic(|| what(&database)).map_err(io::Error::from);
+        tokio::task::spawn_blocking(read).await.unwrap_or_else(|_| Err(error::closed()))
     }
 }
 

@@ -26,13 +26,13 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::txn::{Change, Command, Keys, LeaseId, Outcome, Range, RangeReply, Refusal, Revision, Txn, TxnReply};
-use attempt::Attempt;
+use attempt::TxnExecutor;
 use history::History;
 use leases::{Lease, Leases};
 use table::Table;
 
 pub(crate) use history::Compacted;
-pub(crate) use limits::acceptable;
+pub(crate) use limits::validate_txn;
 
 /// All that voters agree on.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,11 +52,11 @@ pub(crate) struct Applied {
     /// In the order in which they were made, all of the outcome's revision.
     pub changes: Vec<Change>,
     /// In the order in which it happened: a lease may be granted and ended in one transaction.
-    pub leases: Vec<LeaseTouched>,
+    pub leases: Vec<LeaseEvent>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LeaseTouched {
+pub(crate) enum LeaseEvent {
     Granted { id: LeaseId, ttl: Duration },
     Renewed { id: LeaseId },
     Ended { id: LeaseId },
@@ -91,16 +91,16 @@ impl Keyspace {
     pub fn apply(&mut self, index: u64, command: &Command) -> Applied {
         match command {
             Command::Txn(txn) => self.transact(index, txn),
-            Command::Expire(judged) => {
-                let mut attempt = Attempt::new(self, index);
-                judged.iter().for_each(|expiry| attempt.expire(expiry));
-                attempt.keep(done(true))
+            Command::Expire(expiries) => {
+                let mut attempt = TxnExecutor::new(self, index);
+                expiries.iter().for_each(|expiry| attempt.expire(expiry));
+                attempt.commit(done(true))
             }
             Command::Compact(revision) => {
                 let compacted = self.history.compact(*revision, self.revision);
                 self.without_changes(compacted.map(|()| done(true)))
             }
-            Command::Found { cluster } => {
+            Command::SetClusterId { cluster } => {
                 let is_first = self.cluster.is_none();
                 self.cluster.get_or_insert(*cluster);
                 self.without_changes(Ok(done(is_first)))
@@ -117,18 +117,18 @@ impl Keyspace {
     }
 
     fn transact(&mut self, index: u64, txn: &Txn) -> Applied {
-        if let Err(refusal) = limits::acceptable(txn) {
+        if let Err(refusal) = limits::validate_txn(txn) {
             return self.without_changes(Err(refusal));
         }
-        let mut attempt = Attempt::new(self, index);
-        match attempt.carry_out(txn) {
-            Ok(reply) => attempt.keep(reply),
-            Err(refusal) => attempt.give_up(refusal),
+        let mut attempt = TxnExecutor::new(self, index);
+        match attempt.execute(txn) {
+            Ok(reply) => attempt.commit(reply),
+            Err(refusal) => attempt.roll_back(refusal),
         }
     }
 
     fn invite(&mut self, address: &str) -> Result<TxnReply, Refusal> {
-        limits::invitation(&self.invited, address)?;
+        limits::check_invitation(&self.invited, address)?;
         Ok(done(self.invited.insert(address.to_owned())))
     }
 
@@ -146,7 +146,7 @@ impl Keyspace {
     }
 
     /// The store goes on as another one.
-    pub fn belong_to(&mut self, cluster: u64) {
+    pub fn set_cluster(&mut self, cluster: u64) {
         self.cluster = Some(cluster);
     }
 
@@ -156,7 +156,7 @@ impl Keyspace {
     }
 
     pub fn range(&self, range: &Range) -> Result<RangeReply, Refusal> {
-        let Some(at) = range.at else { return Ok(table::reply(range, self.table.within(&range.keys))) };
+        let Some(at) = range.at else { return Ok(table::reply(range, self.table.in_range(&range.keys))) };
         self.history.check(at, self.revision)?;
         let then = self.table.before(&range.keys, self.history.newest_first(at, self.revision));
         Ok(table::reply(range, then.into_values()))
@@ -181,8 +181,8 @@ impl Keyspace {
     }
 }
 
-fn done(held: bool) -> TxnReply {
-    TxnReply { held, replies: Vec::new() }
+fn done(succeeded: bool) -> TxnReply {
+    TxnReply { succeeded, replies: Vec::new() }
 }
 
 fn record(id: LeaseId, lease: &Lease) -> LeaseRecord<'_> {
@@ -192,8 +192,8 @@ fn record(id: LeaseId, lease: &Lease) -> LeaseRecord<'_> {
 #[cfg(test)]
 mod cases;
 #[cfg(test)]
-mod chance;
-#[cfg(test)]
 mod model;
+#[cfg(test)]
+mod random;
 #[cfg(test)]
 mod tests;

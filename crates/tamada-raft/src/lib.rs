@@ -4,23 +4,23 @@
 //! It knows nothing about PostgreSQL, about the keys of a cluster, or about who asks. What can be asked is in [`txn`],
 //! what happens to the keys in `keyspace`, how voters find and trust each other in `link` and `join`.
 
-mod ask;
 mod client;
 mod clock;
 mod codec;
 mod consensus;
 mod disk;
-mod far;
 mod keyspace;
-pub mod link;
 mod node;
 mod peers;
 mod recover;
+mod remote;
+mod request;
+pub mod transport;
 pub mod txn;
 
 pub use client::{
-    Changes, Client, Here, MemberChange, MemberStatus, ReadReply, Reading, StoreStatus, Submitted, Trouble, Watch,
-    WatchEnd,
+    Changes, Client, Consistency, LocalStatus, MemberChange, MemberStatus, ReadReply, StoreError, StoreStatus,
+    Submitted, Watch, WatchEnd,
 };
 pub use node::{Voter, VoterConfig};
 pub use recover::recover;

@@ -3,13 +3,13 @@
 //! Whoever asks need not know who leads: a node that does not lead passes the errand on, once. A write is never sent
 //! twice: when its answer is lost, that is the answer (`Failure::Unclear`).
 
-mod answer;
+mod event_log;
 mod join;
-mod judge;
+mod lease_expiry;
 mod members;
 mod network;
-mod news;
-mod standing;
+mod rpc;
+mod status;
 mod voter;
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,231 +21,240 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
-use crate::ask::{Ask, Errand, Failure, Hop, Reply};
-use crate::client::{Here, ReadReply, Reading, Trouble, Watch, WatchEnd};
+use crate::client::{Consistency, LocalStatus, ReadReply, StoreError, Watch, WatchEnd};
 use crate::clock;
-use crate::consensus::{Machine, Proposer, Pulse, Raft};
+use crate::consensus::{Proposer, Raft, StateMachine, Ticker};
 use crate::disk::{Disk, Health};
-use crate::keyspace::acceptable;
-use crate::link::CallError;
+use crate::keyspace::validate_txn;
 use crate::peers::Peers;
+use crate::request::{Failure, Hop, Reply, Request, RequestEnvelope};
+use crate::transport::CallError;
 use crate::{Command, Keys, Outcome, Range, Revision};
 
 pub use voter::{Voter, VoterConfig};
 
-use standing::{Heard, Lead};
+use status::{Contacts, Leader};
 
 /// How long after a failure to reach the leader we look again, if nothing tells us before that there is a new one.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
-const LOOK_WHETHER_WE_TAKE_PART: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+const PARTICIPATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Changes that wait for whoever watches, beside those that wait in the machine.
 const WATCH_QUEUE: usize = 16;
 /// A leader that has a successor is given this long to answer what it was asked before.
-const LAST_WORD: Duration = Duration::from_millis(200);
+const FORMER_LEADER_GRACE: Duration = Duration::from_millis(200);
 
 pub(crate) struct Node {
     me: u64,
     config: VoterConfig,
     raft: Raft,
     proposer: Proposer,
-    pulse: Pulse,
-    machine: Machine,
+    ticker: Ticker,
+    machine: StateMachine,
     disk: Disk,
     peers: Arc<Peers>,
-    heard: Arc<Heard>,
+    contacts: Arc<Contacts>,
     /// One change of members at a time.
     changing: tokio::sync::Mutex<()>,
     /// What keeps us from being a member, in a sentence. Set and cleared by `join`.
-    obstacle: Mutex<Option<String>>,
+    join_error: Mutex<Option<String>>,
 }
 
 /// A node of this process. Its work is done on its own runtime, whoever asks.
 #[derive(Clone)]
-pub(crate) struct Near {
+pub(crate) struct LocalNode {
     node: Arc<Node>,
     runtime: Handle,
     /// Why it ended, if it did so by itself; closed when it was stopped.
     ended: watch::Receiver<Option<String>>,
 }
 
-impl Near {
-    pub fn lives(&self) -> bool {
+impl LocalNode {
+    pub fn is_running(&self) -> bool {
         self.ended.has_changed().is_ok() && self.ended.borrow().is_none()
     }
 
-    pub async fn ask(&self, ask: Ask, within: Duration) -> Result<Reply, Failure> {
+    pub async fn request(&self, request: Request, time_limit: Duration) -> Result<Reply, Failure> {
         let node = self.node.clone();
-        let answer = self.runtime.spawn(async move { node.run_patiently(ask, within).await }).await;
-        answer.unwrap_or_else(|_| Err(Failure::Unclear("the store's voter in this process was stopped".to_owned())))
+        let response = self.runtime.spawn(async move { node.run_with_retries(request, time_limit).await }).await;
+        response
+            .unwrap_or_else(|_| Err(Failure::Indeterminate("the store's voter in this process was stopped".to_owned())))
     }
 
-    pub async fn watch(&self, keys: Keys, from: Option<Revision>) -> Result<Watch, Trouble> {
+    pub async fn watch(&self, keys: Keys, from: Option<Revision>) -> Result<Watch, StoreError> {
         let node = self.node.clone();
-        let stopped = |_| Err(Trouble::Unreachable("the store's voter in this process was stopped".to_owned()));
+        let stopped = |_| Err(StoreError::Unreachable("the store's voter in this process was stopped".to_owned()));
         self.runtime.spawn(async move { node.watch(keys, from) }).await.unwrap_or_else(stopped)
     }
 
-    pub fn here(&self) -> Option<Here> {
-        self.node.here()
+    pub fn local_status(&self) -> Option<LocalStatus> {
+        self.node.local_status()
     }
 }
 
 impl Node {
     /// A node that starts, or was cut off, finds the others in a moment: as long as there is time, nobody is told that
     /// there is nobody.
-    async fn run_patiently(&self, ask: Ask, within: Duration) -> Result<Reply, Failure> {
-        let deadline = clock::now() + within;
+    async fn run_with_retries(&self, request: Request, time_limit: Duration) -> Result<Reply, Failure> {
+        let deadline = clock::now() + time_limit;
         loop {
-            let within = deadline.saturating_sub(clock::now());
-            match self.run(Errand { ask: ask.clone(), within, hop: Hop::First }).await {
-                Err(Failure::Trouble(Trouble::Unreachable(_))) if within > LOOK_AGAIN => sleep(LOOK_AGAIN).await,
-                answer => return answer,
+            let time_limit = deadline.saturating_sub(clock::now());
+            match self.run(RequestEnvelope { request: request.clone(), timeout: time_limit, hop: Hop::First }).await {
+                Err(Failure::Store(StoreError::Unreachable(_))) if time_limit > RETRY_INTERVAL => {
+                    sleep(RETRY_INTERVAL).await
+                }
+                response => return response,
             }
         }
     }
 
-    pub async fn run(&self, errand: Errand) -> Result<Reply, Failure> {
+    pub async fn run(&self, envelope: RequestEnvelope) -> Result<Reply, Failure> {
         let sent = Sent::default();
-        let deadline = clock::now() + errand.within;
-        match timeout(errand.within, self.serve(&errand, deadline, &sent)).await {
-            Ok(answer) => answer,
-            Err(_) if sent.get() => Err(Failure::Unclear(format!("no answer in time: {}", self.why_nobody_answers()))),
-            Err(_) => Err(unreachable(self.why_nobody_answers())),
+        let deadline = clock::now() + envelope.timeout;
+        match timeout(envelope.timeout, self.serve(&envelope, deadline, &sent)).await {
+            Ok(response) => response,
+            Err(_) if sent.get() => {
+                Err(Failure::Indeterminate(format!("no answer in time: {}", self.unavailable_reason())))
+            }
+            Err(_) => Err(unreachable(self.unavailable_reason())),
         }
     }
 
-    async fn serve(&self, errand: &Errand, deadline: Duration, sent: &Sent) -> Result<Reply, Failure> {
-        match (&errand.ask, errand.hop) {
-            (Ask::Status, Hop::First | Hop::Helped) => Ok(Reply::Status(self.status().await)),
-            (ask, Hop::First) if self.is_sidelined() => self.with_help(ask, deadline, sent).await,
-            (Ask::Read { ranges, how: Reading::AtLeast(revision) }, _) => self.read_here(ranges, *revision).await,
-            (ask, Hop::First | Hop::Helped) => self.at_the_leader(ask, deadline, sent).await,
-            (ask, Hop::Last) => match self.lead() {
-                Lead::Me => self.as_leader(ask, sent).await,
-                Lead::Other { .. } | Lead::Nobody => Err(Failure::NotLeader),
+    async fn serve(&self, envelope: &RequestEnvelope, deadline: Duration, sent: &Sent) -> Result<Reply, Failure> {
+        match (&envelope.request, envelope.hop) {
+            (Request::Status, Hop::First | Hop::Relayed) => Ok(Reply::Status(self.status().await)),
+            (request, Hop::First) if self.is_excluded() => self.via_partners(request, deadline, sent).await,
+            (Request::Read { ranges, consistency: Consistency::AtLeast(revision) }, _) => {
+                self.read_local(ranges, *revision).await
+            }
+            (request, Hop::First | Hop::Relayed) => self.via_leader(request, deadline, sent).await,
+            (request, Hop::Last) => match self.leader() {
+                Leader::Me => self.as_leader(request, sent).await,
+                Leader::Other { .. } | Leader::Unknown => Err(Failure::NotLeader),
             },
         }
     }
 
     /// The consensus goes on without this node, and what it knows of it may be old: it does not belong, as far as it
     /// knows or has been told, or its disk is full.
-    fn is_sidelined(&self) -> bool {
-        let is_out = self.obstacle().is_some() && !self.hears_leader();
+    fn is_excluded(&self) -> bool {
+        let is_out = self.join_error().is_some() && !self.has_live_leader();
         !self.is_member() || is_out || matches!(*self.disk.health().borrow(), Health::Full { .. })
     }
 
     /// Changes as they happen, for as long as this node takes part. What it hears after that would be old, or nothing,
     /// and whoever watches would wait for ever.
-    pub fn watch(self: &Arc<Self>, keys: Keys, from: Option<Revision>) -> Result<Watch, Trouble> {
-        if !self.takes_part() {
-            return Err(Trouble::Unreachable(self.why_nobody_answers()));
+    pub fn watch(self: &Arc<Self>, keys: Keys, from: Option<Revision>) -> Result<Watch, StoreError> {
+        if !self.participates() {
+            return Err(StoreError::Unreachable(self.unavailable_reason()));
         }
         let mut watch = self.machine.watch(keys, from);
-        let (teller, changes) = mpsc::channel(WATCH_QUEUE);
-        let (node, began_at) = (self.clone(), watch.began_at());
+        let (sender, changes) = mpsc::channel(WATCH_QUEUE);
+        let (node, start_revision) = (self.clone(), watch.start_revision());
         tokio::spawn(async move {
             loop {
                 let next = tokio::select! {
                     next = watch.next() => next,
-                    () = teller.closed() => return,
-                    () = node.drops_out() => Err(WatchEnd::Lost(node.why_nobody_answers())),
+                    () = sender.closed() => return,
+                    () = node.stops_participating() => Err(WatchEnd::Lost(node.unavailable_reason())),
                 };
                 let is_last = next.is_err();
-                if teller.send(next).await.is_err() || is_last {
+                if sender.send(next).await.is_err() || is_last {
                     return;
                 }
             }
         });
-        Ok(Watch { began_at, changes })
+        Ok(Watch { start_revision, changes })
     }
 
-    fn takes_part(&self) -> bool {
-        self.hears_majority() && !self.is_sidelined()
+    fn participates(&self) -> bool {
+        self.has_quorum() && !self.is_excluded()
     }
 
     /// Resolves when this node does not take part any more.
-    async fn drops_out(&self) {
-        while self.takes_part() {
-            sleep(LOOK_WHETHER_WE_TAKE_PART).await;
+    async fn stops_participating(&self) {
+        while self.participates() {
+            sleep(PARTICIPATION_CHECK_INTERVAL).await;
         }
     }
 
     /// Through the partners, one after the other.
-    async fn with_help(&self, ask: &Ask, deadline: Duration, sent: &Sent) -> Result<Reply, Failure> {
-        let mut failure = unreachable(self.why_nobody_answers());
+    async fn via_partners(&self, request: &Request, deadline: Duration, sent: &Sent) -> Result<Reply, Failure> {
+        let mut failure = unreachable(self.unavailable_reason());
         for (tried, address) in self.config.partner_addrs.iter().enumerate() {
             let left = deadline.saturating_sub(clock::now());
-            let within = left / u32::try_from(self.config.partner_addrs.len() - tried).unwrap_or(u32::MAX);
-            let errand = Errand { ask: ask.clone(), within, hop: Hop::Helped };
-            sent.set(ask.may_happen_late());
-            match self.peers.at(address).run(&errand).await {
-                Ok(Err(Failure::Trouble(Trouble::Unreachable(why)))) => failure = unreachable(why),
-                Ok(answer) => return answer,
-                Err(CallError::Refused(why)) => return Err(Failure::Trouble(Trouble::Refused(why))),
-                Err(CallError::Lost(why)) if ask.may_happen_late() => return Err(Failure::Unclear(why)),
-                Err(CallError::Lost(why) | CallError::NotSent(why)) => failure = unreachable(why),
+            let time_limit = left / u32::try_from(self.config.partner_addrs.len() - tried).unwrap_or(u32::MAX);
+            let envelope = RequestEnvelope { request: request.clone(), timeout: time_limit, hop: Hop::Relayed };
+            sent.set(request.is_write());
+            match self.peers.at(address).run(&envelope).await {
+                Ok(Err(Failure::Store(StoreError::Unreachable(reason)))) => failure = unreachable(reason),
+                Ok(response) => return response,
+                Err(CallError::Refused(reason)) => return Err(Failure::Store(StoreError::Refused(reason))),
+                Err(CallError::Lost(reason)) if request.is_write() => return Err(Failure::Indeterminate(reason)),
+                Err(CallError::Lost(reason) | CallError::NotSent(reason)) => failure = unreachable(reason),
             }
             sent.set(false);
         }
         Err(failure)
     }
 
-    async fn at_the_leader(&self, ask: &Ask, deadline: Duration, sent: &Sent) -> Result<Reply, Failure> {
+    async fn via_leader(&self, request: &Request, deadline: Duration, sent: &Sent) -> Result<Reply, Failure> {
         loop {
-            let lead = self.lead();
-            let answer = match &lead {
-                Lead::Me => self.as_leader(ask, sent).await,
-                Lead::Other { address, .. } => self.pass_on(ask, &lead, address, deadline, sent).await,
-                Lead::Nobody => Err(Failure::NotLeader),
+            let leader = self.leader();
+            let response = match &leader {
+                Leader::Me => self.as_leader(request, sent).await,
+                Leader::Other { address, .. } => self.forward(request, &leader, address, deadline, sent).await,
+                Leader::Unknown => Err(Failure::NotLeader),
             };
-            match answer {
-                Err(Failure::NotLeader) => self.new_leader(&lead).await,
+            match response {
+                Err(Failure::NotLeader) => self.wait_before_retry(&leader).await,
                 other => return other,
             }
         }
     }
 
     /// Returns when somebody else leads, or after a moment.
-    async fn new_leader(&self, old: &Lead) {
+    async fn wait_before_retry(&self, old: &Leader) {
         tokio::select! {
-            () = self.another_leads(old) => {}
-            () = sleep(LOOK_AGAIN) => {}
+            () = self.leader_changed(old) => {}
+            () = sleep(RETRY_INTERVAL) => {}
         }
     }
 
-    async fn another_leads(&self, old: &Lead) {
+    async fn leader_changed(&self, old: &Leader) {
         let mut metrics = self.raft.server_metrics();
-        while self.lead() == *old {
+        while self.leader() == *old {
             if metrics.changed().await.is_err() {
                 std::future::pending::<()>().await;
             }
         }
     }
 
-    async fn as_leader(&self, ask: &Ask, sent: &Sent) -> Result<Reply, Failure> {
-        match ask {
-            Ask::Submit(command) => self.propose(command.clone(), sent).await,
-            Ask::Read { ranges, how: Reading::Linearizable } => self.read_linearizable(ranges).await,
-            Ask::Read { ranges, how: Reading::AtLeast(revision) } => self.read_here(ranges, *revision).await,
-            Ask::Lease(id) => self.confirmed().await.map(|()| Reply::Lease(self.machine.lease(*id))),
-            Ask::Leases => self.confirmed().await.map(|()| Reply::Leases(self.machine.leases())),
-            Ask::Status => Ok(Reply::Status(self.own_status())),
-            Ask::Change(change) => {
-                self.confirmed().await?;
+    async fn as_leader(&self, request: &Request, sent: &Sent) -> Result<Reply, Failure> {
+        match request {
+            Request::Submit(command) => self.propose(command.clone(), sent).await,
+            Request::Read { ranges, consistency: Consistency::Linearizable } => self.read_linearizable(ranges).await,
+            Request::Read { ranges, consistency: Consistency::AtLeast(revision) } => {
+                self.read_local(ranges, *revision).await
+            }
+            Request::Lease(id) => self.confirm_leadership().await.map(|()| Reply::Lease(self.machine.lease(*id))),
+            Request::Leases => self.confirm_leadership().await.map(|()| Reply::Leases(self.machine.leases())),
+            Request::Status => Ok(Reply::Status(self.own_status())),
+            Request::Change(change) => {
+                self.confirm_leadership().await?;
                 sent.set(true);
                 self.change(change).await
             }
-            Ask::Join { node, address } => {
-                self.confirmed().await?;
+            Request::Join { node, address } => {
+                self.confirm_leadership().await?;
                 sent.set(true);
-                self.let_join(*node, address).await
+                self.handle_join(*node, address).await
             }
         }
     }
 
     async fn propose(&self, command: Command, sent: &Sent) -> Result<Reply, Failure> {
         if let Command::Txn(txn) = &command
-            && let Err(refusal) = acceptable(txn)
+            && let Err(refusal) = validate_txn(txn)
         {
             // Every voter would refuse it, and all would have to keep it until then.
             return Ok(Reply::Outcome(Outcome { revision: self.machine.revision(), result: Err(refusal) }));
@@ -258,23 +267,23 @@ impl Node {
             // 2. A third node is elected without it and makes us cut it out.
             // 3. The third node dies before anything of its own is committed; the second is elected, and commits it.
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
-                Err(Failure::Unclear("the store's leader changed before a majority confirmed".to_owned()))
+                Err(Failure::Indeterminate("the store's leader changed before a majority confirmed".to_owned()))
             }
-            Err(error) => Err(Failure::Unclear(format!("the store's voter stopped: {error}"))),
+            Err(error) => Err(Failure::Indeterminate(format!("the store's voter stopped: {error}"))),
         }
     }
 
     async fn read_linearizable(&self, ranges: &[Range]) -> Result<Reply, Failure> {
-        self.confirmed().await?;
+        self.confirm_leadership().await?;
         Ok(self.read(ranges))
     }
 
     /// Returns when a majority has confirmed that we led after we were asked, and all that was committed before is
     /// applied here.
-    async fn confirmed(&self) -> Result<(), Failure> {
-        if !self.hears_majority() {
+    async fn confirm_leadership(&self) -> Result<(), Failure> {
+        if !self.has_quorum() {
             // To ask all the same would show the few who hear us a leader that is none.
-            return Err(unreachable(self.why_nobody_answers()));
+            return Err(unreachable(self.unavailable_reason()));
         }
         match self.raft.ensure_linearizable().await {
             Ok(_) => Ok(()),
@@ -288,11 +297,11 @@ impl Node {
     }
 
     /// A node that hears no majority says so, instead of telling for hours what was true once.
-    async fn read_here(&self, ranges: &[Range], at_least: Revision) -> Result<Reply, Failure> {
-        if !self.hears_majority() {
-            return Err(unreachable(self.why_nobody_answers()));
+    async fn read_local(&self, ranges: &[Range], at_least: Revision) -> Result<Reply, Failure> {
+        if !self.has_quorum() {
+            return Err(unreachable(self.unavailable_reason()));
         }
-        self.machine.reached(at_least).await;
+        self.machine.wait_for_revision(at_least).await;
         Ok(self.read(ranges))
     }
 
@@ -301,37 +310,37 @@ impl Node {
         Reply::Read(ReadReply { revision, ranges })
     }
 
-    async fn pass_on(
+    async fn forward(
         &self,
-        ask: &Ask,
-        lead: &Lead,
+        request: &Request,
+        leader: &Leader,
         to: &str,
         deadline: Duration,
         sent: &Sent,
     ) -> Result<Reply, Failure> {
-        let within = deadline.saturating_sub(clock::now());
-        let errand = Errand { ask: ask.clone(), within, hop: Hop::Last };
-        let may_happen = ask.may_happen_late();
-        sent.set(may_happen);
+        let time_limit = deadline.saturating_sub(clock::now());
+        let envelope = RequestEnvelope { request: request.clone(), timeout: time_limit, hop: Hop::Last };
+        let is_write = request.is_write();
+        sent.set(is_write);
         let peer = self.peers.at(to);
         let lost = tokio::select! {
-            answer = peer.run(&errand) => match answer {
-                Ok(answer) => return answer,
+            response = peer.run(&envelope) => match response {
+                Ok(response) => return response,
                 Err(CallError::NotSent(_)) => {
                     sent.set(false);
                     return Err(Failure::NotLeader);
                 }
-                Err(CallError::Refused(why)) => return Err(Failure::Trouble(Trouble::Refused(why))),
-                Err(CallError::Lost(why)) => why,
+                Err(CallError::Refused(reason)) => return Err(Failure::Store(StoreError::Refused(reason))),
+                Err(CallError::Lost(reason)) => reason,
             },
-            () = self.outlived(lead) => "the store's leader changed before it answered".to_owned(),
+            () = self.leader_replaced(leader) => "the store's leader changed before it answered".to_owned(),
         };
-        if may_happen { Err(Failure::Unclear(lost)) } else { Err(Failure::NotLeader) }
+        if is_write { Err(Failure::Indeterminate(lost)) } else { Err(Failure::NotLeader) }
     }
 
-    async fn outlived(&self, lead: &Lead) {
-        self.another_leads(lead).await;
-        sleep(LAST_WORD).await;
+    async fn leader_replaced(&self, leader: &Leader) {
+        self.leader_changed(leader).await;
+        sleep(FORMER_LEADER_GRACE).await;
     }
 }
 
@@ -349,6 +358,6 @@ impl Sent {
     }
 }
 
-fn unreachable(why: String) -> Failure {
-    Failure::Trouble(Trouble::Unreachable(why))
+fn unreachable(reason: String) -> Failure {
+    Failure::Store(StoreError::Unreachable(reason))
 }

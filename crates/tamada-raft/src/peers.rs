@@ -7,33 +7,33 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 
-use crate::ask::{Errand, Failure, Reply, answer_from_bytes};
-use crate::client::Trouble;
-use crate::link::{CallError, Identity, Peer, Security};
+use crate::client::StoreError;
+use crate::request::{Failure, Reply, RequestEnvelope, response_from_bytes};
+use crate::transport::{CallError, Identity, Peer, Security};
 
 /// What a frame between nodes is about. A number is never used again for something else.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u16)]
-pub(crate) enum Kind {
+pub(crate) enum Rpc {
     Append = 1,
     Vote = 2,
     Snapshot = 3,
-    Canvass = 4,
-    SignOfLife = 5,
-    Errand = 10,
+    PreVote = 4,
+    Heartbeat = 5,
+    Request = 10,
     Introduction = 11,
     Watch = 12,
 }
 
-impl Kind {
+impl Rpc {
     pub fn of(number: u16) -> Option<Self> {
         [
             Self::Append,
             Self::Vote,
             Self::Snapshot,
-            Self::Canvass,
-            Self::SignOfLife,
-            Self::Errand,
+            Self::PreVote,
+            Self::Heartbeat,
+            Self::Request,
             Self::Introduction,
             Self::Watch,
         ]
@@ -60,46 +60,46 @@ pub(crate) struct Introduction {
 pub(crate) struct Peers {
     security: Security,
     introduce: Arc<dyn Fn() -> Identity + Send + Sync>,
-    known: Mutex<BTreeMap<String, Neighbour>>,
+    known: Mutex<BTreeMap<String, PeerClient>>,
 }
 
 /// One other node.
 #[derive(Clone)]
-pub(crate) struct Neighbour(Arc<Peer>);
+pub(crate) struct PeerClient(Arc<Peer>);
 
 impl Peers {
     pub fn new(security: Security, introduce: Arc<dyn Fn() -> Identity + Send + Sync>) -> Self {
         Self { security, introduce, known: Mutex::default() }
     }
 
-    pub fn at(&self, address: &str) -> Neighbour {
+    pub fn at(&self, address: &str) -> PeerClient {
         let mut known = self.known.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
-        if let Some(neighbour) = known.get(address) {
-            return neighbour.clone();
+        if let Some(client) = known.get(address) {
+            return client.clone();
         }
         let peer = Peer::new(address.to_owned(), &self.security, self.introduce.clone());
-        let neighbour = Neighbour(Arc::new(peer));
-        known.insert(address.to_owned(), neighbour.clone());
-        neighbour
+        let client = PeerClient(Arc::new(peer));
+        known.insert(address.to_owned(), client.clone());
+        client
     }
 }
 
-impl Neighbour {
-    pub async fn call(&self, kind: Kind, body: Vec<u8>, within: Duration) -> Result<Bytes, CallError> {
-        self.0.call(kind as u16, body.into(), within).await
+impl PeerClient {
+    pub async fn call(&self, kind: Rpc, body: Vec<u8>, timeout: Duration) -> Result<Bytes, CallError> {
+        self.0.call(kind as u16, body.into(), timeout).await
     }
 
     /// The outer error: whether and how it was not answered.
-    pub async fn run(&self, errand: &Errand) -> Result<Result<Reply, Failure>, CallError> {
-        let answer = self.call(Kind::Errand, errand.to_bytes(), errand.within).await?;
-        let garbled =
-            |error| Err(Failure::Trouble(Trouble::Refused(format!("an answer that cannot be read: {error}"))));
-        Ok(answer_from_bytes(&answer).unwrap_or_else(garbled))
+    pub async fn run(&self, envelope: &RequestEnvelope) -> Result<Result<Reply, Failure>, CallError> {
+        let response = self.call(Rpc::Request, envelope.to_bytes(), envelope.timeout).await?;
+        let undecodable =
+            |error| Err(Failure::Store(StoreError::Refused(format!("an answer that cannot be read: {error}"))));
+        Ok(response_from_bytes(&response).unwrap_or_else(undecodable))
     }
 
-    pub async fn introduce(&self, own: &Introduction, within: Duration) -> Result<Introduction, CallError> {
-        let answer = self.call(Kind::Introduction, own.encode_to_vec(), within).await?;
-        Introduction::decode(answer)
+    pub async fn introduce(&self, own: &Introduction, timeout: Duration) -> Result<Introduction, CallError> {
+        let response = self.call(Rpc::Introduction, own.encode_to_vec(), timeout).await?;
+        Introduction::decode(response)
             .map_err(|error| CallError::Refused(format!("an answer that cannot be read: {error}")))
     }
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::consensus::{self, Alone};
+use crate::consensus::{self, NewCluster};
 use crate::disk::Disk;
 
 /// Lets the stopped node of this folder go on alone, as a new store with what it has of the old one. Answers with what
@@ -15,15 +15,15 @@ pub fn recover(data_dir: &Path, self_addr: &str) -> Result<String, String> {
     let runtime = tokio::runtime::Builder::new_current_thread().build();
     let runtime = runtime.map_err(|error| format!("no runtime can be started: {error}"))?;
     let alone = runtime.block_on(async {
-        let alone = consensus::go_on_alone(&disk, self_addr).await;
+        let alone = consensus::force_new_cluster(&disk, self_addr).await;
         disk.close().await;
         alone
     });
-    let alone = alone.map_err(|why| format!("{}: {why}", data_dir.display()))?;
-    Ok(told(self_addr, &alone))
+    let alone = alone.map_err(|reason| format!("{}: {reason}", data_dir.display()))?;
+    Ok(report(self_addr, &alone))
 }
 
-fn told(self_addr: &str, Alone { cluster, revision, others }: &Alone) -> String {
+fn report(self_addr: &str, NewCluster { cluster, revision, others }: &NewCluster) -> String {
     let alone = format!(
         "{self_addr} is the only voter of a new store now, {cluster:016x}, with what it had up to revision {revision}."
     );

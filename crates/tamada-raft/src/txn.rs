@@ -96,16 +96,16 @@ pub enum Part {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Put {
     pub key: Bytes,
-    pub value: What<Bytes>,
+    pub value: Update<Bytes>,
     /// 0: none. Refuses the transaction if there is no such lease.
-    pub lease: What<LeaseId>,
+    pub lease: Update<LeaseId>,
     pub previous: Previous,
 }
 
 /// What a put does with the value, and with the lease, that a key has. `Keep` refuses the transaction if the key does
 /// not exist.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum What<T> {
+pub enum Update<T> {
     Set(T),
     Keep,
 }
@@ -120,8 +120,8 @@ pub struct Delete {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Previous {
     #[default]
-    Unasked,
-    Asked,
+    Omit,
+    Return,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -146,7 +146,7 @@ pub struct Outcome {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TxnReply {
     /// The comparisons held.
-    pub held: bool,
+    pub succeeded: bool,
     /// One for each operation of the branch that was taken.
     pub replies: Vec<OpReply>,
 }
@@ -221,7 +221,7 @@ pub enum Command {
     /// What is older than this revision need not be kept.
     Compact(Revision),
     /// The first entry of a new store: the cluster's own number.
-    Found {
+    SetClusterId {
         cluster: u64,
     },
     /// A newcomer at this address may join.
@@ -254,7 +254,7 @@ impl Keys {
         Self::From(Bytes::copy_from_slice(prefix))
     }
 
-    pub fn contain(&self, key: &[u8]) -> bool {
+    pub fn contains(&self, key: &[u8]) -> bool {
         match self {
             Self::One(one) => one == key,
             Self::Between(from, to) => from <= key && key < to,

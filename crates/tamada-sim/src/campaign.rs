@@ -5,10 +5,10 @@ use std::time::Duration;
 
 pub use crate::clock::Stopwatch;
 
-use crate::diary::Diary;
 use crate::invariant::Violation;
-use crate::plant::{Plant, Plants};
+use crate::mutant::{Mutant, Mutation};
 use crate::swarm;
+use crate::trace::Trace;
 use crate::world::{Outcome, World};
 
 #[derive(Clone, PartialEq, Debug)]
@@ -24,54 +24,54 @@ pub struct Campaign {
 
 /// What a campaign has seen.
 #[derive(Clone, Debug, Default)]
-pub struct Tally {
+pub struct Totals {
     pub seeds: u64,
     pub simulated: Duration,
-    pub happened: u64,
+    pub events: u64,
     pub acknowledged: u64,
     pub lost: u64,
     pub promotions: u64,
     /// Runs in which an operator had to help.
-    pub helped: u64,
+    pub needed_operator: u64,
     pub failures: Vec<(u64, Violation)>,
 }
 
 /// A line is printed after so many seeds.
-const REPORT: u64 = 10_000;
+const PROGRESS_EVERY: u64 = 10_000;
 /// More failures than this tell nothing new.
-const ENOUGH: usize = 400;
+const MAX_FAILURES: usize = 400;
 
 /// One seed of the swarm, without its diary.
-pub fn run(seed: u64, plants: Plants) -> Outcome {
-    World::new(swarm::script(seed), plants, Diary::Closed).run()
+pub fn run(seed: u64, mutation: Mutation) -> Outcome {
+    World::new(swarm::script(seed), mutation, Trace::Off).run()
 }
 
 /// What the seed says to the planted fault, and only to that: without it, it has nothing to say.
-pub fn finds(seed: u64, plant: &Plant) -> Option<Violation> {
-    run(seed, plant.plants()).violation.filter(|_| run(seed, Plants::none()).violation.is_none())
+pub fn detects(seed: u64, mutant: &Mutant) -> Option<Violation> {
+    run(seed, mutant.mutation()).violation.filter(|_| run(seed, Mutation::none()).violation.is_none())
 }
 
 impl Campaign {
-    pub fn work(&self, next: &AtomicU64, stop: &AtomicBool, clock: &Stopwatch) -> Tally {
-        let mut tally = Tally::default();
+    pub fn work(&self, next: &AtomicU64, stop: &AtomicBool, clock: &Stopwatch) -> Totals {
+        let mut totals = Totals::default();
         let last = self.seeds.map(|seeds| self.first + seeds);
         loop {
             let number = next.fetch_add(1, Ordering::Relaxed);
-            let through = last.is_some_and(|last| number >= last);
-            let late = self.time.is_some_and(|time| clock.elapsed() >= time);
-            if through || late || stop.load(Ordering::Relaxed) {
-                return tally;
+            let exhausted = last.is_some_and(|last| number >= last);
+            let out_of_time = self.time.is_some_and(|time| clock.elapsed() >= time);
+            if exhausted || out_of_time || stop.load(Ordering::Relaxed) {
+                return totals;
             }
-            let seed = swarm::in_turn(number);
-            let outcome = run(seed, Plants::none());
+            let seed = swarm::seed_for(number);
+            let outcome = run(seed, Mutation::none());
             if let Some(violation) = &outcome.violation {
                 println!("seed {seed}: {violation}");
             }
-            tally.add(seed, outcome);
-            if tally.failures.len() >= ENOUGH {
+            totals.add(seed, outcome);
+            if totals.failures.len() >= MAX_FAILURES {
                 stop.store(true, Ordering::Relaxed);
             }
-            if (number + 1 - self.first).is_multiple_of(REPORT) {
+            if (number + 1 - self.first).is_multiple_of(PROGRESS_EVERY) {
                 println!("{}", progress(number + 1 - self.first, clock.elapsed()));
             }
         }
@@ -83,32 +83,32 @@ fn progress(seeds: u64, took: Duration) -> String {
     format!("{seeds} seeds after {:.0} s, {per_hour:.0} per hour", took.as_secs_f64())
 }
 
-impl Tally {
+impl Totals {
     pub fn add(&mut self, seed: u64, outcome: Outcome) {
         self.seeds += 1;
         self.simulated += outcome.simulated;
-        self.happened += outcome.happened;
+        self.events += outcome.events;
         self.acknowledged += outcome.acknowledged;
         self.lost += outcome.lost;
         self.promotions += outcome.promotions;
-        self.helped += u64::from(outcome.helped > 0);
+        self.needed_operator += u64::from(outcome.operator_actions > 0);
         self.failures.extend(outcome.violation.map(|violation| (seed, violation)));
     }
 
-    pub fn with(mut self, other: Tally) -> Self {
+    pub fn merge(mut self, other: Totals) -> Self {
         self.seeds += other.seeds;
         self.simulated += other.simulated;
-        self.happened += other.happened;
+        self.events += other.events;
         self.acknowledged += other.acknowledged;
         self.lost += other.lost;
         self.promotions += other.promotions;
-        self.helped += other.helped;
+        self.needed_operator += other.needed_operator;
         self.failures.extend(other.failures);
         self.failures.sort_by_key(|(seed, _)| *seed);
         self
     }
 
-    pub fn text(&self, took: Duration, threads: usize) -> String {
+    pub fn summary(&self, took: Duration, threads: usize) -> String {
         let hours = self.simulated.as_secs_f64() / 3600.0;
         let minutes = took.as_secs_f64() / 60.0;
         format!(
@@ -118,11 +118,11 @@ impl Tally {
             took.as_secs_f64(),
             self.seeds as f64 / minutes * 60.0,
             hours / minutes / threads as f64,
-            self.happened,
+            self.events,
             self.promotions,
             self.acknowledged,
             self.lost,
-            self.helped,
+            self.needed_operator,
             self.failures.len(),
         )
     }

@@ -5,11 +5,11 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
-use tamada_sim::campaign::{Campaign, Tally, finds};
-use tamada_sim::diary::Diary;
-use tamada_sim::plant::{PLANTS, Plants};
+use tamada_sim::campaign::{Campaign, Totals, detects};
+use tamada_sim::mutant::{MUTANTS, Mutation};
 use tamada_sim::scenario;
 use tamada_sim::shrink::shrink;
+use tamada_sim::trace::Trace;
 use tamada_sim::world::{self, World};
 use tamada_sim::{Script, swarm};
 
@@ -25,12 +25,12 @@ tamada-sim plants [--seeds N] [NAME]       each planted fault, and a seed that f
 #[derive(Debug, PartialEq)]
 pub enum Command {
     Run(Campaign),
-    Replay(Script, Plants),
-    Shrink(Script, Plants),
+    Replay(Script, Mutation),
+    Shrink(Script, Mutation),
     Twice(u64),
     Fingerprints { seeds: u64 },
     Scenarios(Option<u32>),
-    Plants { seeds: u64, name: Option<String> },
+    Mutation { seeds: u64, name: Option<String> },
     Help,
 }
 
@@ -46,17 +46,17 @@ impl Command {
                 threads: words.option("--threads")?.unwrap_or(1),
             }),
             "replay" => {
-                let plants = words.plants()?;
-                Command::Replay(swarm::script(words.seed()?), plants)
+                let mutation = words.mutation()?;
+                Command::Replay(swarm::script(words.seed()?), mutation)
             }
             "shrink" => {
-                let plants = words.plants()?;
-                Command::Shrink(swarm::script(words.seed()?), plants)
+                let mutation = words.mutation()?;
+                Command::Shrink(swarm::script(words.seed()?), mutation)
             }
             "twice" => Command::Twice(words.seed()?),
             "fingerprints" => Command::Fingerprints { seeds: words.option("--seeds")?.unwrap_or(2000) },
             "scenarios" => Command::Scenarios(words.next().map(|word| number(&word)).transpose()?),
-            "plants" => Command::Plants { seeds: words.option("--seeds")?.unwrap_or(2000), name: words.next() },
+            "plants" => Command::Mutation { seeds: words.option("--seeds")?.unwrap_or(2000), name: words.next() },
             "" | "help" | "--help" | "-h" => Command::Help,
             other => return Err(format!("there is no command {other}")),
         };
@@ -67,7 +67,7 @@ impl Command {
     }
 
     pub fn run(self) -> ExitCode {
-        world::be_quiet_about_panics();
+        world::silence_simulated_panics();
         match self {
             Command::Run(campaign) => run(&campaign),
             Command::Replay(script, plants) => replay(script, plants),
@@ -75,7 +75,7 @@ impl Command {
             Command::Twice(seed) => twice(seed),
             Command::Fingerprints { seeds } => fingerprints(seeds),
             Command::Scenarios(number) => scenarios(number),
-            Command::Plants { seeds, name } => plants(seeds, name.as_deref()),
+            Command::Mutation { seeds, name } => mutation(seeds, name.as_deref()),
             Command::Help => {
                 println!("{HELP}");
                 ExitCode::SUCCESS
@@ -110,10 +110,10 @@ impl Words {
         self.text(name)?.map(|text| number(&text)).transpose()
     }
 
-    fn plants(&mut self) -> Result<Plants, String> {
+    fn mutation(&mut self) -> Result<Mutation, String> {
         match self.text("--plant")? {
-            None => Ok(Plants::none()),
-            Some(name) => Plants::named(&name).ok_or_else(|| format!("nothing of that name is planted: {name}")),
+            None => Ok(Mutation::none()),
+            Some(name) => Mutation::named(&name).ok_or_else(|| format!("nothing of that name is planted: {name}")),
         }
     }
 }
@@ -132,10 +132,10 @@ fn run(campaign: &Campaign) -> ExitCode {
         let others: Vec<_> = (1..campaign.threads).map(|_| scope.spawn(work)).collect();
         // This thread works, too: where it is the only one, memory is to be had without locks.
         let ours = work();
-        let theirs = others.into_iter().map(|thread| thread.join().expect("a thread that panics says so itself"));
-        theirs.fold(ours, Tally::with)
+        let remote = others.into_iter().map(|thread| thread.join().expect("a thread that panics says so itself"));
+        remote.fold(ours, Totals::merge)
     });
-    println!("{}", tally.text(clock.elapsed(), campaign.threads.max(1)));
+    println!("{}", tally.summary(clock.elapsed(), campaign.threads.max(1)));
     match tally.failures.first() {
         None => ExitCode::SUCCESS,
         Some(_) => {
@@ -145,10 +145,10 @@ fn run(campaign: &Campaign) -> ExitCode {
     }
 }
 
-fn replay(script: Script, plants: Plants) -> ExitCode {
-    let outcome = World::new(script, plants, Diary::open()).run();
+fn replay(script: Script, mutation: Mutation) -> ExitCode {
+    let outcome = World::new(script, mutation, Trace::on()).run();
     let mut out = std::io::stdout().lock();
-    for line in outcome.diary.lines() {
+    for line in outcome.trace.lines() {
         // A reader that stops reading, like `head`, has seen enough.
         if writeln!(out, "{line}").is_err() {
             break;
@@ -157,14 +157,14 @@ fn replay(script: Script, plants: Plants) -> ExitCode {
     if outcome.violation.is_some() { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
-fn smallest(script: Script, plants: Plants) -> ExitCode {
-    match shrink(script, plants) {
+fn smallest(script: Script, mutation: Mutation) -> ExitCode {
+    match shrink(script, mutation) {
         None => {
             println!("it breaks nothing");
             ExitCode::SUCCESS
         }
         Some((script, violation)) => {
-            let code = replay(script.clone(), plants);
+            let code = replay(script.clone(), mutation);
             println!("\n{violation}\n\n{script:#?}");
             code
         }
@@ -172,7 +172,7 @@ fn smallest(script: Script, plants: Plants) -> ExitCode {
 }
 
 fn twice(seed: u64) -> ExitCode {
-    let run = || World::new(swarm::script(seed), Plants::none(), Diary::open()).run().diary.lines().join("\n");
+    let run = || World::new(swarm::script(seed), Mutation::none(), Trace::on()).run().trace.lines().join("\n");
     let (first, second) = (run(), run());
     match first == second {
         true => {
@@ -188,9 +188,9 @@ fn twice(seed: u64) -> ExitCode {
 }
 
 fn fingerprints(seeds: u64) -> ExitCode {
-    for seed in (1..=seeds).map(swarm::in_turn) {
-        let outcome = tamada_sim::campaign::run(seed, Plants::none());
-        println!("{seed} {:016x} {} events", outcome.fingerprint, outcome.happened);
+    for seed in (1..=seeds).map(swarm::seed_for) {
+        let outcome = tamada_sim::campaign::run(seed, Mutation::none());
+        println!("{seed} {:016x} {} events", outcome.fingerprint, outcome.events);
     }
     ExitCode::SUCCESS
 }
@@ -200,26 +200,26 @@ fn scenarios(number: Option<u32>) -> ExitCode {
     for scenario in scenario::all().filter(|scenario| number.is_none_or(|number| scenario.number == number)) {
         let broken = scenario::run(scenario);
         let how = broken.as_ref().map_or("kept".to_owned(), |(_, violation)| format!("BROKEN: {violation}"));
-        println!("{:>3}  {}: {how}", scenario.number, scenario.what);
+        println!("{:>3}  {}: {how}", scenario.number, scenario.description);
         if let Some((script, _)) = broken {
             code = ExitCode::FAILURE;
             // Asked for by its number, it tells its story.
             if number.is_some() {
-                replay(script, Plants::none());
+                replay(script, Mutation::none());
             }
         }
     }
     code
 }
 
-fn plants(seeds: u64, name: Option<&str>) -> ExitCode {
+fn mutation(seeds: u64, name: Option<&str>) -> ExitCode {
     let mut code = ExitCode::SUCCESS;
     println!("| {:<26} | {:>5} | what it breaks |", "planted", "seed");
-    for plant in PLANTS.iter().filter(|plant| name.is_none_or(|name| plant.name == name)) {
-        match plant.seeds(seeds).find_map(|seed| finds(seed, plant).map(|violation| (seed, violation))) {
-            Some((seed, violation)) => println!("| {:<26} | {seed:>5} | {violation} |", plant.name),
+    for mutant in MUTANTS.iter().filter(|mutant| name.is_none_or(|name| mutant.name == name)) {
+        match mutant.seeds(seeds).find_map(|seed| detects(seed, mutant).map(|violation| (seed, violation))) {
+            Some((seed, violation)) => println!("| {:<26} | {seed:>5} | {violation} |", mutant.name),
             None => {
-                println!("| {:<26} |     — | NOT FOUND within {seeds} seeds |", plant.name);
+                println!("| {:<26} |     — | NOT FOUND within {seeds} seeds |", mutant.name);
                 code = ExitCode::FAILURE;
             }
         }

@@ -5,31 +5,31 @@ use std::time::Duration;
 use tamada_model::FailsafeMode;
 
 use crate::Host;
-use crate::net::{Place, Road, Rule};
+use crate::net::{Endpoint, Rule, Traffic};
 use crate::script::Synchronous;
 
 /// One thing that goes wrong, and is over after a while.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Planned {
+pub struct PlannedFault {
     pub at: Duration,
-    pub when: When,
+    pub trigger: Trigger,
     /// Faults of an instant ignore it.
-    pub lasts: Duration,
+    pub duration: Duration,
     pub fault: Fault,
 }
 
-impl Planned {
+impl PlannedFault {
     /// At its time, whatever else happens.
-    pub fn then(at: Duration, lasts: Duration, fault: Fault) -> Self {
-        Self { at, when: When::Then, lasts, fault }
+    pub fn at_time(at: Duration, duration: Duration, fault: Fault) -> Self {
+        Self { at, trigger: Trigger::AtTime, duration, fault }
     }
 }
 
 /// Most moments are as good as any other; some are a thousandth of a second long, and no clock would ever meet them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum When {
+pub enum Trigger {
     /// At its time.
-    Then,
+    AtTime,
     /// From its time on it waits for this, and begins so much later.
     After(Cue, Duration),
 }
@@ -40,13 +40,13 @@ pub enum Cue {
     /// Its agent is up and has read the store for the first time.
     Starts(Host),
     /// Its agent asks the store how things are.
-    Reads(Host),
+    ReadsDcs(Host),
     /// The store names it.
     WinsLock(Host),
     Promotes(Host),
     Stops(Host),
     /// It begins another long action: a start, a rewind, a copy.
-    Works(Host),
+    StartsJob(Host),
 }
 
 #[derive(Clone, PartialEq, Debug)]
@@ -68,7 +68,7 @@ pub enum Fault {
     /// Everything in the world loses its power, and comes back host by host.
     Blackout,
     /// The calendar is set forward or back, in microseconds, and stays so.
-    StepCalendar(Host, i64),
+    StepWallClock(Host, i64),
     // PostgreSQL
     KillPostgres(Host),
     CrashBackend(Host),
@@ -77,29 +77,29 @@ pub enum Fault {
     SlowHost(Host, u32),
     FullDisk(Host),
     StartsFail(Host),
-    StopTakesLong(Host),
-    LateReplay(Host),
+    SlowShutdown(Host),
+    ReplayLag(Host),
     ClonesFail(Host),
     RewindsFail(Host),
-    WalIsGone(Host),
+    LoseWal(Host),
     LoseData(Host),
     // the network
     Net(Rule),
     // the store
-    StoreAway,
-    StoreSlow(Duration),
+    DcsDown,
+    DcsSlow(Duration),
     /// Requests are carried out, but nobody hears.
-    StoreMute,
-    StoreElects,
-    StoreLoses(LostKey),
+    DcsDropsReplies,
+    DcsElection,
+    DeleteKey(DeletedKey),
     // the other site
-    Elsewhere(Elsewhere),
+    RemoteSiteFault(RemoteSiteFault),
     // operators
     Operator(Operation),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum LostKey {
+pub enum DeletedKey {
     Leader,
     Initialize,
     Config,
@@ -112,7 +112,7 @@ pub enum LostKey {
 
 /// What becomes of the site that the cluster follows, or that follows it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Elsewhere {
+pub enum RemoteSiteFault {
     /// Its server crashes, and is started again.
     Crash,
     /// Until it is over.
@@ -120,28 +120,28 @@ pub enum Elsewhere {
     /// A failover: another server there leads on, which lacks so many of the last records. None: a switchover.
     Failover { lacks: usize },
     /// It is promoted.
-    Leads,
+    Promote,
     /// It is demoted, and follows the cluster from now on.
-    Follows,
+    Demote,
 }
 
-impl LostKey {
+impl DeletedKey {
     pub fn key(self) -> String {
         match self {
-            LostKey::Leader => "leader".into(),
-            LostKey::Initialize => "initialize".into(),
-            LostKey::Config => "config".into(),
-            LostKey::Status => "status".into(),
-            LostKey::History => "history".into(),
-            LostKey::Sync => "sync".into(),
-            LostKey::Failsafe => "failsafe".into(),
-            LostKey::Member(host) => format!("members/{}", host.name()),
+            DeletedKey::Leader => "leader".into(),
+            DeletedKey::Initialize => "initialize".into(),
+            DeletedKey::Config => "config".into(),
+            DeletedKey::Status => "status".into(),
+            DeletedKey::History => "history".into(),
+            DeletedKey::Sync => "sync".into(),
+            DeletedKey::Failsafe => "failsafe".into(),
+            DeletedKey::Member(host) => format!("members/{}", host.name()),
         }
     }
 }
 
 impl Fault {
-    pub fn touches(&self) -> Touched {
+    pub fn affected_hosts(&self) -> AffectedHosts {
         match self {
             Fault::FreezeAgent(host)
             | Fault::KillAgent(host)
@@ -154,49 +154,52 @@ impl Fault {
             | Fault::LoseData(host)
             | Fault::Suspend(host)
             | Fault::PowerOff(host)
-            | Fault::StepCalendar(host, _)
+            | Fault::StepWallClock(host, _)
             | Fault::SlowHost(host, _)
             | Fault::FullDisk(host)
             | Fault::StartsFail(host)
-            | Fault::StopTakesLong(host)
-            | Fault::LateReplay(host)
+            | Fault::SlowShutdown(host)
+            | Fault::ReplayLag(host)
             | Fault::ClonesFail(host)
             | Fault::RewindsFail(host)
-            | Fault::WalIsGone(host)
+            | Fault::LoseWal(host)
             | Fault::Operator(
                 Operation::Restart(host)
                 | Operation::Reinitialize(host)
                 | Operation::Tag { host, .. }
-                | Operation::PromoteByHand(host)
-                | Operation::StopByHand(host),
-            ) => Touched::These([Some(*host), None]),
-            Fault::Net(rule) => Touched::by(rule),
-            Fault::StoreElects | Fault::Elsewhere(_) | Fault::Operator(Operation::Wait(_) | Operation::Failsafe(_)) => {
-                Touched::NOBODY
-            }
+                | Operation::PgCtlPromote(host)
+                | Operation::PgCtlStop(host),
+            ) => AffectedHosts::These([Some(*host), None]),
+            Fault::Net(rule) => AffectedHosts::by(rule),
+            Fault::DcsElection
+            | Fault::RemoteSiteFault(_)
+            | Fault::Operator(Operation::SetSynchronous(_) | Operation::Failsafe(_)) => AffectedHosts::NONE,
             Fault::Blackout
-            | Fault::StoreAway
-            | Fault::StoreSlow(_)
-            | Fault::StoreMute
-            | Fault::StoreLoses(_)
+            | Fault::DcsDown
+            | Fault::DcsSlow(_)
+            | Fault::DcsDropsReplies
+            | Fault::DeleteKey(_)
             | Fault::Operator(
                 Operation::Switchover { .. }
                 | Operation::Failover { .. }
                 | Operation::Pause
-                | Operation::Ttl { .. }
+                | Operation::SetTtl { .. }
                 | Operation::PromoteCluster
                 | Operation::DemoteCluster,
-            ) => Touched::Everybody,
+            ) => AffectedHosts::All,
         }
     }
 
     /// There has to be another site for it.
-    pub fn is_between_sites(&self) -> bool {
-        matches!(self, Fault::Elsewhere(_) | Fault::Operator(Operation::PromoteCluster | Operation::DemoteCluster))
+    pub fn needs_remote_site(&self) -> bool {
+        matches!(
+            self,
+            Fault::RemoteSiteFault(_) | Fault::Operator(Operation::PromoteCluster | Operation::DemoteCluster)
+        )
     }
 
     /// Whose processes it concerns; nobody can do anything to processes on a host that sleeps or is off.
-    pub fn process_of(&self) -> Option<Host> {
+    pub fn target_host(&self) -> Option<Host> {
         match self {
             Fault::FreezeAgent(host)
             | Fault::KillAgent(host)
@@ -207,26 +210,26 @@ impl Fault {
             | Fault::FreezePostgres(host)
             | Fault::HangPostgres(host)
             | Fault::LoseData(host)
-            | Fault::Operator(Operation::PromoteByHand(host) | Operation::StopByHand(host)) => Some(*host),
+            | Fault::Operator(Operation::PgCtlPromote(host) | Operation::PgCtlStop(host)) => Some(*host),
             Fault::Suspend(_)
             | Fault::PowerOff(_)
             | Fault::Blackout
-            | Fault::StepCalendar(..)
+            | Fault::StepWallClock(..)
             | Fault::SlowHost(..)
             | Fault::FullDisk(_)
             | Fault::StartsFail(_)
-            | Fault::StopTakesLong(_)
-            | Fault::LateReplay(_)
+            | Fault::SlowShutdown(_)
+            | Fault::ReplayLag(_)
             | Fault::ClonesFail(_)
             | Fault::RewindsFail(_)
-            | Fault::WalIsGone(_)
+            | Fault::LoseWal(_)
             | Fault::Net(_)
-            | Fault::StoreAway
-            | Fault::StoreSlow(_)
-            | Fault::StoreMute
-            | Fault::StoreElects
-            | Fault::StoreLoses(_)
-            | Fault::Elsewhere(_)
+            | Fault::DcsDown
+            | Fault::DcsSlow(_)
+            | Fault::DcsDropsReplies
+            | Fault::DcsElection
+            | Fault::DeleteKey(_)
+            | Fault::RemoteSiteFault(_)
             | Fault::Operator(
                 Operation::Switchover { .. }
                 | Operation::Failover { .. }
@@ -235,8 +238,8 @@ impl Fault {
                 | Operation::Pause
                 | Operation::PromoteCluster
                 | Operation::DemoteCluster
-                | Operation::Ttl { .. }
-                | Operation::Wait(_)
+                | Operation::SetTtl { .. }
+                | Operation::SetSynchronous(_)
                 | Operation::Failsafe(_)
                 | Operation::Tag { .. },
             ) => None,
@@ -246,30 +249,30 @@ impl Fault {
 
 /// Whom a fault keeps from asking the others, from answering, or from what it has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Touched {
+pub enum AffectedHosts {
     These([Option<Host>; 2]),
-    Everybody,
+    All,
 }
 
-impl Touched {
-    const NOBODY: Touched = Touched::These([None; 2]);
+impl AffectedHosts {
+    const NONE: AffectedHosts = AffectedHosts::These([None; 2]);
 
     fn by(rule: &Rule) -> Self {
-        let host = |place: Option<Place>| match place {
-            Some(Place::Host(host)) => Some(host),
-            Some(Place::Store | Place::Clients) | None => None,
+        let host = |place: Option<Endpoint>| match place {
+            Some(Endpoint::Host(host)) => Some(host),
+            Some(Endpoint::Dcs | Endpoint::Clients) | None => None,
         };
-        match (rule.road, host(rule.from), host(rule.to)) {
-            (Some(Road::Postgres), _, _) => Touched::NOBODY,
-            (Some(Road::Rest | Road::Store) | None, None, None) => Touched::Everybody,
-            (Some(Road::Rest | Road::Store) | None, from, to) => Touched::These([from, to]),
+        match (rule.traffic, host(rule.from), host(rule.to)) {
+            (Some(Traffic::Postgres), _, _) => AffectedHosts::NONE,
+            (Some(Traffic::Rest | Traffic::Dcs) | None, None, None) => AffectedHosts::All,
+            (Some(Traffic::Rest | Traffic::Dcs) | None, from, to) => AffectedHosts::These([from, to]),
         }
     }
 
     pub fn includes(self, host: Host) -> bool {
         match self {
-            Touched::These(hosts) => hosts.contains(&Some(host)),
-            Touched::Everybody => true,
+            AffectedHosts::These(hosts) => hosts.contains(&Some(host)),
+            AffectedHosts::All => true,
         }
     }
 }
@@ -292,13 +295,13 @@ pub enum Operation {
     /// From now on it follows the other site.
     DemoteCluster,
     /// As it was when it is over.
-    Ttl {
+    SetTtl {
         ttl: u64,
         loop_wait: u64,
         retry_timeout: u64,
     },
     /// Commits wait for others, or for more of them, or for nobody; as it was when it is over.
-    Wait(Synchronous),
+    SetSynchronous(Synchronous),
     /// As it was when it is over.
     Failsafe(FailsafeMode),
     Tag {
@@ -306,8 +309,8 @@ pub enum Operation {
         nofailover: Switch,
     },
     /// `pg_ctl promote`, `pg_ctl stop`, `pg_ctl start`, behind the agent's back.
-    PromoteByHand(Host),
-    StopByHand(Host),
+    PgCtlPromote(Host),
+    PgCtlStop(Host),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -17,8 +17,8 @@ impl Fingerprint {
     pub fn add(&mut self, at: Moment, host: Host, effect: &Effect) {
         let hasher = &mut self.0;
         match effect {
-            Effect::Log(_) | Effect::Say(_) | Effect::Tell(_) => return,
-            Effect::Observe { .. } | Effect::Touch { .. } | Effect::Cancel(_) | Effect::Fence => {}
+            Effect::Log(_) | Effect::LogStatus(_) | Effect::PublishReport(_) => return,
+            Effect::Observe { .. } | Effect::PublishMember { .. } | Effect::Cancel(_) | Effect::Fence => {}
             Effect::Gather(facts) => facts.iter().for_each(|fact| discriminant(fact).hash(hasher)),
             Effect::Dcs { write, .. } => discriminant(write).hash(hasher),
             Effect::Command(command) => discriminant(command).hash(hasher),
@@ -26,7 +26,7 @@ impl Fingerprint {
             Effect::Guard(arm) => discriminant(arm).hash(hasher),
             Effect::GuardAtMost(_) => {}
             Effect::Reply(_, reply) => reply.status.hash(hasher),
-            Effect::Leave(leave) => discriminant(leave).hash(hasher),
+            Effect::Exit(leave) => discriminant(leave).hash(hasher),
         }
         (at.since(Moment::default()), host, discriminant(effect)).hash(hasher);
     }

@@ -7,15 +7,15 @@ pub type WriteId = u64;
 
 #[derive(Clone, Debug)]
 pub struct Write {
-    pub by: usize,
-    pub asked: Moment,
-    pub fate: Fate,
+    pub client: usize,
+    pub sent_at: Moment,
+    pub status: WriteStatus,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Fate {
+pub enum WriteStatus {
     /// On its way, or never answered.
-    Open,
+    Pending,
     /// PostgreSQL said yes, here, to a client that may or may not have heard it.
     Acknowledged {
         host: Host,
@@ -48,8 +48,8 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    pub fn begin(&mut self, by: usize, asked: Moment) -> WriteId {
-        self.writes.push(Write { by, asked, fate: Fate::Open });
+    pub fn begin(&mut self, client: usize, sent_at: Moment) -> WriteId {
+        self.writes.push(Write { client, sent_at, status: WriteStatus::Pending });
         self.writes.len() as WriteId - 1
     }
 
@@ -57,13 +57,13 @@ impl Ledger {
         &self.writes[id as usize]
     }
 
-    pub fn settle(&mut self, id: WriteId, fate: Fate) {
+    pub fn settle(&mut self, id: WriteId, status: WriteStatus) {
         let write = &mut self.writes[id as usize];
-        if let (Fate::Open, Fate::Acknowledged { .. }) = (write.fate, fate) {
+        if let (WriteStatus::Pending, WriteStatus::Acknowledged { .. }) = (write.status, status) {
             self.acknowledged += 1;
         }
-        if write.fate == Fate::Open {
-            write.fate = fate;
+        if write.status == WriteStatus::Pending {
+            write.status = status;
         }
     }
 
@@ -81,11 +81,11 @@ impl Ledger {
 
     /// Acknowledged writes, newest first.
     pub fn newest(&self) -> impl Iterator<Item = Acknowledged> {
-        self.writes.iter().enumerate().rev().filter_map(|(id, write)| match write.fate {
-            Fate::Acknowledged { host, end, synchronous, .. } => {
+        self.writes.iter().enumerate().rev().filter_map(|(id, write)| match write.status {
+            WriteStatus::Acknowledged { host, end, synchronous, .. } => {
                 Some(Acknowledged { id: id as WriteId, host, end, synchronous })
             }
-            Fate::Open | Fate::Refused => None,
+            WriteStatus::Pending | WriteStatus::Refused => None,
         })
     }
 }

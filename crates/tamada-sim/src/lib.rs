@@ -12,28 +12,28 @@
 //! ```
 
 pub mod campaign;
-pub mod chance;
 mod clock;
-pub mod diary;
+pub mod dcs;
 pub mod fault;
 mod fingerprint;
 pub mod invariant;
 pub mod ledger;
 pub mod member;
+pub mod mutant;
 pub mod net;
-pub mod plant;
 pub mod postgres;
 mod queue;
+pub mod rng;
 pub mod scenario;
 pub mod script;
 pub mod shrink;
-pub mod store;
 pub mod swarm;
 pub mod time;
+pub mod trace;
 pub mod wal;
 pub mod world;
 
-pub use chance::Chance;
+pub use rng::Rng;
 pub use script::Script;
 pub use time::{Clock, Moment};
 

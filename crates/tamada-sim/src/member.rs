@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tamada_core::{Agent, Arm, Event, JobId, Setup};
-use tamada_model::{Cluster, Mono, PostgresFacts, Reply, Report, Stamp};
+use tamada_model::{Cluster, KeyVersion, Mono, PostgresFacts, Reply, Report};
 
-use crate::store::{Client, Request};
-use crate::world::{Due, Watchdog};
+use crate::dcs::{Client, Request};
+use crate::world::{SimEvent, Watchdog};
 use crate::{Clock, Host, Moment};
 
 pub struct Member {
@@ -15,77 +15,77 @@ pub struct Member {
     pub clock: Clock,
     /// As its file says; the store's configuration is laid over it.
     pub setup: Setup,
-    pub life: Life,
+    pub process: AgentProcess,
     /// Counts the lives of the agent: what belongs to an earlier one is not for this.
     pub epoch: u32,
-    pub store: Client,
-    pub asks: BTreeMap<u64, Ask>,
-    pub next_ask: u64,
+    pub dcs: Client,
+    pub pending_requests: BTreeMap<u64, PendingRequest>,
+    pub next_request_id: u64,
     /// The version of `/config` that is in force.
-    pub config: Option<Stamp>,
+    pub config: Option<KeyVersion>,
     /// What its REST thread answers from.
     pub report: Option<Arc<Report>>,
     /// Whoever stops or kills it does not want it to be started again yet, by so many faults.
-    pub kept_down: u32,
-    pub agent_runs: Runs,
-    pub host_runs: Runs,
+    pub held_down: u32,
+    pub agent_state: RunState,
+    pub host_state: RunState,
     /// What would have been heard meanwhile, in order.
-    pub held: Vec<Due>,
+    pub deferred: Vec<SimEvent>,
     /// When the agent wants to be woken; a tick that was planned before is none.
     pub tick: Option<Moment>,
     pub guard: Guard,
     /// The kernel's, while it counts.
     pub watchdog: Option<Watchdog>,
     /// When it woke from being suspended: what had been under way then ends in the next instants.
-    pub woke: Option<Moment>,
+    pub resumed_at: Option<Moment>,
     /// Since when each renewal that succeeded counts, in true time: the latest, and the ttl asked for. The store's, or by
     /// consent of all others.
     pub renewed: Option<(Moment, std::time::Duration)>,
     /// What it has just said to one that wants to lead on without the store.
-    pub consent: Option<Reply>,
+    pub failsafe_reply: Option<Reply>,
     /// Passes, for those who watch that nobody spins.
-    pub passes: u64,
+    pub cycles: u64,
 }
 
 /// The agent's process.
-pub enum Life {
+pub enum AgentProcess {
     Dead,
     /// Started, and waiting for the store; stops a primary that it finds if that takes too long.
-    Waking(Waking),
+    Starting(Starting),
     Up(Box<Agent>),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Waking {
+pub struct Starting {
     pub since: Mono,
     pub stopping: bool,
 }
 
 /// Whether something is carried on, or stands still with all that reaches it waiting.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Runs {
-    On,
-    Still,
+pub enum RunState {
+    Running,
+    Frozen,
     /// A host without power.
     Off,
 }
 
 /// A request to the store that has no answer yet.
-pub struct Ask {
+pub struct PendingRequest {
     pub request: Request,
-    pub asked: Moment,
+    pub sent_at: Moment,
     pub deadline: Moment,
-    pub kind: AskKind,
+    pub kind: RequestKind,
 }
 
-pub enum AskKind {
+pub enum RequestKind {
     /// The agent was started and reads for the first time.
-    First,
+    InitialRead,
     Observe {
         asked_at: Mono,
         /// A PostgreSQL that has not answered by then is told as silent.
         until: Mono,
-        facts: Look,
+        facts: PendingProbe,
     },
     Write {
         renews: bool,
@@ -94,7 +94,7 @@ pub enum AskKind {
 }
 
 /// PostgreSQL is looked at before or after the store's answer: nothing orders the two.
-pub enum Look {
+pub enum PendingProbe {
     Early(Arc<PostgresFacts>),
     Late { leader_timeline: Option<tamada_model::Timeline> },
 }
@@ -103,16 +103,16 @@ pub enum Look {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Guard {
     pub arm: Arm,
-    pub lives: bool,
+    pub alive: bool,
     /// It was let go because of a pause, and nobody has looked after the member since the pause ended.
-    pub rests_in_pause: bool,
+    pub disarmed_for_pause: bool,
     /// Counts changes: an alarm that was set before one is none.
     pub version: u32,
 }
 
 /// What the agent is to hear, unless it is another by then.
 #[derive(Debug)]
-pub struct Heard {
+pub struct AgentEvent {
     pub epoch: u32,
     /// It is large, and much waits in the queue.
     pub event: Box<Event>,
@@ -124,38 +124,38 @@ impl Member {
     }
 
     pub fn agent(&self) -> Option<&Agent> {
-        match &self.life {
-            Life::Up(agent) => Some(agent),
-            Life::Dead | Life::Waking(_) => None,
+        match &self.process {
+            AgentProcess::Up(agent) => Some(agent),
+            AgentProcess::Dead | AgentProcess::Starting(_) => None,
         }
     }
 
     pub fn agent_mut(&mut self) -> Option<&mut Agent> {
-        match &mut self.life {
-            Life::Up(agent) => Some(agent),
-            Life::Dead | Life::Waking(_) => None,
+        match &mut self.process {
+            AgentProcess::Up(agent) => Some(agent),
+            AgentProcess::Dead | AgentProcess::Starting(_) => None,
         }
     }
 
     /// The agent's process is there and not stopped.
-    pub fn answers(&self) -> bool {
-        let alive = match self.life {
-            Life::Dead => false,
-            Life::Waking(_) | Life::Up(_) => true,
+    pub fn is_responsive(&self) -> bool {
+        let alive = match self.process {
+            AgentProcess::Dead => false,
+            AgentProcess::Starting(_) | AgentProcess::Up(_) => true,
         };
-        alive && self.agent_runs == Runs::On && self.host_runs == Runs::On
+        alive && self.agent_state == RunState::Running && self.host_state == RunState::Running
     }
 
     /// Whether `/primary` would be answered with 200, were it asked now.
-    pub fn says_primary(&self, at: Moment) -> bool {
-        let up = self.agent().is_some() && self.answers();
+    pub fn reports_primary(&self, at: Moment) -> bool {
+        let up = self.agent().is_some() && self.is_responsive();
         up && self.report.as_ref().is_some_and(|report| report.is_locked(self.clock.mono(at)))
     }
 
-    pub fn new_ask(&mut self, ask: Ask) -> u64 {
-        self.next_ask += 1;
-        self.asks.insert(self.next_ask, ask);
-        self.next_ask
+    pub fn add_request(&mut self, pending: PendingRequest) -> u64 {
+        self.next_request_id += 1;
+        self.pending_requests.insert(self.next_request_id, pending);
+        self.next_request_id
     }
 
     pub fn cluster(&self) -> Option<&Arc<Cluster>> {

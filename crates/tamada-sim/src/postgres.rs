@@ -30,20 +30,20 @@ use std::time::Duration;
 use tamada_core::{Command, JobId};
 use tamada_model::{Job, JobEnd, Role, ShutdownPosition, State, Upstream};
 
-use crate::plant::Plants;
+use crate::mutant::Mutation;
 use crate::wal::{BranchId, Point, Wal};
-use crate::{Chance, Clock, Host, Moment};
+use crate::{Clock, Host, Moment, Rng};
 use node::Node;
 
 pub use crate::wal::WriteId;
 pub use commit::SyncNames;
-pub use logical::Shown;
+pub use logical::Decoded;
 pub use recycle::Received;
 
 /// Counts servers on a host.
-pub(crate) type Life = u32;
+pub(crate) type Incarnation = u32;
 /// Counts a host's connections to upstreams.
-pub(crate) type Serial = u32;
+pub(crate) type ConnectionId = u32;
 
 /// Who can reach whom, and how long it takes now. `None`: nothing gets through, or that host has no power. A connection
 /// lives through that for a while.
@@ -53,49 +53,49 @@ pub trait Net {
 
 /// How the servers of a world are configured.
 #[derive(Clone, Debug)]
-pub struct Traits {
+pub struct PgConfig {
     pub use_slots: bool,
     pub use_pg_rewind: bool,
     /// `wal_receiver_timeout` and `wal_sender_timeout`.
-    pub silence: Duration,
+    pub replication_timeout: Duration,
     /// `wal_retrieve_retry_interval`
-    pub retry: Duration,
+    pub retry_interval: Duration,
     /// pg_rewind connects as superuser, who may make the source's checkpoint himself.
     pub rewind_may_checkpoint: bool,
     /// It is at another site: between that and here no slots are used.
-    pub outside: Option<Host>,
+    pub remote_site: Option<Host>,
     /// These get their WAL from the archive.
-    pub without_streams: Vec<Host>,
+    pub nostream_hosts: Vec<Host>,
     /// Somebody needs the catalog as it was; else nobody asks whether vacuum comes by.
     pub has_consumer: bool,
     /// Checkpoints come by, and remove WAL that nobody needs.
     pub recycles_wal: bool,
     /// Some commands go on when the agent waits for them no longer: clients storm the server, or its disk is slow.
-    pub may_be_late: bool,
-    pub plants: Plants,
+    pub commands_may_be_late: bool,
+    pub mutation: Mutation,
 }
 
-impl Default for Traits {
+impl Default for PgConfig {
     fn default() -> Self {
         Self {
             use_slots: true,
             use_pg_rewind: true,
-            silence: Duration::from_secs(60),
-            retry: Duration::from_secs(5),
+            replication_timeout: Duration::from_secs(60),
+            retry_interval: Duration::from_secs(5),
             rewind_may_checkpoint: false,
-            outside: None,
-            without_streams: Vec::new(),
+            remote_site: None,
+            nostream_hosts: Vec::new(),
             has_consumer: false,
             recycles_wal: false,
-            may_be_late: false,
-            plants: Plants::none(),
+            commands_may_be_late: false,
+            mutation: Mutation::none(),
         }
     }
 }
 
 /// Something the world should know.
 #[derive(Clone, PartialEq, Debug)]
-pub enum News {
+pub enum PgEvent {
     JobEnded {
         host: Host,
         id: JobId,
@@ -146,7 +146,7 @@ pub enum News {
         host: Host,
     },
     /// A standby was let in by an upstream of its own timeline that is not of its history.
-    Mixed {
+    MixedHistories {
         host: Host,
         upstream: Host,
     },
@@ -159,30 +159,30 @@ pub enum News {
         host: Host,
     },
     /// For whoever reads what happened.
-    Noted {
+    TraceMessage {
         host: Host,
-        what: String,
+        message: String,
     },
 }
 
-impl News {
+impl PgEvent {
     /// Where it happened. `None`: at whoever the client had asked.
     pub fn host(&self) -> Option<Host> {
         match self {
-            News::JobEnded { host, .. }
-            | News::JobProgress { host, .. }
-            | News::PostmasterGone { host }
-            | News::Checkpointed { host, .. }
-            | News::Acked { host, .. }
-            | News::Removed { host, .. }
-            | News::Rewound { host, .. }
-            | News::Promoted { host, .. }
-            | News::Writable { host }
-            | News::Mixed { host, .. }
-            | News::LogicalSlotMade { host }
-            | News::PhysicalSlotMade { host }
-            | News::Noted { host, .. } => Some(*host),
-            News::Failed { .. } => None,
+            PgEvent::JobEnded { host, .. }
+            | PgEvent::JobProgress { host, .. }
+            | PgEvent::PostmasterGone { host }
+            | PgEvent::Checkpointed { host, .. }
+            | PgEvent::Acked { host, .. }
+            | PgEvent::Removed { host, .. }
+            | PgEvent::Rewound { host, .. }
+            | PgEvent::Promoted { host, .. }
+            | PgEvent::Writable { host }
+            | PgEvent::MixedHistories { host, .. }
+            | PgEvent::LogicalSlotMade { host }
+            | PgEvent::PhysicalSlotMade { host }
+            | PgEvent::TraceMessage { host, .. } => Some(*host),
+            PgEvent::Failed { .. } => None,
         }
     }
 }
@@ -194,29 +194,29 @@ pub enum Remover {
     AbandonBootstrap,
     RemoveData,
     /// Somebody, by hand.
-    Hand,
+    Manual,
 }
 
 /// Something that will happen; out of date if what it was meant for is no more.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Step {
     host: Host,
-    what: What,
+    kind: StepKind,
 }
 
 #[derive(Clone, Copy, PartialEq, Debug, Eq)]
-enum What {
+enum StepKind {
     /// A server has read its WAL again.
-    Ready(Life),
+    Ready(Incarnation),
     /// A server that could not start ends.
-    StartFails(Life),
-    Promoted(Life),
+    StartFails(Incarnation),
+    Promoted(Incarnation),
     /// The checkpoint that follows a promotion by itself.
-    Checkpoint(Life),
+    Checkpoint(Incarnation),
     /// The one that the agent asked for.
-    CheckpointAsked(Life),
+    CheckpointAsked(Incarnation),
     /// The plan for the slots is followed at last.
-    SlotsKept,
+    ApplySlotPlan,
     /// What the agent wants commits to wait for is written at last.
     SyncNamesWritten,
     /// Somebody has the server read its configuration.
@@ -224,66 +224,66 @@ enum What {
     /// The checkpointer has heard whether commits wait for anybody.
     SyncNames(u32),
     /// A fast shutdown's last checkpoint is written.
-    ShutDown(Life),
+    ShutDown(Incarnation),
     /// The walsenders have waited long enough.
-    SendingLate(Life),
-    Archived(Life),
+    WalSenderTimeout(Incarnation),
+    Archived(Incarnation),
     /// All processes are gone.
-    Gone(Life),
+    Exited(Incarnation),
     /// The supervisor looks whether SIGQUIT was heard, and kills if not.
-    Kill(Life),
-    Replay(Life),
-    Acknowledge(Life, WriteId),
-    Vacuum(Life),
-    Recycle(Life),
+    Kill(Incarnation),
+    Replay(Incarnation),
+    Acknowledge(Incarnation, WriteId),
+    Vacuum(Incarnation),
+    Recycle(Incarnation),
     /// The standby of this step tries to connect.
-    Connect(Serial),
-    Accept(Serial, Host),
-    Arrive(Serial, Point),
-    Confirm(Serial, tamada_model::Lsn),
+    Connect(ConnectionId),
+    Accept(ConnectionId, Host),
+    Arrive(ConnectionId, Point),
+    Confirm(ConnectionId, tamada_model::Lsn),
     /// What did not get through is sent again.
-    Resend(Serial),
+    Resend(ConnectionId),
     /// Both sides would hear of each other now.
-    Keepalive(Serial),
+    Keepalive(ConnectionId),
     /// The upstream's server closed the connection.
-    Closed(Serial),
-    Lost(Serial),
+    Closed(ConnectionId),
+    Lost(ConnectionId),
     /// The job's present work is done.
     Work(JobId, u32),
     /// The job has waited long enough.
     Deadline(JobId, u32),
-    DiskAnswers,
+    DiskResumes,
 }
 
 /// All PostgreSQLs.
 #[derive(Debug)]
-pub struct Fleet {
+pub struct PgModel {
     wal: Wal,
     nodes: Vec<Node>,
     archive: archive::Archive,
-    chance: Chance,
+    rng: Rng,
     /// For what takes the agent's hands long.
-    lateness: Chance,
-    traits: Traits,
+    delay_rng: Rng,
+    config: PgConfig,
     now: Moment,
     next_pid: u32,
-    agenda: Vec<(Moment, Host, Step)>,
-    news: Vec<News>,
+    scheduled: Vec<(Moment, Host, Step)>,
+    events: Vec<PgEvent>,
 }
 
-impl Fleet {
-    pub fn new(hosts: usize, mut chance: Chance, traits: Traits) -> Self {
+impl PgModel {
+    pub fn new(hosts: usize, mut rng: Rng, config: PgConfig) -> Self {
         Self {
-            lateness: chance.clone().fork(2),
-            wal: Wal::new(chance.fork(1)),
+            delay_rng: rng.clone().fork(2),
+            wal: Wal::new(rng.fork(1)),
             nodes: (0..hosts).map(|_| Node::new()).collect(),
             archive: archive::Archive::default(),
-            chance,
-            traits,
+            rng,
+            config,
             now: Moment::default(),
             next_pid: 1000,
-            agenda: Vec::new(),
-            news: Vec::new(),
+            scheduled: Vec::new(),
+            events: Vec::new(),
         }
     }
 
@@ -297,23 +297,23 @@ impl Fleet {
     }
 
     /// There is a database, and no mixture of two.
-    pub fn is_whole(&self, host: Host) -> bool {
+    pub fn has_intact_data(&self, host: Host) -> bool {
         self.node(host).files().is_some_and(|files| files.unfinished_rewind.is_none())
     }
 
     /// What a primary here would serve, or a standby would show.
-    pub fn shown(&self, host: Host) -> Option<Point> {
+    pub fn visible_position(&self, host: Host) -> Option<Point> {
         let node = self.node(host);
         node.replayed(&self.wal).or_else(|| node.server.as_ref().and_then(|_| node.point()))
     }
 
     /// A standby that answers, and tells of all that it has: its timeline is the one that it has replayed.
-    pub fn shows_all(&self, host: Host) -> bool {
+    pub fn reports_all_wal(&self, host: Host) -> bool {
         let node = self.node(host);
         let Some((end, replayed)) = node.point().zip(node.replayed(&self.wal)) else { return false };
         let received = node.recovery().and_then(|recovery| recovery.received);
         let tells_timeline = self.wal.timeline(end.0) == self.wal.timeline(replayed.0);
-        node.answers() && tells_timeline && received.max(Some(replayed.1)) == Some(end.1)
+        node.is_responsive() && tells_timeline && received.max(Some(replayed.1)) == Some(end.1)
     }
 
     /// A client could write here now.
@@ -334,23 +334,23 @@ impl Fleet {
 
     /// What the agent has made of it, and told everybody.
     pub fn role(&self, host: Host) -> Role {
-        self.node(host).notes.role
+        self.node(host).supervisor.role
     }
 
     /// What it has goes as soon as its PostgreSQL is down.
-    pub fn is_to_be_copied(&self, host: Host) -> bool {
-        self.node(host).work.as_ref().is_some_and(job::Work::copies)
+    pub fn is_being_reinitialized(&self, host: Host) -> bool {
+        self.node(host).work.as_ref().is_some_and(job::RunningJob::copies)
     }
 
     /// A new cluster that is not ready yet, whether or not somebody still makes it.
-    pub fn is_being_made(&self, host: Host) -> bool {
+    pub fn is_bootstrapping(&self, host: Host) -> bool {
         self.node(host).files().is_some_and(|files| files.is_new)
     }
 
     /// The WAL that its timeline began with is gone, and nobody had looked.
-    pub fn tells_no_origin(&self, host: Host) -> bool {
+    pub fn lacks_timeline_fingerprint(&self, host: Host) -> bool {
         let timeline = self.node(host).point().map(|(branch, _)| self.wal.timeline(branch));
-        timeline.is_none_or(|timeline| self.origin_of(host, timeline).is_none())
+        timeline.is_none_or(|timeline| self.fingerprint_of(host, timeline).is_none())
     }
 
     pub fn has_power(&self, host: Host) -> bool {
@@ -363,12 +363,12 @@ impl Fleet {
     }
 
     /// What lies here starts as a standby.
-    pub fn is_standbys_data(&self, host: Host) -> bool {
-        self.node(host).files().is_some_and(|files| files.signal)
+    pub fn has_standby_signal(&self, host: Host) -> bool {
+        self.node(host).files().is_some_and(|files| files.standby_signal)
     }
 
     /// A long action of the agent is not through yet.
-    pub fn is_at_work(&self, host: Host) -> bool {
+    pub fn has_running_job(&self, host: Host) -> bool {
         self.node(host).work.is_some()
     }
 
@@ -377,31 +377,31 @@ impl Fleet {
     }
 
     /// What is now due later.
-    pub fn take_agenda(&mut self) -> impl Iterator<Item = (Moment, Host, Step)> + '_ {
-        self.agenda.drain(..)
+    pub fn take_scheduled(&mut self) -> impl Iterator<Item = (Moment, Host, Step)> + '_ {
+        self.scheduled.drain(..)
     }
 
-    pub fn take_news(&mut self) -> Vec<News> {
-        std::mem::take(&mut self.news)
+    pub fn take_events(&mut self) -> Vec<PgEvent> {
+        std::mem::take(&mut self.events)
     }
 
     /// A job of the agent begins.
     pub fn begin(&mut self, host: Host, id: JobId, job: &Job, now: Moment, _net: &mut dyn Net) {
         self.now = now;
-        self.begin_work(host, id, job);
+        self.begin_job(host, id, job);
     }
 
     pub fn cancel(&mut self, host: Host, id: JobId, now: Moment) {
         self.now = now;
-        self.cancel_work(host, id);
+        self.cancel_job(host, id);
     }
 
     /// SIGQUIT to the postmaster, and SIGKILL to whatever is left a moment later.
     pub fn fence(&mut self, host: Host, now: Moment) {
         self.now = now;
         self.quit(host);
-        let life = self.node(host).life;
-        self.later(host, Duration::from_millis(100), What::Kill(life));
+        let incarnation = self.node(host).incarnation;
+        self.schedule_in(host, Duration::from_millis(100), StepKind::Kill(incarnation));
     }
 
     /// A short command of the agent. It is awaited: whoever calls this tells the agent that it ended.
@@ -409,17 +409,17 @@ impl Fleet {
         self.now = now;
         match command {
             Command::Repoint { upstream, role } => self.repoint(host, upstream, *role),
-            Command::SetRole(role) => self.node_mut(host).notes.role = *role,
-            Command::FireRoleChange(_) | Command::FireOnStart => self.node_mut(host).notes.fire(),
+            Command::SetRole(role) => self.node_mut(host).supervisor.role = *role,
+            Command::FireRoleChange(_) | Command::FireOnStart => self.node_mut(host).supervisor.fire_callback(),
             Command::ResumeReplay => self.resume_replay(host),
-            Command::PutHistoriesAside => self.put_histories_aside(host),
+            Command::MoveHistoryFilesAside => self.move_history_files_aside(host),
             Command::SetSyncNames(names) => self.ask_for_sync_names(host, names),
             Command::SyncSlots(plan) => {
-                let is_late = self.node_mut(host).notes.slot_plan.replace(plan.clone()).is_some();
-                match self.how_late() {
+                let is_late = self.node_mut(host).supervisor.slot_plan.replace(plan.clone()).is_some();
+                match self.command_delay() {
                     _ if is_late => {}
-                    Some(takes) => self.later(host, takes, What::SlotsKept),
-                    None => self.slots_kept(host, net),
+                    Some(duration_of) => self.schedule_in(host, duration_of, StepKind::ApplySlotPlan),
+                    None => self.apply_slot_plan(host, net),
                 }
             }
             Command::CheckpointAfterPromote => self.ask_for_checkpoint(host),
@@ -427,15 +427,15 @@ impl Fleet {
     }
 
     /// How long a command goes on by itself.
-    fn how_late(&mut self) -> Option<Duration> {
-        let is_late = self.lateness.happens(1, 32) && self.traits.may_be_late;
-        is_late.then(|| self.lateness.between(Duration::ZERO, Duration::from_secs(8)))
+    fn command_delay(&mut self) -> Option<Duration> {
+        let is_late = self.delay_rng.ratio(1, 32) && self.config.commands_may_be_late;
+        is_late.then(|| self.delay_rng.between(Duration::ZERO, Duration::from_secs(8)))
     }
 
-    fn slots_kept(&mut self, host: Host, net: &mut dyn Net) {
-        let Some(plan) = self.node_mut(host).notes.slot_plan.take() else { return };
+    fn apply_slot_plan(&mut self, host: Host, net: &mut dyn Net) {
+        let Some(plan) = self.node_mut(host).supervisor.slot_plan.take() else { return };
         self.sync_slots(host, &plan);
-        self.keep_logical_slots(host, &plan, net);
+        self.sync_logical_slots(host, &plan, net);
     }
 
     /// A client's transaction. `true`: it is being executed, and how it ended comes as news.
@@ -445,99 +445,101 @@ impl Fleet {
     }
 
     /// What was due is done now, if it still is to be.
-    pub fn happen(&mut self, step: Step, now: Moment, net: &mut dyn Net) {
+    pub fn run_step(&mut self, step: Step, now: Moment, net: &mut dyn Net) {
         self.now = now;
-        if let Some(still) = self.stands_still_for(step) {
-            self.node_mut(still).faults.postponed.push(step);
+        if let Some(stalled) = self.blocked_by(step) {
+            self.node_mut(stalled).faults.postponed.push(step);
             return;
         }
         let host = step.host;
-        match step.what {
-            What::Ready(life) if self.is_alive(host, life) => self.ready(host, net),
-            What::StartFails(life) if self.is_alive(host, life) => self.die(host),
-            What::Promoted(life) if self.is_alive(host, life) => self.promoted(host, net),
-            What::Checkpoint(life) if self.is_alive(host, life) => self.checkpoint_online(host, net),
-            What::SlotsKept => self.slots_kept(host, net),
-            What::SyncNamesWritten => self.sync_names_written_late(host),
-            What::SyncNamesRead => self.sync_names_read(host),
-            What::SyncNames(reload) => self.sync_names_heard(host, reload),
-            What::CheckpointAsked(life) => self.checkpoint_asked(host, life, net),
-            What::ShutDown(life) if self.is_alive(host, life) => self.shut_down(host, net),
-            What::SendingLate(life) if self.is_alive(host, life) => self.sending_late(host),
-            What::Archived(life) if self.is_alive(host, life) => self.archived(host),
-            What::Gone(life) if self.is_alive(host, life) => self.die(host),
-            What::Kill(life) if self.is_alive(host, life) => self.kill(host),
-            What::Replay(life) if self.is_alive(host, life) => self.replay(host),
-            What::Acknowledge(life, write) if self.is_alive(host, life) => self.locally_done(host, write),
-            What::Vacuum(life) if self.is_alive(host, life) => self.vacuum(host, net),
-            What::Recycle(life) if self.is_alive(host, life) => self.recycle(host, net),
-            What::Ready(_)
-            | What::StartFails(_)
-            | What::Promoted(_)
-            | What::Checkpoint(_)
-            | What::ShutDown(_)
-            | What::SendingLate(_)
-            | What::Archived(_)
-            | What::Gone(_)
-            | What::Kill(_)
-            | What::Replay(_)
-            | What::Acknowledge(_, _)
-            | What::Vacuum(_)
-            | What::Recycle(_) => {}
-            What::Connect(serial) => self.connect(host, serial, net),
-            What::Accept(serial, upstream) => self.accept(host, serial, upstream, net),
-            What::Arrive(serial, point) => self.arrive(host, serial, point, net),
-            What::Confirm(serial, flushed) => self.confirm(host, serial, flushed),
-            What::Resend(serial) => self.resend(host, serial, net),
-            What::Keepalive(serial) => self.keepalive(host, serial, net),
-            What::Closed(serial) => self.closed(host, serial, net),
-            What::Lost(serial) => self.lost(host, serial),
-            What::Work(id, tick) => self.work_done(host, id, tick, net),
-            What::Deadline(id, tick) => self.deadline_passed(host, id, tick),
-            What::DiskAnswers => self.disk_answers(host),
+        match step.kind {
+            StepKind::Ready(incarnation) if self.is_alive(host, incarnation) => self.ready(host, net),
+            StepKind::StartFails(incarnation) if self.is_alive(host, incarnation) => self.die(host),
+            StepKind::Promoted(incarnation) if self.is_alive(host, incarnation) => self.promoted(host, net),
+            StepKind::Checkpoint(incarnation) if self.is_alive(host, incarnation) => self.checkpoint_online(host, net),
+            StepKind::ApplySlotPlan => self.apply_slot_plan(host, net),
+            StepKind::SyncNamesWritten => self.sync_names_written_late(host),
+            StepKind::SyncNamesRead => self.sync_names_read(host),
+            StepKind::SyncNames(reload) => self.checkpointer_reloaded(host, reload),
+            StepKind::CheckpointAsked(incarnation) => self.checkpoint_asked(host, incarnation, net),
+            StepKind::ShutDown(incarnation) if self.is_alive(host, incarnation) => self.shut_down(host, net),
+            StepKind::WalSenderTimeout(incarnation) if self.is_alive(host, incarnation) => self.walsender_timeout(host),
+            StepKind::Archived(incarnation) if self.is_alive(host, incarnation) => self.archived(host),
+            StepKind::Exited(incarnation) if self.is_alive(host, incarnation) => self.die(host),
+            StepKind::Kill(incarnation) if self.is_alive(host, incarnation) => self.kill(host),
+            StepKind::Replay(incarnation) if self.is_alive(host, incarnation) => self.replay(host),
+            StepKind::Acknowledge(incarnation, write) if self.is_alive(host, incarnation) => {
+                self.flushed_locally(host, write)
+            }
+            StepKind::Vacuum(incarnation) if self.is_alive(host, incarnation) => self.vacuum(host, net),
+            StepKind::Recycle(incarnation) if self.is_alive(host, incarnation) => self.recycle(host, net),
+            StepKind::Ready(_)
+            | StepKind::StartFails(_)
+            | StepKind::Promoted(_)
+            | StepKind::Checkpoint(_)
+            | StepKind::ShutDown(_)
+            | StepKind::WalSenderTimeout(_)
+            | StepKind::Archived(_)
+            | StepKind::Exited(_)
+            | StepKind::Kill(_)
+            | StepKind::Replay(_)
+            | StepKind::Acknowledge(_, _)
+            | StepKind::Vacuum(_)
+            | StepKind::Recycle(_) => {}
+            StepKind::Connect(serial) => self.connect(host, serial, net),
+            StepKind::Accept(serial, upstream) => self.accept(host, serial, upstream, net),
+            StepKind::Arrive(serial, point) => self.arrive(host, serial, point, net),
+            StepKind::Confirm(serial, flushed) => self.confirm(host, serial, flushed),
+            StepKind::Resend(serial) => self.resend(host, serial, net),
+            StepKind::Keepalive(serial) => self.keepalive(host, serial, net),
+            StepKind::Closed(serial) => self.closed(host, serial, net),
+            StepKind::Lost(serial) => self.lost(host, serial),
+            StepKind::Work(id, tick) => self.work_done(host, id, tick, net),
+            StepKind::Deadline(id, tick) => self.deadline_passed(host, id, tick),
+            StepKind::DiskResumes => self.disk_resumes(host),
         }
     }
 
-    fn is_alive(&self, host: Host, life: Life) -> bool {
+    fn is_alive(&self, host: Host, incarnation: Incarnation) -> bool {
         let node = self.node(host);
-        node.life == life && node.server.is_some()
+        node.incarnation == incarnation && node.server.is_some()
     }
 
     /// The host whose standing still holds up this step.
-    fn stands_still_for(&self, step: Step) -> Option<Host> {
+    fn blocked_by(&self, step: Step) -> Option<Host> {
         let node = self.node(step.host);
-        let actor = match step.what {
+        let actor = match step.kind {
             // The network and the agent go on; what the agent runs waits for the disk as well.
-            What::Keepalive(_)
-            | What::SendingLate(_)
-            | What::Closed(_)
-            | What::Deadline(_, _)
-            | What::Kill(_)
-            | What::DiskAnswers => None,
-            What::Work(_, _) => node.faults.hung.then_some(step.host),
-            What::Confirm(_, _) | What::Resend(_) => node.link().map(|link| link.upstream),
-            What::Ready(_)
-            | What::StartFails(_)
-            | What::Promoted(_)
-            | What::Checkpoint(_)
-            | What::CheckpointAsked(_)
-            | What::SyncNamesWritten
-            | What::SyncNamesRead
-            | What::SlotsKept
-            | What::SyncNames(..)
-            | What::ShutDown(_)
-            | What::Archived(_)
-            | What::Gone(_)
-            | What::Replay(_)
-            | What::Acknowledge(_, _)
-            | What::Vacuum(_)
-            | What::Recycle(_)
-            | What::Connect(_)
-            | What::Accept(_, _)
-            | What::Arrive(_, _)
-            | What::Lost(_) => Some(step.host),
+            StepKind::Keepalive(_)
+            | StepKind::WalSenderTimeout(_)
+            | StepKind::Closed(_)
+            | StepKind::Deadline(_, _)
+            | StepKind::Kill(_)
+            | StepKind::DiskResumes => None,
+            StepKind::Work(_, _) => node.faults.hung.then_some(step.host),
+            StepKind::Confirm(_, _) | StepKind::Resend(_) => node.connection().map(|link| link.upstream),
+            StepKind::Ready(_)
+            | StepKind::StartFails(_)
+            | StepKind::Promoted(_)
+            | StepKind::Checkpoint(_)
+            | StepKind::CheckpointAsked(_)
+            | StepKind::SyncNamesWritten
+            | StepKind::SyncNamesRead
+            | StepKind::ApplySlotPlan
+            | StepKind::SyncNames(..)
+            | StepKind::ShutDown(_)
+            | StepKind::Archived(_)
+            | StepKind::Exited(_)
+            | StepKind::Replay(_)
+            | StepKind::Acknowledge(_, _)
+            | StepKind::Vacuum(_)
+            | StepKind::Recycle(_)
+            | StepKind::Connect(_)
+            | StepKind::Accept(_, _)
+            | StepKind::Arrive(_, _)
+            | StepKind::Lost(_) => Some(step.host),
         };
-        actor.filter(|host| self.node(*host).faults.stands_still())
+        actor.filter(|host| self.node(*host).faults.is_stalled())
     }
 
     fn node(&self, host: Host) -> &Node {
@@ -555,39 +557,39 @@ impl Fleet {
     /// Whom an address leads to: members' hosts are called like them.
     fn host_of(&self, upstream: &Upstream) -> Option<Host> {
         let name = match upstream {
-            Upstream::Nobody => return None,
+            Upstream::None => return None,
             Upstream::Member(member) => member.name.as_str(),
             Upstream::Remote(remote) => remote.host.as_deref()?,
         };
         self.hosts().find(|host| host.name() == name)
     }
 
-    fn later(&mut self, host: Host, after: Duration, what: What) {
-        self.at(self.now + after, host, what);
+    fn schedule_in(&mut self, host: Host, after: Duration, kind: StepKind) {
+        self.schedule_at(self.now + after, host, kind);
     }
 
-    fn at(&mut self, moment: Moment, host: Host, what: What) {
-        self.agenda.push((moment, host, Step { host, what }));
+    fn schedule_at(&mut self, moment: Moment, host: Host, kind: StepKind) {
+        self.scheduled.push((moment, host, Step { host, kind }));
     }
 
     /// How long something takes here, in milliseconds.
-    fn takes(&mut self, host: Host, least: u64, most: u64) -> Duration {
-        let span = self.chance.between(Duration::from_millis(least), Duration::from_millis(most));
+    fn duration_of(&mut self, host: Host, least: u64, most: u64) -> Duration {
+        let span = self.rng.between(Duration::from_millis(least), Duration::from_millis(most));
         span * self.node(host).faults.slow
     }
 
     /// After so many milliseconds, if the same server still runs then.
-    fn in_this_life(&mut self, host: Host, least: u64, most: u64, what: fn(Life) -> What) {
-        let (life, after) = (self.node(host).life, self.takes(host, least, most));
-        self.later(host, after, what(life));
+    fn schedule_for_server(&mut self, host: Host, least: u64, most: u64, kind: fn(Incarnation) -> StepKind) {
+        let (incarnation, after) = (self.node(host).incarnation, self.duration_of(host, least, most));
+        self.schedule_in(host, after, kind(incarnation));
     }
 
-    fn tell(&mut self, news: News) {
-        self.news.push(news);
+    fn emit(&mut self, event: PgEvent) {
+        self.events.push(event);
     }
 
-    fn note(&mut self, host: Host, what: impl Into<String>) {
-        self.news.push(News::Noted { host, what: what.into() });
+    fn trace(&mut self, host: Host, message: impl Into<String>) {
+        self.events.push(PgEvent::TraceMessage { host, message: message.into() });
     }
 
     /// What a calendar shows that is right.
@@ -596,6 +598,6 @@ impl Fleet {
     }
 
     fn set_role(&mut self, host: Host, role: Role) {
-        self.node_mut(host).notes.role = role;
+        self.node_mut(host).supervisor.role = role;
     }
 }

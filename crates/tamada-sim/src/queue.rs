@@ -8,9 +8,9 @@ pub struct Queue<T> {
     /// What is next is at the end, and most of what is put in belongs near it: with the few hundred that there are, no
     /// heap is faster.
     order: Vec<Entry>,
-    places: Vec<Option<T>>,
+    slots: Vec<Option<T>>,
     free: Vec<u32>,
-    put: u32,
+    sequence: u32,
 }
 
 /// Its moment, then the number under which it was put in, which no other has, then its place: in one number, because
@@ -19,43 +19,43 @@ pub struct Queue<T> {
 struct Entry(u128);
 
 impl Entry {
-    fn new(at: Moment, number: u32, place: u32) -> Self {
-        Self(u128::from(at.nanos()) << 64 | u128::from(number) << 32 | u128::from(place))
+    fn new(at: Moment, number: u32, slot: u32) -> Self {
+        Self(u128::from(at.nanos()) << 64 | u128::from(number) << 32 | u128::from(slot))
     }
 
     fn at(self) -> Moment {
         Moment::from_nanos((self.0 >> 64) as u64)
     }
 
-    fn place(self) -> u32 {
+    fn slot(self) -> u32 {
         self.0 as u32
     }
 }
 
 impl<T> Default for Queue<T> {
     fn default() -> Self {
-        Self { order: Vec::new(), places: Vec::new(), free: Vec::new(), put: 0 }
+        Self { order: Vec::new(), slots: Vec::new(), free: Vec::new(), sequence: 0 }
     }
 }
 
 impl<T> Queue<T> {
-    pub fn put(&mut self, at: Moment, what: T) {
-        self.put += 1;
-        let place = self.free.pop().unwrap_or_else(|| {
-            self.places.push(None);
-            self.places.len() as u32 - 1
+    pub fn put(&mut self, at: Moment, item: T) {
+        self.sequence += 1;
+        let slot = self.free.pop().unwrap_or_else(|| {
+            self.slots.push(None);
+            self.slots.len() as u32 - 1
         });
-        self.places[place as usize] = Some(what);
-        let entry = Entry::new(at, self.put, place);
+        self.slots[slot as usize] = Some(item);
+        let entry = Entry::new(at, self.sequence, slot);
         let later = self.order.partition_point(|other| *other > entry);
         self.order.insert(later, entry);
     }
 
     pub fn next(&mut self) -> Option<(Moment, T)> {
         let entry = self.order.pop()?;
-        self.free.push(entry.place());
-        let what = self.places[entry.place() as usize].take().expect("each entry has a place of its own");
-        Some((entry.at(), what))
+        self.free.push(entry.slot());
+        let item = self.slots[entry.slot() as usize].take().expect("each entry has a place of its own");
+        Some((entry.at(), item))
     }
 
     pub fn len(&self) -> usize {
@@ -69,13 +69,13 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn what_is_due_first_comes_first_and_at_one_moment_in_the_order_it_was_put_in() {
+    fn pops_by_time_then_insertion_order() {
         let mut queue = Queue::default();
         let at = |seconds| Moment::new(Duration::from_secs(seconds));
-        for (when, what) in [(at(2), "c"), (at(1), "a"), (at(2), "d"), (at(1), "b")] {
-            queue.put(when, what);
+        for (when, item) in [(at(2), "c"), (at(1), "a"), (at(2), "d"), (at(1), "b")] {
+            queue.put(when, item);
         }
-        let order: Vec<_> = std::iter::from_fn(|| queue.next()).map(|(_, what)| what).collect();
+        let order: Vec<_> = std::iter::from_fn(|| queue.next()).map(|(_, item)| item).collect();
         assert_eq!(order, ["a", "b", "c", "d"]);
     }
 }

@@ -74,22 +74,22 @@ pub struct Clock {
 }
 
 /// 2026-07-23 12:00:00 UTC: the world begins.
-const BEGINNING: i64 = 1_784_808_000_000_000;
+const START_MICROS: i64 = 1_784_808_000_000_000;
 const MILLION: u64 = 1_000_000;
 
 impl Clock {
-    fn stretch(&self, real: u64) -> u64 {
+    fn with_drift(&self, real: u64) -> u64 {
         let (millions, rest) = ((real / MILLION) as i64, (real % MILLION) as i64);
         real.saturating_add_signed(millions * self.drift + rest * self.drift / MILLION as i64)
     }
 
     pub fn mono(&self, at: Moment) -> Mono {
-        Mono::new(self.booted + Duration::from_nanos(self.stretch(at.0)))
+        Mono::new(self.booted + Duration::from_nanos(self.with_drift(at.0)))
     }
 
     pub fn now(&self, at: Moment) -> Now {
-        let ran = self.stretch(at.0);
-        let wall = Wall::from_micros(BEGINNING + (ran / 1000) as i64 + self.wall_error);
+        let ran = self.with_drift(at.0);
+        let wall = Wall::from_micros(START_MICROS + (ran / 1000) as i64 + self.wall_error);
         Now { mono: Mono::new(self.booted + Duration::from_nanos(ran)), wall }
     }
 
@@ -98,7 +98,7 @@ impl Clock {
         let shown = nanos(mono.since_boot().saturating_sub(self.booted));
         let pace = MILLION.saturating_add_signed(self.drift);
         let mut at = Moment(shown / pace * MILLION + shown % pace * MILLION / pace);
-        while self.stretch(at.0) < shown {
+        while self.with_drift(at.0) < shown {
             at.0 += 1;
         }
         at
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_that_runs_fast_shows_more_and_is_asked_back_exactly() {
+    fn drifting_clock_converts_both_ways() {
         let clock = Clock { drift: 500, ..Clock::default() };
         let at = Moment::new(Duration::from_secs(1000));
         assert_eq!(clock.mono(at), Mono::new(Duration::from_millis(5_400_000 + 1_000_500)));
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stepped_calendar_leaves_the_other_clock_alone() {
+    fn wall_clock_step_does_not_move_the_monotonic_clock() {
         let clock = Clock { wall_error: 86_400_000_000, ..Clock::default() };
         let (now, usual) = (clock.now(Moment(5)), Clock::default().now(Moment(5)));
         assert_eq!(now.mono, usual.mono);

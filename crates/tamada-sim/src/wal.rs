@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use tamada_model::{Lsn, Timeline, WalBytes};
 
-use crate::{Chance, Moment};
+use crate::{Moment, Rng};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct BranchId(pub usize);
@@ -29,18 +29,18 @@ pub struct Branch {
     pub parent: Option<Point>,
     pub records: Vec<Record>,
     pub end: Lsn,
-    pub born: Moment,
+    pub created_at: Moment,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Record {
     pub end: Lsn,
-    pub what: Written,
+    pub kind: RecordKind,
 }
 
 /// What a record says.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Written {
+pub enum RecordKind {
     Write(WriteId),
     /// The last word of a server that stops, and the first after a crash.
     ShutdownCheckpoint,
@@ -51,19 +51,19 @@ pub enum Written {
     Vacuum(u32),
 }
 
-impl Written {
+impl RecordKind {
     fn is_checkpoint(self) -> bool {
         match self {
-            Written::ShutdownCheckpoint | Written::OnlineCheckpoint => true,
-            Written::Write(_) | Written::EndOfRecovery | Written::Vacuum(_) => false,
+            RecordKind::ShutdownCheckpoint | RecordKind::OnlineCheckpoint => true,
+            RecordKind::Write(_) | RecordKind::EndOfRecovery | RecordKind::Vacuum(_) => false,
         }
     }
 
-    fn size(self, chance: &mut Chance) -> WalBytes {
+    fn size(self, rng: &mut Rng) -> WalBytes {
         WalBytes::new(match self {
-            Written::Write(_) => 0x100 + 8 * chance.below(0x80),
-            Written::ShutdownCheckpoint | Written::OnlineCheckpoint => CHECKPOINT,
-            Written::EndOfRecovery | Written::Vacuum(_) => 0x30,
+            RecordKind::Write(_) => 0x100 + 8 * rng.below(0x80),
+            RecordKind::ShutdownCheckpoint | RecordKind::OnlineCheckpoint => CHECKPOINT,
+            RecordKind::EndOfRecovery | RecordKind::Vacuum(_) => 0x30,
         })
     }
 }
@@ -81,12 +81,12 @@ pub fn segment_start(lsn: Lsn) -> Lsn {
 pub struct Wal {
     branches: Vec<Branch>,
     writes: BTreeMap<WriteId, Point>,
-    chance: Chance,
+    rng: Rng,
 }
 
 impl Wal {
-    pub fn new(chance: Chance) -> Self {
-        Self { branches: Vec::new(), writes: BTreeMap::new(), chance }
+    pub fn new(rng: Rng) -> Self {
+        Self { branches: Vec::new(), writes: BTreeMap::new(), rng }
     }
 
     pub fn branches(&self) -> &[Branch] {
@@ -103,14 +103,14 @@ impl Wal {
 
     /// What initdb makes.
     pub fn root(&mut self, now: Moment) -> Point {
-        let end = Lsn::new(0x150_0000 + 8 * self.chance.below(0x8000));
-        self.add(Branch { timeline: Timeline::FIRST, parent: None, records: Vec::new(), end, born: now })
+        let end = Lsn::new(0x150_0000 + 8 * self.rng.below(0x8000));
+        self.add(Branch { timeline: Timeline::FIRST, parent: None, records: Vec::new(), end, created_at: now })
     }
 
     /// A promotion at `from`. Whoever else did the same there is on another branch.
     pub fn promote(&mut self, from: Point, timeline: Timeline, now: Moment) -> Point {
         let from = self.canonical(from);
-        let branch = Branch { timeline, parent: Some(from), records: Vec::new(), end: from.1, born: now };
+        let branch = Branch { timeline, parent: Some(from), records: Vec::new(), end: from.1, created_at: now };
         self.add(branch)
     }
 
@@ -122,18 +122,18 @@ impl Wal {
 
     /// Writes behind `at`. Where somebody else already went on from there, PostgreSQL notices nothing, but it is a
     /// history of its own, under the same number.
-    pub fn append(&mut self, at: Point, what: Written, now: Moment) -> Point {
+    pub fn append(&mut self, at: Point, kind: RecordKind, now: Moment) -> Point {
         let (id, end) = if self.branch(at.0).end == at.1 {
             at
         } else {
             let timeline = self.timeline(at.0);
             self.promote(at, timeline, now)
         };
-        let end = end + what.size(&mut self.chance);
+        let end = end + kind.size(&mut self.rng);
         let branch = &mut self.branches[id.0];
-        branch.records.push(Record { end, what });
+        branch.records.push(Record { end, kind });
         branch.end = end;
-        if let Written::Write(write) = what {
+        if let RecordKind::Write(write) = kind {
             self.writes.insert(write, (id, end));
         }
         (id, end)
@@ -149,11 +149,12 @@ impl Wal {
 
     /// Whether clients wrote anything on the way to `to` behind `from`.
     pub fn has_writes(&self, from: Lsn, to: Point) -> bool {
-        let is_write = |record: &Record, limit: Lsn| match record.what {
-            Written::Write(_) => from < record.end && record.end <= limit,
-            Written::ShutdownCheckpoint | Written::OnlineCheckpoint | Written::EndOfRecovery | Written::Vacuum(_) => {
-                false
-            }
+        let is_write = |record: &Record, limit: Lsn| match record.kind {
+            RecordKind::Write(_) => from < record.end && record.end <= limit,
+            RecordKind::ShutdownCheckpoint
+            | RecordKind::OnlineCheckpoint
+            | RecordKind::EndOfRecovery
+            | RecordKind::Vacuum(_) => false,
         };
         let mut path = self.path(to).take_while(|(branch, _)| self.branch(*branch).end > from);
         path.any(|(branch, limit)| self.branch(branch).records.iter().any(|record| is_write(record, limit)))
@@ -161,11 +162,12 @@ impl Wal {
 
     /// From which transaction on the catalog is there as it was.
     pub fn vacuumed(&self, to: Point) -> u32 {
-        let removed = |record: &Record| match record.what {
-            Written::Vacuum(before) => Some(before),
-            Written::Write(_) | Written::ShutdownCheckpoint | Written::OnlineCheckpoint | Written::EndOfRecovery => {
-                None
-            }
+        let removed = |record: &Record| match record.kind {
+            RecordKind::Vacuum(before) => Some(before),
+            RecordKind::Write(_)
+            | RecordKind::ShutdownCheckpoint
+            | RecordKind::OnlineCheckpoint
+            | RecordKind::EndOfRecovery => None,
         };
         let last = |(branch, limit): Point| {
             let records = self.branch(branch).records.iter().filter(|record| record.end <= limit);
@@ -236,11 +238,11 @@ impl Wal {
 
     /// Where two ways part as their history files tell it: by numbers, and by where each timeline began. The branch is
     /// that of `ours`.
-    pub fn last_in_name(&self, ours: Point, theirs: Point) -> Option<Point> {
+    pub fn last_common_by_history(&self, ours: Point, remote: Point) -> Option<Point> {
         let mut at = ours;
         loop {
             let same = |branch| self.history(branch) == self.history(at.0);
-            let shared = self.on_timeline(self.timeline(at.0), theirs).filter(|(branch, _)| same(*branch));
+            let shared = self.on_timeline(self.timeline(at.0), remote).filter(|(branch, _)| same(*branch));
             if let Some((_, left)) = shared {
                 return Some((at.0, left.min(at.1)));
             }
@@ -256,10 +258,10 @@ impl Wal {
     }
 
     /// Whether both have been on timelines of one number that were two.
-    pub fn were_namesakes(&self, a: Point, b: Point) -> bool {
+    pub fn have_id_collision(&self, a: Point, b: Point) -> bool {
         let is_other = |(branch, _): Point| {
-            let namesake = self.on_timeline(self.timeline(branch), b);
-            namesake.is_some_and(|(namesake, _)| namesake != branch)
+            let same_id = self.on_timeline(self.timeline(branch), b);
+            same_id.is_some_and(|(same_id, _)| same_id != branch)
         };
         self.path(a).any(is_other)
     }
@@ -272,23 +274,29 @@ impl Wal {
     /// The same place on the way to `theirs`, if `own` has nothing but a promotion that was made there, too, at the very
     /// same point. The two records differ in their time of day alone, and a standby that goes on from one to the other
     /// loses and mixes nothing.
-    pub fn twin(&self, own: Point, theirs: Point) -> Option<Point> {
+    pub fn identical_promotion(&self, own: Point, remote: Point) -> Option<Point> {
         let (mine, end) = self.canonical(own);
-        let (twin, _) = self.on_timeline(self.timeline(mine), theirs)?;
+        let (identical_promotion, _) = self.on_timeline(self.timeline(mine), remote)?;
         let bare = |branch: BranchId| {
             let mut records = self.branch(branch).records.iter().take_while(|record| record.end <= end);
-            records.all(|record| record.what == Written::EndOfRecovery)
+            records.all(|record| record.kind == RecordKind::EndOfRecovery)
         };
         let begun = |branch: BranchId| self.branch(branch).records.first().is_some_and(|record| record.end <= end);
-        let same = self.branch(mine).parent.is_some() && self.branch(mine).parent == self.branch(twin).parent;
-        (same && mine != twin && bare(mine) && bare(twin) && begun(mine) == begun(twin)).then_some((twin, end))
+        let same =
+            self.branch(mine).parent.is_some() && self.branch(mine).parent == self.branch(identical_promotion).parent;
+        (same
+            && mine != identical_promotion
+            && bare(mine)
+            && bare(identical_promotion)
+            && begun(mine) == begun(identical_promotion))
+        .then_some((identical_promotion, end))
     }
 
     /// Where the last checkpoint on the way to there begins, and on which timeline.
     pub fn last_checkpoint(&self, to: Point) -> Option<(Lsn, Timeline)> {
         self.path(to).find_map(|(branch, limit)| {
             let records = self.branch(branch).records.iter().rev();
-            let mut checkpoints = records.filter(|record| record.end <= limit && record.what.is_checkpoint());
+            let mut checkpoints = records.filter(|record| record.end <= limit && record.kind.is_checkpoint());
             let begins = checkpoints.next()?.end.bytes() - CHECKPOINT;
             Some((Lsn::new(begins), self.timeline(branch)))
         })
@@ -324,26 +332,26 @@ mod tests {
 
     const NOW: Moment = Moment::END;
 
-    fn grown(wal: &mut Wal, mut at: Point, writes: std::ops::Range<WriteId>) -> Point {
+    fn append_writes(wal: &mut Wal, mut at: Point, writes: std::ops::Range<WriteId>) -> Point {
         for write in writes {
-            at = wal.append(at, Written::Write(write), NOW);
+            at = wal.append(at, RecordKind::Write(write), NOW);
         }
         at
     }
 
     fn wal() -> (Wal, Point) {
-        let mut wal = Wal::new(Chance::new(1));
+        let mut wal = Wal::new(Rng::new(1));
         let root = wal.root(NOW);
-        let at = grown(&mut wal, root, 0..3);
+        let at = append_writes(&mut wal, root, 0..3);
         (wal, at)
     }
 
     #[test]
-    fn two_promotions_from_one_point_are_two_branches_even_with_one_number() {
+    fn two_promotions_with_one_id_are_separate_branches() {
         let (mut wal, at) = wal();
         let two = Timeline::FIRST.next();
         let (here, there) = (wal.promote(at, two, NOW), wal.promote(at, two, NOW));
-        let (here, there) = (grown(&mut wal, here, 3..5), grown(&mut wal, there, 5..6));
+        let (here, there) = (append_writes(&mut wal, here, 3..5), append_writes(&mut wal, there, 5..6));
         assert_eq!(wal.timeline(here.0), wal.timeline(there.0));
         assert!(wal.holds(here, 3) && !wal.holds(there, 3));
         assert!(wal.holds(there, 5) && !wal.holds(here, 5));
@@ -353,10 +361,10 @@ mod tests {
     }
 
     #[test]
-    fn a_write_behind_a_place_where_others_went_on_is_a_history_of_its_own() {
+    fn write_at_an_earlier_position_starts_a_branch() {
         let (mut wal, at) = wal();
-        let ahead = grown(&mut wal, at, 3..4);
-        let behind = grown(&mut wal, at, 4..5);
+        let ahead = append_writes(&mut wal, at, 3..4);
+        let behind = append_writes(&mut wal, at, 4..5);
         assert_eq!(wal.timeline(ahead.0), wal.timeline(behind.0));
         assert_ne!(ahead.0, behind.0);
         assert_eq!(wal.fork(ahead, behind), at);
@@ -364,10 +372,10 @@ mod tests {
     }
 
     #[test]
-    fn a_history_names_each_parent_and_where_it_was_left() {
+    fn history_lists_each_parent_and_fork_point() {
         let (mut wal, at) = wal();
         let two = wal.promote(at, Timeline::FIRST.next(), NOW);
-        let left = grown(&mut wal, two, 3..6);
+        let left = append_writes(&mut wal, two, 3..6);
         let three = wal.promote(left, Timeline::FIRST.next().next(), NOW);
         assert_eq!(wal.history(three.0), [(Timeline::FIRST, at.1), (Timeline::FIRST.next(), left.1)]);
         assert_eq!(wal.on_timeline(Timeline::FIRST, three), Some(at));
@@ -375,12 +383,12 @@ mod tests {
     }
 
     #[test]
-    fn before_a_place_is_what_was_written_on_the_same_branch() {
+    fn before_stays_on_the_same_branch() {
         let (mut wal, at) = wal();
         let two = wal.promote(at, Timeline::FIRST.next(), NOW);
         let ends: Vec<Point> = (3..6)
             .scan(two, |at, write| {
-                *at = wal.append(*at, Written::Write(write), NOW);
+                *at = wal.append(*at, RecordKind::Write(write), NOW);
                 Some(*at)
             })
             .collect();
@@ -388,11 +396,11 @@ mod tests {
     }
 
     #[test]
-    fn what_lies_behind_a_fork_is_no_part_of_the_new_branch() {
+    fn wal_past_the_fork_is_not_in_the_new_branch() {
         let (mut wal, at) = wal();
         let two = wal.promote(at, Timeline::FIRST.next(), NOW);
-        let old = grown(&mut wal, at, 3..4);
-        let new = grown(&mut wal, two, 4..5);
+        let old = append_writes(&mut wal, at, 3..4);
+        let new = append_writes(&mut wal, two, 4..5);
         assert!(!wal.holds(new, 3) && wal.holds(new, 4) && wal.holds(old, 3));
         assert!(!wal.is_ancestor(old, new));
         assert_eq!(wal.fork(new, old), at);

@@ -16,7 +16,7 @@ use std::sync::{Mutex, PoisonError};
 
 /// A port on which nobody listens and which no other test gets before this process ends.
 pub fn free_port() -> u16 {
-    let ports = candidates(&given_by_the_system());
+    let ports = candidates(&ephemeral_range());
     // Tests that run side by side begin to look at different places.
     let first = std::process::id() as usize * 16 % ports.len();
     let found = ports[first..].iter().chain(&ports[..first]).find(|port| reserve(**port));
@@ -25,13 +25,13 @@ pub fn free_port() -> u16 {
 
 /// Where services without privileges may listen, unless the system gives these ports away by itself. Where it gives all
 /// of them, at least no two tests get the same.
-fn candidates(given: &RangeInclusive<u16>) -> Vec<u16> {
+fn candidates(ephemeral: &RangeInclusive<u16>) -> Vec<u16> {
     let unprivileged = 10_000..=u16::MAX;
-    let outside: Vec<u16> = unprivileged.clone().filter(|port| !given.contains(port)).collect();
+    let outside: Vec<u16> = unprivileged.clone().filter(|port| !ephemeral.contains(port)).collect();
     if outside.len() < 1000 { unprivileged.collect() } else { outside }
 }
 
-fn given_by_the_system() -> RangeInclusive<u16> {
+fn ephemeral_range() -> RangeInclusive<u16> {
     let text = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap_or_default();
     let mut bounds = text.split_whitespace().map_while(|bound| bound.parse().ok());
     // As the kernel has it where nobody changed it.
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_system_gives_is_left_to_it() {
+    fn ephemeral_ports_are_avoided() {
         let ports = candidates(&(32_768..=60_999));
         assert_eq!((ports.first(), ports.last()), (Some(&10_000), Some(&65_535)));
         assert!(!ports.iter().any(|port| (32_768..=60_999).contains(port)));

@@ -13,18 +13,18 @@ use tamada_model::Document;
 use tamada_model::document::number_text;
 
 /// As long as a member's key or a little longer.
-const USUAL_TEXT: usize = 512;
+const TEXT_CAPACITY: usize = 512;
 
 /// `{"a":1,"b":[2]}` – the form of the store's keys (dcs-layout.md 1).
 pub fn compact(value: &Value) -> String {
-    let mut out = String::with_capacity(USUAL_TEXT);
+    let mut out = String::with_capacity(TEXT_CAPACITY);
     print(value, &COMPACT, &mut out);
     out
 }
 
 /// `{"a": 1, "b": [2]}` – the form of REST bodies (rest-api.md 1).
 pub fn spaced(value: &Value) -> String {
-    let mut out = String::with_capacity(USUAL_TEXT);
+    let mut out = String::with_capacity(TEXT_CAPACITY);
     print(value, &SPACED, &mut out);
     out
 }
@@ -66,13 +66,13 @@ impl<'de, T, F: FnMut(&mut T, &str, Value)> Visitor<'de> for Fold<T, F> {
 }
 
 /// An object that is printed, compact, while it is put together: for the keys that are written in every pass.
-pub(crate) struct Printed(String);
+pub(crate) struct ObjectWriter(String);
 
-impl Printed {
+impl ObjectWriter {
     pub(crate) fn object(fill: impl FnOnce(&mut Self)) -> String {
-        let mut printed = Self(String::with_capacity(USUAL_TEXT));
-        printed.fill(fill);
-        printed.0
+        let mut writer = Self(String::with_capacity(TEXT_CAPACITY));
+        writer.fill(fill);
+        writer.0
     }
 
     fn fill(&mut self, fill: impl FnOnce(&mut Self)) {
@@ -121,15 +121,15 @@ impl Printed {
         self.fill(fill);
     }
 
-    pub(crate) fn maybe(&mut self, key: &'static str, value: Option<impl Into<Value>>) {
+    pub(crate) fn put_some(&mut self, key: &'static str, value: Option<impl Into<Value>>) {
         if let Some(value) = value {
             self.put(key, value);
         }
     }
 
     /// `true`, or not there.
-    pub(crate) fn truth(&mut self, key: &'static str, flag: bool) {
-        self.maybe(key, flag.then_some(true));
+    pub(crate) fn put_flag(&mut self, key: &'static str, flag: bool) {
+        self.put_some(key, flag.then_some(true));
     }
 }
 
@@ -137,11 +137,11 @@ impl Printed {
 pub(crate) struct Fields(Document);
 
 /// Room for a member or an answer, without growing bit by bit.
-const USUAL: usize = 16;
+const FIELDS_CAPACITY: usize = 16;
 
 impl Default for Fields {
     fn default() -> Self {
-        Self(Document::with_capacity(USUAL))
+        Self(Document::with_capacity(FIELDS_CAPACITY))
     }
 }
 
@@ -150,15 +150,15 @@ impl Fields {
         self.0.insert(key.to_owned(), value.into());
     }
 
-    pub(crate) fn maybe(&mut self, key: &str, value: Option<impl Into<Value>>) {
+    pub(crate) fn put_some(&mut self, key: &str, value: Option<impl Into<Value>>) {
         if let Some(value) = value {
             self.put(key, value);
         }
     }
 
     /// `true`, or not there.
-    pub(crate) fn truth(&mut self, key: &str, flag: bool) {
-        self.maybe(key, flag.then_some(true));
+    pub(crate) fn put_flag(&mut self, key: &str, flag: bool) {
+        self.put_some(key, flag.then_some(true));
     }
 
     pub(crate) fn into_value(self) -> Value {

@@ -10,7 +10,7 @@ mod values;
 
 use std::sync::Arc;
 
-use tamada_model::{Cluster, Document, Initialize, MemberName, Stamp, Stamped, SystemId};
+use tamada_model::{Cluster, Document, Initialize, KeyVersion, MemberName, SystemId, Versioned};
 
 pub(crate) use member::{discarded_object, reasons_object};
 pub use member::{member_json, parse_member, scheduled_restart_object};
@@ -18,7 +18,7 @@ pub use values::{
     config_json, failover_json, failsafe_document, history_json, parse_failover, parse_history, parse_status,
     parse_sync, status_json, sync_json,
 };
-pub(crate) use values::{history_array, origin_object, parse_history_array, parse_origin};
+pub(crate) use values::{fingerprint_object, history_array, parse_fingerprint, parse_history_array};
 
 use crate::json;
 
@@ -44,14 +44,14 @@ pub struct Entry<'a> {
     /// Relative to the cluster's base path: `leader`, `members/a`.
     pub key: &'a str,
     pub value: &'a [u8],
-    pub stamp: Stamp,
+    pub version: KeyVersion,
     /// What keeps the key alive (etcd: the lease id), where the store tells it.
     pub session: Option<String>,
 }
 
 impl Entry<'_> {
-    fn stamped<T>(&self, value: T) -> Stamped<T> {
-        Stamped { stamp: self.stamp.clone(), value }
+    fn versioned<T>(&self, value: T) -> Versioned<T> {
+        Versioned { version: self.version.clone(), value }
     }
 
     fn text(&self) -> Option<&str> {
@@ -66,14 +66,14 @@ pub fn parse_cluster<'a>(entries: impl IntoIterator<Item = Entry<'a>>) -> Cluste
     let mut legacy_optime = None;
     for entry in entries {
         match entry.key {
-            INITIALIZE => cluster.initialize = Some(entry.stamped(parse_initialize(entry.value))),
-            CONFIG => cluster.config = json::object(entry.value).map(|config| entry.stamped(Arc::new(config))),
+            INITIALIZE => cluster.initialize = Some(entry.versioned(parse_initialize(entry.value))),
+            CONFIG => cluster.config = json::object(entry.value).map(|config| entry.versioned(Arc::new(config))),
             LEADER => cluster.leader = parse_leader(&entry),
             STATUS => status = Some(entry.value).filter(|value| !value.is_empty()),
             LEADER_OPTIME => legacy_optime = Some(entry.value),
-            FAILOVER => cluster.failover = parse_failover(entry.value).map(|request| entry.stamped(request)),
-            SYNC => cluster.sync = Some(entry.stamped(parse_sync(entry.value))),
-            HISTORY => cluster.history = parse_history(entry.value).map(|history| entry.stamped(history)),
+            FAILOVER => cluster.failover = parse_failover(entry.value).map(|request| entry.versioned(request)),
+            SYNC => cluster.sync = Some(entry.versioned(parse_sync(entry.value))),
+            HISTORY => cluster.history = parse_history(entry.value).map(|history| entry.versioned(history)),
             FAILSAFE => cluster.failsafe = parse_failsafe(entry.value),
             other => {
                 if let Some(name) = other.strip_prefix(MEMBERS).filter(|name| !name.is_empty()) {
@@ -92,13 +92,13 @@ fn parse_initialize(value: &[u8]) -> Initialize {
     let text = String::from_utf8_lossy(value);
     match SystemId::parse(&text) {
         Some(id) => Initialize::Done(id),
-        None if text.is_empty() => Initialize::Underway,
+        None if text.is_empty() => Initialize::InProgress,
         None => Initialize::Invalid(text.into_owned()),
     }
 }
 
-fn parse_leader(entry: &Entry) -> Option<Stamped<MemberName>> {
-    entry.text().filter(|name| !name.is_empty()).map(|name| entry.stamped(MemberName::new(name)))
+fn parse_leader(entry: &Entry) -> Option<Versioned<MemberName>> {
+    entry.text().filter(|name| !name.is_empty()).map(|name| entry.versioned(MemberName::new(name)))
 }
 
 fn parse_failsafe(value: &[u8]) -> Option<std::collections::BTreeMap<MemberName, String>> {

@@ -9,16 +9,16 @@ mod failsafe;
 mod history;
 mod metrics;
 mod peer;
-mod shown;
 mod status;
+mod view;
 
 #[cfg(test)]
 mod tests;
 
 pub use cluster::{ClusterMode, cluster_document};
-pub use failsafe::{claim_json, consent, parse_claim};
+pub use failsafe::{claim_json, parse_claim, parse_failsafe_reply};
 pub use history::history_document;
 pub use metrics::metrics_text;
 pub use peer::peer_answer;
-pub use shown::{Shown, ShownState, Timing};
 pub use status::status_document;
+pub use view::{ReportedState, StatusView, TimedFlags};

@@ -11,12 +11,12 @@ use tamada_model::{Schedule, Wall};
 
 /// An instant together with the offset from UTC it was written in.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Moment {
+pub struct ZonedTime {
     pub at: Wall,
     offset: Offset,
 }
 
-impl Moment {
+impl ZonedTime {
     pub fn utc(at: Wall) -> Self {
         Self { at, offset: Offset::UTC }
     }
@@ -48,12 +48,12 @@ impl Moment {
 
 /// What a timestamp turned out to be.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Reading {
-    Zoned(Moment),
+pub enum Parsed {
+    Zoned(ZonedTime),
     /// A calendar time that says nothing about its zone.
     Unzoned(LocalTime),
     /// Not a timestamp, or one that could mean different things.
-    Unreadable,
+    Invalid,
 }
 
 /// A calendar time without a zone.
@@ -62,17 +62,17 @@ pub struct LocalTime(DateTime);
 
 impl LocalTime {
     /// Read in the zone of this host; of two possible instants (clocks set back) the earlier.
-    pub fn in_local_zone(self) -> Option<Moment> {
+    pub fn in_local_zone(self) -> Option<ZonedTime> {
         let instant = local_zone().to_timestamp(self.0).ok()?;
-        Some(Moment::local(Wall::from_micros(instant.as_microsecond())))
+        Some(ZonedTime::local(Wall::from_micros(instant.as_microsecond())))
     }
 }
 
 /// Reads `2026-11-23T09:00:00+01:00` and its relatives: blank for `T`, no colons, no seconds, fraction, `Z`, `UTC`,
 /// and `Mon, 23 Nov 2026 09:00:00 +0100`.
-pub fn read(text: &str) -> Reading {
+pub fn parse(text: &str) -> Parsed {
     let text = text.trim();
-    read_year_first(text).or_else(|| read_mail_form(text)).unwrap_or(Reading::Unreadable)
+    parse_year_first(text).or_else(|| parse_rfc2822(text)).unwrap_or(Parsed::Invalid)
 }
 
 /// A timestamp found in a key: kept as text, with the instant if there is one.
@@ -82,15 +82,15 @@ pub fn schedule(text: &str) -> Schedule {
 
 /// The instant a text names; `None` without a zone.
 pub fn instant(text: &str) -> Option<Wall> {
-    match read(text) {
-        Reading::Zoned(moment) => Some(moment.at),
-        Reading::Unzoned(_) | Reading::Unreadable => None,
+    match parse(text) {
+        Parsed::Zoned(time) => Some(time.at),
+        Parsed::Unzoned(_) | Parsed::Invalid => None,
     }
 }
 
 /// `2026-11-23 09:00:00.123456+00:00`, the form of every timestamp in REST bodies that has no other (rest-api.md 1).
 pub fn utc_text(at: Wall) -> String {
-    let civil = Moment::utc(at).civil();
+    let civil = ZonedTime::utc(at).civil();
     let micros = at.micros().rem_euclid(1_000_000);
     format!("{} {}.{micros:06}+00:00", date_text(civil.date()), time_text(civil))
 }
@@ -99,7 +99,7 @@ pub fn utc_text(at: Wall) -> String {
 pub fn http_date(at: Wall) -> String {
     const DAYS: [&str; 7] = ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"];
     const MONTHS: [&str; 12] = ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
-    let civil = Moment::utc(at).civil();
+    let civil = ZonedTime::utc(at).civil();
     // Both are one of seven and one of twelve by type.
     let day = DAYS[civil.weekday().to_monday_zero_offset() as usize];
     let month = MONTHS[civil.month() as usize - 1];
@@ -131,24 +131,24 @@ fn offset_text(offset: Offset) -> String {
     format!("{sign}{hours:02}:{minutes:02}")
 }
 
-fn read_mail_form(text: &str) -> Option<Reading> {
+fn parse_rfc2822(text: &str) -> Option<Parsed> {
     let zoned = jiff::fmt::rfc2822::parse(text).ok()?;
     let at = Wall::from_micros(zoned.timestamp().as_microsecond());
-    Some(Reading::Zoned(Moment { at, offset: zoned.offset() }))
+    Some(Parsed::Zoned(ZonedTime { at, offset: zoned.offset() }))
 }
 
-fn read_year_first(text: &str) -> Option<Reading> {
+fn parse_year_first(text: &str) -> Option<Parsed> {
     let mut cursor = Cursor(text);
     let date = read_date(&mut cursor)?;
     let time = if cursor.skip_separator() { read_time(&mut cursor)? } else { Time::midnight() };
     cursor.skip_blanks();
     let civil = DateTime::from_parts(date, time);
     if cursor.0.is_empty() {
-        return Some(Reading::Unzoned(LocalTime(civil)));
+        return Some(Parsed::Unzoned(LocalTime(civil)));
     }
     let offset = read_offset(&mut cursor)?;
     let instant = offset.to_timestamp(civil).ok().filter(|_| cursor.0.is_empty())?;
-    Some(Reading::Zoned(Moment { at: Wall::from_micros(instant.as_microsecond()), offset }))
+    Some(Parsed::Zoned(ZonedTime { at: Wall::from_micros(instant.as_microsecond()), offset }))
 }
 
 fn read_date(cursor: &mut Cursor) -> Option<Date> {
@@ -237,16 +237,16 @@ mod tests {
     use super::*;
 
     fn shown(text: &str) -> String {
-        match read(text) {
-            Reading::Zoned(moment) => moment.iso(),
-            Reading::Unzoned(local) => format!("unzoned {}", local.0),
-            Reading::Unreadable => "unreadable".to_owned(),
+        match parse(text) {
+            Parsed::Zoned(time) => time.iso(),
+            Parsed::Unzoned(local) => format!("unzoned {}", local.0),
+            Parsed::Invalid => "unreadable".to_owned(),
         }
     }
 
     #[test]
-    fn what_can_mean_one_thing_only_is_read() {
-        for (text, reading) in [
+    fn only_unambiguous_timestamps_are_parsed() {
+        for (text, expected) in [
             ("2030-01-01T00:00:00+00:00", "2030-01-01T00:00:00+00:00"),
             ("2030-01-01T10:30:00.5+01:00", "2030-01-01T10:30:00.500000+01:00"),
             ("2030-01-01 10:30 -0330", "2030-01-01T10:30:00-03:30"),
@@ -267,12 +267,12 @@ mod tests {
             ("2030-01-01T10:00:00.+00:00", "unreadable"),
             ("é030-01-01", "unreadable"),
         ] {
-            assert_eq!(shown(text), reading, "{text}");
+            assert_eq!(shown(text), expected, "{text}");
         }
     }
 
     #[test]
-    fn a_key_keeps_the_text_whatever_it_says() {
+    fn a_schedule_keeps_its_text_even_if_invalid() {
         assert_eq!(schedule("tomorrow"), Schedule { text: "tomorrow".into(), at: None });
         assert_eq!(schedule("1970-01-01T01:00:01+01:00").at, Some(Wall::from_micros(1_000_000)));
     }
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn the_date_header_is_in_the_form_of_mails() {
+    fn http_date_has_the_rfc_format() {
         assert_eq!(http_date(Wall::from_micros(784_111_777_999_999)), "Sun, 06 Nov 1994 08:49:37 GMT");
     }
 }

@@ -18,7 +18,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn escapes_are_undone_and_broken_ones_left() {
+    fn percent_escapes_are_decoded_and_invalid_ones_kept() {
         assert_eq!(decoded("a%3Ab+c%2"), "a:b c%2");
         assert_eq!(decoded("%zz%e4%c3%a4"), "%zz\u{fffd}ä");
     }

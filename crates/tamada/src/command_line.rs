@@ -59,7 +59,7 @@ pub enum UsageError {
 
 pub fn parse(program: Program, arguments: Vec<OsString>) -> Result<Action, UsageError> {
     // clap stops at the first mistake, but a request for help is answered even after one.
-    if arguments.iter().any(|word| word == "--help" || word == "-h") {
+    if arguments.iter().any(|argument| argument == "--help" || argument == "-h") {
         return Ok(Action::Help);
     }
     let matches = match grammar(program).try_get_matches_from(&arguments) {

@@ -7,32 +7,32 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use tamada_config::dynamic::{Resolved, resolve};
-use tamada_config::{Checked, Complaint, Environment, LoadFailure, Local, StartValues};
+use tamada_config::{CheckedConfig, Environment, LoadError, LocalConfig, StartValues, ValidationError};
 use tamada_core::Setup;
-use tamada_model::{Document, Stamp, Stamped, document};
+use tamada_model::{Document, KeyVersion, Versioned, document};
 
 use crate::tls_files;
 
 const CACHE_FILE: &str = "patroni.dynamic.json";
 
 pub struct Configuration {
-    local: Local,
+    local: LocalConfig,
     /// The values in force: an invalid value in `/config` has been replaced by the last valid one.
     dynamic: Document,
     /// `/config` with its record of last valid values brought up to date, if the DCS lacks that.
-    to_store: Option<Stamped<Document>>,
+    to_store: Option<Versioned<Document>>,
     /// The store's `/config` that was judged last; another one is looked at anew.
-    judged: Option<Stamp>,
-    checked: Checked,
+    checked_version: Option<KeyVersion>,
+    checked: CheckedConfig,
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum Unusable {
+pub enum ConfigError {
     #[error("{0}")]
-    Unloadable(#[from] LoadFailure),
+    Load(#[from] LoadError),
     /// With the warnings about ignored keys: a misspelt key often explains a missing one.
-    #[error("{}{}", tamada_config::lines(.0), .1.iter().map(|line| format!("\nWARNING: {line}")).collect::<String>())]
-    Wrong(Vec<Complaint>, Vec<String>),
+    #[error("{}{}", tamada_config::format_errors(.0), .1.iter().map(|line| format!("\nWARNING: {line}")).collect::<String>())]
+    Invalid(Vec<ValidationError>, Vec<String>),
     #[error("{0}")]
     Tls(#[from] tamada_api::tls::UnusableTls),
 }
@@ -40,25 +40,25 @@ pub enum Unusable {
 /// What a new configuration means for those who use it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Change {
-    Nothing,
-    Something,
+    Unchanged,
+    Changed,
 }
 
 impl Configuration {
     /// Reads the file and environment; until the store has been read, `bootstrap.dcs` or the cached dynamic
     /// configuration takes its place.
-    pub fn load(path: Option<&Path>) -> Result<Self, Unusable> {
+    pub fn load(path: Option<&Path>) -> Result<Self, ConfigError> {
         let (environment, _) = Environment::take_from_process();
         let local = tamada_config::load(path, environment)?;
-        Self::of(local)
+        Self::from_local(local)
     }
 
-    pub fn of(local: Local) -> Result<Self, Unusable> {
+    pub fn from_local(local: LocalConfig) -> Result<Self, ConfigError> {
         let checked = tamada_config::check(&local, None)
-            .map_err(|errors| Unusable::Wrong(errors, tamada_config::ignored_keys(&local, &Document::new())))?;
+            .map_err(|errors| ConfigError::Invalid(errors, tamada_config::ignored_keys(&local, &Document::new())))?;
         tls_files::check(&checked, None)?;
         let dynamic = checked.bootstrap_dcs.clone();
-        let mut configuration = Self { local, dynamic, to_store: None, judged: None, checked };
+        let mut configuration = Self { local, dynamic, to_store: None, checked_version: None, checked };
         if let Some(cached) = read_cache(&configuration.checked.postgres.data_dir) {
             let cached = resolve(&cached, &configuration.dynamic).in_force;
             if let Ok(checked) = tamada_config::check(&configuration.local, Some(&cached)) {
@@ -68,7 +68,7 @@ impl Configuration {
         Ok(configuration)
     }
 
-    pub fn checked(&self) -> &Checked {
+    pub fn checked(&self) -> &CheckedConfig {
         &self.checked
     }
 
@@ -77,41 +77,42 @@ impl Configuration {
     }
 
     /// Takes over the store's `/config` if it is another than before.
-    pub fn follow_store(&mut self, config: &Stamped<Arc<Document>>) -> Change {
-        if self.judged.as_ref() == Some(&config.stamp) || config.value.is_empty() {
-            return Change::Nothing;
+    pub fn update_from_dcs(&mut self, config: &Versioned<Arc<Document>>) -> Change {
+        if self.checked_version.as_ref() == Some(&config.version) || config.value.is_empty() {
+            return Change::Unchanged;
         }
-        self.judged = Some(config.stamp.clone());
+        self.checked_version = Some(config.version.clone());
         let Resolved { in_force, to_store, warnings } = resolve(&config.value, &self.dynamic);
         warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-        self.to_store = (to_store != *config.value).then(|| Stamped { stamp: config.stamp.clone(), value: to_store });
+        self.to_store =
+            (to_store != *config.value).then(|| Versioned { version: config.version.clone(), value: to_store });
         if document::same(&Value::Object(self.dynamic.clone()), &Value::Object(in_force.clone())) {
-            return Change::Nothing;
+            return Change::Unchanged;
         }
         self.adopt(in_force)
     }
 
     /// What the leader should write over that version of `/config`, so that all members use the same values.
-    pub fn to_store(&self) -> Option<&Stamped<Document>> {
+    pub fn to_store(&self) -> Option<&Versioned<Document>> {
         self.to_store.as_ref()
     }
 
     fn adopt(&mut self, dynamic: Document) -> Change {
         match tamada_config::check_running(&self.local, &dynamic, &self.checked.start_values) {
             Ok(checked) => {
-                let logged: HashSet<_> = self.checked.adjustments.iter().collect();
-                let new = checked.adjustments.iter().filter(|warning| !logged.contains(warning));
+                let logged: HashSet<_> = self.checked.warnings.iter().collect();
+                let new = checked.warnings.iter().filter(|warning| !logged.contains(warning));
                 new.for_each(|warning| tracing::warn!("{warning}"));
                 self.dynamic = dynamic;
                 self.checked = checked;
-                Change::Something
+                Change::Changed
             }
-            Err(complaints) => {
+            Err(errors) => {
                 tracing::error!(
                     "Exception when setting dynamic_configuration: keeping the one in force: {}",
-                    tamada_config::lines(&complaints)
+                    tamada_config::format_errors(&errors)
                 );
-                Change::Nothing
+                Change::Unchanged
             }
         }
     }
@@ -130,43 +131,46 @@ impl Configuration {
         })
     }
 
-    fn reload_keeping(&mut self, kept: impl FnOnce(&Local, &StartValues) -> StartValues) -> Change {
+    fn reload_keeping(&mut self, kept: impl FnOnce(&LocalConfig, &StartValues) -> StartValues) -> Change {
         let local = match self.local.reload() {
-            None => return Change::Nothing,
+            None => return Change::Unchanged,
             Some(Ok(local)) => local,
             Some(Err(failure)) => {
                 let path = self.local.path().map(Path::to_path_buf).unwrap_or_default();
                 tracing::error!("Failed to reload config_file={}: {failure}", path.display());
-                return Change::Nothing;
+                return Change::Unchanged;
             }
         };
-        if self.local.says_the_same(&local) && self.local.warnings() == local.warnings() {
+        if self.local.has_same_content(&local) && self.local.warnings() == local.warnings() {
             tracing::info!("No local configuration items changed.");
             self.log_tls_warnings();
-            return Change::Nothing;
+            return Change::Unchanged;
         }
         match tamada_config::check_running(&local, &self.dynamic, &kept(&local, &self.checked.start_values)) {
             Ok(checked) if let Err(error) = tls_files::check(&checked, Some(&self.checked)) => {
                 tracing::error!(
                     "Exception when reloading local configuration: {error}; the previous one stays in force"
                 );
-                Change::Nothing
+                Change::Unchanged
             }
             Ok(checked) => {
                 self.local = local;
                 self.checked = checked;
-                self.say_adjustments();
-                Change::Something
+                self.log_adjustments();
+                Change::Changed
             }
-            Err(complaints) => {
-                tracing::error!("Exception when reloading local configuration: {}", tamada_config::lines(&complaints));
-                Change::Nothing
+            Err(errors) => {
+                tracing::error!(
+                    "Exception when reloading local configuration: {}",
+                    tamada_config::format_errors(&errors)
+                );
+                Change::Unchanged
             }
         }
     }
 
-    pub fn say_adjustments(&self) {
-        for line in &self.checked.adjustments {
+    pub fn log_adjustments(&self) {
+        for line in &self.checked.warnings {
             tracing::warn!("{line}");
         }
         self.log_tls_warnings();
@@ -208,8 +212,8 @@ fn write_cache(file: &Path, text: &str) -> std::io::Result<()> {
     }
     let group_may_read = std::fs::metadata(directory)?.permissions().mode() & 0o050 == 0o050;
     let mode = if group_may_read { 0o640 } else { 0o600 };
-    let fresh = file.with_extension(format!("json{}", std::process::id()));
-    let mut writer = std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&fresh)?;
+    let temporary = file.with_extension(format!("json{}", std::process::id()));
+    let mut writer = std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&temporary)?;
     std::io::Write::write_all(&mut writer, text.as_bytes())?;
-    std::fs::rename(&fresh, file)
+    std::fs::rename(&temporary, file)
 }

@@ -9,38 +9,38 @@ use std::time::Duration;
 
 use tamada_api::client::Client;
 use tamada_api::server::{self, Listener};
-use tamada_config::Checked;
-use tamada_core::{Agent, Leave};
+use tamada_config::CheckedConfig;
+use tamada_core::{Agent, Exit};
 use tamada_model::{Cluster, LogConfig, Mono, RestApiConfig};
 use tamada_postgres::Postgres;
 use tokio::sync::{mpsc, watch};
 
+use crate::agent_handle::ChannelHandle;
 use crate::configuration::Configuration;
+use crate::dcs::{EmbeddedNode, OpenDcs};
 use crate::dcs_wait::DcsWait;
-use crate::desk::Counter;
 use crate::drive::Driver;
-use crate::execute::Hands;
-use crate::guard::Keeper;
-use crate::life::{self, Refusal};
+use crate::execute::Executor;
+use crate::guard::GuardController;
+use crate::runtime::{self, FatalError};
 use crate::signals::Signals;
-use crate::store::{Opened, Part};
-use crate::unsupervised::{self, Exit};
+use crate::unsupervised::{self, StartupExit};
 use crate::watchdog::Watchdog;
-use crate::{claim, clock, execute, gather, init, log};
+use crate::{clock, data_dir_lock, execute, gather, init, log};
 
 /// How long a member of our name may take to show that it lives (2.2).
-const NAMESAKE: Duration = Duration::from_secs(3);
+const DUPLICATE_NAME_TIMEOUT: Duration = Duration::from_secs(3);
 /// Events and requests that may wait for the agent; more would mean that it hangs.
-const WAITING: usize = 64;
+const CHANNEL_CAPACITY: usize = 64;
 
 pub fn run(path: Option<PathBuf>) -> ExitCode {
     let data_dirs = unsupervised::configured_data_dirs(path.as_deref());
     let configuration = match Configuration::load(path.as_deref()) {
         Ok(configuration) => configuration,
-        Err(unusable) => return fail(unusable, data_dirs),
+        Err(error) => return fail(error, data_dirs),
     };
     match log::install(&configuration.checked().log) {
-        Ok(log) => life::run(&log, start(configuration, log.clone())),
+        Ok(log) => runtime::run(&log, start(configuration, log.clone())),
         Err(error) => fail(error, vec![configuration.checked().postgres.data_dir.clone()]),
     }
 }
@@ -48,45 +48,45 @@ pub fn run(path: Option<PathBuf>) -> ExitCode {
 /// For an error that comes before the configured log exists.
 fn fail(error: impl Display, data_dirs: Vec<PathBuf>) -> ExitCode {
     eprintln!("{error}");
-    life::live(&LogConfig::default(), |_| async {
+    runtime::run_with_log(&LogConfig::default(), |_| async {
         unsupervised::secure_without_configuration(data_dirs).await;
-        Ok(Leave::Refusing)
+        Ok(Exit::Failure)
     })
 }
 
-async fn start(mut configuration: Configuration, log: log::Handle) -> Result<Leave, Refusal> {
-    let mut signals = Signals::new().map_err(Refusal::because)?;
-    configuration.say_adjustments();
+async fn start(mut configuration: Configuration, log: log::Handle) -> Result<Exit, FatalError> {
+    let mut signals = Signals::new().map_err(FatalError::new)?;
+    configuration.log_adjustments();
     let data_dir = configuration.checked().postgres.data_dir.clone();
     // Comes first, because only the agent that holds the claim may stop a primary that it finds.
-    let _ours = claim::claim(&data_dir).map_err(Refusal::because)?;
+    let _lock = data_dir_lock::acquire(&data_dir).map_err(FatalError::new)?;
     let prepared = prepare(&mut configuration, &log, &mut signals).await;
     let paused = configuration.checked().settings.pause;
     let built = prepared.and_then(|prepared| prepared.map(|parts| assemble(configuration, log, parts)).transpose());
-    let (driver, part) = match built {
+    let (driver, embedded) = match built {
         Ok(Some(built)) => built,
         Ok(None) => {
             init::notify_stopping();
-            unsupervised::secure_primary(&data_dir, paused, Exit::Requested).await;
-            return Ok(Leave::AsAsked);
+            unsupervised::secure_primary(&data_dir, paused, StartupExit::Requested).await;
+            return Ok(Exit::Requested);
         }
-        Err(refusal) => {
-            tracing::error!(critical = true, "{refusal}");
-            unsupervised::secure_primary(&data_dir, paused, Exit::Failure).await;
-            return Ok(Leave::Refusing);
+        Err(error) => {
+            tracing::error!(critical = true, "{error}");
+            unsupervised::secure_primary(&data_dir, paused, StartupExit::Failure).await;
+            return Ok(Exit::Failure);
         }
     };
-    let ended = driver.drive(signals).await;
+    let result = driver.drive(signals).await;
     // Not before the agent: until it has left, it may need the store.
-    if let Some(part) = part {
-        part.end().await;
+    if let Some(embedded) = embedded {
+        embedded.stop().await;
     }
-    ended.map_err(Refusal::because)
+    result.map_err(FatalError::new)
 }
 
 /// What the agent is built from.
 struct Prepared {
-    dcs: Opened,
+    dcs: OpenDcs,
     cluster: Cluster,
     postgres: Postgres,
     client: Client,
@@ -98,25 +98,25 @@ async fn prepare(
     configuration: &mut Configuration,
     log: &log::Handle,
     signals: &mut Signals,
-) -> Result<Option<Prepared>, Refusal> {
-    let postgres = Postgres::open(configuration.checked().postgres.clone()).await.map_err(Refusal::because)?;
+) -> Result<Option<Prepared>, FatalError> {
+    let postgres = Postgres::open(configuration.checked().postgres.clone()).await.map_err(FatalError::new)?;
     let Some((dcs, cluster)) = DcsWait::new(configuration, &postgres, log).run(signals).await? else { return Ok(None) };
     let was_paused = configuration.checked().settings.pause;
     if let Some(config) = &cluster.config {
-        configuration.follow_store(config);
+        configuration.update_from_dcs(config);
     }
     let checked = configuration.checked();
     let client = Client::for_agent(&checked.ctl);
-    refuse_namesake(&cluster, configuration, &client).await?;
-    dcs.store.set_times(checked.settings.store_times());
+    refuse_duplicate_name(&cluster, configuration, &client).await?;
+    dcs.store.set_times(checked.settings.dcs_timeouts());
     // The last thing that can fail, before the first that touches anything.
-    let listener = Listener::bind(&checked.restapi).map_err(Refusal::because)?;
+    let listener = Listener::bind(&checked.restapi).map_err(FatalError::new)?;
     if checked.settings.pause != was_paused {
         // A later agent that cannot read the DCS learns from the cache whether it may stop a primary.
         configuration.save_cache();
     }
     postgres.set_paused(checked.settings.pause);
-    postgres.note_members(&cluster);
+    postgres.record_members(&cluster);
     postgres.reconfigure(checked.postgres.clone(), false).await;
     postgres.adopt().await;
     Ok(Some(Prepared { dcs, cluster, postgres, client, listener }))
@@ -126,53 +126,56 @@ fn assemble(
     configuration: Configuration,
     log: log::Handle,
     parts: Prepared,
-) -> Result<(Driver, Option<Part>), Refusal> {
-    let Prepared { dcs: Opened { store, part }, cluster, postgres, client, listener } = parts;
+) -> Result<(Driver, Option<EmbeddedNode>), FatalError> {
+    let Prepared { dcs: OpenDcs { store, embedded }, cluster, postgres, client, listener } = parts;
     let agent = Agent::new(configuration.setup());
-    let (events, event_inbox) = mpsc::channel(WAITING);
-    let (orders, order_inbox) = mpsc::channel(WAITING);
+    let (events, event_inbox) = mpsc::channel(CHANNEL_CAPACITY);
+    let (requests, request_inbox) = mpsc::channel(CHANNEL_CAPACITY);
     let (reports, latest) = watch::channel(Arc::new(agent.report(clock::now())));
     let (slots, plans) = watch::channel(None);
-    tokio::spawn(execute::keep_logical_slots(postgres.clone(), plans.clone(), events.clone()));
-    tokio::spawn(execute::keep_slots(postgres.clone(), plans, events.clone()));
+    tokio::spawn(execute::maintain_logical_slots(postgres.clone(), plans.clone(), events.clone()));
+    tokio::spawn(execute::maintain_slots(postgres.clone(), plans, events.clone()));
     let checked = configuration.checked();
     let (restapi, restapi_config) = watch::channel(Arc::new(checked.restapi.clone()));
     let mut guard =
-        Keeper::new(postgres.clone(), &checked.postgres, obsolete_before(&cluster, checked), events.clone());
+        GuardController::new(postgres.clone(), &checked.postgres, obsolete_before(&cluster, checked), events.clone());
     guard.set_mode(checked.settings.guard);
-    let watchdog = Watchdog::start(events.clone(), &checked.watchdog, &checked.settings).map_err(Refusal::because)?;
-    let hands = Hands {
+    let watchdog = Watchdog::start(events.clone(), &checked.watchdog, &checked.settings).map_err(FatalError::new)?;
+    let executor = Executor {
         name: checked.me.name.clone(),
-        store,
+        dcs: store,
         postgres,
         client: client.clone(),
         events,
-        broken: Default::default(),
+        panicked: Default::default(),
         reports,
         guard,
         watchdog,
         running: Default::default(),
         replies: Default::default(),
         leader: None,
-        store_is_readable: false,
+        dcs_is_readable: false,
         shutdown: watch::Sender::new(false),
         paused: checked.settings.pause,
         loop_wait: checked.settings.loop_wait,
-        said: None,
-        explained: String::new(),
+        last_status: None,
+        last_explanation: String::new(),
         slots,
     };
-    let (looks, wishes) = mpsc::channel(WAITING);
-    tokio::spawn(gather::look_on_demand(hands.postgres.clone(), wishes, hands.reports.clone()));
-    let desk = Counter { reports: latest, orders, looks, client };
-    serve_rest(listener, restapi_config, desk)?;
+    let (probes, probe_inbox) = mpsc::channel(CHANNEL_CAPACITY);
+    tokio::spawn(gather::probe_on_demand(executor.postgres.clone(), probe_inbox, executor.reports.clone()));
+    let handle = ChannelHandle { reports: latest, requests, probes, client };
+    serve_rest(listener, restapi_config, handle)?;
     init::notify_ready();
-    Ok((Driver { agent, hands, events: event_inbox, orders: order_inbox, configuration, restapi, log }, part))
+    Ok((
+        Driver { agent, executor, events: event_inbox, requests: request_inbox, configuration, restapi, log },
+        embedded,
+    ))
 }
 
 /// A deadline that is left in the guard's shared file must not stop a primary that has been supervised since, for example
 /// by Patroni. That is so if the deadline passed more than a ttl ago and this member still holds the lock, or in pause.
-fn obsolete_before(cluster: &Cluster, checked: &Checked) -> Mono {
+fn obsolete_before(cluster: &Cluster, checked: &CheckedConfig) -> Mono {
     match checked.settings.pause || cluster.leader_name() == Some(&checked.me.name) {
         true => Mono::new(clock::now().mono.since_boot().saturating_sub(checked.settings.ttl)),
         false => Mono::default(),
@@ -180,25 +183,33 @@ fn obsolete_before(cluster: &Cluster, checked: &Checked) -> Mono {
 }
 
 /// A thread and a runtime of its own: a flood of health checks can slow itself down, but not the lease.
-fn serve_rest(listener: Listener, config: watch::Receiver<Arc<RestApiConfig>>, desk: Counter) -> Result<(), Refusal> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Refusal::because)?;
+fn serve_rest(
+    listener: Listener,
+    config: watch::Receiver<Arc<RestApiConfig>>,
+    handle: ChannelHandle,
+) -> Result<(), FatalError> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(FatalError::new)?;
     std::thread::Builder::new()
         .name("rest".into())
         .stack_size(512 * 1024)
-        .spawn(move || runtime.block_on(server::serve_on(listener, config, desk)))
-        .map_err(Refusal::because)?;
+        .spawn(move || runtime.block_on(server::serve_on(listener, config, handle)))
+        .map_err(FatalError::new)?;
     Ok(())
 }
 
 /// 2.2: any HTTP answer from the address under our name means that another agent uses it.
-async fn refuse_namesake(cluster: &Cluster, configuration: &Configuration, client: &Client) -> Result<(), Refusal> {
+async fn refuse_duplicate_name(
+    cluster: &Cluster,
+    configuration: &Configuration,
+    client: &Client,
+) -> Result<(), FatalError> {
     let name = &configuration.checked().me.name;
     let Some(url) = cluster.members.get(name).and_then(|member| member.api_url.as_deref()) else {
         return Ok(());
     };
     let liveness = format!("{}/liveness", url.trim_end_matches("/patroni"));
-    match client.get(&liveness, NAMESAKE).await {
-        Ok(_) => Err(Refusal(format!("Can't start; there is already a node named '{name}' running"))),
+    match client.get(&liveness, DUPLICATE_NAME_TIMEOUT).await {
+        Ok(_) => Err(FatalError(format!("Can't start; there is already a node named '{name}' running"))),
         Err(_) => Ok(()),
     }
 }

@@ -5,17 +5,17 @@
 
 use std::time::Duration;
 
-use tamada_config::Checked;
+use tamada_config::CheckedConfig;
 use tamada_core::HeldLease;
-use tamada_dcs::{Freshness, StoreError};
+use tamada_dcs::{DcsError, Freshness};
 use tamada_model::Cluster;
 use tamada_postgres::Postgres;
 
 use crate::configuration::Configuration;
-use crate::life::Refusal;
-use crate::signals::{Signals, Told};
-use crate::store::{self, Opened};
-use crate::{clock, log, orphan, unsupervised};
+use crate::dcs::{self, OpenDcs};
+use crate::runtime::FatalError;
+use crate::signals::{Signal, Signals};
+use crate::{clock, log, orphaned_primary, unsupervised};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -31,12 +31,12 @@ pub struct DcsWait<'a> {
 
 impl<'a> DcsWait<'a> {
     pub fn new(configuration: &'a mut Configuration, postgres: &'a Postgres, log: &'a log::Handle) -> Self {
-        let lease = HeldLease::of_store(clock::now().mono, configuration.checked().settings.lock_ttl());
+        let lease = HeldLease::from_dcs(clock::now().mono, configuration.checked().settings.lock_ttl());
         Self { configuration, postgres, log, lease, logged: None }
     }
 
     /// `None` if a signal asked the agent to exit.
-    pub async fn run(mut self, signals: &mut Signals) -> Result<Option<(Opened, Cluster)>, Refusal> {
+    pub async fn run(mut self, signals: &mut Signals) -> Result<Option<(OpenDcs, Cluster)>, FatalError> {
         let mut dcs = self.open().await?;
         loop {
             let mut signal = tokio::select! {
@@ -49,19 +49,19 @@ impl<'a> DcsWait<'a> {
                     }
                 }
             };
-            if signal != Some(Told::Stop) && self.time_left().is_zero() && self.may_stop_primary() {
-                orphan::stop(self.postgres, self.lease.fence_at()).await;
+            if signal != Some(Signal::Stop) && self.time_left().is_zero() && self.may_stop_primary() {
+                orphaned_primary::stop(self.postgres, self.lease.fence_at()).await;
             }
             if signal.is_none() {
                 signal = tokio::time::timeout(self.limit(RETRY_INTERVAL), signals.next()).await.ok();
             }
             match signal {
                 None => {}
-                Some(Told::Reload) => dcs = self.reload(dcs).await?,
-                Some(Told::Stop) => {
+                Some(Signal::Reload) => dcs = self.reload(dcs).await?,
+                Some(Signal::Stop) => {
                     tracing::info!("shutting down while waiting for the DCS");
-                    if let Some(part) = dcs.part {
-                        part.end().await;
+                    if let Some(embedded) = dcs.embedded {
+                        embedded.stop().await;
                     }
                     return Ok(None);
                 }
@@ -69,7 +69,7 @@ impl<'a> DcsWait<'a> {
         }
     }
 
-    fn checked(&self) -> &Checked {
+    fn checked(&self) -> &CheckedConfig {
         self.configuration.checked()
     }
 
@@ -80,7 +80,7 @@ impl<'a> DcsWait<'a> {
 
     /// Until a running primary has to be stopped.
     fn time_left(&self) -> Duration {
-        clock::now().mono.until(self.lease.give_up_at())
+        clock::now().mono.until(self.lease.demote_at())
     }
 
     /// Shortens a wait that would delay stopping the primary.
@@ -88,8 +88,8 @@ impl<'a> DcsWait<'a> {
         Some(self.time_left()).filter(|left| !left.is_zero()).map_or(wait, |left| left.min(wait))
     }
 
-    async fn open(&self) -> Result<Opened, Refusal> {
-        match store::open(&self.checked().store, self.checked().store_scope.clone()).await {
+    async fn open(&self) -> Result<OpenDcs, FatalError> {
+        match dcs::open(&self.checked().dcs, self.checked().dcs_scope.clone()).await {
             Ok(dcs) => Ok(dcs),
             Err(error) => Err(self.fail(error).await),
         }
@@ -97,54 +97,56 @@ impl<'a> DcsWait<'a> {
 
     /// A DCS that rejects this member ends the agent. While a primary runs, the agent keeps trying for as long as the
     /// lease allows, and then stops the primary first: the other members may be accepted, and one of them promoted.
-    async fn read_failed(&mut self, error: StoreError) -> Result<(), Refusal> {
+    async fn read_failed(&mut self, error: DcsError) -> Result<(), FatalError> {
         match error {
-            StoreError::Refused(why) if !self.may_stop_primary() || !orphan::runs(self.postgres).await => {
-                return Err(Refusal(why));
+            DcsError::Refused(message)
+                if !self.may_stop_primary() || !orphaned_primary::is_running(self.postgres).await =>
+            {
+                return Err(FatalError(message));
             }
-            StoreError::Refused(why) if self.time_left().is_zero() => return Err(self.fail(why).await),
-            StoreError::Refused(why) | StoreError::Unreachable(why) if self.logged.as_ref() == Some(&why) => {}
-            StoreError::Refused(why) => {
-                tracing::error!("{why}");
-                self.logged = Some(why);
+            DcsError::Refused(message) if self.time_left().is_zero() => return Err(self.fail(message).await),
+            DcsError::Refused(message) | DcsError::Unreachable(message) if self.logged.as_ref() == Some(&message) => {}
+            DcsError::Refused(message) => {
+                tracing::error!("{message}");
+                self.logged = Some(message);
             }
-            StoreError::Unreachable(why) => {
-                tracing::warn!("Can not get cluster from dcs: {why}");
-                tracing::info!("waiting on {}", self.checked().store.name());
-                self.logged = Some(why);
+            DcsError::Unreachable(message) => {
+                tracing::warn!("Can not get cluster from dcs: {message}");
+                tracing::info!("waiting on {}", self.checked().dcs.name());
+                self.logged = Some(message);
             }
         }
         Ok(())
     }
 
     /// For an agent that will never be able to use the DCS: stops a running primary before the agent exits.
-    async fn fail(&self, why: String) -> Refusal {
-        while self.may_stop_primary() && orphan::runs(self.postgres).await {
-            tracing::error!("{why}");
-            orphan::stop(self.postgres, self.lease.fence_at()).await;
+    async fn fail(&self, message: String) -> FatalError {
+        while self.may_stop_primary() && orphaned_primary::is_running(self.postgres).await {
+            tracing::error!("{message}");
+            orphaned_primary::stop(self.postgres, self.lease.fence_at()).await;
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
-        Refusal(why)
+        FatalError(message)
     }
 
-    async fn reload(&mut self, dcs: Opened) -> Result<Opened, Refusal> {
+    async fn reload(&mut self, dcs: OpenDcs) -> Result<OpenDcs, FatalError> {
         tracing::info!("reloading the configuration while waiting for the DCS");
-        let before = (self.checked().store.clone(), self.checked().store_scope.clone());
+        let before = (self.checked().dcs.clone(), self.checked().dcs_scope.clone());
         self.configuration.reload_before_dcs();
         self.logged = None;
-        let Checked { store, store_scope, log, .. } = self.checked();
+        let CheckedConfig { dcs: store, dcs_scope: store_scope, log, .. } = self.checked();
         if let Err(error) = self.log.apply(log) {
             tracing::error!("the log configuration could not be applied: {error}");
         }
-        match dcs.part {
+        match dcs.embedded {
             Some(_) if (store, store_scope) == (&before.0, &before.1) => Ok(dcs),
             // The voter has to release its port and its directory first.
-            Some(part) => {
-                part.end().await;
+            Some(embedded) => {
+                embedded.stop().await;
                 self.open().await
             }
             // Reconnects even if the settings are unchanged, because certificate files may have been replaced.
-            None => Ok(store::open(store, store_scope.clone()).await.unwrap_or_else(|error| {
+            None => Ok(dcs::open(store, store_scope.clone()).await.unwrap_or_else(|error| {
                 tracing::error!("keeping the previous DCS settings: {error}");
                 dcs
             })),

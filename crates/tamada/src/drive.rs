@@ -5,92 +5,92 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_core::{Agent, Event, Leave, RequestId};
+use tamada_core::{Agent, Event, Exit, RequestId};
 use tamada_model::{Cluster, LogConfig, Request, RestApiConfig};
 use tokio::sync::{mpsc, watch};
 
-use crate::alarm::Alarm;
+use crate::agent_handle::PendingRequest;
 use crate::configuration::{Change, Configuration};
-use crate::desk::Order;
-use crate::execute::Hands;
-use crate::signals::{Signals, Told};
-use crate::{clock, init, log, orders};
+use crate::execute::Executor;
+use crate::signals::{Signal, Signals};
+use crate::timer::BootTimer;
+use crate::{clock, dcs_requests, init, log};
 
 pub struct Driver {
     pub agent: Agent,
-    pub hands: Hands,
+    pub executor: Executor,
     pub events: mpsc::Receiver<Event>,
-    pub orders: mpsc::Receiver<Order>,
+    pub requests: mpsc::Receiver<PendingRequest>,
     pub configuration: Configuration,
     pub restapi: watch::Sender<Arc<RestApiConfig>>,
     pub log: log::Handle,
 }
 
 /// What woke the loop.
-enum Woken {
+enum Wakeup {
     Event(Event),
-    Order(Order),
-    Told(Told),
+    Request(PendingRequest),
+    Signal(Signal),
     /// A part of us ended that may not.
-    Broken,
+    Panicked,
 }
 
 impl Driver {
-    pub async fn drive(mut self, mut signals: Signals) -> io::Result<Leave> {
-        let alarm = Alarm::new()?;
-        let mut bell = self.hands.store.changed();
+    pub async fn drive(mut self, mut signals: Signals) -> io::Result<Exit> {
+        let timer = BootTimer::new()?;
+        let mut dcs_changed = self.executor.dcs.changed();
         let mut next_request: RequestId = 1;
         self.watch_postmaster();
         self.watch_synchronous_standbys();
         loop {
             let wake = self.agent.next_wake(clock::now());
-            let woken = tokio::select! {
+            let wakeup = tokio::select! {
                 // The order matters only when several are ready: what was done goes before what is to be done.
                 biased;
-                () = self.hands.broken.notified() => Woken::Broken,
-                Some(event) = self.events.recv() => Woken::Event(event),
-                told = signals.next() => Woken::Told(told),
-                Some(order) = self.orders.recv() => Woken::Order(order),
-                Ok(()) = bell.changed() => Woken::Event(Event::Wake),
-                rung = alarm.rings_at(wake) => rung.map(|()| Woken::Event(Event::Tick))?,
+                () = self.executor.panicked.notified() => Wakeup::Panicked,
+                Some(event) = self.events.recv() => Wakeup::Event(event),
+                signal = signals.next() => Wakeup::Signal(signal),
+                Some(request) = self.requests.recv() => Wakeup::Request(request),
+                Ok(()) = dcs_changed.changed() => Wakeup::Event(Event::Wake),
+                expired = timer.sleep_until(wake) => expired.map(|()| Wakeup::Event(Event::Tick))?,
             };
-            let left = match woken {
-                Woken::Event(event) => self.event(event),
-                Woken::Told(Told::Stop) => self.event(Event::Shutdown),
-                Woken::Told(Told::Reload) => self.reload(),
-                Woken::Order(order) => {
+            let left = match wakeup {
+                Wakeup::Event(event) => self.event(event),
+                Wakeup::Signal(Signal::Stop) => self.event(Event::Shutdown),
+                Wakeup::Signal(Signal::Reload) => self.reload(),
+                Wakeup::Request(request) => {
                     next_request += 1;
-                    self.order(order, next_request)
+                    self.handle_request(request, next_request)
                 }
-                Woken::Broken => return Err(self.break_off()),
+                Wakeup::Panicked => return Err(self.abort_after_panic()),
             };
-            if let Some(leave) = left {
-                self.say_farewell().await;
-                self.hands.watchdog.settle();
-                return Ok(leave);
+            if let Some(exit) = left {
+                self.publish_final_state().await;
+                self.executor.watchdog.flush();
+                return Ok(exit);
             }
         }
     }
 
-    fn event(&mut self, event: Event) -> Option<Leave> {
+    fn event(&mut self, event: Event) -> Option<Exit> {
         match &event {
             Event::Observed { cluster, .. } => {
-                self.hands.store_is_readable = cluster.is_ok();
+                self.executor.dcs_is_readable = cluster.is_ok();
                 if let Ok(cluster) = cluster {
                     let cluster = cluster.clone();
-                    if let Some(leave) = self.learn(&cluster) {
-                        return Some(leave);
+                    if let Some(exit) = self.update_from_cluster(&cluster) {
+                        return Some(exit);
                     }
                 }
             }
-            Event::JobEnded { id, .. } => self.hands.job_ended(*id),
-            Event::Shutdown => drop(self.hands.shutdown.send_replace(true)),
+            Event::JobEnded { id, .. } => self.executor.job_ended(*id),
+            Event::Shutdown => drop(self.executor.shutdown.send_replace(true)),
             Event::Wake
             | Event::Tick
             | Event::Gathered(_)
-            | Event::Wrote(_)
-            | Event::Commanded
-            | Event::Touched
+            | Event::WriteDone(_)
+            | Event::CommandDone
+            | Event::MemberPublished
             | Event::JobProgress { .. }
             | Event::Checkpointed(_)
             | Event::Request(..)
@@ -102,77 +102,77 @@ impl Driver {
     }
 
     /// An agent that is wrong about itself cannot be trusted with a primary.
-    fn break_off(&self) -> io::Error {
-        if self.hands.postgres.role().is_primary() && !self.hands.paused {
+    fn abort_after_panic(&self) -> io::Error {
+        if self.executor.postgres.role().is_primary() && !self.executor.paused {
             tracing::error!("stopping PostgreSQL immediately: nobody would stop it when the lease ends");
-            self.hands.postgres.stop_now();
+            self.executor.postgres.stop_now();
         }
         io::Error::other("a part of the agent failed, which is a bug; standard error says where")
     }
 
-    fn handle(&mut self, event: Event) -> Option<Leave> {
+    fn handle(&mut self, event: Event) -> Option<Exit> {
         // After a panic the agent is not asked again.
         let Ok(effects) = catch_unwind(AssertUnwindSafe(|| self.agent.handle(event, clock::now()))) else {
-            self.hands.broken.notify_one();
+            self.executor.panicked.notify_one();
             return None;
         };
-        let mut left = None;
+        let mut exit = None;
         for effect in effects {
-            left = self.hands.execute(effect).or(left);
+            exit = self.executor.execute(effect).or(exit);
         }
-        left
+        exit
     }
 
     /// A freshly read cluster brings its configuration along; we go by it before anything is decided.
-    fn learn(&mut self, cluster: &Cluster) -> Option<Leave> {
-        self.hands.leader = cluster.leader_name().cloned();
-        self.hands.postgres.note_members(cluster);
+    fn update_from_cluster(&mut self, cluster: &Cluster) -> Option<Exit> {
+        self.executor.leader = cluster.leader_name().cloned();
+        self.executor.postgres.record_members(cluster);
         let config = cluster.config.as_ref()?;
-        let change = self.configuration.follow_store(config);
+        let change = self.configuration.update_from_dcs(config);
         self.record_last_valid_values();
         match change {
-            Change::Nothing => None,
-            Change::Something => self.apply(Force::No),
+            Change::Unchanged => None,
+            Change::Changed => self.apply(Force::No),
         }
     }
 
     /// The leader completes a `/config` that another tool wrote. A failed write is repeated in the next HA cycle.
     fn record_last_valid_values(&self) {
-        let is_leader = self.hands.leader.as_ref() == Some(&self.hands.name);
+        let is_leader = self.executor.leader.as_ref() == Some(&self.executor.name);
         let Some(config) = self.configuration.to_store().filter(|_| is_leader).cloned() else { return };
-        let (store, timeout) = (self.hands.store.clone(), self.agent.settings().retry_timeout);
-        tokio::spawn(async move { store.set_config(&config.value, Some(&config.stamp), timeout).await });
+        let (store, timeout) = (self.executor.dcs.clone(), self.agent.settings().retry_timeout);
+        tokio::spawn(async move { store.set_config(&config.value, Some(&config.version), timeout).await });
     }
 
-    fn reload(&mut self) -> Option<Leave> {
+    fn reload(&mut self) -> Option<Exit> {
         init::notify_reloading();
         let change = self.configuration.reload();
-        let left = match change {
-            Change::Something => self.apply(Force::Yes),
-            Change::Nothing => {
+        let exit = match change {
+            Change::Changed => self.apply(Force::Yes),
+            Change::Unchanged => {
                 // A rotated log file is opened anew, and PostgreSQL's files are written anew, all the same.
                 self.apply_log(&self.configuration.checked().log);
                 let checked = self.configuration.checked();
-                self.hands.watchdog.configure(&checked.watchdog, &checked.settings);
+                self.executor.watchdog.configure(&checked.watchdog, &checked.settings);
                 self.reconfigure_postgres(Force::Yes);
                 None
             }
         };
         init::notify_ready();
-        left
+        exit
     }
 
     /// Hands the configuration in force to everybody who uses it (configuration.md 6).
-    fn apply(&mut self, force: Force) -> Option<Leave> {
+    fn apply(&mut self, force: Force) -> Option<Exit> {
         let checked = self.configuration.checked();
         let settings = &checked.settings;
-        self.hands.paused = settings.pause;
-        self.hands.postgres.set_paused(settings.pause);
-        self.hands.loop_wait = settings.loop_wait;
-        self.hands.guard.set_mode(settings.guard);
-        self.hands.watchdog.configure(&checked.watchdog, settings);
-        self.hands.store.set_times(settings.store_times());
-        self.hands.client.configure(&checked.ctl);
+        self.executor.paused = settings.pause;
+        self.executor.postgres.set_paused(settings.pause);
+        self.executor.loop_wait = settings.loop_wait;
+        self.executor.guard.set_mode(settings.guard);
+        self.executor.watchdog.configure(&checked.watchdog, settings);
+        self.executor.dcs.set_times(settings.dcs_timeouts());
+        self.executor.client.configure(&checked.ctl);
         let restapi = Arc::new(checked.restapi.clone());
         self.restapi.send_if_modified(|old| {
             let differs = *old != restapi;
@@ -193,18 +193,18 @@ impl Driver {
 
     fn reconfigure_postgres(&self, force: Force) {
         let config = self.configuration.checked().postgres.clone();
-        let reconfigured = self.hands.postgres.reconfigure(config, force == Force::Yes);
-        let events = self.hands.events.clone();
+        let reconfigured = self.executor.postgres.reconfigure(config, force == Force::Yes);
+        let events = self.executor.events.clone();
         tokio::spawn(async move {
             reconfigured.await;
             let _ = events.send(Event::Wake).await;
         });
     }
 
-    fn order(&mut self, (request, answer): Order, id: RequestId) -> Option<Leave> {
+    fn handle_request(&mut self, (request, reply_to): PendingRequest, id: RequestId) -> Option<Exit> {
         match request {
             Request::Reload => {
-                let _ = answer.send(tamada_model::Reply::text(202, "reload scheduled"));
+                let _ = reply_to.send(tamada_model::Reply::text(202, "reload scheduled"));
                 self.reload()
             }
             Request::Restart(_)
@@ -212,17 +212,17 @@ impl Driver {
             | Request::CancelScheduledRestart
             | Request::Reinitialize(_)
             | Request::Failsafe(_) => {
-                self.hands.replies.insert(id, answer);
+                self.executor.replies.insert(id, reply_to);
                 self.handle(Event::Request(id, request))
             }
             Request::SetFailover(_) | Request::ClearFailover | Request::PatchConfig(_) | Request::PutConfig(_) => {
-                let (store, events) = (self.hands.store.clone(), self.hands.events.clone());
-                let within = self.agent.settings().retry_timeout;
-                let dcs = self.configuration.checked().store.name();
+                let (store, events) = (self.executor.dcs.clone(), self.executor.events.clone());
+                let timeout = self.agent.settings().retry_timeout;
+                let dcs = self.configuration.checked().dcs.name();
                 tokio::spawn(async move {
-                    if let Some(reply) = orders::write(&*store, dcs, &request, within).await {
+                    if let Some(reply) = dcs_requests::write(&*store, dcs, &request, timeout).await {
                         // Whoever asked may have gone; the write counts all the same.
-                        let _ = answer.send(reply);
+                        let _ = reply_to.send(reply);
                     }
                     let _ = events.send(Event::Wake).await;
                 });
@@ -233,8 +233,8 @@ impl Driver {
 
     /// The postmaster's end is heard at once, whoever started it.
     fn watch_postmaster(&self) {
-        let (postgres, events) = (self.hands.postgres.clone(), self.hands.events.clone());
-        let reports = self.hands.reports.clone();
+        let (postgres, events) = (self.executor.postgres.clone(), self.executor.events.clone());
+        let reports = self.executor.reports.clone();
         tokio::spawn(async move {
             loop {
                 postgres.postmaster_exit().await;
@@ -250,7 +250,7 @@ impl Driver {
 
     /// So is the end of a synchronous standby's connection: commits may wait for it.
     fn watch_synchronous_standbys(&self) {
-        let (postgres, events) = (self.hands.postgres.clone(), self.hands.events.clone());
+        let (postgres, events) = (self.executor.postgres.clone(), self.executor.events.clone());
         tokio::spawn(async move {
             loop {
                 postgres.sync_sender_exit().await;
@@ -262,12 +262,12 @@ impl Driver {
     }
 
     /// The record shows how PostgreSQL was left (21.5); its key then runs out with our lease.
-    async fn say_farewell(&self) {
+    async fn publish_final_state(&self) {
         init::notify_stopping();
-        let Some(record) = self.agent.farewell() else {
+        let Some(record) = self.agent.final_member_record() else {
             return;
         };
-        let _ = self.hands.store.touch_member(&record, Duration::from_secs(1)).await;
+        let _ = self.executor.dcs.touch_member(&record, Duration::from_secs(1)).await;
     }
 }
 

@@ -5,67 +5,65 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_api::client::Client;
-use tamada_core::{Command, DcsWrite, Effect, Event, JobId, Leave, Note, NoteLevel, RequestId, WriteOutcome};
-use tamada_dcs::{Renewal, Store, Written};
+use tamada_core::{Command, DcsWrite, Effect, Event, Exit, JobId, Note, NoteLevel, RequestId, WriteOutcome};
+use tamada_dcs::{Dcs, Renewal, WriteResult};
 use tamada_model::{FailoverRequest, Job, MemberName, Mono, Reply, Report, Role, SlotPlan, State};
-use tamada_postgres::{Callback, CancelToken, JobHand, JobProgress, PgError, Postgres};
+use tamada_postgres::{Callback, CancelToken, JobHandle, JobProgress, PgError, Postgres};
 use tamada_wire::keys::failsafe_document;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
-use crate::guard::Keeper;
+use crate::guard::GuardController;
 use crate::watchdog::Watchdog;
 use crate::{clock, gather};
 
 /// How long a pass waits until commits are known to wait for others.
-const COMMAND: Duration = Duration::from_secs(2);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub struct Hands {
+pub struct Executor {
     pub name: MemberName,
-    pub store: Arc<dyn Store>,
+    pub dcs: Arc<dyn Dcs>,
     pub postgres: Postgres,
     pub client: Client,
     pub events: mpsc::Sender<Event>,
     /// Told when a task ends in a panic: its event will never come, and the agent would wait for it for ever.
-    pub broken: Arc<Notify>,
+    pub panicked: Arc<Notify>,
     pub reports: watch::Sender<Arc<Report>>,
-    pub guard: Keeper,
+    pub guard: GuardController,
     pub watchdog: Watchdog,
     pub running: BTreeMap<JobId, (String, CancelToken)>,
     pub replies: BTreeMap<RequestId, oneshot::Sender<Reply>>,
     /// Who led when the store was last read; for the log's `Lock owner` line.
     pub leader: Option<MemberName>,
-    pub store_is_readable: bool,
+    pub dcs_is_readable: bool,
     /// Whether shutdown has been requested.
     pub shutdown: watch::Sender<bool>,
     pub paused: bool,
     pub loop_wait: Duration,
     /// The explanation told last.
-    pub explained: String,
+    pub last_explanation: String,
     /// The last sentence and when it was said.
-    pub said: Option<(String, Mono)>,
+    pub last_status: Option<(String, Mono)>,
     /// The slots wanted last; worked on beside the passes.
     pub slots: watch::Sender<Option<Arc<SlotPlan>>>,
 }
 
-impl Hands {
+impl Executor {
     /// `Some`: the process is to end.
-    pub fn execute(&mut self, effect: Effect) -> Option<Leave> {
+    pub fn execute(&mut self, effect: Effect) -> Option<Exit> {
         match effect {
-            Effect::Observe { within, leader_timeline } => {
-                self.watchdog.look();
-                let (store, postgres) = (self.store.clone(), self.postgres.clone());
-                let cancelled = gather::shutdown_timeout(self.shutdown.subscribe(), self.store_is_readable);
-                self.spawn(
-                    async move { gather::observe(&*store, &postgres, within, leader_timeline, cancelled).await },
-                );
+            Effect::Observe { timeout, leader_timeline } => {
+                self.watchdog.probe();
+                let (dcs, postgres) = (self.dcs.clone(), self.postgres.clone());
+                let cancelled = gather::shutdown_timeout(self.shutdown.subscribe(), self.dcs_is_readable);
+                self.spawn(async move { gather::observe(&*dcs, &postgres, timeout, leader_timeline, cancelled).await });
             }
             Effect::Gather(facts) => {
                 let (postgres, client) = (self.postgres.clone(), self.client.clone());
                 self.spawn(async move { gather::gather(facts, &postgres, &client).await });
             }
-            Effect::Dcs { write, within } => {
-                let store = self.store.clone();
-                self.spawn(async move { Event::Wrote(write_to(&*store, write, within).await) });
+            Effect::Dcs { write, timeout } => {
+                let dcs = self.dcs.clone();
+                self.spawn(async move { Event::WriteDone(write_to_dcs(&*dcs, write, timeout).await) });
             }
             Effect::Command(command) => self.command(command),
             Effect::Start(id, job) => self.start(id, job),
@@ -77,68 +75,68 @@ impl Hands {
             }
             Effect::GuardAtMost(lease) => self.guard.bound_predecessor(lease),
             Effect::Reply(id, reply) => {
-                if let Some(answer) = self.replies.remove(&id) {
+                if let Some(reply_to) = self.replies.remove(&id) {
                     // Whoever asked may have gone meanwhile.
-                    let _ = answer.send(reply);
+                    let _ = reply_to.send(reply);
                 }
             }
             Effect::Log(note) => log(&note),
-            Effect::Say(sentence) => self.say(&sentence),
-            Effect::Tell(mut report) => {
+            Effect::LogStatus(status) => self.log_status(&status),
+            Effect::PublishReport(mut report) => {
                 self.explain(&report);
                 Arc::make_mut(&mut report).keep_newer_facts(&self.reports.borrow());
                 self.reports.send_replace(report);
             }
-            Effect::Touch { record, within } => {
-                let store = self.store.clone();
+            Effect::PublishMember { record, timeout } => {
+                let dcs = self.dcs.clone();
                 self.spawn(async move {
                     // A record that could not be written is written by the next pass.
-                    let _ = store.touch_member(&record, within).await;
-                    Event::Touched
+                    let _ = dcs.touch_member(&record, timeout).await;
+                    Event::MemberPublished
                 });
             }
-            Effect::Leave(how) => return Some(how),
+            Effect::Exit(how) => return Some(how),
         }
         None
     }
 
     fn spawn(&self, work: impl Future<Output = Event> + Send + 'static) {
-        tokio::spawn(tell(self.events.clone(), self.broken.clone(), work));
+        tokio::spawn(send_result(self.events.clone(), self.panicked.clone(), work));
     }
 
     /// One line per `loop_wait` in quiet times, as monitoring counts on (log-lines.md 1.5): passes are more frequent
     /// here than the original's cycles, and one that has nothing new to say does not say it again.
-    fn say(&mut self, sentence: &str) {
+    fn log_status(&mut self, status: &str) {
         let now = clock::now().mono;
         let quiet = self.loop_wait.mul_f64(0.9);
-        if self.said.as_ref().is_some_and(|(said, at)| said == sentence && now.since(*at) < quiet) {
+        if self.last_status.as_ref().is_some_and(|(last_status, at)| last_status == status && now.since(*at) < quiet) {
             return;
         }
-        self.said = Some((sentence.to_owned(), now));
-        if self.store_is_readable {
+        self.last_status = Some((status.to_owned(), now));
+        if self.dcs_is_readable {
             let owner = self.leader.as_ref().map_or("None", MemberName::as_str);
             tracing::info!("Lock owner: {owner}; I am {}", self.name);
         }
         let pause = if self.paused { "PAUSE: " } else { "" };
-        tracing::info!("{pause}{sentence}");
+        tracing::info!("{pause}{status}");
     }
 
     /// The numbers behind a sentence, and what comes next: once, when they are new, and not for a healthy heartbeat.
     fn explain(&mut self, report: &Report) {
-        let news = report.because != self.explained && report.because != report.sentence;
-        if news && !report.sentence.starts_with("no action") {
-            tracing::info!("Why: {}", report.because);
+        let news = report.explanation != self.last_explanation && report.explanation != report.status_message;
+        if news && !report.status_message.starts_with("no action") {
+            tracing::info!("Why: {}", report.explanation);
         }
-        self.explained.clone_from(&report.because);
+        self.last_explanation.clone_from(&report.explanation);
     }
 
     fn start(&mut self, id: JobId, job: Job) {
-        let hand = JobHand::new(first_state(&job, self.postgres.state()));
-        self.running.insert(id, (job.text(), hand.cancel.clone()));
+        let handle = JobHandle::new(initial_state(&job, self.postgres.state()));
+        self.running.insert(id, (job.text(), handle.cancel.clone()));
         let ends_postgres = matches!(job, Job::Stop(_) | Job::AbandonBootstrap);
-        self.follow_progress(id, hand.progress.subscribe(), ends_postgres);
+        self.follow_progress(id, handle.progress.subscribe(), ends_postgres);
         let postgres = self.postgres.clone();
-        self.spawn(async move { Event::JobEnded { id, end: postgres.run(job, hand).await } });
+        self.spawn(async move { Event::JobEnded { id, end: postgres.run(job, handle).await } });
     }
 
     fn follow_progress(&self, id: JobId, mut progress: watch::Receiver<JobProgress>, ends_postgres: bool) {
@@ -181,33 +179,33 @@ impl Hands {
         match command {
             Command::Repoint { upstream, role } => self.spawn(async move {
                 if let Err(error) = postgres.change_upstream_by_reload(&upstream, role).await {
-                    tracing::error!("could not point PostgreSQL to its new upstream: {}", error.in_words());
+                    tracing::error!("could not point PostgreSQL to its new upstream: {}", error.with_causes());
                 }
-                Event::Commanded
+                Event::CommandDone
             }),
             Command::SetRole(role) => {
-                postgres.take_role(role);
-                self.spawn(async { Event::Commanded });
+                postgres.switch_role(role);
+                self.spawn(async { Event::CommandDone });
             }
             Command::FireRoleChange(role) => self.fire(Callback::OnRoleChange, role),
             Command::FireOnStart => self.fire(Callback::OnStart, postgres.role()),
             Command::ResumeReplay => self.spawn(async move {
                 postgres.resume_replay().await;
-                Event::Commanded
+                Event::CommandDone
             }),
-            Command::PutHistoriesAside => self.spawn(async move {
+            Command::MoveHistoryFilesAside => self.spawn(async move {
                 if let Err(error) = postgres.put_histories_aside().await {
-                    tracing::error!("{}", error.in_words());
+                    tracing::error!("{}", error.with_causes());
                 }
-                Event::Commanded
+                Event::CommandDone
             }),
             Command::SyncSlots(plan) => {
                 self.slots.send_replace(Some(plan));
-                self.spawn(async { Event::Commanded });
+                self.spawn(async { Event::CommandDone });
             }
-            Command::SetSyncNames(names) => self.soon(async move {
+            Command::SetSyncNames(names) => self.spawn_with_timeout(async move {
                 if let Err(error) = postgres.set_sync_names(names).await {
-                    tracing::error!("synchronous_standby_names could not be set: {}", error.in_words());
+                    tracing::error!("synchronous_standby_names could not be set: {}", error.with_causes());
                 }
             }),
             Command::CheckpointAfterPromote => {
@@ -215,7 +213,7 @@ impl Hands {
                     let done = postgres.checkpoint_after_promote().await;
                     Event::Checkpointed(done.unwrap_or(false))
                 });
-                self.spawn(async { Event::Commanded });
+                self.spawn(async { Event::CommandDone });
             }
         }
     }
@@ -225,36 +223,36 @@ impl Hands {
     ///
     /// Therefore what takes longer goes on by itself, and the next pass sees how far it is. Not what a job may undo, or be undone
     /// by: a standby that is pointed somewhere while it is promoted would be a standby after its next start.
-    fn soon(&self, work: impl Future<Output = ()> + Send + 'static) {
+    fn spawn_with_timeout(&self, work: impl Future<Output = ()> + Send + 'static) {
         self.spawn(async move {
-            let ended = tokio::time::timeout(COMMAND, tokio::spawn(work)).await;
+            let ended = tokio::time::timeout(COMMAND_TIMEOUT, tokio::spawn(work)).await;
             if let Ok(Err(error)) = ended
                 && error.is_panic()
             {
                 std::panic::resume_unwind(error.into_panic());
             }
-            Event::Commanded
+            Event::CommandDone
         });
     }
 
     fn fire(&self, callback: Callback, role: Role) {
         self.postgres.fire(callback, role);
-        self.spawn(async { Event::Commanded });
+        self.spawn(async { Event::CommandDone });
     }
 }
 
 /// Does the work and tells its event, or that there will be none.
-async fn tell(events: mpsc::Sender<Event>, broken: Arc<Notify>, work: impl Future<Output = Event>) {
-    let watch = Watch(broken);
+async fn send_result(events: mpsc::Sender<Event>, panicked: Arc<Notify>, work: impl Future<Output = Event>) {
+    let notifier = PanicNotifier(panicked);
     let event = work.await;
-    drop(watch);
+    drop(notifier);
     // The receiver is gone only when the process is about to end.
     let _ = events.send(event).await;
 }
 
-struct Watch(Arc<Notify>);
+struct PanicNotifier(Arc<Notify>);
 
-impl Drop for Watch {
+impl Drop for PanicNotifier {
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.0.notify_one();
@@ -266,21 +264,21 @@ type Plans = watch::Receiver<Option<Arc<SlotPlan>>>;
 
 /// Makes the slots what was wanted last, one round after the other: a slow server must not hold up anything that
 /// matters, and no plan is forgotten, for a standby may already wait for its slot.
-pub async fn keep_slots(postgres: Postgres, mut plans: Plans, events: mpsc::Sender<Event>) {
-    while let Some(plan) = next(&mut plans).await {
+pub async fn maintain_slots(postgres: Postgres, mut plans: Plans, events: mpsc::Sender<Event>) {
+    while let Some(plan) = next_plan(&mut plans).await {
         end_slot_round(postgres.sync_slots(&plan).await, &events).await;
     }
 }
 
 /// The same for logical ones, which take long: physical slots do not wait for them.
-pub async fn keep_logical_slots(postgres: Postgres, mut plans: Plans, events: mpsc::Sender<Event>) {
-    while let Some(plan) = next(&mut plans).await {
-        end_slot_round(postgres.keep_logical_slots(&plan).await, &events).await;
+pub async fn maintain_logical_slots(postgres: Postgres, mut plans: Plans, events: mpsc::Sender<Event>) {
+    while let Some(plan) = next_plan(&mut plans).await {
+        end_slot_round(postgres.sync_logical_slots(&plan).await, &events).await;
     }
 }
 
 /// `None`: the agent ends.
-async fn next(plans: &mut Plans) -> Option<Arc<SlotPlan>> {
+async fn next_plan(plans: &mut Plans) -> Option<Arc<SlotPlan>> {
     plans.changed().await.ok()?;
     plans.borrow_and_update().clone()
 }
@@ -293,14 +291,14 @@ async fn end_slot_round(created: Result<bool, PgError>, events: &mpsc::Sender<Ev
         Ok(false) => {}
         // Ours or the leader's is being stopped or started, which others tell; the next plan comes soon.
         Err(error @ (PgError::Unreachable { .. } | PgError::Rejecting { .. })) => {
-            tracing::debug!("slots are left for now: {}", error.in_words());
+            tracing::debug!("slots are left for now: {}", error.with_causes());
         }
-        Err(error) => tracing::error!("Exception when changing replication slots: {}", error.in_words()),
+        Err(error) => tracing::error!("Exception when changing replication slots: {}", error.with_causes()),
     }
 }
 
 /// What a job shows before it says anything itself.
-fn first_state(job: &Job, present: State) -> State {
+fn initial_state(job: &Job, current: State) -> State {
     match job {
         Job::Bootstrap => State::InitDb,
         Job::Clone { .. } | Job::Reinitialize { .. } => State::CreatingReplica,
@@ -312,7 +310,7 @@ fn first_state(job: &Job, present: State) -> State {
         | Job::CrashRecovery
         | Job::Rewind { .. }
         | Job::AbandonBootstrap
-        | Job::RemoveData => present,
+        | Job::RemoveData => current,
     }
 }
 
@@ -325,30 +323,36 @@ fn log(note: &Note) {
     }
 }
 
-async fn write_to(store: &dyn Store, write: DcsWrite, within: Duration) -> WriteOutcome {
-    let written = match write {
-        DcsWrite::Acquire => store.acquire_leader(within).await,
+async fn write_to_dcs(dcs: &dyn Dcs, write: DcsWrite, timeout: Duration) -> WriteOutcome {
+    let result = match write {
+        DcsWrite::Acquire => dcs.acquire_leader(timeout).await,
         DcsWrite::Renew { status, failsafe } => {
             let failsafe = failsafe.as_ref().map(failsafe_document);
-            store.renew_leader(Renewal { status, failsafe }, within).await
+            dcs.renew_leader(Renewal { status, failsafe }, timeout).await
         }
-        DcsWrite::Take => store.take_leader(within).await,
-        DcsWrite::Release { last } => store.release_leader(last, within).await,
-        DcsWrite::BeginBootstrap => store.begin_bootstrap(within).await,
-        DcsWrite::SetInitialize { id, judged } => store.set_initialize(id, judged.as_ref(), within).await,
-        DcsWrite::DeleteInitialize(judged) => store.delete_initialize(&judged, within).await,
-        DcsWrite::SetConfig(config) => store.set_config(&config, None, within).await,
-        DcsWrite::ClearFailover(judged) => store.set_failover(&FailoverRequest::default(), Some(&judged), within).await,
-        DcsWrite::SetFailover { request, judged } => store.set_failover(&request, Some(&judged), within).await,
-        DcsWrite::SetSync { sync, judged } => store.set_sync(&sync, judged.as_ref(), within).await,
-        DcsWrite::DeleteSync(judged) => store.delete_sync(&judged, within).await,
-        DcsWrite::SetHistory(history) => store.set_history(&history, within).await,
+        DcsWrite::Take => dcs.take_leader(timeout).await,
+        DcsWrite::Release { last } => dcs.release_leader(last, timeout).await,
+        DcsWrite::BeginBootstrap => dcs.begin_bootstrap(timeout).await,
+        DcsWrite::SetInitialize { id, expected_version } => {
+            dcs.set_initialize(id, expected_version.as_ref(), timeout).await
+        }
+        DcsWrite::DeleteInitialize(expected_version) => dcs.delete_initialize(&expected_version, timeout).await,
+        DcsWrite::SetConfig(config) => dcs.set_config(&config, None, timeout).await,
+        DcsWrite::ClearFailover(expected_version) => {
+            dcs.set_failover(&FailoverRequest::default(), Some(&expected_version), timeout).await
+        }
+        DcsWrite::SetFailover { request, expected_version } => {
+            dcs.set_failover(&request, Some(&expected_version), timeout).await
+        }
+        DcsWrite::SetSync { sync, expected_version } => dcs.set_sync(&sync, expected_version.as_ref(), timeout).await,
+        DcsWrite::DeleteSync(expected_version) => dcs.delete_sync(&expected_version, timeout).await,
+        DcsWrite::SetHistory(history) => dcs.set_history(&history, timeout).await,
     };
-    match written {
-        Written::Done(_) => WriteOutcome::Done,
-        Written::Beaten => WriteOutcome::Beaten,
-        Written::Unclear(why) => WriteOutcome::Unclear(why),
-        Written::Failed(error) => WriteOutcome::Failed(error.to_string()),
+    match result {
+        WriteResult::Done(_) => WriteOutcome::Done,
+        WriteResult::Conflict => WriteOutcome::Conflict,
+        WriteResult::Indeterminate(reason) => WriteOutcome::Indeterminate(reason),
+        WriteResult::Failed(error) => WriteOutcome::Failed(error.to_string()),
     }
 }
 
@@ -357,13 +361,13 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_task_that_panics_is_noticed_and_one_that_ends_is_not() {
+    async fn only_a_panicking_task_is_reported() {
         let (events, mut inbox) = mpsc::channel(1);
-        let broken = Arc::new(Notify::new());
-        tokio::spawn(tell(events.clone(), broken.clone(), async { Event::Commanded }));
-        assert_eq!(inbox.recv().await, Some(Event::Commanded));
-        tokio::spawn(tell(events, broken.clone(), async { panic!("on purpose") }));
-        broken.notified().await;
+        let panicked = Arc::new(Notify::new());
+        tokio::spawn(send_result(events.clone(), panicked.clone(), async { Event::CommandDone }));
+        assert_eq!(inbox.recv().await, Some(Event::CommandDone));
+        tokio::spawn(send_result(events, panicked.clone(), async { panic!("on purpose") }));
+        panicked.notified().await;
         assert_eq!(inbox.recv().await, None);
     }
 }

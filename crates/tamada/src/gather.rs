@@ -6,21 +6,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_api::client::Client;
-use tamada_core::{Asked, Beside, Consents, Event, Fact, PeerQuestion};
-use tamada_dcs::{Freshness, Store};
-use tamada_model::{MemberName, PeerAnswer, Report, Timeline};
-use tamada_postgres::{Look, Postgres};
+use tamada_core::{CompareWith, Event, Fact, FailsafeAcks, Gathered, PeerQuery};
+use tamada_dcs::{Dcs, Freshness};
+use tamada_model::{MemberName, PeerResponse, Report, Timeline};
+use tamada_postgres::{Postgres, ProbeOptions};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::clock;
 
 /// No look at PostgreSQL takes longer: what has not answered by then is told as silent.
-const LOOK: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A leader that was lost a moment ago does not answer. A standby that waits for it misses the race; what it wanted to
 /// know it asks again in a later pass.
-const DIVERGENCE: Duration = Duration::from_secs(2);
+const DIVERGENCE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Whoever cascades from one that does not answer has the leader, and looks with every pass: it must not hold that up.
-const CHOSEN: Duration = Duration::from_millis(500);
+const CASCADE_UPSTREAM_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// During shutdown, how long a read of the DCS may take. The read is needed only to release the leader lock.
 const READ_AT_SHUTDOWN: Duration = Duration::from_secs(3);
@@ -36,26 +36,26 @@ pub async fn shutdown_timeout(mut shutdown: watch::Receiver<bool>, dcs_was_reada
 
 /// `cancelled` ends the read of the DCS before `within` has passed.
 pub async fn observe(
-    store: &dyn Store,
+    dcs: &dyn Dcs,
     postgres: &Postgres,
-    within: Duration,
+    timeout: Duration,
     leader: Option<Timeline>,
     cancelled: impl Future<Output = ()>,
 ) -> Event {
     let asked_at = clock::now().mono;
-    let look = Look { leader_timeline: leader, within: LOOK.min(within) };
+    let probe = ProbeOptions { leader_timeline: leader, timeout: PROBE_TIMEOUT.min(timeout) };
     let read = async {
         tokio::select! {
-            cluster = store.read(Freshness::Linearizable, within) => cluster.map_err(|error| error.to_string()),
+            cluster = dcs.read(Freshness::Linearizable, timeout) => cluster.map_err(|error| error.to_string()),
             () = cancelled => Err("no response, and the agent is shutting down".to_owned()),
         }
     };
-    let (cluster, facts) = tokio::join!(read, postgres.look(look));
+    let (cluster, facts) = tokio::join!(read, postgres.probe(probe));
     Event::Observed { asked_at, cluster: cluster.map(Arc::new), postgres: Arc::new(facts) }
 }
 
 /// For a fresh look at PostgreSQL; answered when the report has it.
-pub struct Wish {
+pub struct ProbeRequest {
     /// `None`: who asks sees nobody lead, whatever we saw last, and a standby's timeline is asked anew.
     pub leader_timeline: Option<Timeline>,
     pub done: oneshot::Sender<()>,
@@ -63,53 +63,60 @@ pub struct Wish {
 
 /// Looks at PostgreSQL whenever somebody is about to judge by its position, and puts the answer into the report. Wishes
 /// that came while a look was under way are served by the next one together.
-pub async fn look_on_demand(postgres: Postgres, mut wishes: mpsc::Receiver<Wish>, reports: watch::Sender<Arc<Report>>) {
+pub async fn probe_on_demand(
+    postgres: Postgres,
+    mut requests: mpsc::Receiver<ProbeRequest>,
+    reports: watch::Sender<Arc<Report>>,
+) {
     let mut waiting = Vec::new();
-    while wishes.recv_many(&mut waiting, 64).await > 0 {
-        let leader_timeline = waiting.iter().map(|wish| wish.leader_timeline).min().flatten();
-        let facts = Arc::new(postgres.look(Look { leader_timeline, within: LOOK }).await);
-        reports.send_modify(|report| Arc::make_mut(report).see_anew(facts));
-        for wish in waiting.drain(..) {
+    while requests.recv_many(&mut waiting, 64).await > 0 {
+        let leader_timeline = waiting.iter().map(|request| request.leader_timeline).min().flatten();
+        let facts = Arc::new(postgres.probe(ProbeOptions { leader_timeline, timeout: PROBE_TIMEOUT }).await);
+        reports.send_modify(|report| Arc::make_mut(report).update_postgres(facts));
+        for request in waiting.drain(..) {
             // Whoever asked may have stopped waiting.
-            let _ = wish.done.send(());
+            let _ = request.done.send(());
         }
     }
 }
 
 pub async fn gather(facts: BTreeSet<Fact>, postgres: &Postgres, client: &Client) -> Event {
-    let mut asked = Asked::default();
+    let mut gathered = Gathered::default();
     for fact in facts {
         match fact {
-            Fact::Peers(questions) => asked.peers = Some(ask_peers(client, &questions).await),
+            Fact::Peers(queries) => gathered.peers = Some(query_peers(client, &queries).await),
             Fact::RecoveryMatch(upstream) => {
                 let found = postgres.recovery_match(&upstream).await;
-                asked.recovery_match = Some((upstream, found));
+                gathered.recovery_match = Some((upstream, found));
             }
             Fact::Divergence(beside, upstream) => {
-                let patience = if beside == Beside::Chosen { CHOSEN } else { DIVERGENCE };
-                asked.divergence.insert(beside, postgres.divergence(&upstream, patience).await);
+                let timeout =
+                    if beside == CompareWith::CascadeUpstream { CASCADE_UPSTREAM_TIMEOUT } else { DIVERGENCE_TIMEOUT };
+                gathered.divergence.insert(beside, postgres.divergence(&upstream, timeout).await);
             }
-            Fact::Origin(timeline) => asked.origin = Some(postgres.origin(timeline).await.ok().flatten()),
-            Fact::Failsafe(question) => {
-                let answers = client.claim(&question.claim, &question.members, question.patience).await;
-                asked.consents = Some(Box::new(Consents { question: *question, answers }));
+            Fact::TimelineFingerprint(timeline) => {
+                gathered.fingerprint = Some(postgres.timeline_fingerprint(timeline).await.ok().flatten())
             }
-            Fact::HistoryFile(timeline) => asked.history_file = Some(postgres.history_file(timeline).await),
+            Fact::Failsafe(query) => {
+                let answers = client.send_failsafe(&query.claim, &query.members, query.timeout).await;
+                gathered.failsafe_acks = Some(Box::new(FailsafeAcks { query: *query, answers }));
+            }
+            Fact::HistoryFile(timeline) => gathered.history_file = Some(postgres.history_file(timeline).await),
         }
     }
-    Event::Gathered(Box::new(asked))
+    Event::Gathered(Box::new(gathered))
 }
 
 /// All at once, each for as long as its answer is worth. Who has not answered by then is silent.
-async fn ask_peers(client: &Client, questions: &BTreeSet<PeerQuestion>) -> BTreeMap<MemberName, PeerAnswer> {
-    let mut by_patience: BTreeMap<Duration, Vec<(MemberName, String)>> = BTreeMap::new();
-    for question in questions {
-        by_patience.entry(question.patience).or_default().push((question.name.clone(), question.api_url.clone()));
+async fn query_peers(client: &Client, queries: &BTreeSet<PeerQuery>) -> BTreeMap<MemberName, PeerResponse> {
+    let mut by_timeout: BTreeMap<Duration, Vec<(MemberName, String)>> = BTreeMap::new();
+    for query in queries {
+        by_timeout.entry(query.timeout).or_default().push((query.name.clone(), query.api_url.clone()));
     }
-    let mut rounds: Vec<_> = by_patience.iter().map(|(patience, urls)| client.ask_peers(urls, *patience)).collect();
-    let mut answers: BTreeMap<MemberName, PeerAnswer> = questions
+    let mut rounds: Vec<_> = by_timeout.iter().map(|(timeout, urls)| client.poll_peers(urls, *timeout)).collect();
+    let mut answers: BTreeMap<MemberName, PeerResponse> = queries
         .iter()
-        .map(|question| (question.name.clone(), PeerAnswer::Silent { because: "no answer in time".into() }))
+        .map(|query| (query.name.clone(), PeerResponse::Unreachable { error: "no answer in time".into() }))
         .collect();
     for round in &mut rounds {
         while let Some((name, answer)) = round.next().await {

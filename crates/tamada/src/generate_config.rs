@@ -16,9 +16,9 @@ pub enum GenerateError {
     Dsn(#[from] ConnInfoError),
     #[error("Failed to read the password: {0}")]
     Password(io::Error),
-    #[error("Failed to establish PostgreSQL connection: {}", .0.in_words())]
+    #[error("Failed to establish PostgreSQL connection: {}", .0.with_causes())]
     Connect(PgError),
-    #[error("Failed to read the server's configuration: {}", .0.in_words())]
+    #[error("Failed to read the server's configuration: {}", .0.with_causes())]
     Query(#[from] PgError),
     #[error("The provided user does not have superuser privilege")]
     NotSuperuser,

@@ -6,6 +6,6 @@ mod memory;
 mod notify;
 mod pid_1;
 
-pub use memory::slim_memory;
+pub use memory::tune_allocator;
 pub use notify::{notify_ready, notify_reloading, notify_stopping};
 pub use pid_1::as_pid_1;

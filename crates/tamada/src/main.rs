@@ -1,27 +1,27 @@
 //! One binary, several names: `tamada` with subcommands, `tamadactl` and `patronictl` for the operator's commands,
 //! `patroni` for the agent and `patroni_raft_controller` for a voter with the original's command lines.
 
-mod alarm;
-mod claim;
+mod agent_handle;
 mod clock;
 mod command_line;
 mod configuration;
 mod daemon;
+mod data_dir_lock;
+mod dcs;
+mod dcs_requests;
 mod dcs_wait;
-mod desk;
 mod drive;
 mod execute;
 mod gather;
 mod generate_config;
 mod guard;
 mod init;
-mod life;
 mod log;
-mod orders;
-mod orphan;
+mod orphaned_primary;
 mod real_path;
+mod runtime;
 mod signals;
-mod store;
+mod timer;
 mod tls_files;
 mod unsupervised;
 mod validate_config;
@@ -38,39 +38,39 @@ use command_line::{Action, Program, USAGE};
 use generate_config::GenerateError;
 
 fn main() -> ExitCode {
-    init::slim_memory();
-    let mut words = std::env::args_os();
-    let program = words.next().map(PathBuf::from).unwrap_or_default();
+    init::tune_allocator();
+    let mut arguments = std::env::args_os();
+    let program = arguments.next().map(PathBuf::from).unwrap_or_default();
     let name = program.file_name().and_then(|name| name.to_str()).unwrap_or("tamada").to_owned();
-    let words: Vec<OsString> = words.collect();
+    let arguments: Vec<OsString> = arguments.collect();
     match name.as_str() {
-        "tamadactl" | "patronictl" => tamada_ctl::main(words, &name),
-        "patroni_raft_controller" => start(Program::Voter, words, &name),
-        _ => obey(words, &name),
+        "tamadactl" | "patronictl" => tamada_ctl::main(arguments, &name),
+        "patroni_raft_controller" => start(Program::Voter, arguments, &name),
+        _ => dispatch(arguments, &name),
     }
 }
 
-fn obey(mut words: Vec<OsString>, name: &str) -> ExitCode {
-    let first = words.first().and_then(|word| word.to_str()).map(str::to_owned);
+fn dispatch(mut arguments: Vec<OsString>, name: &str) -> ExitCode {
+    let first = arguments.first().and_then(|argument| argument.to_str()).map(str::to_owned);
     match first.as_deref() {
         Some("ctl") => {
-            words.remove(0);
-            tamada_ctl::main(words, &format!("{name} ctl"))
+            arguments.remove(0);
+            tamada_ctl::main(arguments, &format!("{name} ctl"))
         }
         Some("run") => {
-            words.remove(0);
-            start(Program::Agent, words, name)
+            arguments.remove(0);
+            start(Program::Agent, arguments, name)
         }
         Some("voter") => {
-            words.remove(0);
-            start(Program::Voter, words, name)
+            arguments.remove(0);
+            start(Program::Voter, arguments, name)
         }
         // Started by the agent, and for nobody else.
         Some("guard") => {
-            words.remove(0);
-            guard::run(words)
+            arguments.remove(0);
+            guard::run(arguments)
         }
-        Some(_) | None => start(Program::Agent, words, name),
+        Some(_) | None => start(Program::Agent, arguments, name),
     }
 }
 

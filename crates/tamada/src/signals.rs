@@ -11,7 +11,7 @@ pub struct Signals {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Told {
+pub enum Signal {
     Stop,
     Reload,
 }
@@ -46,11 +46,11 @@ impl Signals {
         Ok(signals)
     }
 
-    pub async fn next(&mut self) -> Told {
+    pub async fn next(&mut self) -> Signal {
         tokio::select! {
-            _ = self.terminate.recv() => Told::Stop,
-            _ = self.interrupt.recv() => Told::Stop,
-            _ = self.reload.recv() => Told::Reload,
+            _ = self.terminate.recv() => Signal::Stop,
+            _ = self.interrupt.recv() => Signal::Stop,
+            _ = self.reload.recv() => Signal::Reload,
         }
     }
 }

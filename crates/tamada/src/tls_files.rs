@@ -2,12 +2,12 @@
 //! or a reload, and does not stop the health checks.
 
 use tamada_api::tls::{UnusableTls, check_agent_client, check_server, file_warnings, server_options};
-use tamada_config::Checked;
+use tamada_config::CheckedConfig;
 
 /// Checks what differs from the `previous` configuration: files that are already in use may be in the middle of a
 /// renewal. A member without TLS may name `ctl` files that only the operator can read, so those cause only
 /// [`warnings`].
-pub fn check(new: &Checked, previous: Option<&Checked>) -> Result<(), UnusableTls> {
+pub fn check(new: &CheckedConfig, previous: Option<&CheckedConfig>) -> Result<(), UnusableTls> {
     let server = server_options(&new.restapi);
     if server.is_none() {
         return Ok(());
@@ -23,6 +23,6 @@ pub fn check(new: &Checked, previous: Option<&Checked>) -> Result<(), UnusableTl
 }
 
 /// Mistakes in the files that stop neither a start nor a reload.
-pub fn warnings(checked: &Checked) -> Vec<String> {
+pub fn warnings(checked: &CheckedConfig) -> Vec<String> {
     file_warnings(&checked.restapi, &checked.ctl)
 }

@@ -11,14 +11,14 @@ use std::time::Duration;
 use tamada_model::document::boolean;
 use tamada_postgres::RunningPrimary;
 
-use crate::{claim, configuration, guard, real_path};
+use crate::{configuration, data_dir_lock, guard, real_path};
 pub use data_dirs::{of_this_agent as configured_data_dirs, patroni_of};
 
 /// A few small files are read; a file system that takes longer hangs.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Exit {
+pub enum StartupExit {
     Failure,
     /// SIGTERM or SIGINT, which stop a primary at any other time too.
     Requested,
@@ -39,27 +39,27 @@ enum Exemption {
 }
 
 /// For an agent that holds the claim on `data_dir`.
-pub async fn secure_primary(data_dir: &Path, paused: bool, exit: Exit) {
+pub async fn secure_primary(data_dir: &Path, paused: bool, exit: StartupExit) {
     secure(data_dir, paused.then_some(Exemption::Paused), exit).await;
 }
 
 /// For an agent that has no usable configuration. `data_dirs` is what could still be read from it.
 pub async fn secure_without_configuration(data_dirs: Vec<PathBuf>) {
     if data_dirs.is_empty() {
-        for data_dir in data_dirs::of_postmasters().into_iter().filter(|data_dir| !claim::is_held(data_dir)) {
-            secure(&data_dir, Some(Exemption::NotConfigured), Exit::Failure).await;
+        for data_dir in data_dirs::of_postmasters().into_iter().filter(|data_dir| !data_dir_lock::is_held(data_dir)) {
+            secure(&data_dir, Some(Exemption::NotConfigured), StartupExit::Failure).await;
         }
     }
     for data_dir in data_dirs {
         // If the claim is taken, a running agent supervises the directory.
-        if let Ok(_claim) = claim::claim(&data_dir) {
+        if let Ok(_claim) = data_dir_lock::acquire(&data_dir) {
             let paused = configuration::read_cache(&data_dir).and_then(|dynamic| boolean(dynamic.get("pause")?));
-            secure_primary(&data_dir, paused == Some(true), Exit::Failure).await;
+            secure_primary(&data_dir, paused == Some(true), StartupExit::Failure).await;
         }
     }
 }
 
-async fn secure(data_dir: &Path, known: Option<Exemption>, exit: Exit) {
+async fn secure(data_dir: &Path, known: Option<Exemption>, exit: StartupExit) {
     let configured = data_dir.to_owned();
     let inspecting = tokio::task::spawn_blocking(move || {
         let primary = RunningPrimary::find(&configured)?;
@@ -100,15 +100,20 @@ async fn secure(data_dir: &Path, known: Option<Exemption>, exit: Exit) {
     }
 }
 
-fn exemption(primary: &RunningPrimary, data_dir: &Path, known: Option<Exemption>, exit: Exit) -> Option<Exemption> {
+fn exemption(
+    primary: &RunningPrimary,
+    data_dir: &Path,
+    known: Option<Exemption>,
+    exit: StartupExit,
+) -> Option<Exemption> {
     if let Some(pid) = patroni_of(data_dir) {
         return Some(Exemption::Patroni(pid));
     }
     if guard::is_armed_for(data_dir, primary.pid()) {
         // After a failure, the operator has the rest of the lease to correct the mistake without a failover.
         return match exit {
-            Exit::Failure => Some(Exemption::Guarded),
-            Exit::Requested => known,
+            StartupExit::Failure => Some(Exemption::Guarded),
+            StartupExit::Requested => known,
         };
     }
     known

@@ -7,8 +7,8 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use tamada_api::server::Listener;
-use tamada_config::{Checked, Environment, ListenPorts, Problem};
-use tamada_model::StoreConfig;
+use tamada_config::{CheckedConfig, Environment, ListenPorts, Problem};
+use tamada_model::DcsConfig;
 use tamada_postgres::Postgres;
 
 use crate::configuration::Configuration;
@@ -26,17 +26,17 @@ pub fn run(path: Option<&Path>, ports: ListenPorts, print: bool) -> ExitCode {
     let (fatal, notes): (Vec<_>, Vec<_>) =
         tamada_config::validate(&local, ports).into_iter().partition(|problem| problem.is_fatal);
     let mut errors: Vec<_> = fatal.into_iter().map(|problem| problem.line).collect();
-    let warnings = match Configuration::of(local.clone()) {
+    let warnings = match Configuration::from_local(local.clone()) {
         Ok(configuration) => {
             // A port that was just reported as taken need not be reported again.
             let ports = if errors.is_empty() { ports } else { ListenPorts::MayBeTaken };
-            let mut warnings = configuration.checked().adjustments.clone();
+            let mut warnings = configuration.checked().warnings.clone();
             warnings.extend(tls_files::warnings(configuration.checked()));
             errors.extend(host_errors(configuration.checked(), ports, &mut warnings));
             warnings
         }
-        Err(unusable) => {
-            errors.push(unusable.to_string());
+        Err(error) => {
+            errors.push(error.to_string());
             Vec::new()
         }
     };
@@ -54,7 +54,7 @@ pub fn run(path: Option<&Path>, ports: ListenPorts, print: bool) -> ExitCode {
 
 /// What a start would refuse on this host: the log, PostgreSQL's programs and data, the DCS client, the REST API.
 /// Parameters that PostgreSQL refuses do not stop a start, and are added to `warnings`.
-fn host_errors(checked: &Checked, ports: ListenPorts, warnings: &mut Vec<String>) -> Vec<String> {
+fn host_errors(checked: &CheckedConfig, ports: ListenPorts, warnings: &mut Vec<String>) -> Vec<String> {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return vec![error.to_string()],
@@ -72,13 +72,13 @@ fn host_errors(checked: &Checked, ports: ListenPorts, warnings: &mut Vec<String>
     errors.into_iter().flatten().collect()
 }
 
-fn dcs_error(checked: &Checked) -> Option<String> {
-    match &checked.store {
-        StoreConfig::Etcd3(_) => {
-            tamada_dcs::open(&checked.store, checked.store_scope.clone()).err().map(|error| error.to_string())
+fn dcs_error(checked: &CheckedConfig) -> Option<String> {
+    match &checked.dcs {
+        DcsConfig::Etcd3(_) => {
+            tamada_dcs::open(&checked.dcs, checked.dcs_scope.clone()).err().map(|error| error.to_string())
         }
         // Opening the embedded store would write to its directory.
-        StoreConfig::Raft(raft) => {
+        DcsConfig::Raft(raft) => {
             let files = [("raft.cacert", &raft.tls.ca), ("raft.cert", &raft.tls.cert), ("raft.key", &raft.tls.key)];
             files.into_iter().find_map(|(key, file)| {
                 let file = file.as_ref()?;
@@ -88,7 +88,7 @@ fn dcs_error(checked: &Checked) -> Option<String> {
     }
 }
 
-fn restapi_error(checked: &Checked, ports: ListenPorts) -> Option<String> {
+fn restapi_error(checked: &CheckedConfig, ports: ListenPorts) -> Option<String> {
     let mut restapi = checked.restapi.clone();
     if ports == ListenPorts::MayBeTaken {
         // Any free port shows whether the address and the certificates can be used.

@@ -4,63 +4,63 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use tamada_config::{Environment, Local, VoterChecked, check_for_voter, lines};
-use tamada_core::Leave;
+use tamada_config::{Environment, LocalConfig, VoterSettings, check_for_voter, format_errors};
+use tamada_core::Exit;
 
-use crate::life::{self, Refusal};
-use crate::signals::{Signals, Told};
-use crate::store::Part;
+use crate::dcs::EmbeddedNode;
+use crate::runtime::{self, FatalError};
+use crate::signals::{Signal, Signals};
 use crate::{init, log};
 
 /// What it was told, and what that means.
-struct Configured {
-    local: Local,
-    checked: VoterChecked,
+struct VoterConfig {
+    local: LocalConfig,
+    checked: VoterSettings,
 }
 
 pub fn run(path: Option<PathBuf>) -> ExitCode {
-    match Configured::load(path.as_deref()) {
-        Ok(configured) => {
-            let config = configured.checked.log.clone();
-            life::live(&config, |log| vote(configured, log))
+    match VoterConfig::load(path.as_deref()) {
+        Ok(config_files) => {
+            let config = config_files.checked.log.clone();
+            runtime::run_with_log(&config, |log| vote(config_files, log))
         }
-        Err(complaints) => {
-            eprintln!("{complaints}");
+        Err(errors) => {
+            eprintln!("{errors}");
             ExitCode::FAILURE
         }
     }
 }
 
-async fn vote(mut configured: Configured, log: log::Handle) -> Result<Leave, Refusal> {
-    for line in &configured.checked.adjustments {
+async fn vote(mut config_files: VoterConfig, log: log::Handle) -> Result<Exit, FatalError> {
+    for line in &config_files.checked.warnings {
         tracing::warn!("{line}");
     }
-    let mut signals = Signals::new().map_err(Refusal::because)?;
-    let part = Part::begin(&configured.checked.raft).await.map_err(Refusal)?;
-    tracing::info!("voting in the embedded store as {}", configured.checked.voter.self_addr);
+    let mut signals = Signals::new().map_err(FatalError::new)?;
+    let node = EmbeddedNode::start(&config_files.checked.raft).await.map_err(FatalError)?;
+    tracing::info!("voting in the embedded store as {}", config_files.checked.voter.self_addr);
     init::notify_ready();
     loop {
         tokio::select! {
-            told = signals.next() => match told {
-                Told::Stop => break,
-                Told::Reload => configured.reload(&log),
+            signal = signals.next() => match signal {
+                Signal::Stop => break,
+                Signal::Reload => config_files.reload(&log),
             },
-            why = part.failure() => return Err(Refusal(why)),
+            reason = node.failure() => return Err(FatalError(reason)),
         }
     }
     init::notify_stopping();
-    part.end().await;
-    Ok(Leave::AsAsked)
+    node.stop().await;
+    Ok(Exit::Requested)
 }
 
-impl Configured {
+impl VoterConfig {
     fn load(path: Option<&Path>) -> Result<Self, String> {
         let (environment, _) = Environment::take_from_process();
         Self::of(tamada_config::load(path, environment).map_err(|failure| failure.to_string())?)
     }
 
-    fn of(local: Local) -> Result<Self, String> {
-        let checked = check_for_voter(&local).map_err(|complaints| lines(&complaints))?;
+    fn of(local: LocalConfig) -> Result<Self, String> {
+        let checked = check_for_voter(&local).map_err(|errors| format_errors(&errors))?;
         Ok(Self { local, checked })
     }
 
@@ -69,21 +69,21 @@ impl Configured {
         init::notify_reloading();
         let read = self.local.reload().unwrap_or_else(|| Ok(self.local.clone()));
         match read.map_err(|failure| failure.to_string()).and_then(Self::of) {
-            Ok(fresh) => self.follow(fresh, log),
-            Err(why) => tracing::error!("the configuration cannot be used, the one in force stays: {why}"),
+            Ok(new) => self.apply(new, log),
+            Err(reason) => tracing::error!("the configuration cannot be used, the one in force stays: {reason}"),
         }
         init::notify_ready();
     }
 
-    fn follow(&mut self, fresh: Self, log: &log::Handle) {
-        fresh.checked.adjustments.iter().for_each(|warning| tracing::warn!("{warning}"));
-        if fresh.checked.raft != self.checked.raft {
+    fn apply(&mut self, new: Self, log: &log::Handle) {
+        new.checked.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        if new.checked.raft != self.checked.raft {
             tracing::warn!("what changed in the section `raft` is in force when this voter is started again");
         }
         // A rotated log file is opened anew, changed or not.
-        if let Err(error) = log.apply(&fresh.checked.log) {
+        if let Err(error) = log.apply(&new.checked.log) {
             tracing::error!("the log configuration could not be applied: {error}");
         }
-        *self = fresh;
+        *self = new;
     }
 }

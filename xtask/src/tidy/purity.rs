@@ -1,7 +1,7 @@
 //! The core neither looks nor touches: time comes in as `now`, chance as a seed, the world as an observation. Only then
 //! does the simulator run the very code that production runs, and only then is the same seed the same history.
 
-use super::Complaint;
+use super::Violation;
 use super::source::lines_with;
 use super::tree::Tree;
 
@@ -39,29 +39,29 @@ const FOR_THE_SIMULATOR: &[(&str, &str)] = &[("crates/tamada-core/src/plant.rs",
 const SIMULATOR: &str = "crates/tamada-sim/Cargo.toml";
 const ITS_OWN: &str = "crates/tamada-core/Cargo.toml";
 
-pub fn check(tree: &Tree) -> Vec<Complaint> {
+pub fn check(tree: &Tree) -> Vec<Violation> {
     let for_tests: Vec<String> = tree.sources(CORE).flat_map(|source| source.test_modules()).collect();
     let is_for_tests =
         |path: &str| for_tests.iter().any(|module| path.strip_prefix(module.as_str()).is_some_and(ends_module));
-    let mut complaints = Vec::new();
+    let mut violations = Vec::new();
     for source in tree.sources(CORE).filter(|source| !is_for_tests(source.path)) {
         let named = unfolded(&source.product);
-        complaints.extend(forbidden(source.path, &named));
+        violations.extend(forbidden(source.path, &named));
     }
     if let Some(manifest) = tree.text(ITS_OWN) {
-        complaints.extend(forbidden(ITS_OWN, manifest));
+        violations.extend(forbidden(ITS_OWN, manifest));
     }
-    complaints.extend(planted(tree));
-    complaints
+    violations.extend(planted(tree));
+    violations
 }
 
 /// A core in which faults can be planted is for the simulator alone.
-fn planted(tree: &Tree) -> Vec<Complaint> {
+fn planted(tree: &Tree) -> Vec<Violation> {
     let why = "`planted` is for tamada-sim alone: nothing else may run a core in which faults can be planted";
     tree.files("", "Cargo.toml")
         .filter(|(path, _)| *path != SIMULATOR && *path != ITS_OWN)
         .flat_map(|(path, text)| {
-            lines_with(text, "planted").into_iter().map(move |line| Complaint::at(path, line, why))
+            lines_with(text, "planted").into_iter().map(move |line| Violation::at(path, line, why))
         })
         .collect()
 }
@@ -71,8 +71,8 @@ fn ends_module(rest: &str) -> bool {
     rest == ".rs" || rest.starts_with('/')
 }
 
-fn forbidden(path: &str, text: &str) -> Vec<Complaint> {
-    let complain = |line, word: &str, why: &str| Complaint::at(path, line, format!("`{word}` in the core: {why}"));
+fn forbidden(path: &str, text: &str) -> Vec<Violation> {
+    let complain = |line, word: &str, why: &str| Violation::at(path, line, format!("`{word}` in the core: {why}"));
     FORBIDDEN
         .iter()
         .filter(|(word, _)| !FOR_THE_SIMULATOR.contains(&(path, word)))
@@ -110,11 +110,11 @@ fn top_level(list: &str) -> Vec<&str> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::complaints;
+    use super::super::violations;
     use super::*;
 
     fn about(code: &str) -> Vec<String> {
-        complaints(check, &[("crates/tamada-core/src/lib.rs", code)])
+        violations(check, &[("crates/tamada-core/src/lib.rs", code)])
     }
 
     #[test]
@@ -133,37 +133,37 @@ mod tests {
     #[test]
     fn comments_tests_and_other_crates_may_say_it() {
         assert!(about("// no std::fs here\n#[cfg(test)]\nmod tests { use std::fs; }").is_empty());
-        assert!(complaints(check, &[("crates/tamada-dcs/src/lib.rs", "use tokio;")]).is_empty());
+        assert!(violations(check, &[("crates/tamada-dcs/src/lib.rs", "use tokio;")]).is_empty());
         let files = [
             ("crates/tamada-core/src/lib.rs", "#[cfg(test)]\nmod cases;"),
             ("crates/tamada-core/src/cases.rs", "use std::fs;"),
             ("crates/tamada-core/tests/it/main.rs", "use std::fs;"),
         ];
-        assert!(complaints(check, &files).is_empty());
+        assert!(violations(check, &files).is_empty());
     }
 
     #[test]
     fn only_the_simulators_file_has_something_of_a_threads_own() {
         let code = "thread_local! { static PLANTED: Cell<u8> = const { Cell::new(0) }; }";
-        assert!(complaints(check, &[("crates/tamada-core/src/plant.rs", code)]).is_empty());
-        assert_eq!(complaints(check, &[("crates/tamada-core/src/race.rs", code)]).len(), 1);
-        assert_eq!(complaints(check, &[("crates/tamada-core/src/plant.rs", "use std::fs;")]).len(), 1);
+        assert!(violations(check, &[("crates/tamada-core/src/plant.rs", code)]).is_empty());
+        assert_eq!(violations(check, &[("crates/tamada-core/src/race.rs", code)]).len(), 1);
+        assert_eq!(violations(check, &[("crates/tamada-core/src/plant.rs", "use std::fs;")]).len(), 1);
     }
 
     #[test]
     fn only_the_simulator_switches_planted_faults_on() {
         let manifest = "[dependencies]\ntamada-core = { workspace = true, features = [\"planted\"] }";
-        assert!(complaints(check, &[("crates/tamada-sim/Cargo.toml", manifest)]).is_empty());
+        assert!(violations(check, &[("crates/tamada-sim/Cargo.toml", manifest)]).is_empty());
         for path in ["crates/tamada/Cargo.toml", "crates/tamada-testing/Cargo.toml", "Cargo.toml"] {
-            assert_eq!(complaints(check, &[(path, manifest)]).len(), 1, "{path}");
+            assert_eq!(violations(check, &[(path, manifest)]).len(), 1, "{path}");
         }
-        assert!(complaints(check, &[("crates/tamada-core/Cargo.toml", "[features]\nplanted = []")]).is_empty());
+        assert!(violations(check, &[("crates/tamada-core/Cargo.toml", "[features]\nplanted = []")]).is_empty());
     }
 
     #[test]
     fn the_manifest_counts() {
-        let said =
-            complaints(check, &[("crates/tamada-core/Cargo.toml", "[dependencies]\ntokio = { workspace = true }")]);
-        assert_eq!(said.len(), 1);
+        let found =
+            violations(check, &[("crates/tamada-core/Cargo.toml", "[dependencies]\ntokio = { workspace = true }")]);
+        assert_eq!(found.len(), 1);
     }
 }

@@ -1,7 +1,7 @@
 //! A file tells one idea, and a function fits the eye. These limits are far above what we aim at (500 and 20 lines):
 //! whatever reaches them has stopped being either.
 
-use super::Complaint;
+use super::Violation;
 use super::source::{Source, is_word, item_end, line_of};
 use super::tree::Tree;
 
@@ -12,30 +12,30 @@ const FUNCTION_MAX: usize = 90;
 const TABLE_MAX: usize = 180;
 const TABLE: &str = "// tidy: a table, one row per variant";
 
-pub fn check(tree: &Tree) -> Vec<Complaint> {
+pub fn check(tree: &Tree) -> Vec<Violation> {
     let sources = tree.sources("crates/").chain(tree.sources("xtask/"));
     sources.flat_map(|source| [long_file(&source), long_functions(&source)].concat()).collect()
 }
 
-fn long_file(source: &Source<'_>) -> Vec<Complaint> {
+fn long_file(source: &Source<'_>) -> Vec<Violation> {
     let lines = source.text.lines().count();
-    let complaint = || Complaint::about(source.path, format!("{lines} lines, more than {FILE_MAX}"));
-    (lines > FILE_MAX).then(complaint).into_iter().collect()
+    let violation = || Violation::about(source.path, format!("{lines} lines, more than {FILE_MAX}"));
+    (lines > FILE_MAX).then(violation).into_iter().collect()
 }
 
-fn long_functions(source: &Source<'_>) -> Vec<Complaint> {
-    let mut complaints = Vec::new();
+fn long_functions(source: &Source<'_>) -> Vec<Violation> {
+    let mut violations = Vec::new();
     for (start, name) in functions(&source.code) {
         let first = line_of(&source.code, start);
         let lines = line_of(&source.code, item_end(&source.code, start)) - first + 1;
         let is_table = source.text.lines().nth(first).is_some_and(|line| line.trim() == TABLE);
         let most = if is_table { TABLE_MAX } else { FUNCTION_MAX };
         if lines > most {
-            let what = format!("function {name} has {lines} lines, more than {most}");
-            complaints.push(Complaint::at(source.path, first, what));
+            let message = format!("function {name} has {lines} lines, more than {most}");
+            violations.push(Violation::at(source.path, first, message));
         }
     }
-    complaints
+    violations
 }
 
 /// Offset and name of every `fn name`; function pointer types have no name and are left out.
@@ -52,11 +52,11 @@ fn functions(code: &str) -> impl Iterator<Item = (usize, &str)> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::complaints;
+    use super::super::violations;
     use super::*;
 
     fn about(code: &str) -> Vec<String> {
-        complaints(check, &[("crates/tamada-x/src/lib.rs", code)])
+        violations(check, &[("crates/tamada-x/src/lib.rs", code)])
     }
 
     #[test]
@@ -71,8 +71,8 @@ mod tests {
             format!("struct S;\nfn f(a: [u8; 2])\nwhere\n    A: B,\n{{\n{}}}\nfn g() {{}}\n", "x;\n".repeat(inner))
         };
         assert!(about(&function(FUNCTION_MAX - 5)).is_empty());
-        let said = about(&function(FUNCTION_MAX - 4));
-        assert_eq!(said, ["crates/tamada-x/src/lib.rs:2: function f has 91 lines, more than 90"]);
+        let found = about(&function(FUNCTION_MAX - 4));
+        assert_eq!(found, ["crates/tamada-x/src/lib.rs:2: function f has 91 lines, more than 90"]);
     }
 
     #[test]

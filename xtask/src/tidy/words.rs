@@ -1,6 +1,6 @@
 //! Words that must not stand in a crate: unfinished work, switched-off tests, and clocks read in passing.
 
-use super::Complaint;
+use super::Violation;
 use super::source::lines_with;
 use super::tree::Tree;
 
@@ -22,12 +22,12 @@ const CLOCKS: &[&str] = &["Instant::now", "SystemTime::now", "Timestamp::now", "
 
 const CLOCK: &str = "clocks are read in `clock.rs` only: take the time, or a deadline, from there";
 
-pub fn check(tree: &Tree) -> Vec<Complaint> {
-    let mut complaints = Vec::new();
+pub fn check(tree: &Tree) -> Vec<Violation> {
+    let mut violations = Vec::new();
     for source in tree.sources("crates/") {
         let mut complain = |text: &str, word: &str, why: &str| {
             let found = lines_with(text, word).into_iter();
-            complaints.extend(found.map(|line| Complaint::at(source.path, line, format!("`{word}`: {why}"))));
+            violations.extend(found.map(|line| Violation::at(source.path, line, format!("`{word}`: {why}"))));
         };
         UNFINISHED.iter().for_each(|(word, why)| complain(&source.code, word, why));
         NOTES.iter().for_each(|(word, why)| complain(&source.comments, word, why));
@@ -35,16 +35,16 @@ pub fn check(tree: &Tree) -> Vec<Complaint> {
             CLOCKS.iter().for_each(|word| complain(&source.product, word, CLOCK));
         }
     }
-    complaints
+    violations
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::complaints;
+    use super::super::violations;
     use super::*;
 
     fn about(code: &str) -> Vec<String> {
-        complaints(check, &[("crates/tamada-x/src/lib.rs", code)])
+        violations(check, &[("crates/tamada-x/src/lib.rs", code)])
     }
 
     #[test]
@@ -68,9 +68,9 @@ mod tests {
     #[test]
     fn clocks_are_for_clock_rs_and_for_tests() {
         let reads = "fn now() { Instant::now() }";
-        assert!(complaints(check, &[("crates/tamada/src/clock.rs", reads)]).is_empty());
-        assert!(complaints(check, &[("crates/tamada/tests/it/main.rs", reads)]).is_empty());
-        assert_eq!(complaints(check, &[("crates/tamada/src/my_clock.rs", reads)]).len(), 1);
-        assert_eq!(complaints(check, &[("crates/tamada/tests/it/main.rs", "#[ignore]")]).len(), 1);
+        assert!(violations(check, &[("crates/tamada/src/clock.rs", reads)]).is_empty());
+        assert!(violations(check, &[("crates/tamada/tests/it/main.rs", reads)]).is_empty());
+        assert_eq!(violations(check, &[("crates/tamada/src/my_clock.rs", reads)]).len(), 1);
+        assert_eq!(violations(check, &[("crates/tamada/tests/it/main.rs", "#[ignore]")]).len(), 1);
     }
 }

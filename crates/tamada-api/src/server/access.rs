@@ -9,12 +9,12 @@ use hyper::header::AUTHORIZATION;
 use tamada_model::Report;
 use tokio::time::timeout;
 
-use super::answer::Answer;
-use super::route::Change;
-use super::rules::Rules;
+use super::policy::Policy;
+use super::response::ApiResponse;
+use super::route::Write;
 
 /// Members' host names are looked up for every request; a name server that does not answer means "not a member".
-const LOOK_UP_WITHIN: Duration = Duration::from_secs(2);
+const DNS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The client of a connection.
 #[derive(Clone, Copy)]
@@ -29,65 +29,67 @@ pub(super) struct Peer {
 /// A member that asks whether it may lead on may come from another address than its `api_url` has, and is let in unless
 /// addresses are listed. Where they are, known members need not be (in the original they do).
 pub(super) async fn check(
-    rules: &Rules,
+    policy: &Policy,
     report: &Report,
     peer: Peer,
     headers: &HeaderMap,
-    change: Change,
-) -> Result<(), Answer> {
-    let is_looked_at = if change == Change::Failsafe { rules.lists_addresses() } else { rules.has_allowlist() };
-    if is_looked_at && !rules.allows(peer.address.ip()) && !is_member(rules, report, peer.address.ip()).await {
-        return Err(Answer::text(StatusCode::FORBIDDEN, "Access is denied"));
+    change: Write,
+) -> Result<(), ApiResponse> {
+    let checks_address = if change == Write::Failsafe { policy.lists_addresses() } else { policy.has_allowlist() };
+    if checks_address && !policy.allows(peer.address.ip()) && !is_member(policy, report, peer.address.ip()).await {
+        return Err(ApiResponse::text(StatusCode::FORBIDDEN, "Access is denied"));
     }
-    if rules.requires_certificate() && !peer.has_certificate {
-        return Err(Answer::text(StatusCode::FORBIDDEN, "client certificate required"));
+    if policy.requires_certificate() && !peer.has_certificate {
+        return Err(ApiResponse::text(StatusCode::FORBIDDEN, "client certificate required"));
     }
-    check_password(rules, headers)
+    check_password(policy, headers)
 }
 
 /// Whether `peer` is the address of some member's `api_url`, if that counts. The key of one that cannot reach the store
 /// has run out, but `/failsafe` still names it, and it may ask whether it may go on as primary.
-async fn is_member(rules: &Rules, report: &Report, peer: IpAddr) -> bool {
-    let Some(cluster) = report.cluster.as_ref().filter(|_| rules.config.allowlist_include_members) else {
+async fn is_member(policy: &Policy, report: &Report, peer: IpAddr) -> bool {
+    let Some(cluster) = report.cluster.as_ref().filter(|_| policy.config.allowlist_include_members) else {
         return false;
     };
     let known = cluster.members.values().filter_map(|member| member.api_url.as_ref());
     let in_failsafe = cluster.failsafe.iter().flat_map(|members| members.values());
     let hosts: Vec<String> = known.chain(in_failsafe).filter_map(|url| host(url)).collect();
-    let is_literal = |host: &String| host.parse().is_ok_and(|address: IpAddr| same(address, peer));
+    let is_literal = |host: &String| host.parse().is_ok_and(|address: IpAddr| same_address(address, peer));
     if hosts.iter().any(is_literal) {
         return true;
     }
-    let look_up = async {
+    let resolve_members = async {
         for host in hosts.iter().filter(|host| host.parse::<IpAddr>().is_err()) {
-            let addresses = addresses_of(host, LOOK_UP_WITHIN).await.unwrap_or_default();
-            if addresses.into_iter().any(|address| same(address, peer)) {
+            let addresses = resolve(host, DNS_TIMEOUT).await.unwrap_or_default();
+            if addresses.into_iter().any(|address| same_address(address, peer)) {
                 return true;
             }
         }
         false
     };
-    timeout(LOOK_UP_WITHIN, look_up).await.unwrap_or(false)
+    timeout(DNS_TIMEOUT, resolve_members).await.unwrap_or(false)
 }
 
 fn host(url: &str) -> Option<String> {
     tamada_model::host_and_port(url).map(|(host, _)| host)
 }
 
-pub(super) async fn addresses_of(host: &str, within: Duration) -> Result<Vec<IpAddr>, String> {
-    match timeout(within, tokio::net::lookup_host((host, 0))).await {
+pub(super) async fn resolve(host: &str, limit: Duration) -> Result<Vec<IpAddr>, String> {
+    match timeout(limit, tokio::net::lookup_host((host, 0))).await {
         Ok(Ok(addresses)) => Ok(addresses.map(|address| address.ip()).collect()),
         Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err(format!("no answer within {} seconds", within.as_secs())),
+        Err(_) => Err(format!("no answer within {} seconds", limit.as_secs())),
     }
 }
 
-fn check_password(rules: &Rules, headers: &HeaderMap) -> Result<(), Answer> {
-    let Some(expected) = &rules.expected_auth else { return Ok(()) };
-    let Some(given) = headers.get(AUTHORIZATION) else { return Err(Answer::challenge("no auth header received")) };
+fn check_password(policy: &Policy, headers: &HeaderMap) -> Result<(), ApiResponse> {
+    let Some(expected) = &policy.expected_auth else { return Ok(()) };
+    let Some(given) = headers.get(AUTHORIZATION) else {
+        return Err(ApiResponse::unauthorized("no auth header received"));
+    };
     match given.as_bytes().strip_prefix(b"Basic ") {
         Some(given) if same_bytes(given, expected.as_bytes()) => Ok(()),
-        Some(_) | None => Err(Answer::challenge("not authenticated")),
+        Some(_) | None => Err(ApiResponse::unauthorized("not authenticated")),
     }
 }
 
@@ -150,7 +152,7 @@ fn netmask_bits(netmask: &str) -> Option<u32> {
     (mask.leading_ones() == mask.count_ones()).then_some(mask.leading_ones())
 }
 
-fn same(a: IpAddr, b: IpAddr) -> bool {
+fn same_address(a: IpAddr, b: IpAddr) -> bool {
     a.to_canonical() == b.to_canonical()
 }
 
@@ -159,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn networks_contain_what_they_say() {
+    fn networks_contain_their_addresses() {
         for (net, address, inside) in [
             ("10.0.0.0/8", "10.200.3.4", true),
             ("10.0.0.0/8", "11.0.0.1", false),
@@ -185,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_bytes_are_equal_and_nothing_else_is() {
+    fn same_bytes_compares_length_and_content() {
         assert!(same_bytes(b"", b""));
         assert!(same_bytes(b"abc", b"abc"));
         assert!(!same_bytes(b"abc", b"abd"));

@@ -10,41 +10,43 @@ use tamada_model::Document;
 use tamada_wire::json;
 use tokio::time::timeout;
 
-use super::answer::Answer;
+use super::response::ApiResponse;
 
 /// A dynamic configuration is some kilobytes; this is far beyond any.
 const BODY_MAX: usize = 1024 * 1024;
 
-const BODY_WITHIN: Duration = Duration::from_secs(10);
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Whether the endpoint means something without a body.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Need {
-    Mandatory,
+pub(super) enum Presence {
+    Required,
     Optional,
 }
 
-pub(super) async fn read(request: Request<Incoming>, need: Need) -> Result<Document, Answer> {
+pub(super) async fn read(request: Request<Incoming>, presence: Presence) -> Result<Document, ApiResponse> {
     let Some(length) = request.headers().get(CONTENT_LENGTH) else {
-        return without_body(need, StatusCode::LENGTH_REQUIRED);
+        return without_body(presence, StatusCode::LENGTH_REQUIRED);
     };
     if length.as_bytes().iter().all(|digit| *digit == b'0') {
-        return without_body(need, StatusCode::BAD_REQUEST);
+        return without_body(presence, StatusCode::BAD_REQUEST);
     }
-    let collected = timeout(BODY_WITHIN, Limited::new(request.into_body(), BODY_MAX).collect()).await;
+    let collected = timeout(BODY_TIMEOUT, Limited::new(request.into_body(), BODY_MAX).collect()).await;
     let body = match collected {
         Ok(Ok(body)) => body.to_bytes(),
-        Ok(Err(error)) if error.is::<LengthLimitError>() => return Err(Answer::Page(StatusCode::PAYLOAD_TOO_LARGE)),
-        Ok(Err(_)) => return Err(Answer::Page(StatusCode::BAD_REQUEST)),
-        Err(_) => return Err(Answer::Page(StatusCode::REQUEST_TIMEOUT)),
+        Ok(Err(error)) if error.is::<LengthLimitError>() => {
+            return Err(ApiResponse::ErrorPage(StatusCode::PAYLOAD_TOO_LARGE));
+        }
+        Ok(Err(_)) => return Err(ApiResponse::ErrorPage(StatusCode::BAD_REQUEST)),
+        Err(_) => return Err(ApiResponse::ErrorPage(StatusCode::REQUEST_TIMEOUT)),
     };
-    let object = json::object(&body).ok_or(Answer::Page(StatusCode::BAD_REQUEST))?;
-    if object.is_empty() { without_body(need, StatusCode::BAD_REQUEST) } else { Ok(object) }
+    let object = json::object(&body).ok_or(ApiResponse::ErrorPage(StatusCode::BAD_REQUEST))?;
+    if object.is_empty() { without_body(presence, StatusCode::BAD_REQUEST) } else { Ok(object) }
 }
 
-fn without_body(need: Need, otherwise: StatusCode) -> Result<Document, Answer> {
-    match need {
-        Need::Optional => Ok(Document::new()),
-        Need::Mandatory => Err(Answer::Page(otherwise)),
+fn without_body(presence: Presence, otherwise: StatusCode) -> Result<Document, ApiResponse> {
+    match presence {
+        Presence::Optional => Ok(Document::new()),
+        Presence::Required => Err(ApiResponse::ErrorPage(otherwise)),
     }
 }

@@ -23,86 +23,96 @@ use tokio::time::{sleep, timeout};
 use tracing::debug;
 
 use super::access::Peer;
-use super::{Desk, Server, tls};
+use super::{AgentHandle, Server, tls};
 
 /// Far more than load balancers and dashboards need. A process may usually open 1024 files, and the agent must never
 /// miss one because of its clients.
 const CONNECTIONS_MAX: usize = 500;
 
 /// A new client's first request, complete with its headers.
-const FIRST_REQUEST_WITHIN: Duration = Duration::from_secs(10);
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A kept connection without a next request. Longer than the interval at which dashboards usually scrape.
-const IDLE_MAX: Duration = Duration::from_secs(75);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 
 /// Request line and headers.
 const HEAD_MAX: usize = 16 * 1024;
 
 /// Talks with one client until it goes, is too slow, or has to make room.
-pub(super) async fn converse<D: Desk>(server: Arc<Server<D>>, stream: TcpStream, peer: SocketAddr, ticket: Ticket) {
-    if let Err(error) = keep_watch(&stream) {
+pub(super) async fn handle<D: AgentHandle>(
+    server: Arc<Server<D>>,
+    stream: TcpStream,
+    peer: SocketAddr,
+    permit: Permit,
+) {
+    if let Err(error) = set_socket_options(&stream) {
         debug!("{peer}: {error}");
     }
     // The conversation needs buffers; silence does not.
-    let spoke = tokio::select! {
-        readable = timeout(FIRST_REQUEST_WITHIN, stream.readable()) => matches!(readable, Ok(Ok(()))),
-        () = ticket.place.leave.notified() => false,
+    let has_data = tokio::select! {
+        readable = timeout(FIRST_REQUEST_TIMEOUT, stream.readable()) => matches!(readable, Ok(Ok(()))),
+        () = permit.slot.evict.notified() => false,
     };
-    if spoke {
-        Box::pin(talk(server, stream, peer, &ticket.place)).await;
+    if has_data {
+        Box::pin(serve_until_evicted(server, stream, peer, &permit.slot)).await;
     }
 }
 
-async fn talk<D: Desk>(server: Arc<Server<D>>, mut stream: TcpStream, peer: SocketAddr, place: &Place) {
-    let first = async {
-        sleep(FIRST_REQUEST_WITHIN).await;
-        if place.has_asked() {
+async fn serve_until_evicted<D: AgentHandle>(
+    server: Arc<Server<D>>,
+    mut stream: TcpStream,
+    peer: SocketAddr,
+    slot: &Slot,
+) {
+    let first_request_timeout = async {
+        sleep(FIRST_REQUEST_TIMEOUT).await;
+        if slot.has_requested() {
             std::future::pending::<()>().await;
         }
     };
     tokio::select! {
-        () = serve(&server, &mut stream, peer, place) => {}
-        () = first => debug!("{peer}: no request within {} seconds", FIRST_REQUEST_WITHIN.as_secs()),
-        () = place.leave.notified() => debug!("{peer}: closed to make room"),
+        () = serve(&server, &mut stream, peer, slot) => {}
+        () = first_request_timeout => debug!("{peer}: no request within {} seconds", FIRST_REQUEST_TIMEOUT.as_secs()),
+        () = slot.evict.notified() => debug!("{peer}: closed to make room"),
     }
 }
 
 /// The TLS handshake, if TLS is on, and then the requests.
-async fn serve<D: Desk>(server: &Server<D>, stream: &mut TcpStream, address: SocketAddr, place: &Place) {
+async fn serve<D: AgentHandle>(server: &Server<D>, stream: &mut TcpStream, address: SocketAddr, slot: &Slot) {
     let mut tls_changes = server.tls.subscribe();
     let settings = tls_changes.borrow_and_update().clone();
     let Some(settings) = settings else {
-        return serve_http(server, stream, Peer { address, has_certificate: false }, place, tls_changes).await;
+        return serve_http(server, stream, Peer { address, has_certificate: false }, slot, tls_changes).await;
     };
     if let Some(mut encrypted) = server.tls.accept(&settings, stream, address).await {
         let peer = Peer { address, has_certificate: encrypted.peer_certificate().is_some() };
-        serve_http(server, &mut encrypted, peer, place, tls_changes).await;
+        serve_http(server, &mut encrypted, peer, slot, tls_changes).await;
     }
     tls::linger(stream).await;
 }
 
 /// A kept connection must not outlive the TLS settings that admitted it: after a change it is closed as soon as it has
 /// been served.
-async fn serve_http<D: Desk>(
+async fn serve_http<D: AgentHandle>(
     server: &Server<D>,
     stream: &mut dyn Stream,
     peer: Peer,
-    place: &Place,
+    slot: &Slot,
     mut tls_changes: watch::Receiver<tls::Settings>,
 ) {
     let requested = Notify::new();
     let service = service_fn(|request| {
-        place.begin();
+        slot.begin();
         requested.notify_one();
         async move {
-            let response = server.answer(peer, request).await;
-            place.end(server.desk.now().mono);
+            let response = server.respond(peer, request).await;
+            slot.end(server.agent.now().mono);
             Ok::<_, Infallible>(response)
         }
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(IDLE_MAX)
+        .header_read_timeout(IDLE_TIMEOUT)
         .max_buf_size(HEAD_MAX)
         .half_close(true)
         .title_case_headers(true)
@@ -128,7 +138,7 @@ async fn serve_http<D: Desk>(
 }
 
 /// A peer that vanished without a word is noticed (rest-api.md 1, "Keepalive"); small answers leave at once.
-fn keep_watch(stream: &TcpStream) -> std::io::Result<()> {
+fn set_socket_options(stream: &TcpStream) -> std::io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = SockRef::from(stream);
     let probes = TcpKeepalive::new().with_time(Duration::from_secs(3)).with_interval(Duration::from_secs(2));
@@ -139,70 +149,70 @@ fn keep_watch(stream: &TcpStream) -> std::io::Result<()> {
 /// All open connections.
 #[derive(Default)]
 pub(super) struct Connections {
-    places: Mutex<Places>,
+    slots: Mutex<Slots>,
 }
 
 #[derive(Default)]
-struct Places {
+struct Slots {
     next: u64,
-    taken: BTreeMap<u64, Arc<Place>>,
+    taken: BTreeMap<u64, Arc<Slot>>,
 }
 
 impl Connections {
     /// A place for a new client; `None` if all are taken by clients that are being served.
-    pub fn admit(self: &Arc<Self>, now: Mono) -> Option<Ticket> {
-        let mut places = self.lock();
-        if places.taken.len() >= CONNECTIONS_MAX {
-            let idle = places.taken.iter().filter_map(|(id, place)| Some((place.idle_since()?, *id)));
+    pub fn admit(self: &Arc<Self>, now: Mono) -> Option<Permit> {
+        let mut slots = self.lock();
+        if slots.taken.len() >= CONNECTIONS_MAX {
+            let idle = slots.taken.iter().filter_map(|(id, slot)| Some((slot.idle_since()?, *id)));
             let (_, longest) = idle.min()?;
-            if let Some(place) = places.taken.remove(&longest) {
-                place.leave.notify_one();
+            if let Some(slot) = slots.taken.remove(&longest) {
+                slot.evict.notify_one();
             }
         }
-        let id = places.next;
-        places.next += 1;
-        let place = Arc::new(Place::new(now));
-        places.taken.insert(id, place.clone());
-        drop(places);
-        Some(Ticket { id, place, connections: self.clone() })
+        let id = slots.next;
+        slots.next += 1;
+        let slot = Arc::new(Slot::new(now));
+        slots.taken.insert(id, slot.clone());
+        drop(slots);
+        Some(Permit { id, slot, connections: self.clone() })
     }
 
-    fn lock(&self) -> MutexGuard<'_, Places> {
+    fn lock(&self) -> MutexGuard<'_, Slots> {
         // The map is whole after every statement.
-        self.places.lock().unwrap_or_else(PoisonError::into_inner)
+        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// The right to be connected; given back when dropped.
-pub(super) struct Ticket {
+pub(super) struct Permit {
     id: u64,
-    place: Arc<Place>,
+    slot: Arc<Slot>,
     connections: Arc<Connections>,
 }
 
-impl Drop for Ticket {
+impl Drop for Permit {
     fn drop(&mut self) {
         self.connections.lock().taken.remove(&self.id);
     }
 }
 
 /// One connection as the others see it.
-struct Place {
+struct Slot {
     /// Milliseconds since boot, or [`BUSY`].
     idle_since: AtomicU64,
-    asked: AtomicBool,
-    leave: Notify,
+    has_requested: AtomicBool,
+    evict: Notify,
 }
 
 const BUSY: u64 = u64::MAX;
 
-impl Place {
+impl Slot {
     fn new(now: Mono) -> Self {
-        Self { idle_since: AtomicU64::new(millis(now)), asked: AtomicBool::new(false), leave: Notify::new() }
+        Self { idle_since: AtomicU64::new(millis(now)), has_requested: AtomicBool::new(false), evict: Notify::new() }
     }
 
     fn begin(&self) {
-        self.asked.store(true, Ordering::Relaxed);
+        self.has_requested.store(true, Ordering::Relaxed);
         self.idle_since.store(BUSY, Ordering::Relaxed);
     }
 
@@ -210,8 +220,8 @@ impl Place {
         self.idle_since.store(millis(now), Ordering::Relaxed);
     }
 
-    fn has_asked(&self) -> bool {
-        self.asked.load(Ordering::Relaxed)
+    fn has_requested(&self) -> bool {
+        self.has_requested.load(Ordering::Relaxed)
     }
 
     /// `None` while a request is being answered.
@@ -233,24 +243,24 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_silent_client_makes_room() {
+    fn the_longest_idle_connection_is_evicted() {
         let connections = Arc::new(Connections::default());
-        let mut tickets: Vec<Ticket> = (0..CONNECTIONS_MAX as u64).map(|i| connections.admit(at(i)).unwrap()).collect();
-        tickets[0].place.begin();
-        tickets[1].place.end(at(5000));
-        tickets.push(connections.admit(at(6000)).unwrap());
+        let mut permits: Vec<Permit> = (0..CONNECTIONS_MAX as u64).map(|i| connections.admit(at(i)).unwrap()).collect();
+        permits[0].slot.begin();
+        permits[1].slot.end(at(5000));
+        permits.push(connections.admit(at(6000)).unwrap());
         let left = connections.lock().taken.keys().copied().collect::<Vec<_>>();
         assert_eq!(left.len(), CONNECTIONS_MAX);
         assert!(left.contains(&0) && left.contains(&1) && !left.contains(&2), "the third one was silent longest");
-        drop(tickets);
+        drop(permits);
         assert!(connections.lock().taken.is_empty());
     }
 
     #[test]
-    fn nobody_being_served_is_sent_away() {
+    fn busy_connections_are_never_evicted() {
         let connections = Arc::new(Connections::default());
-        let tickets: Vec<Ticket> = (0..CONNECTIONS_MAX as u64).map(|i| connections.admit(at(i)).unwrap()).collect();
-        tickets.iter().for_each(|ticket| ticket.place.begin());
+        let permits: Vec<Permit> = (0..CONNECTIONS_MAX as u64).map(|i| connections.admit(at(i)).unwrap()).collect();
+        permits.iter().for_each(|permit| permit.slot.begin());
         assert!(connections.admit(at(6000)).is_none());
     }
 }

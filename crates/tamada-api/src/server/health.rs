@@ -6,24 +6,24 @@
 use std::time::Duration;
 
 use tamada_model::document::scalar_text;
-use tamada_model::{Answers, Role, Tags};
-use tamada_wire::rest::Shown;
+use tamada_model::{Probe, Role, Tags};
+use tamada_wire::rest::StatusView;
 
 use super::query::Query;
 
 /// 200 or 503 for the path of a GET, HEAD or OPTIONS request.
-pub(super) fn is_healthy(path: &str, query: &Query, shown: &Shown) -> bool {
-    let check = Check { query, shown };
-    match Selected::by(path) {
-        Selected::StandbyLeader => check.standby_leader(),
-        Selected::Leader => check.leader(),
-        Selected::Primary => check.primary(),
-        Selected::Replica => check.replica() && check.tags_match(),
-        Selected::ReadOnly => (check.writable() || check.replica()) && check.tags_match(),
-        Selected::Health => shown.is_running() && check.tags_match(),
-        Selected::Known(_) if !shown.is_fresh() => false,
-        Selected::Known(kind) => check.kind(kind) && check.tags_match(),
-        Selected::Nothing => false,
+pub(super) fn is_healthy(path: &str, query: &Query, view: &StatusView) -> bool {
+    let check = Check { query, view };
+    match Endpoint::of_path(path) {
+        Endpoint::StandbyLeader => check.standby_leader(),
+        Endpoint::Leader => check.leader(),
+        Endpoint::Primary => check.primary(),
+        Endpoint::Replica => check.replica() && check.tags_match(),
+        Endpoint::ReadOnly => (check.writable() || check.replica()) && check.tags_match(),
+        Endpoint::Health => view.is_running() && check.tags_match(),
+        Endpoint::Synchronous(_) if !view.is_fresh() => false,
+        Endpoint::Synchronous(kind) => check.sync_check(kind) && check.tags_match(),
+        Endpoint::Unknown => false,
     }
 }
 
@@ -33,23 +33,23 @@ const MAX_AGE: Duration = Duration::from_millis(250);
 const MAX_AGE_BEFORE_PRIMARY: Duration = Duration::from_millis(10);
 
 /// The age beyond which PostgreSQL is probed before a health check is answered.
-pub(super) fn max_age(shown: &Shown) -> Duration {
-    let awaited = shown.is_locked() && !shown.report().is_standby_cluster && !runs_as_primary(shown);
-    if awaited { MAX_AGE_BEFORE_PRIMARY } else { MAX_AGE }
+pub(super) fn max_age(view: &StatusView) -> Duration {
+    let is_promoting = view.is_locked() && !view.report().is_standby_cluster && !runs_as_primary(view);
+    if is_promoting { MAX_AGE_BEFORE_PRIMARY } else { MAX_AGE }
 }
 
 /// A primary that is too busy to answer the agent still counts: taking it out of the load balancer would not help.
-fn runs_as_primary(shown: &Shown) -> bool {
-    match shown.report().postgres.as_ref().map(|facts| &facts.answers) {
-        Some(Answers::Live(live)) => live.is_primary(),
-        Some(Answers::Silent { .. }) => shown.report().role.is_primary(),
-        Some(Answers::Unasked | Answers::Rejecting) | None => false,
+fn runs_as_primary(view: &StatusView) -> bool {
+    match view.report().postgres.as_ref().map(|facts| &facts.probe) {
+        Some(Probe::Live(live)) => live.is_primary(),
+        Some(Probe::Failed { .. }) => view.report().role.is_primary(),
+        Some(Probe::Skipped | Probe::Rejecting) | None => false,
     }
 }
 
 /// What a path asks for. The first test that fits wins, most of them by what the path contains.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Selected {
+enum Endpoint {
     StandbyLeader,
     Leader,
     Primary,
@@ -57,13 +57,13 @@ enum Selected {
     ReadOnly,
     Health,
     /// Needs a fresh view of the cluster.
-    Known(Kind),
-    Nothing,
+    Synchronous(SyncCheck),
+    Unknown,
 }
 
 /// The checks that ask about synchronous replication.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Kind {
+enum SyncCheck {
     Sync,
     Quorum,
     Async,
@@ -71,29 +71,29 @@ enum Kind {
     ReadOnlySync,
 }
 
-impl Selected {
-    fn by(path: &str) -> Self {
+impl Endpoint {
+    fn of_path(path: &str) -> Self {
         let has = |part: &str| path.contains(part);
         match path {
-            "/" => Selected::Primary,
-            _ if has("standby_leader") || has("standby-leader") => Selected::StandbyLeader,
-            _ if has("leader") => Selected::Leader,
-            _ if has("master") || has("primary") || has("read-write") => Selected::Primary,
-            _ if has("replica") => Selected::Replica,
-            _ if has("read-only") && !has("sync") && !has("quorum") => Selected::ReadOnly,
-            _ if has("health") => Selected::Health,
-            "/sync" | "/synchronous" => Selected::Known(Kind::Sync),
-            "/quorum" => Selected::Known(Kind::Quorum),
-            "/async" | "/asynchronous" => Selected::Known(Kind::Async),
-            "/read-only-quorum" => Selected::Known(Kind::ReadOnlyQuorum),
-            "/read-only-sync" | "/read-only-synchronous" => Selected::Known(Kind::ReadOnlySync),
-            _ => Selected::Nothing,
+            "/" => Endpoint::Primary,
+            _ if has("standby_leader") || has("standby-leader") => Endpoint::StandbyLeader,
+            _ if has("leader") => Endpoint::Leader,
+            _ if has("master") || has("primary") || has("read-write") => Endpoint::Primary,
+            _ if has("replica") => Endpoint::Replica,
+            _ if has("read-only") && !has("sync") && !has("quorum") => Endpoint::ReadOnly,
+            _ if has("health") => Endpoint::Health,
+            "/sync" | "/synchronous" => Endpoint::Synchronous(SyncCheck::Sync),
+            "/quorum" => Endpoint::Synchronous(SyncCheck::Quorum),
+            "/async" | "/asynchronous" => Endpoint::Synchronous(SyncCheck::Async),
+            "/read-only-quorum" => Endpoint::Synchronous(SyncCheck::ReadOnlyQuorum),
+            "/read-only-sync" | "/read-only-synchronous" => Endpoint::Synchronous(SyncCheck::ReadOnlySync),
+            _ => Endpoint::Unknown,
         }
     }
 }
 
 /// Who may call itself leader, and by which right.
-enum Standing {
+enum Leadership {
     /// Paused and without a fresh view: PostgreSQL runs as it is, so its role counts.
     ByRole(Role),
     /// Our lease runs.
@@ -105,47 +105,47 @@ enum Standing {
 
 struct Check<'a> {
     query: &'a Query,
-    shown: &'a Shown<'a>,
+    view: &'a StatusView<'a>,
 }
 
 impl Check<'_> {
-    fn standing(&self) -> Standing {
-        let report = self.shown.report();
-        if !self.shown.is_fresh() && report.pause {
-            Standing::ByRole(self.shown.role())
-        } else if self.shown.is_locked() {
-            Standing::Locked { standby_cluster: report.is_standby_cluster }
+    fn leadership(&self) -> Leadership {
+        let report = self.view.report();
+        if !self.view.is_fresh() && report.pause {
+            Leadership::ByRole(self.view.role())
+        } else if self.view.is_locked() {
+            Leadership::Locked { standby_cluster: report.is_standby_cluster }
         } else {
-            Standing::Unlocked
+            Leadership::Unlocked
         }
     }
 
     fn leader(&self) -> bool {
-        match self.standing() {
-            Standing::ByRole(role) => role == Role::Primary || role == Role::StandbyLeader,
-            Standing::Locked { .. } => true,
-            Standing::Unlocked => false,
+        match self.leadership() {
+            Leadership::ByRole(role) => role == Role::Primary || role == Role::StandbyLeader,
+            Leadership::Locked { .. } => true,
+            Leadership::Unlocked => false,
         }
     }
 
     fn primary(&self) -> bool {
-        match self.standing() {
-            Standing::ByRole(role) => role == Role::Primary && runs_as_primary(self.shown),
-            Standing::Locked { standby_cluster } => !standby_cluster && runs_as_primary(self.shown),
-            Standing::Unlocked => false,
+        match self.leadership() {
+            Leadership::ByRole(role) => role == Role::Primary && runs_as_primary(self.view),
+            Leadership::Locked { standby_cluster } => !standby_cluster && runs_as_primary(self.view),
+            Leadership::Unlocked => false,
         }
     }
 
     fn standby_leader(&self) -> bool {
-        let role = self.shown.role();
-        let facts = self.shown.report().postgres.as_ref();
-        let is_up = facts.is_some_and(|facts| matches!(facts.answers, Answers::Live(_) | Answers::Silent { .. }));
-        match self.standing() {
-            Standing::ByRole(role) => is_up && role == Role::StandbyLeader,
-            Standing::Locked { standby_cluster } => {
+        let role = self.view.role();
+        let facts = self.view.report().postgres.as_ref();
+        let is_up = facts.is_some_and(|facts| matches!(facts.probe, Probe::Live(_) | Probe::Failed { .. }));
+        match self.leadership() {
+            Leadership::ByRole(role) => is_up && role == Role::StandbyLeader,
+            Leadership::Locked { standby_cluster } => {
                 is_up && standby_cluster && (role == Role::Replica || role == Role::StandbyLeader)
             }
-            Standing::Unlocked => false,
+            Leadership::Unlocked => false,
         }
     }
 
@@ -154,41 +154,43 @@ impl Check<'_> {
     }
 
     fn replica(&self) -> bool {
-        match self.standing() {
-            Standing::Locked { standby_cluster: true } => false,
-            Standing::Locked { standby_cluster: false } | Standing::ByRole(_) | Standing::Unlocked => self.replica_ok(),
+        match self.leadership() {
+            Leadership::Locked { standby_cluster: true } => false,
+            Leadership::Locked { standby_cluster: false } | Leadership::ByRole(_) | Leadership::Unlocked => {
+                self.replica_ok()
+            }
         }
     }
 
     fn replica_ok(&self) -> bool {
-        let shown = self.shown;
+        let view = self.view;
         let wanted_state = self.query.get("replication_state");
-        !shown.report().tags.noloadbalance()
-            && shown.role() == Role::Replica
-            && shown.is_running()
+        !view.report().tags.noloadbalance()
+            && view.role() == Role::Replica
+            && view.is_running()
             && !self.is_lagging()
-            && wanted_state.is_none_or(|state| shown.replication_state() == Some(state))
+            && wanted_state.is_none_or(|state| view.replication_state() == Some(state))
     }
 
     fn is_lagging(&self) -> bool {
         let Some(lag) = self.query.bytes("lag") else { return false };
-        let replayed = self.shown.replayed_location().unwrap_or_default().bytes();
-        i128::from(leader_position(self.shown)) > i128::from(replayed) + i128::from(lag)
+        let replayed = self.view.replayed_location().unwrap_or_default().bytes();
+        i128::from(leader_position(self.view)) > i128::from(replayed) + i128::from(lag)
     }
 
-    fn kind(&self, kind: Kind) -> bool {
-        let (sync, quorum) = (self.shown.is_sync_standby(), self.shown.is_quorum_standby());
+    fn sync_check(&self, kind: SyncCheck) -> bool {
+        let (sync, quorum) = (self.view.is_sync_standby(), self.view.is_quorum_standby());
         match kind {
-            Kind::Sync => self.replica() && sync,
-            Kind::Quorum => self.replica() && quorum,
-            Kind::Async => self.replica() && !sync && !quorum,
-            Kind::ReadOnlyQuorum => self.writable() || self.replica() && quorum,
-            Kind::ReadOnlySync => self.writable() || self.replica() && sync,
+            SyncCheck::Sync => self.replica() && sync,
+            SyncCheck::Quorum => self.replica() && quorum,
+            SyncCheck::Async => self.replica() && !sync && !quorum,
+            SyncCheck::ReadOnlyQuorum => self.writable() || self.replica() && quorum,
+            SyncCheck::ReadOnlySync => self.writable() || self.replica() && sync,
         }
     }
 
     fn tags_match(&self) -> bool {
-        let tags = &self.shown.report().tags;
+        let tags = &self.view.report().tags;
         self.query.tags().all(|(key, wanted)| tag_text(tags, key).as_deref() == Some(wanted))
     }
 }
@@ -203,14 +205,14 @@ fn tag_text(tags: &Tags, key: &str) -> Option<String> {
 }
 
 /// The newest position of the leader that we know of: what it published, or what our receiver was told.
-pub(super) fn leader_position(shown: &Shown) -> u64 {
-    let cluster = shown.report().cluster.as_ref().filter(|_| shown.is_fresh());
+pub(super) fn leader_position(view: &StatusView) -> u64 {
+    let cluster = view.report().cluster.as_ref().filter(|_| view.is_fresh());
     let published = cluster.map(|cluster| cluster.status.optime).unwrap_or_default();
-    published.max(receiver_position(shown).unwrap_or_default()).bytes()
+    published.max(receiver_position(view).unwrap_or_default()).bytes()
 }
 
-pub(super) fn receiver_position(shown: &Shown) -> Option<tamada_model::Lsn> {
-    shown.standby()?.receiver.as_ref()?.latest_end
+pub(super) fn receiver_position(view: &StatusView) -> Option<tamada_model::Lsn> {
+    view.standby()?.receiver.as_ref()?.latest_end
 }
 
 #[cfg(test)]
@@ -218,14 +220,14 @@ mod tests {
     use std::sync::Arc;
 
     use serde_json::{Value, json};
-    use tamada_model::{Answers, Lsn, Mono, PostgresFacts, Report, Standing, State, Tags};
-    use tamada_wire::scene;
+    use tamada_model::{Lsn, Mono, PostgresFacts, Probe, RecoveryStatus, Report, State, Tags};
+    use tamada_wire::fixture;
 
     use super::*;
 
     fn codes(path: &str, reports: &[Report], at: Mono) -> String {
         let (path, query) = path.split_once('?').map_or((path, None), |(path, query)| (path, Some(query)));
-        let healthy = |report: &Report| is_healthy(path, &Query::parse(query), &Shown::new(report, at));
+        let healthy = |report: &Report| is_healthy(path, &Query::parse(query), &StatusView::new(report, at));
         reports.iter().map(|report| if healthy(report) { '+' } else { '-' }).collect()
     }
 
@@ -236,36 +238,36 @@ mod tests {
     }
 
     fn change_standby(report: &mut Report, change: impl FnOnce(&mut tamada_model::Standby)) {
-        change_facts(report, |facts| match &mut facts.answers {
-            Answers::Live(live) => match &mut live.standing {
-                Standing::Standby(standby) => change(standby),
-                Standing::Primary { .. } => panic!("a primary"),
+        change_facts(report, |facts| match &mut facts.probe {
+            Probe::Live(live) => match &mut live.recovery {
+                RecoveryStatus::Standby(standby) => change(standby),
+                RecoveryStatus::Primary { .. } => panic!("a primary"),
             },
-            Answers::Unasked | Answers::Rejecting | Answers::Silent { .. } => panic!("not live"),
+            Probe::Skipped | Probe::Rejecting | Probe::Failed { .. } => panic!("not live"),
         });
     }
 
     fn tagged(mut report: Report, tags: Value) -> Report {
-        report.tags = Tags(scene::object(tags));
+        report.tags = Tags(fixture::object(tags));
         report
     }
 
     fn synchronous(quorum: bool) -> Report {
-        Report { is_synchronous_mode: true, is_quorum_mode: quorum, ..scene::standby() }
+        Report { is_synchronous_mode: true, is_quorum_mode: quorum, ..fixture::standby() }
     }
 
     fn standby_leader() -> Report {
-        let lease_until = Some(scene::now() + Duration::from_secs(20));
-        Report { is_standby_cluster: true, role: Role::StandbyLeader, lease_until, ..scene::standby() }
+        let lease_until = Some(fixture::now() + Duration::from_secs(20));
+        Report { is_standby_cluster: true, role: Role::StandbyLeader, lease_until, ..fixture::standby() }
     }
 
     /// Leads; streams; leads a standby cluster; streams as synchronous standby; streams as voter of a quorum.
-    fn five() -> [Report; 5] {
-        [scene::leader(), scene::standby(), standby_leader(), synchronous(false), synchronous(true)]
+    fn five_roles() -> [Report; 5] {
+        [fixture::leader(), fixture::standby(), standby_leader(), synchronous(false), synchronous(true)]
     }
 
     #[test]
-    fn a_path_selects_a_check() {
+    fn the_path_selects_the_check() {
         for (path, expected) in [
             ("/", "+----"),
             ("/primary", "+----"),
@@ -295,13 +297,13 @@ mod tests {
             ("/replica-of-the-leader", "+-+--"),
             ("/replica-or-primary", "+----"),
         ] {
-            assert_eq!(codes(path, &five(), scene::now()), expected, "{path}");
+            assert_eq!(codes(path, &five_roles(), fixture::now()), expected, "{path}");
         }
     }
 
     #[test]
-    fn without_a_fresh_view_the_lease_still_counts_but_synchronous_checks_do_not() {
-        let mut reports = five();
+    fn a_stale_dcs_view_fails_only_the_synchronous_checks() {
+        let mut reports = five_roles();
         reports.iter_mut().for_each(|report| report.cluster_seen_at = None);
         for (path, expected) in [
             ("/primary", "+----"),
@@ -315,13 +317,13 @@ mod tests {
             ("/read-only-sync", "-----"),
             ("/read-only-quorum", "-----"),
         ] {
-            assert_eq!(codes(path, &reports, scene::now()), expected, "{path}");
+            assert_eq!(codes(path, &reports, fixture::now()), expected, "{path}");
         }
     }
 
     #[test]
-    fn without_a_fresh_view_in_pause_the_role_counts_instead_of_the_lease() {
-        let mut reports = five();
+    fn in_pause_with_a_stale_dcs_view_the_role_decides() {
+        let mut reports = five_roles();
         for report in &mut reports {
             report.cluster_seen_at = None;
             report.pause = true;
@@ -334,75 +336,75 @@ mod tests {
             ("/replica", "-+-++"),
             ("/read-only", "+++++"),
         ] {
-            assert_eq!(codes(path, &reports, scene::now()), expected, "{path}");
+            assert_eq!(codes(path, &reports, fixture::now()), expected, "{path}");
         }
     }
 
     #[test]
-    fn the_lease_is_judged_at_the_moment_of_the_answer() {
-        let leader = [scene::leader()];
-        let last = scene::now() + Duration::from_millis(19_999);
+    fn the_lease_is_checked_at_request_time() {
+        let leader = [fixture::leader()];
+        let last = fixture::now() + Duration::from_millis(19_999);
         assert_eq!(codes("/primary", &leader, last), "+");
         assert_eq!(codes("/primary", &leader, last + Duration::from_millis(1)), "-");
         assert_eq!(codes("/health", &leader, last + Duration::from_millis(1)), "+");
     }
 
     #[test]
-    fn the_lock_alone_makes_a_leader_but_no_primary() {
-        let lease_until = Some(scene::now() + Duration::from_secs(20));
-        let in_recovery = Report { lease_until, ..scene::standby() };
+    fn primary_needs_the_lock_and_a_writable_server() {
+        let lease_until = Some(fixture::now() + Duration::from_secs(20));
+        let in_recovery = Report { lease_until, ..fixture::standby() };
         let with = |answers| {
-            let mut report = scene::leader();
-            change_facts(&mut report, |facts| facts.answers = answers);
+            let mut report = fixture::leader();
+            change_facts(&mut report, |facts| facts.probe = answers);
             report
         };
-        let overloaded = with(Answers::Silent { because: "timeout".into() });
-        let reports = [in_recovery, with(Answers::Unasked), with(Answers::Rejecting), overloaded];
-        assert_eq!(codes("/leader", &reports, scene::now()), "++++");
-        assert_eq!(codes("/primary", &reports, scene::now()), "---+");
-        assert_eq!(codes("/read-only", &reports, scene::now()), "+--+");
-        assert_eq!(codes("/replica", &reports, scene::now()), "+---");
+        let overloaded = with(Probe::Failed { error: "timeout".into() });
+        let reports = [in_recovery, with(Probe::Skipped), with(Probe::Rejecting), overloaded];
+        assert_eq!(codes("/leader", &reports, fixture::now()), "++++");
+        assert_eq!(codes("/primary", &reports, fixture::now()), "---+");
+        assert_eq!(codes("/read-only", &reports, fixture::now()), "+--+");
+        assert_eq!(codes("/replica", &reports, fixture::now()), "+---");
     }
 
     #[test]
-    fn a_report_with_older_facts_does_not_bring_back_a_postmaster_that_exited() {
-        let mut published = [scene::leader(), scene::standby(), standby_leader()];
+    fn an_older_report_does_not_hide_a_postmaster_exit() {
+        let mut published = [fixture::leader(), fixture::standby(), standby_leader()];
         let mut late = published.clone();
         for (published, late) in published.iter_mut().zip(&mut late) {
-            published.postmaster_exited(State::Running, scene::now() + Duration::from_secs(1));
+            published.postmaster_exited(State::Running, fixture::now() + Duration::from_secs(1));
             late.keep_newer_facts(published);
             assert_eq!(late.state, State::Crashed);
         }
         for path in ["/primary", "/standby-leader", "/replica", "/read-only", "/health", "/async"] {
-            assert_eq!(codes(path, &late, scene::now()), "---", "{path}");
+            assert_eq!(codes(path, &late, fixture::now()), "---", "{path}");
         }
     }
 
     #[test]
-    fn a_replica_must_run_answer_and_be_offered() {
-        let silent = {
-            let mut report = scene::standby();
-            change_facts(&mut report, |facts| facts.answers = Answers::Silent { because: "timeout".into() });
+    fn replica_needs_a_responsive_server_without_noloadbalance() {
+        let unresponsive = {
+            let mut report = fixture::standby();
+            change_facts(&mut report, |facts| facts.probe = Probe::Failed { error: "timeout".into() });
             report
         };
-        let starting = Report { state: State::Starting, ..scene::standby() };
-        let kept_out = tagged(scene::standby(), json!({"noloadbalance": true}));
-        let reports = [scene::standby(), silent, starting, kept_out];
-        assert_eq!(codes("/replica", &reports, scene::now()), "+---");
-        assert_eq!(codes("/health", &reports, scene::now()), "+--+");
-        assert_eq!(codes("/read-only", &reports, scene::now()), "+---");
+        let starting = Report { state: State::Starting, ..fixture::standby() };
+        let no_load_balance = tagged(fixture::standby(), json!({"noloadbalance": true}));
+        let reports = [fixture::standby(), unresponsive, starting, no_load_balance];
+        assert_eq!(codes("/replica", &reports, fixture::now()), "+---");
+        assert_eq!(codes("/health", &reports, fixture::now()), "+--+");
+        assert_eq!(codes("/read-only", &reports, fixture::now()), "+---");
     }
 
     #[test]
-    fn lag_is_counted_from_the_newest_position_of_the_leader() {
+    fn lag_is_measured_from_the_newest_known_leader_position() {
         // The standby of the scene has replayed 310880 bytes less than the leader has published.
-        let mut told_more = scene::standby();
-        change_standby(&mut told_more, |standby| {
+        let mut receiver_is_ahead = fixture::standby();
+        change_standby(&mut receiver_is_ahead, |standby| {
             standby.receiver.as_mut().expect("it streams").latest_end = Some(Lsn::new(67419744 + 100));
         });
-        let mut stale = scene::standby();
+        let mut stale = fixture::standby();
         stale.cluster_seen_at = None;
-        let reports = [scene::standby(), told_more, stale];
+        let reports = [fixture::standby(), receiver_is_ahead, stale];
         for (path, expected) in [
             ("/replica", "+++"),
             ("/replica?lag=310880", "+-+"),
@@ -416,30 +418,30 @@ mod tests {
             ("/async?lag=1kB", "---"),
             ("/health?lag=1kB", "+++"),
         ] {
-            assert_eq!(codes(path, &reports, scene::now()), expected, "{path}");
+            assert_eq!(codes(path, &reports, fixture::now()), expected, "{path}");
         }
     }
 
     #[test]
     fn replication_state_filters_replicas() {
-        let mut silent_receiver = scene::standby();
-        change_standby(&mut silent_receiver, |standby| standby.receiver = None);
-        let mut archive = silent_receiver.clone();
-        change_facts(&mut archive, |facts| match &mut facts.answers {
-            Answers::Live(live) => live.restore_command = "cp".into(),
-            Answers::Unasked | Answers::Rejecting | Answers::Silent { .. } => panic!("not live"),
+        let mut no_receiver = fixture::standby();
+        change_standby(&mut no_receiver, |standby| standby.receiver = None);
+        let mut archive = no_receiver.clone();
+        change_facts(&mut archive, |facts| match &mut facts.probe {
+            Probe::Live(live) => live.restore_command = "cp".into(),
+            Probe::Skipped | Probe::Rejecting | Probe::Failed { .. } => panic!("not live"),
         });
-        let reports = [scene::standby(), archive, silent_receiver];
-        assert_eq!(codes("/replica?replication_state=streaming", &reports, scene::now()), "+--");
-        assert_eq!(codes("/replica?replication_state=in%20archive%20recovery", &reports, scene::now()), "-+-");
-        assert_eq!(codes("/replica?replication_state=in+archive+recovery", &reports, scene::now()), "-+-");
-        assert_eq!(codes("/replica?replication_state=", &reports, scene::now()), "+++");
+        let reports = [fixture::standby(), archive, no_receiver];
+        assert_eq!(codes("/replica?replication_state=streaming", &reports, fixture::now()), "+--");
+        assert_eq!(codes("/replica?replication_state=in%20archive%20recovery", &reports, fixture::now()), "-+-");
+        assert_eq!(codes("/replica?replication_state=in+archive+recovery", &reports, fixture::now()), "-+-");
+        assert_eq!(codes("/replica?replication_state=", &reports, fixture::now()), "+++");
     }
 
     #[test]
-    fn tags_filter_all_but_the_checks_for_leaders() {
+    fn tags_filter_all_checks_except_leader_checks() {
         let tags = json!({"dc": "A", "clonefrom": true, "weight": 1, "share": 1.4, "none": null});
-        let reports = [tagged(scene::leader(), tags.clone()), tagged(scene::standby(), tags)];
+        let reports = [tagged(fixture::leader(), tags.clone()), tagged(fixture::standby(), tags)];
         for (path, expected) in [
             ("/replica?tag_dc=A", "-+"),
             ("/replica?tag_dc=a", "--"),
@@ -457,7 +459,7 @@ mod tests {
             ("/primary?tag_dc=B", "+-"),
             ("/leader?tag_dc=B", "+-"),
         ] {
-            assert_eq!(codes(path, &reports, scene::now()), expected, "{path}");
+            assert_eq!(codes(path, &reports, fixture::now()), expected, "{path}");
         }
     }
 }

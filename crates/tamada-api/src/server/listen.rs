@@ -20,24 +20,24 @@ pub struct Listener {
 
 /// Why there is no socket, in one sentence.
 #[derive(Debug, thiserror::Error)]
-#[error("REST API can not listen on {host}:{port}: {why}")]
+#[error("REST API can not listen on {host}:{port}: {reason}")]
 pub struct ListenError {
     host: String,
     port: u16,
-    why: String,
+    reason: String,
 }
 
 impl Listener {
     pub fn bind(config: &RestApiConfig) -> Result<Self, ListenError> {
         let (host, port) = &config.listen;
         let backlog = config.request_queue_size.max(BACKLOG_MIN);
-        let error = |why: String| ListenError { host: host.clone(), port: *port, why };
-        let candidates = listen_candidates(host, *port).map_err(|why| error(format!("unknown host ({why})")))?;
+        let error = |reason: String| ListenError { host: host.clone(), port: *port, reason };
+        let candidates = listen_candidates(host, *port).map_err(|reason| error(format!("unknown host ({reason})")))?;
         let mut last = "the host has no address".to_owned();
         for address in candidates {
             match listen(address, backlog).and_then(|socket| Ok((socket.local_addr()?, socket))) {
                 Ok((address, socket)) => return Ok(Self { socket, address, config: config.clone() }),
-                Err(why) => last = in_words(&why),
+                Err(reason) => last = describe(&reason),
             }
         }
         Err(error(last))
@@ -70,7 +70,7 @@ fn listen(address: SocketAddr, backlog: u32) -> std::io::Result<TcpListener> {
     Ok(socket.into())
 }
 
-fn in_words(error: &std::io::Error) -> String {
+fn describe(error: &std::io::Error) -> String {
     match error.kind() {
         std::io::ErrorKind::AddrInUse => "another program is using this port; stop it or change restapi.listen".into(),
         std::io::ErrorKind::AddrNotAvailable => "this host does not have that address; change restapi.listen".into(),

@@ -1,7 +1,7 @@
 //! The probes of container platforms: is the agent's loop alive, is this node ready (rest-api.md 3.3).
 
 use tamada_model::{Mono, Process, Report, Role};
-use tamada_wire::rest::Shown;
+use tamada_wire::rest::StatusView;
 
 use super::health::{leader_position, receiver_position};
 use super::query::Query;
@@ -10,28 +10,28 @@ use super::query::Query;
 pub(super) fn is_alive(report: &Report, now: Mono) -> bool {
     let process = report.postgres.as_ref().map(|facts| &facts.process);
     let is_primary = report.role == Role::Primary && process.is_some_and(Process::is_running);
-    let patience = if is_primary { report.ttl } else { report.ttl * 2 };
-    report.pause || now < report.next_pass + patience
+    let grace = if is_primary { report.ttl } else { report.ttl * 2 };
+    report.pause || now < report.next_cycle + grace
 }
 
 /// Leads, or streams and keeps up.
-pub(super) fn is_ready(query: &Query, shown: &Shown) -> bool {
-    shown.is_locked() || is_streaming_by_known_facts(shown) && keeps_up(query, shown)
+pub(super) fn is_ready(query: &Query, view: &StatusView) -> bool {
+    view.is_locked() || is_streaming(view) && is_within_lag(query, view)
 }
 
-fn is_streaming_by_known_facts(shown: &Shown) -> bool {
-    let knows_the_leader = shown.is_fresh() || receiver_position(shown).is_some() || shown.is_failsafe_active();
-    shown.is_running() && shown.replication_state() == Some("streaming") && knows_the_leader
+fn is_streaming(view: &StatusView) -> bool {
+    let knows_the_leader = view.is_fresh() || receiver_position(view).is_some() || view.is_failsafe_active();
+    view.is_running() && view.replication_state() == Some("streaming") && knows_the_leader
 }
 
-fn keeps_up(query: &Query, shown: &Shown) -> bool {
-    let default = i64::try_from(shown.report().maximum_lag_on_failover).unwrap_or(i64::MAX);
+fn is_within_lag(query: &Query, view: &StatusView) -> bool {
+    let default = i64::try_from(view.report().maximum_lag_on_failover).unwrap_or(i64::MAX);
     let lag = query.bytes("lag").unwrap_or(default);
     let position = match query.get("mode") {
-        Some("write") => shown.received_location(),
-        Some(_) | None => shown.replayed_location(),
+        Some("write") => view.received_location(),
+        Some(_) | None => view.replayed_location(),
     };
-    let behind = i128::from(leader_position(shown)) - i128::from(position.unwrap_or_default().bytes());
+    let behind = i128::from(leader_position(view)) - i128::from(position.unwrap_or_default().bytes());
     behind <= i128::from(lag)
 }
 
@@ -40,8 +40,8 @@ mod tests {
     use std::sync::Arc;
     use std::time::Duration;
 
-    use tamada_model::{Answers, Lsn, Process, Standing, State, Wall};
-    use tamada_wire::scene;
+    use tamada_model::{Lsn, Probe, Process, RecoveryStatus, State, Wall};
+    use tamada_wire::fixture;
 
     use super::*;
 
@@ -53,12 +53,12 @@ mod tests {
     }
 
     #[test]
-    fn the_loop_may_be_late_by_one_ttl_on_a_primary_and_by_two_elsewhere() {
+    fn liveness_allows_one_ttl_on_a_primary_and_two_elsewhere() {
         let running = Process::Running { pid: 1, started: Wall::default() };
-        let leader = with_process(scene::leader(), running.clone());
-        let stopped_leader = with_process(scene::leader(), Process::Absent);
-        let standby = with_process(scene::standby(), running);
-        let late = |seconds| scene::now() + Duration::from_secs(seconds);
+        let leader = with_process(fixture::leader(), running.clone());
+        let stopped_leader = with_process(fixture::leader(), Process::Absent);
+        let standby = with_process(fixture::standby(), running);
+        let late = |seconds| fixture::now() + Duration::from_secs(seconds);
         for (report, alive_at, dead_at) in [(&leader, 29, 30), (&stopped_leader, 59, 60), (&standby, 59, 60)] {
             assert!(is_alive(report, late(alive_at)));
             assert!(!is_alive(report, late(dead_at)));
@@ -68,18 +68,18 @@ mod tests {
     }
 
     fn is_ready_now(report: &Report, query: &str) -> bool {
-        is_ready(&Query::parse(Some(query)), &Shown::new(report, scene::now()))
+        is_ready(&Query::parse(Some(query)), &StatusView::new(report, fixture::now()))
     }
 
     #[test]
-    fn a_leader_is_ready_while_its_lease_runs() {
-        assert!(is_ready_now(&scene::leader(), ""));
-        assert!(!is_ready_now(&Report { lease_until: None, ..scene::leader() }, ""));
-        assert!(is_ready_now(&Report { state: State::Starting, ..scene::leader() }, ""));
+    fn a_leader_is_ready_while_its_lease_is_valid() {
+        assert!(is_ready_now(&fixture::leader(), ""));
+        assert!(!is_ready_now(&Report { lease_until: None, ..fixture::leader() }, ""));
+        assert!(is_ready_now(&Report { state: State::Starting, ..fixture::leader() }, ""));
     }
 
     #[test]
-    fn a_standby_is_ready_when_it_streams_and_keeps_up() {
+    fn a_standby_is_ready_when_it_streams_within_the_lag_limit() {
         // It has received everything and replayed 310880 bytes less; the default allowance is a megabyte.
         for (query, ready) in [
             ("", true),
@@ -90,27 +90,27 @@ mod tests {
             ("lag=0&mode=apply", false),
             ("lag=nonsense", true),
         ] {
-            assert_eq!(is_ready_now(&scene::standby(), query), ready, "{query}");
+            assert_eq!(is_ready_now(&fixture::standby(), query), ready, "{query}");
         }
-        assert!(!is_ready_now(&Report { maximum_lag_on_failover: 1, ..scene::standby() }, ""));
-        assert!(!is_ready_now(&Report { state: State::Starting, ..scene::standby() }, ""));
+        assert!(!is_ready_now(&Report { maximum_lag_on_failover: 1, ..fixture::standby() }, ""));
+        assert!(!is_ready_now(&Report { state: State::Starting, ..fixture::standby() }, ""));
     }
 
     #[test]
-    fn a_standby_that_knows_nothing_of_the_leader_is_not_ready() {
-        let blind = Report { cluster_seen_at: None, ..scene::standby() };
+    fn a_standby_without_a_leader_position_is_not_ready() {
+        let blind = Report { cluster_seen_at: None, ..fixture::standby() };
         assert!(!is_ready_now(&blind, ""));
-        let failsafe = Report { failsafe_active_until: Some(scene::now() + Duration::from_secs(1)), ..blind.clone() };
+        let failsafe = Report { failsafe_active_until: Some(fixture::now() + Duration::from_secs(1)), ..blind.clone() };
         assert!(is_ready_now(&failsafe, ""));
         let mut facts = blind.postgres.as_deref().cloned().expect("scenes have facts");
-        match &mut facts.answers {
-            Answers::Live(live) => match &mut live.standing {
-                Standing::Standby(standby) => {
+        match &mut facts.probe {
+            Probe::Live(live) => match &mut live.recovery {
+                RecoveryStatus::Standby(standby) => {
                     standby.receiver.as_mut().expect("it streams").latest_end = Some(Lsn::new(67108864));
                 }
-                Standing::Primary { .. } => panic!("a primary"),
+                RecoveryStatus::Primary { .. } => panic!("a primary"),
             },
-            Answers::Unasked | Answers::Rejecting | Answers::Silent { .. } => panic!("not live"),
+            Probe::Skipped | Probe::Rejecting | Probe::Failed { .. } => panic!("not live"),
         }
         assert!(is_ready_now(&Report { postgres: Some(Arc::new(facts)), ..blind }, ""));
     }

@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_value_counts_and_an_empty_one_does_not() {
+    fn first_value_wins_and_empty_values_are_ignored() {
         let query = Query::parse(Some("lag=16MB&lag=1&tag_a=&tag_b=x%20y&tag_b=z&flag&mode=write"));
         assert_eq!(query.bytes("lag"), Some(16 * 1024 * 1024));
         assert_eq!(query.tags().collect::<Vec<_>>(), [("b", "x y")]);

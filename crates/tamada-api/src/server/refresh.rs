@@ -6,10 +6,10 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use tamada_model::{Answers, Mono, Report, Timeline, peer_timeout};
-use tamada_wire::rest::Shown;
+use tamada_model::{Mono, Probe, Report, Timeline, peer_timeout};
+use tamada_wire::rest::StatusView;
 
-use super::{Desk, health};
+use super::{AgentHandle, health};
 
 /// Peers compare the WAL positions of `GET /patroni` in the leader race. With an old position, this member would lose to
 /// one that has fewer commits.
@@ -32,7 +32,7 @@ impl Freshness {
     }
 
     pub fn of_health_check(report: &Report, now: Mono) -> Self {
-        Self::with_max_age(report, health::max_age(&Shown::new(report, now)))
+        Self::with_max_age(report, health::max_age(&StatusView::new(report, now)))
     }
 
     pub fn of_metrics(report: &Report, _: Mono) -> Self {
@@ -41,7 +41,7 @@ impl Freshness {
 
     fn with_max_age(report: &Report, max_age: Duration) -> Self {
         // A server that did not answer the last probe is not waited for; a later request gets the result.
-        let responds = report.postgres.as_ref().is_some_and(|facts| !matches!(facts.answers, Answers::Silent { .. }));
+        let responds = report.postgres.as_ref().is_some_and(|facts| !matches!(facts.probe, Probe::Failed { .. }));
         Self {
             max_age,
             timeout: if responds { PROBE_TIMEOUT } else { Duration::ZERO },
@@ -63,16 +63,16 @@ pub(super) struct Refresher {
 
 impl Refresher {
     /// Returns when the facts are as fresh as `freshness` requires, or its timeout has passed.
-    pub async fn refresh(&self, agent: &impl Desk, freshness: fn(&Report, Mono) -> Freshness) {
+    pub async fn refresh(&self, agent: &impl AgentHandle, freshness: fn(&Report, Mono) -> Freshness) {
         let (report, now) = (agent.report(), agent.now().mono);
         let Freshness { max_age, timeout, leader_timeline } = freshness(&report, now);
-        match report.postgres.as_ref().map(|facts| facts.seen_at).filter(|seen_at| now.since(*seen_at) < max_age) {
+        match report.postgres.as_ref().map(|facts| facts.observed_at).filter(|seen_at| now.since(*seen_at) < max_age) {
             Some(seen_at) if now.since(seen_at) >= max_age * 3 / 4 && self.is_first_for(seen_at) => {
-                tokio::spawn(agent.freshen(leader_timeline));
+                tokio::spawn(agent.refresh_status(leader_timeline));
             }
             Some(_) => {}
             // If PostgreSQL hangs, the page shows the last known facts.
-            None => drop(tokio::time::timeout(timeout, agent.freshen(leader_timeline)).await),
+            None => drop(tokio::time::timeout(timeout, agent.refresh_status(leader_timeline)).await),
         }
     }
 
@@ -89,12 +89,12 @@ mod tests {
     use std::task::{Context, Waker};
 
     use tamada_model::{Now, Request, Wall};
-    use tamada_wire::scene;
+    use tamada_wire::fixture;
     use tokio::sync::watch;
 
     use super::*;
     use crate::client::Client;
-    use crate::server::Asking;
+    use crate::server::ReplyFuture;
 
     /// An agent whose facts have a fixed age, and whose probes never end.
     #[derive(Clone)]
@@ -103,26 +103,26 @@ mod tests {
         probes: Arc<AtomicU32>,
     }
 
-    impl Desk for SlowAgent {
+    impl AgentHandle for SlowAgent {
         fn report(&self) -> Arc<Report> {
-            Arc::new(scene::standby())
+            Arc::new(fixture::standby())
         }
 
         fn reports(&self) -> watch::Receiver<Arc<Report>> {
             watch::channel(self.report()).1
         }
 
-        fn ask(&self, _: Request) -> Asking {
+        fn submit(&self, _: Request) -> ReplyFuture {
             Box::pin(std::future::pending())
         }
 
-        fn freshen(&self, _: Option<Timeline>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+        fn refresh_status(&self, _: Option<Timeline>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
             self.probes.fetch_add(1, Ordering::Relaxed);
             Box::pin(std::future::pending())
         }
 
         fn now(&self) -> Now {
-            let seen_at = self.report().postgres.as_ref().expect("the fixture has facts").seen_at;
+            let seen_at = self.report().postgres.as_ref().expect("the fixture has facts").observed_at;
             Now { mono: seen_at + self.age, wall: Wall::default() }
         }
 

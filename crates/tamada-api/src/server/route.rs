@@ -4,17 +4,17 @@ use hyper::Method;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Route {
-    Look(Look),
-    Change(Change),
+    Read(Read),
+    Write(Write),
     /// HEAD and OPTIONS: the health check's code, nothing else.
-    HealthCode,
+    HealthStatusOnly,
     /// 501
     Unsupported,
 }
 
 /// Reading: free for all, answered from the report.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Look {
+pub(super) enum Read {
     /// Also every path we do not know: load balancers may ask for anything, and get 503.
     Health,
     Liveness,
@@ -29,7 +29,7 @@ pub(super) enum Look {
 
 /// Changing something: needs the right to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Change {
+pub(super) enum Write {
     PatchConfig,
     PutConfig,
     Reload,
@@ -46,37 +46,37 @@ impl Route {
     /// By method and first segment of the path: `/patroni/x` is `/patroni`.
     pub fn of(method: &Method, path: &str) -> Self {
         let segment = path.trim_start_matches('/').split('/').next().unwrap_or_default();
-        let change = match (method.as_str(), segment) {
-            ("GET", segment) => return Route::Look(Look::of(segment)),
-            ("HEAD" | "OPTIONS", _) => return Route::HealthCode,
-            ("PATCH", "config") => Change::PatchConfig,
-            ("PUT", "config") => Change::PutConfig,
-            ("POST", "reload") => Change::Reload,
-            ("POST", "restart") => Change::Restart,
-            ("DELETE", "restart") => Change::CancelRestart,
-            ("POST", "reinitialize") => Change::Reinitialize,
-            ("POST", "switchover") => Change::Switchover,
-            ("DELETE", "switchover") => Change::CancelSwitchover,
-            ("POST", "failover") => Change::Failover,
-            ("POST", "failsafe") => Change::Failsafe,
+        let write = match (method.as_str(), segment) {
+            ("GET", segment) => return Route::Read(Read::of(segment)),
+            ("HEAD" | "OPTIONS", _) => return Route::HealthStatusOnly,
+            ("PATCH", "config") => Write::PatchConfig,
+            ("PUT", "config") => Write::PutConfig,
+            ("POST", "reload") => Write::Reload,
+            ("POST", "restart") => Write::Restart,
+            ("DELETE", "restart") => Write::CancelRestart,
+            ("POST", "reinitialize") => Write::Reinitialize,
+            ("POST", "switchover") => Write::Switchover,
+            ("DELETE", "switchover") => Write::CancelSwitchover,
+            ("POST", "failover") => Write::Failover,
+            ("POST", "failsafe") => Write::Failsafe,
             _ => return Route::Unsupported,
         };
-        Route::Change(change)
+        Route::Write(write)
     }
 }
 
-impl Look {
+impl Read {
     fn of(segment: &str) -> Self {
         match segment {
-            "liveness" => Look::Liveness,
-            "readiness" => Look::Readiness,
-            "patroni" => Look::Status,
-            "cluster" => Look::Cluster,
-            "history" => Look::History,
-            "config" => Look::Config,
-            "metrics" => Look::Metrics,
-            "failsafe" => Look::Failsafe,
-            _ => Look::Health,
+            "liveness" => Read::Liveness,
+            "readiness" => Read::Readiness,
+            "patroni" => Read::Status,
+            "cluster" => Read::Cluster,
+            "history" => Read::History,
+            "config" => Read::Config,
+            "metrics" => Read::Metrics,
+            "failsafe" => Read::Failsafe,
+            _ => Read::Health,
         }
     }
 }
@@ -88,15 +88,15 @@ mod tests {
     #[test]
     fn method_and_first_segment_decide() {
         for (method, path, route) in [
-            ("GET", "/", Route::Look(Look::Health)),
-            ("GET", "/nonsense", Route::Look(Look::Health)),
-            ("GET", "/patroni/x", Route::Look(Look::Status)),
-            ("GET", "//cluster", Route::Look(Look::Cluster)),
-            ("GET", "/switchover", Route::Look(Look::Health)),
-            ("HEAD", "/liveness", Route::HealthCode),
-            ("OPTIONS", "/primary", Route::HealthCode),
-            ("PATCH", "/config", Route::Change(Change::PatchConfig)),
-            ("DELETE", "/switchover", Route::Change(Change::CancelSwitchover)),
+            ("GET", "/", Route::Read(Read::Health)),
+            ("GET", "/nonsense", Route::Read(Read::Health)),
+            ("GET", "/patroni/x", Route::Read(Read::Status)),
+            ("GET", "//cluster", Route::Read(Read::Cluster)),
+            ("GET", "/switchover", Route::Read(Read::Health)),
+            ("HEAD", "/liveness", Route::HealthStatusOnly),
+            ("OPTIONS", "/primary", Route::HealthStatusOnly),
+            ("PATCH", "/config", Route::Write(Write::PatchConfig)),
+            ("DELETE", "/switchover", Route::Write(Write::CancelSwitchover)),
             ("DELETE", "/config", Route::Unsupported),
             ("POST", "/", Route::Unsupported),
             ("POST", "/patroni", Route::Unsupported),

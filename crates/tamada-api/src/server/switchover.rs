@@ -10,46 +10,50 @@ use hyper::StatusCode;
 use serde_json::Value;
 use tamada_model::document::{scalar_text, truthy};
 use tamada_model::{
-    Cluster, Document, FailoverKind, FailoverRequest, MemberName, Mono, PeerAnswer, Report, Request, Wall,
+    Cluster, Document, FailoverKind, FailoverRequest, MemberName, Mono, PeerResponse, Report, Request, Wall,
 };
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use super::answer::Answer;
-use super::{Desk, Server, orders};
+use super::response::ApiResponse;
+use super::{AgentHandle, Server, write};
 
 /// For a member to say whether it could take over.
-const PEER_WITHIN: Duration = Duration::from_secs(2);
+const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A reading of the store may lag a little behind our own write. The key's absence means something only when it was
 /// seen before, or in a reading that began this long after the write.
-const READING_LAG: Duration = Duration::from_secs(1);
+const READ_LAG: Duration = Duration::from_secs(1);
 
-impl<D: Desk> Server<D> {
-    pub(super) async fn hand_over(&self, asked: FailoverKind, wish: &Document) -> Result<Answer, Answer> {
-        let wish = Wish::from_body(wish);
-        wish.announce(asked);
-        let report = self.desk.report();
-        let (kind, request) = wish.check(asked, report.pause, self.desk.now().wall)?;
-        let at_once = request.scheduled_at.is_none();
-        let cluster = report.cluster.clone().filter(|_| report.is_fresh(self.desk.now().mono));
+impl<D: AgentHandle> Server<D> {
+    pub(super) async fn change_leader(
+        &self,
+        requested: FailoverKind,
+        body: &Document,
+    ) -> Result<ApiResponse, ApiResponse> {
+        let body = RequestBody::from_body(body);
+        body.log(requested);
+        let report = self.agent.report();
+        let (kind, request) = body.check(requested, report.pause, self.agent.now().wall)?;
+        let immediate = request.scheduled_at.is_none();
+        let cluster = report.cluster.clone().filter(|_| report.is_fresh(self.agent.now().mono));
         // Without a view of the cluster nothing can be promised.
-        let cluster = cluster.ok_or(Answer::Page(StatusCode::SERVICE_UNAVAILABLE))?;
-        if at_once {
+        let cluster = cluster.ok_or(ApiResponse::ErrorPage(StatusCode::SERVICE_UNAVAILABLE))?;
+        if immediate {
             self.check_feasible(kind, &request, &report, &cluster).await?;
         }
-        let waiting = Waiting {
+        let pending = PendingRequest {
             kind,
             old_leader: cluster.leader_name().cloned(),
             candidate: request.candidate.clone(),
             limit: 2 * report.loop_wait.max(Duration::from_secs(10)),
         };
-        let reports = self.desk.reports();
+        let reports = self.agent.reports();
         self.write(request).await?;
-        match at_once {
-            false => Ok(Answer::text(StatusCode::ACCEPTED, format!("{} scheduled", title(kind)))),
-            true => Ok(waiting.outcome(reports, self.desk.now().mono).await),
+        match immediate {
+            false => Ok(ApiResponse::text(StatusCode::ACCEPTED, format!("{} scheduled", title(kind)))),
+            true => Ok(pending.outcome(reports, self.agent.now().mono).await),
         }
     }
 
@@ -59,42 +63,42 @@ impl<D: Desk> Server<D> {
         request: &FailoverRequest,
         report: &Report,
         cluster: &Cluster,
-    ) -> Result<(), Answer> {
-        let impossible = |text| Answer::text(StatusCode::PRECONDITION_FAILED, text);
+    ) -> Result<(), ApiResponse> {
+        let impossible = |text| ApiResponse::text(StatusCode::PRECONDITION_FAILED, text);
         let candidates = candidates(kind, request, report, cluster).map_err(impossible)?;
-        let mut asked = self.desk.client().ask_peers(&candidates, PEER_WITHIN);
-        while let Some((name, answer)) = asked.next().await {
-            match limitation(&answer, cluster.is_unlocked()) {
+        let mut responses = self.agent.client().poll_peers(&candidates, PEER_TIMEOUT);
+        while let Some((name, answer)) = responses.next().await {
+            match ineligibility(&answer, cluster.is_unlocked()) {
                 None => return Ok(()),
-                Some(limitation) => info!("Member {name} is {limitation}"),
+                Some(ineligibility) => info!("Member {name} is {ineligibility}"),
             }
         }
-        Err(impossible(format!("{} is not possible: no good candidates have been found", kind.bare())))
+        Err(impossible(format!("{} is not possible: no good candidates have been found", kind.short_name())))
     }
 
-    async fn write(&self, request: FailoverRequest) -> Result<(), Answer> {
-        let failed = || Answer::text(StatusCode::SERVICE_UNAVAILABLE, "failed to write failover key into DCS");
-        match self.ask(Request::SetFailover(request)).await {
-            Answer::Code(status) | Answer::Body { status, .. } if status.is_success() => Ok(()),
-            Answer::Code(_)
-            | Answer::Body { .. }
-            | Answer::Accepted(_)
-            | Answer::Challenge(_)
-            | Answer::Page(_)
-            | Answer::Warned(..) => Err(failed()),
+    async fn write(&self, request: FailoverRequest) -> Result<(), ApiResponse> {
+        let failed = || ApiResponse::text(StatusCode::SERVICE_UNAVAILABLE, "failed to write failover key into DCS");
+        match self.submit(Request::SetFailover(request)).await {
+            ApiResponse::StatusOnly(status) | ApiResponse::Body { status, .. } if status.is_success() => Ok(()),
+            ApiResponse::StatusOnly(_)
+            | ApiResponse::Body { .. }
+            | ApiResponse::Accepted(_)
+            | ApiResponse::Unauthorized(_)
+            | ApiResponse::ErrorPage(_)
+            | ApiResponse::WithWarnings(..) => Err(failed()),
         }
     }
 }
 
 /// What the body says.
 #[derive(Clone, PartialEq, Debug, Default)]
-struct Wish {
+struct RequestBody {
     leader: Option<MemberName>,
     candidate: Option<MemberName>,
     scheduled_at: Option<Value>,
 }
 
-impl Wish {
+impl RequestBody {
     fn from_body(body: &Document) -> Self {
         let given = |key: &str| body.get(key).filter(|value| truthy(value));
         let name = |key: &str| given(key).map(|value| MemberName::new(scalar_text(value)));
@@ -105,17 +109,25 @@ impl Wish {
         }
     }
 
-    fn announce(&self, asked: FailoverKind) {
+    fn log(&self, requested: FailoverKind) {
         let name = |name: &Option<MemberName>| name.as_ref().map_or("None".to_owned(), MemberName::to_string);
         let at = self.scheduled_at.as_ref().map_or("None".to_owned(), scalar_text);
         let (leader, candidate) = (name(&self.leader), name(&self.candidate));
-        info!("received {} request with leader={leader} candidate={candidate} scheduled_at={at}", asked.bare());
+        info!(
+            "received {} request with leader={leader} candidate={candidate} scheduled_at={at}",
+            requested.short_name()
+        );
     }
 
     /// What is wrong with the wish itself, in the original's order; else what it comes to.
-    fn check(self, asked: FailoverKind, pause: bool, now: Wall) -> Result<(FailoverKind, FailoverRequest), Answer> {
-        let bad = |text: &str| Err(Answer::text(StatusCode::BAD_REQUEST, text));
-        match asked {
+    fn check(
+        self,
+        requested: FailoverKind,
+        pause: bool,
+        now: Wall,
+    ) -> Result<(FailoverKind, FailoverRequest), ApiResponse> {
+        let bad = |text: &str| Err(ApiResponse::text(StatusCode::BAD_REQUEST, text));
+        match requested {
             FailoverKind::ManualFailover if self.candidate.is_none() => {
                 return bad("Failover could be performed only to a specific candidate");
             }
@@ -128,12 +140,12 @@ impl Wish {
             }
             FailoverKind::ManualFailover | FailoverKind::Switchover => {}
         }
-        let at = self.scheduled_at.map(|at| orders::schedule(&at, asked.bare(), now)).transpose()?;
+        let at = self.scheduled_at.map(|at| write::schedule(&at, requested.short_name(), now)).transpose()?;
         if pause && self.candidate.is_none() {
             return bad("Switchover is possible only to a specific candidate in a paused state");
         }
         let request = FailoverRequest { leader: self.leader, candidate: self.candidate, scheduled_at: at };
-        if asked == FailoverKind::ManualFailover && request.kind() == FailoverKind::Switchover {
+        if requested == FailoverKind::ManualFailover && request.kind() == FailoverKind::Switchover {
             warn!("received failover request with leader specified - performing switchover instead");
         }
         if request.leader == request.candidate {
@@ -152,7 +164,7 @@ fn candidates(
 ) -> Result<Vec<(MemberName, String)>, String> {
     let synchronous_only = report.is_synchronous_mode && !report.is_quorum_mode;
     let is_synchronous = |name: &MemberName| cluster.sync.as_ref().is_some_and(|sync| sync.value.lists(name));
-    let not_possible = |why: &str| format!("{} is not possible: {why}", kind.bare());
+    let not_possible = |why: &str| format!("{} is not possible: {why}", kind.short_name());
     if request.leader.is_some() && request.leader.as_ref() != cluster.leader_name() {
         return Err("leader name does not match".into());
     }
@@ -179,17 +191,19 @@ fn candidates(
 }
 
 /// Why a member can not take over, in the words that follow "Member x is"; `None` if it can (ha-loop.md 12.10).
-fn limitation(answer: &PeerAnswer, nobody_leads: bool) -> Option<&'static str> {
+fn ineligibility(answer: &PeerResponse, no_leader: bool) -> Option<&'static str> {
     match answer {
-        PeerAnswer::Silent { .. } | PeerAnswer::WithoutWal { .. } | PeerAnswer::Starting => Some("not reachable"),
-        PeerAnswer::Answered(peer) if !peer.tags.may_be_named(nobody_leads) => Some("not allowed to promote"),
-        PeerAnswer::Answered(peer) if peer.watchdog_failed => Some("not watchdog capable"),
-        PeerAnswer::Answered(_) => None,
+        PeerResponse::Unreachable { .. } | PeerResponse::WithoutWal { .. } | PeerResponse::Starting => {
+            Some("not reachable")
+        }
+        PeerResponse::Answered(peer) if !peer.tags.may_be_named(no_leader) => Some("not allowed to promote"),
+        PeerResponse::Answered(peer) if peer.watchdog_failed => Some("not watchdog capable"),
+        PeerResponse::Answered(_) => None,
     }
 }
 
 /// A request that was written and whose end is awaited (rest-api.md 8.2).
-struct Waiting {
+struct PendingRequest {
     kind: FailoverKind,
     old_leader: Option<MemberName>,
     candidate: Option<MemberName>,
@@ -200,48 +214,48 @@ struct Waiting {
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Outcome {
     Pending,
-    To(MemberName),
+    NewLeader(MemberName),
     /// The request is gone and the leader is the same.
-    Gone,
+    Withdrawn,
 }
 
-impl Waiting {
-    async fn outcome(&self, mut reports: watch::Receiver<Arc<Report>>, written_at: Mono) -> Answer {
-        let ended = timeout(self.limit, self.end(&mut reports, written_at)).await;
+impl PendingRequest {
+    async fn outcome(&self, mut reports: watch::Receiver<Arc<Report>>, written_at: Mono) -> ApiResponse {
+        let ended = timeout(self.limit, self.wait_for_outcome(&mut reports, written_at)).await;
         let (status, text) = match ended {
-            Ok(Some(Outcome::To(leader))) => (StatusCode::OK, self.success(&leader)),
-            Ok(Some(Outcome::Gone)) => (StatusCode::SERVICE_UNAVAILABLE, format!("{} failed", title(self.kind))),
+            Ok(Some(Outcome::NewLeader(leader))) => (StatusCode::OK, self.success(&leader)),
+            Ok(Some(Outcome::Withdrawn)) => (StatusCode::SERVICE_UNAVAILABLE, format!("{} failed", title(self.kind))),
             Ok(Some(Outcome::Pending) | None) | Err(_) => (StatusCode::SERVICE_UNAVAILABLE, self.unknown()),
         };
-        Answer::text(status, text)
+        ApiResponse::text(status, text)
     }
 
     /// `None` if there will be no more reports.
-    async fn end(&self, reports: &mut watch::Receiver<Arc<Report>>, written_at: Mono) -> Option<Outcome> {
+    async fn wait_for_outcome(&self, reports: &mut watch::Receiver<Arc<Report>>, written_at: Mono) -> Option<Outcome> {
         let mut was_seen = false;
         loop {
             let report = reports.borrow_and_update().clone();
-            match self.judge(&report, written_at, &mut was_seen) {
+            match self.classify(&report, written_at, &mut was_seen) {
                 Outcome::Pending => reports.changed().await.ok()?,
-                ended @ (Outcome::To(_) | Outcome::Gone) => return Some(ended),
+                ended @ (Outcome::NewLeader(_) | Outcome::Withdrawn) => return Some(ended),
             }
         }
     }
 
-    fn judge(&self, report: &Report, written_at: Mono, was_seen: &mut bool) -> Outcome {
+    fn classify(&self, report: &Report, written_at: Mono, was_seen: &mut bool) -> Outcome {
         let (Some(cluster), Some(read_at)) = (&report.cluster, report.cluster_seen_at) else { return Outcome::Pending };
         match cluster.leader_name() {
-            Some(leader) if Some(leader) != self.old_leader.as_ref() => return Outcome::To(leader.clone()),
+            Some(leader) if Some(leader) != self.old_leader.as_ref() => return Outcome::NewLeader(leader.clone()),
             Some(_) | None => {}
         }
         let is_there = cluster.failover.is_some();
         *was_seen |= is_there && read_at >= written_at;
-        let absence_counts = *was_seen || read_at >= written_at + READING_LAG;
-        if !is_there && read_at >= written_at && absence_counts { Outcome::Gone } else { Outcome::Pending }
+        let absence_counts = *was_seen || read_at >= written_at + READ_LAG;
+        if !is_there && read_at >= written_at && absence_counts { Outcome::Withdrawn } else { Outcome::Pending }
     }
 
     fn success(&self, leader: &MemberName) -> String {
-        let done = self.kind.bare().trim_end_matches("over");
+        let done = self.kind.short_name().trim_end_matches("over");
         match &self.candidate {
             Some(candidate) if candidate != leader => {
                 format!("{}ed over to \"{leader}\" instead of \"{candidate}\"", capitalized(done))
@@ -257,7 +271,7 @@ impl Waiting {
 }
 
 fn title(kind: FailoverKind) -> String {
-    capitalized(kind.bare())
+    capitalized(kind.short_name())
 }
 
 fn capitalized(word: &str) -> String {
@@ -268,7 +282,7 @@ fn capitalized(word: &str) -> String {
 mod tests {
     use serde_json::json;
     use tamada_model::{PeerStatus, Tags};
-    use tamada_wire::scene;
+    use tamada_wire::fixture;
 
     use super::*;
 
@@ -279,20 +293,22 @@ mod tests {
         tamada_wire::time::instant("2026-11-23T09:00:00+00:00").expect("a timestamp")
     }
 
-    fn checked(asked: FailoverKind, pause: bool, body: Value) -> String {
-        match Wish::from_body(&scene::object(body)).check(asked, pause, now()) {
+    fn checked(requested: FailoverKind, pause: bool, body: Value) -> String {
+        match RequestBody::from_body(&fixture::object(body)).check(requested, pause, now()) {
             Ok((kind, request)) => {
                 let name = |name: &Option<MemberName>| name.as_ref().map_or("anybody".into(), MemberName::to_string);
                 let at = request.scheduled_at.map_or("now".into(), |at| at.text);
-                format!("{} {} -> {} {at}", kind.bare(), name(&request.leader), name(&request.candidate))
+                format!("{} {} -> {} {at}", kind.short_name(), name(&request.leader), name(&request.candidate))
             }
-            Err(Answer::Body { status, body, .. }) => format!("{} {}", status.as_u16(), String::from_utf8_lossy(&body)),
+            Err(ApiResponse::Body { status, body, .. }) => {
+                format!("{} {}", status.as_u16(), String::from_utf8_lossy(&body))
+            }
             Err(other) => format!("{other:?}"),
         }
     }
 
     #[test]
-    fn a_wish_is_checked_in_order() {
+    fn request_errors_are_reported_in_patronis_order() {
         let no_candidate = "400 Failover could be performed only to a specific candidate";
         let no_leader = "400 Switchover could be performed only from a specific leader";
         let in_pause = "400 Can't schedule switchover in the paused state";
@@ -300,7 +316,7 @@ mod tests {
         let same = "400 Switchover target and source are the same";
         let later = "2026-11-23T10:00:00+01:00";
         let soon = "2026-11-23T10:00:00+00:00";
-        for (asked, pause, body, expected) in [
+        for (requested, pause, body, expected) in [
             (FAILOVER, false, json!({"leader": "a", "scheduled_at": soon}), no_candidate),
             (FAILOVER, false, json!({"candidate": ""}), no_candidate),
             (SWITCHOVER, true, json!({"candidate": "b", "scheduled_at": soon}), no_leader),
@@ -332,7 +348,7 @@ mod tests {
                 "switchover a -> b 2026-11-23T10:00:00+01:00",
             ),
         ] {
-            assert_eq!(checked(asked, pause, body.clone()), expected, "{body}");
+            assert_eq!(checked(requested, pause, body.clone()), expected, "{body}");
         }
     }
 
@@ -346,10 +362,10 @@ mod tests {
     }
 
     #[test]
-    fn the_keys_tell_who_could_take_over() {
-        let cluster = scene::three_members();
-        let report = scene::leader();
-        let synchronous = Report { is_synchronous_mode: true, ..scene::leader() };
+    fn candidates_come_from_the_dcs_keys() {
+        let cluster = fixture::three_members();
+        let report = fixture::leader();
+        let synchronous = Report { is_synchronous_mode: true, ..fixture::leader() };
         let quorum = Report { is_quorum_mode: true, ..synchronous.clone() };
         let not_listed = "candidate name does not match with sync_standby";
         for (kind, leader, candidate, report, expected) in [
@@ -370,95 +386,95 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_left_to_take_over() {
-        let mut cluster = scene::three_members();
+    fn a_cluster_without_candidates_is_refused() {
+        let mut cluster = fixture::three_members();
         cluster.members.remove(&"b".into());
         let alone = "switchover is not possible: cluster does not have members except leader";
-        assert_eq!(feasible(SWITCHOVER, "a", "", &scene::leader(), &cluster), alone);
+        assert_eq!(feasible(SWITCHOVER, "a", "", &fixture::leader(), &cluster), alone);
         cluster.sync = None;
-        let synchronous = Report { is_synchronous_mode: true, ..scene::leader() };
+        let synchronous = Report { is_synchronous_mode: true, ..fixture::leader() };
         let none = "switchover is not possible: can not find sync_standby";
         assert_eq!(feasible(SWITCHOVER, "a", "", &synchronous, &cluster), none);
     }
 
     #[test]
-    fn a_peer_may_not_be_able_to() {
-        let peer = |status| PeerAnswer::Answered(Box::new(status));
+    fn unreachable_or_tagged_peers_are_ineligible() {
+        let peer = |status| PeerResponse::Answered(Box::new(status));
         let tagged = |value: Value| {
-            let tags = Tags(scene::object(json!({"nofailover": value})));
+            let tags = Tags(fixture::object(json!({"nofailover": value})));
             peer(PeerStatus { tags, ..PeerStatus::default() })
         };
-        assert_eq!(limitation(&PeerAnswer::Silent { because: String::new() }, false), Some("not reachable"));
+        assert_eq!(ineligibility(&PeerResponse::Unreachable { error: String::new() }, false), Some("not reachable"));
         let no_watchdog = PeerStatus { watchdog_failed: true, ..PeerStatus::default() };
-        assert_eq!(limitation(&peer(no_watchdog), false), Some("not watchdog capable"));
-        assert_eq!(limitation(&peer(PeerStatus::default()), false), None);
+        assert_eq!(ineligibility(&peer(no_watchdog), false), Some("not watchdog capable"));
+        assert_eq!(ineligibility(&peer(PeerStatus::default()), false), None);
         // Whose data is of no use may be chosen if nobody leads.
         let refusal = Some("not allowed to promote");
-        for (value, nobody_leads, expected) in [
+        for (value, no_leader, expected) in [
             (json!(true), false, refusal),
             (json!(true), true, refusal),
-            (json!(Tags::NEEDS_COPY), false, refusal),
-            (json!(Tags::NEEDS_COPY), true, None),
+            (json!(Tags::NEEDS_REINITIALIZE), false, refusal),
+            (json!(Tags::NEEDS_REINITIALIZE), true, None),
         ] {
-            assert_eq!(limitation(&tagged(value), nobody_leads), expected);
+            assert_eq!(ineligibility(&tagged(value), no_leader), expected);
         }
     }
 
-    fn waiting(kind: FailoverKind, candidate: Option<&str>) -> Waiting {
+    fn pending(kind: FailoverKind, candidate: Option<&str>) -> PendingRequest {
         let limit = Duration::from_secs(20);
-        Waiting { kind, old_leader: Some("a".into()), candidate: candidate.map(MemberName::from), limit }
+        PendingRequest { kind, old_leader: Some("a".into()), candidate: candidate.map(MemberName::from), limit }
     }
 
     /// A reading of the store this long after the write.
     fn read(leader: Option<&str>, has_request: bool, after: Duration) -> Report {
-        let mut cluster = scene::three_members();
-        cluster.leader = cluster.leader.map(|known| tamada_model::Stamped {
+        let mut cluster = fixture::three_members();
+        cluster.leader = cluster.leader.map(|known| tamada_model::Versioned {
             value: leader.map_or(known.value, MemberName::from),
-            stamp: known.stamp,
+            version: known.version,
         });
         cluster.leader = cluster.leader.filter(|_| leader.is_some());
         cluster.failover = cluster.failover.filter(|_| has_request);
-        Report { cluster: Some(Arc::new(cluster)), cluster_seen_at: Some(scene::now() + after), ..scene::leader() }
+        Report { cluster: Some(Arc::new(cluster)), cluster_seen_at: Some(fixture::now() + after), ..fixture::leader() }
     }
 
-    fn judged(reports: &[Report]) -> Vec<Outcome> {
+    fn outcomes(reports: &[Report]) -> Vec<Outcome> {
         let mut was_seen = false;
-        let waiting = waiting(SWITCHOVER, None);
-        reports.iter().map(|report| waiting.judge(report, scene::now(), &mut was_seen)).collect()
+        let pending = pending(SWITCHOVER, None);
+        reports.iter().map(|report| pending.classify(report, fixture::now(), &mut was_seen)).collect()
     }
 
     #[test]
-    fn a_new_leader_ends_the_waiting_and_none_does_not() {
+    fn only_a_new_leader_ends_the_wait() {
         let at = Duration::from_millis;
-        let story = [read(Some("a"), true, at(0)), read(None, true, at(10)), read(Some("b"), true, at(20))];
-        assert_eq!(judged(&story), [Outcome::Pending, Outcome::Pending, Outcome::To("b".into())]);
+        let reports = [read(Some("a"), true, at(0)), read(None, true, at(10)), read(Some("b"), true, at(20))];
+        assert_eq!(outcomes(&reports), [Outcome::Pending, Outcome::Pending, Outcome::NewLeader("b".into())]);
     }
 
     #[test]
-    fn a_vanished_request_has_failed_but_not_one_that_is_not_read_yet() {
+    fn a_removed_request_has_failed_unless_the_read_may_lag() {
         let at = Duration::from_millis;
-        let before = Report { cluster_seen_at: Some(scene::now() - at(1)), ..read(Some("a"), false, at(0)) };
-        let story =
+        let before = Report { cluster_seen_at: Some(fixture::now() - at(1)), ..read(Some("a"), false, at(0)) };
+        let reports =
             [before, read(Some("a"), false, at(5)), read(Some("a"), true, at(10)), read(Some("a"), false, at(20))];
-        assert_eq!(judged(&story), [Outcome::Pending, Outcome::Pending, Outcome::Pending, Outcome::Gone]);
-        assert_eq!(judged(&[read(Some("a"), false, READING_LAG)]), [Outcome::Gone]);
+        assert_eq!(outcomes(&reports), [Outcome::Pending, Outcome::Pending, Outcome::Pending, Outcome::Withdrawn]);
+        assert_eq!(outcomes(&[read(Some("a"), false, READ_LAG)]), [Outcome::Withdrawn]);
     }
 
     #[test]
-    fn an_older_request_is_not_ours() {
+    fn a_request_read_before_the_write_is_ignored() {
         let at = Duration::from_millis;
-        let before = Report { cluster_seen_at: Some(scene::now() - at(1)), ..read(Some("a"), true, at(0)) };
-        assert_eq!(judged(&[before, read(Some("a"), false, at(5))]), [Outcome::Pending, Outcome::Pending]);
+        let before = Report { cluster_seen_at: Some(fixture::now() - at(1)), ..read(Some("a"), true, at(0)) };
+        assert_eq!(outcomes(&[before, read(Some("a"), false, at(5))]), [Outcome::Pending, Outcome::Pending]);
     }
 
     #[test]
-    fn the_words_at_the_end() {
+    fn outcome_messages_match_patroni() {
         let b = MemberName::from("b");
-        assert_eq!(waiting(SWITCHOVER, None).success(&b), "Successfully switched over to \"b\"");
-        assert_eq!(waiting(FAILOVER, Some("b")).success(&b), "Successfully failed over to \"b\"");
-        assert_eq!(waiting(SWITCHOVER, Some("c")).success(&b), "Switched over to \"b\" instead of \"c\"");
-        assert_eq!(waiting(FAILOVER, Some("c")).success(&b), "Failed over to \"b\" instead of \"c\"");
+        assert_eq!(pending(SWITCHOVER, None).success(&b), "Successfully switched over to \"b\"");
+        assert_eq!(pending(FAILOVER, Some("b")).success(&b), "Successfully failed over to \"b\"");
+        assert_eq!(pending(SWITCHOVER, Some("c")).success(&b), "Switched over to \"b\" instead of \"c\"");
+        assert_eq!(pending(FAILOVER, Some("c")).success(&b), "Failed over to \"b\" instead of \"c\"");
         let unknown = "Failover status unknown after 20 seconds; operation may still be in progress";
-        assert_eq!(waiting(FAILOVER, None).unknown(), unknown);
+        assert_eq!(pending(FAILOVER, None).unknown(), unknown);
     }
 }

@@ -3,19 +3,19 @@
 use tamada_api::server::Listener;
 use tamada_model::RestApiConfig;
 use tamada_testing::free_port;
-use tamada_wire::scene;
+use tamada_wire::fixture;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::desk::{SOON, config, start, start_with};
+use crate::harness::{TIMEOUT, config, start, start_with};
 
 fn on(host: &str, port: u16) -> RestApiConfig {
     RestApiConfig { listen: (host.into(), port), ..config() }
 }
 
 #[tokio::test]
-async fn a_taken_port_is_told_in_one_sentence() {
-    let server = start(scene::leader());
+async fn bind_errors_name_the_cause() {
+    let server = start(fixture::leader());
     let port = server.address.port();
     let error = Listener::bind(&on("127.0.0.1", port)).expect_err("it is taken").to_string();
     let expected = format!(
@@ -29,7 +29,7 @@ async fn a_taken_port_is_told_in_one_sentence() {
 }
 
 #[tokio::test]
-async fn all_interfaces_means_all() {
+async fn wildcard_hosts_bind_all_interfaces() {
     for host in ["", "*", "0.0.0.0"] {
         let listener = Listener::bind(&on(host, 0)).expect("a free port");
         let port = listener.address().port();
@@ -39,7 +39,7 @@ async fn all_interfaces_means_all() {
 
 #[tokio::test]
 async fn a_changed_listen_moves_the_socket() {
-    let mut server = start_with(scene::leader(), on("127.0.0.1", free_port()));
+    let mut server = start_with(fixture::leader(), on("127.0.0.1", free_port()));
     let old = server.address;
     // The same port on all addresses overlaps with the old socket.
     server.config.send_replace(on("0.0.0.0", old.port()).into());
@@ -49,37 +49,37 @@ async fn a_changed_listen_moves_the_socket() {
             tokio::task::yield_now().await
         }
     };
-    timeout(SOON, moved).await.expect("the new address answers");
+    timeout(TIMEOUT, moved).await.expect("the new address answers");
     assert!(server.get("/primary").await.starts_with("HTTP/1.0 200 "));
     server.config.send_replace(on("127.0.0.2", old.port()).into());
-    let left = async {
+    let released = async {
         while TcpStream::connect(old).await.is_ok() {
             tokio::task::yield_now().await
         }
     };
-    timeout(SOON, left).await.expect("the old address is given up");
+    timeout(TIMEOUT, released).await.expect("the old address is given up");
     assert!(server.get("/primary").await.starts_with("HTTP/1.0 200 "));
 }
 
 #[tokio::test]
-async fn a_socket_that_cannot_be_had_is_tried_again() {
-    let mut server = start_with(scene::leader(), on("127.0.0.1", free_port()));
-    let in_the_way = std::net::TcpListener::bind(("127.0.0.1", free_port())).expect("a free port");
-    let wanted = in_the_way.local_addr().expect("it is bound");
+async fn a_failed_bind_is_retried() {
+    let mut server = start_with(fixture::leader(), on("127.0.0.1", free_port()));
+    let blocker = std::net::TcpListener::bind(("127.0.0.1", free_port())).expect("a free port");
+    let wanted = blocker.local_addr().expect("it is bound");
     server.config.send_replace(on("127.0.0.1", wanted.port()).into());
-    let left = async {
+    let released = async {
         while TcpStream::connect(server.address).await.is_ok() {
             tokio::task::yield_now().await
         }
     };
-    timeout(SOON, left).await.expect("the old address is given up");
-    drop(in_the_way);
+    timeout(TIMEOUT, released).await.expect("the old address is given up");
+    drop(blocker);
     server.address = wanted;
     let moved = async {
         while TcpStream::connect(wanted).await.is_err() {
             tokio::task::yield_now().await
         }
     };
-    timeout(SOON, moved).await.expect("the new address answers");
+    timeout(TIMEOUT, moved).await.expect("the new address answers");
     assert!(server.get("/primary").await.starts_with("HTTP/1.0 200 "));
 }

@@ -3,9 +3,9 @@
 mod access;
 mod bytes;
 mod client;
-mod desk;
+mod harness;
 mod listen;
-mod orders;
-mod patience;
+mod slow_clients;
 mod switchover;
 mod tls;
+mod writes;

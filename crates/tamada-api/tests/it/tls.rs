@@ -8,13 +8,13 @@ use tamada_api::client::{Call, CallError, Client};
 use tamada_model::{CtlConfig, Reply, RestApiConfig, Secret, TlsFiles, VerifyClient};
 use tamada_net::tls::{ClientOptions, TlsClient, Verify};
 use tamada_testing::Pki;
-use tamada_wire::scene;
+use tamada_wire::fixture;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use crate::desk::{Running, SOON, config, read_to_end, start, start_with};
+use crate::harness::{TIMEOUT, TestServer, config, read_to_end, start, start_with};
 
 /// Version 1 certificates with only a Common Name; the keys are encrypted.
 fn pki() -> Pki {
@@ -49,7 +49,7 @@ fn anonymous(pki: &Pki) -> CtlConfig {
 }
 
 /// The response with its headers; `None` if curl failed.
-async fn curl(pki: &Pki, server: &Running, flags: &str) -> Option<String> {
+async fn curl(pki: &Pki, server: &TestServer, flags: &str) -> Option<String> {
     let mut curl = Command::new("curl");
     curl.args(["-si", "--noproxy", "*", "--cacert", "ca.crt"]).args(flags.split_whitespace());
     let output = curl.arg(format!("https://{}/primary", server.address)).current_dir(pki.path("")).output();
@@ -58,17 +58,17 @@ async fn curl(pki: &Pki, server: &Running, flags: &str) -> Option<String> {
 }
 
 async fn health(client: &Client, address: SocketAddr) -> Result<u16, CallError> {
-    Ok(client.get(&format!("https://{address}/primary"), SOON).await?.status)
+    Ok(client.get(&format!("https://{address}/primary"), TIMEOUT).await?.status)
 }
 
 /// `POST /reload`, which the agent accepts if it gets that far.
-async fn reload(client: &Client, server: &mut Running) -> Result<String, CallError> {
+async fn reload(client: &Client, server: &mut TestServer) -> Result<String, CallError> {
     let call = Call { method: Method::POST, url: format!("https://{}/reload", server.address), body: None };
     let agent = async {
-        server.answer(Reply::text(202, "reload scheduled")).await;
+        server.reply_to_next(Reply::text(202, "reload scheduled")).await;
         std::future::pending().await
     };
-    let response = tokio::select! { response = client.send(call, SOON) => response?, never = agent => never };
+    let response = tokio::select! { response = client.send(call, TIMEOUT) => response?, never = agent => never };
     Ok(format!("{} {}", response.status, response.text()))
 }
 
@@ -77,7 +77,7 @@ async fn verify_client_decides_which_requests_need_a_certificate() {
     let pki = pki();
     let (admin, anonymous) = (Client::new(&with_certificate(&pki)), Client::new(&anonymous(&pki)));
     for mode in [VerifyClient::None, VerifyClient::Optional, VerifyClient::Required] {
-        let mut server = start_with(scene::leader(), https(&pki, mode));
+        let mut server = start_with(fixture::leader(), https(&pki, mode));
         assert_eq!(reload(&admin, &mut server).await.unwrap(), "202 reload scheduled");
         assert!(curl(&pki, &server, "--cert client.crt:sesame --key client.key").await.is_some());
         assert_eq!(curl(&pki, &server, "").await.is_some(), mode != VerifyClient::Required);
@@ -98,7 +98,7 @@ async fn verify_client_decides_which_requests_need_a_certificate() {
 #[tokio::test]
 async fn a_client_certificate_of_another_ca_is_refused() {
     let (pki, other) = (pki(), pki());
-    let server = start_with(scene::leader(), https(&pki, VerifyClient::Optional));
+    let server = start_with(fixture::leader(), https(&pki, VerifyClient::Optional));
     let mut foreign = with_certificate(&other);
     foreign.tls.ca = Some(pki.path("ca.crt"));
     let error = health(&Client::new(&foreign), server.address).await.unwrap_err();
@@ -109,7 +109,7 @@ async fn a_client_certificate_of_another_ca_is_refused() {
 async fn the_tool_verifies_the_server_unless_it_is_insecure_and_members_do_as_patroni_does() {
     let (pki, other) = (pki(), Pki::default());
     pki.issue("server", "elsewhere", "");
-    let server = start_with(scene::leader(), https(&pki, VerifyClient::None));
+    let server = start_with(fixture::leader(), https(&pki, VerifyClient::None));
     let mut other_ca = with_certificate(&pki);
     other_ca.tls.ca = Some(other.path("ca.crt"));
     for (config, secure_error, insecure_works) in [
@@ -136,7 +136,7 @@ async fn ciphers_and_https_headers_are_obeyed() {
         https_extra_headers: vec![header("x-both", "https")],
         ..https(&pki, VerifyClient::None)
     };
-    let server = start_with(scene::leader(), config);
+    let server = start_with(fixture::leader(), config);
     assert_eq!(curl(&pki, &server, "--tls-max 1.2 --ciphers ECDHE-ECDSA-AES128-GCM-SHA256").await, None);
     let response = curl(&pki, &server, "--tls-max 1.2 --http1.0").await.unwrap();
     assert!(response.starts_with("HTTP/1.0 200 OK") && response.ends_with('}'), "{response}");
@@ -147,7 +147,7 @@ async fn ciphers_and_https_headers_are_obeyed() {
 #[tokio::test]
 async fn stalled_plain_and_abrupt_clients_do_not_hold_up_a_health_check() {
     let pki = pki();
-    let server = start_with(scene::leader(), https(&pki, VerifyClient::None));
+    let server = start_with(fixture::leader(), https(&pki, VerifyClient::None));
     let mut stalled = TcpStream::connect(server.address).await.unwrap();
     stalled.write_all(&[22, 3, 1]).await.unwrap();
     assert!(!server.get("/primary").await.contains("HTTP/"));
@@ -158,14 +158,14 @@ async fn stalled_plain_and_abrupt_clients_do_not_hold_up_a_health_check() {
     stream.write_all(b"OPTIONS /primary HTTP/1.0\r\n\r\n").await.unwrap();
     socket2::SockRef::from(stream.get_ref()).shutdown(std::net::Shutdown::Write).unwrap();
     let mut response = String::new();
-    timeout(SOON, stream.read_to_string(&mut response)).await.unwrap().unwrap();
+    timeout(TIMEOUT, stream.read_to_string(&mut response)).await.unwrap().unwrap();
     assert_eq!(response, "HTTP/1.0 200 OK\r\n\r\n");
 }
 
 #[tokio::test]
 async fn no_health_check_fails_while_the_certificate_is_renewed_in_place() {
     let (pki, renewed) = (pki(), pki());
-    let server = start_with(scene::leader(), https(&pki, VerifyClient::None));
+    let server = start_with(fixture::leader(), https(&pki, VerifyClient::None));
     let checker = Client::for_agent(&CtlConfig::default());
     assert_eq!(health(&Client::new(&anonymous(&pki)), server.address).await.unwrap(), 200);
     for file in ["server.crt", "server.key"] {
@@ -175,30 +175,30 @@ async fn no_health_check_fails_while_the_certificate_is_renewed_in_place() {
         assert_eq!(health(&checker, server.address).await.unwrap(), 200);
     }
     let client = Client::new(&anonymous(&renewed));
-    timeout(SOON, async { while health(&client, server.address).await.is_err() {} }).await.unwrap();
+    timeout(TIMEOUT, async { while health(&client, server.address).await.is_err() {} }).await.unwrap();
 }
 
 #[tokio::test]
 async fn a_reload_switches_tls_on_and_off_and_closes_kept_plain_connections() {
     let pki = pki();
-    let server = start(scene::leader());
+    let server = start(fixture::leader());
     let mut kept = TcpStream::connect(server.address).await.unwrap();
     kept.write_all(b"HEAD /primary HTTP/1.1\r\nHost: a\r\n\r\n").await.unwrap();
     kept.read_u8().await.unwrap();
 
     server.config.send_replace(https(&pki, VerifyClient::None).into());
-    timeout(SOON, read_to_end(&mut kept)).await.unwrap().unwrap();
+    timeout(TIMEOUT, read_to_end(&mut kept)).await.unwrap().unwrap();
     assert!(curl(&pki, &server, "").await.unwrap().starts_with("HTTP/1.1 200 OK"));
     assert!(!server.get("/primary").await.contains("HTTP/"));
 
     server.config.send_replace(config().into());
-    timeout(SOON, async { while !server.get("/primary").await.starts_with("HTTP/1.0 200") {} }).await.unwrap();
+    timeout(TIMEOUT, async { while !server.get("/primary").await.starts_with("HTTP/1.0 200") {} }).await.unwrap();
 }
 
 #[tokio::test]
 async fn an_unusable_certificate_never_falls_back_to_plain_text() {
     let pki = Pki::default();
-    let server = start_with(scene::leader(), https(&pki, VerifyClient::None));
+    let server = start_with(fixture::leader(), https(&pki, VerifyClient::None));
     assert_eq!(server.get("/primary").await, "");
     pki.issue("server", "127.0.0.1", "");
     assert!(curl(&pki, &server, "").await.is_some());

@@ -3,10 +3,10 @@
 use tamada_model::libpq::{SYSTEM_ROOTS, Security, SslMode};
 use tamada_model::{Credentials, Document, Secret};
 
-use super::required::complaint;
-use crate::complaint::Complaint;
+use super::required::error_at;
 use crate::directory::absolute;
-use crate::local::Local;
+use crate::error::ValidationError;
+use crate::local::LocalConfig;
 use crate::path::{section, text};
 
 const SECTION: &str = "postgresql.authentication";
@@ -36,10 +36,10 @@ fn users(effective: &Document) -> impl Iterator<Item = (&'static str, Credential
 }
 
 /// Options that libpq refuses, or that the agent cannot obey.
-pub fn errors(local: &Local, effective: &Document) -> Vec<Complaint> {
+pub fn errors(local: &LocalConfig, effective: &Document) -> Vec<ValidationError> {
     let error = |(user, credentials): (&str, Credentials)| {
         let invalid = Security::parse(&credentials.options).err()?;
-        Some(complaint(local, &format!("{SECTION}.{user}.{}", invalid.key), invalid.problem))
+        Some(error_at(local, &format!("{SECTION}.{user}.{}", invalid.key), invalid.problem))
     };
     users(effective).filter_map(error).collect()
 }

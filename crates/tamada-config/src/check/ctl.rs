@@ -3,72 +3,72 @@
 use std::time::Duration;
 
 use serde_json::Value;
-use tamada_model::{CtlConfig, Document, MemberName, Settings, StoreConfig, StoreScope, StoreTimes, TlsFiles};
+use tamada_model::{CtlConfig, DcsConfig, DcsScope, DcsTimeouts, Document, MemberName, Settings, TlsFiles};
 
-use crate::complaint::Complaint;
-use crate::local::Local;
+use crate::error::ValidationError;
+use crate::local::LocalConfig;
 use crate::path::{file, flag, integer, secret, text};
 use crate::rows;
 use crate::timing;
 
 use super::restapi::basic_auth;
-use super::{required, store};
+use super::{dcs, required};
 
 /// The part of the configuration that the tool uses.
 #[derive(Clone, PartialEq, Debug)]
-pub struct CtlChecked {
+pub struct CtlSettings {
     /// The cluster that is meant when none is named.
     pub scope: Option<String>,
     pub namespace: String,
-    pub store: StoreConfig,
+    pub dcs: DcsConfig,
     pub ctl: CtlConfig,
     /// `citus.group`
     pub group: Option<i64>,
     retry_timeout: Duration,
 }
 
-impl CtlChecked {
+impl CtlSettings {
     /// What the store must know to look at one cluster.
-    pub fn store_scope(&self, cluster: &str) -> StoreScope {
-        StoreScope {
-            base: store::base(&self.namespace, cluster),
+    pub fn dcs_scope(&self, cluster: &str) -> DcsScope {
+        DcsScope {
+            base: dcs::base(&self.namespace, cluster),
             name: MemberName::new(""),
-            times: StoreTimes { retry_timeout: self.retry_timeout, ..Settings::default().store_times() },
+            timeouts: DcsTimeouts { retry_timeout: self.retry_timeout, ..Settings::default().dcs_timeouts() },
         }
     }
 }
 
 /// Checks only what the tool needs; `dcs_url` replaces the store of the configuration, and its namespace if the URL
 /// has one.
-pub fn check_for_ctl(local: &Local, dcs_url: Option<&str>) -> Result<CtlChecked, Vec<Complaint>> {
+pub fn check_for_ctl(local: &LocalConfig, dcs_url: Option<&str>) -> Result<CtlSettings, Vec<ValidationError>> {
     let mut document = local.document().clone();
     crate::legacy::rewrite(&mut document);
     if let Some(url) = dcs_url {
-        let replaced =
-            store_of_url(url).map_err(|problem| vec![Complaint { path: String::new(), place: None, problem }])?;
-        for store in rows::STORES {
-            document.shift_remove(store);
+        let replaced = dcs_from_url(url)
+            .map_err(|problem| vec![ValidationError { path: String::new(), location: None, problem }])?;
+        for dcs in rows::DCS_SECTIONS {
+            document.shift_remove(dcs);
         }
         document.extend(replaced);
     }
-    let mut complaints = required::pairs(local, &document);
-    complaints.extend(super::restapi::problems(local, &document));
-    complaints.extend(required::unacceptable(local, &document, is_ours));
-    complaints.extend(required::store_problems(local, &document));
-    if !complaints.is_empty() {
-        return Err(complaints);
+    let mut errors = required::incomplete_credentials(local, &document);
+    errors.extend(super::restapi::problems(local, &document));
+    errors.extend(required::invalid_values(local, &document, is_used_by_ctl));
+    errors.extend(required::dcs_errors(local, &document));
+    if !errors.is_empty() {
+        return Err(errors);
     }
-    Ok(CtlChecked {
+    Ok(CtlSettings {
         scope: text(&document, "scope"),
-        namespace: store::namespace(&document),
-        store: store::store(&document),
+        namespace: dcs::namespace(&document),
+        dcs: dcs::dcs_config(&document),
         ctl: ctl(&document),
         group: integer(&document, "citus.group", None),
         retry_timeout: timing::DEFAULT.retry_timeout,
     })
 }
 
-fn is_ours(path: &str) -> bool {
+fn is_used_by_ctl(path: &str) -> bool {
     ["scope", "namespace", "ctl", "restapi.auth", "restapi.authentication", "restapi.cafile"].contains(&path)
         || ["ctl.", "restapi.authentication.", "etcd3", "raft"].iter().any(|section| path.starts_with(section))
 }
@@ -92,7 +92,7 @@ const SCHEMES: [(&str, u16); 5] =
     [("zookeeper", 2181), ("exhibitor", 8181), ("consul", 8500), ("etcd", 2379), ("etcd3", 2379)];
 
 /// `[scheme://][host][:port][/namespace]` as a piece of configuration (ctl.md 1.1).
-pub fn store_of_url(url: &str) -> Result<Document, String> {
+pub fn dcs_from_url(url: &str) -> Result<Document, String> {
     let (scheme, rest) = match url.split_once("//") {
         Some((scheme, rest)) => (scheme.trim_end_matches(':').to_lowercase(), rest),
         None => (String::new(), url),
@@ -152,9 +152,9 @@ mod tests {
             (":8181", json!({"exhibitor": {"hosts": ["localhost"], "port": 8181}})),
         ];
         for (url, expected) in table {
-            assert_eq!(store_of_url(url).map(Value::Object), Ok(expected), "{url}");
+            assert_eq!(dcs_from_url(url).map(Value::Object), Ok(expected), "{url}");
         }
-        assert_eq!(store_of_url("raft://x"), Err("Unknown dcs scheme: raft".to_owned()));
-        assert!(store_of_url("etcd3://x:y").is_err());
+        assert_eq!(dcs_from_url("raft://x"), Err("Unknown dcs scheme: raft".to_owned()));
+        assert!(dcs_from_url("etcd3://x:y").is_err());
     }
 }

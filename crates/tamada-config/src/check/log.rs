@@ -6,31 +6,31 @@ use tamada_model::{Document, LogConfig, LogLevel};
 
 use crate::path::{at, file, flag, integer, section, text};
 
-pub fn log(effective: &Document, adjustments: &mut Vec<String>) -> LogConfig {
-    let unset = LogConfig::default();
+pub fn log(effective: &Document, warnings: &mut Vec<String>) -> LogConfig {
+    let default = LogConfig::default();
     let json = text(effective, "log.type").is_some_and(|kind| kind.eq_ignore_ascii_case("json"));
     let level_at = |path: &str| text(effective, path).and_then(|name| level(&name));
-    let (format, json_fields) = format(effective, json, &unset.format, adjustments);
+    let (format, json_fields) = format(effective, json, &default.format, warnings);
     LogConfig {
         json,
-        level: level_at("log.level").unwrap_or(unset.level),
+        level: level_at("log.level").unwrap_or(default.level),
         format,
         json_fields,
         dateformat: text(effective, "log.dateformat"),
         static_fields: section(effective, "log.static_fields").cloned().unwrap_or_default(),
         dir: file(effective, "log.dir"),
         mode: integer(effective, "log.mode", None).and_then(|mode| u32::try_from(mode).ok()),
-        file_num: limited(effective, "log.file_num", unset.file_num),
-        file_size: limited(effective, "log.file_size", unset.file_size),
-        loggers: loggers(effective, adjustments),
+        file_num: integer_or(effective, "log.file_num", default.file_num),
+        file_size: integer_or(effective, "log.file_size", default.file_size),
+        loggers: loggers(effective, warnings),
         deduplicate_heartbeat_logs: flag(effective, "log.deduplicate_heartbeat_logs"),
-        max_queue_size: limited(effective, "log.max_queue_size", unset.max_queue_size),
+        max_queue_size: integer_or(effective, "log.max_queue_size", default.max_queue_size),
     }
 }
 
 /// The configured number if it fits its type, else what is used unset.
-fn limited<N: TryFrom<i64>>(effective: &Document, path: &str, unset: N) -> N {
-    integer(effective, path, None).and_then(|number| N::try_from(number).ok()).unwrap_or(unset)
+fn integer_or<N: TryFrom<i64>>(effective: &Document, path: &str, default: N) -> N {
+    integer(effective, path, None).and_then(|number| N::try_from(number).ok()).unwrap_or(default)
 }
 
 fn level(name: &str) -> Option<LogLevel> {
@@ -44,13 +44,13 @@ fn level(name: &str) -> Option<LogLevel> {
     })
 }
 
-fn loggers(effective: &Document, adjustments: &mut Vec<String>) -> std::collections::BTreeMap<String, LogLevel> {
+fn loggers(effective: &Document, warnings: &mut Vec<String>) -> std::collections::BTreeMap<String, LogLevel> {
     let configured = section(effective, "log.loggers").into_iter().flatten();
     configured
         .filter_map(|(name, value)| match level(&scalar_text(value)) {
             Some(level) => Some((name.clone(), level)),
             None => {
-                adjustments.push(format!("log.loggers.{name}: {} is not a level, ignored", scalar_text(value)));
+                warnings.push(format!("log.loggers.{name}: {} is not a level, ignored", scalar_text(value)));
                 None
             }
         })
@@ -61,19 +61,19 @@ fn loggers(effective: &Document, adjustments: &mut Vec<String>) -> std::collecti
 fn format(
     effective: &Document,
     json: bool,
-    unset: &str,
-    adjustments: &mut Vec<String>,
+    default: &str,
+    warnings: &mut Vec<String>,
 ) -> (String, Vec<(String, String)>) {
     match (json, at(effective, "log.format")) {
         (false, Some(Value::String(pattern))) => (pattern.clone(), Vec::new()),
-        (false, None) => (unset.to_owned(), Vec::new()),
+        (false, None) => (default.to_owned(), Vec::new()),
         (false, Some(_)) => {
-            adjustments.push("log.format is a list but log.type is plain; the default format is used".to_owned());
-            (unset.to_owned(), Vec::new())
+            warnings.push("log.format is a list but log.type is plain; the default format is used".to_owned());
+            (default.to_owned(), Vec::new())
         }
-        (true, Some(Value::Array(fields))) => (unset.to_owned(), fields.iter().filter_map(field).collect()),
+        (true, Some(Value::Array(fields))) => (default.to_owned(), fields.iter().filter_map(field).collect()),
         (true, Some(pattern)) => (scalar_text(pattern), fields_of_pattern(&scalar_text(pattern))),
-        (true, None) => (unset.to_owned(), fields_of_pattern(unset)),
+        (true, None) => (default.to_owned(), fields_of_pattern(default)),
     }
 }
 

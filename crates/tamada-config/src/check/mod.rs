@@ -6,51 +6,50 @@
 
 mod authentication;
 mod ctl;
+mod dcs;
 mod etcd3;
 mod log;
-mod me;
+mod member;
 mod postgres;
 mod raft;
 mod required;
 mod restapi;
 mod settings;
 mod slots;
-mod store;
 mod voter;
 mod watchdog;
 
 use serde_json::Value;
 use tamada_model::document::truthy;
 use tamada_model::{
-    CtlConfig, Document, LogConfig, Me, PostgresConfig, RestApiConfig, Settings, StoreConfig, StoreScope,
-    WatchdogConfig,
+    CtlConfig, DcsConfig, DcsScope, Document, LogConfig, Me, PostgresConfig, RestApiConfig, Settings, WatchdogConfig,
 };
 
-use crate::complaint::Complaint;
-use crate::local::Local;
+use crate::error::ValidationError;
+use crate::local::LocalConfig;
 use crate::path::at;
 use crate::restart_only::StartValues;
 use crate::{dynamic, effective, keys, rows, timing};
 
-pub use ctl::{CtlChecked, check_for_ctl, store_of_url};
+pub use ctl::{CtlSettings, check_for_ctl, dcs_from_url};
 pub use required::RESERVED_NAME;
 pub use slots::permanent as permanent_slots;
-pub use voter::{VoterChecked, check_for_voter};
+pub use voter::{VoterSettings, check_for_voter};
 
 /// Everything a member needs to know, in types.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Checked {
+pub struct CheckedConfig {
     pub me: Me,
     pub settings: Settings,
     pub postgres: PostgresConfig,
     pub restapi: RestApiConfig,
     pub ctl: CtlConfig,
     pub log: LogConfig,
-    pub store: StoreConfig,
-    pub store_scope: StoreScope,
+    pub dcs: DcsConfig,
+    pub dcs_scope: DcsScope,
     pub watchdog: WatchdogConfig,
     /// What was corrected or passed over: lines for the log, as warnings.
-    pub adjustments: Vec<String>,
+    pub warnings: Vec<String>,
     /// The first dynamic configuration of a new cluster: `bootstrap.dcs` as written.
     pub bootstrap_dcs: Document,
     /// For [`check_running`].
@@ -59,59 +58,63 @@ pub struct Checked {
 
 /// Checks the local configuration together with the dynamic one. Without a dynamic configuration `bootstrap.dcs`
 /// takes its place (configuration.md 1.7).
-pub fn check(local: &Local, dynamic: Option<&Document>) -> Result<Checked, Vec<Complaint>> {
+pub fn check(local: &LocalConfig, dynamic: Option<&Document>) -> Result<CheckedConfig, Vec<ValidationError>> {
     check_with(local, dynamic, None)
 }
 
 /// Like [`check`], for an agent that is running: changes that need a restart of the agent are named and left out.
-pub fn check_running(local: &Local, dynamic: &Document, start_values: &StartValues) -> Result<Checked, Vec<Complaint>> {
+pub fn check_running(
+    local: &LocalConfig,
+    dynamic: &Document,
+    start_values: &StartValues,
+) -> Result<CheckedConfig, Vec<ValidationError>> {
     check_with(local, Some(dynamic), Some(start_values))
 }
 
 fn check_with(
-    local: &Local,
+    local: &LocalConfig,
     stored: Option<&Document>,
     start_values: Option<&StartValues>,
-) -> Result<Checked, Vec<Complaint>> {
-    let mut complaints = required::the_rows(local);
+) -> Result<CheckedConfig, Vec<ValidationError>> {
+    let mut errors = required::invalid_local_values(local);
     let initial = bootstrap_dcs(local.document());
     if stored.is_none() {
-        complaints.extend(initial_errors(local, &initial));
+        errors.extend(initial_errors(local, &initial));
     }
-    let dynamic::Resolved { in_force: readable, warnings, .. } =
+    let dynamic::Resolved { in_force: dynamic_in_force, warnings, .. } =
         dynamic::resolve(stored.unwrap_or(&initial), &Document::new());
     let mut adjustments = local.warnings().to_vec();
-    adjustments.extend(keys::in_local(local, &readable));
+    adjustments.extend(keys::in_local(local, &dynamic_in_force));
     adjustments.extend(warnings);
     if stored.is_some() {
-        adjustments.extend(keys::in_dynamic(&readable, local.document()));
+        adjustments.extend(keys::in_dynamic(&dynamic_in_force, local.document()));
     }
-    let mut effective = effective::effective(local.document(), &readable, &mut adjustments);
-    adjustments.extend(keys::local_overrides(local, &readable));
-    complaints.extend(required::across(local, &effective));
-    complaints.extend(restapi::problems(local, &effective));
-    complaints.extend(authentication::errors(local, &effective));
-    if !complaints.is_empty() {
-        return Err(complaints);
+    let mut effective = effective::effective(local.document(), &dynamic_in_force, &mut adjustments);
+    adjustments.extend(keys::local_overrides(local, &dynamic_in_force));
+    errors.extend(required::missing_or_conflicting(local, &effective));
+    errors.extend(restapi::problems(local, &effective));
+    errors.extend(authentication::errors(local, &effective));
+    if !errors.is_empty() {
+        return Err(errors);
     }
     if let Some(start_values) = start_values {
         start_values.restore(&mut effective, &mut adjustments);
     }
-    let (timing, corrections) = timing::timing(&readable, rows::chosen_store(&effective))?;
+    let (timing, corrections) = timing::timing(&dynamic_in_force, rows::chosen_dcs(&effective))?;
     adjustments.extend(corrections);
-    let settings = settings::settings(&readable, &effective, timing, &mut adjustments);
+    let settings = settings::settings(&dynamic_in_force, &effective, timing, &mut adjustments);
     let restapi = restapi::restapi(&effective);
     adjustments.extend(restapi::warnings(&effective));
     let postgres = postgres::postgres(&effective, &settings, local.environment(), &mut adjustments);
     adjustments.extend(authentication::warnings(&effective));
-    let me = me::me(&effective, &restapi, &postgres);
-    adjustments.extend(me::contradictions(&me));
-    adjustments.extend(me::name_warnings(&me.name));
-    let store = store::store(&effective);
-    adjustments.extend(store::doubts(&store, &effective));
-    Ok(Checked {
-        store,
-        store_scope: store::scope(&effective, &settings),
+    let me = member::local_member(&effective, &restapi, &postgres);
+    adjustments.extend(member::tag_conflicts(&me));
+    adjustments.extend(member::name_warnings(&me.name));
+    let dcs = dcs::dcs_config(&effective);
+    adjustments.extend(dcs::warnings(&dcs, &effective));
+    Ok(CheckedConfig {
+        dcs,
+        dcs_scope: dcs::scope(&effective, &settings),
         ctl: ctl::ctl(&effective),
         log: log::log(&effective, &mut adjustments),
         watchdog: watchdog::watchdog(&effective),
@@ -119,20 +122,20 @@ fn check_with(
         settings,
         postgres,
         restapi,
-        adjustments,
+        warnings: adjustments,
         bootstrap_dcs: initial,
         start_values: start_values.cloned().unwrap_or_else(|| StartValues::of(&effective)),
     })
 }
 
 /// Errors in `bootstrap.dcs` that stop a start: a new cluster has no earlier timing or sections to fall back on.
-fn initial_errors(local: &Local, initial: &Document) -> Vec<Complaint> {
+fn initial_errors(local: &LocalConfig, initial: &Document) -> Vec<ValidationError> {
     let timing = timing::timing(initial, None).err().unwrap_or_default();
-    let timing = timing.into_iter().map(|complaint| (complaint.path, complaint.problem));
+    let timing = timing.into_iter().map(|error| (error.path, error.problem));
     let is_misshapen = |path: &&str| at(initial, path).is_some_and(|value| !value.is_object() && truthy(value));
     let sections = ["postgresql", "postgresql.parameters", "standby_cluster"].into_iter().filter(is_misshapen);
     let errors = timing.chain(sections.map(|path| (path.to_owned(), "is not a dictionary".to_owned())));
-    errors.map(|(path, problem)| required::complaint(local, &format!("bootstrap.dcs.{path}"), problem)).collect()
+    errors.map(|(path, problem)| required::error_at(local, &format!("bootstrap.dcs.{path}"), problem)).collect()
 }
 
 fn bootstrap_dcs(local: &Document) -> Document {

@@ -22,7 +22,7 @@ pub fn postgres(
     effective: &Document,
     settings: &Settings,
     environment: &Environment,
-    adjustments: &mut Vec<String>,
+    warnings: &mut Vec<String>,
 ) -> PostgresConfig {
     let of = |key: &str| format!("postgresql.{key}");
     let listen = text(effective, "postgresql.listen").unwrap_or_default();
@@ -32,7 +32,7 @@ pub fn postgres(
         .unwrap_or_else(|| (local_host(&listen_addresses), port));
     let data_dir = directory(effective, "postgresql.data_dir").unwrap_or_default();
     if file(effective, "postgresql.data_dir").is_some_and(|path| path.is_relative()) {
-        adjustments.push(format!(
+        warnings.push(format!(
             "postgresql.data_dir is relative to the working directory and resolves to {}; use an absolute path",
             data_dir.display()
         ));
@@ -66,7 +66,7 @@ pub fn postgres(
         use_slots: settings.use_slots,
         use_pg_rewind: settings.use_pg_rewind,
         parameters: section(effective, "postgresql.parameters").cloned().unwrap_or_default(),
-        role_parameters: role_parameters(effective, adjustments),
+        role_parameters: role_parameters(effective, warnings),
         pg_hba: file_lines(effective, "postgresql.pg_hba"),
         role_pg_hba: by_role(|role| file_lines(effective, &of(&format!("pg_hba_{role}")))),
         pg_ident: file_lines(effective, "postgresql.pg_ident"),
@@ -108,14 +108,13 @@ fn by_role<T>(of: impl Fn(&str) -> Option<T>) -> BTreeMap<String, T> {
 }
 
 /// Overlays by role, without the parameters that all members must share in every role.
-fn role_parameters(effective: &Document, adjustments: &mut Vec<String>) -> BTreeMap<String, Document> {
+fn role_parameters(effective: &Document, warnings: &mut Vec<String>) -> BTreeMap<String, Document> {
     let mut overlays = by_role(|role| section(effective, &format!("postgresql.parameters_{role}")).cloned());
     for (role, parameters) in &mut overlays {
         parameters.retain(|name, _| {
             let is_shared = controlled::find(name).is_some();
             if is_shared {
-                adjustments
-                    .push(format!("postgresql.parameters_{role}.{name} is ignored, it can't depend on the role"));
+                warnings.push(format!("postgresql.parameters_{role}.{name} is ignored, it can't depend on the role"));
             }
             !is_shared
         });

@@ -15,7 +15,7 @@ use crate::directory::absolute;
 use crate::path::{at, file, secret, split_names, text};
 
 /// Addresses at which one can listen, but which nobody can call.
-const EVERYWHERE: [&str; 4] = ["", "*", "0.0.0.0", "::"];
+const WILDCARD_HOSTS: [&str; 4] = ["", "*", "0.0.0.0", "::"];
 
 pub fn raft(effective: &Document) -> RaftConfig {
     RaftConfig {
@@ -40,35 +40,35 @@ pub fn problems(effective: &Document) -> Vec<(&'static str, String)> {
     let raft = raft(effective);
     let mut problems = Vec::new();
     if raft.voters().is_empty() && text(effective, "raft.self_addr").is_none() {
-        let what = "says nothing about where the store is: give self_addr for a voter of our own, partner_addrs for \
+        let problem = "says nothing about where the store is: give self_addr for a voter of our own, partner_addrs for \
                     the others, or both";
-        problems.push(("raft", what.to_owned()));
+        problems.push(("raft", problem.to_owned()));
     }
-    if raft.voter.as_ref().is_some_and(|voter| is_everywhere(&voter.self_addr)) {
-        let what = "is not where others can reach us: give an address of this host; to listen on all of them, say \
+    if raft.voter.as_ref().is_some_and(|voter| is_wildcard(&voter.self_addr)) {
+        let problem = "is not where others can reach us: give an address of this host; to listen on all of them, say \
                     `bind_addr: 0.0.0.0:2222` besides";
-        problems.push(("raft.self_addr", what.to_owned()));
+        problems.push(("raft.self_addr", problem.to_owned()));
     }
-    if let Some(nowhere) = raft.partners.iter().find(|partner| is_everywhere(partner)) {
-        problems.push(("raft.partner_addrs", format!("`{nowhere}` in it is not the address of a host")));
+    if let Some(wildcard) = raft.partners.iter().find(|partner| is_wildcard(partner)) {
+        problems.push(("raft.partner_addrs", format!("`{wildcard}` in it is not the address of a host")));
     }
-    if raft.etcd_addr.is_some() && raft.etcd_addr.as_deref() == raft.voter.as_ref().map(listens_at) {
+    if raft.etcd_addr.is_some() && raft.etcd_addr.as_deref() == raft.voter.as_ref().map(bind_address) {
         problems.push(("raft.etcd_addr", "is where our voter listens: give it another port".to_owned()));
     }
     if raft.voter.is_some() && raft.tls.cert.is_none() && (raft.tls.ca.is_some() || raft.tls.key.is_some()) {
         problems.push(("raft.cert", "is missing: a voter that speaks TLS shows a certificate".to_owned()));
     }
     if is_inside_postgres(&raft, effective) {
-        let what = "lies inside postgresql.data_dir, which is emptied for a new clone: give a directory of its own";
-        problems.push(("raft.data_dir", what.to_owned()));
+        let problem = "lies inside postgresql.data_dir, which is emptied for a new clone: give a directory of its own";
+        problems.push(("raft.data_dir", problem.to_owned()));
     }
     problems
 }
 
 /// What can be worked with, but is hardly meant.
-pub fn doubts(raft: &RaftConfig, effective: &Document) -> Vec<String> {
+pub fn warnings(raft: &RaftConfig, effective: &Document) -> Vec<String> {
     let voters = raft.voters().len();
-    let doubts = [
+    let rules = [
         (
             voters.is_multiple_of(2),
             format!(
@@ -93,7 +93,7 @@ pub fn doubts(raft: &RaftConfig, effective: &Document) -> Vec<String> {
                 .to_owned(),
         ),
     ];
-    doubts.into_iter().filter(|(applies, _)| *applies).map(|(_, doubt)| doubt).collect()
+    rules.into_iter().filter(|(applies, _)| *applies).map(|(_, warning)| warning).collect()
 }
 
 /// The others, each once; ourselves among them does no harm.
@@ -103,10 +103,10 @@ fn partners(effective: &Document) -> Vec<String> {
         Some(Value::String(text)) => split_names(text),
         Some(_) | None => Vec::new(),
     };
-    let ourselves = address(effective, "raft.self_addr");
+    let self_addr = address(effective, "raft.self_addr");
     let mut partners = Vec::new();
-    for partner in listed.iter().filter_map(|text| in_one_form(text)) {
-        if Some(&partner) != ourselves.as_ref() && !partners.contains(&partner) {
+    for partner in listed.iter().filter_map(|text| normalize_address(text)) {
+        if Some(&partner) != self_addr.as_ref() && !partners.contains(&partner) {
             partners.push(partner);
         }
     }
@@ -114,10 +114,10 @@ fn partners(effective: &Document) -> Vec<String> {
 }
 
 fn address(effective: &Document, path: &str) -> Option<String> {
-    in_one_form(&text(effective, path)?)
+    normalize_address(&text(effective, path)?)
 }
 
-fn in_one_form(text: &str) -> Option<String> {
+fn normalize_address(text: &str) -> Option<String> {
     let (host, port) = hosts_and_port(text.trim(), None)?;
     Some(authority(&host.to_lowercase(), port))
 }
@@ -128,12 +128,12 @@ fn listen_address(effective: &Document, path: &str) -> Option<String> {
     Some(authority(if host.is_empty() { "*" } else { &host }, port))
 }
 
-fn listens_at(voter: &RaftVoter) -> &str {
+fn bind_address(voter: &RaftVoter) -> &str {
     voter.bind_addr.as_ref().unwrap_or(&voter.self_addr)
 }
 
-fn is_everywhere(address: &str) -> bool {
-    hosts_and_port(address, None).is_none_or(|(host, _)| EVERYWHERE.contains(&host.as_str()))
+fn is_wildcard(address: &str) -> bool {
+    hosts_and_port(address, None).is_none_or(|(host, _)| WILDCARD_HOSTS.contains(&host.as_str()))
 }
 
 fn is_inside_postgres(raft: &RaftConfig, effective: &Document) -> bool {

@@ -5,11 +5,11 @@ use tamada_model::document::{scalar_text, truthy};
 use tamada_model::{BasicAuth, Document, RestApiConfig, Secret, ServerTokens, TlsFiles, VerifyClient};
 
 use crate::address::hosts_and_port;
-use crate::complaint::Complaint;
-use crate::local::Local;
+use crate::error::ValidationError;
+use crate::local::LocalConfig;
 use crate::path::{at, file, flag, integer, secret, section, split_names, text};
 
-use super::required::complaint;
+use super::required::error_at;
 
 pub fn restapi(effective: &Document) -> RestApiConfig {
     let address = |path: &str| text(effective, path).and_then(|text| hosts_and_port(&text, None));
@@ -49,7 +49,7 @@ pub fn basic_auth(effective: &Document, section: &str) -> Option<BasicAuth> {
 }
 
 /// Credentials that are configured but unusable must not leave the API open.
-pub fn problems(local: &Local, effective: &Document) -> Vec<Complaint> {
+pub fn problems(local: &LocalConfig, effective: &Document) -> Vec<ValidationError> {
     let problem = |name: &str| {
         let (auth, authentication) = (format!("{name}.auth"), format!("{name}.authentication"));
         let username_is_null = section(effective, &authentication)
@@ -58,10 +58,10 @@ pub fn problems(local: &Local, effective: &Document) -> Vec<Complaint> {
         if basic_auth(effective, name).is_some() {
             None
         } else if username_is_null {
-            Some(complaint(local, &authentication, "has a password, but `username` is empty".to_owned()))
+            Some(error_at(local, &authentication, "has a password, but `username` is empty".to_owned()))
         } else {
             let problem = "is not username:password (put it in quotes if it consists of digits)";
-            text(effective, &auth).map(|_| complaint(local, &auth, problem.to_owned()))
+            text(effective, &auth).map(|_| error_at(local, &auth, problem.to_owned()))
         }
     };
     ["restapi", "ctl"].into_iter().filter_map(problem).collect()

@@ -12,8 +12,8 @@ use crate::timing::Timing;
 use super::{slots, watchdog};
 
 /// `dynamic` is readable; what is missing has the default.
-pub fn settings(dynamic: &Document, effective: &Document, timing: Timing, adjustments: &mut Vec<String>) -> Settings {
-    let unset = Settings::default();
+pub fn settings(dynamic: &Document, effective: &Document, timing: Timing, warnings: &mut Vec<String>) -> Settings {
+    let default = Settings::default();
     let standby_cluster = standby_cluster(dynamic);
     let strict = flag(dynamic, "synchronous_mode_strict");
     let use_slots = at(dynamic, "postgresql.use_slots").is_none() || flag(dynamic, "postgresql.use_slots");
@@ -22,22 +22,22 @@ pub fn settings(dynamic: &Document, effective: &Document, timing: Timing, adjust
         loop_wait: timing.loop_wait,
         retry_timeout: timing.retry_timeout,
         maximum_lag_on_failover: integer(dynamic, "maximum_lag_on_failover", None)
-            .map_or(unset.maximum_lag_on_failover, |bytes| WalBytes::new(bytes.max(0) as u64)),
+            .map_or(default.maximum_lag_on_failover, |bytes| WalBytes::new(bytes.max(0) as u64)),
         maximum_lag_on_syncnode: integer(dynamic, "maximum_lag_on_syncnode", None)
-            .unwrap_or(unset.maximum_lag_on_syncnode),
-        primary_start_timeout: renamed(
+            .unwrap_or(default.maximum_lag_on_syncnode),
+        primary_start_timeout: seconds_or_old_key(
             dynamic,
             "primary_start_timeout",
             "master_start_timeout",
-            unset.primary_start_timeout,
+            default.primary_start_timeout,
         ),
-        primary_stop_timeout: renamed(
+        primary_stop_timeout: seconds_or_old_key(
             dynamic,
             "primary_stop_timeout",
             "master_stop_timeout",
-            unset.primary_stop_timeout,
+            default.primary_stop_timeout,
         ),
-        primary_race_backoff: seconds(dynamic, "primary_race_backoff", unset.primary_race_backoff),
+        primary_race_backoff: seconds(dynamic, "primary_race_backoff", default.primary_race_backoff),
         check_timeline: flag(dynamic, "check_timeline"),
         max_timelines_history: integer(dynamic, "max_timelines_history", None)
             .map_or(0, |number| number.max(0) as usize),
@@ -46,7 +46,7 @@ pub fn settings(dynamic: &Document, effective: &Document, timing: Timing, adjust
         synchronous_mode_strict: strict,
         synchronous_node_count: node_count(dynamic, strict),
         failsafe_mode: failsafe_mode(dynamic),
-        member_slots_ttl: seconds(dynamic, "member_slots_ttl", unset.member_slots_ttl),
+        member_slots_ttl: seconds(dynamic, "member_slots_ttl", default.member_slots_ttl),
         standby_cluster,
         use_slots,
         use_pg_rewind: flag(effective, "postgresql.use_pg_rewind"),
@@ -55,20 +55,20 @@ pub fn settings(dynamic: &Document, effective: &Document, timing: Timing, adjust
             effective,
             "postgresql.remove_data_directory_on_diverged_timelines",
         ),
-        permanent_slots: slots::permanent(dynamic, adjustments),
+        permanent_slots: slots::permanent(dynamic, warnings),
         ignore_slots: slots::ignored(dynamic),
         guard: watchdog::guard_mode(effective),
     }
 }
 
-fn seconds(dynamic: &Document, key: &str, unset: Duration) -> Duration {
-    integer(dynamic, key, Some("s")).map_or(unset, |seconds| Duration::from_secs(seconds.max(0) as u64))
+fn seconds(dynamic: &Document, key: &str, default: Duration) -> Duration {
+    integer(dynamic, key, Some("s")).map_or(default, |seconds| Duration::from_secs(seconds.max(0) as u64))
 }
 
 /// The old name is read only if the new one is absent.
-fn renamed(dynamic: &Document, key: &str, old: &str, unset: Duration) -> Duration {
+fn seconds_or_old_key(dynamic: &Document, key: &str, old: &str, default: Duration) -> Duration {
     let key = if dynamic.contains_key(key) { key } else { old };
-    seconds(dynamic, key, unset)
+    seconds(dynamic, key, default)
 }
 
 fn synchronous_mode(dynamic: &Document) -> SynchronousMode {

@@ -15,15 +15,15 @@ fn configured(dynamic: &Document) -> Option<&Document> {
 }
 
 /// Entries that no slot could be made from are named in the adjustments.
-pub fn permanent(dynamic: &Document, adjustments: &mut Vec<String>) -> BTreeMap<String, PermanentSlot> {
+pub fn permanent(dynamic: &Document, warnings: &mut Vec<String>) -> BTreeMap<String, PermanentSlot> {
     let Some(slots) = configured(dynamic) else { return BTreeMap::new() };
     let mut permanent = BTreeMap::new();
     for (name, value) in slots {
         match (is_slot_name(name), slot(value)) {
             (true, Some(slot)) => drop(permanent.insert(name.clone(), slot)),
-            (false, _) => adjustments.push(format!("Invalid permanent replication slot name '{name}'")),
+            (false, _) => warnings.push(format!("Invalid permanent replication slot name '{name}'")),
             (true, None) => {
-                adjustments.push(format!("Bad value for slot '{name}' in permanent_slots: {}", scalar_text(value)))
+                warnings.push(format!("Bad value for slot '{name}' in permanent_slots: {}", scalar_text(value)))
             }
         }
     }

@@ -6,13 +6,13 @@ use tamada_model::{Document, GuardMode, WatchdogConfig, WatchdogDriver, Watchdog
 use crate::path::{at, file, integer, text};
 
 pub fn watchdog(effective: &Document) -> WatchdogConfig {
-    let unset = WatchdogConfig::default();
+    let default = WatchdogConfig::default();
     WatchdogConfig {
-        mode: mode(effective, "watchdog.mode").unwrap_or(unset.mode),
-        device: file(effective, "watchdog.device").unwrap_or(unset.device),
+        mode: mode(effective, "watchdog.mode").unwrap_or(default.mode),
+        device: file(effective, "watchdog.device").unwrap_or(default.device),
         safety_margin_seconds: match integer(effective, "watchdog.safety_margin", None) {
             Some(margin) => u32::try_from(margin).ok(),
-            None => unset.safety_margin_seconds,
+            None => default.safety_margin_seconds,
         },
         driver: match text(effective, "watchdog.driver").as_deref() {
             Some("testing") => WatchdogDriver::Testing,

@@ -7,7 +7,7 @@ use tamada_model::document::{boolean, scalar_text, truthy};
 use super::{DYNAMIC_ONLY, Finding, MAX_WARNINGS, nearest};
 use crate::path::{at, section, text};
 use crate::rows::{self, Kind, Layer};
-use crate::sample::FILL_IN;
+use crate::sample::PLACEHOLDER;
 use crate::{controlled, redact};
 
 /// If the first key is set, the others are not read.
@@ -106,9 +106,9 @@ fn tag_values(local: &Document) -> impl Iterator<Item = Finding> {
 
 /// Values that a generated file leaves for the operator to fill in. In an address, a port follows the placeholder.
 fn placeholders(local: &Document) -> impl Iterator<Item = Finding> {
-    let is_placeholder = |value: String| value.split(':').next() == Some(FILL_IN);
+    let is_placeholder = |value: String| value.split(':').next() == Some(PLACEHOLDER);
     let unfilled = rows::all().filter(move |row| text(local, row.path).is_some_and(is_placeholder));
-    unfilled.map(|row| finding(row.path, format!("is still the placeholder {FILL_IN}; replace it")))
+    unfilled.map(|row| finding(row.path, format!("is still the placeholder {PLACEHOLDER}; replace it")))
 }
 
 /// Unknown properties of permanent slots and of the entries of `ignore_slots`.

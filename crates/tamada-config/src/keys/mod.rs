@@ -10,10 +10,10 @@ use serde_json::Value;
 use tamada_model::document::{boolean, same, scalar_text};
 use tamada_model::{Document, units};
 
-use crate::complaint::{Complaint, Place};
-use crate::local::Local;
+use crate::error::{Location, ValidationError};
+use crate::local::LocalConfig;
 use crate::path::{at, is_scalar, section, text, texts};
-use crate::rows::{self, Applies, Kind, Layer, Row, STORES, SUPPORTED_STORES};
+use crate::rows::{self, DCS_SECTIONS, Kind, Layer, Row, SUPPORTED_DCS, TakesEffect};
 use crate::{controlled, dynamic, redact};
 
 pub use nearest::nearest;
@@ -35,30 +35,30 @@ struct Finding {
 }
 
 /// Warnings about the local configuration, `bootstrap.dcs` included. `dynamic` may name custom replica methods.
-pub fn in_local(local: &Local, dynamic: &Document) -> Vec<String> {
+pub fn in_local(local: &LocalConfig, dynamic: &Document) -> Vec<String> {
     let document = local.document();
     let mut findings = find(document, Layer::Local, dynamic);
     if let Some(Value::Object(dcs)) = at(document, "bootstrap.dcs") {
         let prefixed = |finding: Finding| Finding { path: format!("bootstrap.dcs.{}", finding.path), ..finding };
         findings.extend(find(dcs, Layer::Dynamic, document).into_iter().map(prefixed));
     }
-    warnings(findings, |path| local.place(path))
+    warnings(findings, |path| local.location(path))
 }
 
 /// Warnings about some top-level sections of the local configuration.
-pub fn in_sections(local: &Local, sections: &[&str]) -> Vec<String> {
+pub fn in_sections(local: &LocalConfig, sections: &[&str]) -> Vec<String> {
     let mut document = local.document().clone();
     document.retain(|key, _| sections.contains(&key.as_str()));
-    warnings(find(&document, Layer::Local, &Document::new()), |path| local.place(path))
+    warnings(find(&document, Layer::Local, &Document::new()), |path| local.location(path))
 }
 
 /// Warnings about the dynamic configuration. `local` may name custom replica methods.
 pub fn in_dynamic(dynamic: &Document, local: &Document) -> Vec<String> {
-    warnings(find(dynamic, Layer::Dynamic, local), |_| Some(Place::Dynamic))
+    warnings(find(dynamic, Layer::Dynamic, local), |_| Some(Location::Dynamic))
 }
 
 /// Warnings about local `postgresql` keys and parameters that hide a different value of the dynamic configuration.
-pub fn local_overrides(local: &Local, dynamic: &Document) -> Vec<String> {
+pub fn local_overrides(local: &LocalConfig, dynamic: &Document) -> Vec<String> {
     let is_equal = |a: &Value, b: &Value| same(a, b) || (boolean(a).is_some() && boolean(a) == boolean(b));
     let mut findings = Vec::new();
     for path in ["postgresql", "postgresql.parameters"] {
@@ -77,12 +77,12 @@ pub fn local_overrides(local: &Local, dynamic: &Document) -> Vec<String> {
             }
         }
     }
-    warnings(findings, |path| local.place(path))
+    warnings(findings, |path| local.location(path))
 }
 
-fn warnings(findings: Vec<Finding>, place: impl Fn(&str) -> Option<Place>) -> Vec<String> {
+fn warnings(findings: Vec<Finding>, place: impl Fn(&str) -> Option<Location>) -> Vec<String> {
     let is_cut = findings.len() > MAX_WARNINGS;
-    let line = |Finding { path, problem }| Complaint { place: place(&path), path, problem }.to_string();
+    let line = |Finding { path, problem }| ValidationError { location: place(&path), path, problem }.to_string();
     let lines = findings.into_iter().take(MAX_WARNINGS).map(line);
     lines.chain(is_cut.then(|| format!("more than {MAX_WARNINGS} keys are ignored; the rest is not listed"))).collect()
 }
@@ -140,19 +140,20 @@ impl Search<'_> {
     }
 
     fn known(&mut self, row: &Row, path: String, value: &Value) {
-        let is_unsupported = row.path == "citus" || STORES.contains(&row.path) && !SUPPORTED_STORES.contains(&row.path);
+        let is_unsupported =
+            row.path == "citus" || DCS_SECTIONS.contains(&row.path) && !SUPPORTED_DCS.contains(&row.path);
         match (row.kind, value) {
             (_, Value::Null) => {}
             _ if !self.belongs_here(row) => self.report(path, wrong_layer(row)),
             // Generated files spell out defaults, and a default asks for nothing.
-            _ if row.applies == Applies::Never && scalar_text(value) == row.default => {}
-            _ if row.applies == Applies::Never => self.report(path, "has no effect in Tamada, ignored"),
+            _ if row.takes_effect == TakesEffect::Never && scalar_text(value) == row.default => {}
+            _ if row.takes_effect == TakesEffect::Never => self.report(path, "has no effect in Tamada, ignored"),
             _ if is_unsupported => self.report(path, "is not supported, ignored"),
             _ if row.path == "bootstrap.dcs" => {}
             (Kind::Section, Value::Object(entries)) => self.section(entries, &path, row.path),
             (Kind::Integer(range), value) => {
                 let number = units::integer(&scalar_text(value), range.unit);
-                if let Some(number) = number.filter(|number| !(range.least..=range.most).contains(number)) {
+                if let Some(number) = number.filter(|number| !(range.min..=range.max).contains(number)) {
                     let allowed = crate::reference::integers(range);
                     self.report(path, format!("{number} is out of range ({allowed}) and may not be used as written"));
                 }

@@ -3,10 +3,10 @@
 //! Paths are those of the document in the store. Files hold them below `bootstrap.dcs`.
 
 use super::{Kind, Range, Row, dynamic};
-use crate::timing::Beat;
+use crate::timing::Timer;
 
-const fn at_least(least: i64) -> Kind {
-    Kind::Integer(Range::from(least))
+const fn at_least(min: i64) -> Kind {
+    Kind::Integer(Range::from(min))
 }
 
 const TIMEOUT: Kind = Kind::Integer(Range::from(0).unit("s"));
@@ -14,14 +14,14 @@ const TIMEOUT: Kind = Kind::Integer(Range::from(0).unit("s"));
 pub(super) const ROWS: &[Row] = &[
     dynamic(
         "ttl",
-        Kind::Seconds(Beat::Ttl),
+        Kind::Seconds(Timer::Ttl),
         "Seconds in which a lost primary is replaced; the leader's lock lasts up to a second less.",
     )
     .default("30"),
-    dynamic("loop_wait", Kind::Seconds(Beat::LoopWait), "Seconds between looks when nothing happens.").default("10"),
+    dynamic("loop_wait", Kind::Seconds(Timer::LoopWait), "Seconds between looks when nothing happens.").default("10"),
     dynamic(
         "retry_timeout",
-        Kind::Seconds(Beat::RetryTimeout),
+        Kind::Seconds(Timer::RetryTimeout),
         "Seconds that a call to the store or to PostgreSQL may take; loop_wait + 2*retry_timeout <= ttl.",
     )
     .default("10"),
@@ -29,7 +29,7 @@ pub(super) const ROWS: &[Row] = &[
     dynamic("maximum_lag_on_syncnode", at_least(-1), "Bytes after which a synchronous standby is replaced; -1: never.")
         .default("-1"),
     dynamic("max_timelines_history", Kind::Integer(Range::ANY), "Promotions kept in the history; 0: all.").default("0"),
-    dynamic("check_timeline", Kind::Truth, "A new leader must be on the newest timeline.").default("false"),
+    dynamic("check_timeline", Kind::Truthy, "A new leader must be on the newest timeline.").default("false"),
     dynamic("primary_start_timeout", TIMEOUT, "Seconds that a crashed primary may take to come back.")
         .default("300"),
     dynamic("master_start_timeout", TIMEOUT, "Old name of `primary_start_timeout`."),
@@ -52,7 +52,7 @@ pub(super) const ROWS: &[Row] = &[
         "Keep the primary though the store is away, while all members agree; `quorum`: while so many do that nobody else can be elected.",
     )
     .default("false"),
-    dynamic("pause", Kind::Truth, "Maintenance: no automatic failover.").default("false"),
+    dynamic("pause", Kind::Truthy, "Maintenance: no automatic failover.").default("false"),
     dynamic(
         "member_slots_ttl",
         Kind::Integer(Range::from(0).unit("s")),

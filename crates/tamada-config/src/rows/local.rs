@@ -163,10 +163,10 @@ pub(super) const BOOTSTRAP: &[Row] = &[
     local("bootstrap.users", Kind::Anything, "No longer supported; create users in `post_bootstrap`.").ignored(),
     local("bootstrap.<method>", Kind::Section, "A custom way to make the data directory.").bootstrap(),
     local("bootstrap.<method>.command", Kind::Scalar, "Command, with its arguments.").bootstrap(),
-    local("bootstrap.<method>.no_params", Kind::Truth, "Do not add `--scope` and `--datadir`.")
+    local("bootstrap.<method>.no_params", Kind::Truthy, "Do not add `--scope` and `--datadir`.")
         .bootstrap()
         .default("false"),
-    local("bootstrap.<method>.keep_existing_recovery_conf", Kind::Truth, "Leave recovery settings as they are.")
+    local("bootstrap.<method>.keep_existing_recovery_conf", Kind::Truthy, "Leave recovery settings as they are.")
         .bootstrap()
         .default("false"),
     local("bootstrap.<method>.recovery_conf", Kind::Map, "Recovery settings for the first start.").bootstrap(),

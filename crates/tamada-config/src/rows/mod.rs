@@ -4,16 +4,16 @@
 //! The environment mapping, the check at start, `--validate-config` and the reference page all come from these rows
 //! (style.md 29), so a parameter that is added here is known everywhere, and one that is not here is nowhere.
 
+mod dcs;
 mod dynamic;
 mod local;
 mod postgresql;
-mod store;
 
 use std::fmt;
 
 use tamada_model::Document;
 
-use crate::timing::Beat;
+use crate::timing::Timer;
 
 /// One parameter.
 #[derive(Clone, Copy, Debug)]
@@ -23,9 +23,9 @@ pub struct Row {
     pub layer: Layer,
     pub kind: Kind,
     pub env: Env,
-    pub need: Need,
+    pub requirement: Requirement,
     pub default: &'static str,
-    pub applies: Applies,
+    pub takes_effect: TakesEffect,
     pub help: &'static str,
 }
 
@@ -53,15 +53,15 @@ pub enum Kind {
     Scalar,
     Bool,
     /// A boolean that no validator looks at.
-    Truth,
+    Truthy,
     Integer(Range),
     /// A real number not below this; or, if `above`, greater.
     Real {
-        least: f64,
+        min: f64,
         above: bool,
     },
     /// Seconds, with fractions, not below what the store in use can keep.
-    Seconds(Beat),
+    Seconds(Timer),
     Choice(&'static [&'static str], Case),
     /// A list of texts.
     Texts,
@@ -109,8 +109,8 @@ impl Kind {
 /// Limits of an integer. A value outside them gets a warning, and the rules of each setting apply to it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Range {
-    pub least: i64,
-    pub most: i64,
+    pub min: i64,
+    pub max: i64,
     /// The unit that a number without one has; `None`: units are not understood.
     pub unit: Option<&'static str>,
     /// The value must be a YAML integer, not text that reads as one.
@@ -119,14 +119,14 @@ pub struct Range {
 }
 
 impl Range {
-    pub const ANY: Range = Range { least: i64::MIN, most: i64::MAX, unit: None, typed: false, multiple_of: 1 };
+    pub const ANY: Range = Range { min: i64::MIN, max: i64::MAX, unit: None, typed: false, multiple_of: 1 };
 
-    pub const fn from(least: i64) -> Self {
-        Range { least, ..Self::ANY }
+    pub const fn from(min: i64) -> Self {
+        Range { min, ..Self::ANY }
     }
 
-    pub const fn to(self, most: i64) -> Self {
-        Range { most, ..self }
+    pub const fn to(self, max: i64) -> Self {
+        Range { max, ..self }
     }
 
     pub const fn typed(self) -> Self {
@@ -156,21 +156,21 @@ pub enum Env {
     /// Read only when another variable has made the section (`PATRONI_ETCD3_USERNAME`).
     IfSection(&'static str),
     /// One of the suffixes that are understood for any section: `PATRONI_<SECTION>_<SUFFIX>`.
-    Swept(&'static str),
+    Generic(&'static str),
 }
 
 impl Env {
     pub fn name(self) -> Option<&'static str> {
         match self {
             Env::None => None,
-            Env::Own(name) | Env::IfSection(name) | Env::Swept(name) => Some(name),
+            Env::Own(name) | Env::IfSection(name) | Env::Generic(name) => Some(name),
         }
     }
 }
 
 /// Whether the validator misses the parameter when its section is there.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Need {
+pub enum Requirement {
     Optional,
     Required,
     /// At least one of the group.
@@ -181,7 +181,7 @@ pub enum Need {
 
 /// When a change takes effect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Applies {
+pub enum TakesEffect {
     /// At the next reload (local) or at once (dynamic).
     Reload,
     /// When the agent starts again.
@@ -194,21 +194,30 @@ pub enum Applies {
     Never,
 }
 
-impl fmt::Display for Applies {
+impl fmt::Display for TakesEffect {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Applies::Reload => "reload",
-            Applies::Restart => "agent restart",
-            Applies::PostgresRestart => "PostgreSQL restart",
-            Applies::Bootstrap => "new cluster",
-            Applies::Never => "never",
+            TakesEffect::Reload => "reload",
+            TakesEffect::Restart => "agent restart",
+            TakesEffect::PostgresRestart => "PostgreSQL restart",
+            TakesEffect::Bootstrap => "new cluster",
+            TakesEffect::Never => "never",
         })
     }
 }
 
 /// A row to be refined; begins optional, without variable, applied on reload.
 const fn row(layer: Layer, path: &'static str, kind: Kind, help: &'static str) -> Row {
-    Row { path, layer, kind, env: Env::None, need: Need::Optional, default: "", applies: Applies::Reload, help }
+    Row {
+        path,
+        layer,
+        kind,
+        env: Env::None,
+        requirement: Requirement::Optional,
+        default: "",
+        takes_effect: TakesEffect::Reload,
+        help,
+    }
 }
 
 const fn local(path: &'static str, kind: Kind, help: &'static str) -> Row {
@@ -228,8 +237,8 @@ impl Row {
         Row { env: Env::Own(name), ..self }
     }
 
-    const fn swept(self, name: &'static str) -> Row {
-        Row { env: Env::Swept(name), ..self }
+    const fn generic_env(self, name: &'static str) -> Row {
+        Row { env: Env::Generic(name), ..self }
     }
 
     const fn if_section(self, name: &'static str) -> Row {
@@ -237,15 +246,15 @@ impl Row {
     }
 
     const fn required(self) -> Row {
-        Row { need: Need::Required, ..self }
+        Row { requirement: Requirement::Required, ..self }
     }
 
     const fn one_of(self, group: &'static str) -> Row {
-        Row { need: Need::OneOf(group), ..self }
+        Row { requirement: Requirement::OneOf(group), ..self }
     }
 
     const fn at_most_one_of(self, group: &'static str) -> Row {
-        Row { need: Need::AtMostOneOf(group), ..self }
+        Row { requirement: Requirement::AtMostOneOf(group), ..self }
     }
 
     const fn default(self, default: &'static str) -> Row {
@@ -253,19 +262,19 @@ impl Row {
     }
 
     const fn restart(self) -> Row {
-        Row { applies: Applies::Restart, ..self }
+        Row { takes_effect: TakesEffect::Restart, ..self }
     }
 
     const fn postgres_restart(self) -> Row {
-        Row { applies: Applies::PostgresRestart, ..self }
+        Row { takes_effect: TakesEffect::PostgresRestart, ..self }
     }
 
     const fn bootstrap(self) -> Row {
-        Row { applies: Applies::Bootstrap, ..self }
+        Row { takes_effect: TakesEffect::Bootstrap, ..self }
     }
 
     const fn ignored(self) -> Row {
-        Row { applies: Applies::Never, ..self }
+        Row { takes_effect: TakesEffect::Never, ..self }
     }
 
     /// The last part of the path.
@@ -300,7 +309,7 @@ impl Row {
 
 /// All rows, in the order in which problems are reported.
 pub fn all() -> impl Iterator<Item = &'static Row> {
-    [local::ROOT, local::LOG, local::CTL, local::RESTAPI, local::BOOTSTRAP, store::ROWS, local::CITUS]
+    [local::ROOT, local::LOG, local::CTL, local::RESTAPI, local::BOOTSTRAP, dcs::ROWS, local::CITUS]
         .into_iter()
         .chain([postgresql::ADDRESSES, postgresql::AUTHENTICATION, postgresql::ROWS])
         .chain([local::GUARD, local::WATCHDOG, local::TAGS, dynamic::ROWS])
@@ -309,12 +318,12 @@ pub fn all() -> impl Iterator<Item = &'static Row> {
 
 /// Sections that name a configuration store, in the order in which the first present one is chosen
 /// (configuration.md 3.3).
-pub const STORES: [&str; 7] = ["consul", "etcd", "etcd3", "exhibitor", "kubernetes", "raft", "zookeeper"];
+pub const DCS_SECTIONS: [&str; 7] = ["consul", "etcd", "etcd3", "exhibitor", "kubernetes", "raft", "zookeeper"];
 
 /// The store that a configuration chooses.
-pub fn chosen_store(document: &Document) -> Option<&'static str> {
-    STORES.into_iter().find(|store| document.contains_key(*store))
+pub fn chosen_dcs(document: &Document) -> Option<&'static str> {
+    DCS_SECTIONS.into_iter().find(|dcs| document.contains_key(*dcs))
 }
 
 /// Those that are built.
-pub const SUPPORTED_STORES: [&str; 2] = ["etcd3", "raft"];
+pub const SUPPORTED_DCS: [&str; 2] = ["etcd3", "raft"];

@@ -100,23 +100,23 @@ pub(super) const ROWS: &[Row] = &[
     both("postgresql.pg_ctl_timeout", SECONDS, "Seconds to wait for start, stop and promotion.").default("60"),
     both("postgresql.use_pg_rewind", Kind::Bool, "Bring back a diverged member by pg_rewind.").default("false"),
     both("postgresql.rewind", Kind::Options, "Options of pg_rewind."),
-    both("postgresql.remove_data_directory_on_rewind_failure", Kind::Truth, "Copy anew when pg_rewind fails.")
+    both("postgresql.remove_data_directory_on_rewind_failure", Kind::Truthy, "Copy anew when pg_rewind fails.")
         .default("false"),
     both(
         "postgresql.remove_data_directory_on_diverged_timelines",
-        Kind::Truth,
+        Kind::Truthy,
         "Copy anew when the member has diverged and pg_rewind is not used.",
     )
     .default("false"),
-    both("postgresql.use_unix_socket", Kind::Truth, "Connect to the own PostgreSQL by its Unix socket.")
+    both("postgresql.use_unix_socket", Kind::Truthy, "Connect to the own PostgreSQL by its Unix socket.")
         .default("false"),
-    both("postgresql.use_unix_socket_repl", Kind::Truth, "The same for replication connections.").default("false"),
+    both("postgresql.use_unix_socket_repl", Kind::Truthy, "The same for replication connections.").default("false"),
     both("postgresql.<method>", Kind::Section, "A custom way to make a replica."),
     both("postgresql.<method>.command", Kind::Scalar, "Command, with its arguments.").default("the name of the method"),
-    both("postgresql.<method>.keep_data", Kind::Truth, "Leave the data directory before and after a failure.")
+    both("postgresql.<method>.keep_data", Kind::Truthy, "Leave the data directory before and after a failure.")
         .default("false"),
-    both("postgresql.<method>.no_params", Kind::Truth, "Do not add the four standard arguments.").default("false"),
-    both("postgresql.<method>.no_leader", Kind::Truth, "Works without a running member.").default("false"),
+    both("postgresql.<method>.no_params", Kind::Truthy, "Do not add the four standard arguments.").default("false"),
+    both("postgresql.<method>.no_leader", Kind::Truthy, "Works without a running member.").default("false"),
 ];
 
 macro_rules! user {

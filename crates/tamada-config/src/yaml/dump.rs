@@ -8,11 +8,11 @@
 use serde_json::{Map, Value};
 use tamada_model::document::number_text;
 
-use super::scalar::{self, Reads};
+use super::scalar::{self, ScalarType};
 
 /// How to lay a value out.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Dump {
+pub struct DumpOptions {
     /// Lines are folded at the first space beyond this column.
     pub width: usize,
     pub layout: Layout,
@@ -28,10 +28,10 @@ pub enum Layout {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Keys {
     Sorted,
-    AsTheyAre,
+    Unsorted,
 }
 
-impl Default for Dump {
+impl Default for DumpOptions {
     fn default() -> Self {
         Self { width: 200, layout: Layout::Block, keys: Keys::Sorted }
     }
@@ -39,18 +39,25 @@ impl Default for Dump {
 
 /// Block style, width 200: `show-config`, `edit-config`.
 pub fn dump(value: &Value) -> String {
-    dump_with(value, Dump::default())
+    dump_with(value, DumpOptions::default())
 }
 
 /// Flow style on one line, without the line end: `{clonefrom: true, dc: x}`.
 pub fn dump_flow(value: &Value) -> String {
-    let text = dump_with(value, Dump { layout: Layout::Flow, ..Dump::default() });
+    let text = dump_with(value, DumpOptions { layout: Layout::Flow, ..DumpOptions::default() });
     text.trim_end_matches('\n').to_owned()
 }
 
-pub fn dump_with(value: &Value, how: Dump) -> String {
-    let mut emitter =
-        Emitter { how, out: String::new(), column: 0, blank: true, fresh: true, indents: Vec::new(), flow_level: 0 };
+pub fn dump_with(value: &Value, options: DumpOptions) -> String {
+    let mut emitter = Emitter {
+        options,
+        out: String::new(),
+        column: 0,
+        blank: true,
+        fresh: true,
+        indents: Vec::new(),
+        flow_level: 0,
+    };
     emitter.node(value, Context::Root);
     emitter.indent_line();
     let text_needs_end = is_scalar(value) && !emitter.out.starts_with(['\'', '"']);
@@ -81,7 +88,7 @@ enum Context {
 }
 
 struct Emitter {
-    how: Dump,
+    options: DumpOptions,
     out: String,
     column: usize,
     /// The last thing written was white space (or nothing).
@@ -99,10 +106,10 @@ const LONGEST_KEY: usize = 128 - 5;
 impl Emitter {
     fn node(&mut self, value: &Value, context: Context) {
         match value {
-            Value::Null => self.scalar("null", Reads::Null, context),
-            Value::Bool(flag) => self.scalar(if *flag { "true" } else { "false" }, Reads::Bool, context),
-            Value::Number(number) => self.scalar(&number_of_yaml(number), Reads::Integer, context),
-            Value::String(text) => self.scalar(text, Reads::Text, context),
+            Value::Null => self.scalar("null", ScalarType::Null, context),
+            Value::Bool(flag) => self.scalar(if *flag { "true" } else { "false" }, ScalarType::Bool, context),
+            Value::Number(number) => self.scalar(&number_of_yaml(number), ScalarType::Integer, context),
+            Value::String(text) => self.scalar(text, ScalarType::Text, context),
             Value::Array(items) if self.flows() || items.is_empty() => self.flow_list(items),
             Value::Array(items) => self.block_list(items, context),
             Value::Object(map) if self.flows() || map.is_empty() => self.flow_map(map),
@@ -111,12 +118,12 @@ impl Emitter {
     }
 
     fn flows(&self) -> bool {
-        self.flow_level > 0 || self.how.layout == Layout::Flow
+        self.flow_level > 0 || self.options.layout == Layout::Flow
     }
 
     fn entries<'m>(&self, map: &'m Map<String, Value>) -> Vec<(&'m String, &'m Value)> {
         let mut entries: Vec<_> = map.iter().collect();
-        if self.how.keys == Keys::Sorted {
+        if self.options.keys == Keys::Sorted {
             entries.sort_by(|a, b| a.0.cmp(b.0));
         }
         entries
@@ -138,11 +145,11 @@ impl Emitter {
         for (key, value) in self.entries(map) {
             self.indent_line();
             if is_simple_key(key) {
-                self.scalar(key, Reads::Text, Context::Key);
+                self.scalar(key, ScalarType::Text, Context::Key);
                 self.mark(":", Gap::None);
             } else {
                 self.explicit_mark("?");
-                self.scalar(key, Reads::Text, Context::LongKey);
+                self.scalar(key, ScalarType::Text, Context::LongKey);
                 self.indent_line();
                 self.explicit_mark(":");
             }
@@ -165,11 +172,11 @@ impl Emitter {
         for (index, (key, value)) in self.entries(map).into_iter().enumerate() {
             self.next_flow_entry(index);
             if is_simple_key(key) {
-                self.scalar(key, Reads::Text, Context::Key);
+                self.scalar(key, ScalarType::Text, Context::Key);
                 self.mark(":", Gap::None);
             } else {
                 self.mark("?", Gap::Before);
-                self.scalar(key, Reads::Text, Context::LongKey);
+                self.scalar(key, ScalarType::Text, Context::LongKey);
                 self.fold_if_long();
                 self.mark(":", Gap::Before);
             }
@@ -199,7 +206,7 @@ impl Emitter {
     }
 
     fn fold_if_long(&mut self) {
-        if self.column > self.how.width {
+        if self.column > self.options.width {
             self.indent_line();
         }
     }
@@ -258,15 +265,15 @@ impl Emitter {
         self.fresh = fresh;
     }
 
-    fn scalar(&mut self, text: &str, kind: Reads, context: Context) {
+    fn scalar(&mut self, text: &str, kind: ScalarType, context: Context) {
         let on_one_line = context == Context::Key;
-        let traits = Traits::of(text);
-        let reads_back = kind != Reads::Text || scalar::reads_as(text) == Reads::Text;
-        let plain_allowed = if self.flow_level > 0 { traits.flow_plain } else { traits.block_plain };
+        let styles = AllowedStyles::of(text);
+        let reads_back = kind != ScalarType::Text || scalar::scalar_type(text) == ScalarType::Text;
+        let plain_allowed = if self.flow_level > 0 { styles.flow_plain } else { styles.block_plain };
         self.deeper(STEP, STEP);
         if reads_back && plain_allowed && !text.is_empty() {
             self.plain(text, on_one_line);
-        } else if traits.single_quoted && !(on_one_line && traits.multiline) {
+        } else if styles.single_quoted && !(on_one_line && styles.multiline) {
             self.single_quoted(text, on_one_line);
         } else {
             self.double_quoted(text, on_one_line);
@@ -281,7 +288,7 @@ impl Emitter {
         self.blank = false;
         self.fresh = false;
         for piece in pieces(text) {
-            if piece == " " && self.column > self.how.width && !on_one_line {
+            if piece == " " && self.column > self.options.width && !on_one_line {
                 self.indent_line();
                 self.blank = false;
                 self.fresh = false;
@@ -298,7 +305,7 @@ impl Emitter {
         for (index, piece) in pieces.into_iter().enumerate() {
             if is_break(piece.chars().next().unwrap_or(' ')) {
                 self.breaks(piece);
-            } else if piece == " " && index != 0 && index != last && self.column > self.how.width && !on_one_line {
+            } else if piece == " " && index != 0 && index != last && self.column > self.options.width && !on_one_line {
                 self.indent_line();
             } else {
                 self.write(&piece.replace('\'', "''"));
@@ -337,7 +344,7 @@ impl Emitter {
             }
             let is_inside = at > 0 && at + 1 < chars.len();
             let may_fold = !on_one_line && is_inside && (c == ' ' || unwritten >= at);
-            if may_fold && self.column + at > self.how.width + unwritten {
+            if may_fold && self.column + at > self.options.width + unwritten {
                 self.write(&run(unwritten, at));
                 unwritten = unwritten.max(at);
                 self.fold_in_double_quotes(chars[unwritten] == ' ');
@@ -432,14 +439,14 @@ fn escape(c: char) -> Option<String> {
 }
 
 /// In which styles a text can be written.
-struct Traits {
+struct AllowedStyles {
     block_plain: bool,
     flow_plain: bool,
     single_quoted: bool,
     multiline: bool,
 }
 
-impl Traits {
+impl AllowedStyles {
     fn of(text: &str) -> Self {
         let chars: Vec<char> = text.chars().collect();
         let multiline = chars.iter().copied().any(is_break);

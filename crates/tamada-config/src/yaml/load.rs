@@ -11,7 +11,7 @@ use tamada_model::document::scalar_text;
 use super::events::{CORE_TAG_PREFIX, Event, Events, Position, Yaml12};
 use super::libyaml::Yaml11;
 use super::limits::{Budget, Limit, MAX_DEPTH, Usage};
-use super::scalar::{self, Reads};
+use super::scalar::{self, ScalarType};
 
 /// A document, and the line on which each dotted path was written.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -253,7 +253,7 @@ impl<'u, E: Events> Composer<'u, E> {
                 return Ok(unique(merged, |_, later| later));
             }
             let is_merge = matches!(&event, Event::Scalar { text, plain: true, tag: None, .. }
-                if scalar::reads_as(text) == Reads::Merge);
+                if scalar::scalar_type(text) == ScalarType::Merge);
             let key = self.node((event, at), depth + 1)?;
             self.count(key.content.text_length(), at)?;
             let value = self.events.next_event()?;

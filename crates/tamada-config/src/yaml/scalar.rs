@@ -7,7 +7,7 @@ use serde_json::{Number, Value};
 
 /// What a plain scalar reads as.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Reads {
+pub enum ScalarType {
     Null,
     Bool,
     Integer,
@@ -20,28 +20,28 @@ pub enum Reads {
     Text,
 }
 
-pub fn reads_as(text: &str) -> Reads {
+pub fn scalar_type(text: &str) -> ScalarType {
     match text {
-        "" | "~" | "null" | "Null" | "NULL" => Reads::Null,
-        "<<" => Reads::Merge,
-        "=" => Reads::Default,
-        _ if boolean(text).is_some() => Reads::Bool,
-        _ if is_float(text) => Reads::Float,
-        _ if is_integer(text) => Reads::Integer,
-        _ if Timestamp::parse(text).is_some() => Reads::Timestamp,
-        _ => Reads::Text,
+        "" | "~" | "null" | "Null" | "NULL" => ScalarType::Null,
+        "<<" => ScalarType::Merge,
+        "=" => ScalarType::Default,
+        _ if boolean(text).is_some() => ScalarType::Bool,
+        _ if is_float(text) => ScalarType::Float,
+        _ if is_integer(text) => ScalarType::Integer,
+        _ if Timestamp::parse(text).is_some() => ScalarType::Timestamp,
+        _ => ScalarType::Text,
     }
 }
 
 /// The value of a plain scalar; `None` if it looks like a number but has no value (`0b_`).
 pub fn value_of(text: &str) -> Option<Value> {
-    match reads_as(text) {
-        Reads::Null => Some(Value::Null),
-        Reads::Bool => boolean(text).map(Value::Bool),
-        Reads::Integer => integer(text),
-        Reads::Float => float(text),
-        Reads::Timestamp => Timestamp::parse(text).map(|at| Value::String(at.text())),
-        Reads::Merge | Reads::Default | Reads::Text => Some(Value::String(text.to_owned())),
+    match scalar_type(text) {
+        ScalarType::Null => Some(Value::Null),
+        ScalarType::Bool => boolean(text).map(Value::Bool),
+        ScalarType::Integer => integer(text),
+        ScalarType::Float => float(text),
+        ScalarType::Timestamp => Timestamp::parse(text).map(|at| Value::String(at.text())),
+        ScalarType::Merge | ScalarType::Default | ScalarType::Text => Some(Value::String(text.to_owned())),
     }
 }
 

@@ -1,6 +1,6 @@
 //! The connection options of `postgresql.authentication`: each is obeyed, or refused or warned about by name.
 
-use crate::scene::{checked, complaints, with};
+use crate::fixture::{checked, errors_of, with};
 
 fn with_replication(options: &str) -> String {
     with("").replace("replication: {username: r}", &format!("replication: {{username: r, {options}}}"))
@@ -19,7 +19,7 @@ fn options_that_cannot_be_obeyed_are_refused_by_name() {
         ("sslnegotiation: direct", "sslnegotiation: \"direct\" needs sslmode require"),
         ("sslrootcert: system, sslmode: require", "sslrootcert: \"system\" needs sslmode verify-full"),
     ] {
-        let errors = complaints(&with_replication(options), None);
+        let errors = errors_of(&with_replication(options), None);
         let expected = format!("postgresql.authentication.replication.{expected}");
         assert!(errors.len() == 1 && errors[0].contains(&expected), "{options}: {errors:?}");
     }
@@ -27,14 +27,14 @@ fn options_that_cannot_be_obeyed_are_refused_by_name() {
 
 #[test]
 fn a_revocation_list_is_warned_about_if_tls_is_optional() {
-    let warnings = |options| checked(&with_replication(options)).adjustments.join("\n");
+    let warnings = |options| checked(&with_replication(options)).warnings.join("\n");
     assert!(warnings("sslcrl: /crl").contains("replication.sslcrl is not enforced"));
     assert!(!warnings("sslcrl: /crl, sslmode: verify-ca").contains("sslcrl"));
 }
 
 #[test]
 fn a_password_with_a_line_break_is_warned_about_and_not_shown() {
-    let warnings = checked(&with_replication(r#"password: "hunter2\n""#)).adjustments.join("\n");
+    let warnings = checked(&with_replication(r#"password: "hunter2\n""#)).warnings.join("\n");
     assert!(warnings.contains("replication.password contains a line break") && !warnings.contains("hunter2"));
 }
 

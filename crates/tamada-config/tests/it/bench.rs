@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use tamada_config::{check, check_for_ctl};
-use tamada_model::{StoreConfig, SynchronousMode};
+use tamada_model::{DcsConfig, SynchronousMode};
 
-use crate::scene::Scene;
+use crate::fixture::TempDir;
 
 const BENCH: &str = r"
 bootstrap:
@@ -47,10 +47,10 @@ scope: bench
 ";
 
 #[test]
-fn the_benchs_configuration_is_taken_without_complaint() {
-    let local = Scene::new().load(BENCH);
+fn the_benchmark_configuration_is_valid() {
+    let local = TempDir::new().load(BENCH);
     let checked = check(&local, None).expect("no complaint");
-    assert_eq!(checked.adjustments, Vec::<String>::new());
+    assert_eq!(checked.warnings, Vec::<String>::new());
     assert_eq!(checked.settings.ttl, Duration::from_secs(5));
     assert_eq!(checked.settings.loop_wait, Duration::from_secs(1));
     assert_eq!(checked.settings.retry_timeout, Duration::from_secs(2));
@@ -59,8 +59,8 @@ fn the_benchs_configuration_is_taken_without_complaint() {
     assert_eq!(checked.me.conn_url, "postgres://127.0.0.1:15432/postgres");
     assert_eq!(checked.me.api_url, "http://127.0.0.1:18001/patroni");
     assert!(checked.me.may_bootstrap);
-    assert_eq!(checked.store_scope.base, "/service/bench");
-    let StoreConfig::Etcd3(etcd) = &checked.store else { panic!("{:?}", checked.store) };
+    assert_eq!(checked.dcs_scope.base, "/service/bench");
+    let DcsConfig::Etcd3(etcd) = &checked.dcs else { panic!("{:?}", checked.dcs) };
     assert_eq!(etcd.endpoints.hosts, [("127.0.0.1".to_owned(), 23790)]);
     let parameters = &checked.postgres.parameters;
     assert_eq!(parameters["wal_keep_size"], "64MB");
@@ -71,9 +71,9 @@ fn the_benchs_configuration_is_taken_without_complaint() {
 }
 
 #[test]
-fn the_tool_takes_it_too() {
-    let local = Scene::new().load(BENCH);
+fn tamadactl_accepts_it_too() {
+    let local = TempDir::new().load(BENCH);
     let checked = check_for_ctl(&local, None).expect("no complaint");
     assert_eq!(checked.scope.as_deref(), Some("bench"));
-    assert_eq!(checked.store_scope("other").base, "/service/other");
+    assert_eq!(checked.dcs_scope("other").base, "/service/other");
 }

@@ -3,7 +3,7 @@
 use tamada_config::dynamic::{LAST_VALID, in_force, resolve, review_change};
 use tamada_config::rows::{self, Kind};
 
-use crate::scene::{document, dynamic};
+use crate::fixture::{document, dynamic};
 
 #[test]
 fn no_invalid_value_keeps_a_pause_from_applying() {
@@ -13,7 +13,7 @@ fn no_invalid_value_keeps_a_pause_from_applying() {
         let checked = dynamic(&format!("{{pause: true, check_timeline: true, {}", &nested[1..]));
         assert!(checked.settings.pause || row.path == "pause", "{}", row.path);
         assert!(checked.settings.check_timeline || row.path == "check_timeline", "{}", row.path);
-        assert!(checked.adjustments.iter().any(|line| line.contains(row.key())), "{}", row.path);
+        assert!(checked.warnings.iter().any(|line| line.contains(row.key())), "{}", row.path);
     }
 }
 

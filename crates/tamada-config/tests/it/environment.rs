@@ -3,10 +3,10 @@
 use serde_json::{Value, json};
 use tamada_config::{load, rows};
 
-use crate::scene::{Scene, variables};
+use crate::fixture::{TempDir, variables};
 
 /// The document that the variables alone make.
-fn made_of(pairs: &[(&str, &str)]) -> (Value, Vec<String>) {
+fn document_from(pairs: &[(&str, &str)]) -> (Value, Vec<String>) {
     let local = load(None, variables(pairs)).expect("variables only");
     (Value::Object(local.document().clone()), local.warnings().to_vec())
 }
@@ -57,33 +57,33 @@ fn each_variable_becomes_its_setting() {
         ("HOME", "/root", json!({})),
     ];
     for (name, value, expected) in table {
-        assert_eq!(made_of(&[(name, value)]), (expected, vec![]), "{name}={value}");
+        assert_eq!(document_from(&[(name, value)]), (expected, vec![]), "{name}={value}");
     }
 }
 
 #[test]
 fn a_variable_that_sets_nothing_gets_a_warning() {
     for name in ["PATRONI_ETCD3_USERNAME", "PATRONI_CITUS_HOST", "PATRONI_TAGS_NOSYNC"] {
-        let (document, warnings) = made_of(&[(name, "x")]);
+        let (document, warnings) = document_from(&[(name, "x")]);
         assert!(document == json!({}) && warnings.concat().starts_with(name), "{name}: {document} {warnings:?}");
     }
 }
 
 #[test]
-fn credentials_of_the_store_need_its_section() {
-    let (made, _) = made_of(&[("PATRONI_ETCD3_PASSWORD", "p"), ("PATRONI_ETCD3_HOST", "h:1")]);
+fn dcs_credentials_need_a_dcs_address() {
+    let (made, _) = document_from(&[("PATRONI_ETCD3_PASSWORD", "p"), ("PATRONI_ETCD3_HOST", "h:1")]);
     assert_eq!(made, json!({"etcd3": {"host": "h:1", "password": "p"}}));
 }
 
 #[test]
 fn the_new_name_wins_over_the_former_one() {
-    let (made, _) = made_of(&[("PATRONI_LOGLEVEL", "INFO"), ("PATRONI_LOG_LEVEL", "DEBUG")]);
+    let (made, _) = document_from(&[("PATRONI_LOGLEVEL", "INFO"), ("PATRONI_LOG_LEVEL", "DEBUG")]);
     assert_eq!(made, json!({"log": {"level": "DEBUG"}}));
 }
 
 #[test]
-fn what_cannot_be_read_is_left_out_and_named() {
-    let (made, warnings) = made_of(&[("PATRONI_LOG_FILE_NUM", "four"), ("PATRONI_CTL_INSECURE", "maybe")]);
+fn unparsable_values_are_skipped_with_a_warning() {
+    let (made, warnings) = document_from(&[("PATRONI_LOG_FILE_NUM", "four"), ("PATRONI_CTL_INSECURE", "maybe")]);
     assert_eq!(made, json!({}));
     assert_eq!(
         warnings,
@@ -92,14 +92,14 @@ fn what_cannot_be_read_is_left_out_and_named() {
 }
 
 #[test]
-fn variables_stand_over_files() {
-    let scene = Scene::new();
-    let file = scene.file("a.yml", "name: file\nrestapi: {listen: 'a:1', certfile: c}\n");
+fn variables_override_files() {
+    let dir = TempDir::new();
+    let file = dir.file("a.yml", "name: file\nrestapi: {listen: 'a:1', certfile: c}\n");
     let environment = variables(&[("PATRONI_NAME", "variable"), ("PATRONI_RESTAPI_LISTEN", "b:2")]);
     let local = load(Some(&file), environment).expect("valid YAML");
     assert_eq!(local.document()["name"], "variable");
     assert_eq!(local.document()["restapi"], json!({"listen": "b:2", "certfile": "c"}));
-    assert_eq!(local.place("restapi.listen").expect("known").to_string(), "PATRONI_RESTAPI_LISTEN");
+    assert_eq!(local.location("restapi.listen").expect("known").to_string(), "PATRONI_RESTAPI_LISTEN");
 }
 
 #[test]

@@ -8,11 +8,11 @@ use std::sync::LazyLock;
 
 use serde_json::{Value, json};
 use tamada_config::rows::{self, Env, Kind, Row};
-use tamada_config::{Checked, Environment, check, lines, load};
+use tamada_config::{CheckedConfig, Environment, check, format_errors, load};
 use tamada_model::Document;
 use tamada_model::document::{patch, scalar_text};
 
-use crate::scene::{Scene, checked, document, variables, with};
+use crate::fixture::{TempDir, checked, document, variables, with};
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Source {
@@ -21,7 +21,7 @@ enum Source {
     Dynamic,
 }
 
-static BASE: LazyLock<Checked> = LazyLock::new(|| checked(&with("")));
+static BASE: LazyLock<CheckedConfig> = LazyLock::new(|| checked(&with("")));
 
 /// Keys whose values have a syntax of their own.
 const SPECIAL_VALUES: [(&str, [&str; 2]); 11] = [
@@ -46,10 +46,10 @@ fn two_values(row: &Row) -> [Value; 2] {
         Kind::Text | Kind::Secret | Kind::Scalar | Kind::DataDir | Kind::BinDir | Kind::Binary | Kind::LogFormat => {
             [json!("%(one)s"), json!("%(two)s")]
         }
-        Kind::Bool | Kind::Truth | Kind::TagBool | Kind::SynchronousMode | Kind::FailsafeMode => {
+        Kind::Bool | Kind::Truthy | Kind::TagBool | Kind::SynchronousMode | Kind::FailsafeMode => {
             [json!(true), json!(false)]
         }
-        Kind::Integer(range) => [1, 2].map(|step| json!(range.least.max(40) + step * range.multiple_of)),
+        Kind::Integer(range) => [1, 2].map(|step| json!(range.min.max(40) + step * range.multiple_of)),
         Kind::Real { .. } | Kind::Seconds(_) | Kind::TagPriority => [json!(5), json!(6)],
         Kind::Choice(choices, _) => [json!(choices[0]), json!(choices[1])],
         Kind::Texts | Kind::Names | Kind::Options | Kind::Anything => [json!(["one"]), json!(["two"])],
@@ -91,7 +91,7 @@ fn fixture(path: &str) -> (Document, Document) {
 }
 
 /// The settings without the parts that merely copy the input, and all messages.
-fn outcome(row: &Row, source: Source, value: Value) -> (Option<Checked>, String) {
+fn outcome(row: &Row, source: Source, value: Value) -> (Option<CheckedConfig>, String) {
     let path = row.path.replace("<method>", "custom");
     let (mut local, mut dynamic) = fixture(&path);
     let nested = path.rsplit('.').fold(value.clone(), |value, key| json!({key: value}));
@@ -101,18 +101,18 @@ fn outcome(row: &Row, source: Source, value: Value) -> (Option<Checked>, String)
         Source::Dynamic => drop(patch(&mut dynamic, nested.as_object().unwrap())),
         Source::Variable => environment = variables(&[(row.env.name().unwrap(), &scalar_text(&value))]),
     }
-    let directory = Scene::new();
+    let directory = TempDir::new();
     let local = load(Some(&directory.file("a.yml", &Value::Object(local).to_string())), environment).unwrap();
     match check(&local, Some(&dynamic)) {
         Ok(checked) => {
-            let messages = checked.adjustments.join("\n");
+            let messages = checked.warnings.join("\n");
             let start_values = BASE.start_values.clone();
             (
-                Some(Checked { adjustments: Vec::new(), bootstrap_dcs: Document::new(), start_values, ..checked }),
+                Some(CheckedConfig { warnings: Vec::new(), bootstrap_dcs: Document::new(), start_values, ..checked }),
                 messages,
             )
         }
-        Err(errors) => (None, lines(&errors)),
+        Err(errors) => (None, format_errors(&errors)),
     }
 }
 
@@ -152,7 +152,7 @@ fn every_key_is_obeyed_or_named_wherever_it_is_set() {
 #[test]
 fn every_key_is_obeyed_where_the_table_says() {
     let mut unread = Vec::new();
-    for row in keys().filter(|row| row.applies != rows::Applies::Never && row.section() != "citus") {
+    for row in keys().filter(|row| row.takes_effect != rows::TakesEffect::Never && row.section() != "citus") {
         let sources = [(Source::File, row.is_local()), (Source::Dynamic, row.is_dynamic())];
         let ignoring = sources.into_iter().filter(|(source, applies)| *applies && !is_obeyed(row, *source));
         unread.extend(ignoring.map(|(source, _)| format!("{} in {source:?}", row.path)));
@@ -188,7 +188,7 @@ fn source_below(directory: &Path) -> String {
 fn the_program_reads_what_the_keys_are_checked_into() {
     let source = source_below(Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap());
     let mut unread = Vec::new();
-    for row in keys().filter(|row| row.applies != rows::Applies::Never) {
+    for row in keys().filter(|row| row.takes_effect != rows::TakesEffect::Never) {
         let layer = if row.is_local() { Source::File } else { Source::Dynamic };
         let [first, second] = two_values(row).map(|value| format!("{:#?}", outcome(row, layer, value).0));
         let Some(difference) = first.lines().zip(second.lines()).position(|(a, b)| a != b) else { continue };

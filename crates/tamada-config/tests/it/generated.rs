@@ -2,10 +2,10 @@
 
 use tamada_config::{Environment, check, load, reference_markdown, rows, sample, write_sample, yaml};
 
-use crate::scene::{Scene, variables};
+use crate::fixture::{TempDir, variables};
 
 #[test]
-fn the_sample_is_a_configuration_with_the_store_to_be_added() {
+fn the_sample_is_valid_once_a_dcs_is_added() {
     let environment = variables(&[("PATRONI_ETCD3_HOSTS", "h1:2379,h2:2379"), ("PATRONI_SCOPE", "mine")]);
     let text = sample(&environment);
     assert!(text.starts_with("scope: mine\nname: "), "{text}");
@@ -13,15 +13,15 @@ fn the_sample_is_a_configuration_with_the_store_to_be_added() {
     assert_eq!(value["etcd3"]["hosts"][1], "h2:2379");
     assert_eq!(value["bootstrap"]["dcs"]["postgresql"]["use_pg_rewind"], true);
     assert_eq!(value["postgresql"]["pg_hba"][1], "host replication replicator all scram-sha-256");
-    let scene = Scene::new();
-    let file = scene.path().join("new/directory/sample.yml");
+    let dir = TempDir::new();
+    let file = dir.path().join("new/directory/sample.yml");
     write_sample(&text, &file).expect("the directory is made");
     let local = load(Some(&file), variables(&[("HOME", "/home/postgres")])).expect("valid YAML");
     check(&local, None).expect("the sample can be started from");
 }
 
 #[test]
-fn sections_of_the_sample_stand_in_the_order_of_importance() {
+fn the_samples_sections_are_ordered() {
     let text = sample(&Environment::default());
     let sections: Vec<_> = text.lines().filter(|line| line.ends_with(':') && !line.starts_with(' ')).collect();
     assert_eq!(sections, ["log:", "restapi:", "bootstrap:", "postgresql:", "tags:"]);

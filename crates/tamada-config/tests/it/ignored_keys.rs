@@ -2,7 +2,7 @@
 
 use tamada_config::{check, load};
 
-use crate::scene::{Scene, checked, checked_with, dynamic, variables, with, with_postgresql};
+use crate::fixture::{TempDir, checked, checked_with, dynamic, variables, with, with_postgresql};
 
 fn assert_one(warnings: &[String], expected: &str) {
     assert!(matches!(warnings, [only] if only.contains(expected)), "expected `{expected}` in {warnings:?}");
@@ -39,7 +39,7 @@ fn local_keys_without_effect_are_named() {
         ("log: {file_num: 1}\nlog: {level: INFO}", "yml:11: log: is ignored because the key is repeated below"),
     ];
     for (more, expected) in table {
-        assert_one(&checked(&with(more)).adjustments, expected);
+        assert_one(&checked(&with(more)).warnings, expected);
     }
 }
 
@@ -58,7 +58,7 @@ fn dynamic_keys_without_effect_are_named() {
         ("{master_stop_timeout: 1, primary_stop_timeout: 0}", "is ignored because primary_stop_timeout is set"),
     ];
     for (text, expected) in table {
-        assert_one(&dynamic(text).adjustments, expected);
+        assert_one(&dynamic(text).warnings, expected);
     }
 }
 
@@ -70,11 +70,11 @@ fn variables_without_effect_are_named() {
         ("PATRONI_ETCD3_PASSWORD", "PATRONI_ETCD3_PASSWORD is ignored unless"),
         ("PATRONI_CONFIGURATION", "PATRONI_CONFIGURATION is ignored because a configuration file is given"),
     ];
-    let directory = Scene::new();
+    let directory = TempDir::new();
     let file = directory.file("a.yml", &with(""));
     for (name, expected) in table {
         let local = load(Some(&file), variables(&[(name, "x")])).unwrap();
-        assert_one(&check(&local, None).unwrap().adjustments, expected);
+        assert_one(&check(&local, None).unwrap().warnings, expected);
     }
 }
 
@@ -86,7 +86,7 @@ fn free_form_sections_get_no_warnings() {
     ) + "tags: {rack: 1, async: true, version: '15', datacenter: a}\nlog: {loggers: {urllib3: INFO}}\n\
          bootstrap: {method: m, m: {command: x, option: 1}, dcs: {slots: {a: {type: physical}}}}\n";
     let checked = checked_with(&text, Some("{postgresql: {create_replica_methods: [named_in_dcs]}}"));
-    assert_eq!(checked.adjustments, Vec::<String>::new());
+    assert_eq!(checked.warnings, Vec::<String>::new());
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn pg_hba_as_one_text_is_split_into_lines() {
 fn a_local_value_that_hides_a_different_dynamic_one_is_named() {
     let text = with_postgresql("pg_hba: [a]\npg_ident: [same]\nparameters: {jit: 'off'}");
     let shared = "{postgresql: {pg_hba: [b], pg_ident: [same], parameters: {jit: false, work_mem: 1MB}}}";
-    assert_one(&checked_with(&text, Some(shared)).adjustments, "postgresql.pg_hba: overrides a different value");
+    assert_one(&checked_with(&text, Some(shared)).warnings, "postgresql.pg_hba: overrides a different value");
 }
 
 #[test]
@@ -109,12 +109,12 @@ fn placeholders_are_named() {
         ("username: r", "username: '#FIXME'", "replication.username"),
         ("username: s", "username: s, password: '#FIXME'", "superuser.password"),
     ] {
-        assert_one(&checked(&with("").replace(from, to)).adjustments, &format!("{key}: is still the placeholder"));
+        assert_one(&checked(&with("").replace(from, to)).warnings, &format!("{key}: is still the placeholder"));
     }
 }
 
 #[test]
 fn a_relative_data_dir_is_named_with_its_absolute_path() {
     let expected = format!("resolves to {};", std::env::current_dir().unwrap().join("pg").display());
-    assert_one(&checked(&with("").replace("/data", "pg")).adjustments, &expected);
+    assert_one(&checked(&with("").replace("/data", "pg")).warnings, &expected);
 }

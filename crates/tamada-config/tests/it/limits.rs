@@ -3,7 +3,7 @@
 use tamada_config::yaml::{Limit, Problem, parse, read_text};
 use tamada_config::{Environment, load};
 
-use crate::scene::{Scene, variables};
+use crate::fixture::{TempDir, variables};
 
 fn exceeded(text: &str) -> Limit {
     match parse(text).expect_err("beyond a limit").problem {
@@ -48,12 +48,12 @@ fn ten_thousand_lines_of_pg_hba_are_read() {
 
 #[test]
 fn the_files_of_a_directory_share_the_limits() {
-    let directory = Scene::new();
+    let directory = TempDir::new();
     for at in 0..20 {
         directory.file(&format!("{at:02}.yml"), &format!("k{at}: {}", aliases(4)));
     }
     let failure = load(Some(directory.path()), Environment::default()).unwrap_err();
-    assert_eq!(failure.complaints.len(), 1, "{failure}");
+    assert_eq!(failure.errors.len(), 1, "{failure}");
     assert!(failure.to_string().contains("too many values: the limit is 100000"), "{failure}");
 }
 

@@ -2,11 +2,13 @@
 
 mod authentication;
 mod bench;
-mod complaints;
+mod dcs;
 mod dynamic;
 mod environment;
+mod errors;
 mod every_key;
 mod files;
+mod fixture;
 mod generated;
 mod ignored_keys;
 mod limits;
@@ -15,10 +17,8 @@ mod raft;
 mod redaction;
 mod rest_security;
 mod restart_only;
-mod scene;
 mod sections;
 mod settings;
-mod store;
 mod validator;
 mod yaml;
 mod yaml_forms;

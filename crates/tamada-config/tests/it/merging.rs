@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::scene::{checked_with, with, with_postgresql};
+use crate::fixture::{checked_with, with, with_postgresql};
 
 #[test]
 fn controlled_parameters_come_from_the_dynamic_configuration_only() {
@@ -26,17 +26,17 @@ fn controlled_parameters_come_from_the_dynamic_configuration_only() {
         "wal_keep_size": "64MB",
     });
     assert_eq!(serde_json::Value::Object(checked.postgres.parameters), expected);
-    assert!(checked.adjustments[0].contains("postgresql.parameters.max_connections: is ignored here"));
+    assert!(checked.warnings[0].contains("postgresql.parameters.max_connections: is ignored here"));
     assert_eq!(
-        checked.adjustments[1..3],
+        checked.warnings[1..3],
         [
             "postgresql parameter max_wal_senders=1 failed validation, defaulting to 10",
             "postgresql parameter port=9 failed validation, defaulting to None",
         ]
     );
-    assert_eq!(checked.adjustments.len(), 5, "{:?}", checked.adjustments);
-    assert!(checked.adjustments[3].contains("postgresql.parameters.work_mem: overrides"));
-    assert!(checked.adjustments[4].contains("postgresql.parameters.Shared_Buffers: overrides"));
+    assert_eq!(checked.warnings.len(), 5, "{:?}", checked.warnings);
+    assert!(checked.warnings[3].contains("postgresql.parameters.work_mem: overrides"));
+    assert!(checked.warnings[4].contains("postgresql.parameters.Shared_Buffers: overrides"));
 }
 
 #[test]
@@ -59,7 +59,7 @@ fn parameters_of_a_role_cannot_be_controlled_ones() {
     let checked = checked_with(&text, None);
     assert_eq!(checked.postgres.role_parameters["replica"].keys().collect::<Vec<_>>(), ["work_mem"]);
     assert_eq!(
-        checked.adjustments,
+        checked.warnings,
         ["postgresql.parameters_replica.Max_Connections is ignored, it can't depend on the role"]
     );
 }
@@ -86,7 +86,7 @@ fn timing_cannot_be_set_in_a_file() {
 }
 
 #[test]
-fn old_shapes_still_work() {
+fn legacy_keys_still_work() {
     let text = "\
 scope: s
 etcd3: {discovery_srv: example.org}

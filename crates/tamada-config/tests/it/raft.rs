@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::time::Duration;
 
-use tamada_config::{check_for_ctl, check_for_voter, lines};
-use tamada_model::{LogLevel, RaftConfig, StoreConfig};
+use tamada_config::{check_for_ctl, check_for_voter, format_errors};
+use tamada_model::{DcsConfig, LogLevel, RaftConfig};
 
-use crate::scene::{Scene, checked, checked_with, complaints, with};
+use crate::fixture::{TempDir, checked, checked_with, errors_of, with};
 
 const THREE: &str = "self_addr: '10.0.0.1:2222', partner_addrs: ['10.0.0.2:2222', '10.0.0.3:2222']";
 
@@ -16,18 +16,18 @@ fn with_raft(section: &str) -> String {
 }
 
 fn raft(section: &str) -> RaftConfig {
-    match checked(&with_raft(section)).store {
-        StoreConfig::Raft(raft) => raft,
-        other @ StoreConfig::Etcd3(_) => panic!("{other:?}"),
+    match checked(&with_raft(section)).dcs {
+        DcsConfig::Raft(raft) => raft,
+        other @ DcsConfig::Etcd3(_) => panic!("{other:?}"),
     }
 }
 
-fn doubts(section: &str) -> Vec<String> {
-    checked(&with_raft(section)).adjustments
+fn warnings(section: &str) -> Vec<String> {
+    checked(&with_raft(section)).warnings
 }
 
 fn refused(section: &str) -> Vec<String> {
-    complaints(&with_raft(section), None)
+    errors_of(&with_raft(section), None)
 }
 
 #[test]
@@ -50,7 +50,7 @@ fn three_voters() {
 }
 
 #[test]
-fn partners_are_told_once_and_without_ourselves() {
+fn partners_exclude_duplicates_and_self_addr() {
     let partners = |listed: &str| raft(&format!("self_addr: 'db1:2222', partner_addrs: {listed}")).partners;
     assert_eq!(partners("'db2:2222, db3:2222'"), ["db2:2222", "db3:2222"]);
     assert_eq!(partners("['db2:2222', 'DB2:2222', 'DB1:2222', '[::1]:5']"), ["db2:2222", "[::1]:5"]);
@@ -58,14 +58,14 @@ fn partners_are_told_once_and_without_ourselves() {
 }
 
 #[test]
-fn without_an_address_of_our_own_we_only_ask() {
+fn without_self_addr_there_is_no_local_voter() {
     let raft = raft("partner_addrs: 'b:1,c:1,d:1'");
     assert_eq!(raft.voter, None);
     assert_eq!(raft.voters(), ["b:1", "c:1", "d:1"]);
 }
 
 #[test]
-fn a_section_that_cannot_work_is_told() {
+fn an_unusable_section_is_refused() {
     let table = [
         (
             "password: p",
@@ -97,16 +97,16 @@ fn a_section_that_cannot_work_is_told() {
 }
 
 #[test]
-fn what_is_hardly_meant_is_told_and_done() {
+fn questionable_settings_get_warnings() {
     let good = "data_dir: /raft, password: p";
-    assert_eq!(doubts(&format!("{THREE}, {good}")), Vec::<String>::new());
+    assert_eq!(warnings(&format!("{THREE}, {good}")), Vec::<String>::new());
     assert_eq!(
-        doubts(&format!("self_addr: 'a:1', partner_addrs: 'b:1', {good}")),
+        warnings(&format!("self_addr: 'a:1', partner_addrs: 'b:1', {good}")),
         ["raft: 2 voters survive the loss of no more of them than 1 would; add or remove one, for instance a voter \
           without PostgreSQL (`tamada voter`)"]
     );
     assert_eq!(
-        doubts(THREE),
+        warnings(THREE),
         [
             "raft.data_dir is not set: our voter keeps the store in the current directory, and will miss it when it is \
              started in another one",
@@ -114,52 +114,52 @@ fn what_is_hardly_meant_is_told_and_done() {
         ]
     );
     assert_eq!(
-        doubts("partner_addrs: 'a:1,b:1,c:1', bind_addr: ':1'"),
+        warnings("partner_addrs: 'a:1,b:1,c:1', bind_addr: ':1'"),
         ["raft.bind_addr has no effect without raft.self_addr"]
     );
 }
 
 #[test]
-fn the_first_store_in_the_order_of_names_wins() {
+fn the_first_dcs_in_alphabetical_order_wins() {
     let both = with("raft: {self_addr: 'a:1'}\n");
-    assert!(matches!(checked(&both).store, StoreConfig::Etcd3(_)));
+    assert!(matches!(checked(&both).dcs, DcsConfig::Etcd3(_)));
     let stray = with_raft(THREE) + "consul: {host: h}\n";
-    assert!(complaints(&stray, None)[0].contains("consul: is not supported yet"));
+    assert!(errors_of(&stray, None)[0].contains("consul: is not supported yet"));
     let later = with_raft(THREE) + "zookeeper: {hosts: h}\n";
-    assert!(matches!(checked(&later).store, StoreConfig::Raft(_)));
+    assert!(matches!(checked(&later).dcs, DcsConfig::Raft(_)));
 }
 
 #[test]
-fn times_go_down_to_half_a_second() {
+fn ttl_can_be_half_a_second() {
     let brief = Some("{ttl: 0.5, loop_wait: 0.1, retry_timeout: 0.2}");
     let embedded = checked_with(&with_raft(&format!("{THREE}, data_dir: /raft, password: p")), brief);
     assert_eq!(embedded.settings.ttl, Duration::from_millis(500));
-    assert_eq!(embedded.store_scope.times.retry_timeout, Duration::from_millis(200));
-    assert_eq!(embedded.adjustments, Vec::<String>::new());
+    assert_eq!(embedded.dcs_scope.timeouts.retry_timeout, Duration::from_millis(200));
+    assert_eq!(embedded.warnings, Vec::<String>::new());
     let etcd = checked_with(&with(""), brief);
     assert_eq!(etcd.settings.ttl, Duration::from_secs(2));
 }
 
 #[test]
-fn the_tool_asks_every_voter() {
-    let tool = |section: &str| check_for_ctl(&Scene::new().load(&format!("raft: {{{section}}}\n")), None);
-    match tool(THREE).expect("enough for the tool").store {
-        StoreConfig::Raft(raft) => assert_eq!(raft.voters().len(), 3),
-        other @ StoreConfig::Etcd3(_) => panic!("{other:?}"),
+fn tamadactl_uses_every_voter() {
+    let tool = |section: &str| check_for_ctl(&TempDir::new().load(&format!("raft: {{{section}}}\n")), None);
+    match tool(THREE).expect("enough for the tool").dcs {
+        DcsConfig::Raft(raft) => assert_eq!(raft.voters().len(), 3),
+        other @ DcsConfig::Etcd3(_) => panic!("{other:?}"),
     }
     assert_eq!(tool("self_addr: here").expect_err("no port").len(), 1);
 }
 
 #[test]
 fn a_voter_needs_its_own_section_only() {
-    let voter = |text: &str| check_for_voter(&Scene::new().load(text));
+    let voter = |text: &str| check_for_voter(&TempDir::new().load(text));
     let section = format!("raft: {{{THREE}, data_dir: /raft, password: p}}\n");
     let checked = voter(&format!("{section}log: {{level: debug}}\n")).expect("enough for a voter");
     assert_eq!((checked.voter.self_addr.as_str(), checked.log.level), ("10.0.0.1:2222", LogLevel::Debug));
-    assert_eq!(checked.adjustments, Vec::<String>::new());
+    assert_eq!(checked.warnings, Vec::<String>::new());
     // A member's file, even one whose agent uses another store.
     assert!(voter(&with(&section)).is_ok());
-    let refused = |text: &str| lines(&voter(text).expect_err("not enough for a voter"));
+    let refused = |text: &str| format_errors(&voter(text).expect_err("not enough for a voter"));
     for too_little in ["scope: x", "raft: {partner_addrs: 'b:1'}"] {
         assert!(refused(too_little).contains("raft.self_addr: is missing: give the address"), "{too_little}");
     }

@@ -1,8 +1,8 @@
 //! No error or warning prints a password, however the file is mistyped.
 
-use tamada_config::{Environment, ListenPorts, check, lines, load, validate};
+use tamada_config::{Environment, ListenPorts, check, format_errors, load, validate};
 
-use crate::scene::{Scene, dynamic};
+use crate::fixture::{TempDir, dynamic};
 
 const BASE: &str = "\
 name: a
@@ -19,12 +19,12 @@ postgresql:
 
 /// Everything that a start and `--validate-config` print about the text.
 fn messages(text: &str) -> String {
-    let directory = Scene::new();
+    let directory = TempDir::new();
     let local = match load(Some(&directory.file("a.yml", text)), Environment::default()) {
         Ok(local) => local,
         Err(failure) => return failure.to_string(),
     };
-    let start = check(&local, None).map_or_else(|errors| lines(&errors), |checked| checked.adjustments.join("\n"));
+    let start = check(&local, None).map_or_else(|errors| format_errors(&errors), |checked| checked.warnings.join("\n"));
     validate(&local, ListenPorts::MayBeTaken).into_iter().fold(start, |all, problem| all + "\n" + &problem.line)
 }
 
@@ -61,6 +61,6 @@ fn a_misplaced_password_is_not_printed() {
 
 #[test]
 fn a_skipped_dynamic_value_is_not_printed_if_it_may_hold_a_password() {
-    let warnings = dynamic("{standby_cluster: 'host=h password=hunter2', slots: [hunter2]}").adjustments;
+    let warnings = dynamic("{standby_cluster: 'host=h password=hunter2', slots: [hunter2]}").warnings;
     assert!(warnings.len() == 2 && !warnings.concat().contains("hunter2"), "{warnings:?}");
 }

@@ -2,7 +2,7 @@
 
 use tamada_model::BasicAuth;
 
-use crate::scene::{Scene, checked, complaints, with};
+use crate::fixture::{TempDir, checked, errors_of, with};
 
 fn file(restapi: &str, ctl: &str) -> String {
     with(&format!("ctl: {{{ctl}}}\n")).replace("restapi: {", &format!("restapi: {{{restapi}, "))
@@ -25,7 +25,7 @@ fn auth_is_the_older_form_of_authentication() {
         let text = file(restapi, ctl);
         assert_eq!(credentials(checked(&text).restapi.authentication), (server.into(), "p:q".into()), "{text}");
         assert_eq!(credentials(checked(&text).ctl.authentication), (client.into(), "p:q".into()), "{text}");
-        let tool = tamada_config::check_for_ctl(&Scene::new().load(&text), None).unwrap();
+        let tool = tamada_config::check_for_ctl(&TempDir::new().load(&text), None).unwrap();
         assert_eq!(credentials(tool.ctl.authentication).0, client, "{text}");
     }
 }
@@ -38,7 +38,7 @@ fn unusable_credentials_are_refused_without_being_printed() {
         ("auth: 'a:b'", "auth: sesame", "ctl.auth"),
         ("authentication: {username: null, password: sesame}", "", "restapi.authentication"),
     ] {
-        let errors = complaints(&file(restapi, ctl), None).join("\n");
+        let errors = errors_of(&file(restapi, ctl), None).join("\n");
         assert!(errors.contains(&format!("{key}: ")) && !errors.contains("sesame"), "{errors}");
     }
 }
@@ -53,9 +53,9 @@ fn a_tls_setting_without_effect_is_warned_about() {
         ("certfile: c, verify_client: optional", "certfile: c", "without restapi.cafile"),
         ("certfile: c, cafile: ca, verify_client: required", "", "without ctl.certfile"),
     ] {
-        let warnings = checked(&file(restapi, ctl)).adjustments;
+        let warnings = checked(&file(restapi, ctl)).warnings;
         assert!(warnings.len() == 1 && warnings[0].contains(warning), "{warnings:?}");
     }
     let complete = file("certfile: c, keyfile: k, cafile: ca, verify_client: required", "certfile: c, keyfile: k");
-    assert_eq!(checked(&complete).adjustments, [""; 0]);
+    assert_eq!(checked(&complete).warnings, [""; 0]);
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use tamada_model::{GuardMode, LogLevel, ServerTokens, VerifyClient, WatchdogDriver, WatchdogMode};
 
-use crate::scene::{Scene, checked, complaints, variables, with, with_postgresql};
+use crate::fixture::{TempDir, checked, errors_of, variables, with, with_postgresql};
 
 #[test]
 fn log() {
@@ -34,7 +34,7 @@ fn log_as_json() {
     );
     let mixed = checked(&with("log: {format: [message]}\n"));
     assert_eq!(mixed.log.format, "%(asctime)s %(levelname)s: %(message)s");
-    assert_eq!(mixed.adjustments, ["log.format is a list but log.type is plain; the default format is used"]);
+    assert_eq!(mixed.warnings, ["log.format is a list but log.type is plain; the default format is used"]);
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn ipv6_addresses_get_their_brackets_back() {
 }
 
 #[test]
-fn postgresql_listens_and_is_reached() {
+fn the_connect_address_defaults_to_the_listen_address() {
     let table = [
         ("'10.0.0.9,127.0.0.1:5433'", "10.0.0.9,127.0.0.1", "localhost", 5433),
         ("'*:5433'", "*", "localhost", 5433),
@@ -108,16 +108,16 @@ fn postgresql_keys() {
 }
 
 #[test]
-fn the_password_file_is_at_home() {
-    let scene = Scene::new();
-    let file = scene.file("a.yml", &with("").replace("  pgpass: /tmp/pgpass\n", ""));
+fn the_password_file_defaults_to_the_home_directory() {
+    let dir = TempDir::new();
+    let file = dir.file("a.yml", &with("").replace("  pgpass: /tmp/pgpass\n", ""));
     let local = tamada_config::load(Some(&file), variables(&[("HOME", "/home/postgres")])).expect("valid YAML");
     let checked = tamada_config::check(&local, None).expect("no complaint");
     assert_eq!(checked.postgres.pgpass.to_str(), Some("/home/postgres/pgpass"));
 }
 
 #[test]
-fn users_are_reduced_to_what_libpq_may_be_given() {
+fn only_known_libpq_options_are_passed_on() {
     let text = with("").replace(
         "replication: {username: r}",
         "replication: {username: r, password: p, sslmode: require, options: '-c x', connect_timeout: 1, sslkey: ''}",
@@ -140,7 +140,7 @@ fn bootstrap() {
 }
 
 #[test]
-fn an_empty_bootstrap_section_still_allows_to_make_a_cluster() {
+fn an_empty_bootstrap_section_allows_bootstrap() {
     assert!(checked(&with("bootstrap: {}\n")).me.may_bootstrap);
     assert!(!checked(&with("bootstrap:\n")).me.may_bootstrap, "nothing, not even an empty section");
 }
@@ -176,21 +176,21 @@ fn guard() {
         assert_eq!(checked(&with(&format!("guard: {{mode: {text}}}\n"))).settings.guard, mode, "{text}");
     }
     assert_eq!(checked(&with("")).settings.guard, GuardMode::Automatic);
-    assert_eq!(complaints(&with("guard: {mode: maybe}\n"), None).len(), 1);
-    let scene = Scene::new();
-    let file = scene.file("patroni.yml", &with(""));
+    assert_eq!(errors_of(&with("guard: {mode: maybe}\n"), None).len(), 1);
+    let dir = TempDir::new();
+    let file = dir.file("patroni.yml", &with(""));
     let local = tamada_config::load(Some(&file), variables(&[("PATRONI_GUARD_MODE", "required")])).expect("valid YAML");
     assert_eq!(tamada_config::check(&local, None).expect("complete").settings.guard, GuardMode::Required);
 }
 
 #[test]
-fn tags_are_kept_as_written_and_contradictions_told() {
+fn tags_are_kept_as_written_and_conflicts_get_warnings() {
     let checked =
         checked(&with("tags: {nofailover: true, failover_priority: '1', nosync: false, sync_priority: 0, dc: x}\n"));
     assert_eq!(checked.me.tags.0["failover_priority"], "1");
     assert_eq!(checked.me.tags.0["dc"], "x");
     assert_eq!(
-        checked.adjustments,
+        checked.warnings,
         [
             "Conflicting configuration between nofailover: True and failover_priority: 1. Defaulting to nofailover: True",
             "Conflicting configuration between nosync: False and sync_priority: 0. Defaulting to nosync: False",

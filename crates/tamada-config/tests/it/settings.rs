@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tamada_model::{FailsafeMode, PermanentSlot, SynchronousMode};
 
-use crate::scene::{checked, checked_with, dynamic, with};
+use crate::fixture::{checked, checked_with, dynamic, with};
 
 #[test]
 fn an_empty_document_gives_the_defaults() {
@@ -13,7 +13,7 @@ fn an_empty_document_gives_the_defaults() {
 }
 
 #[test]
-fn without_a_dynamic_configuration_the_files_initial_one_counts() {
+fn bootstrap_dcs_applies_without_a_dynamic_configuration() {
     let text = with("bootstrap: {dcs: {ttl: 40, synchronous_mode: quorum, failsafe_mode: quorum}}\n");
     let checked = checked(&text);
     assert_eq!(checked.settings.ttl, Duration::from_secs(40));
@@ -70,7 +70,7 @@ fn strict_mode_wants_one_synchronous_standby_at_least() {
 fn a_second_of_the_ttl_is_kept_for_the_race() {
     for (ttl, lock) in [("30", 29.0), ("5", 4.0), ("4.5", 4.0), ("4", 4.0), ("2.5", 2.5)] {
         let checked = dynamic(&format!("{{ttl: {ttl}, loop_wait: 1, retry_timeout: 0.5}}"));
-        assert_eq!(checked.store_scope.times.lock_ttl.as_secs_f64(), lock, "{ttl}");
+        assert_eq!(checked.dcs_scope.timeouts.lock_ttl.as_secs_f64(), lock, "{ttl}");
     }
 }
 
@@ -79,16 +79,16 @@ fn timing_is_corrected_with_a_warning() {
     let checked = dynamic("{ttl: 20, loop_wait: 10, retry_timeout: 10}");
     assert_eq!(checked.settings.retry_timeout, Duration::from_secs(9));
     assert_eq!(checked.settings.loop_wait, Duration::from_secs(1));
-    assert_eq!(checked.store_scope.times.retry_timeout, Duration::from_secs(9));
+    assert_eq!(checked.dcs_scope.timeouts.retry_timeout, Duration::from_secs(9));
     assert_eq!(
-        checked.adjustments,
+        checked.warnings,
         ["Violated the rule \"loop_wait + 2*retry_timeout <= ttl\", where ttl=20. \
           Adjusting loop_wait from 10 to 1 and retry_timeout from 10 to 9"]
     );
 }
 
 #[test]
-fn a_standby_cluster_needs_a_place_to_follow() {
+fn a_standby_cluster_needs_a_source() {
     assert_eq!(dynamic("{standby_cluster: {primary_slot_name: s}}").settings.standby_cluster, None);
     assert_eq!(dynamic("{standby_cluster: null}").settings.standby_cluster, None);
     assert_eq!(dynamic("{standby_cluster: {port: x, host: ''}}").settings.standby_cluster, None, "nor is that a place");
@@ -105,7 +105,7 @@ fn a_standby_cluster_needs_a_place_to_follow() {
 }
 
 #[test]
-fn every_member_of_a_standby_cluster_is_made_and_fed_as_that_says() {
+fn standby_cluster_overrides_replica_methods_and_archive_commands() {
     let standby = "{restore_command: get, archive_cleanup_command: '', create_replica_methods: [x]}";
     let postgres =
         dynamic(&format!("{{standby_cluster: {standby}, postgresql: {{create_replica_methods: [y]}}}}")).postgres;
@@ -126,7 +126,7 @@ fn permanent_slots_are_read_or_named() {
     assert_eq!(slots.keys().map(String::as_str).collect::<Vec<_>>(), ["a", "b", "c", "f"]);
     assert_eq!((&slots["a"], &slots["b"]), (&physical(None), &physical(Some("primary"))));
     assert_eq!(slots["c"], PermanentSlot::Logical { database: "d".into(), plugin: "p".into() });
-    assert_eq!(checked.adjustments.len(), 3, "{:?}", checked.adjustments);
+    assert_eq!(checked.warnings.len(), 3, "{:?}", checked.warnings);
     let ignored: Vec<_> = checked.settings.ignore_slots.iter().map(|matcher| &matcher["name"]).collect();
     assert_eq!(ignored, ["d", "e"], "what is misspelled is not dropped");
     let old = dynamic("{slots: {a: {}}, permanent_slots: {b: {}}, permanent_replication_slots: {}}").settings;

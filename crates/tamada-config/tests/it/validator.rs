@@ -5,11 +5,11 @@ use std::net::TcpListener;
 use tamada_config::{Environment, ListenPorts, load, validate};
 use tamada_testing::write_script;
 
-use crate::scene::Scene;
+use crate::fixture::TempDir;
 
 /// Programs that a bin directory must hold; each only tells a version.
-fn bin_dir(scene: &Scene) -> String {
-    let directory = scene.path().join("bin");
+fn bin_dir(dir: &TempDir) -> String {
+    let directory = dir.path().join("bin");
     std::fs::create_dir_all(&directory).expect("the scene is writable");
     for name in ["pg_ctl", "initdb", "pg_controldata", "pg_basebackup", "postgres", "pg_isready"] {
         let file = directory.join(name);
@@ -19,30 +19,30 @@ fn bin_dir(scene: &Scene) -> String {
 }
 
 /// Nobody listens there: it needs privileges, and the service of that number died out long ago.
-const SILENT: u16 = 1;
+const CLOSED_PORT: u16 = 1;
 
 /// A configuration without problems.
-fn good(scene: &Scene) -> String {
+fn good(dir: &TempDir) -> String {
     format!(
-        "name: a\nscope: s\nrestapi: {{listen: '127.0.0.1:{SILENT}', connect_address: '10.0.0.1:8008'}}\n\
-         etcd3: {{url: 'http://h:1'}}\npostgresql:\n  listen: 127.0.0.1:{SILENT}\n  connect_address: 10.0.0.1:5432\n  \
+        "name: a\nscope: s\nrestapi: {{listen: '127.0.0.1:{CLOSED_PORT}', connect_address: '10.0.0.1:8008'}}\n\
+         etcd3: {{url: 'http://h:1'}}\npostgresql:\n  listen: 127.0.0.1:{CLOSED_PORT}\n  connect_address: 10.0.0.1:5432\n  \
          data_dir: {}/data\n  bin_dir: {}\n  \
          authentication: {{replication: {{username: r}}, superuser: {{username: s, password: x}}}}\n",
-        scene.path().display(),
-        bin_dir(scene)
+        dir.path().display(),
+        bin_dir(dir)
     )
 }
 
 /// Problems of a text, with the scene's directory cut off.
-fn problems(scene: &Scene, text: &str) -> Vec<String> {
-    let lines = validate(&scene.load(text), ListenPorts::MustBeFree);
-    lines.iter().map(|problem| scene.told(&problem.line)).collect()
+fn problems(dir: &TempDir, text: &str) -> Vec<String> {
+    let lines = validate(&dir.load(text), ListenPorts::MustBeFree);
+    lines.iter().map(|problem| dir.strip_path(&problem.line)).collect()
 }
 
 /// Problems of the good configuration with more sections.
 fn problems_with(more: &str) -> Vec<String> {
-    let scene = Scene::new();
-    problems(&scene, &(good(&scene) + more))
+    let dir = TempDir::new();
+    problems(&dir, &(good(&dir) + more))
 }
 
 #[test]
@@ -51,7 +51,7 @@ fn a_good_configuration_has_no_problems() {
 }
 
 #[test]
-fn what_is_missing_is_told() {
+fn missing_keys_are_reported() {
     let local = load(None, Environment::default()).expect("nothing");
     assert_eq!(
         validate(&local, ListenPorts::MustBeFree).into_iter().map(|problem| problem.line).collect::<Vec<_>>(),
@@ -121,36 +121,36 @@ fn each_kind_of_problem_has_its_text() {
         ("unknown: {whatever: 1}\n", &[]),
     ];
     for (more, expected) in table {
-        let mut told = problems_with(more);
+        let mut messages = problems_with(more);
         let mut expected: Vec<_> = expected.iter().map(|line| (*line).to_owned()).collect();
-        told.sort();
+        messages.sort();
         expected.sort();
-        assert_eq!(told, expected, "{more}");
+        assert_eq!(messages, expected, "{more}");
     }
 }
 
 #[test]
-fn stores_that_are_not_built_are_told() {
-    let scene = Scene::new();
-    let text = good(&scene).replace("etcd3: {url: 'http://h:1'}", "consul: {host: h}");
-    assert_eq!(problems(&scene, &text), ["consul  is not supported yet, use etcd3 or raft"]);
+fn an_unsupported_dcs_is_reported() {
+    let dir = TempDir::new();
+    let text = good(&dir).replace("etcd3: {url: 'http://h:1'}", "consul: {host: h}");
+    assert_eq!(problems(&dir, &text), ["consul  is not supported yet, use etcd3 or raft"]);
 }
 
 #[test]
-fn voters_must_be_told_and_answer() {
+fn voters_must_be_configured_and_reachable() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("loopback has ports");
     let there = listener.local_addr().expect("bound").port();
-    let scene = Scene::new();
-    let told = |section: String| {
-        problems(&scene, &good(&scene).replace("etcd3: {url: 'http://h:1'}", &format!("raft: {section}")))
+    let dir = TempDir::new();
+    let messages = |section: String| {
+        problems(&dir, &good(&dir).replace("etcd3: {url: 'http://h:1'}", &format!("raft: {section}")))
     };
     let partner = format!("partner_addrs: ['127.0.0.1:{there}']");
     assert_eq!(
-        told(format!("{{self_addr: '10.0.0.1:2222', bind_addr: '127.0.0.1:1', {partner}}}")),
+        messages(format!("{{self_addr: '10.0.0.1:2222', bind_addr: '127.0.0.1:1', {partner}}}")),
         Vec::<String>::new()
     );
     assert_eq!(
-        told("{bind_addr: 5, password: 5}".to_owned()),
+        messages("{bind_addr: 5, password: 5}".to_owned()),
         [
             "raft.self_addr  is not defined.",
             "raft.bind_addr 5 is not a string",
@@ -159,7 +159,7 @@ fn voters_must_be_told_and_answer() {
         ]
     );
     assert_eq!(
-        told(format!("{{self_addr: 'localhost:2222', {partner}, etcd_addr: '127.0.0.1:{there}', min_timeout: 0}}")),
+        messages(format!("{{self_addr: 'localhost:2222', {partner}, etcd_addr: '127.0.0.1:{there}', min_timeout: 0}}")),
         [
             "raft.self_addr localhost:2222 didn't pass validation: must not contain \
              \"127.0.0.1\", \"0.0.0.0\", \"*\", \"::1\", \"localhost\""
@@ -171,25 +171,25 @@ fn voters_must_be_told_and_answer() {
 }
 
 #[test]
-fn the_embedded_store_keeps_a_shorter_ttl() {
-    let scene = Scene::new();
+fn the_embedded_store_allows_a_shorter_ttl() {
+    let dir = TempDir::new();
     let brief = "bootstrap: {dcs: {ttl: 0.5, loop_wait: 0.1, retry_timeout: 0.2}}\n";
     let embedded =
-        good(&scene).replace("etcd3: {url: 'http://h:1'}", "raft: {self_addr: '10.0.0.1:2222', partner_addrs: ''}");
+        good(&dir).replace("etcd3: {url: 'http://h:1'}", "raft: {self_addr: '10.0.0.1:2222', partner_addrs: ''}");
     let about_timing = |text: String| {
-        let problems = problems(&scene, &(text + brief));
+        let problems = problems(&dir, &(text + brief));
         problems.into_iter().filter(|problem| problem.starts_with("bootstrap")).collect::<Vec<_>>()
     };
     assert_eq!(about_timing(embedded), Vec::<String>::new());
-    assert_eq!(about_timing(good(&scene)).len(), 2, "ttl and retry_timeout");
+    assert_eq!(about_timing(good(&dir)).len(), 2, "ttl and retry_timeout");
 }
 
 #[test]
 fn secrets_are_not_shown() {
-    let scene = Scene::new();
-    let text = good(&scene).replace("password: x", "password: 271828").replace("{username: r}", "hunter2");
+    let dir = TempDir::new();
+    let text = good(&dir).replace("password: x", "password: 271828").replace("{username: r}", "hunter2");
     assert_eq!(
-        problems(&scene, &text),
+        problems(&dir, &text),
         [
             "postgresql.authentication.replication … is not a dictionary",
             "postgresql.authentication.superuser.password … is not a string",
@@ -198,79 +198,79 @@ fn secrets_are_not_shown() {
 }
 
 #[test]
-fn loopback_is_no_address_for_others() {
-    let scene = Scene::new();
-    let told = problems(&scene, &good(&scene).replace("10.0.0.1:8008", "localhost:8008"));
+fn a_loopback_connect_address_is_reported() {
+    let dir = TempDir::new();
+    let messages = problems(&dir, &good(&dir).replace("10.0.0.1:8008", "localhost:8008"));
     assert_eq!(
-        told,
+        messages,
         ["restapi.connect_address localhost:8008 didn't pass validation: must not contain \
           \"127.0.0.1\", \"0.0.0.0\", \"*\", \"::1\", \"localhost\""]
     );
 }
 
 #[test]
-fn a_taken_port_is_a_problem_unless_it_may_be() {
+fn a_port_in_use_is_reported_unless_ignored() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("loopback has ports");
     let port = listener.local_addr().expect("bound").port();
-    let scene = Scene::new();
-    let text = good(&scene);
+    let dir = TempDir::new();
+    let text = good(&dir);
     let begin = text.find("listen: '").expect("restapi listens") + "listen: '".len();
     let end = begin + text[begin..].find('\'').expect("quoted");
     let text = format!("{}127.0.0.1:{port}{}", &text[..begin], &text[end..]);
     let expected = format!("restapi.listen 127.0.0.1:{port} didn't pass validation: Port {port} is already in use.");
-    assert_eq!(problems(&scene, &text), [expected]);
-    assert!(validate(&scene.load(&text), ListenPorts::MayBeTaken).is_empty());
+    assert_eq!(problems(&dir, &text), [expected]);
+    assert!(validate(&dir.load(&text), ListenPorts::MayBeTaken).is_empty());
 }
 
 #[test]
-fn peers_must_answer() {
+fn etcd_hosts_must_be_reachable() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("loopback has ports");
     let there = listener.local_addr().expect("bound").port();
-    let gone = SILENT;
-    let scene = Scene::new();
-    let told = |section: String| problems(&scene, &good(&scene).replace("{url: 'http://h:1'}", &section));
-    assert_eq!(told(format!("{{host: '127.0.0.1:{there}'}}")), Vec::<String>::new());
+    let gone = CLOSED_PORT;
+    let dir = TempDir::new();
+    let messages = |section: String| problems(&dir, &good(&dir).replace("{url: 'http://h:1'}", &section));
+    assert_eq!(messages(format!("{{host: '127.0.0.1:{there}'}}")), Vec::<String>::new());
     assert_eq!(
-        told(format!("{{hosts: '127.0.0.1:{there},127.0.0.1:{gone}'}}")),
+        messages(format!("{{hosts: '127.0.0.1:{there},127.0.0.1:{gone}'}}")),
         [format!(
             "etcd3.hosts 127.0.0.1:{there},127.0.0.1:{gone} didn't pass validation: 127.0.0.1:{gone} is not reachable"
         )]
     );
     assert_eq!(
-        told(format!("{{hosts: ['127.0.0.1:{gone}']}}")),
+        messages(format!("{{hosts: ['127.0.0.1:{gone}']}}")),
         [format!("etcd3.hosts.0 127.0.0.1:{gone} didn't pass validation: 127.0.0.1:{gone} is not reachable")]
     );
 }
 
 #[test]
-fn programs_must_be_there() {
-    let scene = Scene::new();
-    let text = good(&scene) + "  bin_name: {initdb: my_initdb, pg_ctl: ''}\n";
+fn missing_programs_are_reported() {
+    let dir = TempDir::new();
+    let text = good(&dir) + "  bin_name: {initdb: my_initdb, pg_ctl: ''}\n";
     assert_eq!(
-        problems(&scene, &text),
+        problems(&dir, &text),
         [
             "postgresql.bin_name.pg_ctl  didn't pass validation: is an empty string",
             &format!(
                 "postgresql.bin_name.initdb my_initdb didn't pass validation: does not contain 'my_initdb' in '{}/bin'",
-                scene.path().display()
+                dir.path().display()
             ),
-            &format!("postgresql.bin_dir  does not contain 'my_initdb' in '{}/bin'", scene.path().display()),
+            &format!("postgresql.bin_dir  does not contain 'my_initdb' in '{}/bin'", dir.path().display()),
         ]
-        .map(|line| scene.told(line))
+        .map(|line| dir.strip_path(line))
     );
-    let gone = good(&scene).replace("/bin\n", "/gone\n");
-    assert_eq!(problems(&scene, &gone), ["postgresql.bin_dir  Directory 'gone' does not exist."]);
+    let gone = good(&dir).replace("/bin\n", "/gone\n");
+    assert_eq!(problems(&dir, &gone), ["postgresql.bin_dir  Directory 'gone' does not exist."]);
     let unset: String =
-        good(&scene).lines().filter(|line| !line.contains("bin_dir")).map(|line| format!("{line}\n")).collect();
-    assert_eq!(problems(&scene, &unset)[0], "postgresql.bin_dir  does not contain 'pg_ctl' in '$PATH'");
+        good(&dir).lines().filter(|line| !line.contains("bin_dir")).map(|line| format!("{line}\n")).collect();
+    assert_eq!(problems(&dir, &unset)[0], "postgresql.bin_dir  does not contain 'pg_ctl' in '$PATH'");
 }
 
 #[test]
-fn the_data_directory_is_looked_at() {
-    let scene = Scene::new();
-    let data = scene.path().join("data");
-    let text = good(&scene);
-    let problem = || problems(&scene, &text).join("\n");
+fn the_data_directory_is_checked() {
+    let dir = TempDir::new();
+    let data = dir.path().join("data");
+    let text = good(&dir);
+    let problem = || problems(&dir, &text).join("\n");
     std::fs::create_dir(&data).expect("new");
     std::fs::create_dir(data.join("lost+found")).expect("new");
     assert_eq!(problem(), "", "as good as empty");

@@ -1,7 +1,7 @@
 //! Reading and writing YAML against texts that PyYAML made: each case is its meaning, the input, `----`, the output.
 
 use serde_json::Value;
-use tamada_config::yaml::{Dump, Layout, dump, dump_flow, dump_with, load, parse};
+use tamada_config::yaml::{DumpOptions, Layout, dump, dump_flow, dump_with, load, parse};
 
 /// Splits a golden file into (meaning, input, output).
 fn cases(file: &str) -> Vec<(&str, &str, &str)> {
@@ -29,7 +29,7 @@ fn block_style_is_pyyamls() {
 #[test]
 fn flow_style_is_pyyamls() {
     for (meaning, value, expected) in cases(include_str!("golden/flow.txt")) {
-        let how = Dump { layout: Layout::Flow, ..Dump::default() };
+        let how = DumpOptions { layout: Layout::Flow, ..DumpOptions::default() };
         assert_eq!(dump_with(&json(value), how), expected, "{meaning}");
     }
 }

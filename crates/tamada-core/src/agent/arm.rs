@@ -12,7 +12,7 @@ use tamada_model::{Mono, Now};
 
 use super::{Agent, Effect};
 use crate::decision::Reason;
-use crate::guard::Watcher;
+use crate::fencing::FencingDevice;
 use crate::lease::HeldLease;
 use crate::plant::{Plant, is_planted};
 
@@ -32,11 +32,11 @@ impl Agent {
     /// 3. The guard waits for the end of the 30, as a's predecessor said; b leads from the end of the 2 on.
     ///
     /// Therefore that is believed for no longer than a ttl. (Found by the simulator, seed 7030241957.)
-    pub(super) fn bound_predecessor(&mut self, now: Now, effects: &mut Vec<Effect>) {
+    pub(super) fn limit_inherited_deadline(&mut self, now: Now, effects: &mut Vec<Effect>) {
         let ttl = self.setup.settings.lock_ttl();
-        if self.armed.is_none() && self.inherited != Some(ttl) {
-            self.inherited = Some(ttl);
-            effects.insert(0, Effect::GuardAtMost(HeldLease::of_store(now.mono, ttl)));
+        if self.armed.is_none() && self.inherited_ttl != Some(ttl) {
+            self.inherited_ttl = Some(ttl);
+            effects.insert(0, Effect::GuardAtMost(HeldLease::from_dcs(now.mono, ttl)));
         }
     }
 
@@ -72,21 +72,21 @@ impl Agent {
         // Or the host sleeps until that lease has ended, and we wake a moment before the guard.
         // Therefore what a predecessor armed is let go only when PostgreSQL does not run: the guard may stop a standby once.
         // A watchdog that is required must run before the promotion begins, and until then.
-        let is_about_to_promote = match &self.because {
-            Some(Reason::WaitingFor(watcher)) => *watcher == Watcher::Watchdog,
-            because => *because == Some(Reason::PreparingForCommits),
+        let is_about_to_promote = match &self.reason {
+            Some(Reason::WaitingFor(watcher)) => *watcher == FencingDevice::Watchdog,
+            reason => *reason == Some(Reason::PreparingSyncReplication),
         };
-        let rests = !may_be_writable && !is_about_to_promote;
-        if let Some(seen) = self.seen.as_ref().filter(|_| rests) {
+        let may_disarm = !may_be_writable && !is_about_to_promote;
+        if let Some(seen) = self.observed.as_ref().filter(|_| may_disarm) {
             let ours = self.armed.is_some() || !seen.postgres.process.is_running();
             return ours.then_some(Arm::Off);
         }
-        if let Some(lease) = self.memory.lease_to_write() {
+        if let Some(lease) = self.state.write_lease() {
             return Some(Arm::Until { fence_at: lease.fence_at(), ends_at: lease.ends_at() });
         }
         if is_planted(Plant::GuardLetGo) {
             return Some(Arm::Off);
         }
-        self.memory.has_released().then_some(Arm::Off)
+        self.state.has_released().then_some(Arm::Off)
     }
 }

@@ -9,11 +9,11 @@ use tamada_model::{
     ShutdownPosition, State, Timeline,
 };
 
-use crate::decision::{Fact, Leave, Note};
-use crate::guard::{GuardState, WatchdogState};
+use crate::decision::{Exit, Fact, Note};
+use crate::fencing::{GuardState, WatchdogState};
 use crate::lease::HeldLease;
 use crate::plan::{Command, DcsWrite, WriteOutcome};
-use crate::view::Asked;
+use crate::view::Gathered;
 
 use super::Arm;
 
@@ -42,13 +42,13 @@ pub enum Event {
         cluster: Result<Arc<Cluster>, String>,
         postgres: Arc<PostgresFacts>,
     },
-    Gathered(Box<Asked>),
+    Gathered(Box<Gathered>),
     /// The store write in flight ended.
-    Wrote(WriteOutcome),
+    WriteDone(WriteOutcome),
     /// The command in flight ended.
-    Commanded,
+    CommandDone,
     /// The member record was written, or could not be.
-    Touched,
+    MemberPublished,
     JobProgress {
         id: JobId,
         state: Option<State>,
@@ -74,7 +74,7 @@ pub enum Event {
 pub enum Effect {
     /// Read the cluster and look at PostgreSQL; answered by [`Event::Observed`].
     Observe {
-        within: Duration,
+        timeout: Duration,
         leader_timeline: Option<Timeline>,
     },
     /// Answered by [`Event::Gathered`].
@@ -82,7 +82,7 @@ pub enum Effect {
     /// Answered by [`Event::Wrote`].
     Dcs {
         write: DcsWrite,
-        within: Duration,
+        timeout: Duration,
     },
     /// Answered by [`Event::Commanded`].
     Command(Command),
@@ -98,12 +98,12 @@ pub enum Effect {
     Reply(RequestId, Reply),
     Log(Note),
     /// The pass's sentence.
-    Say(String),
-    Tell(Arc<Report>),
+    LogStatus(String),
+    PublishReport(Arc<Report>),
     /// Write the member record; answered by [`Event::Touched`].
-    Touch {
+    PublishMember {
         record: Box<Member>,
-        within: Duration,
+        timeout: Duration,
     },
-    Leave(Leave),
+    Exit(Exit),
 }

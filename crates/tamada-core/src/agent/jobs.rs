@@ -3,39 +3,40 @@
 use tamada_model::{CloneSource, Job, JobEnd, Mono, Now, ShutdownPosition, State};
 
 use super::{Agent, Effect, JobId, RequestId};
+use crate::agent_state::Bootstrap;
 use crate::decision::Note;
-use crate::memory::Bootstrap;
 use crate::plant::{Plant, is_planted};
 use crate::requests;
 use crate::view::JobView;
 
 #[derive(Clone, Debug)]
-pub struct Running {
+pub struct RunningJob {
     pub id: JobId,
     pub job: Job,
     pub since: Mono,
     pub state: Option<State>,
     pub shut_down: Option<ShutdownPosition>,
     /// Whoever asked for it by REST and waits for the outcome.
-    pub asked_by: Option<RequestId>,
+    pub requested_by: Option<RequestId>,
     /// It was told to stop; once is enough.
     pub cancelled: bool,
 }
 
 impl Agent {
-    pub(super) fn start(&mut self, job: Job, asked_by: Option<RequestId>, now: Now, effects: &mut Vec<Effect>) {
+    pub(super) fn start(&mut self, job: Job, requested_by: Option<RequestId>, now: Now, effects: &mut Vec<Effect>) {
         assert!(self.running.is_none() || is_planted(Plant::TwoJobs), "one long action at a time");
         let id = self.next_job;
         self.next_job += 1;
-        if makes_cluster(&job) {
-            self.memory.bootstrap = Some(Bootstrap::Creating);
-            self.memory.seen_making = Some(now.mono);
-            self.memory.lock_asked_for = None;
-            self.memory.out_of_sight = false;
-            self.memory.our_initialize = None;
+        if creates_cluster(&job) {
+            self.state.bootstrap = Some(Bootstrap::Creating);
+            self.state.seen_making = Some(now.mono);
+            self.state.lock_asked_for = None;
+            self.state.out_of_sight = false;
+            self.state.our_initialize = None;
         }
         let (job_, since) = (job.clone(), now.mono);
-        self.running = Some(Running { id, job: job_, since, state: None, shut_down: None, asked_by, cancelled: false });
+        self.running =
+            Some(RunningJob { id, job: job_, since, state: None, shut_down: None, requested_by, cancelled: false });
         effects.push(Effect::Start(id, job));
     }
 
@@ -50,7 +51,7 @@ impl Agent {
         if let Some(running) = self.running.as_mut().filter(|running| running.id == id) {
             running.state = state.or(running.state);
             running.shut_down = shut_down.or(running.shut_down);
-            self.again = true;
+            self.cycle_requested = true;
         }
     }
 
@@ -58,26 +59,26 @@ impl Agent {
         let Some(running) = self.running.take_if(|running| running.id == id) else {
             return;
         };
-        if let Some(asked_by) = running.asked_by {
-            effects.push(Effect::Reply(asked_by, requests::restart_reply(&end)));
+        if let Some(requested_by) = running.requested_by {
+            effects.push(Effect::Reply(requested_by, requests::restart_reply(&end)));
         }
-        self.memory.was_running = false;
-        self.again = true;
-        self.overtaken = true;
-        self.promoted_unseen |= self.makes_primary(&running.job);
+        self.state.was_running = false;
+        self.cycle_requested = true;
+        self.observation_stale = true;
+        self.promotion_unobserved |= self.makes_primary(&running.job);
         match &end {
             JobEnd::Failed(why) => {
                 effects.push(Effect::Log(Note::error(format!("{} failed: {why}", running.job.text()))));
-                self.hold_off(&running.job, now);
+                self.back_off_after_job(&running.job, now);
             }
-            JobEnd::NotNow(why) => {
+            JobEnd::Deferred(why) => {
                 effects.push(Effect::Log(Note::info(why.clone())));
                 self.wait_a_second(now);
             }
-            JobEnd::Done | JobEnd::StillStarting | JobEnd::Stopped(_) => self.failures = 0,
+            JobEnd::Done | JobEnd::StillStarting | JobEnd::Stopped(_) => self.failed_jobs = 0,
             JobEnd::PrePromoteRefused | JobEnd::Cancelled => {}
         }
-        self.learn_job_end(&running.job, &end, effects);
+        self.update_from_job_end(&running.job, &end, effects);
     }
 
     pub(super) fn job_view(&self) -> JobView {
@@ -94,6 +95,6 @@ impl Agent {
 }
 
 /// From nothing, or as a copy of one outside.
-fn makes_cluster(job: &Job) -> bool {
+fn creates_cluster(job: &Job) -> bool {
     matches!(job, Job::Bootstrap | Job::Clone { source: CloneSource::Remote(_), .. })
 }

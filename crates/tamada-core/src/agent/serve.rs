@@ -3,8 +3,8 @@
 
 use tamada_model::{Job, Now, Reply};
 
-use super::{Agent, Effect, Waiting};
-use crate::memory::{Mark, Rewind};
+use super::{Agent, Effect, PendingRequest};
+use crate::agent_state::{Rewind, StateUpdate};
 use crate::requests;
 
 impl Agent {
@@ -15,55 +15,55 @@ impl Agent {
     ///
     /// Therefore nothing is served on a look that the end of a job has overtaken.
     pub(super) fn serve_requests(&mut self, now: Now, effects: &mut Vec<Effect>) {
-        if self.overtaken {
+        if self.observation_stale {
             return;
         }
-        while let Some(waiting) = self.waiting.pop_front() {
-            let Some(seen) = self.seen.take_if(|_| waiting.seen) else {
-                return self.waiting.push_front(waiting);
+        while let Some(pending) = self.pending.pop_front() {
+            let Some(seen) = self.observed.take_if(|_| pending.observed) else {
+                return self.pending.push_front(pending);
             };
             let busy = self.running.as_ref().map(|running| running.job.text());
-            let answer = requests::serve(&self.view(&seen, now), &waiting.request, busy.as_deref());
-            self.seen = Some(seen);
-            let id = waiting.id;
+            let answer = requests::serve(&self.view(&seen, now), &pending.request, busy.as_deref());
+            self.observed = Some(seen);
+            let id = pending.id;
             match answer {
-                requests::Answer::Reply(reply) => effects.push(Effect::Reply(id, reply)),
-                requests::Answer::Note(reply, note) => {
+                requests::Response::Reply(reply) => effects.push(Effect::Reply(id, reply)),
+                requests::Response::Note(reply, note) => {
                     effects.push(Effect::Log(note));
                     effects.push(Effect::Reply(id, reply));
                 }
-                requests::Answer::Plan(plan) => {
+                requests::Response::SetScheduledRestart(plan) => {
                     let (status, text) = match &plan {
                         Some(_) => (202, "Restart scheduled"),
                         None => (200, "scheduled restart deleted"),
                     };
-                    self.memory.scheduled_restart = plan;
-                    self.again = true;
+                    self.state.scheduled_restart = plan;
+                    self.cycle_requested = true;
                     effects.push(Effect::Reply(id, Reply::text(status, text)));
                 }
-                requests::Answer::Restart(job) => self.restart(id, job, now, effects),
-                requests::Answer::Reinitialize(job) => {
-                    self.memory.rewind = Rewind::Unsuspected;
+                requests::Response::Restart(job) => self.restart(id, job, now, effects),
+                requests::Response::Reinitialize(job) => {
+                    self.state.rewind = Rewind::Unchecked;
                     self.start(job, None, now, effects);
                     effects.push(Effect::Reply(id, Reply::text(200, "reinitialize started")));
-                    self.again = true;
+                    self.cycle_requested = true;
                 }
-                requests::Answer::CancelFirst => {
+                requests::Response::CancelFirst => {
                     self.cancel(effects);
-                    let pressing = self.running.is_some();
-                    return self.waiting.push_front(Waiting { pressing, ..waiting });
+                    let urgent = self.running.is_some();
+                    return self.pending.push_front(PendingRequest { urgent, ..pending });
                 }
             }
         }
     }
 
     /// A request for which something was cancelled goes before what we would begin ourselves. Whether it began.
-    pub(super) fn serve_pressing(&mut self, now: Now, effects: &mut Vec<Effect>) -> bool {
+    pub(super) fn serve_urgent(&mut self, now: Now, effects: &mut Vec<Effect>) -> bool {
         let idle = self.running.is_none();
-        let Some(waiting) = self.waiting.front_mut().filter(|waiting| idle && waiting.pressing) else {
+        let Some(pending) = self.pending.front_mut().filter(|pending| idle && pending.urgent) else {
             return false;
         };
-        waiting.pressing = false;
+        pending.urgent = false;
         self.serve_requests(now, effects);
         self.running.is_some()
     }
@@ -71,10 +71,10 @@ impl Agent {
     /// Begins the restart that was asked for; it is answered when that ends (19.2).
     fn restart(&mut self, id: super::RequestId, job: Job, now: Now, effects: &mut Vec<Effect>) {
         if let Job::Restart { timeout } = &job {
-            self.memory.apply(&Mark::StartTimeout(*timeout), now);
+            self.state.apply(&StateUpdate::StartTimeout(*timeout), now);
         }
-        self.memory.apply(&Mark::Recovering, now);
+        self.state.apply(&StateUpdate::Recovering, now);
         self.start(job, Some(id), now, effects);
-        self.again = true;
+        self.cycle_requested = true;
     }
 }

@@ -7,89 +7,93 @@
 //!
 //! `TAMADA_REWRITE_CASES=1 cargo test -p tamada-core cases` writes the answers anew; the diff is then read.
 
-pub mod clues;
-mod describe;
-pub mod scene;
-mod show;
-mod story;
-mod words;
+pub mod fixture;
+pub mod parse;
+mod parse_postgres;
+mod render;
+mod scenario;
+mod tokens;
 
 use std::path::{Path, PathBuf};
 
-use scene::Scene;
-use story::Story;
+use fixture::Fixture;
+use scenario::Scenario;
 
-const BAR: &str = "----";
-
-#[test]
-fn each_scene_is_decided_as_expected() {
-    check("src/cases", |blocks| blocks.iter().map(|block| block.answered(&decided(&block.question()))).collect());
-}
+const SEPARATOR: &str = "----";
 
 #[test]
-fn each_story_goes_as_expected() {
-    check("src/cases/stories", |blocks| {
-        let mut story: Option<Story> = None;
-        let mut told = Vec::new();
-        for block in blocks {
-            let question = block.question();
-            let lines = match &mut story {
-                Some(story) if question.first().is_some_and(|line| line.starts_with("then ")) => story.go_on(&question),
-                Some(_) | None => story.insert(Story::new()).begin(&question),
-            };
-            told.push(block.answered(&lines));
-        }
-        told
+fn decision_cases() {
+    check("src/cases", |blocks| {
+        blocks.iter().map(|block| block.with_output(&run_decision_case(&block.input()))).collect()
     });
 }
 
-fn decided(question: &[&str]) -> Vec<String> {
-    let mut scene = Scene::default();
+#[test]
+fn scenario_cases() {
+    check("src/cases/stories", |blocks| {
+        let mut scenario: Option<Scenario> = None;
+        let mut outputs = Vec::new();
+        for block in blocks {
+            let question = block.input();
+            let lines = match &mut scenario {
+                Some(scenario) if question.first().is_some_and(|line| line.starts_with("then ")) => {
+                    scenario.resume(&question)
+                }
+                Some(_) | None => scenario.insert(Scenario::new()).begin(&question),
+            };
+            outputs.push(block.with_output(&lines));
+        }
+        outputs
+    });
+}
+
+fn run_decision_case(question: &[&str]) -> Vec<String> {
+    let mut scene = Fixture::default();
     question.iter().for_each(|line| scene.apply(line));
-    scene.decided()
+    scene.run()
 }
 
 /// One block of a case file.
 struct Block(String);
 
 impl Block {
-    fn is_a_question(&self) -> bool {
-        self.0.lines().any(|line| line == BAR)
+    fn is_case(&self) -> bool {
+        self.0.lines().any(|line| line == SEPARATOR)
     }
 
     /// The lines above the bar, without comments.
-    fn question(&self) -> Vec<&str> {
-        self.0.lines().take_while(|line| *line != BAR).filter(|line| !line.starts_with('#')).collect()
+    fn input(&self) -> Vec<&str> {
+        self.0.lines().take_while(|line| *line != SEPARATOR).filter(|line| !line.starts_with('#')).collect()
     }
 
-    fn answered(&self, answer: &[String]) -> Block {
-        let above: Vec<&str> = self.0.lines().take_while(|line| *line != BAR).collect();
-        Block(format!("{}\n{BAR}\n{}", above.join("\n"), answer.join("\n")).trim_end().to_owned())
+    fn with_output(&self, answer: &[String]) -> Block {
+        let above: Vec<&str> = self.0.lines().take_while(|line| *line != SEPARATOR).collect();
+        Block(format!("{}\n{SEPARATOR}\n{}", above.join("\n"), answer.join("\n")).trim_end().to_owned())
     }
 }
 
 #[expect(clippy::disallowed_methods, reason = "a switch for whoever runs the test, not for the core")]
-fn rewrites() -> bool {
+fn update_mode() -> bool {
     std::env::var_os("TAMADA_REWRITE_CASES").is_some()
 }
 
 /// Answers the questions of every file of a folder, and compares the answers with those in the file.
 fn check(folder: &str, answer: impl Fn(&[&Block]) -> Vec<Block>) {
-    let rewrites = rewrites();
+    let update_mode = update_mode();
     let mut differences = String::new();
     for path in files(&Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)) {
         let text = std::fs::read_to_string(&path).expect("the folder has just listed it");
         let blocks: Vec<Block> = text.split("\n\n").map(|block| Block(block.trim_end().to_owned())).collect();
-        let questions: Vec<&Block> = blocks.iter().filter(|block| block.is_a_question()).collect();
-        let mut answers = answer(&questions).into_iter();
+        let cases: Vec<&Block> = blocks.iter().filter(|block| block.is_case()).collect();
+        let mut answers = answer(&cases).into_iter();
         let fresh: Vec<Block> = blocks
             .iter()
-            .map(|block| match block.is_a_question() {
+            .map(|block| match block.is_case() {
                 true => answers.next().expect("one answer for each question"),
                 false => Block(block.0.clone()),
             })
             .collect();
-        if rewrites {
+        if update_mode {
             let texts: Vec<&str> = fresh.iter().map(|block| block.0.as_str()).collect();
             std::fs::write(&path, texts.join("\n\n") + "\n").expect("a case file can be written");
         }
@@ -97,7 +101,7 @@ fn check(folder: &str, answer: impl Fn(&[&Block]) -> Vec<Block>) {
             differences += &format!("\n{}\nexpected:\n{}\n\nfound:\n{}\n", path.display(), old.0, new.0);
         }
     }
-    assert!(rewrites || differences.is_empty(), "{differences}");
+    assert!(update_mode || differences.is_empty(), "{differences}");
 }
 
 fn files(folder: &Path) -> Vec<PathBuf> {

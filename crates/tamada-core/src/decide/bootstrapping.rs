@@ -3,38 +3,40 @@
 
 use std::sync::Arc;
 
-use tamada_model::{Answers, Cluster, Job, Role};
+use tamada_model::{Cluster, Job, Probe, Role};
 
-use crate::decision::{Chore, Decision, Note, Reason, Step, Verdict};
+use crate::agent_state::{Bootstrap, StateUpdate};
+use crate::decision::{Decision, Housekeeping, Note, Reason, Step, Verdict};
 use crate::lease::HeldLease;
-use crate::memory::{Bootstrap, Mark};
 use crate::synchronous;
 use crate::view::View;
 
 pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>, stage: Bootstrap) -> Step {
-    if stage == Bootstrap::Prepared && is_made(view, cluster) {
-        return Decision::stay(Reason::ClusterIsMade).mark(Mark::ClusterIsMade).into();
+    if stage == Bootstrap::Prepared && is_already_initialized(view, cluster) {
+        return Decision::stay(Reason::ClusterInitialized).update(StateUpdate::ClusterInitialized).into();
     }
-    if overtaken(view, cluster) {
+    if is_superseded(view, cluster) {
         return abandon();
     }
     match stage {
         Bootstrap::Failed => abandon(),
         Bootstrap::Creating if !view.is_running() => abandon(),
         Bootstrap::Creating if view.is_primary() && view.live().is_some() => {
-            Decision::run(Job::PostBootstrap, Reason::RunningPostBootstrap).chore(Chore::SetRole(Role::Primary)).into()
+            Decision::run(Job::PostBootstrap, Reason::RunningPostBootstrap)
+                .with_task(Housekeeping::SetRole(Role::Primary))
+                .into()
         }
-        Bootstrap::Creating => match &view.postgres().answers {
-            Answers::Silent { because } => Decision::stay(Reason::PostgresSilent { because: because.clone() }).into(),
-            Answers::Unasked | Answers::Rejecting | Answers::Live(_) => {
-                Decision::stay(Reason::RecoveryAfterBootstrap).into()
+        Bootstrap::Creating => match &view.postgres().probe {
+            Probe::Failed { error: reason } => {
+                Decision::stay(Reason::PostgresUnresponsive { reason: reason.clone() }).into()
             }
+            Probe::Skipped | Probe::Rejecting | Probe::Live(_) => Decision::stay(Reason::RecoveryAfterBootstrap).into(),
         },
         // It may have been stopped while the store was away. Whoever has the lock starts it.
         Bootstrap::Prepared => match view.system_id() {
             Some(_) if let Some(upkeep) = synchronous::before_first_commits(view) => upkeep.before_leading().into(),
             Some(id) => Decision::new(Verdict::FinishBootstrap(id), Reason::BootstrapDone)
-                .mark(Mark::AskingForLock(HeldLease::of_store(view.now.mono, view.settings.lock_ttl())))
+                .update(StateUpdate::RequestingLock(HeldLease::from_dcs(view.now.mono, view.settings.lock_ttl())))
                 .into(),
             None => abandon(),
         },
@@ -43,10 +45,10 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>, stage: Bootstrap) -> Step
 
 /// An operator removed our key, and another member made the cluster meanwhile, or may be about to. Ours holds nothing yet;
 /// theirs may.
-fn overtaken(view: &View<'_>, cluster: &Cluster) -> bool {
-    let another = cluster.system_id().filter(|id| Some(*id) != view.system_id());
-    let led = cluster.leader_name().filter(|leader| **leader != view.me.name);
-    another.is_some() || led.is_some() || view.memory.out_of_sight
+fn is_superseded(view: &View<'_>, cluster: &Cluster) -> bool {
+    let other_system_id = cluster.system_id().filter(|id| Some(*id) != view.system_id());
+    let other_leader = cluster.leader_name().filter(|leader| **leader != view.me.name);
+    other_system_id.is_some() || other_leader.is_some() || view.state.out_of_sight
 }
 
 /// 1. a copies the other site's data, to make a standby cluster, and loses the store.
@@ -60,10 +62,10 @@ fn overtaken(view: &View<'_>, cluster: &Cluster) -> bool {
 /// 3. a is back, sees that nobody leads, and takes the lock once more, for its old data.
 ///
 /// Therefore a asks for it once only. After that the lock is had like any other.
-fn is_made(view: &View<'_>, cluster: &Cluster) -> bool {
+fn is_already_initialized(view: &View<'_>, cluster: &Cluster) -> bool {
     let id = cluster.system_id();
-    let may_be_by_us = view.memory.lock_asked_for.is_some();
-    (may_be_by_us || view.settings.standby_cluster.is_some()) && id.is_some() && id == view.system_id()
+    let lock_was_requested = view.state.lock_asked_for.is_some();
+    (lock_was_requested || view.settings.standby_cluster.is_some()) && id.is_some() && id == view.system_id()
 }
 
 pub fn abandon() -> Step {

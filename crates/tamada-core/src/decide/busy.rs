@@ -6,21 +6,21 @@ use std::time::Duration;
 
 use tamada_model::{Cluster, FailoverKind, Job, Role, StopMode};
 
-use crate::decision::{Chore, Decision, Note, Reason, Step, Verdict};
-use crate::lease::Standing;
-use crate::memory::StepDownMode;
+use crate::agent_state::DemotionMode;
+use crate::decision::{Decision, Housekeeping, Note, Reason, Step, Verdict};
+use crate::lease::LeaseState;
 use crate::plan::WriteOutcome;
 use crate::plant::{Plant, is_planted};
-use crate::situation::Work;
-use crate::switchover::{Possible, Wanted, possible, request_for_now};
+use crate::situation::ActiveJob;
+use crate::switchover::{SuccessorQuery, Successors, find_successors, request_for_now};
 use crate::view::View;
 
-pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>, work: Work<'_>) -> Step {
+pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>, work: ActiveJob<'_>) -> Step {
     if work.job.is_stop() {
         return stopping(view, Some(cluster), Some(work));
     }
-    if !view.has_lock() && keeps_by_consent(view, cluster) {
-        return super::dark::decide(view, LOCK_IS_FREE, Some(work));
+    if !view.has_lock() && holds_failsafe_lease(view, cluster) {
+        return super::dcs_unreachable::decide(view, LOCK_IS_FREE, Some(work));
     }
     if !view.has_lock() {
         return without_lock(view, cluster, work);
@@ -29,7 +29,7 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>, work: Work<'_>) -> Step {
         return match step {
             Renewal::Ask(step) => step,
             Renewal::Lost => without_lock(view, cluster, work),
-            Renewal::Unclear(because) => super::dark::decide(view, &because, Some(work)),
+            Renewal::Indeterminate(reason) => super::dcs_unreachable::decide(view, &reason, Some(work)),
         };
     }
     with_lock(view, cluster, work)
@@ -40,8 +40,8 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>, work: Work<'_>) -> Step {
 /// 3. A restart without the lock is broken off.
 ///
 /// Therefore the consent counts until the lock can be taken, and is asked for again.
-pub fn keeps_by_consent(view: &View<'_>, cluster: &Cluster) -> bool {
-    cluster.is_unlocked() && view.memory.leads_by_consent(view.now.mono)
+pub fn holds_failsafe_lease(view: &View<'_>, cluster: &Cluster) -> bool {
+    cluster.is_unlocked() && view.state.leads_by_failsafe(view.now.mono)
 }
 
 pub const LOCK_IS_FREE: &str = "the lock has run out, and is taken again in a moment";
@@ -52,60 +52,60 @@ pub enum Renewal {
     /// The store says the lock is not ours.
     Lost,
     /// It cannot be told, and too little of the lease is left to act on it.
-    Unclear(String),
+    Indeterminate(String),
 }
 
 /// `None`: our lease runs and needs no renewal now. The three outcomes of a renewal are never merged (9.3).
 pub fn renew(view: &View<'_>) -> Option<Renewal> {
-    if is_planted(Plant::PromotionUnchecked) && !view.is_primary() && view.memory.lease.is_some() {
+    if is_planted(Plant::PromotionUnchecked) && !view.is_primary() && view.state.lease.is_some() {
         return None;
     }
-    let standing = view.memory.lease.map(|lease| lease.standing(view.now.mono));
-    match (&view.seen.asked.renewal, standing) {
-        (Some(WriteOutcome::Beaten), _) => Some(Renewal::Lost),
-        (Some(WriteOutcome::Unclear(because) | WriteOutcome::Failed(because)), _) => {
-            Some(Renewal::Unclear(because.clone()))
+    let lease_state = view.state.lease.map(|lease| lease.state(view.now.mono));
+    match (&view.observed.gathered.renewal, lease_state) {
+        (Some(WriteOutcome::Conflict), _) => Some(Renewal::Lost),
+        (Some(WriteOutcome::Indeterminate(reason) | WriteOutcome::Failed(reason)), _) => {
+            Some(Renewal::Indeterminate(reason.clone()))
         }
-        (None, Some(Standing::Held)) if view.memory.leads_by_consent(view.now.mono) => {
+        (None, Some(LeaseState::Held)) if view.state.leads_by_failsafe(view.now.mono) => {
             Some(Renewal::Ask(Decision::new(Verdict::Renew, Reason::LeaseDue).into()))
         }
-        (Some(WriteOutcome::Done), _) | (None, Some(Standing::Held)) => None,
-        (None, None | Some(Standing::Due | Standing::Ending | Standing::Gone)) => {
+        (Some(WriteOutcome::Done), _) | (None, Some(LeaseState::Held)) => None,
+        (None, None | Some(LeaseState::Due | LeaseState::Ending | LeaseState::Expired)) => {
             Some(Renewal::Ask(Decision::new(Verdict::Renew, Reason::LeaseDue).into()))
         }
     }
 }
 
-fn with_lock(view: &View<'_>, cluster: &Cluster, work: Work<'_>) -> Step {
+fn with_lock(view: &View<'_>, cluster: &Cluster, work: ActiveJob<'_>) -> Step {
     let elapsed = view.now.mono.since(work.since);
     if *work.job == Job::CrashRecovery && elapsed >= view.settings.primary_start_timeout {
-        let wanted = Wanted { candidate: None, must_have: None, kind: FailoverKind::ManualFailover };
-        match possible(view, cluster, wanted) {
-            Possible::Ask(fact) => return Step::ask(fact),
-            Possible::Yes(found) => {
-                let verdict = Verdict::CancelAndStepDown(StepDownMode::Immediate);
+        let wanted = SuccessorQuery { candidate: None, must_have: None, kind: FailoverKind::ManualFailover };
+        match find_successors(view, cluster, wanted) {
+            Successors::Ask(fact) => return Step::gather(fact),
+            Successors::Yes(found) => {
+                let verdict = Verdict::CancelAndDemote(DemotionMode::Immediate);
                 return Decision::new(verdict, Reason::CrashRecoveryTooLong)
                     .note(Note::info("Demoting self because crash recovery is taking too long"))
                     .notes(found.notes)
                     .into();
             }
-            Possible::No(_) => {}
+            Successors::No(_) => {}
         }
     }
     Decision::stay(Reason::LockRenewedDuring { action: work.job.text() }).into()
 }
 
-fn without_lock(view: &View<'_>, cluster: &Cluster, work: Work<'_>) -> Step {
+fn without_lock(view: &View<'_>, cluster: &Cluster, work: ActiveJob<'_>) -> Step {
     let action = work.job.text();
-    if view.memory.bootstrap.is_some() || view.settings.pause {
+    if view.state.bootstrap.is_some() || view.settings.pause {
         return Decision::stay(Reason::ActionInProgress { action }).into();
     }
-    let step_down = Verdict::CancelAndStepDown(StepDownMode::ImmediateNoLock);
+    let demotion = Verdict::CancelAndDemote(DemotionMode::ImmediateNoLock);
     match work.job {
-        Job::Promote { .. } => Decision::new(step_down, Reason::LostLeaderBeforePromote).into(),
+        Job::Promote { .. } => Decision::new(demotion, Reason::LostLeaderBeforePromote).into(),
         Job::StartPrimary { .. } | Job::Restart { .. } if view.role().is_primary() => {
             let note = Note::info(format!("Demoting primary during {action}"));
-            Decision::new(step_down, Reason::LostLockDuring { action }).note(note).into()
+            Decision::new(demotion, Reason::LostLockDuring { action }).note(note).into()
         }
         Job::StartPrimary { .. }
         | Job::Restart { .. }
@@ -134,37 +134,38 @@ fn without_lock(view: &View<'_>, cluster: &Cluster, work: Work<'_>) -> Step {
 /// A stop is under way. The key is kept while PostgreSQL may still need it, and given away as soon as pg_control says
 /// "shut down" and a successor proves that it has the shutdown checkpoint (15.3): a slow archiver does not prolong the
 /// outage then.
-pub fn stopping(view: &View<'_>, cluster: Option<&Arc<Cluster>>, work: Option<Work<'_>>) -> Step {
+pub fn stopping(view: &View<'_>, cluster: Option<&Arc<Cluster>>, work: Option<ActiveJob<'_>>) -> Step {
     let action = work.map(|work| work.job.text()).unwrap_or_default();
-    let (Some(cluster), Some(step_down)) = (cluster, &view.memory.step_down) else {
+    let (Some(cluster), Some(demotion)) = (cluster, &view.state.demotion) else {
         return Decision::stay(Reason::ActionInProgress { action }).into();
     };
-    let holds = view.has_lock() && view.memory.lease.is_some() && step_down.released_at.is_none();
+    let holds = view.has_lock() && view.state.lease.is_some() && demotion.released_at.is_none();
     if !holds {
-        return harder(view, work).unwrap_or_else(|| Decision::stay(Reason::ActionInProgress { action }).into());
+        return escalate_stop(view, work).unwrap_or_else(|| Decision::stay(Reason::ActionInProgress { action }).into());
     }
     match renew(view) {
         Some(Renewal::Ask(step)) => return step,
-        Some(Renewal::Lost | Renewal::Unclear(_)) => {
-            return harder(view, work).unwrap_or_else(|| Decision::stay(Reason::ActionInProgress { action }).into());
+        Some(Renewal::Lost | Renewal::Indeterminate(_)) => {
+            return escalate_stop(view, work)
+                .unwrap_or_else(|| Decision::stay(Reason::ActionInProgress { action }).into());
         }
         None => {}
     }
-    let position = work.and_then(|work| work.shut_down).filter(|_| step_down.mode.releases_key());
+    let position = work.and_then(|work| work.shut_down).filter(|_| demotion.mode.releases_key());
     let Some(position) = position else {
         return Decision::stay(Reason::LockRenewedDuring { action }).into();
     };
     let named = request_for_now(view, cluster).and_then(|request| request.value.candidate.as_ref());
-    let candidate = named.filter(|_| step_down.mode == StepDownMode::Graceful);
-    let wanted = Wanted { candidate, must_have: Some(position.into()), kind: FailoverKind::Switchover };
-    match possible(view, cluster, wanted) {
-        Possible::Ask(fact) => Step::ask(fact),
-        Possible::Yes(_) => Decision::new(Verdict::Release(Some(position)), Reason::ReleasingKey)
-            .chore(Chore::SetRole(Role::Demoted))
+    let candidate = named.filter(|_| demotion.mode == DemotionMode::Graceful);
+    let wanted = SuccessorQuery { candidate, must_have: Some(position.into()), kind: FailoverKind::Switchover };
+    match find_successors(view, cluster, wanted) {
+        Successors::Ask(fact) => Step::gather(fact),
+        Successors::Yes(_) => Decision::new(Verdict::Release(Some(position)), Reason::ReleasingKey)
+            .with_task(Housekeeping::SetRole(Role::Demoted))
             .into(),
-        Possible::No(notes) => {
-            let because = Reason::ShutDownButKept { action, needed: position.checkpoint };
-            Decision::stay(because).notes(notes).into()
+        Successors::No(notes) => {
+            let reason = Reason::ShutDownButKept { action, needed: position.checkpoint };
+            Decision::stay(reason).notes(notes).into()
         }
     }
 }
@@ -173,25 +174,26 @@ pub fn stopping(view: &View<'_>, cluster: Option<&Arc<Cluster>>, work: Option<Wo
 const GRACE: Duration = Duration::from_secs(1);
 
 /// The lock is gone while a gentle stop still runs and PostgreSQL may still be writable: stop at once.
-pub fn harder(view: &View<'_>, work: Option<Work<'_>>) -> Option<Step> {
-    let work = work.filter(|work| is_gentle(work))?;
-    let step_down = view.memory.step_down.as_ref()?;
-    let in_time = match step_down.mode {
-        StepDownMode::ImmediateNoLock => return None,
-        StepDownMode::Offline => view.now.mono.since(work.since) < GRACE,
-        StepDownMode::Graceful | StepDownMode::StandbyCluster | StepDownMode::Immediate | StepDownMode::Shutdown => {
+pub fn escalate_stop(view: &View<'_>, work: Option<ActiveJob<'_>>) -> Option<Step> {
+    let work = work.filter(|work| is_fast_stop_in_progress(work))?;
+    let demotion = view.state.demotion.as_ref()?;
+    let in_time = match demotion.mode {
+        DemotionMode::ImmediateNoLock => return None,
+        DemotionMode::Offline => view.now.mono.since(work.since) < GRACE,
+        DemotionMode::Graceful | DemotionMode::StandbyCluster | DemotionMode::Immediate | DemotionMode::Shutdown => {
             false
         }
     };
-    let has_right = in_time || step_down.released_at.is_some() || view.memory.lease_runs(view.now.mono).is_some();
-    (view.role().is_primary() && !has_right).then(|| {
-        let verdict = Verdict::CancelAndStepDown(StepDownMode::ImmediateNoLock);
+    let may_stay_writable =
+        in_time || demotion.released_at.is_some() || view.state.valid_lease(view.now.mono).is_some();
+    (view.role().is_primary() && !may_stay_writable).then(|| {
+        let verdict = Verdict::CancelAndDemote(DemotionMode::ImmediateNoLock);
         Decision::new(verdict, Reason::LostLockDuring { action: "demotion".into() }).into()
     })
 }
 
 /// A fast stop whose WAL has not ended yet.
-fn is_gentle(work: &Work<'_>) -> bool {
+fn is_fast_stop_in_progress(work: &ActiveJob<'_>) -> bool {
     match work.job {
         Job::Stop(stop) => stop.mode == StopMode::Fast && work.shut_down.is_none(),
         Job::Bootstrap

@@ -3,53 +3,58 @@
 
 use std::sync::Arc;
 
-use tamada_model::{Cluster, Control, ControlState, FailoverKind, Job, PgMajor, Present, RemoteMember, Role, Upstream};
+use tamada_model::{
+    Cluster, Control, ControlState, DataDirInfo, FailoverKind, Job, PgMajor, RemoteMember, Role, Upstream,
+};
 
-use crate::decision::{Chore, Decision, Fact, GoesOn, InStandbyCluster, Note, Reason, Step, Verdict};
+use crate::agent_state::{DemotionMode, RestartAs, Rewind, StateUpdate};
+use crate::decision::{Decision, Fact, Housekeeping, InStandbyCluster, Note, Reason, RewindResumes, Step, Verdict};
 use crate::explain::explanation;
-use crate::guard::awaited;
-use crate::memory::{ComesBack, Mark, Rewind, StepDownMode};
-use crate::switchover::{Possible, Wanted, possible};
+use crate::fencing::pending_device;
+use crate::switchover::{SuccessorQuery, Successors, find_successors};
 use crate::upstream;
 use crate::view::View;
 
 use super::busy::{Renewal, renew};
-use super::doubt::{Doubt, Remedy, Rewound, diverged, doubt, is_beyond_rewind, removal_after_failure, rewound, with};
-use super::namesake::{Pointing, Target, left_alone, may_point_at, target};
+use super::follow_check::{FollowPermission, Target, detached_findings, may_follow, target};
+use super::rewind::{
+    DivergenceCheck, Remedy, RewindOutcome, check_divergence, is_beyond_rewind, remedy_for_divergence,
+    removal_after_failure, rewind_outcome, with_findings,
+};
 
-pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>, present: &Present) -> Step {
+pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>, present: &DataDirInfo) -> Step {
     if view.settings.pause {
         return paused(view, cluster, present);
     }
-    if view.memory.recovering {
-        if view.has_lock() || !view.memory.rewind.is_open() {
+    if view.state.recovering {
+        if view.has_lock() || !view.state.rewind.is_pending() {
             return start_failed(view);
         }
         // A rewind is about to change what a start would find: the outcome of the last one says nothing (5 step 10).
-        return forgetting_the_start(as_standby(view, cluster, present));
+        return ignoring_last_start(as_standby(view, cluster, present));
     }
-    if let Some(step) = super::leaderless::unclaimed(view, cluster) {
+    if let Some(step) = super::leaderless::claim_initialize(view, cluster) {
         return step;
     }
-    if view.has_lock() { holding(view, cluster, present) } else { as_standby(view, cluster, present) }
+    if view.has_lock() { renew_then_start(view, cluster, present) } else { as_standby(view, cluster, present) }
 }
 
 /// The store names us: keep it so before anything is started on it.
-fn holding(view: &View<'_>, cluster: &Cluster, present: &Present) -> Step {
+fn renew_then_start(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Step {
     match renew(view) {
         Some(Renewal::Ask(step)) => step,
-        Some(Renewal::Unclear(because)) => Decision::stay(Reason::StoreDark { because }).into(),
+        Some(Renewal::Indeterminate(reason)) => Decision::stay(Reason::DcsUnreachable { reason }).into(),
         // Another's now: come back as its standby.
         Some(Renewal::Lost) => as_standby(view, cluster, present),
         None => with_lock(view, cluster, present),
     }
 }
 
-fn forgetting_the_start(step: Step) -> Step {
+fn ignoring_last_start(step: Step) -> Step {
     match step {
-        Step::Ask(facts) => Step::Ask(facts),
-        Step::Do(mut decision) => {
-            decision.marks.insert(0, Mark::OutcomeJudged);
+        Step::Gather(facts) => Step::Gather(facts),
+        Step::Decided(mut decision) => {
+            decision.updates.insert(0, StateUpdate::StartOutcomeHandled);
             decision.into()
         }
     }
@@ -58,18 +63,19 @@ fn forgetting_the_start(step: Step) -> Step {
 /// 18: a stopped PostgreSQL stays down, except after a switchover: we stopped that one, and it is to follow (14.10), or
 /// to lead on if the switchover was given up. So does the leader of a standby cluster that was rewound: nobody else may take
 /// the lock in pause, and without a leader nothing comes from the source.
-fn paused(view: &View<'_>, cluster: &Cluster, present: &Present) -> Step {
-    let comes_back = view.memory.comes_back;
-    let rewind = view.memory.rewind;
-    let to_be_rewound = rewind == Rewind::Done || (rewind.is_open() && rewind_allowed(view));
-    let follows_on = view.settings.standby_cluster.is_some() && (to_be_rewound || comes_back == ComesBack::AsStandby);
-    if view.has_lock() && (comes_back == ComesBack::AsLeader || follows_on) {
-        return if view.memory.recovering { start_failed(view) } else { holding(view, cluster, present) };
+fn paused(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Step {
+    let comes_back = view.state.restart_as;
+    let rewind = view.state.rewind;
+    let to_be_rewound = rewind == Rewind::Done || (rewind.is_pending() && rewind_allowed(view));
+    let resumes_following =
+        view.settings.standby_cluster.is_some() && (to_be_rewound || comes_back == RestartAs::Standby);
+    if view.has_lock() && (comes_back == RestartAs::Leader || resumes_following) {
+        return if view.state.recovering { start_failed(view) } else { renew_then_start(view, cluster, present) };
     }
     if view.has_lock() {
         return Decision::new(Verdict::Release(None), Reason::NotRunningWhilePaused { had_lock: true }).into();
     }
-    if to_be_rewound || comes_back == ComesBack::AsStandby { as_standby(view, cluster, present) } else { not_running() }
+    if to_be_rewound || comes_back == RestartAs::Standby { as_standby(view, cluster, present) } else { not_running() }
 }
 
 fn not_running() -> Step {
@@ -78,58 +84,59 @@ fn not_running() -> Step {
 
 /// 8.12: what we started is not there. With the lock the judgement stands until the key is given back.
 fn start_failed(view: &View<'_>) -> Step {
-    let had_lock = view.has_lock() && view.memory.lease.is_some();
-    let because = Reason::StartFailed { had_lock };
+    let had_lock = view.has_lock() && view.state.lease.is_some();
+    let reason = Reason::StartFailed { had_lock };
     if !had_lock {
-        return Decision::stay(because).mark(Mark::OutcomeJudged).into();
+        return Decision::stay(reason).update(StateUpdate::StartOutcomeHandled).into();
     }
-    let decision = Decision::new(Verdict::Release(None), because);
+    let decision = Decision::new(Verdict::Release(None), reason);
     match view.role() {
-        Role::Primary | Role::StandbyLeader => {
-            decision.chore(Chore::SetRole(Role::Demoted)).chore(Chore::FireRoleChange(Role::Demoted)).into()
-        }
+        Role::Primary | Role::StandbyLeader => decision
+            .with_task(Housekeeping::SetRole(Role::Demoted))
+            .with_task(Housekeeping::FireRoleChange(Role::Demoted))
+            .into(),
         Role::Replica | Role::Promoted | Role::Demoted | Role::Uninitialized => decision.into(),
     }
 }
 
 /// 8.1, 8.4, 8.8: the lock is ours and freshly renewed.
-fn with_lock(view: &View<'_>, cluster: &Cluster, present: &Present) -> Step {
-    if view.memory.release_unclear {
+fn with_lock(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Step {
+    if view.state.release_indeterminate {
         return Decision::new(Verdict::Release(None), Reason::ReleasingKey).into();
     }
-    let leads_itself = view.settings.standby_cluster.is_none();
-    if let Some(step) = super::leading::unwatched(view).filter(|_| leads_itself) {
+    let is_primary_cluster = view.settings.standby_cluster.is_none();
+    if let Some(step) = super::leading::without_fencing(view).filter(|_| is_primary_cluster) {
         return step;
     }
     let timeout = view.settings.primary_start_timeout;
     // Who leads on after a switchover that was given up has not crashed: nobody else had everything. Nor has a standby
     // cluster's leader that we stopped, to demote the cluster or to rewind it.
-    let was_stopped = view.memory.comes_back == ComesBack::AsStandby || view.memory.rewind == Rewind::Done;
-    let has_crashed = view.memory.comes_back != ComesBack::AsLeader && (leads_itself || !was_stopped);
+    let was_stopped = view.state.restart_as == RestartAs::Standby || view.state.rewind == Rewind::Done;
+    let has_crashed = view.state.restart_as != RestartAs::Leader && (is_primary_cluster || !was_stopped);
     if timeout.is_zero() && has_crashed {
-        let wanted = Wanted { candidate: None, must_have: None, kind: FailoverKind::ManualFailover };
-        match possible(view, cluster, wanted) {
-            Possible::Ask(fact) => return Step::ask(fact),
-            Possible::Yes(found) => {
-                return Decision::new(Verdict::StepDown(StepDownMode::Immediate), Reason::FailingOverAfterCrash)
+        let wanted = SuccessorQuery { candidate: None, must_have: None, kind: FailoverKind::ManualFailover };
+        match find_successors(view, cluster, wanted) {
+            Successors::Ask(fact) => return Step::gather(fact),
+            Successors::Yes(found) => {
+                return Decision::new(Verdict::Demote(DemotionMode::Immediate), Reason::FailingOverAfterCrash)
                     .note(Note::info("Primary crashed. Failing over."))
                     .notes(found.notes)
                     .into();
             }
-            Possible::No(_) => {}
+            Successors::No(_) => {}
         }
     }
-    if !leads_itself {
+    if !is_primary_cluster {
         return as_standby(view, cluster, present);
     }
     if !timeout.is_zero() && may_restart_as_primary(view, present) {
-        if let Some(watcher) = awaited(view) {
+        if let Some(watcher) = pending_device(view) {
             return Decision::stay(Reason::WaitingFor(watcher)).into();
         }
         return Decision::run(Job::StartPrimary { timeout }, Reason::StartingPrimaryAfterFailure)
-            .mark(Mark::Rewind(Rewind::Unsuspected))
-            .mark(Mark::Recovering)
-            .mark(Mark::StartTimeout(Some(timeout)))
+            .update(StateUpdate::Rewind(Rewind::Unchecked))
+            .update(StateUpdate::Recovering)
+            .update(StateUpdate::StartTimeout(Some(timeout)))
             .notes(control_note(present))
             .into();
     }
@@ -137,66 +144,69 @@ fn with_lock(view: &View<'_>, cluster: &Cluster, present: &Present) -> Step {
     // single-user run that the original puts before this only costs time.
     // Who has led a standby cluster looks for others first, once it runs.
     let role = if view.role() == Role::StandbyLeader { Role::StandbyLeader } else { Role::Replica };
-    let job = Job::StartStandby { upstream: Upstream::Nobody, role, timeout: None };
+    let job = Job::StartStandby { upstream: Upstream::None, role, timeout: None };
     Decision::run(job, Reason::StartingReadOnlyWithLock)
-        .mark(Mark::Rewind(Rewind::Unsuspected))
-        .mark(Mark::Recovering)
+        .update(StateUpdate::Rewind(Rewind::Unchecked))
+        .update(StateUpdate::Recovering)
         .notes(control_note(present))
         .into()
 }
 
 /// 8.4: the same instance, crashed under our eyes or stopped by us in vain, nothing in between.
-fn may_restart_as_primary(view: &View<'_>, present: &Present) -> bool {
+fn may_restart_as_primary(view: &View<'_>, present: &DataDirInfo) -> bool {
     let state_fits = present
         .control
         .as_ref()
         .is_some_and(|control| control.state.is_dirty_primary() || control.state == ControlState::ShutDown);
-    let ours = view.memory.crashed || view.memory.comes_back == ComesBack::AsLeader;
+    let ours = view.state.crashed || view.state.restart_as == RestartAs::Leader;
     state_fits && ours && view.role() == Role::Primary && !present.recovery_configured
 }
 
 /// 8.9: not ours to lead. First find out whether the data fits, then start following.
-fn as_standby(view: &View<'_>, cluster: &Cluster, present: &Present) -> Step {
+fn as_standby(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Step {
     if view.has_unfinished_rewind() {
-        return cut_short(view, cluster);
+        return interrupted_rewind(view, cluster);
     }
     if let Some(step) = crash_recovery(view, cluster, present) {
         return step;
     }
-    let doubt = doubt(view, cluster);
-    if let Doubt::Decided(step) = doubt {
+    let check = check_divergence(view, cluster);
+    if let DivergenceCheck::Decided(step) = check {
         return step;
     }
-    match (start(view, cluster, present), doubt) {
-        (Start::Ask(fact), _) => Step::ask(fact),
+    match (start(view, cluster, present), check) {
+        (Start::Ask(fact), _) => Step::gather(fact),
         (Start::Never(step), _) => step,
-        (Start::Now(start), Doubt::Settled(notes)) => start.mark(Mark::Rewind(Rewind::NotNeeded)).notes(notes).into(),
+        (Start::Now(start), DivergenceCheck::NotDiverged(notes)) => {
+            start.update(StateUpdate::Rewind(Rewind::NotNeeded)).notes(notes).into()
+        }
         // 23.5: it runs as a standby meanwhile.
-        (Start::Now(start), Doubt::Open(_)) => start.mark(Mark::SuspectDivergence).into(),
+        (Start::Now(start), DivergenceCheck::Inconclusive(_)) => start.update(StateUpdate::SuspectDivergence).into(),
         // It will not stream; but whoever reads may have what is here.
-        (Start::Now(start), Doubt::None) => match rewound(view, cluster) {
-            Rewound::Well => start.into(),
-            Rewound::InVain => start.mark(Mark::Rewind(Rewind::Failed)).into(),
-            Rewound::Ask(fact) => Step::ask(fact),
+        (Start::Now(start), DivergenceCheck::None) => match rewind_outcome(view, cluster) {
+            RewindOutcome::Effective => start.into(),
+            RewindOutcome::Ineffective => start.update(StateUpdate::Rewind(Rewind::Failed)).into(),
+            RewindOutcome::Ask(fact) => Step::gather(fact),
         },
-        (Start::Now(start), Doubt::Decided(_)) => start.into(),
+        (Start::Now(start), DivergenceCheck::Decided(_)) => start.into(),
     }
 }
 
 /// A mixture of files is never started: rewound again, or copied anew where the operator allows it. Where neither can be
 /// done, the operator has to hear of it.
-fn cut_short(view: &View<'_>, cluster: &Cluster) -> Step {
-    let failed = view.memory.rewind == Rewind::Failed;
-    let remedy = if failed { removal_after_failure(view, cluster).into() } else { diverged(view, cluster) };
+fn interrupted_rewind(view: &View<'_>, cluster: &Cluster) -> Step {
+    let failed = view.state.rewind == Rewind::Failed;
+    let remedy =
+        if failed { removal_after_failure(view, cluster).into() } else { remedy_for_divergence(view, cluster) };
     let leader = cluster.leader_name().filter(|leader| **leader != view.me.name).cloned();
     let until = match (remedy, leader) {
         (Remedy::Now(step), _) => return step,
-        (Remedy::None, _) if failed || is_beyond_rewind(view) => GoesOn::Never,
-        (Remedy::NotYet(because), Some(leader)) => GoesOn::OnceReadable { leader, because },
-        (Remedy::None, Some(leader)) => GoesOn::OnceLeading { leader },
-        (Remedy::NotYet(_) | Remedy::None, None) => GoesOn::OnceSomebodyLeads,
+        (Remedy::None, _) if failed || is_beyond_rewind(view) => RewindResumes::Never,
+        (Remedy::NotYet(reason), Some(leader)) => RewindResumes::OnceLeaderIsReachable { leader, reason },
+        (Remedy::None, Some(leader)) => RewindResumes::OnceLeaderIsPrimary { leader },
+        (Remedy::NotYet(_) | Remedy::None, None) => RewindResumes::OnceThereIsALeader,
     };
-    Decision::stay(Reason::RewindCutShort(until)).into()
+    Decision::stay(Reason::RewindInterrupted(until)).into()
 }
 
 enum Start {
@@ -206,33 +216,33 @@ enum Start {
 }
 
 /// With the upstream that is wanted, or without one until it is known that it can do no harm.
-fn start(view: &View<'_>, cluster: &Cluster, present: &Present) -> Start {
+fn start(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Start {
     let wanted = match target(view, cluster) {
         Target::Ask(fact) => return Start::Ask(fact),
         Target::Is(upstream) => upstream,
     };
-    let (upstream, notes) = match may_point_at(view, cluster, &wanted) {
-        Pointing::Ask(fact) => return Start::Ask(fact),
-        Pointing::Never(because) => {
-            let (marks, notes) = left_alone(view);
-            return Start::Never(with(Decision::stay(because).into(), marks, notes));
+    let (upstream, notes) = match may_follow(view, cluster, &wanted) {
+        FollowPermission::Ask(fact) => return Start::Ask(fact),
+        FollowPermission::Never(reason) => {
+            let (marks, notes) = detached_findings(view);
+            return Start::Never(with_findings(Decision::stay(reason).into(), marks, notes));
         }
-        Pointing::Allowed => (wanted, None),
-        Pointing::NotYet(because) => (Upstream::Nobody, Some(Note::info(explanation(&because)))),
+        FollowPermission::Allowed => (wanted, None),
+        FollowPermission::NotYet(reason) => (Upstream::None, Some(Note::info(explanation(&reason)))),
     };
     let job = Job::StartStandby { upstream, role: upstream::role(view), timeout: None };
-    let because = match upstream::source(view, cluster).map(RemoteMember::name) {
+    let reason = match upstream::source(view, cluster).map(RemoteMember::name) {
         Some(source) if view.has_lock() => Reason::InStandbyCluster(InStandbyCluster::StartingAsLeader { source }),
-        Some(source) => Reason::InStandbyCluster(InStandbyCluster::StartingBesideSource { source }),
+        Some(source) => Reason::InStandbyCluster(InStandbyCluster::StartingFromSource { source }),
         None => Reason::StartingAsSecondary,
     };
-    let decision = Decision::run(job, because).mark(Mark::Recovering);
+    let decision = Decision::run(job, reason).update(StateUpdate::Recovering);
     Start::Now(decision.notes(control_note(present)).notes(notes))
 }
 
 /// 8.6: a primary that did not end cleanly is brought to a clean end in single-user mode, once per episode, where that
 /// is the precondition of a rewind, or nobody leads.
-fn crash_recovery(view: &View<'_>, cluster: &Cluster, present: &Present) -> Option<Step> {
+fn crash_recovery(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Option<Step> {
     let dirty = present.control.as_ref().is_some_and(|control| control.state.is_dirty_primary());
     let useful = cluster.is_unlocked() || view.postgres().can_rewind;
     (dirty && useful).then(|| single_user(view, present)).flatten()
@@ -245,26 +255,26 @@ fn crash_recovery(view: &View<'_>, cluster: &Cluster, present: &Present) -> Opti
 pub fn start_before_rewind(view: &View<'_>) -> Option<Step> {
     let present = view.present().filter(|present| !view.is_running() && !present.unfinished_rewind)?;
     let dirty = present.control.as_ref().is_some_and(|control| control.state == ControlState::InArchiveRecovery);
-    if !dirty || view.memory.crash_recovery_tried {
+    if !dirty || view.state.crash_recovery_tried {
         return None;
     }
-    let job = Job::StartStandby { upstream: Upstream::Nobody, role: Role::Replica, timeout: None };
-    let decision = Decision::run(job, Reason::StartingBeforeRewind).mark(Mark::Recovering);
-    Some(decision.mark(Mark::CrashRecoveryTried).notes(control_note(present)).into())
+    let job = Job::StartStandby { upstream: Upstream::None, role: Role::Replica, timeout: None };
+    let decision = Decision::run(job, Reason::StartingBeforeRewind).update(StateUpdate::Recovering);
+    Some(decision.update(StateUpdate::CrashRecoveryTried).notes(control_note(present)).into())
 }
 
-fn single_user(view: &View<'_>, present: &Present) -> Option<Step> {
+fn single_user(view: &View<'_>, present: &DataDirInfo) -> Option<Step> {
     if !may_recover(view, present) {
         return None;
     }
-    let decision = Decision::run(Job::CrashRecovery, Reason::CrashRecovery).mark(Mark::CrashRecoveryTried);
+    let decision = Decision::run(Job::CrashRecovery, Reason::CrashRecovery).update(StateUpdate::CrashRecoveryTried);
     Some(decision.notes(control_note(present)).into())
 }
 
 /// Once; and what was rewound or copied goes on from the place in its label.
-fn may_recover(view: &View<'_>, present: &Present) -> bool {
-    let goes_on_from_label = present.backup_label && present.major >= Some(PgMajor::of(15));
-    !view.memory.crash_recovery_tried && !goes_on_from_label
+fn may_recover(view: &View<'_>, present: &DataDirInfo) -> bool {
+    let recovers_from_label = present.backup_label && present.major >= Some(PgMajor::of(15));
+    !view.state.crash_recovery_tried && !recovers_from_label
 }
 
 /// 23.1: rewinding, or removing the data instead, is allowed and possible.
@@ -273,7 +283,7 @@ pub fn rewind_allowed(view: &View<'_>) -> bool {
 }
 
 /// 8.3: the whole pg_controldata output, for whoever reads the log at night.
-fn control_note(present: &Present) -> Option<Note> {
+fn control_note(present: &DataDirInfo) -> Option<Note> {
     let control: &Control = present.control.as_ref()?;
     let lines: Vec<String> = control.lines.iter().map(|(key, value)| format!("  {key}: {value}")).collect();
     Some(Note::info(format!("pg_controldata:\n{}", lines.join("\n"))))

@@ -3,57 +3,67 @@
 
 use std::sync::Arc;
 
-use tamada_model::{Answers, Asks, Cluster, Job, MemberName, Misled, PgMajor, RecoveryMatch, Role, Upstream};
+use tamada_model::{
+    Cluster, ConfiguredUpstream, Job, MemberName, PgMajor, Probe, RecoveryMatch, Role, StaleHistoryFile, Upstream,
+};
 
-use crate::decision::{Chore, Decision, Fact, InStandbyCluster, Note, Reason, Step, Verdict};
-use crate::memory::{Mark, Rewind, StepDownMode};
+use crate::agent_state::{DemotionMode, Rewind, StateUpdate};
+use crate::decision::{Decision, Fact, Housekeeping, InStandbyCluster, Note, Reason, Step, Verdict};
 use crate::plant::{Plant, is_planted};
-use crate::restart::InThisPass;
+use crate::restart::ScheduledRestartStep;
 use crate::view::View;
 use crate::{restart, slots, upstream};
 
-use super::doubt::{Doubt, doubt, is_elsewhere, is_in_line, misled, with};
-use super::namesake::{Former, Pointing, Target, former, left_alone, may_point_at, may_stay_at, parted, target};
+use super::follow_check::{
+    FollowPermission, FormerUpstream, Target, detached_findings, former_upstream, may_follow, may_keep_following,
+    reason_to_detach, target,
+};
+use super::rewind::{
+    DivergenceCheck, check_divergence, has_not_diverged, is_on_other_timeline, stale_history_file, with_findings,
+};
 
 pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
     let Some(leader) = cluster.leader_name() else {
-        return Decision::stay(Reason::PausedWithNobodyToFollow { unfit: None }).into();
+        return Decision::stay(Reason::PausedWithoutUpstream { ineligible: None }).into();
     };
-    let promotes = view.promotes() && !view.settings.pause;
+    let promotes = view.is_promoting() && !view.settings.pause;
     if view.is_primary() || promotes {
         return primary_without_lock(view, leader);
     }
     // 19.4
-    match restart::in_this_pass(view) {
-        InThisPass::Aside(marks, notes) => with(as_standby(view, cluster, leader), marks, notes),
-        InThisPass::Restart(restart) => Step::Do(*restart),
+    match restart::scheduled_step(view) {
+        ScheduledRestartStep::NoRestart(marks, notes) => with_findings(as_standby(view, cluster, leader), marks, notes),
+        ScheduledRestartStep::Restart(restart) => Step::Decided(*restart),
     }
 }
 
 /// `leader`: whom we follow as what is to be followed: the source of a standby cluster, where we lead that.
 pub fn as_standby(view: &View<'_>, cluster: &Arc<Cluster>, leader: &MemberName) -> Step {
-    let doubt = if in_doubt(view, cluster) { doubt(view, cluster) } else { Doubt::None };
-    let following = match view.memory.rewind {
-        Rewind::Failed if is_elsewhere(view, cluster) => Reason::RewindFailed { leader: leader.clone() },
+    let check =
+        if needs_divergence_check(view, cluster) { check_divergence(view, cluster) } else { DivergenceCheck::None };
+    let following = match view.state.rewind {
+        Rewind::Failed if is_on_other_timeline(view, cluster) => Reason::RewindFailed { leader: leader.clone() },
         Rewind::Failed
-        | Rewind::Unsuspected
-        | Rewind::Suspected
+        | Rewind::Unchecked
+        | Rewind::CheckNeeded
         | Rewind::Needed
         | Rewind::NotNeeded
-        | Rewind::Useless
+        | Rewind::Impossible
         | Rewind::Done => Reason::Following { leader: leader.clone() },
     };
-    match doubt {
-        Doubt::None => follow(view, cluster, leader, following),
-        Doubt::Settled(notes) => {
-            with(follow(view, cluster, leader, following), vec![Mark::Rewind(Rewind::NotNeeded)], notes.into())
-        }
+    match check {
+        DivergenceCheck::None => follow(view, cluster, leader, following),
+        DivergenceCheck::NotDiverged(notes) => with_findings(
+            follow(view, cluster, leader, following),
+            vec![StateUpdate::Rewind(Rewind::NotNeeded)],
+            notes.into(),
+        ),
         // Look again in a later pass; whether it is pointed at the leader meanwhile is a question of its own.
-        Doubt::Open(because) => {
-            let unclear = Reason::DivergenceUnclear { leader: leader.clone(), because };
-            with(follow(view, cluster, leader, unclear), vec![Mark::SuspectDivergence], Vec::new())
+        DivergenceCheck::Inconclusive(reason) => {
+            let inconclusive = Reason::DivergenceUnknown { leader: leader.clone(), reason };
+            with_findings(follow(view, cluster, leader, inconclusive), vec![StateUpdate::SuspectDivergence], Vec::new())
         }
-        Doubt::Decided(step) => step,
+        DivergenceCheck::Decided(step) => step,
     }
 }
 
@@ -61,128 +71,146 @@ pub fn as_standby(view: &View<'_>, cluster: &Arc<Cluster>, leader: &MemberName) 
 /// what an operator left running is not taken from him.
 fn primary_without_lock(view: &View<'_>, leader: &MemberName) -> Step {
     if view.settings.pause {
-        let decision = Decision::stay(Reason::PausedPrimaryWithoutLock { unfit: None });
+        let decision = Decision::stay(Reason::PausedPrimaryWithoutLock { ineligible: None });
         return match view.role() {
             Role::Primary => decision.into(),
             Role::Replica | Role::StandbyLeader | Role::Promoted | Role::Demoted | Role::Uninitialized => {
-                decision.chore(Chore::SetRole(Role::Primary)).into()
+                decision.with_task(Housekeeping::SetRole(Role::Primary)).into()
             }
         };
     }
     if is_planted(Plant::RefusalSaved) && view.settings.failsafe_mode.is_on() {
-        return super::dark::decide(view, "the lock is another's", None);
+        return super::dcs_unreachable::decide(view, "the lock is another's", None);
     }
-    let because = match view.memory.lost_race {
+    let reason = match view.state.lost_race {
         true => Reason::FollowingAfterLostRace { leader: leader.clone(), was_primary: true },
         false if view.settings.standby_cluster.is_some() => {
             Reason::InStandbyCluster(InStandbyCluster::Primary { has_lock: false })
         }
         false => Reason::PrimaryWithoutLock { leader: leader.clone() },
     };
-    Decision::new(Verdict::StepDown(StepDownMode::ImmediateNoLock), because).mark(Mark::RaceSettled).into()
+    Decision::new(Verdict::Demote(DemotionMode::ImmediateNoLock), reason).update(StateUpdate::RaceSettled).into()
 }
 
 /// 11.10 and 23.2: a doubt is open, our timeline is not the leader's, or this instance was just adopted.
-fn in_doubt(view: &View<'_>, cluster: &Cluster) -> bool {
-    let rewind = view.memory.rewind;
+fn needs_divergence_check(view: &View<'_>, cluster: &Cluster) -> bool {
+    let rewind = view.state.rewind;
     match rewind {
-        Rewind::Suspected | Rewind::Needed | Rewind::Failed => return true,
+        Rewind::CheckNeeded | Rewind::Needed | Rewind::Failed => return true,
         Rewind::Done => return false,
         // It may be copied anew.
-        Rewind::Useless if view.settings.remove_data_directory_on_diverged_timelines => return true,
+        Rewind::Impossible if view.settings.remove_data_directory_on_diverged_timelines => return true,
         // The source may have gone on to a timeline that shows the fork; nobody tells us of it.
-        Rewind::Useless if upstream::leads_standby_cluster(view) => return true,
-        Rewind::Unsuspected | Rewind::NotNeeded | Rewind::Useless => {}
+        Rewind::Impossible if upstream::leads_standby_cluster(view) => return true,
+        Rewind::Unchecked | Rewind::NotNeeded | Rewind::Impossible => {}
     }
-    let adopted = !view.postgres().callback_called && matches!(rewind, Rewind::Unsuspected | Rewind::Useless);
-    adopted || is_elsewhere(view, cluster)
+    let adopted = !view.postgres().callback_called && matches!(rewind, Rewind::Unchecked | Rewind::Impossible);
+    adopted || is_on_other_timeline(view, cluster)
 }
 
 /// 11.7–11.11: the recovery configuration points where it should.
-fn follow(view: &View<'_>, cluster: &Cluster, leader: &MemberName, because: Reason) -> Step {
+fn follow(view: &View<'_>, cluster: &Cluster, leader: &MemberName, reason: Reason) -> Step {
     let target = match target(view, cluster) {
-        Target::Ask(fact) => return Step::ask(fact),
+        Target::Ask(fact) => return Step::gather(fact),
         Target::Is(upstream) => upstream,
     };
-    if let Some(parted) = parted(view, cluster, &target) {
+    if let Some(detach) = reason_to_detach(view, cluster, &target) {
         // That a rewind has failed says more.
-        let because = if matches!(because, Reason::RewindFailed { .. }) { because } else { parted };
-        return without_upstream(view, cluster, because);
+        let reason = if matches!(reason, Reason::RewindFailed { .. }) { reason } else { detach };
+        return without_upstream(view, cluster, reason);
     }
-    if view.memory.rewind.is_beyond_help() {
-        match may_point_at(view, cluster, &target) {
-            Pointing::Ask(fact) => return Step::ask(fact),
-            Pointing::Never(because) => return alone(view, cluster, because),
-            Pointing::Allowed if is_in_line(view) => {
-                return with(
-                    point(view, cluster, leader, target, because),
-                    vec![Mark::Rewind(Rewind::NotNeeded)],
+    if view.state.rewind.needs_reinitialize() {
+        match may_follow(view, cluster, &target) {
+            FollowPermission::Ask(fact) => return Step::gather(fact),
+            FollowPermission::Never(reason) => return detach_until_reinit(view, cluster, reason),
+            FollowPermission::Allowed if has_not_diverged(view) => {
+                return with_findings(
+                    configure_upstream(view, cluster, leader, target, reason),
+                    vec![StateUpdate::Rewind(Rewind::NotNeeded)],
                     vec![],
                 );
             }
-            Pointing::Allowed | Pointing::NotYet(_) => {}
+            FollowPermission::Allowed | FollowPermission::NotYet(_) => {}
         }
     }
-    point(view, cluster, leader, target, because)
+    configure_upstream(view, cluster, leader, target, reason)
 }
 
-fn point(view: &View<'_>, cluster: &Cluster, leader: &MemberName, target: Upstream, because: Reason) -> Step {
-    let Some((_, found)) = view.seen.asked.recovery_match.as_ref().filter(|(asked, _)| *asked == target) else {
-        return Step::ask(Fact::RecoveryMatch(target));
+fn configure_upstream(
+    view: &View<'_>,
+    cluster: &Cluster,
+    leader: &MemberName,
+    target: Upstream,
+    reason: Reason,
+) -> Step {
+    let Some((_, found)) = view.observed.gathered.recovery_match.as_ref().filter(|(asked, _)| *asked == target) else {
+        return Step::gather(Fact::RecoveryMatch(target));
     };
-    match former(view, cluster, &target, *found) {
-        Former::Asked => let_go(view, leader),
-        Former::Heard => {
-            let because = "WAL may still arrive from whom we followed before".to_owned();
-            in_step(view, cluster, Reason::DivergenceUnclear { leader: leader.clone(), because })
+    match former_upstream(view, cluster, &target, *found) {
+        FormerUpstream::Configured => detach_first(view, leader),
+        FormerUpstream::StillStreaming => {
+            let reason = "WAL may still arrive from whom we followed before".to_owned();
+            steady_state(view, cluster, Reason::DivergenceUnknown { leader: leader.clone(), reason })
         }
-        Former::Gone => point_or_stay(view, cluster, leader, target, *found, because),
+        FormerUpstream::Gone => repoint_or_stay(view, cluster, leader, target, *found, reason),
     }
 }
 
-fn let_go(view: &View<'_>, leader: &MemberName) -> Step {
-    changed(view, Upstream::Nobody, Reason::LettingGo { leader: leader.clone() }, Repointing::ByReload).into()
+fn detach_first(view: &View<'_>, leader: &MemberName) -> Step {
+    change_upstream(
+        view,
+        Upstream::None,
+        Reason::DetachingFromUpstream { leader: leader.clone() },
+        Repointing::ByReload,
+    )
+    .into()
 }
 
-fn point_or_stay(
+fn repoint_or_stay(
     view: &View<'_>,
     cluster: &Cluster,
     leader: &MemberName,
     target: Upstream,
     found: RecoveryMatch,
-    because: Reason,
+    reason: Reason,
 ) -> Step {
-    let pointing = match found {
-        RecoveryMatch::Same => may_stay_at(view, cluster, &target),
-        RecoveryMatch::Reload(_) | RecoveryMatch::Restart => may_point_at(view, cluster, &target),
+    let permission = match found {
+        RecoveryMatch::Same => may_keep_following(view, cluster, &target),
+        RecoveryMatch::Reload(_) | RecoveryMatch::Restart => may_follow(view, cluster, &target),
     };
-    let is_apart = matches!(target, Upstream::Member(_)) && is_elsewhere(view, cluster);
-    let may_mix = is_apart && upstream::changes_by_reload(view);
-    match (pointing, found) {
-        (Pointing::Ask(fact), _) => Step::ask(fact),
-        (Pointing::Allowed, RecoveryMatch::Same) if view.settings.pause && target == Upstream::Nobody => {
-            in_step(view, cluster, Reason::PausedWithNobodyToFollow { unfit: None })
+    let on_other_timeline = matches!(target, Upstream::Member(_)) && is_on_other_timeline(view, cluster);
+    let may_mix = on_other_timeline && upstream::changes_by_reload(view);
+    match (permission, found) {
+        (FollowPermission::Ask(fact), _) => Step::gather(fact),
+        (FollowPermission::Allowed, RecoveryMatch::Same) if view.settings.pause && target == Upstream::None => {
+            steady_state(view, cluster, Reason::PausedWithoutUpstream { ineligible: None })
         }
         // At its start the history file is put aside that it has gone by.
-        (Pointing::Allowed, RecoveryMatch::Same) if misled(view) == Some(Misled::Strayed) => {
-            point_at(view, target, leader, Repointing::ByRestart)
+        (FollowPermission::Allowed, RecoveryMatch::Same)
+            if stale_history_file(view) == Some(StaleHistoryFile::Followed) =>
+        {
+            repoint(view, target, leader, Repointing::ByRestart)
         }
         // 1. c follows b, and its host sleeps. a is promoted from before that, then b again, which was rewound to a. Then b's host
         //    sleeps, too.
         // 2. c wakes, and still follows b, which cannot be asked. The numbers of their timelines fit.
         // 3. b wakes. PostgreSQL asks it before we can, streams, and mixes two histories.
         // Therefore it follows nobody until they are compared. (Found by the simulator, seed 43990185144955.)
-        (Pointing::NotYet(unclear), RecoveryMatch::Same) if may_mix => point_at_nobody(view, unclear),
-        (Pointing::Allowed | Pointing::NotYet(_), RecoveryMatch::Same) => in_step(view, cluster, because),
-        (Pointing::Allowed, RecoveryMatch::Reload(_)) => point_at(view, target, leader, Repointing::ByReload),
-        (Pointing::Allowed, RecoveryMatch::Restart) => point_at(view, target, leader, Repointing::ByRestart),
-        (Pointing::NotYet(unclear), RecoveryMatch::Reload(_) | RecoveryMatch::Restart) => {
-            in_step(view, cluster, unclear)
+        (FollowPermission::NotYet(inconclusive), RecoveryMatch::Same) if may_mix => remove_upstream(view, inconclusive),
+        (FollowPermission::Allowed | FollowPermission::NotYet(_), RecoveryMatch::Same) => {
+            steady_state(view, cluster, reason)
         }
-        (Pointing::Never(because), RecoveryMatch::Reload(Asks::Nobody)) => stay_alone(view, cluster, because),
-        (Pointing::Never(because), _) => {
-            let (marks, notes) = left_alone(view);
-            with(point_at_nobody(view, because), marks, notes)
+        (FollowPermission::Allowed, RecoveryMatch::Reload(_)) => repoint(view, target, leader, Repointing::ByReload),
+        (FollowPermission::Allowed, RecoveryMatch::Restart) => repoint(view, target, leader, Repointing::ByRestart),
+        (FollowPermission::NotYet(inconclusive), RecoveryMatch::Reload(_) | RecoveryMatch::Restart) => {
+            steady_state(view, cluster, inconclusive)
+        }
+        (FollowPermission::Never(reason), RecoveryMatch::Reload(ConfiguredUpstream::None)) => {
+            stay_detached(view, cluster, reason)
+        }
+        (FollowPermission::Never(reason), _) => {
+            let (marks, notes) = detached_findings(view);
+            with_findings(remove_upstream(view, reason), marks, notes)
         }
     }
 }
@@ -193,75 +221,78 @@ enum Repointing {
     ByRestart,
 }
 
-fn point_at(view: &View<'_>, upstream: Upstream, leader: &MemberName, how: Repointing) -> Step {
+fn repoint(view: &View<'_>, upstream: Upstream, leader: &MemberName, how: Repointing) -> Step {
     let restart = how == Repointing::ByRestart;
-    let because = Reason::Repointing { leader: leader.clone(), to: upstream.clone(), restart };
-    changed(view, upstream, because, how).mark(Mark::SuspectDivergence).into()
+    let reason = Reason::Repointing { leader: leader.clone(), to: upstream.clone(), restart };
+    change_upstream(view, upstream, reason, how).update(StateUpdate::SuspectDivergence).into()
 }
 
-fn changed(view: &View<'_>, upstream: Upstream, because: Reason, how: Repointing) -> Decision {
+fn change_upstream(view: &View<'_>, upstream: Upstream, reason: Reason, how: Repointing) -> Decision {
     let role = upstream::role(view);
     match how {
-        Repointing::ByReload => Decision::new(Verdict::Repoint { upstream, role }, because),
-        Repointing::ByRestart => Decision::run(Job::ChangeUpstream { upstream, role }, because),
+        Repointing::ByReload => Decision::new(Verdict::Repoint { upstream, role }, reason),
+        Repointing::ByRestart => Decision::run(Job::ChangeUpstream { upstream, role }, reason),
     }
 }
 
 /// Not with the upstream it had before either: that one may be given the leader's data at any time.
-fn point_at_nobody(view: &View<'_>, because: Reason) -> Step {
+fn remove_upstream(view: &View<'_>, reason: Reason) -> Step {
     let how = if upstream::changes_by_reload(view) { Repointing::ByReload } else { Repointing::ByRestart };
-    changed(view, Upstream::Nobody, because, how).into()
+    change_upstream(view, Upstream::None, reason, how).into()
 }
 
-fn without_upstream(view: &View<'_>, cluster: &Cluster, because: Reason) -> Step {
-    match view.seen.asked.recovery_match.as_ref().filter(|(asked, _)| *asked == Upstream::Nobody) {
-        None => Step::ask(Fact::RecoveryMatch(Upstream::Nobody)),
-        Some((_, RecoveryMatch::Reload(_) | RecoveryMatch::Restart)) => point_at_nobody(view, because),
-        Some((_, RecoveryMatch::Same)) => in_step(view, cluster, because),
+fn without_upstream(view: &View<'_>, cluster: &Cluster, reason: Reason) -> Step {
+    match view.observed.gathered.recovery_match.as_ref().filter(|(asked, _)| *asked == Upstream::None) {
+        None => Step::gather(Fact::RecoveryMatch(Upstream::None)),
+        Some((_, RecoveryMatch::Reload(_) | RecoveryMatch::Restart)) => remove_upstream(view, reason),
+        Some((_, RecoveryMatch::Same)) => steady_state(view, cluster, reason),
     }
 }
 
 /// It stays without an upstream until it is copied, or another leads.
-fn alone(view: &View<'_>, cluster: &Cluster, because: Reason) -> Step {
-    let (marks, notes) = left_alone(view);
-    with(without_upstream(view, cluster, because), marks, notes)
+fn detach_until_reinit(view: &View<'_>, cluster: &Cluster, reason: Reason) -> Step {
+    let (marks, notes) = detached_findings(view);
+    with_findings(without_upstream(view, cluster, reason), marks, notes)
 }
 
-fn stay_alone(view: &View<'_>, cluster: &Cluster, because: Reason) -> Step {
-    let (marks, notes) = left_alone(view);
-    with(in_step(view, cluster, because), marks, notes)
+fn stay_detached(view: &View<'_>, cluster: &Cluster, reason: Reason) -> Step {
+    let (marks, notes) = detached_findings(view);
+    with_findings(steady_state(view, cluster, reason), marks, notes)
 }
 
-fn in_step(view: &View<'_>, cluster: &Cluster, because: Reason) -> Step {
-    let because = match (view.memory.lost_race, because) {
+fn steady_state(view: &View<'_>, cluster: &Cluster, reason: Reason) -> Step {
+    let reason = match (view.state.lost_race, reason) {
         (true, Reason::Following { leader }) => Reason::FollowingAfterLostRace { leader, was_primary: false },
         (false, Reason::Following { leader }) if view.settings.standby_cluster.is_some() => {
             Reason::InStandbyCluster(InStandbyCluster::Following { leader })
         }
-        (_, because) => because,
+        (_, reason) => reason,
     };
     let plan = slots::plan(view, cluster);
-    let all_is_well = matches!(because, Reason::Following { .. });
-    if let Some(copy) = plan.as_ref().filter(|_| all_is_well).and_then(|plan| slots::copy(view, cluster, plan)) {
+    let is_healthy = matches!(reason, Reason::Following { .. });
+    if let Some(copy) = plan.as_ref().filter(|_| is_healthy).and_then(|plan| slots::copy(view, cluster, plan)) {
         return copy.into();
     }
-    let mut decision = Decision::stay(because).mark(Mark::RaceSettled);
+    let mut decision = Decision::stay(reason).update(StateUpdate::RaceSettled);
     let role = upstream::role(view);
-    if view.role() != role && view.live().is_some() && !view.promotes() {
-        decision = decision.chore(Chore::SetRole(role));
+    if view.role() != role && view.live().is_some() && !view.is_promoting() {
+        decision = decision.with_task(Housekeeping::SetRole(role));
         // 11.10
-        decision = decision.chores((role == Role::StandbyLeader).then_some(Chore::FireRoleChange(role)));
+        decision = decision.with_tasks((role == Role::StandbyLeader).then_some(Housekeeping::FireRoleChange(role)));
     }
     if replay_is_stuck(view) {
-        decision =
-            decision.chore(Chore::ResumeReplay).note(Note::info("Resuming paused WAL replay for PostgreSQL 14+"));
+        decision = decision
+            .with_task(Housekeeping::ResumeReplay)
+            .note(Note::info("Resuming paused WAL replay for PostgreSQL 14+"));
     }
-    decision = decision.chores((misled(view) == Some(Misled::Halted)).then_some(Chore::PutHistoriesAside));
+    decision = decision.with_tasks(
+        (stale_history_file(view) == Some(StaleHistoryFile::Blocks)).then_some(Housekeeping::MoveHistoryFilesAside),
+    );
     if let Some(plan) = plan {
-        decision = decision.chore(Chore::SyncSlots(plan)).notes(slots::complaints(view, cluster));
+        decision = decision.with_task(Housekeeping::SyncSlots(plan)).notes(slots::configuration_errors(view, cluster));
     }
     if !view.postgres().callback_called && view.live().is_some() {
-        decision = decision.chore(Chore::FireOnStart);
+        decision = decision.with_task(Housekeeping::FireOnStart);
     }
     decision.into()
 }
@@ -269,9 +300,9 @@ fn in_step(view: &View<'_>, cluster: &Cluster, because: Reason) -> Step {
 /// 11.7: replay that paused because a parameter was too small goes on once it has grown.
 fn replay_is_stuck(view: &View<'_>) -> bool {
     let major = view.present().and_then(|present| present.major);
-    let paused = match &view.postgres().answers {
-        Answers::Live(live) => live.standby().is_some_and(|standby| standby.replay_paused),
-        Answers::Unasked | Answers::Rejecting | Answers::Silent { .. } => false,
+    let paused = match &view.postgres().probe {
+        Probe::Live(live) => live.standby().is_some_and(|standby| standby.replay_paused),
+        Probe::Skipped | Probe::Rejecting | Probe::Failed { .. } => false,
     };
     paused && !view.settings.pause && major >= Some(PgMajor::of(14))
 }

@@ -7,76 +7,77 @@
 
 use std::sync::Arc;
 
-use tamada_model::{AtStake, Cluster, Live, Lsn, MemberName, PeerAnswer, PeerStatus, Role, Upstream};
+use tamada_model::{Cluster, Live, Lsn, MemberName, PeerResponse, PeerStatus, PotentialLoss, Role, Upstream};
 
-use crate::decision::{Chore, Decision, Leave, Note, Reason, Step, Unfit, Verdict};
-use crate::memory::{Mark, Rewind, StepDownMode};
-use crate::race::{Candidacy, backoff, came_to, candidacy, counted_position};
+use crate::agent_state::{DemotionMode, Rewind, StateUpdate};
+use crate::decision::{Decision, Exit, Housekeeping, Ineligible, Note, Reason, Step, Verdict};
+use crate::race::{Candidacy, backoff, candidacy, cluster_timeline, own_effective_position};
 use crate::switchover::request_for_now;
 use crate::view::View;
 use crate::{synchronous, upstream};
 
-use super::doubt::{is_apart, with};
+use super::rewind::{timeline_differs, with_findings};
 
 pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
-    if let Some(step) = unclaimed(view, cluster) {
+    if let Some(step) = claim_initialize(view, cluster) {
         return step;
     }
-    if let Some(step) = primary_that_could_not_take_it(view) {
+    if let Some(step) = primary_failed_to_acquire(view) {
         return step;
     }
     if let Some(seconds) = backoff(view, cluster) {
-        return Decision::stay(Reason::RaceBackoff { seconds }).mark(Mark::RaceOpened).into();
+        return Decision::stay(Reason::RaceBackoff { seconds }).update(StateUpdate::RaceOpened).into();
     }
     match candidacy(view, cluster) {
-        Candidacy::Ask(fact) => Step::ask(fact),
-        Candidacy::Fit(notes) => {
-            let at_stake = at_stake(view, cluster);
-            let is_news = at_stake != view.memory.at_stake;
+        Candidacy::Ask(fact) => Step::gather(fact),
+        Candidacy::Eligible(notes) => {
+            let potential_loss = potential_loss(view, cluster);
+            let has_changed = potential_loss != view.state.potential_loss;
             let mut acquire = Decision::new(Verdict::Acquire, Reason::LockIsFree).notes(notes);
-            let note = at_stake.as_ref().map(leading_on);
-            acquire.marks.extend(is_news.then_some(Mark::AtStake(at_stake)));
+            let note = potential_loss.as_ref().map(data_loss_note);
+            acquire.updates.extend(has_changed.then_some(StateUpdate::PotentialLoss(potential_loss)));
             acquire.notes(note).into()
         }
-        Candidacy::Unfit(because, notes) => unfit(view, cluster, because, notes),
+        Candidacy::Ineligible(reason, notes) => when_ineligible(view, cluster, reason, notes),
     }
 }
 
 /// What a failover costs, where commits did not wait for us. The rest is known when the old primary is back
 /// ([`crate::history::with_losses`]). Who is asked to lead costs nothing if it has what was told.
-fn at_stake(view: &View<'_>, cluster: &Cluster) -> Option<AtStake> {
-    let (mine, told) = (counted_position(view, cluster)?, cluster.status.optime);
-    let leader = view.memory.cluster_with_leader.as_ref().and_then(|before| before.leader_name()).cloned();
+fn potential_loss(view: &View<'_>, cluster: &Cluster) -> Option<PotentialLoss> {
+    let (mine, published) = (own_effective_position(view, cluster)?, cluster.status.optime);
+    let leader = view.state.cluster_with_leader.as_ref().and_then(|before| before.leader_name()).cloned();
     let asked_for = request_for_now(view, cluster).is_some() || view.settings.pause;
-    let has_all = mine >= told && (asked_for || cluster.status.ended || has_no_more(view, leader.as_ref(), mine));
+    let has_all = mine >= published
+        && (asked_for || cluster.status.ended || former_leader_has_no_more(view, leader.as_ref(), mine));
     // Its source has everything.
     let follows = view.settings.standby_cluster.is_some();
-    let is_waited_for = synchronous::active(view.settings, cluster).is_some_and(|sync| sync.includes(&view.me.name));
-    let may_lose = !has_all && !follows && !view.is_primary() && !is_waited_for;
-    may_lose.then_some(AtStake { leader, from: mine, told })
+    let is_synchronous = synchronous::active(view.settings, cluster).is_some_and(|sync| sync.includes(&view.me.name));
+    let may_lose = !has_all && !follows && !view.is_primary() && !is_synchronous;
+    may_lose.then_some(PotentialLoss { leader, from: mine, last_reported: published })
 }
 
 /// The last leader is a standby by now, and has answered; or that was us.
-fn has_no_more(view: &View<'_>, leader: Option<&MemberName>, mine: Lsn) -> bool {
-    let answer = leader.and_then(|leader| view.seen.asked.peers.as_ref()?.get(leader));
+fn former_leader_has_no_more(view: &View<'_>, leader: Option<&MemberName>, mine: Lsn) -> bool {
+    let answer = leader.and_then(|leader| view.observed.gathered.peers.as_ref()?.get(leader));
     let is_behind = |status: &PeerStatus| {
-        let tells_all = status.in_recovery && !status.reads_own_wal;
-        tells_all && status.timeline == view.timeline() && (Lsn::new(1)..=mine).contains(&status.position)
+        let reports_all_wal = status.in_recovery && !status.replays_local_wal;
+        reports_all_wal && status.timeline == view.timeline() && (Lsn::new(1)..=mine).contains(&status.position)
     };
-    leader == Some(&view.me.name) || matches!(answer, Some(PeerAnswer::Answered(status)) if is_behind(status))
+    leader == Some(&view.me.name) || matches!(answer, Some(PeerResponse::Answered(status)) if is_behind(status))
 }
 
-fn leading_on(at_stake: &AtStake) -> Note {
-    let AtStake { from, told, .. } = at_stake;
-    match at_stake.known_bytes() {
-        _ if told.is_zero() => {
+fn data_loss_note(potential_loss: &PotentialLoss) -> Note {
+    let PotentialLoss { from, last_reported: published, .. } = potential_loss;
+    match potential_loss.known_bytes() {
+        _ if published.is_zero() => {
             Note::info(format!("Leading on from {from}; the last leader had not told yet where it was"))
         }
         0 => Note::info(format!(
-            "Leading on from {from}; the last leader had told {told}: of what it wrote since, we have what has arrived"
+            "Leading on from {from}; the last leader had told {published}: of what it wrote since, we have what has arrived"
         )),
         bytes => Note::warning(format!(
-            "Leading on from {from}; the last leader had told {told}: {bytes} bytes of WAL are lost, and what it wrote after \
+            "Leading on from {from}; the last leader had told {published}: {bytes} bytes of WAL are lost, and what it wrote after \
              that"
         )),
     }
@@ -84,7 +85,7 @@ fn leading_on(at_stake: &AtStake) -> Note {
 
 /// 6.5: there is data here and the cluster has no identity yet. A primary gives it ours, and so does data that is not
 /// running; a replica must not, because nobody knows of what. One that cannot be asked yet is asked later.
-pub fn unclaimed(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
+pub fn claim_initialize(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
     let unlocked = cluster.is_unlocked() && cluster.system_id().is_none();
     if !unlocked || view.settings.pause || view.postgres().callback_called {
         return None;
@@ -96,10 +97,10 @@ pub fn unclaimed(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
         None => false,
     };
     // In a standby cluster it is a copy of the source, as everybody will be.
-    if standby && !view.memory.recovering && view.settings.standby_cluster.is_none() {
+    if standby && !view.state.recovering && view.settings.standby_cluster.is_none() {
         return Some(
-            Decision::new(Verdict::Leave(Leave::Refusing), Reason::ReplicaInUninitializedCluster)
-                .mark(Mark::JoinAborted)
+            Decision::new(Verdict::Exit(Exit::Failure), Reason::ReplicaInUninitializedCluster)
+                .update(StateUpdate::JoinAborted)
                 .note(Note::error("No initialize key in DCS and PostgreSQL is running as replica, aborting start"))
                 .note(Note::error("Please first start Patroni on the node running as primary"))
                 .into(),
@@ -113,49 +114,53 @@ pub fn unclaimed(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
 /// 3. Somebody whom it does answer takes the lock, and there are two primaries.
 ///
 /// Therefore one attempt is all that a running primary has (12.2, 17.3); unless so many others have promised that nobody else can take it.
-fn primary_that_could_not_take_it(view: &View<'_>) -> Option<Step> {
+fn primary_failed_to_acquire(view: &View<'_>) -> Option<Step> {
     if !view.is_primary() || view.settings.pause {
         return None;
     }
-    if let Some(because) = &view.memory.acquire_failed {
-        return Some(match view.memory.leads_by_consent(view.now.mono) {
-            true => with(super::dark::decide(view, because, None), vec![Mark::AcquireAgain], Vec::new()),
-            false => super::dark::give_up(because),
+    if let Some(reason) = &view.state.acquire_failed {
+        return Some(match view.state.leads_by_failsafe(view.now.mono) {
+            true => with_findings(
+                super::dcs_unreachable::decide(view, reason, None),
+                vec![StateUpdate::AcquireAgain],
+                Vec::new(),
+            ),
+            false => super::dcs_unreachable::demote(reason),
         });
     }
-    view.memory.lost_race.then(|| {
-        let verdict = Verdict::StepDown(StepDownMode::ImmediateNoLock);
-        Decision::new(verdict, Reason::LockNotObtained).mark(Mark::RaceSettled).into()
+    view.state.lost_race.then(|| {
+        let verdict = Verdict::Demote(DemotionMode::ImmediateNoLock);
+        Decision::new(verdict, Reason::LockNotObtained).update(StateUpdate::RaceSettled).into()
     })
 }
 
-fn unfit(view: &View<'_>, cluster: &Cluster, because: Unfit, notes: Vec<Note>) -> Step {
-    let was_primary = view.is_primary() || (view.promotes() && !view.settings.pause);
-    let standing = standing(&because);
-    if view.settings.pause && standing != Standing::NamedButShort {
+fn when_ineligible(view: &View<'_>, cluster: &Cluster, because: Ineligible, notes: Vec<Note>) -> Step {
+    let was_primary = view.is_primary() || (view.is_promoting() && !view.settings.pause);
+    let outlook = race_outlook(&because);
+    if view.settings.pause && outlook != RaceOutlook::NamedButLagging {
         return paused(view, was_primary, because, notes);
     }
     let reason = match because {
-        Unfit::NoFailover => Reason::NotAllowedToPromote { was_primary },
-        because => Reason::NotHealthiest { was_primary, because },
+        Ineligible::NoFailover => Reason::NotAllowedToPromote { was_primary },
+        because => Reason::NotHealthiest { was_primary, reason: because },
     };
     if was_primary {
-        let verdict = Verdict::StepDown(StepDownMode::ImmediateNoLock);
-        return Decision::new(verdict, reason).mark(Mark::RaceOpened).notes(notes).into();
+        let verdict = Verdict::Demote(DemotionMode::ImmediateNoLock);
+        return Decision::new(verdict, reason).update(StateUpdate::RaceOpened).notes(notes).into();
     }
     let is_adopted = !view.postgres().callback_called && view.live().is_some();
     let verdict = if is_adopted { adopted(view, cluster) } else { Verdict::Stay };
     // Where the winner may be behind us: look before following it.
-    let mut decision = Decision::new(verdict, reason).mark(Mark::RaceOpened).notes(notes);
-    match standing {
-        Standing::WinnerMayBeBehind => decision = decision.mark(Mark::SuspectDivergence),
+    let mut decision = Decision::new(verdict, reason).update(StateUpdate::RaceOpened).notes(notes);
+    match outlook {
+        RaceOutlook::WinnerMayBeBehind => decision = decision.update(StateUpdate::SuspectDivergence),
         // Others hear of it, and do not let us go first.
-        Standing::OnAnotherTimeline => decision = decision.mark(Mark::Rewind(Rewind::Useless)),
-        Standing::NamedButShort | Standing::Outdone => {}
+        RaceOutlook::OnAnotherTimeline => decision = decision.update(StateUpdate::Rewind(Rewind::Impossible)),
+        RaceOutlook::NamedButLagging | RaceOutlook::Outranked => {}
     }
     if is_adopted {
         // 5 step 15: nobody knows what happened to it before.
-        decision = decision.chore(Chore::FireOnStart).mark(Mark::SuspectDivergence);
+        decision = decision.with_task(Housekeeping::FireOnStart).update(StateUpdate::SuspectDivergence);
     }
     decision.into()
 }
@@ -168,70 +173,70 @@ fn unfit(view: &View<'_>, cluster: &Cluster, because: Unfit, notes: Vec<Note>) -
 /// the simulator, seeds 17600186538117 and 18699797932701. Before release 13 it would have to be restarted, and goes on asking.)
 fn adopted(view: &View<'_>, cluster: &Cluster) -> Verdict {
     let streams = view.live().is_some_and(Live::is_streaming);
-    let is_apart = !streams && is_apart(view, came_to(cluster), cluster.status.origin);
-    let may_mix = view.settings.standby_cluster.is_some() || is_apart;
+    let on_other_timeline = !streams && timeline_differs(view, cluster_timeline(cluster), cluster.status.fingerprint);
+    let may_mix = view.settings.standby_cluster.is_some() || on_other_timeline;
     match may_mix && upstream::changes_by_reload(view) {
-        true => Verdict::Repoint { upstream: Upstream::Nobody, role: upstream::role(view) },
+        true => Verdict::Repoint { upstream: Upstream::None, role: upstream::role(view) },
         false => Verdict::Stay,
     }
 }
 
 /// How somebody who may not lead now stands to whoever will.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Standing {
+enum RaceOutlook {
     /// Named by the operator, and still without the last WAL.
-    NamedButShort,
+    NamedButLagging,
     /// Others were chosen for other reasons than their WAL (12.4).
     WinnerMayBeBehind,
     /// Not the cluster's: what we have says nothing beside what the others have.
     OnAnotherTimeline,
-    Outdone,
+    Outranked,
 }
 
-fn standing(because: &Unfit) -> Standing {
-    match because {
-        Unfit::BehindPublishedPosition { .. } => Standing::NamedButShort,
-        Unfit::CandidateIsAnother { .. } | Unfit::NoFailover => Standing::WinnerMayBeBehind,
-        Unfit::TimelineBesideCluster { .. }
-        | Unfit::TwinOfClustersTimeline { .. }
-        | Unfit::TimelinePastCluster { .. }
-        | Unfit::LeftCluster { .. } => Standing::OnAnotherTimeline,
-        Unfit::PromotionRefusedLately { .. }
-        | Unfit::Starting
-        | Unfit::ForeignSystemId
-        | Unfit::TimelineBehindCluster { .. }
-        | Unfit::LedSince { .. }
-        | Unfit::Paused
-        | Unfit::NotInFailsafe { .. }
-        | Unfit::LetsAnotherLead { .. }
-        | Unfit::MayHavePromised { .. }
-        | Unfit::Unwatched { .. }
-        | Unfit::LagsBehindLeader { .. }
-        | Unfit::PositionUnknown
-        | Unfit::TimelineUnknown
-        | Unfit::PrimaryAlive { .. }
-        | Unfit::OthersMayBeBack { .. }
-        | Unfit::NeedsCopy
-        | Unfit::OutrankedByTimeline { .. }
-        | Unfit::OutrankedByPosition { .. }
-        | Unfit::OutrankedByPriority { .. }
-        | Unfit::NotSynchronous { .. }
-        | Unfit::MadeAnew
-        | Unfit::QuorumNotReached { .. }
-        | Unfit::OldLeaderOfSwitchover { .. } => Standing::Outdone,
+fn race_outlook(reason: &Ineligible) -> RaceOutlook {
+    match reason {
+        Ineligible::BehindPublishedPosition { .. } => RaceOutlook::NamedButLagging,
+        Ineligible::CandidateIsAnother { .. } | Ineligible::NoFailover => RaceOutlook::WinnerMayBeBehind,
+        Ineligible::TimelineForkDiffers { .. }
+        | Ineligible::TimelineFingerprintDiffers { .. }
+        | Ineligible::TimelineNotFromCluster { .. }
+        | Ineligible::ForkedBeforeLeadersPosition { .. } => RaceOutlook::OnAnotherTimeline,
+        Ineligible::PrePromoteFailedRecently { .. }
+        | Ineligible::Starting
+        | Ineligible::ForeignSystemId
+        | Ineligible::TimelineBehindCluster { .. }
+        | Ineligible::SupersededBy { .. }
+        | Ineligible::Paused
+        | Ineligible::NotInFailsafe { .. }
+        | Ineligible::PeerAckedFailsafe { .. }
+        | Ineligible::MayHaveAckedFailsafe { .. }
+        | Ineligible::FencingUnavailable { .. }
+        | Ineligible::LagsBehindLeader { .. }
+        | Ineligible::PositionUnknown
+        | Ineligible::TimelineUnknown
+        | Ineligible::PrimaryAlive { .. }
+        | Ineligible::OthersMayBeBack { .. }
+        | Ineligible::NeedsReinitialize
+        | Ineligible::OutrankedByTimeline { .. }
+        | Ineligible::OutrankedByPosition { .. }
+        | Ineligible::OutrankedByPriority { .. }
+        | Ineligible::NotSynchronous { .. }
+        | Ineligible::NotCaughtUpSinceClone
+        | Ineligible::QuorumNotReached { .. }
+        | Ineligible::OldLeaderOfSwitchover { .. } => RaceOutlook::Outranked,
     }
 }
 
 /// 11.4: in pause nothing is stopped and nobody is followed anew.
-fn paused(view: &View<'_>, was_primary: bool, unfit: Unfit, notes: Vec<Note>) -> Step {
+fn paused(view: &View<'_>, was_primary: bool, unfit: Ineligible, notes: Vec<Note>) -> Step {
     let unfit = Some(unfit);
-    let (because, role) = match was_primary {
-        true => (Reason::PausedPrimaryWithoutLock { unfit }, Role::Primary),
-        false => (Reason::PausedWithNobodyToFollow { unfit }, Role::Replica),
+    let (reason, role) = match was_primary {
+        true => (Reason::PausedPrimaryWithoutLock { ineligible: unfit }, Role::Primary),
+        false => (Reason::PausedWithoutUpstream { ineligible: unfit }, Role::Replica),
     };
-    let mut decision = Decision::stay(because).notes(notes);
-    if view.role() != role && view.live().is_some() && !view.promotes() {
-        decision = decision.chore(Chore::SetRole(role));
+    let mut decision = Decision::stay(reason).notes(notes);
+    if view.role() != role && view.live().is_some() && !view.is_promoting() {
+        decision = decision.with_task(Housekeeping::SetRole(role));
     }
     decision.into()
 }

@@ -4,16 +4,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_model::{Answers, Cluster, Lsn, Role, Timeline};
+use tamada_model::{Cluster, Lsn, Probe, Role, Timeline};
 
-use crate::decision::{Chore, Decision, Fact, Note, Reason, Step, Unfit, Verdict};
-use crate::guard::{Guarding, Watcher, awaited, guarding};
-use crate::history::{self, Needed};
-use crate::memory::{CheckpointAfterPromote, Mark, Rewind, StepDownMode};
-use crate::plan::moves_on;
+use crate::agent_state::{CheckpointAfterPromote, DemotionMode, Rewind, StateUpdate};
+use crate::decision::{Decision, Fact, Housekeeping, Ineligible, Note, Reason, Step, Verdict};
+use crate::fencing::{Fencing, FencingDevice, fencing_status, pending_device};
+use crate::history::{self, HistoryUpdate};
+use crate::plan::needs_immediate_cycle;
 use crate::plant::{Plant, is_planted};
 use crate::race::Candidacy;
-use crate::restart::InThisPass;
+use crate::restart::ScheduledRestartStep;
 use crate::switchover::{Handling, on_leader};
 use crate::upstream::leads_standby_cluster;
 use crate::view::View;
@@ -23,42 +23,42 @@ use super::busy::{Renewal, renew};
 use super::standby_leader;
 
 /// A promotion that has less of the lease left than this might outlive it.
-const LEAST_TO_PROMOTE: Duration = Duration::from_millis(200);
+const MIN_LEASE_TO_PROMOTE: Duration = Duration::from_millis(200);
 
 pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
     // 1. We have won the lock; PostgreSQL was told to promote itself, and replays for minutes.
     // 2. The cluster is paused. We are a standby, and give the lock back; it is resumed, and b is promoted.
     // 3. PostgreSQL is through with replaying, and is a primary.
     // Therefore the lock is kept for a promotion that is under way.
-    let unasked = view.promotes() && !is_named(view, cluster);
+    let promotion_in_progress = view.is_promoting() && !is_named(view, cluster);
     let pause = view.settings.pause && !is_planted(Plant::PauseIgnoredByRace);
     let source = view.settings.standby_cluster.as_ref();
-    if pause && !view.is_primary() && !unasked && source.is_none() {
+    if pause && !view.is_primary() && !promotion_in_progress && source.is_none() {
         return paused_standby(view, cluster);
     }
     // A standby leader is not about to be promoted.
-    if let Some(step) = refused(view).or_else(|| unwatched(view)).filter(|_| source.is_none()) {
+    if let Some(step) = pre_promote_failed(view).or_else(|| without_fencing(view)).filter(|_| source.is_none()) {
         return step;
     }
     match renew(view) {
         Some(Renewal::Ask(step)) => return step,
         Some(Renewal::Lost) => return lost(view),
-        Some(Renewal::Unclear(because)) => return super::dark::decide(view, &because, None),
+        Some(Renewal::Indeterminate(reason)) => return super::dcs_unreachable::decide(view, &reason, None),
         None => {}
     }
-    let unchecked = view.memory.lease.filter(|_| is_planted(Plant::PromotionUnchecked));
-    let Some(lease) = view.memory.lease_runs(view.now.mono).or(unchecked) else {
+    let unchecked = view.state.lease.filter(|_| is_planted(Plant::PromotionUnchecked));
+    let Some(lease) = view.state.valid_lease(view.now.mono).or(unchecked) else {
         return Decision::new(Verdict::Renew, Reason::LeaseDue).into();
     };
-    let untold = is_unpublished(view) && view.timeline() != Some(Timeline::FIRST);
-    match if untold { Requested::GoOn(Vec::new(), Vec::new()) } else { requested(view, cluster) } {
+    let must_publish_first = is_unpublished(view) && view.timeline() != Some(Timeline::FIRST);
+    match if must_publish_first { Requested::Continue(Vec::new(), Vec::new()) } else { requested(view, cluster) } {
         Requested::Decided(step) => step,
-        Requested::GoOn(chores, notes) => {
+        Requested::Continue(housekeeping, notes) => {
             let step = match source {
                 Some(source) => standby_leader::decide(view, cluster, source),
                 None => enforce(view, cluster, lease),
             };
-            publish_first(view, cluster, lease, beside(step, chores, notes))
+            publish_first(view, cluster, lease, with_housekeeping(step, housekeeping, notes))
         }
     }
 }
@@ -67,11 +67,13 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
 /// renewal, which makes it conditional on the leader lock.
 fn publish_first(view: &View<'_>, cluster: &Cluster, lease: HeldLease, step: Step) -> Step {
     let is_routine = match &step {
-        Step::Do(decision) => decision.verdict == Verdict::Stay && !decision.chores.iter().any(moves_on),
-        Step::Ask(_) => false,
+        Step::Decided(decision) => {
+            decision.verdict == Verdict::Stay && !decision.housekeeping.iter().any(needs_immediate_cycle)
+        }
+        Step::Gather(_) => false,
     };
     let publishes = view.is_primary() || leads_standby_cluster(view);
-    let is_due = || view.seen.asked.renewal.is_none() && slots::is_status_due(view, cluster, lease.asked_at);
+    let is_due = || view.observed.gathered.renewal.is_none() && slots::is_status_due(view, cluster, lease.requested_at);
     if is_routine && publishes && is_due() { Decision::new(Verdict::Renew, Reason::StatusChanged).into() } else { step }
 }
 
@@ -86,39 +88,39 @@ fn publish_first(view: &View<'_>, cluster: &Cluster, lease: HeldLease, step: Ste
 /// Therefore the first thing that a new primary does is to publish where it is, and its timeline with it; requests come
 /// after that (not in pause).
 fn is_unpublished(view: &View<'_>) -> bool {
-    let new = view.memory.checkpoint == CheckpointAfterPromote::Missing && !is_checkpointed(view);
+    let new = view.state.checkpoint == CheckpointAfterPromote::Missing && !is_checkpointed(view);
     let live = view.live().is_some_and(tamada_model::Live::is_primary);
-    live && new && view.seen.asked.renewal.is_none() && !view.settings.pause
+    live && new && view.observed.gathered.renewal.is_none() && !view.settings.pause
 }
 
 /// 13.2: the operator's script does not want us to lead. The lock goes back and is not renewed before it is gone.
-fn refused(view: &View<'_>) -> Option<Step> {
-    let refused = view.memory.pre_promote_refused || race::refused_lately(view).is_some();
+fn pre_promote_failed(view: &View<'_>) -> Option<Step> {
+    let refused = view.state.pre_promote_refused || race::pre_promote_backoff(view).is_some();
     if !refused || view.settings.pause || view.is_primary() {
         return None;
     }
     let mut decision = Decision::new(Verdict::Release(None), Reason::PrePromoteRefused)
         .note(Note::warning("Releasing the leader key voluntarily because the pre-promote script failed"));
-    if view.memory.pre_promote_refused {
-        decision = decision.mark(Mark::PromotionRefused);
+    if view.state.pre_promote_refused {
+        decision = decision.update(StateUpdate::PromotionRefused);
     }
     Some(decision.into())
 }
 
 /// 13.1, for the watchdog and the guard.
-pub fn unwatched(view: &View<'_>) -> Option<Step> {
-    let Guarding::Missing(by, because) = guarding(view) else { return None };
+pub fn without_fencing(view: &View<'_>) -> Option<Step> {
+    let Fencing::Missing(by, because) = fencing_status(view) else { return None };
     if view.settings.pause {
         return None;
     }
     let was_primary = view.is_primary();
-    let reason = Reason::Unwatched { by, because: because.to_owned(), was_primary };
+    let reason = Reason::FencingUnavailable { by, reason: because.to_owned(), was_primary };
     let (verdict, what) = match was_primary {
-        true => (Verdict::StepDown(StepDownMode::Graceful), "Demoting self because"),
+        true => (Verdict::Demote(DemotionMode::Graceful), "Demoting self because"),
         false => (Verdict::Release(None), "Not promoting self because"),
     };
     // The watchdog's sentence, which is the original's, says it already.
-    let note = (by == Watcher::Guard).then(|| Note::error(format!("{what} there is no guard")));
+    let note = (by == FencingDevice::Guard).then(|| Note::error(format!("{what} there is no guard")));
     Some(Decision::new(verdict, reason).notes(note).into())
 }
 
@@ -127,10 +129,10 @@ fn paused_standby(view: &View<'_>, cluster: &Cluster) -> Step {
     if !is_named(view, cluster) {
         return Decision::new(Verdict::Release(None), Reason::NotPrimaryWhilePaused).into();
     }
-    match view.memory.lease_runs(view.now.mono) {
+    match view.state.valid_lease(view.now.mono) {
         Some(lease) if view.role() == Role::Primary => promote_again(view, lease),
         // Once: what pre_promote says is not acted on in pause (13.7), and asking it again and again would not help.
-        Some(lease) if view.role() != Role::Promoted && !view.memory.pre_promote_refused => {
+        Some(lease) if view.role() != Role::Promoted && !view.state.pre_promote_refused => {
             promote(view, cluster, lease)
         }
         Some(_) | None => Decision::stay(Reason::WaitingForOwnPromotion).into(),
@@ -143,41 +145,41 @@ fn is_named(view: &View<'_>, cluster: &Cluster) -> bool {
 
 /// 10.2: the store says that the lock is not ours any more.
 fn lost(view: &View<'_>) -> Step {
-    let because = Reason::RenewalRefused { was_primary: view.is_primary(), paused: view.settings.pause };
+    let reason = Reason::RenewalRefused { was_primary: view.is_primary(), paused: view.settings.pause };
     let error = Note::error("failed to update leader lock");
     if view.is_primary() && !view.settings.pause {
-        let verdict = Verdict::StepDown(StepDownMode::ImmediateNoLock);
-        return Decision::new(verdict, because).note(error).into();
+        let verdict = Verdict::Demote(DemotionMode::ImmediateNoLock);
+        return Decision::new(verdict, reason).note(error).into();
     }
-    Decision::stay(because).note(error).into()
+    Decision::stay(reason).note(error).into()
 }
 
 /// What a request to move the leader comes to in this pass.
 pub enum Requested {
     Decided(Step),
     /// Go on as if there were none, with these on the side.
-    GoOn(Vec<Chore>, Vec<Note>),
+    Continue(Vec<Housekeeping>, Vec<Note>),
 }
 
 /// What an operator wants of the leader: a failover or a switchover (14.5).
 pub fn requested(view: &View<'_>, cluster: &Arc<Cluster>) -> Requested {
     match on_leader(view, cluster) {
-        Handling::Nothing => Requested::GoOn(Vec::new(), Vec::new()),
-        Handling::Wait(note) => Requested::GoOn(Vec::new(), vec![note]),
-        Handling::Ask(fact) => Requested::Decided(Step::ask(fact)),
-        Handling::Drop(chore, notes) => Requested::GoOn(vec![chore], notes),
+        Handling::Nothing => Requested::Continue(Vec::new(), Vec::new()),
+        Handling::Wait(note) => Requested::Continue(Vec::new(), vec![note]),
+        Handling::Ask(fact) => Requested::Decided(Step::gather(fact)),
+        Handling::Drop(chore, notes) => Requested::Continue(vec![chore], notes),
         Handling::Demote { kind, to, notes } => {
-            let verdict = Verdict::StepDown(StepDownMode::Graceful);
+            let verdict = Verdict::Demote(DemotionMode::Graceful);
             Requested::Decided(Decision::new(verdict, Reason::RequestedDemotion { kind, to }).notes(notes).into())
         }
     }
 }
 
 /// What was found on the side goes along with whatever is decided.
-pub fn beside(step: Step, chores: Vec<Chore>, notes: Vec<Note>) -> Step {
+pub fn with_housekeeping(step: Step, housekeeping: Vec<Housekeeping>, notes: Vec<Note>) -> Step {
     match step {
-        Step::Ask(facts) => Step::Ask(facts),
-        Step::Do(decision) => decision.chores(chores).notes(notes).into(),
+        Step::Gather(facts) => Step::Gather(facts),
+        Step::Decided(decision) => decision.with_tasks(housekeeping).notes(notes).into(),
     }
 }
 
@@ -188,7 +190,7 @@ fn enforce(view: &View<'_>, cluster: &Arc<Cluster>, lease: HeldLease) -> Step {
     }
     match view.role() {
         Role::Primary | Role::Promoted => promote_again(view, lease),
-        Role::StandbyLeader => outdone(view, cluster).unwrap_or_else(|| promote(view, cluster, lease)),
+        Role::StandbyLeader => yield_to_better_member(view, cluster).unwrap_or_else(|| promote(view, cluster, lease)),
         Role::Replica | Role::Demoted | Role::Uninitialized => promote(view, cluster, lease),
     }
 }
@@ -198,31 +200,31 @@ fn enforce(view: &View<'_>, cluster: &Arc<Cluster>, lease: HeldLease) -> Step {
 /// 2. The leader is back, with everything. The cluster is promoted: c leads, and the other is rewound.
 ///
 /// Therefore who has led a standby cluster lets one that has more go first.
-pub fn outdone(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
+pub fn yield_to_better_member(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
     match race::health_check(view, cluster, None) {
-        Candidacy::Ask(fact) => Some(Step::ask(fact)),
-        Candidacy::Unfit(because @ Unfit::OutrankedByPosition { .. }, notes) => {
-            let because = Reason::NotHealthiest { was_primary: false, because };
-            Some(Decision::new(Verdict::Release(None), because).notes(notes).into())
+        Candidacy::Ask(fact) => Some(Step::gather(fact)),
+        Candidacy::Ineligible(reason @ Ineligible::OutrankedByPosition { .. }, notes) => {
+            let reason = Reason::NotHealthiest { was_primary: false, reason };
+            Some(Decision::new(Verdict::Release(None), reason).notes(notes).into())
         }
-        Candidacy::Unfit(..) | Candidacy::Fit(_) => None,
+        Candidacy::Ineligible(..) | Candidacy::Eligible(_) => None,
     }
 }
 
 /// Enough of the lease must be left for the promotion not to outlive it.
 fn promote(view: &View<'_>, cluster: &Cluster, lease: HeldLease) -> Step {
-    match &view.postgres().answers {
-        Answers::Live(_) => {}
-        Answers::Unasked | Answers::Rejecting => return Decision::stay(Reason::PromotionUnderWay).into(),
-        Answers::Silent { because } => {
-            return Decision::stay(Reason::PostgresSilent { because: because.clone() }).into();
+    match &view.postgres().probe {
+        Probe::Live(_) => {}
+        Probe::Skipped | Probe::Rejecting => return Decision::stay(Reason::PromotionUnderWay).into(),
+        Probe::Failed { error: reason } => {
+            return Decision::stay(Reason::PostgresUnresponsive { reason: reason.clone() }).into();
         }
     }
-    if let Some(watcher) = awaited(view) {
+    if let Some(watcher) = pending_device(view) {
         return Decision::stay(Reason::WaitingFor(watcher)).into();
     }
     let left = view.now.mono.until(lease.fence_at());
-    if left < LEAST_TO_PROMOTE && !is_planted(Plant::PromotionUnchecked) {
+    if left < MIN_LEASE_TO_PROMOTE && !is_planted(Plant::PromotionUnchecked) {
         return Decision::stay(Reason::LeaseTooShortToPromote { left }).into();
     }
     if failsafe::is_unelected(view, cluster) && !view.settings.pause {
@@ -231,10 +233,10 @@ fn promote(view: &View<'_>, cluster: &Cluster, lease: HeldLease) -> Step {
     if let Some(upkeep) = synchronous::before_promotion(view, cluster) {
         return upkeep.before_leading().into();
     }
-    let because = if view.memory.won_race { Reason::PromotingAfterRace } else { Reason::PromotingWithLock };
-    Decision::new(Verdict::Promote(lease), because)
-        .mark(Mark::RaceSettled)
-        .mark(Mark::Promoting)
+    let reason = if view.state.won_race { Reason::PromotingAfterRace } else { Reason::PromotingWithLock };
+    Decision::new(Verdict::Promote(lease), reason)
+        .update(StateUpdate::RaceSettled)
+        .update(StateUpdate::Promoting)
         .notes(slots::unproven(view))
         .into()
 }
@@ -250,45 +252,49 @@ fn promote_again(view: &View<'_>, lease: HeldLease) -> Step {
         return Decision::stay(Reason::PromotionUnderWay).into();
     };
     if view.role() == Role::Primary {
-        return Decision::stay(Reason::PromotionUnderWay).chore(Chore::SetRole(Role::Replica)).into();
+        return Decision::stay(Reason::PromotionUnderWay).with_task(Housekeeping::SetRole(Role::Replica)).into();
     }
-    match view.now.mono.until(lease.fence_at()) < LEAST_TO_PROMOTE {
+    match view.now.mono.until(lease.fence_at()) < MIN_LEASE_TO_PROMOTE {
         true => Decision::stay(Reason::PromotionUnderWay).into(),
         false => Decision::new(Verdict::Promote(lease), Reason::PromotionUnderWay).into(),
     }
 }
 
 pub fn lead(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
-    let (marks, notes) = match restart::in_this_pass(view) {
-        InThisPass::Aside(marks, notes) => (marks, notes),
-        InThisPass::Restart(restart) => return Step::Do(*restart),
+    let (marks, notes) = match restart::scheduled_step(view) {
+        ScheduledRestartStep::NoRestart(marks, notes) => (marks, notes),
+        ScheduledRestartStep::Restart(restart) => return Step::Decided(*restart),
     };
-    if let Some(fact) = history_question(view, cluster) {
-        return Step::ask(fact);
+    if let Some(fact) = history_file_needed(view, cluster) {
+        return Step::gather(fact);
     }
     if is_unpublished(view) {
         return Decision::new(Verdict::Renew, Reason::PositionUnpublished).into();
     }
-    let because = if view.memory.won_race { Reason::AcquiredAsPrimary } else { Reason::LeaderWithLock };
-    let mut decision = Decision::stay(because).mark(Mark::RaceSettled).chores(upkeep(view, cluster)).notes(notes);
-    decision.notes.extend(slots::complaints(view, cluster));
-    decision.marks.extend(marks);
+    let reason = if view.state.won_race { Reason::AcquiredAsPrimary } else { Reason::LeaderWithLock };
+    let mut decision =
+        Decision::stay(reason).update(StateUpdate::RaceSettled).with_tasks(housekeeping(view, cluster)).notes(notes);
+    decision.notes.extend(slots::configuration_errors(view, cluster));
+    decision.updates.extend(marks);
     // It was promoted by hand, and has taken the lock: from now on the others are compared with it.
-    if view.memory.rewind.is_beyond_help() {
-        decision = decision.mark(Mark::Rewind(Rewind::Unsuspected));
+    if view.state.rewind.needs_reinitialize() {
+        decision = decision.update(StateUpdate::Rewind(Rewind::Unchecked));
     }
-    decision.marks.extend(newly_told(view, cluster).map(Mark::HistoryTold));
-    let synchronous = synchronous::upkeep(view, cluster);
+    decision.updates.extend(newly_recorded(view, cluster).map(StateUpdate::HistoryVerified));
+    let synchronous = synchronous::next_step(view, cluster);
     decision = decision.notes(synchronous.notes);
     if let Some(write) = synchronous.write {
         decision = decision.write_sync(write);
     }
-    match view.memory.checkpoint {
-        CheckpointAfterPromote::Missing if is_checkpointed(view) => decision = decision.mark(Mark::CheckpointDone),
-        CheckpointAfterPromote::Missing => {
-            decision = decision.chore(Chore::CheckpointAfterPromote).mark(Mark::CheckpointAsked);
+    match view.state.checkpoint {
+        CheckpointAfterPromote::Missing if is_checkpointed(view) => {
+            decision = decision.update(StateUpdate::CheckpointDone)
         }
-        CheckpointAfterPromote::Asked | CheckpointAfterPromote::Done => {}
+        CheckpointAfterPromote::Missing => {
+            decision =
+                decision.with_task(Housekeeping::CheckpointAfterPromote).update(StateUpdate::CheckpointRequested);
+        }
+        CheckpointAfterPromote::Requested | CheckpointAfterPromote::Done => {}
     }
     decision.into()
 }
@@ -300,66 +306,72 @@ fn is_checkpointed(view: &View<'_>) -> bool {
     timeline.is_some() && timeline == view.timeline()
 }
 
-fn history_needed(view: &View<'_>, cluster: &Cluster, timeline: Timeline) -> Needed {
-    let is_told = match &view.seen.asked.history_file {
-        Some(Some(file)) => history::is_told(cluster, file),
+fn history_needed(view: &View<'_>, cluster: &Cluster, timeline: Timeline) -> HistoryUpdate {
+    let is_recorded = match &view.observed.gathered.history_file {
+        Some(Some(file)) => history::matches_file(cluster, file),
         // Without the file its number has to do.
         Some(None) => cluster.timeline() == Some(timeline),
-        None => view.memory.history_told.is_some_and(|told| Some(told) == history::told(cluster, timeline)),
+        None => view
+            .state
+            .history_verified
+            .is_some_and(|recorded| Some(recorded) == history::recorded_start(cluster, timeline)),
     };
-    history::needed(cluster, timeline, &view.me.name, is_told)
+    history::update_needed(cluster, timeline, &view.me.name, is_recorded)
 }
 
 /// Our timeline and its beginning, if we have just found that the key tells of it.
-fn newly_told(view: &View<'_>, cluster: &Cluster) -> Option<(Timeline, Lsn)> {
-    let mine = view.timeline().filter(|_| view.seen.asked.history_file.is_some())?;
-    let is_told = history_needed(view, cluster, mine) == Needed::Nothing;
-    history::told(cluster, mine).filter(|told| is_told && view.memory.history_told != Some(*told))
+fn newly_recorded(view: &View<'_>, cluster: &Cluster) -> Option<(Timeline, Lsn)> {
+    let mine = view.timeline().filter(|_| view.observed.gathered.history_file.is_some())?;
+    let is_recorded = history_needed(view, cluster, mine) == HistoryUpdate::Nothing;
+    history::recorded_start(cluster, mine)
+        .filter(|recorded| is_recorded && view.state.history_verified != Some(*recorded))
 }
 
-fn history_question(view: &View<'_>, cluster: &Cluster) -> Option<Fact> {
+fn history_file_needed(view: &View<'_>, cluster: &Cluster) -> Option<Fact> {
     match history_needed(view, cluster, view.timeline()?) {
-        Needed::RewriteFrom(timeline) if view.seen.asked.history_file.is_none() => Some(Fact::HistoryFile(timeline)),
-        Needed::Nothing | Needed::Emptying | Needed::RewriteFrom(_) => None,
+        HistoryUpdate::RewriteFrom(timeline) if view.observed.gathered.history_file.is_none() => {
+            Some(Fact::HistoryFile(timeline))
+        }
+        HistoryUpdate::Nothing | HistoryUpdate::Clear | HistoryUpdate::RewriteFrom(_) => None,
     }
 }
 
 /// What a leader keeps in order beside leading: the cluster's keys, its role, the slots (5 step 15; 22).
-fn upkeep(view: &View<'_>, cluster: &Arc<Cluster>) -> Vec<Chore> {
-    let mut chores = Vec::new();
+fn housekeeping(view: &View<'_>, cluster: &Arc<Cluster>) -> Vec<Housekeeping> {
+    let mut housekeeping = Vec::new();
     if view.is_primary() && view.role() != Role::Primary && view.live().is_some() {
-        chores.push(Chore::SetRole(Role::Primary));
+        housekeeping.push(Housekeeping::SetRole(Role::Primary));
     }
-    chores.extend(keys(view, cluster));
-    chores.extend(history_chore(view, cluster));
-    chores.extend(slots::plan(view, cluster).map(Chore::SyncSlots));
+    housekeeping.extend(repair_keys(view, cluster));
+    housekeeping.extend(history_update(view, cluster));
+    housekeeping.extend(slots::plan(view, cluster).map(Housekeeping::SyncSlots));
     if !view.postgres().callback_called {
-        chores.push(Chore::FireOnStart);
+        housekeeping.push(Housekeeping::FireOnStart);
     }
-    chores
+    housekeeping
 }
 
 /// Whoever leads writes anew what was lost (5 steps 5 and 6).
-pub fn keys(view: &View<'_>, cluster: &Cluster) -> Vec<Chore> {
-    let mut chores = Vec::new();
+pub fn repair_keys(view: &View<'_>, cluster: &Cluster) -> Vec<Housekeeping> {
+    let mut housekeeping = Vec::new();
     if cluster.system_id().is_none() {
-        chores.extend(view.system_id().map(Chore::RepairInitialize));
+        housekeeping.extend(view.system_id().map(Housekeeping::RepairInitialize));
     }
     if cluster.config.as_ref().is_none_or(|config| config.value.is_empty()) && !view.dynamic.is_empty() {
-        chores.push(Chore::RepairConfig(view.dynamic.clone()));
+        housekeeping.push(Housekeeping::RepairConfig(view.dynamic.clone()));
     }
-    chores
+    housekeeping
 }
 
-fn history_chore(view: &View<'_>, cluster: &Cluster) -> Option<Chore> {
+fn history_update(view: &View<'_>, cluster: &Cluster) -> Option<Housekeeping> {
     match history_needed(view, cluster, view.timeline().filter(|_| view.is_primary())?) {
-        Needed::Nothing => history::with_losses(cluster).map(Chore::WriteHistory),
-        Needed::Emptying => Some(Chore::WriteHistory(Vec::new())),
-        Needed::RewriteFrom(_) => {
-            let file = view.seen.asked.history_file.as_ref()?.as_ref()?;
+        HistoryUpdate::Nothing => history::with_losses(cluster).map(Housekeeping::WriteHistory),
+        HistoryUpdate::Clear => Some(Housekeeping::WriteHistory(Vec::new())),
+        HistoryUpdate::RewriteFrom(_) => {
+            let file = view.observed.gathered.history_file.as_ref()?.as_ref()?;
             let keep = view.settings.max_timelines_history;
-            let at_stake = view.memory.at_stake.as_ref();
-            Some(Chore::WriteHistory(history::rewritten(cluster, file, &view.me.name, keep, at_stake)))
+            let at_stake = view.state.potential_loss.as_ref();
+            Some(Housekeeping::WriteHistory(history::rewritten(cluster, file, &view.me.name, keep, at_stake)))
         }
     }
 }

@@ -2,21 +2,21 @@
 
 mod bootstrapping;
 mod busy;
-mod dark;
-mod doubt;
+mod dcs_unreachable;
+mod demoting;
 mod down;
+mod follow_check;
 mod following;
 mod leaderless;
 mod leading;
-mod leaving;
-mod namesake;
 mod no_data;
+mod rewind;
+mod shutdown;
 mod standby_leader;
 mod starting;
-mod stepping_down;
+pub use demoting::SUCCESSOR_TIMEOUT;
 pub use down::rewind_allowed;
-pub use stepping_down::SUCCESSOR_PATIENCE;
-mod stranger;
+mod system_id_mismatch;
 
 use crate::decision::Step;
 use crate::situation::{Situation, situation};
@@ -25,13 +25,13 @@ use crate::view::View;
 /// Pure: the same view gives the same step, whatever woke us.
 pub fn decide(view: &View<'_>) -> Step {
     match situation(view) {
-        Situation::Leaving { cluster, busy } => leaving::decide(view, cluster, busy),
-        Situation::Dark { because, busy } => dark::decide(view, because, busy),
-        Situation::Busy { cluster, work } => busy::decide(view, cluster, work),
-        Situation::SteppingDown { cluster, step_down } => stepping_down::decide(view, cluster, step_down),
+        Situation::ShuttingDown { cluster, busy } => shutdown::decide(view, cluster, busy),
+        Situation::DcsUnreachable { error: reason, busy } => dcs_unreachable::decide(view, reason, busy),
+        Situation::Busy { cluster, active: work } => busy::decide(view, cluster, work),
+        Situation::Demoting { cluster, demotion } => demoting::decide(view, cluster, demotion),
         Situation::Bootstrapping { cluster, stage } => bootstrapping::decide(view, cluster, stage),
         Situation::NoData { cluster, unreadable } => no_data::decide(view, cluster, unreadable),
-        Situation::Stranger { identity } => stranger::decide(view, identity),
+        Situation::SystemIdMismatch { identity } => system_id_mismatch::decide(view, identity),
         Situation::Down { cluster, present } => down::decide(view, cluster, present),
         Situation::Starting { cluster } => starting::decide(view, cluster),
         Situation::Leading { cluster } => leading::decide(view, cluster),

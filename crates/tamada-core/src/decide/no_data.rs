@@ -5,29 +5,29 @@ use std::sync::Arc;
 
 use tamada_model::{CloneSource, Cluster, Initialize, Job, Member, MemberName, Role};
 
-use crate::decision::{Chore, Decision, InStandbyCluster, Missing, Reason, Step, Verdict};
-use crate::guard::{Guarding, guarding};
-use crate::memory::{Mark, StepDownMode};
+use crate::agent_state::{DemotionMode, StateUpdate};
+use crate::decision::{Decision, Housekeeping, InStandbyCluster, Missing, Reason, Step, Verdict};
+use crate::fencing::{Fencing, fencing_status};
 use crate::view::View;
 use crate::{bootstrap, upstream};
 
 pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>, unreadable: Option<&str>) -> Step {
     if must_stop(view, unreadable) {
-        let mode = StepDownMode::ImmediateNoLock;
-        return Decision::new(Verdict::StepDown(mode), Reason::Stopping { mode }).into();
+        let mode = DemotionMode::ImmediateNoLock;
+        return Decision::new(Verdict::Demote(mode), Reason::Stopping { mode }).into();
     }
     if view.has_lock() && !(unreadable.is_some() && may_run(view)) {
-        let because = match unreadable {
+        let reason = match unreadable {
             Some(_) => Reason::UnreadableDataWhileLeader,
             None => Reason::EmptyDataWhileLeader,
         };
-        return Decision::new(Verdict::Release(None), because).into();
+        return Decision::new(Verdict::Release(None), reason).into();
     }
-    if let Some(because) = unreadable {
-        return Decision::stay(Reason::DataUnreadable { because: because.to_owned() }).into();
+    if let Some(reason) = unreadable {
+        return Decision::stay(Reason::DataUnreadable { reason: reason.to_owned() }).into();
     }
     if view.settings.pause {
-        return Decision::stay(Reason::EmptyDataWhilePaused).chores(uninitialized(view)).into();
+        return Decision::stay(Reason::EmptyDataWhilePaused).with_tasks(uninitialized(view)).into();
     }
     fill(view, cluster)
 }
@@ -58,10 +58,10 @@ fn may_run(view: &View<'_>) -> bool {
 /// Therefore nobody begins where another member shows that it has data. (The original does.)
 ///
 /// While the store was away all member keys ran out; so whoever was there before counts as well.
-fn has_data<'a>(view: &View<'a>, cluster: &'a Cluster) -> Option<&'a MemberName> {
+fn member_with_data<'a>(view: &View<'a>, cluster: &'a Cluster) -> Option<&'a MemberName> {
     let unlocked = cluster.is_unlocked();
     let has = |member: &Member| member.role.is_some_and(|role| role != Role::Uninitialized);
-    let before = view.memory.cluster_with_leader.iter().flat_map(|before| &before.members);
+    let before = view.state.cluster_with_leader.iter().flat_map(|before| &before.members);
     let gone = before.filter(|(name, _)| !cluster.members.contains_key(*name));
     let mut others = cluster.members.iter().chain(gone).filter(|(name, _)| **name != view.me.name);
     others.find(|(_, member)| unlocked && has(member)).map(|(name, _)| name)
@@ -71,78 +71,78 @@ fn has_data<'a>(view: &View<'a>, cluster: &'a Cluster) -> Option<&'a MemberName>
 /// 2. a is back before b, whose member key has run out. It has seen no cluster, and makes a new one beside b's.
 ///
 /// Therefore what a leader published counts, too, and who is noted as synchronous.
-fn nameless(view: &View<'_>, cluster: &Cluster) -> Option<Missing> {
+fn evidence_of_existing_cluster(view: &View<'_>, cluster: &Cluster) -> Option<Missing> {
     if cluster.initialize.is_some() {
         return None;
     }
     let sync = cluster.sync.iter().filter(|_| cluster.is_unlocked());
-    let mut noted = sync.flat_map(|sync| sync.value.leader.iter().chain(&sync.value.standbys));
-    let known = has_data(view, cluster).or_else(|| noted.find(|name| **name != view.me.name));
+    let mut listed = sync.flat_map(|sync| sync.value.leader.iter().chain(&sync.value.standbys));
+    let known = member_with_data(view, cluster).or_else(|| listed.find(|name| **name != view.me.name));
     let known = known.map(|who| Missing::Identity { known_to: who.clone() });
     let published = cluster.status.optime;
-    let told = cluster.is_unlocked() && !published.is_zero();
-    known.or_else(|| told.then_some(Missing::IdentityOfPublished { position: published }))
+    let was_published = cluster.is_unlocked() && !published.is_zero();
+    known.or_else(|| was_published.then_some(Missing::IdentityOfPublished { position: published }))
 }
 
 /// 7.1, row by row.
 fn fill(view: &View<'_>, cluster: &Cluster) -> Step {
     let may_create = view.me.may_bootstrap && !view.me.tags.nofailover();
-    if let Some(missing) = nameless(view, cluster) {
+    if let Some(missing) = evidence_of_existing_cluster(view, cluster) {
         return Decision::stay(Reason::WaitingForLeaderToBootstrap { standby_cluster: false, missing })
-            .chores(uninitialized(view))
+            .with_tasks(uninitialized(view))
             .into();
     }
     if cluster.is_unlocked() && cluster.initialize.is_none() && may_create && may_lead(view) {
-        let because = match &view.settings.standby_cluster {
-            Some(source) => Reason::InStandbyCluster(InStandbyCluster::Begun { source: source.name() }),
+        let reason = match &view.settings.standby_cluster {
+            Some(source) => Reason::InStandbyCluster(InStandbyCluster::Bootstrapping { source: source.name() }),
             None => Reason::InitializeWon,
         };
-        return Decision::new(Verdict::BeginBootstrap, because).into();
+        return Decision::new(Verdict::BeginBootstrap, reason).into();
     }
-    if may_create && bootstrap::is_ours_to_clear(view, cluster) {
-        return Decision::new(Verdict::ClearInitialize, Reason::BootstrapForsaken).into();
+    if may_create && bootstrap::should_clear_initialize(view, cluster) {
+        return Decision::new(Verdict::ClearInitialize, Reason::BootstrapAbandoned).into();
     }
     if let Some(source) = upstream::clone_source(view, cluster) {
         return clone_from(view, cluster, source);
     }
-    if view.me.has_leaderless_method && !cluster.is_in_the_making() {
+    if view.me.has_leaderless_method && !cluster.is_bootstrapping() {
         let job = Job::Clone { source: CloneSource::WithoutLeader, then_follow: upstream::archive(view) };
-        return Decision::run(job, Reason::CloneWithoutLeader).mark(Mark::Rewind(Default::default())).into();
+        return Decision::run(job, Reason::CloneWithoutLeader).update(StateUpdate::Rewind(Default::default())).into();
     }
     let standby_cluster = view.settings.standby_cluster.is_some();
     Decision::stay(Reason::WaitingForLeaderToBootstrap { standby_cluster, missing: missing(cluster) })
-        .chores(uninitialized(view))
+        .with_tasks(uninitialized(view))
         .into()
 }
 
 /// 7 d, asked before anything is made: a cluster whose maker may not lead would have nobody who can.
 fn may_lead(view: &View<'_>) -> bool {
-    match guarding(view) {
-        Guarding::Enough => true,
-        Guarding::Awaited | Guarding::Missing(..) => false,
+    match fencing_status(view) {
+        Fencing::Sufficient => true,
+        Fencing::Pending | Fencing::Missing(..) => false,
     }
 }
 
-fn uninitialized(view: &View<'_>) -> Option<Chore> {
-    (view.role() != Role::Uninitialized).then_some(Chore::SetRole(Role::Uninitialized))
+fn uninitialized(view: &View<'_>) -> Option<Housekeeping> {
+    (view.role() != Role::Uninitialized).then_some(Housekeeping::SetRole(Role::Uninitialized))
 }
 
 fn missing(cluster: &Cluster) -> Missing {
     match cluster.initialize.as_ref().map(|key| &key.value) {
         _ if !cluster.is_unlocked() => Missing::Address,
         None => Missing::Cluster,
-        Some(Initialize::Underway) => Missing::EndOfBootstrap,
+        Some(Initialize::InProgress) => Missing::EndOfBootstrap,
         Some(Initialize::Done(_) | Initialize::Invalid(_)) => Missing::Leader,
     }
 }
 
 fn clone_from(view: &View<'_>, cluster: &Cluster, source: CloneSource) -> Step {
-    let because = match &source {
+    let reason = match &source {
         CloneSource::Member { member, is_leader } => {
             Reason::CloneFrom { source: member.name.to_string(), is_leader: *is_leader }
         }
         CloneSource::Remote(_) | CloneSource::WithoutLeader => Reason::CloneWithoutLeader,
     };
-    let job = Job::Clone { source, then_follow: upstream::of_a_copy(view, cluster) };
-    Decision::run(job, because).mark(Mark::Rewind(Default::default())).into()
+    let job = Job::Clone { source, then_follow: upstream::after_clone(view, cluster) };
+    Decision::run(job, reason).update(StateUpdate::Rewind(Default::default())).into()
 }

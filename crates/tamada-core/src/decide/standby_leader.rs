@@ -14,28 +14,28 @@ use std::sync::Arc;
 
 use tamada_model::{Cluster, RemoteMember, Role, Timeline};
 
-use crate::decision::{Chore, Decision, Fact, InStandbyCluster, Reason, Step, Verdict};
+use crate::agent_state::{DemotionMode, StateUpdate};
+use crate::decision::{Decision, Fact, Housekeeping, InStandbyCluster, Reason, Step, Verdict};
 use crate::history;
-use crate::memory::{Mark, StepDownMode};
 use crate::restart;
-use crate::restart::InThisPass;
+use crate::restart::ScheduledRestartStep;
 use crate::view::View;
 
-use super::doubt::with;
+use super::rewind::with_findings;
 use super::{following, leading};
 
 pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>, source: &RemoteMember) -> Step {
-    if view.is_primary() || view.promotes() {
+    if view.is_primary() || view.is_promoting() {
         return primary(view, cluster);
     }
-    if let Some(step) = left_behind(view, cluster, source) {
+    if let Some(step) = yield_if_stalled(view, cluster, source) {
         return step;
     }
-    match restart::in_this_pass(view) {
-        InThisPass::Restart(restart) => Step::Do(*restart),
-        InThisPass::Aside(marks, notes) => {
+    match restart::scheduled_step(view) {
+        ScheduledRestartStep::Restart(restart) => Step::Decided(*restart),
+        ScheduledRestartStep::NoRestart(marks, notes) => {
             let step = following::as_standby(view, cluster, &source.name());
-            with(as_leader(view, cluster, source, step), marks, notes)
+            with_findings(as_leader(view, cluster, source, step), marks, notes)
         }
     }
 }
@@ -46,11 +46,11 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>, source: &RemoteMember) ->
 ///
 /// Therefore a leader that does not stream lets one go first that has much more. Not one that is to be late, or that still
 /// replays what it had before its last start.
-fn left_behind(view: &View<'_>, cluster: &Cluster, source: &RemoteMember) -> Option<Step> {
-    let gets_nothing = view.live().is_some_and(|live| !live.is_streaming()) && source.host.is_some();
-    let stands_still = view.memory.previous_wal.is_some() && view.memory.previous_wal == view.wal_position();
+fn yield_if_stalled(view: &View<'_>, cluster: &Cluster, source: &RemoteMember) -> Option<Step> {
+    let is_not_streaming = view.live().is_some_and(|live| !live.is_streaming()) && source.host.is_some();
+    let is_stalled = view.state.previous_wal.is_some() && view.state.previous_wal == view.wal_position();
     let may_change = source.recovery_min_apply_delay.is_none() && !view.settings.pause;
-    (gets_nothing && stands_still && may_change).then(|| leading::outdone(view, cluster)).flatten()
+    (is_not_streaming && is_stalled && may_change).then(|| leading::yield_to_better_member(view, cluster)).flatten()
 }
 
 /// In pause what runs is left running; the end of the pause stops it.
@@ -58,32 +58,36 @@ fn primary(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
     if view.settings.pause {
         return leading::lead(view, cluster);
     }
-    let verdict = Verdict::StepDown(StepDownMode::StandbyCluster);
+    let verdict = Verdict::Demote(DemotionMode::StandbyCluster);
     Decision::new(verdict, Reason::InStandbyCluster(InStandbyCluster::Primary { has_lock: true })).into()
 }
 
 fn as_leader(view: &View<'_>, cluster: &Cluster, source: &RemoteMember, step: Step) -> Step {
     match step {
-        Step::Ask(facts) => Step::Ask(facts),
-        Step::Do(mut decision) => {
-            decision.because = reason(view, source, decision.because);
+        Step::Gather(facts) => Step::Gather(facts),
+        Step::Decided(mut decision) => {
+            decision.reason = leader_reason(view, source, decision.reason);
             // It looks in each pass in which nothing comes from there, and needs no more of them for that.
-            decision.marks.retain(|mark| *mark != Mark::SuspectDivergence || decision.verdict != Verdict::Stay);
+            decision
+                .updates
+                .retain(|mark| *mark != StateUpdate::SuspectDivergence || decision.verdict != Verdict::Stay);
             if decision.verdict != Verdict::Stay {
                 return decision.into();
             }
-            match lineage(view, cluster) {
-                Lineage::Ask(fact) => Step::ask(fact),
-                Lineage::Known(chore) => decision.chores(upkeep(view, cluster)).chores(chore).into(),
+            match history_update(view, cluster) {
+                HistoryUpdate::Ask(fact) => Step::gather(fact),
+                HistoryUpdate::Known(chore) => {
+                    decision.with_tasks(housekeeping(view, cluster)).with_tasks(chore).into()
+                }
             }
         }
     }
 }
 
 /// Following, a leader says that it leads; what keeps it from following is said as it is.
-fn reason(view: &View<'_>, source: &RemoteMember, because: Reason) -> Reason {
-    let (source, won_race) = (source.name(), view.memory.won_race);
-    match because {
+fn leader_reason(view: &View<'_>, source: &RemoteMember, reason: Reason) -> Reason {
+    let (source, won_race) = (source.name(), view.state.won_race);
+    match reason {
         Reason::Following { .. }
         | Reason::InStandbyCluster(InStandbyCluster::Following { .. })
         | Reason::FollowingAfterLostRace { .. }
@@ -96,40 +100,42 @@ fn reason(view: &View<'_>, source: &RemoteMember, because: Reason) -> Reason {
             | Role::Demoted
             | Role::Uninitialized => Reason::InStandbyCluster(InStandbyCluster::NewLeader { source, won_race }),
         },
-        Reason::DivergenceUnclear { .. } | Reason::RewindFailed { .. } => {
-            Reason::InStandbyCluster(InStandbyCluster::LeaderInDoubt {
+        Reason::DivergenceUnknown { .. } | Reason::RewindFailed { .. } => {
+            Reason::InStandbyCluster(InStandbyCluster::LeaderMayHaveDiverged {
                 source,
-                because: crate::explain::explanation(&because),
+                reason: crate::explain::explanation(&reason),
             })
         }
-        because => because,
+        reason => reason,
     }
 }
 
 /// What the key `history` has to say.
-enum Lineage {
+enum HistoryUpdate {
     Ask(Fact),
-    Known(Option<Chore>),
+    Known(Option<Housekeeping>),
 }
 
 /// An empty key misleads nobody.
-fn lineage(view: &View<'_>, cluster: &Cluster) -> Lineage {
+fn history_update(view: &View<'_>, cluster: &Cluster) -> HistoryUpdate {
     let is_empty = cluster.history.as_ref().is_none_or(|history| history.value.is_empty());
-    let written = |file| history::followed(cluster, file, view.settings.max_timelines_history).map(Chore::WriteHistory);
-    match (view.timeline(), &view.seen.asked.history_file) {
-        _ if is_empty => Lineage::Known(None),
-        (None, _) => Lineage::Known(None),
-        (Some(Timeline::FIRST), _) => Lineage::Known(written(None)),
-        (Some(timeline), None) => Lineage::Ask(Fact::HistoryFile(timeline)),
+    let written = |file| {
+        history::for_standby_cluster(cluster, file, view.settings.max_timelines_history).map(Housekeeping::WriteHistory)
+    };
+    match (view.timeline(), &view.observed.gathered.history_file) {
+        _ if is_empty => HistoryUpdate::Known(None),
+        (None, _) => HistoryUpdate::Known(None),
+        (Some(Timeline::FIRST), _) => HistoryUpdate::Known(written(None)),
+        (Some(timeline), None) => HistoryUpdate::Ask(Fact::HistoryFile(timeline)),
         // Without the file nothing is known.
-        (Some(_), Some(file)) => Lineage::Known(file.as_ref().and_then(|file| written(Some(file)))),
+        (Some(_), Some(file)) => HistoryUpdate::Known(file.as_ref().and_then(|file| written(Some(file)))),
     }
 }
 
 /// The cluster's keys. What commits waited for when it led itself says nothing any more.
-fn upkeep(view: &View<'_>, cluster: &Cluster) -> Vec<Chore> {
-    let mut chores = leading::keys(view, cluster);
+fn housekeeping(view: &View<'_>, cluster: &Cluster) -> Vec<Housekeeping> {
+    let mut chores = leading::repair_keys(view, cluster);
     let stale = cluster.sync.as_ref().filter(|sync| sync.value.leader.is_some());
-    chores.extend(stale.map(|sync| Chore::DeleteSync(sync.stamp.clone())));
+    chores.extend(stale.map(|sync| Housekeeping::DeleteSync(sync.version.clone())));
     chores
 }

@@ -5,18 +5,18 @@ use std::sync::Arc;
 
 use tamada_model::{Cluster, FailoverKind};
 
+use crate::agent_state::DemotionMode;
 use crate::decision::{Decision, Note, Reason, Step, Verdict};
-use crate::memory::StepDownMode;
-use crate::switchover::{Possible, Wanted, possible};
+use crate::switchover::{SuccessorQuery, Successors, find_successors};
 use crate::view::View;
 
-use super::busy::{LOCK_IS_FREE, Renewal, keeps_by_consent, renew};
+use super::busy::{LOCK_IS_FREE, Renewal, holds_failsafe_lease, renew};
 use super::leading::{self, Requested};
 use super::standby_leader;
 
 pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
-    if !view.has_lock() && keeps_by_consent(view, cluster) {
-        return super::dark::decide(view, LOCK_IS_FREE, None);
+    if !view.has_lock() && holds_failsafe_lease(view, cluster) {
+        return super::dcs_unreachable::decide(view, LOCK_IS_FREE, None);
     }
     if !view.has_lock() {
         return without_lock(view, cluster);
@@ -24,16 +24,16 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
     match renew(view) {
         Some(Renewal::Ask(step)) => return step,
         Some(Renewal::Lost) if !view.settings.pause => {
-            let verdict = Verdict::StepDown(StepDownMode::ImmediateNoLock);
+            let verdict = Verdict::Demote(DemotionMode::ImmediateNoLock);
             return Decision::new(verdict, Reason::LostLockWhileStarting)
                 .note(Note::info("Lost lock while starting up. Demoting self."))
                 .into();
         }
-        Some(Renewal::Unclear(because)) => return super::dark::decide(view, &because, None),
+        Some(Renewal::Indeterminate(reason)) => return super::dcs_unreachable::decide(view, &reason, None),
         Some(Renewal::Lost) | None => {}
     }
-    let timeout = view.memory.start_timeout.unwrap_or(view.settings.primary_start_timeout);
-    let since = view.memory.starting_since.unwrap_or(view.now.mono);
+    let timeout = view.state.start_timeout.unwrap_or(view.settings.primary_start_timeout);
+    let since = view.state.starting_since.unwrap_or(view.now.mono);
     let left = view.now.mono.until(since + timeout);
     if let Some(source) = view.settings.standby_cluster.as_ref().filter(|_| !left.is_zero()) {
         // It may wait for WAL that it gets only where it is pointed next.
@@ -42,9 +42,9 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
     if !left.is_zero() || view.settings.pause {
         return match leading::requested(view, cluster) {
             Requested::Decided(step) => step,
-            Requested::GoOn(chores, notes) => {
+            Requested::Continue(chores, notes) => {
                 let waiting = Decision::stay(Reason::StillStarting { seconds_left: left.as_secs() });
-                leading::beside(waiting.into(), chores, notes)
+                leading::with_housekeeping(waiting.into(), chores, notes)
             }
         };
     }
@@ -52,14 +52,14 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
 }
 
 fn timed_out(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
-    let wanted = Wanted { candidate: None, must_have: None, kind: FailoverKind::ManualFailover };
-    match possible(view, cluster, wanted) {
-        Possible::Ask(fact) => Step::ask(fact),
-        Possible::Yes(found) => Decision::new(Verdict::StepDown(StepDownMode::Immediate), Reason::StartTimedOut)
+    let wanted = SuccessorQuery { candidate: None, must_have: None, kind: FailoverKind::ManualFailover };
+    match find_successors(view, cluster, wanted) {
+        Successors::Ask(fact) => Step::gather(fact),
+        Successors::Yes(found) => Decision::new(Verdict::Demote(DemotionMode::Immediate), Reason::StartTimedOut)
             .note(Note::info("Demoting self because primary startup is taking too long"))
             .notes(found.notes)
             .into(),
-        Possible::No(notes) => match &view.settings.standby_cluster {
+        Successors::No(notes) => match &view.settings.standby_cluster {
             Some(source) => standby_leader::decide(view, cluster, source),
             None => Decision::stay(Reason::StartTimedOutButAlone).notes(notes).into(),
         },
@@ -70,7 +70,7 @@ fn without_lock(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
     let note = Note::info("Still starting up as a standby.");
     if view.is_primary() && !view.settings.pause && !cluster.is_unlocked() {
         // A former primary that is recovering must not become writable.
-        let verdict = Verdict::StepDown(StepDownMode::ImmediateNoLock);
+        let verdict = Verdict::Demote(DemotionMode::ImmediateNoLock);
         return Decision::new(verdict, Reason::LostLockWhileStarting).into();
     }
     let step = match cluster.leader_name() {
@@ -78,7 +78,7 @@ fn without_lock(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
         None => super::leaderless::decide(view, cluster),
     };
     match step {
-        Step::Ask(facts) => Step::Ask(facts),
-        Step::Do(decision) => decision.note(note).into(),
+        Step::Gather(facts) => Step::Gather(facts),
+        Step::Decided(decision) => decision.note(note).into(),
     }
 }

@@ -6,21 +6,23 @@
 
 use std::collections::BTreeMap;
 
-use tamada_model::{CameBy, Cluster, LogicalSlot, Lsn, Member, MemberName, PermanentSlot, SlotUser, WantedSlot};
+use tamada_model::{
+    Cluster, ConsumerHistory, LogicalSlot, Lsn, Member, MemberName, PermanentSlot, SlotConsumer, WantedSlot,
+};
 
-use super::{advances, is_on_leaders_history, leads, may_advance_to, others};
+use super::{can_advance_slots, is_on_leaders_history, leads, may_advance_to, others};
 use crate::View;
 use crate::decision::Note;
 use crate::upstream::Follower;
 
 /// 15.5: the original drops them on a `nofailover` member even while it leads; their consumers would lose their place.
-fn keeps(view: &View<'_>, cluster: &Cluster) -> bool {
+fn keeps_permanent_slots(view: &View<'_>, cluster: &Cluster) -> bool {
     view.settings.use_slots && (!view.me.tags.nofailover() || leads(view, cluster))
 }
 
 /// Adds the physical ones. On the leader their consumers move them on, elsewhere what the leader tells.
 pub fn physical(view: &View<'_>, cluster: &Cluster, wanted: &mut BTreeMap<String, WantedSlot>) {
-    if !keeps(view, cluster) || !(advances(view) || leads(view, cluster)) {
+    if !keeps_permanent_slots(view, cluster) || !(can_advance_slots(view) || leads(view, cluster)) {
         return;
     }
     for (name, slot) in &view.settings.permanent_slots {
@@ -28,13 +30,13 @@ pub fn physical(view: &View<'_>, cluster: &Cluster, wanted: &mut BTreeMap<String
             continue;
         }
         let cascading = cascading_member(cluster, name);
-        let streams = wanted.get(name).is_some_and(|slot| slot.user == SlotUser::Here);
+        let streams = wanted.get(name).is_some_and(|slot| slot.consumer == SlotConsumer::Here);
         let is_here = streams || (leads(view, cluster) && cascading.is_none());
-        let user = if is_here { SlotUser::Here } else { SlotUser::Elsewhere };
+        let user = if is_here { SlotConsumer::Here } else { SlotConsumer::Elsewhere };
         let lsn = may_advance_to(view, cluster, name).max(cascading.and_then(|member| member.xlog_location));
         // A member is let in through it on the same terms as through a slot that is not permanent.
-        let came_by = wanted.get(name).map_or(CameBy::Ours, |slot| slot.came_by);
-        wanted.insert(name.clone(), WantedSlot { name: name.clone(), user, lsn, came_by });
+        let came_by = wanted.get(name).map_or(ConsumerHistory::Compatible, |slot| slot.history);
+        wanted.insert(name.clone(), WantedSlot { name: name.clone(), consumer: user, lsn, history: came_by });
     }
 }
 
@@ -54,7 +56,7 @@ fn cascading_member<'a>(cluster: &'a Cluster, slot: &str) -> Option<&'a Member> 
 /// The logical ones: the leader makes them, and whoever may lead next copies them.
 pub fn logical(view: &View<'_>, cluster: &Cluster, wanted: &BTreeMap<String, WantedSlot>) -> Vec<LogicalSlot> {
     let wants_any = configured(view).next().is_some();
-    if !wants_any || !keeps(view, cluster) || heard_through(view, cluster).is_none() {
+    if !wants_any || !keeps_permanent_slots(view, cluster) || feedback_member(view, cluster).is_none() {
         return Vec::new();
     }
     let free = |name: &str| !wanted.contains_key(name) && !is_members(view, cluster, name);
@@ -80,7 +82,7 @@ fn consumer_position(view: &View<'_>, cluster: &Cluster, name: &str) -> Option<L
 
 /// Name, database, plugin of the logical ones. A standby cluster has none (29.1).
 fn configured<'a>(view: &View<'a>) -> impl Iterator<Item = (&'a str, &'a str, &'a str)> {
-    let possible = advances(view) && view.settings.standby_cluster.is_none();
+    let possible = can_advance_slots(view) && view.settings.standby_cluster.is_none();
     view.settings.permanent_slots.iter().filter(move |_| possible).filter_map(|(name, slot)| match slot {
         PermanentSlot::Logical { database, plugin } => Some((name.as_str(), database.as_str(), plugin.as_str())),
         PermanentSlot::Physical { .. } => None,
@@ -102,43 +104,43 @@ fn is_members(view: &View<'_>, cluster: &Cluster, slot: &str) -> bool {
 pub fn needs_feedback(view: &View<'_>, cluster: &Cluster) -> bool {
     let upstream = |name: &MemberName| cluster.member(name)?.tags.replicatefrom();
     let through_us = |(name, member): (&MemberName, &Member)| {
-        let mut way = std::iter::successors(upstream(name), upstream).take(cluster.members.len());
-        !member.tags.nofailover() && way.any(|name| name == view.me.name)
+        let mut path = std::iter::successors(upstream(name), upstream).take(cluster.members.len());
+        !member.tags.nofailover() && path.any(|name| name == view.me.name)
     };
     view.settings.use_slots
         && configured(view).next().is_some()
-        && heard_through(view, cluster).is_some()
-        && (keeps(view, cluster) || others(view, cluster).any(through_us))
+        && feedback_member(view, cluster).is_some()
+        && (keeps_permanent_slots(view, cluster) || others(view, cluster).any(through_us))
 }
 
 /// The member whose slot on the leader stands for what we need: ourselves, or the topmost of those we cascade from.
-pub fn heard_through(view: &View<'_>, cluster: &Cluster) -> Option<MemberName> {
+pub fn feedback_member(view: &View<'_>, cluster: &Cluster) -> Option<MemberName> {
     if leads(view, cluster) {
         return Some(view.me.name.clone());
     }
-    way_up(cluster, Follower::ourselves(view))?.pop()
+    cascade_path(cluster, Follower::this_member(view))?.pop()
 }
 
 /// From a member up to the one that streams from the leader. `None`: somebody on the way gets WAL from an archive only,
 /// or it leads in a circle.
-fn way_up(cluster: &Cluster, from: Follower<'_>) -> Option<Vec<MemberName>> {
-    let (mut way, mut last) = (vec![from.name.clone()], from);
+fn cascade_path(cluster: &Cluster, from: Follower<'_>) -> Option<Vec<MemberName>> {
+    let (mut path, mut last) = (vec![from.name.clone()], from);
     while !last.tags.nostream() {
-        let upstream = last.chosen(cluster).filter(|name| cluster.leader_name() != Some(name));
+        let upstream = last.cascade_upstream(cluster).filter(|name| cluster.leader_name() != Some(name));
         let Some((name, member)) = upstream.and_then(|name| cluster.members.get_key_value(&name)) else {
-            return Some(way);
+            return Some(path);
         };
-        if way.contains(name) {
+        if path.contains(name) {
             return None;
         }
-        way.push(name.clone());
+        path.push(name.clone());
         last = Follower::recorded(name, member);
     }
     None
 }
 
 /// What is configured and cannot be.
-pub fn complaints(view: &View<'_>, cluster: &Cluster) -> Vec<Note> {
+pub fn configuration_errors(view: &View<'_>, cluster: &Cluster) -> Vec<Note> {
     if !view.settings.use_slots {
         return Vec::new();
     }
@@ -149,22 +151,22 @@ pub fn complaints(view: &View<'_>, cluster: &Cluster) -> Vec<Note> {
              conflicting with physical replication slot for cluster member"
         )
     });
-    conflicts.chain(shared(cluster)).map(Note::error).collect()
+    conflicts.chain(shared_slot_names(cluster)).map(Note::error).collect()
 }
 
 /// 15.1: one slot for two members holds back WAL for neither.
-fn shared(cluster: &Cluster) -> Vec<String> {
+fn shared_slot_names(cluster: &Cluster) -> Vec<String> {
     // Then they differ as the members' names do.
     if cluster.members.keys().all(MemberName::is_slot_name) {
         return Vec::new();
     }
     let mut slots: Vec<(String, &str)> = cluster.members.keys().map(|name| (name.slot_name(), name.as_str())).collect();
     slots.sort_unstable();
-    let shared = slots.chunk_by(|(one, _), (next, _)| one == next).filter(|owners| owners.len() > 1);
+    let shared_slot_names = slots.chunk_by(|(one, _), (next, _)| one == next).filter(|owners| owners.len() > 1);
     let text = |owners: &[(String, &str)]| {
         let names: Vec<&str> = owners.iter().map(|(_, name)| *name).collect();
         let slot = &owners[0].0;
         format!("Following cluster members share a replication slot name: {} map to {slot}", names.join(", "))
     };
-    shared.map(text).collect()
+    shared_slot_names.map(text).collect()
 }

@@ -42,13 +42,13 @@ use crate::plant::{Plant, is_planted};
 pub struct CopyProofs {
     proofs: BTreeMap<String, Proof>,
     /// Who led when they were given, and the slot there through which we are heard.
-    heard: Option<(MemberName, Option<String>)>,
-    looked: Option<Looked>,
+    feedback_path: Option<(MemberName, Option<String>)>,
+    last_probe: Option<ProbeResult>,
     found: Option<CopiedSlots>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Looked {
+struct ProbeResult {
     at: Mono,
     streamed: bool,
     timeline: Option<Timeline>,
@@ -57,7 +57,7 @@ struct Looked {
 }
 
 /// Longer than there ever is between two looks, and shorter than a leader keeps the slot of who is away.
-const FROZEN: Duration = Duration::from_secs(300);
+const MAX_PROBE_GAP: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Copy, Debug)]
 enum Proof {
@@ -92,34 +92,34 @@ impl CopyProofs {
 
     /// Of a comparison that began after [`Self::follow`]. We may have been pointed elsewhere meanwhile.
     pub fn conclude(&mut self, found: CopiedSlots) {
-        self.found = Some(found).filter(|_| self.heard.is_some());
+        self.found = Some(found).filter(|_| self.feedback_path.is_some());
     }
 
     /// We are pointed at somebody else, or need no copies.
     pub fn start_over(&mut self) {
-        *self = Self { looked: self.looked, ..Self::default() };
+        *self = Self { last_probe: self.last_probe, ..Self::default() };
     }
 
     /// A new leader has removed what it liked until it heard of us.
     pub fn follow(&mut self, leader: &MemberName, feedback_slot: Option<&str>) {
-        let heard = Some((leader.clone(), feedback_slot.map(str::to_owned)));
-        if self.heard != heard {
+        let feedback_path = Some((leader.clone(), feedback_slot.map(str::to_owned)));
+        if self.feedback_path != feedback_path {
             self.start_over();
-            self.heard = heard;
+            self.feedback_path = feedback_path;
         }
     }
 
     /// At each look. A machine that was frozen may stream again before it looks.
-    pub fn look(&mut self, live: &Live, now: Mono) {
+    pub fn observe(&mut self, live: &Live, now: Mono) {
         let (standby, streamed) = (live.standby(), live.is_streaming());
         let timeline = standby.and_then(|standby| standby.timeline);
         let from_archive = !streamed && standby.is_some_and(|standby| standby.replayed > standby.received);
-        self.sees(Looked { at: now, streamed, timeline, from_archive });
+        self.record_probe(ProbeResult { at: now, streamed, timeline, from_archive });
     }
 
-    fn sees(&mut self, seen: Looked) {
-        let before = self.looked.replace(seen);
-        let unbroken = before.is_some_and(|before| before.streamed && seen.at.since(before.at) <= FROZEN);
+    fn record_probe(&mut self, seen: ProbeResult) {
+        let before = self.last_probe.replace(seen);
+        let unbroken = before.is_some_and(|before| before.streamed && seen.at.since(before.at) <= MAX_PROBE_GAP);
         let same_leader = before.is_some_and(|before| before.timeline == seen.timeline);
         if !same_leader || seen.from_archive || (seen.streamed && !unbroken) {
             self.start_over();
@@ -128,7 +128,7 @@ impl CopyProofs {
 
     /// `feedback`: the `catalog_xmin` of our physical slot on the leader. Tells whether our copy has just proven itself.
     pub fn compare(&mut self, ours: &Slot, leaders: &Slot, feedback: Option<u32>, replayed: Lsn) -> bool {
-        if self.is_proven(&ours.name) || self.heard.is_none() {
+        if self.is_proven(&ours.name) || self.feedback_path.is_none() {
             return false;
         }
         let is_safe = self.learn_feedback(ours, leaders, feedback) && is_behind(ours, leaders, replayed);
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_proves_itself_once_the_leader_spares_what_it_needs() {
+    fn a_copy_is_proven_once_the_leader_retains_its_catalog_rows() {
         let mut copied = following_a();
         let mut proven = |ours, leaders, feedback, replayed| {
             copied.compare(&slot(ours), &slot(leaders), feedback, Lsn::new(replayed));
@@ -200,9 +200,9 @@ mod tests {
     }
 
     #[test]
-    fn a_proof_ends_when_the_leader_does_not_hear_us() {
+    fn a_proof_ends_when_feedback_is_interrupted() {
         let mut copied = CopyProofs::default();
-        let at_second = |at, streamed, timeline| Looked {
+        let at_second = |at, streamed, timeline| ProbeResult {
             at: Mono::new(Duration::from_secs(at)),
             streamed,
             timeline: Timeline::new(timeline),
@@ -214,31 +214,31 @@ mod tests {
             copied.conclude(CopiedSlots::default());
             assert!(copied.is_proven("cdc") && copied.found().is_some());
         };
-        copied.sees(at_second(5, true, 1));
+        copied.record_probe(at_second(5, true, 1));
         prove(&mut copied, "me");
         copied.follow(&"a".into(), Some("me"));
         assert!(copied.is_proven("cdc"));
         copied.follow(&"a".into(), Some("x"));
         assert!(!copied.is_proven("cdc") && copied.found().is_none(), "we cascade now");
         prove(&mut copied, "x");
-        copied.sees(at_second(10, true, 1));
-        copied.sees(at_second(20, false, 1));
+        copied.record_probe(at_second(10, true, 1));
+        copied.record_probe(at_second(20, false, 1));
         assert!(copied.is_proven("cdc"), "the leader may be gone for good");
-        copied.sees(at_second(30, true, 1));
+        copied.record_probe(at_second(30, true, 1));
         assert!(!copied.is_proven("cdc") && copied.found().is_none(), "somebody is heard again");
         prove(&mut copied, "x");
-        copied.sees(at_second(1830, true, 1));
+        copied.record_probe(at_second(1830, true, 1));
         assert!(!copied.is_proven("cdc"), "the leader may have forgotten us");
         prove(&mut copied, "x");
-        copied.sees(at_second(1840, true, 2));
+        copied.record_probe(at_second(1840, true, 2));
         assert!(!copied.is_proven("cdc"), "another has led");
         prove(&mut copied, "x");
-        copied.sees(Looked { from_archive: true, ..at_second(1850, false, 2) });
+        copied.record_probe(ProbeResult { from_archive: true, ..at_second(1850, false, 2) });
         assert!(!copied.is_proven("cdc"), "nobody has spared anything for us");
     }
 
     #[test]
-    fn what_was_being_compared_when_we_were_pointed_elsewhere_proves_nothing() {
+    fn a_comparison_begun_before_an_upstream_change_proves_nothing() {
         let mut copied = following_a();
         copied.start_over();
         copied.compare(&slot(700), &slot(700), Some(700), Lsn::new(200));
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_that_is_ahead_of_the_leaders_waits_for_it() {
+    fn a_copy_ahead_of_the_leaders_slot_is_not_proven() {
         let mut copied = following_a();
         copied.compare(&at(700, 100), &at(700, 99), Some(700), Lsn::new(200));
         assert!(!copied.is_proven("cdc"));
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn transaction_numbers_go_round() {
+    fn transaction_ids_wrap_around() {
         assert!(not_after(u32::MAX - 5, 3));
         assert!(!not_after(3, u32::MAX - 5));
         assert!(not_after(3, 3));

@@ -5,20 +5,20 @@ use std::collections::BTreeMap;
 
 use tamada_model::{Cluster, Lsn, Mono, Slot, Status};
 
-use super::{advances, others, retains};
+use super::{can_advance_slots, others, retains_member_slots};
 use crate::View;
-use crate::divergence::are_twins;
+use crate::divergence::timelines_collide;
 use crate::plant::{Plant, is_planted};
 
 pub fn status(view: &View<'_>, cluster: &Cluster) -> Option<Status> {
     let (optime, slots) = (view.wal_position()?, positions(view)?);
     // Where it began may be recycled, and an agent that is new here cannot read it any more: what we have published of
     // our timeline stays.
-    let origins = [view.origin(), cluster.status.origin];
+    let origins = [view.fingerprint(), cluster.status.fingerprint];
     let origin = origins.into_iter().flatten().find(|origin| Some(origin.timeline) == view.timeline());
     // What a standby leader has received may be on a later one than what it has replayed.
     let timeline = view.timeline().filter(|_| view.is_primary());
-    Some(Status { optime, slots, retain_slots: retained(view, cluster), timeline, origin, ended: false })
+    Some(Status { optime, slots, retain_slots: retained(view, cluster), timeline, fingerprint: origin, ended: false })
 }
 
 /// Whether the leader has to write `/status` in this cycle, although its lease needs no renewal yet.
@@ -36,10 +36,10 @@ pub fn is_status_due(view: &View<'_>, cluster: &Cluster, last_renewal: Mono) -> 
 pub fn positions(view: &View<'_>) -> Option<BTreeMap<String, Lsn>> {
     let (live, optime) = (view.live()?, view.wal_position()?);
     let own = view.me.name.slot_name();
-    let of_interest = |name: &str| retains(view) || view.settings.permanent_slots.contains_key(name);
-    let slots = advances(view).then_some(&live.slots);
+    let of_interest = |name: &str| retains_member_slots(view) || view.settings.permanent_slots.contains_key(name);
+    let slots = can_advance_slots(view).then_some(&live.slots);
     let theirs = slots.into_iter().flatten().filter_map(position_of).map(|(name, lsn)| (name.to_owned(), lsn));
-    let all = theirs.chain(advances(view).then_some((own, optime)));
+    let all = theirs.chain(can_advance_slots(view).then_some((own, optime)));
     Some(all.filter(|(name, _)| of_interest(name)).collect())
 }
 
@@ -55,9 +55,9 @@ pub fn positions(view: &View<'_>) -> Option<BTreeMap<String, Lsn>> {
 /// left its history: else slots would keep all WAL. (Seed 175931711324311.)
 pub fn may_advance_to(view: &View<'_>, cluster: &Cluster, slot: &str) -> Option<Lsn> {
     let status = &cluster.status;
-    let is_twins = are_twins(view.origin(), status.origin);
-    let is_in_doubt = view.memory.rewind.is_open() || view.memory.rewind.is_beyond_help();
-    let is_on_ours = status.timeline.map_or(!is_in_doubt, |on| Some(on) == view.timeline()) && !is_twins;
+    let collides = timelines_collide(view.fingerprint(), status.fingerprint);
+    let may_have_diverged = view.state.rewind.is_pending() || view.state.rewind.needs_reinitialize();
+    let is_on_ours = status.timeline.map_or(!may_have_diverged, |on| Some(on) == view.timeline()) && !collides;
     let counts = is_on_ours && !view.is_primary() || is_planted(Plant::OldPositionsMoveSlots);
     status.slots.get(slot).copied().filter(|_| counts && !is_planted(Plant::SlotsNeverMoved))
 }
@@ -68,11 +68,11 @@ fn position_of(slot: &Slot) -> Option<(&str, Lsn)> {
 }
 
 fn retained(view: &View<'_>, cluster: &Cluster) -> Vec<String> {
-    if !retains(view) {
+    if !retains_member_slots(view) {
         return Vec::new();
     }
     let mut names: Vec<String> = view
-        .memory
+        .state
         .retained_slots
         .iter()
         .filter(|(_, seen)| view.now.mono.since(**seen) < view.settings.member_slots_ttl)
@@ -80,7 +80,7 @@ fn retained(view: &View<'_>, cluster: &Cluster) -> Vec<String> {
         .collect();
     names.extend(slots_of_present(view, cluster));
     // An agent that was restarted while it led remembers nobody: what it told before is all there is.
-    if view.memory.lease.is_none() {
+    if view.state.lease.is_none() {
         names.extend(cluster.status.retain_slots.iter().cloned());
     }
     names.sort();

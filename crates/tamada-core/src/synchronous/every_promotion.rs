@@ -2,10 +2,10 @@
 //! in its place has what d acknowledged. Whatever d has left, and however a is promoted, [`every_order`](super::every_order)
 //! goes on from there.
 
-use tamada_model::{Course, MemberName, Standing, SyncState, SynchronousMode, Timeline};
+use tamada_model::{LeaderTimeline, MemberName, RecoveryStatus, SyncState, SynchronousMode, Timeline};
 
 use super::before_promotion;
-use super::every_order::{AFTER, BEFORE, Leader, Moment, STANDBYS, Wish, wishes};
+use super::every_order::{AFTER, BEFORE, Config, Leader, STANDBYS, State, all_configs};
 
 /// Whether the checkpointer hears in time whom commits are to wait for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -15,15 +15,15 @@ enum Checkpointer {
 }
 
 /// a as a primary: with the last commit of d, and just before the first of its own.
-pub fn promotions() -> Vec<Moment> {
+pub fn promotions() -> Vec<State> {
     let mut leader = Leader::new();
     let mut promoted = Vec::new();
-    for wish in wishes() {
-        for left in legacies(wish) {
+    for config in all_configs() {
+        for inherited in inherited_states(config) {
             for checkpointer in [Checkpointer::Idle, Checkpointer::Busy] {
-                let moment = leader.promote(&left, checkpointer, wish);
-                promoted.push(Moment { wal: BEFORE, has: [BEFORE; 3], acknowledged: false, ..moment.clone() });
-                promoted.push(moment);
+                let state = leader.promote(&inherited, checkpointer, config);
+                promoted.push(State { wal: BEFORE, has: [BEFORE; 3], acknowledged: false, ..state.clone() });
+                promoted.push(state);
             }
         }
     }
@@ -31,8 +31,8 @@ pub fn promotions() -> Vec<Moment> {
 }
 
 /// What d may have left: who is noted, and by whom its last commit was confirmed. a has that commit, and can be elected.
-fn legacies(wish: Wish) -> Vec<Moment> {
-    let mut legacies = Vec::new();
+fn inherited_states(config: Config) -> Vec<State> {
+    let mut inherited_states = Vec::new();
     for (listed, confirmed) in (0..8usize).flat_map(|listed| (0..4usize).map(move |confirmed| (listed, confirmed))) {
         let standbys = ["a", "b", "c"].into_iter().enumerate().filter(|(index, _)| listed & 1 << index != 0);
         let standbys: Vec<MemberName> = standbys.map(|(_, name)| name.into()).collect();
@@ -45,37 +45,37 @@ fn legacies(wish: Wish) -> Vec<Moment> {
         let least = standbys.len() - confirmations;
         for quorum in least..standbys.len().max(1) {
             // By name, only who is noted.
-            if wish.mode == SynchronousMode::On && quorum == 0 && listed & 1 == 0 {
+            if config.mode == SynchronousMode::On && quorum == 0 && listed & 1 == 0 {
                 continue;
             }
             let (leader, standbys) = (Some("d".into()), standbys.clone());
-            let course = Some(Course { timeline: Timeline::FIRST, promoted_from: None });
+            let course = Some(LeaderTimeline { timeline: Timeline::FIRST, promoted_from: None });
             let quorum = quorum as u32;
-            let key = Some(SyncState { leader, quorum, standbys, binds_voters: false, course });
+            let key = Some(SyncState { leader, quorum, standbys, binds_voters: false, leader_timeline: course });
             let has = STANDBYS.map(|name| if has(name) { AFTER } else { BEFORE });
-            legacies.push(Moment { key, wal: AFTER, has, acknowledged: true, ..Moment::first() });
+            inherited_states.push(State { key, wal: AFTER, has, acknowledged: true, ..State::first() });
         }
     }
-    legacies
+    inherited_states
 }
 
 impl Leader {
-    fn promote(&mut self, left: &Moment, checkpointer: Checkpointer, wish: Wish) -> Moment {
+    fn promote(&mut self, inherited: &State, checkpointer: Checkpointer, config: Config) -> State {
         let is_idle = checkpointer == Checkpointer::Idle;
-        let mut moment = left.clone();
-        self.scene.memory.preparing_since = (!is_idle).then(|| self.scene.now.mono - super::PREPARED_WITHIN);
+        let mut state = inherited.clone();
+        self.fixture.memory.preparing_since = (!is_idle).then(|| self.fixture.now.mono - super::PREPARE_TIMEOUT);
         for _ in 0..12 {
-            assert_eq!(moment.usurper(), None, "{checkpointer:?}, {wish:?}:\n{left:?}\n{moment:?}");
+            assert_eq!(state.unsafe_candidate(), None, "{checkpointer:?}, {config:?}:\n{inherited:?}\n{state:?}");
             // Strictly, the promotion waits for the checkpointer.
-            self.look(&mut moment, Standing::Standby(Box::default()), is_idle || wish.strict);
-            let Some(upkeep) = self.ask(&moment, wish, before_promotion) else {
+            self.probe(&mut state, RecoveryStatus::Standby(Box::default()), is_idle || config.strict);
+            let Some(upkeep) = self.ask(&state, config, before_promotion) else {
                 // Whoever follows a is on another timeline than d was.
-                let course = moment.key.as_ref().and_then(|key| key.course);
-                assert!(course.is_none_or(|course| course.promoted_from.is_some()), "{left:?}\n{moment:?}");
-                return moment;
+                let course = state.key.as_ref().and_then(|key| key.leader_timeline);
+                assert!(course.is_none_or(|course| course.promoted_from.is_some()), "{inherited:?}\n{state:?}");
+                return state;
             };
-            moment.carry_out(upkeep.write);
+            state.apply(upkeep.write);
         }
-        panic!("never promoted: {checkpointer:?}, {wish:?}:\n{left:?}\n{moment:?}");
+        panic!("never promoted: {checkpointer:?}, {config:?}:\n{inherited:?}\n{state:?}");
     }
 }

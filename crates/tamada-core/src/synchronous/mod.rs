@@ -18,11 +18,12 @@ pub mod quorum;
 use std::time::Duration;
 
 use tamada_model::{
-    Cluster, Course, FailsafeMode, MemberName, Settings, Stamp, Stamped, SyncNames, SyncState, SyncWay, SynchronousMode,
+    Cluster, FailsafeMode, KeyVersion, LeaderTimeline, MemberName, Settings, SyncMethod, SyncNames, SyncState,
+    SynchronousMode, Versioned,
 };
 
-use crate::decision::{Chore, Decision, Note, Reason};
-use crate::memory::Mark;
+use crate::agent_state::StateUpdate;
+use crate::decision::{Decision, Housekeeping, Note, Reason};
 use crate::plant::{Plant, is_planted};
 use crate::{View, failsafe};
 
@@ -33,7 +34,7 @@ use quorum::{Names, Quorum};
 
 /// What is to be done now about synchronous replication.
 #[derive(Clone, PartialEq, Debug, Default)]
-pub struct Upkeep {
+pub struct SyncStep {
     pub write: Option<Write>,
     pub notes: Vec<Note>,
 }
@@ -43,19 +44,19 @@ pub struct Upkeep {
 pub enum Write {
     Key {
         sync: SyncState,
-        judged: Option<Stamp>,
+        expected_version: Option<KeyVersion>,
     },
     Parameter(SyncNames),
     /// Nothing is synchronous any more.
-    Forget(Stamp),
+    DeleteKey(KeyVersion),
 }
 
-impl From<Write> for Chore {
+impl From<Write> for Housekeeping {
     fn from(write: Write) -> Self {
         match write {
-            Write::Key { sync, judged } => Chore::SetSync { sync, judged },
-            Write::Parameter(names) => Chore::SetSyncNames(names),
-            Write::Forget(judged) => Chore::DeleteSync(judged),
+            Write::Key { sync, expected_version } => Housekeeping::SetSync { sync, expected_version },
+            Write::Parameter(names) => Housekeeping::SetSyncNames(names),
+            Write::DeleteKey(expected_version) => Housekeeping::DeleteSync(expected_version),
         }
     }
 }
@@ -75,10 +76,10 @@ pub fn active<'c>(settings: &Settings, cluster: &'c Cluster) -> Option<&'c SyncS
 }
 
 /// Both places, and who could be synchronous, as this pass sees them.
-struct Places<'a> {
+struct SyncView<'a> {
     view: &'a View<'a>,
     key: &'a SyncState,
-    stamp: Option<&'a Stamp>,
+    version: Option<&'a KeyVersion>,
     parameter: &'a SyncNames,
     candidates: Vec<Candidate<'a>>,
     /// How many standbys a commit shall wait for.
@@ -86,49 +87,49 @@ struct Places<'a> {
     /// Whether the key is to say that who lets its leader go on without the store gives no vote.
     binds_voters: bool,
     /// As the key is to tell it.
-    course: Option<Course>,
+    course: Option<LeaderTimeline>,
 }
 
 /// Where everybody who is there keeps to it.
 fn should_bind(view: &View<'_>, cluster: &Cluster) -> bool {
     let by_quorum = mode(view.settings) == SynchronousMode::Quorum;
-    by_quorum && view.settings.failsafe_mode == FailsafeMode::Quorum && failsafe::all_bind(cluster)
+    by_quorum && view.settings.failsafe_mode == FailsafeMode::Quorum && failsafe::all_support_quorum_failsafe(cluster)
 }
 
 /// For a running primary that holds the lock.
-pub fn upkeep(view: &View<'_>, cluster: &Cluster) -> Upkeep {
-    let Some(live) = view.live().filter(|live| live.is_primary()) else { return Upkeep::default() };
+pub fn next_step(view: &View<'_>, cluster: &Cluster) -> SyncStep {
+    let Some(live) = view.live().filter(|live| live.is_primary()) else { return SyncStep::default() };
     let way = match mode(view.settings) {
-        SynchronousMode::Off => return forgotten(cluster),
-        SynchronousMode::On => SyncWay::Priority,
-        SynchronousMode::Quorum => SyncWay::Quorum,
+        SynchronousMode::Off => return disable(cluster),
+        SynchronousMode::On => SyncMethod::Priority,
+        SynchronousMode::Quorum => SyncMethod::Quorum,
     };
     let nothing = SyncState::default();
-    let places = Places {
+    let state = SyncView {
         view,
         key: cluster.sync.as_ref().map_or(&nothing, |sync| &sync.value),
-        stamp: cluster.sync.as_ref().map(|sync| &sync.stamp),
+        version: cluster.sync.as_ref().map(|sync| &sync.version),
         parameter: &live.synchronous.names,
         candidates: candidates::of(view, cluster),
         wanted: view.settings.synchronous_node_count as usize,
         binds_voters: should_bind(view, cluster),
         course: view
             .timeline()
-            .filter(|_| way == SyncWay::Quorum)
-            .map(|timeline| Course { timeline, promoted_from: None }),
+            .filter(|_| way == SyncMethod::Quorum)
+            .map(|timeline| LeaderTimeline { timeline, promoted_from: None }),
     };
     let may_change = live.synchronous.may_change() && !is_planted(Plant::LateParameterForgotten);
-    if (may_change || places.did_not_take()) && !places.is_backed() {
-        return places.alone().unwrap_or_default();
+    if (may_change || state.parameter_not_applied()) && !state.key_is_safe() {
+        return state.exclude_all_standbys().unwrap_or_default();
     }
     if may_change {
-        return places.as_it_is().without_repetition(view);
+        return state.await_pending_parameter().rate_limited(view);
     }
     // What follows from the parameter follows when it is in force.
-    if !view.memory.sync_proof.is_in_force() {
-        return Upkeep::default();
+    if !view.state.sync_proof.is_in_force() {
+        return SyncStep::default();
     }
-    places.surely(places.upkeep(way)).without_repetition(view)
+    state.after_key_is_certain(state.reconcile(way)).rate_limited(view)
 }
 
 /// What is to be written before a standby that holds the lock may be promoted (ha-loop.md 27.4); `None`: nothing, or
@@ -143,42 +144,44 @@ pub fn upkeep(view: &View<'_>, cluster: &Cluster) -> Upkeep {
 /// Therefore the promotion waits for that, too, but not for long: a checkpointer may be busy for minutes. Then the key says
 /// first that nobody else may lead, as it does when the parameter cannot be set. (The original promotes at once.) Where commits
 /// are rather to wait than to be lost, the promotion waits for the checkpointer, and a loop for a parameter that does not take.
-pub fn before_promotion(view: &View<'_>, cluster: &Cluster) -> Option<Upkeep> {
+pub fn before_promotion(view: &View<'_>, cluster: &Cluster) -> Option<SyncStep> {
     let nothing = SyncState::default();
     let key = cluster.sync.as_ref().map_or(&nothing, |sync| &sync.value);
     let shown = &view.live()?.synchronous;
-    let places = Places {
+    let state = SyncView {
         view,
         key,
-        stamp: cluster.sync.as_ref().map(|sync| &sync.stamp),
+        version: cluster.sync.as_ref().map(|sync| &sync.version),
         parameter: &shown.names,
         candidates: Vec::new(),
         wanted: 0,
         binds_voters: should_bind(view, cluster),
         course: course_before(view, key),
     };
-    let so_far = view.memory.preparing_since.map_or(Duration::ZERO, |since| view.now.mono.since(since));
-    let is_unheard = shown.may_change() || !view.memory.sync_proof.is_in_force();
+    let so_far = view.state.preparing_since.map_or(Duration::ZERO, |since| view.now.mono.since(since));
+    let is_pending = shown.may_change() || !view.state.sync_proof.is_in_force();
     let is_strict = view.settings.synchronous_mode_strict;
-    let upkeep = match mode(view.settings) {
+    let step = match mode(view.settings) {
         SynchronousMode::Off => return None,
         _ if is_planted(Plant::PromotedUnprepared) => return None,
         // It is asked for once more after a loop: a disk may have been slow.
-        _ if is_strict && places.did_not_take() && so_far < view.settings.loop_wait => return Some(Upkeep::default()),
-        _ if places.did_not_take() || is_unheard && so_far >= PREPARED_WITHIN && !is_strict => {
-            return places.alone().or_else(|| places.is_key_unclear().then(|| places.again()));
+        _ if is_strict && state.parameter_not_applied() && so_far < view.settings.loop_wait => {
+            return Some(SyncStep::default());
         }
-        _ if shown.may_change() => return Some(Upkeep::default()),
-        SynchronousMode::On if !key.is_by_votes() => places.preset_for_priority(),
-        SynchronousMode::Quorum | SynchronousMode::On => places.preset_for_quorum(),
+        _ if state.parameter_not_applied() || is_pending && so_far >= PREPARE_TIMEOUT && !is_strict => {
+            return state.exclude_all_standbys().or_else(|| state.is_key_indeterminate().then(|| state.rewrite_key()));
+        }
+        _ if shown.may_change() => return Some(SyncStep::default()),
+        SynchronousMode::On if !key.needs_votes() => state.preset_for_priority(),
+        SynchronousMode::Quorum | SynchronousMode::On => state.preset_for_quorum(),
     };
-    match upkeep.write {
+    match step.write {
         // What PostgreSQL was made to wait for before it was a standby is forgotten, like a parameter that is set anew.
-        None if places.is_key_unclear() => Some(places.again()),
-        None if view.memory.sync_proof.is_in_force() => None,
+        None if state.is_key_indeterminate() => Some(state.rewrite_key()),
+        None if view.state.sync_proof.is_in_force() => None,
         // The key is written next.
-        Some(Write::Parameter(_)) if key.leader.as_ref() != Some(&view.me.name) => Some(upkeep),
-        Some(_) | None => Some(places.surely(upkeep)),
+        Some(Write::Parameter(_)) if key.leader.as_ref() != Some(&view.me.name) => Some(step),
+        Some(_) | None => Some(state.after_key_is_certain(step)),
     }
 }
 
@@ -186,71 +189,75 @@ pub fn before_promotion(view: &View<'_>, cluster: &Cluster) -> Option<Upkeep> {
 ///
 /// What the key has told of this timeline stays: we replay meanwhile, and have come no less far. Nor is it known whether
 /// another was promoted from there who wrote it.
-fn course_before(view: &View<'_>, key: &SyncState) -> Option<Course> {
+fn course_before(view: &View<'_>, key: &SyncState) -> Option<LeaderTimeline> {
     let timeline = view.timeline()?;
     let replayed = view.live()?.standby()?.replayed?;
-    let by_quorum = mode(view.settings) == SynchronousMode::Quorum || key.is_by_votes();
-    let told = key.course.filter(|told| told.timeline == timeline).and_then(|told| told.promoted_from);
-    let from = told.map_or(replayed, |told| told.min(replayed));
-    by_quorum.then_some(Course { timeline, promoted_from: Some(from) })
+    let by_quorum = mode(view.settings) == SynchronousMode::Quorum || key.needs_votes();
+    let recorded = key
+        .leader_timeline
+        .filter(|recorded| recorded.timeline == timeline)
+        .and_then(|recorded| recorded.promoted_from);
+    let from = recorded.map_or(replayed, |recorded| recorded.min(replayed));
+    by_quorum.then_some(LeaderTimeline { timeline, promoted_from: Some(from) })
 }
 
 /// The same for a new cluster, which has a primary and no lock yet: strictly, commits wait from the first one on, for whoever
 /// comes. (ha-loop.md 7.9 d)
-pub fn before_first_commits(view: &View<'_>) -> Option<Upkeep> {
+pub fn before_first_commits(view: &View<'_>) -> Option<SyncStep> {
     let way = match mode(view.settings) {
         SynchronousMode::Off => return None,
-        SynchronousMode::On => SyncWay::Priority,
-        SynchronousMode::Quorum => SyncWay::Quorum,
+        SynchronousMode::On => SyncMethod::Priority,
+        SynchronousMode::Quorum => SyncMethod::Quorum,
     };
     let shown = view.live().map(|live| &live.synchronous);
-    let somebody = SyncNames::new(way, 1, Names::new());
-    let names_somebody = shown.is_some_and(|shown| shown.names == somebody);
-    let is_settled = names_somebody && view.memory.sync_proof.is_in_force();
+    let any_standby = SyncNames::new(way, 1, Names::new());
+    let waits_for_any = shown.is_some_and(|shown| shown.names == any_standby);
+    let is_settled = waits_for_any && view.state.sync_proof.is_in_force();
     // Something else may be stronger than what we set.
-    let is_long =
-        view.memory.preparing_since.is_some_and(|since| view.now.mono.since(since) >= view.settings.loop_wait);
+    let is_long = view.state.preparing_since.is_some_and(|since| view.now.mono.since(since) >= view.settings.loop_wait);
     if !view.settings.synchronous_mode_strict || !view.is_running() || is_settled || is_long {
         return None;
     }
-    let write = (shown.is_some() && !names_somebody).then_some(Write::Parameter(somebody));
-    Some(Upkeep { write, notes: Vec::new() }.without_repetition(view))
+    let write = (shown.is_some() && !waits_for_any).then_some(Write::Parameter(any_standby));
+    Some(SyncStep { write, notes: Vec::new() }.rate_limited(view))
 }
 
 /// Usually it takes some milliseconds.
-pub const PREPARED_WITHIN: Duration = Duration::from_secs(3);
+pub const PREPARE_TIMEOUT: Duration = Duration::from_secs(3);
 
-fn forgotten(cluster: &Cluster) -> Upkeep {
-    let Some(Stamped { stamp, .. }) = &cluster.sync else { return Upkeep::default() };
+fn disable(cluster: &Cluster) -> SyncStep {
+    let Some(Versioned { version, .. }) = &cluster.sync else { return SyncStep::default() };
     let notes = vec![Note::info("Disabled synchronous replication")];
-    Upkeep { write: Some(Write::Forget(stamp.clone())), notes }
+    SyncStep { write: Some(Write::DeleteKey(version.clone())), notes }
 }
 
-impl Upkeep {
+impl SyncStep {
     pub fn before_leading(self) -> Decision {
-        let decision = Decision::stay(Reason::PreparingForCommits).mark(Mark::PreparingForCommits).notes(self.notes);
+        let decision = Decision::stay(Reason::PreparingSyncReplication)
+            .update(StateUpdate::PreparingSyncReplication)
+            .notes(self.notes);
         self.write.into_iter().fold(decision, Decision::write_sync)
     }
 
     /// A parameter that does not take (the operator's `ALTER SYSTEM` is stronger than our file) is not set again and
     /// again.
-    fn without_repetition(self, view: &View<'_>) -> Self {
-        let asked = view.memory.sync_names_asked.as_ref();
+    fn rate_limited(self, view: &View<'_>) -> Self {
+        let asked = view.state.sync_names_asked.as_ref();
         let repeats = |names: &SyncNames| {
             asked.is_some_and(|(last, at)| last == names && view.now.mono.since(*at) < view.settings.loop_wait)
         };
         match &self.write {
-            Some(Write::Parameter(names)) if repeats(names) => Upkeep { write: None, notes: Vec::new() },
+            Some(Write::Parameter(names)) if repeats(names) => SyncStep { write: None, notes: Vec::new() },
             Some(_) | None => self,
         }
     }
 }
 
-impl Places<'_> {
+impl SyncView<'_> {
     /// The parameter was to be another one, a moment ago, and is not: its file could not be written, or something is
     /// stronger.
-    fn did_not_take(&self) -> bool {
-        let asked = self.view.memory.sync_names_asked.as_ref();
+    fn parameter_not_applied(&self) -> bool {
+        let asked = self.view.state.sync_names_asked.as_ref();
         asked.is_some_and(|(names, at)| {
             names != self.parameter && self.view.now.mono.since(*at) < self.view.settings.loop_wait
         })
@@ -263,25 +270,25 @@ impl Places<'_> {
     ///
     /// Therefore nothing follows from the parameter as long as another may come. Who is about to write it will end; what has
     /// stood in the file for a loop, and was not read, is written over.
-    fn as_it_is(&self) -> Upkeep {
-        let since = self.view.memory.sync_names_unread;
+    fn await_pending_parameter(&self) -> SyncStep {
+        let since = self.view.state.sync_names_unread;
         let is_long = since.is_some_and(|since| self.view.now.mono.since(since) >= self.view.settings.loop_wait);
-        Upkeep { write: is_long.then(|| Write::Parameter(self.parameter.clone())), notes: Vec::new() }
+        SyncStep { write: is_long.then(|| Write::Parameter(self.parameter.clone())), notes: Vec::new() }
     }
 
     /// Of those who can elect by the key, one confirms each commit.
-    fn is_backed(&self) -> bool {
+    fn key_is_safe(&self) -> bool {
         let parameter = self.parameter;
-        quorum::meet(self.key.quorum as usize, &self.noted(), parameter.count as usize, &parameter.names)
+        quorum::sets_overlap(self.key.quorum as usize, &self.key_standbys(), parameter.count as usize, &parameter.names)
     }
 
     /// Whom the key lists.
-    fn noted(&self) -> Names {
+    fn key_standbys(&self) -> Names {
         self.key.standbys.iter().cloned().collect()
     }
 
     /// Commits will wait for nobody, and that holds up no promotion: so nobody else may lead next. `None`: it is written.
-    fn alone(&self) -> Option<Upkeep> {
+    fn exclude_all_standbys(&self) -> Option<SyncStep> {
         let note = Note::warning("synchronous_standby_names is not in force: nobody else is synchronous");
         (*self.key != self.ours(0, Names::new())).then(|| self.key(0, Names::new(), note))
     }
@@ -291,22 +298,25 @@ impl Places<'_> {
     /// 3. The request arrives, and nothing has changed the key meanwhile. We are lost; c leads without those commits.
     ///
     /// Therefore the key is written again as it is before the parameter follows it: then what was held up comes too late.
-    fn surely(&self, upkeep: Upkeep) -> Upkeep {
-        match &upkeep.write {
-            Some(Write::Parameter(_)) if self.is_key_unclear() => self.again(),
-            Some(_) | None => upkeep,
+    fn after_key_is_certain(&self, step: SyncStep) -> SyncStep {
+        match &step.write {
+            Some(Write::Parameter(_)) if self.is_key_indeterminate() => self.rewrite_key(),
+            Some(_) | None => step,
         }
     }
 
-    fn is_key_unclear(&self) -> bool {
-        self.view.memory.sync_key_unclear && self.stamp.is_some()
+    fn is_key_indeterminate(&self) -> bool {
+        self.view.state.sync_key_indeterminate && self.version.is_some()
     }
 
-    fn again(&self) -> Upkeep {
-        Upkeep { write: Some(Write::Key { sync: self.key.clone(), judged: self.stamp.cloned() }), notes: Vec::new() }
+    fn rewrite_key(&self) -> SyncStep {
+        SyncStep {
+            write: Some(Write::Key { sync: self.key.clone(), expected_version: self.version.cloned() }),
+            notes: Vec::new(),
+        }
     }
 
-    fn upkeep(&self, way: SyncWay) -> Upkeep {
+    fn reconcile(&self, way: SyncMethod) -> SyncStep {
         let me = &self.view.me.name;
         let key = self.key;
         let Some(leader) = &key.leader else {
@@ -321,30 +331,30 @@ impl Places<'_> {
             ));
             return self.key(0, Names::new(), note);
         }
-        if let Some(upkeep) = self.strict(way) {
-            return upkeep;
+        if let Some(step) = self.strict(way) {
+            return step;
         }
-        if way == SyncWay::Quorum {
+        if way == SyncMethod::Quorum {
             return self.quorum(&self.active_in_quorum());
         }
         // 1. By quorum commits wait for b or c. c lags; b confirms them.
         // 2. The mode is changed to `on`, in which everybody in the key may lead, and c is in it. We and b are lost.
         // Therefore such a key goes by quorum until it needs no votes. (Found by the simulator, seed 9903504915076.)
-        if self.key.is_by_votes() {
+        if self.key.needs_votes() {
             return self.quorum(&self.picked());
         }
         self.priority()
     }
 
     /// 16.9: nobody is left to wait for, and commits shall rather wait than be lost.
-    fn strict(&self, way: SyncWay) -> Option<Upkeep> {
+    fn strict(&self, way: SyncMethod) -> Option<SyncStep> {
         if !self.view.settings.synchronous_mode_strict || !self.candidates.is_empty() {
             return None;
         }
-        let names = self.noted();
+        let names = self.key_standbys();
         let count = match way {
-            SyncWay::Quorum => names.len().saturating_sub(self.key.quorum as usize),
-            SyncWay::Priority | SyncWay::Off => names.len(),
+            SyncMethod::Quorum => names.len().saturating_sub(self.key.quorum as usize),
+            SyncMethod::Priority | SyncMethod::Off => names.len(),
         };
         let wanted = SyncNames::new(way, count.max(1), names);
         let kept = match wanted.names.is_empty() {
@@ -356,34 +366,34 @@ impl Places<'_> {
              Commits will be delayed."
         ));
         let write = (wanted != *self.parameter).then_some(Write::Parameter(wanted));
-        Some(Upkeep { write, notes: vec![note] })
+        Some(SyncStep { write, notes: vec![note] })
     }
 
-    fn quorum(&self, active: &[&Candidate<'_>]) -> Upkeep {
+    fn quorum(&self, active: &[&Candidate<'_>]) -> SyncStep {
         let state = Quorum {
             quorum: self.key.quorum as usize,
-            voters: self.noted(),
+            voters: self.key_standbys(),
             count: (self.parameter.count as usize).min(self.parameter.names.len()),
             sync: self.parameter.names.clone(),
             active: active.iter().map(|candidate| candidate.name.clone()).collect(),
             wanted: self.wanted,
             ready: active.iter().filter(|candidate| candidate.ready).map(|candidate| candidate.name.clone()).collect(),
         };
-        let mut upkeep = match state.next() {
+        let mut step = match state.next() {
             Some(quorum::Change::Key { quorum, voters }) => self.quorum_key(quorum, voters),
             Some(quorum::Change::Parameter { count, sync }) => {
-                self.parameter(SyncNames::new(SyncWay::Quorum, count, sync))
+                self.parameter(SyncNames::new(SyncMethod::Quorum, count, sync))
             }
-            None => self.in_quorums_form(&state),
+            None => self.normalize_for_quorum(&state),
         };
         if !state.is_safe() {
             let (voters, names) = (listed(&state.voters), self.parameter);
-            upkeep.notes.push(Note::warning(format!(
+            step.notes.push(Note::warning(format!(
                 "Quorum and sync not guaranteed to overlap: of {voters} {} elect, and commits wait for {names}",
                 state.quorum
             )));
         }
-        upkeep
+        step
     }
 
     /// Whoever must not lead votes only where the others are too few.
@@ -398,16 +408,16 @@ impl Places<'_> {
     }
 
     /// 17.3: all is well but for the form (the mode was `on` before).
-    fn in_quorums_form(&self, state: &Quorum) -> Upkeep {
+    fn normalize_for_quorum(&self, state: &Quorum) -> SyncStep {
         // An unanswered write leaves the leader without knowing who could elect another, until the key is written again.
-        let is_unsure = self.binds_voters && self.view.memory.sync_key_unclear;
-        let sync = SyncState { binds_voters: self.binds_voters, course: self.course, ..self.key.clone() };
+        let is_unsure = self.binds_voters && self.view.state.sync_key_indeterminate;
+        let sync = SyncState { binds_voters: self.binds_voters, leader_timeline: self.course, ..self.key.clone() };
         if sync != *self.key || is_unsure {
             let notes = self.note_of_binding().into_iter().collect();
-            return Upkeep { write: Some(Write::Key { sync, judged: self.stamp.cloned() }), notes };
+            return SyncStep { write: Some(Write::Key { sync, expected_version: self.version.cloned() }), notes };
         }
         // Nobody was there, and commits waited for whoever might come: that was strict, and is not any more.
-        self.parameter(SyncNames::new(SyncWay::Quorum, state.count, state.sync.clone()))
+        self.parameter(SyncNames::new(SyncMethod::Quorum, state.count, state.sync.clone()))
     }
 
     /// 1. c leads and is lost. a is elected by the key in which c leads, makes commits wait for b or c, and is promoted. b
@@ -415,23 +425,23 @@ impl Places<'_> {
     /// 2. c is back alone. It is the leader by the key, which has everything and needs no vote.
     ///
     /// Therefore the key is ours before we are promoted. (In the original it becomes ours afterwards.)
-    fn preset_for_quorum(&self) -> Upkeep {
+    fn preset_for_quorum(&self) -> SyncStep {
         let (electing, others) = self.predecessors();
         // We are found without being asked.
         let ourselves = usize::from(electing.len() > others.len());
         let count = electing.len().saturating_sub(self.key.quorum as usize + ourselves);
         let least = usize::from(self.view.settings.synchronous_mode_strict);
-        let parameter = SyncNames::new(SyncWay::Quorum, count.max(least), others.clone());
-        if parameter != *self.parameter || !self.view.memory.sync_proof.is_in_force() {
+        let parameter = SyncNames::new(SyncMethod::Quorum, count.max(least), others.clone());
+        if parameter != *self.parameter || !self.view.state.sync_proof.is_in_force() {
             return self.parameter(parameter);
         }
-        if self.key.leader.as_ref() == Some(&self.view.me.name) && self.key.course == self.course {
-            return Upkeep::default();
+        if self.key.leader.as_ref() == Some(&self.view.me.name) && self.key.leader_timeline == self.course {
+            return SyncStep::default();
         }
         self.quorum_key(self.key.quorum as usize, others)
     }
 
-    fn quorum_key(&self, quorum: usize, voters: Names) -> Upkeep {
+    fn quorum_key(&self, quorum: usize, voters: Names) -> SyncStep {
         let (leader, count, listed) = (&self.view.me.name, voters.len(), listed(&voters));
         let note = Note::info(format!("Setting leader to {leader}, quorum to {quorum} of {count} ({listed})"));
         self.key(quorum, voters, note)
@@ -441,14 +451,14 @@ impl Places<'_> {
     ///
     /// 1. a is lost, b wins. It writes that nobody else may lead; then pre_promote refuses, or b dies.
     /// 2. c was synchronous, and has everything. It may not lead.
-    fn preset_for_priority(&self) -> Upkeep {
+    fn preset_for_priority(&self) -> SyncStep {
         let kept = self.predecessors().1;
         if *self.key != self.ours(0, kept.clone()) {
             let note = Note::info(format!("Synchronous standby status assigned to [{}]", listed(&kept)));
             return self.key(0, kept, note);
         }
         let least = usize::from(self.view.settings.synchronous_mode_strict);
-        self.parameter(SyncNames::new(SyncWay::Priority, kept.len().max(least), kept))
+        self.parameter(SyncNames::new(SyncMethod::Priority, kept.len().max(least), kept))
     }
 
     /// Those who could have elected us, and the same without us.
@@ -465,14 +475,14 @@ impl Places<'_> {
             quorum: u32::try_from(quorum).unwrap_or(u32::MAX),
             standbys: standbys.into_iter().collect(),
             binds_voters: self.binds_voters,
-            course: self.course,
+            leader_timeline: self.course,
         }
     }
 
-    fn key(&self, quorum: usize, standbys: Names, note: Note) -> Upkeep {
+    fn key(&self, quorum: usize, standbys: Names, note: Note) -> SyncStep {
         let sync = self.ours(quorum, standbys);
         let notes = [Some(note), self.note_of_binding()].into_iter().flatten().collect();
-        Upkeep { write: Some(Write::Key { sync, judged: self.stamp.cloned() }), notes }
+        SyncStep { write: Some(Write::Key { sync, expected_version: self.version.cloned() }), notes }
     }
 
     fn note_of_binding(&self) -> Option<Note> {
@@ -484,15 +494,15 @@ impl Places<'_> {
         Some(Note::info(text))
     }
 
-    fn parameter(&self, names: SyncNames) -> Upkeep {
+    fn parameter(&self, names: SyncNames) -> SyncStep {
         if names == *self.parameter {
-            return Upkeep::default();
+            return SyncStep::default();
         }
         let note = match names.holds_commits() {
             true => Note::info(format!("Assigning synchronous_standby_names to {names}")),
             false => Note::info("Assigning synchronous_standby_names to None"),
         };
-        Upkeep { write: Some(Write::Parameter(names)), notes: vec![note] }
+        SyncStep { write: Some(Write::Parameter(names)), notes: vec![note] }
     }
 }
 

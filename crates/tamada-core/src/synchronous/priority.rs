@@ -1,53 +1,55 @@
 //! `synchronous_mode: on` (postgres.md 16.8): the first so many of the candidates, in order.
 
-use tamada_model::{MemberName, SyncNames, SyncWay};
+use tamada_model::{MemberName, SyncMethod, SyncNames};
 
 use super::candidates::Candidate;
 use super::quorum::Names;
-use super::{Places, Upkeep, listed};
+use super::{SyncStep, SyncView, listed};
 use crate::decision::Note;
 use crate::plant::{Plant, is_planted};
 
-impl Places<'_> {
+impl SyncView<'_> {
     pub(super) fn picked(&self) -> Vec<&Candidate<'_>> {
         self.candidates.iter().take(self.wanted).collect()
     }
 
-    pub(super) fn priority(&self) -> Upkeep {
+    pub(super) fn priority(&self) -> SyncStep {
         let picked = self.picked();
         let names: Names = picked.iter().map(|candidate| candidate.name.clone()).collect();
-        let noted = self.noted();
-        let is_confirmed = |name: &MemberName, ready: bool| ready || noted.contains(name);
+        let in_key = self.key_standbys();
+        let is_confirmed = |name: &MemberName, ready: bool| ready || in_key.contains(name);
         let confirmed: Names = picked
             .iter()
             .filter(|candidate| candidate.is_waited_for && is_confirmed(candidate.name, candidate.ready))
             .map(|candidate| candidate.name.clone())
             .collect();
-        let common = &noted & &confirmed;
-        if common != noted && !is_planted(Plant::ParameterLetsGoFirst) {
-            let note = match picked.is_empty() || names != noted {
-                true => {
-                    Note::info(format!("Updating /sync key temporarily from {} to {}", braced(&noted), braced(&common)))
-                }
+        let common = &in_key & &confirmed;
+        if common != in_key && !is_planted(Plant::ParameterLetsGoFirst) {
+            let note = match picked.is_empty() || names != in_key {
+                true => Note::info(format!(
+                    "Updating /sync key temporarily from {} to {}",
+                    braced(&in_key),
+                    braced(&common)
+                )),
                 false => Note::warning(format!(
                     "Inconsistent state between synchronous_standby_names = {} and /sync = {} key detected, updating \
                      synchronous replication key...",
                     braced(&self.parameter.names),
-                    braced(&noted)
+                    braced(&in_key)
                 )),
             };
             return self.key(0, common, note);
         }
         // Who is out of the key may go from the parameter; who is new in it is waited for before it comes into the key.
-        let parameter = SyncNames::new(SyncWay::Priority, names.len(), names);
+        let parameter = SyncNames::new(SyncMethod::Priority, names.len(), names);
         if parameter != *self.parameter {
             return self.parameter(parameter);
         }
-        if confirmed != noted {
+        if confirmed != in_key {
             let note = Note::info(format!("Synchronous standby status assigned to {}", braced(&confirmed)));
             return self.key(0, confirmed, note);
         }
-        Upkeep::default()
+        SyncStep::default()
     }
 }
 

@@ -12,7 +12,7 @@ pub struct Proof {
     /// The parameter of the last look.
     names: SyncNames,
     /// Sessions have been told that there is somebody to wait for.
-    is_told: bool,
+    sessions_notified: bool,
     in_force: bool,
     /// Where the WAL ended when every commit was known to wait for these names. `None`: not known yet, or a standby.
     since: Option<Lsn>,
@@ -32,14 +32,14 @@ impl Proof {
     /// shows it: the signal may still be on its way.
     ///
     /// While another parameter is on its way, nothing is known: it may come and go between two looks.
-    pub fn look(&mut self, live: &Live) {
+    pub fn observe(&mut self, live: &Live) {
         let now = &live.synchronous;
         if now.may_change() && !is_planted(Plant::LateParameterForgotten) {
             *self = Proof { awaits: true, ..Proof::default() };
             return;
         }
-        let is_news = self.names != now.names;
-        if is_news {
+        let has_changed = self.names != now.names;
+        if has_changed {
             // Where a commit waited for so many of several, each of these may lack some.
             let waited_for_all = self.names.waits_for_all();
             self.ready.retain(|name| waited_for_all && now.names.names.contains(name));
@@ -47,10 +47,10 @@ impl Proof {
             self.since = None;
         }
         let holds = now.names.holds_commits();
-        self.is_told = holds && (self.is_told || !is_news && now.checkpointer_heard);
-        self.in_force = !holds || !is_news && self.is_told || is_planted(Plant::ParameterBelieved);
+        self.sessions_notified = holds && (self.sessions_notified || !has_changed && now.checkpointer_idle);
+        self.in_force = !holds || !has_changed && self.sessions_notified || is_planted(Plant::ParameterBelieved);
         if live.is_primary() {
-            self.look_at_standbys(live);
+            self.observe_standbys(live);
         } else {
             self.since = None;
             self.ready.clear();
@@ -59,7 +59,7 @@ impl Proof {
         self.awaits |= !self.in_force;
     }
 
-    fn look_at_standbys(&mut self, live: &Live) {
+    fn observe_standbys(&mut self, live: &Live) {
         let now = &live.synchronous;
         self.since = self.since.or_else(|| self.in_force.then(|| live.wal_position()));
         self.awaits = false;

@@ -64,31 +64,33 @@ impl Quorum {
         if is_planted(Plant::QuorumLoweredFirst) && self.count > 0 && count > self.count {
             return Some(self.lowered_first(count, sync));
         }
-        let is_allowed = self.is_safe() && meet(self.quorum, &self.voters, count, &sync);
+        let is_allowed = self.is_safe() && sets_overlap(self.quorum, &self.voters, count, &sync);
         match is_allowed || is_planted(Plant::ParameterUnchecked) {
             true => Some(Change::Parameter { count, sync }),
-            false => Some(self.harder(count, &sync)),
+            false => Some(self.stricter_key(count, &sync)),
         }
     }
 
     /// 17.1. Only somebody else's write can have broken it.
     pub fn is_safe(&self) -> bool {
-        meet(self.quorum, &self.voters, self.count, &self.sync)
+        sets_overlap(self.quorum, &self.voters, self.count, &self.sync)
     }
 
     /// A key that fits the parameter as it is and as it is to be. Whoever could not be elected before cannot then.
-    fn harder(&self, count: usize, sync: &Names) -> Change {
-        let fits = |quorum: usize, voters: &Names| {
+    fn stricter_key(&self, count: usize, sync: &Names) -> Change {
+        let is_safe_for_both = |quorum: usize, voters: &Names| {
             let is_valid = quorum < voters.len();
-            is_valid && meet(quorum, voters, self.count, &self.sync) && meet(quorum, voters, count, sync)
+            is_valid
+                && sets_overlap(quorum, voters, self.count, &self.sync)
+                && sets_overlap(quorum, voters, count, sync)
         };
         let fewer = &self.voters & sync;
-        if fewer != self.voters && fits(self.quorum, &fewer) {
+        if fewer != self.voters && is_safe_for_both(self.quorum, &fewer) {
             return Change::Key { quorum: self.quorum, voters: fewer };
         }
         let more = &self.voters | sync;
         let as_hard = self.quorum + more.len() - self.voters.len();
-        match (as_hard..more.len()).find(|quorum| fits(*quorum, &more)) {
+        match (as_hard..more.len()).find(|quorum| is_safe_for_both(*quorum, &more)) {
             Some(quorum) => Change::Key { quorum, voters: more },
             None => Change::Key { quorum: 0, voters: Names::new() },
         }
@@ -109,16 +111,16 @@ impl Quorum {
     ///
     /// Therefore of the voters no more may lack anything than there are votes to be had. (In the original they may.)
     fn settled(&self) -> Option<Change> {
-        let surely = (&self.ready & &self.sync).len().min(self.count);
-        let quorum = self.sync.len() - surely;
-        let is_news = self.voters != self.sync || quorum < self.quorum;
-        (surely > 0 && is_news).then(|| Change::Key { quorum, voters: self.sync.clone() })
+        let confirmed = (&self.ready & &self.sync).len().min(self.count);
+        let quorum = self.sync.len() - confirmed;
+        let has_changed = self.voters != self.sync || quorum < self.quorum;
+        (confirmed > 0 && has_changed).then(|| Change::Key { quorum, voters: self.sync.clone() })
     }
 }
 
 /// Every set that can acknowledge a commit has a member in common with every set that can elect. (The leader, who has all
 /// commits, is in neither of the lists, and does not vote when it is lost.)
-pub fn meet(quorum: usize, voters: &Names, count: usize, sync: &Names) -> bool {
+pub fn sets_overlap(quorum: usize, voters: &Names, count: usize, sync: &Names) -> bool {
     voters.is_empty() || (voters | sync).len() <= quorum + count
 }
 

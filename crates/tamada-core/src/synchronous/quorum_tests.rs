@@ -43,7 +43,7 @@ fn apply(state: &mut Quorum, change: Change) {
 
 /// Those of promotions are elsewhere: there the key is ours before (`cases/27_synchronous.txt`).
 #[test]
-fn the_vectors_of_the_original() {
+fn known_transitions() {
     let cases = [
         ("first standby appears", state((0, ""), (0, ""), (0, "p"), 1), "P: ANY 1 {p}"),
         ("it has caught up", state((0, ""), (1, "p"), (1, "p"), 1), "K: q=0, {p}"),
@@ -103,7 +103,7 @@ fn subsets() -> Vec<Names> {
 /// write, as it is in the passes of an agent: nobody is ever electable who may lack something, and it ends. So it is if the
 /// leader is lost in between, and whoever is elected by the key as it was left goes on.
 #[test]
-fn every_way_is_safe_at_every_step_and_ends() {
+fn every_transition_is_safe_at_each_step_and_terminates() {
     let mut writes = 0;
     for from in subsets() {
         for before in 1..=3usize {
@@ -111,7 +111,7 @@ fn every_way_is_safe_at_every_step_and_ends() {
             let steady = state((from.len() - count, ""), (count, ""), (from.len(), ""), before);
             let steady = Quorum { voters: from.clone(), sync: from.clone(), ..steady };
             for (to, wanted) in subsets().into_iter().flat_map(|to| (1..=3).map(move |wanted| (to.clone(), wanted))) {
-                writes += walk(Quorum { active: to, wanted, ..steady.clone() }, &mut go_on);
+                writes += walk(Quorum { active: to, wanted, ..steady.clone() }, &mut fail_over);
             }
         }
     }
@@ -120,22 +120,22 @@ fn every_way_is_safe_at_every_step_and_ends() {
 
 /// How many writes it took. `at_each`: what else may happen after each of them.
 fn walk(mut state: Quorum, at_each: &mut dyn FnMut(&Quorum)) -> usize {
-    let begun = state.clone();
+    let initial = state.clone();
     for steps in 0..20 {
         // Who is listed and connected catches up meanwhile.
         state.ready = &state.sync & &state.active;
         let Some(change) = state.next() else {
             let count = state.wanted.min(state.active.len());
-            assert_eq!((&state.sync, &state.voters), (&state.active, &state.active), "{begun:?}");
-            assert_eq!((state.count, state.quorum), (count, state.active.len() - count), "{begun:?}");
+            assert_eq!((&state.sync, &state.voters), (&state.active, &state.active), "{initial:?}");
+            assert_eq!((state.count, state.quorum), (count, state.active.len() - count), "{initial:?}");
             return steps;
         };
         apply(&mut state, change);
-        assert!(state.is_safe(), "{begun:?}\n{state:?}");
-        assert!(overlap(&state), "{begun:?}\n{state:?}");
+        assert!(state.is_safe(), "{initial:?}\n{state:?}");
+        assert!(overlap(&state), "{initial:?}\n{state:?}");
         at_each(&state);
     }
-    panic!("no end: {begun:?}\n{state:?}");
+    panic!("no end: {initial:?}\n{state:?}");
 }
 
 /// By counting, without the arithmetic of [`meet`]: whoever may lead, with those who let it, overlaps whoever may have
@@ -154,12 +154,12 @@ fn overlap(state: &Quorum) -> bool {
 }
 
 /// a is lost, and each of the voters takes over, whoever is there then.
-fn go_on(left: &Quorum) {
-    for we in &left.voters {
+fn fail_over(left: &Quorum) {
+    for successor in &left.voters {
         let mut others = left.voters.clone();
         others.insert("a".into());
-        others.remove(we);
-        for active in [Names::new(), &left.voters - &Names::from([we.clone()]), others.clone()] {
+        others.remove(successor);
+        for active in [Names::new(), &left.voters - &Names::from([successor.clone()]), others.clone()] {
             let count = left.voters.len() - left.quorum;
             let preset = Quorum { voters: others.clone(), count, sync: others.clone(), active, ..left.clone() };
             assert!(preset.is_safe() && overlap(&preset), "{left:?}\n{preset:?}");

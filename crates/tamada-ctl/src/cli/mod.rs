@@ -12,4 +12,4 @@ mod suggest;
 
 pub use commands::*;
 pub use grammar::CommandSpec;
-pub use parse::{Given, Heard, global, invalid_value, subcommand};
+pub use parse::{Args, Heard, global, invalid_value, subcommand};

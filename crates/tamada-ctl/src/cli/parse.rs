@@ -19,7 +19,7 @@ pub enum Heard<T> {
 
 /// What was given to one command, checked against its grammar.
 #[derive(Debug, Default)]
-pub struct Given {
+pub struct Args {
     options: Vec<(&'static str, Value)>,
     arguments: Vec<Vec<String>>,
 }
@@ -32,7 +32,7 @@ enum Value {
     Float(f64),
 }
 
-impl Given {
+impl Args {
     fn last(&self, option: &OptionSpec) -> Option<&Value> {
         self.options.iter().rev().find(|(id, _)| *id == option.id()).map(|(_, value)| value)
     }
@@ -81,7 +81,7 @@ impl Given {
 }
 
 /// The options before the command, the command, and the words behind it.
-pub type Global = (Given, &'static CommandSpec, Vec<String>);
+pub type Global = (Args, &'static CommandSpec, Vec<String>);
 
 pub fn global(prog: &str, words: &[String]) -> Result<Heard<Global>, Failure> {
     let (options, command, rest) = match choose(prog, &ALL, words)? {
@@ -112,11 +112,11 @@ fn choose(prog: &str, group: &Group, words: &[String]) -> Result<Heard<Global>, 
         let offered = suggestion(name, group.commands.iter().map(|command| group.name_of(command)));
         line.mistake(&format!("No such command '{name}'.{offered}"))
     })?;
-    Ok(Heard::Said((Given { options, arguments: Vec::new() }, command, rest.to_vec())))
+    Ok(Heard::Said((Args { options, arguments: Vec::new() }, command, rest.to_vec())))
 }
 
 /// The words behind the command.
-pub fn subcommand(prog: &str, command: &'static CommandSpec, words: &[String]) -> Result<Heard<Given>, Failure> {
+pub fn subcommand(prog: &str, command: &'static CommandSpec, words: &[String]) -> Result<Heard<Args>, Failure> {
     let line = Line { prog, command };
     let raw = line.split(words, Interspersed::Yes)?;
     if raw.asks_for_help() {
@@ -124,7 +124,7 @@ pub fn subcommand(prog: &str, command: &'static CommandSpec, words: &[String]) -
     }
     let options = line.check_options(&raw.options)?;
     let arguments = line.check_arguments(&raw.words)?;
-    Ok(Heard::Said(Given { options, arguments }))
+    Ok(Heard::Said(Args { options, arguments }))
 }
 
 /// The usage error for an option value that the command itself found unusable.
@@ -247,8 +247,8 @@ impl Line<'_> {
 
     fn check_arguments(&self, words: &[String]) -> Result<Vec<Vec<String>>, Failure> {
         let (placed, extra) = place(self.command.arguments, words);
-        for (argument, given) in self.command.arguments.iter().zip(&placed) {
-            self.check_argument(argument, given)?;
+        for (argument, args) in self.command.arguments.iter().zip(&placed) {
+            self.check_argument(argument, args)?;
         }
         match extra {
             [] => Ok(placed),
@@ -257,15 +257,15 @@ impl Line<'_> {
         }
     }
 
-    fn check_argument(&self, argument: &ArgumentSpec, given: &[String]) -> Result<(), Failure> {
-        if given.is_empty() && argument.many == Many::One {
+    fn check_argument(&self, argument: &ArgumentSpec, args: &[String]) -> Result<(), Failure> {
+        if args.is_empty() && argument.many == Many::One {
             let choices = match argument.takes {
                 Takes::OneOf(choices) => format!(" Choose from:\n\t{}", choices.join(",\n\t")),
                 Takes::Nothing | Takes::Text | Takes::Texts | Takes::Integer | Takes::Float => String::new(),
             };
             return Err(self.mistake(&format!("Missing argument '{}'.{choices}", argument.name)));
         }
-        for text in given {
+        for text in args {
             let wrong = |reason| self.mistake(&format!("Invalid value for '{}': {reason}", argument.name));
             convert(argument.takes, text).map_err(wrong)?;
         }

@@ -13,63 +13,63 @@ use std::path::Path;
 use serde_json::Value;
 use tamada_config::dynamic::{LAST_VALID, Resolved, review_change};
 use tamada_config::yaml;
-use tamada_dcs::Written;
+use tamada_dcs::WriteResult;
 use tamada_model::{Document, document};
 
-use crate::cli::{APPLY, FORCE, Given, PG, QUIET, REPLACE, SET};
-use crate::console::Consent;
+use crate::cli::{APPLY, Args, FORCE, PG, QUIET, REPLACE, SET};
+use crate::console::Confirmation;
+use crate::context::{Context, require_done};
 use crate::failure::Failure;
 use crate::members::NamedCluster;
-use crate::tool::{Tool, must_be_done};
 
-pub async fn run(tool: &mut Tool, given: &Given) -> Result<(), Failure> {
-    let group = tool.group_or_own(given);
-    let scope = tool.scope(given.argument(0))?;
-    let named = tool.read(&scope, group).await?;
+pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
+    let group = ctx.group_or_own(args);
+    let scope = ctx.scope(args.argument(0))?;
+    let named = ctx.read(&scope, group).await?;
     let Some(before) = named.cluster.config.as_ref() else {
         return Err(Failure::Command(format!("The config key does not exist in the cluster {scope}")));
     };
     // The record of last valid values is not the operator's to edit: it is worked out below.
     let mut written = (*before.value).clone();
     written.shift_remove(LAST_VALID);
-    let after = changed(tool, given, &scope, &written).await?;
-    let dcs = if tool.embedded_store().is_ok() { "raft" } else { "etcd3" };
+    let after = changed(ctx, args, &scope, &written).await?;
+    let dcs = if ctx.embedded_store().is_ok() { "raft" } else { "etcd3" };
     let Resolved { to_store, warnings, .. } = review_change(&before.value, &after, dcs);
     if after == written {
-        warn(tool, &warnings);
-        if !given.flag(&QUIET) {
-            tool.console.say("Not changed");
+        warn(ctx, &warnings);
+        if !args.flag(&QUIET) {
+            ctx.console.print("Not changed");
         }
         return Ok(());
     }
-    if !given.flag(&QUIET) {
-        show_difference(tool, &written, &after).await?;
+    if !args.flag(&QUIET) {
+        show_difference(ctx, &written, &after).await?;
     }
-    warn(tool, &warnings);
-    if agreed(tool, given).await? == Consent::Refused {
+    warn(ctx, &warnings);
+    if confirm(ctx, args).await? == Confirmation::No {
         return Ok(());
     }
-    write(tool, &named, &to_store).await
+    write(ctx, &named, &to_store).await
 }
 
-fn warn(tool: &mut Tool, warnings: &[String]) {
-    warnings.iter().for_each(|warning| tool.console.complain(&format!("Warning: {warning}")));
+fn warn(ctx: &mut Context, warnings: &[String]) {
+    warnings.iter().for_each(|warning| ctx.console.print_error(&format!("Warning: {warning}")));
 }
 
 /// Replaced, then merged, then single settings; or, if none is given, what comes back from the editor.
-async fn changed(tool: &mut Tool, given: &Given, scope: &str, before: &Document) -> Result<Document, Failure> {
-    let settings = change::settings(&given.texts(&SET), &given.texts(&PG))?;
-    if settings.is_empty() && given.text(&APPLY).is_none() && given.text(&REPLACE).is_none() {
-        return editor::edit(tool, scope, before).await;
+async fn changed(ctx: &mut Context, args: &Args, scope: &str, before: &Document) -> Result<Document, Failure> {
+    let settings = change::settings(&args.texts(&SET), &args.texts(&PG))?;
+    if settings.is_empty() && args.text(&APPLY).is_none() && args.text(&REPLACE).is_none() {
+        return editor::edit(ctx, scope, before).await;
     }
     let mut after = before.clone();
-    if let Some(file) = given.text(&REPLACE) {
-        let document = read(tool, file).await?;
+    if let Some(file) = args.text(&REPLACE) {
+        let document = read(ctx, file).await?;
         after = Document::new();
         document::patch(&mut after, &document);
     }
-    if let Some(file) = given.text(&APPLY) {
-        let document = read(tool, file).await?;
+    if let Some(file) = args.text(&APPLY) {
+        let document = read(ctx, file).await?;
         document::patch(&mut after, &document);
     }
     for setting in settings {
@@ -79,10 +79,10 @@ async fn changed(tool: &mut Tool, given: &Given, scope: &str, before: &Document)
 }
 
 /// A YAML mapping from a file, or from standard input for `-`.
-async fn read(tool: &mut Tool, file: &str) -> Result<Document, Failure> {
+async fn read(ctx: &mut Context, file: &str) -> Result<Document, Failure> {
     let shown = if file == "-" { "standard input" } else { file };
     let text = match file {
-        "-" => tool.console.read_all().await.map_err(|error| Failure::Command(format!("{shown}: {error}")))?,
+        "-" => ctx.console.read_all().await.map_err(|error| Failure::Command(format!("{shown}: {error}")))?,
         file => read_file(Path::new(file))?,
     };
     mapping(&text).map_err(|problem| Failure::Command(format!("{shown}: {problem}")))
@@ -109,38 +109,39 @@ fn mapping(text: &str) -> Result<Document, String> {
     }
 }
 
-async fn show_difference(tool: &mut Tool, before: &Document, after: &Document) -> Result<(), Failure> {
+async fn show_difference(ctx: &mut Context, before: &Document, after: &Document) -> Result<(), Failure> {
     let text = |document: &Document| yaml::dump(&Value::Object(document.clone()));
     let (before, after) = (text(before), text(after));
-    if tool.console.is_terminal() {
-        return pager::show(tool, &diff::coloured(&before, &after)).await;
+    if ctx.console.is_terminal() {
+        return pager::show(ctx, &diff::coloured(&before, &after)).await;
     }
-    tool.console.say(diff::unified(&before, &after));
+    ctx.console.print(diff::unified(&before, &after));
     Ok(())
 }
 
 /// Who feeds us through standard input cannot answer questions as well.
-async fn agreed(tool: &mut Tool, given: &Given) -> Result<Consent, Failure> {
-    if given.flag(&FORCE) {
-        return Ok(Consent::Given);
+async fn confirm(ctx: &mut Context, args: &Args) -> Result<Confirmation, Failure> {
+    if args.flag(&FORCE) {
+        return Ok(Confirmation::Yes);
     }
-    if [&APPLY, &REPLACE].into_iter().any(|option| given.text(option) == Some("-")) {
-        tool.console.say("Use --force option to apply changes");
-        return Ok(Consent::Refused);
+    if [&APPLY, &REPLACE].into_iter().any(|option| args.text(option) == Some("-")) {
+        ctx.console.print("Use --force option to apply changes");
+        return Ok(Confirmation::No);
     }
-    tool.console.confirm("Apply these changes?").await
+    ctx.console.confirm("Apply these changes?").await
 }
 
-async fn write(tool: &mut Tool, named: &NamedCluster, after: &Document) -> Result<(), Failure> {
-    let judged = named.cluster.config.as_ref().map(|config| config.stamp.clone());
+async fn write(ctx: &mut Context, named: &NamedCluster, after: &Document) -> Result<(), Failure> {
+    let expected_version = named.cluster.config.as_ref().map(|config| config.version.clone());
     let after = after.clone();
-    let write = tool
-        .write(named, |store, within| Box::pin(async move { store.set_config(&after, judged.as_ref(), within).await }));
+    let write = ctx.write(named, |store, timeout| {
+        Box::pin(async move { store.set_config(&after, expected_version.as_ref(), timeout).await })
+    });
     match write.await? {
-        Written::Beaten => Err(Failure::command("Config modification aborted due to concurrent changes")),
+        WriteResult::Conflict => Err(Failure::command("Config modification aborted due to concurrent changes")),
         written => {
-            must_be_done(written, "Changing the configuration")?;
-            tool.console.say("Configuration changed");
+            require_done(written, "Changing the configuration")?;
+            ctx.console.print("Configuration changed");
             Ok(())
         }
     }

@@ -5,72 +5,72 @@ use std::time::Duration;
 use hyper::Method;
 use tamada_model::{FailoverRequest, Member, MemberName};
 
-use crate::cli::Given;
+use crate::cli::Args;
 use crate::clock;
+use crate::context::{Context, Request, require_done};
 use crate::failure::Failure;
 use crate::members::NamedCluster;
 use crate::outcome::Outcomes;
-use crate::selection::{self, Chosen, choose_by_role, listed};
-use crate::tool::{Request, Tool, must_be_done};
+use crate::selection::{self, Selection, choose_by_role, join_names};
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub async fn run(tool: &mut Tool, given: &Given) -> Result<(), Failure> {
+pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     // The grammar knows two targets.
-    match given.argument(2) {
-        Some("restart") => flush_restarts(tool, given).await,
-        Some(_) | None => flush_switchover(tool, given).await,
+    match args.argument(2) {
+        Some("restart") => flush_restarts(ctx, args).await,
+        Some(_) | None => flush_switchover(ctx, args).await,
     }
 }
 
-async fn flush_restarts(tool: &mut Tool, given: &Given) -> Result<(), Failure> {
-    let Chosen { named, members } = choose_by_role(tool, given).await?;
-    let question = format!("Are you sure you want to flush members {}?", listed(&members));
-    selection::confirm(tool, given, &question, "Aborted flush").await?;
+async fn flush_restarts(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
+    let Selection { named, members } = choose_by_role(ctx, args).await?;
+    let question = format!("Are you sure you want to flush members {}?", join_names(&members));
+    selection::confirm(ctx, args, &question, "Aborted flush").await?;
     let mut outcomes = Outcomes::of("flush scheduled restart");
     for name in &members {
-        let member = selection::record(&named.cluster, name)?;
+        let member = selection::member(&named.cluster, name)?;
         if member.scheduled_restart.is_none() {
-            tool.console.say(format_args!("No scheduled restart for member {name}"));
+            ctx.console.print(format_args!("No scheduled restart for member {name}"));
             continue;
         }
-        let request = Request { method: Method::DELETE, path: "/restart", body: None, within: PATIENCE };
-        let answer = tool.call(member, request).await;
-        let Some(heard) = outcomes.note(&mut tool.console, name, answer) else { continue };
-        match heard.status {
-            200 => tool.console.say(format_args!("Success: flush scheduled restart for member {name}")),
-            _ => outcomes.say_failed(&mut tool.console, name, &heard),
+        let request = Request { method: Method::DELETE, path: "/restart", body: None, timeout: REQUEST_TIMEOUT };
+        let result = ctx.call(member, request).await;
+        let Some(response) = outcomes.record(&mut ctx.console, name, result) else { continue };
+        match response.status {
+            200 => ctx.console.print(format_args!("Success: flush scheduled restart for member {name}")),
+            _ => outcomes.print_failure(&mut ctx.console, name, &response),
         }
     }
-    outcomes.end()
+    outcomes.finish()
 }
 
-async fn flush_switchover(tool: &mut Tool, given: &Given) -> Result<(), Failure> {
-    let group = tool.group(given)?;
-    let scope = tool.scope(given.argument(0))?;
-    let named = tool.read(&scope, group).await?;
+async fn flush_switchover(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
+    let group = ctx.group(args)?;
+    let scope = ctx.scope(args.argument(0))?;
+    let named = ctx.read(&scope, group).await?;
     let pending = named.cluster.failover.as_ref().filter(|request| request.value.scheduled_at.is_some());
     if pending.is_none() {
-        tool.console.say("No pending scheduled switchover");
+        ctx.console.print("No pending scheduled switchover");
         return Ok(());
     }
     for (name, member) in leader_first(&named) {
-        let request = Request { method: Method::DELETE, path: "/switchover", body: None, within: PATIENCE };
-        match tool.call(member, request).await {
-            Err(error) => tool.console.warn(format_args!("Member {name} is not accessible: {error}")),
-            Ok(heard) => match (heard.status, heard.text()) {
+        let request = Request { method: Method::DELETE, path: "/switchover", body: None, timeout: REQUEST_TIMEOUT };
+        match ctx.call(member, request).await {
+            Err(error) => ctx.console.warn(format_args!("Member {name} is not accessible: {error}")),
+            Ok(response) => match (response.status, response.text()) {
                 (status @ (200 | 404), body) => {
                     let outcome = if status == 200 { "Success" } else { "Failed" };
-                    tool.console.say(format_args!("{outcome}: {body}"));
+                    ctx.console.print(format_args!("{outcome}: {body}"));
                     return Ok(());
                 }
                 (status, body) => {
-                    tool.console.say(format_args!("Failed: member={name}, status_code={status}, ({body})"));
+                    ctx.console.print(format_args!("Failed: member={name}, status_code={status}, ({body})"));
                 }
             },
         }
     }
-    clear_in_store(tool, &named).await
+    clear_in_dcs(ctx, &named).await
 }
 
 /// Members that can be asked; whoever leads knows best.
@@ -81,14 +81,14 @@ pub fn leader_first(named: &NamedCluster) -> impl Iterator<Item = (&MemberName, 
     ordered.filter(|(_, member)| member.api_url.is_some())
 }
 
-async fn clear_in_store(tool: &mut Tool, named: &NamedCluster) -> Result<(), Failure> {
-    tool.console.warn("Failing over to DCS");
-    let stamp = clock::fine_stamp();
-    tool.console.say(format_args!("{stamp} Could not find any accessible member of cluster {}", named.scope));
-    let judged = named.cluster.failover.as_ref().map(|request| request.stamp.clone());
+async fn clear_in_dcs(ctx: &mut Context, named: &NamedCluster) -> Result<(), Failure> {
+    ctx.console.warn("Failing over to DCS");
+    let time = clock::precise_timestamp();
+    ctx.console.print(format_args!("{time} Could not find any accessible member of cluster {}", named.scope));
+    let expected_version = named.cluster.failover.as_ref().map(|request| request.version.clone());
     let cleared = FailoverRequest::default();
-    let written = tool.write(named, |store, within| {
-        Box::pin(async move { store.set_failover(&cleared, judged.as_ref(), within).await })
+    let written = ctx.write(named, |dcs, timeout| {
+        Box::pin(async move { dcs.set_failover(&cleared, expected_version.as_ref(), timeout).await })
     });
-    must_be_done(written.await?, "Dropping the scheduled switchover")
+    require_done(written.await?, "Dropping the scheduled switchover")
 }

@@ -3,23 +3,23 @@
 use serde_json::Value;
 use tamada_wire::rest::history_document;
 
-use crate::cli::Given;
+use crate::cli::Args;
+use crate::context::Context;
 use crate::failure::Failure;
 use crate::format::{EmptyCells, Format, Sheet};
-use crate::tool::Tool;
 
 const COLUMNS: [&str; 5] = ["TL", "LSN", "Reason", "Timestamp", "New Leader"];
 
-pub async fn run(tool: &mut Tool, given: &Given) -> Result<(), Failure> {
-    let group = tool.group_or_own(given);
-    let scope = tool.scope(given.argument(0))?;
-    let cluster = tool.read(&scope, group).await?.cluster;
+pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
+    let group = ctx.group_or_own(args);
+    let scope = ctx.scope(args.argument(0))?;
+    let cluster = ctx.read(&scope, group).await?.cluster;
     let entries = cluster.history.map(|history| history.value).unwrap_or_default();
     let document = history_document(&entries);
     let rows =
         document.as_array().into_iter().flatten().filter_map(Value::as_array).map(|entry| padded(entry)).collect();
     let sheet = Sheet { title: None, columns: COLUMNS.to_vec(), rows, empty: EmptyCells::Kept };
-    sheet.print(&mut tool.console, Format::given(given));
+    sheet.print(&mut ctx.console, Format::from_args(args));
     Ok(())
 }
 

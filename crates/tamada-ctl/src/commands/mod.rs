@@ -4,7 +4,6 @@ mod cluster_role;
 mod dsn;
 mod edit_config;
 mod flush;
-mod handover;
 mod history;
 mod list;
 mod pause;
@@ -15,39 +14,40 @@ mod remove;
 mod restart;
 mod show_config;
 mod store;
+mod switchover;
 mod version;
 
-use crate::cli::{CommandSpec, Given};
+use crate::cli::{Args, CommandSpec};
+use crate::context::Context;
 use crate::failure::Failure;
-use crate::tool::Tool;
 
 /// Runs the command that the grammar has recognised.
-pub async fn run(tool: &mut Tool, command: &CommandSpec, given: &Given) -> Result<(), Failure> {
+pub async fn run(ctx: &mut Context, command: &CommandSpec, args: &Args) -> Result<(), Failure> {
     match command.name {
-        "demote-cluster" => cluster_role::demote(tool, given).await,
-        "dsn" => dsn::run(tool, given).await,
-        "edit-config" => edit_config::run(tool, given).await,
-        "failover" => handover::run(tool, given, handover::Act::Failover).await,
-        "flush" => flush::run(tool, given).await,
-        "history" => history::run(tool, given).await,
-        "list" => list::list(tool, given).await,
-        "pause" => pause::run(tool, given, pause::Turn::Pause).await,
-        "promote-cluster" => cluster_role::promote(tool, given).await,
-        "query" => query::run(tool, given).await,
-        "reinit" => reinit::run(tool, given).await,
-        "reload" => reload::run(tool, given).await,
-        "remove" => remove::run(tool, given).await,
-        "restart" => restart::run(tool, given).await,
-        "resume" => pause::run(tool, given, pause::Turn::Resume).await,
-        "show-config" => show_config::run(tool, given).await,
-        "store add" => store::add(tool, given).await,
-        "store promote" => store::promote(tool, given).await,
-        "store recover" => store::recover(tool, given).await,
-        "store remove" => store::remove(tool, given).await,
-        "store status" => store::status(tool, given).await,
-        "switchover" => handover::run(tool, given, handover::Act::Switchover).await,
-        "topology" => list::topology(tool, given).await,
-        "version" => version::run(tool, given).await,
+        "demote-cluster" => cluster_role::demote(ctx, args).await,
+        "dsn" => dsn::run(ctx, args).await,
+        "edit-config" => edit_config::run(ctx, args).await,
+        "failover" => switchover::run(ctx, args, switchover::Action::Failover).await,
+        "flush" => flush::run(ctx, args).await,
+        "history" => history::run(ctx, args).await,
+        "list" => list::list(ctx, args).await,
+        "pause" => pause::run(ctx, args, pause::Action::Pause).await,
+        "promote-cluster" => cluster_role::promote(ctx, args).await,
+        "query" => query::run(ctx, args).await,
+        "reinit" => reinit::run(ctx, args).await,
+        "reload" => reload::run(ctx, args).await,
+        "remove" => remove::run(ctx, args).await,
+        "restart" => restart::run(ctx, args).await,
+        "resume" => pause::run(ctx, args, pause::Action::Resume).await,
+        "show-config" => show_config::run(ctx, args).await,
+        "store add" => store::add(ctx, args).await,
+        "store promote" => store::promote(ctx, args).await,
+        "store recover" => store::recover(ctx, args).await,
+        "store remove" => store::remove(ctx, args).await,
+        "store status" => store::status(ctx, args).await,
+        "switchover" => switchover::run(ctx, args, switchover::Action::Switchover).await,
+        "topology" => list::topology(ctx, args).await,
+        "version" => version::run(ctx, args).await,
         // The table in `cli` is the only source of names.
         unknown => Err(Failure::Command(format!("{unknown} is not available"))),
     }

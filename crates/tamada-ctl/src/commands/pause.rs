@@ -8,84 +8,90 @@ use tamada_api::client::Heard;
 use tamada_model::MemberName;
 use tokio::time::sleep;
 
-use crate::cli::{Given, WAIT};
+use crate::cli::{Args, WAIT};
 use crate::clock::Deadline;
 use crate::commands::flush::leader_first;
 use crate::commands::reload::loop_wait;
+use crate::context::{Context, Request};
 use crate::failure::Failure;
 use crate::members::NamedCluster;
-use crate::selection::listed;
-use crate::tool::{Request, Tool};
+use crate::selection::join_names;
 
 /// Writing the configuration is one write to the store for the member that is asked.
-const PATIENCE: Duration = Duration::from_secs(15);
-const POLL_PAUSE: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Turn {
+pub enum Action {
     Pause,
     Resume,
 }
 
-impl Turn {
+impl Action {
     fn verb(self) -> &'static str {
         match self {
-            Turn::Pause => "pause",
-            Turn::Resume => "resume",
+            Action::Pause => "pause",
+            Action::Resume => "resume",
         }
     }
 
     fn done(self) -> &'static str {
         match self {
-            Turn::Pause => "paused",
-            Turn::Resume => "resumed",
+            Action::Pause => "paused",
+            Action::Resume => "resumed",
         }
     }
 
     fn pauses(self) -> bool {
         match self {
-            Turn::Pause => true,
-            Turn::Resume => false,
+            Action::Pause => true,
+            Action::Resume => false,
         }
     }
 
     fn body(self) -> Value {
         match self {
-            Turn::Pause => json!({"pause": true}),
-            Turn::Resume => json!({"pause": null}),
+            Action::Pause => json!({"pause": true}),
+            Action::Resume => json!({"pause": null}),
         }
     }
 }
 
-pub async fn run(tool: &mut Tool, given: &Given, turn: Turn) -> Result<(), Failure> {
-    let group = tool.group_or_own(given);
-    let scope = tool.scope(given.argument(0))?;
-    let named = tool.read(&scope, group).await?;
-    match (named.mode().pause, turn) {
-        (true, Turn::Pause) => return Err(Failure::command("Cluster is already paused")),
-        (false, Turn::Resume) => return Err(Failure::command("Cluster is not paused")),
-        (false, Turn::Pause) | (true, Turn::Resume) => {}
+pub async fn run(ctx: &mut Context, args: &Args, action: Action) -> Result<(), Failure> {
+    let group = ctx.group_or_own(args);
+    let scope = ctx.scope(args.argument(0))?;
+    let named = ctx.read(&scope, group).await?;
+    match (named.mode().pause, action) {
+        (true, Action::Pause) => return Err(Failure::command("Cluster is already paused")),
+        (false, Action::Resume) => return Err(Failure::command("Cluster is not paused")),
+        (false, Action::Pause) | (true, Action::Resume) => {}
     }
-    let body = turn.body();
+    let body = action.body();
     for (name, member) in leader_first(&named) {
-        let request = Request { method: Method::PATCH, path: "/config", body: Some(&body), within: PATIENCE };
-        match tool.call(member, request).await {
-            Err(error) => tool.console.warn(format_args!("Member {name} is not accessible: {error}")),
-            Ok(heard) => return tell(tool, given, &named, turn, &heard).await,
+        let request = Request { method: Method::PATCH, path: "/config", body: Some(&body), timeout: REQUEST_TIMEOUT };
+        match ctx.call(member, request).await {
+            Err(error) => ctx.console.warn(format_args!("Member {name} is not accessible: {error}")),
+            Ok(response) => return report(ctx, args, &named, action, &response).await,
         }
     }
     Err(Failure::command("Can not find accessible cluster member"))
 }
 
 /// One member's answer speaks for all.
-async fn tell(tool: &mut Tool, given: &Given, named: &NamedCluster, turn: Turn, heard: &Heard) -> Result<(), Failure> {
-    match (heard.status, heard.text()) {
-        (200, _) if given.flag(&WAIT) => wait_for_all(tool, named, turn).await?,
-        (200, _) => succeed(tool, turn),
+async fn report(
+    ctx: &mut Context,
+    args: &Args,
+    named: &NamedCluster,
+    action: Action,
+    response: &Heard,
+) -> Result<(), Failure> {
+    match (response.status, response.text()) {
+        (200, _) if args.flag(&WAIT) => wait_for_all(ctx, named, action).await?,
+        (200, _) => print_success(ctx, action),
         (status, body) => {
-            let verb = turn.verb();
-            tool.console.say(format_args!("Failed: {verb} cluster management status code={status}, ({body})"));
-            if given.flag(&WAIT) {
+            let verb = action.verb();
+            ctx.console.print(format_args!("Failed: {verb} cluster management status code={status}, ({body})"));
+            if args.flag(&WAIT) {
                 return Err(Failure::Reported);
             }
         }
@@ -93,37 +99,38 @@ async fn tell(tool: &mut Tool, given: &Given, named: &NamedCluster, turn: Turn, 
     Ok(())
 }
 
-fn succeed(tool: &mut Tool, turn: Turn) {
-    tool.console.say(format_args!("Success: cluster management is {}", turn.done()));
+fn print_success(ctx: &mut Context, action: Action) {
+    ctx.console.print(format_args!("Success: cluster management is {}", action.done()));
 }
 
 /// Until every member that was there before shows it in its key, for little more than `loop_wait`.
-async fn wait_for_all(tool: &mut Tool, before: &NamedCluster, turn: Turn) -> Result<(), Failure> {
-    let verb = turn.verb();
-    tool.console.say(format_args!("'{verb}' request sent, waiting until it is recognized by all nodes"));
-    tool.console.flush();
+async fn wait_for_all(ctx: &mut Context, before: &NamedCluster, action: Action) -> Result<(), Failure> {
+    let verb = action.verb();
+    ctx.console.print(format_args!("'{verb}' request sent, waiting until it is recognized by all nodes"));
+    ctx.console.flush();
     let loop_wait = loop_wait(before);
-    let deadline = Deadline::after(Duration::from_secs(loop_wait) + POLL_PAUSE);
+    let deadline = Deadline::after(Duration::from_secs(loop_wait) + POLL_INTERVAL);
     loop {
         let expired = deadline.left().is_zero();
-        let behind = behind(before, &tool.read_again(before).await?, turn);
+        let behind = behind(before, &ctx.read_again(before).await?, action);
         if behind.is_empty() {
-            succeed(tool, turn);
+            print_success(ctx, action);
             return Ok(());
         }
         // A member whose key does not change may be dead, but it may also hang and still act on the old state.
         if expired {
-            let behind = listed(&behind);
-            tool.console.say(format_args!("{behind} members didn't recognized pause state after {loop_wait} seconds"));
+            let behind = join_names(&behind);
+            ctx.console.print(format_args!("{behind} members didn't recognized pause state after {loop_wait} seconds"));
             return Err(Failure::Reported);
         }
-        sleep(POLL_PAUSE.min(deadline.left())).await;
+        sleep(POLL_INTERVAL.min(deadline.left())).await;
     }
 }
 
 /// Members of before that do not show the new state yet.
-fn behind(before: &NamedCluster, now: &NamedCluster, turn: Turn) -> Vec<MemberName> {
+fn behind(before: &NamedCluster, now: &NamedCluster, action: Action) -> Vec<MemberName> {
     let was_there = |name| before.cluster.members.get(name).is_some_and(|member| member.api_url.is_some());
-    let members = now.cluster.members.iter().filter(|(name, member)| was_there(*name) && member.pause != turn.pauses());
+    let members =
+        now.cluster.members.iter().filter(|(name, member)| was_there(*name) && member.pause != action.pauses());
     members.map(|(name, _)| name.clone()).collect()
 }

@@ -7,15 +7,15 @@ use tamada_model::{Cluster, Member, MemberName};
 use tamada_postgres::{ConnInfo, PgError, ResultSet, Session};
 use tamada_wire::json;
 
-use crate::cli::{self, COMMAND, DBNAME, DELIMITER, FILE, Given, MEMBER, PASSWORD, QUERY_FORMAT, ROLE, USERNAME};
+use crate::cli::{self, Args, COMMAND, DBNAME, DELIMITER, FILE, MEMBER, PASSWORD, QUERY_FORMAT, ROLE, USERNAME};
 use crate::clock;
 use crate::commands::list::interval;
 use crate::console::Console;
+use crate::context::Context;
 use crate::failure::Failure;
 use crate::format::Format;
-use crate::roles::{self, Wanted};
+use crate::roles::{self, RoleFilter};
 use crate::table::{Align, Column, Table};
-use crate::tool::Tool;
 
 const CONNECT_TIMEOUT_SECONDS: &str = "5";
 const TAB_WIDTH: usize = 8;
@@ -27,50 +27,50 @@ enum QueryError {
     Statement(PgError),
 }
 
-pub async fn run(tool: &mut Tool, given: &Given) -> Result<(), Failure> {
-    let sql = read_sql(tool, given).await?;
-    let output = Output { format: format(given)?, delimiter: given.text(&DELIMITER).unwrap_or("\t") };
-    let group = tool.group(given)?;
-    let scope = tool.scope(given.argument(0))?;
-    roles::refuse_role_with_member(given)?;
-    let info = connection_parameters(tool, given).await?;
+pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
+    let sql = read_sql(ctx, args).await?;
+    let output = Output { format: format(args)?, delimiter: args.text(&DELIMITER).unwrap_or("\t") };
+    let group = ctx.group(args)?;
+    let scope = ctx.scope(args.argument(0))?;
+    roles::refuse_role_with_member(args)?;
+    let info = connection_parameters(ctx, args).await?;
     loop {
         // Each round reads the DCS again, so that a watch follows the role through a failover.
-        let cluster = tool.read(&scope, group).await?.cluster;
-        match execute(&mut tool.console, &cluster, given, &info, &sql).await {
-            Ok(Some(result)) => output.print_result(&mut tool.console, result),
+        let cluster = ctx.read(&scope, group).await?.cluster;
+        match execute(&mut ctx.console, &cluster, args, &info, &sql).await {
+            Ok(Some(result)) => output.print_result(&mut ctx.console, result),
             Ok(None) => {}
             // The exit code stays 0, as in patronictl.
             Err(error) => {
-                let (summary, detail) = describe(&error, given);
-                output.print_error(&mut tool.console, summary);
-                tool.console.complain(&format!("Error: {detail}"));
+                let (summary, detail) = describe(&error, args);
+                output.print_error(&mut ctx.console, summary);
+                ctx.console.print_error(&format!("Error: {detail}"));
             }
         }
-        tool.console.flush();
-        let Some(interval) = interval(given).filter(|_| !tool.console.is_broken()) else { return Ok(()) };
+        ctx.console.flush();
+        let Some(interval) = interval(args).filter(|_| !ctx.console.is_broken()) else { return Ok(()) };
         tokio::time::sleep(interval).await;
     }
 }
 
-async fn read_sql(tool: &mut Tool, given: &Given) -> Result<String, Failure> {
-    let (path, text) = match (given.text(&FILE), given.text(&COMMAND)) {
+async fn read_sql(ctx: &mut Context, args: &Args) -> Result<String, Failure> {
+    let (path, text) = match (args.text(&FILE), args.text(&COMMAND)) {
         (Some(_), Some(_)) => return Err(Failure::command("--file and --command are mutually exclusive options")),
         (None, None) => return Err(Failure::command("You need to specify either --command or --file")),
         (None, Some(sql)) => return Ok(sql.to_owned()),
-        (Some("-"), None) => ("-", tool.console.read_with(std::io::read_to_string).await),
+        (Some("-"), None) => ("-", ctx.console.read_with(std::io::read_to_string).await),
         (Some(path), None) => (path, tokio::fs::read_to_string(path).await),
     };
     text.map_err(|error| {
         let error = error.to_string();
         let reason = error.split(" (os error").next().unwrap_or_default();
-        cli::invalid_value(&tool.prog, &cli::QUERY, &FILE, &format!("'{path}': {reason}"))
+        cli::invalid_value(&ctx.prog, &cli::QUERY, &FILE, &format!("'{path}': {reason}"))
     })
 }
 
 /// patronictl runs the SQL and prints nothing when it does not know the format. That is refused before the SQL runs.
-fn format(given: &Given) -> Result<Format, Failure> {
-    match given.text(&QUERY_FORMAT).unwrap_or("tsv") {
+fn format(args: &Args) -> Result<Format, Failure> {
+    match args.text(&QUERY_FORMAT).unwrap_or("tsv") {
         "tsv" => Ok(Format::Tsv),
         "pretty" | "topology" => Ok(Format::Pretty),
         "json" => Ok(Format::Json),
@@ -81,27 +81,27 @@ fn format(given: &Given) -> Result<Format, Failure> {
     }
 }
 
-async fn connection_parameters(tool: &mut Tool, given: &Given) -> Result<ConnInfo, Failure> {
+async fn connection_parameters(ctx: &mut Context, args: &Args) -> Result<ConnInfo, Failure> {
     let mut info = ConnInfo::default();
-    info.set("user", given.text(&USERNAME).unwrap_or_default());
-    info.set("dbname", given.text(&DBNAME).unwrap_or_default());
+    info.set("user", args.text(&USERNAME).unwrap_or_default());
+    info.set("dbname", args.text(&DBNAME).unwrap_or_default());
     info.set("fallback_application_name", "Patroni ctl");
     info.set("connect_timeout", CONNECT_TIMEOUT_SECONDS);
-    if given.flag(&PASSWORD) {
-        info.set("password", tool.console.ask_password("Password").await?);
+    if args.flag(&PASSWORD) {
+        info.set("password", ctx.console.prompt_password("Password").await?);
     }
-    info.fill_from(|name| tool.surroundings.get(name).map(str::to_owned));
+    info.fill_from(|name| ctx.env.get(name).map(str::to_owned));
     Ok(info)
 }
 
 async fn execute(
     console: &mut Console,
     cluster: &Cluster,
-    given: &Given,
+    args: &Args,
     info: &ConnInfo,
     sql: &str,
 ) -> Result<Option<ResultSet>, QueryError> {
-    let mut session = connect(cluster, given, info).await?;
+    let mut session = connect(cluster, args, info).await?;
     let result = session.execute(sql).await.map_err(QueryError::Statement)?;
     if session.in_transaction() {
         console.warn("The SQL left a transaction open, and it is rolled back; end it with COMMIT to keep its changes");
@@ -110,9 +110,9 @@ async fn execute(
 }
 
 /// Connects to the first member, by name, that accepts the connection and really has the role.
-async fn connect(cluster: &Cluster, given: &Given, info: &ConnInfo) -> Result<Session, QueryError> {
-    let role = Wanted::given(given).unwrap_or(Wanted::Leader);
-    let candidates = match given.text(&MEMBER) {
+async fn connect(cluster: &Cluster, args: &Args, info: &ConnInfo) -> Result<Session, QueryError> {
+    let role = RoleFilter::from_args(args).unwrap_or(RoleFilter::Leader);
+    let candidates = match args.text(&MEMBER) {
         Some(name) => vec![MemberName::new(name)],
         None => roles::members_with(cluster, role),
     };
@@ -131,12 +131,12 @@ async fn connect(cluster: &Cluster, given: &Given, info: &ConnInfo) -> Result<Se
 }
 
 /// The DCS can lag behind a promotion or demotion, so the server itself has to confirm the role.
-async fn connect_with_role(info: &ConnInfo, role: Wanted) -> Result<Option<Session>, PgError> {
+async fn connect_with_role(info: &ConnInfo, role: RoleFilter) -> Result<Option<Session>, PgError> {
     let mut session = Session::connect(info).await?;
     let expected = match role {
-        Wanted::Leader | Wanted::Any => return Ok(Some(session)),
-        Wanted::Primary => "f",
-        Wanted::Replica | Wanted::StandbyLeader => "t",
+        RoleFilter::Leader | RoleFilter::Any => return Ok(Some(session)),
+        RoleFilter::Primary => "f",
+        RoleFilter::Replica | RoleFilter::StandbyLeader => "t",
     };
     let result = session.execute("SELECT pg_catalog.pg_is_in_recovery()").await?;
     let in_recovery = result.and_then(|result| result.rows.into_iter().flatten().next().flatten());
@@ -144,10 +144,10 @@ async fn connect_with_role(info: &ConnInfo, role: Wanted) -> Result<Option<Sessi
 }
 
 /// patronictl's message for standard output, and the full reason for standard error.
-fn describe(error: &QueryError, given: &Given) -> (String, String) {
+fn describe(error: &QueryError, args: &Args) -> (String, String) {
     match error {
         QueryError::NoMember => {
-            let message = match (given.text(&MEMBER), given.text(&ROLE)) {
+            let message = match (args.text(&MEMBER), args.text(&ROLE)) {
                 (Some(member), _) => format!("No connection to member {member} is available"),
                 (None, Some(role)) => format!("No connection to role '{role}' is available"),
                 (None, None) => "No connection is available".to_owned(),
@@ -155,10 +155,10 @@ fn describe(error: &QueryError, given: &Given) -> (String, String) {
             (message.clone(), message)
         }
         QueryError::Statement(cause @ PgError::Refused { sqlstate, .. }) => {
-            (format!("ERROR, SQLSTATE: {sqlstate}"), cause.in_words())
+            (format!("ERROR, SQLSTATE: {sqlstate}"), cause.with_causes())
         }
         QueryError::Statement(cause) | QueryError::Connect(cause) => {
-            (format!("ERROR, SQLSTATE: {}", cause.in_words().replace('\n', " ")), cause.in_words())
+            (format!("ERROR, SQLSTATE: {}", cause.with_causes().replace('\n', " ")), cause.with_causes())
         }
     }
 }
@@ -182,7 +182,7 @@ impl Output<'_> {
 
     /// As patronictl prints it: one row with the time and the message, and no column names.
     fn print_error(&self, console: &mut Console, message: String) {
-        self.print(console, &[], [vec![clock::stamp().into(), message.into()]].into_iter());
+        self.print(console, &[], [vec![clock::timestamp().into(), message.into()]].into_iter());
     }
 
     fn print(&self, console: &mut Console, names: &[String], rows: impl Iterator<Item = Vec<Value>>) {
@@ -191,11 +191,11 @@ impl Output<'_> {
         match self.format {
             Format::Tsv => {
                 let header = (!names.is_empty()).then(|| names.to_vec());
-                header.into_iter().chain(rows.map(cells)).for_each(|row| console.say(row.join(self.delimiter)));
+                header.into_iter().chain(rows.map(cells)).for_each(|row| console.print(row.join(self.delimiter)));
             }
-            Format::Pretty | Format::Topology => console.say(table(names, rows.map(cells).collect()).render()),
-            Format::Json => console.say(json::spaced(&rows.map(object).collect())),
-            Format::Yaml => console.say(tamada_config::yaml::dump(&rows.map(object).collect())),
+            Format::Pretty | Format::Topology => console.print(table(names, rows.map(cells).collect()).render()),
+            Format::Json => console.print(json::spaced(&rows.map(object).collect())),
+            Format::Yaml => console.print(tamada_config::yaml::dump(&rows.map(object).collect())),
         }
     }
 }

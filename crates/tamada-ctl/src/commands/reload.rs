@@ -5,35 +5,35 @@ use std::time::Duration;
 use hyper::Method;
 use serde_json::Value;
 
-use crate::cli::Given;
+use crate::cli::Args;
+use crate::context::{Context, Request};
 use crate::failure::Failure;
 use crate::members::NamedCluster;
 use crate::outcome::Outcomes;
-use crate::selection::{self, Chosen, choose_by_role, listed};
-use crate::tool::{Request, Tool};
+use crate::selection::{self, Selection, choose_by_role, join_names};
 
 /// The member only notes the request.
-const PATIENCE: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub async fn run(tool: &mut Tool, given: &Given) -> Result<(), Failure> {
-    let Chosen { named, members } = choose_by_role(tool, given).await?;
-    let question = format!("Are you sure you want to reload members {}?", listed(&members));
-    selection::confirm(tool, given, &question, "Aborted reload").await?;
+pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
+    let Selection { named, members } = choose_by_role(ctx, args).await?;
+    let question = format!("Are you sure you want to reload members {}?", join_names(&members));
+    selection::confirm(ctx, args, &question, "Aborted reload").await?;
     let mut outcomes = Outcomes::of("reload");
     for name in &members {
-        let request = Request { method: Method::POST, path: "/reload", body: None, within: PATIENCE };
-        let answer = tool.call(selection::record(&named.cluster, name)?, request).await;
-        let Some(heard) = outcomes.note(&mut tool.console, name, answer) else { continue };
-        match heard.status {
-            200 => tool.console.say(format_args!("No changes to apply on member {name}")),
-            202 => tool.console.say(format_args!(
+        let request = Request { method: Method::POST, path: "/reload", body: None, timeout: REQUEST_TIMEOUT };
+        let result = ctx.call(selection::member(&named.cluster, name)?, request).await;
+        let Some(response) = outcomes.record(&mut ctx.console, name, result) else { continue };
+        match response.status {
+            200 => ctx.console.print(format_args!("No changes to apply on member {name}")),
+            202 => ctx.console.print(format_args!(
                 "Reload request received for member {name} and will be processed within {} seconds",
                 loop_wait(&named)
             )),
-            _ => outcomes.say_failed(&mut tool.console, name, &heard),
+            _ => outcomes.print_failure(&mut ctx.console, name, &response),
         }
     }
-    outcomes.end()
+    outcomes.finish()
 }
 
 /// As the dynamic configuration has it.

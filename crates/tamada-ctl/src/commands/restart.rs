@@ -7,63 +7,63 @@ use serde_json::{Map, Value};
 use tamada_api::client::Heard;
 use tamada_model::{MemberName, units};
 
-use crate::cli::{ANY, FORCE, Given, PENDING, PG_VERSION, SCHEDULED, TIMEOUT};
+use crate::cli::{ANY, Args, FORCE, PENDING, PG_VERSION, SCHEDULED, TIMEOUT};
 use crate::clock::{self, When};
+use crate::context::{Context, Request};
 use crate::failure::Failure;
 use crate::members::NamedCluster;
 use crate::outcome::Outcomes;
-use crate::selection::{self, Chosen, choose_by_role, listed};
-use crate::tool::{Request, Tool};
+use crate::selection::{self, Selection, choose_by_role, join_names};
 
 /// Dropping a schedule is only a note for the member.
-const PATIENCE_FLUSH: Duration = Duration::from_secs(10);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Stopping may take long: a checkpoint of much memory to slow disks. This comes on top of the start's own limit.
-const PATIENCE_STOP: Duration = Duration::from_secs(900);
+const STOP_TIMEOUT: Duration = Duration::from_secs(900);
 const START_TIMEOUT: Duration = Duration::from_secs(300);
 /// The response of a member that `--pending` or `--pg-version` excludes. It keeps running, so that is not a failure.
 const CONDITIONS_NOT_MET: &str = "restart conditions are not satisfied";
 
-pub async fn run(tool: &mut Tool, given: &Given) -> Result<(), Failure> {
-    let Chosen { named, members: mut chosen } = choose_by_role(tool, given).await?;
-    if given.flag(&ANY) {
+pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
+    let Selection { named, members: mut chosen } = choose_by_role(ctx, args).await?;
+    if args.flag(&ANY) {
         chosen = pick_one(chosen);
     }
-    let when = ask_when(tool, given).await?;
-    if when == When::Now && given.flag(&PENDING) {
+    let when = ask_when(ctx, args).await?;
+    if when == When::Now && args.flag(&PENDING) {
         chosen.retain(|name| named.cluster.members.get(name).is_some_and(|member| member.pending_restart));
     }
-    confirm(tool, given, &chosen, &when).await?;
-    let version = ask_version(tool, given).await?;
+    confirm(ctx, args, &chosen, &when).await?;
+    let version = ask_version(ctx, args).await?;
     if when != When::Now && named.mode().pause {
         return Err(Failure::command("Can't schedule restart in the paused state"));
     }
-    let body = body(given, &when, version);
-    restart_each(tool, given, &named, &chosen, &body).await
+    let body = body(args, &when, version);
+    restart_each(ctx, args, &named, &chosen, &body).await
 }
 
 /// Any one will do, so the microseconds of the clock are chance enough.
 fn pick_one(mut members: Vec<MemberName>) -> Vec<MemberName> {
-    let chance = std::time::UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.subsec_micros()) as usize;
-    let at = chance % members.len().max(1);
+    let random = std::time::UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.subsec_micros()) as usize;
+    let at = random % members.len().max(1);
     members.drain(..).skip(at).take(1).collect()
 }
 
-async fn ask_when(tool: &mut Tool, given: &Given) -> Result<When, Failure> {
-    match given.text(&SCHEDULED) {
+async fn ask_when(ctx: &mut Context, args: &Args) -> Result<When, Failure> {
+    match args.text(&SCHEDULED) {
         Some(text) => When::parse(text),
-        None if given.flag(&FORCE) => Ok(When::Now),
+        None if args.flag(&FORCE) => Ok(When::Now),
         None => {
             let question = format!("When should the restart take place (e.g. {}) ", clock::in_an_hour());
-            When::parse(&tool.console.ask_or(&question, "now").await?)
+            When::parse(&ctx.console.prompt_or(&question, "now").await?)
         }
     }
 }
 
-async fn confirm(tool: &mut Tool, given: &Given, chosen: &[MemberName], when: &When) -> Result<(), Failure> {
-    let members = listed(chosen);
+async fn confirm(ctx: &mut Context, args: &Args, chosen: &[MemberName], when: &When) -> Result<(), Failure> {
+    let members = join_names(chosen);
     let (question, refusal) = match when {
         When::Now => (format!("Are you sure you want to restart members {members}?"), "Aborted restart"),
-        When::At(_) if given.flag(&PENDING) => (
+        When::At(_) if args.flag(&PENDING) => (
             "The nodes needing a restart will be identified at the scheduled time, and might be different from the ones \
              showing pending restart right now. Is this fine?"
                 .to_owned(),
@@ -75,17 +75,17 @@ async fn confirm(tool: &mut Tool, given: &Given, chosen: &[MemberName], when: &W
             (question, "Aborted scheduled restart")
         }
     };
-    selection::confirm(tool, given, &question, refusal).await
+    selection::confirm(ctx, args, &question, refusal).await
 }
 
 /// Empty: whatever version runs.
-async fn ask_version(tool: &mut Tool, given: &Given) -> Result<String, Failure> {
-    let version = match given.text(&PG_VERSION) {
+async fn ask_version(ctx: &mut Context, args: &Args) -> Result<String, Failure> {
+    let version = match args.text(&PG_VERSION) {
         Some(version) => version.to_owned(),
-        None if given.flag(&FORCE) => String::new(),
+        None if args.flag(&FORCE) => String::new(),
         None => {
             let question = "Restart if the PostgreSQL version is less than provided (e.g. 9.5.2) ";
-            tool.console.ask_or(question, "").await?
+            ctx.console.prompt_or(question, "").await?
         }
     };
     check_version(&version).map(|()| version)
@@ -107,9 +107,9 @@ fn check_version(version: &str) -> Result<(), Failure> {
     }
 }
 
-fn body(given: &Given, when: &When, version: String) -> Value {
+fn body(args: &Args, when: &When, version: String) -> Value {
     let mut body = Map::new();
-    if given.flag(&PENDING) {
+    if args.flag(&PENDING) {
         body.insert("restart_pending".into(), true.into());
     }
     if !version.is_empty() {
@@ -118,7 +118,7 @@ fn body(given: &Given, when: &When, version: String) -> Value {
     if let Some(at) = when.iso() {
         body.insert("schedule".into(), at.into());
     }
-    if let Some(timeout) = given.text(&TIMEOUT) {
+    if let Some(timeout) = args.text(&TIMEOUT) {
         body.insert("timeout".into(), timeout.into());
     }
     Value::Object(body)
@@ -126,8 +126,8 @@ fn body(given: &Given, when: &When, version: String) -> Value {
 
 /// Immediate restarts stop at the first failure: its cause, such as a bad parameter, would stop the other servers too.
 async fn restart_each(
-    tool: &mut Tool,
-    given: &Given,
+    ctx: &mut Context,
+    args: &Args,
     named: &NamedCluster,
     chosen: &[MemberName],
     body: &Value,
@@ -135,35 +135,35 @@ async fn restart_each(
     let scheduled = body.get("schedule").is_some();
     let mut outcomes = Outcomes::of("restart");
     for (position, name) in chosen.iter().enumerate() {
-        let member = selection::record(&named.cluster, name)?;
-        if given.flag(&FORCE) && scheduled && member.scheduled_restart.is_some() {
-            drop_schedule(tool, named, name).await?;
+        let member = selection::member(&named.cluster, name)?;
+        if args.flag(&FORCE) && scheduled && member.scheduled_restart.is_some() {
+            cancel_scheduled_restart(ctx, named, name).await?;
         }
-        let within = patience(given, named);
-        let request = Request { method: Method::POST, path: "/restart", body: Some(body), within };
-        let answer = tool.call(member, request).await;
-        let response = outcomes.note(&mut tool.console, name, answer);
+        let timeout = request_timeout(args, named);
+        let request = Request { method: Method::POST, path: "/restart", body: Some(body), timeout };
+        let result = ctx.call(member, request).await;
+        let response = outcomes.record(&mut ctx.console, name, result);
         if let Some(response) = &response {
             match response.status {
-                200 => tool.console.say(format_args!("Success: restart on member {name}")),
-                202 => tool.console.say(format_args!("Success: restart scheduled on member {name}")),
-                409 => tool.console.say(format_args!("Failed: another restart is already scheduled on member {name}")),
-                _ => outcomes.say_failed(&mut tool.console, name, response),
+                200 => ctx.console.print(format_args!("Success: restart on member {name}")),
+                202 => ctx.console.print(format_args!("Success: restart scheduled on member {name}")),
+                409 => ctx.console.print(format_args!("Failed: another restart is already scheduled on member {name}")),
+                _ => outcomes.print_failure(&mut ctx.console, name, response),
             }
         }
-        tool.console.flush();
+        ctx.console.flush();
         if scheduled || response.as_ref().is_some_and(restarted_or_skipped) {
             continue;
         }
         return match &chosen[position + 1..] {
-            [] => outcomes.end().and(Err(Failure::Reported)),
+            [] => outcomes.finish().and(Err(Failure::Reported)),
             remaining => Err(Failure::Command(format!(
                 "Stopped because the restart of {name} failed. Members not restarted: {}",
-                listed(remaining)
+                join_names(remaining)
             ))),
         };
     }
-    outcomes.end()
+    outcomes.finish()
 }
 
 fn restarted_or_skipped(response: &Heard) -> bool {
@@ -171,23 +171,23 @@ fn restarted_or_skipped(response: &Heard) -> bool {
 }
 
 /// A new schedule replaces the old one; only trouble is worth a line.
-async fn drop_schedule(tool: &mut Tool, named: &NamedCluster, name: &MemberName) -> Result<(), Failure> {
+async fn cancel_scheduled_restart(ctx: &mut Context, named: &NamedCluster, name: &MemberName) -> Result<(), Failure> {
     let mut outcomes = Outcomes::of("flush scheduled restart");
-    let request = Request { method: Method::DELETE, path: "/restart", body: None, within: PATIENCE_FLUSH };
-    let answer = tool.call(selection::record(&named.cluster, name)?, request).await;
-    match outcomes.note(&mut tool.console, name, answer) {
-        Some(heard) if heard.status != 200 => outcomes.say_failed(&mut tool.console, name, &heard),
+    let request = Request { method: Method::DELETE, path: "/restart", body: None, timeout: FLUSH_TIMEOUT };
+    let result = ctx.call(selection::member(&named.cluster, name)?, request).await;
+    match outcomes.record(&mut ctx.console, name, result) {
+        Some(response) if response.status != 200 => outcomes.print_failure(&mut ctx.console, name, &response),
         Some(_) | None => {}
     }
     Ok(())
 }
 
 /// The member answers when it is up again, or has given up.
-fn patience(given: &Given, named: &NamedCluster) -> Duration {
+fn request_timeout(args: &Args, named: &NamedCluster) -> Duration {
     let configured = || named.config_in_force().get("primary_start_timeout").and_then(Value::as_u64);
-    let wanted = given.text(&TIMEOUT).and_then(|text| units::integer(text, Some("s")));
+    let wanted = args.text(&TIMEOUT).and_then(|text| units::integer(text, Some("s")));
     let wanted = wanted.and_then(|seconds| u64::try_from(seconds).ok()).or_else(configured);
-    wanted.map_or(START_TIMEOUT, Duration::from_secs).saturating_add(PATIENCE_STOP)
+    wanted.map_or(START_TIMEOUT, Duration::from_secs).saturating_add(STOP_TIMEOUT)
 }
 
 #[cfg(test)]

@@ -3,16 +3,16 @@
 use serde_json::Value;
 use tamada_config::yaml;
 
-use crate::cli::Given;
+use crate::cli::Args;
+use crate::context::Context;
 use crate::failure::Failure;
-use crate::tool::Tool;
 
-pub async fn run(tool: &mut Tool, given: &Given) -> Result<(), Failure> {
-    let group = tool.group_or_own(given);
-    let scope = tool.scope(given.argument(0))?;
-    let cluster = tool.read(&scope, group).await?.cluster;
+pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
+    let group = ctx.group_or_own(args);
+    let scope = ctx.scope(args.argument(0))?;
+    let cluster = ctx.read(&scope, group).await?.cluster;
     if let Some(config) = cluster.config {
-        tool.console.say(yaml::dump(&Value::Object((*config.value).clone())));
+        ctx.console.print(yaml::dump(&Value::Object((*config.value).clone())));
     }
     Ok(())
 }

@@ -13,8 +13,8 @@ use tamada_testing::free_port;
 
 const BINARY: &str = "/usr/bin/etcd";
 /// It starts in well under a second; the machine may be busy.
-const START: Duration = Duration::from_secs(60);
-const ANSWER: Duration = Duration::from_secs(20);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub struct Etcd {
     pub port: u16,
@@ -44,9 +44,9 @@ impl Etcd {
     }
 
     fn wait_until_it_answers(&mut self) {
-        let give_up = Instant::now() + START;
+        let deadline = Instant::now() + START_TIMEOUT;
         while self.try_call("range", json!({"key": encoded("/")})).is_err() {
-            assert!(Instant::now() < give_up, "etcd does not answer");
+            assert!(Instant::now() < deadline, "etcd does not answer");
             let ended = self.child.try_wait().expect("our child");
             assert!(ended.is_none(), "etcd ended by itself: {ended:?}");
             std::thread::yield_now();
@@ -69,16 +69,16 @@ impl Etcd {
     }
 
     fn call(&self, call: &str, body: Value) -> Value {
-        let heard = self.try_call(call, body).expect("etcd answers");
-        assert_eq!(heard.status, 200, "{}", heard.text());
-        serde_json::from_slice(&heard.body).expect("etcd answers JSON")
+        let response = self.try_call(call, body).expect("etcd answers");
+        assert_eq!(response.status, 200, "{}", response.text());
+        serde_json::from_slice(&response.body).expect("etcd answers JSON")
     }
 
     fn try_call(&self, call: &str, body: Value) -> Result<Heard, CallError> {
         let url = format!("http://127.0.0.1:{}/v3/kv/{call}", self.port);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         let call = Call { method: Method::POST, url, body: Some(body.to_string()) };
-        runtime.block_on(Client::default().send(call, ANSWER))
+        runtime.block_on(Client::default().send(call, REQUEST_TIMEOUT))
     }
 }
 

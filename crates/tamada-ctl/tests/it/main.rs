@@ -4,11 +4,11 @@
 //! 4.1.5 and must match to the byte; those in `own` show where we answer differently on purpose. After a wanted change
 //! of ours, `UPDATE_SCENES=1 cargo test -p tamada-ctl` writes the scenes in `own` anew, to be reviewed as a difference.
 
+mod case;
 mod etcd;
 mod mask;
 mod member;
-mod play;
-mod scene;
+mod runner;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,32 +16,32 @@ use std::path::{Path, PathBuf};
 use etcd::Etcd;
 
 #[test]
-fn the_original_would_have_said_the_same() {
-    let failed = play_all("original", Recording::Fixed);
+fn output_matches_patronictl() {
+    let failed = run_all("original", Recording::Fixed);
     assert!(failed.is_empty(), "{}", failed.join("\n\n"));
 }
 
 #[test]
-fn where_we_answer_differently() {
-    let recording = if std::env::var_os("UPDATE_SCENES").is_some() { Recording::Renewed } else { Recording::Fixed };
-    let failed = play_all("own", recording);
+fn deliberate_differences_from_patronictl() {
+    let recording = if std::env::var_os("UPDATE_SCENES").is_some() { Recording::Updated } else { Recording::Fixed };
+    let failed = run_all("own", recording);
     assert!(failed.is_empty(), "{}", failed.join("\n\n"));
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Recording {
     Fixed,
-    Renewed,
+    Updated,
 }
 
 /// Plays the scenes of one directory side by side; returns what differed.
-fn play_all(directory: &str, recording: Recording) -> Vec<String> {
+fn run_all(directory: &str, recording: Recording) -> Vec<String> {
     let etcd = Etcd::start();
-    let scenes = files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenes").join(directory));
-    assert!(!scenes.is_empty(), "no scenes in {directory}");
+    let cases = files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenes").join(directory));
+    assert!(!cases.is_empty(), "no scenes in {directory}");
     std::thread::scope(|scope| {
-        let played: Vec<_> = scenes.iter().map(|file| scope.spawn(|| check(&etcd, file, recording))).collect();
-        played.into_iter().filter_map(|scene| scene.join().expect("a scene does not panic")).collect()
+        let running: Vec<_> = cases.iter().map(|file| scope.spawn(|| check(&etcd, file, recording))).collect();
+        running.into_iter().filter_map(|case| case.join().expect("a scene does not panic")).collect()
     })
 }
 
@@ -56,18 +56,18 @@ fn files(directory: &Path) -> Vec<PathBuf> {
 fn check(etcd: &Etcd, file: &Path, recording: Recording) -> Option<String> {
     let expected = fs::read_to_string(file).expect("a scene is text");
     let name = file.file_stem().expect("a file with a name").to_string_lossy();
-    let mut happened = play::play(etcd, &name, &expected);
+    let mut actual = runner::run_case(etcd, &name, &expected);
     if file.parent().is_some_and(|directory| directory.ends_with("original")) {
-        happened = without_warnings(&happened);
+        actual = without_warnings(&actual);
     }
-    if happened == expected {
+    if actual == expected {
         return None;
     }
-    if recording == Recording::Renewed {
-        fs::write(file, happened).expect("the scene is ours to write");
+    if recording == Recording::Updated {
+        fs::write(file, actual).expect("the scene is ours to write");
         return None;
     }
-    let difference = similar::TextDiff::from_lines(&expected, &happened);
+    let difference = similar::TextDiff::from_lines(&expected, &actual);
     Some(difference.unified_diff().context_radius(6).header(&file.display().to_string(), "what happened").to_string())
 }
 

@@ -1,7 +1,7 @@
 //! What differs from run to run, replaced by a word: times, ports, directories, our version.
 
 use tamada_model::Wall;
-use tamada_wire::time::Moment;
+use tamada_wire::time::ZonedTime;
 
 pub struct Masks {
     pub port: u16,
@@ -31,7 +31,7 @@ impl Masks {
 /// Times without a zone are local; scenes write them at ten past ten in January 2030.
 fn local_zone() -> String {
     let january = Wall::from_micros(1_893_492_600_000_000);
-    Moment::local(january).iso().split_off("2030-01-01T10:10:00".len())
+    ZonedTime::local(january).iso().split_off("2030-01-01T10:10:00".len())
 }
 
 fn templates(text: &str) -> String {

@@ -15,7 +15,7 @@ pub struct Reply {
 #[derive(Default)]
 struct Script {
     replies: BTreeMap<(String, String), Reply>,
-    heard: Vec<String>,
+    requests: Vec<String>,
 }
 
 pub struct Member {
@@ -33,7 +33,7 @@ impl Member {
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 // A client that goes away ends only its own conversation.
-                let _ = converse(&stream, &serving);
+                let _ = serve(&stream, &serving);
             }
         });
         Self { port, script }
@@ -44,12 +44,12 @@ impl Member {
     }
 
     /// Requests since the last call, one line each.
-    pub fn heard(&self) -> Vec<String> {
-        std::mem::take(&mut self.script.lock().expect("no panic").heard)
+    pub fn take_requests(&self) -> Vec<String> {
+        std::mem::take(&mut self.script.lock().expect("no panic").requests)
     }
 }
 
-fn converse(mut stream: &TcpStream, script: &Mutex<Script>) -> std::io::Result<()> {
+fn serve(mut stream: &TcpStream, script: &Mutex<Script>) -> std::io::Result<()> {
     let mut reader = BufReader::new(stream);
     let mut line = String::new();
     reader.read_line(&mut line)?;
@@ -59,16 +59,16 @@ fn converse(mut stream: &TcpStream, script: &Mutex<Script>) -> std::io::Result<(
     let (length, credentials) = read_headers(&mut reader)?;
     let mut body = vec![0; length];
     reader.read_exact(&mut body)?;
-    let mut heard = format!("{method} {path}");
+    let mut request = format!("{method} {path}");
     if !body.is_empty() {
-        heard += &format!(" {}", String::from_utf8_lossy(&body));
+        request += &format!(" {}", String::from_utf8_lossy(&body));
     }
     if let Some(credentials) = credentials {
-        heard += &format!(" ({credentials})");
+        request += &format!(" ({credentials})");
     }
     let reply = {
         let mut script = script.lock().expect("no panic");
-        script.heard.push(heard);
+        script.requests.push(request);
         let unscripted = Reply { status: 404, text: "not scripted".to_owned() };
         script.replies.get(&(method, path)).cloned().unwrap_or(unscripted)
     };

@@ -3,210 +3,215 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tamada_model::{Lsn, MemberName, Origin, ShutdownPosition, Status, Timeline};
+use tamada_model::{Lsn, MemberName, ShutdownPosition, Status, Timeline, TimelineFingerprint};
 
-use super::{Checked, LONG, SOON, Scene, beaten, done, holds, leader, look, record, same, times};
-use crate::{Renewal, Written};
+use super::{
+    CheckResult, Fixture, LONG_TTL, TIMEOUT, conflict, done, expect, expect_eq, leader, member_record, read_cluster,
+    times,
+};
+use crate::{Renewal, WriteResult};
 
-pub async fn only_one_acquires(scene: Scene) -> Checked {
-    let (a, b) = (scene.open("a"), scene.open("b"));
-    let stamp = done(a.acquire_leader(SOON).await)?;
-    beaten(b.acquire_leader(SOON).await)?;
-    let cluster = look(&b).await?;
-    same("leader", cluster.leader_name(), Some(&MemberName::from("a")))?;
-    same("stamp", cluster.leader.map(|leader| leader.stamp), Some(stamp))
+pub async fn only_one_acquires(fixture: Fixture) -> CheckResult {
+    let (a, b) = (fixture.open("a"), fixture.open("b"));
+    let version = done(a.acquire_leader(TIMEOUT).await)?;
+    conflict(b.acquire_leader(TIMEOUT).await)?;
+    let cluster = read_cluster(&b).await?;
+    expect_eq("leader", cluster.leader_name(), Some(&MemberName::from("a")))?;
+    expect_eq("stamp", cluster.leader.map(|leader| leader.version), Some(version))
 }
 
-pub async fn of_many_at_once_only_one_acquires(scene: Scene) -> Checked {
-    let stores: Vec<_> = (0..5).map(|n| scene.open(&format!("m{n}"))).collect();
-    let asked = stores.iter().map(|store| store.acquire_leader(SOON));
-    let answers = futures_util::future::join_all(asked).await;
-    let won = answers.iter().filter(|answer| matches!(answer, Written::Done(_))).count();
-    let lost = answers.iter().filter(|answer| matches!(answer, Written::Beaten)).count();
-    same("winners and losers", (won, lost), (1, 4))
+pub async fn of_many_at_once_only_one_acquires(fixture: Fixture) -> CheckResult {
+    let clients: Vec<_> = (0..5).map(|n| fixture.open(&format!("m{n}"))).collect();
+    let attempts = clients.iter().map(|dcs| dcs.acquire_leader(TIMEOUT));
+    let replies = futures_util::future::join_all(attempts).await;
+    let won = replies.iter().filter(|reply| matches!(reply, WriteResult::Done(_))).count();
+    let lost = replies.iter().filter(|reply| matches!(reply, WriteResult::Conflict)).count();
+    expect_eq("winners and losers", (won, lost), (1, 4))
 }
 
 /// A renewal may re-create the lock, so it runs in the same race.
-pub async fn renewing_and_acquiring_at_once_have_one_winner(scene: Scene) -> Checked {
-    let (a, b, c) = (scene.open("a"), scene.open("b"), scene.open("c"));
+pub async fn renewing_and_acquiring_at_once_have_one_winner(fixture: Fixture) -> CheckResult {
+    let (a, b, c) = (fixture.open("a"), fixture.open("b"), fixture.open("c"));
     for round in 0..20 {
-        let renewed = a.renew_leader(Renewal::default(), SOON);
-        let (a_has, b_has, c_has) = tokio::join!(renewed, b.acquire_leader(SOON), c.acquire_leader(SOON));
-        let won = [&a_has, &b_has, &c_has].iter().filter(|answer| matches!(answer, Written::Done(_))).count();
-        same(&format!("winners of round {round}"), won, 1)?;
-        for store in [&a, &b, &c] {
-            store.release_leader(None, SOON).await;
+        let renewed = a.renew_leader(Renewal::default(), TIMEOUT);
+        let (a_has, b_has, c_has) = tokio::join!(renewed, b.acquire_leader(TIMEOUT), c.acquire_leader(TIMEOUT));
+        let won = [&a_has, &b_has, &c_has].iter().filter(|reply| matches!(reply, WriteResult::Done(_))).count();
+        expect_eq(&format!("winners of round {round}"), won, 1)?;
+        for dcs in [&a, &b, &c] {
+            dcs.release_leader(None, TIMEOUT).await;
         }
     }
     Ok(())
 }
 
-pub async fn acquiring_what_is_ours_succeeds(scene: Scene) -> Checked {
-    let a = scene.open("a");
-    let first = done(a.acquire_leader(SOON).await)?;
-    same("stamp", done(a.acquire_leader(SOON).await)?, first)
+pub async fn acquiring_twice_succeeds(fixture: Fixture) -> CheckResult {
+    let a = fixture.open("a");
+    let first = done(a.acquire_leader(TIMEOUT).await)?;
+    expect_eq("stamp", done(a.acquire_leader(TIMEOUT).await)?, first)
 }
 
 /// Another process of the same name is another holder, until it takes over knowingly by renewing.
-pub async fn a_namesake_does_not_acquire(scene: Scene) -> Checked {
-    let (a, namesake) = (scene.open("a"), scene.open("a"));
-    done(a.acquire_leader(SOON).await)?;
-    beaten(namesake.acquire_leader(SOON).await)
+pub async fn another_process_with_the_same_name_does_not_acquire(fixture: Fixture) -> CheckResult {
+    let (a, other) = (fixture.open("a"), fixture.open("a"));
+    done(a.acquire_leader(TIMEOUT).await)?;
+    conflict(other.acquire_leader(TIMEOUT).await)
 }
 
-pub async fn renewing_keeps_the_lock_beyond_its_ttl(scene: Scene) -> Checked {
-    let (a, b) = (scene.open_brief("a"), scene.open("b"));
-    let ttl = scene.bench.shortest_ttl();
-    done(a.acquire_leader(SOON).await)?;
-    let begun = scene.bench.now();
-    while scene.bench.now() < begun + ttl * 2 + scene.bench.late_by() {
-        scene.pass(ttl / 3).await;
-        done(a.renew_leader(Renewal::default(), SOON).await)?;
-        same("leader", leader(&b).await?, Some("a".to_owned()))?;
+pub async fn renewing_keeps_the_lock_beyond_its_ttl(fixture: Fixture) -> CheckResult {
+    let (a, b) = (fixture.open_with_short_ttl("a"), fixture.open("b"));
+    let ttl = fixture.backend.shortest_ttl();
+    done(a.acquire_leader(TIMEOUT).await)?;
+    let started = fixture.backend.now();
+    while fixture.backend.now() < started + ttl * 2 + fixture.backend.expiry_delay() {
+        fixture.sleep(ttl / 3).await;
+        done(a.renew_leader(Renewal::default(), TIMEOUT).await)?;
+        expect_eq("leader", leader(&b).await?, Some("a".to_owned()))?;
     }
-    beaten(b.acquire_leader(SOON).await)
+    conflict(b.acquire_leader(TIMEOUT).await)
 }
 
 /// The holder counts from its question. This is the promise on which everything stands.
-pub async fn a_silent_holder_loses_the_lock_after_its_ttl_and_not_before(scene: Scene) -> Checked {
-    let (a, b) = (scene.open_brief("a"), scene.open("b"));
-    done(a.touch_member(&record(1), SOON).await)?;
-    scene.pass(scene.bench.shortest_ttl() / 2).await;
-    let asked = scene.bench.now();
-    done(a.acquire_leader(SOON).await)?;
+pub async fn an_unrenewed_lock_expires_after_its_ttl_and_not_before(fixture: Fixture) -> CheckResult {
+    let (a, b) = (fixture.open_with_short_ttl("a"), fixture.open("b"));
+    done(a.touch_member(&member_record(1), TIMEOUT).await)?;
+    fixture.sleep(fixture.backend.shortest_ttl() / 2).await;
+    let sent_at = fixture.backend.now();
+    done(a.acquire_leader(TIMEOUT).await)?;
     drop(a);
-    let end = asked + scene.bench.shortest_ttl();
+    let end = sent_at + fixture.backend.shortest_ttl();
     loop {
-        let answer = b.acquire_leader(SOON).await;
-        let now = scene.bench.now();
-        match answer {
-            Written::Done(_) if now < end => return Err(format!("lost {:?} too early", end - now)),
-            Written::Done(_) => return Ok(()),
-            Written::Beaten if now < end + scene.bench.late_by() + SOON => scene.pass(Duration::from_millis(50)).await,
-            other @ (Written::Beaten | Written::Unclear(_) | Written::Failed(_)) => {
+        let reply = b.acquire_leader(TIMEOUT).await;
+        let now = fixture.backend.now();
+        match reply {
+            WriteResult::Done(_) if now < end => return Err(format!("lost {:?} too early", end - now)),
+            WriteResult::Done(_) => return Ok(()),
+            WriteResult::Conflict if now < end + fixture.backend.expiry_delay() + TIMEOUT => {
+                fixture.sleep(Duration::from_millis(50)).await
+            }
+            other @ (WriteResult::Conflict | WriteResult::Indeterminate(_) | WriteResult::Failed(_)) => {
                 return Err(format!("{:?} after its end: {other:?}", now.saturating_sub(end)));
             }
         }
     }
 }
 
-pub async fn renewing_never_overwrites_another_holder(scene: Scene) -> Checked {
-    let (a, b) = (scene.open_brief("a"), scene.open("b"));
-    done(a.acquire_leader(SOON).await)?;
-    scene.until("the lock is free", &b, |cluster| cluster.leader.is_none()).await?;
-    done(b.acquire_leader(SOON).await)?;
+pub async fn renewing_never_overwrites_another_holder(fixture: Fixture) -> CheckResult {
+    let (a, b) = (fixture.open_with_short_ttl("a"), fixture.open("b"));
+    done(a.acquire_leader(TIMEOUT).await)?;
+    fixture.wait_until("the lock is free", &b, |cluster| cluster.leader.is_none()).await?;
+    done(b.acquire_leader(TIMEOUT).await)?;
     let renewal = Renewal { status: Some(status(77)), failsafe: None };
-    beaten(a.renew_leader(renewal, SOON).await)?;
-    let cluster = look(&a).await?;
-    same("leader", cluster.leader_name(), Some(&MemberName::from("b")))?;
-    same("status", cluster.status, Status::default())
+    conflict(a.renew_leader(renewal, TIMEOUT).await)?;
+    let cluster = read_cluster(&a).await?;
+    expect_eq("leader", cluster.leader_name(), Some(&MemberName::from("b")))?;
+    expect_eq("status", cluster.status, Status::default())
 }
 
-pub async fn renewing_recreates_a_lock_that_vanished(scene: Scene) -> Checked {
-    let a = scene.open_brief("a");
-    done(a.acquire_leader(SOON).await)?;
-    scene.until("the lock is free", &a, |cluster| cluster.leader.is_none()).await?;
-    let stamp = done(a.renew_leader(Renewal::default(), SOON).await)?;
-    same("stamp", look(&a).await?.leader.map(|leader| leader.stamp), Some(stamp))
+pub async fn renewing_recreates_a_lock_that_vanished(fixture: Fixture) -> CheckResult {
+    let a = fixture.open_with_short_ttl("a");
+    done(a.acquire_leader(TIMEOUT).await)?;
+    fixture.wait_until("the lock is free", &a, |cluster| cluster.leader.is_none()).await?;
+    let version = done(a.renew_leader(Renewal::default(), TIMEOUT).await)?;
+    expect_eq("stamp", read_cluster(&a).await?.leader.map(|leader| leader.version), Some(version))
 }
 
 /// Its old session ends; the key must not end with it.
-pub async fn a_restarted_holder_keeps_its_lock(scene: Scene) -> Checked {
-    let before = scene.open_brief("a");
-    done(before.acquire_leader(SOON).await)?;
+pub async fn a_restarted_holder_keeps_its_lock(fixture: Fixture) -> CheckResult {
+    let before = fixture.open_with_short_ttl("a");
+    done(before.acquire_leader(TIMEOUT).await)?;
     drop(before);
-    let after = scene.open("a");
-    done(after.renew_leader(Renewal::default(), SOON).await)?;
-    scene.outwait().await;
-    same("leader", leader(&after).await?, Some("a".to_owned()))
+    let after = fixture.open("a");
+    done(after.renew_leader(Renewal::default(), TIMEOUT).await)?;
+    fixture.wait_for_expiry().await;
+    expect_eq("leader", leader(&after).await?, Some("a".to_owned()))
 }
 
-pub async fn taking_overwrites(scene: Scene) -> Checked {
-    let (a, b) = (scene.open("a"), scene.open("b"));
-    done(a.take_leader(SOON).await)?;
-    done(b.take_leader(SOON).await)?;
-    same("leader", leader(&a).await?, Some("b".to_owned()))?;
-    beaten(a.renew_leader(Renewal::default(), SOON).await)
+pub async fn taking_overwrites(fixture: Fixture) -> CheckResult {
+    let (a, b) = (fixture.open("a"), fixture.open("b"));
+    done(a.take_leader(TIMEOUT).await)?;
+    done(b.take_leader(TIMEOUT).await)?;
+    expect_eq("leader", leader(&a).await?, Some("b".to_owned()))?;
+    conflict(a.renew_leader(Renewal::default(), TIMEOUT).await)
 }
 
-pub async fn releasing_frees_the_lock_and_tells_the_last_position(scene: Scene) -> Checked {
-    let (a, b) = (scene.open("a"), scene.open("b"));
-    done(a.acquire_leader(SOON).await)?;
-    done(a.renew_leader(Renewal { status: Some(status(100)), failsafe: None }, SOON).await)?;
-    done(a.release_leader(Some(ended(2, 200)), SOON).await)?;
-    let cluster = look(&b).await?;
-    same("leader", cluster.leader, None)?;
-    same("status", cluster.status, Status { optime: Lsn::new(200), ended: true, ..status(100) })?;
-    done(b.acquire_leader(SOON).await)?;
-    done(b.release_leader(Some(ended(3, 300)), SOON).await)?;
+pub async fn releasing_frees_the_lock_and_publishes_the_last_position(fixture: Fixture) -> CheckResult {
+    let (a, b) = (fixture.open("a"), fixture.open("b"));
+    done(a.acquire_leader(TIMEOUT).await)?;
+    done(a.renew_leader(Renewal { status: Some(status(100)), failsafe: None }, TIMEOUT).await)?;
+    done(a.release_leader(Some(ended(2, 200)), TIMEOUT).await)?;
+    let cluster = read_cluster(&b).await?;
+    expect_eq("leader", cluster.leader, None)?;
+    expect_eq("status", cluster.status, Status { optime: Lsn::new(200), ended: true, ..status(100) })?;
+    done(b.acquire_leader(TIMEOUT).await)?;
+    done(b.release_leader(Some(ended(3, 300)), TIMEOUT).await)?;
     let on_another = Status { timeline: Timeline::new(3), ended: true, ..status(300) };
-    same("status", look(&a).await?.status, on_another)?;
-    done(b.acquire_leader(SOON).await)?;
-    done(b.release_leader(None, SOON).await)?;
-    same("position", look(&a).await?.status.optime, Lsn::new(300))
+    expect_eq("status", read_cluster(&a).await?.status, on_another)?;
+    done(b.acquire_leader(TIMEOUT).await)?;
+    done(b.release_leader(None, TIMEOUT).await)?;
+    expect_eq("position", read_cluster(&a).await?.status.optime, Lsn::new(300))
 }
 
-pub async fn releasing_what_is_not_ours_changes_nothing(scene: Scene) -> Checked {
-    let (a, b) = (scene.open("a"), scene.open("b"));
-    beaten(b.release_leader(None, SOON).await)?;
-    done(a.acquire_leader(SOON).await)?;
-    beaten(b.release_leader(Some(ended(1, 5)), SOON).await)?;
-    let cluster = look(&a).await?;
-    same("leader", cluster.leader_name(), Some(&MemberName::from("a")))?;
-    same("position", cluster.status.optime, Lsn::ZERO)
+pub async fn releasing_another_members_lock_changes_nothing(fixture: Fixture) -> CheckResult {
+    let (a, b) = (fixture.open("a"), fixture.open("b"));
+    conflict(b.release_leader(None, TIMEOUT).await)?;
+    done(a.acquire_leader(TIMEOUT).await)?;
+    conflict(b.release_leader(Some(ended(1, 5)), TIMEOUT).await)?;
+    let cluster = read_cluster(&a).await?;
+    expect_eq("leader", cluster.leader_name(), Some(&MemberName::from("a")))?;
+    expect_eq("position", cluster.status.optime, Lsn::ZERO)
 }
 
-pub async fn renewing_writes_status_and_failsafe_along(scene: Scene) -> Checked {
-    let (a, b) = (scene.open("a"), scene.open("b"));
-    done(a.acquire_leader(SOON).await)?;
+pub async fn renewing_also_writes_status_and_failsafe(fixture: Fixture) -> CheckResult {
+    let (a, b) = (fixture.open("a"), fixture.open("b"));
+    done(a.acquire_leader(TIMEOUT).await)?;
     let members = [("a".to_owned(), "http://10.0.0.1:8008/patroni".into())].into_iter().collect();
-    done(a.renew_leader(Renewal { status: Some(status(100)), failsafe: Some(members) }, SOON).await)?;
-    let cluster = look(&b).await?;
-    same("status", cluster.status, status(100))?;
+    done(a.renew_leader(Renewal { status: Some(status(100)), failsafe: Some(members) }, TIMEOUT).await)?;
+    let cluster = read_cluster(&b).await?;
+    expect_eq("status", cluster.status, status(100))?;
     let expected = BTreeMap::from([(MemberName::from("a"), "http://10.0.0.1:8008/patroni".to_owned())]);
-    same("failsafe", cluster.failsafe, Some(expected))?;
-    done(a.renew_leader(Renewal { status: Some(status(101)), failsafe: None }, SOON).await)?;
-    let cluster = look(&b).await?;
-    same("position", cluster.status.optime, Lsn::new(101))?;
-    holds("failsafe is left as it was", cluster.failsafe.is_some())
+    expect_eq("failsafe", cluster.failsafe, Some(expected))?;
+    done(a.renew_leader(Renewal { status: Some(status(101)), failsafe: None }, TIMEOUT).await)?;
+    let cluster = read_cluster(&b).await?;
+    expect_eq("position", cluster.status.optime, Lsn::new(101))?;
+    expect("failsafe is left as it was", cluster.failsafe.is_some())
 }
 
 /// What we wrote in an earlier reign says nothing about what stands there now.
-pub async fn a_new_reign_writes_its_status_anew(scene: Scene) -> Checked {
-    let (a, b) = (scene.open("a"), scene.open("b"));
-    for (store, position) in [(&a, 100), (&b, 200), (&a, 100)] {
-        done(store.acquire_leader(SOON).await)?;
-        done(store.renew_leader(Renewal { status: Some(status(position)), failsafe: None }, SOON).await)?;
-        same("status", look(&b).await?.status, status(position))?;
-        done(store.release_leader(None, SOON).await)?;
+pub async fn status_is_written_again_after_reacquiring(fixture: Fixture) -> CheckResult {
+    let (a, b) = (fixture.open("a"), fixture.open("b"));
+    for (dcs, position) in [(&a, 100), (&b, 200), (&a, 100)] {
+        done(dcs.acquire_leader(TIMEOUT).await)?;
+        done(dcs.renew_leader(Renewal { status: Some(status(position)), failsafe: None }, TIMEOUT).await)?;
+        expect_eq("status", read_cluster(&b).await?.status, status(position))?;
+        done(dcs.release_leader(None, TIMEOUT).await)?;
     }
     Ok(())
 }
 
-pub async fn a_new_ttl_holds_from_the_next_renewal(scene: Scene) -> Checked {
-    let (a, b) = (scene.open("a"), scene.open("b"));
-    done(a.touch_member(&record(1), SOON).await)?;
-    done(a.acquire_leader(SOON).await)?;
-    let ttl = scene.bench.shortest_ttl();
+pub async fn a_new_ttl_holds_from_the_next_renewal(fixture: Fixture) -> CheckResult {
+    let (a, b) = (fixture.open("a"), fixture.open("b"));
+    done(a.touch_member(&member_record(1), TIMEOUT).await)?;
+    done(a.acquire_leader(TIMEOUT).await)?;
+    let ttl = fixture.backend.shortest_ttl();
     a.set_times(times(ttl));
-    done(a.renew_leader(Renewal::default(), SOON).await)?;
-    done(a.touch_member(&record(1), SOON).await)?;
+    done(a.renew_leader(Renewal::default(), TIMEOUT).await)?;
+    done(a.touch_member(&member_record(1), TIMEOUT).await)?;
     drop(a);
-    scene.until("the lock is free", &b, |cluster| cluster.leader.is_none()).await?;
-    scene.until("the member is gone", &b, |cluster| cluster.members.is_empty()).await?;
-    b.set_times(times(LONG));
-    done(b.acquire_leader(SOON).await).map(drop)
+    fixture.wait_until("the lock is free", &b, |cluster| cluster.leader.is_none()).await?;
+    fixture.wait_until("the member is gone", &b, |cluster| cluster.members.is_empty()).await?;
+    b.set_times(times(LONG_TTL));
+    done(b.acquire_leader(TIMEOUT).await).map(drop)
 }
 
-pub async fn a_lock_survives_the_loss_of_its_session(scene: Scene) -> Checked {
-    let a = scene.open("a");
-    done(a.touch_member(&record(1), SOON).await)?;
-    done(a.acquire_leader(SOON).await)?;
-    let session = look(&a).await?.members.into_values().find_map(|member| member.session.clone());
-    scene.bench.end_session(&session.ok_or("a member shows no session")?).await;
-    same("leader", leader(&a).await?, None)?;
-    done(a.renew_leader(Renewal::default(), SOON).await)?;
-    same("leader", leader(&a).await?, Some("a".to_owned()))
+pub async fn a_lock_survives_the_loss_of_its_session(fixture: Fixture) -> CheckResult {
+    let a = fixture.open("a");
+    done(a.touch_member(&member_record(1), TIMEOUT).await)?;
+    done(a.acquire_leader(TIMEOUT).await)?;
+    let session = read_cluster(&a).await?.members.into_values().find_map(|member| member.session.clone());
+    fixture.backend.end_session(&session.ok_or("a member shows no session")?).await;
+    expect_eq("leader", leader(&a).await?, None)?;
+    done(a.renew_leader(Renewal::default(), TIMEOUT).await)?;
+    expect_eq("leader", leader(&a).await?, Some("a".to_owned()))
 }
 
 fn status(position: u64) -> Status {
@@ -215,7 +220,7 @@ fn status(position: u64) -> Status {
         slots: BTreeMap::from([("b".to_owned(), Lsn::new(90))]),
         retain_slots: vec!["b".to_owned()],
         timeline: Timeline::new(2),
-        origin: Some(Origin { timeline: Timeline::FIRST.next(), checksum: 0xC0FFEE }),
+        fingerprint: Some(TimelineFingerprint { timeline: Timeline::FIRST.next(), checksum: 0xC0FFEE }),
         ended: false,
     }
 }

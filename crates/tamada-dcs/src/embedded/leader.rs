@@ -8,55 +8,57 @@ use tamada_raft::{KeyValue, Keys, LeaseId, Op, Refusal, Revision, Txn};
 use tamada_wire::keys::{LEADER, STATUS, parse_status, status_json};
 use tracing::{info, warn};
 
-use super::ask::{Trouble, before_the_write, done, written};
+use super::backend::Embedded;
 use super::ops::{
-    delete, found, has_value, is_absent, is_at, is_created_at, is_under, look, put, put_under, range, stamp, txn,
+    delete, found, get, has_value, is_absent, is_at, is_created_at, is_under, put, put_under, range, to_version, txn,
 };
-use super::store::Embedded;
+use super::request::{RequestError, as_not_sent, done, write_result};
 use crate::clock::Deadline;
-use crate::ours::News;
-use crate::tree::Lock;
-use crate::{Freshness, Renewal, StoreError, Written};
+use crate::kv::LockOps;
+use crate::local_state::PendingWrites;
+use crate::{DcsError, Freshness, Renewal, WriteResult};
 
 /// How often we look again when others change the key between our look and our write.
-const TRIES: u32 = 5;
+const MAX_ATTEMPTS: u32 = 5;
 
-impl Lock for Embedded {
+impl LockOps for Embedded {
     /// Create-only. Our own name under our own lease is an earlier success.
-    async fn acquire(&self, deadline: Deadline) -> Written {
-        let written = match self.lock_under_lease(|lease| self.acquiring(lease), deadline).await {
-            Ok((_, heard)) if heard.reply.held => done(&heard),
-            Ok((lease, heard)) => match found(heard.reply) {
-                Some(kv) if self.holds(&kv, lease) => Written::Done(stamp(kv.modified)),
-                Some(_) | None => Written::Beaten,
+    async fn acquire(&self, deadline: Deadline) -> WriteResult {
+        let result = match self.lock_under_lease(|lease| self.acquire_txn(lease), deadline).await {
+            Ok((_, response)) if response.reply.succeeded => done(&response),
+            Ok((lease, response)) => match found(response.reply) {
+                Some(kv) if self.holds(&kv, lease) => WriteResult::Done(to_version(kv.modified)),
+                Some(_) | None => WriteResult::Conflict,
             },
-            Err(trouble) => written(trouble),
+            Err(error) => write_result(error),
         };
-        if written == Written::Beaten {
+        if result == WriteResult::Conflict {
             info!("Could not take out TTL lock");
         }
-        self.told(written)
+        self.record_ownership(result)
     }
 
     /// One transaction: the lock is ours under our lease, the lease is renewed, and what is new is written.
-    async fn renew(&self, renewal: Renewal, deadline: Deadline) -> Written {
-        let mut news = self.ours.news(&renewal);
-        let written = match self.confirm(&mut news, deadline).await {
-            Ok(Confirmed::Ours(kv)) => Written::Done(stamp(kv.modified)),
-            Ok(Confirmed::Anothers) => Written::Beaten,
-            Ok(Confirmed::NotUnderLease(at)) => self.seize(at, Whose::OursOrNobodys, &news, deadline).await,
-            Err(trouble) => written(trouble),
+    async fn renew(&self, renewal: Renewal, deadline: Deadline) -> WriteResult {
+        let mut pending = self.local.pending_writes(&renewal);
+        let result = match self.confirm(&mut pending, deadline).await {
+            Ok(LockState::Ours(kv)) => WriteResult::Done(to_version(kv.modified)),
+            Ok(LockState::Other) => WriteResult::Conflict,
+            Ok(LockState::NotUnderLease(at)) => {
+                self.move_lock_to_own_lease(at, Overwrite::OwnOrFree, &pending, deadline).await
+            }
+            Err(error) => write_result(error),
         };
-        let written = self.told(written);
-        if let Written::Done(_) = &written {
-            self.ours.remember(&news);
+        let result = self.record_ownership(result);
+        if let WriteResult::Done(_) = &result {
+            self.local.remember(&pending);
         }
-        written
+        result
     }
 
-    async fn take(&self, deadline: Deadline) -> Written {
-        let written = self.seize(None, Whose::Anybodys, &News::default(), deadline).await;
-        self.told(written)
+    async fn take(&self, deadline: Deadline) -> WriteResult {
+        let result = self.move_lock_to_own_lease(None, Overwrite::Any, &PendingWrites::default(), deadline).await;
+        self.record_ownership(result)
     }
 
     /// `status` and the deletion in one transaction: whoever sees the key gone sees the last position. When the key is
@@ -68,138 +70,156 @@ impl Lock for Embedded {
     ///
     /// Therefore only the key of this reign is deleted, named by the revision of its creation. And nothing that was
     /// asked before may bring it back.
-    async fn release(&self, last: Option<ShutdownPosition>, deadline: Deadline) -> Written {
-        self.ours.leads(false);
-        if let Err(trouble) = self.settle(deadline).await {
-            return written(before_the_write(trouble));
+    async fn release(&self, last: Option<ShutdownPosition>, deadline: Deadline) -> WriteResult {
+        self.local.set_leading(false);
+        if let Err(error) = self.cancel_pending_lock_writes(deadline).await {
+            return write_result(as_not_sent(error));
         }
-        let Reign { at, status } = match self.reign_and_status(last, deadline).await {
-            Ok(reign) => reign,
-            Err(trouble) => return written(before_the_write(trouble)),
+        let ReleaseState { at, status } = match self.read_for_release(last, deadline).await {
+            Ok(state) => state,
+            Err(error) => return write_result(as_not_sent(error)),
         };
         let since = match at {
-            Standing::Ours(since) => Some(since),
-            Standing::Nobodys => None,
-            Standing::Anothers => return Written::Beaten,
+            LockOwner::Ours(since) => Some(since),
+            LockOwner::Free => None,
+            LockOwner::Other => return WriteResult::Conflict,
         };
-        match self.submit(self.releasing(since, status), deadline).await {
-            Ok(heard) if since.is_some() && (heard.reply.held || heard.maybe_before) => done(&heard),
-            Ok(_) => Written::Beaten,
-            Err(trouble) => written(trouble),
+        match self.submit(self.release_txn(since, status), deadline).await {
+            Ok(response) if since.is_some() && (response.reply.succeeded || response.maybe_applied_earlier) => {
+                done(&response)
+            }
+            Ok(_) => WriteResult::Conflict,
+            Err(error) => write_result(error),
         }
     }
 }
 
 /// What a renewal found.
-enum Confirmed {
+enum LockState {
     Ours(KeyValue),
-    Anothers,
+    Other,
     /// Our name under another lease, or nothing.
     NotUnderLease(Option<KeyValue>),
 }
 
 /// Whose lock may be overwritten.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Whose {
-    OursOrNobodys,
-    Anybodys,
+enum Overwrite {
+    OwnOrFree,
+    Any,
 }
 
 impl Embedded {
-    async fn confirm(&self, news: &mut News, deadline: Deadline) -> Result<Confirmed, Trouble> {
-        match self.confirm_and_tell(news, deadline).await {
+    async fn confirm(&self, pending: &mut PendingWrites, deadline: Deadline) -> Result<LockState, RequestError> {
+        match self.confirm_and_write(pending, deadline).await {
             // Writing may be refused (the store is full); whether we lead is another question.
-            Err(Trouble::Refused(why @ (Refusal::Full(_) | Refusal::TooLarge(_)), _)) if !news.is_empty() => {
-                warn!("could not write status: {why}");
-                *news = News::default();
-                self.confirm_and_tell(news, deadline).await
+            Err(RequestError::Refused(reason @ (Refusal::Full(_) | Refusal::TooLarge(_)), _))
+                if !pending.is_empty() =>
+            {
+                warn!("could not write status: {reason}");
+                *pending = PendingWrites::default();
+                self.confirm_and_write(pending, deadline).await
             }
-            answer => answer,
+            reply => reply,
         }
     }
 
-    async fn confirm_and_tell(&self, news: &News, deadline: Deadline) -> Result<Confirmed, Trouble> {
-        let (_, heard) = self.under_lease(|lease| self.renewing(lease, news), deadline).await?;
-        let is_ours = heard.reply.held;
-        Ok(match found(heard.reply) {
-            Some(kv) if is_ours => Confirmed::Ours(kv),
-            Some(kv) if !self.ours.is_me(&kv.value) => Confirmed::Anothers,
+    async fn confirm_and_write(&self, pending: &PendingWrites, deadline: Deadline) -> Result<LockState, RequestError> {
+        let (_, response) = self.under_lease(|lease| self.renew_txn(lease, pending), deadline).await?;
+        let is_ours = response.reply.succeeded;
+        Ok(match found(response.reply) {
+            Some(kv) if is_ours => LockState::Ours(kv),
+            Some(kv) if !self.local.is_me(&kv.value) => LockState::Other,
             Some(kv) => {
-                if !self.ours.is_leading() {
+                if !self.local.is_leading() {
                     warn!("I am the leader but not owner of the lease");
                 }
-                Confirmed::NotUnderLease(Some(kv))
+                LockState::NotUnderLease(Some(kv))
             }
-            None => Confirmed::NotUnderLease(None),
+            None => LockState::NotUnderLease(None),
         })
     }
 
     /// Puts the key under our lease, over exactly what we saw there; if that has changed, what came is looked at anew.
-    async fn seize(&self, seen: Option<KeyValue>, whose: Whose, news: &News, deadline: Deadline) -> Written {
+    async fn move_lock_to_own_lease(
+        &self,
+        seen: Option<KeyValue>,
+        overwrite: Overwrite,
+        pending: &PendingWrites,
+        deadline: Deadline,
+    ) -> WriteResult {
         let mut at = seen;
-        for _ in 0..TRIES {
+        for _ in 0..MAX_ATTEMPTS {
             let seen = at.as_ref().map_or(0, |kv| kv.modified);
-            let answer = self.lock_under_lease(|lease| self.seizing(lease, seen, news), deadline).await;
-            let (lease, heard) = match answer {
-                Ok(heard) => heard,
-                Err(trouble) => return written(trouble),
+            let reply = self.lock_under_lease(|lease| self.overwrite_txn(lease, seen, pending), deadline).await;
+            let (lease, response) = match reply {
+                Ok(response) => response,
+                Err(error) => return write_result(error),
             };
-            if heard.reply.held {
-                return done(&heard);
+            if response.reply.succeeded {
+                return done(&response);
             }
-            at = found(heard.reply);
+            at = found(response.reply);
             match &at {
                 // An earlier try got through unheard.
-                Some(kv) if heard.maybe_before && self.holds(kv, lease) => return Written::Done(stamp(kv.modified)),
-                Some(kv) if whose == Whose::OursOrNobodys && !self.ours.is_me(&kv.value) => return Written::Beaten,
+                Some(kv) if response.maybe_applied_earlier && self.holds(kv, lease) => {
+                    return WriteResult::Done(to_version(kv.modified));
+                }
+                Some(kv) if overwrite == Overwrite::OwnOrFree && !self.local.is_me(&kv.value) => {
+                    return WriteResult::Conflict;
+                }
                 Some(_) | None => {}
             }
         }
-        Written::Failed(StoreError::Unreachable("the lock changes faster than we can look".to_owned()))
+        WriteResult::Failed(DcsError::Unreachable("the lock changes faster than we can look".to_owned()))
     }
 
-    async fn reign_and_status(&self, last: Option<ShutdownPosition>, deadline: Deadline) -> Result<Reign, Trouble> {
-        let ranges = vec![range(self.leader_key()), range(self.ours.keys.key(STATUS))];
-        let found = self.look(ranges, Freshness::Linearizable, deadline).await?;
+    async fn read_for_release(
+        &self,
+        last: Option<ShutdownPosition>,
+        deadline: Deadline,
+    ) -> Result<ReleaseState, RequestError> {
+        let ranges = vec![range(self.leader_key()), range(self.local.keys.key(STATUS))];
+        let found = self.read_ranges(ranges, Freshness::Linearizable, deadline).await?;
         let mut found = found.into_iter().map(|range| range.kvs.into_iter().next());
         let at = match found.next().flatten() {
-            Some(kv) if self.ours.is_me(&kv.value) => Standing::Ours(kv.created),
-            Some(_) => Standing::Anothers,
-            None => Standing::Nobodys,
+            Some(kv) if self.local.is_me(&kv.value) => LockOwner::Ours(kv.created),
+            Some(_) => LockOwner::Other,
+            None => LockOwner::Free,
         };
         let present = found.next().flatten().map(|kv| (parse_status(&kv.value), kv.modified));
         let (present, seen) = present.unwrap_or_default();
         let status = last.map(|last| status_json(&present.ended(last)));
-        Ok(Reign { at, status: status.map(|value| (put(self.ours.keys.key(STATUS), value), seen)) })
+        Ok(ReleaseState { at, status: status.map(|value| (put(self.local.keys.key(STATUS), value), seen)) })
     }
 
     /// What an answer told about the lock.
-    fn told(&self, written: Written) -> Written {
-        match &written {
-            Written::Done(_) => self.ours.leads(true),
-            Written::Beaten => self.ours.leads(false),
-            Written::Unclear(_) | Written::Failed(_) => {}
+    fn record_ownership(&self, result: WriteResult) -> WriteResult {
+        match &result {
+            WriteResult::Done(_) => self.local.set_leading(true),
+            WriteResult::Conflict => self.local.set_leading(false),
+            WriteResult::Indeterminate(_) | WriteResult::Failed(_) => {}
         }
-        written
+        result
     }
 
-    pub(super) fn acquiring(&self, lease: LeaseId) -> Txn {
+    pub(super) fn acquire_txn(&self, lease: LeaseId) -> Txn {
         let key = self.leader_key();
         let create = [Op::KeepAlive(lease), self.lock_under(lease)];
-        txn([is_absent(key.clone())], create, [Op::KeepAlive(lease), look(key)])
+        txn([is_absent(key.clone())], create, [Op::KeepAlive(lease), get(key)])
     }
 
-    fn renewing(&self, lease: LeaseId, news: &News) -> Txn {
+    fn renew_txn(&self, lease: LeaseId, pending: &PendingWrites) -> Txn {
         let key = self.leader_key();
-        let is_ours = [has_value(key.clone(), self.ours.name()), is_under(lease, key.clone())];
-        let renew = [Op::KeepAlive(lease)].into_iter().chain(self.writes_of(news)).chain([look(key.clone())]);
-        txn(is_ours, renew, [look(key)])
+        let is_ours = [has_value(key.clone(), self.local.name()), is_under(lease, key.clone())];
+        let renew = [Op::KeepAlive(lease)].into_iter().chain(self.writes_of(pending)).chain([get(key.clone())]);
+        txn(is_ours, renew, [get(key)])
     }
 
-    pub(super) fn seizing(&self, lease: LeaseId, seen: Revision, news: &News) -> Txn {
+    pub(super) fn overwrite_txn(&self, lease: LeaseId, seen: Revision, pending: &PendingWrites) -> Txn {
         let key = self.leader_key();
-        let write = [Op::KeepAlive(lease)].into_iter().chain(self.writes_of(news)).chain([self.lock_under(lease)]);
-        txn([is_at(key.clone(), seen)], write, [look(key)])
+        let write = [Op::KeepAlive(lease)].into_iter().chain(self.writes_of(pending)).chain([self.lock_under(lease)]);
+        txn([is_at(key.clone(), seen)], write, [get(key)])
     }
 
     /// Ends the reign that began then, if there is one, and tells the last position unless another one has begun.
@@ -208,9 +228,9 @@ impl Embedded {
     /// 2. The first one arrives. The lock is free, and `status` says again how far we had come.
     ///
     /// Therefore, where the lock is gone, `status` is written only over the one that we have read.
-    pub(super) fn releasing(&self, since: Option<Revision>, status: Option<(Op, Revision)>) -> Txn {
+    pub(super) fn release_txn(&self, since: Option<Revision>, status: Option<(Op, Revision)>) -> Txn {
         let key = self.leader_key();
-        let unchanged = status.iter().map(|(_, seen)| is_at(self.ours.keys.key(STATUS), *seen));
+        let unchanged = status.iter().map(|(_, seen)| is_at(self.local.keys.key(STATUS), *seen));
         let is_gone: Vec<_> = unchanged.chain([is_absent(key.clone())]).collect();
         let status = status.map(|(write, _)| write);
         let gone = txn(is_gone, status.clone(), []);
@@ -223,33 +243,33 @@ impl Embedded {
         }
     }
 
-    fn writes_of(&self, news: &News) -> impl Iterator<Item = Op> {
-        news.values().map(|(key, value)| put(self.ours.keys.key(key), value))
+    fn writes_of(&self, pending: &PendingWrites) -> impl Iterator<Item = Op> {
+        pending.values().map(|(key, value)| put(self.local.keys.key(key), value))
     }
 
     fn lock_under(&self, lease: LeaseId) -> Op {
-        put_under(lease, self.leader_key(), self.ours.name())
+        put_under(lease, self.leader_key(), self.local.name())
     }
 
     fn holds(&self, kv: &KeyValue, lease: LeaseId) -> bool {
-        self.ours.is_me(&kv.value) && kv.lease == lease
+        self.local.is_me(&kv.value) && kv.lease == lease
     }
 
     fn leader_key(&self) -> Vec<u8> {
-        self.ours.keys.key(LEADER)
+        self.local.keys.key(LEADER)
     }
 }
 
 /// What a release has to end, and to tell.
-struct Reign {
-    at: Standing,
+struct ReleaseState {
+    at: LockOwner,
     /// With the revision of what it replaces.
     status: Option<(Op, Revision)>,
 }
 
-enum Standing {
+enum LockOwner {
     /// Since this revision.
     Ours(Revision),
-    Anothers,
-    Nobodys,
+    Other,
+    Free,
 }

@@ -16,10 +16,10 @@ use tamada_raft::{LeaseId, Op, OpReply, Refusal, Txn, TxnReply};
 use tamada_wire::keys::LEADER;
 use tracing::{debug, error};
 
-use super::ask::{Heard, PAUSE, Trouble, before_the_write};
+use super::backend::Embedded;
 use super::ops::{has_value, is_under, move_under, txn};
-use super::store::Embedded;
-use crate::StoreError;
+use super::request::{RETRY_PAUSE, RequestError, Response, as_not_sent};
+use crate::DcsError;
 use crate::clock::{Deadline, mono};
 
 #[derive(Default)]
@@ -35,14 +35,14 @@ struct Held {
     ttl: Duration,
     /// When we asked for what was last confirmed.
     confirmed: Mono,
-    trust: Trust,
+    pending: Pending,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Trust {
-    Whole,
+enum Pending {
+    Nothing,
     /// A transaction under it that may write the lock was not answered.
-    Doubted,
+    LockWrite,
 }
 
 impl Lease {
@@ -55,9 +55,9 @@ impl Lease {
         *self.locked()
     }
 
-    fn confirmed(&self, id: LeaseId, asked: Mono) {
+    fn confirmed(&self, id: LeaseId, sent_at: Mono) {
         if let Some(held) = self.locked().as_mut().filter(|held| held.id == id) {
-            held.confirmed = held.confirmed.max(asked);
+            held.confirmed = held.confirmed.max(sent_at);
         }
     }
 
@@ -66,14 +66,14 @@ impl Lease {
         self.locked().take_if(|held| held.id == id);
     }
 
-    pub fn doubt(&self) {
+    pub fn mark_pending_lock_write(&self) {
         if let Some(held) = self.locked().as_mut() {
-            held.trust = Trust::Doubted;
+            held.pending = Pending::LockWrite;
         }
     }
 
-    fn is_doubted(&self) -> bool {
-        self.held().is_some_and(|held| held.trust == Trust::Doubted)
+    fn has_pending_lock_write(&self) -> bool {
+        self.held().is_some_and(|held| held.pending == Pending::LockWrite)
     }
 
     fn locked(&self) -> MutexGuard<'_, Option<Held>> {
@@ -83,46 +83,46 @@ impl Lease {
 
 impl Embedded {
     /// A lease of the present ttl under which nothing is in doubt: the one we have, or a new one.
-    pub async fn ensure_lease(&self, deadline: Deadline) -> Result<LeaseId, Trouble> {
+    pub async fn ensure_lease(&self, deadline: Deadline) -> Result<LeaseId, RequestError> {
         let ttl = self.times().lock_ttl;
-        let usable = |held: &Held| held.ttl == ttl && held.trust == Trust::Whole;
+        let usable = |held: &Held| held.ttl == ttl && held.pending == Pending::Nothing;
         if let Some(held) = self.lease.held().filter(usable) {
             return Ok(held.id);
         }
         let Some(_one_at_a_time) = deadline.limit(self.lease.changing.lock()).await else {
-            return Err(Trouble::Failed(StoreError::Unreachable("still waiting for a lease".to_owned())));
+            return Err(RequestError::Failed(DcsError::Unreachable("still waiting for a lease".to_owned())));
         };
         match self.lease.held() {
             Some(held) if usable(&held) => Ok(held.id),
             Some(old) => self.move_from(old.id, ttl, deadline).await,
-            None => self.begin_lease(ttl, |_| Vec::new(), deadline).await,
+            None => self.grant_lease(ttl, |_| Vec::new(), deadline).await,
         }
     }
 
     /// Afterwards nothing that was sent before and not answered can write the lock.
-    pub async fn settle(&self, deadline: Deadline) -> Result<(), Trouble> {
-        match self.lease.is_doubted() {
+    pub async fn cancel_pending_lock_writes(&self, deadline: Deadline) -> Result<(), RequestError> {
+        match self.lease.has_pending_lock_write() {
             true => self.ensure_lease(deadline).await.map(drop),
             false => Ok(()),
         }
     }
 
     /// To a new lease, with all that is ours under the old one.
-    async fn move_from(&self, old: LeaseId, ttl: Duration, deadline: Deadline) -> Result<LeaseId, Trouble> {
-        let (leader, member) = (self.ours.keys.key(LEADER), self.ours.member_key());
+    async fn move_from(&self, old: LeaseId, ttl: Duration, deadline: Deadline) -> Result<LeaseId, RequestError> {
+        let (leader, member) = (self.local.keys.key(LEADER), self.local.member_key());
         let moves = |new| {
-            let is_ours = [has_value(leader.clone(), self.ours.name()), is_under(old, leader.clone())];
+            let is_ours = [has_value(leader.clone(), self.local.name()), is_under(old, leader.clone())];
             let lock = txn(is_ours, [move_under(new, leader.clone())], []);
             let member = txn([is_under(old, member.clone())], [move_under(new, member.clone())], []);
             vec![Op::Txn(lock), Op::Txn(member), Op::Revoke(old)]
         };
         // It has another lease and another stamp from now on.
-        self.ours.publish(None);
-        match self.begin_lease(ttl, moves, deadline).await {
+        self.local.set_published(None);
+        match self.grant_lease(ttl, moves, deadline).await {
             // It ended by itself, with all that was under it.
-            Err(Trouble::Refused(Refusal::LeaseNotFound, _)) => {
+            Err(RequestError::Refused(Refusal::LeaseNotFound, _)) => {
                 self.lease.lost(old);
-                self.begin_lease(ttl, |_| Vec::new(), deadline).await
+                self.grant_lease(ttl, |_| Vec::new(), deadline).await
             }
             moved => moved,
         }
@@ -130,12 +130,12 @@ impl Embedded {
 
     /// Grants a lease, and does the rest along with it. Each try has a number of its own: a grant that is carried out
     /// late leaves an empty lease behind, and does not bring back one that we have ended.
-    async fn begin_lease(
+    async fn grant_lease(
         &self,
         ttl: Duration,
         rest: impl Fn(LeaseId) -> Vec<Op>,
         deadline: Deadline,
-    ) -> Result<LeaseId, Trouble> {
+    ) -> Result<LeaseId, RequestError> {
         loop {
             let id = fastrand::i64(1..);
             let confirmed = mono();
@@ -143,11 +143,13 @@ impl Embedded {
             match self.submit_once(txn([], grant, []), deadline).await {
                 Ok(_) => {
                     debug!("a lease of {ttl:?}");
-                    *self.lease.locked() = Some(Held { id, ttl, confirmed, trust: Trust::Whole });
+                    *self.lease.locked() = Some(Held { id, ttl, confirmed, pending: Pending::Nothing });
                     return Ok(id);
                 }
-                Err(Trouble::Unclear(_)) if deadline.left() > PAUSE => tokio::time::sleep(PAUSE).await,
-                Err(trouble) => return Err(trouble),
+                Err(RequestError::Indeterminate(_)) if deadline.left() > RETRY_PAUSE => {
+                    tokio::time::sleep(RETRY_PAUSE).await
+                }
+                Err(error) => return Err(error),
             }
         }
     }
@@ -157,16 +159,16 @@ impl Embedded {
         &self,
         request: impl Fn(LeaseId) -> Txn,
         deadline: Deadline,
-    ) -> Result<(LeaseId, Heard), Trouble> {
-        let lease = self.ensure_lease(deadline).await.map_err(before_the_write)?;
+    ) -> Result<(LeaseId, Response), RequestError> {
+        let lease = self.ensure_lease(deadline).await.map_err(as_not_sent)?;
         match self.submit_under(lease, &request, deadline).await {
-            Err(Trouble::Refused(Refusal::LeaseNotFound, _)) => self.lease.lost(lease),
-            other => return other.map(|heard| (lease, heard)),
+            Err(RequestError::Refused(Refusal::LeaseNotFound, _)) => self.lease.lost(lease),
+            other => return other.map(|response| (lease, response)),
         }
         error!("Our lease disappeared from the store. Will try to get a new one and retry attempt");
-        let lease = self.ensure_lease(deadline).await.map_err(before_the_write)?;
-        let heard = self.submit_under(lease, &request, deadline).await?;
-        Ok((lease, heard))
+        let lease = self.ensure_lease(deadline).await.map_err(as_not_sent)?;
+        let response = self.submit_under(lease, &request, deadline).await?;
+        Ok((lease, response))
     }
 
     /// The same for a transaction that may write the lock: once we have given it up, it must not be carried out.
@@ -174,18 +176,18 @@ impl Embedded {
         &self,
         request: impl Fn(LeaseId) -> Txn,
         deadline: Deadline,
-    ) -> Result<(LeaseId, Heard), Trouble> {
-        let heard = self.under_lease(request, deadline).await;
-        let may_be_under_way = match &heard {
-            Ok((_, heard)) => heard.maybe_before,
-            Err(Trouble::Unclear(_)) => true,
-            Err(Trouble::Refused(_, maybe_before)) => *maybe_before,
-            Err(Trouble::Failed(_)) => false,
+    ) -> Result<(LeaseId, Response), RequestError> {
+        let response = self.under_lease(request, deadline).await;
+        let may_be_in_flight = match &response {
+            Ok((_, response)) => response.maybe_applied_earlier,
+            Err(RequestError::Indeterminate(_)) => true,
+            Err(RequestError::Refused(_, maybe_applied_earlier)) => *maybe_applied_earlier,
+            Err(RequestError::Failed(_)) => false,
         };
-        if may_be_under_way {
-            self.lease.doubt();
+        if may_be_in_flight {
+            self.lease.mark_pending_lock_write();
         }
-        heard
+        response
     }
 
     async fn submit_under(
@@ -193,13 +195,13 @@ impl Embedded {
         lease: LeaseId,
         request: &impl Fn(LeaseId) -> Txn,
         deadline: Deadline,
-    ) -> Result<Heard, Trouble> {
-        let asked = mono();
-        let heard = self.submit(request(lease), deadline).await?;
-        if renewed(&heard.reply) {
-            self.lease.confirmed(lease, asked);
+    ) -> Result<Response, RequestError> {
+        let sent_at = mono();
+        let response = self.submit(request(lease), deadline).await?;
+        if renewed(&response.reply) {
+            self.lease.confirmed(lease, sent_at);
         }
-        Ok(heard)
+        Ok(response)
     }
 }
 

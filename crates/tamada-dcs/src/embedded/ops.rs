@@ -1,17 +1,17 @@
 //! Transactions over keys.
 
 use bytes::Bytes;
-use tamada_model::Stamp;
+use tamada_model::KeyVersion;
 use tamada_raft::{
     Compare, Delete, Is, KeyValue, Keys, LeaseId, Op, OpReply, Operand, Previous, Put, Range, Revision, Txn, TxnReply,
-    What,
+    Update,
 };
 
 pub fn range(key: Vec<u8>) -> Range {
     Range::of(Keys::One(key.into()))
 }
 
-pub fn look(key: Vec<u8>) -> Op {
+pub fn get(key: Vec<u8>) -> Op {
     Op::Range(range(key))
 }
 
@@ -20,17 +20,17 @@ pub fn put(key: Vec<u8>, value: impl Into<Bytes>) -> Op {
 }
 
 pub fn put_under(lease: LeaseId, key: Vec<u8>, value: impl Into<Bytes>) -> Op {
-    let (value, lease) = (What::Set(value.into()), What::Set(lease));
-    Op::Put(Put { key: key.into(), value, lease, previous: Previous::Unasked })
+    let (value, lease) = (Update::Set(value.into()), Update::Set(lease));
+    Op::Put(Put { key: key.into(), value, lease, previous: Previous::Omit })
 }
 
 /// The key as it is, under another lease.
 pub fn move_under(lease: LeaseId, key: Vec<u8>) -> Op {
-    Op::Put(Put { key: key.into(), value: What::Keep, lease: What::Set(lease), previous: Previous::Unasked })
+    Op::Put(Put { key: key.into(), value: Update::Keep, lease: Update::Set(lease), previous: Previous::Omit })
 }
 
 pub fn delete(keys: Keys) -> Op {
-    Op::Delete(Delete { keys, previous: Previous::Unasked })
+    Op::Delete(Delete { keys, previous: Previous::Omit })
 }
 
 pub fn is_absent(key: Vec<u8>) -> Compare {
@@ -75,11 +75,11 @@ pub fn found(reply: TxnReply) -> Option<KeyValue> {
     }
 }
 
-pub fn stamp(revision: Revision) -> Stamp {
-    Stamp::new(revision.to_string())
+pub fn to_version(revision: Revision) -> KeyVersion {
+    KeyVersion::new(revision.to_string())
 }
 
 /// The revision of a stamp that this store gave; one of another store never matches.
-pub fn revision(stamp: &Stamp) -> Revision {
-    stamp.as_str().parse().unwrap_or(Revision::MAX)
+pub fn revision(version: &KeyVersion) -> Revision {
+    version.as_str().parse().unwrap_or(Revision::MAX)
 }

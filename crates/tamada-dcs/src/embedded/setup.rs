@@ -2,7 +2,7 @@
 
 use tamada_model::RaftConfig;
 use tamada_raft::VoterConfig;
-use tamada_raft::link::{Password, Security, TlsFiles};
+use tamada_raft::transport::{Password, Security, TlsFiles};
 
 /// What keeps strangers away.
 pub fn security(config: &RaftConfig) -> Security {

@@ -4,30 +4,30 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use tamada_model::{Lsn, MemberName, ShutdownPosition, StoreScope, Timeline};
-use tamada_raft::link::Security;
+use tamada_model::{DcsScope, Lsn, MemberName, ShutdownPosition, Timeline};
+use tamada_raft::transport::Security;
 use tamada_raft::{Client, KeyValue, Outcome, Refusal, Submitted, Txn, Voter, VoterConfig};
 use tamada_testing::free_port;
 
+use super::backend::Embedded;
 use super::ops::{put, range, txn};
-use super::store::Embedded;
 use crate::clock::Deadline;
 use crate::conformance::times;
-use crate::ours::News;
-use crate::tree::{Keyed, Lock, Tree};
-use crate::{Renewal, Written};
+use crate::kv::{KeyOps, KvBackend, LockOps};
+use crate::local_state::PendingWrites;
+use crate::{Renewal, WriteResult};
 
 /// Guards against hanging, and says nothing about how long anything should take.
 const LIMIT: Duration = Duration::from_secs(60);
 /// Longer than any test takes.
 const TTL: Duration = Duration::from_secs(300);
 
-struct Scene {
+struct Fixture {
     voter: Option<Voter>,
     folder: PathBuf,
 }
 
-impl Scene {
+impl Fixture {
     fn new() -> Self {
         static COUNT: AtomicU64 = AtomicU64::new(0);
         let name = format!("tamada-dcs-late-{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
@@ -48,19 +48,19 @@ impl Scene {
 
     fn member(&self, name: &str) -> Embedded {
         let base = "/service/batman".to_owned();
-        Embedded::new(self.client(), StoreScope { base, name: MemberName::from(name), times: times(TTL) })
+        Embedded::new(self.client(), DcsScope { base, name: MemberName::from(name), timeouts: times(TTL) })
     }
 
-    async fn carry_out(&self, late: Txn) -> Outcome {
+    async fn apply(&self, late: Txn) -> Outcome {
         match self.client().submit(late, LIMIT).await {
             Submitted::Done(outcome) => outcome,
-            other @ (Submitted::Unclear(_) | Submitted::Failed(_)) => panic!("no answer: {other:?}"),
+            other @ (Submitted::Indeterminate(_) | Submitted::Failed(_)) => panic!("no answer: {other:?}"),
         }
     }
 
     async fn key(&self, path: &str) -> Option<KeyValue> {
         let key = format!("/service/batman/{path}").into_bytes();
-        let found = self.member("nobody").look_one(range(key), soon()).await.expect("an answer");
+        let found = self.member("nobody").read_range(range(key), deadline()).await.expect("an answer");
         found.kvs.into_iter().next()
     }
 
@@ -69,141 +69,141 @@ impl Scene {
     }
 }
 
-impl Drop for Scene {
+impl Drop for Fixture {
     fn drop(&mut self) {
         drop(self.voter.take());
         let _ = std::fs::remove_dir_all(&self.folder);
     }
 }
 
-fn soon() -> Deadline {
+fn deadline() -> Deadline {
     Deadline::after(LIMIT)
 }
 
-fn done(written: Written) {
-    assert!(matches!(written, Written::Done(_)), "{written:?}");
+fn done(result: WriteResult) {
+    assert!(matches!(result, WriteResult::Done(_)), "{result:?}");
 }
 
 /// What we do next, after a write that was not answered.
-async fn goes_on(member: &Embedded) {
-    done(member.touch("{}".to_owned(), soon()).await);
+async fn write_member_key(member: &Embedded) {
+    done(member.touch("{}".to_owned(), deadline()).await);
 }
 
 #[tokio::test]
-async fn an_acquisition_that_we_gave_up_is_not_carried_out() {
-    let scene = Scene::new();
-    let a = scene.member("a");
-    let lease = a.ensure_lease(soon()).await.expect("a lease");
-    for late in [a.acquiring(lease), a.seizing(lease, 0, &News::default())] {
-        a.lease.doubt();
-        goes_on(&a).await;
-        assert_eq!(scene.carry_out(late).await.result, Err(Refusal::LeaseNotFound));
-        assert_eq!(scene.leader().await, None);
+async fn an_abandoned_acquire_is_refused() {
+    let fixture = Fixture::new();
+    let a = fixture.member("a");
+    let lease = a.ensure_lease(deadline()).await.expect("a lease");
+    for late in [a.acquire_txn(lease), a.overwrite_txn(lease, 0, &PendingWrites::default())] {
+        a.lease.mark_pending_lock_write();
+        write_member_key(&a).await;
+        assert_eq!(fixture.apply(late).await.result, Err(Refusal::LeaseNotFound));
+        assert_eq!(fixture.leader().await, None);
     }
 }
 
 #[tokio::test]
-async fn a_release_ends_what_was_asked_before() {
-    let scene = Scene::new();
-    let a = scene.member("a");
-    let lease = a.ensure_lease(soon()).await.expect("a lease");
-    let late = a.acquiring(lease);
-    done(a.acquire(soon()).await);
-    a.lease.doubt();
-    done(a.release(None, soon()).await);
-    assert_eq!(scene.carry_out(late).await.result, Err(Refusal::LeaseNotFound));
-    assert_eq!(scene.leader().await, None);
+async fn a_release_cancels_pending_acquires() {
+    let fixture = Fixture::new();
+    let a = fixture.member("a");
+    let lease = a.ensure_lease(deadline()).await.expect("a lease");
+    let late = a.acquire_txn(lease);
+    done(a.acquire(deadline()).await);
+    a.lease.mark_pending_lock_write();
+    done(a.release(None, deadline()).await);
+    assert_eq!(fixture.apply(late).await.result, Err(Refusal::LeaseNotFound));
+    assert_eq!(fixture.leader().await, None);
 }
 
 #[tokio::test]
-async fn an_acquisition_that_was_carried_out_unheard_comes_along() {
-    let scene = Scene::new();
-    let a = scene.member("a");
-    let lease = a.ensure_lease(soon()).await.expect("a lease");
-    scene.carry_out(a.acquiring(lease)).await.result.expect("the lease is there");
-    a.lease.doubt();
-    goes_on(&a).await;
-    assert_eq!(scene.leader().await.as_deref(), Some("a"));
-    done(a.renew(Renewal::default(), soon()).await);
-    assert_eq!(scene.client().lease(lease, LIMIT).await.expect("an answer"), None, "it was left");
+async fn an_acquire_whose_reply_was_lost_moves_to_the_new_lease() {
+    let fixture = Fixture::new();
+    let a = fixture.member("a");
+    let lease = a.ensure_lease(deadline()).await.expect("a lease");
+    fixture.apply(a.acquire_txn(lease)).await.result.expect("the lease is there");
+    a.lease.mark_pending_lock_write();
+    write_member_key(&a).await;
+    assert_eq!(fixture.leader().await.as_deref(), Some("a"));
+    done(a.renew(Renewal::default(), deadline()).await);
+    assert_eq!(fixture.client().lease(lease, LIMIT).await.expect("an answer"), None, "it was left");
 }
 
 #[tokio::test]
-async fn taking_the_lock_late_spares_whoever_has_it_since() {
-    let scene = Scene::new();
-    let (a, b) = (scene.member("a"), scene.member("b"));
-    let lease = a.ensure_lease(soon()).await.expect("a lease");
-    let late = a.seizing(lease, 0, &News::default());
-    done(b.acquire(soon()).await);
-    assert!(!scene.carry_out(late).await.result.expect("not refused").held);
-    assert_eq!(scene.leader().await.as_deref(), Some("b"));
+async fn a_delayed_take_does_not_overwrite_a_newer_holder() {
+    let fixture = Fixture::new();
+    let (a, b) = (fixture.member("a"), fixture.member("b"));
+    let lease = a.ensure_lease(deadline()).await.expect("a lease");
+    let late = a.overwrite_txn(lease, 0, &PendingWrites::default());
+    done(b.acquire(deadline()).await);
+    assert!(!fixture.apply(late).await.result.expect("not refused").succeeded);
+    assert_eq!(fixture.leader().await.as_deref(), Some("b"));
 }
 
 #[tokio::test]
-async fn a_late_release_spares_the_next_reign() {
-    let scene = Scene::new();
-    let a = scene.member("a");
-    done(a.acquire(soon()).await);
-    let since = scene.key("leader").await.expect("the lock is taken").created;
-    let late = || a.releasing(Some(since), Some((put(b"/service/batman/status".to_vec(), "100"), 0)));
-    done(a.release(None, soon()).await);
-    done(a.acquire(soon()).await);
-    assert!(!scene.carry_out(late()).await.result.expect("not refused").held);
-    assert_eq!(scene.leader().await.as_deref(), Some("a"));
-    assert_eq!(scene.key("status").await, None);
+async fn a_delayed_release_does_not_delete_a_newer_lock() {
+    let fixture = Fixture::new();
+    let a = fixture.member("a");
+    done(a.acquire(deadline()).await);
+    let since = fixture.key("leader").await.expect("the lock is taken").created;
+    let late = || a.release_txn(Some(since), Some((put(b"/service/batman/status".to_vec(), "100"), 0)));
+    done(a.release(None, deadline()).await);
+    done(a.acquire(deadline()).await);
+    assert!(!fixture.apply(late()).await.result.expect("not refused").succeeded);
+    assert_eq!(fixture.leader().await.as_deref(), Some("a"));
+    assert_eq!(fixture.key("status").await, None);
 
     let (timeline, end) = (Timeline::FIRST, Lsn::new(200));
-    let told = ShutdownPosition { timeline, checkpoint: end, publish: end };
-    done(a.release(Some(told), soon()).await);
-    let status = scene.key("status").await;
+    let position = ShutdownPosition { timeline, checkpoint: end, publish: end };
+    done(a.release(Some(position), deadline()).await);
+    let status = fixture.key("status").await;
     assert!(status.is_some());
-    scene.carry_out(late()).await.result.expect("not refused");
-    assert_eq!(scene.key("status").await, status, "what was told since stands");
+    fixture.apply(late()).await.result.expect("not refused");
+    assert_eq!(fixture.key("status").await, status, "what was told since stands");
 }
 
 /// Nobody sees a member go and come, or the lock free.
 #[tokio::test]
-async fn a_new_ttl_takes_the_keys_along() {
-    let scene = Scene::new();
-    let a = scene.member("a");
-    goes_on(&a).await;
-    done(a.acquire(soon()).await);
-    let old = scene.key("leader").await.expect("the lock is taken");
+async fn a_new_ttl_moves_the_keys_to_a_new_lease() {
+    let fixture = Fixture::new();
+    let a = fixture.member("a");
+    write_member_key(&a).await;
+    done(a.acquire(deadline()).await);
+    let old = fixture.key("leader").await.expect("the lock is taken");
     a.set_times(times(TTL * 2));
-    done(a.renew(Renewal::default(), soon()).await);
-    let (leader, member) = (scene.key("leader").await, scene.key("members/a").await);
+    done(a.renew(Renewal::default(), deadline()).await);
+    let (leader, member) = (fixture.key("leader").await, fixture.key("members/a").await);
     let (leader, member) = (leader.expect("still ours"), member.expect("still there"));
     assert_eq!((leader.created, member.version), (old.created, 2));
     assert_eq!(leader.lease, member.lease);
     assert_ne!(leader.lease, old.lease);
-    let lease = scene.client().lease(leader.lease, LIMIT).await.expect("an answer").expect("it is there");
+    let lease = fixture.client().lease(leader.lease, LIMIT).await.expect("an answer").expect("it is there");
     assert_eq!(lease.ttl, TTL * 2);
-    goes_on(&a).await;
-    assert_eq!(scene.key("members/a").await, Some(member), "nothing was to be written");
+    write_member_key(&a).await;
+    assert_eq!(fixture.key("members/a").await, Some(member), "nothing was to be written");
 }
 
 #[tokio::test]
 async fn a_lease_that_ended_is_replaced() {
-    let scene = Scene::new();
-    let a = scene.member("a");
-    let lease = a.ensure_lease(soon()).await.expect("a lease");
-    scene.carry_out(txn([], [tamada_raft::Op::Revoke(lease)], [])).await.result.expect("it is there");
-    a.lease.doubt();
-    done(a.acquire(soon()).await);
-    assert_ne!(a.ensure_lease(soon()).await.expect("a lease"), lease);
+    let fixture = Fixture::new();
+    let a = fixture.member("a");
+    let lease = a.ensure_lease(deadline()).await.expect("a lease");
+    fixture.apply(txn([], [tamada_raft::Op::Revoke(lease)], [])).await.result.expect("it is there");
+    a.lease.mark_pending_lock_write();
+    done(a.acquire(deadline()).await);
+    assert_ne!(a.ensure_lease(deadline()).await.expect("a lease"), lease);
 }
 
 #[tokio::test]
 async fn the_watch_starts_over_when_the_revision_goes_back() {
-    let scene = Scene::new();
-    let member = std::sync::Arc::new(scene.member("a"));
+    let fixture = Fixture::new();
+    let member = std::sync::Arc::new(fixture.member("a"));
     // As after a restore: the member has seen a revision that the store has not reached.
-    member.seen(1_000_000);
-    let watch = crate::bell::Bell::hang(member.clone());
-    let mut changed = watch.listen();
-    soon().limit(changed.changed()).await.expect("the watch begins").expect("it runs");
-    member.read(crate::Freshness::Linearizable, soon()).await.expect("the store answers");
-    soon().limit(changed.changed()).await.expect("the watch begins again").expect("it runs");
-    assert!(matches!(scene.member("b").acquire(soon()).await, Written::Done(_)));
-    soon().limit(changed.changed()).await.expect("the new leader is noticed").expect("it runs");
+    member.observe_revision(1_000_000);
+    let watch = crate::notify::ChangeNotifier::start(member.clone());
+    let mut changed = watch.subscribe();
+    deadline().limit(changed.changed()).await.expect("the watch begins").expect("it runs");
+    member.read(crate::Freshness::Linearizable, deadline()).await.expect("the store answers");
+    deadline().limit(changed.changed()).await.expect("the watch begins again").expect("it runs");
+    assert!(matches!(fixture.member("b").acquire(deadline()).await, WriteResult::Done(_)));
+    deadline().limit(changed.changed()).await.expect("the new leader is noticed").expect("it runs");
 }

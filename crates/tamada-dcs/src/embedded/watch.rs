@@ -5,61 +5,64 @@
 
 use std::sync::atomic::Ordering;
 
-use tamada_raft::{Change, ChangeKind, Trouble, Watch, WatchEnd};
+use tamada_raft::{Change, ChangeKind, StoreError, Watch, WatchEnd};
 use tracing::debug;
 
-use super::store::Embedded;
-use crate::bell::{Happened, Ringer};
-use crate::tree::Watched;
+use super::backend::Embedded;
+use crate::kv::WatchOps;
+use crate::notify::{ChangeSender, KeyEvent};
 
-impl Watched for Embedded {
-    async fn watch(&self, bell: &Ringer) {
+impl WatchOps for Embedded {
+    async fn watch(&self, sender: &ChangeSender) {
         tokio::select! {
             biased;
             () = self.rolled_back.notified() => self.watched.store(0, Ordering::Relaxed),
-            () = self.resume_watch(bell) => {}
+            () = self.resume_watch(sender) => {}
         }
     }
 }
 
 impl Embedded {
-    async fn resume_watch(&self, bell: &Ringer) {
-        let (told, seen) = (self.watched.load(Ordering::Relaxed), self.seen_so_far());
+    async fn resume_watch(&self, sender: &ChangeSender) {
+        let (delivered, seen) = (self.watched.load(Ordering::Relaxed), self.newest_revision());
         // A voter that lags would tell as news what we were told before, so the beginning is not left to it.
-        let known = if told == 0 { seen } else { told };
+        let known = if delivered == 0 { seen } else { delivered };
         let from = (known != 0).then_some(known + 1);
         match self.client.watch(self.whole_tree(), from, self.times().retry_timeout).await {
             Ok(watch) => {
-                if told == 0 {
-                    self.watched.store(seen.max(watch.began_at()), Ordering::Relaxed);
-                    bell.ring();
+                if delivered == 0 {
+                    self.watched.store(seen.max(watch.start_revision()), Ordering::Relaxed);
+                    sender.notify();
                 }
-                self.listen(watch, bell).await;
+                self.listen(watch, sender).await;
             }
-            Err(Trouble::Unreachable(why)) => debug!("no watch: {why}"),
-            Err(Trouble::Refused(why)) => {
-                debug!("no watch: {why}");
+            Err(StoreError::Unreachable(reason)) => debug!("no watch: {reason}"),
+            Err(StoreError::Refused(reason)) => {
+                debug!("no watch: {reason}");
                 self.watched.store(0, Ordering::Relaxed);
             }
         }
     }
 
-    async fn listen(&self, mut watch: Watch, bell: &Ringer) {
+    async fn listen(&self, mut watch: Watch, sender: &ChangeSender) {
         loop {
             match watch.next().await {
                 Ok(changes) => {
                     // Whoever hears the bell reads, and must not be shown less than what it rang for.
-                    self.seen(changes.revision);
+                    self.observe_revision(changes.revision);
                     self.watched.store(changes.revision, Ordering::Relaxed);
-                    bell.hear(&self.ours, changes.changes.iter().map(|change| (&*change.now.key, happened(change))));
+                    sender.handle_events(
+                        &self.local,
+                        changes.changes.iter().map(|change| (&*change.now.key, key_event(change))),
+                    );
                 }
-                Err(WatchEnd::Lost(why)) => {
-                    debug!("watch lost: {why}");
+                Err(WatchEnd::Lost(reason)) => {
+                    debug!("watch lost: {reason}");
                     return;
                 }
                 Err(WatchEnd::Compacted { oldest }) => {
                     debug!("watch begins anew: what was before revision {oldest} is not kept");
-                    self.seen(oldest);
+                    self.observe_revision(oldest);
                     self.watched.store(0, Ordering::Relaxed);
                     return;
                 }
@@ -68,10 +71,10 @@ impl Embedded {
     }
 }
 
-fn happened(change: &Change) -> Happened {
+fn key_event(change: &Change) -> KeyEvent {
     match (change.kind, change.now.version) {
-        (ChangeKind::Delete, _) => Happened::Deleted,
-        (ChangeKind::Put, 1) => Happened::Created,
-        (ChangeKind::Put, _) => Happened::Changed,
+        (ChangeKind::Delete, _) => KeyEvent::Deleted,
+        (ChangeKind::Put, 1) => KeyEvent::Created,
+        (ChangeKind::Put, _) => KeyEvent::Changed,
     }
 }

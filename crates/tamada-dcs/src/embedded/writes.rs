@@ -1,143 +1,156 @@
 //! Reading, and the writes that need no lock.
 
-use tamada_model::{Cluster, Stamp};
+use tamada_model::{Cluster, KeyVersion};
 use tamada_raft::{KeyValue, Keys, Op, Range, Txn};
 use tamada_wire::keys::{Entry, parse_cluster};
 
-use super::ask::{Trouble, done, written};
-use super::ops::{delete, found, has_value, is_absent, is_at, is_under, look, put, put_under, revision, stamp, txn};
-use super::store::Embedded;
+use super::backend::Embedded;
+use super::ops::{
+    delete, found, get, has_value, is_absent, is_at, is_under, put, put_under, revision, to_version, txn,
+};
+use super::request::{RequestError, done, write_result};
 use crate::clock::Deadline;
-use crate::ours::Published;
-use crate::tree::Keyed;
-use crate::{Freshness, StoreError, Written};
+use crate::kv::KeyOps;
+use crate::local_state::Published;
+use crate::{DcsError, Freshness, WriteResult};
 
-impl Keyed for Embedded {
+impl KeyOps for Embedded {
     /// The whole tree in one range.
-    async fn read(&self, freshness: Freshness, deadline: Deadline) -> Result<Cluster, StoreError> {
-        let found = self.look(vec![Range::of(self.whole_tree())], freshness, deadline).await;
-        let kvs = found.map_err(Trouble::into_error)?.pop().unwrap_or_default().kvs;
+    async fn read(&self, freshness: Freshness, deadline: Deadline) -> Result<Cluster, DcsError> {
+        let found = self.read_ranges(vec![Range::of(self.whole_tree())], freshness, deadline).await;
+        let kvs = found.map_err(RequestError::into_error)?.pop().unwrap_or_default().kvs;
         let entries: Vec<_> = kvs.iter().filter_map(|kv| self.entry(kv)).collect();
-        self.ours.compare(&entries);
+        self.local.forget_overwritten(&entries);
         Ok(parse_cluster(entries))
     }
 
     /// Our own key, under our lease; skipped when the store has exactly this.
-    async fn touch(&self, value: String, deadline: Deadline) -> Written {
+    async fn touch(&self, value: String, deadline: Deadline) -> WriteResult {
         let lease = match self.ensure_lease(deadline).await {
             Ok(lease) => lease,
-            Err(trouble) => return Written::Failed(trouble.into_error()),
+            Err(error) => return WriteResult::Failed(error.into_error()),
         };
-        let is_fresh = self.lease.is_fresh(lease, self.times().member_renewed_within());
-        if let (true, Some(stamp)) = (is_fresh, self.ours.published(lease, &value)) {
-            return Written::Done(stamp);
+        let is_fresh = self.lease.is_fresh(lease, self.times().member_renewal_interval());
+        if let (true, Some(version)) = (is_fresh, self.local.published(lease, &value)) {
+            return WriteResult::Done(version);
         }
         let renewal = |lease| if is_fresh { None } else { Some(Op::KeepAlive(lease)) };
-        let key = self.ours.member_key();
+        let key = self.local.member_key();
         let request = |lease| {
             let is_there = [has_value(key.clone(), value.clone()), is_under(lease, key.clone())];
             let write = put_under(lease, key.clone(), value.clone());
             txn(
                 is_there,
-                renewal(lease).into_iter().chain([look(key.clone())]),
+                renewal(lease).into_iter().chain([get(key.clone())]),
                 renewal(lease).into_iter().chain([write]),
             )
         };
         match self.under_lease(request, deadline).await {
-            Ok((lease, heard)) => {
-                let revision = heard.revision;
-                let stamp = stamp(found(heard.reply).map_or(revision, |kv| kv.modified));
-                self.ours.publish(Some(Published { lease, value, stamp: stamp.clone() }));
-                Written::Done(stamp)
+            Ok((lease, response)) => {
+                let revision = response.revision;
+                let version = to_version(found(response.reply).map_or(revision, |kv| kv.modified));
+                self.local.set_published(Some(Published { lease, value, version: version.clone() }));
+                WriteResult::Done(version)
             }
-            Err(trouble) => {
-                self.ours.publish(None);
-                written(trouble)
+            Err(error) => {
+                self.local.set_published(None);
+                write_result(error)
             }
         }
     }
 
-    async fn delete_member(&self, deadline: Deadline) -> Written {
-        self.ours.publish(None);
-        self.write(txn([], [delete(Keys::One(self.ours.member_key().into()))], []), deadline).await
+    async fn delete_member(&self, deadline: Deadline) -> WriteResult {
+        self.local.set_published(None);
+        self.write(txn([], [delete(Keys::One(self.local.member_key().into()))], []), deadline).await
     }
 
     /// Create-only. When an earlier try may have got through and the key has the value we wanted, it is not known
     /// whose it is: two members write the same.
-    async fn create(&self, key: &'static str, value: String, deadline: Deadline) -> Written {
-        let path = self.ours.keys.key(key);
-        let request = txn([is_absent(path.clone())], [put(path.clone(), value.clone())], [look(path)]);
+    async fn create(&self, key: &'static str, value: String, deadline: Deadline) -> WriteResult {
+        let path = self.local.keys.key(key);
+        let request = txn([is_absent(path.clone())], [put(path.clone(), value.clone())], [get(path)]);
         match self.submit(request, deadline).await {
-            Ok(heard) if heard.reply.held => done(&heard),
-            Ok(heard) => match (heard.maybe_before, found(heard.reply)) {
+            Ok(response) if response.reply.succeeded => done(&response),
+            Ok(response) => match (response.maybe_applied_earlier, found(response.reply)) {
                 (true, Some(kv)) if kv.value == value.as_bytes() => {
-                    Written::Unclear(format!("`{key}` exists now, and may have been created by us"))
+                    WriteResult::Indeterminate(format!("`{key}` exists now, and may have been created by us"))
                 }
-                (true | false, _) => Written::Beaten,
+                (true | false, _) => WriteResult::Conflict,
             },
-            Err(trouble) => written(trouble),
+            Err(error) => write_result(error),
         }
     }
 
-    async fn put(&self, key: &'static str, value: String, judged: Option<Stamp>, deadline: Deadline) -> Written {
-        let key = self.ours.keys.key(key);
+    async fn put(
+        &self,
+        key: &'static str,
+        value: String,
+        expected_version: Option<KeyVersion>,
+        deadline: Deadline,
+    ) -> WriteResult {
+        let key = self.local.keys.key(key);
         let write = put(key.clone(), value.clone());
-        match judged {
+        match expected_version {
             None => self.write(txn([], [write], []), deadline).await,
-            Some(judged) => {
-                let request = txn([is_at(key.clone(), revision(&judged))], [write], [look(key)]);
-                self.compared(request, Some(&value), deadline).await
+            Some(expected_version) => {
+                let request = txn([is_at(key.clone(), revision(&expected_version))], [write], [get(key)]);
+                self.compare_and_swap(request, Some(&value), deadline).await
             }
         }
     }
 
-    async fn delete(&self, key: &'static str, judged: Stamp, deadline: Deadline) -> Written {
-        let key = self.ours.keys.key(key);
+    async fn delete(&self, key: &'static str, expected_version: KeyVersion, deadline: Deadline) -> WriteResult {
+        let key = self.local.keys.key(key);
         let delete = delete(Keys::One(key.clone().into()));
-        let request = txn([is_at(key.clone(), revision(&judged))], [delete], [look(key)]);
-        self.compared(request, None, deadline).await
+        let request = txn([is_at(key.clone(), revision(&expected_version))], [delete], [get(key)]);
+        self.compare_and_swap(request, None, deadline).await
     }
 
-    async fn delete_all(&self, deadline: Deadline) -> Written {
-        self.ours.publish(None);
+    async fn delete_all(&self, deadline: Deadline) -> WriteResult {
+        self.local.set_published(None);
         self.write(txn([], [delete(self.whole_tree())], []), deadline).await
     }
 }
 
 impl Embedded {
-    async fn write(&self, request: Txn, deadline: Deadline) -> Written {
+    async fn write(&self, request: Txn, deadline: Deadline) -> WriteResult {
         match self.submit(request, deadline).await {
-            Ok(heard) => done(&heard),
-            Err(trouble) => written(trouble),
+            Ok(response) => done(&response),
+            Err(error) => write_result(error),
         }
     }
 
     /// A compare-and-swap towards `wanted` (`None`: absence). If the comparison fails after a try of unknown fate and
     /// the key is as we want it, that try was it.
-    async fn compared(&self, request: Txn, wanted: Option<&str>, deadline: Deadline) -> Written {
+    async fn compare_and_swap(&self, request: Txn, wanted: Option<&str>, deadline: Deadline) -> WriteResult {
         match self.submit(request, deadline).await {
-            Ok(heard) if heard.reply.held => done(&heard),
-            Ok(heard) => {
-                let (maybe_before, revision) = (heard.maybe_before, heard.revision);
-                match (found(heard.reply), wanted) {
-                    (Some(kv), Some(wanted)) if maybe_before && kv.value == wanted.as_bytes() => {
-                        Written::Done(stamp(kv.modified))
+            Ok(response) if response.reply.succeeded => done(&response),
+            Ok(response) => {
+                let (maybe_applied_earlier, revision) = (response.maybe_applied_earlier, response.revision);
+                match (found(response.reply), wanted) {
+                    (Some(kv), Some(wanted)) if maybe_applied_earlier && kv.value == wanted.as_bytes() => {
+                        WriteResult::Done(to_version(kv.modified))
                     }
-                    (None, None) if maybe_before => Written::Done(stamp(revision)),
-                    (Some(_) | None, _) => Written::Beaten,
+                    (None, None) if maybe_applied_earlier => WriteResult::Done(to_version(revision)),
+                    (Some(_) | None, _) => WriteResult::Conflict,
                 }
             }
-            Err(trouble) => written(trouble),
+            Err(error) => write_result(error),
         }
     }
 
     pub(super) fn whole_tree(&self) -> Keys {
-        let (from, to) = self.ours.keys.whole_range();
+        let (from, to) = self.local.keys.whole_range();
         Keys::Between(from.into(), to.into())
     }
 
     fn entry<'a>(&self, kv: &'a KeyValue) -> Option<Entry<'a>> {
         let session = (kv.lease != 0).then(|| kv.lease.to_string());
-        Some(Entry { key: self.ours.keys.relative(&kv.key)?, value: &kv.value, stamp: stamp(kv.modified), session })
+        Some(Entry {
+            key: self.local.keys.relative(&kv.key)?,
+            value: &kv.value,
+            version: to_version(kv.modified),
+            session,
+        })
     }
 }

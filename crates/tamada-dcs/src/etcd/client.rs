@@ -10,61 +10,61 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use tamada_etcd::messages::{Call, Headed, RangeRequest, ResponseHeader, StatusRequest};
-use tamada_model::{Etcd3Config, Mono, StoreTimes};
+use tamada_etcd::messages::{Call, HasHeader, RangeRequest, ResponseHeader, StatusRequest};
+use tamada_model::{DcsTimeouts, Etcd3Config, Mono};
 use tamada_net::tls::{Reloading, TlsClient};
 use tonic::Status;
 use tracing::{debug, info, warn};
 
+use super::attempts::Attempts;
+use super::classify_error::{ErrorClass, classify, describe};
 use super::endpoints::{Endpoint, Endpoints};
-use super::guard::{Belief, Guard, Hearing, Reset, Seen, Standing, Vouched};
 use super::login::Login;
-use super::rpc::{Answers, Connection, HTTP2, Token};
-use super::sort::{Sorted, sort, words};
-use super::topology::Asked;
-use super::tries::Tries;
+use super::rpc::{Connection, HTTP2, ResponseStream, Token};
+use super::stale_response::{Consistency, EndpointSource, Reset, ResponseContext, ResponseFilter, Seen, Verdict};
+use super::topology::DiscoveryState;
 use super::version::VersionCheck;
-use crate::StoreError;
+use crate::DcsError;
 use crate::clock::{Deadline, mono};
 use crate::dns::Dns;
-use crate::names::Names;
+use crate::resolver::Resolver;
 
 /// A living node of ours answers a connection attempt within this, or is not worth waiting for.
-const CONNECT_AT_MOST: Duration = Duration::from_secs(1);
-const LATE: &str = "no answer in time";
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+const TIMED_OUT: &str = "no answer in time";
 const RESET: &str = "etcd was restored or replaced during the request";
 /// Who says nothing at all for so long is left, and whatever else waits for it asks elsewhere.
-const SILENCE: Duration = Duration::from_millis(800);
+const UNRESPONSIVE_AFTER: Duration = Duration::from_millis(800);
 /// How often a call logs in anew before it believes the refusal.
-const LOGINS_AT_MOST: u32 = 2;
+const MAX_LOGINS: u32 = 2;
 
 /// An answer, and whether the question may have been carried out before without our hearing of it.
 #[derive(Debug)]
-pub struct Heard<A> {
-    pub answer: A,
-    pub maybe_before: bool,
+pub struct Response<A> {
+    pub reply: A,
+    pub maybe_applied_earlier: bool,
 }
 
 /// Why there is no answer.
 #[derive(Debug)]
-pub enum Trouble {
+pub enum RequestError {
     /// No try got as far as sending the request, or each was told that nothing was done.
     NotSent(String),
     /// At least one try was sent and not clearly answered.
-    Unclear(String),
+    Indeterminate(String),
     /// etcd answered with this error. The flag: an earlier try may have been carried out.
-    Said(Box<Status>, bool),
+    Status(Box<Status>, bool),
     /// etcd will not serve us until an operator acts.
     Refused(String),
 }
 
-impl Trouble {
+impl RequestError {
     /// For reads and leases, where it makes no difference whether the request arrived.
-    pub fn into_error(self) -> StoreError {
+    pub fn into_error(self) -> DcsError {
         match self {
-            Trouble::NotSent(why) | Trouble::Unclear(why) => StoreError::Unreachable(why),
-            Trouble::Said(status, _) => StoreError::Refused(words(&status)),
-            Trouble::Refused(why) => StoreError::Refused(why),
+            RequestError::NotSent(reason) | RequestError::Indeterminate(reason) => DcsError::Unreachable(reason),
+            RequestError::Status(status, _) => DcsError::Refused(describe(&status)),
+            RequestError::Refused(reason) => DcsError::Refused(reason),
         }
     }
 }
@@ -73,63 +73,63 @@ pub struct Client {
     pub(super) config: Etcd3Config,
     pub(super) myself: Weak<Client>,
     pub(super) dns: Dns,
-    pub(super) names: Names,
+    pub(super) names: Resolver,
     tls: Reloading<TlsClient>,
     pub(super) endpoints: Mutex<Endpoints>,
-    pub(super) asked: Mutex<Asked>,
-    live: Mutex<Option<Live>>,
+    pub(super) discovery: Mutex<DiscoveryState>,
+    active: Mutex<Option<ActiveConnection>>,
     /// Held while a connection is made: one is enough for everybody.
     connecting: tokio::sync::Mutex<()>,
-    guard: Mutex<Guard>,
+    response_filter: Mutex<ResponseFilter>,
     /// A key that this member may read, for checking a node.
     probe_key: Vec<u8>,
     version_check: VersionCheck,
     login: Login,
-    times: Mutex<StoreTimes>,
+    times: Mutex<DcsTimeouts>,
 }
 
 /// The connection in use.
 #[derive(Clone)]
-pub struct Live {
+pub struct ActiveConnection {
     pub endpoint: Endpoint,
     connection: Connection,
 }
 
 /// What one try has come to.
-enum Try<A> {
+enum Attempt<A> {
     Answered(A),
-    Late(Question<A>),
+    Pending(InFlight<A>),
 }
 
 /// It was sent, and is not answered yet.
-struct Question<A> {
-    live: Live,
-    asked: Mono,
+struct InFlight<A> {
+    active: ActiveConnection,
+    sent_at: Mono,
     token: Option<Token>,
     before: Seen,
-    answer: Pin<Box<dyn Future<Output = Result<A, Status>> + Send>>,
+    reply: Pin<Box<dyn Future<Output = Result<A, Status>> + Send>>,
 }
 
 /// How one try ended without a usable answer.
-enum Failed {
+enum AttemptError {
     /// Ask another node; the flag: the request may have been carried out.
-    Elsewhere {
-        why: String,
+    NextEndpoint {
+        reason: String,
         maybe_done: bool,
     },
     /// Ask again with a new token.
-    WithNewToken(String),
-    Final(Trouble),
+    NeedsLogin(String),
+    Final(RequestError),
 }
 
-impl Failed {
-    fn unsent(why: String) -> Self {
-        Failed::Elsewhere { why, maybe_done: false }
+impl AttemptError {
+    fn unsent(reason: String) -> Self {
+        AttemptError::NextEndpoint { reason, maybe_done: false }
     }
 }
 
 impl Client {
-    pub fn new(config: Etcd3Config, times: StoreTimes, probe_key: Vec<u8>) -> Arc<Self> {
+    pub fn new(config: Etcd3Config, times: DcsTimeouts, probe_key: Vec<u8>) -> Arc<Self> {
         let configured = configured(&config);
         Arc::new_cyclic(|myself| Self {
             login: Login::new(config.username.clone(), config.password.clone()),
@@ -137,86 +137,86 @@ impl Client {
             config,
             myself: myself.clone(),
             dns: Dns::System,
-            names: Names::default(),
-            asked: Mutex::default(),
+            names: Resolver::default(),
+            discovery: Mutex::default(),
             endpoints: Mutex::new(Endpoints::new(configured)),
-            live: Mutex::default(),
+            active: Mutex::default(),
             connecting: tokio::sync::Mutex::default(),
-            guard: Mutex::default(),
+            response_filter: Mutex::default(),
             probe_key,
             version_check: VersionCheck::default(),
             times: Mutex::new(times),
         })
     }
 
-    pub fn times(&self) -> StoreTimes {
+    pub fn times(&self) -> DcsTimeouts {
         *locked(&self.times)
     }
 
-    pub fn set_times(&self, times: StoreTimes) {
+    pub fn set_times(&self, times: DcsTimeouts) {
         *locked(&self.times) = times;
     }
 
     /// How far the store's history has come, as far as we were told.
     pub fn seen(&self) -> Seen {
-        locked(&self.guard).seen()
+        locked(&self.response_filter).seen()
     }
 
     pub fn last_reset(&self) -> Option<Reset> {
-        locked(&self.guard).last_reset()
+        locked(&self.response_filter).last_reset()
     }
 
     /// A question whose answer is ordered by the majority.
-    pub async fn call<C: Call>(&self, request: C, deadline: Deadline) -> Result<Heard<C::Answer>, Trouble> {
-        self.call_as(request, Standing::Ordered, deadline).await
+    pub async fn call<C: Call>(&self, request: C, deadline: Deadline) -> Result<Response<C::Answer>, RequestError> {
+        self.call_with(request, Consistency::Linearizable, deadline).await
     }
 
     /// A question that the node may answer from what it knows itself.
-    pub async fn call_local<C: Call>(&self, request: C, deadline: Deadline) -> Result<C::Answer, Trouble> {
-        self.call_as(request, Standing::Local, deadline).await.map(|heard| heard.answer)
+    pub async fn call_local<C: Call>(&self, request: C, deadline: Deadline) -> Result<C::Answer, RequestError> {
+        self.call_with(request, Consistency::Serializable, deadline).await.map(|response| response.reply)
     }
 
-    async fn call_as<C: Call>(
+    async fn call_with<C: Call>(
         &self,
         request: C,
-        standing: Standing,
+        consistency: Consistency,
         deadline: Deadline,
-    ) -> Result<Heard<C::Answer>, Trouble> {
-        let mut tries = Tries::new(deadline);
+    ) -> Result<Response<C::Answer>, RequestError> {
+        let mut attempts = Attempts::new(deadline);
         let mut logins = 0;
-        let mut late = None;
+        let mut pending = None;
         let epoch = self.seen().epoch;
         loop {
-            let conflicts = locked(&self.guard).unconfirmed_conflicts();
-            let Some(share) = tries.next(locked(&self.endpoints).count()) else {
-                self.leave_if_silent(late);
-                return Err(tries.end());
+            let conflicts = locked(&self.response_filter).unconfirmed_conflicts();
+            let Some(timeout) = attempts.next(locked(&self.endpoints).count()) else {
+                self.abandon_if_unresponsive(pending);
+                return Err(attempts.end());
             };
-            match self.attempt(&request, standing, epoch, &mut late, share).await {
-                Ok(Try::Answered(answer)) => {
-                    self.leave(late);
-                    return Ok(Heard { answer, maybe_before: tries.maybe_done() });
+            match self.attempt(&request, consistency, epoch, &mut pending, timeout).await {
+                Ok(Attempt::Answered(reply)) => {
+                    self.abandon_pending(pending);
+                    return Ok(Response { reply, maybe_applied_earlier: attempts.maybe_done() });
                 }
-                Ok(Try::Late(question)) => {
-                    tries.failed(format!("{}: {LATE}", question.live.endpoint), true);
-                    self.move_on(&question.live.endpoint);
-                    self.leave_if_silent(late.replace(question));
+                Ok(Attempt::Pending(in_flight)) => {
+                    attempts.failed(format!("{}: {TIMED_OUT}", in_flight.active.endpoint), true);
+                    self.next_endpoint(&in_flight.active.endpoint);
+                    self.abandon_if_unresponsive(pending.replace(in_flight));
                 }
-                Err(Failed::Final(trouble)) => {
-                    self.leave(late);
-                    return Err(tries.after(trouble));
+                Err(AttemptError::Final(error)) => {
+                    self.abandon_pending(pending);
+                    return Err(attempts.after(error));
                 }
-                Err(Failed::Elsewhere { why, maybe_done }) => {
-                    tries.failed(why, maybe_done);
+                Err(AttemptError::NextEndpoint { reason, maybe_done }) => {
+                    attempts.failed(reason, maybe_done);
                     // After a restore the leader's lease is running out, so a conflict is confirmed without delay.
-                    if locked(&self.guard).unconfirmed_conflicts() <= conflicts {
-                        tries.pause().await;
+                    if locked(&self.response_filter).unconfirmed_conflicts() <= conflicts {
+                        attempts.pause().await;
                     }
                 }
-                Err(Failed::WithNewToken(why)) => {
+                Err(AttemptError::NeedsLogin(reason)) => {
                     logins += 1;
-                    if logins > LOGINS_AT_MOST {
-                        return Err(tries.after(Trouble::Refused(self.login.refusal(&why))));
+                    if logins > MAX_LOGINS {
+                        return Err(attempts.after(RequestError::Refused(self.login.refusal(&reason))));
                     }
                 }
             }
@@ -227,58 +227,58 @@ impl Client {
     async fn attempt<C: Call>(
         &self,
         request: &C,
-        standing: Standing,
+        consistency: Consistency,
         epoch: u64,
-        late: &mut Option<Question<C::Answer>>,
-        share: Deadline,
-    ) -> Result<Try<C::Answer>, Failed> {
-        let Some(mut slow) = late.take() else { return self.ask(request, standing, epoch, None, share).await };
+        pending: &mut Option<InFlight<C::Answer>>,
+        timeout: Deadline,
+    ) -> Result<Attempt<C::Answer>, AttemptError> {
+        let Some(mut slow) = pending.take() else { return self.send(request, consistency, epoch, None, timeout).await };
         tokio::select! {
-            answer = &mut slow.answer => self.heard(&slow, standing, answer),
-            tried = self.ask(request, standing, epoch, Some(&slow.live), share) => {
-                *late = Some(slow);
+            reply = &mut slow.reply => self.check_response(&slow, consistency, reply),
+            tried = self.send(request, consistency, epoch, Some(&slow.active), timeout) => {
+                *pending = Some(slow);
                 tried
             }
         }
     }
 
     /// `slow`: not over this connection. A request of an earlier `epoch` is not sent: it was made for other data.
-    async fn ask<C: Call>(
+    async fn send<C: Call>(
         &self,
         request: &C,
-        standing: Standing,
+        consistency: Consistency,
         epoch: u64,
-        slow: Option<&Live>,
-        share: Deadline,
-    ) -> Result<Try<C::Answer>, Failed> {
-        let live = self.connection(slow, share).await?;
-        let token = self.token(&live, share).await?;
+        slow: Option<&ActiveConnection>,
+        timeout: Deadline,
+    ) -> Result<Attempt<C::Answer>, AttemptError> {
+        let active = self.connection(slow, timeout).await?;
+        let token = self.token(&active, timeout).await?;
         if self.seen().epoch != epoch {
-            return Err(Failed::Final(Trouble::NotSent(RESET.to_owned())));
+            return Err(AttemptError::Final(RequestError::NotSent(RESET.to_owned())));
         }
-        let (connection, request, with) = (live.connection.clone(), request.clone(), token.clone());
-        let answer = Box::pin(async move { connection.call(request, with.as_ref()).await });
-        let mut question = Question { live, asked: mono(), token, before: self.seen(), answer };
-        match share.limit(&mut question.answer).await {
-            Some(answer) => self.heard(&question, standing, answer),
-            None => Ok(Try::Late(question)),
+        let (connection, request, with) = (active.connection.clone(), request.clone(), token.clone());
+        let reply = Box::pin(async move { connection.call(request, with.as_ref()).await });
+        let mut in_flight = InFlight { active, sent_at: mono(), token, before: self.seen(), reply };
+        match timeout.limit(&mut in_flight.reply).await {
+            Some(reply) => self.check_response(&in_flight, consistency, reply),
+            None => Ok(Attempt::Pending(in_flight)),
         }
     }
 
-    fn heard<A: Headed>(
+    fn check_response<A: HasHeader>(
         &self,
-        question: &Question<A>,
-        standing: Standing,
-        answer: Result<A, Status>,
-    ) -> Result<Try<A>, Failed> {
-        let live = &question.live;
-        let answer = answer.map_err(|status| self.failed_with(live, question.token.as_ref(), status))?;
-        match self.judge(&live.endpoint, answer.header(), question.before, standing) {
-            Ok(()) if self.seen().epoch != question.before.epoch => {
-                Err(Failed::Final(Trouble::Unclear(RESET.to_owned())))
+        in_flight: &InFlight<A>,
+        consistency: Consistency,
+        reply: Result<A, Status>,
+    ) -> Result<Attempt<A>, AttemptError> {
+        let active = &in_flight.active;
+        let reply = reply.map_err(|status| self.classify_failure(active, in_flight.token.as_ref(), status))?;
+        match self.check_header(&active.endpoint, reply.header(), in_flight.before, consistency) {
+            Ok(()) if self.seen().epoch != in_flight.before.epoch => {
+                Err(AttemptError::Final(RequestError::Indeterminate(RESET.to_owned())))
             }
-            Ok(()) => Ok(Try::Answered(answer)),
-            Err(why) => Err(Failed::Elsewhere { why: self.abandon(live, &why), maybe_done: true }),
+            Ok(()) => Ok(Attempt::Answered(reply)),
+            Err(reason) => Err(AttemptError::NextEndpoint { reason: self.abandon(active, &reason), maybe_done: true }),
         }
     }
 
@@ -286,29 +286,34 @@ impl Client {
     /// 2. It gives up, and cuts the connection on which the lock is just being renewed.
     ///
     /// Therefore only a connection is left over which nothing at all has come since.
-    fn leave_if_silent<A>(&self, late: Option<Question<A>>) {
-        let is_silent = |question: &Question<A>| {
-            !question.live.connection.has_answered_since(question.asked) && mono().since(question.asked) >= SILENCE
+    fn abandon_if_unresponsive<A>(&self, pending: Option<InFlight<A>>) {
+        let is_unresponsive = |in_flight: &InFlight<A>| {
+            !in_flight.active.connection.has_answered_since(in_flight.sent_at)
+                && mono().since(in_flight.sent_at) >= UNRESPONSIVE_AFTER
         };
-        self.leave(late.filter(is_silent));
+        self.abandon_pending(pending.filter(is_unresponsive));
     }
 
     /// Whatever else waits on its connection asks elsewhere.
-    fn leave<A>(&self, late: Option<Question<A>>) {
-        if let Some(question) = late {
-            self.abandon(&question.live, LATE);
+    fn abandon_pending<A>(&self, pending: Option<InFlight<A>>) {
+        if let Some(in_flight) = pending {
+            self.abandon(&in_flight.active, TIMED_OUT);
         }
     }
 
-    fn failed_with(&self, live: &Live, token: Option<&Token>, status: Status) -> Failed {
-        match sort(&status) {
-            Sorted::Said => Failed::Final(Trouble::Said(Box::new(status), false)),
-            Sorted::LogIn => {
+    fn classify_failure(&self, active: &ActiveConnection, token: Option<&Token>, status: Status) -> AttemptError {
+        match classify(&status) {
+            ErrorClass::Final => AttemptError::Final(RequestError::Status(Box::new(status), false)),
+            ErrorClass::NeedsLogin => {
                 self.login.forget(token);
-                Failed::WithNewToken(status.message().to_owned())
+                AttemptError::NeedsLogin(status.message().to_owned())
             }
-            Sorted::Elsewhere => Failed::Elsewhere { why: self.abandon(live, status.message()), maybe_done: false },
-            Sorted::Unclear => Failed::Elsewhere { why: self.abandon(live, status.message()), maybe_done: true },
+            ErrorClass::NotApplied => {
+                AttemptError::NextEndpoint { reason: self.abandon(active, status.message()), maybe_done: false }
+            }
+            ErrorClass::Indeterminate => {
+                AttemptError::NextEndpoint { reason: self.abandon(active, status.message()), maybe_done: true }
+            }
         }
     }
 
@@ -318,53 +323,53 @@ impl Client {
         path: &'static str,
         request: Q,
         deadline: Deadline,
-    ) -> Result<(Live, Answers<A>), String>
+    ) -> Result<(ActiveConnection, ResponseStream<A>), String>
     where
         Q: prost::Message + 'static,
         A: prost::Message + Default + Send + 'static,
     {
-        let told = |failed| match failed {
-            Failed::Elsewhere { why, .. } | Failed::WithNewToken(why) => why,
-            Failed::Final(trouble) => trouble.into_error().to_string(),
+        let describe = |failed| match failed {
+            AttemptError::NextEndpoint { reason, .. } | AttemptError::NeedsLogin(reason) => reason,
+            AttemptError::Final(error) => error.into_error().to_string(),
         };
-        let live = self.connection(None, deadline).await.map_err(told)?;
-        let token = self.token(&live, deadline).await.map_err(told)?;
-        match deadline.limit(live.connection.subscribe(path, request, token.as_ref())).await {
-            Some(Ok(answers)) => Ok((live, answers)),
-            Some(Err(status)) => Err(told(self.failed_with(&live, token.as_ref(), status))),
-            None => Err(self.abandon(&live, LATE)),
+        let active = self.connection(None, deadline).await.map_err(describe)?;
+        let token = self.token(&active, deadline).await.map_err(describe)?;
+        match deadline.limit(active.connection.subscribe(path, request, token.as_ref())).await {
+            Some(Ok(replies)) => Ok((active, replies)),
+            Some(Err(status)) => Err(describe(self.classify_failure(&active, token.as_ref(), status))),
+            None => Err(self.abandon(&active, TIMED_OUT)),
         }
     }
 
     /// A stream on this connection told of trouble: log in anew or leave the node, as for a call.
-    pub fn stream_failed(&self, live: &Live, status: Status) {
-        match sort(&status) {
-            Sorted::LogIn => self.login.forget(None),
-            Sorted::Said => {}
-            Sorted::Elsewhere | Sorted::Unclear => drop(self.abandon(live, status.message())),
+    pub fn stream_failed(&self, active: &ActiveConnection, status: Status) {
+        match classify(&status) {
+            ErrorClass::NeedsLogin => self.login.forget(None),
+            ErrorClass::Final => {}
+            ErrorClass::NotApplied | ErrorClass::Indeterminate => drop(self.abandon(active, status.message())),
         }
     }
 
-    pub fn judge(
+    pub fn check_header(
         &self,
         endpoint: &Endpoint,
         header: Option<&ResponseHeader>,
         before: Seen,
-        standing: Standing,
+        consistency: Consistency,
     ) -> Result<(), String> {
         let Some(header) = header else { return Ok(()) };
-        let vouched = match locked(&self.endpoints).is_configured(endpoint) {
-            true => Vouched::ByConfiguration,
-            false => Vouched::ByClusterOnly,
+        let source = match locked(&self.endpoints).is_configured(endpoint) {
+            true => EndpointSource::Configured,
+            false => EndpointSource::MemberList,
         };
         let voters = locked(&self.endpoints).voters();
-        let hearing = Hearing { before, standing, vouched, voters, ttl: self.times().ttl, now: mono() };
-        match locked(&self.guard).judge(header, hearing) {
-            Belief::Believed => Ok(()),
-            Belief::Disbelieved(why) => Err(format!("not believed: {why}")),
-            Belief::NewHistory(why) => {
+        let context = ResponseContext { before, consistency, source, voters, ttl: self.times().ttl, now: mono() };
+        match locked(&self.response_filter).check(header, context) {
+            Verdict::Accepted => Ok(()),
+            Verdict::Rejected(reason) => Err(format!("not believed: {reason}")),
+            Verdict::Reset(reason) => {
                 warn!(
-                    "etcd was restored from a snapshot, wiped or replaced ({endpoint}: {why}); continuing with its present data"
+                    "etcd was restored from a snapshot, wiped or replaced ({endpoint}: {reason}); continuing with its present data"
                 );
                 Ok(())
             }
@@ -372,94 +377,103 @@ impl Client {
     }
 
     /// Leaves a node after a failure; the result names it and the reason.
-    fn abandon(&self, live: &Live, why: &str) -> String {
-        let mut in_use = locked(&self.live);
-        if in_use.as_ref().is_some_and(|other| other.connection.is(&live.connection)) {
+    fn abandon(&self, active: &ActiveConnection, reason: &str) -> String {
+        let mut in_use = locked(&self.active);
+        if in_use.as_ref().is_some_and(|other| other.connection.is(&active.connection)) {
             *in_use = None;
-            if let Some(next) = self.move_on(&live.endpoint) {
+            if let Some(next) = self.next_endpoint(&active.endpoint) {
                 info!("Retrying on {next}");
             }
         }
-        live.connection.close();
-        debug!("left {}: {why}", live.endpoint);
-        format!("{}: {why}", live.endpoint)
+        active.connection.close();
+        debug!("left {}: {reason}", active.endpoint);
+        format!("{}: {reason}", active.endpoint)
     }
 
     /// The node whose turn it is, if it is another one.
-    fn move_on(&self, from: &Endpoint) -> Option<Endpoint> {
-        locked(&self.asked).members = None;
+    fn next_endpoint(&self, from: &Endpoint) -> Option<Endpoint> {
+        locked(&self.discovery).members = None;
         let mut endpoints = locked(&self.endpoints);
         endpoints.failed(from);
         endpoints.current().filter(|next| *next != from).cloned()
     }
 
-    async fn token(&self, live: &Live, share: Deadline) -> Result<Option<Token>, Failed> {
-        match share.limit(self.login.token(&live.connection)).await {
+    async fn token(&self, active: &ActiveConnection, timeout: Deadline) -> Result<Option<Token>, AttemptError> {
+        match timeout.limit(self.login.token(&active.connection)).await {
             Some(Ok(token)) => Ok(token),
-            Some(Err(Trouble::Said(status, _))) => Err(self.failed_with(live, None, *status)),
-            Some(Err(trouble)) => Err(Failed::Final(trouble)),
-            None => Err(Failed::unsent(self.abandon(live, "no answer to the login in time"))),
+            Some(Err(RequestError::Status(status, _))) => Err(self.classify_failure(active, None, *status)),
+            Some(Err(error)) => Err(AttemptError::Final(error)),
+            None => Err(AttemptError::unsent(self.abandon(active, "no answer to the login in time"))),
         }
     }
 
     /// The connection in use, unless it is `slow`, or a new one to the first node of the row.
-    async fn connection(&self, slow: Option<&Live>, share: Deadline) -> Result<Live, Failed> {
-        let another = |live: &Live| slow.is_none_or(|slow| !live.connection.is(&slow.connection));
-        if let Some(live) = self.usable().filter(another) {
-            self.ask_members_if_due();
-            return Ok(live);
+    async fn connection(
+        &self,
+        slow: Option<&ActiveConnection>,
+        timeout: Deadline,
+    ) -> Result<ActiveConnection, AttemptError> {
+        let another = |active: &ActiveConnection| slow.is_none_or(|slow| !active.connection.is(&slow.connection));
+        if let Some(active) = self.usable().filter(another) {
+            self.refresh_members_if_due();
+            return Ok(active);
         }
-        let Some(_one_at_a_time) = share.limit(self.connecting.lock()).await else {
-            return Err(Failed::unsent("still connecting".to_owned()));
+        let Some(_one_at_a_time) = timeout.limit(self.connecting.lock()).await else {
+            return Err(AttemptError::unsent("still connecting".to_owned()));
         };
-        if let Some(live) = self.usable().filter(another) {
-            return Ok(live);
+        if let Some(active) = self.usable().filter(another) {
+            return Ok(active);
         }
-        self.find_nodes(share).await.map_err(Failed::unsent)?;
+        self.find_nodes(timeout).await.map_err(AttemptError::unsent)?;
         let Some(endpoint) = locked(&self.endpoints).current().cloned() else {
-            return Err(Failed::unsent("no etcd node is known".to_owned()));
+            return Err(AttemptError::unsent("no etcd node is known".to_owned()));
         };
-        match self.connect(&endpoint, share).await {
-            Ok(live) => Ok(live),
-            Err(why) => {
-                self.move_on(&endpoint);
-                Err(Failed::unsent(format!("{endpoint}: {why}")))
+        match self.connect(&endpoint, timeout).await {
+            Ok(active) => Ok(active),
+            Err(reason) => {
+                self.next_endpoint(&endpoint);
+                Err(AttemptError::unsent(format!("{endpoint}: {reason}")))
             }
         }
     }
 
-    fn usable(&self) -> Option<Live> {
-        locked(&self.live).clone().filter(|live| !live.connection.is_closed())
+    fn usable(&self) -> Option<ActiveConnection> {
+        locked(&self.active).clone().filter(|active| !active.connection.is_closed())
     }
 
-    async fn connect(&self, endpoint: &Endpoint, share: Deadline) -> Result<Live, String> {
-        let tls = if endpoint.https { Some(super::topology::load_tls(&self.tls, share).await?) } else { None };
-        let limit = Deadline::after((share.left() / 2).min(CONNECT_AT_MOST));
+    async fn connect(&self, endpoint: &Endpoint, timeout: Deadline) -> Result<ActiveConnection, String> {
+        let tls = if endpoint.https { Some(super::topology::load_tls(&self.tls, timeout).await?) } else { None };
+        let limit = Deadline::after((timeout.left() / 2).min(CONNECT_TIMEOUT));
         let opened = limit.limit(Connection::open(endpoint, &self.names, tls.as_ref(), limit)).await;
         let connection = opened.ok_or("no connection in time")??;
-        self.greet(endpoint, &connection, share).await?;
-        let live = Live { endpoint: endpoint.clone(), connection };
-        *locked(&self.live) = Some(live.clone());
+        self.check_endpoint(endpoint, &connection, timeout).await?;
+        let active = ActiveConnection { endpoint: endpoint.clone(), connection };
+        *locked(&self.active) = Some(active.clone());
         info!("Selected new etcd server {endpoint}");
-        self.ask_members_if_due();
-        Ok(live)
+        self.refresh_members_if_due();
+        Ok(active)
     }
 
     /// Hears where a node stands before anything is written to it: a foreign or cut-off node would carry it out.
-    async fn greet(&self, endpoint: &Endpoint, connection: &Connection, share: Deadline) -> Result<(), String> {
+    async fn check_endpoint(
+        &self,
+        endpoint: &Endpoint,
+        connection: &Connection,
+        timeout: Deadline,
+    ) -> Result<(), String> {
         let before = self.seen();
-        match share.limit(connection.call(StatusRequest {}, None)).await {
+        match timeout.limit(connection.call(StatusRequest {}, None)).await {
             Some(Ok(status)) if status.leader == 0 => Err("it knows no raft leader".to_owned()),
             Some(Ok(status)) => {
                 self.version_check.warn_once(endpoint, &status.version);
-                match status.header().is_some_and(|header| locked(&self.guard).is_suspect(header)) {
-                    true => self.probe(endpoint, connection, share).await,
-                    false => self.judge(endpoint, status.header(), before, Standing::Local),
+                match status.header().is_some_and(|header| locked(&self.response_filter).is_suspect(header)) {
+                    true => self.probe(endpoint, connection, timeout).await,
+                    false => self.check_header(endpoint, status.header(), before, Consistency::Serializable),
                 }
             }
-            Some(Err(status)) if sort(&status) == Sorted::LogIn => match before == Seen::default() {
+            Some(Err(status)) if classify(&status) == ErrorClass::NeedsLogin => match before == Seen::default() {
                 true => Ok(()),
-                false => self.probe(endpoint, connection, share).await,
+                false => self.probe(endpoint, connection, timeout).await,
             },
             Some(Err(status)) => Err(status.message().to_owned()),
             None => Err("no answer in time".to_owned()),
@@ -467,18 +481,18 @@ impl Client {
     }
 
     /// A linearizable read, which a node that merely lags passes and a restored or foreign one fails.
-    async fn probe(&self, endpoint: &Endpoint, connection: &Connection, share: Deadline) -> Result<(), String> {
+    async fn probe(&self, endpoint: &Endpoint, connection: &Connection, timeout: Deadline) -> Result<(), String> {
         let before = self.seen();
-        let token = share.limit(self.login.token(connection)).await.ok_or(LATE)?;
-        let token = token.map_err(|trouble| trouble.into_error().to_string())?;
+        let token = timeout.limit(self.login.token(connection)).await.ok_or(TIMED_OUT)?;
+        let token = token.map_err(|error| error.into_error().to_string())?;
         let request = RangeRequest { key: self.probe_key.clone(), ..RangeRequest::default() };
-        match share.limit(connection.call(request, token.as_ref())).await.ok_or(LATE)? {
-            Ok(response) => self.judge(endpoint, response.header(), before, Standing::Ordered),
+        match timeout.limit(connection.call(request, token.as_ref())).await.ok_or(TIMED_OUT)? {
+            Ok(response) => self.check_header(endpoint, response.header(), before, Consistency::Linearizable),
             Err(status) => {
-                if sort(&status) == Sorted::LogIn {
+                if classify(&status) == ErrorClass::NeedsLogin {
                     self.login.forget(token.as_ref());
                 }
-                Err(words(&status))
+                Err(describe(&status))
             }
         }
     }

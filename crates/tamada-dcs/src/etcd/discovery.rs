@@ -5,25 +5,25 @@ use tamada_net::tls::TlsClient;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::endpoints::Endpoint;
-use super::rpc::reach;
+use super::rpc::connect_stream;
 use crate::clock::Deadline;
-use crate::dns::{Dns, Offer};
-use crate::names::Names;
+use crate::dns::{Dns, SrvTarget};
+use crate::resolver::Resolver;
 
 /// Service name, and whether it names peers: these are asked for the client addresses of their members.
-const SERVICES: [(&str, Offers); 6] = [
-    ("etcd-client-ssl", Offers::Clients),
-    ("etcd-client", Offers::Clients),
-    ("etcd-ssl", Offers::Clients),
-    ("etcd", Offers::Clients),
-    ("etcd-server-ssl", Offers::Peers),
-    ("etcd-server", Offers::Peers),
+const SERVICES: [(&str, ServiceKind); 6] = [
+    ("etcd-client-ssl", ServiceKind::Clients),
+    ("etcd-client", ServiceKind::Clients),
+    ("etcd-ssl", ServiceKind::Clients),
+    ("etcd", ServiceKind::Clients),
+    ("etcd-server-ssl", ServiceKind::Peers),
+    ("etcd-server", ServiceKind::Peers),
 ];
 /// A member list is small; a stranger's answer need not be.
-const LONGEST_LIST: u64 = 256 * 1024;
+const MAX_MEMBER_LIST_BYTES: u64 = 256 * 1024;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Offers {
+enum ServiceKind {
     Clients,
     Peers,
 }
@@ -31,7 +31,7 @@ enum Offers {
 /// How to look for nodes.
 pub struct Search<'a> {
     pub dns: &'a Dns,
-    pub names: &'a Names,
+    pub names: &'a Resolver,
     /// For peers that speak TLS.
     pub tls: Option<&'a TlsClient>,
     pub limit: Deadline,
@@ -40,19 +40,20 @@ pub struct Search<'a> {
 impl Search<'_> {
     /// The nodes of the first service that has any.
     pub async fn nodes(&self, domain: &str, suffix: Option<&str>) -> Result<Vec<Endpoint>, String> {
-        let mut complaint = format!("no SRV records of etcd under _tcp.{domain}");
-        for (service, offers) in SERVICES {
+        let mut last_error = format!("no SRV records of etcd under _tcp.{domain}");
+        for (service, kind) in SERVICES {
             let name = match suffix {
                 Some(suffix) => format!("_{service}-{suffix}._tcp.{domain}"),
                 None => format!("_{service}._tcp.{domain}"),
             };
             let found = self.dns.srv(&name, self.limit).await?;
             let https = service.ends_with("-ssl");
-            let named: Vec<_> = found.into_iter().map(|Offer { host, port }| Endpoint { https, host, port }).collect();
-            let nodes = match offers {
-                Offers::Clients => named,
-                Offers::Peers => self.clients_of(&named).await.unwrap_or_else(|why| {
-                    complaint = why;
+            let named: Vec<_> =
+                found.into_iter().map(|SrvTarget { host, port }| Endpoint { https, host, port }).collect();
+            let nodes = match kind {
+                ServiceKind::Clients => named,
+                ServiceKind::Peers => self.clients_of(&named).await.unwrap_or_else(|reason| {
+                    last_error = reason;
                     Vec::new()
                 }),
             };
@@ -60,38 +61,38 @@ impl Search<'_> {
                 return Ok(nodes);
             }
         }
-        Err(complaint)
+        Err(last_error)
     }
 
     async fn clients_of(&self, peers: &[Endpoint]) -> Result<Vec<Endpoint>, String> {
-        let mut complaint = Ok(Vec::new());
+        let mut last_error = Ok(Vec::new());
         for (tried, peer) in peers.iter().enumerate() {
             let shares = u32::try_from(peers.len() - tried).unwrap_or(u32::MAX);
             let share = Deadline::after(self.limit.left() / shares);
             match share.limit(self.members(peer, share)).await {
                 Some(Ok(nodes)) => return Ok(nodes),
-                Some(Err(why)) => complaint = Err(format!("{peer}: {why}")),
-                None => complaint = Err(format!("{peer}: no answer in time")),
+                Some(Err(reason)) => last_error = Err(format!("{peer}: {reason}")),
+                None => last_error = Err(format!("{peer}: no answer in time")),
             }
         }
-        complaint
+        last_error
     }
 
     /// `GET /members`. HTTP/1.0, so that the answer comes in one piece and ends with the connection.
     async fn members(&self, peer: &Endpoint, limit: Deadline) -> Result<Vec<Endpoint>, String> {
         let tls = if peer.https { self.tls } else { None };
-        let mut stream = reach(peer, self.names, tls, limit).await?;
+        let mut stream = connect_stream(peer, self.names, tls, limit).await?;
         let request = format!("GET /members HTTP/1.0\r\nHost: {}:{}\r\n\r\n", peer.host, peer.port);
         stream.write_all(request.as_bytes()).await.map_err(|e| e.to_string())?;
-        let mut answer = Vec::new();
-        stream.take(LONGEST_LIST).read_to_end(&mut answer).await.map_err(|e| e.to_string())?;
-        client_urls(&answer).ok_or_else(|| "it told no members".to_owned())
+        let mut reply = Vec::new();
+        stream.take(MAX_MEMBER_LIST_BYTES).read_to_end(&mut reply).await.map_err(|e| e.to_string())?;
+        client_urls(&reply).ok_or_else(|| "it told no members".to_owned())
     }
 }
 
-fn client_urls(answer: &[u8]) -> Option<Vec<Endpoint>> {
-    let body = answer.windows(4).position(|window| window == b"\r\n\r\n")? + 4;
-    let members: Value = serde_json::from_slice(&answer[body..]).ok()?;
+fn client_urls(reply: &[u8]) -> Option<Vec<Endpoint>> {
+    let body = reply.windows(4).position(|window| window == b"\r\n\r\n")? + 4;
+    let members: Value = serde_json::from_slice(&reply[body..]).ok()?;
     let urls = members.as_array()?.iter().filter_map(|member| member.get("clientURLs")?.as_array()).flatten();
     Some(urls.filter_map(|url| Endpoint::parse(url.as_str()?)).collect())
 }

@@ -42,23 +42,23 @@ impl fmt::Display for Endpoint {
 #[derive(Debug)]
 pub struct Endpoints {
     configured: Vec<Endpoint>,
-    row: Vec<Endpoint>,
+    rotation: Vec<Endpoint>,
     /// The number of voting members in etcd's member list, once that was read.
     voters: Option<usize>,
 }
 
 impl Endpoints {
     pub fn new(configured: Vec<Endpoint>) -> Self {
-        Self { row: configured.clone(), configured, voters: None }
+        Self { rotation: configured.clone(), configured, voters: None }
     }
 
     pub fn current(&self) -> Option<&Endpoint> {
-        self.row.first()
+        self.rotation.first()
     }
 
     /// How many nodes there are to try.
     pub fn count(&self) -> usize {
-        self.row.len()
+        self.rotation.len()
     }
 
     /// The size of the etcd cluster. Without a member list, each configured endpoint counts as a member.
@@ -77,20 +77,20 @@ impl Endpoints {
     /// Moves on, unless somebody else already has.
     pub fn failed(&mut self, endpoint: &Endpoint) {
         if self.current() == Some(endpoint) {
-            self.row.rotate_left(1);
+            self.rotation.rotate_left(1);
         }
     }
 
     /// The addresses that stand in the configuration or in its SRV records, when these change.
     pub fn configure(&mut self, configured: Vec<Endpoint>) {
         self.configured = configured;
-        let members = std::mem::take(&mut self.row);
-        self.learn(members);
+        let members = std::mem::take(&mut self.rotation);
+        self.set_members(members);
     }
 
     /// The cluster's own list. An empty one teaches nothing.
-    pub fn learn(&mut self, mut members: Vec<Endpoint>) {
-        if members.is_empty() && !self.row.is_empty() {
+    pub fn set_members(&mut self, mut members: Vec<Endpoint>) {
+        if members.is_empty() && !self.rotation.is_empty() {
             return;
         }
         let current = self.current().cloned();
@@ -99,10 +99,10 @@ impl Endpoints {
                 members.push(endpoint.clone());
             }
         }
-        if let Some(place) = current.and_then(|current| members.iter().position(|member| *member == current)) {
-            members.rotate_left(place);
+        if let Some(index) = current.and_then(|current| members.iter().position(|member| *member == current)) {
+            members.rotate_left(index);
         }
-        self.row = members;
+        self.rotation = members;
     }
 }
 
@@ -110,34 +110,34 @@ impl Endpoints {
 mod tests {
     use super::*;
 
-    fn row(hosts: &str) -> Vec<Endpoint> {
+    fn endpoints_of(hosts: &str) -> Vec<Endpoint> {
         hosts.chars().map(|host| Endpoint { https: false, host: host.to_string(), port: 2379 }).collect()
     }
 
     fn hosts(endpoints: &Endpoints) -> String {
-        endpoints.row.iter().map(|endpoint| endpoint.host.as_str()).collect()
+        endpoints.rotation.iter().map(|endpoint| endpoint.host.as_str()).collect()
     }
 
     #[test]
     fn a_failed_node_goes_to_the_end_once() {
-        let mut endpoints = Endpoints::new(row("abc"));
-        endpoints.failed(&row("a")[0]);
-        endpoints.failed(&row("a")[0]);
+        let mut endpoints = Endpoints::new(endpoints_of("abc"));
+        endpoints.failed(&endpoints_of("a")[0]);
+        endpoints.failed(&endpoints_of("a")[0]);
         assert_eq!(hosts(&endpoints), "bca");
     }
 
     #[test]
-    fn the_clusters_own_list_comes_first_and_the_node_in_use_stays() {
-        let mut endpoints = Endpoints::new(row("ab"));
-        endpoints.failed(&row("a")[0]);
-        endpoints.learn(row("xbyz"));
+    fn the_member_list_comes_first_and_the_current_node_stays() {
+        let mut endpoints = Endpoints::new(endpoints_of("ab"));
+        endpoints.failed(&endpoints_of("a")[0]);
+        endpoints.set_members(endpoints_of("xbyz"));
         assert_eq!(hosts(&endpoints), "byzax");
-        endpoints.learn(Vec::new());
+        endpoints.set_members(Vec::new());
         assert_eq!(hosts(&endpoints), "byzax");
     }
 
     #[test]
-    fn addresses_read_and_print() {
+    fn endpoints_parse_and_print() {
         for url in ["http://10.0.0.1:2379", "https://[fe80::1]:23790", "http://node-1:1"] {
             assert_eq!(Endpoint::parse(url).unwrap().to_string(), url);
         }

@@ -9,29 +9,29 @@ use tamada_model::ShutdownPosition;
 use tamada_wire::keys::{LEADER, STATUS, parse_status, status_json};
 use tracing::{info, warn};
 
-use super::client::Trouble;
-use super::lease::{Assurance, LeaseId};
+use super::backend::Etcd;
+use super::classify_error::describe;
+use super::client::RequestError;
+use super::lease::{KeptAlive, LeaseId};
 use super::ops::{
-    Taken, delete, has_value, is_absent, is_at, is_created_at, look, put, put_under, range, stamp, taken, txn,
+    LastOp, delete, get, has_value, is_absent, is_at, is_created_at, last_op, put, put_under, range, to_version, txn,
 };
-use super::sort::words;
-use super::store::Etcd;
-use super::writes::{before_the_write, done, is_ours, written};
+use super::writes::{as_not_sent, done, is_ours, write_result};
 use crate::clock::Deadline;
-use crate::ours::News;
-use crate::tree::Lock;
-use crate::{Renewal, Written};
+use crate::kv::LockOps;
+use crate::local_state::PendingWrites;
+use crate::{Renewal, WriteResult};
 
-impl Lock for Etcd {
-    async fn acquire(&self, deadline: Deadline) -> Written {
+impl LockOps for Etcd {
+    async fn acquire(&self, deadline: Deadline) -> WriteResult {
         self.locking(self.create_lock(deadline), deadline).await
     }
 
-    async fn renew(&self, renewal: Renewal, deadline: Deadline) -> Written {
+    async fn renew(&self, renewal: Renewal, deadline: Deadline) -> WriteResult {
         self.locking(self.renew_lock(renewal, deadline), deadline).await
     }
 
-    async fn take(&self, deadline: Deadline) -> Written {
+    async fn take(&self, deadline: Deadline) -> WriteResult {
         self.locking(self.overwrite_lock(deadline), deadline).await
     }
 
@@ -48,55 +48,60 @@ impl Lock for Etcd {
     /// 2. The node wakes up. The key is gone, and `status` says again how far we had come.
     ///
     /// Therefore, where the key is gone, `status` is written only over the one that we have read.
-    async fn release(&self, last: Option<ShutdownPosition>, deadline: Deadline) -> Written {
-        self.ours.leads(false);
-        let key = self.ours.keys.key(LEADER);
-        let reign = match self.client.call(range(key.clone()), deadline).await {
-            Ok(heard) => heard.answer.kvs.first().filter(|kv| self.ours.is_me(&kv.value)).map(|kv| kv.create_revision),
-            Err(trouble) => return written(before_the_write(trouble)),
+    async fn release(&self, last: Option<ShutdownPosition>, deadline: Deadline) -> WriteResult {
+        self.local.set_leading(false);
+        let key = self.local.keys.key(LEADER);
+        let created_at = match self.client.call(range(key.clone()), deadline).await {
+            Ok(response) => {
+                response.reply.kvs.first().filter(|kv| self.local.is_me(&kv.value)).map(|kv| kv.create_revision)
+            }
+            Err(error) => return write_result(as_not_sent(error)),
         };
         let status = match last {
             Some(last) => self.status_with(last, deadline).await,
             None => None,
         };
         let write = || status.iter().map(|(write, _)| write.clone());
-        let unchanged = status.iter().map(|(_, seen)| is_at(self.ours.keys.key(STATUS), *seen));
+        let unchanged = status.iter().map(|(_, seen)| is_at(self.local.keys.key(STATUS), *seen));
         let is_gone: Vec<_> = unchanged.chain([is_absent(key.clone())]).collect();
-        let gone = txn(is_gone, write(), [look(key.clone())]);
+        let gone = txn(is_gone, write(), [get(key.clone())]);
         // No key is created at a negative revision: without a reign there is nothing to delete.
-        let ours = [is_created_at(key.clone(), reign.unwrap_or(-1)), has_value(key.clone(), self.ours.name())];
-        let request = txn(ours, write().chain([delete(key)]), [Operation::Txn(gone)]);
+        let is_own_lock =
+            [is_created_at(key.clone(), created_at.unwrap_or(-1)), has_value(key.clone(), self.local.name())];
+        let request = txn(is_own_lock, write().chain([delete(key)]), [Operation::Txn(gone)]);
         match self.client.call(request, deadline).await {
-            Ok(heard) => match taken(&heard.answer) {
-                Taken::Deleted => done(heard.answer.header.as_ref()),
-                Taken::Put | Taken::FoundNothing if heard.maybe_before => done(heard.answer.header.as_ref()),
-                Taken::Put | Taken::FoundNothing | Taken::Found(_) => Written::Beaten,
+            Ok(response) => match last_op(&response.reply) {
+                LastOp::Deleted => done(response.reply.header.as_ref()),
+                LastOp::Put | LastOp::FoundNothing if response.maybe_applied_earlier => {
+                    done(response.reply.header.as_ref())
+                }
+                LastOp::Put | LastOp::FoundNothing | LastOp::Found(_) => WriteResult::Conflict,
             },
-            Err(trouble) => written(trouble),
+            Err(error) => write_result(error),
         }
     }
 }
 
 impl Etcd {
     /// Create-only. A repeated try that finds our own name under our own lease has found its predecessor's success.
-    async fn create_lock(&self, deadline: Deadline) -> Written {
-        let key = self.ours.keys.key(LEADER);
+    async fn create_lock(&self, deadline: Deadline) -> WriteResult {
+        let key = self.local.keys.key(LEADER);
         let request = |lease| {
-            txn([is_absent(key.clone())], [put_under(lease, key.clone(), self.ours.name())], [look(key.clone())])
+            txn([is_absent(key.clone())], [put_under(lease, key.clone(), self.local.name())], [get(key.clone())])
         };
         let term = self.client.seen().raft_term;
-        match self.under_lease(Assurance::Now, deadline, request).await {
-            Ok((lease, heard)) => {
-                let written = match taken(&heard.answer) {
-                    Taken::Put => done(heard.answer.header.as_ref()),
-                    Taken::Found(kv) if self.holds(&kv, lease) => Written::Done(stamp(kv.mod_revision)),
-                    Taken::Found(_) | Taken::FoundNothing | Taken::Deleted => Written::Beaten,
+        match self.under_lease(KeptAlive::Now, deadline, request).await {
+            Ok((lease, response)) => {
+                let result = match last_op(&response.reply) {
+                    LastOp::Put => done(response.reply.header.as_ref()),
+                    LastOp::Found(kv) if self.holds(&kv, lease) => WriteResult::Done(to_version(kv.mod_revision)),
+                    LastOp::Found(_) | LastOp::FoundNothing | LastOp::Deleted => WriteResult::Conflict,
                 };
-                let written = self.in_one_term(written, term, lease, deadline).await;
-                self.judge_acquired(&written);
-                written
+                let result = self.renew_if_term_changed(result, term, lease, deadline).await;
+                self.record_acquired(&result);
+                result
             }
-            Err(trouble) => written(trouble),
+            Err(error) => write_result(error),
         }
     }
 
@@ -105,133 +110,138 @@ impl Etcd {
     ///
     /// Either may be carried out first. A lease that lives after the look has lived at the look; and an etcd that has elected a
     /// leader after we asked grants it a whole ttl anew.
-    async fn renew_lock(&self, renewal: Renewal, deadline: Deadline) -> Written {
+    async fn renew_lock(&self, renewal: Renewal, deadline: Deadline) -> WriteResult {
         let term = self.client.seen().raft_term;
-        let mut news = self.ours.news(&renewal);
-        let (lease, confirmed) = match self.renew_both(&mut news, deadline).await {
+        let mut pending = self.local.pending_writes(&renewal);
+        let (lease, confirmed) = match self.renew_both(&mut pending, deadline).await {
             Ok(renewed) => renewed,
-            Err(trouble) => return written(trouble),
+            Err(error) => return write_result(error),
         };
-        let written = match confirmed {
-            Ok(Confirmed::Ours(kv)) => {
-                self.in_one_term(Written::Done(stamp(kv.mod_revision)), term, lease, deadline).await
+        let result = match confirmed {
+            Ok(LockState::Ours(kv)) => {
+                self.renew_if_term_changed(WriteResult::Done(to_version(kv.mod_revision)), term, lease, deadline).await
             }
-            Ok(Confirmed::Anothers) => Written::Beaten,
-            Ok(Confirmed::NotUnderLease) => self.take_back(&news, deadline).await,
-            Err(trouble) => written(trouble),
+            Ok(LockState::Other) => WriteResult::Conflict,
+            Ok(LockState::NotUnderLease) => self.move_lock_to_own_lease(&pending, deadline).await,
+            Err(error) => write_result(error),
         };
-        match &written {
-            Written::Done(_) => {
-                self.ours.leads(true);
-                self.ours.remember(&news);
+        match &result {
+            WriteResult::Done(_) => {
+                self.local.set_leading(true);
+                self.local.remember(&pending);
             }
-            Written::Beaten => self.ours.leads(false),
-            Written::Unclear(_) | Written::Failed(_) => {}
+            WriteResult::Conflict => self.local.set_leading(false),
+            WriteResult::Indeterminate(_) | WriteResult::Failed(_) => {}
         }
-        written
+        result
     }
 
-    async fn overwrite_lock(&self, deadline: Deadline) -> Written {
-        let key = self.ours.keys.key(LEADER);
+    async fn overwrite_lock(&self, deadline: Deadline) -> WriteResult {
+        let key = self.local.keys.key(LEADER);
         let request = |lease: LeaseId| PutRequest {
             key: key.clone(),
-            value: self.ours.name(),
+            value: self.local.name(),
             lease: lease.0,
             ..PutRequest::default()
         };
-        match self.under_lease(Assurance::Now, deadline, request).await {
-            Ok((_, heard)) => {
-                self.ours.leads(true);
-                done(heard.answer.header.as_ref())
+        match self.under_lease(KeptAlive::Now, deadline, request).await {
+            Ok((_, response)) => {
+                self.local.set_leading(true);
+                done(response.reply.header.as_ref())
             }
-            Err(trouble) => written(trouble),
+            Err(error) => write_result(error),
         }
     }
 
-    fn judge_acquired(&self, written: &Written) {
-        match written {
-            Written::Done(_) => self.ours.leads(true),
-            Written::Beaten => {
+    fn record_acquired(&self, result: &WriteResult) {
+        match result {
+            WriteResult::Done(_) => self.local.set_leading(true),
+            WriteResult::Conflict => {
                 info!("Could not take out TTL lock");
-                self.ours.leads(false);
+                self.local.set_leading(false);
             }
-            Written::Unclear(_) | Written::Failed(_) => {}
+            WriteResult::Indeterminate(_) | WriteResult::Failed(_) => {}
         }
     }
 
     /// The second answer is about the lease that the first one is about.
     async fn renew_both(
         &self,
-        news: &mut News,
+        pending: &mut PendingWrites,
         deadline: Deadline,
-    ) -> Result<(LeaseId, Result<Confirmed, Trouble>), Trouble> {
-        let kept = self.lease.ensure(&self.client, Assurance::Now, deadline);
+    ) -> Result<(LeaseId, Result<LockState, RequestError>), RequestError> {
+        let kept = self.lease.ensure(&self.client, KeptAlive::Now, deadline);
         let Some(known) = self.lease.known(&self.client) else {
             let lease = kept.await?;
-            return Ok((lease, self.confirm(lease, news, deadline).await));
+            return Ok((lease, self.confirm(lease, pending, deadline).await));
         };
-        let (kept, confirmed) = tokio::join!(kept, self.confirm(known, news, deadline));
-        if let Ok(Confirmed::Anothers) = confirmed {
+        let (kept, confirmed) = tokio::join!(kept, self.confirm(known, pending, deadline));
+        if let Ok(LockState::Other) = confirmed {
             return Ok((known, confirmed));
         }
         let lease = kept?;
-        Ok((lease, if lease == known { confirmed } else { self.confirm(lease, news, deadline).await }))
+        Ok((lease, if lease == known { confirmed } else { self.confirm(lease, pending, deadline).await }))
     }
 
-    async fn confirm(&self, lease: LeaseId, news: &mut News, deadline: Deadline) -> Result<Confirmed, Trouble> {
-        let key = self.ours.keys.key(LEADER);
-        if !news.is_empty() {
-            let operations = self.told(news).chain([look(key.clone())]);
-            let request = txn(is_ours(&self.ours.name(), key.clone(), lease), operations, [look(key.clone())]);
+    async fn confirm(
+        &self,
+        lease: LeaseId,
+        pending: &mut PendingWrites,
+        deadline: Deadline,
+    ) -> Result<LockState, RequestError> {
+        let key = self.local.keys.key(LEADER);
+        if !pending.is_empty() {
+            let operations = self.pending_puts(pending).chain([get(key.clone())]);
+            let request = txn(is_ours(&self.local.name(), key.clone(), lease), operations, [get(key.clone())]);
             match self.client.call(request, deadline).await {
-                Ok(heard) => return Ok(self.confirmed(taken(&heard.answer), lease)),
+                Ok(response) => return Ok(self.lock_state(last_op(&response.reply), lease)),
                 // Writing may be refused (no space left); whether we lead is another question.
-                Err(Trouble::Said(status, _)) => {
-                    warn!("could not write status: {}", words(&status));
-                    *news = News::default();
+                Err(RequestError::Status(status, _)) => {
+                    warn!("could not write status: {}", describe(&status));
+                    *pending = PendingWrites::default();
                 }
-                Err(trouble) => return Err(trouble),
+                Err(error) => return Err(error),
             }
         }
-        let answer = self.client.call(range(key), deadline).await?.answer;
-        let found = answer.kvs.into_iter().next().map_or(Taken::FoundNothing, Taken::Found);
-        Ok(self.confirmed(found, lease))
+        let reply = self.client.call(range(key), deadline).await?.reply;
+        let found = reply.kvs.into_iter().next().map_or(LastOp::FoundNothing, LastOp::Found);
+        Ok(self.lock_state(found, lease))
     }
 
-    fn confirmed(&self, found: Taken, lease: LeaseId) -> Confirmed {
+    fn lock_state(&self, found: LastOp, lease: LeaseId) -> LockState {
         match found {
-            Taken::Found(kv) if self.holds(&kv, lease) => Confirmed::Ours(kv),
-            Taken::Found(kv) if self.ours.is_me(&kv.value) => {
+            LastOp::Found(kv) if self.holds(&kv, lease) => LockState::Ours(kv),
+            LastOp::Found(kv) if self.local.is_me(&kv.value) => {
                 // After a change of the ttl this is expected, after a restart it is worth a line.
-                if !self.ours.is_leading() {
+                if !self.local.is_leading() {
                     warn!("I am the leader but not owner of the lease");
                 }
-                Confirmed::NotUnderLease
+                LockState::NotUnderLease
             }
-            Taken::Found(_) => Confirmed::Anothers,
-            Taken::FoundNothing | Taken::Put | Taken::Deleted => Confirmed::NotUnderLease,
+            LastOp::Found(_) => LockState::Other,
+            LastOp::FoundNothing | LastOp::Put | LastOp::Deleted => LockState::NotUnderLease,
         }
     }
 
     /// The key names us under another lease, or vanished: put it under ours, unless somebody was faster.
-    async fn take_back(&self, news: &News, deadline: Deadline) -> Written {
-        let key = self.ours.keys.key(LEADER);
+    async fn move_lock_to_own_lease(&self, pending: &PendingWrites, deadline: Deadline) -> WriteResult {
+        let key = self.local.keys.key(LEADER);
         let request = |lease| {
-            let write = || self.told(news).chain([put_under(lease, key.clone(), self.ours.name())]);
-            let create = txn([is_absent(key.clone())], write(), [look(key.clone())]);
-            txn([has_value(key.clone(), self.ours.name())], write(), [Operation::Txn(create)])
+            let write = || self.pending_puts(pending).chain([put_under(lease, key.clone(), self.local.name())]);
+            let create = txn([is_absent(key.clone())], write(), [get(key.clone())]);
+            txn([has_value(key.clone(), self.local.name())], write(), [Operation::Txn(create)])
         };
         let term = self.client.seen().raft_term;
-        match self.under_lease(Assurance::Now, deadline, request).await {
-            Ok((lease, heard)) => {
-                let written = match taken(&heard.answer) {
-                    Taken::Put => done(heard.answer.header.as_ref()),
-                    Taken::Found(kv) if self.holds(&kv, lease) => Written::Done(stamp(kv.mod_revision)),
-                    Taken::Found(_) | Taken::FoundNothing | Taken::Deleted => Written::Beaten,
+        match self.under_lease(KeptAlive::Now, deadline, request).await {
+            Ok((lease, response)) => {
+                let result = match last_op(&response.reply) {
+                    LastOp::Put => done(response.reply.header.as_ref()),
+                    LastOp::Found(kv) if self.holds(&kv, lease) => WriteResult::Done(to_version(kv.mod_revision)),
+                    LastOp::Found(_) | LastOp::FoundNothing | LastOp::Deleted => WriteResult::Conflict,
                 };
-                self.in_one_term(written, term, lease, deadline).await
+                self.renew_if_term_changed(result, term, lease, deadline).await
             }
-            Err(trouble) => written(trouble),
+            Err(error) => write_result(error),
         }
     }
 
@@ -240,35 +250,41 @@ impl Etcd {
     /// 3. We count a whole ttl from our question; the store has counted since before.
     ///
     /// Therefore, when the term has changed since before the keep-alive, the lease is kept alive once more.
-    async fn in_one_term(&self, written: Written, term: u64, lease: LeaseId, deadline: Deadline) -> Written {
-        let (Written::Done(_), true) = (&written, self.client.seen().raft_term != term) else { return written };
-        match self.lease.ensure(&self.client, Assurance::Now, deadline).await {
-            Ok(same) if same == lease => written,
-            Ok(_) => Written::Unclear("our lease ended with the last leader of etcd's raft group".to_owned()),
-            Err(trouble) => Written::Unclear(trouble.into_error().to_string()),
+    async fn renew_if_term_changed(
+        &self,
+        result: WriteResult,
+        term: u64,
+        lease: LeaseId,
+        deadline: Deadline,
+    ) -> WriteResult {
+        let (WriteResult::Done(_), true) = (&result, self.client.seen().raft_term != term) else { return result };
+        match self.lease.ensure(&self.client, KeptAlive::Now, deadline).await {
+            Ok(same) if same == lease => result,
+            Ok(_) => WriteResult::Indeterminate("our lease ended with the last leader of etcd's raft group".to_owned()),
+            Err(error) => WriteResult::Indeterminate(error.into_error().to_string()),
         }
     }
 
     /// The write of `status` as it is, but with this position, and the revision of what it replaces; nothing if `status`
     /// cannot be read.
     async fn status_with(&self, last: ShutdownPosition, deadline: Deadline) -> Option<(Operation, i64)> {
-        let answer = self.client.call(range(self.ours.keys.key(STATUS)), deadline).await.ok()?.answer;
-        let present = answer.kvs.first().map(|kv| (parse_status(&kv.value), kv.mod_revision));
+        let reply = self.client.call(range(self.local.keys.key(STATUS)), deadline).await.ok()?.reply;
+        let present = reply.kvs.first().map(|kv| (parse_status(&kv.value), kv.mod_revision));
         let (present, seen) = present.unwrap_or_default();
-        Some((put(self.ours.keys.key(STATUS), status_json(&present.ended(last))), seen))
+        Some((put(self.local.keys.key(STATUS), status_json(&present.ended(last))), seen))
     }
 
-    fn told<'a>(&'a self, news: &'a News) -> impl Iterator<Item = Operation> + 'a {
-        news.values().map(|(key, value)| put(self.ours.keys.key(key), value))
+    fn pending_puts<'a>(&'a self, pending: &'a PendingWrites) -> impl Iterator<Item = Operation> + 'a {
+        pending.values().map(|(key, value)| put(self.local.keys.key(key), value))
     }
 
     fn holds(&self, kv: &KeyValue, lease: LeaseId) -> bool {
-        self.ours.is_me(&kv.value) && kv.lease == lease.0
+        self.local.is_me(&kv.value) && kv.lease == lease.0
     }
 }
 
-enum Confirmed {
+enum LockState {
     Ours(KeyValue),
-    Anothers,
+    Other,
     NotUnderLease,
 }

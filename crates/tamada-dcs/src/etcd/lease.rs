@@ -13,8 +13,8 @@ use tamada_etcd::messages::{LeaseGrantRequest, LeaseKeepAliveRequest};
 use tamada_model::Mono;
 use tracing::{debug, error};
 
-use super::client::{Client, Trouble, locked};
-use super::sort::is_lease_lost;
+use super::classify_error::is_lease_lost;
+use super::client::{Client, RequestError, locked};
 use crate::clock::{Deadline, mono};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -22,7 +22,7 @@ pub struct LeaseId(pub i64);
 
 /// How sure we want to be that the lease lives.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Assurance {
+pub enum KeptAlive {
     /// It was confirmed after the caller asked: from then on it lasts a whole ttl.
     Now,
     /// It was confirmed at most this long ago.
@@ -39,16 +39,21 @@ pub struct Lease {
 #[derive(Clone, Copy, Debug)]
 struct Held {
     id: LeaseId,
-    seconds_asked: i64,
+    requested_seconds: i64,
     /// When we asked for what was last confirmed.
     confirmed: Mono,
 }
 
 impl Lease {
     /// A living lease of the present ttl: the one we have, or a new one.
-    pub async fn ensure(&self, client: &Client, assurance: Assurance, deadline: Deadline) -> Result<LeaseId, Trouble> {
+    pub async fn ensure(
+        &self,
+        client: &Client,
+        kept_alive: KeptAlive,
+        deadline: Deadline,
+    ) -> Result<LeaseId, RequestError> {
         let seconds = whole_seconds(client.times().lock_ttl);
-        let enough = confirmed_since(assurance);
+        let enough = confirmed_since(kept_alive);
         loop {
             if let Some(held) = self.held(seconds)
                 && (held.confirmed >= enough || self.keep_alive(client, held, deadline).await?)
@@ -74,20 +79,20 @@ impl Lease {
 
     /// If it is of this length.
     fn held(&self, seconds: i64) -> Option<Held> {
-        locked(&self.held).filter(|held| held.seconds_asked == seconds)
+        locked(&self.held).filter(|held| held.requested_seconds == seconds)
     }
 
     /// False: the lease is gone.
-    async fn keep_alive(&self, client: &Client, held: Held, deadline: Deadline) -> Result<bool, Trouble> {
-        let asked = mono();
-        let answer = client.call_local(LeaseKeepAliveRequest { id: held.id.0 }, deadline).await;
-        let alive = match answer {
-            Ok(answer) => answer.ttl > 0,
-            Err(Trouble::Said(status, _)) if is_lease_lost(&status) => false,
-            Err(trouble) => return Err(trouble),
+    async fn keep_alive(&self, client: &Client, held: Held, deadline: Deadline) -> Result<bool, RequestError> {
+        let sent_at = mono();
+        let reply = client.call_local(LeaseKeepAliveRequest { id: held.id.0 }, deadline).await;
+        let alive = match reply {
+            Ok(reply) => reply.ttl > 0,
+            Err(RequestError::Status(status, _)) if is_lease_lost(&status) => false,
+            Err(error) => return Err(error),
         };
         if alive {
-            self.confirmed(held.id, asked);
+            self.confirmed(held.id, sent_at);
         } else {
             error!("Our lease disappeared from Etcd. Will try to get a new one and retry attempt");
             self.lost(held.id);
@@ -95,39 +100,39 @@ impl Lease {
         Ok(alive)
     }
 
-    fn confirmed(&self, id: LeaseId, asked: Mono) {
+    fn confirmed(&self, id: LeaseId, sent_at: Mono) {
         if let Some(held) = locked(&self.held).as_mut().filter(|held| held.id == id) {
-            held.confirmed = held.confirmed.max(asked);
+            held.confirmed = held.confirmed.max(sent_at);
         }
     }
 
     /// Afterwards there is a lease of this length, be it granted for us or for somebody who asked at the same time.
     /// A grant whose answer got lost leaves a lease without keys behind, which ends by itself.
-    async fn grant(&self, client: &Client, seconds: i64, deadline: Deadline) -> Result<(), Trouble> {
+    async fn grant(&self, client: &Client, seconds: i64, deadline: Deadline) -> Result<(), RequestError> {
         let Some(_one_at_a_time) = deadline.limit(self.granting.lock()).await else {
-            return Err(Trouble::NotSent("still waiting for a lease".to_owned()));
+            return Err(RequestError::NotSent("still waiting for a lease".to_owned()));
         };
         if self.held(seconds).is_some() {
             return Ok(());
         }
         let confirmed = mono();
-        let answer = client.call_local(LeaseGrantRequest { ttl: seconds, id: 0 }, deadline).await?;
-        if !answer.error.is_empty() {
-            return Err(Trouble::NotSent(format!("etcd granted no lease: {}", answer.error)));
+        let reply = client.call_local(LeaseGrantRequest { ttl: seconds, id: 0 }, deadline).await?;
+        if !reply.error.is_empty() {
+            return Err(RequestError::NotSent(format!("etcd granted no lease: {}", reply.error)));
         }
-        if answer.ttl < seconds {
-            return Err(Trouble::Refused(format!("etcd grants {} s where the ttl is {seconds} s", answer.ttl)));
+        if reply.ttl < seconds {
+            return Err(RequestError::Refused(format!("etcd grants {} s where the ttl is {seconds} s", reply.ttl)));
         }
-        debug!("etcd granted a lease of {} s, asked for {seconds} s", answer.ttl);
-        *locked(&self.held) = Some(Held { id: LeaseId(answer.id), seconds_asked: seconds, confirmed });
+        debug!("etcd granted a lease of {} s, asked for {seconds} s", reply.ttl);
+        *locked(&self.held) = Some(Held { id: LeaseId(reply.id), requested_seconds: seconds, confirmed });
         Ok(())
     }
 }
 
-fn confirmed_since(assurance: Assurance) -> Mono {
-    match assurance {
-        Assurance::Now => mono(),
-        Assurance::Within(age) => mono() - age,
+fn confirmed_since(kept_alive: KeptAlive) -> Mono {
+    match kept_alive {
+        KeptAlive::Now => mono(),
+        KeptAlive::Within(age) => mono() - age,
     }
 }
 

@@ -5,49 +5,51 @@ use std::sync::Mutex;
 use tamada_etcd::messages::AuthenticateRequest;
 use tamada_model::Secret;
 
-use super::client::{Trouble, locked};
+use super::classify_error::is_auth_off;
+use super::client::{RequestError, locked};
 use super::rpc::{Connection, Token};
-use super::sort::is_auth_off;
 
 pub struct Login {
     user: Option<String>,
     password: Option<Secret>,
     state: Mutex<State>,
     /// Held while logging in: one token is enough for everybody.
-    underway: tokio::sync::Mutex<()>,
+    logging_in: tokio::sync::Mutex<()>,
 }
 
 #[derive(Clone)]
 enum State {
-    Out,
-    In(Token),
+    LoggedOut,
+    LoggedIn(Token),
     /// etcd runs without users. Until it complains.
     NotNeeded,
 }
 
 impl Login {
     pub fn new(user: Option<String>, password: Option<Secret>) -> Self {
-        Self { user, password, state: Mutex::new(State::Out), underway: tokio::sync::Mutex::default() }
+        Self { user, password, state: Mutex::new(State::LoggedOut), logging_in: tokio::sync::Mutex::default() }
     }
 
     /// What to send along; logs in if that was not done yet.
-    pub async fn token(&self, connection: &Connection) -> Result<Option<Token>, Trouble> {
+    pub async fn token(&self, connection: &Connection) -> Result<Option<Token>, RequestError> {
         let Some(user) = &self.user else { return Ok(None) };
         if let Some(known) = self.known() {
             return Ok(known);
         }
-        let _one_at_a_time = self.underway.lock().await;
+        let _one_at_a_time = self.logging_in.lock().await;
         if let Some(known) = self.known() {
             return Ok(known);
         }
         let password = self.password.as_ref().map_or("", Secret::expose).to_owned();
         let state = match connection.call(AuthenticateRequest { name: user.clone(), password }, None).await {
-            Ok(answer) => {
-                State::In(Token::new(&answer.token).ok_or_else(|| Trouble::Refused(self.refusal("its token")))?)
-            }
+            Ok(reply) => State::LoggedIn(
+                Token::new(&reply.token).ok_or_else(|| RequestError::Refused(self.refusal("its token")))?,
+            ),
             Err(status) if is_auth_off(&status) => State::NotNeeded,
-            Err(status) if is_wrong_password(&status) => return Err(Trouble::Refused(self.refusal(status.message()))),
-            Err(status) => return Err(Trouble::Said(Box::new(status), false)),
+            Err(status) if is_wrong_password(&status) => {
+                return Err(RequestError::Refused(self.refusal(status.message())));
+            }
+            Err(status) => return Err(RequestError::Status(Box::new(status), false)),
         };
         *locked(&self.state) = state;
         Ok(self.known().flatten())
@@ -57,29 +59,29 @@ impl Login {
     pub fn forget(&self, used: Option<&Token>) {
         let mut state = locked(&self.state);
         let newer = match (&*state, used) {
-            (State::In(token), Some(used)) => !token.is(used),
-            (State::In(_) | State::Out | State::NotNeeded, _) => false,
+            (State::LoggedIn(token), Some(used)) => !token.is(used),
+            (State::LoggedIn(_) | State::LoggedOut | State::NotNeeded, _) => false,
         };
         if !newer {
-            *state = State::Out;
+            *state = State::LoggedOut;
         }
     }
 
     /// What to tell the operator about a final refusal.
-    pub fn refusal(&self, why: &str) -> String {
-        let why = why.trim_start_matches("etcdserver: ");
+    pub fn refusal(&self, reason: &str) -> String {
+        let reason = reason.trim_start_matches("etcdserver: ");
         match &self.user {
             Some(user) => format!(
-                "etcd refuses user \"{user}\" ({why}); check etcd3.username, etcd3.password and the role of that user"
+                "etcd refuses user \"{user}\" ({reason}); check etcd3.username, etcd3.password and the role of that user"
             ),
-            None => format!("etcd wants a user ({why}); set etcd3.username and etcd3.password"),
+            None => format!("etcd wants a user ({reason}); set etcd3.username and etcd3.password"),
         }
     }
 
     fn known(&self) -> Option<Option<Token>> {
         match &*locked(&self.state) {
-            State::Out => None,
-            State::In(token) => Some(Some(token.clone())),
+            State::LoggedOut => None,
+            State::LoggedIn(token) => Some(Some(token.clone())),
             State::NotNeeded => Some(None),
         }
     }

@@ -4,7 +4,7 @@ use tamada_etcd::messages::{
     Compare, CompareTarget, DeleteRangeRequest, Expected, KeyValue, Operation, Outcome, PutRequest, RangeRequest,
     RequestOp, TxnRequest, TxnResponse,
 };
-use tamada_model::Stamp;
+use tamada_model::KeyVersion;
 
 use super::lease::LeaseId;
 
@@ -12,7 +12,7 @@ pub fn range(key: Vec<u8>) -> RangeRequest {
     RangeRequest { key, ..RangeRequest::default() }
 }
 
-pub fn look(key: Vec<u8>) -> Operation {
+pub fn get(key: Vec<u8>) -> Operation {
     Operation::Range(range(key))
 }
 
@@ -68,28 +68,28 @@ pub fn txn(
 
 /// What the last operation of the branch that was taken did; nested transactions included.
 #[derive(Debug)]
-pub enum Taken {
+pub enum LastOp {
     Put,
     Deleted,
     Found(KeyValue),
     FoundNothing,
 }
 
-pub fn taken(answer: &TxnResponse) -> Taken {
-    match answer.responses.last().and_then(|response| response.response.as_ref()) {
-        Some(Outcome::Put(_)) => Taken::Put,
-        Some(Outcome::DeleteRange(_)) => Taken::Deleted,
-        Some(Outcome::Range(found)) => found.kvs.first().cloned().map_or(Taken::FoundNothing, Taken::Found),
-        Some(Outcome::Txn(nested)) => taken(nested),
-        None => Taken::FoundNothing,
+pub fn last_op(reply: &TxnResponse) -> LastOp {
+    match reply.responses.last().and_then(|response| response.response.as_ref()) {
+        Some(Outcome::Put(_)) => LastOp::Put,
+        Some(Outcome::DeleteRange(_)) => LastOp::Deleted,
+        Some(Outcome::Range(found)) => found.kvs.first().cloned().map_or(LastOp::FoundNothing, LastOp::Found),
+        Some(Outcome::Txn(nested)) => last_op(nested),
+        None => LastOp::FoundNothing,
     }
 }
 
-pub fn stamp(revision: i64) -> Stamp {
-    Stamp::new(revision.to_string())
+pub fn to_version(revision: i64) -> KeyVersion {
+    KeyVersion::new(revision.to_string())
 }
 
 /// The revision of a stamp that this store gave; one of another store never matches.
-pub fn revision(stamp: &Stamp) -> i64 {
-    stamp.as_str().parse().unwrap_or(-1)
+pub fn revision(version: &KeyVersion) -> i64 {
+    version.as_str().parse().unwrap_or(-1)
 }

@@ -31,8 +31,8 @@ use tonic_prost::ProstCodec;
 
 use super::endpoints::Endpoint;
 use crate::clock::{Deadline, mono};
-use crate::names::Names;
-use crate::text::chain;
+use crate::error_chain::chain;
+use crate::resolver::Resolver;
 
 /// As TLS negotiates it.
 pub const HTTP2: &str = "h2";
@@ -40,8 +40,8 @@ pub const HTTP2: &str = "h2";
 const WINDOW_BYTES: u32 = 256 * 1024;
 const SEND_BUFFER_BYTES: usize = 64 * 1024;
 /// etcd closes connections that ping more often than every 5 s (`--grpc-keepalive-min-time`).
-const PING_EVERY: Duration = Duration::from_millis(5500);
-const PING_ANSWER_WITHIN: Duration = Duration::from_secs(3);
+const PING_INTERVAL: Duration = Duration::from_millis(5500);
+const PING_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a keepalive waits for the end of the previous one's stream, which takes one round trip.
 const STREAM_CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -75,11 +75,11 @@ pub struct Connection {
 impl Connection {
     pub async fn open(
         endpoint: &Endpoint,
-        names: &Names,
+        names: &Resolver,
         tls: Option<&TlsClient>,
         limit: Deadline,
     ) -> Result<Self, String> {
-        let pipe = reach(endpoint, names, tls, limit).await?;
+        let pipe = connect_stream(endpoint, names, tls, limit).await?;
         let origin = endpoint.to_string().parse().map_err(|e| format!("not an address: {e}"))?;
         let tasks = Arc::new(Tasks::default());
         let (sender, driver) = settings(Spawner(Arc::downgrade(&tasks)))
@@ -92,15 +92,16 @@ impl Connection {
 
     /// Sends `request` and waits for its one answer. Only what carries [`is_unsent`] is sure not to have arrived.
     pub async fn call<C: Call>(&self, request: C, token: Option<&Token>) -> Result<C::Answer, Status> {
-        let answer = if C::PATH == LeaseKeepAliveRequest::PATH {
+        let reply = if C::PATH == LeaseKeepAliveRequest::PATH {
             self.call_on_stream(request, token).await
         } else {
             let codec = ProstCodec::<C, C::Answer>::default();
-            let answer = self.grpc().unary(dressed(request, token), PathAndQuery::from_static(C::PATH), codec).await;
-            answer.map(tonic::Response::into_inner)
+            let reply =
+                self.grpc().unary(with_metadata(request, token), PathAndQuery::from_static(C::PATH), codec).await;
+            reply.map(tonic::Response::into_inner)
         };
         *self.answered.lock().unwrap_or_else(PoisonError::into_inner) = mono();
-        answer
+        reply
     }
 
     /// One exchange on a bidirectional stream. The request side stays open until the response has come, because
@@ -113,7 +114,7 @@ impl Connection {
         let (keep_open, closed) = oneshot::channel::<()>();
         let requests = stream::iter([request]).chain(stream::pending()).take_until(closed);
         let (path, codec) = (PathAndQuery::from_static(C::PATH), ProstCodec::<C, C::Answer>::default());
-        let mut responses = self.grpc().streaming(dressed(requests, token), path, codec).await?.into_inner();
+        let mut responses = self.grpc().streaming(with_metadata(requests, token), path, codec).await?.into_inner();
         let response = responses.message().await?;
         drop(keep_open);
         // etcd counts a cancelled stream as a failed request in its metrics, so the stream is read to its end.
@@ -136,17 +137,17 @@ impl Connection {
         path: &'static str,
         request: Q,
         token: Option<&Token>,
-    ) -> Result<Answers<A>, Status>
+    ) -> Result<ResponseStream<A>, Status>
     where
         Q: Message + 'static,
         A: Message + Default + Send + 'static,
     {
         // Our side stays open: etcd ends a watch when it ends.
         let requests = stream::iter([request]).chain(stream::pending());
-        let request = dressed(requests, token);
+        let request = with_metadata(requests, token);
         let codec = ProstCodec::<Q, A>::default();
-        let answers = self.grpc().streaming(request, PathAndQuery::from_static(path), codec).await?.into_inner();
-        Ok(Answers(answers))
+        let replies = self.grpc().streaming(request, PathAndQuery::from_static(path), codec).await?.into_inner();
+        Ok(ResponseStream(replies))
     }
 
     pub fn is_closed(&self) -> bool {
@@ -169,9 +170,9 @@ impl Connection {
 }
 
 /// Answers to one request, as long as this is kept.
-pub struct Answers<A>(Streaming<A>);
+pub struct ResponseStream<A>(Streaming<A>);
 
-impl<A> Answers<A> {
+impl<A> ResponseStream<A> {
     /// `None`: the other side ended it.
     pub async fn next(&mut self) -> Result<Option<A>, Status> {
         self.0.message().await
@@ -191,9 +192,9 @@ pub fn is_unsent(status: &Status) -> bool {
 }
 
 /// A byte stream to the endpoint.
-pub async fn reach(
+pub async fn connect_stream(
     endpoint: &Endpoint,
-    names: &Names,
+    names: &Resolver,
     tls: Option<&TlsClient>,
     limit: Deadline,
 ) -> Result<Box<dyn Stream>, String> {
@@ -208,7 +209,7 @@ pub async fn reach(
     }
 }
 
-fn dressed<T>(message: T, token: Option<&Token>) -> tonic::Request<T> {
+fn with_metadata<T>(message: T, token: Option<&Token>) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     let metadata = request.metadata_mut();
     // A node that has lost its majority shall say so at once instead of letting us wait.
@@ -226,8 +227,8 @@ fn settings(spawner: Spawner) -> http2::Builder<Spawner> {
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(WINDOW_BYTES)
         .max_send_buf_size(SEND_BUFFER_BYTES)
-        .keep_alive_interval(PING_EVERY)
-        .keep_alive_timeout(PING_ANSWER_WITHIN)
+        .keep_alive_interval(PING_INTERVAL)
+        .keep_alive_timeout(PING_TIMEOUT)
         // etcd counts pings without a request under way as abuse; the watch is one.
         .keep_alive_while_idle(false);
     builder
@@ -277,9 +278,9 @@ impl tower_service::Service<Request<Body>> for Sender {
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let answer = self.0.try_send_request(request);
+        let reply = self.0.try_send_request(request);
         Box::pin(async move {
-            answer.await.map_err(|mut error| match error.take_message() {
+            reply.await.map_err(|mut error| match error.take_message() {
                 Some(_) => Unsent(chain(error.error())).into(),
                 None => Status::new(Code::Unavailable, chain(error.error())).into(),
             })

@@ -22,11 +22,11 @@ const HTTP1: &str = "http/1.1";
 
 /// When we last asked for nodes.
 #[derive(Default)]
-pub struct Asked {
+pub struct DiscoveryState {
     /// The cluster. Cleared when a node fails, so that it is asked soon.
     pub members: Option<Mono>,
     /// The cluster is being asked right now.
-    asking_members: bool,
+    fetching_members: bool,
     /// The SRV records, with success.
     srv: Option<Mono>,
 }
@@ -40,7 +40,7 @@ impl Client {
     /// Fills the row of nodes from SRV records, if these are configured. A failure is fatal only while no node is known.
     pub(super) async fn find_nodes(&self, share: Deadline) -> Result<(), String> {
         let Some((domain, suffix)) = &self.config.endpoints.srv else { return Ok(()) };
-        if locked(&self.asked).srv.is_some_and(|at| mono().since(at) < SRV_EVERY) {
+        if locked(&self.discovery).srv.is_some_and(|at| mono().since(at) < SRV_EVERY) {
             return Ok(());
         }
         let limit = Deadline::after(share.left() / 2);
@@ -51,46 +51,46 @@ impl Client {
         let search = Search { dns: &self.dns, names: &self.names, tls: tls.as_ref(), limit };
         match search.nodes(domain, suffix.as_deref()).await {
             Ok(mut nodes) => {
-                locked(&self.asked).srv = Some(mono());
+                locked(&self.discovery).srv = Some(mono());
                 nodes.extend(configured(&self.config));
                 locked(&self.endpoints).configure(nodes);
                 Ok(())
             }
-            Err(why) if locked(&self.endpoints).current().is_none() => Err(why),
-            Err(why) => {
-                debug!("could not discover etcd: {why}");
+            Err(reason) if locked(&self.endpoints).current().is_none() => Err(reason),
+            Err(reason) => {
+                debug!("could not discover etcd: {reason}");
                 Ok(())
             }
         }
     }
 
     /// In the background: it must not take time from the call that made us connect.
-    pub(super) fn ask_members_if_due(&self) {
+    pub(super) fn refresh_members_if_due(&self) {
         let every = self.times().ttl * MEMBERS_EVERY_TTLS;
         let now = mono();
-        let mut asked = locked(&self.asked);
-        let is_known = asked.members.is_some_and(|at| now.since(at) < every);
-        if self.config.fixed_endpoints || is_known || asked.asking_members {
+        let mut state = locked(&self.discovery);
+        let is_known = state.members.is_some_and(|at| now.since(at) < every);
+        if self.config.fixed_endpoints || is_known || state.fetching_members {
             return;
         }
-        asked.members = Some(now);
-        asked.asking_members = true;
+        state.members = Some(now);
+        state.fetching_members = true;
         if let Some(client) = self.myself.upgrade() {
-            tokio::spawn(async move { client.ask_members().await });
+            tokio::spawn(async move { client.refresh_members().await });
         }
     }
 
-    async fn ask_members(&self) {
+    async fn refresh_members(&self) {
         let deadline = Deadline::after(self.times().retry_timeout);
         match self.call_local(MemberListRequest {}, deadline).await {
             Ok(list) => {
                 let voters = list.members.iter().filter(|member| !member.is_learner);
                 locked(&self.endpoints).set_voters(voters.clone().count());
                 let urls = voters.flat_map(|member| &member.client_urls);
-                locked(&self.endpoints).learn(urls.filter_map(|url| Endpoint::parse(url)).collect());
+                locked(&self.endpoints).set_members(urls.filter_map(|url| Endpoint::parse(url)).collect());
             }
-            Err(trouble) => debug!("could not ask for etcd's members: {}", trouble.into_error()),
+            Err(error) => debug!("could not ask for etcd's members: {}", error.into_error()),
         }
-        locked(&self.asked).asking_members = false;
+        locked(&self.discovery).fetching_members = false;
     }
 }

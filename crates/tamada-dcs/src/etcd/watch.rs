@@ -8,82 +8,88 @@ use tamada_etcd::messages::{
 };
 use tracing::debug;
 
-use super::client::Live;
-use super::guard::Standing;
-use super::rpc::Answers;
-use super::store::Etcd;
-use crate::bell::{Happened, Ringer};
+use super::backend::Etcd;
+use super::client::ActiveConnection;
+use super::rpc::ResponseStream;
+use super::stale_response::Consistency;
 use crate::clock::Deadline;
-use crate::tree::Watched;
+use crate::kv::WatchOps;
+use crate::notify::{ChangeSender, KeyEvent};
 
-impl Watched for Etcd {
-    async fn watch(&self, bell: &Ringer) {
-        watch_once(self, bell).await;
+impl WatchOps for Etcd {
+    async fn watch(&self, sender: &ChangeSender) {
+        watch_once(self, sender).await;
     }
 }
 
-async fn watch_once(of: &Etcd, bell: &Ringer) {
-    let deadline = Deadline::after(of.client.times().retry_timeout);
-    let before = of.client.seen();
-    let (key, range_end) = of.ours.keys.whole_range();
+async fn watch_once(etcd: &Etcd, sender: &ChangeSender) {
+    let deadline = Deadline::after(etcd.client.times().retry_timeout);
+    let before = etcd.client.seen();
+    let (key, range_end) = etcd.local.keys.whole_range();
     let create = WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() };
-    let request = WatchRequest { order: Some(WatchOrder::Create(create)) };
-    let opened = of.client.subscribe::<_, WatchResponse>(WATCH_PATH, request, deadline).await;
-    let (live, mut answers) = match opened {
+    let request = WatchRequest { request: Some(WatchOrder::Create(create)) };
+    let opened = etcd.client.subscribe::<_, WatchResponse>(WATCH_PATH, request, deadline).await;
+    let (active, mut replies) = match opened {
         Ok(opened) => opened,
-        Err(why) => {
-            debug!("no watch: {why}");
+        Err(reason) => {
+            debug!("no watch: {reason}");
             return;
         }
     };
-    let Some(Some(first)) = deadline.limit(next(of, &live, &mut answers)).await else { return };
-    if first.canceled || of.client.judge(&live.endpoint, first.header.as_ref(), before, Standing::Local).is_err() {
-        refused(of, &live, &first);
+    let Some(Some(first)) = deadline.limit(next(etcd, &active, &mut replies)).await else { return };
+    if first.canceled
+        || etcd.client.check_header(&active.endpoint, first.header.as_ref(), before, Consistency::Serializable).is_err()
+    {
+        handle_cancel(etcd, &active, &first);
         return;
     }
-    bell.ring();
-    while let Some(answer) = next(of, &live, &mut answers).await {
-        if answer.canceled {
-            refused(of, &live, &answer);
+    sender.notify();
+    while let Some(reply) = next(etcd, &active, &mut replies).await {
+        if reply.canceled {
+            handle_cancel(etcd, &active, &reply);
             break;
         }
-        hear(of, &live, bell, &answer);
+        handle_events(etcd, &active, sender, &reply);
     }
 }
 
-async fn next(of: &Etcd, live: &Live, answers: &mut Answers<WatchResponse>) -> Option<WatchResponse> {
-    match answers.next().await {
-        Ok(answer) => answer,
+async fn next(
+    etcd: &Etcd,
+    active: &ActiveConnection,
+    replies: &mut ResponseStream<WatchResponse>,
+) -> Option<WatchResponse> {
+    match replies.next().await {
+        Ok(reply) => reply,
         Err(status) => {
             debug!("watch ended: {}", status.message());
-            of.client.stream_failed(live, status);
+            etcd.client.stream_failed(active, status);
             None
         }
     }
 }
 
 /// etcd ended the watch with a word about why: history compacted, token not accepted, no leader.
-fn refused(of: &Etcd, live: &Live, answer: &WatchResponse) {
-    debug!("watch cancelled: {} (compacted at {})", answer.cancel_reason, answer.compact_revision);
-    if !answer.cancel_reason.is_empty() {
-        of.client.stream_failed(live, tonic::Status::cancelled(answer.cancel_reason.clone()));
+fn handle_cancel(etcd: &Etcd, active: &ActiveConnection, reply: &WatchResponse) {
+    debug!("watch cancelled: {} (compacted at {})", reply.cancel_reason, reply.compact_revision);
+    if !reply.cancel_reason.is_empty() {
+        etcd.client.stream_failed(active, tonic::Status::cancelled(reply.cancel_reason.clone()));
     }
 }
 
-fn hear(of: &Etcd, live: &Live, bell: &Ringer, answer: &WatchResponse) {
-    let before = of.client.seen();
-    drop(of.client.judge(&live.endpoint, answer.header.as_ref(), before, Standing::Local));
-    bell.hear(&of.ours, answer.events.iter().filter_map(happened));
+fn handle_events(etcd: &Etcd, active: &ActiveConnection, sender: &ChangeSender, reply: &WatchResponse) {
+    let before = etcd.client.seen();
+    drop(etcd.client.check_header(&active.endpoint, reply.header.as_ref(), before, Consistency::Serializable));
+    sender.handle_events(&etcd.local, reply.events.iter().filter_map(key_event));
 }
 
-fn happened(event: &WatchEvent) -> Option<(&[u8], Happened)> {
+fn key_event(event: &WatchEvent) -> Option<(&[u8], KeyEvent)> {
     let kv = event.kv.as_ref()?;
-    let happened = match kv.version {
-        _ if is_deletion(event) => Happened::Deleted,
-        1 => Happened::Created,
-        _ => Happened::Changed,
+    let kind = match kv.version {
+        _ if is_deletion(event) => KeyEvent::Deleted,
+        1 => KeyEvent::Created,
+        _ => KeyEvent::Changed,
     };
-    Some((&kv.key, happened))
+    Some((&kv.key, kind))
 }
 
 fn is_deletion(event: &WatchEvent) -> bool {

@@ -3,217 +3,231 @@
 use tamada_etcd::messages::{
     Call, Compare, DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, RangeResponse, ResponseHeader, TxnRequest,
 };
-use tamada_model::{Cluster, Stamp};
+use tamada_model::{Cluster, KeyVersion};
 use tamada_wire::keys::{Entry, parse_cluster};
 use tracing::error;
 
-use super::client::{Heard, Trouble, locked};
-use super::lease::{Assurance, LeaseId};
-use super::ops::{Taken, delete, has_value, is_absent, is_at, look, put, revision, stamp, taken, txn};
-use super::sort::{is_lease_lost, words};
-use super::store::Etcd;
+use super::backend::Etcd;
+use super::classify_error::{describe, is_lease_lost};
+use super::client::{RequestError, Response, locked};
+use super::lease::{KeptAlive, LeaseId};
+use super::ops::{LastOp, delete, get, has_value, is_absent, is_at, last_op, put, revision, to_version, txn};
 use crate::clock::Deadline;
-use crate::ours::Published;
-use crate::tree::Keyed;
-use crate::{Freshness, StoreError, Written};
+use crate::kv::KeyOps;
+use crate::local_state::Published;
+use crate::{DcsError, Freshness, WriteResult};
 
-impl Keyed for Etcd {
+impl KeyOps for Etcd {
     /// The whole tree in one range.
-    async fn read(&self, freshness: Freshness, deadline: Deadline) -> Result<Cluster, StoreError> {
+    async fn read(&self, freshness: Freshness, deadline: Deadline) -> Result<Cluster, DcsError> {
         let kvs = loop {
             let epoch = self.client.seen().epoch;
             match self.read_tree(freshness, deadline).await {
                 Err(_) if self.client.seen().epoch != epoch => {}
-                response => break response.map_err(Trouble::into_error)?.kvs,
+                response => break response.map_err(RequestError::into_error)?.kvs,
             }
         };
         self.remember_leader(&kvs);
         let entries: Vec<_> = kvs.iter().filter_map(|kv| self.entry(kv)).collect();
-        self.ours.compare(&entries);
+        self.local.forget_overwritten(&entries);
         Ok(parse_cluster(entries))
     }
 
     /// Our own key, under our lease; skipped when the store has exactly this.
-    async fn touch(&self, value: String, deadline: Deadline) -> Written {
+    async fn touch(&self, value: String, deadline: Deadline) -> WriteResult {
         *locked(&self.member_record) = Some(value.clone());
-        let assurance = Assurance::Within(self.client.times().member_renewed_within());
-        let lease = match self.lease.ensure(&self.client, assurance, deadline).await {
+        let kept_alive = KeptAlive::Within(self.client.times().member_renewal_interval());
+        let lease = match self.lease.ensure(&self.client, kept_alive, deadline).await {
             Ok(lease) => lease,
-            Err(trouble) => return Written::Failed(trouble.into_error()),
+            Err(error) => return WriteResult::Failed(error.into_error()),
         };
-        if let Some(stamp) = self.ours.published(lease.0, &value) {
-            return Written::Done(stamp);
+        if let Some(version) = self.local.published(lease.0, &value) {
+            return WriteResult::Done(version);
         }
-        let key = self.ours.member_key();
+        let key = self.local.member_key();
         let request = |lease: LeaseId| PutRequest {
             key: key.clone(),
             value: value.clone().into_bytes(),
             lease: lease.0,
             ..PutRequest::default()
         };
-        match self.under_lease(assurance, deadline, request).await {
-            Ok((lease, heard)) => {
-                let stamp = stamp(revision_of(heard.answer.header.as_ref()));
-                self.ours.publish(Some(Published { lease: lease.0, value, stamp: stamp.clone() }));
-                Written::Done(stamp)
+        match self.under_lease(kept_alive, deadline, request).await {
+            Ok((lease, response)) => {
+                let version = to_version(revision_of(response.reply.header.as_ref()));
+                self.local.set_published(Some(Published { lease: lease.0, value, version: version.clone() }));
+                WriteResult::Done(version)
             }
-            Err(trouble) => {
-                self.ours.publish(None);
-                written(trouble)
+            Err(error) => {
+                self.local.set_published(None);
+                write_result(error)
             }
         }
     }
 
-    async fn delete_member(&self, deadline: Deadline) -> Written {
+    async fn delete_member(&self, deadline: Deadline) -> WriteResult {
         *locked(&self.member_record) = None;
-        self.ours.publish(None);
-        self.delete_key(self.ours.member_key(), deadline).await
+        self.local.set_published(None);
+        self.delete_key(self.local.member_key(), deadline).await
     }
 
     /// Create-only. When an earlier try may have got through and the key has the value we wanted, it is not known
     /// whose it is: two members write the same.
-    async fn create(&self, relative: &'static str, value: String, deadline: Deadline) -> Written {
-        let key = self.ours.keys.key(relative);
-        let request = txn([is_absent(key.clone())], [put(key.clone(), value.clone())], [look(key)]);
+    async fn create(&self, relative: &'static str, value: String, deadline: Deadline) -> WriteResult {
+        let key = self.local.keys.key(relative);
+        let request = txn([is_absent(key.clone())], [put(key.clone(), value.clone())], [get(key)]);
         match self.client.call(request, deadline).await {
-            Ok(heard) => match taken(&heard.answer) {
-                Taken::Put => done(heard.answer.header.as_ref()),
-                Taken::Found(kv) if heard.maybe_before && kv.value == value.as_bytes() => {
-                    Written::Unclear(format!("`{relative}` exists now, and may have been created by us"))
+            Ok(response) => match last_op(&response.reply) {
+                LastOp::Put => done(response.reply.header.as_ref()),
+                LastOp::Found(kv) if response.maybe_applied_earlier && kv.value == value.as_bytes() => {
+                    WriteResult::Indeterminate(format!("`{relative}` exists now, and may have been created by us"))
                 }
-                Taken::Found(_) | Taken::FoundNothing | Taken::Deleted => Written::Beaten,
+                LastOp::Found(_) | LastOp::FoundNothing | LastOp::Deleted => WriteResult::Conflict,
             },
-            Err(trouble) => written(trouble),
+            Err(error) => write_result(error),
         }
     }
 
     /// Over the value read under `judged`, or unconditionally.
-    async fn put(&self, relative: &'static str, value: String, judged: Option<Stamp>, deadline: Deadline) -> Written {
-        let key = self.ours.keys.key(relative);
-        let Some(judged) = judged else {
+    async fn put(
+        &self,
+        relative: &'static str,
+        value: String,
+        expected_version: Option<KeyVersion>,
+        deadline: Deadline,
+    ) -> WriteResult {
+        let key = self.local.keys.key(relative);
+        let Some(expected_version) = expected_version else {
             let request = PutRequest { key, value: value.into_bytes(), ..PutRequest::default() };
             return match self.client.call(request, deadline).await {
-                Ok(heard) => done(heard.answer.header.as_ref()),
-                Err(trouble) => written(trouble),
+                Ok(response) => done(response.reply.header.as_ref()),
+                Err(error) => write_result(error),
             };
         };
-        let compare = is_at(key.clone(), revision(&judged));
-        self.compared(txn([compare], [put(key.clone(), value.clone())], [look(key)]), Some(&value), deadline).await
+        let compare = is_at(key.clone(), revision(&expected_version));
+        self.compare_and_swap(txn([compare], [put(key.clone(), value.clone())], [get(key)]), Some(&value), deadline)
+            .await
     }
 
-    async fn delete(&self, relative: &'static str, judged: Stamp, deadline: Deadline) -> Written {
-        let key = self.ours.keys.key(relative);
-        let compare = is_at(key.clone(), revision(&judged));
-        self.compared(txn([compare], [delete(key.clone())], [look(key)]), None, deadline).await
+    async fn delete(&self, relative: &'static str, expected_version: KeyVersion, deadline: Deadline) -> WriteResult {
+        let key = self.local.keys.key(relative);
+        let compare = is_at(key.clone(), revision(&expected_version));
+        self.compare_and_swap(txn([compare], [delete(key.clone())], [get(key)]), None, deadline).await
     }
 
-    async fn delete_all(&self, deadline: Deadline) -> Written {
-        self.ours.publish(None);
-        let (key, range_end) = self.ours.keys.whole_range();
+    async fn delete_all(&self, deadline: Deadline) -> WriteResult {
+        self.local.set_published(None);
+        let (key, range_end) = self.local.keys.whole_range();
         self.delete_range(DeleteRangeRequest { key, range_end, ..DeleteRangeRequest::default() }, deadline).await
     }
 }
 
 impl Etcd {
-    async fn read_tree(&self, freshness: Freshness, deadline: Deadline) -> Result<RangeResponse, Trouble> {
+    async fn read_tree(&self, freshness: Freshness, deadline: Deadline) -> Result<RangeResponse, RequestError> {
         self.recover_lock(deadline).await?;
         match freshness {
-            Freshness::Linearizable => self.read_ordered(deadline).await,
+            Freshness::Linearizable => self.read_linearizable(deadline).await,
             Freshness::Monotonic => self.read_monotonic(deadline).await,
         }
     }
 
-    async fn read_ordered(&self, deadline: Deadline) -> Result<RangeResponse, Trouble> {
-        Ok(self.client.call(self.whole_tree(), deadline).await?.answer)
+    async fn read_linearizable(&self, deadline: Deadline) -> Result<RangeResponse, RequestError> {
+        Ok(self.client.call(self.whole_tree(), deadline).await?.reply)
     }
 
     /// What one node knows, unless it is behind what we know: then the majority is asked.
-    async fn read_monotonic(&self, deadline: Deadline) -> Result<RangeResponse, Trouble> {
+    async fn read_monotonic(&self, deadline: Deadline) -> Result<RangeResponse, RequestError> {
         let before = self.client.seen();
         let request = RangeRequest { serializable: true, ..self.whole_tree() };
-        let answer = self.client.call_local(request, deadline).await?;
-        if revision_of(answer.header.as_ref()) >= before.revision {
-            Ok(answer)
+        let reply = self.client.call_local(request, deadline).await?;
+        if revision_of(reply.header.as_ref()) >= before.revision {
+            Ok(reply)
         } else {
-            self.read_ordered(deadline).await
+            self.read_linearizable(deadline).await
         }
     }
 
     fn whole_tree(&self) -> RangeRequest {
-        let (key, range_end) = self.ours.keys.whole_range();
+        let (key, range_end) = self.local.keys.whole_range();
         RangeRequest { key, range_end, ..RangeRequest::default() }
     }
 
     fn entry<'a>(&self, kv: &'a KeyValue) -> Option<Entry<'a>> {
         let session = (kv.lease != 0).then(|| kv.lease.to_string());
-        Some(Entry { key: self.ours.keys.relative(&kv.key)?, value: &kv.value, stamp: stamp(kv.mod_revision), session })
+        Some(Entry {
+            key: self.local.keys.relative(&kv.key)?,
+            value: &kv.value,
+            version: to_version(kv.mod_revision),
+            session,
+        })
     }
 
     /// Runs a write under our lease; when etcd does not know the lease any more, once more under a new one.
     pub async fn under_lease<C: Call>(
         &self,
-        assurance: Assurance,
+        kept_alive: KeptAlive,
         deadline: Deadline,
         request: impl Fn(LeaseId) -> C,
-    ) -> Result<(LeaseId, Heard<C::Answer>), Trouble> {
-        let lease = self.lease.ensure(&self.client, assurance, deadline).await.map_err(before_the_write)?;
+    ) -> Result<(LeaseId, Response<C::Answer>), RequestError> {
+        let lease = self.lease.ensure(&self.client, kept_alive, deadline).await.map_err(as_not_sent)?;
         let before = match self.client.call(request(lease), deadline).await {
-            Err(Trouble::Said(status, before)) if is_lease_lost(&status) => before,
-            other => return other.map(|heard| (lease, heard)),
+            Err(RequestError::Status(status, before)) if is_lease_lost(&status) => before,
+            other => return other.map(|response| (lease, response)),
         };
         self.lease.lost(lease);
         if deadline.has_passed() {
             error!("Our lease disappeared from Etcd. Deadline exceeded, giving up");
-            return Err(Trouble::NotSent("our lease disappeared from etcd".to_owned()));
+            return Err(RequestError::NotSent("our lease disappeared from etcd".to_owned()));
         }
         error!("Our lease disappeared from Etcd. Will try to get a new one and retry attempt");
-        let lease = self.lease.ensure(&self.client, assurance, deadline).await.map_err(before_the_write)?;
-        let mut heard = self.client.call(request(lease), deadline).await?;
-        heard.maybe_before |= before;
-        Ok((lease, heard))
+        let lease = self.lease.ensure(&self.client, kept_alive, deadline).await.map_err(as_not_sent)?;
+        let mut response = self.client.call(request(lease), deadline).await?;
+        response.maybe_applied_earlier |= before;
+        Ok((lease, response))
     }
 
     /// A compare-and-swap towards `wanted` (`None`: absence). If the comparison fails after a try of unknown fate and
     /// the key is as we want it, that try was it.
-    async fn compared(&self, request: TxnRequest, wanted: Option<&str>, deadline: Deadline) -> Written {
+    async fn compare_and_swap(&self, request: TxnRequest, wanted: Option<&str>, deadline: Deadline) -> WriteResult {
         match self.client.call(request, deadline).await {
-            Ok(heard) => match (taken(&heard.answer), wanted) {
-                (Taken::Put | Taken::Deleted, _) => done(heard.answer.header.as_ref()),
-                (Taken::Found(kv), Some(wanted)) if heard.maybe_before && kv.value == wanted.as_bytes() => {
-                    Written::Done(stamp(kv.mod_revision))
+            Ok(response) => match (last_op(&response.reply), wanted) {
+                (LastOp::Put | LastOp::Deleted, _) => done(response.reply.header.as_ref()),
+                (LastOp::Found(kv), Some(wanted))
+                    if response.maybe_applied_earlier && kv.value == wanted.as_bytes() =>
+                {
+                    WriteResult::Done(to_version(kv.mod_revision))
                 }
-                (Taken::FoundNothing, None) if heard.maybe_before => done(heard.answer.header.as_ref()),
-                (Taken::Found(_) | Taken::FoundNothing, _) => Written::Beaten,
+                (LastOp::FoundNothing, None) if response.maybe_applied_earlier => done(response.reply.header.as_ref()),
+                (LastOp::Found(_) | LastOp::FoundNothing, _) => WriteResult::Conflict,
             },
-            Err(trouble) => written(trouble),
+            Err(error) => write_result(error),
         }
     }
 
-    async fn delete_key(&self, key: Vec<u8>, deadline: Deadline) -> Written {
+    async fn delete_key(&self, key: Vec<u8>, deadline: Deadline) -> WriteResult {
         self.delete_range(DeleteRangeRequest { key, ..DeleteRangeRequest::default() }, deadline).await
     }
 
-    async fn delete_range(&self, request: DeleteRangeRequest, deadline: Deadline) -> Written {
+    async fn delete_range(&self, request: DeleteRangeRequest, deadline: Deadline) -> WriteResult {
         match self.client.call(request, deadline).await {
-            Ok(heard) => done(heard.answer.header.as_ref()),
-            Err(trouble) => written(trouble),
+            Ok(response) => done(response.reply.header.as_ref()),
+            Err(error) => write_result(error),
         }
     }
 }
 
 /// How a write without an answer ended.
-pub fn written(trouble: Trouble) -> Written {
-    match trouble {
-        Trouble::Unclear(why) => Written::Unclear(why),
-        Trouble::Said(status, true) => Written::Unclear(words(&status)),
-        other @ (Trouble::NotSent(_) | Trouble::Refused(_) | Trouble::Said(_, false)) => {
-            Written::Failed(other.into_error())
+pub fn write_result(error: RequestError) -> WriteResult {
+    match error {
+        RequestError::Indeterminate(reason) => WriteResult::Indeterminate(reason),
+        RequestError::Status(status, true) => WriteResult::Indeterminate(describe(&status)),
+        other @ (RequestError::NotSent(_) | RequestError::Refused(_) | RequestError::Status(_, false)) => {
+            WriteResult::Failed(other.into_error())
         }
     }
 }
 
-pub fn done(header: Option<&ResponseHeader>) -> Written {
-    Written::Done(stamp(revision_of(header)))
+pub fn done(header: Option<&ResponseHeader>) -> WriteResult {
+    WriteResult::Done(to_version(revision_of(header)))
 }
 
 pub fn revision_of(header: Option<&ResponseHeader>) -> i64 {
@@ -221,10 +235,10 @@ pub fn revision_of(header: Option<&ResponseHeader>) -> i64 {
 }
 
 /// Whatever became of the lease, the write that needs it was not sent.
-pub fn before_the_write(trouble: Trouble) -> Trouble {
-    match trouble {
-        Trouble::Unclear(why) => Trouble::NotSent(why),
-        other @ (Trouble::NotSent(_) | Trouble::Refused(_) | Trouble::Said(..)) => other,
+pub fn as_not_sent(error: RequestError) -> RequestError {
+    match error {
+        RequestError::Indeterminate(reason) => RequestError::NotSent(reason),
+        other @ (RequestError::NotSent(_) | RequestError::Refused(_) | RequestError::Status(..)) => other,
     }
 }
 

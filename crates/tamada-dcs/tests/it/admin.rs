@@ -6,18 +6,18 @@ use prost::Message;
 use tamada_dcs::clock::Deadline;
 use tamada_dcs::etcd::endpoints::Endpoint;
 use tamada_dcs::etcd::rpc::Connection;
-use tamada_dcs::names::Names;
+use tamada_dcs::resolver::Resolver;
 pub use tamada_etcd::messages::LeaseRevokeRequest as Revoke;
-use tamada_etcd::messages::{Call, Headed, ResponseHeader};
+use tamada_etcd::messages::{Call, HasHeader, ResponseHeader};
 
-pub async fn ask<C: Call>(port: u16, request: C) -> C::Answer {
-    try_ask(port, request).await.expect("the server does as it is told")
+pub async fn call<C: Call>(port: u16, request: C) -> C::Answer {
+    try_call(port, request).await.expect("the server does as it is told")
 }
 
-pub async fn try_ask<C: Call>(port: u16, request: C) -> Result<C::Answer, tonic::Status> {
+pub async fn try_call<C: Call>(port: u16, request: C) -> Result<C::Answer, tonic::Status> {
     let endpoint = Endpoint { https: false, host: "127.0.0.1".into(), port };
     let limit = Deadline::after(Duration::from_secs(30));
-    let opened = Connection::open(&endpoint, &Names::default(), None, limit).await;
+    let opened = Connection::open(&endpoint, &Resolver::default(), None, limit).await;
     opened.expect("the server accepts connections").call(request, None).await
 }
 
@@ -40,7 +40,7 @@ pub struct Done {
     pub header: Option<ResponseHeader>,
 }
 
-impl Headed for Done {
+impl HasHeader for Done {
     fn header(&self) -> Option<&ResponseHeader> {
         self.header.as_ref()
     }

@@ -3,26 +3,26 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use tamada_dcs::{Freshness, Renewal, StoreError};
+use tamada_dcs::{DcsError, Freshness, Renewal};
 use tamada_model::{Etcd3Config, Secret};
 
 use crate::admin::{self, AddRole, AddUser, EnableAuth, GrantPermission, GrantRole, Permission};
-use crate::server::{Plan, Server, debians, newest};
-use crate::support::{SOON, done, open_a, record, rung};
+use crate::server::{Server, ServerSpec, from_debian, newest};
+use crate::support::{TIMEOUT, done, expect_change, open_a, record};
 
 /// A server where user `patroni` may touch `/service/` and user `guest` nothing.
-async fn guarded(binary: PathBuf) -> Server {
-    let server = Plan::new(binary).with(&["--auth-token-ttl", "1"]).start();
-    server.answers().await;
-    let port = server.plan.port;
+async fn server_with_auth(binary: PathBuf) -> Server {
+    let server = ServerSpec::new(binary).with(&["--auth-token-ttl", "1"]).start();
+    server.wait_until_ready().await;
+    let port = server.spec.port;
     for name in ["root", "patroni", "guest"] {
-        admin::ask(port, AddUser { name: name.into(), password: format!("{name}-secret") }).await;
-        admin::ask(port, AddRole { name: name.into() }).await;
-        admin::ask(port, GrantRole { user: name.into(), role: name.into() }).await;
+        admin::call(port, AddUser { name: name.into(), password: format!("{name}-secret") }).await;
+        admin::call(port, AddRole { name: name.into() }).await;
+        admin::call(port, GrantRole { user: name.into(), role: name.into() }).await;
     }
     let permission = Some(Permission { kind: 2, key: b"/service/".to_vec(), range_end: b"/service0".to_vec() });
-    admin::ask(port, GrantPermission { role: "patroni".into(), permission }).await;
-    admin::ask(port, EnableAuth {}).await;
+    admin::call(port, GrantPermission { role: "patroni".into(), permission }).await;
+    admin::call(port, EnableAuth {}).await;
     server
 }
 
@@ -31,64 +31,64 @@ fn as_user(server: &Server, user: &str, password: &str) -> Etcd3Config {
 }
 
 async fn refusal(config: &Etcd3Config) -> String {
-    match open_a(config, "auth").read(Freshness::Linearizable, SOON).await {
-        Err(StoreError::Refused(why)) => why,
+    match open_a(config, "auth").read(Freshness::Linearizable, TIMEOUT).await {
+        Err(DcsError::Refused(reason)) => reason,
         other => panic!("{other:?}"),
     }
 }
 
-async fn outlives_its_tokens(binary: PathBuf) {
-    let server = guarded(binary).await;
-    let store = open_a(&as_user(&server, "patroni", "patroni-secret"), "auth");
-    done(store.acquire_leader(SOON).await);
-    done(store.touch_member(&record(1), SOON).await);
-    let mut bell = store.changed();
-    rung(&mut bell).await;
+async fn logs_in_again(binary: PathBuf) {
+    let server = server_with_auth(binary).await;
+    let dcs = open_a(&as_user(&server, "patroni", "patroni-secret"), "auth");
+    done(dcs.acquire_leader(TIMEOUT).await);
+    done(dcs.touch_member(&record(1), TIMEOUT).await);
+    let mut changes = dcs.changed();
+    expect_change(&mut changes).await;
     // Tokens that nobody uses end after a second; etcd looks every second.
     tokio::time::sleep(Duration::from_millis(2500)).await;
-    done(store.renew_leader(Renewal::default(), SOON).await);
-    store.read(Freshness::Monotonic, SOON).await.expect("reading goes on");
+    done(dcs.renew_leader(Renewal::default(), TIMEOUT).await);
+    dcs.read(Freshness::Monotonic, TIMEOUT).await.expect("reading goes on");
     let other = open_a(&as_user(&server, "patroni", "patroni-secret"), "auth");
-    done(other.delete_member(SOON).await);
-    rung(&mut bell).await;
+    done(other.delete_member(TIMEOUT).await);
+    expect_change(&mut changes).await;
 }
 
 #[tokio::test]
-async fn a_store_outlives_its_tokens() {
-    outlives_its_tokens(newest()).await;
+async fn an_expired_token_is_replaced() {
+    logs_in_again(newest()).await;
 }
 
 #[tokio::test]
-async fn a_store_outlives_its_tokens_on_etcd_3_4() {
-    outlives_its_tokens(debians()).await;
+async fn an_expired_token_is_replaced_on_etcd_3_4() {
+    logs_in_again(from_debian()).await;
 }
 
 #[tokio::test]
-async fn refused_credentials_are_told_in_one_sentence() {
-    let server = guarded(newest()).await;
+async fn refused_credentials_give_a_clear_error() {
+    let server = server_with_auth(newest()).await;
     let wrong = refusal(&as_user(&server, "patroni", "guess")).await;
     assert!(wrong.contains("user \"patroni\"") && wrong.contains("etcd3.password"), "{wrong}");
     assert!(!wrong.contains("guess"), "{wrong}");
-    let nobody = refusal(&server.config()).await;
-    assert!(nobody.contains("etcd3.username"), "{nobody}");
+    let anonymous = refusal(&server.config()).await;
+    assert!(anonymous.contains("etcd3.username"), "{anonymous}");
     let powerless = refusal(&as_user(&server, "guest", "guest-secret")).await;
     assert!(powerless.contains("permission denied"), "{powerless}");
 }
 
 #[tokio::test]
-async fn a_password_does_no_harm_where_none_is_needed() {
+async fn a_password_is_harmless_while_auth_is_off() {
     let server = Server::alone(newest()).await;
-    let store = open_a(&as_user(&server, "patroni", "patroni-secret"), "auth");
-    done(store.acquire_leader(SOON).await);
+    let dcs = open_a(&as_user(&server, "patroni", "patroni-secret"), "auth");
+    done(dcs.acquire_leader(TIMEOUT).await);
     // From now on it is needed, and the next call finds out.
-    let port = server.plan.port;
+    let port = server.spec.port;
     for name in ["root", "patroni"] {
-        admin::ask(port, AddUser { name: name.into(), password: format!("{name}-secret") }).await;
-        admin::ask(port, AddRole { name: name.into() }).await;
-        admin::ask(port, GrantRole { user: name.into(), role: name.into() }).await;
+        admin::call(port, AddUser { name: name.into(), password: format!("{name}-secret") }).await;
+        admin::call(port, AddRole { name: name.into() }).await;
+        admin::call(port, GrantRole { user: name.into(), role: name.into() }).await;
     }
     let permission = Some(Permission { kind: 2, key: b"/service/".to_vec(), range_end: b"/service0".to_vec() });
-    admin::ask(port, GrantPermission { role: "patroni".into(), permission }).await;
-    admin::ask(port, EnableAuth {}).await;
-    done(store.renew_leader(Renewal::default(), SOON).await);
+    admin::call(port, GrantPermission { role: "patroni".into(), permission }).await;
+    admin::call(port, EnableAuth {}).await;
+    done(dcs.renew_leader(Renewal::default(), TIMEOUT).await);
 }

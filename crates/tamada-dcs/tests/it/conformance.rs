@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_dcs::clock::mono;
-use tamada_dcs::conformance::{Bench, CHECKS};
-use tamada_dcs::{Answer, Store};
+use tamada_dcs::conformance::{Backend, CHECKS};
+use tamada_dcs::{BoxFuture, Dcs};
 
 use crate::admin::{self, Revoke};
 use crate::server::{self, Server};
@@ -16,8 +16,8 @@ struct Etcd {
     server: Server,
 }
 
-impl Bench for Etcd {
-    fn open(&self, scope: &str, member: &str, ttl: Duration) -> Arc<dyn Store> {
+impl Backend for Etcd {
+    fn open(&self, scope: &str, member: &str, ttl: Duration) -> Arc<dyn Dcs> {
         open(&self.server.config(), scope, member, ttl)
     }
 
@@ -27,11 +27,11 @@ impl Bench for Etcd {
     }
 
     /// etcd looks for expired leases twice a second and revokes them through its log; the machine may be busy.
-    fn late_by(&self) -> Duration {
+    fn expiry_delay(&self) -> Duration {
         Duration::from_secs(3)
     }
 
-    fn pass(&self, time: Duration) -> Answer<'_, ()> {
+    fn sleep(&self, time: Duration) -> BoxFuture<'_, ()> {
         Box::pin(tokio::time::sleep(time))
     }
 
@@ -39,10 +39,10 @@ impl Bench for Etcd {
         mono().since_boot()
     }
 
-    fn end_session(&self, session: &str) -> Answer<'_, ()> {
+    fn end_session(&self, session: &str) -> BoxFuture<'_, ()> {
         let id = session.parse().expect("a lease id");
         Box::pin(async move {
-            admin::ask(self.server.plan.port, Revoke { id }).await;
+            admin::call(self.server.spec.port, Revoke { id }).await;
         })
     }
 }
@@ -51,13 +51,13 @@ async fn etcd_conforms(binary: PathBuf) {
     conforms(Arc::new(Etcd { server: Server::alone(binary).await })).await;
 }
 
-async fn conforms<B: Bench + 'static>(bench: Arc<B>) {
+async fn conforms<B: Backend + 'static>(bench: Arc<B>) {
     let running: Vec<_> = CHECKS.iter().map(|check| (check.name, tokio::spawn(check.run(bench.clone())))).collect();
     let mut broken = Vec::new();
     for (name, check) in running {
         match check.await {
             Ok(Ok(())) => {}
-            Ok(Err(why)) => broken.push(format!("{name}: {why}")),
+            Ok(Err(reason)) => broken.push(format!("{name}: {reason}")),
             Err(panic) => broken.push(format!("{name}: {panic}")),
         }
     }
@@ -66,7 +66,7 @@ async fn conforms<B: Bench + 'static>(bench: Arc<B>) {
 
 #[tokio::test]
 async fn etcd_3_4_conforms() {
-    etcd_conforms(server::debians()).await;
+    etcd_conforms(server::from_debian()).await;
 }
 
 #[tokio::test]

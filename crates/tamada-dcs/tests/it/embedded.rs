@@ -5,19 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_dcs::clock::mono;
-use tamada_dcs::conformance::Bench;
+use tamada_dcs::conformance::Backend;
 use tamada_dcs::embedded::Embedded;
-use tamada_dcs::{Answer, Store};
+use tamada_dcs::{BoxFuture, Dcs};
 use tamada_raft::{Client, Op, Txn};
 
-use crate::calm::conforms;
+use crate::busy_machine::conforms;
 use crate::support::scope;
 use crate::voters::{Voters, done, security};
 
-struct Through(Client);
+struct EmbeddedBackend(Client);
 
-impl Bench for Through {
-    fn open(&self, name: &str, member: &str, ttl: Duration) -> Arc<dyn Store> {
+impl Backend for EmbeddedBackend {
+    fn open(&self, name: &str, member: &str, ttl: Duration) -> Arc<dyn Dcs> {
         Arc::new(Embedded::open(self.0.clone(), scope(name, member, ttl)))
     }
 
@@ -27,11 +27,11 @@ impl Bench for Through {
     }
 
     /// The leader judges at once, and its word has to come through the log.
-    fn late_by(&self) -> Duration {
+    fn expiry_delay(&self) -> Duration {
         Duration::from_millis(500)
     }
 
-    fn pass(&self, time: Duration) -> Answer<'_, ()> {
+    fn sleep(&self, time: Duration) -> BoxFuture<'_, ()> {
         Box::pin(tokio::time::sleep(time))
     }
 
@@ -39,7 +39,7 @@ impl Bench for Through {
         mono().since_boot()
     }
 
-    fn end_session(&self, session: &str) -> Answer<'_, ()> {
+    fn end_session(&self, session: &str) -> BoxFuture<'_, ()> {
         let id = session.parse().expect("a lease id");
         Box::pin(async move {
             let ended = done(&self.0, Txn { then: vec![Op::Revoke(id)], ..Txn::default() }).await;
@@ -49,7 +49,7 @@ impl Bench for Through {
 }
 
 async fn conforms_through(client: Client) {
-    conforms(Arc::new(Through(client.clone())), client).await;
+    conforms(Arc::new(EmbeddedBackend(client.clone())), client).await;
 }
 
 #[tokio::test]
@@ -60,14 +60,14 @@ async fn a_voter_conforms() {
 }
 
 #[tokio::test]
-async fn the_consensus_leader_conforms() {
+async fn the_raft_leader_conforms() {
     let voters = Voters::three().await;
     let leader = voters.leader().await;
     conforms_through(voters.client(leader)).await;
 }
 
 #[tokio::test]
-async fn the_store_conforms_from_far_away() {
+async fn a_remote_client_conforms() {
     let voters = Voters::three().await;
     conforms_through(Client::remote(voters.addresses().to_vec(), security())).await;
 }

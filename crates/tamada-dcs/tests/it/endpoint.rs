@@ -6,37 +6,37 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tamada_dcs::clock::mono;
-use tamada_dcs::conformance::Bench;
-use tamada_dcs::{Answer, Freshness, Renewal, Store, StoreError};
+use tamada_dcs::conformance::Backend;
+use tamada_dcs::{BoxFuture, Dcs, DcsError, Freshness, Renewal};
 use tamada_etcd::{EtcdEndpoint, EtcdEndpointConfig};
 use tamada_model::{Etcd3Config, Secret};
 use tamada_raft::{Op, Txn};
 use tamada_testing::free_port;
 
-use crate::calm::conforms;
-use crate::support::{GENEROUS, config, done, open, open_a, record, rung};
+use crate::busy_machine::conforms;
+use crate::support::{LONG_TIMEOUT, config, done, expect_change, open, open_a, record};
 use crate::voters::{Voters, done as done_at};
 
 const PASSWORD: &str = "of all voters";
 
 /// Three voters and their endpoints.
-struct Three {
+struct ThreeEndpoints {
     endpoints: Vec<Option<EtcdEndpoint>>,
     ports: Vec<u16>,
     voters: Voters,
     opened: AtomicUsize,
 }
 
-impl Three {
+impl ThreeEndpoints {
     async fn new() -> Self {
         let voters = Voters::three().await;
         let ports: Vec<u16> = (0..3).map(|_| free_port()).collect();
         let mut endpoints = Vec::new();
-        for (place, port) in ports.iter().enumerate() {
+        for (index, port) in ports.iter().enumerate() {
             let listen = format!("127.0.0.1:{port}");
             let advertise = Some(listen.clone());
             let config = EtcdEndpointConfig { listen, password: Some(PASSWORD.into()), tls: None, advertise };
-            let endpoint = EtcdEndpoint::start(voters.client(place), config).await;
+            let endpoint = EtcdEndpoint::start(voters.client(index), config).await;
             endpoints.push(Some(endpoint.expect("an endpoint starts")));
         }
         Self { endpoints, ports, voters, opened: AtomicUsize::new(0) }
@@ -54,14 +54,14 @@ impl Three {
     }
 
     /// The voter with its endpoint.
-    async fn stop(&mut self, place: usize) {
-        self.endpoints[place] = None;
-        self.voters.stop(place).await;
+    async fn stop(&mut self, index: usize) {
+        self.endpoints[index] = None;
+        self.voters.stop(index).await;
     }
 }
 
-impl Bench for Three {
-    fn open(&self, scope: &str, member: &str, ttl: Duration) -> Arc<dyn Store> {
+impl Backend for ThreeEndpoints {
+    fn open(&self, scope: &str, member: &str, ttl: Duration) -> Arc<dyn Dcs> {
         open(&self.config(), scope, member, ttl)
     }
 
@@ -70,11 +70,11 @@ impl Bench for Three {
         Duration::from_secs(4)
     }
 
-    fn late_by(&self) -> Duration {
+    fn expiry_delay(&self) -> Duration {
         Duration::from_secs(3)
     }
 
-    fn pass(&self, time: Duration) -> Answer<'_, ()> {
+    fn sleep(&self, time: Duration) -> BoxFuture<'_, ()> {
         Box::pin(tokio::time::sleep(time))
     }
 
@@ -82,7 +82,7 @@ impl Bench for Three {
         mono().since_boot()
     }
 
-    fn end_session(&self, session: &str) -> Answer<'_, ()> {
+    fn end_session(&self, session: &str) -> BoxFuture<'_, ()> {
         let lease = session.parse().expect("a lease id");
         Box::pin(async move {
             let revoke = Txn { then: vec![Op::Revoke(lease)], ..Txn::default() };
@@ -93,51 +93,53 @@ impl Bench for Three {
 
 #[tokio::test]
 async fn our_etcd_adapter_conforms_on_the_embedded_store() {
-    let three = Arc::new(Three::new().await);
+    let three = Arc::new(ThreeEndpoints::new().await);
     let client = three.voters.client(0);
     conforms(three, client).await;
 }
 
 #[tokio::test]
-async fn a_leader_goes_on_when_its_endpoint_is_lost() {
-    let three = Three::new().await;
+async fn the_leader_keeps_the_lock_when_its_endpoint_is_lost() {
+    let three = ThreeEndpoints::new().await;
     let leader = three.voters.leader().await;
-    goes_on(three, (leader + 1) % 3, (leader + 1) % 3).await;
+    keeps_the_lock(three, (leader + 1) % 3, (leader + 1) % 3).await;
 }
 
 #[tokio::test]
-async fn a_leader_goes_on_when_the_voter_behind_its_endpoint_loses_its_own_leader() {
-    let three = Three::new().await;
+async fn the_leader_keeps_the_lock_when_the_raft_leader_is_lost() {
+    let three = ThreeEndpoints::new().await;
     let leader = three.voters.leader().await;
-    goes_on(three, (leader + 1) % 3, leader).await;
+    keeps_the_lock(three, (leader + 1) % 3, leader).await;
 }
 
-async fn goes_on(mut three: Three, asked: usize, lost: usize) {
-    let store = open_a(&three.config_from(asked), "lost");
-    let mut bell = store.changed();
-    done(store.acquire_leader(GENEROUS).await);
-    done(store.touch_member(&record(1), GENEROUS).await);
-    rung(&mut bell).await;
+async fn keeps_the_lock(mut three: ThreeEndpoints, first: usize, lost: usize) {
+    let dcs = open_a(&three.config_from(first), "lost");
+    let mut changes = dcs.changed();
+    done(dcs.acquire_leader(LONG_TIMEOUT).await);
+    done(dcs.touch_member(&record(1), LONG_TIMEOUT).await);
+    expect_change(&mut changes).await;
     three.stop(lost).await;
-    done(store.renew_leader(Renewal::default(), GENEROUS).await);
+    done(dcs.renew_leader(Renewal::default(), LONG_TIMEOUT).await);
     // The bell is there again as well, and tells of others.
-    bell.mark_unchanged();
+    changes.mark_unchanged();
     let other = open(&three.config_from((lost + 1) % 3), "lost", "b", Duration::from_secs(30));
-    done(other.touch_member(&record(2), GENEROUS).await);
-    rung(&mut bell).await;
+    done(other.touch_member(&record(2), LONG_TIMEOUT).await);
+    expect_change(&mut changes).await;
 }
 
 #[tokio::test]
-async fn a_wrong_password_is_told_in_one_sentence() {
-    let three = Three::new().await;
+async fn a_wrong_password_gives_a_clear_error() {
+    let three = ThreeEndpoints::new().await;
     let wrong = Etcd3Config { password: Some(Secret::new("guess")), ..three.config() };
-    match open_a(&wrong, "wrong").read(Freshness::Linearizable, GENEROUS).await {
-        Err(StoreError::Refused(why)) => assert!(why.contains("etcd3.password") && !why.contains("guess"), "{why}"),
+    match open_a(&wrong, "wrong").read(Freshness::Linearizable, LONG_TIMEOUT).await {
+        Err(DcsError::Refused(reason)) => {
+            assert!(reason.contains("etcd3.password") && !reason.contains("guess"), "{reason}")
+        }
         other => panic!("{other:?}"),
     }
-    let nobody = Etcd3Config { username: None, ..three.config() };
-    match open_a(&nobody, "wrong").read(Freshness::Linearizable, GENEROUS).await {
-        Err(StoreError::Refused(why)) => assert!(why.contains("etcd3.username"), "{why}"),
+    let anonymous = Etcd3Config { username: None, ..three.config() };
+    match open_a(&anonymous, "wrong").read(Freshness::Linearizable, LONG_TIMEOUT).await {
+        Err(DcsError::Refused(reason)) => assert!(reason.contains("etcd3.username"), "{reason}"),
         other => panic!("{other:?}"),
     }
 }

@@ -2,12 +2,12 @@
 
 mod admin;
 mod auth;
-mod calm;
+mod busy_machine;
 mod conformance;
 mod embedded;
 mod endpoint;
 mod etcd_proxies;
-mod frozen;
+mod lost_replies;
 mod nodes;
 mod proxy;
 mod restore;
@@ -15,8 +15,8 @@ mod server;
 mod space;
 mod srv;
 mod support;
+mod timeouts;
 mod tls;
 mod tls_legacy;
-mod unclear;
 mod voters;
 mod watch;

@@ -13,21 +13,21 @@ use tokio::task::JoinSet;
 
 /// What the proxy does to a connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Way {
+pub enum Mode {
     Open,
     /// Nothing passes, and nobody is told.
-    Silent,
+    BlackHole,
     /// Everything arrives, after so long.
-    Late(Duration),
+    Delay(Duration),
     /// After a request that contains these bytes has passed, nothing comes back on its connection.
-    SwallowAnswerTo(&'static str),
+    DropReplyTo(&'static str),
 }
 
 struct Shared {
     target: AtomicU16,
     /// For the connections that exist; for those to come.
-    present: Mutex<Way>,
-    future: Mutex<Way>,
+    present: Mutex<Mode>,
+    future: Mutex<Mode>,
     accepted: AtomicUsize,
 }
 
@@ -43,8 +43,8 @@ impl Proxy {
         let port = listener.local_addr().expect("it is bound").port();
         let shared = Arc::new(Shared {
             target: AtomicU16::new(target),
-            present: Mutex::new(Way::Open),
-            future: Mutex::new(Way::Open),
+            present: Mutex::new(Mode::Open),
+            future: Mutex::new(Mode::Open),
             accepted: AtomicUsize::new(0),
         });
         let mut tasks = JoinSet::new();
@@ -53,18 +53,18 @@ impl Proxy {
     }
 
     /// From now on, for all connections.
-    pub fn set(&self, way: Way) {
-        *lock(&self.shared.future) = way.clone();
-        *lock(&self.shared.present) = way;
+    pub fn set(&self, mode: Mode) {
+        *lock(&self.shared.future) = mode.clone();
+        *lock(&self.shared.present) = mode;
     }
 
     /// For the connections that exist now.
-    pub fn set_present(&self, way: Way) {
-        *lock(&self.shared.present) = way;
+    pub fn set_for_existing(&self, mode: Mode) {
+        *lock(&self.shared.present) = mode;
     }
 
     /// Where new connections lead.
-    pub fn turn_to(&self, target: u16) {
+    pub fn set_target(&self, target: u16) {
         self.shared.target.store(target, Ordering::Relaxed);
     }
 
@@ -73,8 +73,8 @@ impl Proxy {
     }
 }
 
-fn lock(way: &Mutex<Way>) -> std::sync::MutexGuard<'_, Way> {
-    way.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(mode: &Mutex<Mode>) -> std::sync::MutexGuard<'_, Mode> {
+    mode.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 async fn accept(listener: TcpListener, shared: Arc<Shared>) {
@@ -86,8 +86,11 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>) {
         let future = lock(&shared.future).clone();
         // The newest connection is the one to which `present` applies from now on.
         *lock(&shared.present) = future;
-        let connection =
-            Arc::new(Connection { shared: shared.clone(), deaf: Mutex::new(false), mute: Mutex::new(false) });
+        let connection = Arc::new(Connection {
+            shared: shared.clone(),
+            drops_requests: Mutex::new(false),
+            drops_replies: Mutex::new(false),
+        });
         let (from_client, to_client) = client.into_split();
         let (from_server, to_server) = server.into_split();
         pairs.spawn(pump(from_client, to_server, connection.clone(), Direction::Up));
@@ -104,25 +107,25 @@ enum Direction {
 /// Once silent, a connection stays silent: bytes were lost.
 struct Connection {
     shared: Arc<Shared>,
-    deaf: Mutex<bool>,
-    mute: Mutex<bool>,
+    drops_requests: Mutex<bool>,
+    drops_replies: Mutex<bool>,
 }
 
 impl Connection {
     fn lets_pass(&self, bytes: &[u8], direction: Direction) -> bool {
-        let mut deaf = self.deaf.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut mute = self.mute.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut drops_requests = self.drops_requests.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut drops_replies = self.drops_replies.lock().unwrap_or_else(PoisonError::into_inner);
         match &*lock(&self.shared.present) {
-            Way::Open | Way::Late(_) => {}
-            Way::Silent => (*deaf, *mute) = (true, true),
-            Way::SwallowAnswerTo(text) => {
+            Mode::Open | Mode::Delay(_) => {}
+            Mode::BlackHole => (*drops_requests, *drops_replies) = (true, true),
+            Mode::DropReplyTo(text) => {
                 let contains = bytes.windows(text.len()).any(|window| window == text.as_bytes());
-                *mute |= direction == Direction::Up && contains;
+                *drops_replies |= direction == Direction::Up && contains;
             }
         }
         match direction {
-            Direction::Up => !*deaf,
-            Direction::Down => !*mute,
+            Direction::Up => !*drops_requests,
+            Direction::Down => !*drops_replies,
         }
     }
 }
@@ -132,9 +135,9 @@ async fn pump(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, connection: Arc<C
     let mut passed = mono();
     while let Ok(length @ 1..) = from.read(&mut buffer).await {
         let bytes = &buffer[..length];
-        let way = lock(&connection.shared.present).clone();
+        let mode = lock(&connection.shared.present).clone();
         // What was there already has waited with the bytes before it.
-        if let Way::Late(by) = way
+        if let Mode::Delay(by) = mode
             && mono().since(passed) > Duration::from_millis(5)
         {
             tokio::time::sleep(by).await;

@@ -2,32 +2,32 @@
 
 use std::time::Duration;
 
-use tamada_dcs::{Freshness, Renewal, StoreError, Written};
+use tamada_dcs::{DcsError, Freshness, Renewal, WriteResult};
 use tamada_etcd::messages::PutRequest;
 use tamada_model::{Document, Lsn, Status};
 
 use crate::admin;
-use crate::server::{Plan, newest};
-use crate::support::{SOON, done, open, open_a};
+use crate::server::{ServerSpec, newest};
+use crate::support::{TIMEOUT, done, open, open_a};
 
 #[tokio::test]
-async fn a_leader_outlives_a_full_store() {
-    let server = Plan::new(newest()).with(&["--quota-backend-bytes", "2097152"]).start();
-    server.answers().await;
-    let store = open_a(&server.config(), "space");
-    done(store.acquire_leader(SOON).await);
+async fn the_leader_keeps_the_lock_when_etcd_is_full() {
+    let server = ServerSpec::new(newest()).with(&["--quota-backend-bytes", "2097152"]).start();
+    server.wait_until_ready().await;
+    let dcs = open_a(&server.config(), "space");
+    done(dcs.acquire_leader(TIMEOUT).await);
 
     let filling = PutRequest { key: b"/filling".to_vec(), value: vec![b'x'; 1_000_000], ..PutRequest::default() };
-    while admin::try_ask(server.plan.port, filling.clone()).await.is_ok() {}
+    while admin::try_call(server.spec.port, filling.clone()).await.is_ok() {}
 
     let status = Some(Status { optime: Lsn::new(1), ..Status::default() });
-    done(store.renew_leader(Renewal { status, failsafe: None }, SOON).await);
-    let cluster = store.read(Freshness::Linearizable, SOON).await.expect("reading goes on");
+    done(dcs.renew_leader(Renewal { status, failsafe: None }, TIMEOUT).await);
+    let cluster = dcs.read(Freshness::Linearizable, TIMEOUT).await.expect("reading goes on");
     assert_eq!((cluster.leader.is_some(), cluster.status.optime), (true, Lsn::ZERO));
-    let told = |written| match written {
-        Written::Failed(StoreError::Refused(why)) => assert!(why.contains("NOSPACE"), "{why}"),
+    let assert_no_space = |result| match result {
+        WriteResult::Failed(DcsError::Refused(reason)) => assert!(reason.contains("NOSPACE"), "{reason}"),
         other => panic!("{other:?}"),
     };
-    told(store.set_config(&Document::new(), None, SOON).await);
-    told(open(&server.config(), "space", "b", Duration::from_secs(30)).acquire_leader(SOON).await);
+    assert_no_space(dcs.set_config(&Document::new(), None, TIMEOUT).await);
+    assert_no_space(open(&server.config(), "space", "b", Duration::from_secs(30)).acquire_leader(TIMEOUT).await);
 }

@@ -4,16 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_dcs::conformance::times;
-use tamada_dcs::{Store, Written};
-use tamada_model::{Etcd3Config, EtcdEndpoints, Member, MemberName, Stamp, State, StoreConfig, StoreScope};
+use tamada_dcs::{Dcs, WriteResult};
+use tamada_model::{DcsConfig, DcsScope, Etcd3Config, EtcdEndpoints, KeyVersion, Member, MemberName, State};
 use tokio::sync::watch::Receiver;
 
 /// Longer than anything may take on a busy machine.
-pub const GENEROUS: Duration = Duration::from_secs(60);
+pub const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longer than one operation on a living store may take there.
-pub const SOON: Duration = Duration::from_secs(20);
+pub const TIMEOUT: Duration = Duration::from_secs(20);
 /// What a busy machine may add to a deadline.
-pub const LATE: Duration = Duration::from_secs(20);
+pub const SLACK: Duration = Duration::from_secs(20);
 
 pub fn config(ports: &[u16]) -> Etcd3Config {
     let hosts = ports.iter().map(|port| ("127.0.0.1".to_owned(), *port)).collect();
@@ -25,24 +25,26 @@ pub fn fixed(ports: &[u16]) -> Etcd3Config {
     Etcd3Config { fixed_endpoints: true, ..config(ports) }
 }
 
-pub fn open(config: &Etcd3Config, scope: &str, member: &str, ttl: Duration) -> Arc<dyn Store> {
-    tamada_dcs::open(&StoreConfig::Etcd3(config.clone()), self::scope(scope, member, ttl))
+pub fn open(config: &Etcd3Config, scope: &str, member: &str, ttl: Duration) -> Arc<dyn Dcs> {
+    tamada_dcs::open(&DcsConfig::Etcd3(config.clone()), self::scope(scope, member, ttl))
         .expect("opening needs no server")
 }
 
-pub fn scope(scope: &str, member: &str, ttl: Duration) -> StoreScope {
-    StoreScope { base: format!("/service/{scope}"), name: MemberName::from(member), times: times(ttl) }
+pub fn scope(scope: &str, member: &str, ttl: Duration) -> DcsScope {
+    DcsScope { base: format!("/service/{scope}"), name: MemberName::from(member), timeouts: times(ttl) }
 }
 
 /// A store of member `a` under a ttl in which nothing expires.
-pub fn open_a(config: &Etcd3Config, scope: &str) -> Arc<dyn Store> {
+pub fn open_a(config: &Etcd3Config, scope: &str) -> Arc<dyn Dcs> {
     open(config, scope, "a", Duration::from_secs(30))
 }
 
-pub fn done(written: Written) -> Stamp {
-    match written {
-        Written::Done(stamp) => stamp,
-        other @ (Written::Beaten | Written::Unclear(_) | Written::Failed(_)) => panic!("not done: {other:?}"),
+pub fn done(result: WriteResult) -> KeyVersion {
+    match result {
+        WriteResult::Done(version) => version,
+        other @ (WriteResult::Conflict | WriteResult::Indeterminate(_) | WriteResult::Failed(_)) => {
+            panic!("not done: {other:?}")
+        }
     }
 }
 
@@ -55,6 +57,6 @@ pub fn record(position: u64) -> Member {
 }
 
 /// Waits for the bell, and quiets it.
-pub async fn rung(bell: &mut Receiver<u64>) {
-    tokio::time::timeout(GENEROUS, bell.changed()).await.expect("the bell rings").expect("the bell is there");
+pub async fn expect_change(changes: &mut Receiver<u64>) {
+    tokio::time::timeout(LONG_TIMEOUT, changes.changed()).await.expect("the bell rings").expect("the bell is there");
 }

@@ -6,18 +6,18 @@ use std::time::Duration;
 
 use rcgen::{BasicConstraints, Certificate, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
 use tamada_dcs::clock::mono;
-use tamada_dcs::{Freshness, StoreError};
+use tamada_dcs::{DcsError, Freshness};
 use tamada_model::{Etcd3Config, TlsFiles};
 
-use crate::server::{Plan, Server, answers, newest};
-use crate::support::{GENEROUS, SOON, done, open_a};
+use crate::server::{Server, ServerSpec, newest, wait_until_serving};
+use crate::support::{LONG_TIMEOUT, TIMEOUT, done, open_a};
 
 const BRIEF: Duration = Duration::from_millis(1500);
 
 /// A directory of certificates, removed with the test.
-struct Papers(PathBuf);
+struct Certificates(PathBuf);
 
-impl Papers {
+impl Certificates {
     fn new(name: &str) -> Self {
         let directory = std::env::temp_dir().join(format!("tamada-tls-{}-{name}", std::process::id()));
         fs::create_dir_all(&directory).expect("a directory");
@@ -57,7 +57,8 @@ impl Papers {
 
     fn server(&self, certificate: &str, more: &[&str]) -> Server {
         let path = |kind: &str| self.file(&format!("{certificate}.{kind}")).to_string_lossy().into_owned();
-        let mut plan = Plan::new(newest()).with(&["--cert-file", &path("crt"), "--key-file", &path("key")]).with(more);
+        let mut plan =
+            ServerSpec::new(newest()).with(&["--cert-file", &path("crt"), "--key-file", &path("key")]).with(more);
         plan.scheme = "https";
         plan.start()
     }
@@ -72,7 +73,7 @@ impl Papers {
     }
 }
 
-impl Drop for Papers {
+impl Drop for Certificates {
     fn drop(&mut self) {
         drop(fs::remove_dir_all(&self.0));
     }
@@ -85,15 +86,15 @@ fn own_authority() -> CertificateParams {
 }
 
 /// Waits for this complaint: before the server listens, another is heard.
-async fn refused(config: &Etcd3Config, complaint: &str) {
-    let begun = mono();
+async fn refused(config: &Etcd3Config, expected: &str) {
+    let started = mono();
     loop {
-        let why =
+        let reason =
             open_a(config, "tls").read(Freshness::Linearizable, BRIEF).await.expect_err("not believed").to_string();
-        if why.contains(complaint) {
+        if reason.contains(expected) {
             return;
         }
-        assert!(mono().since(begun) < GENEROUS, "{why}");
+        assert!(mono().since(started) < LONG_TIMEOUT, "{reason}");
     }
 }
 
@@ -102,35 +103,35 @@ fn text(path: &Path) -> &str {
 }
 
 #[tokio::test]
-async fn both_sides_show_certificates_of_one_authority() {
-    let papers = Papers::new("mutual");
-    let authority = papers.authority("ca");
-    papers.authority("other-ca");
-    papers.signed("server", &authority);
-    papers.signed("client", &authority);
-    let ca = papers.file("ca.crt");
-    let server = papers.server("server", &["--client-cert-auth", "--trusted-ca-file", text(&ca)]);
-    let good = papers.config(&server, "ca", Some("client"));
-    answers(good.clone()).await;
-    done(open_a(&good, "tls").acquire_leader(SOON).await);
+async fn mutual_tls_works() {
+    let certificates = Certificates::new("mutual");
+    let authority = certificates.authority("ca");
+    certificates.authority("other-ca");
+    certificates.signed("server", &authority);
+    certificates.signed("client", &authority);
+    let ca = certificates.file("ca.crt");
+    let server = certificates.server("server", &["--client-cert-auth", "--trusted-ca-file", text(&ca)]);
+    let good = certificates.config(&server, "ca", Some("client"));
+    wait_until_serving(good.clone()).await;
+    done(open_a(&good, "tls").acquire_leader(TIMEOUT).await);
 
-    refused(&papers.config(&server, "other-ca", Some("client")), "unable to get local issuer certificate").await;
-    refused(&papers.config(&server, "ca", None), "https://127.0.0.1").await;
+    refused(&certificates.config(&server, "other-ca", Some("client")), "unable to get local issuer certificate").await;
+    refused(&certificates.config(&server, "ca", None), "https://127.0.0.1").await;
 }
 
 #[tokio::test]
-async fn a_certificate_that_is_its_own_authority_is_believed_when_configured() {
-    let papers = Papers::new("self");
-    papers.self_signed("server", own_authority());
-    papers.self_signed("twin", own_authority());
-    let server = papers.server("server", &[]);
-    answers(papers.config(&server, "server", None)).await;
-    refused(&papers.config(&server, "twin", None), "certificate verify failed").await;
+async fn a_self_signed_certificate_is_trusted_when_configured() {
+    let certificates = Certificates::new("self");
+    certificates.self_signed("server", own_authority());
+    certificates.self_signed("twin", own_authority());
+    let server = certificates.server("server", &[]);
+    wait_until_serving(certificates.config(&server, "server", None)).await;
+    refused(&certificates.config(&server, "twin", None), "certificate verify failed").await;
 }
 
 #[tokio::test]
-async fn its_name_and_dates_are_checked_all_the_same() {
-    let papers = Papers::new("checked");
+async fn a_self_signed_certificates_name_and_dates_are_checked() {
+    let certificates = Certificates::new("checked");
     let mut elsewhere = own_authority();
     elsewhere.subject_alt_names = CertificateParams::new(vec!["10.0.0.1".into()]).expect("a name").subject_alt_names;
     let mut expired = own_authority();
@@ -139,24 +140,24 @@ async fn its_name_and_dates_are_checked_all_the_same() {
     let mut early = own_authority();
     early.not_before = date_time_ymd(2140, 1, 1);
     early.not_after = date_time_ymd(2141, 1, 1);
-    for (name, params, complaint) in [
+    for (name, params, expected) in [
         ("elsewhere", elsewhere, "does not match host name"),
         ("expired", expired, "expired"),
         ("early", early, "not yet valid"),
     ] {
-        papers.self_signed(name, params);
-        let server = papers.server(name, &[]);
-        refused(&papers.config(&server, name, None), complaint).await;
+        certificates.self_signed(name, params);
+        let server = certificates.server(name, &[]);
+        refused(&certificates.config(&server, name, None), expected).await;
     }
 }
 
 #[test]
-fn an_unreadable_certificate_file_is_told_at_once() {
+fn an_unreadable_certificate_file_fails_at_once() {
     let files = TlsFiles { ca: Some("/nonexistent/ca.crt".into()), ..TlsFiles::default() };
     let config = Etcd3Config { https: true, tls: files, ..crate::support::config(&[1]) };
-    let scope = crate::support::scope("x", "a", SOON);
-    match tamada_dcs::open(&tamada_model::StoreConfig::Etcd3(config), scope) {
-        Err(StoreError::Refused(why)) => assert!(why.contains("/nonexistent/ca.crt"), "{why}"),
+    let scope = crate::support::scope("x", "a", TIMEOUT);
+    match tamada_dcs::open(&tamada_model::DcsConfig::Etcd3(config), scope) {
+        Err(DcsError::Refused(reason)) => assert!(reason.contains("/nonexistent/ca.crt"), "{reason}"),
         Err(other) => panic!("{other}"),
         Ok(_) => panic!("opened"),
     }

@@ -3,8 +3,8 @@
 use tamada_model::{Etcd3Config, Secret, TlsFiles};
 use tamada_testing::Pki;
 
-use crate::server::{Plan, answers, newest};
-use crate::support::{SOON, done, open_a};
+use crate::server::{ServerSpec, newest, wait_until_serving};
+use crate::support::{TIMEOUT, done, open_a};
 
 #[tokio::test]
 async fn version_1_certificates_with_only_a_common_name_and_an_encrypted_key_work() {
@@ -14,11 +14,11 @@ async fn version_1_certificates_with_only_a_common_name_and_an_encrypted_key_wor
     pki.encrypt_key("client", "sesame");
     let [cert, key, ca] = ["server.crt", "server.key", "ca.crt"].map(|file| pki.path(file).display().to_string());
     let flags = ["--cert-file", &cert, "--key-file", &key, "--client-cert-auth", "--trusted-ca-file", &ca];
-    let mut plan = Plan::new(newest()).with(&flags);
+    let mut plan = ServerSpec::new(newest()).with(&flags);
     plan.scheme = "https";
     let server = plan.start();
     let tls = TlsFiles { cert: Some(pki.path("client.crt")), key: Some(pki.path("client.key")), ca: Some(ca.into()) };
     let config = Etcd3Config { https: true, tls, key_password: Some(Secret::new("sesame")), ..server.config() };
-    answers(config.clone()).await;
-    done(open_a(&config, "tls").acquire_leader(SOON).await);
+    wait_until_serving(config.clone()).await;
+    done(open_a(&config, "tls").acquire_leader(TIMEOUT).await);
 }

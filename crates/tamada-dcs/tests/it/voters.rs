@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use tamada_raft::link::{Password, Security};
+use tamada_raft::transport::{Password, Security};
 use tamada_raft::{Client, Outcome, StoreStatus, Submitted, Txn, Voter, VoterConfig};
 use tamada_testing::free_port;
 
@@ -66,8 +66,8 @@ impl Voters {
         &self.addresses
     }
 
-    pub fn client(&self, place: usize) -> Client {
-        self.each[place].as_ref().expect("it runs").client()
+    pub fn client(&self, index: usize) -> Client {
+        self.each[index].as_ref().expect("it runs").client()
     }
 
     /// The one that leads the consensus.
@@ -77,16 +77,16 @@ impl Voters {
         leader.expect("one of us")
     }
 
-    pub async fn stop(&mut self, place: usize) {
-        self.each[place].take().expect("it runs").stop().await;
+    pub async fn stop(&mut self, index: usize) {
+        self.each[index].take().expect("it runs").stop().await;
     }
 }
 
-async fn until(client: &Client, is_so: impl Fn(&StoreStatus) -> bool) -> StoreStatus {
+async fn until(client: &Client, condition: impl Fn(&StoreStatus) -> bool) -> StoreStatus {
     let waiting = async {
         loop {
             match client.status(LIMIT).await {
-                Ok(status) if is_so(&status) => return status,
+                Ok(status) if condition(&status) => return status,
                 Ok(_) | Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
             }
         }
@@ -97,6 +97,6 @@ async fn until(client: &Client, is_so: impl Fn(&StoreStatus) -> bool) -> StoreSt
 pub async fn done(client: &Client, txn: Txn) -> Outcome {
     match client.submit(txn, LIMIT).await {
         Submitted::Done(outcome) => outcome,
-        other @ (Submitted::Unclear(_) | Submitted::Failed(_)) => panic!("not done: {other:?}"),
+        other @ (Submitted::Indeterminate(_) | Submitted::Failed(_)) => panic!("not done: {other:?}"),
     }
 }

@@ -2,89 +2,89 @@
 
 use std::time::Duration;
 
-use tamada_dcs::{Freshness, Renewal, StoreError};
+use tamada_dcs::{DcsError, Freshness, Renewal};
 use tamada_model::Document;
 
 use crate::admin::{self, Compact};
 use crate::proxy::Proxy;
 use crate::server::{Server, newest};
-use crate::support::{GENEROUS, SOON, done, fixed, open, open_a, record, rung};
+use crate::support::{LONG_TIMEOUT, TIMEOUT, done, expect_change, fixed, open, open_a, record};
 
 #[tokio::test]
-async fn the_bell_rings_after_compaction_and_after_a_restart() {
+async fn the_watch_survives_compaction_and_a_restart() {
     let mut server = Server::alone(newest()).await;
     let listener = open_a(&server.config(), "watch");
     let writer = open_a(&server.config(), "watch");
-    let mut bell = listener.changed();
-    rung(&mut bell).await;
-    let stamp = done(writer.set_config(&Document::new(), None, SOON).await);
-    rung(&mut bell).await;
-    let revision = stamp.as_str().parse().expect("a revision");
-    admin::ask(server.plan.port, Compact { revision, physical: true }).await;
-    done(writer.set_config(&Document::new(), None, SOON).await);
-    rung(&mut bell).await;
+    let mut changes = listener.changed();
+    expect_change(&mut changes).await;
+    let version = done(writer.set_config(&Document::new(), None, TIMEOUT).await);
+    expect_change(&mut changes).await;
+    let revision = version.as_str().parse().expect("a revision");
+    admin::call(server.spec.port, Compact { revision, physical: true }).await;
+    done(writer.set_config(&Document::new(), None, TIMEOUT).await);
+    expect_change(&mut changes).await;
 
     server.kill();
     server.start_again();
     // It begins anew by itself, and hears what comes then.
-    rung(&mut bell).await;
-    done(writer.set_config(&Document::new(), None, GENEROUS).await);
-    rung(&mut bell).await;
+    expect_change(&mut changes).await;
+    done(writer.set_config(&Document::new(), None, LONG_TIMEOUT).await);
+    expect_change(&mut changes).await;
 }
 
 #[tokio::test]
-async fn an_absent_store_costs_few_attempts() {
+async fn reconnects_to_a_dead_etcd_back_off() {
     // The proxy accepts and hangs up, since nobody listens behind it.
     let proxy = Proxy::to(tamada_testing::free_port()).await;
-    let store = open_a(&fixed(&[proxy.port]), "absent");
-    let _bell = store.changed();
-    let begun = async {
+    let dcs = open_a(&fixed(&[proxy.port]), "absent");
+    let _bell = dcs.changed();
+    let first_attempt = async {
         while proxy.accepted() == 0 {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(GENEROUS, begun).await.expect("it is attempted");
+    tokio::time::timeout(LONG_TIMEOUT, first_attempt).await.expect("it is attempted");
     tokio::time::sleep(Duration::from_secs(4)).await;
     assert!(proxy.accepted() <= 40, "{} attempts in 4 s", proxy.accepted());
 }
 
 #[tokio::test]
-async fn a_dropped_store_stops_watching() {
+async fn a_dropped_client_stops_watching() {
     let server = Server::alone(newest()).await;
-    let store = open_a(&server.config(), "dropped");
-    let mut bell = store.changed();
-    rung(&mut bell).await;
-    drop(store);
-    let end = tokio::time::timeout(GENEROUS, bell.changed()).await.expect("the watch ends");
+    let dcs = open_a(&server.config(), "dropped");
+    let mut changes = dcs.changed();
+    expect_change(&mut changes).await;
+    drop(dcs);
+    let end = tokio::time::timeout(LONG_TIMEOUT, changes.changed()).await.expect("the watch ends");
     end.expect_err("nobody is left to ring");
 }
 
 #[tokio::test]
-async fn another_history_is_believed_only_after_a_ttl_without_the_old_one() {
+async fn another_cluster_is_accepted_only_after_a_ttl() {
     let (known, other) = (Server::alone(newest()).await, Server::alone(newest()).await);
-    let proxy = Proxy::to(known.plan.port).await;
+    let proxy = Proxy::to(known.spec.port).await;
     // Long beside what a busy machine may add to the first reading.
     let ttl = Duration::from_secs(15);
     // The second node is down, so no majority shows the new data.
-    let store = open(&fixed(&[proxy.port, tamada_testing::free_port()]), "history", "a", ttl);
+    let dcs = open(&fixed(&[proxy.port, tamada_testing::free_port()]), "history", "a", ttl);
     let elsewhere = open_a(&other.config(), "history");
-    done(store.acquire_leader(SOON).await);
-    done(store.touch_member(&record(1), SOON).await);
+    done(dcs.acquire_leader(TIMEOUT).await);
+    done(dcs.touch_member(&record(1), TIMEOUT).await);
 
     drop(known);
-    proxy.turn_to(other.plan.port);
+    proxy.set_target(other.spec.port);
     let brief = Duration::from_secs(2);
-    match store.read(Freshness::Linearizable, brief).await {
-        Err(StoreError::Unreachable(why)) => assert!(why.contains("belongs to cluster"), "{why}"),
-        answer => panic!("{answer:?}"),
+    match dcs.read(Freshness::Linearizable, brief).await {
+        Err(DcsError::Unreachable(reason)) => assert!(reason.contains("belongs to cluster"), "{reason}"),
+        reply => panic!("{reply:?}"),
     }
     // A node that is not believed is not written to either.
-    assert!(elsewhere.read(Freshness::Linearizable, SOON).await.expect("it answers").leader.is_none());
+    assert!(elsewhere.read(Freshness::Linearizable, TIMEOUT).await.expect("it answers").leader.is_none());
 
-    let cluster = store.read(Freshness::Linearizable, GENEROUS).await.expect("it is the truth now");
+    let cluster = dcs.read(Freshness::Linearizable, LONG_TIMEOUT).await.expect("it is the truth now");
     assert!(cluster.leader.is_none());
-    done(store.renew_leader(Renewal::default(), SOON).await);
-    done(store.touch_member(&record(1), SOON).await);
-    let cluster = elsewhere.read(Freshness::Linearizable, SOON).await.expect("it answers");
+    done(dcs.renew_leader(Renewal::default(), TIMEOUT).await);
+    done(dcs.touch_member(&record(1), TIMEOUT).await);
+    let cluster = elsewhere.read(Freshness::Linearizable, TIMEOUT).await.expect("it answers");
     assert_eq!((cluster.leader.is_some(), cluster.members.len()), (true, 1));
 }

@@ -96,9 +96,9 @@ pub struct AlarmRequest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 #[repr(i32)]
 pub enum AlarmAction {
-    Tell = 0,
-    Raise = 1,
-    Quiet = 2,
+    Get = 0,
+    Activate = 1,
+    Deactivate = 2,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -7,7 +7,7 @@ use super::{KeyValue, ResponseHeader};
 #[derive(Clone, PartialEq, Message)]
 pub struct WatchRequest {
     #[prost(oneof = "WatchOrder", tags = "1, 2, 3")]
-    pub order: Option<WatchOrder>,
+    pub request: Option<WatchOrder>,
 }
 
 #[derive(Clone, PartialEq, Oneof)]

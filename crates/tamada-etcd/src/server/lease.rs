@@ -11,7 +11,7 @@ use futures_util::stream;
 use tamada_raft::{LeaseView, Op, OpReply};
 use tonic::{Code, Status, Streaming};
 
-use super::{ANSWER_WITHIN, Server, unserved};
+use super::{REQUEST_TIMEOUT, Server, unavailable};
 use crate::errors::{INCONSISTENT, LEASE_NOT_FOUND, LEASE_TOO_LONG};
 use crate::messages::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
@@ -30,7 +30,7 @@ impl Server {
             return Err(LEASE_TOO_LONG.into());
         }
         let grant = Op::Grant { id: request.id, ttl: Duration::from_secs(seconds) };
-        match self.carry_out_one(grant).await? {
+        match self.submit_op(grant).await? {
             (OpReply::Lease { id, ttl }, header) => {
                 Ok(LeaseGrantResponse { header: Some(header), id, ttl: whole_seconds(ttl), error: String::new() })
             }
@@ -39,7 +39,7 @@ impl Server {
     }
 
     pub async fn lease_revoke(self: Arc<Self>, request: LeaseRevokeRequest) -> Result<LeaseRevokeResponse, Status> {
-        let (_, header) = self.carry_out_one(Op::Revoke(request.id)).await?;
+        let (_, header) = self.submit_op(Op::Revoke(request.id)).await?;
         Ok(LeaseRevokeResponse { header: Some(header) })
     }
 
@@ -56,13 +56,13 @@ impl Server {
     }
 
     async fn lease_keep_alive(&self, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
-        match self.carry_out_one(Op::KeepAlive(id)).await {
+        match self.submit_op(Op::KeepAlive(id)).await {
             Ok((OpReply::Lease { id, ttl }, header)) => {
                 Ok(LeaseKeepAliveResponse { header: Some(header), id, ttl: whole_seconds(ttl) })
             }
             Ok(_) => Err(INCONSISTENT.into()),
             Err(status) if is_lease_lost(&status) => {
-                Ok(LeaseKeepAliveResponse { header: Some(self.place()), id, ttl: 0 })
+                Ok(LeaseKeepAliveResponse { header: Some(self.local_header()), id, ttl: 0 })
             }
             Err(status) => Err(status),
         }
@@ -72,8 +72,8 @@ impl Server {
         self: Arc<Self>,
         request: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, Status> {
-        let lease = self.store.lease(request.id, ANSWER_WITHIN).await.map_err(unserved)?;
-        let header = Some(self.place());
+        let lease = self.store.lease(request.id, REQUEST_TIMEOUT).await.map_err(unavailable)?;
+        let header = Some(self.local_header());
         let Some(LeaseView { id, ttl, left, keys }) = lease else {
             return Ok(LeaseTimeToLiveResponse { header, id: request.id, ttl: -1, ..Default::default() });
         };
@@ -83,9 +83,9 @@ impl Server {
     }
 
     pub async fn lease_leases(self: Arc<Self>, _: LeaseLeasesRequest) -> Result<LeaseLeasesResponse, Status> {
-        let leases = self.store.leases(ANSWER_WITHIN).await.map_err(unserved)?;
+        let leases = self.store.leases(REQUEST_TIMEOUT).await.map_err(unavailable)?;
         let leases = leases.into_iter().map(|id| LeaseStatus { id }).collect();
-        Ok(LeaseLeasesResponse { header: Some(self.place()), leases })
+        Ok(LeaseLeasesResponse { header: Some(self.local_header()), leases })
     }
 }
 
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_short_lease_does_not_look_lost() {
+    fn sub_second_ttl_rounds_up_to_one() {
         assert_eq!(whole_seconds(Duration::from_millis(500)), 1);
         assert_eq!(whole_seconds(Duration::from_secs(30)), 30);
     }

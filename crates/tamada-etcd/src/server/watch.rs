@@ -18,18 +18,18 @@ use tokio_stream::StreamMap;
 use tonic::{Status, Streaming};
 use tracing::debug;
 
-use super::{ANSWER_WITHIN, Server, unserved};
+use super::{REQUEST_TIMEOUT, Server, unavailable};
 use crate::errors::NO_LEADER;
 use crate::messages::{
     WatchCancelRequest, WatchCreateRequest, WatchEventKind, WatchFilter, WatchOrder, WatchRequest, WatchResponse,
 };
-use crate::translate::{keys, signed, tell};
+use crate::translate::{from_store, keys, signed};
 
 /// On one stream. etcd's client library puts all of a process on one.
 const WATCHERS_MAX: usize = 256;
 
 /// To those who want to know that nothing has happened. As often as etcd.
-const TELL_PROGRESS_EVERY: Duration = Duration::from_secs(600);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The id that means no watcher, or all of them.
 const NO_WATCHER: i64 = -1;
@@ -39,42 +39,42 @@ const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream
 const TOO_MANY: &str = "mvcc: too many watchers on one stream";
 
 /// One stream of a client.
-pub struct Watching {
+pub struct WatchStream {
     server: Arc<Server>,
-    orders: Streaming<WatchRequest>,
+    requests: Streaming<WatchRequest>,
     watchers: BTreeMap<i64, Watcher>,
-    changes: StreamMap<i64, Heard>,
+    changes: StreamMap<i64, ChangeStream>,
     next_id: i64,
     progress: Interval,
     /// What is to be said next.
     answers: VecDeque<WatchResponse>,
 }
 
-type Heard = Pin<Box<dyn Stream<Item = Result<Changes, WatchEnd>> + Send>>;
+type ChangeStream = Pin<Box<dyn Stream<Item = Result<Changes, WatchEnd>> + Send>>;
 
 /// What a watcher wants to hear.
 struct Watcher {
     from: u64,
     with_previous: bool,
-    silent_about: Vec<WatchEventKind>,
+    filtered_out: Vec<WatchEventKind>,
     wants_progress: bool,
 }
 
-impl Watching {
-    pub fn new(server: Arc<Server>, orders: Streaming<WatchRequest>) -> Self {
+impl WatchStream {
+    pub fn new(server: Arc<Server>, requests: Streaming<WatchRequest>) -> Self {
         Self {
             server,
-            orders,
+            requests,
             watchers: BTreeMap::new(),
             changes: StreamMap::new(),
             next_id: 0,
-            progress: interval(TELL_PROGRESS_EVERY),
+            progress: interval(PROGRESS_INTERVAL),
             answers: VecDeque::new(),
         }
     }
 
     /// What the client hears.
-    pub fn answers(self) -> impl Stream<Item = Result<WatchResponse, Status>> {
+    pub fn into_responses(self) -> impl Stream<Item = Result<WatchResponse, Status>> {
         stream::try_unfold(self, |mut watching| async move {
             let answer = watching.next().await?;
             Ok(answer.map(|answer| (answer, watching)))
@@ -87,41 +87,41 @@ impl Watching {
                 return Ok(Some(answer));
             }
             tokio::select! {
-                order = self.orders.message() => match order? {
-                    Some(WatchRequest { order: Some(order) }) => self.obey(order).await?,
-                    Some(WatchRequest { order: None }) => {}
+                order = self.requests.message() => match order? {
+                    Some(WatchRequest { request: Some(order) }) => self.handle_request(order).await?,
+                    Some(WatchRequest { request: None }) => {}
                     None => return Ok(None),
                 },
-                Some((id, heard)) = self.changes.next(), if !self.changes.is_empty() => self.hear(id, heard)?,
-                _ = self.progress.tick() => self.tell_progress(self.who_wants_progress())?,
+                Some((id, item)) = self.changes.next(), if !self.changes.is_empty() => self.handle_changes(id, item)?,
+                _ = self.progress.tick() => self.queue_progress(self.progress_watchers())?,
             }
         }
     }
 
-    async fn obey(&mut self, order: WatchOrder) -> Result<(), Status> {
+    async fn handle_request(&mut self, order: WatchOrder) -> Result<(), Status> {
         match order {
             WatchOrder::Create(request) => self.create(request).await,
             WatchOrder::Cancel(WatchCancelRequest { watch_id }) => {
                 self.cancel(watch_id);
                 Ok(())
             }
-            WatchOrder::Progress(_) => self.tell_progress([NO_WATCHER]),
+            WatchOrder::Progress(_) => self.queue_progress([NO_WATCHER]),
         }
     }
 
     async fn create(&mut self, request: WatchCreateRequest) -> Result<(), Status> {
         let id = match self.id_for(&request) {
             Ok(id) => id,
-            Err(why) => {
-                self.refuse(why);
+            Err(reason) => {
+                self.refuse(reason);
                 return Ok(());
             }
         };
         let from = u64::try_from(request.start_revision).ok().filter(|revision| *revision != 0);
-        let watch = self.server.store.watch(watched(&request), from, ANSWER_WITHIN).await.map_err(unserved)?;
-        let now = watch.began_at();
+        let watch = self.server.store.watch(watched(&request), from, REQUEST_TIMEOUT).await.map_err(unavailable)?;
+        let now = watch.start_revision();
         self.watchers.insert(id, Watcher::new(&request, from.unwrap_or(now + 1)));
-        self.changes.insert(id, heard(watch));
+        self.changes.insert(id, into_stream(watch));
         let header = Some(self.server.header(now));
         self.answers.push_back(WatchResponse { header, watch_id: id, created: true, ..WatchResponse::default() });
         Ok(())
@@ -151,14 +151,14 @@ impl Watching {
         Ok(id)
     }
 
-    fn refuse(&mut self, why: &str) {
-        let header = Some(self.server.place());
+    fn refuse(&mut self, reason: &str) {
+        let header = Some(self.server.local_header());
         self.answers.push_back(WatchResponse {
             header,
             watch_id: NO_WATCHER,
             created: true,
             canceled: true,
-            cancel_reason: why.to_owned(),
+            cancel_reason: reason.to_owned(),
             ..WatchResponse::default()
         });
     }
@@ -166,7 +166,7 @@ impl Watching {
     /// One that is not there is not worth a word, as with etcd.
     fn cancel(&mut self, id: i64) {
         if self.watchers.contains_key(&id) {
-            let header = Some(self.server.place());
+            let header = Some(self.server.local_header());
             self.end(id, WatchResponse { header, canceled: true, ..WatchResponse::default() });
         }
     }
@@ -177,10 +177,10 @@ impl Watching {
         self.answers.push_back(WatchResponse { watch_id: id, ..last });
     }
 
-    fn hear(&mut self, id: i64, heard: Result<Changes, WatchEnd>) -> Result<(), Status> {
-        match heard {
+    fn handle_changes(&mut self, id: i64, item: Result<Changes, WatchEnd>) -> Result<(), Status> {
+        match item {
             Ok(changes) => {
-                self.tell(id, changes);
+                self.queue_events(id, changes);
                 Ok(())
             }
             Err(WatchEnd::Compacted { oldest }) => {
@@ -190,21 +190,21 @@ impl Watching {
                 Ok(())
             }
             // The client takes up all its watchers anew, each where it broke.
-            Err(WatchEnd::Lost(why)) => {
-                debug!("a watch broke: {why}");
+            Err(WatchEnd::Lost(reason)) => {
+                debug!("a watch broke: {reason}");
                 Err(NO_LEADER.into())
             }
         }
     }
 
-    fn tell(&mut self, id: i64, changes: Changes) {
+    fn queue_events(&mut self, id: i64, changes: Changes) {
         let Some(watcher) = self.watchers.get(&id) else { return };
         let events: Vec<_> = changes
             .changes
             .into_iter()
             .filter(|change| change.now.modified >= watcher.from)
-            .map(|change| tell::event(change, watcher.with_previous))
-            .filter(|event| !watcher.silent_about.contains(&event.kind()))
+            .map(|change| from_store::event(change, watcher.with_previous))
+            .filter(|event| !watcher.filtered_out.contains(&event.kind()))
             .collect();
         if !events.is_empty() {
             let header = Some(self.server.header(changes.revision));
@@ -214,43 +214,43 @@ impl Watching {
 
     /// Says that everything up to our revision was told, to one watcher or (`NO_WATCHER`) about all of them. First it is
     /// told: whatever has happened lies in the watchers' queues, and must be taken from there without being put off.
-    fn tell_progress(&mut self, ids: impl IntoIterator<Item = i64>) -> Result<(), Status> {
-        let header = self.server.place();
-        while let Some(Some((id, heard))) = unconstrained(self.changes.next()).now_or_never() {
-            self.hear(id, heard)?;
+    fn queue_progress(&mut self, ids: impl IntoIterator<Item = i64>) -> Result<(), Status> {
+        let header = self.server.local_header();
+        while let Some(Some((id, item))) = unconstrained(self.changes.next()).now_or_never() {
+            self.handle_changes(id, item)?;
         }
         let progress = |watch_id| WatchResponse { header: Some(header), watch_id, ..WatchResponse::default() };
         self.answers.extend(ids.into_iter().map(progress));
         Ok(())
     }
 
-    fn who_wants_progress(&self) -> Vec<i64> {
+    fn progress_watchers(&self) -> Vec<i64> {
         self.watchers.iter().filter(|(_, watcher)| watcher.wants_progress).map(|(id, _)| *id).collect()
     }
 }
 
 impl Watcher {
     fn new(request: &WatchCreateRequest, from: u64) -> Self {
-        let silent_about = request.filters().map(|filter| match filter {
+        let filtered_out = request.filters().map(|filter| match filter {
             WatchFilter::NoPut => WatchEventKind::Put,
             WatchFilter::NoDelete => WatchEventKind::Delete,
         });
         Self {
             from,
             with_previous: request.prev_kv,
-            silent_about: silent_about.collect(),
+            filtered_out: filtered_out.collect(),
             wants_progress: request.progress_notify,
         }
     }
 }
 
-fn heard(watch: Watch) -> Heard {
+fn into_stream(watch: Watch) -> ChangeStream {
     // The last thing it tells is why it ended.
     Box::pin(stream::unfold(Some(watch), |watch| async move {
         let mut watch = watch?;
-        let heard = watch.next().await;
-        let goes_on = heard.is_ok();
-        Some((heard, Some(watch).filter(|_| goes_on)))
+        let item = watch.next().await;
+        let is_open = item.is_ok();
+        Some((item, Some(watch).filter(|_| is_open)))
     }))
 }
 

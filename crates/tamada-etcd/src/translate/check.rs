@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_is_bounded_with_all_that_is_nested_in_it() {
+    fn operation_limit_counts_nested_transactions() {
         let puts = |n: usize| (0..n).map(|i| put_of(&format!("k{i}"))).collect::<Vec<_>>();
         assert_eq!(txn(&txn_of(puts(128), vec![])), Ok(()));
         assert_eq!(txn(&txn_of(puts(129), vec![])), Err(TOO_MANY_OPS));
@@ -82,14 +82,14 @@ mod tests {
     }
 
     #[test]
-    fn every_part_needs_a_key() {
+    fn every_operation_needs_a_key() {
         assert_eq!(range(&RangeRequest::default()), Err(EMPTY_KEY));
         assert_eq!(txn(&txn_of(vec![put_of("")], vec![])), Err(EMPTY_KEY));
         assert_eq!(txn(&txn_of(vec![RequestOp { request: None }], vec![])), Err(KEY_NOT_FOUND));
     }
 
     #[test]
-    fn what_shall_be_kept_is_not_given() {
+    fn ignored_value_or_lease_must_be_absent() {
         let put = |ignore_value, ignore_lease| PutRequest {
             key: b"a".to_vec(),
             value: b"v".to_vec(),

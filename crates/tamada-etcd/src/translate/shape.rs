@@ -33,7 +33,7 @@ pub fn part(request: &RangeRequest) -> Part {
 }
 
 /// What is shown of what was read, and whether there is more.
-pub fn shown(request: &RangeRequest, read: RangeReply) -> (Vec<KeyValue>, bool) {
+pub fn select(request: &RangeRequest, read: RangeReply) -> (Vec<KeyValue>, bool) {
     let mut kvs = read.kvs;
     kvs.retain(|kv| is_wanted(request, kv));
     sort(request, &mut kvs);
@@ -47,9 +47,9 @@ pub fn shown(request: &RangeRequest, read: RangeReply) -> (Vec<KeyValue>, bool) 
 }
 
 fn reads_all(request: &RangeRequest) -> bool {
-    let chooses =
+    let filters =
         [request.min_mod_revision, request.max_mod_revision, request.min_create_revision, request.max_create_revision];
-    request.sort_order() != SortOrder::None || chooses.iter().any(|revision| *revision != 0)
+    request.sort_order() != SortOrder::None || filters.iter().any(|revision| *revision != 0)
 }
 
 fn is_wanted(request: &RangeRequest, kv: &KeyValue) -> bool {
@@ -92,13 +92,13 @@ mod tests {
 
     #[track_caller]
     fn check(request: &RangeRequest, expected: &str) {
-        let (kvs, more) = shown(request, three());
+        let (kvs, more) = select(request, three());
         let names: Vec<_> = kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key)).collect();
         assert_eq!(format!("{}{}", names.join(" "), if more { " …" } else { "" }), expected);
     }
 
     #[test]
-    fn keys_come_by_name_unless_asked_otherwise() {
+    fn keys_are_sorted_by_name_by_default() {
         let by = |target: SortTarget, order: SortOrder| RangeRequest {
             sort_target: target.into(),
             sort_order: order.into(),
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_cuts_what_is_sorted_and_says_so() {
+    fn limit_applies_after_sorting_and_sets_more() {
         let request = RangeRequest { sort_target: SortTarget::Mod.into(), limit: 2, ..RangeRequest::default() };
         check(&request, "b c …");
         assert_eq!(limit(&request), 3);
@@ -122,19 +122,19 @@ mod tests {
     }
 
     #[test]
-    fn only_what_changed_between_two_revisions() {
+    fn revision_filters_select_keys() {
         let request = RangeRequest { min_mod_revision: 15, max_mod_revision: 30, limit: 1, ..RangeRequest::default() };
         check(&request, "a …");
         assert_eq!(limit(&request), 0);
     }
 
     #[test]
-    fn values_are_read_where_they_give_the_order() {
+    fn sorting_by_value_reads_values() {
         let keys_only = RangeRequest { keys_only: true, ..RangeRequest::default() };
         assert_eq!(part(&keys_only), Part::KeysOnly);
         let by_value = RangeRequest { sort_target: SortTarget::Value.into(), ..keys_only };
         assert_eq!(part(&by_value), Part::Whole);
-        let (kvs, _) = shown(&by_value, three());
+        let (kvs, _) = select(&by_value, three());
         assert!(kvs[0].key == "b" && kvs[0].value.is_empty());
     }
 }

@@ -18,12 +18,12 @@ use tonic::{Status, Streaming};
 use tonic_prost::ProstCodec;
 
 #[derive(Clone)]
-pub struct Caller {
+pub struct GrpcClient {
     sender: http2::SendRequest<Body>,
     headers: Vec<(&'static str, String)>,
 }
 
-impl Caller {
+impl GrpcClient {
     pub async fn to(port: u16) -> Self {
         Self::try_to(port).await.expect("somebody listens")
     }
@@ -31,8 +31,8 @@ impl Caller {
     pub async fn try_to(port: u16) -> Result<Self, String> {
         let stream = TcpStream::connect(("127.0.0.1", port)).await.map_err(|e| e.to_string())?;
         stream.set_nodelay(true).map_err(|e| e.to_string())?;
-        let shaken = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
-        let (sender, driver) = shaken.map_err(|e| e.to_string())?;
+        let handshake = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
+        let (sender, driver) = handshake.map_err(|e| e.to_string())?;
         tokio::spawn(async move { drop(driver.await) });
         Ok(Self { sender, headers: Vec::new() })
     }
@@ -42,35 +42,35 @@ impl Caller {
         self
     }
 
-    pub async fn ask<C: Call>(&self, question: C) -> Result<C::Answer, Status> {
-        self.ask_at(C::PATH, question).await
+    pub async fn send<C: Call>(&self, request: C) -> Result<C::Answer, Status> {
+        self.send_to(C::PATH, request).await
     }
 
-    pub async fn ask_at<Q, A>(&self, path: &'static str, question: Q) -> Result<A, Status>
+    pub async fn send_to<Q, A>(&self, path: &'static str, request: Q) -> Result<A, Status>
     where
         Q: Message + 'static,
         A: Message + Default + 'static,
     {
         let codec = ProstCodec::<Q, A>::default();
-        let question = self.dressed(question);
-        Ok(self.grpc().unary(question, PathAndQuery::from_static(path), codec).await?.into_inner())
+        let request = self.with_headers(request);
+        Ok(self.grpc().unary(request, PathAndQuery::from_static(path), codec).await?.into_inner())
     }
 
-    pub async fn converse<Q, A>(
+    pub async fn open_stream<Q, A>(
         &self,
         path: &'static str,
-        questions: impl Stream<Item = Q> + Send + 'static,
+        requests: impl Stream<Item = Q> + Send + 'static,
     ) -> Result<Streaming<A>, Status>
     where
         Q: Message + 'static,
         A: Message + Default + Send + 'static,
     {
         let codec = ProstCodec::<Q, A>::default();
-        let questions = self.dressed(questions);
-        Ok(self.grpc().streaming(questions, PathAndQuery::from_static(path), codec).await?.into_inner())
+        let requests = self.with_headers(requests);
+        Ok(self.grpc().streaming(requests, PathAndQuery::from_static(path), codec).await?.into_inner())
     }
 
-    fn dressed<T>(&self, message: T) -> tonic::Request<T> {
+    fn with_headers<T>(&self, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);
         for (name, value) in &self.headers {
             request.metadata_mut().insert(*name, value.parse().expect("a header's value"));

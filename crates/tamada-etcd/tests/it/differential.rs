@@ -9,7 +9,7 @@ use fastrand::Rng;
 use tamada_etcd::messages::*;
 use tonic::Status;
 
-use crate::caller::Caller;
+use crate::caller::GrpcClient;
 use crate::etcd::Etcd;
 use crate::store::Store;
 
@@ -22,82 +22,82 @@ const LEASES: [i64; 5] = [0, 7, 8, 9, 10];
 const REVISIONS_MAX: i64 = 900;
 
 #[tokio::test]
-async fn random_questions_have_the_same_answers() {
+async fn random_requests_get_the_same_responses() {
     for seed in [1, 2] {
-        let (etcd, ours) = (Etcd::start().await, Store::alone().await);
-        let pair = Pair { etcd: Caller::to(etcd.port).await, ours: ours.caller(0).await };
-        let mut questions = Questions { chance: Rng::with_seed(seed), revision: 1 };
-        let mut asked = 0;
-        while asked < 3000 && questions.revision < REVISIONS_MAX {
-            questions.ask_one(&pair).await.unwrap_or_else(|why| panic!("seed {seed}, question {asked}: {why}"));
-            asked += 1;
+        let (etcd, ours) = (Etcd::start().await, Store::single_voter().await);
+        let pair = Pair { etcd: GrpcClient::to(etcd.port).await, ours: ours.client(0).await };
+        let mut generator = RequestGenerator { rng: Rng::with_seed(seed), revision: 1 };
+        let mut sent = 0;
+        while sent < 3000 && generator.revision < REVISIONS_MAX {
+            generator.send_one(&pair).await.unwrap_or_else(|reason| panic!("seed {seed}, question {sent}: {reason}"));
+            sent += 1;
         }
     }
 }
 
 struct Pair {
-    etcd: Caller,
-    ours: Caller,
+    etcd: GrpcClient,
+    ours: GrpcClient,
 }
 
 impl Pair {
     /// The revision after it, if they agree.
-    async fn ask<C: Call + Debug>(&self, question: C, blank: impl Fn(&mut C::Answer)) -> Result<i64, String>
+    async fn compare<C: Call + Debug>(&self, request: C, blank: impl Fn(&mut C::Answer)) -> Result<i64, String>
     where
         C::Answer: PartialEq + Debug,
     {
-        let [etcd, ours] = [self.etcd.ask(question.clone()).await, self.ours.ask(question.clone()).await];
-        let revision = etcd.as_ref().ok().and_then(Headed::header).map_or(0, |header| header.revision);
+        let [etcd, ours] = [self.etcd.send(request.clone()).await, self.ours.send(request.clone()).await];
+        let revision = etcd.as_ref().ok().and_then(HasHeader::header).map_or(0, |header| header.revision);
         let (etcd, ours) = (blanked(etcd, &blank), blanked(ours, &blank));
         if etcd == ours {
             return Ok(revision);
         }
-        Err(format!("{question:?}\netcd: {etcd:?}\nours: {ours:?}"))
+        Err(format!("{request:?}\netcd: {etcd:?}\nours: {ours:?}"))
     }
 }
 
 /// What is compared: the answer with its revision, or code and text of the error.
-fn blanked<A: Headed>(answer: Result<A, Status>, blank: impl Fn(&mut A)) -> Result<(A, i64), (tonic::Code, String)> {
+fn blanked<A: HasHeader>(answer: Result<A, Status>, blank: impl Fn(&mut A)) -> Result<(A, i64), (tonic::Code, String)> {
     let mut answer = answer.map_err(|status| (status.code(), status.message().to_owned()))?;
     let revision = answer.header().map_or(-1, |header| header.revision);
     blank(&mut answer);
     Ok((answer, revision))
 }
 
-struct Questions {
-    chance: Rng,
+struct RequestGenerator {
+    rng: Rng,
     revision: i64,
 }
 
-impl Questions {
-    async fn ask_one(&mut self, pair: &Pair) -> Result<(), String> {
-        let revision = match self.chance.u8(0..100) {
-            0..30 => self.ask_range(pair).await?,
-            30..50 => pair.ask(self.put(), |a| a.header = None).await?,
-            50..60 => pair.ask(self.delete(), |a| a.header = None).await?,
-            60..80 => pair.ask(self.txn(0), |a| a.header = None).await?,
-            80..85 => pair.ask(self.grant(), |a| a.header = None).await?,
-            85..88 => pair.ask(LeaseRevokeRequest { id: self.lease() }, |a| a.header = None).await?,
-            88..91 => pair.ask(LeaseKeepAliveRequest { id: self.lease() }, |a| a.header = None).await?,
+impl RequestGenerator {
+    async fn send_one(&mut self, pair: &Pair) -> Result<(), String> {
+        let revision = match self.rng.u8(0..100) {
+            0..30 => self.compare_range(pair).await?,
+            30..50 => pair.compare(self.put(), |a| a.header = None).await?,
+            50..60 => pair.compare(self.delete(), |a| a.header = None).await?,
+            60..80 => pair.compare(self.txn(0), |a| a.header = None).await?,
+            80..85 => pair.compare(self.grant(), |a| a.header = None).await?,
+            85..88 => pair.compare(LeaseRevokeRequest { id: self.lease() }, |a| a.header = None).await?,
+            88..91 => pair.compare(LeaseKeepAliveRequest { id: self.lease() }, |a| a.header = None).await?,
             91..95 => {
-                let question = LeaseTimeToLiveRequest { id: self.lease(), keys: self.chance.bool() };
+                let request = LeaseTimeToLiveRequest { id: self.lease(), keys: self.rng.bool() };
                 let blank = |answer: &mut LeaseTimeToLiveResponse| {
                     answer.header = None;
                     answer.ttl = answer.ttl.min(0);
                     answer.keys.sort();
                 };
-                pair.ask(question, blank).await?
+                pair.compare(request, blank).await?
             }
             95..98 => {
                 let blank = |answer: &mut LeaseLeasesResponse| {
                     answer.header = None;
                     answer.leases.sort_by_key(|lease| lease.id);
                 };
-                pair.ask(LeaseLeasesRequest {}, blank).await?
+                pair.compare(LeaseLeasesRequest {}, blank).await?
             }
             _ => {
-                let revision = self.chance.i64(self.revision - 30..self.revision + 2);
-                pair.ask(CompactionRequest { revision: revision.max(1) }, |a| a.header = None).await?
+                let revision = self.rng.i64(self.revision - 30..self.revision + 2);
+                pair.compare(CompactionRequest { revision: revision.max(1) }, |a| a.header = None).await?
             }
         };
         self.revision = self.revision.max(revision);
@@ -105,18 +105,18 @@ impl Questions {
     }
 
     /// Of keys without values the newest etcd does not tell the lease any more. We do, as those before it.
-    async fn ask_range(&mut self, pair: &Pair) -> Result<i64, String> {
-        let question = self.range();
-        let keys_only = question.keys_only;
+    async fn compare_range(&mut self, pair: &Pair) -> Result<i64, String> {
+        let request = self.range();
+        let keys_only = request.keys_only;
         let blank = |answer: &mut RangeResponse| {
             answer.header = None;
             answer.kvs.iter_mut().filter(|_| keys_only).for_each(|kv| kv.lease = 0);
         };
-        pair.ask(question, blank).await
+        pair.compare(request, blank).await
     }
 
     fn key(&mut self) -> Vec<u8> {
-        match self.chance.u8(0..100) {
+        match self.rng.u8(0..100) {
             0 => Vec::new(),
             _ => self.one_of(&KEYS).as_bytes().to_vec(),
         }
@@ -136,19 +136,19 @@ impl Questions {
 
     /// Mostly not.
     fn seldom(&mut self) -> bool {
-        self.chance.u8(0..8) == 0
+        self.rng.u8(0..8) == 0
     }
 
     fn one_of<T: Copy>(&mut self, row: &[T]) -> T {
-        row[self.chance.usize(0..row.len())]
+        row[self.rng.usize(0..row.len())]
     }
 
     /// None, one of the last, or one that is still to come.
     fn some_revision(&mut self) -> i64 {
-        match self.chance.u8(0..10) {
+        match self.rng.u8(0..10) {
             0..7 => 0,
-            7..9 => self.chance.i64((self.revision - 20).max(1)..=self.revision),
-            _ => self.chance.i64(0..self.revision + 3),
+            7..9 => self.rng.i64((self.revision - 20).max(1)..=self.revision),
+            _ => self.rng.i64(0..self.revision + 3),
         }
     }
 
@@ -178,14 +178,14 @@ impl Questions {
             key: self.key(),
             value: self.value(),
             lease: if !ignore_value && self.seldom() { self.lease() } else { 0 },
-            prev_kv: self.chance.bool(),
+            prev_kv: self.rng.bool(),
             ignore_value,
             ignore_lease: self.seldom(),
         }
     }
 
     fn delete(&mut self) -> DeleteRangeRequest {
-        DeleteRangeRequest { key: self.key(), range_end: self.range_end(), prev_kv: self.chance.bool() }
+        DeleteRangeRequest { key: self.key(), range_end: self.range_end(), prev_kv: self.rng.bool() }
     }
 
     /// etcd does not notice that a key is put and deleted in one transaction if it is deleted with all keys after it. The
@@ -196,7 +196,7 @@ impl Questions {
     }
 
     fn txn(&mut self, depth: u8) -> TxnRequest {
-        let [compares, successes, failures] = [3, 4, 4].map(|most| self.chance.u8(0..most));
+        let [compares, successes, failures] = [3, 4, 4].map(|most| self.rng.u8(0..most));
         TxnRequest {
             compare: (0..compares).map(|_| self.compare()).collect(),
             success: (0..successes).map(|_| self.op(depth)).collect(),
@@ -205,7 +205,7 @@ impl Questions {
     }
 
     fn op(&mut self, depth: u8) -> RequestOp {
-        let request = match self.chance.u8(0..100) {
+        let request = match self.rng.u8(0..100) {
             0..30 => Operation::Range(RangeRequest { keys_only: false, ..self.range() }),
             30..65 => Operation::Put(self.put()),
             65..85 => Operation::DeleteRange(self.delete_up_to()),
@@ -217,7 +217,7 @@ impl Questions {
 
     fn compare(&mut self) -> Compare {
         let number = self.one_of(&[-1, 0, 0, 1, 2, 7, self.revision - 3, self.revision]);
-        let (target, expected) = match self.chance.u8(0..6) {
+        let (target, expected) = match self.rng.u8(0..6) {
             0 => (CompareTarget::Version, Expected::Version(number)),
             1 => (CompareTarget::Create, Expected::CreateRevision(number)),
             2 => (CompareTarget::Mod, Expected::ModRevision(number)),
@@ -227,7 +227,7 @@ impl Questions {
             _ => (CompareTarget::Value, Expected::Version(number)),
         };
         Compare {
-            result: self.chance.i32(0..4),
+            result: self.rng.i32(0..4),
             target: target.into(),
             key: self.key(),
             expected: Some(expected),

@@ -8,10 +8,10 @@ use tamada_etcd::messages::RangeRequest;
 use tamada_testing::free_port;
 use tokio::time::{Instant, sleep};
 
-use crate::caller::Caller;
+use crate::caller::GrpcClient;
 
 /// Until a busy machine has started a server.
-const START_WITHIN: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One server alone; gone with its directory when dropped.
 pub struct Etcd {
@@ -39,16 +39,16 @@ impl Etcd {
             .spawn()
             .expect("etcd starts");
         let etcd = Self { port, directory, child };
-        etcd.answers().await;
+        etcd.wait_until_ready().await;
         etcd
     }
 
-    async fn answers(&self) {
-        let limit = Instant::now() + START_WITHIN;
+    async fn wait_until_ready(&self) {
+        let limit = Instant::now() + START_TIMEOUT;
         while Instant::now() < limit {
-            if let Ok(caller) = Caller::try_to(self.port).await {
-                let question = RangeRequest { key: b"anything".to_vec(), ..RangeRequest::default() };
-                if caller.ask(question).await.is_ok() {
+            if let Ok(caller) = GrpcClient::try_to(self.port).await {
+                let request = RangeRequest { key: b"anything".to_vec(), ..RangeRequest::default() };
+                if caller.send(request).await.is_ok() {
                     return;
                 }
             }

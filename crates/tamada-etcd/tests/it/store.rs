@@ -5,18 +5,18 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use tamada_etcd::{EtcdEndpoint, EtcdEndpointConfig};
-use tamada_raft::link::{Security, TlsFiles};
-use tamada_raft::{Client, Reading, Voter, VoterConfig};
+use tamada_raft::transport::{Security, TlsFiles};
+use tamada_raft::{Client, Consistency, Voter, VoterConfig};
 use tamada_testing::free_port;
 
-use crate::caller::Caller;
+use crate::caller::GrpcClient;
 
 /// Guards against hanging, and says nothing about how long anything should take.
-pub const LIMIT: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How clients come in.
 #[derive(Clone, Default)]
-pub struct Entrance {
+pub struct EndpointAuth {
     pub password: Option<String>,
     pub tls: Option<TlsFiles>,
 }
@@ -26,7 +26,7 @@ pub struct Store {
     nodes: Vec<Option<Node>>,
     ports: Vec<u16>,
     addresses: Vec<String>,
-    _folder: Folder,
+    _folder: TempDir,
 }
 
 struct Node {
@@ -35,69 +35,69 @@ struct Node {
 }
 
 impl Store {
-    pub async fn alone() -> Self {
-        Self::new(1, Entrance::default()).await
+    pub async fn single_voter() -> Self {
+        Self::new(1, EndpointAuth::default()).await
     }
 
     /// So many voters, with a leader, answering.
-    pub async fn new(voters: usize, entrance: Entrance) -> Self {
-        let folder = Folder::new();
+    pub async fn new(voters: usize, auth: EndpointAuth) -> Self {
+        let folder = TempDir::new();
         let addresses: Vec<String> = (0..voters).map(|_| format!("127.0.0.1:{}", free_port())).collect();
         let ports: Vec<u16> = (0..voters).map(|_| free_port()).collect();
         let mut nodes = Vec::new();
-        for (place, port) in ports.iter().enumerate() {
-            let voter = Voter::start(config(&folder.0, place, &addresses)).expect("a voter starts");
-            let endpoint = EtcdEndpoint::start(voter.client(), of_endpoint(*port, &entrance)).await;
+        for (index, port) in ports.iter().enumerate() {
+            let voter = Voter::start(config(&folder.0, index, &addresses)).expect("a voter starts");
+            let endpoint = EtcdEndpoint::start(voter.client(), endpoint_config(*port, &auth)).await;
             nodes.push(Some(Node { _endpoint: endpoint.expect("an endpoint starts"), voter }));
         }
         let store = Self { nodes, ports, addresses, _folder: folder };
         for node in store.nodes.iter().flatten() {
-            answers(&node.voter.client()).await;
+            wait_until_ready(&node.voter.client()).await;
         }
         store
     }
 
-    pub fn port(&self, place: usize) -> u16 {
-        self.ports[place]
+    pub fn port(&self, index: usize) -> u16 {
+        self.ports[index]
     }
 
-    pub async fn caller(&self, place: usize) -> Caller {
-        Caller::to(self.port(place)).await
+    pub async fn client(&self, index: usize) -> GrpcClient {
+        GrpcClient::to(self.port(index)).await
     }
 
     /// One more endpoint, of a process without a voter; and its port.
-    pub async fn endpoint_elsewhere(&self) -> (EtcdEndpoint, u16) {
+    pub async fn remote_endpoint(&self) -> (EtcdEndpoint, u16) {
         let port = free_port();
         let client = Client::remote(self.addresses.clone(), Security::default());
-        let endpoint = EtcdEndpoint::start(client, of_endpoint(port, &Entrance::default())).await;
+        let endpoint = EtcdEndpoint::start(client, endpoint_config(port, &EndpointAuth::default())).await;
         (endpoint.expect("an endpoint starts"), port)
     }
 
-    pub fn stop(&mut self, place: usize) {
-        drop(self.nodes[place].take());
+    pub fn stop(&mut self, index: usize) {
+        drop(self.nodes[index].take());
     }
 }
 
 /// Waits until the store is founded and led.
-async fn answers(client: &Client) {
+async fn wait_until_ready(client: &Client) {
     let answered = async {
-        while client.read(Vec::new(), Reading::Linearizable, LIMIT).await.is_err() {
+        while client.read(Vec::new(), Consistency::Linearizable, TIMEOUT).await.is_err() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(LIMIT, answered).await.expect("a new store answers");
+    tokio::time::timeout(TIMEOUT, answered).await.expect("a new store answers");
 }
 
-fn of_endpoint(port: u16, entrance: &Entrance) -> EtcdEndpointConfig {
+fn endpoint_config(port: u16, auth: &EndpointAuth) -> EtcdEndpointConfig {
     let address = format!("127.0.0.1:{port}");
-    let Entrance { password, tls } = entrance.clone();
+    let EndpointAuth { password, tls } = auth.clone();
     EtcdEndpointConfig { listen: address.clone(), password, tls, advertise: Some(address) }
 }
 
-fn config(folder: &std::path::Path, place: usize, addresses: &[String]) -> VoterConfig {
-    let own = addresses[place].clone();
+fn config(folder: &std::path::Path, index: usize, addresses: &[String]) -> VoterConfig {
+    let own = addresses[index].clone();
     VoterConfig {
-        data_dir: folder.join(place.to_string()),
+        data_dir: folder.join(index.to_string()),
         partner_addrs: addresses.iter().filter(|address| **address != own).cloned().collect(),
         self_addr: own,
         bind_addr: None,
@@ -106,9 +106,9 @@ fn config(folder: &std::path::Path, place: usize, addresses: &[String]) -> Voter
 }
 
 /// In memory if possible, since fsync on a busy disk is not what we test.
-struct Folder(PathBuf);
+struct TempDir(PathBuf);
 
-impl Folder {
+impl TempDir {
     fn new() -> Self {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let memory = PathBuf::from("/dev/shm");
@@ -120,7 +120,7 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for TempDir {
     fn drop(&mut self) {
         drop(std::fs::remove_dir_all(&self.0));
     }

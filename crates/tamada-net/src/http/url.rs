@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls_come_apart() {
+    fn urls_are_parsed() {
         let address = Address::parse("http://[::1]:8009/patroni?a=b").unwrap();
         assert_eq!((address.host.as_str(), address.port), ("::1", 8009));
         assert_eq!(address.authority, "[::1]:8009");

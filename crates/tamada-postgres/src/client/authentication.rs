@@ -10,7 +10,7 @@ use tamada_model::Secret;
 use tamada_model::libpq::Requirement;
 
 use super::stream::Stream;
-use super::{Client, Target, passfile, refusal};
+use super::{Client, Target, passfile, server_error};
 use crate::PgError;
 
 pub(super) async fn authenticate(client: &mut Client, target: &Target, binding: Requirement) -> Result<(), PgError> {
@@ -133,7 +133,7 @@ fn mechanism(stream: &Stream, offered: &[&str], wanted: Requirement) -> Result<(
 async fn next_message(client: &mut Client) -> Result<Message, PgError> {
     loop {
         match client.receive().await? {
-            Message::ErrorResponse(body) => return Err(refusal(&client.at, body.fields())),
+            Message::ErrorResponse(body) => return Err(server_error(&client.at, body.fields())),
             Message::NoticeResponse(_) => {}
             other => return Ok(other),
         }

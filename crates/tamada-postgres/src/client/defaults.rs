@@ -9,7 +9,7 @@ use tamada_model::Secret;
 
 use super::{SslOptions, Target};
 use crate::PgError;
-use crate::connect::our_user_name;
+use crate::connect::os_user_name;
 
 /// The libpq keywords that have a default, each with its environment variable.
 const VARIABLES: [(&str, &str); 18] = [
@@ -46,7 +46,7 @@ pub(super) async fn apply(target: &Target) -> Result<Target, PgError> {
     options.extend(target.ssl.clone());
     let (user, password) = (options.remove("user"), options.remove("password").map(Secret::new));
     Ok(Target {
-        user: Some(target.user.clone()).filter(|user| !user.is_empty()).or(user).unwrap_or_else(our_user_name),
+        user: Some(target.user.clone()).filter(|user| !user.is_empty()).or(user).unwrap_or_else(os_user_name),
         password: target.password.clone().filter(|password| !password.is_empty()).or(password),
         ssl: options,
         ..target.clone()

@@ -50,7 +50,7 @@ pub(crate) struct Target {
     /// Replication mode: IDENTIFY_SYSTEM and TIMELINE_HISTORY instead of SQL.
     pub replication: bool,
     /// How long an answer may take; `None` where the caller has a limit of its own.
-    pub limit: Option<Duration>,
+    pub timeout: Option<Duration>,
     /// An option that is missing here has libpq's default.
     pub ssl: SslOptions,
     /// A server on this machine.
@@ -72,7 +72,7 @@ pub(crate) struct Client {
     stream: Stream,
     buffer: BytesMut,
     at: String,
-    pub limit: Option<Duration>,
+    pub timeout: Option<Duration>,
     pub version: PgVersion,
 }
 
@@ -82,31 +82,31 @@ impl Client {
     }
 
     /// Runs one or several statements; one set of rows for each that returns any.
-    pub async fn ask(&mut self, sql: &str) -> Result<Vec<Rows>, PgError> {
-        let limit = self.limit;
+    pub async fn query(&mut self, sql: &str) -> Result<Vec<Rows>, PgError> {
+        let timeout = self.timeout;
         let mut request = BytesMut::new();
         frontend::query(sql, &mut request).map_err(|error| unreachable(&self.at, error))?;
-        let asked = async {
+        let result = async {
             self.send(&request).await?;
-            self.answer().await
+            self.read_results().await
         };
-        match limit {
-            Some(limit) => tokio::time::timeout(limit, asked).await.unwrap_or(Err(PgError::TimedOut(limit))),
-            None => asked.await,
+        match timeout {
+            Some(timeout) => tokio::time::timeout(timeout, result).await.unwrap_or(Err(PgError::TimedOut(timeout))),
+            None => result.await,
         }
     }
 
     /// The first row of the first set; an empty row when there is none.
-    pub async fn ask_row(&mut self, sql: &str) -> Result<Row, PgError> {
-        let sets = self.ask(sql).await?;
+    pub async fn query_row(&mut self, sql: &str) -> Result<Row, PgError> {
+        let sets = self.query(sql).await?;
         Ok(sets.into_iter().next().and_then(|rows| rows.into_iter().next()).unwrap_or_default())
     }
 
-    async fn answer(&mut self) -> Result<Vec<Rows>, PgError> {
+    async fn read_results(&mut self) -> Result<Vec<Rows>, PgError> {
         let mut sets: Vec<Rows> = Vec::new();
-        let mut refused = None;
+        let mut server_failure = None;
         loop {
-            let message = match (self.receive().await, &refused) {
+            let message = match (self.receive().await, &server_failure) {
                 (Ok(message), _) => message,
                 // After a FATAL error the server closes the connection; its message is the cause.
                 (Err(_), Some(PgError::Refused { message: why, .. } | PgError::Unreachable { why, .. })) => {
@@ -122,8 +122,8 @@ impl Client {
                         rows.push(row);
                     }
                 }
-                Message::ErrorResponse(body) => refused = Some(refusal(&self.at, body.fields())),
-                Message::ReadyForQuery(_) => return refused.map_or(Ok(sets), Err),
+                Message::ErrorResponse(body) => server_failure = Some(server_error(&self.at, body.fields())),
+                Message::ReadyForQuery(_) => return server_failure.map_or(Ok(sets), Err),
                 // Notices, parameter changes, command tags: nothing we need.
                 _ => {}
             }
@@ -169,7 +169,7 @@ const CANNOT_CONNECT_NOW: &str = "57P03";
 /// The server ends our session: administrator's wish, crash of another backend.
 const SESSION_ENDED: [&str; 2] = ["57P01", "57P02"];
 
-fn refusal(at: &str, fields: ErrorFields<'_>) -> PgError {
+fn server_error(at: &str, fields: ErrorFields<'_>) -> PgError {
     let (mut sqlstate, mut message) = (String::new(), String::new());
     let mut fields = fields;
     while let Ok(Some(field)) = fields.next() {

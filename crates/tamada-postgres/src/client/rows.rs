@@ -34,7 +34,7 @@ impl Row {
         self.get(column).and_then(|text| text.trim().parse().ok())
     }
 
-    pub fn truth(&self, column: usize) -> bool {
+    pub fn boolean(&self, column: usize) -> bool {
         self.get(column) == Some("t")
     }
 
@@ -47,7 +47,7 @@ impl Row {
     }
 
     /// A column that holds microseconds since 1970.
-    pub fn wall(&self, column: usize) -> Option<Wall> {
+    pub fn timestamp(&self, column: usize) -> Option<Wall> {
         self.number(column).map(Wall::from_micros)
     }
 }

@@ -8,7 +8,7 @@ use postgres_protocol::message::backend::{DataRowBody, Message, RowDescriptionBo
 use postgres_protocol::message::frontend;
 use tamada_model::{PgVersion, Secret};
 
-use super::{Client, Host, Row, Target, refusal, unreachable};
+use super::{Client, Host, Row, Target, server_error, unreachable};
 use crate::{ConnInfo, PgError};
 
 const DEFAULT_PORT: u16 = 5432;
@@ -81,7 +81,7 @@ impl Session {
                     self.client.send(&request).await?;
                 }
                 Message::CopyOutResponse(_) => error = Some(PgError::Misconfigured(COPY_UNSUPPORTED.to_owned())),
-                Message::ErrorResponse(body) => error = Some(refusal(&at, body.fields())),
+                Message::ErrorResponse(body) => error = Some(server_error(&at, body.fields())),
                 Message::ReadyForQuery(body) => {
                     self.in_transaction = body.status() != b'I';
                     return error.map_or(Ok(result), Err);
@@ -124,7 +124,7 @@ fn target(info: &ConnInfo) -> Result<Target, PgError> {
         application_name: application_name.unwrap_or_default().to_owned(),
         options: info.get("options").unwrap_or_default().to_owned(),
         replication: false,
-        limit: None,
+        timeout: None,
         ssl,
         local: false,
     })

@@ -8,7 +8,7 @@ use tamada_model::libpq::{Security, SslMode};
 
 use super::authentication::authenticate;
 use super::stream::{Negotiated, Stream};
-use super::{Client, Host, Target, refusal};
+use super::{Client, Host, Target, server_error};
 use crate::PgError;
 
 /// The SQLSTATE class of a `pg_hba.conf` rejection and of a failed authentication.
@@ -24,7 +24,7 @@ pub(super) async fn connect(target: &Target) -> Result<Client, PgError> {
         SslMode::Disable => plain().await,
         SslMode::Allow => match plain().await {
             Err(first) if allows_fallback(&first) => match Stream::negotiate(target, security).await? {
-                Negotiated::Tls(tcp) => encrypt(tcp).await.map_err(|second| both(target, second, first)),
+                Negotiated::Tls(tcp) => encrypt(tcp).await.map_err(|second| combine_errors(target, second, first)),
                 Negotiated::Declined(_) => Err(first),
             },
             other => other,
@@ -34,7 +34,7 @@ pub(super) async fn connect(target: &Target) -> Result<Client, PgError> {
             Negotiated::Tls(tcp) => match encrypt(tcp).await {
                 // The handshake may also fail because a proxy or the server closes the connection.
                 Err(first) if allows_fallback(&first) || matches!(first, PgError::Unreachable { .. }) => {
-                    plain().await.map_err(|second| both(target, first, second))
+                    plain().await.map_err(|second| combine_errors(target, first, second))
                 }
                 other => other,
             },
@@ -55,10 +55,10 @@ fn allows_fallback(error: &PgError) -> bool {
 }
 
 /// Both attempts failed. The error of the fallback alone ("no pg_hba.conf entry … no encryption") would hide the cause.
-fn both(target: &Target, with_tls: PgError, without_tls: PgError) -> PgError {
+fn combine_errors(target: &Target, with_tls: PgError, without_tls: PgError) -> PgError {
     let cause = |error: &PgError| match error {
         PgError::ConnectionFailed { why, .. } => why.clone(),
-        other => other.in_words(),
+        other => other.with_causes(),
     };
     if !allows_fallback(&without_tls) {
         return without_tls;
@@ -73,7 +73,7 @@ async fn start(stream: Stream, target: &Target, security: Security) -> Result<Cl
     let mut packet = BytesMut::new();
     frontend::startup_message(parameters(target), &mut packet).map_err(|error| target.failed(error))?;
     let version = PgVersion::from_number(0);
-    let mut client = Client { stream, buffer: BytesMut::new(), at: target.at(), limit: target.limit, version };
+    let mut client = Client { stream, buffer: BytesMut::new(), at: target.at(), timeout: target.timeout, version };
     // In TLS 1.3 the server's rejection of a client certificate arrives only now. If it has closed the connection
     // already, the write fails without a reason, and the read gives the alert.
     let _ = client.send(&packet).await;
@@ -102,7 +102,7 @@ async fn await_ready(client: &mut Client) -> Result<(), PgError> {
     loop {
         match client.receive().await? {
             Message::ReadyForQuery(_) => return Ok(()),
-            Message::ErrorResponse(body) => return Err(refusal(&client.at, body.fields())),
+            Message::ErrorResponse(body) => return Err(server_error(&client.at, body.fields())),
             Message::ParameterStatus(body) if body.name().is_ok_and(|name| name == "server_version") => {
                 let version = body.value().ok().and_then(PgVersion::parse);
                 client.version = version.unwrap_or(client.version);

@@ -57,29 +57,29 @@ impl Postgres {
         parameters: &Parameters,
         role: Role,
     ) -> Vec<(AccessFile, String)> {
-        let mut memory = self.memory();
+        let mut shared = self.shared();
         let (mut wanted, mut problems) = (Vec::new(), PendingConfiguration::new());
         for file in AccessFile::ALL.into_iter().filter(|file| !parameters.contains_key(file.parameter())) {
             let Some(entries) = file.entries(config, role) else {
                 // The operator edits this file from now on.
-                memory.last_good.record.access.remove(&file);
+                shared.last_good.record.access.remove(&file);
                 continue;
             };
-            let text = files::listed(entries);
-            let refusal = malformed(file, entries).or_else(|| memory.last_good.refusal_of(file, &text));
-            let Some(refusal) = refusal else {
+            let text = files::access_file_text(entries);
+            let rejection = malformed(file, entries).or_else(|| shared.last_good.block_reason(file, &text));
+            let Some(rejection) = rejection else {
                 wanted.push((file, text));
                 continue;
             };
-            let kept = memory.last_good.access(file).cloned();
+            let kept = shared.last_good.access(file).cloned();
             let outcome =
                 if kept.is_some() { "keeping the previous rules" } else { "there are no previous rules to keep" };
-            problems.insert(file.name().to_owned(), format!("{} is not applied: {refusal}; {outcome}", file.name()));
+            problems.insert(file.name().to_owned(), format!("{} is not applied: {rejection}; {outcome}", file.name()));
             // An empty list, or one that PostgreSQL would misread, leaves the file as initdb or the clone made it.
             let is_writable = !entries.is_empty() && !text.contains('\0');
             wanted.extend(kept.or(is_writable.then_some(text)).map(|text| (file, text)));
         }
-        memory.pending.report(Step::Access, problems);
+        shared.pending.report(Step::Access, problems);
         wanted
     }
 }

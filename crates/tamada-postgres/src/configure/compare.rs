@@ -20,17 +20,17 @@ pub(crate) struct Setting {
 }
 
 impl Setting {
-    pub fn same(&self, other: &str) -> bool {
+    pub fn has_value(&self, other: &str) -> bool {
         self.equal(&self.value, other)
     }
 
     pub fn equal(&self, a: &str, b: &str) -> bool {
         let unit = self.unit.as_deref();
         match self.kind.as_str() {
-            "bool" => both(boolean(a), boolean(b)),
-            "integer" => both(integer(a, unit), integer(b, unit)),
-            "real" => both(real(a, unit), real(b, unit)),
-            "enum" => a.eq_ignore_ascii_case(b) || both(boolean(a), boolean(b)),
+            "bool" => both_equal(boolean(a), boolean(b)),
+            "integer" => both_equal(integer(a, unit), integer(b, unit)),
+            "real" => both_equal(real(a, unit), real(b, unit)),
+            "enum" => a.eq_ignore_ascii_case(b) || both_equal(boolean(a), boolean(b)),
             _ if PATHS.contains(&self.name.as_str()) => normal_path(a) == normal_path(b),
             _ => a == b,
         }
@@ -83,7 +83,7 @@ pub(crate) fn is_file_mode(name: &str) -> bool {
     ["unix_socket_permissions", "log_file_mode"].contains(&name)
 }
 
-fn both<T: PartialEq>(a: Option<T>, b: Option<T>) -> bool {
+fn both_equal<T: PartialEq>(a: Option<T>, b: Option<T>) -> bool {
     a.is_some() && a == b
 }
 
@@ -101,17 +101,17 @@ mod tests {
     }
 
     #[test]
-    fn spellings_of_one_value_are_the_same() {
-        assert!(setting("integer", "16384", Some("8kB")).same("128MB"));
-        assert!(setting("integer", "0700", None).same("448"));
-        assert!(setting("bool", "on", None).same("True"));
-        assert!(setting("bool", "off", None).same("of"));
-        assert!(setting("enum", "on", None).same("true"));
-        assert!(setting("enum", "replica", None).same("REPLICA"));
-        assert!(setting("real", "0.5", None).same("0.50"));
-        assert!(Setting { name: "hba_file".into(), ..setting("string", "/a/hba", None) }.same("/a/b/..//hba"));
-        assert!(!setting("integer", "100", None).same("many"));
-        assert!(!setting("string", "a", None).same("A"));
+    fn different_spellings_of_a_value_are_equal() {
+        assert!(setting("integer", "16384", Some("8kB")).has_value("128MB"));
+        assert!(setting("integer", "0700", None).has_value("448"));
+        assert!(setting("bool", "on", None).has_value("True"));
+        assert!(setting("bool", "off", None).has_value("of"));
+        assert!(setting("enum", "on", None).has_value("true"));
+        assert!(setting("enum", "replica", None).has_value("REPLICA"));
+        assert!(setting("real", "0.5", None).has_value("0.50"));
+        assert!(Setting { name: "hba_file".into(), ..setting("string", "/a/hba", None) }.has_value("/a/b/..//hba"));
+        assert!(!setting("integer", "100", None).has_value("many"));
+        assert!(!setting("string", "a", None).has_value("A"));
         assert_eq!(setting("integer", "16384", Some("8kB")).pretty("16384"), "128MB");
     }
 

@@ -9,13 +9,13 @@ use tamada_model::{Document, PgMajor, PostgresConfig, units};
 
 struct Controlled {
     name: &'static str,
-    default: Default_,
+    default: DefaultValue,
     valid: Valid,
     since: PgMajor,
     place: Place,
 }
 
-enum Default_ {
+enum DefaultValue {
     Text(&'static str),
     ListenAddresses,
     Port,
@@ -41,26 +41,26 @@ enum Place {
 
 const ALWAYS: PgMajor = PgMajor::of(9);
 
-const fn row(name: &'static str, default: Default_, valid: Valid, since: PgMajor, place: Place) -> Controlled {
+const fn row(name: &'static str, default: DefaultValue, valid: Valid, since: PgMajor, place: Place) -> Controlled {
     Controlled { name, default, valid, since, place }
 }
 
 /// In the order of the command line.
 const TABLE: [Controlled; 14] = [
-    row("listen_addresses", Default_::ListenAddresses, Valid::Nothing, ALWAYS, Place::CommandLine),
-    row("port", Default_::Port, Valid::Nothing, ALWAYS, Place::CommandLine),
-    row("cluster_name", Default_::Scope, Valid::Nothing, ALWAYS, Place::CommandLine),
-    row("wal_level", Default_::Text("hot_standby"), Valid::WalLevel, ALWAYS, Place::CommandLine),
-    row("hot_standby", Default_::Text("on"), Valid::OnlyTrue, ALWAYS, Place::CommandLine),
-    row("max_connections", Default_::Text("100"), Valid::AtLeast(25), ALWAYS, Place::CommandLine),
-    row("max_wal_senders", Default_::Text("10"), Valid::AtLeast(3), ALWAYS, Place::CommandLine),
-    row("wal_keep_size", Default_::Text("128MB"), Valid::AtLeastMegabytes(16), PgMajor::of(13), Place::File),
-    row("max_prepared_transactions", Default_::Text("0"), Valid::AtLeast(0), ALWAYS, Place::CommandLine),
-    row("max_locks_per_transaction", Default_::Text("64"), Valid::AtLeast(32), ALWAYS, Place::CommandLine),
-    row("track_commit_timestamp", Default_::Text("off"), Valid::Boolean, ALWAYS, Place::CommandLine),
-    row("max_replication_slots", Default_::Text("10"), Valid::AtLeast(4), ALWAYS, Place::CommandLine),
-    row("max_worker_processes", Default_::Text("8"), Valid::AtLeast(2), ALWAYS, Place::CommandLine),
-    row("wal_log_hints", Default_::Text("on"), Valid::Boolean, ALWAYS, Place::CommandLine),
+    row("listen_addresses", DefaultValue::ListenAddresses, Valid::Nothing, ALWAYS, Place::CommandLine),
+    row("port", DefaultValue::Port, Valid::Nothing, ALWAYS, Place::CommandLine),
+    row("cluster_name", DefaultValue::Scope, Valid::Nothing, ALWAYS, Place::CommandLine),
+    row("wal_level", DefaultValue::Text("hot_standby"), Valid::WalLevel, ALWAYS, Place::CommandLine),
+    row("hot_standby", DefaultValue::Text("on"), Valid::OnlyTrue, ALWAYS, Place::CommandLine),
+    row("max_connections", DefaultValue::Text("100"), Valid::AtLeast(25), ALWAYS, Place::CommandLine),
+    row("max_wal_senders", DefaultValue::Text("10"), Valid::AtLeast(3), ALWAYS, Place::CommandLine),
+    row("wal_keep_size", DefaultValue::Text("128MB"), Valid::AtLeastMegabytes(16), PgMajor::of(13), Place::File),
+    row("max_prepared_transactions", DefaultValue::Text("0"), Valid::AtLeast(0), ALWAYS, Place::CommandLine),
+    row("max_locks_per_transaction", DefaultValue::Text("64"), Valid::AtLeast(32), ALWAYS, Place::CommandLine),
+    row("track_commit_timestamp", DefaultValue::Text("off"), Valid::Boolean, ALWAYS, Place::CommandLine),
+    row("max_replication_slots", DefaultValue::Text("10"), Valid::AtLeast(4), ALWAYS, Place::CommandLine),
+    row("max_worker_processes", DefaultValue::Text("8"), Valid::AtLeast(2), ALWAYS, Place::CommandLine),
+    row("wal_log_hints", DefaultValue::Text("on"), Valid::Boolean, ALWAYS, Place::CommandLine),
 ];
 
 /// Known before 13 only; its value becomes `wal_keep_size`.
@@ -83,30 +83,31 @@ pub(crate) fn values(config: &PostgresConfig, major: PgMajor) -> (BTreeMap<Strin
 
 fn chosen(row: &Controlled, config: &PostgresConfig, warnings: &mut Vec<String>) -> String {
     let default = || match row.default {
-        Default_::Text(text) => text.to_owned(),
-        Default_::ListenAddresses => config.listen_addresses.clone(),
-        Default_::Port => config.port.to_string(),
-        Default_::Scope => config.scope.clone(),
+        DefaultValue::Text(text) => text.to_owned(),
+        DefaultValue::ListenAddresses => config.listen_addresses.clone(),
+        DefaultValue::Port => config.port.to_string(),
+        DefaultValue::Scope => config.scope.clone(),
     };
-    let Some(asked) = asked(row, &config.parameters) else { return default() };
-    match accepted(&asked, row.valid) {
+    let Some(configured) = configured(row, &config.parameters) else { return default() };
+    match accepted(&configured, row.valid) {
         Some(value) => value,
         None => {
             let default = default();
             if !matches!(row.valid, Valid::Nothing) {
-                let (name, asked) = (row.name, scalar_text(&asked));
-                warnings
-                    .push(format!("postgresql parameter {name}={asked} failed validation, defaulting to {default}"));
+                let (name, configured) = (row.name, scalar_text(&configured));
+                warnings.push(format!(
+                    "postgresql parameter {name}={configured} failed validation, defaulting to {default}"
+                ));
             }
             default
         }
     }
 }
 
-fn asked(row: &Controlled, parameters: &Document) -> Option<Value> {
-    let asked = parameters.get(row.name).filter(|value| !value.is_null()).cloned();
-    if row.name != "wal_keep_size" || asked.is_some() {
-        return asked;
+fn configured(row: &Controlled, parameters: &Document) -> Option<Value> {
+    let configured = parameters.get(row.name).filter(|value| !value.is_null()).cloned();
+    if row.name != "wal_keep_size" || configured.is_some() {
+        return configured;
     }
     // 5.3: n segments of 16 MB.
     let segments = units::integer(&scalar_text(parameters.get(WAL_KEEP_SEGMENTS)?), None)?;

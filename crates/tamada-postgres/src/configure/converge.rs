@@ -16,7 +16,7 @@ use tamada_model::{PostgresConfig, Role};
 use super::parameters::{manages_sync_names, role_class};
 use crate::Postgres;
 use crate::clock::Deadline;
-use crate::supervisor::AtWork;
+use crate::supervisor::InProgress;
 
 /// After a failed write. Health checks can cause many cycles a second, so the interval is a time, not a cycle.
 pub(super) const RETRY: Duration = Duration::from_secs(1);
@@ -66,53 +66,53 @@ impl Postgres {
     pub fn reconfigure(&self, config: PostgresConfig, force: bool) -> impl Future<Output = ()> + Send + use<> {
         let changes_sync_names = manages_sync_names(&self.config()) != manages_sync_names(&config);
         self.replace_config(config);
-        let at_work = changes_sync_names.then(|| AtWork::begin(&self.0.sync_names_writers));
-        let round = AtWork::begin(&self.memory().schedule.rounds_running);
+        let in_progress = changes_sync_names.then(|| InProgress::begin(&self.0.sync_names_writers));
+        let round = InProgress::begin(&self.shared().schedule.rounds_running);
         let postgres = self.clone();
         async move {
             let _round = round;
             if force {
-                postgres.0.knowledge.forget_refusals();
-                postgres.memory().last_good.unblock();
+                postgres.0.validator.forget_rejections();
+                postgres.shared().last_good.unblock();
             }
-            if postgres.memory().custom_bootstrap.is_some() {
+            if postgres.shared().custom_bootstrap.is_some() {
                 tracing::info!("Skipping PostgreSQL configuration update while in custom bootstrap.");
             } else if postgres.postmaster().is_some() && postgres.role() != Role::Uninitialized {
-                postgres.memory().reload.request(force);
-                return postgres.converge(at_work).await;
+                postgres.shared().reload.request(force);
+                return postgres.converge(in_progress).await;
             }
-            postgres.memory().schedule.run_within(Duration::ZERO);
+            postgres.shared().schedule.run_within(Duration::ZERO);
         }
     }
 
     /// In pause a changed configuration is still applied, as by Patroni, but files edited by hand are left alone.
     pub fn set_paused(&self, paused: bool) {
-        let mut memory = self.memory();
-        memory.reload.paused = paused;
-        memory.schedule.run_within(Duration::ZERO);
+        let mut shared = self.shared();
+        shared.reload.paused = paused;
+        shared.schedule.run_within(Duration::ZERO);
     }
 
     /// Called in every HA cycle with the [`fingerprint`] of the watched files. Never waits for the round it starts.
     pub(crate) fn converge_if_needed(&self, files: u64) {
         let Some(pid) = self.0.postmaster.borrow().as_ref().map(|postmaster| postmaster.pid) else { return };
-        let mut memory = self.memory();
+        let mut shared = self.shared();
         // A job writes the files itself. A server must not be reloaded before its promotion is complete.
-        let is_unsettled = self.is_busy() || matches!(memory.role, Role::Promoted | Role::Uninitialized);
-        if is_unsettled || memory.custom_bootstrap.is_some() {
+        let is_in_transition = self.is_busy() || matches!(shared.role, Role::Promoted | Role::Uninitialized);
+        if is_in_transition || shared.custom_bootstrap.is_some() {
             return;
         }
-        let fingerprint = Some((files, pid, role_class(memory.role)));
-        let schedule = &mut memory.schedule;
+        let fingerprint = Some((files, pid, role_class(shared.role)));
+        let schedule = &mut shared.schedule;
         let is_needed = schedule.fingerprint != fingerprint || schedule.due.is_some_and(Deadline::has_passed);
         if is_needed && schedule.rounds_running.load(Ordering::Relaxed) == 0 {
             schedule.fingerprint = fingerprint;
-            drop(memory);
+            drop(shared);
             self.converge_in_background();
         }
     }
 
     pub(crate) fn converge_in_background(&self) {
-        let round = AtWork::begin(&self.memory().schedule.rounds_running);
+        let round = InProgress::begin(&self.shared().schedule.rounds_running);
         let postgres = self.clone();
         tokio::spawn(async move {
             postgres.converge(None).await;
@@ -121,13 +121,13 @@ impl Postgres {
     }
 
     /// One round. `changing_sync_names` ends with the write, so that the verification does not hold up the HA cycle.
-    pub(crate) async fn converge(&self, changing_sync_names: Option<AtWork>) {
-        self.memory().schedule.due = Some(Deadline::after(FULL_CHECK));
+    pub(crate) async fn converge(&self, changing_sync_names: Option<InProgress>) {
+        self.shared().schedule.due = Some(Deadline::after(FULL_CHECK));
         // New values are checked before the lock is taken: a change of the synchronous standbys must not wait for that.
         drop(self.valid_parameters(&self.config(), self.role()).await);
         if let Err(error) = self.apply().await {
-            tracing::debug!("the configuration is not applied yet: {}", error.in_words());
-            self.memory().schedule.run_within(RETRY);
+            tracing::debug!("the configuration is not applied yet: {}", error.with_causes());
+            self.shared().schedule.run_within(RETRY);
         }
         drop(changing_sync_names);
         self.verify().await;

@@ -52,18 +52,18 @@ pub(crate) fn setting(text: &mut String, name: &str, value: &str) {
 }
 
 /// What our `postgresql.conf` says about one parameter; `None` where it says nothing, or is not there yet.
-pub(crate) fn written(config: &PostgresConfig, name: &str) -> Result<Option<String>, PgError> {
+pub(crate) fn written_value(config: &PostgresConfig, name: &str) -> Result<Option<String>, PgError> {
     Ok(assignments(&read_conf(config)?).remove(name))
 }
 
 /// The two sections of a `postgresql.conf` that an agent has written.
-pub(crate) struct OwnConf {
+pub(crate) struct AgentConf {
     pub parameters: Parameters,
     pub recovery: Parameters,
 }
 
 /// `None` if the file is missing or was not written by an agent.
-pub(crate) fn read_own(config: &PostgresConfig) -> Result<Option<OwnConf>, PgError> {
+pub(crate) fn read_agent_conf(config: &PostgresConfig) -> Result<Option<AgentConf>, PgError> {
     let text = read_conf(config)?;
     let (parameters, recovery) = text.split_once(RECOVERY_SECTION).unwrap_or((&text, ""));
     let mut parameters = assignments(parameters);
@@ -71,10 +71,10 @@ pub(crate) fn read_own(config: &PostgresConfig) -> Result<Option<OwnConf>, PgErr
     for file in AccessFile::ALL {
         parameters.retain(|name, path| name != file.parameter() || Path::new(path) != file.path(config));
     }
-    Ok(is_own(&text).then(|| OwnConf { parameters, recovery: assignments(recovery) }))
+    Ok(is_written_by_agent(&text).then(|| AgentConf { parameters, recovery: assignments(recovery) }))
 }
 
-pub(crate) fn is_own(text: &str) -> bool {
+pub(crate) fn is_written_by_agent(text: &str) -> bool {
     text.starts_with(HEADER)
 }
 
@@ -124,7 +124,7 @@ pub(crate) fn write_conf(
     let base = config.config_dir.join(base_name(config));
     // If the base file has been removed, the file that includes it must not take its place: it would include itself.
     let includes_base =
-        || fs::read_to_string(&path).is_ok_and(|text| is_own(&text) && text.contains(&base_name(config)));
+        || fs::read_to_string(&path).is_ok_and(|text| is_written_by_agent(&text) && text.contains(&base_name(config)));
     if config.custom_conf.is_none() && !base.exists() && path.exists() && !includes_base() {
         fs::rename(&path, &base).map_err(PgError::file("keeping the original configuration as", &base))?;
     }
@@ -135,11 +135,11 @@ pub(crate) fn write_conf(
 pub(crate) fn clean_auto_conf(config: &PostgresConfig) -> Result<(), PgError> {
     let path = config.data_dir.join("postgresql.auto.conf");
     let Ok(text) = fs::read_to_string(&path) else { return Ok(()) };
-    let ours = |line: &&str| {
+    let is_kept = |line: &&str| {
         let name = line.split(['=', ' ', '\t']).next().unwrap_or_default().trim();
         !recovery::is_recovery_parameter(&name.to_ascii_lowercase())
     };
-    let kept: String = text.lines().filter(ours).flat_map(|line| [line, "\n"]).collect();
+    let kept: String = text.lines().filter(is_kept).flat_map(|line| [line, "\n"]).collect();
     if kept == text { Ok(()) } else { write(config, &path, &kept) }
 }
 
@@ -167,7 +167,7 @@ pub(crate) fn write_trust(config: &PostgresConfig, keeps_recovery: bool) -> Resu
         lines.push(format!("local {database} {user} trust"));
         lines.extend(from.iter().map(|address| format!("host {database} {user} {address} trust")));
     }
-    write(config, &config.config_dir.join("pg_hba.conf"), &listed(&lines))
+    write(config, &config.config_dir.join("pg_hba.conf"), &access_file_text(&lines))
 }
 
 /// The access list that the operator's method brought along comes back (12.5).
@@ -179,7 +179,7 @@ pub(crate) fn restore_hba(config: &PostgresConfig) -> Result<(), PgError> {
     }
 }
 
-pub(crate) fn listed(lines: &[String]) -> String {
+pub(crate) fn access_file_text(lines: &[String]) -> String {
     let mut text = HEADER.to_owned();
     lines.iter().for_each(|line| text.extend([line.trim_end_matches(['\n', '\r']), "\n"]));
     text
@@ -265,7 +265,7 @@ pub(crate) fn save_backups(config: &PostgresConfig) {
     for file in managed(config) {
         let Ok(text) = fs::read_to_string(&file) else { continue };
         if let Err(error) = write(config, &backup_of(config, &file), &text) {
-            tracing::warn!("{}", error.in_words());
+            tracing::warn!("{}", error.with_causes());
         }
     }
 }
@@ -343,8 +343,8 @@ fn write_new(config: &PostgresConfig, path: &Path, text: &str) -> io::Result<()>
     let mode = if inside { file_mode(&config.data_dir) } else { 0o666 };
     let mut file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&new)?;
     // After a power cut it may be there and empty. All others are written anew with the next start.
-    let is_operators = path.ends_with("postgresql.auto.conf");
-    let written = file.write_all(text.as_bytes()).and_then(|()| if is_operators { file.sync_all() } else { Ok(()) });
+    let needs_fsync = path.ends_with("postgresql.auto.conf");
+    let written = file.write_all(text.as_bytes()).and_then(|()| if needs_fsync { file.sync_all() } else { Ok(()) });
     let written = written.and_then(|()| fs::rename(&new, path));
     if written.is_err() {
         // What is left of it would only confuse.
@@ -356,7 +356,7 @@ fn write_new(config: &PostgresConfig, path: &Path, text: &str) -> io::Result<()>
 
 /// Readable by the group if the data directory is.
 fn file_mode(data_dir: &Path) -> u32 {
-    let group = fs::metadata(data_dir).is_ok_and(|about| about.permissions().mode() & 0o050 == 0o050);
+    let group = fs::metadata(data_dir).is_ok_and(|metadata| metadata.permissions().mode() & 0o050 == 0o050);
     if group { 0o640 } else { 0o600 }
 }
 
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn the_configuration_reads_as_the_original_writes_it() {
+    fn postgresql_conf_has_patronis_format() {
         let text = render(
             &config(),
             &parameters(&[("port", "5432"), ("archive_command", r"cp '%p' \x")]),
@@ -418,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn the_original_file_becomes_the_base_once() {
+    fn foreign_conf_becomes_the_base_file_once() {
         let config = scratch("conf");
         let conf = config.data_dir.join("postgresql.conf");
         fs::write(&conf, "# from initdb\n").unwrap();
@@ -433,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn backups_bring_lost_files_back() {
+    fn missing_files_are_restored_from_backups() {
         let config = scratch("backup");
         fs::write(config.data_dir.join("pg_hba.conf"), "local all all trust\n").unwrap();
         save_backups(&config);

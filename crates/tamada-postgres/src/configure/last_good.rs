@@ -54,7 +54,7 @@ impl LastGood {
         self.blocked_access.clear();
     }
 
-    pub fn refusal_of(&self, file: AccessFile, text: &str) -> Option<String> {
+    pub fn block_reason(&self, file: AccessFile, text: &str) -> Option<String> {
         self.blocked_access.get(&file).filter(|(blocked, _)| blocked == text).map(|(_, reason)| reason.clone())
     }
 
@@ -83,14 +83,14 @@ impl LastGood {
 impl Postgres {
     /// Reads what an earlier agent left in the data directory. Does nothing after the first success.
     pub(crate) async fn load_last_good(&self) -> Result<(), PgError> {
-        if self.memory().last_good.is_loaded {
+        if self.shared().last_good.is_loaded {
             return Ok(());
         }
-        let (own, record) = self.files_soon(|config| Ok((files::read_own(config)?, read(config)))).await?;
-        let mut memory = self.memory();
-        if !std::mem::replace(&mut memory.last_good.is_loaded, true) {
-            memory.parameters = own.map(|own| own.parameters).unwrap_or_default();
-            memory.last_good.record = record.unwrap_or_else(|access| Record { access, ..Record::default() });
+        let (own, record) = self.files_quick(|config| Ok((files::read_agent_conf(config)?, read(config)))).await?;
+        let mut shared = self.shared();
+        if !std::mem::replace(&mut shared.last_good.is_loaded, true) {
+            shared.parameters = own.map(|own| own.parameters).unwrap_or_default();
+            shared.last_good.record = record.unwrap_or_else(|access| Record { access, ..Record::default() });
         }
         Ok(())
     }
@@ -98,12 +98,12 @@ impl Postgres {
     /// Before the agent first replaces an access file that the server has run with, that file is the last good one.
     pub(crate) async fn remember_unmanaged_access(&self, config: &PostgresConfig, role: Role) {
         for file in AccessFile::ALL.into_iter().filter(|file| file.entries(config, role).is_some()) {
-            if self.memory().last_good.access(file).is_some() {
+            if self.shared().last_good.access(file).is_some() {
                 continue;
             }
-            if let Ok(Some(text)) = self.files_soon(move |config| Ok(fs::read_to_string(file.path(config)).ok())).await
+            if let Ok(Some(text)) = self.files_quick(move |config| Ok(fs::read_to_string(file.path(config)).ok())).await
             {
-                self.memory().last_good.record.access.entry(file).or_insert(text);
+                self.shared().last_good.record.access.entry(file).or_insert(text);
             }
         }
     }
@@ -111,14 +111,14 @@ impl Postgres {
     /// Changes the record. A record that cannot be saved still serves this agent.
     pub(crate) async fn update_last_good(&self, change: impl FnOnce(&mut Record)) {
         let record = {
-            let record = &mut self.memory().last_good.record;
+            let record = &mut self.shared().last_good.record;
             change(record);
             record.clone()
         };
         let saved =
-            self.files_soon(move |config| files::write(config, &config.data_dir.join(FILE), &text(config, &record)));
+            self.files_quick(move |config| files::write(config, &config.data_dir.join(FILE), &text(config, &record)));
         if let Err(error) = saved.await {
-            self.0.knowledge.warn(vec![format!("cannot save the last good configuration: {}", error.in_words())]);
+            self.0.validator.warn(vec![format!("cannot save the last good configuration: {}", error.with_causes())]);
         }
     }
 }
@@ -131,7 +131,9 @@ fn read(config: &PostgresConfig) -> Result<Record, BTreeMap<AccessFile, String>>
     };
     let stored = fs::read(config.data_dir.join(FILE)).ok().and_then(|text| serde_json::from_slice(&text).ok());
     let Some(stored) = stored.filter(|stored: &Value| stored["member"] == config.name.as_str()) else {
-        return Err(each_file(&|file| fs::read_to_string(file.path(config)).ok().filter(|text| files::is_own(text))));
+        return Err(each_file(&|file| {
+            fs::read_to_string(file.path(config)).ok().filter(|text| files::is_written_by_agent(text))
+        }));
     };
     Ok(Record {
         parameters: serde_json::from_value(stored["parameters"].clone()).unwrap_or_default(),

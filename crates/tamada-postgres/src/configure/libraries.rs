@@ -22,7 +22,7 @@ impl Postgres {
         if lists.is_empty() {
             return lists;
         }
-        let Some(libdir) = self.0.knowledge.libdir.get_or_init(|| self.ask_libdir()).await else {
+        let Some(libdir) = self.0.validator.libdir.get_or_init(|| self.find_libdir()).await else {
             return Parameters::new();
         };
         let configured = parameters.get(SEARCH_PATH);
@@ -39,7 +39,7 @@ impl Postgres {
 
     async fn missing_in(&self, lists: &Parameters, libdir: &str, search_path: &str) -> Parameters {
         let (lists, libdir, search_path) = (lists.clone(), libdir.to_owned(), search_path.to_owned());
-        let missing = self.files_soon(move |config| {
+        let missing = self.files_quick(move |config| {
             let first_missing = |(name, list): (String, String)| {
                 let search_path = if name == "local_preload_libraries" { "$libdir/plugins" } else { &search_path };
                 let is_installed = |library: &str| {
@@ -54,9 +54,9 @@ impl Postgres {
     }
 
     /// `$libdir`, unless the `pg_config` that is found belongs to another major version.
-    async fn ask_libdir(&self) -> Option<String> {
+    async fn find_libdir(&self) -> Option<String> {
         let pg_config = self.tools().path(Tool::Postgres).with_file_name("pg_config");
-        let output = child::ask(child::with(child::command(&pg_config), ["--pkglibdir", "--version"]), TIMEOUT);
+        let output = child::output(child::with_args(child::command(&pg_config), ["--pkglibdir", "--version"]), TIMEOUT);
         let output = output.await.ok()?.stdout;
         let (libdir, version) = output.split_once("\nPostgreSQL ")?;
         let major = tamada_model::PgVersion::parse(version)?.major();

@@ -11,7 +11,7 @@ use tamada_model::{
 
 use super::converge::SLOW_RETRY;
 use super::pending::Step;
-use super::validate::Knowledge;
+use super::validate::Validator;
 use super::{controlled, files, recovery};
 use crate::inspect::control;
 use crate::tools::Tools;
@@ -38,12 +38,12 @@ impl Postgres {
         if manages_sync_names(config) {
             parameters.insert(SYNC_NAMES.to_owned(), self.sync_names().await?);
         }
-        if self.feedback().await {
+        if self.needs_feedback().await {
             parameters.insert(FEEDBACK.to_owned(), "on".to_owned());
         }
-        let mut memory = self.memory();
-        problems.extend(memory.last_good.replace_blocked(&mut parameters));
-        memory.pending.report(Step::Parameters, problems);
+        let mut shared = self.shared();
+        problems.extend(shared.last_good.replace_blocked(&mut parameters));
+        shared.pending.report(Step::Parameters, problems);
         Ok(parameters)
     }
 
@@ -56,18 +56,18 @@ impl Postgres {
         let (mut parameters, mut warnings) = controlled::values(config, self.major());
         parameters.extend(configured(config, role, &mut warnings));
         make_absolute(config, &mut parameters);
-        self.0.knowledge.warn(warnings);
-        let refused = self.0.knowledge.sift(self.tools(), &mut parameters).await;
+        self.0.validator.warn(warnings);
+        let refused = self.0.validator.remove_invalid(self.tools(), &mut parameters).await;
         (parameters, refused)
     }
 
     /// The warnings of a start, in any role, about names and values that PostgreSQL refuses. Needs no data directory.
     pub async fn check_parameters(config: &PostgresConfig) -> BTreeSet<String> {
-        let (tools, knowledge) = (Tools::new(config), Knowledge::default());
+        let (tools, knowledge) = (Tools::new(config), Validator::default());
         let mut warnings = BTreeSet::new();
         for role in [Role::Primary, Role::Replica, Role::StandbyLeader] {
             let mut parameters = configured(config, role, &mut Vec::new());
-            warnings.extend(knowledge.sift(&tools, &mut parameters).await.into_values());
+            warnings.extend(knowledge.remove_invalid(&tools, &mut parameters).await.into_values());
         }
         warnings.extend(knowledge.into_warnings());
         warnings
@@ -76,14 +76,14 @@ impl Postgres {
     /// A list that is already in the file stays: a library that is absent during a package upgrade must not be dropped.
     async fn drop_missing_libraries(&self, parameters: &mut Parameters) -> PendingConfiguration {
         let mut problems = self.missing_libraries(parameters).await;
-        let mut memory = self.memory();
+        let mut shared = self.shared();
         for (name, problem) in &mut problems {
             *problem = format!("library \"{problem}\" in {name} is not installed on this host");
-            if memory.parameters.get(name) != parameters.get(name) {
+            if shared.parameters.get(name) != parameters.get(name) {
                 parameters.remove(name);
                 problem.push_str(", so the value is not applied");
             }
-            memory.schedule.run_within(SLOW_RETRY);
+            shared.schedule.run_within(SLOW_RETRY);
         }
         problems
     }
@@ -91,10 +91,10 @@ impl Postgres {
     /// A refused value must not reset the parameter to its default.
     async fn keep_previous_values(&self, parameters: &mut Parameters, problems: &mut PendingConfiguration) {
         let was_refused = |name: &String| problems.contains_key(name) && !parameters.contains_key(name);
-        let mut previous: Parameters = self.memory().parameters.clone();
+        let mut previous: Parameters = self.shared().parameters.clone();
         previous.retain(|name, _| was_refused(name));
         // An older release may have written the refused value itself.
-        self.0.knowledge.sift(self.tools(), &mut previous).await;
+        self.0.validator.remove_invalid(self.tools(), &mut previous).await;
         for (name, value) in previous {
             problems.entry(name.clone()).or_default().push_str(&format!("; keeping '{value}'"));
             parameters.insert(name, value);
@@ -107,11 +107,11 @@ const FEEDBACK: &str = "hot_standby_feedback";
 impl Postgres {
     /// Whether it has to be on for the sake of logical slots. A new agent goes on with what it finds: what the leader
     /// removes in a moment without it does not come back.
-    pub(crate) async fn feedback(&self) -> bool {
-        if let Some(decided) = self.memory().feedback {
+    pub(crate) async fn needs_feedback(&self) -> bool {
+        if let Some(decided) = self.shared().feedback {
             return decided;
         }
-        let written = self.files(|config| files::written(config, FEEDBACK)).await;
+        let written = self.files(|config| files::written_value(config, FEEDBACK)).await;
         written.is_ok_and(|value| value.as_deref() == Some("on"))
     }
 }
@@ -180,13 +180,13 @@ const MINIMUMS: [(&str, &str); 5] = [
 
 /// A standby must not run with less than its primary had when it wrote the WAL (5.6). Raises what is too low and says
 /// what therefore waits for a restart.
-pub(crate) fn raise_to_minimums(parameters: &mut Parameters, account: &Control, major: PgMajor) -> PendingRestart {
+pub(crate) fn raise_to_minimums(parameters: &mut Parameters, control_data: &Control, major: PgMajor) -> PendingRestart {
     let mut pending = PendingRestart::new();
     for (name, key) in MINIMUMS {
         if name == "max_wal_senders" && major < PgMajor::of(12) {
             continue;
         }
-        let Some(control) = control::value(account, key).and_then(|value| value.parse::<i64>().ok()) else {
+        let Some(control) = control::value(control_data, key).and_then(|value| value.parse::<i64>().ok()) else {
             tracing::warn!("{key} is missing from pg_controldata output");
             continue;
         };
@@ -208,7 +208,7 @@ mod tests {
     use super::*;
     use tamada_model::{ControlState, Lsn};
 
-    fn account(lines: &[(&str, &str)]) -> Control {
+    fn control_data(lines: &[(&str, &str)]) -> Control {
         Control {
             state: ControlState::ShutDownInRecovery,
             checkpoint: Lsn::ZERO,
@@ -222,11 +222,11 @@ mod tests {
     }
 
     #[test]
-    fn a_standby_keeps_what_its_primary_had() {
+    fn standby_parameters_are_raised_to_the_primarys_values() {
         let mut parameters: Parameters = [("max_connections", "100"), ("max_wal_senders", "10")]
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .into();
-        let account = account(&[
+        let control_data = control_data(&[
             ("max_connections setting", "200"),
             ("max_wal_senders setting", "5"),
             ("max_worker_processes setting", "8"),
@@ -235,7 +235,7 @@ mod tests {
         ]);
         parameters
             .extend([("max_worker_processes".into(), "8".into()), ("max_locks_per_transaction".into(), "64".into())]);
-        let pending = raise_to_minimums(&mut parameters, &account, PgMajor::of(15));
+        let pending = raise_to_minimums(&mut parameters, &control_data, PgMajor::of(15));
         assert_eq!(parameters["max_connections"], "200");
         assert_eq!(parameters["max_wal_senders"], "10");
         assert_eq!(pending.len(), 1);

@@ -10,21 +10,21 @@ use crate::dsn::{self, Dsn};
 use crate::pgpass;
 
 /// A recovery parameter and the versions that know it; `till` is the first that does not.
-struct Known {
+struct RecoveryParameter {
     name: &'static str,
     from: PgMajor,
-    till: Option<PgMajor>,
+    removed_in: Option<PgMajor>,
 }
 
-const fn known(name: &'static str, from: u32) -> Known {
-    Known { name, from: PgMajor::of(from), till: None }
+const fn known(name: &'static str, from: u32) -> RecoveryParameter {
+    RecoveryParameter { name, from: PgMajor::of(from), removed_in: None }
 }
 
-const KNOWN: [Known; 15] = [
+const RECOVERY_PARAMETERS: [RecoveryParameter; 15] = [
     known("archive_cleanup_command", 9),
     known("primary_conninfo", 9),
     known("primary_slot_name", 9),
-    Known { name: "promote_trigger_file", from: PgMajor::of(12), till: Some(PgMajor::of(16)) },
+    RecoveryParameter { name: "promote_trigger_file", from: PgMajor::of(12), removed_in: Some(PgMajor::of(16)) },
     known("recovery_end_command", 9),
     known("recovery_min_apply_delay", 9),
     known("recovery_target", 9),
@@ -39,15 +39,17 @@ const KNOWN: [Known; 15] = [
 ];
 
 /// Written by operators of old versions; translated or meant for us.
-const OLD: [&str; 3] = ["trigger_file", "pause_at_recovery_target", "standby_mode"];
+const LEGACY_NAMES: [&str; 3] = ["trigger_file", "pause_at_recovery_target", "standby_mode"];
 
 /// Names that never stand among the ordinary parameters (postgres.md 5.10).
 pub(crate) fn is_recovery_parameter(name: &str) -> bool {
-    OLD.contains(&name) || KNOWN.iter().any(|known| known.name == name)
+    LEGACY_NAMES.contains(&name) || RECOVERY_PARAMETERS.iter().any(|known| known.name == name)
 }
 
 fn is_known(name: &str, major: PgMajor) -> bool {
-    KNOWN.iter().any(|row| row.name == name && row.from <= major && row.till.is_none_or(|till| major < till))
+    RECOVERY_PARAMETERS
+        .iter()
+        .any(|row| row.name == name && row.from <= major && row.removed_in.is_none_or(|removed_in| major < removed_in))
 }
 
 /// What must not stop or promote a standby, whatever an included file says.
@@ -72,8 +74,8 @@ pub(crate) struct Recovery {
 }
 
 /// How `upstream` is followed.
-pub(crate) fn following(config: &PostgresConfig, upstream: &Upstream, major: PgMajor) -> Recovery {
-    let mut parameters = operators(config, major);
+pub(crate) fn for_standby(config: &PostgresConfig, upstream: &Upstream, major: PgMajor) -> Recovery {
+    let mut parameters = configured_parameters(config, major);
     parameters.retain(|name, _| {
         !name.starts_with("recovery_target") && name != "primary_conninfo" && name != "primary_slot_name"
     });
@@ -82,7 +84,7 @@ pub(crate) fn following(config: &PostgresConfig, upstream: &Upstream, major: PgM
     let mut passwords = Vec::new();
     match upstream {
         // A standby leader that is parted from its source for a look would replay at once all that it holds back.
-        Upstream::Nobody => {
+        Upstream::None => {
             if let Some(delay) = config.source_delay.clone() {
                 parameters.entry("recovery_min_apply_delay".into()).or_insert(delay);
             }
@@ -123,7 +125,7 @@ fn stream_from(
         conninfo.set("krbsrvname", service);
     }
     conninfo.add_defaults(major);
-    finish(config, conninfo, &pgpass::Server { host, port }, major, parameters)
+    set_primary_conninfo(config, conninfo, &pgpass::Server { host, port }, major, parameters)
 }
 
 fn follow_remote(
@@ -152,10 +154,10 @@ fn follow_remote(
         }
     }
     let server = pgpass::Server { host, port: remote.port.unwrap_or(5432) };
-    finish(config, conninfo, &server, major, parameters)
+    set_primary_conninfo(config, conninfo, &server, major, parameters)
 }
 
-fn finish(
+fn set_primary_conninfo(
     config: &PostgresConfig,
     mut conninfo: Dsn,
     server: &pgpass::Server<'_>,
@@ -171,7 +173,7 @@ fn finish(
 }
 
 /// `recovery_conf`, and recovery parameters that stand among the ordinary ones (19.6).
-fn operators(config: &PostgresConfig, major: PgMajor) -> BTreeMap<String, String> {
+fn configured_parameters(config: &PostgresConfig, major: PgMajor) -> BTreeMap<String, String> {
     let among_parameters = config.parameters.iter().filter(|(name, _)| is_recovery_parameter(name));
     let merged: Document =
         among_parameters.chain(&config.recovery_conf).map(|(name, value)| (name.clone(), value.clone())).collect();
@@ -225,7 +227,7 @@ mod tests {
         let mut config = config();
         config.name = "a-1".into();
         config.replication.username = Some("repl".into());
-        let recovery = following(&config, &leader(), PgMajor::of(15));
+        let recovery = for_standby(&config, &leader(), PgMajor::of(15));
         assert_eq!(
             recovery.parameters["primary_conninfo"],
             "dbname=postgres user=repl host=10.0.0.2 port=5433 sslmode=prefer application_name=a-1 gssencmode=prefer \
@@ -244,7 +246,7 @@ mod tests {
         config.replication.username = Some("repl".into());
         config.replication.password = Some(Secret::new("geheim"));
         config.pgpass = "/run/pgpass".into();
-        let recovery = following(&config, &leader(), PgMajor::of(17));
+        let recovery = for_standby(&config, &leader(), PgMajor::of(17));
         let conninfo = &recovery.parameters["primary_conninfo"];
         assert!(conninfo.contains("passfile=/run/pgpass") && !conninfo.contains("geheim"), "{conninfo}");
         assert!(conninfo.ends_with("sslnegotiation=postgres"), "{conninfo}");
@@ -258,7 +260,7 @@ mod tests {
             "restore_command": "cp %f %p", "recovery_target_time": "2026", "primary_conninfo": "host=x",
             "promote_trigger_file": "/t", "nonsense": 1
         }));
-        let parameters = following(&config, &Upstream::Nobody, PgMajor::of(16)).parameters;
+        let parameters = for_standby(&config, &Upstream::None, PgMajor::of(16)).parameters;
         assert_eq!(parameters["restore_command"], "cp %f %p");
         assert_eq!(parameters["recovery_target_time"], "");
         for absent in ["primary_conninfo", "primary_slot_name", "promote_trigger_file", "nonsense"] {
@@ -279,7 +281,7 @@ mod tests {
             recovery_min_apply_delay: Some("5min".into()),
             ..RemoteMember::default()
         };
-        let recovery = following(&config, &Upstream::Remote(remote.into()), PgMajor::of(15));
+        let recovery = for_standby(&config, &Upstream::Remote(remote.into()), PgMajor::of(15));
         let conninfo = &recovery.parameters["primary_conninfo"];
         assert!(conninfo.contains("host=10.0.1.1,10.0.1.2 port=5433"), "{conninfo}");
         assert!(conninfo.contains("target_session_attrs=read-write"), "{conninfo}");
@@ -290,22 +292,22 @@ mod tests {
     }
 
     #[test]
-    fn its_replicas_have_the_archive_too_and_nobody_without_an_upstream() {
+    fn replicas_of_a_standby_cluster_use_its_archive() {
         let mut config = config();
         config.source_archive = [("restore_command".to_owned(), "fetch %f %p".to_owned())].into();
         let restore = |upstream: &Upstream| {
-            following(&config, upstream, PgMajor::of(15)).parameters.get("restore_command").cloned()
+            for_standby(&config, upstream, PgMajor::of(15)).parameters.get("restore_command").cloned()
         };
         assert_eq!(restore(&leader()).as_deref(), Some("fetch %f %p"));
-        assert_eq!(restore(&Upstream::Nobody), None);
+        assert_eq!(restore(&Upstream::None), None);
         let archive = RemoteMember { restore_command: Some("fetch %f %p".into()), ..RemoteMember::default() };
-        let alone = following(&config, &Upstream::Remote(archive.into()), PgMajor::of(15)).parameters;
-        assert_eq!(alone["restore_command"], "fetch %f %p");
-        assert!(!alone.contains_key("primary_conninfo") && !alone.contains_key("primary_slot_name"));
+        let archive_only = for_standby(&config, &Upstream::Remote(archive.into()), PgMajor::of(15)).parameters;
+        assert_eq!(archive_only["restore_command"], "fetch %f %p");
+        assert!(!archive_only.contains_key("primary_conninfo") && !archive_only.contains_key("primary_slot_name"));
     }
 
     #[test]
-    fn a_target_is_reached_as_the_operator_says() {
+    fn recovery_target_action_follows_the_configuration() {
         let conf = object(json!({"recovery_target_time": "2026-11-23", "pause_at_recovery_target": false,
             "restore_command": "cp"}));
         let recovery = to_target(&config(), &conf, PgMajor::of(15));

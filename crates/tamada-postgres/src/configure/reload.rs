@@ -13,7 +13,7 @@ use super::files;
 use super::parameters::{Parameters, SYNC_NAMES};
 use super::pending::Step;
 use crate::callbacks::Callback;
-use crate::supervisor::{Alone, AtWork, conf_path};
+use crate::supervisor::{ConfigLock, InProgress, conf_path};
 use crate::{PgError, Postgres};
 
 pub(crate) const CONF: &str = "postgresql.conf";
@@ -29,7 +29,7 @@ pub(crate) struct ReloadState {
     /// Fingerprint of the managed files when the server last read them.
     pub loaded: Option<u64>,
     /// A wanted text has changed since then.
-    reload_owed: bool,
+    reload_needed: bool,
     /// The operator changed the configuration: the reload runs `on_reload`.
     requested: bool,
 }
@@ -46,7 +46,7 @@ impl ReloadState {
 
     fn should_write(&mut self, file: &str, text: &str) -> bool {
         let is_new = self.written.get(file).is_none_or(|written| written != text);
-        self.reload_owed |= is_new;
+        self.reload_needed |= is_new;
         is_new || !self.paused
     }
 
@@ -59,27 +59,27 @@ impl ReloadState {
     }
 
     fn should_reload(&self, files: u64) -> bool {
-        self.loaded != Some(files) && (self.reload_owed || !self.paused)
+        self.loaded != Some(files) && (self.reload_needed || !self.paused)
     }
 }
 
 impl Postgres {
     pub(crate) async fn apply(&self) -> Result<(), PgError> {
-        self.apply_alone(&self.alone().await?).await
+        self.apply_locked(&self.lock_config().await?).await
     }
 
     /// Writes the files that differ, and reloads if the server has not read them as they are.
     ///
     /// # Errors
     /// `postgresql.conf` could not be written, or the server could not be signalled.
-    pub(crate) async fn apply_alone(&self, alone: &Alone) -> Result<(), PgError> {
+    pub(crate) async fn apply_locked(&self, config_lock: &ConfigLock) -> Result<(), PgError> {
         let role = self.role();
         // Read before the configuration: a request that arrives later may bring another one.
-        let requested = self.memory().reload.requested;
+        let requested = self.shared().reload.requested;
         let config = self.config();
-        let written = self.write_files(alone, &config, role).await;
-        let files = self.files_soon(|config| Ok(fingerprint(&files::loaded_by_server(config)))).await?;
-        let reloads = self.memory().reload.should_reload(files);
+        let written = self.write_files(config_lock, &config, role).await;
+        let files = self.files_quick(|config| Ok(fingerprint(&files::loaded_by_server(config)))).await?;
+        let reloads = self.shared().reload.should_reload(files);
         if reloads {
             tracing::info!("Reloading PostgreSQL configuration.");
             self.signal_reload().await?;
@@ -90,7 +90,7 @@ impl Postgres {
         } else if requested && is_complete {
             tracing::info!("No PostgreSQL configuration items changed, nothing to reload.");
         }
-        self.memory().reload.requested &= !(requested && is_complete);
+        self.shared().reload.requested &= !(requested && is_complete);
         Ok(())
     }
 
@@ -100,35 +100,36 @@ impl Postgres {
     /// `postgresql.conf` could not be written.
     pub(crate) async fn write_files(
         &self,
-        alone: &Alone,
+        config_lock: &ConfigLock,
         config: &PostgresConfig,
         role: Role,
     ) -> Result<bool, PgError> {
         let wanted = self.wanted_parameters(config, role).await?;
         // A custom bootstrap runs with makeshift rules that must never come back.
-        if self.memory().custom_bootstrap.is_none() {
+        if self.shared().custom_bootstrap.is_none() {
             self.remember_unmanaged_access(config, role).await;
         }
         let access = self.wanted_access(config, &wanted, role);
         // The server may have been stopped meanwhile, and a job may be replacing the data directory.
         self.postmaster().ok_or_else(not_running)?;
         let mut failed = PendingConfiguration::new();
-        let mut note = |file: &str, result: &Result<(), PgError>| {
+        let mut record_failure = |file: &str, result: &Result<(), PgError>| {
             if let Err(error) = result {
-                failed.insert(file.to_owned(), format!("{file} is not up to date, will retry: {}", error.in_words()));
+                failed
+                    .insert(file.to_owned(), format!("{file} is not up to date, will retry: {}", error.with_causes()));
             }
         };
-        let conf = self.write_conf(alone, config, wanted).await;
-        note(CONF, &conf);
+        let conf = self.write_conf(config_lock, config, wanted).await;
+        record_failure(CONF, &conf);
         for (file, text) in access {
-            note(file.name(), &self.write_access(alone, file, text).await);
+            record_failure(file.name(), &self.write_access(config_lock, file, text).await);
         }
         let is_complete = failed.is_empty();
-        let mut memory = self.memory();
+        let mut shared = self.shared();
         if !is_complete {
-            memory.schedule.run_within(RETRY);
+            shared.schedule.run_within(RETRY);
         }
-        memory.pending.report(Step::Write, failed);
+        shared.pending.report(Step::Write, failed);
         conf.map(|()| is_complete)
     }
 
@@ -137,39 +138,44 @@ impl Postgres {
     /// 3. The file is written. Somebody reloads the server: commits wait for nobody, and b may lead without them.
     ///
     /// Therefore such a thread counts as long as it lives, nobody else writes meanwhile, and then the file is written anew.
-    async fn write_conf(&self, alone: &Alone, config: &PostgresConfig, wanted: Parameters) -> Result<(), PgError> {
+    async fn write_conf(
+        &self,
+        config_lock: &ConfigLock,
+        config: &PostgresConfig,
+        wanted: Parameters,
+    ) -> Result<(), PgError> {
         let recovery = self.recovery_to_write().await?;
         let text = files::render(config, &wanted, &recovery);
-        if !self.memory().reload.should_write(CONF, &text) {
+        if !self.shared().reload.should_write(CONF, &text) {
             return Ok(());
         }
-        let changes_sync_names = self.memory().parameters.get(SYNC_NAMES) != wanted.get(SYNC_NAMES);
-        let at_work = changes_sync_names.then(|| AtWork::begin(&self.0.sync_names_writers));
-        let (written, alone) = (wanted.clone(), Alone::clone(alone));
-        let done = self.files_soon(move |config| {
-            let _until_the_end = (at_work, alone);
+        let changes_sync_names = self.shared().parameters.get(SYNC_NAMES) != wanted.get(SYNC_NAMES);
+        let in_progress = changes_sync_names.then(|| InProgress::begin(&self.0.sync_names_writers));
+        let (written, config_lock) = (wanted.clone(), ConfigLock::clone(config_lock));
+        let done = self.files_quick(move |config| {
+            let _held_until_written = (in_progress, config_lock);
             let changed = files::write_conf(config, &written, &recovery)?;
             files::clean_auto_conf(config).map(|()| changed)
         });
         let done = done.await;
-        let mut memory = self.memory();
-        memory.conf_is_unclear |= done.is_err();
+        let mut shared = self.shared();
+        shared.conf_is_unknown |= done.is_err();
         if done.is_err() {
-            memory.reload.written.remove(CONF);
+            shared.reload.written.remove(CONF);
         }
-        memory.reload.record_write(CONF, text, done?);
-        self.log_changes(&memory.parameters, &wanted);
-        memory.wrote(wanted);
+        shared.reload.record_write(CONF, text, done?);
+        self.log_changes(&shared.parameters, &wanted);
+        shared.record_written(wanted);
         Ok(())
     }
 
     /// The recovery parameters of a standby stay as they are until the agent has chosen its upstream.
     pub(crate) async fn recovery_to_write(&self) -> Result<Parameters, PgError> {
-        let chosen = self.memory().recovery.clone();
+        let chosen = self.shared().recovery.clone();
         if !chosen.is_empty() {
             return Ok(chosen);
         }
-        let found = self.files_soon(|config| match files::read_own(config)? {
+        let found = self.files_quick(|config| match files::read_agent_conf(config)? {
             _ if !config.data_dir.join("standby.signal").exists() => Ok(Parameters::new()),
             Some(own) if !own.recovery.is_empty() => Ok(own.recovery),
             Some(_) | None => Err(PgError::Misconfigured(format!(
@@ -180,17 +186,17 @@ impl Postgres {
         found.await
     }
 
-    async fn write_access(&self, alone: &Alone, file: AccessFile, text: String) -> Result<(), PgError> {
-        if !self.memory().reload.should_write(file.name(), &text) {
+    async fn write_access(&self, config_lock: &ConfigLock, file: AccessFile, text: String) -> Result<(), PgError> {
+        if !self.shared().reload.should_write(file.name(), &text) {
             return Ok(());
         }
-        let (written, alone) = (text.clone(), Alone::clone(alone));
-        let changed = self.files_soon(move |config| {
-            let _until_the_end = alone;
+        let (written, config_lock) = (text.clone(), ConfigLock::clone(config_lock));
+        let changed = self.files_quick(move |config| {
+            let _held_until_written = config_lock;
             files::write_changed(config, &file.path(config), &written)
         });
         let changed = changed.await?;
-        self.memory().reload.record_write(file.name(), text, changed);
+        self.shared().reload.record_write(file.name(), text, changed);
         Ok(())
     }
 
@@ -198,14 +204,14 @@ impl Postgres {
         let names: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
         for name in names.into_iter().filter(|name| !before.is_empty() && before.get(*name) != after.get(*name)) {
             let [old, new] = [before, after].map(|values| values.get(name).map_or("None", String::as_str));
-            let restart = if self.0.knowledge.needs_restart(name) { " (restart might be required)" } else { "" };
+            let restart = if self.0.validator.needs_restart(name) { " (restart might be required)" } else { "" };
             tracing::info!("Changed {name} from '{old}' to '{new}'{restart}");
         }
     }
 
     /// As `pg_ctl reload`.
     pub(crate) async fn signal_reload(&self) -> Result<(), PgError> {
-        let files = self.files_soon(|config| Ok(fingerprint(&files::loaded_by_server(config)))).await.ok();
+        let files = self.files_quick(|config| Ok(fingerprint(&files::loaded_by_server(config)))).await.ok();
         // SIGHUP would kill a postmaster that has only just been launched. It handles signals before it writes its port.
         let postmaster = self.discover().await?.filter(|postmaster| postmaster.port.is_some());
         let path = self.data_dir();
@@ -213,9 +219,9 @@ impl Postgres {
             .ok_or_else(not_running)?
             .signal(Signal::HUP)
             .map_err(PgError::file("reloading the server in", &path))?;
-        let mut memory = self.memory();
-        (memory.reload.loaded, memory.reload.reload_owed) = (files, false);
-        memory.recovery_cache = Default::default();
+        let mut shared = self.shared();
+        (shared.reload.loaded, shared.reload.reload_needed) = (files, false);
+        shared.recovery_cache = Default::default();
         Ok(())
     }
 }

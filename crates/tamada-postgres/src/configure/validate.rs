@@ -21,7 +21,7 @@ use crate::process::child;
 use crate::tools::{Tool, Tools};
 
 /// The program only reads its own tables; more means the disk with the programs hangs.
-const LIMIT: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A line of `postgres --describe-config`.
 #[derive(Clone, PartialEq, Debug)]
@@ -36,34 +36,34 @@ type Assignment = (String, String);
 
 /// What the installed programs told us; asked once.
 #[derive(Default)]
-pub(crate) struct Knowledge {
+pub(crate) struct Validator {
     /// By lower-case name.
     described: OnceCell<BTreeMap<String, Description>>,
     /// `Err` holds PostgreSQL's message.
-    tried: Mutex<BTreeMap<Assignment, Result<(), String>>>,
+    checked: Mutex<BTreeMap<Assignment, Result<(), String>>>,
     warned: Mutex<BTreeSet<String>>,
     pub libdir: OnceCell<Option<String>>,
 }
 
-impl Knowledge {
+impl Validator {
     /// Leaves in `parameters` what PostgreSQL will accept, and returns the reason for each removal. A value stays if the
     /// programs cannot be run.
-    pub async fn sift(&self, tools: &Tools, parameters: &mut Parameters) -> PendingConfiguration {
+    pub async fn remove_invalid(&self, tools: &Tools, parameters: &mut Parameters) -> PendingConfiguration {
         let described = self.described.get_or_try_init(|| describe(tools)).await.ok();
         let description = |name: &str| described?.get(&name.to_ascii_lowercase());
         let mut refused = PendingConfiguration::new();
         parameters.retain(|name, value| {
-            let Some(cause) = unwritable(name, value) else { return true };
-            refused.insert(name.clone(), refusal(description(name), name, value, cause));
+            let Some(cause) = syntax_error(name, value) else { return true };
+            refused.insert(name.clone(), rejection_message(description(name), name, value, cause));
             false
         });
         let clamp = |(name, value): (&String, &mut String)| clamp(description(name)?, name, value);
         self.warn(parameters.iter_mut().filter_map(clamp).collect());
         self.try_new_values(tools, parameters).await;
-        let tried = self.tried();
+        let checked = self.checked();
         parameters.retain(|name, value| {
-            let Some(Err(cause)) = tried.get(&(name.clone(), value.clone())) else { return true };
-            refused.insert(name.clone(), refusal(description(name), name, value, cause));
+            let Some(Err(cause)) = checked.get(&(name.clone(), value.clone())) else { return true };
+            refused.insert(name.clone(), rejection_message(description(name), name, value, cause));
             false
         });
         refused
@@ -72,24 +72,24 @@ impl Knowledge {
     /// One run checks all new values; a refused set is halved until the bad ones are found.
     async fn try_new_values(&self, tools: &Tools, parameters: &Parameters) {
         let new: Vec<Assignment> =
-            parameters.clone().into_iter().filter(|pair| !self.tried().contains_key(pair)).collect();
+            parameters.clone().into_iter().filter(|pair| !self.checked().contains_key(pair)).collect();
         let mut sets = vec![new.as_slice()];
         while let Some(set) = sets.pop().filter(|set| !set.is_empty()) {
             match try_values(tools, set).await {
                 None => return,
                 Some(Err(_)) if set.len() > 1 => sets.extend(<[_; 2]>::from(set.split_at(set.len() / 2))),
-                Some(verdict) => self.tried().extend(set.iter().map(|pair| (pair.clone(), verdict.clone()))),
+                Some(verdict) => self.checked().extend(set.iter().map(|pair| (pair.clone(), verdict.clone()))),
             }
         }
     }
 
-    fn tried(&self) -> MutexGuard<'_, BTreeMap<Assignment, Result<(), String>>> {
-        self.tried.lock().unwrap_or_else(PoisonError::into_inner)
+    fn checked(&self) -> MutexGuard<'_, BTreeMap<Assignment, Result<(), String>>> {
+        self.checked.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// A refusal may depend on the host, for example on its locales or time zones.
-    pub fn forget_refusals(&self) {
-        self.tried().retain(|_, verdict| verdict.is_ok());
+    pub fn forget_rejections(&self) {
+        self.checked().retain(|_, verdict| verdict.is_ok());
     }
 
     pub fn needs_restart(&self, name: &str) -> bool {
@@ -114,7 +114,7 @@ impl Knowledge {
 }
 
 /// Why `name = 'value'` would be something else than one assignment in a configuration file.
-fn unwritable(name: &str, value: &str) -> Option<&'static str> {
+fn syntax_error(name: &str, value: &str) -> Option<&'static str> {
     let is_letter = |c: char| c.is_ascii_alphabetic() || c == '_' || !c.is_ascii();
     let is_identifier =
         |part: &str| part.starts_with(is_letter) && part.chars().all(|c| is_letter(c) || c.is_ascii_digit());
@@ -141,13 +141,13 @@ fn clamp(description: &Description, name: &str, value: &mut String) -> Option<St
         _ if number > max => (max, "too big, decreasing"),
         _ => return None,
     };
-    let asked = std::mem::replace(value, limit.to_string());
+    let configured = std::mem::replace(value, limit.to_string());
     let shown = if description.kind == "integer" { units::pretty(value, unit) } else { value.clone() };
-    Some(format!("Value={asked} of parameter={name} is {change} to {shown}"))
+    Some(format!("Value={configured} of parameter={name} is {change} to {shown}"))
 }
 
 /// The value of an unknown name is hidden: it may be a secret from the local file, and `GET /patroni` needs no password.
-fn refusal(description: Option<&Description>, name: &str, value: &str, cause: &str) -> String {
+fn rejection_message(description: Option<&Description>, name: &str, value: &str, cause: &str) -> String {
     match description {
         None => format!("Removing unexpected parameter={name} value=… from the config: {cause}"),
         Some(Description { kind, .. }) => {
@@ -157,8 +157,8 @@ fn refusal(description: Option<&Description>, name: &str, value: &str, cause: &s
 }
 
 async fn describe(tools: &Tools) -> Result<BTreeMap<String, Description>, ()> {
-    let command = child::with(child::command(&tools.path(Tool::Postgres)), ["--describe-config"]);
-    match child::ask(command, LIMIT).await {
+    let command = child::with_args(child::command(&tools.path(Tool::Postgres)), ["--describe-config"]);
+    match child::output(command, TIMEOUT).await {
         Ok(output) if output.ok() => Ok(output.stdout.lines().filter_map(description).collect()),
         Ok(_) | Err(_) => Err(()),
     }
@@ -192,7 +192,7 @@ async fn try_values(tools: &Tools, values: &[Assignment]) -> Option<Result<(), S
         "--log_line_prefix=",
         "--log_error_verbosity=default",
     ]);
-    let output = child::ask(command, LIMIT).await.ok()?;
+    let output = child::output(command, TIMEOUT).await.ok()?;
     if output.ok() {
         return Some(Ok(()));
     }
@@ -210,12 +210,12 @@ fn error_message(stderr: &str) -> String {
 pub(crate) async fn value_after_restart(
     tools: &Tools,
     data_dir: &std::path::Path,
-    words: &[String],
+    args: &[String],
     name: &str,
 ) -> Option<String> {
     let mut command = child::command(&tools.path(Tool::Postgres));
-    command.arg("-D").arg(data_dir).args(["-C", name]).args(words);
-    let output = child::ask(command, LIMIT).await.ok()?;
+    command.arg("-D").arg(data_dir).args(["-C", name]).args(args);
+    let output = child::output(command, TIMEOUT).await.ok()?;
     output.ok().then(|| output.stdout.trim_end_matches('\n').to_owned())
 }
 
@@ -247,16 +247,16 @@ mod tests {
 
     #[test]
     fn the_value_of_an_unknown_parameter_is_not_quoted() {
-        let message = refusal(None, "my-app.jwt_secret", "hunter2", "invalid name");
+        let message = rejection_message(None, "my-app.jwt_secret", "hunter2", "invalid name");
         assert!(message.contains("my-app.jwt_secret") && !message.contains("hunter2"), "{message}");
     }
 
     #[test]
     fn only_identifiers_reach_the_file() {
         for name in ["my-ext.level", "a\nfsync", "a b", "a=1 #", "", "a.", "1a", "Include_Dir"] {
-            assert!(unwritable(name, "1").is_some(), "{name:?}");
+            assert!(syntax_error(name, "1").is_some(), "{name:?}");
         }
-        assert!(unwritable("my.text", "a\0b").is_some());
-        assert_eq!(unwritable("my_ext.größe2", "a'\nb"), None);
+        assert!(syntax_error("my.text", "a\0b").is_some());
+        assert_eq!(syntax_error("my_ext.größe2", "a'\nb"), None);
     }
 }

@@ -17,7 +17,7 @@ use super::parameters::Parameters;
 use super::pending::Step;
 use super::{controlled, files, recovery};
 use crate::client::{Client, Row};
-use crate::connect::Patience;
+use crate::connect::StatementTimeout;
 use crate::{PgError, Postgres};
 
 const QUERY: &str = "\
@@ -46,32 +46,33 @@ struct ServerView {
 impl Postgres {
     /// Updates `pending_restart`. Without an answer the previous findings stay, and the check is retried.
     pub(super) async fn verify(&self) {
-        let version = || (self.postmaster().map(|postmaster| postmaster.pid), self.memory().reload.generation);
+        let version = || (self.postmaster().map(|postmaster| postmaster.pid), self.shared().reload.generation);
         let before = version();
         if before.0.is_none() || self.state().is_starting() || self.state() == State::Stopping {
-            return self.memory().schedule.run_within(RETRY);
+            return self.shared().schedule.run_within(RETRY);
         }
         let config = self.config();
-        match self.ask_server_view(&config).await {
-            _ if version() != before => self.memory().schedule.run_within(Duration::ZERO),
+        match self.query_server_view(&config).await {
+            _ if version() != before => self.shared().schedule.run_within(Duration::ZERO),
             Ok(view) => {
                 self.report_findings(&config, &view);
-                self.note_what_works(view).await;
+                self.record_last_good(view).await;
             }
-            Err(PgError::Rejecting { .. }) => self.memory().schedule.run_within(SLOW_RETRY),
+            Err(PgError::Rejecting { .. }) => self.shared().schedule.run_within(SLOW_RETRY),
             Err(error) => {
-                let reason = format!("cannot check which configuration is in force, will retry: {}", error.in_words());
-                let mut memory = self.memory();
-                memory.pending.report(Step::Verify, [("verification".to_owned(), reason)].into());
-                memory.schedule.run_within(SLOW_RETRY);
+                let reason =
+                    format!("cannot check which configuration is in force, will retry: {}", error.with_causes());
+                let mut shared = self.shared();
+                shared.pending.report(Step::Verify, [("verification".to_owned(), reason)].into());
+                shared.schedule.run_within(SLOW_RETRY);
             }
         }
     }
 
     /// Uses a connection of its own: the monitoring connection may be the last one that `pg_hba.conf` has let in.
-    async fn ask_server_view(&self, config: &PostgresConfig) -> Result<ServerView, PgError> {
-        let mut client = self.connect_locally("heartbeat", Patience::Short).await?;
-        let mut results = client.ask(QUERY).await?.into_iter();
+    async fn query_server_view(&self, config: &PostgresConfig) -> Result<ServerView, PgError> {
+        let mut client = self.connect_locally("heartbeat", StatementTimeout::Short).await?;
+        let mut results = client.query(QUERY).await?.into_iter();
         let mut next = || results.next().unwrap_or_default();
         let mut view = ServerView {
             settings: next().iter().map(|row| (row.text(0), setting(row))).collect(),
@@ -81,44 +82,44 @@ impl Postgres {
         };
         for file in AccessFile::ALL.into_iter().filter(|file| file.entries(config, self.role()).is_some()) {
             let path = file.path(config);
-            if !view.settings.get(file.parameter()).is_some_and(|setting| setting.same(&path.to_string_lossy())) {
+            if !view.settings.get(file.parameter()).is_some_and(|setting| setting.has_value(&path.to_string_lossy())) {
                 continue;
             }
             let error = access_error(&mut client, file).await?;
             let text =
-                self.files_soon(move |_| std::fs::read_to_string(&path).map_err(PgError::file("reading", &path)));
+                self.files_quick(move |_| std::fs::read_to_string(&path).map_err(PgError::file("reading", &path)));
             view.access.push((file, text.await?, error));
         }
         Ok(view)
     }
 
     fn report_findings(&self, config: &PostgresConfig, view: &ServerView) {
-        let mut memory = self.memory();
+        let mut shared = self.shared();
         // After a syntax error the server lists only a part of the entries.
         if view.entries.iter().all(|entry| !entry.name.is_empty()) {
-            let pending = view.pending_restart(&memory.parameters);
-            log_pending_restart(&memory.pending_restart, &pending, view);
-            memory.pending_restart = pending;
+            let pending = view.pending_restart(&shared.parameters);
+            log_pending_restart(&shared.pending_restart, &pending, view);
+            shared.pending_restart = pending;
         }
-        self.0.knowledge.warn(view.ignored_alter_system(&memory.parameters));
-        let problems = view.problems(&memory.parameters);
-        memory.pending.report(Step::Verify, problems);
+        self.0.validator.warn(view.ignored_alter_system(&shared.parameters));
+        let problems = view.problems(&shared.parameters);
+        shared.pending.report(Step::Verify, problems);
         let included = view.entries.iter().map(|entry| PathBuf::from(&entry.file));
-        memory.schedule.watch(files::watched(config).into_iter().chain(included).collect::<BTreeSet<_>>());
+        shared.schedule.watch(files::watched(config).into_iter().chain(included).collect::<BTreeSet<_>>());
     }
 
     /// An access file that the server cannot parse is replaced at once: the server would not start with it.
-    async fn note_what_works(&self, view: ServerView) {
+    async fn record_last_good(&self, view: ServerView) {
         let (mut good, mut must_restore) = (Vec::new(), false);
         for (file, text, error) in view.access {
-            let mut memory = self.memory();
+            let mut shared = self.shared();
             match error {
-                _ if memory.reload.written.get(file.name()) != Some(&text) => {}
-                Some(error) => must_restore |= memory.last_good.block_access(file, text, error),
+                _ if shared.reload.written.get(file.name()) != Some(&text) => {}
+                Some(error) => must_restore |= shared.last_good.block_access(file, text, error),
                 None => good.push((file, text)),
             }
         }
-        let ssl = self.memory().parameters.get("ssl").filter(|_| view.serves_tls).cloned();
+        let ssl = self.shared().parameters.get("ssl").filter(|_| view.serves_tls).cloned();
         let update = self.update_last_good(|record| {
             record.access.extend(good);
             // TLS that a reload has turned on must not be turned off by a fallback to the last start.
@@ -126,7 +127,7 @@ impl Postgres {
         });
         update.await;
         if must_restore && self.apply().await.is_err() {
-            self.memory().schedule.run_within(RETRY);
+            self.shared().schedule.run_within(RETRY);
         }
     }
 }
@@ -140,7 +141,7 @@ async fn access_error(client: &mut Client, file: AccessFile) -> Result<Option<St
         }
         AccessFile::Ident => return Ok(None),
     };
-    let results = client.ask(&format!("SELECT line_number, error FROM {invalid} LIMIT 1")).await?;
+    let results = client.query(&format!("SELECT line_number, error FROM {invalid} LIMIT 1")).await?;
     Ok(results.iter().flatten().next().map(|row| {
         let entry = row.number::<usize>(0).unwrap_or_default().saturating_sub(files::HEADER.lines().count());
         format!("entry {entry} is invalid: {}", row.get(1).unwrap_or("see PostgreSQL's log"))
@@ -181,11 +182,11 @@ impl ServerView {
             ))
         };
         // The agent restarts a standby by itself for its recovery parameters, and the rest are not the files' to set.
-        let counts = |setting: &&Setting| {
+        let is_relevant = |setting: &&Setting| {
             let is_fixed = ["hot_standby", "config_file", "data_directory"].contains(&setting.name.as_str());
             setting.needs_restart() && !is_fixed && !recovery::is_recovery_parameter(&setting.name)
         };
-        self.settings.values().filter(counts).filter_map(change).collect()
+        self.settings.values().filter(is_relevant).filter_map(change).collect()
     }
 
     /// The command line wins over the files, and a parameter that is no longer set returns to its default.
@@ -199,7 +200,7 @@ impl ServerView {
     fn is_running_with(&self, setting: &Setting, next: &str) -> bool {
         // The server has replaced a default such as -1 by a computed value, and would do so again.
         let is_computed = ["default", "override"].contains(&setting.source.as_str());
-        if setting.same(next) || is_computed && setting.equal(&setting.boot_value, next) {
+        if setting.has_value(next) || is_computed && setting.equal(&setting.boot_value, next) {
             return true;
         }
         let number = |name: &str| integer(&self.settings.get(name)?.value, None);

@@ -12,18 +12,22 @@ use crate::process::child;
 use crate::tools::{Tool, Tools};
 
 /// pg_controldata reads one small file; when that takes longer the disk hangs.
-const LIMIT: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What pg_controldata said: the lines decisions use, and the identity.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Account {
+pub(crate) struct ControlData {
     pub system_id: Option<SystemId>,
     pub control: Control,
 }
 
-pub(crate) async fn ask(tools: &Tools, data_dir: &Path, within: Duration) -> Result<Account, PgError> {
-    let command = child::with(child::command(&tools.path(Tool::PgControldata)), [data_dir]);
-    let output = child::ask(command, within.min(LIMIT)).await?;
+pub(crate) async fn run_pg_controldata(
+    tools: &Tools,
+    data_dir: &Path,
+    timeout: Duration,
+) -> Result<ControlData, PgError> {
+    let command = child::with_args(child::command(&tools.path(Tool::PgControldata)), [data_dir]);
+    let output = child::output(command, timeout.min(TIMEOUT)).await?;
     if !output.ok() {
         let complaint = output.stderr.trim().to_owned();
         return Err(PgError::Exited { tool: "pg_controldata".into(), code: output.code.to_string(), complaint });
@@ -33,7 +37,7 @@ pub(crate) async fn ask(tools: &Tools, data_dir: &Path, within: Duration) -> Res
             format!("{} is damaged: its checksum does not match", data_dir.join("global/pg_control").display());
         return Err(PgError::Exited { tool: "pg_controldata".into(), code: output.code.to_string(), complaint });
     }
-    Ok(read(&output.stdout))
+    Ok(parse(&output.stdout))
 }
 
 /// It warns, prints the nonsense it found and ends well: to standard output until release 16, to standard error since.
@@ -41,7 +45,7 @@ fn is_damaged(text: &str) -> bool {
     text.to_ascii_lowercase().contains("calculated crc checksum does not match")
 }
 
-fn read(text: &str) -> Account {
+fn parse(text: &str) -> ControlData {
     let lines = lines(text);
     let find = |key: &str| lines.iter().find(|(name, _)| name == key).map(|(_, value)| value.as_str());
     let lsn = |key| find(key).and_then(Lsn::parse).unwrap_or_default();
@@ -57,7 +61,7 @@ fn read(text: &str) -> Account {
         lines: Vec::new(),
     };
     let system_id = find("Database system identifier").and_then(SystemId::parse);
-    Account { system_id, control: Control { lines, ..control } }
+    ControlData { system_id, control: Control { lines, ..control } }
 }
 
 fn lines(text: &str) -> Vec<(String, String)> {
@@ -79,7 +83,7 @@ pub(crate) fn segment_size(control: &Control) -> Option<u64> {
 /// The cluster state straight from the file: cheap enough to be watched while a server stops. Only a hint; what counts
 /// is pg_controldata, which checks the file. System identifier, two versions, then the state: that has been the
 /// beginning of the file in every release.
-pub(crate) fn peek(data_dir: &Path) -> io::Result<ControlState> {
+pub(crate) fn read_state(data_dir: &Path) -> io::Result<ControlState> {
     let mut head = [0; 20];
     File::open(data_dir.join("global/pg_control"))?.read_exact(&mut head)?;
     Ok(match u32::from_ne_bytes([head[16], head[17], head[18], head[19]]) {
@@ -115,10 +119,10 @@ Data page checksum version:           0
 ";
 
     #[test]
-    fn the_lines_decisions_use_are_read() {
-        let account = read(SAMPLE);
-        assert_eq!(account.system_id, SystemId::parse("7277694203142172922"));
-        let control = account.control;
+    fn pg_controldata_output_is_parsed() {
+        let data = parse(SAMPLE);
+        assert_eq!(data.system_id, SystemId::parse("7277694203142172922"));
+        let control = data.control;
         assert_eq!(control.state, ControlState::ShutDownInRecovery);
         assert_eq!(control.checkpoint, Lsn::parse("0/3000060").unwrap());
         assert_eq!(control.checkpoint_timeline, Timeline::new(2));
@@ -130,7 +134,7 @@ Data page checksum version:           0
     }
 
     #[test]
-    fn a_wrong_checksum_is_noticed_in_both_spellings() {
+    fn checksum_warning_is_detected_in_both_spellings() {
         assert!(is_damaged("WARNING: Calculated CRC checksum does not match value stored in file.\n"));
         assert!(is_damaged(
             "pg_controldata: warning: calculated CRC checksum does not match value stored in control file"
@@ -139,10 +143,10 @@ Data page checksum version:           0
     }
 
     #[test]
-    fn nothing_is_made_up() {
-        let account = read("nonsense without meaning\n");
-        assert_eq!(account.system_id, None);
-        assert_eq!(account.control.state, ControlState::Unknown);
-        assert_eq!(account.control.checkpoint_timeline, None);
+    fn unrecognized_output_gives_unknown_values() {
+        let data = parse("nonsense without meaning\n");
+        assert_eq!(data.system_id, None);
+        assert_eq!(data.control.state, ControlState::Unknown);
+        assert_eq!(data.control.checkpoint_timeline, None);
     }
 }

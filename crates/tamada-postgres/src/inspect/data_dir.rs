@@ -6,7 +6,7 @@ use std::path::Path;
 
 use tamada_model::PgMajor;
 
-use crate::markers::{self, Underway};
+use crate::markers::{self, Marker};
 use crate::process::pid_file::{self, PidFile};
 
 /// What a reading of the files showed; made on a blocking thread.
@@ -15,11 +15,11 @@ pub(crate) enum Files {
     /// Nothing, or only what a copy that was cut short left behind.
     Empty,
     Unreadable(String),
-    Present(Box<Seen>),
+    Present(Box<Contents>),
 }
 
 #[derive(Debug)]
-pub(crate) struct Seen {
+pub(crate) struct Contents {
     pub major: Option<PgMajor>,
     pub backup_label: bool,
     pub recovery_configured: bool,
@@ -27,16 +27,16 @@ pub(crate) struct Seen {
     pub pid_file: Option<PidFile>,
 }
 
-pub(crate) fn look(data_dir: &Path, notes: &markers::Places) -> Files {
+pub(crate) fn scan(data_dir: &Path, markers: &markers::Markers) -> Files {
     match is_empty(data_dir) {
         Err(error) => Files::Unreadable(error.to_string()),
         Ok(true) => Files::Empty,
-        Ok(false) if notes.leftover(data_dir) => Files::Empty,
-        Ok(false) => Files::Present(Box::new(Seen {
+        Ok(false) if markers.is_unfinished_copy(data_dir) => Files::Empty,
+        Ok(false) => Files::Present(Box::new(Contents {
             major: major(data_dir),
             backup_label: data_dir.join("backup_label").exists(),
             recovery_configured: recovery_configured(data_dir),
-            unfinished_rewind: notes.find(Underway::Rewind).is_some(),
+            unfinished_rewind: markers.find(Marker::Rewind).is_some(),
             pid_file: pid_file::read(data_dir),
         })),
     }
@@ -70,8 +70,8 @@ pub(crate) fn has_control_file(data_dir: &Path) -> bool {
 }
 
 /// Whether the directory holds a cluster that is not an unfinished copy.
-pub(crate) fn is_complete(data_dir: &Path, markers: &markers::Places) -> bool {
-    has_control_file(data_dir) && !markers.leftover(data_dir)
+pub(crate) fn is_complete(data_dir: &Path, markers: &markers::Markers) -> bool {
+    has_control_file(data_dir) && !markers.is_unfinished_copy(data_dir)
 }
 
 pub(crate) fn major(data_dir: &Path) -> Option<PgMajor> {
@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dot_files_and_lost_and_found_are_nothing() {
+    fn dot_files_and_lost_and_found_count_as_empty() {
         let dir = std::env::temp_dir().join(format!("tamada-dir-{}", std::process::id()));
         assert!(is_empty(&dir).unwrap());
         fs::create_dir_all(dir.join("lost+found")).unwrap();

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
-use tamada_model::{HistoryFile, Lsn, Misled, Timeline};
+use tamada_model::{HistoryFile, Lsn, StaleHistoryFile, Timeline};
 
 /// `%08X.history`
 pub(crate) fn file_name(timeline: Timeline) -> String {
@@ -29,7 +29,7 @@ pub(crate) fn lines(text: &str) -> Vec<(u32, Lsn, String)> {
 
 /// The lines near the place where `local` was left, for the log: a history grows with every failover, and is shown
 /// with every look.
-pub(crate) fn around(text: &str, local: Timeline) -> String {
+pub(crate) fn excerpt(text: &str, local: Timeline) -> String {
     let lines = lines(text);
     let left = lines.iter().position(|(timeline, _, _)| *timeline >= local.number()).unwrap_or(lines.len());
     let (from, to) = (left.saturating_sub(2), (left + 2).min(lines.len()));
@@ -69,30 +69,30 @@ pub(crate) fn read(data_dir: &Path, timeline: Timeline) -> Option<HistoryFile> {
 /// PostgreSQL looks for the files one after the other, and takes the last before a gap (findNewestTimeLine in its
 /// timeline.c).
 pub(crate) fn newest(data_dir: &Path, from: Timeline) -> Timeline {
-    let is_here = |timeline: &Timeline| data_dir.join("pg_wal").join(file_name(*timeline)).exists();
-    std::iter::successors(Some(from), |timeline| Some(timeline.next()).filter(is_here)).last().unwrap_or(from)
+    let exists = |timeline: &Timeline| data_dir.join("pg_wal").join(file_name(*timeline)).exists();
+    std::iter::successors(Some(from), |timeline| Some(timeline.next()).filter(exists)).last().unwrap_or(from)
 }
 
 /// The newest one, if it is not of a timeline that a server with that end can come to, and what it does there.
-pub(crate) fn misleading(data_dir: &Path, end: (Timeline, Lsn)) -> Option<(HistoryFile, Misled)> {
+pub(crate) fn stale_file(data_dir: &Path, end: (Timeline, Lsn)) -> Option<(HistoryFile, StaleHistoryFile)> {
     let newest = Some(newest(data_dir, end.0)).filter(|newest| *newest > end.0)?;
     let file = read(data_dir, newest)?;
     let parents = parents_in(&file.lines);
-    if !goes_through(&parents, newest, end) {
-        return Some((file, Misled::Halted));
+    if !contains_position(&parents, newest, end) {
+        return Some((file, StaleHistoryFile::Blocks));
     }
     // PostgreSQL compares numbers only. Ours may have begun elsewhere than the one of its number on the way to that.
     let own = read(data_dir, end.0).map(|own| parents_in(&own.lines));
-    own.is_some_and(|own| !parents.starts_with(&own)).then_some((file, Misled::Strayed))
+    own.is_some_and(|own| !parents.starts_with(&own)).then_some((file, StaleHistoryFile::Followed))
 }
 
 /// Whether that position lies on the way to the timeline with this history; its end belongs to it, its beginning, too
 /// (tliOfPointInHistory in PostgreSQL's timeline.c).
-pub(crate) fn goes_through(history: &[(Timeline, Lsn)], last: Timeline, (timeline, lsn): (Timeline, Lsn)) -> bool {
+pub(crate) fn contains_position(history: &[(Timeline, Lsn)], last: Timeline, (timeline, lsn): (Timeline, Lsn)) -> bool {
     let at = history.iter().position(|(parent, _)| *parent == timeline).or((last == timeline).then_some(history.len()));
     at.is_some_and(|at| {
-        let begun = at.checked_sub(1).map_or(Lsn::ZERO, |before| history[before].1);
-        begun <= lsn && history.get(at).is_none_or(|(_, left)| lsn <= *left)
+        let start = at.checked_sub(1).map_or(Lsn::ZERO, |before| history[before].1);
+        start <= lsn && history.get(at).is_none_or(|(_, left)| lsn <= *left)
     })
 }
 
@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn three_fields_make_a_line() {
+    fn only_lines_with_three_fields_are_entries() {
         let text =
             "1\t0/3000060\tno recovery target specified\n\n# comment\n2\t0/4000000\treason\textra\n3\t0/50000A0\tx\n";
         let read = lines(text);
@@ -137,19 +137,19 @@ mod tests {
     }
 
     #[test]
-    fn a_position_lies_between_the_beginning_of_its_timeline_and_its_end() {
+    fn position_must_lie_within_its_timeline() {
         let timeline = |number| Timeline::new(number).unwrap();
         let history = [(timeline(1), Lsn::new(0x100)), (timeline(2), Lsn::new(0x200))];
-        let lies = |number, lsn| goes_through(&history, timeline(3), (timeline(number), Lsn::new(lsn)));
-        assert!(lies(1, 0x80) && lies(1, 0x100) && !lies(1, 0x101));
-        assert!(!lies(2, 0x80) && lies(2, 0x100) && lies(2, 0x200) && !lies(2, 0x201));
-        assert!(!lies(3, 0x180) && lies(3, 0x300) && !lies(4, 0x300));
+        let contains = |number, lsn| contains_position(&history, timeline(3), (timeline(number), Lsn::new(lsn)));
+        assert!(contains(1, 0x80) && contains(1, 0x100) && !contains(1, 0x101));
+        assert!(!contains(2, 0x80) && contains(2, 0x100) && contains(2, 0x200) && !contains(2, 0x201));
+        assert!(!contains(3, 0x180) && contains(3, 0x300) && !contains(4, 0x300));
     }
 
     #[test]
-    fn the_log_shows_what_is_near_the_fork() {
+    fn excerpt_shows_the_entries_near_the_fork() {
         let text: String = (1..=9).map(|at| format!("{at}\t0/{at}000060\tx\n")).collect();
-        let shown = |local| around(&text, Timeline::new(local).unwrap()).replace('\n', " ").replace('\t', ":");
+        let shown = |local| excerpt(&text, Timeline::new(local).unwrap()).replace('\n', " ").replace('\t', ":");
         assert_eq!(shown(5), "... 3:0/3000060:x 4:0/4000060:x 5:0/5000060:x 6:0/6000060:x ...");
         assert_eq!(shown(1), "1:0/1000060:x 2:0/2000060:x ...");
         assert_eq!(shown(9), "... 7:0/7000060:x 8:0/8000060:x 9:0/9000060:x");

@@ -3,9 +3,9 @@
 pub(crate) mod control;
 pub(crate) mod data_dir;
 pub(crate) mod history;
-pub(crate) mod last_wal;
+pub(crate) mod local_wal;
 pub(crate) mod monitor;
-pub(crate) mod origin;
-pub(crate) mod own_wal;
-pub(crate) mod standby_timeline;
+pub(crate) mod replication_commands;
+pub(crate) mod timeline_fingerprint;
+pub(crate) mod wal_sample;
 pub(crate) mod waldump;

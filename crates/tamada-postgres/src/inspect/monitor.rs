@@ -1,24 +1,24 @@
 //! The monitoring query: one round trip that tells all a pass needs to know of a live server (postgres.md 3).
 
 use tamada_model::{
-    Live, OwnWal, PgMajor, Slot, Standby, Standing, SyncCommits, SyncNames, Synchronous, WalReceiver, WalSender,
+    Live, LocalWal, PgMajor, RecoveryStatus, Slot, Standby, SyncCommits, SyncNames, Synchronous, WalReceiver, WalSender,
 };
 
-use super::own_wal;
+use super::local_wal;
 use crate::PgError;
 use crate::client::{Client, Row, Rows};
 
 /// Everything but the standby's timeline, which needs a replication connection, and what only we know.
-pub(crate) async fn ask(client: &mut Client) -> Result<Live, PgError> {
+pub(crate) async fn query(client: &mut Client) -> Result<Live, PgError> {
     let version = client.version;
-    let mut sets = client.ask(&sql(version.major())).await?.into_iter();
+    let mut sets = client.query(&sql(version.major())).await?.into_iter();
     let mut next = || sets.next().unwrap_or_default();
     let (state, senders, slots) = (next(), next(), next());
     let row = state.into_iter().next().unwrap_or_default();
     Ok(Live {
         server_version: version,
-        postmaster_start_time: row.wall(7).unwrap_or_default(),
-        standing: standing(&row),
+        postmaster_start_time: row.timestamp(7).unwrap_or_default(),
+        recovery: role_state(&row),
         replication: senders.iter().map(sender).collect(),
         slots: slots_from(&slots),
         restore_command: row.text(8),
@@ -28,11 +28,11 @@ pub(crate) async fn ask(client: &mut Client) -> Result<Live, PgError> {
 
 /// The checkpointer reads its configuration whenever it is about to wait for one of these.
 fn synchronous(row: &Row) -> Synchronous {
-    let waits_for = row.get(17).unwrap_or_default();
+    let wait_event = row.get(17).unwrap_or_default();
     Synchronous {
         names: SyncNames::parse(&row.text(15)),
         commits: SyncCommits::parse(&row.text(16)),
-        checkpointer_heard: ["CheckpointerMain", "CheckpointWriteDelay"].contains(&waits_for),
+        checkpointer_idle: ["CheckpointerMain", "CheckpointWriteDelay"].contains(&wait_event),
         ..Synchronous::default()
     }
 }
@@ -76,10 +76,10 @@ fn sql(major: PgMajor) -> String {
     format!("{STATE}\n{SENDERS}\n{}", slots_sql(major))
 }
 
-fn standing(row: &Row) -> Standing {
+fn role_state(row: &Row) -> RecoveryStatus {
     match (row.timeline(0), row.lsn(1)) {
-        (Some(timeline), Some(flushed)) => Standing::Primary { timeline, flushed },
-        (Some(_) | None, _) => Standing::Standby(Box::new(standby(row))),
+        (Some(timeline), Some(flushed)) => RecoveryStatus::Primary { timeline, flushed },
+        (Some(_) | None, _) => RecoveryStatus::Standby(Box::new(standby(row))),
     }
 }
 
@@ -88,9 +88,9 @@ fn standby(row: &Row) -> Standby {
     Standby {
         received,
         replayed: row.lsn(3),
-        replayed_at: row.wall(6),
-        replay_paused: row.truth(5),
-        own_wal: row.get(2).map_or(OwnWal::Read, own_wal::judged),
+        replayed_at: row.timestamp(6),
+        replay_paused: row.boolean(5),
+        local_wal: row.get(2).map_or(LocalWal::Replayed, local_wal::from_wait_event),
         receiver: row.get(9).map(|_| receiver(row)),
         timeline: None,
     }
@@ -127,7 +127,7 @@ fn slots_from(rows: &Rows) -> Vec<Slot> {
     let slot = |row: &Row| Slot {
         name: row.text(0),
         logical: row.get(1) == Some("logical"),
-        active: row.truth(2),
+        active: row.boolean(2),
         xmin: row.number(3),
         catalog_xmin: row.number(4),
         restart_lsn: row.lsn(5),
@@ -135,13 +135,13 @@ fn slots_from(rows: &Rows) -> Vec<Slot> {
         database: row.get(7).map(str::to_owned),
         plugin: row.get(8).map(str::to_owned),
         wal_status: row.get(9).map(str::to_owned),
-        failover: row.truth(10),
+        failover: row.boolean(10),
     };
     rows.iter().map(slot).collect()
 }
 
 /// The slots alone, for whoever works on them.
 pub(crate) async fn slots(client: &mut Client) -> Result<Vec<Slot>, PgError> {
-    let sets = client.ask(&slots_sql(client.version.major())).await?;
+    let sets = client.query(&slots_sql(client.version.major())).await?;
     Ok(sets.first().map(slots_from).unwrap_or_default())
 }

@@ -14,7 +14,7 @@ use crate::process::child::{self, Output};
 use crate::tools::{Tool, Tools};
 
 /// Reading one or two records; longer means a hanging disk.
-const LIMIT: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// `XLogLongPHD`, the header of a segment's first page.
 const SEGMENT_HEADER: u64 = 40;
@@ -60,10 +60,10 @@ async fn switch_before(tools: &Tools, data_dir: &Path, timeline: Timeline, check
 }
 
 /// The first record of a timeline that began there, if our WAL has the whole of it.
-pub(crate) async fn first_record(tools: &Tools, data_dir: &Path, timeline: Timeline, begun: Lsn) -> Option<Record> {
-    let output = dump(tools, data_dir, timeline, begun, 1).await.ok()?;
+pub(crate) async fn first_record(tools: &Tools, data_dir: &Path, timeline: Timeline, start: Lsn) -> Option<Record> {
+    let output = dump(tools, data_dir, timeline, start, 1).await.ok()?;
     // A page that begins there begins with its header.
-    let nearby = begun.bytes()..=begun.bytes() + SEGMENT_HEADER;
+    let nearby = start.bytes()..=start.bytes() + SEGMENT_HEADER;
     output.stdout.lines().find_map(parse).filter(|record| nearby.contains(&record.lsn.bytes()))
 }
 
@@ -75,9 +75,9 @@ pub(crate) async fn has_record_in(
     timeline: Timeline,
     files: Range<Lsn>,
 ) -> Result<bool, PgError> {
-    let mut command = reading(tools, data_dir, timeline, files.start);
+    let mut command = waldump_command(tools, data_dir, timeline, files.start);
     command.args(["-e", &files.end.to_string(), "-n", "1"]);
-    Ok(child::ask(command, LIMIT).await?.stdout.lines().any(|line| parse(line).is_some()))
+    Ok(child::output(command, TIMEOUT).await?.stdout.lines().any(|line| parse(line).is_some()))
 }
 
 /// The record that begins exactly at `lsn`.
@@ -102,8 +102,8 @@ pub(crate) async fn checkpoint_end(tools: &Tools, data_dir: &Path, timeline: Tim
 }
 
 /// `error in WAL record at A: invalid record length at B: …` → B, if A is ours.
-fn end_in(complaint: &str, lsn: Lsn) -> Option<Lsn> {
-    complaint.lines().find_map(|line| {
+fn end_in(stderr: &str, lsn: Lsn) -> Option<Lsn> {
+    stderr.lines().find_map(|line| {
         let (_, tail) = line.split_once("error in WAL record at ")?;
         let (at, tail) = tail.split_once(": invalid record length at ")?;
         let end: String = tail.chars().take_while(|c| c.is_ascii_hexdigit() || *c == '/').collect();
@@ -113,10 +113,10 @@ fn end_in(complaint: &str, lsn: Lsn) -> Option<Lsn> {
 
 /// How many transactions were committed from there to the end of our WAL; `None`: it could not be read in time.
 pub(crate) async fn commits(tools: &Tools, data_dir: &Path, timeline: Timeline, from: Lsn) -> Option<u64> {
-    let mut command = reading(tools, data_dir, timeline, from);
+    let mut command = waldump_command(tools, data_dir, timeline, from);
     command.arg("--stats=record");
     // It always complains about the place behind the last record.
-    let output = child::ask(command, LIMIT).await.ok()?;
+    let output = child::output(command, TIMEOUT).await.ok()?;
     commits_in(&output.stdout)
 }
 
@@ -132,12 +132,12 @@ fn commits_in(stats: &str) -> Option<u64> {
 }
 
 async fn dump(tools: &Tools, data_dir: &Path, timeline: Timeline, lsn: Lsn, count: u8) -> Result<Output, PgError> {
-    let mut command = reading(tools, data_dir, timeline, lsn);
+    let mut command = waldump_command(tools, data_dir, timeline, lsn);
     command.args(["-n", &count.to_string()]);
-    child::ask(command, LIMIT).await
+    child::output(command, TIMEOUT).await
 }
 
-fn reading(tools: &Tools, data_dir: &Path, timeline: Timeline, from: Lsn) -> Command {
+fn waldump_command(tools: &Tools, data_dir: &Path, timeline: Timeline, from: Lsn) -> Command {
     let mut command = child::command(&tools.path(Tool::PgWaldump));
     command.env("PGDATA", data_dir).arg("-p").arg(data_dir.join("pg_wal"));
     command.args(["-t", &timeline.to_string(), "-s", &from.to_string()]);
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn the_complaint_names_the_end() {
+    fn end_of_wal_is_parsed_from_the_error() {
         let at = Lsn::parse("0/3000060").unwrap();
         let text = "pg_waldump: error: error in WAL record at 0/3000060: invalid record length at 0/30000D8: \
             wanted 24, got 0\n";

@@ -5,21 +5,21 @@ use std::time::Duration;
 
 use tamada_model::ControlState;
 
-use super::{CancelToken, JobHand};
+use super::{CancelToken, JobHandle};
 use crate::Postgres;
 use crate::clock::Deadline;
 use crate::inspect::control;
-use crate::inspect::last_wal::Place;
+use crate::inspect::wal_sample::SegmentPosition;
 use crate::process::child;
 use crate::wal;
 
 impl Postgres {
     /// Segments that were not archived yet would be lost by what follows.
-    pub(super) async fn archive_ready(&self, hand: &JobHand) {
+    pub(super) async fn archive_ready(&self, handle: &JobHandle) {
         let Some(command) = self.archive_command().await else { return };
         let ready = self.files(|config| Ok(wal::ready_segments(&config.data_dir))).await.unwrap_or_default();
         for segment in ready {
-            if !self.archive(&command, &segment, hand.cancel.clone()).await {
+            if !self.archive(&command, &segment, handle.cancel.clone()).await {
                 return;
             }
             // If the note cannot be changed, the segment is archived a second time, which archives must bear.
@@ -33,15 +33,15 @@ impl Postgres {
     ///
     /// Therefore that segment is archived as it is. Nothing more will be written to it on its timeline. But the site has no
     /// standby leader meanwhile: an archive that hangs is not waited for.
-    pub(super) async fn archive_end(&self, hand: &JobHand) {
-        self.refresh_control(Deadline::after(CONTROL)).await;
-        let control = self.memory().control.clone().filter(|control| control.state == ControlState::ShutDown);
+    pub(super) async fn archive_last_segment(&self, handle: &JobHandle) {
+        self.refresh_control(Deadline::after(CONTROL_TIMEOUT)).await;
+        let control = self.shared().control.clone().filter(|control| control.state == ControlState::ShutDown);
         let segment = control.and_then(|control| {
-            let place = Place::at(control.checkpoint, control::segment_size(&control)?)?;
+            let place = SegmentPosition::at(control.checkpoint, control::segment_size(&control)?)?;
             Some(place.file_name(control.checkpoint_timeline?))
         });
         let (Some(segment), Some(command)) = (segment, self.archive_command().await) else { return };
-        hand.cancel.within(END, |cancel| self.archive(&command, &segment, cancel)).await;
+        handle.cancel.with_timeout(LAST_SEGMENT_TIMEOUT, |cancel| self.archive(&command, &segment, cancel)).await;
     }
 
     async fn archive_command(&self) -> Option<String> {
@@ -65,7 +65,7 @@ impl Postgres {
     }
 }
 
-const CONTROL: Duration = Duration::from_secs(60);
+const CONTROL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// For one segment: as long as a leader may be away by default.
-const END: Duration = Duration::from_secs(30);
+const LAST_SEGMENT_TIMEOUT: Duration = Duration::from_secs(30);

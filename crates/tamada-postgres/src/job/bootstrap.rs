@@ -9,40 +9,40 @@ use tamada_model::{Document, PostgresConfig, Role, Secret, State};
 use super::fill::Filler;
 use super::remove::immediately;
 use super::start::Start;
-use super::stop::Tell;
-use super::{JobHand, Outcome};
+use super::stop::RunCallback;
+use super::{JobHandle, Outcome};
 use crate::callbacks::Callback;
 use crate::configure::{files, recovery};
 use crate::inspect::data_dir::{self, Files};
-use crate::options::{For, options};
+use crate::options::{Program, options};
 use crate::process::child;
+use crate::shell_words;
 use crate::storage::staging::{Destinations, Targets};
 use crate::supervisor::CustomBootstrap;
 use crate::tools::Tool;
-use crate::words;
 use crate::{PgError, Postgres};
 
 impl Postgres {
-    pub(super) async fn bootstrap(&self, hand: &JobHand) -> Outcome {
-        self.check_empty(hand).await?;
-        self.memory().bootstrapping = true;
+    pub(super) async fn bootstrap(&self, handle: &JobHandle) -> Outcome {
+        self.check_empty(handle).await?;
+        self.shared().bootstrapping = true;
         let config = self.config();
         let state = match &config.bootstrap.method {
-            Some((_, section)) => self.custom_bootstrap(section, hand).await?,
-            None => self.initdb(hand).await?,
+            Some((_, section)) => self.custom_bootstrap(section, handle).await?,
+            None => self.initdb(handle).await?,
         };
         self.files(files::prepare_first_start).await?;
         let role = if self.recovery_configured().await? { Role::Replica } else { Role::Primary };
-        let start = Start { role, limit: None, callback: Some(Callback::OnStart), state };
-        self.start(start, hand).await.map(Into::into)
+        let start = Start { role, timeout: None, callback: Some(Callback::OnStart), state };
+        self.start(start, handle).await.map(Into::into)
     }
 
     /// Whoever asks to fill the directory believes it empty; if that is wrong, nothing may be lost by it.
     /// A server whose directory was taken away from under it has nothing to lose either.
-    pub(super) async fn check_empty(&self, hand: &JobHand) -> Result<(), PgError> {
-        self.memory().copy_layout = None;
-        let notes = self.0.notes.clone();
-        self.files(move |config| match data_dir::look(&config.data_dir, &notes) {
+    pub(super) async fn check_empty(&self, handle: &JobHandle) -> Result<(), PgError> {
+        self.shared().copy_layout = None;
+        let markers = self.0.markers.clone();
+        self.files(move |config| match data_dir::scan(&config.data_dir, &markers) {
             Files::Empty => Ok(()),
             Files::Unreadable(why) => Err(PgError::Misconfigured(format!("{:?}: {why}", config.data_dir))),
             Files::Present(_) => {
@@ -51,7 +51,7 @@ impl Postgres {
         })
         .await?;
         if self.postmaster().is_some() {
-            self.stop(&immediately(Some(self.config().retry_timeout)), Tell::No, hand).await?;
+            self.stop(&immediately(Some(self.config().retry_timeout)), RunCallback::No, handle).await?;
         }
         Ok(())
     }
@@ -61,22 +61,22 @@ impl Postgres {
     }
 
     /// Runs what fills the directory, with a note beside it as long as it is not done.
-    async fn initdb(&self, hand: &JobHand) -> Result<State, PgError> {
-        self.enter(State::InitDb, hand);
-        let done = self.run_initdb(hand).await;
+    async fn initdb(&self, handle: &JobHandle) -> Result<State, PgError> {
+        self.enter_state(State::InitDb, handle);
+        let done = self.run_initdb(handle).await;
         if done.is_err() {
-            self.enter(State::InitDbFailed, hand);
+            self.enter_state(State::InitDbFailed, handle);
         }
         done?;
         self.reread_version().await?;
         Ok(State::Starting)
     }
 
-    async fn run_initdb(&self, hand: &JobHand) -> Result<(), PgError> {
+    async fn run_initdb(&self, handle: &JobHandle) -> Result<(), PgError> {
         let config = self.config();
-        let user = options(&config.bootstrap.initdb, For::InitDb);
-        if !user.complaints.is_empty() {
-            return Err(PgError::Misconfigured(user.complaints.join("; ")));
+        let user = options(&config.bootstrap.initdb, Program::InitDb);
+        if !user.errors.is_empty() {
+            return Err(PgError::Misconfigured(user.errors.join("; ")));
         }
         let mut command = child::command(&self.tools().path(Tool::InitDb));
         // The locale of the new cluster is the operator's, not the one in which we read messages.
@@ -84,7 +84,7 @@ impl Postgres {
         for name in ["LC_ALL", "LANG"] {
             command.envs(std::env::var_os(name).map(|value| (name, value)));
         }
-        command.args(&user.words);
+        command.args(&user.args);
         if let Some(name) = &config.superuser.username {
             command.arg(format!("--username={name}"));
         }
@@ -99,7 +99,7 @@ impl Postgres {
             command.arg("-D").arg(&targets.data_dir);
             command
         };
-        match self.fill_directory(Filler::Tool, &destinations, command, hand).await? {
+        match self.fill_directory(Filler::Tool, &destinations, command, handle).await? {
             0 => Ok(()),
             code => Err(PgError::Exited {
                 tool: "initdb".to_owned(),
@@ -110,11 +110,11 @@ impl Postgres {
     }
 
     /// The operator's method (12.3).
-    async fn custom_bootstrap(&self, section: &Document, hand: &JobHand) -> Result<State, PgError> {
-        self.enter(State::CustomBootstrap, hand);
-        let done = self.run_custom_bootstrap(section, hand).await;
+    async fn custom_bootstrap(&self, section: &Document, handle: &JobHandle) -> Result<State, PgError> {
+        self.enter_state(State::CustomBootstrap, handle);
+        let done = self.run_custom_bootstrap(section, handle).await;
         if done.is_err() {
-            self.enter(State::CustomBootstrapFailed, hand);
+            self.enter_state(State::CustomBootstrapFailed, handle);
         }
         done?;
         self.files(|config| {
@@ -124,21 +124,21 @@ impl Postgres {
         .await?;
         self.reread_version().await?;
         self.configure_target(section).await?;
-        self.memory().custom_bootstrap = Some(custom(section));
+        self.shared().custom_bootstrap = Some(custom_bootstrap_options(section));
         Ok(State::BootstrapStarting)
     }
 
-    async fn run_custom_bootstrap(&self, section: &Document, hand: &JobHand) -> Result<(), PgError> {
+    async fn run_custom_bootstrap(&self, section: &Document, handle: &JobHandle) -> Result<(), PgError> {
         let config = self.config();
         let line = section.get("command").map(scalar_text).unwrap_or_default();
-        let words = words::split(&line).unwrap_or_default();
-        let Some((program, first)) = words.split_first() else {
+        let args = shell_words::split(&line).unwrap_or_default();
+        let Some((program, first)) = args.split_first() else {
             return Err(PgError::Misconfigured(format!("the bootstrap command `{line}` cannot be understood")));
         };
-        let words: Vec<String> = first.iter().cloned().chain(custom_words(&config, section)).collect();
-        tracing::info!("Running custom bootstrap script: {program} {}", words.join(" "));
-        let command = child::with(tokio::process::Command::new(program), &words);
-        match self.fill_directory(Filler::Script, &Destinations::default(), |_| command, hand).await? {
+        let args: Vec<String> = first.iter().cloned().chain(custom_args(&config, section)).collect();
+        tracing::info!("Running custom bootstrap script: {program} {}", args.join(" "));
+        let command = child::with_args(tokio::process::Command::new(program), &args);
+        match self.fill_directory(Filler::Script, &Destinations::default(), |_| command, handle).await? {
             0 => Ok(()),
             code => Err(PgError::Exited {
                 tool: line,
@@ -154,7 +154,7 @@ impl Postgres {
             let wanted = recovery::to_target(&self.config(), conf, self.major());
             let written = wanted.clone();
             self.files(move |config| files::write_recovery(config, &written)).await?;
-            self.memory().recovery = wanted.parameters;
+            self.shared().recovery = wanted.parameters;
             return Ok(());
         }
         let keep = section.get("keep_existing_recovery_conf").is_some_and(truthy);
@@ -164,29 +164,29 @@ impl Postgres {
     pub(super) async fn reread_version(&self) -> Result<(), PgError> {
         self.forget_data();
         let major = self.files(|config| Ok(data_dir::major(&config.data_dir))).await?;
-        self.memory().major = major;
+        self.shared().major = major;
         Ok(())
     }
 }
 
 /// 5.7: a recovery that ends by itself must not stop at a parameter that was raised meanwhile.
-fn custom(section: &Document) -> CustomBootstrap {
+fn custom_bootstrap_options(section: &Document) -> CustomBootstrap {
     let keeps_recovery = section.get("keep_existing_recovery_conf").is_some_and(truthy);
     let conf = section.get("recovery_conf").and_then(Value::as_object);
-    let says = |key: &str| conf.and_then(|conf| conf.get(key));
-    let promotes = says("recovery_target_action").is_some_and(|action| scalar_text(action) == "promote")
-        || says("pause_at_recovery_target").and_then(boolean) == Some(false);
+    let value = |key: &str| conf.and_then(|conf| conf.get(key));
+    let promotes = value("recovery_target_action").is_some_and(|action| scalar_text(action) == "promote")
+        || value("pause_at_recovery_target").and_then(boolean) == Some(false);
     CustomBootstrap { keeps_recovery, without_hot_standby: keeps_recovery || promotes }
 }
 
 /// 12.3: scope and directory, then every key that is not ours.
-fn custom_words(config: &PostgresConfig, section: &Document) -> Vec<String> {
+fn custom_args(config: &PostgresConfig, section: &Document) -> Vec<String> {
     let no_params = section.get("no_params").is_some_and(truthy);
     let standard = [format!("--scope={}", config.scope), format!("--datadir={}", config.data_dir.display())].map(Some);
-    let ours = ["command", "no_params", "keep_existing_recovery_conf", "recovery_conf", "scope", "datadir"];
+    let reserved = ["command", "no_params", "keep_existing_recovery_conf", "recovery_conf", "scope", "datadir"];
     let others = section
         .iter()
-        .filter(|(key, _)| !ours.contains(&key.as_str()))
+        .filter(|(key, _)| !reserved.contains(&key.as_str()))
         .map(|(key, value)| format!("--{key}={}", scalar_text(value)));
     standard.into_iter().flatten().filter(|_| !no_params).chain(others).collect()
 }

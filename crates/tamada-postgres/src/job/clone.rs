@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use tamada_model::{CloneSource, Discarded, JobEnd, Role, State, Upstream};
 
 use super::remove::immediately;
-use super::stop::Tell;
-use super::{JobHand, Outcome};
+use super::stop::RunCallback;
+use super::{JobHandle, Outcome};
 use crate::configure::files;
 use crate::dsn::{self, Dsn};
 use crate::inspect::data_dir;
@@ -24,11 +24,16 @@ pub(super) struct Source {
 }
 
 impl Postgres {
-    pub(super) async fn clone_and_follow(&self, source: &CloneSource, upstream: &Upstream, hand: &JobHand) -> Outcome {
-        self.check_empty(hand).await?;
+    pub(super) async fn clone_and_follow(
+        &self,
+        source: &CloneSource,
+        upstream: &Upstream,
+        handle: &JobHandle,
+    ) -> Outcome {
+        self.check_empty(handle).await?;
         let methods = self.methods(source);
-        self.clone_by(&methods, source, hand).await?;
-        self.start_copy(source, upstream, hand).await
+        self.clone_by(&methods, source, handle).await?;
+        self.start_copy(source, upstream, handle).await
     }
 
     /// ha-loop.md 20.3
@@ -37,34 +42,34 @@ impl Postgres {
         source: &CloneSource,
         upstream: &Upstream,
         only_basebackup: bool,
-        hand: &JobHand,
+        handle: &JobHandle,
     ) -> Outcome {
         let methods = if only_basebackup { vec!["basebackup".to_owned()] } else { self.methods(source) };
-        if let Err(error) = self.find(source, &methods).await {
-            let why = error.in_words();
-            return Ok(JobEnd::NotNow(format!(
+        if let Err(error) = self.check_source_reachable(source, &methods).await {
+            let why = error.with_causes();
+            return Ok(JobEnd::Deferred(format!(
                 "not reinitialized, and nothing removed: the source does not let us in: {why}"
             )));
         }
         let discarded = self.discarded_for(source).await;
-        self.stop(&immediately(Some(self.config().retry_timeout)), Tell::Yes, hand).await?;
+        self.stop(&immediately(Some(self.config().retry_timeout)), RunCallback::Yes, handle).await?;
         let role = self.role();
-        let end = match self.clone_by(&methods, source, hand).await {
-            Ok(()) => self.start_copy(source, upstream, hand).await,
+        let end = match self.clone_by(&methods, source, handle).await {
+            Ok(()) => self.start_copy(source, upstream, handle).await,
             Err(error) if self.has_complete_data().await? => {
                 self.reread_version().await?;
                 self.set_role(role);
                 return match error {
                     PgError::Cancelled => Err(error),
-                    _ => Ok(JobEnd::NotNow(format!(
+                    _ => Ok(JobEnd::Deferred(format!(
                         "not reinitialized, and the data is unchanged: {}",
-                        error.in_words()
+                        error.with_causes()
                     ))),
                 };
             }
             Err(error) => Err(error),
         };
-        self.tell_of_loss(discarded);
+        self.report_discarded_wal(discarded);
         end
     }
 
@@ -72,42 +77,42 @@ impl Postgres {
     async fn discarded_for(&self, source: &CloneSource) -> Option<Discarded> {
         let CloneSource::Member { member, .. } = source else { return None };
         let (history, _) = self.history_of(&Upstream::Member(member.clone())).await.ok()?;
-        self.discards(&history).await
+        self.measure_discarded_wal(&history).await
     }
 
     /// 1. a leads, and is lost with its disk; its keys are still there. An operator reinitializes b.
     /// 2. b's data is removed, which was the last, and there is nothing to copy.
     ///
     /// Therefore the source has to let us in first, unless there is a backup to copy from. (The original removes the data.)
-    async fn find(&self, source: &CloneSource, methods: &[String]) -> Result<(), PgError> {
+    async fn check_source_reachable(&self, source: &CloneSource, methods: &[String]) -> Result<(), PgError> {
         let CloneSource::Member { member, .. } = source else { return Ok(()) };
         if methods.iter().any(|method| self.works_without_leader(method)) {
             return Ok(());
         }
-        self.replicate_from(&member.host, member.port).await.map(drop)
+        self.connect_replication_to(&member.host, member.port).await.map(drop)
     }
 
     async fn has_complete_data(&self) -> Result<bool, PgError> {
-        let markers = self.0.notes.clone();
+        let markers = self.0.markers.clone();
         self.files(move |config| Ok(data_dir::is_complete(&config.data_dir, &markers))).await
     }
 
-    async fn clone_by(&self, methods: &[String], source: &CloneSource, hand: &JobHand) -> Result<(), PgError> {
-        self.enter(State::CreatingReplica, hand);
+    async fn clone_by(&self, methods: &[String], source: &CloneSource, handle: &JobHandle) -> Result<(), PgError> {
+        self.enter_state(State::CreatingReplica, handle);
         self.forget_data();
         self.set_role(Role::Uninitialized);
-        let copied = self.copy(methods, source, hand).await;
-        self.enter(State::Stopped, hand);
+        let copied = self.copy(methods, source, handle).await;
+        self.enter_state(State::Stopped, handle);
         copied
     }
 
-    async fn start_copy(&self, source: &CloneSource, upstream: &Upstream, hand: &JobHand) -> Outcome {
+    async fn start_copy(&self, source: &CloneSource, upstream: &Upstream, handle: &JobHandle) -> Outcome {
         self.after_copy().await?;
         let role = match source {
             CloneSource::Remote(_) => Role::StandbyLeader,
             CloneSource::Member { .. } | CloneSource::WithoutLeader => Role::Replica,
         };
-        self.follow(upstream, role, None, hand).await
+        self.follow(upstream, role, None, handle).await
     }
 
     /// In which order the ways to make a copy are tried (13.1).
@@ -135,11 +140,11 @@ impl Postgres {
     }
 
     /// The methods one after the other until one works (13.3).
-    async fn copy(&self, methods: &[String], source: &CloneSource, hand: &JobHand) -> Result<(), PgError> {
+    async fn copy(&self, methods: &[String], source: &CloneSource, handle: &JobHandle) -> Result<(), PgError> {
         let server = self.source(source).await?;
         let mut last = PgError::Misconfigured("no replica method can be used".to_owned());
         for method in methods {
-            let done = self.try_method(method, source, &server, hand).await;
+            let done = self.try_method(method, source, &server, handle).await;
             match done {
                 Ok(()) => {
                     tracing::info!("replica has been created using {method}");
@@ -147,7 +152,7 @@ impl Postgres {
                 }
                 Err(PgError::Cancelled) => return Err(PgError::Cancelled),
                 Err(error) => {
-                    tracing::error!("Error creating replica using method {method}: {}", error.in_words());
+                    tracing::error!("Error creating replica using method {method}: {}", error.with_causes());
                     last = error;
                 }
             }
@@ -160,31 +165,31 @@ impl Postgres {
         method: &str,
         source: &CloneSource,
         server: &Source,
-        hand: &JobHand,
+        handle: &JobHandle,
     ) -> Result<(), PgError> {
         // An earlier method may have failed without touching the data. The next one must not remove it in vain.
         if self.has_complete_data().await? {
-            self.find(source, &[method.to_owned()]).await?;
+            self.check_source_reachable(source, &[method.to_owned()]).await?;
         }
         let section = self.config().methods.get(method).cloned().unwrap_or_default();
         match method {
-            "basebackup" => self.basebackup(server, hand).await,
-            name => self.custom_method(name, &section, server, hand).await,
+            "basebackup" => self.basebackup(server, handle).await,
+            name => self.custom_method(name, &section, server, handle).await,
         }
     }
 
     /// The OID and location of each tablespace of the source. A copy fills those locations before it links to them, so
     /// after a failure nothing else leads to its files.
     pub(super) async fn source_tablespaces(&self, source: &Source) -> Vec<(String, PathBuf)> {
-        let Some((host, port)) = self.place(&source.server).await else { return Vec::new() };
+        let Some((host, port)) = self.resolve_host(&source.server).await else { return Vec::new() };
         let sql = "SELECT oid, pg_tablespace_location(oid) FROM pg_tablespace";
-        match async { self.connect_to(&host, port).await?.ask(sql).await }.await {
+        match async { self.connect_to(&host, port).await?.query(sql).await }.await {
             Ok(results) => {
                 let tablespaces = results.iter().flatten().map(|row| (row.text(0), PathBuf::from(row.text(1))));
                 tablespaces.filter(|(_, location)| location.is_absolute()).collect()
             }
             Err(error) => {
-                tracing::info!("could not list the tablespaces of the source: {}", error.in_words());
+                tracing::info!("could not list the tablespaces of the source: {}", error.with_causes());
                 Vec::new()
             }
         }
@@ -204,7 +209,7 @@ impl Postgres {
         let server = match source {
             CloneSource::Member { member, .. } => Upstream::Member(member.clone()),
             CloneSource::Remote(remote) => Upstream::Remote(remote.clone()),
-            CloneSource::WithoutLeader => Upstream::Nobody,
+            CloneSource::WithoutLeader => Upstream::None,
         };
         let Some((dsn, port)) = dsn else { return Ok(Source { dsn: String::new(), passfile: None, server }) };
         let lines =

@@ -4,34 +4,34 @@
 use tamada_model::{JobEnd, LogicalSlot, State, UpstreamMember};
 
 use super::start::Start;
-use super::{JobHand, Outcome};
+use super::{JobHandle, Outcome};
 use crate::callbacks::Callback;
-use crate::slots::slot_files::{self, Copy};
+use crate::slots::slot_files::{self, SlotFiles};
 use crate::{PgError, Postgres};
 
 impl Postgres {
-    pub(super) async fn copy_slots(&self, from: &UpstreamMember, slots: &[LogicalSlot], hand: &JobHand) -> Outcome {
+    pub(super) async fn copy_slots(&self, from: &UpstreamMember, slots: &[LogicalSlot], handle: &JobHandle) -> Outcome {
         let copies = match self.read_copies(from, slots).await {
             Ok(copies) if copies.is_empty() => return Ok(not_now(from, "it has none of them")),
             Ok(copies) => copies,
-            Err(error) => return Ok(not_now(from, &error.in_words())),
+            Err(error) => return Ok(not_now(from, &error.with_causes())),
         };
-        if let Some(why) = self.cannot_hold(copies.iter().map(|copy| copy.name.clone())).await? {
+        if let Some(why) = self.start_obstacle(copies.iter().map(|copy| copy.name.clone())).await? {
             return Ok(not_now(from, &why));
         }
-        let limit = None;
-        let start = Start { role: self.role(), limit, callback: Some(Callback::OnRestart), state: State::Starting };
-        self.stop_work_and_start(start, self.put_copies(copies), hand).await.map(Into::into)
+        let timeout = None;
+        let start = Start { role: self.role(), timeout, callback: Some(Callback::OnRestart), state: State::Starting };
+        self.stop_work_and_start(start, self.install_copies(copies), handle).await.map(Into::into)
     }
 
-    async fn read_copies(&self, from: &UpstreamMember, slots: &[LogicalSlot]) -> Result<Vec<Copy>, PgError> {
+    async fn read_copies(&self, from: &UpstreamMember, slots: &[LogicalSlot]) -> Result<Vec<SlotFiles>, PgError> {
         slot_files::read(&mut self.connect_to(&from.host, from.port).await?, slots).await
     }
 
     /// PostgreSQL starts whatever comes of it.
-    async fn put_copies(&self, copies: Vec<Copy>) {
+    async fn install_copies(&self, copies: Vec<SlotFiles>) {
         let written = self.files(move |config| {
-            let written = copies.iter().map(|copy| (copy.name.clone(), slot_files::put(&config.data_dir, copy)));
+            let written = copies.iter().map(|copy| (copy.name.clone(), slot_files::install(&config.data_dir, copy)));
             Ok(written.collect::<Vec<_>>())
         });
         for (name, written) in written.await.unwrap_or_default() {
@@ -44,5 +44,5 @@ impl Postgres {
 }
 
 fn not_now(from: &UpstreamMember, why: &str) -> JobEnd {
-    JobEnd::NotNow(format!("Logical slots are not copied from {} now: {why}", from.name))
+    JobEnd::Deferred(format!("Logical slots are not copied from {} now: {why}", from.name))
 }

@@ -5,13 +5,13 @@ use tamada_model::Document;
 use tamada_model::document::{scalar_text, truthy};
 use tokio::process::Command;
 
-use super::JobHand;
+use super::JobHandle;
 use super::clone::Source;
 use super::fill::Filler;
 use crate::process::child;
 use crate::storage::staging::Destinations;
 use crate::{PgError, Postgres};
-use crate::{tools, words};
+use crate::{shell_words, tools};
 
 impl Postgres {
     pub(super) async fn custom_method(
@@ -19,24 +19,24 @@ impl Postgres {
         name: &str,
         section: &Document,
         source: &Source,
-        hand: &JobHand,
+        handle: &JobHandle,
     ) -> Result<(), PgError> {
         let line = section.get("command").map_or(name.to_owned(), scalar_text);
-        let words = words::split(&line).unwrap_or_default();
-        let Some((program, first)) = words.split_first() else {
+        let args = shell_words::split(&line).unwrap_or_default();
+        let Some((program, first)) = args.split_first() else {
             return Err(PgError::Misconfigured(format!("the command of replica method {name} cannot be understood")));
         };
         if !tools::can_run(program.as_ref()) {
             return Err(PgError::Misconfigured(format!("{program} does not exist or is not executable")));
         }
-        let mut command = child::with(Command::new(program), first);
+        let mut command = child::with_args(Command::new(program), first);
         command.args(self.arguments(section, source));
         command.envs(source.passfile.as_ref().map(|file| ("PGPASSFILE", file)));
         let keep = section.get("keep_data").is_some_and(truthy);
         let filler = if keep { Filler::ScriptKeepingData } else { Filler::Script };
         let source_tablespaces = self.source_tablespaces(source).await;
         let destinations = Destinations { source_tablespaces, ..Destinations::default() };
-        match self.run_replica_method(filler, &destinations, |_| command, hand).await? {
+        match self.run_replica_method(filler, &destinations, |_| command, handle).await? {
             0 => Ok(()),
             code => Err(PgError::Exited {
                 tool: line,

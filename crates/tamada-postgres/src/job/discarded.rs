@@ -3,7 +3,7 @@
 
 use tamada_model::{Discarded, Lsn, Timeline};
 
-use super::rewind::CONTROL;
+use super::rewind::CONTROL_TIMEOUT;
 use crate::Postgres;
 use crate::clock::Deadline;
 use crate::inspect::waldump;
@@ -11,8 +11,8 @@ use crate::inspect::waldump;
 impl Postgres {
     /// Asked before the data is rewound or replaced. `history`: that of the server it then comes from. `None`:
     /// nothing is taken back, or it cannot be told.
-    pub(super) async fn discards(&self, history: &[(Timeline, Lsn)]) -> Option<Discarded> {
-        let (timeline, to) = self.end_of_data(Deadline::after(CONTROL)).await?;
+    pub(super) async fn measure_discarded_wal(&self, history: &[(Timeline, Lsn)]) -> Option<Discarded> {
+        let (timeline, to) = self.end_of_data(Deadline::after(CONTROL_TIMEOUT)).await?;
         let left = history.iter().position(|(parent, _)| *parent == timeline)?;
         // Another timeline of our number says nothing about ours.
         if self.local_history(timeline).await? != history[..left] {
@@ -26,8 +26,8 @@ impl Postgres {
         Some(Discarded { timeline, from, to, transactions })
     }
 
-    pub(super) fn tell_of_loss(&self, discarded: Option<Discarded>) {
-        self.memory().discarded = discarded;
+    pub(super) fn report_discarded_wal(&self, discarded: Option<Discarded>) {
+        self.shared().discarded = discarded;
         match discarded {
             Some(Discarded { transactions: Some(0), timeline, .. }) => {
                 tracing::info!("nothing that was committed here on timeline {timeline} is lost");

@@ -9,16 +9,16 @@ use std::time::Duration;
 use tokio::process::Command;
 use tokio::sync::oneshot;
 
-use super::JobHand;
+use super::JobHandle;
 use crate::inspect::data_dir;
-use crate::markers::{self, Places, Underway};
+use crate::markers::{self, Marker, Markers};
 use crate::process::child;
 use crate::storage::staging::{Destinations, Targets};
 use crate::storage::{Layout, preserve};
 use crate::{PgError, Postgres};
 
-const MARK_EVERY: Duration = Duration::from_millis(20);
-const MARK_WITHIN: Duration = Duration::from_secs(60);
+const MARK_INTERVAL: Duration = Duration::from_millis(20);
+const MARK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What the program expects to find in the data directory.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -38,9 +38,9 @@ impl Postgres {
         filler: Filler,
         destinations: &Destinations,
         command: impl FnOnce(&Targets) -> Command,
-        hand: &JobHand,
+        handle: &JobHandle,
     ) -> Result<i32, PgError> {
-        let ended = self.fill_directory(filler, destinations, command, hand).await;
+        let ended = self.fill_directory(filler, destinations, command, handle).await;
         if !matches!(ended, Ok(0)) {
             self.clean_up_copy(filler).await?;
         }
@@ -53,24 +53,25 @@ impl Postgres {
         filler: Filler,
         destinations: &Destinations,
         command: impl FnOnce(&Targets) -> Command,
-        hand: &JobHand,
+        handle: &JobHandle,
     ) -> Result<i32, PgError> {
-        self.memory().copy_layout = None;
-        if hand.cancel.is_cancelled() {
+        self.shared().copy_layout = None;
+        if handle.cancel.is_cancelled() {
             return Err(PgError::Cancelled);
         }
         let layout = self.begin_copy(filler, destinations.clone()).await?;
         let run = async {
             let (layout, targets) = self.make_room(layout, filler, destinations.clone()).await?;
-            let started = |group| self.0.notes.name_group(Underway::Copy, group);
-            let code = self.marked_inside(child::run_told(command(&targets), &hand.cancel, started)).await?;
+            let started = |group| self.0.markers.record_process_group(Marker::Copy, group);
+            let code =
+                self.with_inner_marker(child::run_reporting_group(command(&targets), &handle.cancel, started)).await?;
             Ok::<_, PgError>((code, layout, targets))
         };
         let ended = run.await;
-        let markers = self.0.notes.clone();
+        let markers = self.0.markers.clone();
         self.files(move |config| {
             if !matches!(ended, Ok((0, ..))) {
-                markers.end_leftover_work(Underway::Copy);
+                markers.kill_leftover_processes(Marker::Copy);
             }
             preserve::restore(&markers)?;
             let (code, layout, targets) = ended?;
@@ -79,8 +80,8 @@ impl Postgres {
                 layout.unstage(&targets)?;
                 layout.complete()?;
                 erase_markers(&config.data_dir, &markers)?;
-                markers.erase(Underway::Rewind);
-                markers.erase(Underway::RewindSource);
+                markers.erase(Marker::Rewind);
+                markers.erase(Marker::RewindSource);
             }
             Ok(code)
         })
@@ -89,9 +90,9 @@ impl Postgres {
 
     /// Records the layout and writes the markers. Nothing is removed yet.
     async fn begin_copy(&self, filler: Filler, destinations: Destinations) -> Result<Layout, PgError> {
-        let (markers, major) = (self.0.notes.clone(), self.0.program_version.major());
+        let (markers, major) = (self.0.markers.clone(), self.0.program_version.major());
         let layout = self.files(move |config| {
-            markers.end_leftover_work(Underway::Copy);
+            markers.kill_leftover_processes(Marker::Copy);
             preserve::restore_interrupted(&markers)?;
             let mut layout = Layout::survey(config, &markers)?;
             layout.exclude_shared(major);
@@ -108,7 +109,7 @@ impl Postgres {
             Ok(layout)
         });
         let layout = layout.await?;
-        self.memory().copy_layout = Some(layout.clone());
+        self.shared().copy_layout = Some(layout.clone());
         Ok(layout)
     }
 
@@ -118,7 +119,7 @@ impl Postgres {
         filler: Filler,
         destinations: Destinations,
     ) -> Result<(Layout, Targets), PgError> {
-        let (markers, major) = (self.0.notes.clone(), self.0.program_version.major());
+        let (markers, major) = (self.0.markers.clone(), self.0.program_version.major());
         self.files(move |config| {
             let in_place = Targets { data_dir: config.data_dir.clone(), wal_dir: None, mapping: Default::default() };
             let targets = match filler {
@@ -144,8 +145,8 @@ impl Postgres {
     /// Removes what a failed or cancelled copy wrote. With `keep_data` nothing is removed: data that the method has not
     /// changed is usable again, and changed data waits for the next attempt.
     async fn clean_up_copy(&self, filler: Filler) -> Result<(), PgError> {
-        let Some(mut layout) = self.memory().copy_layout.take() else { return Ok(()) };
-        let (markers, major) = (self.0.notes.clone(), self.0.program_version.major());
+        let Some(mut layout) = self.shared().copy_layout.take() else { return Ok(()) };
+        let (markers, major) = (self.0.markers.clone(), self.0.program_version.major());
         self.files(move |config| {
             // The marker no longer names a process group, whose number may be reused.
             write_marker(&markers);
@@ -168,11 +169,11 @@ impl Postgres {
     }
 
     /// Keeps the inner note alive while `run` writes.
-    async fn marked_inside<T>(&self, run: impl Future<Output = T>) -> T {
-        let (at_work, ended) = oneshot::channel();
+    async fn with_inner_marker<T>(&self, run: impl Future<Output = T>) -> T {
+        let (in_progress, ended) = oneshot::channel();
         let run = async {
             let done = run.await;
-            drop(at_work);
+            drop(in_progress);
             done
         };
         tokio::join!(run, self.keep_marking(ended)).0
@@ -183,25 +184,25 @@ impl Postgres {
         loop {
             tokio::select! {
                 _ = &mut ended => return,
-                () = tokio::time::sleep(MARK_EVERY) => {}
+                () = tokio::time::sleep(MARK_INTERVAL) => {}
             }
             let data_dir = self.data_dir();
             // A disk that hangs holds up the program as well.
-            let _ = self.0.disk.work(MARK_WITHIN, move || markers::mark_inside(&data_dir)).await;
+            let _ = self.0.disk.run(MARK_TIMEOUT, move || markers::mark_inside(&data_dir)).await;
         }
     }
 }
 
-pub(super) fn write_marker(markers: &Places) {
-    if let Err(error) = markers.write(Underway::Copy) {
+pub(super) fn write_marker(markers: &Markers) {
+    if let Err(error) = markers.write(Marker::Copy) {
         tracing::warn!("could not write the marker of this copy ({error}); if it is interrupted, clean up by hand");
     }
 }
 
 /// The data directory is complete.
-fn erase_markers(data_dir: &std::path::Path, markers: &Places) -> Result<(), PgError> {
+fn erase_markers(data_dir: &std::path::Path, markers: &Markers) -> Result<(), PgError> {
     markers::unmark_inside(data_dir).map_err(PgError::file("removing the marker in", data_dir))?;
-    markers.erase(Underway::Copy);
-    markers.erase(Underway::Layout);
+    markers.erase(Marker::Copy);
+    markers.erase(Marker::Layout);
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tamada_model::{Role, State, Upstream};
 
 use super::start::Start;
-use super::{JobHand, Outcome};
+use super::{JobHandle, Outcome};
 use crate::callbacks::Callback;
 use crate::configure::files;
 use crate::{PgError, Postgres};
@@ -16,12 +16,12 @@ impl Postgres {
         upstream: &Upstream,
         role: Role,
         timeout: Option<Duration>,
-        hand: &JobHand,
+        handle: &JobHandle,
     ) -> Outcome {
         let running = self.discover().await?.is_some();
         let changes = self.changes_role(role);
         if !running && role == Role::StandbyLeader {
-            self.archive_end(hand).await;
+            self.archive_last_segment(handle).await;
         }
         self.write_recovery(upstream).await?;
         let callback = match (changes, running) {
@@ -30,11 +30,11 @@ impl Postgres {
             (false, false) => Some(Callback::OnStart),
         };
         if changes {
-            self.memory().pending_callback = None;
+            self.shared().pending_callback = None;
         }
         let limit = timeout.filter(|timeout| !timeout.is_zero());
-        let start = Start { role, limit, callback, state: State::Starting };
-        let started = if running { self.stop_and_start(start, hand).await } else { self.start(start, hand).await };
+        let start = Start { role, timeout: limit, callback, state: State::Starting };
+        let started = if running { self.stop_and_start(start, handle).await } else { self.start(start, handle).await };
         if changes && started.is_ok() {
             self.fire(Callback::OnRoleChange, role);
         }
@@ -43,9 +43,9 @@ impl Postgres {
 
     /// 24.2: from primary to standby, or between the kinds of standby; only once anybody was told anything.
     pub(crate) fn changes_role(&self, to: Role) -> bool {
-        let memory = self.memory();
-        let from = memory.role;
-        memory.callback_called
+        let shared = self.shared();
+        let from = shared.role;
+        shared.callback_called
             && match from {
                 Role::Primary | Role::Demoted | Role::Promoted => true,
                 Role::Replica => to == Role::StandbyLeader,
@@ -59,7 +59,7 @@ impl Postgres {
         let wanted = self.wanted_recovery(upstream);
         let written = wanted.clone();
         self.files(move |config| files::write_recovery(config, &written)).await?;
-        self.memory().recovery = wanted.parameters;
+        self.shared().recovery = wanted.parameters;
         Ok(())
     }
 }

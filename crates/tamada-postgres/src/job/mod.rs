@@ -11,7 +11,7 @@ mod custom_method;
 mod discarded;
 mod fill;
 mod follow;
-mod hand;
+mod handle;
 mod post_bootstrap;
 mod promote;
 mod remove;
@@ -24,9 +24,9 @@ mod stop;
 
 use tamada_model::{Job, JobEnd, State};
 
-pub use hand::{CancelToken, Cancellation, JobHand, JobProgress};
+pub use handle::{CancelToken, Cancellation, JobHandle, JobProgress};
 
-use crate::supervisor::AtWork;
+use crate::supervisor::InProgress;
 use crate::{PgError, Postgres};
 use start::Started;
 
@@ -35,15 +35,15 @@ pub(crate) type Outcome = Result<JobEnd, PgError>;
 
 impl Postgres {
     /// Runs a job to its end.
-    pub async fn run(&self, job: Job, hand: JobHand) -> JobEnd {
-        let _at_work = AtWork::begin(&self.0.jobs);
+    pub async fn run(&self, job: Job, handle: JobHandle) -> JobEnd {
+        let _in_progress = InProgress::begin(&self.0.jobs);
         let text = job.text();
-        let outcome = self.work(job, &hand).await;
+        let outcome = self.dispatch(job, &handle).await;
         match outcome {
             Ok(end) => end,
             Err(PgError::Cancelled) => JobEnd::Cancelled,
             Err(error) => {
-                let why = error.in_words();
+                let why = error.with_causes();
                 // The core says it to the operator; once is enough.
                 tracing::debug!("{text}: {why}");
                 JobEnd::Failed(why)
@@ -51,34 +51,34 @@ impl Postgres {
         }
     }
 
-    async fn work(&self, job: Job, hand: &JobHand) -> Outcome {
+    async fn dispatch(&self, job: Job, handle: &JobHandle) -> Outcome {
         match job {
-            Job::Bootstrap => self.bootstrap(hand).await,
-            Job::PostBootstrap => self.post_bootstrap(hand).await,
-            Job::Clone { source, then_follow } => self.clone_and_follow(&source, &then_follow, hand).await,
+            Job::Bootstrap => self.bootstrap(handle).await,
+            Job::PostBootstrap => self.post_bootstrap(handle).await,
+            Job::Clone { source, then_follow } => self.clone_and_follow(&source, &then_follow, handle).await,
             Job::Reinitialize { source, then_follow, only_basebackup } => {
-                self.reinitialize(&source, &then_follow, only_basebackup, hand).await
+                self.reinitialize(&source, &then_follow, only_basebackup, handle).await
             }
-            Job::StartPrimary { timeout } => self.start_primary(timeout, hand).await,
-            Job::StartStandby { upstream, role, timeout } => self.follow(&upstream, role, timeout, hand).await,
-            Job::ChangeUpstream { upstream, role } => self.follow(&upstream, role, None, hand).await,
-            Job::Restart { timeout } => self.restart(timeout, hand).await,
-            Job::CopySlots { from, slots } => self.copy_slots(&from, &slots, hand).await,
-            Job::Promote { wait } => self.promote(wait, hand).await,
-            Job::CrashRecovery => self.crash_recovery(hand).await,
+            Job::StartPrimary { timeout } => self.start_primary(timeout, handle).await,
+            Job::StartStandby { upstream, role, timeout } => self.follow(&upstream, role, timeout, handle).await,
+            Job::ChangeUpstream { upstream, role } => self.follow(&upstream, role, None, handle).await,
+            Job::Restart { timeout } => self.restart(timeout, handle).await,
+            Job::CopySlots { from, slots } => self.copy_slots(&from, &slots, handle).await,
+            Job::Promote { wait } => self.promote(wait, handle).await,
+            Job::CrashRecovery => self.crash_recovery(handle).await,
             Job::Rewind { from, timeline, from_agent_can_be_trusted } => {
-                self.rewind(&from, timeline, from_agent_can_be_trusted, hand).await
+                self.rewind(&from, timeline, from_agent_can_be_trusted, handle).await
             }
-            Job::Stop(stop) => self.stop_job(&stop, hand).await,
-            Job::AbandonBootstrap => self.abandon_bootstrap(hand).await,
-            Job::RemoveData => self.remove_data(hand).await,
+            Job::Stop(stop) => self.stop_job(&stop, handle).await,
+            Job::AbandonBootstrap => self.abandon_bootstrap(handle).await,
+            Job::RemoveData => self.remove_data(handle).await,
         }
     }
 
     /// Sets the state for everybody, and tells whoever watches the job.
-    pub(crate) fn enter(&self, state: State, hand: &JobHand) {
+    pub(crate) fn enter_state(&self, state: State, handle: &JobHandle) {
         self.set_state(state);
-        hand.tell(JobProgress::Working(state));
+        handle.report(JobProgress::Working(state));
     }
 }
 

@@ -9,42 +9,42 @@ use postgres_protocol::escape::{escape_identifier, escape_literal};
 use tamada_model::{Credentials, JobEnd, PostgresConfig, Role, State};
 use tokio::process::Command;
 
-use super::{JobHand, Outcome};
+use super::{JobHandle, Outcome};
 use crate::address::Protocol;
 use crate::client::Client;
 use crate::configure::files;
-use crate::connect::Patience;
+use crate::connect::StatementTimeout;
 use crate::dsn;
 use crate::pgpass;
 use crate::process::child;
-use crate::words;
+use crate::shell_words;
 use crate::{PgError, Postgres};
 
 impl Postgres {
-    pub(super) async fn post_bootstrap(&self, hand: &JobHand) -> Outcome {
+    pub(super) async fn post_bootstrap(&self, handle: &JobHandle) -> Outcome {
         self.set_role(Role::Primary);
-        let done = self.make_usable(hand).await;
+        let done = self.create_users_and_run_script(handle).await;
         if let Err(error) = &done
             && !matches!(error, PgError::Cancelled)
         {
-            tracing::error!("post_bootstrap: {}", error.in_words());
+            tracing::error!("post_bootstrap: {}", error.with_causes());
         }
         done?;
-        let mut memory = self.memory();
-        memory.bootstrapping = false;
-        memory.custom_bootstrap = None;
+        let mut shared = self.shared();
+        shared.bootstrapping = false;
+        shared.custom_bootstrap = None;
         Ok(JobEnd::Done)
     }
 
-    async fn make_usable(&self, hand: &JobHand) -> Result<(), PgError> {
+    async fn create_users_and_run_script(&self, handle: &JobHandle) -> Result<(), PgError> {
         let config = self.config();
-        let mut client = self.connect_locally("heartbeat", Patience::Long).await?;
-        hush(&mut client).await?;
+        let mut client = self.connect_locally("heartbeat", StatementTimeout::Unlimited).await?;
+        disable_logging_and_sync_commit(&mut client).await?;
         if let (Some(name), Some(_)) = (&config.superuser.username, &config.superuser.password) {
-            client.ask(&user(name, &config.superuser, "SUPERUSER")).await?;
+            client.query(&create_or_alter_role(name, &config.superuser, "SUPERUSER")).await?;
         }
-        self.operators_script(&config, hand).await?;
-        self.other_users(&config, &mut client).await?;
+        self.run_post_bootstrap_script(&config, handle).await?;
+        self.create_other_users(&config, &mut client).await?;
         if config.bootstrap.has_users {
             tracing::error!(
                 "User creation is not be supported starting from v4.0.0. Please use \"bootstrap.post_bootstrap\" script \
@@ -52,19 +52,19 @@ impl Postgres {
             );
         }
         drop(client);
-        if self.memory().custom_bootstrap.is_some() { self.end_trust(hand).await } else { Ok(()) }
+        if self.shared().custom_bootstrap.is_some() { self.finish_custom_bootstrap(handle).await } else { Ok(()) }
     }
 
-    async fn other_users(&self, config: &PostgresConfig, client: &mut Client) -> Result<(), PgError> {
+    async fn create_other_users(&self, config: &PostgresConfig, client: &mut Client) -> Result<(), PgError> {
         if let Some(name) = &config.replication.username {
-            client.ask(&user(name, &config.replication, "REPLICATION")).await?;
+            client.query(&create_or_alter_role(name, &config.replication, "REPLICATION")).await?;
         }
         let own = config.rewind.as_ref().filter(|rewind| rewind.username != config.superuser.username);
         if let Some((rewind, name)) = own.and_then(|rewind| Some((rewind, rewind.username.as_ref()?))) {
-            client.ask(&user(name, rewind, "")).await?;
+            client.query(&create_or_alter_role(name, rewind, "")).await?;
             for function in REWIND_FUNCTIONS {
                 client
-                    .ask(&format!("GRANT EXECUTE ON FUNCTION pg_catalog.{function} TO {}", escape_identifier(name)))
+                    .query(&format!("GRANT EXECUTE ON FUNCTION pg_catalog.{function} TO {}", escape_identifier(name)))
                     .await?;
             }
         }
@@ -72,13 +72,13 @@ impl Postgres {
     }
 
     /// 12.5.2: told how to reach the server; its failure is the bootstrap's.
-    async fn operators_script(&self, config: &PostgresConfig, hand: &JobHand) -> Result<(), PgError> {
+    async fn run_post_bootstrap_script(&self, config: &PostgresConfig, handle: &JobHandle) -> Result<(), PgError> {
         let Some(line) = &config.bootstrap.post_bootstrap else { return Ok(()) };
-        let words = words::split(line).unwrap_or_default();
-        let Some((program, words)) = words.split_first() else {
+        let args = shell_words::split(line).unwrap_or_default();
+        let Some((program, args)) = args.split_first() else {
             return Err(PgError::Misconfigured(format!("post_init script {line} cannot be understood")));
         };
-        let mut command = child::with(Command::new(program), words);
+        let mut command = child::with_args(Command::new(program), args);
         let (host, port) = self.local_address(Protocol::Sql);
         let host = host.to_string();
         let mut dsn = dsn::to_server(&host, port, &self.local_credentials(&config.superuser));
@@ -89,7 +89,7 @@ impl Postgres {
         if self.files(move |config| write_passwords(config, &lines)).await? {
             command.env("PGPASSFILE", &config.pgpass);
         }
-        match child::run(command, &hand.cancel).await {
+        match child::run(command, &handle.cancel).await {
             Ok(0) => Ok(()),
             Ok(code) => Err(PgError::Misconfigured(format!("post_init script {line} returned non-zero code {code}"))),
             Err(PgError::Cancelled) => Err(PgError::Cancelled),
@@ -101,9 +101,9 @@ impl Postgres {
     }
 
     /// After a custom bootstrap: the real access list and no recovery configuration (12.5.5).
-    async fn end_trust(&self, hand: &JobHand) -> Result<(), PgError> {
-        self.memory().custom_bootstrap = None;
-        self.memory().recovery.clear();
+    async fn finish_custom_bootstrap(&self, handle: &JobHandle) -> Result<(), PgError> {
+        self.shared().custom_bootstrap = None;
+        self.shared().recovery.clear();
         let config = self.config();
         let parameters = self.wanted_parameters(&config, Role::Primary).await?;
         let own_hba = parameters.contains_key("hba_file");
@@ -116,8 +116,8 @@ impl Postgres {
             files::write_access(config, &access)
         })
         .await?;
-        if own_hba || !self.memory().pending_restart.is_empty() || self.needs_restart(&parameters).await {
-            self.stop_and_start_quietly(hand).await
+        if own_hba || !self.shared().pending_restart.is_empty() || self.needs_restart(&parameters).await {
+            self.restart_without_callback(handle).await
         } else {
             self.signal_reload().await?;
             self.close_connections();
@@ -125,18 +125,18 @@ impl Postgres {
         }
     }
 
-    async fn stop_and_start_quietly(&self, hand: &JobHand) -> Result<(), PgError> {
-        let start = super::start::Start { role: Role::Primary, limit: None, callback: None, state: State::Starting };
-        self.stop_and_start(start, hand).await.map(drop)
+    async fn restart_without_callback(&self, handle: &JobHandle) -> Result<(), PgError> {
+        let start = super::start::Start { role: Role::Primary, timeout: None, callback: None, state: State::Starting };
+        self.stop_and_start(start, handle).await.map(drop)
     }
 
     /// Whether what runs differs from what is wanted in something only a restart can change: `hot_standby` was off.
     async fn needs_restart(&self, parameters: &BTreeMap<String, String>) -> bool {
-        let asked = async {
-            let mut client = self.connect_locally("heartbeat", Patience::Short).await?;
-            client.ask_row("SELECT current_setting('hot_standby')").await
+        let result = async {
+            let mut client = self.connect_locally("heartbeat", StatementTimeout::Short).await?;
+            client.query_row("SELECT current_setting('hot_standby')").await
         };
-        let running = asked.await.ok().and_then(|row| row.get(0).map(str::to_owned));
+        let running = result.await.ok().and_then(|row| row.get(0).map(str::to_owned));
         running.is_some_and(|running| parameters.get("hot_standby").is_some_and(|wanted| *wanted != running))
     }
 }
@@ -150,7 +150,7 @@ const REWIND_FUNCTIONS: [&str; 4] = [
 ];
 
 /// For this session: no statement reaches a log, and no standby is waited for.
-async fn hush(client: &mut Client) -> Result<(), PgError> {
+async fn disable_logging_and_sync_commit(client: &mut Client) -> Result<(), PgError> {
     let settings = [
         "log_statement TO none",
         "log_min_duration_statement TO -1",
@@ -160,13 +160,13 @@ async fn hush(client: &mut Client) -> Result<(), PgError> {
         "synchronous_commit TO local",
     ];
     for setting in settings {
-        client.ask(&format!("SET {setting}")).await?;
+        client.query(&format!("SET {setting}")).await?;
     }
     Ok(())
 }
 
 /// Creates the role or changes the one that is there (12.6).
-fn user(name: &str, credentials: &Credentials, attributes: &str) -> String {
+fn create_or_alter_role(name: &str, credentials: &Credentials, attributes: &str) -> String {
     let mut options = format!("WITH {attributes} LOGIN");
     if let Some(password) = credentials.password.as_ref().filter(|password| !password.is_empty()) {
         options.push_str(&format!(" PASSWORD {}", escape_literal(password.expose())));

@@ -5,32 +5,32 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use tamada_model::{JobEnd, Role};
 
-use super::{JobHand, Outcome};
+use super::{JobHandle, Outcome};
 use crate::callbacks::Callback;
 use crate::client::Row;
 use crate::clock::Deadline;
 use crate::process::{child, table};
+use crate::shell_words;
 use crate::tools::Tool;
-use crate::words;
 use crate::{PgError, Postgres};
 
 impl Postgres {
-    pub(super) async fn promote(&self, wait: Duration, hand: &JobHand) -> Outcome {
+    pub(super) async fn promote(&self, wait: Duration, handle: &JobHandle) -> Outcome {
         match self.role() {
             Role::Primary => return Ok(JobEnd::Done),
-            Role::Promoted => return self.promote_again(wait, hand).await,
+            Role::Promoted => return self.promote_again(wait, handle).await,
             Role::Replica | Role::StandbyLeader | Role::Demoted | Role::Uninitialized => {}
         }
-        if !self.may_promote(hand).await? {
+        if !self.run_pre_promote(handle).await? {
             return Ok(JobEnd::PrePromoteRefused);
         }
-        if !hand.cancel.commit() {
+        if !handle.cancel.commit() {
             tracing::info!("PostgreSQL promote cancelled.");
             return Ok(JobEnd::Cancelled);
         }
         self.stop_advancing();
-        if let Err(error) = self.bring_histories_back().await {
-            tracing::warn!("{}", error.in_words());
+        if let Err(error) = self.restore_histories().await {
+            tracing::warn!("{}", error.with_causes());
         }
         self.pg_ctl_promote().await?;
         self.set_role(Role::Promoted);
@@ -40,27 +40,27 @@ impl Postgres {
 
     /// A recovery that began anew has forgotten that it was to end. One that is ending takes no harm, and a server that
     /// has ended it refuses.
-    async fn promote_again(&self, wait: Duration, hand: &JobHand) -> Outcome {
-        if !hand.cancel.commit() {
+    async fn promote_again(&self, wait: Duration, handle: &JobHandle) -> Outcome {
+        if !handle.cancel.commit() {
             return Ok(JobEnd::Cancelled);
         }
         if let Err(error) = self.pg_ctl_promote().await {
-            tracing::debug!("promoting again: {}", error.in_words());
+            tracing::debug!("promoting again: {}", error.with_causes());
         }
         Ok(self.await_primary(wait).await)
     }
 
     /// The operator's script has the last word (24.5).
-    async fn may_promote(&self, hand: &JobHand) -> Result<bool, PgError> {
+    async fn run_pre_promote(&self, handle: &JobHandle) -> Result<bool, PgError> {
         let config = self.config();
         let Some(line) = &config.pre_promote else { return Ok(true) };
-        let words = words::split(line).unwrap_or_default();
-        let Some((program, words)) = words.split_first() else { return Ok(false) };
-        let command = child::with(tokio::process::Command::new(program), words);
-        match child::run(command, &hand.cancel).await {
+        let args = shell_words::split(line).unwrap_or_default();
+        let Some((program, args)) = args.split_first() else { return Ok(false) };
+        let command = child::with_args(tokio::process::Command::new(program), args);
+        match child::run(command, &handle.cancel).await {
             Err(PgError::Cancelled) => Err(PgError::Cancelled),
             Err(error) => {
-                tracing::error!("pre_promote script `{line}`: {}", error.in_words());
+                tracing::error!("pre_promote script `{line}`: {}", error.with_causes());
                 Ok(false)
             }
             Ok(code) => {
@@ -73,7 +73,7 @@ impl Postgres {
     async fn pg_ctl_promote(&self) -> Result<(), PgError> {
         let mut command = child::command(&self.tools().path(Tool::PgCtl));
         command.args(["promote", "-W", "-D"]).arg(self.data_dir());
-        let output = child::ask(command, PG_CTL).await?;
+        let output = child::output(command, PG_CTL_TIMEOUT).await?;
         if output.ok() {
             return Ok(());
         }
@@ -84,22 +84,22 @@ impl Postgres {
     /// Recovery ends in PostgreSQL's own time; until then the role is `promoted`.
     async fn await_primary(&self, wait: Duration) -> JobEnd {
         let deadline = Deadline::after(wait);
-        let mut nudge = Deadline::after(NUDGE);
+        let mut next_wake = Deadline::after(WAKE_INTERVAL);
         loop {
             if self.is_writable().await {
-                self.end_strangers().await;
-                self.leave_segment().await;
-                self.take_role(Role::Primary);
+                self.terminate_diverged_walsenders().await;
+                self.switch_promotion_segment().await;
+                self.switch_role(Role::Primary);
                 return JobEnd::Done;
             }
             if deadline.has_passed() || self.postmaster().is_none() {
                 return JobEnd::StillStarting;
             }
-            if nudge.has_passed() {
+            if next_wake.has_passed() {
                 self.wake_startup().await;
-                nudge = Deadline::after(NUDGE);
+                next_wake = Deadline::after(WAKE_INTERVAL);
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -110,10 +110,10 @@ impl Postgres {
     ///
     /// Therefore, where commits wait, they begin in the next segment: who has more than that is not let in. What was
     /// written in the moment before is not protected by that.
-    pub(crate) async fn leave_segment(&self) {
+    pub(crate) async fn switch_promotion_segment(&self) {
         let Some(postmaster) = self.postmaster() else { return };
-        if let Err(error) = self.ask(postmaster.pid, LEAVE_SEGMENT).await {
-            tracing::warn!("cannot go on to the next segment of WAL: {}", error.in_words());
+        if let Err(error) = self.query_on_heartbeat(postmaster.pid, SWITCH_PROMOTION_SEGMENT).await {
+            tracing::warn!("cannot go on to the next segment of WAL: {}", error.with_causes());
         }
     }
 
@@ -124,10 +124,10 @@ impl Postgres {
     ///
     /// Therefore whoever has confirmed more than it was sent, and than there was at the promotion, is cut off before
     /// anything is reloaded. It could not follow anyhow. (Seen with PostgreSQL 15; the original does not look after it.)
-    async fn end_strangers(&self) {
+    async fn terminate_diverged_walsenders(&self) {
         let Some(postmaster) = self.postmaster() else { return };
-        if let Err(error) = self.ask(postmaster.pid, END_STRANGERS).await {
-            tracing::warn!("cannot end walsenders of another timeline: {}", error.in_words());
+        if let Err(error) = self.query_on_heartbeat(postmaster.pid, TERMINATE_DIVERGED_WALSENDERS).await {
+            tracing::warn!("cannot end walsenders of another timeline: {}", error.with_causes());
         }
     }
 
@@ -140,7 +140,8 @@ impl Postgres {
     async fn wake_startup(&self) {
         let Some(postmaster) = self.postmaster() else { return };
         let pid = postmaster.pid;
-        let startup = self.0.disk.work(ASK, move || table::children(pid).into_iter().find(|pid| is_startup(*pid)));
+        let startup =
+            self.0.disk.run(QUERY_TIMEOUT, move || table::children(pid).into_iter().find(|pid| is_startup(*pid)));
         if let Some(pid) = startup.await.ok().flatten().and_then(Pid::from_raw) {
             // It may have ended meanwhile, which is what we are waiting for.
             let _ = kill_process(pid, Signal::HUP);
@@ -149,38 +150,40 @@ impl Postgres {
 
     async fn is_writable(&self) -> bool {
         let Some(postmaster) = self.postmaster() else { return false };
-        self.ask(postmaster.pid, "SELECT pg_is_in_recovery()").await.is_ok_and(|row| row.get(0) == Some("f"))
+        self.query_on_heartbeat(postmaster.pid, "SELECT pg_is_in_recovery()")
+            .await
+            .is_ok_and(|row| row.get(0) == Some("f"))
     }
 
-    async fn ask(&self, pid: i32, sql: &str) -> Result<Row, PgError> {
-        let asked = async {
+    async fn query_on_heartbeat(&self, pid: i32, sql: &str) -> Result<Row, PgError> {
+        let result = async {
             let mut client = self.heartbeat(pid).await?;
-            let row = client.ask_row(sql).await?;
+            let row = client.query_row(sql).await?;
             self.keep_heartbeat(pid, client);
             Ok(row)
         };
-        tokio::time::timeout(ASK, asked).await.unwrap_or(Err(PgError::TimedOut(ASK)))
+        tokio::time::timeout(QUERY_TIMEOUT, result).await.unwrap_or(Err(PgError::TimedOut(QUERY_TIMEOUT)))
     }
 }
 
 fn is_startup(pid: i32) -> bool {
-    table::purpose(&table::title(pid)).is_some_and(|purpose| purpose.starts_with("startup"))
+    table::process_type(&table::title(pid)).is_some_and(|purpose| purpose.starts_with("startup"))
 }
 
 /// Only the one in which it was promoted, however often it is asked.
-const LEAVE_SEGMENT: &str = "SELECT CASE WHEN current_setting('synchronous_standby_names') <> '' \
+const SWITCH_PROMOTION_SEGMENT: &str = "SELECT CASE WHEN current_setting('synchronous_standby_names') <> '' \
       AND pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_insert_lsn()) \
         = pg_catalog.pg_walfile_name(pg_catalog.pg_last_wal_replay_lsn()) \
      THEN pg_catalog.pg_switch_wal() END";
 
 /// What was replayed last stays what it was at the promotion. Whoever follows already has confirmed no more than we have.
-const END_STRANGERS: &str = "SELECT count(pg_catalog.pg_terminate_backend(pid)) FROM pg_catalog.pg_stat_replication \
+const TERMINATE_DIVERGED_WALSENDERS: &str = "SELECT count(pg_catalog.pg_terminate_backend(pid)) FROM pg_catalog.pg_stat_replication \
      WHERE flush_lsn > pg_catalog.pg_last_wal_replay_lsn() \
        AND (flush_lsn > sent_lsn OR flush_lsn > pg_catalog.pg_current_wal_flush_lsn())";
 
 /// pg_ctl writes a file and sends a signal.
-const PG_CTL: Duration = Duration::from_secs(10);
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const PG_CTL_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A promotion that is not held up takes some twenty milliseconds.
-const NUDGE: Duration = Duration::from_millis(60);
-const ASK: Duration = Duration::from_secs(2);
+const WAKE_INTERVAL: Duration = Duration::from_millis(60);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);

@@ -5,42 +5,42 @@ use std::time::Duration;
 use tamada_model::{CheckpointFirst, JobEnd, Role, State, Stop, StopMode};
 
 use super::fill::write_marker;
-use super::stop::Tell;
-use super::{JobHand, Outcome};
+use super::stop::RunCallback;
+use super::{JobHandle, Outcome};
 use crate::Postgres;
 use crate::configure::files;
 use crate::storage::Layout;
 
 impl Postgres {
     /// ha-loop.md 7.9a: what a failed bootstrap left is kept for whoever wants to know why.
-    pub(super) async fn abandon_bootstrap(&self, hand: &JobHand) -> Outcome {
-        self.stop(&immediately(None), Tell::No, hand).await?;
-        let (markers, major) = (self.0.notes.clone(), self.0.program_version.major());
-        let wrote_trust = self.memory().custom_bootstrap.is_some();
+    pub(super) async fn abandon_bootstrap(&self, handle: &JobHandle) -> Outcome {
+        self.stop(&immediately(None), RunCallback::No, handle).await?;
+        let (markers, major) = (self.0.markers.clone(), self.0.program_version.major());
+        let wrote_trust = self.shared().custom_bootstrap.is_some();
         // Without a layout the bootstrap never began to write, and the directory's contents are not its own.
-        let layout = self.memory().copy_layout.take();
+        let layout = self.shared().copy_layout.take();
         self.files(move |config| {
             let Some(mut layout) = layout else { return Ok(()) };
             let restored = if wrote_trust { files::restore_hba(config) } else { Ok(()) };
             layout.save(&markers);
             write_marker(&markers);
             if let Err(error) = restored.and(layout.keep_for_diagnosis(major)) {
-                tracing::error!("{}", error.in_words());
+                tracing::error!("{}", error.with_causes());
             }
             layout.roll_back(major, &markers)
         })
         .await?;
         self.data_is_gone();
-        let mut memory = self.memory();
-        memory.bootstrapping = false;
-        memory.custom_bootstrap = None;
-        drop(memory);
+        let mut shared = self.shared();
+        shared.bootstrapping = false;
+        shared.custom_bootstrap = None;
+        drop(shared);
         Ok(JobEnd::Done)
     }
 
-    pub(super) async fn remove_data(&self, hand: &JobHand) -> Outcome {
-        self.stop(&immediately(Some(self.config().retry_timeout)), Tell::No, hand).await?;
-        let (markers, major) = (self.0.notes.clone(), self.0.program_version.major());
+    pub(super) async fn remove_data(&self, handle: &JobHandle) -> Outcome {
+        self.stop(&immediately(Some(self.config().retry_timeout)), RunCallback::No, handle).await?;
+        let (markers, major) = (self.0.markers.clone(), self.0.program_version.major());
         self.set_role(Role::Uninitialized);
         self.files(move |config| {
             let mut layout = Layout::survey(config, &markers)?;
@@ -49,7 +49,7 @@ impl Postgres {
         })
         .await?;
         self.data_is_gone();
-        self.enter(State::Stopped, hand);
+        self.enter_state(State::Stopped, handle);
         Ok(JobEnd::Done)
     }
 

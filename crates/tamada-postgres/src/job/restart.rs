@@ -7,24 +7,24 @@ use rustix::process::Signal;
 use tamada_model::{CheckpointFirst, Role, State, Stop, StopMode};
 
 use super::start::{Start, Started};
-use super::stop::{Tell, send};
-use super::{JobHand, Outcome};
+use super::stop::{RunCallback, send};
+use super::{JobHandle, Outcome};
 use crate::callbacks::Callback;
 use crate::{PgError, Postgres};
 
 impl Postgres {
-    pub(super) async fn restart(&self, timeout: Option<Duration>, hand: &JobHand) -> Outcome {
+    pub(super) async fn restart(&self, timeout: Option<Duration>, handle: &JobHandle) -> Outcome {
         let start = Start {
             role: self.role(),
-            limit: timeout.filter(|timeout| !timeout.is_zero()),
+            timeout: timeout.filter(|timeout| !timeout.is_zero()),
             callback: Some(Callback::OnRestart),
             state: State::Starting,
         };
-        self.stop_and_start(start, hand).await.map(Into::into)
+        self.stop_and_start(start, handle).await.map(Into::into)
     }
 
-    pub(super) async fn stop_and_start(&self, start: Start, hand: &JobHand) -> Result<Started, PgError> {
-        self.stop_work_and_start(start, std::future::ready(()), hand).await
+    pub(super) async fn stop_and_start(&self, start: Start, handle: &JobHandle) -> Result<Started, PgError> {
+        self.stop_work_and_start(start, std::future::ready(()), handle).await
     }
 
     /// `work`: what needs a stopped server.
@@ -32,9 +32,9 @@ impl Postgres {
         &self,
         start: Start,
         work: impl Future<Output = ()>,
-        hand: &JobHand,
+        handle: &JobHandle,
     ) -> Result<Started, PgError> {
-        self.enter(State::Restarting, hand);
+        self.enter_state(State::Restarting, handle);
         let stop = Stop {
             mode: StopMode::Fast,
             checkpoint: CheckpointFirst::Yes,
@@ -49,17 +49,17 @@ impl Postgres {
         };
         let restarted = async {
             tokio::select! {
-                stopped = self.stop(&stop, Tell::No, hand) => stopped?,
-                never = self.end_without_archive() => match never {},
+                stopped = self.stop(&stop, RunCallback::No, handle) => stopped?,
+                never = self.abort_archiver_wait() => match never {},
             };
             work.await;
-            self.start(Start { role, ..start }, hand).await
+            self.start(Start { role, ..start }, handle).await
         };
         let restarted = restarted.await;
         if let Err(error) = &restarted {
             tracing::warn!("restart failed ({})", self.state().text());
-            self.enter(State::RestartFailed, hand);
-            tracing::debug!("{}", error.in_words());
+            self.enter_state(State::RestartFailed, handle);
+            tracing::debug!("{}", error.with_causes());
         }
         restarted
     }
@@ -69,13 +69,13 @@ impl Postgres {
     ///    is kept.
     ///
     /// Therefore it is ended before. What is not archived yet will be when it runs again.
-    async fn end_without_archive(&self) -> Infallible {
+    async fn abort_archiver_wait(&self) -> Infallible {
         self.await_shut_down().await;
-        tokio::time::sleep(STANDBYS).await;
+        tokio::time::sleep(STANDBY_CATCH_UP_TIME).await;
         if let Some(postmaster) = self.postmaster() {
             tracing::info!("PostgreSQL waits for its archive, and is restarted without that");
             if let Err(error) = send(&postmaster, Signal::QUIT) {
-                tracing::warn!("{}", error.in_words());
+                tracing::warn!("{}", error.with_causes());
             }
         }
         std::future::pending().await
@@ -83,4 +83,4 @@ impl Postgres {
 }
 
 /// So long standbys have for the end of the WAL.
-const STANDBYS: Duration = Duration::from_secs(5);
+const STANDBY_CATCH_UP_TIME: Duration = Duration::from_secs(5);

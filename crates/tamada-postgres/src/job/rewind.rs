@@ -7,17 +7,17 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tamada_model::{
-    CheckpointFirst, ControlState, JobEnd, Lsn, PgMajor, State, Stop, StopMode, Timeline, Upstream, begun,
+    CheckpointFirst, ControlState, JobEnd, Lsn, PgMajor, State, Stop, StopMode, Timeline, Upstream, timeline_starts,
 };
 
-use super::stop::Tell;
-use super::{JobHand, Outcome};
+use super::stop::RunCallback;
+use super::{JobHandle, Outcome};
 use crate::clock::Deadline;
 use crate::configure::{files, validate};
 use crate::connect::rewind_credentials;
 use crate::dsn;
-use crate::markers::Underway;
-use crate::options::{For, options};
+use crate::markers::Marker;
+use crate::options::{Program, options};
 use crate::pgpass;
 use crate::process::child::{self, Output};
 use crate::process::pid_file;
@@ -28,19 +28,19 @@ use crate::wal;
 use crate::{PgError, Postgres};
 
 /// The server whose history we take over.
-struct From {
+struct RewindSource {
     name: String,
     host: String,
     port: u16,
 }
 
 /// How the data to be rewound came to its end.
-enum Ended {
-    Cleanly,
+enum LastShutdown {
+    Clean,
     /// In a crash, on a timeline of its own: pg_rewind may end it in single-user mode, which writes a checkpoint.
-    AsPrimary,
+    CrashedPrimary,
     /// In a crash, on a timeline that is another's. Nothing may be written there.
-    AsStandby,
+    CrashedStandby,
 }
 
 impl Postgres {
@@ -49,15 +49,15 @@ impl Postgres {
         upstream: &Upstream,
         compared: Option<Timeline>,
         trusted: bool,
-        hand: &JobHand,
+        handle: &JobHandle,
     ) -> Outcome {
         let Some(from) = source(upstream) else {
-            return Ok(JobEnd::NotNow("there is no server with an address to rewind from".to_owned()));
+            return Ok(JobEnd::Deferred("there is no server with an address to rewind from".to_owned()));
         };
         if self.discover().await?.is_some() {
             // Readers keep what runs as long as there is nobody to rewind from.
             if let Err(why) = self.check_source(&from, upstream, trusted).await {
-                return Ok(JobEnd::NotNow(format!("{} cannot be rewound from: {why}", from.name)));
+                return Ok(JobEnd::Deferred(format!("{} cannot be rewound from: {why}", from.name)));
             }
             let fast = Stop {
                 mode: StopMode::Fast,
@@ -66,54 +66,54 @@ impl Postgres {
                 report_shutdown: false,
                 purpose: "rewind".to_owned(),
             };
-            if let Err(error) = self.stop(&fast, Tell::Yes, hand).await {
+            if let Err(error) = self.stop(&fast, RunCallback::Yes, handle).await {
                 tracing::warn!("Can not run pg_rewind because postgres is still running");
                 return Err(error);
             }
         }
-        self.archive_ready(hand).await;
+        self.archive_ready(handle).await;
         if let Err(why) = self.check_source(&from, upstream, trusted).await {
             tracing::warn!("Can not use {} for rewind: {why}", from.name);
-            return Ok(JobEnd::NotNow(why));
+            return Ok(JobEnd::Deferred(why));
         }
-        self.enter(State::Stopped, hand);
+        self.enter_state(State::Stopped, handle);
         let (history, timeline) = match self.history_of(upstream).await {
             Ok(found) => found,
-            Err(why) => return Ok(JobEnd::NotNow(format!("{} cannot be asked: {why}", from.name))),
+            Err(why) => return Ok(JobEnd::Deferred(format!("{} cannot be asked: {why}", from.name))),
         };
         if let Some(before) = compared.filter(|compared| *compared != timeline) {
             let why = format!("{} is on timeline {timeline} now, and was on {before} when we compared", from.name);
-            return Ok(JobEnd::NotNow(why));
+            return Ok(JobEnd::Deferred(why));
         }
-        match self.ended().await {
-            Ended::Cleanly => {}
-            Ended::AsPrimary => self.files(files::remove_recovery).await?,
-            Ended::AsStandby => {
+        match self.last_shutdown().await {
+            LastShutdown::Clean => {}
+            LastShutdown::CrashedPrimary => self.files(files::remove_recovery).await?,
+            LastShutdown::CrashedStandby => {
                 let why = "PostgreSQL crashed as a standby: it must be started and stopped before a rewind";
                 return Ok(JobEnd::Failed(why.to_owned()));
             }
         }
-        let discarded = self.discards(&history).await;
-        let (markers, major) = (self.0.notes.clone(), self.major());
+        let discarded = self.measure_discarded_wal(&history).await;
+        let (markers, major) = (self.0.markers.clone(), self.major());
         let preserved = self.files(move |config| preserve::before_rewind(&config.data_dir, major, &markers)).await;
         if let Err(error) = preserved {
             self.restore_host_files().await?;
-            return Ok(JobEnd::NotNow(format!("pg_rewind was not run: {}", error.in_words())));
+            return Ok(JobEnd::Deferred(format!("pg_rewind was not run: {}", error.with_causes())));
         }
-        let done = self.run_rewind(&from, &way(&history, timeline), hand).await;
+        let done = self.run_rewind(&from, &lineage(&history, timeline), handle).await;
         self.restore_host_files().await?;
         let done = done?;
-        self.memory().control = None;
+        self.shared().control = None;
         if !done {
-            return Ok(self.not_rewound(&from, upstream).await);
+            return Ok(self.classify_failure(&from, upstream).await);
         }
-        self.tell_of_loss(discarded);
-        self.erase_rewind_note().await?;
+        self.report_discarded_wal(discarded);
+        self.erase_rewind_markers().await?;
         if let Err(error) = self.write_wal_record(&from, upstream).await {
             tracing::warn!(
                 "could not write a WAL record on {}; this member may refuse connections until the next write there: {}",
                 from.name,
-                error.in_words()
+                error.with_causes()
             );
         }
         Ok(JobEnd::Done)
@@ -121,7 +121,7 @@ impl Postgres {
 
     /// Puts back the files that were moved out of pg_rewind's way, except a trigger file that would promote the server.
     async fn restore_host_files(&self) -> Result<(), PgError> {
-        let markers = self.0.notes.clone();
+        let markers = self.0.markers.clone();
         self.files(move |config| preserve::restore(&markers).and_then(|()| files::remove_trigger(config))).await
     }
 
@@ -129,11 +129,11 @@ impl Postgres {
     ///
     /// pg_rewind sets the minimum recovery point to the source's insert position. At the start of a WAL page or segment,
     /// that position lies behind the page header, beyond the last record of an idle primary.
-    async fn write_wal_record(&self, from: &From, upstream: &Upstream) -> Result<(), PgError> {
-        let (host, port) = self.place(upstream).await.unwrap_or((from.host.clone(), from.port));
+    async fn write_wal_record(&self, from: &RewindSource, upstream: &Upstream) -> Result<(), PgError> {
+        let (host, port) = self.resolve_host(upstream).await.unwrap_or((from.host.clone(), from.port));
         let mut client = self.connect_to(&host, port).await?;
         // Any role may take a transaction ID, and a transaction that has one writes a commit record.
-        client.ask("SET synchronous_commit TO local; SELECT pg_catalog.txid_current()").await.map(drop)
+        client.query("SET synchronous_commit TO local; SELECT pg_catalog.txid_current()").await.map(drop)
     }
 
     pub(super) async fn history_of(&self, source: &Upstream) -> Result<(Vec<(Timeline, Lsn)>, Timeline), String> {
@@ -148,14 +148,16 @@ impl Postgres {
     ///
     /// PostgreSQL refuses such a run as long as `standby.signal` is there, but not in what was copied or rewound and not
     /// started since.
-    async fn ended(&self) -> Ended {
-        self.refresh_control(Deadline::after(CONTROL)).await;
-        let state = self.memory().control.as_ref().map(|control| control.state);
+    async fn last_shutdown(&self) -> LastShutdown {
+        self.refresh_control(Deadline::after(CONTROL_TIMEOUT)).await;
+        let state = self.shared().control.as_ref().map(|control| control.state);
         let copied = self.files(|config| Ok(config.data_dir.join("backup_label").exists())).await;
         match state {
-            Some(ControlState::ShutDown | ControlState::ShutDownInRecovery) => Ended::Cleanly,
-            Some(state) if state.is_dirty_primary() && copied.is_ok_and(|copied| !copied) => Ended::AsPrimary,
-            Some(_) | None => Ended::AsStandby,
+            Some(ControlState::ShutDown | ControlState::ShutDownInRecovery) => LastShutdown::Clean,
+            Some(state) if state.is_dirty_primary() && copied.is_ok_and(|copied| !copied) => {
+                LastShutdown::CrashedPrimary
+            }
+            Some(_) | None => LastShutdown::CrashedStandby,
         }
     }
 
@@ -166,89 +168,92 @@ impl Postgres {
     /// 2. b leads, and our WAL parts from b's later than it did from c's. pg_rewind does not look at those blocks.
     ///
     /// Therefore what was cut short goes on only with a source that came the same way.
-    async fn note_rewind(&self, way: &[String]) -> Result<bool, PgError> {
-        let (notes, way) = (self.0.notes.clone(), way.to_vec());
+    async fn write_rewind_markers(&self, lineage: &[String]) -> Result<bool, PgError> {
+        let (markers, lineage) = (self.0.markers.clone(), lineage.to_vec());
         self.files(move |config| {
             let failed = || PgError::file("noting the rewind beside", &config.data_dir);
-            let before = notes.find(Underway::Rewind).is_some();
-            let from = notes.read(Underway::RewindSource);
-            if before && !from.is_some_and(|from| way.contains(&from)) {
+            let before = markers.find(Marker::Rewind).is_some();
+            let from = markers.read(Marker::RewindSource);
+            if before && !from.is_some_and(|from| lineage.contains(&from)) {
                 let why = "an earlier pg_rewind was cut short, and was from another history: a new copy is needed";
                 return Err(PgError::Misconfigured(why.to_owned()));
             }
-            if let Some(last) = way.first().filter(|_| !before) {
-                notes.write_text(Underway::RewindSource, last).map_err(failed())?;
+            if let Some(last) = lineage.first().filter(|_| !before) {
+                markers.write_text(Marker::RewindSource, last).map_err(failed())?;
             }
-            notes.write(Underway::Rewind).map_err(failed())?;
+            markers.write(Marker::Rewind).map_err(failed())?;
             Ok(before)
         })
         .await
     }
 
-    async fn erase_rewind_note(&self) -> Result<(), PgError> {
-        let notes = self.0.notes.clone();
+    async fn erase_rewind_markers(&self) -> Result<(), PgError> {
+        let markers = self.0.markers.clone();
         self.files(move |_| {
-            notes.erase(Underway::Rewind);
-            notes.erase(Underway::RewindSource);
+            markers.erase(Marker::Rewind);
+            markers.erase(Marker::RewindSource);
             Ok(())
         })
         .await
     }
 
     /// 23.8: with a leader that is gone it may work next time; with a healthy one it never will.
-    async fn not_rewound(&self, from: &From, upstream: &Upstream) -> JobEnd {
+    async fn classify_failure(&self, from: &RewindSource, upstream: &Upstream) -> JobEnd {
         if self.check_source(from, upstream, true).await.is_err() {
             tracing::warn!("Failed to rewind because primary {} become unreachable", from.name);
-            return JobEnd::NotNow(format!("primary {} became unreachable during pg_rewind", from.name));
+            return JobEnd::Deferred(format!("primary {} became unreachable during pg_rewind", from.name));
         }
         tracing::error!("Failed to rewind from healthy primary: {}", from.name);
         JobEnd::Failed(format!("pg_rewind from the healthy primary {} failed", from.name))
     }
 
     /// The server must be a primary that has made its first checkpoint (23.6). The text says what is missing.
-    async fn check_source(&self, from: &From, upstream: &Upstream, trusted: bool) -> Result<(), String> {
-        let inaccessible = |error: PgError| format!("not accessible or not healthy: {}", error.in_words());
-        let asked = async {
-            let (host, port) = self.place(upstream).await.unwrap_or((from.host.clone(), from.port));
+    async fn check_source(&self, from: &RewindSource, upstream: &Upstream, trusted: bool) -> Result<(), String> {
+        let inaccessible = |error: PgError| format!("not accessible or not healthy: {}", error.with_causes());
+        let result = async {
+            let (host, port) = self.resolve_host(upstream).await.unwrap_or((from.host.clone(), from.port));
             let mut client = self.connect_to(&host, port).await?;
-            if client.ask_row("SELECT pg_is_in_recovery()").await?.truth(0) {
+            if client.query_row("SELECT pg_is_in_recovery()").await?.boolean(0) {
                 return Ok(Err("is_in_recovery=true".to_owned()));
             }
             if trusted {
                 return Ok(Ok(()));
             }
-            self.make_sure_of_checkpoint(&mut client).await
+            self.ensure_checkpoint(&mut client).await
         };
-        tokio::time::timeout(CHECK, asked).await.unwrap_or(Err(PgError::TimedOut(CHECK))).map_err(inaccessible)?
+        tokio::time::timeout(SOURCE_CHECK_TIMEOUT, result)
+            .await
+            .unwrap_or(Err(PgError::TimedOut(SOURCE_CHECK_TIMEOUT)))
+            .map_err(inaccessible)?
     }
 
     /// A primary that was just promoted shows its new timeline in pg_control only after a checkpoint; before, pg_rewind
     /// would take the old one for true and do nothing.
-    async fn make_sure_of_checkpoint(&self, client: &mut crate::client::Client) -> Result<Result<(), String>, PgError> {
+    async fn ensure_checkpoint(&self, client: &mut crate::client::Client) -> Result<Result<(), String>, PgError> {
         let config = self.config();
         if rewind_credentials(&config).username == config.superuser.username {
-            client.limit = None;
-            client.ask("SET statement_timeout = 0").await?;
-            client.ask("CHECKPOINT").await?;
+            client.timeout = None;
+            client.query("SET statement_timeout = 0").await?;
+            client.query("CHECKPOINT").await?;
             return Ok(Ok(()));
         }
         let sql = "SELECT ('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::int = timeline_id \
                    FROM pg_control_checkpoint()";
-        let checkpointed = client.ask_row(sql).await?.truth(0);
+        let checkpointed = client.query_row(sql).await?.boolean(0);
         Ok(if checkpointed { Ok(()) } else { Err("leader has not run a checkpoint yet".to_owned()) })
     }
 
     /// Runs it, as often as it can be helped with a missing WAL segment; tells whether it ended well.
-    async fn run_rewind(&self, from: &From, way: &[String], hand: &JobHand) -> Result<bool, PgError> {
+    async fn run_rewind(&self, from: &RewindSource, lineage: &[String], handle: &JobHandle) -> Result<bool, PgError> {
         // What was not begun leaves no note.
-        if hand.cancel.is_cancelled() {
+        if handle.cancel.is_cancelled() {
             return Err(PgError::Cancelled);
         }
-        let cut_short_before = self.note_rewind(way).await?;
+        let was_interrupted = self.write_rewind_markers(lineage).await?;
         let restore_command = self.setting_after_restart("restore_command").await.filter(|command| !command.is_empty());
-        let restores_itself = restore_command.is_some() && self.rewind_restores();
+        let restores_itself = restore_command.is_some() && self.can_restore_target_wal();
         loop {
-            let output = self.run_once(from, restores_itself, hand).await?;
+            let output = self.run_once(from, restores_itself, handle).await?;
             tracing::info!("pg_rewind exit code={}", output.code);
             tracing::info!(" stdout={}", output.stdout.trim());
             tracing::info!(" stderr={}", output.stderr.trim());
@@ -257,19 +262,24 @@ impl Postgres {
             }
             let missing = wal::missing_segment(&output.stderr).or_else(|| wal::missing_segment(&output.stdout));
             let fetched = match (&restore_command, missing) {
-                (Some(command), Some(segment)) if !restores_itself => self.fetch(command, &segment, hand).await?,
+                (Some(command), Some(segment)) if !restores_itself => self.fetch(command, &segment, handle).await?,
                 (_, _) => false,
             };
             if !fetched {
-                if !cut_short_before && left_untouched(&output) {
-                    self.erase_rewind_note().await?;
+                if !was_interrupted && left_untouched(&output) {
+                    self.erase_rewind_markers().await?;
                 }
                 return Ok(false);
             }
         }
     }
 
-    async fn run_once(&self, from: &From, restores_itself: bool, hand: &JobHand) -> Result<Output, PgError> {
+    async fn run_once(
+        &self,
+        from: &RewindSource,
+        restores_itself: bool,
+        handle: &JobHandle,
+    ) -> Result<Output, PgError> {
         let config = self.config();
         let credentials = rewind_credentials(&config);
         let mut dsn = dsn::to_server(&from.host, from.port, credentials);
@@ -279,32 +289,35 @@ impl Postgres {
         tracing::info!("running pg_rewind from {}", dsn.redacted().text(major));
         let dsn = dsn.text(major);
         let mut command = child::command(&self.tools().path(Tool::PgRewind));
-        command.env("PGOPTIONS", crate::session::options(major, 0));
+        command.env("PGOPTIONS", crate::session_settings::options(major, 0));
         let lines = pgpass::lines(&pgpass::Server { host: &from.host, port: from.port }, credentials);
         let program = self.tools().file_name(Tool::Postgres).to_owned();
-        let (has_password, left_behind) = self
+        let (has_password, stale_pid) = self
             .files(move |config| {
                 let written = pgpass::write(&config.pgpass, &lines);
                 let written = written.map_err(PgError::file("writing the password file", &config.pgpass))?;
-                Ok((written, pid_file::left_behind(&config.data_dir, &program)))
+                Ok((written, pid_file::stale_pid(&config.data_dir, &program)))
             })
             .await?;
         command.envs(has_password.then_some(("PGPASSFILE", &config.pgpass)));
         // It may have to run a server by itself to end a crash cleanly.
-        command.envs(left_behind.map(|pid| ("PG_GRANDPARENT_PID", pid.to_string())));
+        command.envs(stale_pid.map(|pid| ("PG_GRANDPARENT_PID", pid.to_string())));
         command.arg("-D").arg(&config.data_dir).args(["--source-server", &dsn]);
         if restores_itself {
             command.arg("--restore-target-wal");
             command.args(self.config_file_option().map(|path| format!("--config-file={}", path.display())));
         }
-        let user = options(&config.rewind_options, For::Rewind);
-        user.complaints.iter().for_each(|complaint| tracing::error!("{complaint}"));
-        command.args(user.words);
-        child::run_collecting(command, &hand.cancel, |group| self.0.notes.name_group(Underway::Rewind, group)).await
+        let user = options(&config.rewind_options, Program::Rewind);
+        user.errors.iter().for_each(|error| tracing::error!("{error}"));
+        command.args(user.args);
+        child::run_collecting(command, &handle.cancel, |group| {
+            self.0.markers.record_process_group(Marker::Rewind, group)
+        })
+        .await
     }
 
     /// From 15 always, before only with the configuration inside the data directory.
-    fn rewind_restores(&self) -> bool {
+    fn can_restore_target_wal(&self) -> bool {
         let config = self.config();
         let major = self.major();
         major >= PgMajor::of(15) || (major >= PgMajor::of(13) && is_inside(&config.config_dir, &config.data_dir))
@@ -317,16 +330,16 @@ impl Postgres {
     }
 
     /// A segment that pg_rewind misses, brought back from the archive; tells whether that worked.
-    async fn fetch(&self, restore_command: &str, segment: &str, hand: &JobHand) -> Result<bool, PgError> {
+    async fn fetch(&self, restore_command: &str, segment: &str, handle: &JobHandle) -> Result<bool, PgError> {
         let path = Path::new("pg_wal").join(segment);
         let line = wal::expand(restore_command, &path.to_string_lossy(), segment);
-        let Some((program, words)) = crate::words::split(&line).and_then(|w| Some((w.first()?.clone(), w))) else {
+        let Some((program, args)) = crate::shell_words::split(&line).and_then(|w| Some((w.first()?.clone(), w))) else {
             return Ok(false);
         };
         tracing::info!("Trying to fetch the missing wal: {line}");
-        let mut command = child::with(tokio::process::Command::new(program), &words[1..]);
+        let mut command = child::with_args(tokio::process::Command::new(program), &args[1..]);
         command.current_dir(self.data_dir());
-        match child::run(command, &hand.cancel).await {
+        match child::run(command, &handle.cancel).await {
             Ok(0) => Ok(true),
             Err(PgError::Cancelled) => Err(PgError::Cancelled),
             Ok(_) | Err(_) => {
@@ -339,40 +352,40 @@ impl Postgres {
     /// What the files say a parameter will be, whether or not a server runs.
     pub(crate) async fn setting_after_restart(&self, name: &str) -> Option<String> {
         let config = self.config();
-        let words = [format!("--config-file={}", conf_path(&config).display())];
-        validate::value_after_restart(self.tools(), &config.data_dir, &words, name).await
+        let args = [format!("--config-file={}", conf_path(&config).display())];
+        validate::value_after_restart(self.tools(), &config.data_dir, &args, name).await
     }
 }
 
 /// The timelines that led to the source, each with its beginning; the last one first.
-fn way(history: &[(Timeline, Lsn)], timeline: Timeline) -> Vec<String> {
-    let later = begun(history, timeline).map(|begun| format!("{} {}", begun.timeline, begun.from.1));
-    let mut way: Vec<String> = std::iter::once(Timeline::FIRST.to_string()).chain(later).collect();
-    way.reverse();
-    way
+fn lineage(history: &[(Timeline, Lsn)], timeline: Timeline) -> Vec<String> {
+    let later = timeline_starts(history, timeline).map(|begun| format!("{} {}", begun.timeline, begun.from.1));
+    let mut lineage: Vec<String> = std::iter::once(Timeline::FIRST.to_string()).chain(later).collect();
+    lineage.reverse();
+    lineage
 }
 
 /// Connecting, asking, and a checkpoint that may have to write much.
-const CHECK: Duration = Duration::from_secs(300);
+const SOURCE_CHECK_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// pg_controldata reads one small file.
-pub(super) const CONTROL: Duration = Duration::from_secs(10);
+pub(super) const CONTROL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Whether pg_rewind failed before it wrote anything: while connecting, while comparing the histories, or because it
 /// could not read all of the WAL. Then the directory is as good as before.
 fn left_untouched(output: &Output) -> bool {
-    let said = |text: &str| output.stderr.contains(text) || output.stdout.contains(text);
+    let printed = |text: &str| output.stderr.contains(text) || output.stdout.contains(text);
     let wal_missing = wal::missing_segment(&output.stderr).or_else(|| wal::missing_segment(&output.stdout)).is_some();
-    !said("rewinding from last common checkpoint") || wal_missing
+    !printed("rewinding from last common checkpoint") || wal_missing
 }
 
-fn source(upstream: &Upstream) -> Option<From> {
+fn source(upstream: &Upstream) -> Option<RewindSource> {
     match upstream {
-        Upstream::Nobody => None,
+        Upstream::None => None,
         Upstream::Member(member) => {
-            Some(From { name: member.name.to_string(), host: member.host.clone(), port: member.port })
+            Some(RewindSource { name: member.name.to_string(), host: member.host.clone(), port: member.port })
         }
-        Upstream::Remote(remote) => Some(From {
+        Upstream::Remote(remote) => Some(RewindSource {
             name: remote.name().to_string(),
             host: remote.host.clone()?,
             port: remote.port.unwrap_or(5432),

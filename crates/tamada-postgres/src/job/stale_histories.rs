@@ -19,28 +19,28 @@ use crate::clock::Deadline;
 use crate::inspect::history;
 use crate::{PgError, Postgres, wal};
 
-use super::rewind::CONTROL;
+use super::rewind::CONTROL_TIMEOUT;
 
 const ASIDE: &str = ".history.aside";
 
 /// A promotion does not wait for long to know where it is.
-const PLACE: Duration = Duration::from_secs(1);
+const POSITION_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Postgres {
     /// Of a running standby, which then fetches the leader's within seconds.
     pub async fn put_histories_aside(&self) -> Result<(), PgError> {
-        self.put_aside_from(self.end_of_data(Deadline::after(CONTROL)).await).await
+        self.put_aside_from(self.end_of_data(Deadline::after(CONTROL_TIMEOUT)).await).await
     }
 
     /// What somebody's own bootstrap recovers, and up to where, is theirs to say.
     pub(super) async fn put_histories_aside_for_start(&self) -> Result<(), PgError> {
         let end = {
-            let memory = self.memory();
-            memory.control.as_ref().filter(|_| memory.custom_bootstrap.is_none()).and_then(end_for_start)
+            let shared = self.shared();
+            shared.control.as_ref().filter(|_| shared.custom_bootstrap.is_none()).and_then(end_for_start)
         };
         let Some(end) = end else { return Ok(()) };
         let beyond = self.beyond_last_fork(end).await.unwrap_or_else(|error| {
-            tracing::warn!("cannot tell where our WAL ends: {}", error.in_words());
+            tracing::warn!("cannot tell where our WAL ends: {}", error.with_causes());
             None
         });
         self.put_aside_from(beyond.or(Some(end))).await
@@ -57,7 +57,7 @@ impl Postgres {
         for later in (end.0.number() + 1..=newest.number()).filter_map(Timeline::new) {
             forks.extend(self.local_history(later).await.unwrap_or_default());
         }
-        let passed = self.fork_to_be_passed(end, forks.into_iter().rev().collect()).await?;
+        let passed = self.first_fork_with_wal_past_it(end, forks.into_iter().rev().collect()).await?;
         Ok(passed.map(|(timeline, fork)| (timeline, fork + WalBytes::new(1))))
     }
 
@@ -69,17 +69,17 @@ impl Postgres {
         .await
     }
 
-    pub(super) async fn bring_histories_back(&self) -> Result<(), PgError> {
+    pub(super) async fn restore_histories(&self) -> Result<(), PgError> {
         const DOING: &str = "bringing back a history file in";
         let files =
             self.files(|config| aside(&config.data_dir).map_err(PgError::file(DOING, &config.data_dir))).await?;
         if files.is_empty() {
             return Ok(());
         }
-        let deadline = Deadline::after(PLACE);
+        let deadline = Deadline::after(POSITION_TIMEOUT);
         let end = deadline.bound(self.end_of_data(deadline)).await.flatten();
         self.files(move |config| {
-            files.iter().try_for_each(|file| bring_back(file, end)).map_err(PgError::file(DOING, &config.data_dir))
+            files.iter().try_for_each(|file| restore_history(file, end)).map_err(PgError::file(DOING, &config.data_dir))
         })
         .await
     }
@@ -92,27 +92,27 @@ fn end_for_start(control: &Control) -> Option<(Timeline, Lsn)> {
 }
 
 /// A restart for a file that comes back, or stays, would be followed by the next.
-pub(crate) fn stays_aside(data_dir: &Path, timeline: Timeline) -> io::Result<bool> {
-    Ok(!has_wal(data_dir, timeline)? && !has_come_back(data_dir, timeline))
+pub(crate) fn can_be_set_aside(data_dir: &Path, timeline: Timeline) -> io::Result<bool> {
+    Ok(!has_wal(data_dir, timeline)? && !was_fetched_again(data_dir, timeline))
 }
 
 fn put_aside(data_dir: &Path, end: (Timeline, Lsn)) -> io::Result<()> {
-    while let Some((file, _)) = history::misleading(data_dir, end) {
+    while let Some((file, _)) = history::stale_file(data_dir, end) {
         let (name, timeline) = (history::file_name(file.timeline), file.timeline);
         if has_wal(data_dir, timeline)? {
             break;
         }
-        if !has_come_back(data_dir, timeline) {
+        if !was_fetched_again(data_dir, timeline) {
             tracing::info!("{name} is of a timeline that did not come from ours: put aside until a promotion");
         }
-        fs::rename(data_dir.join("pg_wal").join(&name), place_aside(data_dir, timeline))?;
+        fs::rename(data_dir.join("pg_wal").join(&name), aside_path(data_dir, timeline))?;
     }
     Ok(())
 }
 
 /// Then more is wrong than a file.
 fn has_wal(data_dir: &Path, timeline: Timeline) -> io::Result<bool> {
-    let found = wal::is_of(timeline, data_dir)?;
+    let found = wal::has_timeline(timeline, data_dir)?;
     if found {
         tracing::warn!(
             "There is WAL of timeline {timeline} here that did not come from ours: reinitialize this member"
@@ -121,8 +121,8 @@ fn has_wal(data_dir: &Path, timeline: Timeline) -> io::Result<bool> {
     Ok(found)
 }
 
-fn has_come_back(data_dir: &Path, timeline: Timeline) -> bool {
-    let found = place_aside(data_dir, timeline).exists();
+fn was_fetched_again(data_dir: &Path, timeline: Timeline) -> bool {
+    let found = aside_path(data_dir, timeline).exists();
     if found {
         let name = history::file_name(timeline);
         tracing::warn!("{name} has come back, from the archive: remove it there, or this member gets no further");
@@ -130,7 +130,7 @@ fn has_come_back(data_dir: &Path, timeline: Timeline) -> bool {
     found
 }
 
-fn place_aside(data_dir: &Path, timeline: Timeline) -> PathBuf {
+fn aside_path(data_dir: &Path, timeline: Timeline) -> PathBuf {
     data_dir.join("pg_wal").join(history::file_name(timeline)).with_extension(&ASIDE[1..])
 }
 
@@ -144,7 +144,7 @@ fn aside(data_dir: &Path) -> io::Result<Vec<PathBuf>> {
 /// 2. It is there when we are promoted. PostgreSQL sees that it goes on from here, and writes down that we came that way.
 ///
 /// Therefore a number is rather used twice.
-fn bring_back(aside: &Path, end: Option<(Timeline, Lsn)>) -> io::Result<()> {
+fn restore_history(aside: &Path, end: Option<(Timeline, Lsn)>) -> io::Result<()> {
     let file = aside.with_extension("");
     // The leader's of that name may have been fetched meanwhile.
     if file.exists() {
@@ -152,7 +152,7 @@ fn bring_back(aside: &Path, end: Option<(Timeline, Lsn)>) -> io::Result<()> {
     }
     let parents = history::parents(&fs::read_to_string(aside)?);
     match (history::timeline_of(&file), end) {
-        (Some(timeline), Some(end)) if !history::goes_through(&parents, timeline, end) => fs::rename(aside, file),
+        (Some(timeline), Some(end)) if !history::contains_position(&parents, timeline, end) => fs::rename(aside, file),
         (_, _) => {
             tracing::warn!("{} stays: its timeline's number may be used twice", aside.display());
             Ok(())
@@ -183,7 +183,7 @@ mod tests {
     const THIRD: (&str, &str) = ("00000003.history", "1\t0/3000\tx\n");
 
     #[test]
-    fn what_forked_before_our_end_is_put_aside_and_comes_back() {
+    fn stale_history_is_set_aside_and_restored() {
         let data_dir = data_dir("back", &[SECOND, THIRD, ("000000010000000000000001.aside", "an operator's")]);
         let at = |lsn| (Timeline::FIRST, Lsn::new(lsn));
         put_aside(&data_dir, at(0x3000)).unwrap();
@@ -193,16 +193,16 @@ mod tests {
         assert_eq!(files(&data_dir), left);
         let third = data_dir.join("pg_wal/00000003.history.aside");
         assert_eq!(aside(&data_dir).unwrap(), std::slice::from_ref(&third));
-        bring_back(&third, Some(at(0x2000))).unwrap();
-        bring_back(&third, None).unwrap();
+        restore_history(&third, Some(at(0x2000))).unwrap();
+        restore_history(&third, None).unwrap();
         assert_eq!(files(&data_dir), left, "it would be followed");
-        bring_back(&third, Some(at(0x4000))).unwrap();
+        restore_history(&third, Some(at(0x4000))).unwrap();
         assert_eq!(files(&data_dir), ["000000010000000000000001.aside", SECOND.0, THIRD.0]);
         fs::remove_dir_all(data_dir).unwrap();
     }
 
     #[test]
-    fn beside_wal_of_its_timeline_it_stays() {
+    fn history_stays_if_its_timeline_has_wal() {
         let data_dir = data_dir("wal", &[SECOND, ("000000020000000000000001", "")]);
         put_aside(&data_dir, (Timeline::FIRST, Lsn::new(0x6000))).unwrap();
         assert_eq!(files(&data_dir), [SECOND.0, "000000020000000000000001"]);
@@ -210,9 +210,9 @@ mod tests {
     }
 
     #[test]
-    fn what_was_fetched_meanwhile_is_kept() {
+    fn newly_fetched_history_is_kept() {
         let data_dir = data_dir("fetched", &[("00000002.history.aside", "old"), ("00000002.history", "the leader's")]);
-        bring_back(&data_dir.join("pg_wal/00000002.history.aside"), None).unwrap();
+        restore_history(&data_dir.join("pg_wal/00000002.history.aside"), None).unwrap();
         assert_eq!(files(&data_dir), [SECOND.0]);
         assert_eq!(fs::read_to_string(data_dir.join("pg_wal").join(SECOND.0)).unwrap(), "the leader's");
         fs::remove_dir_all(data_dir).unwrap();

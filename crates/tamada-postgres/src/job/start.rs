@@ -12,14 +12,14 @@ use std::time::Duration;
 
 use tamada_model::{PendingRestart, PostgresConfig, Role, State, SyncNames};
 
-use super::{JobHand, Outcome};
+use super::{JobHandle, Outcome};
 use crate::callbacks::Callback;
 use crate::clock::Deadline;
 use crate::configure::parameters::{Parameters, raise_to_minimums};
 use crate::configure::reload::CONF;
 use crate::configure::{controlled, converge, files};
 use crate::inspect::data_dir;
-use crate::markers::Underway;
+use crate::markers::Marker;
 use crate::process::launch::{self, Launch};
 use crate::process::pid_file::{self, PidFile, Status};
 use crate::process::postmaster::Postmaster;
@@ -39,7 +39,7 @@ pub(crate) enum Started {
 pub(crate) struct Start {
     pub role: Role,
     /// `None`: `pg_ctl_timeout`.
-    pub limit: Option<Duration>,
+    pub timeout: Option<Duration>,
     /// What to tell when the server is ready; `None`: what was already pending, or nothing.
     pub callback: Option<Callback>,
     pub state: State,
@@ -47,54 +47,61 @@ pub(crate) struct Start {
 
 impl Postgres {
     /// ha-loop.md 8.4: as it is, in the hope that it comes back as the primary it was.
-    pub(super) async fn start_primary(&self, timeout: Duration, hand: &JobHand) -> Outcome {
+    pub(super) async fn start_primary(&self, timeout: Duration, handle: &JobHandle) -> Outcome {
         let limit = Some(timeout).filter(|timeout| !timeout.is_zero());
-        let start = Start { role: Role::Primary, limit, callback: Some(Callback::OnStart), state: State::Starting };
-        self.start(start, hand).await.map(Into::into)
+        let start =
+            Start { role: Role::Primary, timeout: limit, callback: Some(Callback::OnStart), state: State::Starting };
+        self.start(start, handle).await.map(Into::into)
     }
 
-    pub(super) async fn start(&self, start: Start, hand: &JobHand) -> Result<Started, PgError> {
+    pub(super) async fn start(&self, start: Start, handle: &JobHandle) -> Result<Started, PgError> {
         self.close_connections();
         if self.discover().await?.is_some() {
             tracing::error!("Cannot start PostgreSQL because one is already running.");
-            self.enter(State::Starting, hand);
+            self.enter_state(State::Starting, handle);
             return Ok(Started::StillStarting);
         }
         if let Err(error) = self.check_startable().await {
-            self.enter(State::StartFailed, hand);
+            self.enter_state(State::StartFailed, handle);
             return Err(error);
         }
         let config = self.config();
-        let limit = start.limit.unwrap_or(if config.pg_ctl_timeout.is_zero() { MINUTE } else { config.pg_ctl_timeout });
-        let deadline = Deadline::after(limit);
-        self.begin(&start, hand);
-        let ended = self.start_or_fall_back(start.role, deadline, hand).await;
-        self.conclude(ended, hand).await
+        let timeout =
+            start.timeout.unwrap_or(if config.pg_ctl_timeout.is_zero() { MINUTE } else { config.pg_ctl_timeout });
+        let deadline = Deadline::after(timeout);
+        self.begin(&start, handle);
+        let ended = self.start_or_fall_back(start.role, deadline, handle).await;
+        self.finish_start(ended, handle).await
     }
 
-    pub(super) async fn start_once(&self, role: Role, deadline: Deadline, hand: &JobHand) -> Result<Started, PgError> {
+    pub(super) async fn start_once(
+        &self,
+        role: Role,
+        deadline: Deadline,
+        handle: &JobHandle,
+    ) -> Result<Started, PgError> {
         let parameters = self.prepare(&self.config(), role).await?;
         if !role.is_primary() {
             self.put_histories_aside_for_start().await?;
         }
-        let postmaster = self.launch(&parameters, deadline, hand).await?;
-        self.await_ready(&postmaster, deadline, hand).await
+        let postmaster = self.launch(&parameters, deadline, handle).await?;
+        self.await_ready(&postmaster, deadline, handle).await
     }
 
-    fn begin(&self, start: &Start, hand: &JobHand) {
-        let mut memory = self.memory();
-        memory.role = start.role;
-        memory.pending_restart = PendingRestart::new();
-        memory.pending_callback = start.callback.or(memory.pending_callback);
-        drop(memory);
-        self.enter(start.state, hand);
+    fn begin(&self, start: &Start, handle: &JobHandle) {
+        let mut shared = self.shared();
+        shared.role = start.role;
+        shared.pending_restart = PendingRestart::new();
+        shared.pending_callback = start.callback.or(shared.pending_callback);
+        drop(shared);
+        self.enter_state(start.state, handle);
     }
 
     /// Whatever makes a start hopeless or harmful, found before anything is written.
     async fn check_startable(&self) -> Result<(), PgError> {
-        let (notes, programs) = (self.0.notes.clone(), self.0.program_version.major());
+        let (markers, programs) = (self.0.markers.clone(), self.0.program_version.major());
         let major = self.files(move |config| {
-            if notes.find(Underway::Rewind).is_some() {
+            if markers.find(Marker::Rewind).is_some() {
                 return Err(PgError::Misconfigured(format!(
                     "pg_rewind was interrupted in {:?} and may have left a mixture of files: it has to be rewound or \
                      reinitialized before PostgreSQL can run there",
@@ -107,12 +114,12 @@ impl Postgres {
         let major = major.await?.ok_or_else(|| {
             PgError::Misconfigured("the data directory has no readable PG_VERSION: reinitialize this member".to_owned())
         })?;
-        self.memory().major = Some(major);
+        self.shared().major = Some(major);
         if major != programs {
             return Err(PgError::Misconfigured(format!(
                 "the data directory was created by PostgreSQL {major}, but the programs in {} are version {programs}: set \
                  postgresql.bin_dir to version {major}'s programs",
-                self.tools().place()
+                self.tools().location()
             )));
         }
         Ok(())
@@ -120,28 +127,28 @@ impl Postgres {
 
     /// Parameters, files and directories for the start.
     async fn prepare(&self, config: &Arc<PostgresConfig>, role: Role) -> Result<Parameters, PgError> {
-        let _alone = self.alone().await?;
+        let _config_lock = self.lock_config().await?;
         if !role.is_primary() {
             // 16.12: nobody commits here.
-            self.memory().sync_names = Some(SyncNames::off());
+            self.shared().sync_names = Some(SyncNames::off());
         }
         let mut parameters = self.wanted_parameters(config, role).await?;
         let wanted = parameters.clone();
         if !role.is_primary() {
             self.refresh_control(Deadline::after(MINUTE)).await;
             let major = self.major();
-            let account = self.memory().control.clone();
-            if let Some(account) = account {
-                let pending = raise_to_minimums(&mut parameters, &account, major);
-                self.memory().pending_restart = pending;
+            let control_data = self.shared().control.clone();
+            if let Some(control_data) = control_data {
+                let pending = raise_to_minimums(&mut parameters, &control_data, major);
+                self.shared().pending_restart = pending;
             }
         }
-        let custom = self.memory().custom_bootstrap;
+        let custom = self.shared().custom_bootstrap;
         let recovery = match role.is_primary() {
-            true => self.memory().recovery.clone(),
+            true => self.shared().recovery.clone(),
             false => self.recovery_to_write().await.unwrap_or_default(),
         };
-        let has_started_before = !self.memory().last_good.record.parameters.is_empty();
+        let has_started_before = !self.shared().last_good.record.parameters.is_empty();
         if has_started_before && custom.is_none() {
             self.remember_unmanaged_access(config, role).await;
         }
@@ -165,11 +172,11 @@ impl Postgres {
         let loaded = loaded.await?;
         let addresses =
             crate::address::Addresses::new(config, parameters.get("unix_socket_directories").map(String::as_str));
-        let mut memory = self.memory();
-        memory.addresses = addresses;
-        (memory.reload.written, memory.reload.loaded) = (texts, Some(loaded));
-        memory.launched_with = Some(wanted.clone());
-        memory.wrote(wanted);
+        let mut shared = self.shared();
+        shared.addresses = addresses;
+        (shared.reload.written, shared.reload.loaded) = (texts, Some(loaded));
+        shared.launched_with = Some(wanted.clone());
+        shared.record_written(wanted);
         Ok(parameters)
     }
 
@@ -177,44 +184,44 @@ impl Postgres {
         &self,
         parameters: &Parameters,
         deadline: Deadline,
-        hand: &JobHand,
+        handle: &JobHandle,
     ) -> Result<Arc<Postmaster>, PgError> {
-        let left = self.files(|config| Ok(pid_file::read(&config.data_dir).map(PidFile::resolved))).await?;
-        if !orphans::wait_gone(left, deadline.left()).await {
+        let old_pid_file = self.files(|config| Ok(pid_file::read(&config.data_dir).map(PidFile::resolved))).await?;
+        if !orphans::wait_gone(old_pid_file, deadline.left()).await {
             return Err(PgError::Misconfigured(
                 "processes of the previous server still hold its shared memory: end them".to_owned(),
             ));
         }
         // An earlier attempt of this job may have committed already; a fence since then must still prevent this one.
-        if hand.cancel.is_cancelled() || !hand.cancel.commit() {
+        if handle.cancel.is_cancelled() || !handle.cancel.commit() {
             tracing::info!("PostgreSQL start cancelled.");
             return Err(PgError::Cancelled);
         }
-        let launch = self.launch_words(parameters).await?;
+        let launch = self.launch_command(parameters).await?;
         let program = launch.program.display().to_string();
         let pid = launch::launch(&launch).map_err(|source| PgError::NotRun { tool: program, source })?;
         tracing::info!("postmaster pid={pid}");
         let started = table::stat(pid).and_then(|stat| table::created_at(&stat)).unwrap_or_default();
         let started = tamada_model::Wall::from_micros(started * 1_000_000);
-        let postmaster = Postmaster::watch(pid, started, None).map(Arc::new).ok_or_else(|| self.died_at_once())?;
+        let postmaster = Postmaster::watch(pid, started, None).map(Arc::new).ok_or_else(|| self.early_exit_error())?;
         self.set_postmaster(Some(Arc::clone(&postmaster)));
         Ok(postmaster)
     }
 
-    async fn launch_words(&self, parameters: &Parameters) -> Result<Launch, PgError> {
+    async fn launch_command(&self, parameters: &Parameters) -> Result<Launch, PgError> {
         let data_dir = self.data_dir();
-        let mut words = vec!["-D".to_owned(), data_dir.display().to_string()];
-        words.push(format!("--config-file={}", self.conf_path().display()));
-        words.extend(controlled::command_line(parameters));
+        let mut args = vec!["-D".to_owned(), data_dir.display().to_string()];
+        args.push(format!("--config-file={}", self.conf_path().display()));
+        args.extend(controlled::command_line(parameters));
         let program = self.tools().file_name(Tool::Postgres).to_owned();
-        let stranger = self.files(move |config| Ok(pid_file::left_behind(&config.data_dir, &program))).await?;
-        if let Some(pid) = stranger {
+        let stale_pid = self.files(move |config| Ok(pid_file::stale_pid(&config.data_dir, &program))).await?;
+        if let Some(pid) = stale_pid {
             tracing::info!("Telling pg_ctl that it is safe to ignore postmaster.pid for process {pid}");
         }
-        Ok(Launch { program: self.tools().path(Tool::Postgres), words, ignore_pid: stranger })
+        Ok(Launch { program: self.tools().path(Tool::Postgres), args, ignore_pid: stale_pid })
     }
 
-    fn died_at_once(&self) -> PgError {
+    fn early_exit_error(&self) -> PgError {
         PgError::Misconfigured("PostgreSQL ended right after it was launched; its log says why".to_owned())
     }
 
@@ -223,11 +230,11 @@ impl Postgres {
         &self,
         postmaster: &Arc<Postmaster>,
         deadline: Deadline,
-        hand: &JobHand,
+        handle: &JobHandle,
     ) -> Result<Started, PgError> {
-        let mut pause = FIRST_LOOK;
+        let mut pause = FIRST_POLL_INTERVAL;
         loop {
-            if self.says_ready(postmaster.pid).await {
+            if self.pid_file_says_ready(postmaster.pid).await {
                 return Ok(Started::Ready);
             }
             if deadline.has_passed() {
@@ -236,33 +243,33 @@ impl Postgres {
             tokio::select! {
                 () = postmaster.exited() => {
                     tracing::error!("postmaster is not running");
-                    return Err(self.died_at_once());
+                    return Err(self.early_exit_error());
                 }
-                () = hand.cancel.cancelled() => return Err(PgError::Cancelled),
-                () = tokio::time::sleep(pause) => pause = (pause * 3 / 2).min(LAST_LOOK),
+                () = handle.cancel.cancelled() => return Err(PgError::Cancelled),
+                () = tokio::time::sleep(pause) => pause = (pause * 3 / 2).min(MAX_POLL_INTERVAL),
             }
         }
     }
 
-    async fn says_ready(&self, pid: i32) -> bool {
+    async fn pid_file_says_ready(&self, pid: i32) -> bool {
         let data_dir = self.data_dir();
-        let file = self.0.disk.work(MINUTE, move || pid_file::read(&data_dir)).await;
+        let file = self.0.disk.run(MINUTE, move || pid_file::read(&data_dir)).await;
         let Some(file) = file.ok().flatten().filter(|file| file.pid == pid) else { return false };
-        self.recognise(Some(&file));
+        self.track_postmaster(Some(&file));
         file.status == Status::Ready
     }
 
-    async fn conclude(&self, ended: Result<Started, PgError>, hand: &JobHand) -> Result<Started, PgError> {
+    async fn finish_start(&self, ended: Result<Started, PgError>, handle: &JobHandle) -> Result<Started, PgError> {
         match &ended {
             Ok(Started::Ready) => {
-                self.started().await;
-                hand.tell(super::JobProgress::Working(State::Running));
+                self.on_started().await;
+                handle.report(super::JobProgress::Working(State::Running));
             }
             Ok(Started::StillStarting) => tracing::warn!("Timed out waiting for PostgreSQL to start"),
             Err(PgError::Cancelled) if self.postmaster().is_some() => {}
             Err(_) => {
-                self.memory().launched_with = None;
-                self.enter(State::StartFailed, hand);
+                self.shared().launched_with = None;
+                self.enter_state(State::StartFailed, handle);
                 self.save_backups().await;
             }
         }
@@ -270,17 +277,17 @@ impl Postgres {
     }
 
     /// The server accepts connections: tell whoever wants to know, and keep copies of its configuration (7.4, 4.6).
-    pub(crate) async fn started(&self) {
+    pub(crate) async fn on_started(&self) {
         let (pending, role) = {
-            let mut memory = self.memory();
-            memory.state = State::Running;
-            (memory.pending_callback.take(), memory.role)
+            let mut shared = self.shared();
+            shared.state = State::Running;
+            (shared.pending_callback.take(), shared.role)
         };
         if let Some(callback) = pending {
             self.fire(callback, role);
         }
         self.save_backups().await;
-        let launched_with = self.memory().launched_with.take();
+        let launched_with = self.shared().launched_with.take();
         if let Some(parameters) = launched_with {
             self.update_last_good(|record| record.parameters = parameters).await;
         }
@@ -288,7 +295,7 @@ impl Postgres {
 
     /// Not of the makeshift configuration of a custom bootstrap (4.6).
     pub(super) async fn save_backups(&self) {
-        if self.memory().custom_bootstrap.is_some() {
+        if self.shared().custom_bootstrap.is_some() {
             return;
         }
         let saved = self.files(|config| {
@@ -296,16 +303,16 @@ impl Postgres {
             Ok(())
         });
         if let Err(error) = saved.await {
-            tracing::warn!("Could not keep copies of the configuration: {}", error.in_words());
+            tracing::warn!("Could not keep copies of the configuration: {}", error.with_causes());
         }
     }
 }
 
 const MINUTE: Duration = Duration::from_secs(60);
 /// A server with little to recover is ready within some tens of milliseconds.
-const FIRST_LOOK: Duration = Duration::from_millis(5);
+const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// One with much to recover does not notice us asking this often.
-const LAST_LOOK: Duration = Duration::from_millis(100);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Whether somebody else listens on our port. Only when every address is taken: PostgreSQL itself is content with one.
 fn check_port(config: &PostgresConfig) -> Result<(), PgError> {

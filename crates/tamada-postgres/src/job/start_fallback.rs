@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tamada_model::Role;
 
-use super::JobHand;
+use super::JobHandle;
 use super::start::Started;
 use crate::clock::Deadline;
 use crate::configure::access::AccessFile;
@@ -30,32 +30,32 @@ impl Postgres {
         &self,
         role: Role,
         deadline: Deadline,
-        hand: &JobHand,
+        handle: &JobHandle,
     ) -> Result<Started, PgError> {
-        self.memory().last_good.unblock();
+        self.shared().last_good.unblock();
         let early = Deadline::after(EARLY);
-        let first = self.start_once(role, deadline, hand).await;
+        let first = self.start_once(role, deadline, handle).await;
         if !is_failure(&first) || early.has_passed() {
             return first;
         }
-        for taken_back in attempts(self.changes_since_last_start(role).await) {
+        for reverted in attempts(self.changes_since_last_start(role).await) {
             if deadline.has_passed() || self.postmaster().is_some() {
                 break;
             }
-            self.block(taken_back);
-            let ended = self.start_once(role, deadline, hand).await;
+            self.block(reverted);
+            let ended = self.start_once(role, deadline, handle).await;
             if !is_failure(&ended) {
                 return ended;
             }
         }
-        self.memory().last_good.unblock();
+        self.shared().last_good.unblock();
         first
     }
 
     async fn changes_since_last_start(&self, role: Role) -> Vec<Change> {
         let config = self.config();
         let Ok(wanted) = self.wanted_parameters(&config, role).await else { return Vec::new() };
-        let good = self.memory().last_good.record.clone();
+        let good = self.shared().last_good.record.clone();
         let hba = self
             .wanted_access(&config, &wanted, role)
             .into_iter()
@@ -63,21 +63,21 @@ impl Postgres {
         let mut names: Parameters = good.parameters.clone();
         names.extend(wanted.clone());
         let differs = |name: &String| !good.parameters.is_empty() && good.parameters.get(name) != wanted.get(name);
-        let parameters = names.into_keys().filter(|name| differs(name) && self.can_stop_a_start(name));
+        let parameters = names.into_keys().filter(|name| differs(name) && self.can_prevent_start(name));
         let parameters = parameters.map(|name| Change::Parameter(name.clone(), wanted.get(&name).cloned()));
         parameters.chain(hba.map(|(_, text)| Change::Hba(text))).collect()
     }
 
     /// The address is never taken back: the member advertises the wanted one.
-    fn can_stop_a_start(&self, name: &str) -> bool {
+    fn can_prevent_start(&self, name: &str) -> bool {
         let is_read_at_start = name.starts_with("ssl")
             || ["log_directory", "log_filename", "dynamic_library_path", "min_wal_size", "max_wal_size"]
                 .contains(&name);
-        (is_read_at_start || self.0.knowledge.needs_restart(name)) && !["listen_addresses", "port"].contains(&name)
+        (is_read_at_start || self.0.validator.needs_restart(name)) && !["listen_addresses", "port"].contains(&name)
     }
 
     fn block(&self, changes: Vec<Change>) {
-        let last_good = &mut self.memory().last_good;
+        let last_good = &mut self.shared().last_good;
         last_good.unblock();
         let mut names = Vec::new();
         for change in changes {

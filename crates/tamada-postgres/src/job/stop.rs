@@ -9,89 +9,91 @@ use std::time::Duration;
 use rustix::process::Signal;
 use tamada_model::{CheckpointFirst, ControlState, JobEnd, Role, ShutdownPosition, State, Stop, StopMode};
 
-use super::{JobHand, JobProgress, Outcome};
+use super::{JobHandle, JobProgress, Outcome};
 use crate::callbacks::Callback;
 use crate::clock::Deadline;
-use crate::connect::Patience;
+use crate::connect::StatementTimeout;
 use crate::inspect::{control, waldump};
 use crate::process::postmaster::Postmaster;
 use crate::process::{child, table};
-use crate::words;
+use crate::shell_words;
 use crate::{PgError, Postgres};
 
 /// Whether callbacks hear of this stop.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Tell {
+pub(crate) enum RunCallback {
     Yes,
     /// Part of a restart or of something bigger.
     No,
 }
 
 impl Postgres {
-    pub(super) async fn stop_job(&self, stop: &Stop, hand: &JobHand) -> Outcome {
-        self.stop(stop, Tell::Yes, hand).await.map(JobEnd::Stopped)
+    pub(super) async fn stop_job(&self, stop: &Stop, handle: &JobHandle) -> Outcome {
+        self.stop(stop, RunCallback::Yes, handle).await.map(JobEnd::Stopped)
     }
 
     /// Ends with the server gone; `Err` only if it is still there.
     pub(super) async fn stop(
         &self,
         stop: &Stop,
-        tell: Tell,
-        hand: &JobHand,
+        callback: RunCallback,
+        handle: &JobHandle,
     ) -> Result<Option<ShutdownPosition>, PgError> {
         let Some(postmaster) = self.discover().await? else {
             tracing::warn!("Postgresql is not running.");
-            hand.tell(JobProgress::NoClients);
-            let position = self.position_after(stop, tell, hand).await;
-            self.after_stop(None, hand);
+            handle.report(JobProgress::NoClients);
+            let position = self.position_after(stop, callback, handle).await;
+            self.after_stop(None, handle);
             return Ok(position);
         };
         let role = self.role();
         if stop.checkpoint == CheckpointFirst::Yes && self.state() == State::Running {
             self.checkpoint_before_stop(stop.timeout, &postmaster).await;
         }
-        if tell == Tell::Yes {
-            self.enter(State::Stopping, hand);
+        if callback == RunCallback::Yes {
+            self.enter_state(State::Stopping, handle);
         }
-        self.before_stop(hand).await;
+        self.before_stop(handle).await;
         self.close_connections();
-        if let Err(error) = self.bring_down(stop, &postmaster, hand).await {
-            self.enter(State::StopFailed, hand);
+        if let Err(error) = self.shut_down(stop, &postmaster, handle).await {
+            self.enter_state(State::StopFailed, handle);
             return Err(error);
         }
         self.set_postmaster(None);
-        let position = self.position_after(stop, tell, hand).await;
-        self.after_stop(Some(role).filter(|_| tell == Tell::Yes), hand);
+        let position = self.position_after(stop, callback, handle).await;
+        self.after_stop(Some(role).filter(|_| callback == RunCallback::Yes), handle);
         Ok(position)
     }
 
-    fn after_stop(&self, tell: Option<Role>, hand: &JobHand) {
-        if let Some(role) = tell {
+    fn after_stop(&self, callback: Option<Role>, handle: &JobHandle) {
+        if let Some(role) = callback {
             // Demoted early: its successor may already be at work.
             let role = if self.role() == Role::Demoted { Role::Demoted } else { role };
-            self.enter(State::Stopped, hand);
+            self.enter_state(State::Stopped, handle);
             self.fire(Callback::OnStop, role);
         } else if self.state() != State::Restarting {
-            self.enter(State::Stopped, hand);
+            self.enter_state(State::Stopped, handle);
         }
     }
 
     /// So that the shutdown has little left to write. Without limit by the server, and not worth failing for.
     async fn checkpoint_before_stop(&self, timeout: Option<Duration>, postmaster: &Postmaster) {
         let checkpoint = async {
-            let mut client = self.connect_locally("heartbeat", Patience::Long).await?;
-            client.ask("CHECKPOINT").await
+            let mut client = self.connect_locally("heartbeat", StatementTimeout::Unlimited).await?;
+            client.query("CHECKPOINT").await
         };
         let limited = async {
             match timeout {
-                Some(limit) => tokio::time::timeout(limit, checkpoint).await.unwrap_or(Err(PgError::TimedOut(limit))),
+                Some(timeout) => {
+                    tokio::time::timeout(timeout, checkpoint).await.unwrap_or(Err(PgError::TimedOut(timeout)))
+                }
                 None => checkpoint.await,
             }
         };
         tokio::select! {
             done = limited => {
                 if let Err(error) = done {
-                    tracing::error!("Exception during CHECKPOINT: {}", error.in_words());
+                    tracing::error!("Exception during CHECKPOINT: {}", error.with_causes());
                 }
             }
             () = postmaster.exited() => {}
@@ -99,32 +101,33 @@ impl Postgres {
     }
 
     /// The operator's script; whatever it says, we go on (ha-loop.md 24.5).
-    async fn before_stop(&self, hand: &JobHand) {
+    async fn before_stop(&self, handle: &JobHandle) {
         let config = self.config();
         let Some(line) = &config.before_stop else { return };
-        let Some((program, words)) = words::split(line).and_then(|words| Some((words.first()?.clone(), words))) else {
+        let Some((program, args)) = shell_words::split(line).and_then(|args| Some((args.first()?.clone(), args)))
+        else {
             return tracing::error!("before_stop script `{line}` cannot be understood");
         };
-        let command = child::with(tokio::process::Command::new(program), &words[1..]);
-        match child::run(command, &hand.cancel).await {
+        let command = child::with_args(tokio::process::Command::new(program), &args[1..]);
+        match child::run(command, &handle.cancel).await {
             Ok(code) => tracing::info!("before_stop script `{line}` exited with {code}"),
-            Err(error) => tracing::error!("before_stop script `{line}`: {}", error.in_words()),
+            Err(error) => tracing::error!("before_stop script `{line}`: {}", error.with_causes()),
         }
     }
 
-    async fn bring_down(&self, stop: &Stop, postmaster: &Postmaster, hand: &JobHand) -> Result<(), PgError> {
+    async fn shut_down(&self, stop: &Stop, postmaster: &Postmaster, handle: &JobHandle) -> Result<(), PgError> {
         let signal = match stop.mode {
             StopMode::Fast => Signal::INT,
             StopMode::Immediate => Signal::QUIT,
         };
         send(postmaster, signal)?;
-        let limit = match stop.mode {
+        let timeout = match stop.mode {
             StopMode::Fast => stop.timeout,
-            StopMode::Immediate => Some(stop.timeout.unwrap_or(QUIT)),
+            StopMode::Immediate => Some(stop.timeout.unwrap_or(QUIT_TIMEOUT)),
         };
-        let deadline = limit.map(Deadline::after);
-        if self.await_exit(stop, postmaster, deadline, hand).await {
-            hand.tell_no_clients_unless_shut_down();
+        let deadline = timeout.map(Deadline::after);
+        if self.await_exit(stop, postmaster, deadline, handle).await {
+            handle.report_no_clients_unless_shut_down();
             return Ok(());
         }
         // Only with a limit do we come here.
@@ -146,9 +149,9 @@ impl Postgres {
         stop: &Stop,
         postmaster: &Postmaster,
         deadline: Option<Deadline>,
-        hand: &JobHand,
+        handle: &JobHandle,
     ) -> bool {
-        let watching = self.watch_shutdown(stop, postmaster, hand);
+        let watching = self.watch_shutdown(stop, postmaster, handle);
         let expired = async {
             match deadline {
                 Some(deadline) => deadline.passed().await,
@@ -163,16 +166,16 @@ impl Postgres {
     }
 
     /// Goes on until the server is gone.
-    async fn watch_shutdown(&self, stop: &Stop, postmaster: &Postmaster, hand: &JobHand) -> Infallible {
+    async fn watch_shutdown(&self, stop: &Stop, postmaster: &Postmaster, handle: &JobHandle) -> Infallible {
         let pid = postmaster.pid;
         // A process that waits for a hanging disk may not even tell its title; then we do not know, and look again.
-        while self.0.disk.peeking.work(PEEK, move || has_clients(pid)).await.unwrap_or(true) {
-            tokio::time::sleep(CLIENTS).await;
+        while self.0.disk.polls.run(READ_TIMEOUT, move || has_clients(pid)).await.unwrap_or(true) {
+            tokio::time::sleep(CLIENT_POLL_INTERVAL).await;
         }
-        hand.tell(JobProgress::NoClients);
+        handle.report(JobProgress::NoClients);
         if stop.report_shutdown && stop.mode == StopMode::Fast {
             let position = self.await_shut_down().await;
-            hand.tell(JobProgress::ShutDown(position));
+            handle.report(JobProgress::ShutDown(position));
         }
         std::future::pending().await
     }
@@ -181,32 +184,32 @@ impl Postgres {
     pub(super) async fn await_shut_down(&self) -> ShutdownPosition {
         loop {
             let data_dir = self.data_dir();
-            let state = self.0.disk.peeking.work(PEEK, move || control::peek(&data_dir)).await;
+            let state = self.0.disk.polls.run(READ_TIMEOUT, move || control::read_state(&data_dir)).await;
             if matches!(state, Ok(Ok(ControlState::ShutDown)))
                 && let Some(position) = self.shutdown_position().await
             {
                 return position;
             }
-            tokio::time::sleep(SHUT_DOWN).await;
+            tokio::time::sleep(CONTROL_POLL_INTERVAL).await;
         }
     }
 
     /// What was told already, else what the files say now; nobody asks after a restart or an abort.
-    async fn position_after(&self, stop: &Stop, tell: Tell, hand: &JobHand) -> Option<ShutdownPosition> {
-        let told = *hand.progress.borrow();
-        match told {
+    async fn position_after(&self, stop: &Stop, callback: RunCallback, handle: &JobHandle) -> Option<ShutdownPosition> {
+        let progress = *handle.progress.borrow();
+        match progress {
             JobProgress::ShutDown(position) => Some(position),
-            JobProgress::Working(_) | JobProgress::NoClients => match (stop.mode, tell) {
-                (StopMode::Fast, Tell::Yes) => self.shutdown_position().await,
-                (StopMode::Immediate, _) | (_, Tell::No) => None,
+            JobProgress::Working(_) | JobProgress::NoClients => match (stop.mode, callback) {
+                (StopMode::Fast, RunCallback::Yes) => self.shutdown_position().await,
+                (StopMode::Immediate, _) | (_, RunCallback::No) => None,
             },
         }
     }
 
     /// Where a cleanly stopped primary's WAL ends (postgres.md 6.5).
     async fn shutdown_position(&self) -> Option<ShutdownPosition> {
-        self.refresh_control(Deadline::after(PEEK)).await;
-        let control = self.memory().control.clone()?;
+        self.refresh_control(Deadline::after(READ_TIMEOUT)).await;
+        let control = self.shared().control.clone()?;
         waldump::shutdown_position(self.tools(), &self.data_dir(), &control).await
     }
 
@@ -222,13 +225,13 @@ impl Postgres {
 }
 
 /// How often we look whether clients are left, and whether the WAL has ended.
-const CLIENTS: Duration = Duration::from_millis(20);
-const SHUT_DOWN: Duration = Duration::from_millis(20);
+const CLIENT_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const CONTROL_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a postmaster that is to quit at once may take before it is killed with its children: a frozen one would
 /// leave them writing for ever. Crash recovery follows in either case.
-const QUIT: Duration = Duration::from_secs(1);
+const QUIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// pg_control is one small file.
-const PEEK: Duration = Duration::from_secs(2);
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) fn send(postmaster: &Postmaster, signal: Signal) -> Result<(), PgError> {
     postmaster.signal(signal).map_err(|error| {
@@ -264,20 +267,20 @@ fn has_clients(postmaster: i32) -> bool {
 
 fn is_client(title: &str) -> bool {
     // A client's title begins with its role, which may be `logger_app`.
-    let is_it = |purpose: &str, name| {
+    let matches_name = |purpose: &str, name| {
         purpose.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with([' ', ':']))
     };
-    let is_auxiliary = |purpose: &str| AUXILIARY.iter().any(|name| is_it(purpose, *name));
-    table::purpose(title).is_some_and(|purpose| !(is_auxiliary(purpose) || purpose.contains("parallel worker")))
+    let is_auxiliary = |purpose: &str| AUXILIARY.iter().any(|name| matches_name(purpose, *name));
+    table::process_type(title).is_some_and(|purpose| !(is_auxiliary(purpose) || purpose.contains("parallel worker")))
 }
 
-impl JobHand {
+impl JobHandle {
     /// A server that is gone has no clients; what the shutdown told must stay visible.
-    fn tell_no_clients_unless_shut_down(&self) {
-        let told = *self.progress.borrow();
-        match told {
+    fn report_no_clients_unless_shut_down(&self) {
+        let progress = *self.progress.borrow();
+        match progress {
             JobProgress::ShutDown(_) | JobProgress::NoClients => {}
-            JobProgress::Working(_) => self.tell(JobProgress::NoClients),
+            JobProgress::Working(_) => self.report(JobProgress::NoClients),
         }
     }
 }
@@ -287,7 +290,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn servers_own_processes_are_no_clients() {
+    fn auxiliary_processes_are_not_clients() {
         assert!(!is_client("postgres: batman: checkpointer "));
         assert!(!is_client("postgres: walwriter"));
         assert!(!is_client("postgres: batman: walsender repl 127.0.0.1(4711) streaming 0/3000060"));

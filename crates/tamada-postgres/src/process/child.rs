@@ -47,11 +47,11 @@ pub(crate) fn command(program: &Path) -> Command {
 }
 
 /// Runs a short program and collects what it says; it is killed at the deadline.
-pub(crate) async fn ask(mut command: Command, within: Duration) -> Result<Output, PgError> {
+pub(crate) async fn output(mut command: Command, timeout: Duration) -> Result<Output, PgError> {
     secrets::hide_from(&mut command).stdout(Stdio::piped()).stderr(Stdio::piped());
     let name = name(&command);
-    match tokio::time::timeout(within, command.output()).await {
-        Err(_) => Err(PgError::TimedOut(within)),
+    match tokio::time::timeout(timeout, command.output()).await {
+        Err(_) => Err(PgError::TimedOut(timeout)),
         Ok(Err(source)) => Err(PgError::NotRun { tool: name, source }),
         Ok(Ok(output)) => Ok(Output {
             code: code(output.status),
@@ -67,11 +67,11 @@ fn name(command: &Command) -> String {
 
 /// Runs long work to its end or until cancelled; its output goes where ours goes. Tells the exit code.
 pub(crate) async fn run(command: Command, cancel: &CancelToken) -> Result<i32, PgError> {
-    run_told(command, cancel, |_| {}).await
+    run_reporting_group(command, cancel, |_| {}).await
 }
 
 /// As [`run`]; `started` hears of the process group before anything else happens.
-pub(crate) async fn run_told(
+pub(crate) async fn run_reporting_group(
     mut command: Command,
     cancel: &CancelToken,
     started: impl FnOnce(i32),
@@ -79,7 +79,7 @@ pub(crate) async fn run_told(
     if cancel.is_cancelled() {
         return Err(PgError::Cancelled);
     }
-    die_with_us(secrets::hide_from(&mut command));
+    die_with_agent(secrets::hide_from(&mut command));
     let tool = name(&command);
     let mut child = command.spawn().map_err(|source| PgError::NotRun { tool: tool.clone(), source })?;
     let group = child.id().and_then(|pid| Pid::from_raw(pid as i32));
@@ -102,7 +102,7 @@ pub(crate) async fn run_collecting(
     if cancel.is_cancelled() {
         return Err(PgError::Cancelled);
     }
-    die_with_us(secrets::hide_from(&mut command));
+    die_with_agent(secrets::hide_from(&mut command));
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     let tool = name(&command);
     let mut child = command.spawn().map_err(|source| PgError::NotRun { tool: tool.clone(), source })?;
@@ -132,7 +132,7 @@ async fn read(stream: Option<impl tokio::io::AsyncRead + Unpin>) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-fn die_with_us(command: &mut Command) {
+fn die_with_agent(command: &mut Command) {
     command.process_group(0);
     // SAFETY: prctl between fork and exec is a plain system call.
     unsafe {
@@ -149,9 +149,9 @@ async fn terminate(child: &mut Child, group: Option<Pid>, tool: &str) {
     // The group may have ended by itself.
     let _ = kill_process_group(group, Signal::TERM);
     if tokio::time::timeout(GRACE, child.wait()).await.is_err() {
-        let family = table::descendants(group.as_raw_nonzero().get());
+        let descendants = table::descendants(group.as_raw_nonzero().get());
         let _ = kill_process_group(group, Signal::KILL);
-        kill_all(&family);
+        kill_all(&descendants);
         let _ = child.wait().await;
     }
 }
@@ -164,7 +164,7 @@ pub(crate) fn kill_all(pids: &[i32]) {
 }
 
 /// Adds words to a command line; makes call sites read as a list.
-pub(crate) fn with<S: AsRef<OsStr>>(mut command: Command, words: impl IntoIterator<Item = S>) -> Command {
-    command.args(words);
+pub(crate) fn with_args<S: AsRef<OsStr>>(mut command: Command, args: impl IntoIterator<Item = S>) -> Command {
+    command.args(args);
     command
 }

@@ -22,7 +22,7 @@ use std::process::{Command, Stdio};
 /// What to run and with which words.
 pub(crate) struct Launch {
     pub program: PathBuf,
-    pub words: Vec<String>,
+    pub args: Vec<String>,
     /// A stranger's process whose pid stands in `postmaster.pid`: PostgreSQL is told to take no notice of it.
     pub ignore_pid: Option<i32>,
 }
@@ -31,7 +31,7 @@ pub(crate) struct Launch {
 pub(crate) fn launch(launch: &Launch) -> io::Result<i32> {
     let (reader, writer) = io::pipe()?;
     let mut command = Command::new(&launch.program);
-    command.args(&launch.words).stdin(Stdio::null());
+    command.args(&launch.args).stdin(Stdio::null());
     environment(&mut command, launch.ignore_pid);
     let fd = writer.as_raw_fd();
     // SAFETY: the closure runs between fork and exec and makes only async-signal-safe system calls on its own stack.

@@ -16,56 +16,56 @@ use super::table;
 use crate::clock::now;
 
 /// Idle backends notice within milliseconds.
-const NOTICE: Duration = Duration::from_millis(150);
+const QUIT_AFTER: Duration = Duration::from_millis(150);
 /// Quitting at once takes a backend little longer than that.
-const QUIT: Duration = Duration::from_millis(500);
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+const KILL_AFTER_QUIT: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// `left`: the dead server's pid file, with its directory resolved. Returns when nobody uses the dead server's shared memory any more; `false` if that did not come about `within`.
-pub(crate) async fn wait_gone(left: Option<PidFile>, within: Duration) -> bool {
-    let Some(file) = left else { return true };
+pub(crate) async fn wait_gone(old_pid_file: Option<PidFile>, timeout: Duration) -> bool {
+    let Some(file) = old_pid_file else { return true };
     let Some(segment) = file.shared_memory else { return true };
     let begin = now();
-    let mut told = Told::Nothing;
+    let mut sent = SignalSent::Nothing;
     while attached(segment) > 0 {
         let waited = now().since(begin);
-        if waited > within {
+        if waited > timeout {
             return false;
         }
-        told = tell(told, waited, &file);
-        tokio::time::sleep(LOOK_EVERY).await;
+        sent = escalate(sent, waited, &file);
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     true
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Told {
+enum SignalSent {
     Nothing,
     Quit,
     Kill,
 }
 
-fn tell(told: Told, waited: Duration, file: &PidFile) -> Told {
-    match told {
-        Told::Nothing if waited > NOTICE => {
+fn escalate(sent: SignalSent, waited: Duration, file: &PidFile) -> SignalSent {
+    match sent {
+        SignalSent::Nothing if waited > QUIT_AFTER => {
             signal_orphans(file, Signal::QUIT);
-            Told::Quit
+            SignalSent::Quit
         }
-        Told::Quit if waited > NOTICE + QUIT => {
+        SignalSent::Quit if waited > QUIT_AFTER + KILL_AFTER_QUIT => {
             signal_orphans(file, Signal::KILL);
-            Told::Kill
+            SignalSent::Kill
         }
-        Told::Nothing | Told::Quit | Told::Kill => told,
+        SignalSent::Nothing | SignalSent::Quit | SignalSent::Kill => sent,
     }
 }
 
 /// Processes of this server that are left: they work in its data directory, and their postmaster is gone.
 fn signal_orphans(file: &PidFile, signal: Signal) {
     for stat in table::all().into_iter().filter(|stat| !stat.zombie) {
-        let ours = table::working_directory(stat.pid).is_some_and(|directory| directory == file.data_dir)
+        let is_orphan = table::working_directory(stat.pid).is_some_and(|directory| directory == file.data_dir)
             && table::title(stat.pid).starts_with("postgres: ")
             && stat.parent != file.pid;
-        if let Some(pid) = Pid::from_raw(stat.pid).filter(|_| ours) {
+        if let Some(pid) = Pid::from_raw(stat.pid).filter(|_| is_orphan) {
             tracing::warn!("Process {} outlived its postmaster {}, sending it {signal:?}", stat.pid, file.pid);
             // It may be gone by now, which is all we want.
             let _ = kill_process(pid, signal);
@@ -77,7 +77,7 @@ fn signal_orphans(file: &PidFile, signal: Signal) {
 fn attached(segment: i32) -> u64 {
     // SAFETY: shmctl with IPC_STAT fills the structure we own and touches nothing else.
     unsafe {
-        let mut about: libc::shmid_ds = std::mem::zeroed();
-        if libc::shmctl(segment, libc::IPC_STAT, &mut about) == -1 { 0 } else { about.shm_nattch as u64 }
+        let mut metadata: libc::shmid_ds = std::mem::zeroed();
+        if libc::shmctl(segment, libc::IPC_STAT, &mut metadata) == -1 { 0 } else { metadata.shm_nattch as u64 }
     }
 }

@@ -31,7 +31,7 @@ pub(crate) enum Status {
     Starting,
     Stopping,
     /// Not written yet.
-    Unsaid,
+    Unknown,
 }
 
 pub(crate) fn path(data_dir: &Path) -> PathBuf {
@@ -53,7 +53,7 @@ impl PidFile {
 /// The process that a stale pid file names, if there is one of that number which is no server of ours: a stranger, or a
 /// dead postmaster that its parent has not collected yet. PostgreSQL takes either for a running server unless it is
 /// told not to (`PG_GRANDPARENT_PID`).
-pub(crate) fn left_behind(data_dir: &Path, program_name: &str) -> Option<i32> {
+pub(crate) fn stale_pid(data_dir: &Path, program_name: &str) -> Option<i32> {
     let file = read(data_dir)?;
     let exists = table::stat(file.pid).is_some();
     (exists && !is_postmaster(&file, data_dir, program_name)).then_some(file.pid)
@@ -73,7 +73,7 @@ fn parse(text: &str) -> Option<PidFile> {
         Some("standby") => Status::Standby,
         Some("starting") => Status::Starting,
         Some("stopping") => Status::Stopping,
-        Some(_) | None => Status::Unsaid,
+        Some(_) | None => Status::Unknown,
     };
     Some(PidFile {
         pid: pid.abs(),
@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_line_has_its_meaning() {
+    fn all_lines_are_parsed() {
         let file = parse("4242\n/data\n1700000000\n5433\n/run/pg\n*\n  5432001     65538\nready   \n").unwrap();
         assert_eq!(file.pid, 4242);
         assert_eq!(file.started, Wall::from_micros(1_700_000_000_000_000));
@@ -102,10 +102,10 @@ mod tests {
     }
 
     #[test]
-    fn a_young_file_is_short() {
+    fn partly_written_file_is_parsed() {
         let file = parse("-17\n/data\n1700000000\n").unwrap();
         assert!(file.single_user);
-        assert_eq!((file.pid, file.port, file.status), (17, None, Status::Unsaid));
+        assert_eq!((file.pid, file.port, file.status), (17, None, Status::Unknown));
         assert!(parse("\n").is_none());
     }
 }

@@ -8,7 +8,7 @@ use tamada_model::Wall;
 
 use super::pid_file::PidFile;
 use super::table;
-use super::watched::Watched;
+use super::watched::ProcessHandle;
 use crate::Postgres;
 
 #[derive(Debug)]
@@ -16,13 +16,13 @@ pub(crate) struct Postmaster {
     pub pid: i32,
     pub started: Wall,
     pub port: Option<u16>,
-    process: Watched,
+    process: ProcessHandle,
 }
 
 impl Postmaster {
     /// `None` when no such process lives.
     pub fn watch(pid: i32, started: Wall, port: Option<u16>) -> Option<Self> {
-        Watched::begin(pid).map(|process| Self { pid, started, port, process })
+        ProcessHandle::open(pid).map(|process| Self { pid, started, port, process })
     }
 
     pub fn is_alive(&self) -> bool {
@@ -35,8 +35,8 @@ impl Postmaster {
     }
 
     /// Whether it ended within the time.
-    pub async fn exited_within(&self, within: Duration) -> bool {
-        tokio::time::timeout(within, self.exited()).await.is_ok()
+    pub async fn exited_within(&self, timeout: Duration) -> bool {
+        tokio::time::timeout(timeout, self.exited()).await.is_ok()
     }
 
     /// As [`Watched::signal`].

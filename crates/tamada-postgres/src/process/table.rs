@@ -48,11 +48,11 @@ pub(crate) fn children(pid: i32) -> Vec<i32> {
 
 /// `pid`'s children, their children, and so on; not itself.
 pub(crate) fn descendants(pid: i32) -> Vec<i32> {
-    let everybody = all();
+    let processes = all();
     let mut family = vec![pid];
     let mut at = 0;
     while let Some(&parent) = family.get(at) {
-        family.extend(everybody.iter().filter(|stat| stat.parent == parent).map(|stat| stat.pid));
+        family.extend(processes.iter().filter(|stat| stat.parent == parent).map(|stat| stat.pid));
         at += 1;
     }
     family.split_off(1)
@@ -65,9 +65,9 @@ pub(crate) fn title(pid: i32) -> String {
 }
 
 /// What a server's process says it is there for: `postgres: [cluster: ]purpose …`.
-pub(crate) fn purpose(title: &str) -> Option<&str> {
+pub(crate) fn process_type(title: &str) -> Option<&str> {
     let rest = title.strip_prefix("postgres: ")?;
-    Some(rest.split_once(": ").map_or(rest, |(_, purpose)| purpose))
+    Some(rest.split_once(": ").map_or(rest, |(_, process_type)| process_type))
 }
 
 pub(crate) fn executable(pid: i32) -> Option<PathBuf> {
@@ -102,14 +102,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_with_parentheses_does_not_confuse_us() {
+    fn name_with_parentheses_is_parsed() {
         let line = "42 (a) b (c) S 7 42 42 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 1 0 987654 100 200";
         let stat = parse(42, line).unwrap();
         assert_eq!((stat.parent, stat.group, stat.zombie, stat.start_ticks), (7, 42, false, 987_654));
     }
 
     #[test]
-    fn we_find_ourselves() {
+    fn own_process_is_found() {
         let me = std::process::id() as i32;
         let stat = stat(me).unwrap();
         assert_eq!(stat.pid, me);

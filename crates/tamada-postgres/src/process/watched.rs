@@ -12,7 +12,7 @@ use tokio::io::unix::AsyncFd;
 use super::table;
 
 #[derive(Debug)]
-pub(crate) struct Watched {
+pub(crate) struct ProcessHandle {
     pub pid: i32,
     watch: Watch,
 }
@@ -25,11 +25,11 @@ enum Watch {
 }
 
 /// How often we look where the kernel cannot tell us.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-impl Watched {
+impl ProcessHandle {
     /// `None` when no such process lives.
-    pub fn begin(pid: i32) -> Option<Self> {
+    pub fn open(pid: i32) -> Option<Self> {
         let stat = table::stat(pid).filter(|stat| !stat.zombie)?;
         let watch = match pidfd_open(Pid::from_raw(pid)?, PidfdFlags::empty()) {
             // SAFETY: an owned descriptor stays open and the same as long as its owner lives.
@@ -63,7 +63,7 @@ impl Watched {
             }
             Watch::Ticks(_) => {
                 while self.is_alive() {
-                    tokio::time::sleep(LOOK_EVERY).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
             }
         }

@@ -6,27 +6,27 @@ use tamada_core::slots::CopyProofs;
 
 /// Forgotten with the postmaster.
 #[derive(Default)]
-pub(crate) struct Copied {
+pub(crate) struct SlotCopies {
     pub proofs: CopyProofs,
     /// The server says that it cannot go on from there.
-    useless: BTreeSet<String>,
+    unusable: BTreeSet<String>,
     /// What the log has heard of a slot last.
-    said: BTreeMap<String, String>,
+    last_warnings: BTreeMap<String, String>,
 }
 
-impl Copied {
-    pub fn declare_useless(&mut self, name: &str) {
+impl SlotCopies {
+    pub fn mark_unusable(&mut self, name: &str) {
         self.proofs.forget(name);
-        self.useless.insert(name.to_owned());
+        self.unusable.insert(name.to_owned());
     }
 
-    pub fn is_useless(&self, name: &str) -> bool {
-        self.useless.contains(name)
+    pub fn is_unusable(&self, name: &str) -> bool {
+        self.unusable.contains(name)
     }
 
     /// Whether the log should hear this about the slot: it has not just now.
-    pub fn is_news(&mut self, slot: &str, text: &str) -> bool {
-        self.said.insert(slot.to_owned(), text.to_owned()).is_none_or(|said| said != text)
+    pub fn is_new_warning(&mut self, slot: &str, text: &str) -> bool {
+        self.last_warnings.insert(slot.to_owned(), text.to_owned()).is_none_or(|last_warnings| last_warnings != text)
     }
 }
 
@@ -35,9 +35,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_log_hears_what_is_new() {
-        let mut copied = Copied::default();
-        assert!(copied.is_news("a", "x") && !copied.is_news("a", "x") && copied.is_news("b", "x"));
-        assert!(copied.is_news("a", "y") && copied.is_news("a", "x"));
+    fn repeated_warning_is_suppressed() {
+        let mut copied = SlotCopies::default();
+        assert!(copied.is_new_warning("a", "x") && !copied.is_new_warning("a", "x") && copied.is_new_warning("b", "x"));
+        assert!(copied.is_new_warning("a", "y") && copied.is_new_warning("a", "x"));
     }
 }

@@ -9,15 +9,15 @@ use tamada_model::{CopiedSlots, LogicalSlot, Lsn, Slot, SlotPlace, SlotPlan, Tim
 
 use super::slot_files::{self, has_wal};
 use crate::client::Client;
-use crate::connect::Patience;
+use crate::connect::StatementTimeout;
 use crate::inspect::{control, monitor};
 use crate::{PgError, Postgres};
 
 /// "undefined_file": WAL is gone. "object_not_in_prerequisite_state": the slot was invalidated.
-const USELESS: [&str; 2] = ["58P01", "55000"];
+const UNUSABLE_SLOT: [&str; 2] = ["58P01", "55000"];
 
 /// Both may wait for a transaction that nobody ends; the other slots have their turn then.
-const LONG: &str = "SET statement_timeout = '10min'";
+const LONG_TIMEOUT: &str = "SET statement_timeout = '10min'";
 
 /// 1 GB of WAL.
 const STEP: u64 = 1 << 30;
@@ -25,24 +25,25 @@ const STEP: u64 = 1 << 30;
 impl Postgres {
     /// One round of looking after the permanent logical slots. Returns whether the HA cycle has new work: a slot was
     /// created and is to be published, or a slot was found that is to be copied.
-    pub async fn keep_logical_slots(&self, plan: &SlotPlan) -> Result<bool, PgError> {
+    pub async fn sync_logical_slots(&self, plan: &SlotPlan) -> Result<bool, PgError> {
         if plan.logical.is_empty() {
-            self.memory().copied.proofs.start_over();
+            self.shared().slot_copies.proofs.start_over();
             return Ok(false);
         }
-        let Some(existing) = self.memory().slots.clone() else { return Ok(false) };
+        let Some(existing) = self.shared().slots.clone() else { return Ok(false) };
         match &plan.place {
-            SlotPlace::Primary => self.make_logical_slots(plan, &existing).await,
+            SlotPlace::Primary => self.create_logical_slots(plan, &existing).await,
             SlotPlace::Standby { leader, feedback_slot } => {
                 for (slot, at, known) in behind(plan, &existing) {
-                    self.move_on(slot, at, known).await?;
+                    self.advance_logical_slot(slot, at, known).await?;
                 }
                 let Some(leader) = leader else { return Ok(false) };
-                self.memory().copied.proofs.follow(&leader.name, feedback_slot.as_deref());
-                let is_ready =
-                    |slot: &LogicalSlot| self.memory().copied.proofs.is_proven(&slot.name) && is_here(&existing, slot);
-                if !self.syncs_itself() && plan.logical.iter().all(is_ready) {
-                    self.memory().copied.proofs.conclude(CopiedSlots::default());
+                self.shared().slot_copies.proofs.follow(&leader.name, feedback_slot.as_deref());
+                let is_ready = |slot: &LogicalSlot| {
+                    self.shared().slot_copies.proofs.is_proven(&slot.name) && is_here(&existing, slot)
+                };
+                if !self.has_native_slot_sync() && plan.logical.iter().all(is_ready) {
+                    self.shared().slot_copies.proofs.conclude(CopiedSlots::default());
                     return Ok(false);
                 }
                 let before = self.slots_to_copy();
@@ -53,24 +54,24 @@ impl Postgres {
     }
 
     fn slots_to_copy(&self) -> Vec<String> {
-        self.memory().copied.proofs.found().map(|found| found.to_copy.clone()).unwrap_or_default()
+        self.shared().slot_copies.proofs.found().map(|found| found.to_copy.clone()).unwrap_or_default()
     }
 
     /// Returns whether a slot was created.
-    async fn make_logical_slots(&self, plan: &SlotPlan, existing: &[Slot]) -> Result<bool, PgError> {
-        self.memory().copied.proofs.start_over();
+    async fn create_logical_slots(&self, plan: &SlotPlan, existing: &[Slot]) -> Result<bool, PgError> {
+        self.shared().slot_copies.proofs.start_over();
         let mut created = false;
         for wanted in &plan.logical {
             match existing.iter().find(|slot| slot.name == wanted.name) {
-                None => created |= self.make_logical_slot(wanted).await?,
-                Some(slot) if slot.is_lost() => self.tell(&wanted.name, LOST),
+                None => created |= self.create_logical_slot(wanted).await?,
+                Some(slot) if slot.is_lost() => self.warn_about_slot(&wanted.name, LOST),
                 Some(_) => {}
             }
         }
         Ok(created)
     }
 
-    async fn make_logical_slot(&self, wanted: &LogicalSlot) -> Result<bool, PgError> {
+    async fn create_logical_slot(&self, wanted: &LogicalSlot) -> Result<bool, PgError> {
         let LogicalSlot { name, database, plugin, lsn } = wanted;
         let sql = format!(
             "SELECT lsn, ('x' || substr(pg_walfile_name(lsn), 1, 8))::bit(32)::int \
@@ -81,21 +82,21 @@ impl Postgres {
         );
         let made = async {
             let mut client = self.long_session(database).await?;
-            client.ask_row(&sql).await
+            client.query_row(&sql).await
         };
         let created = match made.await {
             Ok(row) => {
                 if let (Some(begins), Some(timeline)) = (row.lsn(0), row.timeline(1))
-                    && let Some(missed) = missed(begins, timeline, *lsn)
+                    && let Some(gap_warning) = gap_warning(begins, timeline, *lsn)
                 {
                     tracing::warn!(
-                        "Logical replication slot '{name}' was not here and begins anew at {begins}: {missed}"
+                        "Logical replication slot '{name}' was not here and begins anew at {begins}: {gap_warning}"
                     );
                 }
                 row.lsn(0).is_some()
             }
             Err(PgError::Refused { message, .. }) => {
-                self.tell(
+                self.warn_about_slot(
                     name,
                     &format!("Failed to create logical replication slot '{name}' plugin='{plugin}': {message}"),
                 );
@@ -103,13 +104,13 @@ impl Postgres {
             }
             Err(error) => return Err(error),
         };
-        self.memory().slots = None;
+        self.shared().slots = None;
         Ok(created)
     }
 
     async fn long_session(&self, database: &str) -> Result<Client, PgError> {
-        let mut client = self.connect_to_database("slots", Patience::Long, Some(database)).await?;
-        client.ask(LONG).await?;
+        let mut client = self.connect_to_database("slots", StatementTimeout::Unlimited, Some(database)).await?;
+        client.query(LONG_TIMEOUT).await?;
         Ok(client)
     }
 
@@ -118,11 +119,11 @@ impl Postgres {
     /// 3. The copy never catches up, and keeps WAL until the disk is full.
     ///
     /// Therefore it goes in steps.
-    async fn move_on(&self, slot: &LogicalSlot, at: Lsn, known: Lsn) -> Result<(), PgError> {
+    async fn advance_logical_slot(&self, slot: &LogicalSlot, at: Lsn, known: Lsn) -> Result<(), PgError> {
         let mut client = match self.long_session(&slot.database).await {
             // The database may be closed for a while; the others have their turn.
             Err(PgError::Refused { message, .. }) => {
-                self.tell(
+                self.warn_about_slot(
                     &slot.name,
                     &format!("Failed to advance logical replication slot '{}': {message}", slot.name),
                 );
@@ -130,18 +131,18 @@ impl Postgres {
             }
             other => other?,
         };
-        let pid = client.ask_row("SELECT pg_backend_pid()").await?.number(0);
+        let pid = client.query_row("SELECT pg_backend_pid()").await?.number(0);
         for to in steps(at, known) {
             // A server that is being promoted is left alone.
             if self.is_busy() {
                 return Ok(());
             }
-            self.memory().advancing = pid;
-            let moved = client.ask(&advance(&slot.name, to)).await;
-            self.memory().advancing = None;
+            self.shared().advancing_backend = pid;
+            let moved = client.query(&advance(&slot.name, to)).await;
+            self.shared().advancing_backend = None;
             match moved {
                 Err(PgError::Refused { sqlstate, message }) => {
-                    self.cannot_move_on(&slot.name, &sqlstate, &message);
+                    self.on_advance_error(&slot.name, &sqlstate, &message);
                     return Ok(());
                 }
                 other => other.map(drop)?,
@@ -150,16 +151,16 @@ impl Postgres {
         Ok(())
     }
 
-    fn cannot_move_on(&self, name: &str, sqlstate: &str, message: &str) {
-        self.tell(name, &format!("Failed to advance logical replication slot '{name}': {message}"));
-        if USELESS.contains(&sqlstate) {
-            self.memory().copied.declare_useless(name);
+    fn on_advance_error(&self, name: &str, sqlstate: &str, message: &str) {
+        self.warn_about_slot(name, &format!("Failed to advance logical replication slot '{name}': {message}"));
+        if UNUSABLE_SLOT.contains(&sqlstate) {
+            self.shared().slot_copies.mark_unusable(name);
         }
     }
 
     /// A consumer is going to want its slot in a moment.
     pub(crate) fn stop_advancing(&self) {
-        let pid = self.memory().advancing.take();
+        let pid = self.shared().advancing_backend.take();
         if let Some(pid) = pid.and_then(Pid::from_raw) {
             // It may have ended by itself.
             let _ = kill_process(pid, Signal::INT);
@@ -174,21 +175,21 @@ impl Postgres {
         feedback_slot: Option<&str>,
     ) -> Result<(), PgError> {
         let Some(leaders) = self.slots_of(leader).await? else { return Ok(()) };
-        let mut client = self.connect_locally("slots", Patience::Short).await?;
+        let mut client = self.connect_locally("slots", StatementTimeout::Short).await?;
         let here = monitor::slots(&mut client).await?;
-        let replayed = client.ask_row("SELECT pg_last_wal_replay_lsn()").await?.lsn(0).unwrap_or_default();
-        let feedback = self.feedback_heard(&leaders, feedback_slot, &mut client).await?;
+        let replayed = client.query_row("SELECT pg_last_wal_replay_lsn()").await?.lsn(0).unwrap_or_default();
+        let feedback = self.leader_catalog_xmin(&leaders, feedback_slot, &mut client).await?;
         let mut found = CopiedSlots::default();
         for slot in &plan.logical {
             let ours = find(&here, &slot.name).filter(|ours| !ours.is_lost());
-            let usable = ours.filter(|_| !self.memory().copied.is_useless(&slot.name));
+            let usable = ours.filter(|_| !self.shared().slot_copies.is_unusable(&slot.name));
             match (usable, find(&leaders, &slot.name)) {
                 (_, Some(theirs)) if theirs.failover => {
-                    self.make_way(ours, &mut client).await?;
+                    self.drop_copy_for_native_sync(ours, &mut client).await?;
                     continue;
                 }
                 (Some(ours), Some(theirs)) => {
-                    if self.memory().copied.proofs.compare(ours, theirs, feedback, replayed) {
+                    if self.shared().slot_copies.proofs.compare(ours, theirs, feedback, replayed) {
                         tracing::info!("Logical slot {} is safe to be used after a failover", ours.name);
                     }
                 }
@@ -199,25 +200,25 @@ impl Postgres {
                 }
                 (_, None) => {}
             }
-            if ours.is_some() && !self.memory().copied.proofs.is_proven(&slot.name) {
-                found.unproven.push(slot.name.clone());
+            if ours.is_some() && !self.shared().slot_copies.proofs.is_proven(&slot.name) {
+                found.unverified.push(slot.name.clone());
             }
         }
-        self.memory().copied.proofs.conclude(found);
+        self.shared().slot_copies.proofs.conclude(found);
         Ok(())
     }
 
     /// A slot was switched to `failover = true`, and PostgreSQL wants to keep it in step itself (from release 17 on). It
     /// refuses to while a copy of ours has that name.
-    async fn make_way(&self, copy: Option<&Slot>, client: &mut Client) -> Result<(), PgError> {
-        match copy.filter(|copy| copy.logical && self.syncs_itself()) {
+    async fn drop_copy_for_native_sync(&self, copy: Option<&Slot>, client: &mut Client) -> Result<(), PgError> {
+        match copy.filter(|copy| copy.logical && self.has_native_slot_sync()) {
             Some(copy) => super::drop_slot(client, &copy.name).await.map(drop),
             None => Ok(()),
         }
     }
 
-    fn syncs_itself(&self) -> bool {
-        self.memory()
+    fn has_native_slot_sync(&self) -> bool {
+        self.shared()
             .parameters
             .get("sync_replication_slots")
             .is_some_and(|value| tamada_model::units::boolean(value) == Some(true))
@@ -226,12 +227,12 @@ impl Postgres {
     /// `None`: it is no primary, and has nothing to compare with.
     async fn slots_of(&self, leader: &UpstreamMember) -> Result<Option<Vec<Slot>>, PgError> {
         let mut client = self.connect_to(&leader.host, leader.port).await?;
-        let is_primary = client.ask_row("SELECT pg_is_in_recovery()").await?.get(0) == Some("f");
+        let is_primary = client.query_row("SELECT pg_is_in_recovery()").await?.get(0) == Some("f");
         Ok(if is_primary { Some(monitor::slots(&mut client).await?) } else { None })
     }
 
     /// From which transaction on the leader spares the catalog for us.
-    async fn feedback_heard(
+    async fn leader_catalog_xmin(
         &self,
         leaders: &[Slot],
         feedback_slot: Option<&str>,
@@ -243,26 +244,26 @@ impl Postgres {
             return Ok(None);
         };
         if slot.catalog_xmin.is_none() {
-            let row = client.ask_row("SELECT current_setting('hot_standby_feedback')").await?;
+            let row = client.query_row("SELECT current_setting('hot_standby_feedback')").await?;
             if row.get(0) == Some("off") {
                 let text = "Logical slot failover requires \"hot_standby_feedback\". Please check postgresql.auto.conf";
-                self.tell(name, text);
+                self.warn_about_slot(name, text);
             }
         }
         Ok(slot.catalog_xmin)
     }
 
     async fn is_worth_copying(&self, slot: &LogicalSlot, theirs: &Slot) -> Result<bool, PgError> {
-        let why_not = self.why_not_copied(slot, theirs).await?;
+        let why_not = self.copy_obstacle(slot, theirs).await?;
         if let Some(why) = &why_not {
-            self.tell(&slot.name, &format!("Logical slot {} is not copied: {why}", slot.name));
+            self.warn_about_slot(&slot.name, &format!("Logical slot {} is not copied: {why}", slot.name));
         }
         Ok(why_not.is_none() && slot.lsn.is_some())
     }
 
     /// A copy costs a restart. One that could not be made or read here would cost it for nothing; one too many, or any
     /// without `wal_level=logical`, and PostgreSQL would not start.
-    async fn why_not_copied(&self, slot: &LogicalSlot, theirs: &Slot) -> Result<Option<String>, PgError> {
+    async fn copy_obstacle(&self, slot: &LogicalSlot, theirs: &Slot) -> Result<Option<String>, PgError> {
         let is = super::kind(theirs);
         if is != super::logical_kind(&slot.database, &slot.plugin) {
             return Ok(Some(format!("the leader's is {is}")));
@@ -270,26 +271,29 @@ impl Postgres {
         let Some(needed) = theirs.restart_lsn.filter(|_| !theirs.is_lost()) else {
             return Ok(Some("the leader's has lost its WAL".to_owned()));
         };
-        if let Some(why) = self.cannot_hold([slot.name.clone()]).await? {
+        if let Some(why) = self.start_obstacle([slot.name.clone()]).await? {
             return Ok(Some(why));
         }
-        let segment_size = self.memory().control.as_ref().and_then(control::segment_size);
+        let segment_size = self.shared().control.as_ref().and_then(control::segment_size);
         let data_dir = self.data_dir();
-        let is_here = self.files_soon(move |_| Ok(has_wal(&data_dir, needed, segment_size))).await?;
+        let is_here = self.files_quick(move |_| Ok(has_wal(&data_dir, needed, segment_size))).await?;
         Ok((!is_here).then(|| {
             format!("it needs WAL from {needed} on, which is not here any more; waiting for its consumer to go on")
         }))
     }
 
     /// What keeps a server with these logical slots, beside those that it has, from starting.
-    pub(crate) async fn cannot_hold(&self, more: impl IntoIterator<Item = String>) -> Result<Option<String>, PgError> {
+    pub(crate) async fn start_obstacle(
+        &self,
+        more: impl IntoIterator<Item = String>,
+    ) -> Result<Option<String>, PgError> {
         let data_dir = self.data_dir();
         let listed =
             move |_: &_| slot_files::names(&data_dir).map_err(PgError::file("listing the slots in", &data_dir));
-        let mut slots = self.files_soon(listed).await?;
+        let mut slots = self.files_quick(listed).await?;
         slots.extend(more);
-        let memory = self.memory();
-        let value = |name: &str| memory.parameters.get(name).cloned().unwrap_or_default();
+        let shared = self.shared();
+        let value = |name: &str| shared.parameters.get(name).cloned().unwrap_or_default();
         if value("wal_level") != "logical" {
             return Ok(Some("wal_level is not logical".to_owned()));
         }
@@ -304,7 +308,7 @@ const LOST: &str = "A permanent logical replication slot has lost its WAL (max_s
 
 /// What the consumer of a slot that was just made should know. Where nobody was ever promoted, and no position is known,
 /// the slot is new.
-fn missed(begins: Lsn, timeline: Timeline, known: Option<Lsn>) -> Option<String> {
+fn gap_warning(begins: Lsn, timeline: Timeline, known: Option<Lsn>) -> Option<String> {
     match known {
         Some(known) => {
             (begins > known).then(|| format!("its consumer had come to {known} and will miss what is in between"))
@@ -352,16 +356,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_consumer_that_may_miss_something_is_told() {
-        let told = |timeline, known: Option<u64>| {
-            missed(Lsn::new(100), Timeline::new(timeline).unwrap(), known.map(Lsn::new)).is_some()
+    fn possible_gap_gives_a_warning() {
+        let warns = |timeline, known: Option<u64>| {
+            gap_warning(Lsn::new(100), Timeline::new(timeline).unwrap(), known.map(Lsn::new)).is_some()
         };
-        assert!(told(1, Some(99)) && !told(2, Some(100)));
-        assert!(told(2, None) && !told(1, None));
+        assert!(warns(1, Some(99)) && !warns(2, Some(100)));
+        assert!(warns(2, None) && !warns(1, None));
     }
 
     #[test]
-    fn a_slot_that_is_far_behind_goes_in_steps() {
+    fn lagging_slot_advances_in_steps() {
         let steps = |at: &str, known: &str| -> Vec<String> {
             steps(Lsn::parse(at).unwrap(), Lsn::parse(known).unwrap()).map(|to| to.to_string()).collect()
         };

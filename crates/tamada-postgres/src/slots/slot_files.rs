@@ -20,9 +20,9 @@ use tamada_model::{LogicalSlot, Lsn, PgMajor, Timeline};
 
 use crate::PgError;
 use crate::client::{Client, Row};
-use crate::inspect::last_wal::Place;
+use crate::inspect::wal_sample::SegmentPosition;
 
-pub(crate) struct Copy {
+pub(crate) struct SlotFiles {
     pub name: String,
     state: Vec<u8>,
     /// Its name and what is in it. `None`: decoding begins where the slot was made, and needs none.
@@ -30,7 +30,7 @@ pub(crate) struct Copy {
 }
 
 /// From a primary. What does not fit the configuration is left out.
-pub(crate) async fn read(client: &mut Client, slots: &[LogicalSlot]) -> Result<Vec<Copy>, PgError> {
+pub(crate) async fn read(client: &mut Client, slots: &[LogicalSlot]) -> Result<Vec<SlotFiles>, PgError> {
     let names: Vec<String> = slots.iter().map(|slot| escape_literal(&slot.name)).collect();
     // Those PostgreSQL copies itself.
     let ours = if client.version.major() >= PgMajor::of(17) { "NOT failover" } else { "true" };
@@ -39,20 +39,20 @@ pub(crate) async fn read(client: &mut Client, slots: &[LogicalSlot]) -> Result<V
          FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT pg_is_in_recovery() AND {ours} AND slot_name IN ({})",
         names.join(", ")
     );
-    let rows = client.ask(&sql).await?.into_iter().flatten().collect::<Vec<Row>>();
+    let rows = client.query(&sql).await?.into_iter().flatten().collect::<Vec<Row>>();
     let mut copies = Vec::new();
-    for row in rows.iter().filter(|row| fits(row, slots)) {
+    for row in rows.iter().filter(|row| matches_configuration(row, slots)) {
         let Some(state) = bytes(row.get(3)) else { continue };
-        let snapshot = match begins_at(&state) {
-            Some(begins) => snapshot(client, &row.text(0), begins).await?,
+        let snapshot = match restart_lsn(&state) {
+            Some(restart_lsn) => snapshot(client, &row.text(0), restart_lsn).await?,
             None => None,
         };
-        copies.push(Copy { name: row.text(0), state, snapshot });
+        copies.push(SlotFiles { name: row.text(0), state, snapshot });
     }
     Ok(copies)
 }
 
-fn fits(row: &Row, slots: &[LogicalSlot]) -> bool {
+fn matches_configuration(row: &Row, slots: &[LogicalSlot]) -> bool {
     let (name, database, plugin) = (row.text(0), row.text(1), row.text(2));
     let wanted = slots.iter().find(|slot| slot.name == name);
     let fits = wanted.is_some_and(|wanted| wanted.database == database && wanted.plugin == plugin);
@@ -68,13 +68,13 @@ fn fits(row: &Row, slots: &[LogicalSlot]) -> bool {
 /// 2. We look for that, find none, and take the slot for one that needs none.
 ///
 /// Therefore the slot has to be where it was, once both have been read.
-async fn snapshot(client: &mut Client, slot: &str, begins: Lsn) -> Result<Option<(String, Vec<u8>)>, PgError> {
-    let file = format!("{}.snap", begins.to_string().replace('/', "-"));
+async fn snapshot(client: &mut Client, slot: &str, restart_lsn: Lsn) -> Result<Option<(String, Vec<u8>)>, PgError> {
+    let file = format!("{}.snap", restart_lsn.to_string().replace('/', "-"));
     let path = escape_literal(&format!("pg_logical/snapshots/{file}"));
     let sql = format!("SELECT encode(pg_read_binary_file({path}, 0, (pg_stat_file({path}, true)).size, true), 'hex')");
-    let content = client.ask_row(&sql).await?;
+    let content = client.query_row(&sql).await?;
     let sql = format!("SELECT restart_lsn FROM pg_replication_slots WHERE slot_name = {}", escape_literal(slot));
-    if client.ask_row(&sql).await?.lsn(0) != Some(begins) {
+    if client.query_row(&sql).await?.lsn(0) != Some(restart_lsn) {
         return Err(PgError::SlotMoved(slot.to_owned()));
     }
     Ok(bytes(content.get(0)).map(|content| (file, content)))
@@ -87,14 +87,14 @@ fn bytes(hex: Option<&str>) -> Option<Vec<u8>> {
 
 /// `restart_lsn` as the file has it; the server may have gone on in its memory. Four numbers, the name, four numbers, and
 /// then this, in each release.
-fn begins_at(state: &[u8]) -> Option<Lsn> {
+fn restart_lsn(state: &[u8]) -> Option<Lsn> {
     let lsn = state.get(96..104)?.try_into().ok().map(u64::from_ne_bytes)?;
     (lsn != 0).then(|| Lsn::new(lsn))
 }
 
 /// The server does not run. A copy is there as a whole or not at all: what ends in `.tmp` PostgreSQL removes when it
 /// starts.
-pub(crate) fn put(data_dir: &Path, copy: &Copy) -> io::Result<()> {
+pub(crate) fn install(data_dir: &Path, copy: &SlotFiles) -> io::Result<()> {
     if let Some((name, content)) = &copy.snapshot {
         let snapshots = data_dir.join("pg_logical/snapshots");
         let new = snapshots.join(format!("{name}.0.tmp"));
@@ -137,7 +137,7 @@ fn sync(directory: &Path) -> io::Result<()> {
 
 /// Whether the segment with this place is here, on whatever timeline.
 pub(crate) fn has_wal(data_dir: &Path, place: Lsn, segment_size: Option<u64>) -> bool {
-    let Some(wanted) = segment_size.and_then(|size| Place::at(place, size)) else { return false };
+    let Some(wanted) = segment_size.and_then(|size| SegmentPosition::at(place, size)) else { return false };
     let wanted = wanted.file_name(Timeline::FIRST);
     let files = fs::read_dir(data_dir.join("pg_wal")).into_iter().flatten().flatten();
     files
@@ -150,17 +150,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_come_as_hexadecimal_text() {
+    fn hex_text_is_decoded() {
         assert_eq!(bytes(Some("00ff10")), Some(vec![0, 255, 16]));
         assert_eq!((bytes(None), bytes(Some("0g"))), (None, None));
     }
 
     #[test]
-    fn a_state_file_tells_where_decoding_begins() {
+    fn restart_lsn_is_read_from_the_state_file() {
         let mut state = vec![0; 200];
-        assert_eq!(begins_at(&state), None);
+        assert_eq!(restart_lsn(&state), None);
         state[96..104].copy_from_slice(&0x152_D680_u64.to_ne_bytes());
-        assert_eq!(begins_at(&state), Some(Lsn::new(0x152_D680)));
-        assert_eq!(begins_at(&state[..100]), None);
+        assert_eq!(restart_lsn(&state), Some(Lsn::new(0x152_D680)));
+        assert_eq!(restart_lsn(&state[..100]), None);
     }
 }

@@ -42,7 +42,7 @@ pub(super) fn keep(directory: &Path, files: &[PathBuf]) -> Option<PathBuf> {
     if files.iter().all(|file| file.is_symlink()) || tree::is_mount_point(&tree::resolved(directory)) {
         return None;
     }
-    let kept = create(directory).inspect_err(|error| tracing::error!("{}", error.in_words())).ok()?;
+    let kept = create(directory).inspect_err(|error| tracing::error!("{}", error.with_causes())).ok()?;
     tracing::info!("moving the contents of {} to {}", directory.display(), kept.display());
     for file in files {
         if let Err(error) = fs::rename(file, kept.join(file.file_name().unwrap_or_default())) {

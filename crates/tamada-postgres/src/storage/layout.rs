@@ -15,7 +15,7 @@ use super::staging::STAGING;
 use super::{failed, fingerprint, other_servers, ownership, tree};
 use crate::PgError;
 use crate::inspect::data_dir;
-use crate::markers::{Places, Underway};
+use crate::markers::{Marker, Markers};
 
 #[derive(Clone, Debug)]
 pub(crate) struct Layout {
@@ -40,14 +40,14 @@ pub(crate) struct Layout {
 
 impl Layout {
     /// The layout of an unfinished copy, or else the one that the directory has now.
-    pub fn survey(config: &PostgresConfig, markers: &Places) -> Result<Self, PgError> {
+    pub fn survey(config: &PostgresConfig, markers: &Markers) -> Result<Self, PgError> {
         let data_dir = &config.data_dir;
         if data_dir.is_symlink() && !data_dir.exists() {
             return Err(PgError::Misconfigured(format!(
                 "data directory {data_dir:?} is a link to a directory that does not exist: mount or create its target"
             )));
         }
-        let unfinished = markers.leftover(data_dir);
+        let unfinished = markers.is_unfinished_copy(data_dir);
         let saved = Self::load(config, markers).filter(|_| unfinished || !data_dir::has_control_file(data_dir));
         let (tablespace_links, host_entries) = match saved {
             Some(saved) if unfinished && !saved.rolled_back => return Ok(Self { fingerprint: None, ..saved }),
@@ -150,15 +150,15 @@ impl Layout {
     }
 
     /// Removes the cluster's files, and leaves the directories that held them.
-    pub fn clear(&mut self, major: PgMajor, markers: &Places) -> Result<(), PgError> {
+    pub fn clear(&mut self, major: PgMajor, markers: &Markers) -> Result<(), PgError> {
         self.follow_links();
         self.exclude_shared(major);
         self.fingerprint = None;
         self.save(markers);
         // First, so that a half removed directory does not look like a database.
         tree::remove(&self.data_dir.join("global/pg_control"))?;
-        markers.erase(Underway::Rewind);
-        markers.erase(Underway::RewindSource);
+        markers.erase(Marker::Rewind);
+        markers.erase(Marker::RewindSource);
         for directory in self.wal_dirs.union(&self.tablespaces) {
             let files = self.external_files(directory, major)?;
             if !files.is_empty() {
@@ -184,13 +184,13 @@ impl Layout {
             if tree::exists(&file) && ownership::is_managed(&tree::name(&file)) {
                 return Err(error);
             }
-            tracing::warn!("{}", error.in_words());
+            tracing::warn!("{}", error.with_causes());
         }
         Ok(())
     }
 
     /// Removes the cluster's files and leaves the layout as it was before the copy.
-    pub fn roll_back(&mut self, major: PgMajor, markers: &Places) -> Result<(), PgError> {
+    pub fn roll_back(&mut self, major: PgMajor, markers: &Markers) -> Result<(), PgError> {
         self.clear(major, markers)?;
         self.restore_wal_link()?;
         if self.created {
@@ -198,18 +198,18 @@ impl Layout {
             let _ = fs::remove_dir(&self.data_dir);
         }
         if data_dir::is_empty(&self.data_dir).is_ok_and(|empty| empty) {
-            markers.erase(Underway::Copy);
+            markers.erase(Marker::Copy);
         }
         // The next copy surveys the directory again, and needs only the tablespace locations.
-        if self.tablespace_links.is_empty() && markers.find(Underway::Copy).is_none() {
-            markers.erase(Underway::Layout);
+        if self.tablespace_links.is_empty() && markers.find(Marker::Copy).is_none() {
+            markers.erase(Marker::Layout);
         } else {
             self.save_as_rolled_back(markers);
         }
         Ok(())
     }
 
-    pub(super) fn save_as_rolled_back(&mut self, markers: &Places) {
+    pub(super) fn save_as_rolled_back(&mut self, markers: &Markers) {
         self.rolled_back = true;
         self.save(markers);
     }
@@ -254,7 +254,7 @@ impl Layout {
         tree::link(link, &pg_wal)
     }
 
-    pub fn save(&self, markers: &Places) {
+    pub fn save(&self, markers: &Markers) {
         let text = |path: &PathBuf| Value::from(path.to_string_lossy());
         let links = self.tablespace_links.iter().map(|(oid, location)| (oid.clone(), text(location)));
         let saved = json!({
@@ -267,15 +267,15 @@ impl Layout {
             "fingerprint": self.fingerprint,
             "rolled_back": self.rolled_back,
         });
-        if let Err(error) = markers.write_text(Underway::Layout, &saved.to_string()) {
+        if let Err(error) = markers.write_text(Marker::Layout, &saved.to_string()) {
             tracing::warn!(
                 "could not record the storage layout ({error}); if the copy is interrupted, clean up by hand"
             );
         }
     }
 
-    pub(super) fn load(config: &PostgresConfig, markers: &Places) -> Option<Self> {
-        let saved: Value = serde_json::from_str(&markers.read(Underway::Layout)?).ok()?;
+    pub(super) fn load(config: &PostgresConfig, markers: &Markers) -> Option<Self> {
+        let saved: Value = serde_json::from_str(&markers.read(Marker::Layout)?).ok()?;
         let field = |name: &str| saved.get(name).cloned();
         Some(Self {
             data_dir: config.data_dir.clone(),

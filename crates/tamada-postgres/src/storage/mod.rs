@@ -17,20 +17,20 @@ use tamada_model::PostgresConfig;
 
 use crate::PgError;
 use crate::inspect::data_dir;
-use crate::markers::{self, Places, Underway};
+use crate::markers::{self, Marker, Markers};
 pub(crate) use layout::Layout;
 
 /// Repairs what an agent that was killed during a copy or a rewind left behind. Runs once, when the agent starts.
-pub(crate) fn recover(config: &PostgresConfig, markers: &Places) -> Result<(), PgError> {
+pub(crate) fn recover(config: &PostgresConfig, markers: &Markers) -> Result<(), PgError> {
     // pg_basebackup's second process, for one, goes on streaming when the first is killed with its agent.
-    markers.end_leftover_work(Underway::Copy);
-    markers.end_leftover_work(Underway::Rewind);
+    markers.kill_leftover_processes(Marker::Copy);
+    markers.kill_leftover_processes(Marker::Rewind);
     let data_dir = &config.data_dir;
     // An operator has emptied the directory after an interrupted rewind. The files that return must not count as data.
-    let is_emptied = markers.find(Underway::Copy).is_none() && data_dir::is_empty(data_dir).is_ok_and(|empty| empty);
-    if is_emptied && markers.find(Underway::Preserved).is_some() {
+    let is_emptied = markers.find(Marker::Copy).is_none() && data_dir::is_empty(data_dir).is_ok_and(|empty| empty);
+    if is_emptied && markers.find(Marker::Preserved).is_some() {
         Layout::survey(config, markers)?.save_as_rolled_back(markers);
-        markers.write(Underway::Copy).map_err(PgError::file("writing the marker next to", data_dir))?;
+        markers.write(Marker::Copy).map_err(PgError::file("writing the marker next to", data_dir))?;
     }
     preserve::restore_interrupted(markers)?;
     if Layout::load(config, markers).is_some_and(|layout| layout.is_unchanged()) {
@@ -38,8 +38,8 @@ pub(crate) fn recover(config: &PostgresConfig, markers: &Places) -> Result<(), P
     }
     // The copy never began, or an operator has restored the directory since.
     if data_dir::is_complete(data_dir, markers) {
-        markers.erase(Underway::Copy);
-        markers.erase(Underway::Layout);
+        markers.erase(Marker::Copy);
+        markers.erase(Marker::Layout);
     }
     Ok(())
 }

@@ -14,7 +14,7 @@ use tamada_model::PgMajor;
 
 use super::{other_servers, ownership, tree};
 use crate::PgError;
-use crate::markers::{Places, Underway};
+use crate::markers::{Marker, Markers};
 
 /// An entry up to this size may be a configuration file or a script that pg_rewind's own server processes read.
 const SMALL: u64 = 1024 * 1024;
@@ -24,7 +24,7 @@ type Moves = Vec<(PathBuf, PathBuf)>;
 
 /// Sets aside everything in the data, WAL and tablespace directories that is not the cluster's. Small entries of the data
 /// directory are replaced with a copy meanwhile.
-pub(crate) fn before_rewind(data_dir: &Path, major: PgMajor, markers: &Places) -> Result<(), PgError> {
+pub(crate) fn before_rewind(data_dir: &Path, major: PgMajor, markers: &Markers) -> Result<(), PgError> {
     restore_interrupted(markers)?;
     let mut entries = tree::entries_named(data_dir, |name| !ownership::is_managed(name))?;
     let targets: Vec<(PathBuf, PathBuf)> = entries.iter().map(|entry| (entry.clone(), tree::resolved(entry))).collect();
@@ -77,7 +77,7 @@ fn check_not_shared(data_dir: &Path, directories: &BTreeSet<PathBuf>) -> Result<
 }
 
 /// Moves the entries away, as far as their permissions allow.
-pub(crate) fn set_aside(data_dir: &Path, mut entries: Vec<PathBuf>, markers: &Places) -> Result<Moves, PgError> {
+pub(crate) fn set_aside(data_dir: &Path, mut entries: Vec<PathBuf>, markers: &Markers) -> Result<Moves, PgError> {
     entries.retain(|entry| tree::exists(entry) && is_movable(entry));
     if entries.is_empty() {
         return Ok(Moves::new());
@@ -90,7 +90,7 @@ pub(crate) fn set_aside(data_dir: &Path, mut entries: Vec<PathBuf>, markers: &Pl
         moves.push((entry, free));
     }
     let list = serde_json::to_string(&moves).map_err(std::io::Error::from);
-    list.and_then(|list| markers.write_text(Underway::Preserved, &list))
+    list.and_then(|list| markers.write_text(Marker::Preserved, &list))
         .map_err(PgError::file("listing the files moved to", &directory))?;
     for (from, to) in &moves {
         if fs::rename(from, to).is_err() {
@@ -101,13 +101,13 @@ pub(crate) fn set_aside(data_dir: &Path, mut entries: Vec<PathBuf>, markers: &Pl
     Ok(moves)
 }
 
-fn listed(markers: &Places) -> Option<Moves> {
-    serde_json::from_str(&markers.read(Underway::Preserved)?).ok()
+fn listed(markers: &Markers) -> Option<Moves> {
+    serde_json::from_str(&markers.read(Marker::Preserved)?).ok()
 }
 
 /// Puts back what an interrupted job set aside. An entry that has taken one of the names since may be the operator's, so
 /// it is moved to `<data_dir>.preserved` instead of being removed.
-pub(crate) fn restore_interrupted(markers: &Places) -> Result<(), PgError> {
+pub(crate) fn restore_interrupted(markers: &Markers) -> Result<(), PgError> {
     // `tree::copy` keeps both, so the temporary copies that `before_rewind` made compare as equal.
     let time_and_size = |path: &Path| {
         (fs::metadata(path).and_then(|metadata| metadata.modified()).ok(), tree::size(&tree::resolved(path)))
@@ -128,7 +128,7 @@ pub(crate) fn restore_interrupted(markers: &Places) -> Result<(), PgError> {
 }
 
 /// Puts back what was set aside, in place of whatever has the name now.
-pub(crate) fn restore(markers: &Places) -> Result<(), PgError> {
+pub(crate) fn restore(markers: &Markers) -> Result<(), PgError> {
     let Some(moves) = listed(markers) else { return Ok(()) };
     for (original, kept) in moves.iter().filter(|(_, kept)| tree::exists(kept)) {
         tree::remove(original)?;
@@ -144,7 +144,7 @@ pub(crate) fn restore(markers: &Places) -> Result<(), PgError> {
         // It stays if it holds anything else.
         let _ = fs::remove_dir(directory);
     }
-    markers.erase(Underway::Preserved);
+    markers.erase(Marker::Preserved);
     Ok(())
 }
 
@@ -161,7 +161,7 @@ fn is_movable(entry: &Path) -> bool {
 }
 
 /// Next to the real data directory if possible, because a rename is enough there.
-fn create_directory(data_dir: &Path, markers: &Places) -> Result<PathBuf, PgError> {
+fn create_directory(data_dir: &Path, markers: &Markers) -> Result<PathBuf, PgError> {
     let first = tree::sibling(&tree::resolved(data_dir), "preserved");
     let create = |path: &Path| fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
     let Err(error) = create(&first) else { return Ok(first) };
@@ -173,7 +173,8 @@ fn create_directory(data_dir: &Path, markers: &Places) -> Result<PathBuf, PgErro
 
 /// A copy to another file system may take half of its free space at most.
 fn check_space(entry: &Path, directory: &Path) -> Result<(), PgError> {
-    let free = rustix::fs::statvfs(directory).map_or(u64::MAX, |about| about.f_bavail.saturating_mul(about.f_frsize));
+    let free =
+        rustix::fs::statvfs(directory).map_or(u64::MAX, |metadata| metadata.f_bavail.saturating_mul(metadata.f_frsize));
     let size = tree::size(entry);
     if size <= free / 2 {
         return Ok(());

@@ -4,14 +4,14 @@ use serde_json::json;
 use tamada_model::*;
 
 use crate::convergence::{OPEN, hba};
-use crate::node::{LIMIT, Node, document, fast_stop};
+use crate::node::{Node, TIMEOUT, document, fast_stop};
 
 async fn restart(node: &Node) {
     assert_eq!(node.run(Job::Restart { timeout: None }).await, JobEnd::Done);
 }
 
 async fn pending(node: &Node) -> Vec<String> {
-    node.look().await.pending_configuration.into_keys().collect()
+    node.probe().await.pending_configuration.into_keys().collect()
 }
 
 #[tokio::test]
@@ -37,7 +37,7 @@ async fn values_are_read_as_postgresql_reads_them() {
 }
 
 #[tokio::test]
-async fn a_refused_value_keeps_the_previous_one_and_spares_the_rest() {
+async fn invalid_value_keeps_the_previous_one_and_others_apply() {
     let good =
         json!({"log_timezone": "Europe/Berlin", "log_file_mode": "0640", "shared_preload_libraries": "auto_explain"});
     let mut node = Node::primary_with("a", |config, _| config.parameters.extend(document(good.clone()))).await;
@@ -48,12 +48,12 @@ async fn a_refused_value_keeps_the_previous_one_and_spares_the_rest() {
     });
     node.config.parameters.extend(document(json!({"work_mem": "7MB", "my.text": "x'\nenable_sort = 'off"})));
     node.set_parameters(bad.clone()).await;
-    let facts = node.look().await;
+    let facts = node.probe().await;
     assert!(facts.pending_configuration.keys().eq(document(bad).keys()), "{facts:#?}");
     assert!(facts.pending_configuration["log_timezone"].contains("invalid value for parameter"), "{facts:#?}");
     assert!(facts.pending_restart.is_empty(), "{facts:#?}");
 
-    node.postgres = node.successor().await;
+    node.postgres = node.restarted_agent().await;
     restart(&node).await;
     for (name, value) in document(good).iter().chain(&document(json!({"work_mem": "7MB", "enable_sort": "on"}))) {
         assert_eq!(node.sql(&format!("SHOW {name}")).await.as_deref(), value.as_str(), "{name}");
@@ -61,12 +61,12 @@ async fn a_refused_value_keeps_the_previous_one_and_spares_the_rest() {
 }
 
 #[tokio::test]
-async fn a_value_that_fails_only_at_start_is_taken_back() {
+async fn value_that_fails_only_at_start_is_reverted() {
     let mut node = Node::primary("a").await;
     node.set_parameters(json!({"ssl": "on", "max_connections": 60, "work_mem": "7MB"})).await;
     node.run(Job::Stop(fast_stop())).await;
-    node.postgres = node.successor().await;
-    assert_eq!(node.run(Job::StartPrimary { timeout: LIMIT }).await, JobEnd::Done);
+    node.postgres = node.restarted_agent().await;
+    assert_eq!(node.run(Job::StartPrimary { timeout: TIMEOUT }).await, JobEnd::Done);
     assert_eq!(pending(&node).await, ["ssl"]);
     assert_eq!(node.sql("SHOW max_connections").await.as_deref(), Some("60"));
 
@@ -110,12 +110,12 @@ async fn a_pg_hba_entry_may_hold_several_lines() {
 }
 
 #[tokio::test]
-async fn a_first_pg_hba_with_a_typo_does_not_cost_the_operators_file() {
+async fn invalid_first_pg_hba_keeps_the_existing_file() {
     let mut node = Node::primary("a").await;
     let operators = node.read("pg_hba.conf");
     node.run(Job::Stop(fast_stop())).await;
     node.set_hba(&["hots all all ::1/128 trust"]).await;
-    assert_eq!(node.run(Job::StartPrimary { timeout: LIMIT }).await, JobEnd::Done);
+    assert_eq!(node.run(Job::StartPrimary { timeout: TIMEOUT }).await, JobEnd::Done);
     assert_eq!(node.read("pg_hba.conf"), operators);
     assert_eq!(pending(&node).await, ["pg_hba.conf"]);
 }

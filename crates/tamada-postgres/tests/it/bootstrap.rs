@@ -6,23 +6,23 @@ use tamada_model::*;
 use crate::node::{Node, document, fast_stop};
 
 #[tokio::test]
-async fn a_new_cluster_has_its_users_and_keeps_their_secrets() {
+async fn bootstrap_creates_users_and_logs_no_passwords() {
     let node = Node::with("a", |config, _| {
         config.rewind = Some(crate::node::credentials("rewinder"));
         config.callbacks.insert("on_start".into(), "/bin/false".into());
     })
     .await;
-    let facts = node.look().await;
+    let facts = node.probe().await;
     assert_eq!(facts.data, DataDir::Empty);
     assert_eq!(facts.role, Role::Uninitialized);
     assert_eq!(facts.process, Process::Absent);
 
     assert_eq!(node.run(Job::Bootstrap).await, JobEnd::Done);
-    let facts = node.look().await;
+    let facts = node.probe().await;
     assert!(Node::is_primary(&facts), "{facts:#?}");
     assert_eq!((facts.role, facts.state), (Role::Primary, State::Running));
     assert!(facts.can_rewind);
-    let DataDir::Present(present) = &facts.data else { panic!("{facts:#?}") };
+    let DataDir::DataDirInfo(present) = &facts.data else { panic!("{facts:#?}") };
     assert!(present.system_id.is_some() && present.major.is_some());
 
     assert_eq!(node.run(Job::PostBootstrap).await, JobEnd::Done);
@@ -47,7 +47,7 @@ async fn a_new_cluster_has_its_users_and_keeps_their_secrets() {
 }
 
 #[tokio::test]
-async fn users_made_twice_are_changed_not_refused() {
+async fn post_bootstrap_can_run_twice() {
     let node = Node::primary("a").await;
     assert_eq!(node.run(Job::PostBootstrap).await, JobEnd::Done);
 }
@@ -58,7 +58,7 @@ async fn a_forbidden_option_fails_the_bootstrap() {
     let end = node.run(Job::Bootstrap).await;
     let JobEnd::Failed(why) = end else { panic!("{end:?}") };
     assert!(why.contains("pgdata"), "{why}");
-    assert_eq!(node.look().await.state, State::InitDbFailed);
+    assert_eq!(node.probe().await.state, State::InitDbFailed);
 }
 
 #[tokio::test]
@@ -68,7 +68,7 @@ async fn a_failed_bootstrap_is_kept_aside() {
     assert!(matches!(node.run(Job::PostBootstrap).await, JobEnd::Failed(_)));
     assert_eq!(node.run(Job::AbandonBootstrap).await, JobEnd::Done);
     assert!(node.dir().join("data.failed/PG_VERSION").exists());
-    let facts = node.look().await;
+    let facts = node.probe().await;
     assert_eq!((facts.data, facts.role, facts.process), (DataDir::Empty, Role::Uninitialized, Process::Absent));
     assert_eq!(node.run(Job::Bootstrap).await, JobEnd::Done);
 }
@@ -78,7 +78,7 @@ fn trusts(node: &Node) -> bool {
 }
 
 #[tokio::test]
-async fn nothing_is_bootstrapped_over_data() {
+async fn bootstrap_refuses_a_non_empty_directory() {
     let node = Node::primary("a").await;
     assert!(matches!(node.run(Job::Stop(fast_stop())).await, JobEnd::Stopped(Some(_))));
     let end = node.run(Job::Bootstrap).await;
@@ -87,11 +87,11 @@ async fn nothing_is_bootstrapped_over_data() {
 }
 
 #[tokio::test]
-async fn a_custom_method_brings_its_own_users_and_access_list() {
-    let original = Node::primary("a").await;
-    original.sql("CREATE TABLE t AS SELECT 42 AS x").await;
-    original.run(Job::Stop(fast_stop())).await;
-    let from = original.config.data_dir.display().to_string();
+async fn custom_bootstrap_sets_passwords_and_restores_pg_hba() {
+    let source = Node::primary("a").await;
+    source.sql("CREATE TABLE t AS SELECT 42 AS x").await;
+    source.run(Job::Stop(fast_stop())).await;
+    let from = source.config.data_dir.display().to_string();
     let node = Node::with("b", |config, dir| {
         let script = dir.join("restore.sh");
         std::fs::write(
@@ -111,20 +111,20 @@ async fn a_custom_method_brings_its_own_users_and_access_list() {
     assert_eq!(node.run(Job::Bootstrap).await, JobEnd::Done);
     let arguments = std::fs::read_to_string(node.dir().join("args")).unwrap();
     assert_eq!(arguments.trim(), format!("--scope=batman --datadir={} --color=blue", node.config.data_dir.display()));
-    assert_eq!(node.look().await.state, State::Running);
+    assert_eq!(node.probe().await.state, State::Running);
     assert!(trusts(&node));
     assert_eq!(node.run(Job::PostBootstrap).await, JobEnd::Done);
     assert!(!trusts(&node));
-    let facts = node.look().await;
+    let facts = node.probe().await;
     assert!(Node::is_primary(&facts), "we come in with the new password: {facts:#?}");
 }
 
 /// Point-in-time recovery: the method restores, PostgreSQL recovers and promotes itself, then the cluster is made usable.
 #[tokio::test]
 async fn a_backup_is_recovered_to_its_target() {
-    let original = Node::primary("a").await;
-    original.sql("CREATE TABLE t AS SELECT 42 AS x").await;
-    let port = original.config.port;
+    let source = Node::primary("a").await;
+    source.sql("CREATE TABLE t AS SELECT 42 AS x").await;
+    let port = source.config.port;
     let node = Node::with("b", |config, dir| {
         let script = dir.join("restore.sh");
         let program = crate::node::bin_dir().join("pg_basebackup");
@@ -140,7 +140,7 @@ async fn a_backup_is_recovered_to_its_target() {
     let end = node.run(Job::Bootstrap).await;
     assert!(matches!(end, JobEnd::Done | JobEnd::StillStarting), "{end:?}");
     let facts = node.until("it is writable", Node::is_primary).await;
-    let Standing::Primary { timeline, .. } = facts.answers.live().unwrap().standing else { panic!() };
+    let RecoveryStatus::Primary { timeline, .. } = facts.probe.live().unwrap().recovery else { panic!() };
     assert_eq!(timeline, Timeline::FIRST.next());
     assert_eq!(node.sql("SHOW hot_standby").await.as_deref(), Some("off"));
     assert_eq!(node.run(Job::PostBootstrap).await, JobEnd::Done);

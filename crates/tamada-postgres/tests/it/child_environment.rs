@@ -7,7 +7,7 @@ use serde_json::json;
 use tamada_model::*;
 use tamada_postgres::Callback;
 
-use crate::node::{LIMIT, Node, document, fast_stop};
+use crate::node::{Node, TIMEOUT, document, fast_stop};
 
 const VARIABLES: [(&str, &str); 8] = [
     ("PATRONI_SUPERUSER_PASSWORD", "hidden"),
@@ -46,16 +46,16 @@ async fn scripts_and_postgres_inherit_no_secret_of_the_agent() {
     })
     .await;
     node.postgres.fire(Callback::OnReload, Role::Replica);
-    assert_eq!(node.run(Job::Promote { wait: LIMIT }).await, JobEnd::Done);
+    assert_eq!(node.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
     assert_eq!(node.run(Job::PostBootstrap).await, JobEnd::Done);
     node.sql(&format!("COPY (SELECT WHERE false) TO PROGRAM 'env > {}/postgres'", node.dir().display())).await;
     node.run(Job::Stop(fast_stop())).await;
 
-    let begin = Instant::now();
+    let started = Instant::now();
     for program in ["method", "callback", "pre_promote", "post_bootstrap", "before_stop", "postgres"] {
         let file = node.dir().join(program);
         while !file.exists() {
-            assert!(begin.elapsed() < LIMIT, "{program} did not run");
+            assert!(started.elapsed() < TIMEOUT, "{program} did not run");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         let environment = fs::read_to_string(file).unwrap();

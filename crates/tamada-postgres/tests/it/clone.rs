@@ -4,26 +4,25 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 use tamada_model::*;
-use tamada_postgres::{Cancellation, JobHand};
+use tamada_postgres::{Cancellation, JobHandle};
 
-use crate::node::{LIMIT, Node, clone_from, document, fast_stop};
+use crate::node::{Node, TIMEOUT, clone_from, document, fast_stop};
 
 #[tokio::test]
 async fn a_replica_streams_from_its_leader() {
     let primary = Node::primary("a").await;
     let standby = Node::standby_of(&primary, "b").await;
-    let facts = standby.look().await;
+    let facts = standby.probe().await;
     assert_eq!((facts.role, facts.state), (Role::Replica, State::Running));
-    let live = facts.answers.live().unwrap();
+    let live = facts.probe.live().unwrap();
     let there = live.standby().unwrap();
     assert_eq!(there.timeline, Some(Timeline::FIRST));
     assert_eq!(there.receiver.as_ref().unwrap().slot_name, "b");
     assert!(there.received.is_some() && there.replayed.is_some());
 
-    let facts =
-        primary.until("it has a sender", |facts| facts.answers.live().is_some_and(|l| l.replication.len() == 1));
+    let facts = primary.until("it has a sender", |facts| facts.probe.live().is_some_and(|l| l.replication.len() == 1));
     let facts = facts.await;
-    let sender = &facts.answers.live().unwrap().replication[0];
+    let sender = &facts.probe.live().unwrap().replication[0];
     assert_eq!((sender.application_name.as_str(), sender.state.as_str()), ("b", "streaming"));
     assert!(standby.read("postgresql.conf").contains("primary_conninfo = 'dbname=postgres user=replicator passfile="));
     assert!(!standby.read("postgresql.conf").contains("secret of"));
@@ -32,13 +31,16 @@ async fn a_replica_streams_from_its_leader() {
 }
 
 #[tokio::test]
-async fn following_the_right_one_is_seen_as_such() {
+async fn recovery_match_recognizes_the_current_upstream() {
     let primary = Node::primary("a").await;
     let standby = Node::standby_of(&primary, "b").await;
     // The first comparison after a start that told nobody asks for one reload; afterwards all is well.
     standby.postgres.fire(tamada_postgres::Callback::OnStart, Role::Replica);
     assert_eq!(standby.postgres.recovery_match(&primary.upstream()).await, RecoveryMatch::Same);
-    assert_eq!(standby.postgres.recovery_match(&Upstream::Nobody).await, RecoveryMatch::Reload(Asks::Another));
+    assert_eq!(
+        standby.postgres.recovery_match(&Upstream::None).await,
+        RecoveryMatch::Reload(ConfiguredUpstream::Another)
+    );
 }
 
 #[tokio::test]
@@ -47,12 +49,15 @@ async fn the_upstream_changes_by_reload() {
     let other = Node::standby_of(&primary, "b").await;
     let standby = Node::standby_of(&primary, "c").await;
     other.make_slot_on_standby("c").await;
-    assert_eq!(standby.postgres.recovery_match(&other.upstream()).await, RecoveryMatch::Reload(Asks::Another));
+    assert_eq!(
+        standby.postgres.recovery_match(&other.upstream()).await,
+        RecoveryMatch::Reload(ConfiguredUpstream::Another)
+    );
     standby.postgres.change_upstream_by_reload(&other.upstream(), Role::Replica).await.unwrap();
     let port = format!("port={}", other.config.port);
     standby
         .until("it streams from b", |facts| {
-            let receiver = facts.answers.live().and_then(|live| live.standby()?.receiver.clone());
+            let receiver = facts.probe.live().and_then(|live| live.standby()?.receiver.clone());
             Node::streams(facts) && receiver.is_some_and(|receiver| receiver.conninfo.contains(&port))
         })
         .await;
@@ -61,7 +66,12 @@ async fn the_upstream_changes_by_reload() {
 
 impl Node {
     async fn make_slot_on_standby(&self, name: &str) {
-        let wanted = vec![WantedSlot { name: name.into(), user: SlotUser::Here, lsn: None, came_by: CameBy::Ours }];
+        let wanted = vec![WantedSlot {
+            name: name.into(),
+            consumer: SlotConsumer::Here,
+            lsn: None,
+            history: ConsumerHistory::Compatible,
+        }];
         self.postgres.sync_slots(&SlotPlan { wanted, ..SlotPlan::default() }).await.unwrap();
     }
 }
@@ -78,11 +88,11 @@ async fn a_failed_copy_leaves_nothing() {
     .await;
     let end = node.run(clone_from(&primary)).await;
     assert!(matches!(end, JobEnd::Failed(_)), "{end:?}");
-    assert_eq!(node.look().await.data, DataDir::Empty);
+    assert_eq!(node.probe().await.data, DataDir::Empty);
 }
 
 #[tokio::test]
-async fn an_own_method_gets_its_arguments() {
+async fn custom_method_gets_its_arguments() {
     let primary = Node::primary("a").await;
     let node = Node::with("b", |config, dir| {
         config.create_replica_methods = vec!["own".into(), "basebackup".into()];
@@ -116,22 +126,22 @@ async fn a_copy_that_was_cancelled_leaves_nothing() {
         config.basebackup = json!([{"max-rate": "32k"}, {"checkpoint": "fast"}, "no-sync"]);
     })
     .await;
-    let hand = JobHand::new(State::Stopped);
-    let (postgres, job, its) = (node.postgres.clone(), clone_from(&primary), hand.clone());
-    let running = tokio::spawn(async move { postgres.run(job, its).await });
+    let handle = JobHandle::new(State::Stopped);
+    let (postgres, job, job_handle) = (node.postgres.clone(), clone_from(&primary), handle.clone());
+    let running = tokio::spawn(async move { postgres.run(job, job_handle).await });
     await_file(&node.config.data_dir.join("copy.underway")).await;
-    let facts = node.look().await;
+    let facts = node.probe().await;
     assert_eq!((facts.data, facts.state), (DataDir::Empty, State::CreatingReplica));
-    assert_eq!(hand.cancel.cancel(), Cancellation::InTime);
-    assert_eq!(tokio::time::timeout(LIMIT, running).await.unwrap().unwrap(), JobEnd::Cancelled);
-    assert_eq!(node.look().await.data, DataDir::Empty);
+    assert_eq!(handle.cancel.cancel(), Cancellation::InTime);
+    assert_eq!(tokio::time::timeout(TIMEOUT, running).await.unwrap().unwrap(), JobEnd::Cancelled);
+    assert_eq!(node.probe().await.data, DataDir::Empty);
     assert!(!node.config.data_dir.join("PG_VERSION").exists());
 }
 
 /// The agent is killed in the middle of a copy: its successor sees an empty directory and copies anew, while the old
 /// copy is not at work any more.
 #[tokio::test]
-async fn a_copy_that_lost_its_agent_is_no_data() {
+async fn interrupted_clone_counts_as_empty() {
     let primary = Node::primary("a").await;
     let node = Node::with("b", |config, _| {
         config.basebackup = json!([{"max-rate": "32k"}, {"checkpoint": "fast"}, "no-sync"]);
@@ -139,7 +149,7 @@ async fn a_copy_that_lost_its_agent_is_no_data() {
     .await;
     primary.make_slot(&node).await;
     let (postgres, job) = (node.postgres.clone(), clone_from(&primary));
-    let running = tokio::spawn(async move { postgres.run(job, JobHand::new(State::Stopped)).await });
+    let running = tokio::spawn(async move { postgres.run(job, JobHandle::new(State::Stopped)).await });
     await_file(&node.config.data_dir.join("copy.underway")).await;
     // What kill -9 does to us, as far as one process can show it: the job stops where it is. pg_basebackup is killed
     // by the kernel then; here by the runtime.
@@ -153,7 +163,7 @@ async fn a_copy_that_lost_its_agent_is_no_data() {
         config.basebackup = own.basebackup;
     })
     .await;
-    let facts = successor.look().await;
+    let facts = successor.probe().await;
     assert_eq!((facts.data, facts.role), (DataDir::Empty, Role::Uninitialized));
     assert_eq!(successor.run(clone_from(&primary)).await, JobEnd::Done);
     successor.until("it streams", Node::streams).await;
@@ -161,7 +171,7 @@ async fn a_copy_that_lost_its_agent_is_no_data() {
 
 /// The same with a method that works on what was there: nobody can tell how much of it is changed by then.
 #[tokio::test]
-async fn data_that_an_own_method_was_changing_is_no_data() {
+async fn interrupted_keep_data_method_counts_as_empty() {
     let primary = Node::primary("a").await;
     let node = Node::standby_of(&primary, "b").await;
     let mut config = node.config.clone();
@@ -172,12 +182,12 @@ async fn data_that_an_own_method_was_changing_is_no_data() {
     let source = CloneSource::Member { member: primary.member(), is_leader: true };
     let job = Job::Reinitialize { source, then_follow: primary.upstream(), only_basebackup: false };
     let postgres = node.postgres.clone();
-    let running = tokio::spawn(async move { postgres.run(job, JobHand::new(State::Stopped)).await });
+    let running = tokio::spawn(async move { postgres.run(job, JobHandle::new(State::Stopped)).await });
     await_file(&node.config.data_dir.join("copy.underway")).await;
     running.abort();
     assert!(running.await.unwrap_err().is_cancelled());
     assert!(node.config.data_dir.join("global/pg_control").exists());
-    assert_eq!(node.look().await.data, DataDir::Empty);
+    assert_eq!(node.probe().await.data, DataDir::Empty);
 }
 
 /// Stands for the agent in the next test: clones slowly until it is killed. Does nothing unless that test asks for it.
@@ -199,12 +209,12 @@ async fn helper_an_agent_that_clones() {
         source: CloneSource::Member { member: leader.clone(), is_leader: true },
         then_follow: Upstream::Member(leader),
     };
-    postgres.run(job, JobHand::new(State::Stopped)).await;
+    postgres.run(job, JobHandle::new(State::Stopped)).await;
 }
 
 /// The real thing: kill -9. The copy must not go on without its agent, or two would write into one directory.
 #[tokio::test]
-async fn a_killed_agent_takes_its_copy_along() {
+async fn clone_does_not_outlive_a_killed_agent() {
     let primary = Node::primary("a").await;
     let node = Node::new("b").await;
     primary.make_slot(&node).await;
@@ -218,20 +228,20 @@ async fn a_killed_agent_takes_its_copy_along() {
     agent.kill().unwrap();
     agent.wait().unwrap();
     // Part of it may have outlived the agent; its successor sees to that.
-    let successor = node.successor().await;
+    let successor = node.restarted_agent().await;
     let sql = "SELECT count(*) FROM pg_stat_replication WHERE application_name LIKE '%basebackup'";
-    let begin = Instant::now();
+    let started = Instant::now();
     while primary.sql(sql).await.as_deref() != Some("0") {
-        assert!(begin.elapsed() < LIMIT, "the copy goes on");
+        assert!(started.elapsed() < TIMEOUT, "the copy goes on");
     }
-    let look = tamada_postgres::Look { leader_timeline: None, within: LIMIT };
-    assert_eq!(successor.look(look).await.data, DataDir::Empty);
+    let look = tamada_postgres::ProbeOptions { leader_timeline: None, timeout: TIMEOUT };
+    assert_eq!(successor.probe(look).await.data, DataDir::Empty);
     assert_eq!(node.run(clone_from(&primary)).await, JobEnd::Done);
     node.until("it streams", Node::streams).await;
 }
 
 #[tokio::test]
-async fn reinitializing_replaces_what_is_there() {
+async fn reinitialize_replaces_the_data() {
     let primary = Node::primary("a").await;
     let standby = Node::standby_of(&primary, "b").await;
     std::fs::write(standby.config.data_dir.join("remains"), "").unwrap();
@@ -243,15 +253,15 @@ async fn reinitializing_replaces_what_is_there() {
 }
 
 #[tokio::test]
-async fn nothing_is_removed_for_a_copy_of_one_that_lets_nobody_in() {
+async fn reinitialize_keeps_the_data_if_the_source_is_down() {
     let primary = Node::primary("a").await;
     let standby = Node::standby_of(&primary, "b").await;
     assert!(matches!(primary.run(Job::Stop(fast_stop())).await, JobEnd::Stopped(_)));
     let source = CloneSource::Member { member: primary.member(), is_leader: true };
     let job = Job::Reinitialize { source, then_follow: primary.upstream(), only_basebackup: false };
     let end = standby.run(job).await;
-    assert!(matches!(&end, JobEnd::NotNow(why) if why.contains("nothing removed")), "{end:?}");
-    let facts = standby.look().await;
+    assert!(matches!(&end, JobEnd::Deferred(why) if why.contains("nothing removed")), "{end:?}");
+    let facts = standby.probe().await;
     assert_eq!(facts.state, State::Running);
 }
 
@@ -260,7 +270,7 @@ async fn a_stopped_standby_starts_again_and_follows() {
     let primary = Node::primary("a").await;
     let standby = Node::standby_of(&primary, "b").await;
     assert_eq!(standby.run(Job::Stop(fast_stop())).await, JobEnd::Stopped(None));
-    let facts = standby.look().await;
+    let facts = standby.probe().await;
     assert_eq!((facts.state, facts.process), (State::Stopped, Process::Absent));
     let job = Job::StartStandby { upstream: primary.upstream(), role: Role::Replica, timeout: None };
     assert_eq!(standby.run(job).await, JobEnd::Done);
@@ -268,9 +278,9 @@ async fn a_stopped_standby_starts_again_and_follows() {
 }
 
 pub async fn await_file(path: &std::path::Path) {
-    let begin = Instant::now();
+    let started = Instant::now();
     while !path.exists() {
-        assert!(begin.elapsed() < LIMIT, "{path:?} did not appear");
+        assert!(started.elapsed() < TIMEOUT, "{path:?} did not appear");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

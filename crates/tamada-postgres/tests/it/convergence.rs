@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use tamada_model::*;
 
-use crate::node::{LIMIT, Node, document};
+use crate::node::{Node, TIMEOUT, document};
 
 pub const OPEN: [&str; 2] = ["host all all 127.0.0.1/32 trust", "host replication all 127.0.0.1/32 trust"];
 const LOCKED_OUT: [&str; 1] = ["host app app 127.0.0.1/32 trust"];
@@ -30,19 +30,19 @@ impl Node {
 
     /// Runs HA cycles until a new session shows that value.
     pub async fn until_shows(&self, name: &str, value: &str) {
-        let begin = Instant::now();
+        let started = Instant::now();
         while self.sql(&format!("SHOW {name}")).await.as_deref() != Some(value) {
-            assert!(begin.elapsed() < LIMIT, "{name} is not {value}: {:#?}", self.look().await);
-            self.look().await;
+            assert!(started.elapsed() < TIMEOUT, "{name} is not {value}: {:#?}", self.probe().await);
+            self.probe().await;
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
 
     async fn until_locked_out(&self) {
-        let begin = Instant::now();
+        let started = Instant::now();
         let target = format!("host=127.0.0.1 port={} user=postgres password='secret of postgres'", self.config.port);
         while tokio_postgres::connect(&target, tokio_postgres::NoTls).await.is_ok() {
-            assert!(begin.elapsed() < LIMIT, "the server still accepts the superuser");
+            assert!(started.elapsed() < TIMEOUT, "the server still accepts the superuser");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
@@ -55,7 +55,7 @@ impl Node {
 #[tokio::test]
 async fn a_pg_hba_that_locks_the_agent_out_can_be_repaired() {
     let mut node = Node::primary("a").await;
-    node.look().await;
+    node.probe().await;
     node.set_hba(&LOCKED_OUT).await;
     node.until_locked_out().await;
     node.set_parameters(serde_json::json!({"work_mem": "7MB"})).await;
@@ -73,7 +73,7 @@ async fn a_restarted_agent_repairs_pg_hba_and_keeps_the_upstream() {
     standby.until_locked_out().await;
     let conf = standby.read("postgresql.conf");
     standby.config.pg_hba = hba(&OPEN);
-    standby.postgres = standby.successor().await;
+    standby.postgres = standby.restarted_agent().await;
     standby.until("it streams, and the agent sees that", Node::streams).await;
     assert_eq!(standby.read("postgresql.conf"), conf);
 }
@@ -85,7 +85,10 @@ async fn a_locked_out_agent_still_sees_that_the_upstream_must_change() {
     standby.set_hba(&LOCKED_OUT).await;
     standby.until_locked_out().await;
     assert_eq!(standby.postgres.recovery_match(&primary.upstream()).await, RecoveryMatch::Same);
-    assert_eq!(standby.postgres.recovery_match(&Upstream::Nobody).await, RecoveryMatch::Reload(Asks::Another));
+    assert_eq!(
+        standby.postgres.recovery_match(&Upstream::None).await,
+        RecoveryMatch::Reload(ConfiguredUpstream::Another)
+    );
 }
 
 #[tokio::test]
@@ -95,7 +98,7 @@ async fn a_failed_write_is_shown_and_retried() {
     set_mode(&node, 0o500).unwrap();
     node.config.pg_hba = hba(&OPEN);
     node.set_parameters(serde_json::json!({"work_mem": "7MB"})).await;
-    let pending = node.look().await.pending_configuration;
+    let pending = node.probe().await.pending_configuration;
     set_mode(&node, 0o700).unwrap();
     for file in ["postgresql.conf", "pg_hba.conf"] {
         assert!(pending[file].contains("Permission denied"), "{pending:?}");
@@ -131,7 +134,7 @@ async fn files_edited_by_hand_are_restored_except_in_pause() {
 async fn an_unchanged_configuration_causes_no_reload() {
     let mut node = Node::primary_with("a", |config, _| config.pg_hba = hba(&OPEN)).await;
     let loaded = node.sql("SELECT pg_conf_load_time()").await;
-    node.look().await;
+    node.probe().await;
     node.set_parameters(serde_json::json!({})).await;
     assert_eq!(node.sql("SELECT pg_conf_load_time()").await, loaded);
 }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use tamada_model::*;
 
-use crate::node::{LIMIT, Node, clone_from};
+use crate::node::{Node, TIMEOUT, clone_from};
 
 /// Its programs. `None`: there is no such release here.
 fn release_17() -> Option<PathBuf> {
@@ -33,7 +33,7 @@ impl Node {
 }
 
 #[tokio::test]
-async fn they_are_left_to_it() {
+async fn failover_slots_are_left_to_postgresql() {
     let Some(bin_dir) = release_17() else { return };
     let leader = Node::with("a", |config, _| configure(config, &bin_dir)).await;
     leader.bootstrap().await;
@@ -48,9 +48,9 @@ async fn they_are_left_to_it() {
     assert_eq!(standby.run(clone_from(&leader)).await, JobEnd::Done);
     standby.until("it streams", Node::streams).await;
 
-    let begin = std::time::Instant::now();
+    let started = std::time::Instant::now();
     while !standby.slot_is("synced AND NOT temporary").await {
-        assert!(begin.elapsed() < LIMIT, "PostgreSQL has not copied it: {}", standby.log());
+        assert!(started.elapsed() < TIMEOUT, "PostgreSQL has not copied it: {}", standby.log());
         // It waits for the consumer to need nothing any more that the standby has not.
         leader.sql("SELECT pg_log_standby_snapshot()").await;
         leader.sql("SELECT pg_replication_slot_advance('cdc', pg_current_wal_lsn())").await;
@@ -60,31 +60,31 @@ async fn they_are_left_to_it() {
     let place = SlotPlace::Standby { leader: Some(leader.member()), feedback_slot: Some("b".into()) };
     let plan = SlotPlan {
         place,
-        is_led: true,
+        has_leader: true,
         feedback: true,
         logical: vec![slot("cdc"), slot("more")],
         ..SlotPlan::default()
     };
     for _ in 0..2 {
-        standby.look().await;
+        standby.probe().await;
         standby.postgres.sync_slots(&plan).await.unwrap();
-        standby.look().await;
-        standby.postgres.keep_logical_slots(&plan).await.unwrap();
+        standby.probe().await;
+        standby.postgres.sync_logical_slots(&plan).await.unwrap();
     }
     assert!(standby.slot_is("synced").await, "it is neither dropped nor replaced");
-    assert_eq!(standby.look().await.copied_slots, Some(CopiedSlots::default()));
+    assert_eq!(standby.probe().await.copied_slots, Some(CopiedSlots::default()));
 
     // With a fifth PostgreSQL would not start; and what it copies itself is not ours to copy.
     standby.sql("SELECT pg_create_physical_replication_slot('s' || n) FROM generate_series(1, 3) AS n").await;
-    standby.look().await;
+    standby.probe().await;
     for name in ["more", "cdc"] {
         let copy = Job::CopySlots { from: leader.member(), slots: vec![slot(name)] };
         let end = standby.run(copy).await;
-        assert!(matches!(end, JobEnd::NotNow(_)), "{name}: {end:?}");
+        assert!(matches!(end, JobEnd::Deferred(_)), "{name}: {end:?}");
     }
 
-    assert_eq!(standby.run(Job::Promote { wait: LIMIT }).await, JobEnd::Done);
-    standby.look().await;
+    assert_eq!(standby.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    standby.probe().await;
     standby.postgres.sync_slots(&SlotPlan { keep_unknown: false, ..SlotPlan::default() }).await.unwrap();
     assert!(standby.slot_is("failover").await, "its consumer finds it");
 }

@@ -3,48 +3,48 @@
 use std::time::{Duration, Instant};
 
 use tamada_model::*;
-use tamada_postgres::Look;
+use tamada_postgres::ProbeOptions;
 
-use crate::node::{LIMIT, Node};
+use crate::node::{Node, TIMEOUT};
 
 /// What a busy machine may add to a deadline. Without one, these looks would never end.
-const LATE: Duration = Duration::from_secs(20);
+const SLACK: Duration = Duration::from_secs(20);
 
-async fn look_within(within: Duration, node: &Node) -> PostgresFacts {
-    let begin = Instant::now();
-    let looking = node.postgres.look(Look { leader_timeline: None, within });
-    let facts = tokio::time::timeout(LIMIT, looking).await.expect("the look ends");
-    assert!(begin.elapsed() < within + LATE, "{:?}", begin.elapsed());
+async fn probe_with_timeout(timeout: Duration, node: &Node) -> PostgresFacts {
+    let started = Instant::now();
+    let probing = node.postgres.probe(ProbeOptions { leader_timeline: None, timeout });
+    let facts = tokio::time::timeout(TIMEOUT, probing).await.expect("the look ends");
+    assert!(started.elapsed() < timeout + SLACK, "{:?}", started.elapsed());
     facts
 }
 
 #[tokio::test]
-async fn a_frozen_server_is_silent_in_time() {
+async fn probe_of_a_frozen_server_times_out() {
     let node = Node::primary("a").await;
-    assert!(Node::is_primary(&node.look().await));
-    let family = everybody(&node);
-    family.iter().for_each(|pid| signal(*pid, libc::SIGSTOP));
+    assert!(Node::is_primary(&node.probe().await));
+    let processes = server_processes(&node);
+    processes.iter().for_each(|pid| signal(*pid, libc::SIGSTOP));
     let brief = Duration::from_secs(1);
-    let facts = look_within(brief, &node).await;
-    assert!(matches!(facts.answers, Answers::Silent { .. }), "{facts:#?}");
+    let facts = probe_with_timeout(brief, &node).await;
+    assert!(matches!(facts.probe, Probe::Failed { .. }), "{facts:#?}");
     assert!(facts.process.is_running());
     assert_eq!((facts.state, facts.role), (State::Running, Role::Primary));
     // Again, without the connection that was kept.
-    assert!(matches!(look_within(brief, &node).await.answers, Answers::Silent { .. }));
-    family.iter().for_each(|pid| signal(*pid, libc::SIGCONT));
+    assert!(matches!(probe_with_timeout(brief, &node).await.probe, Probe::Failed { .. }));
+    processes.iter().for_each(|pid| signal(*pid, libc::SIGCONT));
     node.until("it answers again", Node::is_primary).await;
 }
 
 #[tokio::test]
-async fn a_frozen_postmaster_hides_nothing_its_backends_know() {
+async fn kept_connection_works_while_the_postmaster_is_frozen() {
     let node = Node::primary("a").await;
-    assert!(Node::is_primary(&node.look().await));
+    assert!(Node::is_primary(&node.probe().await));
     node.signal(libc::SIGSTOP);
-    assert!(Node::is_primary(&look_within(LIMIT, &node).await), "the kept connection still answers");
+    assert!(Node::is_primary(&probe_with_timeout(TIMEOUT, &node).await), "the kept connection still answers");
     node.signal(libc::SIGCONT);
 }
 
-fn everybody(node: &Node) -> Vec<i32> {
+fn server_processes(node: &Node) -> Vec<i32> {
     let postmaster = node.pid();
     let list = std::fs::read_to_string(format!("/proc/{postmaster}/task/{postmaster}/children")).unwrap_or_default();
     let children: Vec<i32> = list.split_whitespace().map(|pid| pid.parse().unwrap()).collect();
@@ -59,9 +59,9 @@ fn signal(pid: i32, signal: i32) {
 
 /// A pipe that nobody writes to is read for ever, as a file on a dead network volume.
 #[tokio::test]
-async fn a_disk_that_hangs_is_unreadable_in_time() {
+async fn probe_of_a_hung_disk_times_out() {
     let node = Node::primary("a").await;
-    assert!(Node::is_primary(&node.look().await));
+    assert!(Node::is_primary(&node.probe().await));
     let file = node.config.data_dir.join("PG_VERSION");
     let version = std::fs::read_to_string(&file).unwrap();
     std::fs::remove_file(&file).unwrap();
@@ -69,7 +69,7 @@ async fn a_disk_that_hangs_is_unreadable_in_time() {
     assert!(status.success());
     for _ in 0..2 {
         // Half of it is spent on the disk, the rest is the server's.
-        let facts = look_within(Duration::from_secs(8), &node).await;
+        let facts = probe_with_timeout(Duration::from_secs(8), &node).await;
         assert!(matches!(facts.data, DataDir::Unreadable(_)), "{facts:#?}");
         assert!(Node::is_primary(&facts), "the server itself is well");
     }
@@ -77,5 +77,5 @@ async fn a_disk_that_hangs_is_unreadable_in_time() {
     std::fs::write(&file, version).unwrap();
     std::fs::remove_file(&file).unwrap();
     std::fs::write(&file, "15\n").unwrap();
-    node.until("it is readable again", |facts| matches!(facts.data, DataDir::Present(_))).await;
+    node.until("it is readable again", |facts| matches!(facts.data, DataDir::DataDirInfo(_))).await;
 }

@@ -8,10 +8,10 @@ use std::path::Path;
 use std::process::Command;
 
 use tamada_model::*;
-use tamada_postgres::{Look, Postgres};
+use tamada_postgres::{Postgres, ProbeOptions};
 use tamada_testing::Pki;
 
-use crate::node::{self, LIMIT, Node, become_postgres, bin_dir};
+use crate::node::{self, Node, TIMEOUT, become_postgres, bin_dir};
 use crate::tls::cannot_encrypt;
 
 /// Each line: connection options and `VARIABLE=value`, then `ok` or a part of the agent's error.
@@ -115,7 +115,7 @@ async fn the_agent_connects_where_psql_does() {
     become_postgres();
     let pki = files();
     let node = server(&pki).await;
-    let major = node.look().await.answers.live().unwrap().server_version.major();
+    let major = node.probe().await.probe.live().unwrap().server_version.major();
     let by_version = if major >= PgMajor::of(17) { RECENT_CASES } else { BEFORE_17 };
     let cases = CASES.lines().chain(by_version.lines()).chain((major >= PgMajor::of(14)).then_some(CRL_DIRECTORY));
     let failures: Vec<String> = cases.filter_map(|case| check(case, &node, &pki.path("")).err()).collect();
@@ -159,12 +159,12 @@ async fn connect(request: &str) -> String {
     let (username, password) = (options.remove("user"), options.remove("password").map(Secret::new));
     config.superuser = Credentials { username, password, options };
     let postgres = Postgres::open(config).await.unwrap();
-    let answers = postgres.look(Look { leader_timeline: None, within: LIMIT }).await.answers;
+    let answers = postgres.probe(ProbeOptions { leader_timeline: None, timeout: TIMEOUT }).await.probe;
     fs::remove_dir_all(scratch).unwrap();
     match answers {
-        Answers::Live(_) => "ok".to_owned(),
-        Answers::Silent { because } => because,
-        Answers::Unasked | Answers::Rejecting => panic!("{answers:?}"),
+        Probe::Live(_) => "ok".to_owned(),
+        Probe::Failed { error: because } => because,
+        Probe::Skipped | Probe::Rejecting => panic!("{answers:?}"),
     }
 }
 
@@ -241,8 +241,8 @@ async fn a_standby_streams_with_an_encrypted_key_and_channel_binding() {
     };
     let a = Node::primary_with("a", configure).await;
     let b = Node::standby_with(&a, "b", configure).await;
-    let facts = b.look().await;
-    let standby = facts.answers.live().unwrap().standby().unwrap();
+    let facts = b.probe().await;
+    let standby = facts.probe.live().unwrap().standby().unwrap();
     assert_eq!(standby.timeline, Some(Timeline::FIRST), "the agent's own replication connection works");
     let conninfo = &standby.receiver.as_ref().unwrap().conninfo;
     assert!(conninfo.contains("channel_binding=require") && conninfo.contains("sslcrl="), "{conninfo}");
@@ -264,9 +264,9 @@ async fn timelines_are_compared_although_the_leader_rejects_the_rewind_user() {
     b.config.parameters.insert("ssl".into(), "on".into());
     b.config.pg_hba = Some(vec![HBA[0].to_owned(), "host replication all all scram-sha-256".to_owned()]);
     b.postgres.reconfigure(b.config.clone(), true).await;
-    let begin = std::time::Instant::now();
+    let started = std::time::Instant::now();
     while b.sql("SHOW ssl").await.as_deref() != Some("on") {
-        assert!(begin.elapsed() < LIMIT, "the leader does not reload");
+        assert!(started.elapsed() < TIMEOUT, "the leader does not reload");
     }
     a.run(Job::Stop(node::fast_stop())).await;
     let config = PostgresConfig { rewind: Some(node::credentials("rejected")), ..a.config.clone() };

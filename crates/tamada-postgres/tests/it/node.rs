@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use tamada_model::*;
-use tamada_postgres::{JobHand, Look, Postgres};
+use tamada_postgres::{JobHandle, Postgres, ProbeOptions};
 use tamada_testing::free_port;
 
 /// Far beyond what anything here takes; a test that needs it has failed.
-pub const LIMIT: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct Node {
     pub postgres: Postgres,
@@ -111,7 +111,7 @@ pub fn config(name: &str) -> (PostgresConfig, PathBuf) {
         callbacks: Default::default(),
         pre_promote: None,
         before_stop: None,
-        pg_ctl_timeout: LIMIT,
+        pg_ctl_timeout: TIMEOUT,
         retry_timeout: Duration::from_secs(10),
         synchronous_mode: SynchronousMode::Off,
         bootstrap: BootstrapConfig {
@@ -149,7 +149,7 @@ impl Node {
         crate::template::copy_to(&config.data_dir).await;
         change(&mut config, &dir);
         let node = Self::start(config, dir).await;
-        assert_eq!(node.run(Job::StartPrimary { timeout: LIMIT }).await, JobEnd::Done);
+        assert_eq!(node.run(Job::StartPrimary { timeout: TIMEOUT }).await, JobEnd::Done);
         node
     }
 
@@ -187,38 +187,38 @@ impl Node {
     }
 
     /// As an agent that was killed and started anew sees it.
-    pub async fn successor(&self) -> Postgres {
+    pub async fn restarted_agent(&self) -> Postgres {
         let postgres = Postgres::open(self.config.clone()).await.unwrap();
         postgres.adopt().await;
         postgres
     }
 
     pub async fn run(&self, job: Job) -> JobEnd {
-        let hand = JobHand::new(State::Running);
-        tokio::time::timeout(LIMIT, self.postgres.run(job, hand)).await.expect("the job ends in time")
+        let handle = JobHandle::new(State::Running);
+        tokio::time::timeout(TIMEOUT, self.postgres.run(job, handle)).await.expect("the job ends in time")
     }
 
     /// What a machine with time for us would have seen: where a look was left without an answer, the next one.
-    pub async fn look(&self) -> PostgresFacts {
-        let begin = Instant::now();
+    pub async fn probe(&self) -> PostgresFacts {
+        let started = Instant::now();
         loop {
-            let facts = self.postgres.look(Look { leader_timeline: None, within: LIMIT }).await;
-            match facts.answers {
-                Answers::Silent { .. } if begin.elapsed() < LIMIT => {}
-                Answers::Silent { .. } | Answers::Unasked | Answers::Rejecting | Answers::Live(_) => return facts,
+            let facts = self.postgres.probe(ProbeOptions { leader_timeline: None, timeout: TIMEOUT }).await;
+            match facts.probe {
+                Probe::Failed { .. } if started.elapsed() < TIMEOUT => {}
+                Probe::Failed { .. } | Probe::Skipped | Probe::Rejecting | Probe::Live(_) => return facts,
             }
         }
     }
 
     /// Looks until it is so.
-    pub async fn until(&self, what: &str, is_so: impl Fn(&PostgresFacts) -> bool) -> PostgresFacts {
-        let begin = Instant::now();
+    pub async fn until(&self, what: &str, condition: impl Fn(&PostgresFacts) -> bool) -> PostgresFacts {
+        let started = Instant::now();
         loop {
-            let facts = self.look().await;
-            if is_so(&facts) {
+            let facts = self.probe().await;
+            if condition(&facts) {
                 return facts;
             }
-            assert!(begin.elapsed() < LIMIT, "{what}: {facts:#?}");
+            assert!(started.elapsed() < TIMEOUT, "{what}: {facts:#?}");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
@@ -228,29 +228,29 @@ impl Node {
         let end = other.sql("SELECT pg_current_wal_flush_lsn()").await.and_then(|lsn| Lsn::parse(&lsn));
         let end = end.expect("it is a primary");
         let has_it = |live: &Live| live.standby().is_some_and(|standby| standby.replayed >= Some(end));
-        self.until("it has all of that", |facts| facts.answers.live().is_some_and(has_it)).await;
+        self.until("it has all of that", |facts| facts.probe.live().is_some_and(has_it)).await;
     }
 
     /// Waits until this standby has received what `other` has written; that position.
     pub async fn receives_all_of(&self, other: &Node) -> Lsn {
-        let end = other.look().await.answers.live().expect("it runs").wal_position();
+        let end = other.probe().await.probe.live().expect("it runs").wal_position();
         let has_it = |live: &Live| live.wal_position() >= end;
-        self.until("it has received that", |facts| facts.answers.live().is_some_and(has_it)).await;
+        self.until("it has received that", |facts| facts.probe.live().is_some_and(has_it)).await;
         end
     }
 
     /// From now on this standby follows nobody.
-    pub async fn let_go(&self) {
-        self.postgres.change_upstream_by_reload(&Upstream::Nobody, Role::Replica).await.unwrap();
+    pub async fn stop_streaming(&self) {
+        self.postgres.change_upstream_by_reload(&Upstream::None, Role::Replica).await.unwrap();
         self.until("it streams no more", |facts| !Node::streams(facts)).await;
     }
 
     pub fn streams(facts: &PostgresFacts) -> bool {
-        facts.answers.live().is_some_and(Live::is_streaming)
+        facts.probe.live().is_some_and(Live::is_streaming)
     }
 
     pub fn is_primary(facts: &PostgresFacts) -> bool {
-        facts.answers.live().is_some_and(Live::is_primary)
+        facts.probe.live().is_some_and(Live::is_primary)
     }
 
     pub fn upstream(&self) -> Upstream {
@@ -330,7 +330,7 @@ impl Drop for Node {
     fn drop(&mut self) {
         let pid_file = self.config.data_dir.join("postmaster.pid");
         if let Some(pid) = std::fs::read_to_string(&pid_file).ok().and_then(|text| text.lines().next()?.parse().ok()) {
-            end(pid);
+            stop_server(pid);
         }
         if !std::thread::panicking() {
             let _ = std::fs::remove_dir_all(&self.dir);
@@ -339,7 +339,7 @@ impl Drop for Node {
 }
 
 /// Stops the server we started and waits until it is gone.
-fn end(pid: i32) {
+fn stop_server(pid: i32) {
     use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
     let Some(Ok(server)) = Pid::from_raw(pid).map(|pid| pidfd_open(pid, PidfdFlags::empty())) else { return };
     let _ = pidfd_send_signal(&server, Signal::CONT);

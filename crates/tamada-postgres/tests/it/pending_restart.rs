@@ -14,7 +14,7 @@ async fn until_pending(node: &Node, expected: &[&str]) {
 }
 
 #[tokio::test]
-async fn it_follows_changes_removals_and_their_undoing() {
+async fn tracks_changes_removals_and_reverts() {
     let mut node = Node::primary_with("a", |config, _| {
         config.parameters.insert("max_files_per_process".into(), json!(500));
         config.parameters.insert("huge_pages".into(), json!("try"));
@@ -24,16 +24,16 @@ async fn it_follows_changes_removals_and_their_undoing() {
         .await;
     let expected =
         ["max_connections: 50->51", "max_files_per_process: 500->1000", "unix_socket_permissions: 0777->0700"];
-    assert_eq!(changes(&node.look().await), expected);
-    node.postgres = node.successor().await;
-    assert_eq!(changes(&node.look().await), expected, "after a restart of the agent");
+    assert_eq!(changes(&node.probe().await), expected);
+    node.postgres = node.restarted_agent().await;
+    assert_eq!(changes(&node.probe().await), expected, "after a restart of the agent");
     // Other spellings of the running values, and a removal that changes nothing.
     node.set_parameters(json!({
         "max_connections": "0x32", "max_files_per_process": "5e2", "unix_socket_permissions": null, "huge_pages": null,
         "shared_buffers": "16384 kB", "wal_buffers": -1, "logging_collector": "tr",
     }))
     .await;
-    assert_eq!(changes(&node.look().await), [""; 0]);
+    assert_eq!(changes(&node.probe().await), [""; 0]);
 }
 
 #[tokio::test]
@@ -47,7 +47,7 @@ async fn alter_system_counts_unless_the_command_line_overrides_it() {
     until_pending(&node, &[]).await;
 
     node.set_parameters(json!({"shared_buffers": "24MB"})).await;
-    let facts = node.look().await;
+    let facts = node.probe().await;
     assert_eq!(changes(&facts), [""; 0]);
     assert!(facts.pending_configuration["shared_buffers"].contains("postgresql.auto.conf"), "{facts:#?}");
     node.sql("ALTER SYSTEM RESET shared_buffers").await;
@@ -59,8 +59,8 @@ async fn a_value_raised_for_a_standby_is_pending_until_it_is_the_wanted_one() {
     let primary =
         Node::primary_with("a", |config, _| drop(config.parameters.insert("max_connections".into(), 80.into()))).await;
     let mut standby = Node::standby_of(&primary, "b").await;
-    standby.postgres = standby.successor().await;
-    assert_eq!(changes(&standby.look().await), ["max_connections: 80->50"]);
+    standby.postgres = standby.restarted_agent().await;
+    assert_eq!(changes(&standby.probe().await), ["max_connections: 80->50"]);
     standby.set_parameters(json!({"max_connections": 80})).await;
     until_pending(&standby, &[]).await;
 }

@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 use tamada_model::*;
-use tamada_postgres::{Cancellation, JobHand};
+use tamada_postgres::{Cancellation, JobHandle};
 
-use crate::node::{LIMIT, Node, document, fast_stop};
+use crate::node::{Node, TIMEOUT, document, fast_stop};
 
 #[tokio::test]
 async fn a_standby_takes_over_on_a_new_timeline() {
@@ -16,54 +16,54 @@ async fn a_standby_takes_over_on_a_new_timeline() {
     standby.sql("ALTER SYSTEM SET wal_retrieve_retry_interval = '5min'").await;
     standby.sql("SELECT pg_reload_conf()").await;
     primary.run(Job::Stop(fast_stop())).await;
-    assert_eq!(standby.run(Job::Promote { wait: LIMIT }).await, JobEnd::Done);
-    let facts = standby.look().await;
+    assert_eq!(standby.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    let facts = standby.probe().await;
     assert_eq!(facts.role, Role::Primary);
-    let Standing::Primary { timeline, .. } = facts.answers.live().unwrap().standing else { panic!("{facts:#?}") };
+    let RecoveryStatus::Primary { timeline, .. } = facts.probe.live().unwrap().recovery else { panic!("{facts:#?}") };
     assert_eq!(timeline, Timeline::FIRST.next());
     assert!(standby.postgres.checkpoint_after_promote().await.unwrap());
     let history = standby.postgres.history_file(timeline).await.unwrap();
     assert_eq!((history.lines.len(), history.lines[0].0), (1, 1));
-    assert_eq!(standby.run(Job::Promote { wait: LIMIT }).await, JobEnd::Done);
+    assert_eq!(standby.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
 }
 
 #[tokio::test]
-async fn a_standby_that_went_along_with_a_promotion_says_so_when_nobody_leads() {
+async fn cascading_standby_reports_its_new_timeline_without_a_leader() {
     let a = Node::primary("a").await;
     let b = Node::standby_of(&a, "b").await;
     let c = Node::standby_of(&b, "c").await;
-    let timeline = |facts: &PostgresFacts| facts.answers.live().and_then(Live::standby).and_then(|own| own.timeline);
-    assert_eq!(timeline(&c.look().await), Some(Timeline::FIRST));
-    assert_eq!(b.run(Job::Promote { wait: LIMIT }).await, JobEnd::Done);
+    let timeline = |facts: &PostgresFacts| facts.probe.live().and_then(Live::standby).and_then(|own| own.timeline);
+    assert_eq!(timeline(&c.probe().await), Some(Timeline::FIRST));
+    assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
     b.sql("CREATE TABLE t (x text)").await;
     c.until("it is on the new timeline", |facts| timeline(facts) == Some(Timeline::FIRST.next())).await;
 }
 
 /// a has more than b was promoted from, and confirms that when it asks b for WAL.
 #[tokio::test]
-async fn who_cannot_follow_confirms_no_commits() {
+async fn diverged_standby_acknowledges_no_commits() {
     let a = Node::primary("a").await;
     let b = Node::standby_of(&a, "b").await;
     a.sql("CREATE TABLE t (i int)").await;
     b.replays_all_of(&a).await;
-    b.let_go().await;
+    b.stop_streaming().await;
     a.sql("INSERT INTO t SELECT generate_series(1, 2000)").await;
     a.run(Job::Stop(Stop { mode: StopMode::Immediate, ..fast_stop() })).await;
     b.sql("ALTER SYSTEM SET synchronous_standby_names = 'a'").await;
     b.sql("SELECT pg_reload_conf()").await;
-    let begin = Instant::now();
+    let started = Instant::now();
     while b.sql("SHOW synchronous_standby_names").await.as_deref() != Some("a") {
-        assert!(begin.elapsed() < LIMIT);
+        assert!(started.elapsed() < TIMEOUT);
     }
-    assert_eq!(b.run(Job::Promote { wait: LIMIT }).await, JobEnd::Done);
+    assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
     b.make_slot(&a).await;
     let client = b.connect().await;
     let commit = tokio::spawn(async move { client.batch_execute("INSERT INTO t VALUES (-1)").await });
     let follow = Job::StartStandby { upstream: b.upstream(), role: Role::Replica, timeout: None };
     assert_eq!(a.run(follow).await, JobEnd::Done);
-    let begin = Instant::now();
+    let started = Instant::now();
     while a.log().matches("before current recovery point").count() < 2 {
-        assert!(begin.elapsed() < LIMIT, "{}", a.log());
+        assert!(started.elapsed() < TIMEOUT, "{}", a.log());
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     assert!(!commit.is_finished(), "acknowledged, and only b has it");
@@ -72,7 +72,7 @@ async fn who_cannot_follow_confirms_no_commits() {
 
 /// Until it streams again it tells only how far it has replayed.
 #[tokio::test]
-async fn a_standby_that_was_just_started_says_that_it_has_more() {
+async fn restarted_standby_reports_unreplayed_wal() {
     let a = Node::primary("a").await;
     let b = Node::standby_of(&a, "b").await;
     let (host, port) = a.config.connect_address.clone();
@@ -88,21 +88,21 @@ async fn a_standby_that_was_just_started_says_that_it_has_more() {
     let end = b.receives_all_of(&a).await;
     a.run(Job::Stop(Stop { mode: StopMode::Immediate, ..fast_stop() })).await;
     assert_eq!(b.run(Job::Restart { timeout: None }).await, JobEnd::Done);
-    let own_wal = |facts: &PostgresFacts| facts.answers.live().and_then(Live::standby).map(|own| own.own_wal);
-    let facts = b.until("it is held back", |facts| own_wal(facts) == Some(OwnWal::HeldBack)).await;
-    assert!(facts.answers.live().unwrap().wal_position() < end, "{facts:#?}");
-    b.postgres.change_upstream_by_reload(&Upstream::Nobody, Role::Replica).await.unwrap();
-    let facts = b.until("it has come to the end", |facts| own_wal(facts) == Some(OwnWal::Read)).await;
-    assert!(facts.answers.live().unwrap().wal_position() >= end, "{facts:#?}");
+    let own_wal = |facts: &PostgresFacts| facts.probe.live().and_then(Live::standby).map(|own| own.local_wal);
+    let facts = b.until("it is held back", |facts| own_wal(facts) == Some(LocalWal::Delayed)).await;
+    assert!(facts.probe.live().unwrap().wal_position() < end, "{facts:#?}");
+    b.postgres.change_upstream_by_reload(&Upstream::None, Role::Replica).await.unwrap();
+    let facts = b.until("it has come to the end", |facts| own_wal(facts) == Some(LocalWal::Replayed)).await;
+    assert!(facts.probe.live().unwrap().wal_position() >= end, "{facts:#?}");
 }
 
 /// c has confirmed more than b has, within one segment of WAL, and hangs while b is promoted.
 #[tokio::test]
-async fn what_was_confirmed_on_the_timeline_before_acknowledges_nothing() {
+async fn walsender_of_a_diverged_standby_is_terminated() {
     let a = Node::primary("a").await;
     let b = Node::standby_of(&a, "b").await;
     let c = Node::standby_of(&a, "c").await;
-    b.let_go().await;
+    b.stop_streaming().await;
     b.sql("ALTER SYSTEM SET wal_sender_timeout = 0").await;
     b.sql("SELECT pg_reload_conf()").await;
     a.sql("CREATE TABLE t (i int)").await;
@@ -111,7 +111,7 @@ async fn what_was_confirmed_on_the_timeline_before_acknowledges_nothing() {
     b.make_slot(&c).await;
     c.postgres.change_upstream_by_reload(&b.upstream(), Role::Replica).await.unwrap();
     b.until("c has confirmed more than b has", |facts| {
-        let live = facts.answers.live().unwrap();
+        let live = facts.probe.live().unwrap();
         live.replication.iter().any(|sender| sender.flushed > Some(live.wal_position()))
     })
     .await;
@@ -119,13 +119,13 @@ async fn what_was_confirmed_on_the_timeline_before_acknowledges_nothing() {
     // SAFETY: signals to a process of the server we started.
     let signals = |signal| assert_eq!(unsafe { libc::kill(receiver, signal) }, 0);
     signals(libc::SIGSTOP);
-    assert_eq!(b.run(Job::Promote { wait: LIMIT }).await, JobEnd::Done);
-    b.until("c does not count", |facts| facts.answers.live().unwrap().replication.is_empty()).await;
+    assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    b.until("c does not count", |facts| facts.probe.live().unwrap().replication.is_empty()).await;
     signals(libc::SIGCONT);
 }
 
 #[tokio::test]
-async fn a_new_primary_has_the_settings_of_one() {
+async fn promotion_applies_the_primarys_parameters() {
     let primary = Node::primary("a").await;
     let standby = Node::standby_of(&primary, "b").await;
     let mut config = standby.config.clone();
@@ -135,22 +135,22 @@ async fn a_new_primary_has_the_settings_of_one() {
     standby.postgres.reconfigure(config, false).await;
     let memory = async || standby.sql("SHOW work_mem").await;
     assert_eq!(memory().await.as_deref(), Some("1MB"));
-    assert_eq!(standby.run(Job::Promote { wait: LIMIT }).await, JobEnd::Done);
-    let begin = Instant::now();
+    assert_eq!(standby.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    let started = Instant::now();
     while memory().await.as_deref() != Some("3MB") {
-        assert!(begin.elapsed() < LIMIT, "{:?}", memory().await);
+        assert!(started.elapsed() < TIMEOUT, "{:?}", memory().await);
     }
 }
 
 #[tokio::test]
-async fn the_operators_script_may_refuse() {
+async fn pre_promote_can_refuse() {
     let primary = Node::primary("a").await;
     let standby = Node::standby_of(&primary, "b").await;
     let mut config = standby.config.clone();
     config.pre_promote = Some("/bin/sh -c 'exit 3'".into());
     standby.postgres.reconfigure(config, false).await;
-    assert_eq!(standby.run(Job::Promote { wait: LIMIT }).await, JobEnd::PrePromoteRefused);
-    assert_eq!(standby.look().await.role, Role::Replica);
+    assert_eq!(standby.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::PrePromoteRefused);
+    assert_eq!(standby.probe().await.role, Role::Replica);
 }
 
 #[tokio::test]
@@ -160,17 +160,17 @@ async fn a_promotion_is_cancelled_while_the_script_runs() {
     let mut config = standby.config.clone();
     config.pre_promote = Some("/bin/sleep 1000".into());
     standby.postgres.reconfigure(config, false).await;
-    let hand = JobHand::new(State::Running);
-    let (postgres, its) = (standby.postgres.clone(), hand.clone());
-    let running = tokio::spawn(async move { postgres.run(Job::Promote { wait: LIMIT }, its).await });
+    let handle = JobHandle::new(State::Running);
+    let (postgres, job_handle) = (standby.postgres.clone(), handle.clone());
+    let running = tokio::spawn(async move { postgres.run(Job::Promote { wait: TIMEOUT }, job_handle).await });
     tokio::task::yield_now().await;
-    assert_eq!(hand.cancel.cancel(), Cancellation::InTime);
-    assert_eq!(tokio::time::timeout(LIMIT, running).await.unwrap().unwrap(), JobEnd::Cancelled);
-    assert!(!Node::is_primary(&standby.look().await));
+    assert_eq!(handle.cancel.cancel(), Cancellation::InTime);
+    assert_eq!(tokio::time::timeout(TIMEOUT, running).await.unwrap().unwrap(), JobEnd::Cancelled);
+    assert!(!Node::is_primary(&standby.probe().await));
 }
 
 #[tokio::test]
-async fn callbacks_hear_of_every_change() {
+async fn callbacks_run_on_every_change() {
     let primary = Node::primary("a").await;
     let log = |dir: &std::path::Path| dir.join("callbacks");
     let standby = Node::with("b", |config, dir| {
@@ -183,18 +183,18 @@ async fn callbacks_hear_of_every_change() {
     .await;
     primary.make_slot(&standby).await;
     let heard = async |line: &str| {
-        let begin = Instant::now();
+        let started = Instant::now();
         while !std::fs::read_to_string(log(standby.dir())).unwrap_or_default().lines().any(|heard| heard == line) {
-            assert!(begin.elapsed() < LIMIT, "not heard: {line}");
+            assert!(started.elapsed() < TIMEOUT, "not heard: {line}");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
     assert_eq!(standby.run(crate::node::clone_from(&primary)).await, JobEnd::Done);
     heard("on_start replica batman").await;
-    assert!(standby.look().await.callback_called);
+    assert!(standby.probe().await.callback_called);
     assert_eq!(standby.run(Job::Restart { timeout: None }).await, JobEnd::Done);
     heard("on_restart replica batman").await;
-    assert_eq!(standby.run(Job::Promote { wait: LIMIT }).await, JobEnd::Done);
+    assert_eq!(standby.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
     heard("on_role_change primary batman").await;
     standby.run(Job::Stop(fast_stop())).await;
     heard("on_stop primary batman").await;
@@ -202,7 +202,7 @@ async fn callbacks_hear_of_every_change() {
 
 /// What counts is the last word: a program that still announces the first change is killed with what it started.
 #[tokio::test]
-async fn a_newer_event_ends_the_older_ones_program() {
+async fn newer_event_kills_the_running_callback() {
     let node = Node::with("a", |config, dir| {
         let script = dir.join("callback.sh");
         let dir = dir.display();
@@ -228,7 +228,7 @@ async fn a_newer_event_ends_the_older_ones_program() {
 
 /// As if the promotion had outlasted its job.
 #[tokio::test]
-async fn the_segment_of_a_promotion_is_left_with_its_checkpoint_at_the_latest_and_only_once() {
+async fn promotion_segment_is_switched_once_by_the_checkpoint() {
     let a = Node::primary("a").await;
     let b = Node::standby_of(&a, "b").await;
     a.sql("CREATE TABLE t (i int)").await;

@@ -2,15 +2,15 @@
 
 use serde_json::json;
 use tamada_model::*;
-use tamada_postgres::Look;
+use tamada_postgres::ProbeOptions;
 
-use crate::node::{LIMIT, Node, bin_dir, credentials, fast_stop};
+use crate::node::{Node, TIMEOUT, bin_dir, credentials, fast_stop};
 
 /// The monitoring query on a new connection.
 async fn probe(node: &Node) -> Live {
     let postgres = tamada_postgres::Postgres::open(node.config.clone()).await.unwrap();
-    match postgres.look(Look { leader_timeline: None, within: LIMIT }).await.answers {
-        Answers::Live(live) => *live,
+    match postgres.probe(ProbeOptions { leader_timeline: None, timeout: TIMEOUT }).await.probe {
+        Probe::Live(live) => *live,
         other => panic!("{other:?}"),
     }
 }
@@ -43,12 +43,12 @@ async fn role_and_database_defaults_stop_neither_monitoring_nor_rewind() {
     b.receives_all_of(&a).await;
     let end = probe(&a).await.wal_position();
     let has_replayed = |live: &Live| live.standby().is_some_and(|standby| standby.replayed >= Some(end));
-    b.until("the defaults are replayed", |facts| facts.answers.live().is_some_and(has_replayed)).await;
+    b.until("the defaults are replayed", |facts| facts.probe.live().is_some_and(has_replayed)).await;
 
     assert!(probe(&b).await.is_streaming());
     assert_eq!(probe(&a).await.replication[0].state, "streaming", "only a privileged role sees the state");
 
-    assert_eq!(b.run(Job::Promote { wait: LIMIT }).await, JobEnd::Done);
+    assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
     on_a.batch_execute("CREATE TABLE only_on_a AS SELECT 1").await.unwrap();
     assert!(b.postgres.checkpoint_after_promote().await.unwrap());
     a.run(Job::Stop(fast_stop())).await;
@@ -79,8 +79,8 @@ async fn post_bootstrap_works_with_one_listen_address_and_unusual_defaults() {
     node.signal(libc::SIGHUP);
     let facts = node
         .until("the setting is in force", |facts| {
-            facts.answers.live().is_some_and(|live| !live.restore_command.is_empty())
+            facts.probe.live().is_some_and(|live| !live.restore_command.is_empty())
         })
         .await;
-    assert_eq!(facts.answers.live().unwrap().restore_command, restore_command);
+    assert_eq!(facts.probe.live().unwrap().restore_command, restore_command);
 }

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use tamada_model::*;
 use tamada_postgres::{Postgres, SetupError};
 
-use crate::node::{LIMIT, Node, config, fast_stop};
+use crate::node::{Node, TIMEOUT, config, fast_stop};
 
 async fn refused(change: impl FnOnce(&mut PostgresConfig)) -> SetupError {
     let (mut config, dir) = config("a");
@@ -58,8 +58,8 @@ async fn a_port_that_is_taken() {
     node.run(Job::Stop(fast_stop())).await;
     let before = node.read("postgresql.conf");
     let _other = std::net::TcpListener::bind(("127.0.0.1", node.config.port)).unwrap();
-    let end = node.run(Job::StartPrimary { timeout: LIMIT }).await;
+    let end = node.run(Job::StartPrimary { timeout: TIMEOUT }).await;
     assert!(matches!(&end, JobEnd::Failed(why) if why.contains("is taken by another program")), "{end:?}");
-    assert_eq!(node.look().await.state, State::StartFailed);
+    assert_eq!(node.probe().await.state, State::StartFailed);
     assert_eq!(node.read("postgresql.conf"), before);
 }

@@ -3,10 +3,10 @@
 use serde_json::json;
 use tamada_model::*;
 
-use crate::node::{LIMIT, Node, clone_from, document};
+use crate::node::{Node, TIMEOUT, clone_from, document};
 
-fn wanted(name: &str, user: SlotUser, lsn: Option<Lsn>) -> WantedSlot {
-    WantedSlot { name: name.into(), user, lsn, came_by: CameBy::Ours }
+fn wanted(name: &str, user: SlotConsumer, lsn: Option<Lsn>) -> WantedSlot {
+    WantedSlot { name: name.into(), consumer: user, lsn, history: ConsumerHistory::Compatible }
 }
 
 async fn names(node: &Node) -> String {
@@ -16,29 +16,36 @@ async fn names(node: &Node) -> String {
 }
 
 #[tokio::test]
-async fn they_become_as_planned() {
+async fn slots_follow_the_plan() {
     let node = Node::primary("a").await;
     node.sql("SELECT pg_create_physical_replication_slot('stranger')").await;
     node.sql("SELECT pg_create_physical_replication_slot('backup')").await;
     let ignore = vec![document(json!({"name": "backup", "type": "physical"}))];
-    let mut plan =
-        SlotPlan { wanted: vec![wanted("b", SlotUser::Here, None)], keep_unknown: true, ignore, ..SlotPlan::default() };
+    let mut plan = SlotPlan {
+        wanted: vec![wanted("b", SlotConsumer::Here, None)],
+        keep_unknown: true,
+        ignore,
+        ..SlotPlan::default()
+    };
     assert!(node.postgres.sync_slots(&plan).await.unwrap(), "the slot b is new");
     assert_eq!(names(&node).await, "b backup stranger");
     plan.keep_unknown = false;
     node.postgres.sync_slots(&plan).await.unwrap();
     assert_eq!(names(&node).await, "b backup");
-    let live = node.look().await;
-    assert_eq!(live.answers.live().unwrap().slots.len(), 2);
+    let live = node.probe().await;
+    assert_eq!(live.probe.live().unwrap().slots.len(), 2);
 }
 
 #[tokio::test]
-async fn who_came_another_way_gets_none() {
+async fn member_on_another_history_gets_no_slot() {
     let node = Node::primary("a").await;
-    let other = Origin { timeline: Timeline::FIRST.next(), checksum: 1 };
-    let named = |name, came_by| WantedSlot { came_by, ..wanted(name, SlotUser::Here, None) };
-    let wanted =
-        vec![named("ours", CameBy::Ours), named("other", CameBy::Origin(other)), named("unknown", CameBy::Unknown)];
+    let other = TimelineFingerprint { timeline: Timeline::FIRST.next(), checksum: 1 };
+    let named = |name, came_by| WantedSlot { history: came_by, ..wanted(name, SlotConsumer::Here, None) };
+    let wanted = vec![
+        named("ours", ConsumerHistory::Compatible),
+        named("other", ConsumerHistory::Fingerprint(other)),
+        named("unknown", ConsumerHistory::Unknown),
+    ];
     let plan = SlotPlan { wanted, ..SlotPlan::default() };
     node.postgres.sync_slots(&plan).await.unwrap();
     assert_eq!(names(&node).await, "ours");
@@ -49,9 +56,9 @@ async fn who_came_another_way_gets_none() {
 }
 
 #[tokio::test]
-async fn those_nobody_uses_here_move_on() {
+async fn slots_of_members_streaming_elsewhere_advance() {
     let node = Node::primary("a").await;
-    let plan = |lsn| SlotPlan { wanted: vec![wanted("b", SlotUser::Elsewhere, lsn)], ..SlotPlan::default() };
+    let plan = |lsn| SlotPlan { wanted: vec![wanted("b", SlotConsumer::Elsewhere, lsn)], ..SlotPlan::default() };
     node.postgres.sync_slots(&plan(None)).await.unwrap();
     let at = "SELECT restart_lsn FROM pg_replication_slots";
     let before = Lsn::parse(&node.sql(at).await.unwrap()).unwrap();
@@ -65,10 +72,10 @@ async fn those_nobody_uses_here_move_on() {
 }
 
 #[tokio::test]
-async fn one_too_many_does_not_keep_the_others_from_moving_on() {
+async fn failed_creation_does_not_block_other_slots() {
     let few = |config: &mut PostgresConfig| drop(config.parameters.insert("max_replication_slots".into(), "5".into()));
     let node = Node::primary_with("a", |config, _| few(config)).await;
-    let mut wanted: Vec<_> = ["b", "c", "d", "e", "z"].map(|name| wanted(name, SlotUser::Elsewhere, None)).into();
+    let mut wanted: Vec<_> = ["b", "c", "d", "e", "z"].map(|name| wanted(name, SlotConsumer::Elsewhere, None)).into();
     node.postgres.sync_slots(&SlotPlan { wanted: wanted.clone(), ..SlotPlan::default() }).await.unwrap();
     node.sql("CREATE TABLE t AS SELECT generate_series(1, 1000) AS x").await;
     let now = Lsn::parse(&node.sql("SELECT pg_current_wal_flush_lsn()").await.unwrap());
@@ -93,11 +100,11 @@ fn cdc(lsn: Option<Lsn>) -> LogicalSlot {
 
 impl Node {
     async fn keep_slots(&self, plan: &SlotPlan) {
-        self.look().await;
+        self.probe().await;
         self.postgres.sync_slots(plan).await.unwrap();
-        self.look().await;
-        let round = self.postgres.keep_logical_slots(plan);
-        tokio::time::timeout(LIMIT, round).await.expect("nothing holds up decoding").unwrap();
+        self.probe().await;
+        let round = self.postgres.sync_logical_slots(plan);
+        tokio::time::timeout(TIMEOUT, round).await.expect("nothing holds up decoding").unwrap();
     }
 
     /// The numbers that the consumer is shown, in order.
@@ -117,12 +124,12 @@ impl Node {
     }
 
     async fn copied_slots(&self) -> Option<CopiedSlots> {
-        self.look().await.copied_slots
+        self.probe().await.copied_slots
     }
 }
 
 #[tokio::test]
-async fn logical_ones_are_made_in_their_database_and_replace_others_of_their_name() {
+async fn logical_slot_replaces_a_physical_one_of_the_same_name() {
     let node = Node::primary_with("a", |config, _| decoding(config)).await;
     node.sql("CREATE DATABASE shop").await;
     node.sql("SELECT pg_create_physical_replication_slot('cdc')").await;
@@ -140,8 +147,11 @@ async fn a_copied_logical_slot_misses_nothing_after_a_promotion() {
     let standby = Node::with("b", |config, _| decoding(config)).await;
     leader.make_slot(&standby).await;
     assert_eq!(standby.run(clone_from(&leader)).await, JobEnd::Done);
-    let here =
-        SlotPlan { wanted: vec![wanted("b", SlotUser::Here, None)], logical: vec![cdc(None)], ..SlotPlan::default() };
+    let here = SlotPlan {
+        wanted: vec![wanted("b", SlotConsumer::Here, None)],
+        logical: vec![cdc(None)],
+        ..SlotPlan::default()
+    };
     leader.keep_slots(&here).await;
 
     // Decoding will have to begin where `one` was still running.
@@ -176,25 +186,25 @@ async fn a_copied_logical_slot_misses_nothing_after_a_promotion() {
     assert_eq!(leader.consume().await, [4]);
     let consumed = leader.position_of("cdc").await;
     plan.logical = vec![cdc(consumed)];
-    let begin = std::time::Instant::now();
+    let started = std::time::Instant::now();
     while standby.copied_slots().await != Some(CopiedSlots::default()) || standby.position_of("cdc").await < consumed {
-        assert!(begin.elapsed() < LIMIT, "{:?}", standby.copied_slots().await);
+        assert!(started.elapsed() < TIMEOUT, "{:?}", standby.copied_slots().await);
         standby.keep_slots(&plan).await;
     }
 
     two.batch_execute("COMMIT").await.unwrap();
     third.batch_execute("INSERT INTO t VALUES (5)").await.unwrap();
     standby.replays_all_of(&leader).await;
-    assert_eq!(standby.run(Job::Promote { wait: LIMIT }).await, JobEnd::Done);
+    assert_eq!(standby.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
     assert_eq!(standby.consume().await, [2, 5]);
 
     // What it had its leader keep stays for its return; if it streams elsewhere, vacuum would wait for a leftover.
     let plan = |user| SlotPlan { wanted: vec![wanted("b", user, None)], ..SlotPlan::default() };
-    let leftover = |facts: &PostgresFacts| facts.answers.live().unwrap().slots.iter().any(|slot| slot.xmin.is_some());
-    let left = |facts: &PostgresFacts| !facts.answers.live().unwrap().slots.iter().any(|slot| slot.active);
+    let leftover = |facts: &PostgresFacts| facts.probe.live().unwrap().slots.iter().any(|slot| slot.xmin.is_some());
+    let left = |facts: &PostgresFacts| !facts.probe.live().unwrap().slots.iter().any(|slot| slot.active);
     assert!(leftover(&leader.until("the standby has left", left).await));
-    leader.postgres.sync_slots(&plan(SlotUser::Away)).await.unwrap();
-    assert!(leftover(&leader.look().await));
-    leader.postgres.sync_slots(&plan(SlotUser::Elsewhere)).await.unwrap();
-    assert!(!leftover(&leader.look().await));
+    leader.postgres.sync_slots(&plan(SlotConsumer::Absent)).await.unwrap();
+    assert!(leftover(&leader.probe().await));
+    leader.postgres.sync_slots(&plan(SlotConsumer::Elsewhere)).await.unwrap();
+    assert!(!leftover(&leader.probe().await));
 }

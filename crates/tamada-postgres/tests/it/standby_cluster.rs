@@ -8,7 +8,7 @@ use tamada_model::*;
 use crate::node::{Node, fast_stop};
 
 /// Beside a host on which there is nobody.
-fn at(node: &Node) -> RemoteMember {
+fn remote(node: &Node) -> RemoteMember {
     let (host, port) = node.config.connect_address.clone();
     RemoteMember { host: Some(format!("127.0.0.2,{host}")), port: Some(port), ..RemoteMember::default() }
 }
@@ -18,7 +18,7 @@ async fn count(node: &Node) -> Option<String> {
 }
 
 #[tokio::test]
-async fn from_an_archive_alone_and_back_without_a_rewind() {
+async fn sites_swap_roles_through_the_archive_without_a_rewind() {
     let first = Node::primary_with("a", |config, dir| {
         let archive = dir.join("archive");
         std::fs::create_dir(&archive).unwrap();
@@ -32,37 +32,40 @@ async fn from_an_archive_alone_and_back_without_a_rewind() {
     .await;
     let restore_command = Some(format!("cp {}/%f %p", first.dir().join("archive").display()));
     let archive = Upstream::Remote(RemoteMember { restore_command, ..RemoteMember::default() }.into());
-    let copy = Job::Clone { source: CloneSource::Remote(at(&first).into()), then_follow: archive.clone() };
+    let copy = Job::Clone { source: CloneSource::Remote(remote(&first).into()), then_follow: archive.clone() };
     assert_eq!(second.run(copy).await, JobEnd::Done);
-    assert_eq!(second.look().await.role, Role::StandbyLeader);
+    assert_eq!(second.probe().await.role, Role::StandbyLeader);
     assert_eq!(second.postgres.recovery_match(&archive).await, RecoveryMatch::Same);
 
     first.sql("CREATE TABLE t (n int); INSERT INTO t VALUES (1)").await;
     let written = first.sql("SELECT pg_current_wal_lsn()").await.and_then(|lsn| Lsn::parse(&lsn)).unwrap();
     first.sql("SELECT pg_switch_wal()").await;
     let facts = second.until("it has replayed the archive", |facts| {
-        facts.answers.live().is_some_and(|live| live.wal_position() >= written)
+        facts.probe.live().is_some_and(|live| live.wal_position() >= written)
     });
-    assert_eq!(facts.await.answers.live().unwrap().replication_state(), Some("in archive recovery"));
+    assert_eq!(facts.await.probe.live().unwrap().replication_state(), Some("in archive recovery"));
     assert_eq!(count(&second).await.as_deref(), Some("1"));
 
     // What is in no whole segment yet goes there when the first is stopped.
     first.sql("INSERT INTO t VALUES (2)").await;
     let stopped = first.run(Job::Stop(fast_stop())).await;
     let JobEnd::Stopped(Some(end)) = stopped else { panic!("{stopped:?}") };
-    let follow =
-        Job::StartStandby { upstream: Upstream::Remote(at(&second).into()), role: Role::StandbyLeader, timeout: None };
+    let follow = Job::StartStandby {
+        upstream: Upstream::Remote(remote(&second).into()),
+        role: Role::StandbyLeader,
+        timeout: None,
+    };
     assert_eq!(first.run(follow).await, JobEnd::Done);
     second
         .until("it has the shutdown checkpoint", |facts| {
-            facts.answers.live().is_some_and(|live| live.wal_position() > end.checkpoint)
+            facts.probe.live().is_some_and(|live| live.wal_position() > end.checkpoint)
         })
         .await;
     assert_eq!(second.run(Job::Promote { wait: Duration::from_secs(60) }).await, JobEnd::Done);
     second.sql("INSERT INTO t VALUES (3)").await;
     first.replays_all_of(&second).await;
     assert_eq!(count(&first).await.as_deref(), Some("3"));
-    let found = first.postgres.divergence(&Upstream::Remote(at(&second).into()), Duration::from_secs(60)).await;
+    let found = first.postgres.divergence(&Upstream::Remote(remote(&second).into()), Duration::from_secs(60)).await;
     let Divergence::Compared(facts) = found else { panic!("{found:?}") };
     assert_eq!((facts.leader_unready, facts.leader_timeline), (None, facts.local_timeline));
 }

@@ -3,24 +3,24 @@
 use std::time::Duration;
 
 use tamada_model::*;
-use tamada_postgres::{JobHand, JobProgress};
+use tamada_postgres::{JobHandle, JobProgress};
 
-use crate::node::{LIMIT, Node, fast_stop};
+use crate::node::{Node, TIMEOUT, fast_stop};
 
 #[tokio::test]
-async fn a_fast_stop_tells_where_the_wal_ends() {
+async fn fast_stop_reports_the_end_of_wal() {
     let node = Node::primary("a").await;
     let idle = node.connect().await;
-    let hand = JobHand::new(State::Running);
-    let end = node.postgres.run(Job::Stop(fast_stop()), hand.clone()).await;
+    let handle = JobHandle::new(State::Running);
+    let end = node.postgres.run(Job::Stop(fast_stop()), handle.clone()).await;
     let JobEnd::Stopped(Some(position)) = end else { panic!("{end:?}") };
-    let facts = node.look().await;
-    assert_eq!((facts.state, facts.process, facts.answers), (State::Stopped, Process::Absent, Answers::Unasked));
-    let DataDir::Present(present) = facts.data else { panic!() };
+    let facts = node.probe().await;
+    assert_eq!((facts.state, facts.process, facts.probe), (State::Stopped, Process::Absent, Probe::Skipped));
+    let DataDir::DataDirInfo(present) = facts.data else { panic!() };
     let control = present.control.unwrap();
     assert_eq!((control.state, control.checkpoint), (ControlState::ShutDown, position.checkpoint));
     assert_eq!(position.publish, position.checkpoint);
-    assert!(matches!(*hand.progress.borrow(), JobProgress::Working(State::Stopped)));
+    assert!(matches!(*handle.progress.borrow(), JobProgress::Working(State::Stopped)));
     drop(idle);
 }
 
@@ -40,7 +40,7 @@ async fn with_archiving_the_switch_before_the_checkpoint_is_published() {
 }
 
 #[tokio::test]
-async fn the_end_of_the_wal_is_told_while_the_archiver_still_works() {
+async fn end_of_wal_is_reported_while_the_archiver_runs() {
     let node = Node::primary_with("a", |config, dir| {
         let gate = dir.join("gate").display().to_string();
         archive_by(config, &format!("while [ -e {gate} ]; do sleep 0.05; done"));
@@ -48,17 +48,17 @@ async fn the_end_of_the_wal_is_told_while_the_archiver_still_works() {
     .await;
     let gate = node.dir().join("gate");
     std::fs::write(&gate, "").unwrap();
-    let hand = JobHand::new(State::Running);
-    let mut progress = hand.progress.subscribe();
+    let handle = JobHandle::new(State::Running);
+    let mut progress = handle.progress.subscribe();
     let postgres = node.postgres.clone();
-    let stopping = tokio::spawn(async move { postgres.run(Job::Stop(fast_stop()), hand).await });
+    let stopping = tokio::spawn(async move { postgres.run(Job::Stop(fast_stop()), handle).await });
     let shut_down = progress.wait_for(|progress| matches!(progress, JobProgress::ShutDown(_)));
-    let told = *tokio::time::timeout(LIMIT, shut_down).await.unwrap().unwrap();
-    assert!(node.look().await.process.is_running(), "the postmaster still waits for its archiver");
+    let reported = *tokio::time::timeout(TIMEOUT, shut_down).await.unwrap().unwrap();
+    assert!(node.probe().await.process.is_running(), "the postmaster still waits for its archiver");
     assert!(!stopping.is_finished());
     std::fs::remove_file(gate).unwrap();
     let JobEnd::Stopped(Some(position)) = stopping.await.unwrap() else { panic!() };
-    assert_eq!(told, JobProgress::ShutDown(position));
+    assert_eq!(reported, JobProgress::ShutDown(position));
 }
 
 #[tokio::test]
@@ -66,50 +66,50 @@ async fn an_immediate_stop_leaves_a_crashed_primary() {
     let node = Node::primary("a").await;
     let stop = Stop { mode: StopMode::Immediate, checkpoint: CheckpointFirst::No, ..fast_stop() };
     assert_eq!(node.run(Job::Stop(stop)).await, JobEnd::Stopped(None));
-    let DataDir::Present(present) = node.look().await.data else { panic!() };
+    let DataDir::DataDirInfo(present) = node.probe().await.data else { panic!() };
     assert!(present.control.unwrap().state.is_dirty_primary());
 }
 
 #[tokio::test]
-async fn a_server_that_does_not_react_is_killed_after_its_time() {
+async fn frozen_server_is_killed_after_the_timeout() {
     let node = Node::primary("a").await;
     node.signal(libc::SIGSTOP);
     let timeout = Some(Duration::from_millis(200));
     let stop = Stop { checkpoint: CheckpointFirst::No, timeout, ..fast_stop() };
     assert_eq!(node.run(Job::Stop(stop)).await, JobEnd::Stopped(None));
-    assert_eq!(node.look().await.process, Process::Absent);
+    assert_eq!(node.probe().await.process, Process::Absent);
 }
 
 #[tokio::test]
-async fn fencing_awaits_nothing() {
+async fn fencing_does_not_block() {
     let node = Node::primary("a").await;
     node.postgres.stop_now();
-    tokio::time::timeout(LIMIT, node.postgres.postmaster_exit()).await.unwrap();
+    tokio::time::timeout(TIMEOUT, node.postgres.postmaster_exit()).await.unwrap();
     node.postgres.stop_now();
 }
 
 /// A frozen postmaster hears nothing, and its backends would go on committing.
 #[tokio::test]
-async fn fencing_ends_what_a_frozen_postmaster_leaves_at_work() {
+async fn fencing_kills_a_frozen_postmaster() {
     let node = Node::primary("a").await;
-    assert!(Node::is_primary(&node.look().await));
+    assert!(Node::is_primary(&node.probe().await));
     node.signal(libc::SIGSTOP);
     node.postgres.stop_now();
-    tokio::time::timeout(LIMIT, node.postgres.postmaster_exit()).await.unwrap();
-    assert_eq!(node.look().await.process, Process::Absent);
+    tokio::time::timeout(TIMEOUT, node.postgres.postmaster_exit()).await.unwrap();
+    assert_eq!(node.probe().await.process, Process::Absent);
 }
 
 #[tokio::test]
-async fn an_immediate_stop_needs_no_limit_to_end_a_frozen_postmaster() {
+async fn immediate_stop_kills_a_frozen_postmaster_without_a_timeout() {
     let node = Node::primary("a").await;
     node.signal(libc::SIGSTOP);
     let stop = Stop { mode: StopMode::Immediate, checkpoint: CheckpointFirst::No, ..fast_stop() };
-    let stopped = tokio::time::timeout(LIMIT, node.run(Job::Stop(stop))).await;
+    let stopped = tokio::time::timeout(TIMEOUT, node.run(Job::Stop(stop))).await;
     assert_eq!(stopped, Ok(JobEnd::Stopped(None)));
 }
 
 #[tokio::test]
-async fn stopping_twice_is_stopping_once() {
+async fn stop_is_idempotent() {
     let node = Node::primary("a").await;
     let JobEnd::Stopped(first) = node.run(Job::Stop(fast_stop())).await else { panic!() };
     assert_eq!(node.run(Job::Stop(fast_stop())).await, JobEnd::Stopped(first));
@@ -131,7 +131,7 @@ async fn a_restart_brings_new_parameters_into_force() {
     assert_eq!(node.run(Job::Restart { timeout: None }).await, JobEnd::Done);
     assert_ne!(node.pid(), before);
     assert_eq!(node.sql("SHOW max_connections").await.as_deref(), Some("60"));
-    let facts = node.look().await;
+    let facts = node.probe().await;
     assert!(facts.pending_restart.is_empty());
     assert_eq!((facts.state, facts.role), (State::Running, Role::Primary));
 }

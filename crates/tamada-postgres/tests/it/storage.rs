@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 use tamada_model::*;
-use tamada_postgres::{JobHand, Look};
+use tamada_postgres::{JobHandle, ProbeOptions};
 
 use crate::clone::await_file;
-use crate::node::{LIMIT, Node, bin_dir, clone_from, document, fast_stop};
+use crate::node::{Node, TIMEOUT, bin_dir, clone_from, document, fast_stop};
 use crate::rewind::rewind_from;
 
 pub fn write(path: PathBuf, text: &str) {
@@ -58,7 +58,7 @@ fn basebackup_script(primary: &Node) -> String {
 /// Stops a job where it is once `file` exists, as SIGKILL of the agent does.
 pub async fn interrupt(node: &Node, job: Job, file: &Path) {
     let postgres = node.postgres.clone();
-    let running = tokio::spawn(async move { postgres.run(job, JobHand::new(State::Stopped)).await });
+    let running = tokio::spawn(async move { postgres.run(job, JobHandle::new(State::Stopped)).await });
     await_file(file).await;
     running.abort();
     assert!(running.await.unwrap_err().is_cancelled());
@@ -136,7 +136,7 @@ async fn volumes_survive_clone_failed_reinit_and_reinit() {
     assert_host_files(&node);
     assert_eq!(names(&node.config.data_dir), [".keep", "log", "lost+found", "pg_wal", "server.key"]);
     assert_eq!(names(&node.dir().join("wal")), ["README", "lost+found"]);
-    assert_eq!(node.look().await.data, DataDir::Empty);
+    assert_eq!(node.probe().await.data, DataDir::Empty);
 
     // Without the options, the links alone say where WAL and tablespace belong.
     let mut config = node.config.clone();
@@ -163,8 +163,8 @@ async fn an_interrupted_basebackup_does_not_block_the_next() {
         fs::rename(node.dir().join("ts-before").join(&name), node.dir().join("ts").join(name)).unwrap();
     }
 
-    let successor = node.successor().await;
-    assert_eq!(successor.run(clone_from(&primary), JobHand::new(State::Stopped)).await, JobEnd::Done);
+    let successor = node.restarted_agent().await;
+    assert_eq!(successor.run(clone_from(&primary), JobHandle::new(State::Stopped)).await, JobEnd::Done);
     assert_runs_on_volumes(&node).await;
 }
 
@@ -214,23 +214,23 @@ async fn a_method_that_fails_with_keep_data_removes_nothing() {
     let node = Node::standby_of(&primary, "b").await;
     use_script(&node, "exit 1", true).await;
     let end = node.run(reinit_from(&primary)).await;
-    assert!(matches!(&end, JobEnd::NotNow(why) if why.contains("unchanged")), "{end:?}");
-    assert_eq!(node.look().await.role, Role::Replica);
+    assert!(matches!(&end, JobEnd::Deferred(why) if why.contains("unchanged")), "{end:?}");
+    assert_eq!(node.probe().await.role, Role::Replica);
 
     use_method(&node, json!({"command": "/no/such/program"})).await;
-    assert!(matches!(node.run(reinit_from(&primary)).await, JobEnd::NotNow(_)));
+    assert!(matches!(node.run(reinit_from(&primary)).await, JobEnd::Deferred(_)));
     start_standby(&node, &primary).await;
 
     use_script(&node, "touch $1/../started; exec sleep 600", true).await;
     interrupt(&node, reinit_from(&primary), &node.dir().join("started")).await;
-    let facts = node.successor().await.look(Look { leader_timeline: None, within: LIMIT }).await;
-    assert!(matches!(facts.data, DataDir::Present(_)), "{facts:#?}");
+    let facts = node.restarted_agent().await.probe(ProbeOptions { leader_timeline: None, timeout: TIMEOUT }).await;
+    assert!(matches!(facts.data, DataDir::DataDirInfo(_)), "{facts:#?}");
 
     // Changed data is kept for the next attempt, but never started.
     use_script(&node, "echo torn >> $1/global/pg_filenode.map; exit 1", true).await;
     assert!(matches!(node.run(reinit_from(&primary)).await, JobEnd::Failed(_)));
     assert!(node.config.data_dir.join("base/1").exists());
-    let facts = node.successor().await.look(Look { leader_timeline: None, within: LIMIT }).await;
+    let facts = node.restarted_agent().await.probe(ProbeOptions { leader_timeline: None, timeout: TIMEOUT }).await;
     assert_eq!(facts.data, DataDir::Empty);
     node.postgres.reconfigure(node.config.clone(), false).await;
     assert_eq!(node.run(clone_from(&primary)).await, JobEnd::Done);
@@ -242,14 +242,14 @@ async fn host_files_survive_a_rewind_and_its_interruption() {
     let mut node = on_volumes(&primary).await;
     assert_eq!(node.run(clone_from(&primary)).await, JobEnd::Done);
     // The member leaves timeline 1 first, and the primary leaves it later, twice.
-    assert_eq!(node.run(Job::Promote { wait: LIMIT }).await, JobEnd::Done);
+    assert_eq!(node.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
     node.sql("DELETE FROM t").await;
     node.run(Job::Stop(fast_stop())).await;
     for _ in 0..2 {
         primary.run(Job::Stop(fast_stop())).await;
-        let alone = Job::StartStandby { upstream: Upstream::Nobody, role: Role::Replica, timeout: None };
+        let alone = Job::StartStandby { upstream: Upstream::None, role: Role::Replica, timeout: None };
         assert_eq!(primary.run(alone).await, JobEnd::Done);
-        assert_eq!(primary.run(Job::Promote { wait: LIMIT }).await, JobEnd::Done);
+        assert_eq!(primary.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
     }
     assert!(primary.postgres.checkpoint_after_promote().await.unwrap());
     write(primary.config.data_dir.join("server.key"), "a's");
@@ -265,7 +265,7 @@ async fn host_files_survive_a_rewind_and_its_interruption() {
     node.postgres = tamada_postgres::Postgres::open(config).await.unwrap();
     interrupt(&node, rewind_from(&primary), &node.dir().join("pg_rewind.started")).await;
     assert!(!node.config.data_dir.join("dumps").exists());
-    node.postgres = node.successor().await;
+    node.postgres = node.restarted_agent().await;
     assert_host_files(&node);
 
     assert_eq!(node.run(rewind_from(&primary)).await, JobEnd::Done);

@@ -31,7 +31,7 @@ async fn a_tablespace_location_of_a_running_server_is_not_rewound() {
     b.sql(&format!("CREATE TABLESPACE ts LOCATION '{}'", location.display())).await;
     symlink(&location, a.config.data_dir.join("pg_tblspc/1")).unwrap();
     let end = a.run(rewind_from(&b)).await;
-    assert!(matches!(&end, JobEnd::NotNow(why) if why.contains("also used by the server")), "{end:?}");
+    assert!(matches!(&end, JobEnd::Deferred(why) if why.contains("also used by the server")), "{end:?}");
     assert_eq!(names(&location).len(), 1);
 }
 
@@ -53,7 +53,7 @@ async fn interrupted_rewind() -> (Node, Node) {
 async fn a_file_written_after_an_interrupted_rewind_is_kept() {
     let (mut a, _b) = interrupted_rewind().await;
     write(a.config.data_dir.join("notes"), "written by hand");
-    a.postgres = a.successor().await;
+    a.postgres = a.restarted_agent().await;
     assert_eq!(a.read("notes"), "before");
     let preserved = a.dir().join("data.preserved");
     let contents: Vec<String> =
@@ -65,8 +65,8 @@ async fn a_file_written_after_an_interrupted_rewind_is_kept() {
 async fn a_directory_removed_after_an_interrupted_rewind_is_cloned() {
     let (mut a, b) = interrupted_rewind().await;
     fs::remove_dir_all(&a.config.data_dir).unwrap();
-    a.postgres = a.successor().await;
-    assert_eq!(a.look().await.data, DataDir::Empty);
+    a.postgres = a.restarted_agent().await;
+    assert_eq!(a.probe().await.data, DataDir::Empty);
     assert_eq!(a.run(clone_from(&b)).await, JobEnd::Done);
     a.until("it streams", Node::streams).await;
     assert_eq!(a.read("notes"), "before");

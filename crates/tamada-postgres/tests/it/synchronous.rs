@@ -5,71 +5,75 @@ use std::time::Duration;
 use tamada_model::*;
 use tamada_postgres::PgError;
 
-use crate::node::{LIMIT, Node};
+use crate::node::{Node, TIMEOUT};
 
-fn b_alone() -> SyncNames {
-    SyncNames::new(SyncWay::Priority, 1, [MemberName::new("b")].into())
+fn only_b() -> SyncNames {
+    SyncNames::new(SyncMethod::Priority, 1, [MemberName::new("b")].into())
 }
 
 /// A checkpoint that takes its time rests for minutes between its writes.
 #[tokio::test]
-async fn they_are_known_to_wait_although_a_checkpoint_is_at_work() {
+async fn checkpointer_applies_sync_names_during_a_slow_checkpoint() {
     let node = Node::primary_with("a", |config, _| {
         config.synchronous_mode = SynchronousMode::On;
         config.parameters.insert("checkpoint_timeout".into(), "1d".into());
     })
     .await;
     node.sql("CREATE TABLE t AS SELECT generate_series(1, 300000) AS x").await;
-    let major = node.look().await.answers.live().unwrap().server_version.major();
+    let major = node.probe().await.probe.live().unwrap().server_version.major();
     let backup = if major >= PgMajor::of(15) { "pg_backup_start" } else { "pg_start_backup" };
     let session = node.connect().await;
     let slowly = tokio::spawn(async move { session.batch_execute(&format!("SELECT {backup}('slowly', false)")).await });
-    let rests = "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'checkpointer' \
+    let is_checkpointing = "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'checkpointer' \
                  AND wait_event IS DISTINCT FROM 'CheckpointerMain'";
-    let begin = std::time::Instant::now();
-    while node.sql(rests).await.as_deref() != Some("1") {
-        assert!(begin.elapsed() < LIMIT, "no checkpoint has begun");
+    let started = std::time::Instant::now();
+    while node.sql(is_checkpointing).await.as_deref() != Some("1") {
+        assert!(started.elapsed() < TIMEOUT, "no checkpoint has begun");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    let names = b_alone();
+    let names = only_b();
     node.postgres.set_sync_names(names.clone()).await.unwrap();
     let waits = |facts: &PostgresFacts| {
-        let synchronous = &facts.answers.live().unwrap().synchronous;
-        synchronous.names == names && synchronous.checkpointer_heard
+        let synchronous = &facts.probe.live().unwrap().synchronous;
+        synchronous.names == names && synchronous.checkpointer_idle
     };
     node.until("the checkpointer has heard", waits).await;
     slowly.abort();
 }
 
-fn told(facts: &PostgresFacts) -> (SyncNames, ComingNames) {
-    let synchronous = &facts.answers.live().expect("the kept connection answers").synchronous;
-    (synchronous.names.clone(), synchronous.coming)
+fn sync_state(facts: &PostgresFacts) -> (SyncNames, PendingNames) {
+    let synchronous = &facts.probe.live().expect("the kept connection answers").synchronous;
+    (synchronous.names.clone(), synchronous.pending)
 }
 
 /// The postmaster neither reloads nor takes new connections, which the change needs; the look has one.
 #[tokio::test]
-async fn a_look_tells_that_they_are_about_to_change() {
+async fn probe_reports_a_change_of_sync_names_in_progress() {
     let node = Node::primary_with("a", |config, _| config.synchronous_mode = SynchronousMode::On).await;
-    assert_eq!(told(&node.look().await), (SyncNames::off(), ComingNames::Nothing));
+    assert_eq!(sync_state(&node.probe().await), (SyncNames::off(), PendingNames::Nothing));
     node.signal(libc::SIGSTOP);
     let postgres = node.postgres.clone();
-    let change = tokio::spawn(async move { postgres.set_sync_names(b_alone()).await });
-    node.until("the change has begun", |facts| told(facts) == (SyncNames::off(), ComingNames::Underway)).await;
+    let change = tokio::spawn(async move { postgres.set_sync_names(only_b()).await });
+    node.until("the change has begun", |facts| sync_state(facts) == (SyncNames::off(), PendingNames::BeingWritten))
+        .await;
     node.signal(libc::SIGCONT);
     change.await.unwrap().unwrap();
-    assert_eq!(told(&node.look().await), (b_alone(), ComingNames::Nothing));
+    assert_eq!(sync_state(&node.probe().await), (only_b(), PendingNames::Nothing));
 }
 
 #[tokio::test]
-async fn a_look_tells_that_others_stand_in_the_file() {
+async fn probe_reports_sync_names_that_differ_from_the_file() {
     let node = Node::primary_with("a", |config, _| config.synchronous_mode = SynchronousMode::On).await;
     node.sql("ALTER SYSTEM SET synchronous_standby_names = 'c'").await;
     node.sql("SELECT pg_reload_conf()").await;
-    let c_alone = SyncNames::new(SyncWay::Priority, 1, [MemberName::new("c")].into());
-    node.until("the server goes by ALTER SYSTEM", |facts| told(facts) == (c_alone.clone(), ComingNames::Unread)).await;
-    let refused = node.postgres.set_sync_names(b_alone()).await;
+    let only_c = SyncNames::new(SyncMethod::Priority, 1, [MemberName::new("c")].into());
+    node.until("the server goes by ALTER SYSTEM", |facts| {
+        sync_state(facts) == (only_c.clone(), PendingNames::NotReloaded)
+    })
+    .await;
+    let refused = node.postgres.set_sync_names(only_b()).await;
     assert!(matches!(refused, Err(PgError::Misconfigured(_))), "{refused:?}");
-    assert_eq!(told(&node.look().await), (c_alone.clone(), ComingNames::Unread));
-    node.postgres.set_sync_names(c_alone.clone()).await.unwrap();
-    assert_eq!(told(&node.look().await), (c_alone, ComingNames::Nothing));
+    assert_eq!(sync_state(&node.probe().await), (only_c.clone(), PendingNames::NotReloaded));
+    node.postgres.set_sync_names(only_c.clone()).await.unwrap();
+    assert_eq!(sync_state(&node.probe().await), (only_c, PendingNames::Nothing));
 }

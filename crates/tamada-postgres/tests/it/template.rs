@@ -27,7 +27,7 @@ pub async fn copy_to(data_dir: &Path) {
     lock.lock().unwrap();
     let template = place.join("data");
     if !template.exists() {
-        sweep(&place);
+        remove_old_templates(&place);
         make(&template).await;
     }
     let copied = Command::new("cp").arg("-a").arg(&template).arg(data_dir).status();
@@ -54,7 +54,7 @@ async fn make(template: &Path) {
     fs::rename(&node.config.data_dir, template).unwrap();
 }
 
-fn sweep(ours: &Path) {
+fn remove_old_templates(ours: &Path) {
     let others = fs::read_dir(std::env::temp_dir()).into_iter().flatten().flatten();
     for other in others.filter(|other| other.file_name().to_string_lossy().starts_with(NAME)) {
         if other.path() != ours && is_old(&other.path()) {

@@ -37,22 +37,22 @@ async fn encrypted(host_in_certificate: &str) -> Node {
     .await
 }
 
-fn insist(credentials: &mut Credentials, mode: &str, root: &Path) {
+fn require_tls(credentials: &mut Credentials, mode: &str, root: &Path) {
     credentials.options.insert("sslmode".into(), mode.into());
     credentials.options.insert("sslrootcert".into(), root.display().to_string());
 }
 
 /// Who asks `leader` with these credentials; the answer or the complaint.
-async fn asking(leader: &Node, mode: &str, root: &Path) -> Result<Comparison, String> {
-    let asker = Node::primary_with("b", |config, _| {
-        insist(&mut config.superuser, mode, root);
-        insist(&mut config.replication, mode, root);
+async fn compare_with(leader: &Node, mode: &str, root: &Path) -> Result<Comparison, String> {
+    let client = Node::primary_with("b", |config, _| {
+        require_tls(&mut config.superuser, mode, root);
+        require_tls(&mut config.replication, mode, root);
     })
     .await;
-    asker.run(Job::Stop(crate::node::fast_stop())).await;
-    match asker.postgres.divergence(&leader.upstream(), crate::node::LIMIT).await {
-        Divergence::Compared(numbers) => Ok(*numbers),
-        Divergence::Unread(unread) => Err(unread.to_string()),
+    client.run(Job::Stop(crate::node::fast_stop())).await;
+    match client.postgres.divergence(&leader.upstream(), crate::node::TIMEOUT).await {
+        Divergence::Compared(comparison) => Ok(*comparison),
+        Divergence::ReadError(unread) => Err(unread.to_string()),
     }
 }
 
@@ -65,46 +65,46 @@ pub fn cannot_encrypt() -> bool {
 }
 
 #[tokio::test]
-async fn our_own_server_may_insist_on_encryption() {
+async fn local_server_may_require_tls() {
     if cannot_encrypt() {
         return;
     }
     let node = encrypted("127.0.0.1").await;
-    assert!(Node::is_primary(&node.look().await));
+    assert!(Node::is_primary(&node.probe().await));
 }
 
 #[tokio::test]
-async fn a_trusted_certificate_for_the_right_host_is_good() {
+async fn verify_full_accepts_a_matching_certificate() {
     if cannot_encrypt() {
         return;
     }
     let node = encrypted("127.0.0.1").await;
     let root = node.dir().join("server.crt");
-    asking(&node, "verify-full", &root).await.unwrap();
+    compare_with(&node, "verify-full", &root).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_certificate_for_another_host_is_good_for_verify_ca_only() {
+async fn only_verify_ca_accepts_another_host_name() {
     if cannot_encrypt() {
         return;
     }
     let node = encrypted("elsewhere").await;
     let root = node.dir().join("server.crt");
-    asking(&node, "verify-ca", &root).await.unwrap();
-    let why = asking(&node, "verify-full", &root).await.unwrap_err();
+    compare_with(&node, "verify-ca", &root).await.unwrap();
+    let why = compare_with(&node, "verify-full", &root).await.unwrap_err();
     assert!(why.contains("certificate"), "{why}");
 }
 
 #[tokio::test]
-async fn a_strangers_certificate_is_refused() {
+async fn untrusted_certificate_is_refused() {
     if cannot_encrypt() {
         return;
     }
     let node = encrypted("127.0.0.1").await;
     let (other, _) = certificate(node.dir(), "other", "127.0.0.1");
-    let why = asking(&node, "verify-ca", &other).await.unwrap_err();
+    let why = compare_with(&node, "verify-ca", &other).await.unwrap_err();
     assert!(why.contains("certificate"), "{why}");
     // As in libpq, `prefer` verifies too, and then tries without TLS, which this server rejects.
-    let why = asking(&node, "prefer", &other).await.unwrap_err();
+    let why = compare_with(&node, "prefer", &other).await.unwrap_err();
     assert!(why.contains("certificate verify failed") && why.contains("no pg_hba.conf entry"), "{why}");
 }

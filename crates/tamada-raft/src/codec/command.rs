@@ -2,19 +2,19 @@
 
 use std::time::Duration;
 
-use super::{CodecError, all, messages, needed};
-use crate::txn::{Command, Compare, Delete, Expiry, Is, Keys, Op, Operand, Part, Previous, Put, Range, Txn, What};
+use super::{CodecError, convert_all, messages, required};
+use crate::txn::{Command, Compare, Delete, Expiry, Is, Keys, Op, Operand, Part, Previous, Put, Range, Txn, Update};
 
 impl From<&Command> for messages::Command {
     fn from(command: &Command) -> Self {
         use messages::CommandKind;
         let kind = match command {
             Command::Txn(txn) => CommandKind::Txn(txn.into()),
-            Command::Expire(judged) => {
-                CommandKind::Expire(messages::Expire { judged: judged.iter().map(Into::into).collect() })
+            Command::Expire(expiries) => {
+                CommandKind::Expire(messages::Expire { expiries: expiries.iter().map(Into::into).collect() })
             }
             Command::Compact(before) => CommandKind::Compact(*before),
-            Command::Found { cluster } => CommandKind::Found(*cluster),
+            Command::SetClusterId { cluster } => CommandKind::SetClusterId(*cluster),
             Command::Invite { address } => CommandKind::Invite(address.clone()),
             Command::Disinvite { address } => CommandKind::Disinvite(address.clone()),
         };
@@ -27,11 +27,11 @@ impl TryFrom<messages::Command> for Command {
 
     fn try_from(command: messages::Command) -> Result<Self, CodecError> {
         use messages::CommandKind;
-        Ok(match needed(command.kind, "the kind of command")? {
+        Ok(match required(command.kind, "the kind of command")? {
             CommandKind::Txn(txn) => Self::Txn(txn.try_into()?),
-            CommandKind::Expire(expire) => Self::Expire(expire.judged.into_iter().map(Into::into).collect()),
+            CommandKind::Expire(expire) => Self::Expire(expire.expiries.into_iter().map(Into::into).collect()),
             CommandKind::Compact(before) => Self::Compact(before),
-            CommandKind::Found(cluster) => Self::Found { cluster },
+            CommandKind::SetClusterId(cluster) => Self::SetClusterId { cluster },
             CommandKind::Invite(address) => Self::Invite { address },
             CommandKind::Disinvite(address) => Self::Disinvite { address },
         })
@@ -64,7 +64,7 @@ impl TryFrom<messages::Txn> for Txn {
     type Error = CodecError;
 
     fn try_from(txn: messages::Txn) -> Result<Self, CodecError> {
-        Ok(Self { when: all(txn.when)?, then: all(txn.then)?, otherwise: all(txn.otherwise)? })
+        Ok(Self { when: convert_all(txn.when)?, then: convert_all(txn.then)?, otherwise: convert_all(txn.otherwise)? })
     }
 }
 
@@ -82,7 +82,7 @@ impl TryFrom<Option<messages::Keys>> for Keys {
     type Error = CodecError;
 
     fn try_from(keys: Option<messages::Keys>) -> Result<Self, CodecError> {
-        Ok(match needed(keys, "which keys")? {
+        Ok(match required(keys, "which keys")? {
             messages::Keys::One(key) => Self::One(key),
             messages::Keys::Between(messages::Between { from, to }) => Self::Between(from, to),
             messages::Keys::From(from) => Self::From(from),
@@ -119,7 +119,7 @@ impl TryFrom<messages::Compare> for Compare {
             messages::Is::Greater => Is::Greater,
             messages::Is::Less => Is::Less,
         };
-        let to = match needed(compare.to, "what is compared")? {
+        let to = match required(compare.to, "what is compared")? {
             messages::Operand::Version(version) => Operand::Version(version),
             messages::Operand::Created(revision) => Operand::Created(revision),
             messages::Operand::Modified(revision) => Operand::Modified(revision),
@@ -151,7 +151,7 @@ impl TryFrom<messages::Op> for Op {
 
     fn try_from(op: messages::Op) -> Result<Self, CodecError> {
         use messages::OpKind;
-        Ok(match needed(op.kind, "the kind of operation")? {
+        Ok(match required(op.kind, "the kind of operation")? {
             OpKind::Range(range) => Self::Range(range.try_into()?),
             OpKind::Put(put) => Self::Put(put.into()),
             OpKind::Delete(delete) => Self::Delete(delete.try_into()?),
@@ -190,28 +190,28 @@ impl TryFrom<messages::Range> for Range {
 impl From<&Put> for messages::Put {
     fn from(put: &Put) -> Self {
         let value = match &put.value {
-            What::Set(value) => Some(value.clone()),
-            What::Keep => None,
+            Update::Set(value) => Some(value.clone()),
+            Update::Keep => None,
         };
         let lease = match put.lease {
-            What::Set(lease) => Some(lease),
-            What::Keep => None,
+            Update::Set(lease) => Some(lease),
+            Update::Keep => None,
         };
-        Self { key: put.key.clone(), value, lease, previous: is_asked(put.previous) }
+        Self { key: put.key.clone(), value, lease, previous: is_requested(put.previous) }
     }
 }
 
 impl From<messages::Put> for Put {
     fn from(put: messages::Put) -> Self {
-        let value = put.value.map_or(What::Keep, What::Set);
-        let lease = put.lease.map_or(What::Keep, What::Set);
+        let value = put.value.map_or(Update::Keep, Update::Set);
+        let lease = put.lease.map_or(Update::Keep, Update::Set);
         Self { key: put.key, value, lease, previous: previous(put.previous) }
     }
 }
 
 impl From<&Delete> for messages::Delete {
     fn from(delete: &Delete) -> Self {
-        Self { keys: Some((&delete.keys).into()), previous: is_asked(delete.previous) }
+        Self { keys: Some((&delete.keys).into()), previous: is_requested(delete.previous) }
     }
 }
 
@@ -223,15 +223,15 @@ impl TryFrom<messages::Delete> for Delete {
     }
 }
 
-fn is_asked(previous: Previous) -> bool {
+fn is_requested(previous: Previous) -> bool {
     match previous {
-        Previous::Asked => true,
-        Previous::Unasked => false,
+        Previous::Return => true,
+        Previous::Omit => false,
     }
 }
 
-fn previous(is_asked: bool) -> Previous {
-    if is_asked { Previous::Asked } else { Previous::Unasked }
+fn previous(is_requested: bool) -> Previous {
+    if is_requested { Previous::Return } else { Previous::Omit }
 }
 
 impl From<Duration> for messages::Time {
@@ -241,9 +241,9 @@ impl From<Duration> for messages::Time {
 }
 
 pub(crate) fn duration(time: Option<messages::Time>) -> Result<Duration, CodecError> {
-    let messages::Time { seconds, nanos } = needed(time, "a length of time")?;
+    let messages::Time { seconds, nanos } = required(time, "a length of time")?;
     if nanos >= 1_000_000_000 {
-        return Err(CodecError::Garbled("a fraction of a second that is longer than a second".into()));
+        return Err(CodecError::Invalid("a fraction of a second that is longer than a second".into()));
     }
     Ok(Duration::new(seconds, nanos))
 }

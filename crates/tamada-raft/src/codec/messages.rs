@@ -21,7 +21,7 @@ pub enum CommandKind {
     #[prost(uint64, tag = "3")]
     Compact(u64),
     #[prost(fixed64, tag = "4")]
-    Found(u64),
+    SetClusterId(u64),
     #[prost(string, tag = "5")]
     Invite(String),
     #[prost(string, tag = "6")]
@@ -31,7 +31,7 @@ pub enum CommandKind {
 #[derive(Clone, PartialEq, Message)]
 pub struct Expire {
     #[prost(message, repeated, tag = "1")]
-    pub judged: Vec<Expiry>,
+    pub expiries: Vec<Expiry>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -221,7 +221,7 @@ pub enum OutcomeResult {
 #[derive(Clone, PartialEq, Message)]
 pub struct TxnReply {
     #[prost(bool, tag = "1")]
-    pub held: bool,
+    pub succeeded: bool,
     #[prost(message, repeated, tag = "2")]
     pub replies: Vec<OpReply>,
 }

@@ -8,7 +8,7 @@
 
 use super::CodecError;
 
-const HEAD: usize = 6;
+const HEADER_BYTES: usize = 6;
 
 /// Keeps a record that strayed from being taken for another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,12 +25,12 @@ pub(crate) enum RecordKind {
     /// A place in the log.
     Position = 5,
     /// Which state a snapshot is of.
-    SnapshotAbout = 6,
+    SnapshotMeta = 6,
 }
 
-pub(crate) fn seal(kind: RecordKind, format: u8, body: &[u8]) -> Vec<u8> {
+pub(crate) fn encode_record(kind: RecordKind, format: u8, body: &[u8]) -> Vec<u8> {
     let head = [kind as u8, format];
-    let mut record = Vec::with_capacity(HEAD + body.len());
+    let mut record = Vec::with_capacity(HEADER_BYTES + body.len());
     record.extend_from_slice(&head);
     record.extend_from_slice(&checksum(head, body).to_le_bytes());
     record.extend_from_slice(body);
@@ -38,8 +38,8 @@ pub(crate) fn seal(kind: RecordKind, format: u8, body: &[u8]) -> Vec<u8> {
 }
 
 /// The format and the body of a record of this kind, whose format must not be newer than the newest we know.
-pub(crate) fn open(kind: RecordKind, known: u8, record: &[u8]) -> Result<(u8, &[u8]), CodecError> {
-    let Some((&[kind_found, format, a, b, c, d], body)) = record.split_first_chunk::<HEAD>() else {
+pub(crate) fn decode_record(kind: RecordKind, known: u8, record: &[u8]) -> Result<(u8, &[u8]), CodecError> {
+    let Some((&[kind_found, format, a, b, c, d], body)) = record.split_first_chunk::<HEADER_BYTES>() else {
         return Err(CodecError::Damaged("its end is missing"));
     };
     if checksum([kind_found, format], body) != u32::from_le_bytes([a, b, c, d]) {

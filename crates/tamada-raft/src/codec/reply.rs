@@ -1,6 +1,6 @@
 //! Answers and changes, to messages and back.
 
-use super::{CodecError, all, duration, messages, needed};
+use super::{CodecError, convert_all, duration, messages, required};
 use crate::txn::{Change, ChangeKind, KeyValue, LeaseView, OpReply, Outcome, RangeReply, Refusal, TxnReply};
 
 impl From<&KeyValue> for messages::KeyValue {
@@ -31,7 +31,7 @@ impl TryFrom<messages::Outcome> for Outcome {
     type Error = CodecError;
 
     fn try_from(outcome: messages::Outcome) -> Result<Self, CodecError> {
-        let result = match needed(outcome.result, "how it ended")? {
+        let result = match required(outcome.result, "how it ended")? {
             messages::OutcomeResult::Reply(reply) => Ok(reply.try_into()?),
             messages::OutcomeResult::Refusal(refusal) => Err(refusal.try_into()?),
         };
@@ -41,7 +41,7 @@ impl TryFrom<messages::Outcome> for Outcome {
 
 impl From<&TxnReply> for messages::TxnReply {
     fn from(reply: &TxnReply) -> Self {
-        Self { held: reply.held, replies: reply.replies.iter().map(Into::into).collect() }
+        Self { succeeded: reply.succeeded, replies: reply.replies.iter().map(Into::into).collect() }
     }
 }
 
@@ -49,7 +49,7 @@ impl TryFrom<messages::TxnReply> for TxnReply {
     type Error = CodecError;
 
     fn try_from(reply: messages::TxnReply) -> Result<Self, CodecError> {
-        Ok(Self { held: reply.held, replies: all(reply.replies)? })
+        Ok(Self { succeeded: reply.succeeded, replies: convert_all(reply.replies)? })
     }
 }
 
@@ -77,7 +77,7 @@ impl TryFrom<messages::OpReply> for OpReply {
 
     fn try_from(reply: messages::OpReply) -> Result<Self, CodecError> {
         use messages::OpReplyKind;
-        Ok(match needed(reply.kind, "the answer to an operation")? {
+        Ok(match required(reply.kind, "the answer to an operation")? {
             OpReplyKind::Range(range) => Self::Range(range.try_into()?),
             OpReplyKind::Put(put) => Self::Put { previous: put.previous.map(Into::into) },
             OpReplyKind::Delete(messages::DeleteReply { count, previous }) => {
@@ -159,7 +159,7 @@ impl TryFrom<messages::Change> for Change {
             messages::ChangeKind::Put => ChangeKind::Put,
             messages::ChangeKind::Delete => ChangeKind::Delete,
         };
-        let now = needed(change.now, "what changed")?.into();
+        let now = required(change.now, "what changed")?.into();
         Ok(Self { now, kind, previous: change.previous.map(Into::into) })
     }
 }

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use openraft::{CommittedLeaderId, EntryPayload, LogId, Vote};
 use prost::{Message, Oneof};
 
-use super::{Batch, Entry, Membership, Place, SnapshotMeta, StoredMembership};
-use crate::codec::{self, CodecError, needed};
+use super::{Batch, Entry, Membership, NodeAddr, SnapshotMeta, StoredMembership};
+use crate::codec::{self, CodecError, required};
 
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(super) struct VoteRecord {
@@ -100,7 +100,7 @@ pub(super) fn to_bytes(entry: &Entry) -> Bytes {
 }
 
 pub(super) fn from_bytes(bytes: &[u8]) -> Result<Entry, CodecError> {
-    codec::whole::<EntryRecord>(bytes)?.try_into()
+    codec::decode_exact::<EntryRecord>(bytes)?.try_into()
 }
 
 pub(super) fn vote_to_bytes(vote: &Vote<u64>) -> Bytes {
@@ -108,7 +108,7 @@ pub(super) fn vote_to_bytes(vote: &Vote<u64>) -> Bytes {
 }
 
 pub(super) fn vote_from_bytes(bytes: &[u8]) -> Result<Vote<u64>, CodecError> {
-    Ok(codec::whole::<VoteRecord>(bytes)?.into())
+    Ok(codec::decode_exact::<VoteRecord>(bytes)?.into())
 }
 
 pub(super) fn position_to_bytes(position: &LogId<u64>) -> Bytes {
@@ -116,7 +116,7 @@ pub(super) fn position_to_bytes(position: &LogId<u64>) -> Bytes {
 }
 
 pub(super) fn position_from_bytes(bytes: &[u8]) -> Result<LogId<u64>, CodecError> {
-    Ok(codec::whole::<PositionRecord>(bytes)?.into())
+    Ok(codec::decode_exact::<PositionRecord>(bytes)?.into())
 }
 
 pub(super) fn snapshot_to_bytes(meta: &SnapshotMeta) -> Bytes {
@@ -124,7 +124,7 @@ pub(super) fn snapshot_to_bytes(meta: &SnapshotMeta) -> Bytes {
 }
 
 pub(super) fn snapshot_from_bytes(bytes: &[u8]) -> Result<SnapshotMeta, CodecError> {
-    codec::whole::<SnapshotRecord>(bytes)?.try_into()
+    codec::decode_exact::<SnapshotRecord>(bytes)?.try_into()
 }
 
 impl From<&Vote<u64>> for VoteRecord {
@@ -169,8 +169,8 @@ impl TryFrom<EntryRecord> for Entry {
     type Error = CodecError;
 
     fn try_from(entry: EntryRecord) -> Result<Self, CodecError> {
-        let log_id = needed(entry.position, "the place of an entry")?.into();
-        let payload = match needed(entry.payload, "this kind of entry")? {
+        let log_id = required(entry.position, "the place of an entry")?.into();
+        let payload = match required(entry.payload, "this kind of entry")? {
             PayloadRecord::Blank(BlankRecord {}) => EntryPayload::Blank,
             PayloadRecord::Batch(BatchRecord { commands }) => {
                 let commands: Result<Vec<_>, _> = commands.iter().map(|bytes| codec::decode_command(bytes)).collect();
@@ -185,7 +185,7 @@ impl TryFrom<EntryRecord> for Entry {
 impl From<&Membership> for MembershipRecord {
     fn from(membership: &Membership) -> Self {
         let voters = |nodes: &BTreeSet<u64>| VotersRecord { nodes: nodes.iter().copied().collect() };
-        let member = |(node, place): (&u64, &Place)| MemberRecord { node: *node, address: place.address.clone() };
+        let member = |(node, addr): (&u64, &NodeAddr)| MemberRecord { node: *node, address: addr.address.clone() };
         Self {
             voters: membership.get_joint_config().iter().map(voters).collect(),
             members: membership.nodes().map(member).collect(),
@@ -196,8 +196,8 @@ impl From<&Membership> for MembershipRecord {
 impl From<MembershipRecord> for Membership {
     fn from(membership: MembershipRecord) -> Self {
         let voters = membership.voters.into_iter().map(|voters| voters.nodes.into_iter().collect()).collect();
-        let member = |MemberRecord { node, address }| (node, Place { address });
-        Self::new(voters, membership.members.into_iter().map(member).collect::<BTreeMap<u64, Place>>())
+        let member = |MemberRecord { node, address }| (node, NodeAddr { address });
+        Self::new(voters, membership.members.into_iter().map(member).collect::<BTreeMap<u64, NodeAddr>>())
     }
 }
 
@@ -216,7 +216,7 @@ impl TryFrom<SnapshotRecord> for SnapshotMeta {
     type Error = CodecError;
 
     fn try_from(record: SnapshotRecord) -> Result<Self, CodecError> {
-        let membership = needed(record.membership, "the members of a snapshot")?;
+        let membership = required(record.membership, "the members of a snapshot")?;
         Ok(Self {
             last_log_id: record.last.map(Into::into),
             last_membership: StoredMembership::new(record.membership_at.map(Into::into), membership.into()),

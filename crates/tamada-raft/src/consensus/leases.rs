@@ -31,26 +31,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use crate::keyspace::{Keyspace, LeaseTouched};
+use crate::keyspace::{Keyspace, LeaseEvent};
 use crate::{Expiry, LeaseId};
 
 /// When each entry of the log that is not applied yet was received: instants of [`crate::clock::now`].
 #[derive(Clone, Default)]
-pub(super) struct Arrivals(Arc<Mutex<BTreeMap<u64, Duration>>>);
+pub(super) struct ReceiveTimes(Arc<Mutex<BTreeMap<u64, Duration>>>);
 
-impl Arrivals {
+impl ReceiveTimes {
     /// What was noted for these places before is forgotten: it was cut off.
-    pub(super) fn note(&self, first: u64, count: usize, now: Duration) {
-        let mut arrivals = self.locked();
-        drop(arrivals.split_off(&first));
-        arrivals.extend((first..).take(count).map(|index| (index, now)));
+    pub(super) fn note(&self, first: u64, timer: usize, now: Duration) {
+        let mut times = self.locked();
+        drop(times.split_off(&first));
+        times.extend((first..).take(timer).map(|index| (index, now)));
     }
 
     /// When this entry was received; forgets it, and all before it.
     pub(super) fn take(&self, index: u64) -> Option<Duration> {
-        let mut arrivals = self.locked();
-        let later = arrivals.split_off(&(index + 1));
-        std::mem::replace(&mut *arrivals, later).remove(&index)
+        let mut times = self.locked();
+        let later = times.split_off(&(index + 1));
+        std::mem::replace(&mut *times, later).remove(&index)
     }
 
     fn locked(&self) -> MutexGuard<'_, BTreeMap<u64, Duration>> {
@@ -60,74 +60,74 @@ impl Arrivals {
 
 /// The leases by their ends.
 #[derive(Default)]
-pub(super) struct Leases {
-    leases: BTreeMap<LeaseId, Count>,
+pub(super) struct LeaseTimers {
+    leases: BTreeMap<LeaseId, Timer>,
     by_end: BTreeSet<(Duration, LeaseId)>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Count {
+struct Timer {
     /// The index of the entry that granted or renewed it last.
     renewed: u64,
     received: Duration,
     ttl: Duration,
 }
 
-impl Count {
+impl Timer {
     fn end(self) -> Duration {
         self.received + self.ttl
     }
 }
 
-impl Leases {
+impl LeaseTimers {
     /// What the entry at this index, received then, did to the leases.
-    pub(super) fn touch(&mut self, index: u64, received: Duration, touched: &[LeaseTouched]) {
-        for touched in touched {
-            match *touched {
-                LeaseTouched::Granted { id, ttl } => self.count(id, Count { renewed: index, received, ttl }),
-                LeaseTouched::Renewed { id } => {
-                    if let Some(ttl) = self.leases.get(&id).map(|count| count.ttl) {
-                        self.count(id, Count { renewed: index, received, ttl });
+    pub(super) fn apply(&mut self, index: u64, received: Duration, events: &[LeaseEvent]) {
+        for events in events {
+            match *events {
+                LeaseEvent::Granted { id, ttl } => self.start(id, Timer { renewed: index, received, ttl }),
+                LeaseEvent::Renewed { id } => {
+                    if let Some(ttl) = self.leases.get(&id).map(|timer| timer.ttl) {
+                        self.start(id, Timer { renewed: index, received, ttl });
                     }
                 }
-                LeaseTouched::Ended { id } => self.forget(id),
+                LeaseEvent::Ended { id } => self.remove(id),
             }
         }
     }
 
     /// After the keys came as a whole. A renewal that this process received itself keeps its instant.
-    pub(super) fn count_anew(&mut self, keyspace: &Keyspace, now: Duration) {
+    pub(super) fn rebuild(&mut self, keyspace: &Keyspace, now: Duration) {
         let before = std::mem::take(self).leases;
         for lease in keyspace.leases() {
-            let known = before.get(&lease.id).filter(|count| count.renewed == lease.renewed);
-            let received = known.map_or(now, |count| count.received);
-            self.count(lease.id, Count { renewed: lease.renewed, received, ttl: lease.ttl });
+            let known = before.get(&lease.id).filter(|timer| timer.renewed == lease.renewed);
+            let received = known.map_or(now, |timer| timer.received);
+            self.start(lease.id, Timer { renewed: lease.renewed, received, ttl: lease.ttl });
         }
     }
 
-    pub(super) fn ran_out(&self, now: Duration) -> Vec<Expiry> {
+    pub(super) fn expired(&self, now: Duration) -> Vec<Expiry> {
         let over = self.by_end.iter().take_while(|(end, _)| *end <= now);
-        over.filter_map(|(_, id)| self.leases.get(id).map(|count| Expiry { lease: *id, renewed: count.renewed }))
+        over.filter_map(|(_, id)| self.leases.get(id).map(|timer| Expiry { lease: *id, renewed: timer.renewed }))
             .collect()
     }
 
-    pub(super) fn next_end(&self) -> Option<Duration> {
+    pub(super) fn next_expiry(&self) -> Option<Duration> {
         self.by_end.first().map(|(end, _)| *end)
     }
 
     pub(super) fn left(&self, id: LeaseId, now: Duration) -> Duration {
-        self.leases.get(&id).map_or(Duration::ZERO, |count| count.end().saturating_sub(now))
+        self.leases.get(&id).map_or(Duration::ZERO, |timer| timer.end().saturating_sub(now))
     }
 
-    fn count(&mut self, id: LeaseId, count: Count) {
-        self.forget(id);
-        self.leases.insert(id, count);
-        self.by_end.insert((count.end(), id));
+    fn start(&mut self, id: LeaseId, start: Timer) {
+        self.remove(id);
+        self.leases.insert(id, start);
+        self.by_end.insert((start.end(), id));
     }
 
-    fn forget(&mut self, id: LeaseId) {
-        if let Some(count) = self.leases.remove(&id) {
-            self.by_end.remove(&(count.end(), id));
+    fn remove(&mut self, id: LeaseId) {
+        if let Some(timer) = self.leases.remove(&id) {
+            self.by_end.remove(&(timer.end(), id));
         }
     }
 }

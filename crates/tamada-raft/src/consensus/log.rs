@@ -23,28 +23,28 @@ use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{LogId, LogState, OptionalSend, RaftLogReader, Vote};
 use tokio::sync::Notify;
 
-use super::horizon::Horizon;
-use super::leases::Arrivals;
-use super::{Entry, StorageError, TypeConfig, entry, next_index, unread, unwritten};
+use super::leases::ReceiveTimes;
+use super::purge_gate::PurgeGate;
+use super::{Entry, StorageError, TypeConfig, entry, next_index, read_error, write_error};
 use crate::clock;
 use crate::codec::CodecError;
-use crate::disk::{Change, Disk, Item, Kept};
+use crate::disk::{Change, Disk, Item, Stored};
 
 /// So much of the log is held in memory.
-const MEMORY: usize = 2 * 1024 * 1024;
+const CACHE_BYTES: usize = 2 * 1024 * 1024;
 
 /// So much is sent to a follower at once; a larger entry goes alone.
-const BYTES_AT_ONCE: usize = 1024 * 1024;
+const MAX_PAYLOAD_BYTES: usize = 1024 * 1024;
 
 /// Clones are the same log.
 #[derive(Clone)]
 pub(crate) struct LogStore {
     disk: Disk,
     log: Arc<Mutex<Log>>,
-    horizon: Horizon,
-    arrivals: Arrivals,
+    purge_gate: PurgeGate,
+    receive_times: ReceiveTimes,
     /// An entry was appended.
-    grown: Arc<Notify>,
+    appended: Arc<Notify>,
 }
 
 #[derive(Default)]
@@ -54,38 +54,49 @@ struct Log {
     purged: Option<LogId<u64>>,
     last: Option<LogId<u64>>,
     /// The newest entries, up to `last`.
-    held: VecDeque<Held>,
+    cached: VecDeque<CachedEntry>,
     bytes: usize,
     /// How long each entry is that is not purged, held or not, up to `last`; and all together.
     lengths: VecDeque<u32>,
-    weight: u64,
+    total_bytes: u64,
 }
 
-struct Held {
+struct CachedEntry {
     position: LogId<u64>,
     record: Bytes,
 }
 
 impl LogStore {
-    pub(super) fn open(disk: &Disk, horizon: Horizon, arrivals: Arrivals, kept: &Kept) -> Result<Self, CodecError> {
-        let vote = kept.vote.as_deref().map(entry::vote_from_bytes).transpose()?;
-        let purged = kept.purged.as_deref().map(entry::position_from_bytes).transpose()?;
+    pub(super) fn open(
+        disk: &Disk,
+        purge_gate: PurgeGate,
+        receive_times: ReceiveTimes,
+        stored: &Stored,
+    ) -> Result<Self, CodecError> {
+        let vote = stored.vote.as_deref().map(entry::vote_from_bytes).transpose()?;
+        let purged = stored.purged.as_deref().map(entry::position_from_bytes).transpose()?;
         let mut log = Log {
-            vote: vote.map(|vote| as_not_won(vote, kept.identity.node)),
-            committed: kept.committed.as_deref().map(entry::position_from_bytes).transpose()?,
+            vote: vote.map(|vote| uncommit_own_vote(vote, stored.identity.node)),
+            committed: stored.committed.as_deref().map(entry::position_from_bytes).transpose()?,
             purged,
             last: purged,
             ..Log::default()
         };
-        for (index, record) in &kept.log {
+        for (index, record) in &stored.log {
             let position = entry::from_bytes(record)?.log_id;
             if position.index != *index || *index != next_index(log.last) {
-                return Err(CodecError::Garbled(format!("record {index} of the log is not at its place")));
+                return Err(CodecError::Invalid(format!("record {index} of the log is not at its place")));
             }
-            log.make_room();
-            log.push(Held { position, record: record.clone() });
+            log.evict();
+            log.push(CachedEntry { position, record: record.clone() });
         }
-        Ok(Self { disk: disk.clone(), log: Arc::new(Mutex::new(log)), horizon, arrivals, grown: Arc::default() })
+        Ok(Self {
+            disk: disk.clone(),
+            log: Arc::new(Mutex::new(log)),
+            purge_gate,
+            receive_times,
+            appended: Arc::default(),
+        })
     }
 
     fn locked(&self) -> MutexGuard<'_, Log> {
@@ -94,30 +105,30 @@ impl LogStore {
 
     /// The records from this index up to, and without, that one; as many as there are.
     async fn records(&self, from: u64, to: u64) -> Result<Vec<Bytes>, StorageError> {
-        let (from, to_on_disk, held) = {
+        let (from, to_on_disk, cached) = {
             let log = self.locked();
             let from = from.max(next_index(log.purged));
             (from, to.min(log.first()), log.between(from, to))
         };
         if from >= to_on_disk {
-            return Ok(held);
+            return Ok(cached);
         }
-        let on_disk = self.disk.log(from, to_on_disk).await.map_err(|error| unread(&error))?;
-        Ok(on_disk.into_iter().map(|(_, record)| record).chain(held).collect())
+        let on_disk = self.disk.log(from, to_on_disk).await.map_err(|error| read_error(&error))?;
+        Ok(on_disk.into_iter().map(|(_, record)| record).chain(cached).collect())
     }
 
     /// Returns when something was appended. For one who waits.
-    pub(super) async fn grown(&self) {
-        self.grown.notified().await;
+    pub(super) async fn appended(&self) {
+        self.appended.notified().await;
     }
 
     /// How many bytes of entries are kept.
-    pub(super) fn weight(&self) -> u64 {
-        self.locked().weight
+    pub(super) fn total_bytes(&self) -> u64 {
+        self.locked().total_bytes
     }
 
     /// The index from which on all entries together weigh no more than this.
-    pub(super) fn light_from(&self, limit: u64) -> u64 {
+    pub(super) fn first_index_within(&self, limit: u64) -> u64 {
         let log = self.locked();
         let newest_first = log.lengths.iter().rev().scan(0, |sum, length| {
             *sum += u64::from(*length);
@@ -132,18 +143,18 @@ impl LogStore {
     }
 }
 
-fn as_not_won(vote: Vote<u64>, own: u64) -> Vote<u64> {
+fn uncommit_own_vote(vote: Vote<u64>, own: u64) -> Vote<u64> {
     Vote { committed: vote.committed && vote.leader_id.node_id != own, ..vote }
 }
 
 fn decode(record: &Bytes) -> Result<Entry, StorageError> {
-    entry::from_bytes(record).map_err(|error| unread(&error))
+    entry::from_bytes(record).map_err(|error| read_error(&error))
 }
 
 impl Log {
     /// The index of the first entry that is held; of the next one if there is none.
     fn first(&self) -> u64 {
-        self.held.front().map_or(next_index(self.last), |held| held.position.index)
+        self.cached.front().map_or(next_index(self.last), |cached| cached.position.index)
     }
 
     fn between(&self, from: u64, to: u64) -> Vec<Bytes> {
@@ -151,46 +162,46 @@ impl Log {
         let skip = from.max(first) - first;
         let take = to.saturating_sub(from.max(first));
         // No more than what is in memory, so it can be counted in a usize.
-        self.held.iter().skip(skip as usize).take(take as usize).map(|held| held.record.clone()).collect()
+        self.cached.iter().skip(skip as usize).take(take as usize).map(|cached| cached.record.clone()).collect()
     }
 
-    fn push(&mut self, held: Held) {
-        self.last = Some(held.position);
-        let length = held.record.len();
+    fn push(&mut self, cached: CachedEntry) {
+        self.last = Some(cached.position);
+        let length = cached.record.len();
         self.lengths.push_back(u32::try_from(length).unwrap_or(u32::MAX));
-        self.weight += length as u64;
+        self.total_bytes += length as u64;
         self.bytes += length;
-        self.held.push_back(held);
+        self.cached.push_back(cached);
     }
 
     /// Called before something is pushed, and what was pushed before is on the disk.
-    fn make_room(&mut self) {
-        while self.bytes > MEMORY {
+    fn evict(&mut self) {
+        while self.bytes > CACHE_BYTES {
             self.drop_first();
         }
     }
 
     fn drop_first(&mut self) {
-        self.bytes -= self.held.pop_front().map_or(0, |held| held.record.len());
+        self.bytes -= self.cached.pop_front().map_or(0, |cached| cached.record.len());
     }
 
-    fn cut_off(&mut self, from: u64, last: Option<LogId<u64>>) {
-        while self.held.back().is_some_and(|held| held.position.index >= from) {
-            self.bytes -= self.held.pop_back().map_or(0, |held| held.record.len());
+    fn truncate(&mut self, from: u64, last: Option<LogId<u64>>) {
+        while self.cached.back().is_some_and(|cached| cached.position.index >= from) {
+            self.bytes -= self.cached.pop_back().map_or(0, |cached| cached.record.len());
         }
         let left = from.saturating_sub(next_index(self.purged));
         while self.lengths.len() as u64 > left {
-            self.weight -= self.lengths.pop_back().map_or(0, u64::from);
+            self.total_bytes -= self.lengths.pop_back().map_or(0, u64::from);
         }
         self.last = last;
     }
 
     fn purge(&mut self, upto: LogId<u64>) {
-        while self.held.front().is_some_and(|held| held.position.index <= upto.index) {
+        while self.cached.front().is_some_and(|cached| cached.position.index <= upto.index) {
             self.drop_first();
         }
         for _ in next_index(self.purged)..next_index(Some(upto)) {
-            self.weight -= self.lengths.pop_front().map_or(0, u64::from);
+            self.total_bytes -= self.lengths.pop_front().map_or(0, u64::from);
         }
         self.purged = self.purged.max(Some(upto));
         self.last = self.last.max(self.purged);
@@ -227,7 +238,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
             *sum += record.len();
             Some(*sum)
         });
-        let fit = sizes.take_while(|sum| *sum <= BYTES_AT_ONCE).count().max(1);
+        let fit = sizes.take_while(|sum| *sum <= MAX_PAYLOAD_BYTES).count().max(1);
         records.iter().take(fit).map(decode).collect()
     }
 }
@@ -245,8 +256,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), StorageError> {
-        let keep = Change::Keep(Item::Vote, entry::vote_to_bytes(vote));
-        self.disk.save(vec![keep]).await.map_err(|error| unwritten(&error))?;
+        let keep = Change::Set(Item::Vote, entry::vote_to_bytes(vote));
+        self.disk.save(vec![keep]).await.map_err(|error| write_error(&error))?;
         self.locked().vote = Some(*vote);
         Ok(())
     }
@@ -258,7 +269,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_committed(&mut self, committed: Option<LogId<u64>>) -> Result<(), StorageError> {
         self.locked().committed = committed;
         if let Some(committed) = committed {
-            self.disk.write_later(vec![Change::Keep(Item::Committed, entry::position_to_bytes(&committed))]);
+            self.disk.write_later(vec![Change::Set(Item::Committed, entry::position_to_bytes(&committed))]);
         }
         Ok(())
     }
@@ -272,17 +283,17 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let held = |entry: Entry| Held { position: entry.log_id, record: entry::to_bytes(&entry) };
-        let entries: Vec<Held> = entries.into_iter().map(held).collect();
-        let first = entries.first().map_or(0, |held| held.position.index);
-        let records = entries.iter().map(|held| held.record.clone()).collect();
-        self.arrivals.note(first, entries.len(), clock::now());
+        let cached = |entry: Entry| CachedEntry { position: entry.log_id, record: entry::to_bytes(&entry) };
+        let entries: Vec<CachedEntry> = entries.into_iter().map(cached).collect();
+        let first = entries.first().map_or(0, |cached| cached.position.index);
+        let records = entries.iter().map(|cached| cached.record.clone()).collect();
+        self.receive_times.note(first, entries.len(), clock::now());
         {
             let mut log = self.locked();
-            log.make_room();
-            entries.into_iter().for_each(|held| log.push(held));
+            log.evict();
+            entries.into_iter().for_each(|cached| log.push(cached));
         }
-        self.grown.notify_one();
+        self.appended.notify_one();
         self.disk.write(vec![Change::Append { first, records }], |result| callback.log_io_completed(result));
         Ok(())
     }
@@ -292,14 +303,14 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             Some(before) => self.position(before).await?.or(self.locked().purged),
             None => None,
         };
-        self.locked().cut_off(since.index, last);
+        self.locked().truncate(since.index, last);
         self.disk.write_later(vec![Change::Truncate { from: since.index }]);
         Ok(())
     }
 
     async fn purge(&mut self, upto: LogId<u64>) -> Result<(), StorageError> {
         self.locked().purge(upto);
-        self.horizon.purge(upto, &self.disk);
+        self.purge_gate.purge(upto, &self.disk);
         Ok(())
     }
 }

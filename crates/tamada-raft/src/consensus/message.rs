@@ -9,8 +9,8 @@ use openraft::{Snapshot, Vote};
 use prost::{Message, Oneof};
 
 use super::entry::{self, PositionRecord, SnapshotRecord, VoteRecord};
-use super::{Backing, Canvass, TypeConfig, next_index};
-use crate::codec::{CodecError, needed};
+use super::{PreVote, Quorum, TypeConfig, next_index};
+use crate::codec::{CodecError, required};
 
 #[derive(Clone, PartialEq, Message)]
 struct Append {
@@ -27,11 +27,11 @@ struct Append {
     entries: Vec<Bytes>,
     /// The leader is not answered by a majority.
     #[prost(bool, tag = "6")]
-    backing_lost: bool,
+    quorum_lost: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
-struct AppendAnswer {
+struct AppendReply {
     #[prost(oneof = "Appended", tags = "1, 2, 3, 4")]
     appended: Option<Appended>,
 }
@@ -39,26 +39,26 @@ struct AppendAnswer {
 #[derive(Clone, Copy, PartialEq, Oneof)]
 enum Appended {
     #[prost(message, tag = "1")]
-    All(Nothing),
+    All(Empty),
     #[prost(message, tag = "2")]
-    UpTo(Reached),
+    UpTo(Matched),
     #[prost(message, tag = "3")]
-    Conflict(Nothing),
+    Conflict(Empty),
     #[prost(message, tag = "4")]
-    Outvoted(VoteRecord),
+    HigherVote(VoteRecord),
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
-struct Nothing {}
+struct Empty {}
 
 #[derive(Clone, Copy, PartialEq, Message)]
-struct Reached {
+struct Matched {
     #[prost(message, optional, tag = "1")]
     position: Option<PositionRecord>,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
-struct Candidacy {
+struct RequestVote {
     #[prost(fixed64, tag = "1")]
     to: u64,
     #[prost(message, optional, tag = "2")]
@@ -68,7 +68,7 @@ struct Candidacy {
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
-struct CandidacyAnswer {
+struct VoteReply {
     #[prost(message, optional, tag = "1")]
     vote: Option<VoteRecord>,
     #[prost(bool, tag = "2")]
@@ -78,7 +78,7 @@ struct CandidacyAnswer {
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
-struct SignOfLife {
+struct Heartbeat {
     #[prost(fixed64, tag = "1")]
     to: u64,
     #[prost(message, optional, tag = "2")]
@@ -86,7 +86,7 @@ struct SignOfLife {
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
-struct CanvassQuestion {
+struct PreVoteRequest {
     #[prost(fixed64, tag = "1")]
     to: u64,
     #[prost(message, optional, tag = "2")]
@@ -94,13 +94,13 @@ struct CanvassQuestion {
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
-struct CanvassAnswer {
+struct PreVoteReply {
     #[prost(bool, tag = "1")]
-    would: bool,
+    granted: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Transfer {
+struct InstallSnapshot {
     #[prost(fixed64, tag = "1")]
     to: u64,
     #[prost(message, optional, tag = "2")]
@@ -112,128 +112,128 @@ struct Transfer {
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
-struct TransferAnswer {
+struct SnapshotReply {
     #[prost(message, optional, tag = "1")]
     vote: Option<VoteRecord>,
 }
 
-pub(crate) fn append_to_bytes(to: u64, backing: Backing, request: &AppendEntriesRequest<TypeConfig>) -> Vec<u8> {
+pub(crate) fn append_to_bytes(to: u64, quorum: Quorum, request: &AppendEntriesRequest<TypeConfig>) -> Vec<u8> {
     Append {
         to,
         vote: Some((&request.vote).into()),
         before: request.prev_log_id.as_ref().map(Into::into),
         committed: request.leader_commit.as_ref().map(Into::into),
         entries: request.entries.iter().map(entry::to_bytes).collect(),
-        backing_lost: backing == Backing::Lost,
+        quorum_lost: quorum == Quorum::Lost,
     }
     .encode_to_vec()
 }
 
-pub(crate) fn append_from_bytes(bytes: &[u8]) -> Result<(u64, Backing, AppendEntriesRequest<TypeConfig>), CodecError> {
+pub(crate) fn append_from_bytes(bytes: &[u8]) -> Result<(u64, Quorum, AppendEntriesRequest<TypeConfig>), CodecError> {
     let append = Append::decode(bytes)?;
-    let backing = if append.backing_lost { Backing::Lost } else { Backing::Majority };
+    let quorum = if append.quorum_lost { Quorum::Lost } else { Quorum::Held };
     let entries: Result<Vec<_>, _> = append.entries.iter().map(|entry| entry::from_bytes(entry)).collect();
     let request = AppendEntriesRequest {
-        vote: needed(append.vote, "who leads")?.into(),
+        vote: required(append.vote, "who leads")?.into(),
         prev_log_id: append.before.map(Into::into),
         entries: entries?,
         leader_commit: append.committed.map(Into::into),
     };
     consecutive(&request)?;
-    Ok((append.to, backing, request))
+    Ok((append.to, quorum, request))
 }
 
 /// The library relies on it.
 fn consecutive(request: &AppendEntriesRequest<TypeConfig>) -> Result<(), CodecError> {
     let first = next_index(request.prev_log_id);
     let fits = (first..).zip(&request.entries).all(|(index, entry)| entry.log_id.index == index);
-    if fits { Ok(()) } else { Err(CodecError::Garbled("entries with gaps between them".to_owned())) }
+    if fits { Ok(()) } else { Err(CodecError::Invalid("entries with gaps between them".to_owned())) }
 }
 
-pub(crate) fn append_answer_to_bytes(answer: &AppendEntriesResponse<u64>) -> Vec<u8> {
-    let appended = match answer {
-        AppendEntriesResponse::Success => Appended::All(Nothing {}),
+pub(crate) fn append_reply_to_bytes(reply: &AppendEntriesResponse<u64>) -> Vec<u8> {
+    let appended = match reply {
+        AppendEntriesResponse::Success => Appended::All(Empty {}),
         AppendEntriesResponse::PartialSuccess(last) => {
-            Appended::UpTo(Reached { position: last.as_ref().map(Into::into) })
+            Appended::UpTo(Matched { position: last.as_ref().map(Into::into) })
         }
-        AppendEntriesResponse::Conflict => Appended::Conflict(Nothing {}),
-        AppendEntriesResponse::HigherVote(vote) => Appended::Outvoted(vote.into()),
+        AppendEntriesResponse::Conflict => Appended::Conflict(Empty {}),
+        AppendEntriesResponse::HigherVote(vote) => Appended::HigherVote(vote.into()),
     };
-    AppendAnswer { appended: Some(appended) }.encode_to_vec()
+    AppendReply { appended: Some(appended) }.encode_to_vec()
 }
 
-pub(crate) fn append_answer_from_bytes(bytes: &[u8]) -> Result<AppendEntriesResponse<u64>, CodecError> {
-    Ok(match needed(AppendAnswer::decode(bytes)?.appended, "this answer to entries")? {
-        Appended::All(Nothing {}) => AppendEntriesResponse::Success,
-        Appended::UpTo(Reached { position }) => AppendEntriesResponse::PartialSuccess(position.map(Into::into)),
-        Appended::Conflict(Nothing {}) => AppendEntriesResponse::Conflict,
-        Appended::Outvoted(vote) => AppendEntriesResponse::HigherVote(vote.into()),
+pub(crate) fn append_reply_from_bytes(bytes: &[u8]) -> Result<AppendEntriesResponse<u64>, CodecError> {
+    Ok(match required(AppendReply::decode(bytes)?.appended, "this answer to entries")? {
+        Appended::All(Empty {}) => AppendEntriesResponse::Success,
+        Appended::UpTo(Matched { position }) => AppendEntriesResponse::PartialSuccess(position.map(Into::into)),
+        Appended::Conflict(Empty {}) => AppendEntriesResponse::Conflict,
+        Appended::HigherVote(vote) => AppendEntriesResponse::HigherVote(vote.into()),
     })
 }
 
 pub(crate) fn vote_to_bytes(to: u64, request: &VoteRequest<u64>) -> Vec<u8> {
     let last = request.last_log_id.as_ref().map(Into::into);
-    Candidacy { to, vote: Some((&request.vote).into()), last }.encode_to_vec()
+    RequestVote { to, vote: Some((&request.vote).into()), last }.encode_to_vec()
 }
 
 pub(crate) fn vote_from_bytes(bytes: &[u8]) -> Result<(u64, VoteRequest<u64>), CodecError> {
-    let Candidacy { to, vote, last } = Candidacy::decode(bytes)?;
-    Ok((to, VoteRequest::new(needed(vote, "who wants to lead")?.into(), last.map(Into::into))))
+    let RequestVote { to, vote, last } = RequestVote::decode(bytes)?;
+    Ok((to, VoteRequest::new(required(vote, "who wants to lead")?.into(), last.map(Into::into))))
 }
 
-pub(crate) fn vote_answer_to_bytes(answer: &VoteResponse<u64>) -> Vec<u8> {
-    let last = answer.last_log_id.as_ref().map(Into::into);
-    CandidacyAnswer { vote: Some((&answer.vote).into()), granted: answer.vote_granted, last }.encode_to_vec()
+pub(crate) fn vote_reply_to_bytes(reply: &VoteResponse<u64>) -> Vec<u8> {
+    let last = reply.last_log_id.as_ref().map(Into::into);
+    VoteReply { vote: Some((&reply.vote).into()), granted: reply.vote_granted, last }.encode_to_vec()
 }
 
-pub(crate) fn vote_answer_from_bytes(bytes: &[u8]) -> Result<VoteResponse<u64>, CodecError> {
-    let CandidacyAnswer { vote, granted, last } = CandidacyAnswer::decode(bytes)?;
-    let vote: Vote<u64> = needed(vote, "the vote of an answer")?.into();
+pub(crate) fn vote_reply_from_bytes(bytes: &[u8]) -> Result<VoteResponse<u64>, CodecError> {
+    let VoteReply { vote, granted, last } = VoteReply::decode(bytes)?;
+    let vote: Vote<u64> = required(vote, "the vote of an answer")?.into();
     Ok(VoteResponse::new(vote, last.map(Into::into), granted))
 }
 
-pub(crate) fn sign_of_life_to_bytes(to: u64, vote: &Vote<u64>) -> Vec<u8> {
-    SignOfLife { to, vote: Some(vote.into()) }.encode_to_vec()
+pub(crate) fn heartbeat_to_bytes(to: u64, vote: &Vote<u64>) -> Vec<u8> {
+    Heartbeat { to, vote: Some(vote.into()) }.encode_to_vec()
 }
 
-pub(crate) fn sign_of_life_from_bytes(bytes: &[u8]) -> Result<(u64, Vote<u64>), CodecError> {
-    let SignOfLife { to, vote } = SignOfLife::decode(bytes)?;
-    Ok((to, needed(vote, "the vote of a leader")?.into()))
+pub(crate) fn heartbeat_from_bytes(bytes: &[u8]) -> Result<(u64, Vote<u64>), CodecError> {
+    let Heartbeat { to, vote } = Heartbeat::decode(bytes)?;
+    Ok((to, required(vote, "the vote of a leader")?.into()))
 }
 
-pub(crate) fn canvass_to_bytes(to: u64, canvass: &Canvass) -> Vec<u8> {
-    CanvassQuestion { to, last: canvass.last.as_ref().map(Into::into) }.encode_to_vec()
+pub(crate) fn pre_vote_to_bytes(to: u64, pre_vote: &PreVote) -> Vec<u8> {
+    PreVoteRequest { to, last: pre_vote.last.as_ref().map(Into::into) }.encode_to_vec()
 }
 
-pub(crate) fn canvass_from_bytes(bytes: &[u8]) -> Result<(u64, Canvass), CodecError> {
-    let CanvassQuestion { to, last } = CanvassQuestion::decode(bytes)?;
-    Ok((to, Canvass { last: last.map(Into::into) }))
+pub(crate) fn pre_vote_from_bytes(bytes: &[u8]) -> Result<(u64, PreVote), CodecError> {
+    let PreVoteRequest { to, last } = PreVoteRequest::decode(bytes)?;
+    Ok((to, PreVote { last: last.map(Into::into) }))
 }
 
-pub(crate) fn canvass_answer_to_bytes(would: bool) -> Vec<u8> {
-    CanvassAnswer { would }.encode_to_vec()
+pub(crate) fn pre_vote_reply_to_bytes(granted: bool) -> Vec<u8> {
+    PreVoteReply { granted }.encode_to_vec()
 }
 
-pub(crate) fn canvass_answer_from_bytes(bytes: &[u8]) -> Result<bool, CodecError> {
-    Ok(CanvassAnswer::decode(bytes)?.would)
+pub(crate) fn pre_vote_reply_from_bytes(bytes: &[u8]) -> Result<bool, CodecError> {
+    Ok(PreVoteReply::decode(bytes)?.granted)
 }
 
 pub(crate) fn snapshot_to_bytes(to: u64, vote: &Vote<u64>, snapshot: &Snapshot<TypeConfig>) -> Vec<u8> {
     let about = Some((&snapshot.meta).into());
-    Transfer { to, vote: Some(vote.into()), about, content: (*snapshot.snapshot).clone() }.encode_to_vec()
+    InstallSnapshot { to, vote: Some(vote.into()), about, content: (*snapshot.snapshot).clone() }.encode_to_vec()
 }
 
 pub(crate) fn snapshot_from_bytes(bytes: &[u8]) -> Result<(u64, Vote<u64>, Snapshot<TypeConfig>), CodecError> {
-    let Transfer { to, vote, about, content } = Transfer::decode(bytes)?;
-    let vote = needed(vote, "who leads")?.into();
-    let meta = needed(about, "what the snapshot is of")?.try_into()?;
+    let InstallSnapshot { to, vote, about, content } = InstallSnapshot::decode(bytes)?;
+    let vote = required(vote, "who leads")?.into();
+    let meta = required(about, "what the snapshot is of")?.try_into()?;
     Ok((to, vote, Snapshot { meta, snapshot: Box::new(content) }))
 }
 
-pub(crate) fn snapshot_answer_to_bytes(answer: &SnapshotResponse<u64>) -> Vec<u8> {
-    TransferAnswer { vote: Some((&answer.vote).into()) }.encode_to_vec()
+pub(crate) fn snapshot_reply_to_bytes(reply: &SnapshotResponse<u64>) -> Vec<u8> {
+    SnapshotReply { vote: Some((&reply.vote).into()) }.encode_to_vec()
 }
 
-pub(crate) fn snapshot_answer_from_bytes(bytes: &[u8]) -> Result<SnapshotResponse<u64>, CodecError> {
-    Ok(SnapshotResponse::new(needed(TransferAnswer::decode(bytes)?.vote, "the vote of an answer")?.into()))
+pub(crate) fn snapshot_reply_from_bytes(bytes: &[u8]) -> Result<SnapshotResponse<u64>, CodecError> {
+    Ok(SnapshotResponse::new(required(SnapshotReply::decode(bytes)?.vote, "the vote of an answer")?.into()))
 }

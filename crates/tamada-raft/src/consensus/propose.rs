@@ -7,7 +7,7 @@
 use openraft::error::{ClientWriteError, Fatal, RaftError};
 use tokio::sync::{mpsc, oneshot};
 
-use super::{Batch, Place, Raft};
+use super::{Batch, NodeAddr, Raft};
 use crate::codec;
 use crate::{Command, Outcome};
 
@@ -15,10 +15,10 @@ use crate::{Command, Outcome};
 const QUEUE: usize = 256;
 
 /// Enough that nobody waits twice, and an entry stays small enough to be sent at once.
-const COMMANDS_AT_ONCE: usize = 128;
-const BYTES_AT_ONCE: usize = 512 * 1024;
+const BATCH_COMMANDS_MAX: usize = 128;
+const BATCH_BYTES_MAX: usize = 512 * 1024;
 
-pub(crate) type NotProposed = RaftError<u64, ClientWriteError<u64, Place>>;
+pub(crate) type ProposeError = RaftError<u64, ClientWriteError<u64, NodeAddr>>;
 
 /// The way into the log. Clones lead to the same one.
 #[derive(Clone)]
@@ -26,20 +26,20 @@ pub(crate) struct Proposer(mpsc::Sender<Proposal>);
 
 struct Proposal {
     command: Command,
-    done: oneshot::Sender<Result<Outcome, NotProposed>>,
+    done: oneshot::Sender<Result<Outcome, ProposeError>>,
 }
 
 impl Proposer {
     /// Works on the runtime of whoever calls, until the last clone is dropped.
     pub(crate) fn start(raft: Raft) -> Self {
         let (queue, waiting) = mpsc::channel(QUEUE);
-        tokio::spawn(carry(raft, waiting));
+        tokio::spawn(run(raft, waiting));
         Self(queue)
     }
 
     /// Returns when the command is committed and applied here, or when it is known that this node cannot tell. Errors are
     /// those of `Raft::client_write`. A command whose proposer has given up before its turn is never proposed.
-    pub(crate) async fn propose(&self, command: Command) -> Result<Outcome, NotProposed> {
+    pub(crate) async fn propose(&self, command: Command) -> Result<Outcome, ProposeError> {
         let stopped = || RaftError::Fatal(Fatal::Stopped);
         let (done, answer) = oneshot::channel();
         self.0.send(Proposal { command, done }).await.map_err(|_| stopped())?;
@@ -47,7 +47,7 @@ impl Proposer {
     }
 }
 
-async fn carry(raft: Raft, mut waiting: mpsc::Receiver<Proposal>) {
+async fn run(raft: Raft, mut waiting: mpsc::Receiver<Proposal>) {
     let mut next = None;
     loop {
         let Some(first) = (match next.take() {
@@ -56,7 +56,7 @@ async fn carry(raft: Raft, mut waiting: mpsc::Receiver<Proposal>) {
         }) else {
             return;
         };
-        let (batch, left) = gather(first, &mut waiting);
+        let (batch, left) = next_batch(first, &mut waiting);
         next = left;
         if !batch.is_empty() {
             propose(&raft, batch).await;
@@ -65,19 +65,19 @@ async fn carry(raft: Raft, mut waiting: mpsc::Receiver<Proposal>) {
 }
 
 /// As many as fit into one entry; and the one that did not fit.
-fn gather(first: Proposal, waiting: &mut mpsc::Receiver<Proposal>) -> (Vec<Proposal>, Option<Proposal>) {
+fn next_batch(first: Proposal, waiting: &mut mpsc::Receiver<Proposal>) -> (Vec<Proposal>, Option<Proposal>) {
     let mut batch: Vec<Proposal> = Vec::new();
     let mut bytes = 0;
     let mut next = Some(first);
     while let Some(proposal) = next {
         if !proposal.done.is_closed() {
             bytes += codec::encode_command(&proposal.command).len();
-            if !batch.is_empty() && bytes > BYTES_AT_ONCE {
+            if !batch.is_empty() && bytes > BATCH_BYTES_MAX {
                 return (batch, Some(proposal));
             }
             batch.push(proposal);
         }
-        next = if batch.len() < COMMANDS_AT_ONCE { waiting.try_recv().ok() } else { None };
+        next = if batch.len() < BATCH_COMMANDS_MAX { waiting.try_recv().ok() } else { None };
     }
     (batch, None)
 }

@@ -14,7 +14,7 @@ use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
 pub(crate) struct Runtime;
 
 /// Longer than any limit of the network.
-const LIFTED: Duration = Duration::from_secs(60);
+const RPC_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl AsyncRuntime for Runtime {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
@@ -45,7 +45,7 @@ impl AsyncRuntime for Runtime {
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(_: Duration, future: F) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout(LIFTED, future)
+        TokioRuntime::timeout(RPC_TIMEOUT, future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(deadline: Self::Instant, future: F) -> Self::Timeout<R, F> {

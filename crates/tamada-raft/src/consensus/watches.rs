@@ -25,42 +25,42 @@ struct Watcher {
 
 /// Whether a watch goes on.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Standing {
-    Goes,
+enum WatchState {
+    Open,
     Ended,
 }
 
 impl Watches {
     /// Begins with what has happened from this revision on, if it is given.
     pub(super) fn begin(&mut self, keyspace: &Keyspace, keys: Keys, from: Option<Revision>) -> Watch {
-        let began_at = keyspace.revision();
-        let from = from.unwrap_or(began_at + 1);
+        let start_revision = keyspace.revision();
+        let from = from.unwrap_or(start_revision + 1);
         let past = keyspace.changes_since(&keys, from);
         let (queue, changes) = mpsc::channel(past.as_ref().map_or(0, Vec::len) + QUEUE + 1);
         let watch = Watcher { keys, from, queue };
         match past {
             Ok(past) => {
                 // The queue is long enough for all of it.
-                watch.tell_all(past);
+                watch.notify_all(past);
                 self.0.push(watch);
             }
             Err(compacted) => watch.end(WatchEnd::Compacted { oldest: compacted.oldest }),
         }
-        Watch { began_at, changes }
+        Watch { start_revision, changes }
     }
 
     /// Everything that one revision changed.
-    pub(super) fn tell(&mut self, revision: Revision, changes: &[Change]) {
-        self.0.retain(|watch| match watch.interest(revision, changes) {
+    pub(super) fn notify(&mut self, revision: Revision, changes: &[Change]) {
+        self.0.retain(|watch| match watch.matching(revision, changes) {
             watched if watched.is_empty() => !watch.queue.is_closed(),
-            watched => watch.tell(revision, watched) == Standing::Goes,
+            watched => watch.notify(revision, watched) == WatchState::Open,
         });
     }
 
     /// After the keys came as a whole: tells what happened since this revision, as far as it is known.
-    pub(super) fn tell_since(&mut self, last: Revision, keyspace: &Keyspace) {
+    pub(super) fn notify_since(&mut self, last: Revision, keyspace: &Keyspace) {
         self.0.retain(|watch| match keyspace.changes_since(&watch.keys, watch.from.max(last + 1)) {
-            Ok(missed) => watch.tell_all(missed) == Standing::Goes,
+            Ok(missed) => watch.notify_all(missed) == WatchState::Open,
             Err(compacted) => {
                 watch.end(WatchEnd::Compacted { oldest: compacted.oldest });
                 false
@@ -70,35 +70,35 @@ impl Watches {
 }
 
 impl Watcher {
-    fn interest(&self, revision: Revision, changes: &[Change]) -> Vec<Change> {
+    fn matching(&self, revision: Revision, changes: &[Change]) -> Vec<Change> {
         if revision < self.from {
             return Vec::new();
         }
-        changes.iter().filter(|change| self.keys.contain(&change.now.key)).cloned().collect()
+        changes.iter().filter(|change| self.keys.contains(&change.now.key)).cloned().collect()
     }
 
-    fn tell_all(&self, told: Vec<(Revision, Vec<Change>)>) -> Standing {
-        for (revision, changes) in told {
-            if self.tell(revision, changes) == Standing::Ended {
-                return Standing::Ended;
+    fn notify_all(&self, revisions: Vec<(Revision, Vec<Change>)>) -> WatchState {
+        for (revision, changes) in revisions {
+            if self.notify(revision, changes) == WatchState::Ended {
+                return WatchState::Ended;
             }
         }
-        Standing::Goes
+        WatchState::Open
     }
 
-    fn tell(&self, revision: Revision, changes: Vec<Change>) -> Standing {
+    fn notify(&self, revision: Revision, changes: Vec<Change>) -> WatchState {
         if self.queue.capacity() <= 1 {
             self.end(WatchEnd::Lost("its changes were not taken away".to_owned()));
-            return Standing::Ended;
+            return WatchState::Ended;
         }
         match self.queue.try_send(Ok(Changes { revision, changes })) {
-            Ok(()) => Standing::Goes,
-            Err(_) => Standing::Ended,
+            Ok(()) => WatchState::Open,
+            Err(_) => WatchState::Ended,
         }
     }
 
-    fn end(&self, why: WatchEnd) {
+    fn end(&self, reason: WatchEnd) {
         // Nobody is there to hear it if this fails.
-        let _ = self.queue.try_send(Err(why));
+        let _ = self.queue.try_send(Err(reason));
     }
 }

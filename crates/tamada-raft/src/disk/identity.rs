@@ -28,7 +28,7 @@ struct Record {
 
 impl Identity {
     /// Of a node that belongs nowhere yet.
-    pub(super) fn drawn() -> Self {
+    pub(super) fn random() -> Self {
         Self { node: fastrand::u64(1..), cluster: None, address: String::new() }
     }
 

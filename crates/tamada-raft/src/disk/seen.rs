@@ -18,23 +18,23 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use super::folder;
+use super::directory;
 
 const NUMBER: usize = size_of::<u64>();
-const WHOLE: usize = NUMBER + size_of::<u32>();
+const FILE_BYTES: usize = NUMBER + size_of::<u32>();
 
-pub(super) struct Seen {
+pub(super) struct CommitMarker {
     file: File,
 }
 
-impl Seen {
+impl CommitMarker {
     pub(super) fn open(path: &Path) -> io::Result<Self> {
-        Ok(Self { file: folder::open_file(path)? })
+        Ok(Self { file: directory::open_file(path)? })
     }
 
     /// The number of the last commit that was synced; `None` if nothing says.
     pub(super) fn last(&self) -> Option<u64> {
-        let mut bytes = [0; WHOLE];
+        let mut bytes = [0; FILE_BYTES];
         self.file.read_exact_at(&mut bytes, 0).ok()?;
         let (number, checksum) = bytes.split_at(NUMBER);
         let number: [u8; NUMBER] = number.try_into().ok()?;
@@ -53,15 +53,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_noted_is_read_and_what_is_damaged_says_nothing() {
+    fn marker_round_trips_and_ignores_corruption() {
         let path = std::env::temp_dir().join(format!("tamada-seen-{}", std::process::id()));
-        let seen = Seen::open(&path).unwrap();
+        let seen = CommitMarker::open(&path).unwrap();
         assert_eq!(seen.last(), None);
         seen.note(7).unwrap();
         seen.note(8).unwrap();
-        assert_eq!(Seen::open(&path).unwrap().last(), Some(8));
+        assert_eq!(CommitMarker::open(&path).unwrap().last(), Some(8));
         seen.file.write_all_at(&[9], 0).unwrap();
         assert_eq!(seen.last(), None);
-        folder::remove_if_there(&path).unwrap();
+        directory::remove_if_there(&path).unwrap();
     }
 }

@@ -4,15 +4,15 @@ use bytes::Bytes;
 use redb::{Database, ReadTransaction, ReadableDatabase, Table, TableDefinition, WriteTransaction};
 
 use super::FORMAT;
+use super::error::{DiskError, damaged};
 use super::identity::Identity;
-use super::trouble::{Trouble, damaged};
 use crate::codec::{self, CodecError, RecordKind};
 
 /// The format of the file and the number of the last commit. Never changes its own form, so that every version can read
 /// which format the rest is in.
 const NUMBERS: TableDefinition<&str, u64> = TableDefinition::new("numbers");
-const FORMAT_IS: &str = "format";
-const COMMIT_IS: &str = "commit";
+const FORMAT_KEY: &str = "format";
+const COMMIT_KEY: &str = "commit";
 
 const ITEMS: TableDefinition<&str, &[u8]> = TableDefinition::new("items");
 const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
@@ -23,7 +23,7 @@ const SNAPSHOT: TableDefinition<u64, &[u8]> = TableDefinition::new("snapshot");
 const RECORD_FORMAT: u8 = 1;
 
 /// Just below 64 KiB: redb gives a value that does not fit a page the next power of two.
-const PIECE: usize = 60 * 1024;
+const CHUNK_BYTES: usize = 60 * 1024;
 
 /// What there is one of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub(crate) enum Item {
 /// One step of what is written. Steps that are written together are all there after a crash, or none of them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
-    Keep(Item, Bytes),
+    Set(Item, Bytes),
     /// To the end of the log, or over what stands there.
     Append {
         first: u64,
@@ -55,13 +55,13 @@ pub(crate) enum Change {
     },
     /// The content comes and goes in an envelope of its own.
     Snapshot {
-        about: Bytes,
+        meta: Bytes,
         content: Bytes,
     },
 }
 
 /// What was found when the file was opened.
-pub(crate) struct Kept {
+pub(crate) struct Stored {
     pub identity: Identity,
     pub vote: Option<Bytes>,
     pub committed: Option<Bytes>,
@@ -76,10 +76,10 @@ impl Change {
     /// About as much as it writes.
     pub(super) fn bytes(&self) -> usize {
         match self {
-            Self::Keep(_, bytes) => bytes.len(),
+            Self::Set(_, bytes) => bytes.len(),
             Self::Append { records, .. } => records.iter().map(Bytes::len).sum(),
             Self::Truncate { .. } | Self::Purge { .. } => 0,
-            Self::Snapshot { about, content } => about.len() + content.len(),
+            Self::Snapshot { meta, content } => meta.len() + content.len(),
         }
     }
 }
@@ -103,62 +103,62 @@ impl Item {
     }
 }
 
-fn seal(kind: RecordKind, body: &[u8]) -> Vec<u8> {
-    codec::seal(kind, RECORD_FORMAT, body)
+fn encode(kind: RecordKind, body: &[u8]) -> Vec<u8> {
+    codec::encode_record(kind, RECORD_FORMAT, body)
 }
 
-fn open(kind: RecordKind, sealed: &[u8]) -> Result<Bytes, Trouble> {
-    match codec::open(kind, RECORD_FORMAT, sealed) {
+fn decode(kind: RecordKind, record: &[u8]) -> Result<Bytes, DiskError> {
+    match codec::decode_record(kind, RECORD_FORMAT, record) {
         Ok((_, body)) => Ok(Bytes::copy_from_slice(body)),
-        Err(CodecError::Newer { format, known }) => Err(Trouble::Newer { found: format.into(), known: known.into() }),
+        Err(CodecError::Newer { format, known }) => Err(DiskError::Newer { found: format.into(), known: known.into() }),
         Err(error) => Err(damaged(error)),
     }
 }
 
 /// Makes an empty file the store of a new node.
-pub(super) fn begin(database: &Database) -> Result<(), Trouble> {
+pub(super) fn initialize(database: &Database) -> Result<(), DiskError> {
     let transaction = database.begin_write()?;
-    transaction.open_table(NUMBERS)?.insert(FORMAT_IS, FORMAT)?;
+    transaction.open_table(NUMBERS)?.insert(FORMAT_KEY, FORMAT)?;
     transaction.open_table(LOG)?;
     transaction.open_table(SNAPSHOT)?;
-    change(&transaction, &Change::Keep(Item::Identity, Identity::drawn().encode()))?;
-    number(&transaction, 1)?;
+    change(&transaction, &Change::Set(Item::Identity, Identity::random().encode()))?;
+    set_commit_number(&transaction, 1)?;
     transaction.commit()?;
     Ok(())
 }
 
 /// Whether this version can read what is there.
-pub(super) fn check_format(database: &Database) -> Result<(), Trouble> {
-    match numbered(database, FORMAT_IS)? {
+pub(super) fn check_format(database: &Database) -> Result<(), DiskError> {
+    match read_number(database, FORMAT_KEY)? {
         Some(FORMAT) => Ok(()),
-        Some(found) if found > FORMAT => Err(Trouble::Newer { found, known: FORMAT }),
+        Some(found) if found > FORMAT => Err(DiskError::Newer { found, known: FORMAT }),
         Some(other) => Err(damaged(format_args!("there is no format {other}"))),
         None => Err(damaged("it does not say its format")),
     }
 }
 
 /// The number of the last commit.
-pub(super) fn last_commit(database: &Database) -> Result<u64, Trouble> {
-    numbered(database, COMMIT_IS)?.ok_or_else(|| damaged("it does not number its commits"))
+pub(super) fn last_commit(database: &Database) -> Result<u64, DiskError> {
+    read_number(database, COMMIT_KEY)?.ok_or_else(|| damaged("it does not number its commits"))
 }
 
-fn numbered(database: &Database, name: &str) -> Result<Option<u64>, Trouble> {
+fn read_number(database: &Database, name: &str) -> Result<Option<u64>, DiskError> {
     let table = database.begin_read()?.open_table(NUMBERS)?;
     Ok(table.get(name)?.map(|number| number.value()))
 }
 
 /// Numbers the commit that this transaction will be.
-pub(super) fn number(transaction: &WriteTransaction, commit: u64) -> Result<(), Trouble> {
-    transaction.open_table(NUMBERS)?.insert(COMMIT_IS, commit)?;
+pub(super) fn set_commit_number(transaction: &WriteTransaction, commit: u64) -> Result<(), DiskError> {
+    transaction.open_table(NUMBERS)?.insert(COMMIT_KEY, commit)?;
     Ok(())
 }
 
 /// Reads everything, so that damage is found now.
-pub(super) fn load(database: &Database) -> Result<Kept, Trouble> {
+pub(super) fn load(database: &Database) -> Result<Stored, DiskError> {
     let transaction = database.begin_read()?;
     let item = |item| item_in(&transaction, item);
     let identity = item(Item::Identity)?.ok_or_else(|| damaged("it does not say whose it is"))?;
-    let kept = Kept {
+    let stored = Stored {
         identity: Identity::decode(&identity).map_err(damaged)?,
         vote: item(Item::Vote)?,
         committed: item(Item::Committed)?,
@@ -166,68 +166,68 @@ pub(super) fn load(database: &Database) -> Result<Kept, Trouble> {
         log: log(database, 0, u64::MAX)?,
         snapshot: snapshot(database)?,
     };
-    without_gap(&kept.log)?;
-    Ok(kept)
+    check_no_gap(&stored.log)?;
+    Ok(stored)
 }
 
-fn item_in(transaction: &ReadTransaction, item: Item) -> Result<Option<Bytes>, Trouble> {
+fn item_in(transaction: &ReadTransaction, item: Item) -> Result<Option<Bytes>, DiskError> {
     let table = transaction.open_table(ITEMS)?;
-    let sealed = table.get(item.name())?;
-    sealed.map(|sealed| open(item.kind(), sealed.value())).transpose()
+    let record = table.get(item.name())?;
+    record.map(|record| decode(item.kind(), record.value())).transpose()
 }
 
-fn without_gap(log: &[(u64, Bytes)]) -> Result<(), Trouble> {
+fn check_no_gap(log: &[(u64, Bytes)]) -> Result<(), DiskError> {
     match log.windows(2).find(|pair| pair[0].0 + 1 != pair[1].0) {
         None => Ok(()),
         Some(pair) => Err(damaged(format_args!("after record {} of the log comes {}", pair[0].0, pair[1].0))),
     }
 }
 
-pub(super) fn log(database: &Database, from: u64, to: u64) -> Result<Vec<(u64, Bytes)>, Trouble> {
+pub(super) fn log(database: &Database, from: u64, to: u64) -> Result<Vec<(u64, Bytes)>, DiskError> {
     let table = database.begin_read()?.open_table(LOG)?;
     let rows = table.range(from..to)?;
     rows.map(|row| {
-        let (index, sealed) = row?;
-        Ok((index.value(), open(RecordKind::Entry, sealed.value())?))
+        let (index, record) = row?;
+        Ok((index.value(), decode(RecordKind::Entry, record.value())?))
     })
     .collect()
 }
 
-pub(super) fn snapshot(database: &Database) -> Result<Option<(Bytes, Bytes)>, Trouble> {
+pub(super) fn snapshot(database: &Database) -> Result<Option<(Bytes, Bytes)>, DiskError> {
     let table = database.begin_read()?.open_table(SNAPSHOT)?;
     let mut rows = table.range::<u64>(..)?;
-    let Some(about) = rows.next() else { return Ok(None) };
-    let about = open(RecordKind::SnapshotAbout, about?.1.value())?;
+    let Some(meta) = rows.next() else { return Ok(None) };
+    let meta = decode(RecordKind::SnapshotMeta, meta?.1.value())?;
     let mut content = Vec::new();
     for row in rows {
         content.extend_from_slice(row?.1.value());
     }
-    Ok(Some((about, content.into())))
+    Ok(Some((meta, content.into())))
 }
 
 /// Does one change within a transaction.
-pub(super) fn change(transaction: &WriteTransaction, change: &Change) -> Result<(), Trouble> {
+pub(super) fn change(transaction: &WriteTransaction, change: &Change) -> Result<(), DiskError> {
     match change {
-        Change::Keep(item, bytes) => {
-            transaction.open_table(ITEMS)?.insert(item.name(), &*seal(item.kind(), bytes))?;
+        Change::Set(item, bytes) => {
+            transaction.open_table(ITEMS)?.insert(item.name(), &*encode(item.kind(), bytes))?;
         }
         Change::Append { first, records } => {
             let mut log = transaction.open_table(LOG)?;
             for (index, bytes) in (*first..).zip(records) {
-                log.insert(index, &*seal(RecordKind::Entry, bytes))?;
+                log.insert(index, &*encode(RecordKind::Entry, bytes))?;
             }
         }
         Change::Truncate { from } => transaction.open_table(LOG)?.retain_in(*from.., |_, _| false)?,
         Change::Purge { upto } => transaction.open_table(LOG)?.retain_in(..=*upto, |_, _| false)?,
-        Change::Snapshot { about, content } => replace_snapshot(transaction.open_table(SNAPSHOT)?, about, content)?,
+        Change::Snapshot { meta, content } => replace_snapshot(transaction.open_table(SNAPSHOT)?, meta, content)?,
     }
     Ok(())
 }
 
-fn replace_snapshot(mut table: Table<'_, u64, &[u8]>, about: &[u8], content: &[u8]) -> Result<(), Trouble> {
+fn replace_snapshot(mut table: Table<'_, u64, &[u8]>, meta: &[u8], content: &[u8]) -> Result<(), DiskError> {
     table.retain(|_, _| false)?;
-    table.insert(0, &*seal(RecordKind::SnapshotAbout, about))?;
-    for (row, piece) in (1..).zip(content.chunks(PIECE)) {
+    table.insert(0, &*encode(RecordKind::SnapshotMeta, meta))?;
+    for (row, piece) in (1..).zip(content.chunks(CHUNK_BYTES)) {
         table.insert(row, piece)?;
     }
     Ok(())
@@ -235,9 +235,9 @@ fn replace_snapshot(mut table: Table<'_, u64, &[u8]>, about: &[u8], content: &[u
 
 /// A version to come.
 #[cfg(test)]
-pub(super) fn declare_format(database: &Database, format: u64) -> Result<(), Trouble> {
+pub(super) fn declare_format(database: &Database, format: u64) -> Result<(), DiskError> {
     let transaction = database.begin_write()?;
-    transaction.open_table(NUMBERS)?.insert(FORMAT_IS, format)?;
+    transaction.open_table(NUMBERS)?.insert(FORMAT_KEY, format)?;
     transaction.commit()?;
     Ok(())
 }

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Condvar, Mutex};
 use std::time::Duration;
 
+use super::backend::Fault;
 use super::locked;
-use super::medium::Fault;
 
 /// A folder that is gone with the test.
 pub(crate) struct Scratch(PathBuf);

@@ -1,15 +1,15 @@
 //! What was confirmed is there: after a kill, a power cut, a full disk, a broken one; and what cannot be trusted is refused.
 
-mod cuts;
+mod bit_flips;
 mod faults;
-mod flips;
 mod kills;
-mod refusals;
+mod open_errors;
+mod power_loss;
 mod sizes;
 
 use bytes::Bytes;
 
-use super::{Change, Disk, Item, Kept};
+use super::{Change, Disk, Item, Stored};
 
 /// A log of numbered entries with a vote, as the consensus would write it; and how much of it was confirmed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -41,12 +41,12 @@ impl Progress {
         match draw % 10 {
             0 => {
                 let vote = self.vote + 1;
-                (Self { vote, ..self }, vec![Change::Keep(Item::Vote, Bytes::copy_from_slice(&vote.to_le_bytes()))])
+                (Self { vote, ..self }, vec![Change::Set(Item::Vote, Bytes::copy_from_slice(&vote.to_le_bytes()))])
             }
             1 if self.next > self.snapshot + 20 => {
                 let upto = self.next - 10;
                 let about = Bytes::copy_from_slice(&upto.to_le_bytes());
-                let written = Change::Snapshot { about, content: snapshot(upto) };
+                let written = Change::Snapshot { meta: about, content: snapshot(upto) };
                 (Self { snapshot: upto, ..self }, vec![written, Change::Purge { upto: upto - 1 }])
             }
             count => {
@@ -58,16 +58,16 @@ impl Progress {
     }
 
     /// How far what was found has come. Panics if it is not what was written.
-    fn found(kept: &Kept) -> Self {
-        let snapshot_upto = kept.snapshot.as_ref().map_or(0, |(about, content)| {
+    fn found(stored: &Stored) -> Self {
+        let snapshot_upto = stored.snapshot.as_ref().map_or(0, |(about, content)| {
             assert_eq!(*content, snapshot(number(about)));
             number(about)
         });
-        kept.log.iter().for_each(|(index, record)| assert_eq!(*record, entry(*index)));
-        assert!(kept.log.first().is_none_or(|(first, _)| *first == snapshot_upto), "a gap behind the snapshot");
+        stored.log.iter().for_each(|(index, record)| assert_eq!(*record, entry(*index)));
+        assert!(stored.log.first().is_none_or(|(first, _)| *first == snapshot_upto), "a gap behind the snapshot");
         Self {
-            next: kept.log.last().map_or(snapshot_upto, |(last, _)| last + 1),
-            vote: kept.vote.as_deref().map_or(0, number),
+            next: stored.log.last().map_or(snapshot_upto, |(last, _)| last + 1),
+            vote: stored.vote.as_deref().map_or(0, number),
             snapshot: snapshot_upto,
         }
     }
@@ -78,6 +78,6 @@ impl Progress {
     }
 }
 
-fn kept(disk: &Disk) -> Kept {
-    disk.take_kept().unwrap()
+fn stored(disk: &Disk) -> Stored {
+    disk.take_stored().unwrap()
 }

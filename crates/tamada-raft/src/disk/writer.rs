@@ -13,20 +13,20 @@ use redb::Database;
 use tokio::sync::oneshot;
 use tracing::warn;
 
-use super::medium::Patience;
-use super::seen::Seen;
+use super::backend::DiskMonitor;
+use super::error::{DiskError, catch_panic, closed};
+use super::seen::CommitMarker;
 use super::tables::{self, Change};
-use super::trouble::{Trouble, closed, guarded};
 use crate::clock;
 
 /// So many bytes make a commit big enough; the next may wait its turn.
-const BYTES_AT_ONCE: usize = 4 * 1024 * 1024;
+const COMMIT_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// A disk that takes longer makes every write of the store take longer, and should be known.
 const SLOW: Duration = Duration::from_millis(250);
 
 /// A disk that stays slow is not worth a line per write.
-const BETWEEN_COMPLAINTS: Duration = Duration::from_secs(60);
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(super) type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
@@ -60,9 +60,9 @@ struct Writer {
     database: Arc<Database>,
     /// The number of the last commit.
     last: u64,
-    seen: Seen,
-    patience: Arc<Patience>,
-    complained: Option<Duration>,
+    seen: CommitMarker,
+    monitor: Arc<DiskMonitor>,
+    last_warning: Option<Duration>,
     /// What travels with the next commit.
     changes: Vec<Change>,
     bytes: usize,
@@ -70,10 +70,23 @@ struct Writer {
     waiting: Vec<Done>,
 }
 
-pub(super) fn start(database: Arc<Database>, last: u64, seen: Seen, patience: Arc<Patience>) -> io::Result<Queue> {
+pub(super) fn start(
+    database: Arc<Database>,
+    last: u64,
+    seen: CommitMarker,
+    monitor: Arc<DiskMonitor>,
+) -> io::Result<Queue> {
     let (queue, jobs) = mpsc::channel();
-    let writer =
-        Writer { database, last, seen, patience, complained: None, changes: Vec::new(), bytes: 0, waiting: Vec::new() };
+    let writer = Writer {
+        database,
+        last,
+        seen,
+        monitor,
+        last_warning: None,
+        changes: Vec::new(),
+        bytes: 0,
+        waiting: Vec::new(),
+    };
     thread::Builder::new().name("store-writer".to_owned()).spawn(move || writer.run(&jobs))?;
     Ok(Queue(queue))
 }
@@ -90,8 +103,8 @@ impl Writer {
         while let Ok(job) = jobs.recv() {
             let stop = self.gather(job, jobs);
             let is_due = stop.is_some() || !self.waiting.is_empty();
-            if is_due && let Err(trouble) = self.commit() {
-                self.fail(trouble);
+            if is_due && let Err(error) = self.commit() {
+                self.fail(error);
                 return release(self, stop);
             }
             if stop.is_some() {
@@ -108,7 +121,7 @@ impl Writer {
                 Job::Stop(done) => return Some(done),
                 Job::Write(changes, when) => self.take(changes, when),
             }
-            next = if self.bytes < BYTES_AT_ONCE { jobs.try_recv().ok() } else { None };
+            next = if self.bytes < COMMIT_BYTES_MAX { jobs.try_recv().ok() } else { None };
         }
         None
     }
@@ -122,45 +135,45 @@ impl Writer {
         }
     }
 
-    fn commit(&mut self) -> Result<(), Trouble> {
+    fn commit(&mut self) -> Result<(), DiskError> {
         let began = clock::now();
         if !self.changes.is_empty() {
-            self.patience.set_busy(Some(began));
-            let written = guarded(|| self.write(self.last + 1));
-            self.patience.set_busy(None);
+            self.monitor.set_busy(Some(began));
+            let written = catch_panic(|| self.write(self.last + 1));
+            self.monitor.set_busy(None);
             written?;
             self.last += 1;
         }
-        self.complain_if_slow(began);
+        self.warn_if_slow(began);
         self.changes.clear();
         self.bytes = 0;
         self.waiting.drain(..).for_each(|done| done(Ok(())));
         Ok(())
     }
 
-    fn write(&self, commit: u64) -> Result<(), Trouble> {
+    fn write(&self, commit: u64) -> Result<(), DiskError> {
         // Synced when the commit returns: that is redb's default.
         let transaction = self.database.begin_write()?;
         self.changes.iter().try_for_each(|change| tables::change(&transaction, change))?;
-        tables::number(&transaction, commit)?;
+        tables::set_commit_number(&transaction, commit)?;
         transaction.commit()?;
         self.seen.note(commit)?;
         Ok(())
     }
 
-    fn complain_if_slow(&mut self, began: Duration) {
+    fn warn_if_slow(&mut self, began: Duration) {
         let now = clock::now();
         let took = now.saturating_sub(began);
-        let is_due = self.complained.is_none_or(|last| now.saturating_sub(last) >= BETWEEN_COMPLAINTS);
+        let is_due = self.last_warning.is_none_or(|last| now.saturating_sub(last) >= WARNING_INTERVAL);
         if took >= SLOW && is_due {
-            self.complained = Some(now);
+            self.last_warning = Some(now);
             warn!(took_ms = took.as_millis(), "the disk of the store is slow to confirm a write");
         }
     }
 
     /// What was written may not be on the disk. Whoever waits is told, and so is everybody who comes.
-    fn fail(&mut self, trouble: Trouble) {
-        self.patience.failed(&trouble);
+    fn fail(&mut self, trouble: DiskError) {
+        self.monitor.failed(&trouble);
         let error = io::Error::from(trouble);
         let same = || io::Error::new(error.kind(), error.to_string());
         self.waiting.drain(..).for_each(|done| done(Err(same())));

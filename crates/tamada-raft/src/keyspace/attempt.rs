@@ -10,22 +10,22 @@ use std::vec;
 use bytes::Bytes;
 
 use super::leases::Lease;
-use super::{Applied, Keyspace, LeaseTouched, compare, limits, table};
+use super::{Applied, Keyspace, LeaseEvent, compare, limits, table};
 use crate::txn::{
     Change, ChangeKind, Delete, Expiry, KeyValue, LeaseId, Op, OpReply, Outcome, Previous, Put, Range, Refusal,
-    Revision, Txn, TxnReply, What,
+    Revision, Txn, TxnReply, Update,
 };
 
-pub(super) struct Attempt<'k> {
+pub(super) struct TxnExecutor<'k> {
     space: &'k mut Keyspace,
     index: u64,
     bytes_before: u64,
-    bytes_answered: u64,
-    done: Vec<Done>,
+    reply_bytes: u64,
+    undo_log: Vec<UndoRecord>,
 }
 
 /// What was done, with all that is needed to take it back.
-enum Done {
+enum UndoRecord {
     Changed(Change),
     Granted {
         id: LeaseId,
@@ -42,36 +42,36 @@ enum Done {
     },
 }
 
-impl<'k> Attempt<'k> {
+impl<'k> TxnExecutor<'k> {
     pub fn new(space: &'k mut Keyspace, index: u64) -> Self {
         let bytes_before = space.bytes();
-        Self { space, index, bytes_before, bytes_answered: 0, done: Vec::new() }
+        Self { space, index, bytes_before, reply_bytes: 0, undo_log: Vec::new() }
     }
 
-    pub fn carry_out(&mut self, txn: &Txn) -> Result<TxnReply, Refusal> {
+    pub fn execute(&mut self, txn: &Txn) -> Result<TxnReply, Refusal> {
         let mut branches = compare::branches(&self.space.table, txn).into_iter();
         let reply = self.txn(txn, &mut branches)?;
-        limits::growth(self.bytes_before, self.space.bytes())?;
+        limits::check_growth(self.bytes_before, self.space.bytes())?;
         Ok(reply)
     }
 
     /// Ends the lease, unless it was renewed since it was judged.
-    pub fn expire(&mut self, judged: &Expiry) {
-        if self.space.leases.get(judged.lease).is_some_and(|lease| lease.renewed == judged.renewed) {
-            self.end(judged.lease);
+    pub fn expire(&mut self, expiry: &Expiry) {
+        if self.space.leases.get(expiry.lease).is_some_and(|lease| lease.renewed == expiry.renewed) {
+            self.end(expiry.lease);
         }
     }
 
     /// What was done becomes a revision, if it changed any key.
-    pub fn keep(self, reply: TxnReply) -> Applied {
+    pub fn commit(self, reply: TxnReply) -> Applied {
         let mut changes = Vec::new();
         let mut leases = Vec::new();
-        for done in self.done {
-            match done {
-                Done::Changed(change) => changes.push(change),
-                Done::Granted { id, ttl } => leases.push(LeaseTouched::Granted { id, ttl }),
-                Done::Renewed { id, before: _ } => leases.push(LeaseTouched::Renewed { id }),
-                Done::Ended { id, lease: _ } => leases.push(LeaseTouched::Ended { id }),
+        for undo_log in self.undo_log {
+            match undo_log {
+                UndoRecord::Changed(change) => changes.push(change),
+                UndoRecord::Granted { id, ttl } => leases.push(LeaseEvent::Granted { id, ttl }),
+                UndoRecord::Renewed { id, before: _ } => leases.push(LeaseEvent::Renewed { id }),
+                UndoRecord::Ended { id, lease: _ } => leases.push(LeaseEvent::Ended { id }),
             }
         }
         if !changes.is_empty() {
@@ -82,23 +82,23 @@ impl<'k> Attempt<'k> {
     }
 
     /// Nothing of it has happened.
-    pub fn give_up(self, refusal: Refusal) -> Applied {
-        for done in self.done.into_iter().rev() {
-            match done {
-                Done::Changed(change) => self.space.take_back(change),
-                Done::Granted { id, ttl: _ } => drop(self.space.leases.remove(id)),
-                Done::Renewed { id, before } => drop(self.space.leases.renew(id, before)),
-                Done::Ended { id, lease } => self.space.leases.insert(id, lease),
+    pub fn roll_back(self, refusal: Refusal) -> Applied {
+        for undo_log in self.undo_log.into_iter().rev() {
+            match undo_log {
+                UndoRecord::Changed(change) => self.space.undo(change),
+                UndoRecord::Granted { id, ttl: _ } => drop(self.space.leases.remove(id)),
+                UndoRecord::Renewed { id, before } => drop(self.space.leases.renew(id, before)),
+                UndoRecord::Ended { id, lease } => self.space.leases.insert(id, lease),
             }
         }
         self.space.without_changes(Err(refusal))
     }
 
     fn txn(&mut self, txn: &Txn, branches: &mut vec::IntoIter<bool>) -> Result<TxnReply, Refusal> {
-        let held = branches.next().expect("one was decided for each transaction that is come to");
-        let ops = if held { &txn.then } else { &txn.otherwise };
+        let succeeded = branches.next().expect("one was decided for each transaction that is come to");
+        let ops = if succeeded { &txn.then } else { &txn.otherwise };
         let replies = ops.iter().map(|op| self.op(op, branches)).collect::<Result<_, _>>()?;
-        Ok(TxnReply { held, replies })
+        Ok(TxnReply { succeeded, replies })
     }
 
     fn op(&mut self, op: &Op, branches: &mut vec::IntoIter<bool>) -> Result<OpReply, Refusal> {
@@ -117,15 +117,15 @@ impl<'k> Attempt<'k> {
     fn range(&mut self, range: &Range) -> Result<OpReply, Refusal> {
         let space = &self.space;
         let reply = match range.at {
-            None => table::reply(range, space.table.within(&range.keys)),
+            None => table::reply(range, space.table.in_range(&range.keys)),
             Some(at) => {
                 space.history.check(at, space.revision)?;
-                let now = self.done.iter().rev().filter_map(Done::change);
+                let now = self.undo_log.iter().rev().filter_map(UndoRecord::change);
                 let then = space.table.before(&range.keys, now.chain(space.history.newest_first(at, space.revision)));
                 table::reply(range, then.into_values())
             }
         };
-        self.answer(&reply.kvs)?;
+        self.count_reply_bytes(&reply.kvs)?;
         Ok(OpReply::Range(reply))
     }
 
@@ -133,23 +133,23 @@ impl<'k> Attempt<'k> {
         let before = self.space.table.get(&put.key).cloned();
         let value = match (&put.value, &before) {
             // Copied, because what came over a connection may be a small part of a large buffer.
-            (What::Set(value), _) => Bytes::copy_from_slice(value),
-            (What::Keep, Some(before)) => before.value.clone(),
-            (What::Keep, None) => return Err(Refusal::KeyNotFound),
+            (Update::Set(value), _) => Bytes::copy_from_slice(value),
+            (Update::Keep, Some(before)) => before.value.clone(),
+            (Update::Keep, None) => return Err(Refusal::KeyNotFound),
         };
         let lease = match (&put.lease, &before) {
-            (What::Set(lease), _) => self.existing(*lease)?,
-            (What::Keep, Some(before)) => before.lease,
-            (What::Keep, None) => return Err(Refusal::KeyNotFound),
+            (Update::Set(lease), _) => self.existing(*lease)?,
+            (Update::Keep, Some(before)) => before.lease,
+            (Update::Keep, None) => return Err(Refusal::KeyNotFound),
         };
         let now = self.written(&put.key, before.as_ref(), value, lease);
-        let previous = self.asked(put.previous, before.as_ref())?;
+        let previous = self.previous_if_requested(put.previous, before.as_ref())?;
         self.change(Change { now, kind: ChangeKind::Put, previous: before });
         Ok(OpReply::Put { previous })
     }
 
     fn written(&self, key: &Bytes, before: Option<&KeyValue>, value: Bytes, lease: LeaseId) -> KeyValue {
-        let modified = self.making();
+        let modified = self.next_revision();
         match before {
             Some(before) => {
                 let KeyValue { ref key, created, version, .. } = *before;
@@ -163,14 +163,14 @@ impl<'k> Attempt<'k> {
     }
 
     fn delete(&mut self, delete: &Delete) -> Result<OpReply, Refusal> {
-        let found: Vec<KeyValue> = self.space.table.within(&delete.keys).cloned().collect();
+        let found: Vec<KeyValue> = self.space.table.in_range(&delete.keys).cloned().collect();
         let count = found.len() as u64;
         found.iter().for_each(|kv| self.remove(kv.clone()));
         let previous = match delete.previous {
-            Previous::Asked => found,
-            Previous::Unasked => Vec::new(),
+            Previous::Return => found,
+            Previous::Omit => Vec::new(),
         };
-        self.answer(&previous)?;
+        self.count_reply_bytes(&previous)?;
         Ok(OpReply::Delete { count, previous })
     }
 
@@ -181,18 +181,18 @@ impl<'k> Attempt<'k> {
             return Err(Refusal::LeaseExists);
         }
         leases.insert(id, Lease::new(ttl, self.index));
-        self.done.push(Done::Granted { id, ttl });
+        self.undo_log.push(UndoRecord::Granted { id, ttl });
         Ok(OpReply::Lease { id, ttl })
     }
 
     fn unused_id(&self) -> LeaseId {
         let cluster = self.space.cluster.unwrap_or_default();
-        self.space.leases.unused_id(cluster, self.index, self.done.len() as u64)
+        self.space.leases.unused_id(cluster, self.index, self.undo_log.len() as u64)
     }
 
     fn keep_alive(&mut self, id: LeaseId) -> Result<OpReply, Refusal> {
         let (ttl, before) = self.space.leases.renew(id, self.index).ok_or(Refusal::LeaseNotFound)?;
-        self.done.push(Done::Renewed { id, before });
+        self.undo_log.push(UndoRecord::Renewed { id, before });
         Ok(OpReply::Lease { id, ttl })
     }
 
@@ -211,7 +211,7 @@ impl<'k> Attempt<'k> {
             }
         }
         if let Some(lease) = self.space.leases.remove(id) {
-            self.done.push(Done::Ended { id, lease });
+            self.undo_log.push(UndoRecord::Ended { id, lease });
         }
     }
 
@@ -220,7 +220,7 @@ impl<'k> Attempt<'k> {
             key: kv.key.clone(),
             value: Bytes::new(),
             created: 0,
-            modified: self.making(),
+            modified: self.next_revision(),
             version: 0,
             lease: 0,
         };
@@ -229,11 +229,11 @@ impl<'k> Attempt<'k> {
 
     fn change(&mut self, change: Change) {
         self.space.change(&change);
-        self.done.push(Done::Changed(change));
+        self.undo_log.push(UndoRecord::Changed(change));
     }
 
     /// The revision that this transaction makes, if it changes anything.
-    fn making(&self) -> Revision {
+    fn next_revision(&self) -> Revision {
         self.space.revision + 1
     }
 
@@ -242,28 +242,32 @@ impl<'k> Attempt<'k> {
         exists.then_some(lease).ok_or(Refusal::LeaseNotFound)
     }
 
-    fn asked(&mut self, previous: Previous, before: Option<&KeyValue>) -> Result<Option<KeyValue>, Refusal> {
+    fn previous_if_requested(
+        &mut self,
+        previous: Previous,
+        before: Option<&KeyValue>,
+    ) -> Result<Option<KeyValue>, Refusal> {
         match (previous, before) {
-            (Previous::Asked, Some(before)) => {
-                self.answer(std::slice::from_ref(before))?;
+            (Previous::Return, Some(before)) => {
+                self.count_reply_bytes(std::slice::from_ref(before))?;
                 Ok(Some(before.clone()))
             }
-            (Previous::Asked, None) | (Previous::Unasked, _) => Ok(None),
+            (Previous::Return, None) | (Previous::Omit, _) => Ok(None),
         }
     }
 
     /// Counts what the answer has to carry.
-    fn answer(&mut self, kvs: &[KeyValue]) -> Result<(), Refusal> {
-        self.bytes_answered += kvs.iter().map(table::weight).sum::<u64>();
-        limits::answer(self.bytes_answered)
+    fn count_reply_bytes(&mut self, kvs: &[KeyValue]) -> Result<(), Refusal> {
+        self.reply_bytes += kvs.iter().map(table::size_bytes).sum::<u64>();
+        limits::check_reply_size(self.reply_bytes)
     }
 }
 
-impl Done {
+impl UndoRecord {
     fn change(&self) -> Option<&Change> {
         match self {
-            Done::Changed(change) => Some(change),
-            Done::Granted { .. } | Done::Renewed { .. } | Done::Ended { .. } => None,
+            UndoRecord::Changed(change) => Some(change),
+            UndoRecord::Granted { .. } | UndoRecord::Renewed { .. } | UndoRecord::Ended { .. } => None,
         }
     }
 }
@@ -274,20 +278,20 @@ impl Keyspace {
             self.leases.detach(previous.lease, &previous.key);
         }
         match change.kind {
-            ChangeKind::Put => self.place(change.now.clone()),
+            ChangeKind::Put => self.insert(change.now.clone()),
             ChangeKind::Delete => self.table.remove(&change.now.key),
         }
     }
 
-    fn take_back(&mut self, change: Change) {
+    fn undo(&mut self, change: Change) {
         self.leases.detach(change.now.lease, &change.now.key);
         match change.previous {
-            Some(previous) => self.place(previous),
+            Some(previous) => self.insert(previous),
             None => self.table.remove(&change.now.key),
         }
     }
 
-    pub(super) fn place(&mut self, kv: KeyValue) {
+    pub(super) fn insert(&mut self, kv: KeyValue) {
         self.leases.attach(kv.lease, &kv.key);
         self.table.set(kv);
     }

@@ -15,9 +15,9 @@ pub(super) fn branches(table: &Table, txn: &Txn) -> Vec<bool> {
 }
 
 fn decide(table: &Table, txn: &Txn, taken: &mut Vec<bool>) {
-    let held = txn.when.iter().all(|compare| holds(table, compare));
-    taken.push(held);
-    for op in if held { &txn.then } else { &txn.otherwise } {
+    let succeeded = txn.when.iter().all(|compare| holds(table, compare));
+    taken.push(succeeded);
+    for op in if succeeded { &txn.then } else { &txn.otherwise } {
         match op {
             Op::Txn(nested) => decide(table, nested, taken),
             Op::Range(_) | Op::Put(_) | Op::Delete(_) | Op::Grant { .. } | Op::KeepAlive(_) | Op::Revoke(_) => {}
@@ -27,9 +27,9 @@ fn decide(table: &Table, txn: &Txn, taken: &mut Vec<bool>) {
 
 /// Every key of the range must agree. A range without keys is compared as a key that does not exist.
 fn holds(table: &Table, compare: &Compare) -> bool {
-    let mut found = table.within(&compare.keys).peekable();
+    let mut found = table.in_range(&compare.keys).peekable();
     if found.peek().is_none() {
-        return agrees(compare.is, of_nothing(&compare.to));
+        return agrees(compare.is, of_missing_key(&compare.to));
     }
     found.all(|kv| agrees(compare.is, Some(of_key(kv, &compare.to))))
 }
@@ -46,7 +46,7 @@ fn of_key(kv: &KeyValue, to: &Operand) -> Ordering {
 }
 
 /// A key that does not exist has no value, not an empty one, and cannot be compared by it.
-fn of_nothing(to: &Operand) -> Option<Ordering> {
+fn of_missing_key(to: &Operand) -> Option<Ordering> {
     match to {
         Operand::Version(number) | Operand::Created(number) | Operand::Modified(number) => Some(0.cmp(number)),
         Operand::Lease(lease) => Some(0.cmp(lease)),

@@ -44,10 +44,10 @@ impl History {
     /// Adds the changes of a new revision, and forgets what has become too much. The newest entry always stays: whoever
     /// watches has to get it.
     pub fn add(&mut self, changes: Vec<Change>, revision: Revision) {
-        self.bytes += weight(&changes);
+        self.bytes += size_bytes(&changes);
         self.entries.push_back(changes);
         while self.entries.len() > 1 && (self.entries.len() > REVISIONS_MAX || self.bytes > BYTES_MAX) {
-            self.forget_first(revision);
+            self.drop_oldest(revision);
         }
     }
 
@@ -73,7 +73,7 @@ impl History {
         }
         self.check(before, newest)?;
         while !self.entries.is_empty() && self.first(newest) < before {
-            self.forget_first(newest);
+            self.drop_oldest(newest);
         }
         self.oldest = before;
         Ok(())
@@ -89,17 +89,20 @@ impl History {
             return Err(Compacted { oldest: self.oldest });
         }
         let of_keys = |entry: &Vec<Change>| -> Vec<Change> {
-            entry.iter().filter(|change| keys.contain(&change.now.key)).cloned().collect()
+            entry.iter().filter(|change| keys.contains(&change.now.key)).cloned().collect()
         };
-        let asked = (self.first(newest)..).zip(&self.entries).filter(|(revision, _)| *revision >= from);
-        Ok(asked.map(|(revision, entry)| (revision, of_keys(entry))).filter(|(_, found)| !found.is_empty()).collect())
+        let selected = (self.first(newest)..).zip(&self.entries).filter(|(revision, _)| *revision >= from);
+        Ok(selected
+            .map(|(revision, entry)| (revision, of_keys(entry)))
+            .filter(|(_, found)| !found.is_empty())
+            .collect())
     }
 
     /// All changes after this revision.
     pub fn newest_first(&self, after: Revision, newest: Revision) -> impl Iterator<Item = &Change> {
         let revisions = (self.first(newest)..=newest).rev();
-        let asked = revisions.zip(self.entries.iter().rev()).take_while(move |(revision, _)| *revision > after);
-        asked.flat_map(|(_, entry)| entry.iter().rev())
+        let selected = revisions.zip(self.entries.iter().rev()).take_while(move |(revision, _)| *revision > after);
+        selected.flat_map(|(_, entry)| entry.iter().rev())
     }
 
     pub fn entries(&self) -> impl Iterator<Item = &Vec<Change>> {
@@ -109,7 +112,7 @@ impl History {
     /// As it was kept in a snapshot; `None` if the parts do not fit each other.
     pub fn restored(entries: VecDeque<Vec<Change>>, oldest: Revision, newest: Revision) -> Option<Self> {
         let first = newest.checked_add(1)?.checked_sub(entries.len() as u64)?;
-        let bytes = entries.iter().map(|entry| weight(entry)).sum();
+        let bytes = entries.iter().map(|entry| size_bytes(entry)).sum();
         // Revision 1 is the empty store, which no change has made.
         let fits = first == oldest.max(2) && oldest <= newest && newest < REVISION_MAX;
         fits.then_some(Self { entries, bytes, oldest })
@@ -120,16 +123,16 @@ impl History {
         newest + 1 - self.entries.len() as u64
     }
 
-    fn forget_first(&mut self, newest: Revision) {
+    fn drop_oldest(&mut self, newest: Revision) {
         let first = self.first(newest);
         if let Some(changes) = self.entries.pop_front() {
-            self.bytes -= weight(&changes);
+            self.bytes -= size_bytes(&changes);
             self.oldest = first + 1;
         }
     }
 }
 
-fn weight(changes: &[Change]) -> u64 {
+fn size_bytes(changes: &[Change]) -> u64 {
     let of_kv = |kv: &KeyValue| kv.key.len() as u64 + kv.value.len() as u64;
     let of_change = |change: &Change| CHANGE_OVERHEAD + of_kv(&change.now) + change.previous.as_ref().map_or(0, of_kv);
     changes.iter().map(of_change).sum()

@@ -79,10 +79,10 @@ impl Leases {
     /// believes in a lease of the old store must not find a namesake in the new one. So the number of the cluster is
     /// stirred in, and an id practically never comes twice.
     pub fn unused_id(&self, cluster: u64, index: u64, nth: u64) -> LeaseId {
-        let mut stirred = stir(stir(cluster) ^ index) ^ nth;
+        let mut mixed = mix(mix(cluster) ^ index) ^ nth;
         loop {
-            stirred = stir(stirred);
-            let id = (stirred >> 1).cast_signed();
+            mixed = mix(mixed);
+            let id = (mixed >> 1).cast_signed();
             if id != 0 && !self.has(id) {
                 return id;
             }
@@ -92,7 +92,7 @@ impl Leases {
 
 /// Spreads neighbouring numbers over all 64 bits, without two of them meeting (the finalizer of splitmix64, after its
 /// step).
-fn stir(number: u64) -> u64 {
+fn mix(number: u64) -> u64 {
     let stepped = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let once = (stepped ^ (stepped >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let twice = (once ^ (once >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::txn::{Compare, Keys, Op, Operand, Put, Refusal, Txn, What};
+use crate::txn::{Compare, Keys, Op, Operand, Put, Refusal, Txn, Update};
 
 /// Everything is held in memory, by the agent of each member, and sent to a newcomer in one piece. A Patroni cluster
 /// needs some kilobytes.
@@ -33,7 +33,7 @@ const INVITED_MAX: usize = 64;
 const ADDRESS_MAX: usize = 260;
 
 /// Whether the transaction may be carried out at all, whatever the keys are. Worth asking before it goes to the log.
-pub(crate) fn acceptable(txn: &Txn) -> Result<(), Refusal> {
+pub(crate) fn validate_txn(txn: &Txn) -> Result<(), Refusal> {
     let mut size = Size::default();
     size.add(txn, 1)?;
     if size.bytes > TXN_BYTES_MAX {
@@ -45,7 +45,7 @@ pub(crate) fn acceptable(txn: &Txn) -> Result<(), Refusal> {
 }
 
 /// A full store takes whatever does not make it larger.
-pub(super) fn growth(before: u64, after: u64) -> Result<(), Refusal> {
+pub(super) fn check_growth(before: u64, after: u64) -> Result<(), Refusal> {
     if after > STORE_BYTES_MAX && after > before {
         return Err(Refusal::Full(format!("keys and leases would take {after} bytes; at most {STORE_BYTES_MAX}")));
     }
@@ -53,14 +53,14 @@ pub(super) fn growth(before: u64, after: u64) -> Result<(), Refusal> {
 }
 
 /// An answer may carry everything once.
-pub(super) fn answer(bytes: u64) -> Result<(), Refusal> {
+pub(super) fn check_reply_size(bytes: u64) -> Result<(), Refusal> {
     if bytes > STORE_BYTES_MAX {
         return too_large(format!("an answer of more than {STORE_BYTES_MAX} bytes"));
     }
     Ok(())
 }
 
-pub(super) fn invitation(invited: &BTreeSet<String>, address: &str) -> Result<(), Refusal> {
+pub(super) fn check_invitation(invited: &BTreeSet<String>, address: &str) -> Result<(), Refusal> {
     if address.len() > ADDRESS_MAX {
         return too_large(format!("an address of {} characters; at most {ADDRESS_MAX}", address.len()));
     }
@@ -120,8 +120,8 @@ fn compare_bytes(compare: &Compare) -> u64 {
 
 fn put_bytes(put: &Put) -> u64 {
     let value = match &put.value {
-        What::Set(value) => value.len() as u64,
-        What::Keep => 0,
+        Update::Set(value) => value.len() as u64,
+        Update::Keep => 0,
     };
     put.key.len() as u64 + value
 }
@@ -166,7 +166,7 @@ fn writes(ops: &[Op]) -> Result<Writes<'_>, Refusal> {
 
 impl<'t> Writes<'t> {
     fn put(&mut self, key: &'t Bytes) -> Result<(), Refusal> {
-        if self.deletes.iter().any(|keys| keys.contain(key)) || !self.puts.insert(key) {
+        if self.deletes.iter().any(|keys| keys.contains(key)) || !self.puts.insert(key) {
             return Err(Refusal::DuplicateKey);
         }
         Ok(())

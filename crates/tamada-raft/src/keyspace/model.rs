@@ -8,16 +8,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Applied, LeaseTouched};
+use super::{Applied, LeaseEvent};
 use crate::txn::{
     Change, ChangeKind, Command, Compare, Is, KeyValue, Keys, LeaseId, Op, OpReply, Operand, Outcome, Part, Previous,
-    Put, Range, RangeReply, Refusal, Revision, Txn, TxnReply, What,
+    Put, Range, RangeReply, Refusal, Revision, Txn, TxnReply, Update,
 };
 
 #[derive(Clone, Debug)]
 pub struct Model {
     /// The keys at revision 1, at revision 2, and so on.
-    worlds: Vec<World>,
+    versions: Vec<Version>,
     /// What made revision 2, revision 3, and so on.
     made: Vec<Vec<Change>>,
     pub leases: Vec<Lease>,
@@ -27,7 +27,7 @@ pub struct Model {
 }
 
 /// In the order of their names.
-type World = Vec<KeyValue>;
+type Version = Vec<KeyValue>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {
@@ -38,27 +38,27 @@ pub struct Lease {
 
 impl Model {
     pub fn new() -> Self {
-        let (worlds, made, leases) = (vec![World::new()], Vec::new(), Vec::new());
-        Self { worlds, made, leases, oldest: 0, cluster: None, invited: BTreeSet::new() }
+        let (versions, made, leases) = (vec![Version::new()], Vec::new(), Vec::new());
+        Self { versions, made, leases, oldest: 0, cluster: None, invited: BTreeSet::new() }
     }
 
     pub fn revision(&self) -> Revision {
-        self.worlds.len() as u64
+        self.versions.len() as u64
     }
 
-    fn world(&self) -> &World {
-        self.worlds.last().expect("the first is empty, but there")
+    fn keys(&self) -> &Version {
+        self.versions.last().expect("the first is empty, but there")
     }
 
     pub fn keys_of(&self, lease: LeaseId) -> BTreeSet<Bytes> {
-        self.world().iter().filter(|kv| kv.lease == lease).map(|kv| kv.key.clone()).collect()
+        self.keys().iter().filter(|kv| kv.lease == lease).map(|kv| kv.key.clone()).collect()
     }
 
     pub fn apply(&mut self, index: u64, command: &Command) -> Applied {
         let mut draft = Draft {
             revision: self.revision() + 1,
             index,
-            world: self.world().clone(),
+            keys: self.keys().clone(),
             leases: self.leases.clone(),
             made: Vec::new(),
             touched: Vec::new(),
@@ -66,12 +66,12 @@ impl Model {
         let result = match command {
             Command::Txn(txn) if writes_twice(txn) => Err(Refusal::DuplicateKey),
             Command::Txn(txn) => draft.txn(self, txn),
-            Command::Expire(judged) => {
-                judged.iter().for_each(|expiry| draft.expire(expiry.lease, expiry.renewed));
+            Command::Expire(expiries) => {
+                expiries.iter().for_each(|expiry| draft.expire(expiry.lease, expiry.renewed));
                 held(true)
             }
             Command::Compact(before) => self.compact(*before),
-            Command::Found { cluster } => {
+            Command::SetClusterId { cluster } => {
                 let is_first = self.cluster.is_none();
                 self.cluster = self.cluster.or(Some(*cluster));
                 held(is_first)
@@ -83,14 +83,14 @@ impl Model {
             return self.applied(result, Vec::new(), Vec::new());
         }
         if !draft.made.is_empty() {
-            self.worlds.push(draft.world);
+            self.versions.push(draft.keys);
             self.made.push(draft.made.clone());
         }
         self.leases = draft.leases;
         self.applied(result, draft.made, draft.touched)
     }
 
-    fn applied(&self, result: Result<TxnReply, Refusal>, changes: Vec<Change>, leases: Vec<LeaseTouched>) -> Applied {
+    fn applied(&self, result: Result<TxnReply, Refusal>, changes: Vec<Change>, leases: Vec<LeaseEvent>) -> Applied {
         Applied { outcome: Outcome { revision: self.revision(), result }, changes, leases }
     }
 
@@ -106,18 +106,18 @@ impl Model {
     }
 
     pub fn range(&self, range: &Range) -> Result<RangeReply, Refusal> {
-        self.range_in(self.world(), range)
+        self.range_in(self.keys(), range)
     }
 
-    fn range_in(&self, now: &World, range: &Range) -> Result<RangeReply, Refusal> {
-        let world = match range.at {
+    fn range_in(&self, now: &Version, range: &Range) -> Result<RangeReply, Refusal> {
+        let keys = match range.at {
             None => now,
             Some(at) if at > self.revision() => return Err(Refusal::FutureRevision { newest: self.revision() }),
             Some(at) if at < self.oldest => return Err(Refusal::Compacted { oldest: self.oldest }),
-            Some(0) => &World::new(),
-            Some(at) => &self.worlds[at as usize - 1],
+            Some(0) => &Version::new(),
+            Some(at) => &self.versions[at as usize - 1],
         };
-        let mut kvs: Vec<KeyValue> = world.iter().filter(|kv| range.keys.contain(&kv.key)).cloned().collect();
+        let mut kvs: Vec<KeyValue> = keys.iter().filter(|kv| range.keys.contains(&kv.key)).cloned().collect();
         let count = kvs.len() as u64;
         if range.limit > 0 {
             kvs.truncate(range.limit as usize);
@@ -134,7 +134,7 @@ impl Model {
         let mut found = Vec::new();
         for revision in from.max(2)..=self.revision() {
             let mut changes = self.made[revision as usize - 2].clone();
-            changes.retain(|change| keys.contain(&change.now.key));
+            changes.retain(|change| keys.contains(&change.now.key));
             found.push((revision, changes));
         }
         found.retain(|(_, changes)| !changes.is_empty());
@@ -144,7 +144,7 @@ impl Model {
     fn holds(&self, compare: &Compare) -> bool {
         let nothing =
             KeyValue { key: Bytes::new(), value: Bytes::new(), created: 0, modified: 0, version: 0, lease: 0 };
-        let mut asked: World = self.world().iter().filter(|kv| compare.keys.contain(&kv.key)).cloned().collect();
+        let mut asked: Version = self.keys().iter().filter(|kv| compare.keys.contains(&kv.key)).cloned().collect();
         if asked.is_empty() {
             if let Operand::Value(_) = compare.to {
                 return false;
@@ -171,16 +171,16 @@ fn is<T: Ord>(a: T, is: Is, b: T) -> bool {
 }
 
 fn held(held: bool) -> Result<TxnReply, Refusal> {
-    Ok(TxnReply { held, replies: Vec::new() })
+    Ok(TxnReply { succeeded: held, replies: Vec::new() })
 }
 
 struct Draft {
     revision: Revision,
     index: u64,
-    world: World,
+    keys: Version,
     leases: Vec<Lease>,
     made: Vec<Change>,
-    touched: Vec<LeaseTouched>,
+    touched: Vec<LeaseEvent>,
 }
 
 impl Draft {
@@ -191,17 +191,17 @@ impl Draft {
         for op in if held { &txn.then } else { &txn.otherwise } {
             replies.push(self.op(before, op)?);
         }
-        Ok(TxnReply { held, replies })
+        Ok(TxnReply { succeeded: held, replies })
     }
 
     fn op(&mut self, before: &Model, op: &Op) -> Result<OpReply, Refusal> {
         match op {
-            Op::Range(range) => before.range_in(&self.world, range).map(OpReply::Range),
+            Op::Range(range) => before.range_in(&self.keys, range).map(OpReply::Range),
             Op::Put(put) => self.put(put),
             Op::Delete(delete) => {
-                let (gone, left) = self.world.drain(..).partition(|kv| delete.keys.contain(&kv.key));
-                self.world = left;
-                let (gone, asked): (Vec<KeyValue>, _) = (gone, delete.previous == Previous::Asked);
+                let (gone, left) = self.keys.drain(..).partition(|kv| delete.keys.contains(&kv.key));
+                self.keys = left;
+                let (gone, asked): (Vec<KeyValue>, _) = (gone, delete.previous == Previous::Return);
                 gone.iter().for_each(|kv| self.made.push(deletion(kv, self.revision)));
                 let count = gone.len() as u64;
                 Ok(OpReply::Delete { count, previous: if asked { gone } else { Vec::new() } })
@@ -211,7 +211,7 @@ impl Draft {
                 true => Err(Refusal::LeaseExists),
                 false => {
                     self.leases.push(Lease { id: *id, ttl: *ttl, renewed: self.index });
-                    self.touched.push(LeaseTouched::Granted { id: *id, ttl: *ttl });
+                    self.touched.push(LeaseEvent::Granted { id: *id, ttl: *ttl });
                     Ok(OpReply::Lease { id: *id, ttl: *ttl })
                 }
             },
@@ -220,7 +220,7 @@ impl Draft {
                 let lease = self.lease(*id)?;
                 lease.renewed = index;
                 let ttl = lease.ttl;
-                self.touched.push(LeaseTouched::Renewed { id: *id });
+                self.touched.push(LeaseEvent::Renewed { id: *id });
                 Ok(OpReply::Lease { id: *id, ttl })
             }
             Op::Revoke(id) => {
@@ -232,8 +232,8 @@ impl Draft {
     }
 
     fn put(&mut self, put: &Put) -> Result<OpReply, Refusal> {
-        let previous = self.world.iter().find(|kv| kv.key == put.key).cloned();
-        let keeps = put.value == What::Keep || put.lease == What::Keep;
+        let previous = self.keys.iter().find(|kv| kv.key == put.key).cloned();
+        let keeps = put.value == Update::Keep || put.lease == Update::Keep;
         if keeps && previous.is_none() {
             return Err(Refusal::KeyNotFound);
         }
@@ -245,10 +245,10 @@ impl Draft {
             version: 0,
             lease: 0,
         });
-        if let What::Set(value) = &put.value {
+        if let Update::Set(value) = &put.value {
             now.value = value.clone();
         }
-        if let What::Set(lease) = put.lease {
+        if let Update::Set(lease) = put.lease {
             now.lease = lease;
         }
         if now.lease != 0 {
@@ -256,11 +256,11 @@ impl Draft {
         }
         now.version += 1;
         now.modified = self.revision;
-        self.world.retain(|kv| kv.key != put.key);
-        self.world.push(now.clone());
-        self.world.sort_by(|a, b| a.key.cmp(&b.key));
+        self.keys.retain(|kv| kv.key != put.key);
+        self.keys.push(now.clone());
+        self.keys.sort_by(|a, b| a.key.cmp(&b.key));
         self.made.push(Change { now, kind: ChangeKind::Put, previous: previous.clone() });
-        Ok(OpReply::Put { previous: previous.filter(|_| put.previous == Previous::Asked) })
+        Ok(OpReply::Put { previous: previous.filter(|_| put.previous == Previous::Return) })
     }
 
     fn lease(&mut self, id: LeaseId) -> Result<&mut Lease, Refusal> {
@@ -274,11 +274,11 @@ impl Draft {
     }
 
     fn end(&mut self, id: LeaseId) {
-        let gone: Vec<KeyValue> = self.world.iter().filter(|kv| kv.lease == id).cloned().collect();
-        self.world.retain(|kv| kv.lease != id);
+        let gone: Vec<KeyValue> = self.keys.iter().filter(|kv| kv.lease == id).cloned().collect();
+        self.keys.retain(|kv| kv.lease != id);
         self.made.extend(gone.iter().map(|kv| deletion(kv, self.revision)));
         self.leases.retain(|lease| lease.id != id);
-        self.touched.push(LeaseTouched::Ended { id });
+        self.touched.push(LeaseEvent::Ended { id });
     }
 }
 
@@ -289,7 +289,7 @@ fn deletion(kv: &KeyValue, modified: Revision) -> Change {
 
 /// One put or delete, with the way to it: in each transaction on the way, which operation of which branch.
 struct Write<'t> {
-    way: Vec<(usize, bool)>,
+    path: Vec<(usize, bool)>,
     act: Act<'t>,
 }
 
@@ -308,12 +308,12 @@ fn writes_twice(txn: &Txn) -> bool {
     })
 }
 
-fn collect<'t>(ops: &'t [Op], way: &[(usize, bool)], writes: &mut Vec<Write<'t>>) {
+fn collect<'t>(ops: &'t [Op], path: &[(usize, bool)], writes: &mut Vec<Write<'t>>) {
     for (place, op) in ops.iter().enumerate() {
-        let on = |branch: bool| -> Vec<(usize, bool)> { way.iter().copied().chain([(place, branch)]).collect() };
+        let on = |branch: bool| -> Vec<(usize, bool)> { path.iter().copied().chain([(place, branch)]).collect() };
         match op {
-            Op::Put(put) => writes.push(Write { way: on(true), act: Act::Put(&put.key) }),
-            Op::Delete(delete) => writes.push(Write { way: on(true), act: Act::Delete(&delete.keys) }),
+            Op::Put(put) => writes.push(Write { path: on(true), act: Act::Put(&put.key) }),
+            Op::Delete(delete) => writes.push(Write { path: on(true), act: Act::Delete(&delete.keys) }),
             Op::Txn(txn) => {
                 collect(&txn.then, &on(true), writes);
                 collect(&txn.otherwise, &on(false), writes);
@@ -325,14 +325,14 @@ fn collect<'t>(ops: &'t [Op], way: &[(usize, bool)], writes: &mut Vec<Write<'t>>
 
 /// `a` comes first. Where their ways part, both go on into nested transactions, or one is there already.
 fn collide(a: &Write<'_>, b: &Write<'_>) -> bool {
-    let parts = a.way.iter().zip(&b.way).position(|(a, b)| a != b).expect("each write has a place of its own");
-    let exclude_each_other = a.way[parts].0 == b.way[parts].0;
-    let both_are_nested = a.way.len() > parts + 1 && b.way.len() > parts + 1;
+    let parts = a.path.iter().zip(&b.path).position(|(a, b)| a != b).expect("each write has a place of its own");
+    let exclude_each_other = a.path[parts].0 == b.path[parts].0;
+    let both_are_nested = a.path.len() > parts + 1 && b.path.len() > parts + 1;
     match (&a.act, &b.act) {
         _ if exclude_each_other => false,
         (Act::Put(a), Act::Put(b)) => a == b,
-        (Act::Put(key), Act::Delete(keys)) => keys.contain(key) && !both_are_nested,
-        (Act::Delete(keys), Act::Put(key)) => keys.contain(key),
+        (Act::Put(key), Act::Delete(keys)) => keys.contains(key) && !both_are_nested,
+        (Act::Delete(keys), Act::Put(key)) => keys.contains(key),
         (Act::Delete(_), Act::Delete(_)) => false,
     }
 }

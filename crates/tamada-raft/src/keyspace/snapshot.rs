@@ -28,12 +28,12 @@ impl Keyspace {
             leases: self.leases().map(Into::into).collect(),
             history: self.history.entries().map(Into::into).collect(),
         };
-        codec::seal(RecordKind::Snapshot, FORMAT, &state.encode_to_vec())
+        codec::encode_record(RecordKind::Snapshot, FORMAT, &state.encode_to_vec())
     }
 
     pub fn from_snapshot(snapshot: &[u8]) -> Result<Self, CodecError> {
-        let (_, body) = codec::open(RecordKind::Snapshot, FORMAT, snapshot)?;
-        let state: messages::State = codec::whole(body)?;
+        let (_, body) = codec::decode_record(RecordKind::Snapshot, FORMAT, snapshot)?;
+        let state: messages::State = codec::decode_exact(body)?;
         let mut space = Self {
             revision: state.revision,
             table: Table::default(),
@@ -48,12 +48,12 @@ impl Keyspace {
 
     fn restore(&mut self, kv: KeyValue) -> Result<(), CodecError> {
         if self.table.get(&kv.key).is_some() {
-            return Err(unfit("a key is there twice"));
+            return Err(inconsistent("a key is there twice"));
         }
         if kv.lease != 0 && !self.leases.has(kv.lease) {
-            return Err(unfit("a key has a lease that does not exist"));
+            return Err(inconsistent("a key has a lease that does not exist"));
         }
-        self.place(kv);
+        self.insert(kv);
         Ok(())
     }
 }
@@ -62,7 +62,7 @@ fn leases(stored: Vec<messages::StoredLease>) -> Result<Leases, CodecError> {
     let mut leases = Leases::default();
     for messages::StoredLease { id, ttl, renewed } in stored {
         if id == 0 || leases.has(id) {
-            return Err(unfit("a lease has no number of its own"));
+            return Err(inconsistent("a lease has no number of its own"));
         }
         leases.insert(id, Lease::new(codec::duration(ttl)?, renewed));
     }
@@ -70,13 +70,14 @@ fn leases(stored: Vec<messages::StoredLease>) -> Result<Leases, CodecError> {
 }
 
 fn history(stored: Vec<messages::HistoryEntry>, oldest: u64, newest: u64) -> Result<History, CodecError> {
-    let entries = stored.into_iter().map(|entry| codec::all(entry.changes)).collect::<Result<VecDeque<_>, _>>()?;
-    History::restored(entries, oldest, newest).ok_or_else(|| unfit("its history does not lead to its revision"))
+    let entries =
+        stored.into_iter().map(|entry| codec::convert_all(entry.changes)).collect::<Result<VecDeque<_>, _>>()?;
+    History::restored(entries, oldest, newest).ok_or_else(|| inconsistent("its history does not lead to its revision"))
 }
 
 /// The checksum was right, so it was written so: by a fault of ours.
-fn unfit(why: &str) -> CodecError {
-    CodecError::Garbled(why.into())
+fn inconsistent(reason: &str) -> CodecError {
+    CodecError::Invalid(reason.into())
 }
 
 impl From<LeaseRecord<'_>> for messages::StoredLease {

@@ -31,19 +31,19 @@ impl Table {
     }
 
     pub fn set(&mut self, kv: KeyValue) {
-        self.bytes += weight(&kv);
+        self.bytes += size_bytes(&kv);
         if let Some(before) = self.keys.insert(kv.key.clone(), kv) {
-            self.bytes -= weight(&before);
+            self.bytes -= size_bytes(&before);
         }
     }
 
     pub fn remove(&mut self, key: &[u8]) {
         if let Some(before) = self.keys.remove(key) {
-            self.bytes -= weight(&before);
+            self.bytes -= size_bytes(&before);
         }
     }
 
-    pub fn within(&self, keys: &Keys) -> impl Iterator<Item = &KeyValue> {
+    pub fn in_range(&self, keys: &Keys) -> impl Iterator<Item = &KeyValue> {
         self.keys.range::<[u8], _>(bounds(keys)).map(|(_, kv)| kv)
     }
 
@@ -53,8 +53,8 @@ impl Table {
         keys: &Keys,
         newest_first: impl Iterator<Item = &'a Change>,
     ) -> BTreeMap<&'a Bytes, &'a KeyValue> {
-        let mut then: BTreeMap<&Bytes, &KeyValue> = self.within(keys).map(|kv| (&kv.key, kv)).collect();
-        for change in newest_first.filter(|change| keys.contain(&change.now.key)) {
+        let mut then: BTreeMap<&Bytes, &KeyValue> = self.in_range(keys).map(|kv| (&kv.key, kv)).collect();
+        for change in newest_first.filter(|change| keys.contains(&change.now.key)) {
             match &change.previous {
                 Some(previous) => then.insert(&previous.key, previous),
                 None => then.remove(&change.now.key),
@@ -65,7 +65,7 @@ impl Table {
 }
 
 /// What a key is counted as, in the store and in an answer.
-pub(super) fn weight(kv: &KeyValue) -> u64 {
+pub(super) fn size_bytes(kv: &KeyValue) -> u64 {
     KEY_OVERHEAD + kv.key.len() as u64 + kv.value.len() as u64
 }
 

@@ -3,8 +3,8 @@
 use prost::Message;
 
 use super::*;
-use crate::codec::{CodecError, RecordKind, open, seal};
-use crate::txn::{Compare, Delete, Expiry, Is, Op, Operand, Part, Previous, Put, What};
+use crate::codec::{CodecError, RecordKind, decode_record, encode_record};
+use crate::txn::{Compare, Delete, Expiry, Is, Op, Operand, Part, Previous, Put, Update};
 
 const MIB: usize = 1024 * 1024;
 
@@ -50,8 +50,8 @@ fn put(key: &str, bytes: usize) -> Op {
 
 fn put_under(lease: LeaseId, key: &str, bytes: usize) -> Op {
     let key = Bytes::copy_from_slice(key.as_bytes());
-    let value = What::Set(Bytes::from(vec![b'.'; bytes]));
-    Op::Put(Put { key, value, lease: What::Set(lease), previous: Previous::Unasked })
+    let value = Update::Set(Bytes::from(vec![b'.'; bytes]));
+    Op::Put(Put { key, value, lease: Update::Set(lease), previous: Previous::Omit })
 }
 
 fn get(prefix: &str) -> Op {
@@ -76,52 +76,52 @@ fn is_full(result: Result<impl std::fmt::Debug, Refusal>) -> bool {
 
 #[test]
 fn a_transaction_has_at_most_128_operations_and_comparisons() {
-    assert_eq!(acceptable(&all(vec![get("a"); 128])), Ok(()));
-    assert!(is_too_large(acceptable(&all(vec![get("a"); 129]))));
-    assert!(is_too_large(acceptable(&Txn { otherwise: vec![get("a"); 129], ..Txn::default() })));
+    assert_eq!(validate_txn(&all(vec![get("a"); 128])), Ok(()));
+    assert!(is_too_large(validate_txn(&all(vec![get("a"); 129]))));
+    assert!(is_too_large(validate_txn(&Txn { otherwise: vec![get("a"); 129], ..Txn::default() })));
     let compare = Compare { keys: Keys::One(Bytes::new()), is: Is::Equal, to: Operand::Version(0) };
-    assert!(is_too_large(acceptable(&Txn { when: vec![compare; 129], ..Txn::default() })));
+    assert!(is_too_large(validate_txn(&Txn { when: vec![compare; 129], ..Txn::default() })));
 }
 
 #[test]
 fn nested_transactions_are_counted_together() {
     let inner = Op::Txn(all(vec![get("a"); 100]));
-    assert_eq!(acceptable(&all(vec![inner.clone(); 10])), Ok(()));
-    assert!(is_too_large(acceptable(&all(vec![inner; 11]))));
+    assert_eq!(validate_txn(&all(vec![inner.clone(); 10])), Ok(()));
+    assert!(is_too_large(validate_txn(&all(vec![inner; 11]))));
 }
 
 #[test]
 fn transactions_are_nested_at_most_8_deep() {
-    assert_eq!(acceptable(&nested(8)), Ok(()));
-    assert!(is_too_large(acceptable(&nested(9))));
-    assert!(is_too_large(acceptable(&nested(200))));
+    assert_eq!(validate_txn(&nested(8)), Ok(()));
+    assert!(is_too_large(validate_txn(&nested(9))));
+    assert!(is_too_large(validate_txn(&nested(200))));
 }
 
 #[test]
 fn a_transaction_has_at_most_one_and_a_half_mebibytes() {
     let half = MIB / 2;
-    assert_eq!(acceptable(&all(vec![put("a", half), put("b", half), put("c", half - 3)])), Ok(()));
-    assert!(is_too_large(acceptable(&all(vec![put("a", half), put("b", half), put("c", half - 2)]))));
+    assert_eq!(validate_txn(&all(vec![put("a", half), put("b", half), put("c", half - 3)])), Ok(()));
+    assert!(is_too_large(validate_txn(&all(vec![put("a", half), put("b", half), put("c", half - 2)]))));
     let inner = Txn { otherwise: vec![put("c", half)], ..Txn::default() };
-    assert!(is_too_large(acceptable(&all(vec![put("a", half), put("b", half), Op::Txn(inner)]))));
+    assert!(is_too_large(validate_txn(&all(vec![put("a", half), put("b", half), Op::Txn(inner)]))));
 }
 
 #[test]
-fn a_lease_is_not_longer_than_an_instant_can_bear() {
+fn lease_ttl_is_bounded() {
     let grant = |ttl| all(vec![Op::Grant { id: 1, ttl }]);
-    assert_eq!(acceptable(&grant(Duration::from_secs(9_000_000_000))), Ok(()));
-    assert!(is_too_large(acceptable(&grant(Duration::MAX))));
+    assert_eq!(validate_txn(&grant(Duration::from_secs(9_000_000_000))), Ok(()));
+    assert!(is_too_large(validate_txn(&grant(Duration::MAX))));
 }
 
 #[test]
-fn what_is_not_acceptable_is_not_done() {
+fn invalid_transaction_changes_nothing() {
     let mut store = Store::default();
     assert!(is_too_large(store.txn(vec![put("a", 2 * MIB)])));
     assert_eq!(store.space, Keyspace::default());
 }
 
 #[test]
-fn a_full_store_takes_what_makes_it_no_larger() {
+fn full_store_accepts_writes_that_do_not_grow_it() {
     let mut store = Store::default();
     store.must(vec![grant(7), put_under(7, "small", 100)]);
     let big: Vec<String> = (0..40).map(|n| format!("big/{n}")).collect();
@@ -135,27 +135,27 @@ fn a_full_store_takes_what_makes_it_no_larger() {
     store.must(vec![Op::KeepAlive(7)]);
     store.must(vec![put_under(7, "small", 100)]);
     store.must(vec![put_under(7, "small", 1)]);
-    store.must(vec![Op::Delete(Delete { keys: Keys::One("big/0".into()), previous: Previous::Unasked })]);
+    store.must(vec![Op::Delete(Delete { keys: Keys::One("big/0".into()), previous: Previous::Omit })]);
     store.must(vec![put("big/0", MIB - 1000)]);
     store.must(vec![Op::Revoke(7)]);
     assert_eq!(store.space.lease(7), None);
 }
 
 #[test]
-fn a_full_store_takes_a_large_key_for_another_one() {
+fn full_store_accepts_replacing_a_large_key() {
     let mut store = Store::filled();
     assert!(is_full(store.txn(vec![put("another", MIB)])));
-    let delete = Op::Delete(Delete { keys: Keys::One("big/3".into()), previous: Previous::Unasked });
+    let delete = Op::Delete(Delete { keys: Keys::One("big/3".into()), previous: Previous::Omit });
     store.must(vec![delete, put("another", MIB)]);
 }
 
 #[test]
 fn a_store_that_is_larger_than_it_may_be_can_be_made_smaller() {
     let most = 32 * MIB as u64;
-    assert_eq!(limits::growth(most + 10, most + 10), Ok(()));
-    assert_eq!(limits::growth(most + 10, most + 1), Ok(()));
-    assert!(is_full(limits::growth(most + 10, most + 11)));
-    assert_eq!(limits::growth(most - 10, most), Ok(()));
+    assert_eq!(limits::check_growth(most + 10, most + 10), Ok(()));
+    assert_eq!(limits::check_growth(most + 10, most + 1), Ok(()));
+    assert!(is_full(limits::check_growth(most + 10, most + 11)));
+    assert_eq!(limits::check_growth(most - 10, most), Ok(()));
 }
 
 #[test]
@@ -172,13 +172,13 @@ fn leases_fill_a_store_as_keys_do() {
 }
 
 #[test]
-fn an_answer_carries_everything_at_most_once() {
+fn reply_size_is_bounded() {
     let mut store = Store::filled();
     store.must(vec![get("big/")]);
     assert!(is_too_large(store.txn(vec![get("big/"), get("big/")])));
     let count = Op::Range(Range { part: Part::CountOnly, ..Range::of(Keys::prefix(b"big/")) });
     store.must(vec![get("big/"), count]);
-    let delete = Op::Delete(Delete { keys: Keys::prefix(b"big/"), previous: Previous::Asked });
+    let delete = Op::Delete(Delete { keys: Keys::prefix(b"big/"), previous: Previous::Return });
     assert!(is_too_large(store.txn(vec![get("big/"), delete.clone()])));
     store.must(vec![delete]);
 }
@@ -191,7 +191,7 @@ fn invitations_are_bounded() {
         assert!(invite(format!("host:{port}")).is_ok());
     }
     assert!(is_full(invite("host:65".into())));
-    assert!(invite("host:64".into()).is_ok_and(|reply| !reply.held), "it is there already");
+    assert!(invite("host:64".into()).is_ok_and(|reply| !reply.succeeded), "it is there already");
     assert!(is_too_large(invite("h".repeat(261))));
 }
 
@@ -210,7 +210,7 @@ fn the_last_thousand_revisions_are_remembered() {
 }
 
 #[test]
-fn large_changes_are_forgotten_sooner_but_never_the_newest() {
+fn history_is_bounded_by_size_but_keeps_the_newest() {
     let mut store = Store::default();
     let since = |store: &Store, from| store.space.changes_since(&Keys::prefix(b""), from).map(|found| found.len());
     for name in ["a", "b", "c"] {
@@ -238,11 +238,11 @@ fn renewals_leave_nothing_behind() {
 }
 
 #[test]
-fn a_key_does_not_hold_on_to_the_message_it_came_in() {
+fn stored_key_does_not_pin_the_request_buffer() {
     let mut store = Store::default();
     let message = Bytes::from(vec![b'a'; MIB]);
-    let value = What::Set(message.slice(10..20));
-    let put = Put { key: message.slice(0..1), value, lease: What::Set(0), previous: Previous::Unasked };
+    let value = Update::Set(message.slice(10..20));
+    let put = Put { key: message.slice(0..1), value, lease: Update::Set(0), previous: Previous::Omit };
     store.must(vec![Op::Put(put)]);
     assert!(message.is_unique());
 }
@@ -256,13 +256,13 @@ fn chosen_ids_are_positive_and_differ() {
     assert_eq!(store.space.leases().filter(|lease| lease.id > 0).count(), 2_000);
 }
 
-fn lived_in() -> Keyspace {
+fn populated() -> Keyspace {
     let mut store = Store::default();
-    store.apply(Command::Found { cluster: 99 });
+    store.apply(Command::SetClusterId { cluster: 99 });
     store.apply(Command::Invite { address: "b:2379".into() });
     store.must(vec![grant(7), put_under(7, "leader", 10), put("config", 20)]);
     store.must(vec![Op::KeepAlive(7), put("config", 30)]);
-    store.must(vec![Op::Delete(Delete { keys: Keys::One("config".into()), previous: Previous::Unasked })]);
+    store.must(vec![Op::Delete(Delete { keys: Keys::One("config".into()), previous: Previous::Omit })]);
     store.must(vec![put("config", 40)]);
     store.apply(Command::Compact(3));
     store.space
@@ -270,14 +270,14 @@ fn lived_in() -> Keyspace {
 
 #[test]
 fn a_snapshot_holds_everything() {
-    for space in [Keyspace::default(), lived_in()] {
+    for space in [Keyspace::default(), populated()] {
         assert_eq!(Keyspace::from_snapshot(&space.to_snapshot()), Ok(space));
     }
 }
 
 #[test]
 fn a_damaged_snapshot_is_refused() {
-    let snapshot = lived_in().to_snapshot();
+    let snapshot = populated().to_snapshot();
     for place in 0..snapshot.len() {
         let mut damaged = snapshot.clone();
         damaged[place] ^= 1;
@@ -288,24 +288,24 @@ fn a_damaged_snapshot_is_refused() {
 
 #[test]
 fn a_snapshot_of_a_newer_version_is_refused() {
-    let newer = seal(RecordKind::Snapshot, 2, b"?");
+    let newer = encode_record(RecordKind::Snapshot, 2, b"?");
     assert_eq!(Keyspace::from_snapshot(&newer), Err(CodecError::Newer { format: 2, known: 1 }));
-    let snapshot = lived_in().to_snapshot();
-    let (format, body) = open(RecordKind::Snapshot, 1, &snapshot).expect("we wrote it");
-    let with_a_field_of_tomorrow = seal(RecordKind::Snapshot, format, &[body, &[0x78, 1]].concat());
-    assert!(matches!(Keyspace::from_snapshot(&with_a_field_of_tomorrow), Err(CodecError::Unknown(_))));
+    let snapshot = populated().to_snapshot();
+    let (format, body) = decode_record(RecordKind::Snapshot, 1, &snapshot).expect("we wrote it");
+    let with_unknown_field = encode_record(RecordKind::Snapshot, format, &[body, &[0x78, 1]].concat());
+    assert!(matches!(Keyspace::from_snapshot(&with_unknown_field), Err(CodecError::Unknown(_))));
 }
 
 #[test]
 fn a_snapshot_that_contradicts_itself_is_refused() {
     use crate::codec::messages;
     let refused = |spoil: fn(&mut messages::State)| {
-        let snapshot = lived_in().to_snapshot();
-        let (format, body) = open(RecordKind::Snapshot, 1, &snapshot).expect("we wrote it");
+        let snapshot = populated().to_snapshot();
+        let (format, body) = decode_record(RecordKind::Snapshot, 1, &snapshot).expect("we wrote it");
         let mut state = messages::State::decode(body).expect("we wrote it");
         spoil(&mut state);
-        let spoiled = seal(RecordKind::Snapshot, format, &state.encode_to_vec());
-        matches!(Keyspace::from_snapshot(&spoiled), Err(CodecError::Garbled(_)))
+        let spoiled = encode_record(RecordKind::Snapshot, format, &state.encode_to_vec());
+        matches!(Keyspace::from_snapshot(&spoiled), Err(CodecError::Invalid(_)))
     };
     assert!(!refused(|_| ()));
     assert!(refused(|state| state.leases.clear()), "a key has a lease that does not exist");

@@ -17,55 +17,55 @@ use openraft::error::{InitializeError, RaftError};
 use tokio::time::sleep;
 
 use super::Node;
-use super::standing::even_number;
+use super::status::even_count_advice;
 use crate::Command;
-use crate::ask::{Ask, Errand, Failure, Hop, Reply};
-use crate::client::Trouble;
-use crate::consensus::Place;
-use crate::link::CallError;
+use crate::client::StoreError;
+use crate::consensus::NodeAddr;
 use crate::peers::Introduction;
+use crate::request::{Failure, Hop, Reply, Request, RequestEnvelope};
+use crate::transport::CallError;
 
 /// Between two attempts.
-const AGAIN: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a partner may take to say who it is.
-const INTRODUCTION: Duration = Duration::from_secs(2);
+const INTRODUCTION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Joining includes copying the store, and waiting for a change of members that is under way.
-const ADMISSION: Duration = Duration::from_secs(40);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(40);
 /// How often a member looks whether it still is one. One that is taken out need not hear of it: it hears no leader any
 /// more, and has to ask.
-const LOOK: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Why a node does not belong yet.
-enum NotYet {
+enum JoinError {
     /// Nobody could tell.
-    Unheard,
+    Retry,
     /// Somebody must act, or somebody must come.
-    Obstacle(String),
+    Blocked(String),
 }
 
-pub(super) async fn belong(node: Arc<Node>) {
-    let mut told = None;
+pub(super) async fn stay_joined(node: Arc<Node>) {
+    let mut logged = None;
     loop {
-        match node.try_to_belong().await {
+        match node.try_join().await {
             Ok(()) => {
-                node.set_obstacle(None);
-                told = None;
-                sleep(LOOK).await;
-                while node.is_member() && node.hears_leader() {
-                    sleep(LOOK).await;
+                node.set_join_error(None);
+                logged = None;
+                sleep(CHECK_INTERVAL).await;
+                while node.is_member() && node.has_live_leader() {
+                    sleep(CHECK_INTERVAL).await;
                 }
             }
-            Err(NotYet::Unheard) => {
-                node.set_obstacle(None);
-                sleep(AGAIN).await;
+            Err(JoinError::Retry) => {
+                node.set_join_error(None);
+                sleep(RETRY_INTERVAL).await;
             }
-            Err(NotYet::Obstacle(why)) => {
-                if told.as_ref() != Some(&why) {
-                    tracing::warn!("{why}");
+            Err(JoinError::Blocked(reason)) => {
+                if logged.as_ref() != Some(&reason) {
+                    tracing::warn!("{reason}");
                 }
-                node.set_obstacle(Some(why.clone()));
-                told = Some(why);
-                sleep(AGAIN).await;
+                node.set_join_error(Some(reason.clone()));
+                logged = Some(reason);
+                sleep(RETRY_INTERVAL).await;
             }
         }
     }
@@ -73,16 +73,16 @@ pub(super) async fn belong(node: Arc<Node>) {
 
 /// Keeps what every founded store needs, whoever leads: its number, on every disk; and no change of voters left half
 /// done.
-pub(super) async fn keep(node: Arc<Node>) {
+pub(super) async fn maintain_cluster(node: Arc<Node>) {
     let mut applied = node.machine.applied();
     loop {
-        node.remember_cluster().await;
-        if node.leads() {
-            node.name_cluster().await;
+        node.persist_cluster_id().await;
+        if node.is_leader() {
+            node.assign_cluster_id().await;
             node.finish_change().await;
         }
         tokio::select! {
-            () = sleep(LOOK) => {}
+            () = sleep(CHECK_INTERVAL) => {}
             _ = applied.changed() => {}
         }
     }
@@ -109,99 +109,102 @@ impl Node {
         }
     }
 
-    async fn try_to_belong(&self) -> Result<(), NotYet> {
+    async fn try_join(&self) -> Result<(), JoinError> {
         if !self.is_empty() {
-            self.ask_to_join(&self.config.partner_addrs).await?;
-            return self.check_strangers().await;
+            self.request_join(&self.config.partner_addrs).await?;
+            return self.check_non_members().await;
         }
-        let heard = self.hear_partners().await;
-        let founded =
-            |(_, said): &(&String, Result<Introduction, CallError>)| said.as_ref().is_ok_and(|said| !said.empty);
-        let members: Vec<String> =
-            heard.iter().filter(|said| founded(said)).map(|(address, _)| (*address).clone()).collect();
-        if members.is_empty() { self.found(heard).await } else { self.ask_to_join(&members).await }
-    }
-
-    async fn hear_partners(&self) -> Vec<(&String, Result<Introduction, CallError>)> {
-        let own = &self.introduction();
-        let hearings = self
-            .config
-            .partner_addrs
+        let introductions = self.query_partners().await;
+        let has_data = |(_, introduction): &(&String, Result<Introduction, CallError>)| {
+            introduction.as_ref().is_ok_and(|introduction| !introduction.empty)
+        };
+        let members: Vec<String> = introductions
             .iter()
-            .map(|address| async move { (address, self.peers.at(address).introduce(own, INTRODUCTION).await) });
-        futures_util::future::join_all(hearings).await
+            .filter(|introduction| has_data(introduction))
+            .map(|(address, _)| (*address).clone())
+            .collect();
+        if members.is_empty() { self.bootstrap(introductions).await } else { self.request_join(&members).await }
     }
 
-    async fn found(&self, heard: Vec<(&String, Result<Introduction, CallError>)>) -> Result<(), NotYet> {
-        let mut members = BTreeMap::from([(self.me, Place { address: self.config.self_addr.clone() })]);
-        for (address, said) in heard {
-            let said = said.map_err(|why| {
-                NotYet::Obstacle(format!(
-                    "waiting for {why} (a new store is founded when all of raft.partner_addrs have been heard)"
+    async fn query_partners(&self) -> Vec<(&String, Result<Introduction, CallError>)> {
+        let own = &self.introduction();
+        let queries =
+            self.config.partner_addrs.iter().map(|address| async move {
+                (address, self.peers.at(address).introduce(own, INTRODUCTION_TIMEOUT).await)
+            });
+        futures_util::future::join_all(queries).await
+    }
+
+    async fn bootstrap(&self, introductions: Vec<(&String, Result<Introduction, CallError>)>) -> Result<(), JoinError> {
+        let mut members = BTreeMap::from([(self.me, NodeAddr { address: self.config.self_addr.clone() })]);
+        for (address, introduction) in introductions {
+            let introduction = introduction.map_err(|reason| {
+                JoinError::Blocked(format!(
+                    "waiting for {reason} (a new store is founded when all of raft.partner_addrs have been heard)"
                 ))
             })?;
-            self.check_partner(address, &said)?;
-            members.insert(said.node, Place { address: said.address });
+            self.check_partner(address, &introduction)?;
+            members.insert(introduction.node, NodeAddr { address: introduction.address });
         }
-        let first = members.values().map(|place| &place.address).min();
+        let first = members.values().map(|addr| &addr.address).min();
         if first != Some(&self.config.self_addr) {
-            return Err(NotYet::Unheard);
+            return Err(JoinError::Retry);
         }
-        let addresses: Vec<String> = members.values().map(|place| place.address.clone()).collect();
+        let addresses: Vec<String> = members.values().map(|addr| addr.address.clone()).collect();
         match self.raft.initialize(members).await {
             Ok(()) => {
                 tracing::info!("founded the store with {}", addresses.join(", "));
                 if addresses.len().is_multiple_of(2) {
-                    tracing::warn!("{}", even_number(addresses.len()));
+                    tracing::warn!("{}", even_count_advice(addresses.len()));
                 }
                 Ok(())
             }
             // It has been done, and is not to be seen yet.
-            Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Err(NotYet::Unheard),
-            Err(error) => Err(NotYet::Obstacle(format!("the store could not be founded: {error}"))),
+            Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Err(JoinError::Retry),
+            Err(error) => Err(JoinError::Blocked(format!("the store could not be founded: {error}"))),
         }
     }
 
     /// Partners that are not members of our store: they may have another one.
-    async fn check_strangers(&self) -> Result<(), NotYet> {
+    async fn check_non_members(&self) -> Result<(), JoinError> {
         for address in self.config.partner_addrs.iter().filter(|address| self.member_at(address).is_none()) {
-            if let Err(CallError::Refused(why)) =
-                self.peers.at(address).introduce(&self.introduction(), INTRODUCTION).await
+            if let Err(CallError::Refused(reason)) =
+                self.peers.at(address).introduce(&self.introduction(), INTRODUCTION_TIMEOUT).await
             {
-                return Err(NotYet::Obstacle(why));
+                return Err(JoinError::Blocked(reason));
             }
         }
         Ok(())
     }
 
     /// All who found a store must mean the same one.
-    fn check_partner(&self, address: &str, said: &Introduction) -> Result<(), NotYet> {
+    fn check_partner(&self, address: &str, introduction: &Introduction) -> Result<(), JoinError> {
         let own = &self.config.self_addr;
-        if said.node == self.me {
-            return Err(NotYet::Obstacle(format!(
+        if introduction.node == self.me {
+            return Err(JoinError::Blocked(format!(
                 "raft.partner_addrs of {own} names {own} itself as {address}: remove it"
             )));
         }
-        if said.address == *own {
-            return Err(NotYet::Obstacle(format!(
+        if introduction.address == *own {
+            return Err(JoinError::Blocked(format!(
                 "two nodes call themselves {own}: give the one at {address} another raft.self_addr"
             )));
         }
-        if said.address != *address {
-            return Err(NotYet::Obstacle(format!(
+        if introduction.address != *address {
+            return Err(JoinError::Blocked(format!(
                 "the node at {address} calls itself {}: raft.partner_addrs must name a node as its own raft.self_addr does",
-                said.address
+                introduction.address
             )));
         }
         let whole = |own: &str, partners: &[String]| -> BTreeSet<String> {
             partners.iter().cloned().chain([own.to_owned()]).collect()
         };
-        let (ours, theirs) = (whole(own, &self.config.partner_addrs), whole(address, &said.partners));
+        let (ours, theirs) = (whole(own, &self.config.partner_addrs), whole(address, &introduction.partners));
         if ours == theirs {
             return Ok(());
         }
         let list = |members: BTreeSet<String>| members.into_iter().collect::<Vec<_>>().join(", ");
-        Err(NotYet::Obstacle(format!(
+        Err(JoinError::Blocked(format!(
             "{own} would found a store of {}, but {address} one of {}: raft.self_addr and raft.partner_addrs must name \
              the same nodes on all of them",
             list(ours),
@@ -209,50 +212,50 @@ impl Node {
         )))
     }
 
-    async fn ask_to_join(&self, members: &[String]) -> Result<(), NotYet> {
-        let ask = Ask::Join { node: self.me, address: self.config.self_addr.clone() };
-        let errand = Errand { ask, within: ADMISSION, hop: Hop::First };
-        if self.hears_leader() {
-            return heed(self.run(errand).await);
+    async fn request_join(&self, members: &[String]) -> Result<(), JoinError> {
+        let request = Request::Join { node: self.me, address: self.config.self_addr.clone() };
+        let envelope = RequestEnvelope { request, timeout: JOIN_TIMEOUT, hop: Hop::First };
+        if self.has_live_leader() {
+            return join_result(self.run(envelope).await);
         }
-        let mut refusal = NotYet::Unheard;
+        let mut refusal = JoinError::Retry;
         for address in members {
-            match self.peers.at(address).run(&errand).await {
-                Ok(answer) => match heed(answer) {
+            match self.peers.at(address).run(&envelope).await {
+                Ok(response) => match join_result(response) {
                     Ok(()) => return Ok(()),
-                    Err(why) => refusal = why,
+                    Err(reason) => refusal = reason,
                 },
-                Err(CallError::Refused(why)) => refusal = NotYet::Obstacle(why),
+                Err(CallError::Refused(reason)) => refusal = JoinError::Blocked(reason),
                 Err(CallError::NotSent(_) | CallError::Lost(_)) => {}
             }
         }
         Err(refusal)
     }
 
-    async fn remember_cluster(&self) {
+    async fn persist_cluster_id(&self) {
         let Some(cluster) = self.machine.cluster() else { return };
         if self.disk.identity().cluster == Some(cluster) {
             return;
         }
-        if let Err(why) = self.disk.set_cluster(cluster).await {
-            tracing::warn!("the number of the store could not be written: {why}");
+        if let Err(reason) = self.disk.set_cluster(cluster).await {
+            tracing::warn!("the number of the store could not be written: {reason}");
         }
     }
 
-    async fn name_cluster(&self) {
+    async fn assign_cluster_id(&self) {
         if self.machine.cluster().is_none() {
             // Of several that are written, the first counts.
-            let _ = self.proposer.propose(Command::Found { cluster: fastrand::u64(1..) }).await;
+            let _ = self.proposer.propose(Command::SetClusterId { cluster: fastrand::u64(1..) }).await;
         }
     }
 }
 
-fn heed(answer: Result<Reply, Failure>) -> Result<(), NotYet> {
-    match answer {
+fn join_result(response: Result<Reply, Failure>) -> Result<(), JoinError> {
+    match response {
         Ok(_) => Ok(()),
-        Err(Failure::Trouble(Trouble::Refused(why))) => Err(NotYet::Obstacle(why)),
-        Err(Failure::Trouble(Trouble::Unreachable(_)) | Failure::Unclear(_) | Failure::NotLeader) => {
-            Err(NotYet::Unheard)
+        Err(Failure::Store(StoreError::Refused(reason))) => Err(JoinError::Blocked(reason)),
+        Err(Failure::Store(StoreError::Unreachable(_)) | Failure::Indeterminate(_) | Failure::NotLeader) => {
+            Err(JoinError::Retry)
         }
     }
 }

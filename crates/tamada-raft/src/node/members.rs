@@ -12,29 +12,29 @@ use openraft::error::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::{ChangeMembers, LogIdOptionExt};
 use tokio::time::timeout;
 
-use super::standing::{Lead, even_number};
+use super::status::{Leader, even_count_advice};
 use super::{Node, unreachable};
 use crate::Command;
-use crate::ask::{Failure, Reply};
-use crate::client::{MemberChange, Trouble};
-use crate::consensus::{NotProposed, Place};
+use crate::client::{MemberChange, StoreError};
+use crate::consensus::{NodeAddr, ProposeError};
+use crate::request::{Failure, Reply};
 
 /// How long a node may take to say that it is there.
-const ANSWER: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a copy may take to catch up before it has to ask again.
-const CATCH_UP: Duration = Duration::from_secs(30);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 type Changed = Result<(), Failure>;
 
 impl Node {
     pub(super) async fn change(&self, change: &MemberChange) -> Result<Reply, Failure> {
         let _one = self.changing.lock().await;
-        let told = match change {
+        let message = match change {
             MemberChange::Add { address } => self.add(address).await,
             MemberChange::Remove { address } => self.remove(address).await,
             MemberChange::Promote { address } => self.promote(address).await,
         };
-        told.map(Reply::Told)
+        message.map(Reply::Message)
     }
 
     async fn add(&self, address: &str) -> Result<String, Failure> {
@@ -58,15 +58,15 @@ impl Node {
             self.change_to(ChangeMembers::RemoveNodes([node].into()), Retain::No).await?;
             return Ok(format!("{address} is no member of the store any more."));
         }
-        self.check_enough(address, &voters).await?;
-        let warning = remark(voters.len());
+        self.check_quorum_remains(address, &voters).await?;
+        let warning = even_count_warning(voters.len());
         self.change_to(ChangeMembers::ReplaceAllVoters(voters), Retain::No).await?;
         Ok(format!("{address} is no member of the store any more.{warning}"))
     }
 
     async fn disinvite(&self, address: &str) -> Result<String, Failure> {
         if !self.is_invited(address) {
-            let members: Vec<String> = self.membership().nodes().map(|(_, place)| place.address.clone()).collect();
+            let members: Vec<String> = self.membership().nodes().map(|(_, addr)| addr.address.clone()).collect();
             return Err(refused(format!("{address} is no member of the store; these are: {}", members.join(", "))));
         }
         self.write(Command::Disinvite { address: address.to_owned() }).await?;
@@ -74,33 +74,33 @@ impl Node {
     }
 
     /// The voters that would be left must be able to decide at once, with those that answer now.
-    async fn check_enough(&self, address: &str, left: &BTreeSet<u64>) -> Changed {
+    async fn check_quorum_remains(&self, address: &str, left: &BTreeSet<u64>) -> Changed {
         if left.is_empty() {
             return Err(refused(format!("{address} is the last voter: without it there is no store")));
         }
-        let there = self.answering(left).await;
-        if there.len() * 2 > left.len() {
+        let reachable_voters = self.reachable(left).await;
+        if reachable_voters.len() * 2 > left.len() {
             return Ok(());
         }
-        let silent: Vec<String> = left.difference(&there).map(|node| self.address_of(*node)).collect();
+        let missing: Vec<String> = left.difference(&reachable_voters).map(|node| self.address_of(*node)).collect();
         Err(refused(format!(
             "without {address} the voters left could not decide: no answer from {}. Start them, or remove those first",
-            silent.join(", ")
+            missing.join(", ")
         )))
     }
 
     /// Those of these nodes that answer when they are asked. Who died a moment ago was heard lately, all the same.
-    async fn answering(&self, nodes: &BTreeSet<u64>) -> BTreeSet<u64> {
-        let ask = |node: &u64| {
+    async fn reachable(&self, nodes: &BTreeSet<u64>) -> BTreeSet<u64> {
+        let probe = |node: &u64| {
             let (node, address) = (*node, self.address_of(*node));
             async move {
-                let said = self.peers.at(&address).introduce(&self.introduction(), ANSWER).await;
-                said.is_ok_and(|said| said.node == node).then_some(node)
+                let introduction = self.peers.at(&address).introduce(&self.introduction(), PROBE_TIMEOUT).await;
+                introduction.is_ok_and(|introduction| introduction.node == node).then_some(node)
             }
         };
-        let others = nodes.iter().filter(|node| **node != self.me).map(ask);
-        let there = futures_util::future::join_all(others).await.into_iter().flatten();
-        there.chain(nodes.get(&self.me).copied()).collect()
+        let others = nodes.iter().filter(|node| **node != self.me).map(probe);
+        let reachable_voters = futures_util::future::join_all(others).await.into_iter().flatten();
+        reachable_voters.chain(nodes.get(&self.me).copied()).collect()
     }
 
     async fn promote(&self, address: &str) -> Result<String, Failure> {
@@ -114,40 +114,40 @@ impl Node {
         if !voters.insert(node) {
             return Err(refused(format!("{address} has a vote already")));
         }
-        if self.answering(&[node].into()).await.is_empty() {
+        if self.reachable(&[node].into()).await.is_empty() {
             return Err(refused(format!("{address} does not answer: a vote that nobody casts only weakens the store")));
         }
         if node != self.me {
             let newest = self.raft.metrics().borrow().last_log_index;
-            self.has_everything(node, newest.unwrap_or(0)).await?;
+            self.wait_for_catch_up(node, newest.unwrap_or(0)).await?;
         }
         self.change_to(ChangeMembers::AddVoterIds([node].into()), Retain::Yes).await?;
-        Ok(format!("{address} has a vote now.{}", remark(voters.len())))
+        Ok(format!("{address} has a vote now.{}", even_count_warning(voters.len())))
     }
 
     /// A node asks to be a member, or tells that it is one at this address.
-    pub(super) async fn let_join(&self, node: u64, address: &str) -> Result<Reply, Failure> {
+    pub(super) async fn handle_join(&self, node: u64, address: &str) -> Result<Reply, Failure> {
         let _one = self.changing.lock().await;
         check_address(address)?;
-        let place = Place { address: address.to_owned() };
+        let addr = NodeAddr { address: address.to_owned() };
         let membership = self.membership();
         match membership.get_node(&node) {
-            Some(known) if known.address == address => return self.finish_joining(node, place).await,
+            Some(known) if known.address == address => return self.finish_joining(node, addr).await,
             Some(_) => {
                 self.check_free(node, address)?;
-                self.change_to(ChangeMembers::SetNodes(BTreeMap::from([(node, place)])), Retain::Yes).await?;
-                return Ok(Reply::Told("a member, at its new address".to_owned()));
+                self.change_to(ChangeMembers::SetNodes(BTreeMap::from([(node, addr)])), Retain::Yes).await?;
+                return Ok(Reply::Message("a member, at its new address".to_owned()));
             }
             None => {}
         }
         self.check_free(node, address)?;
         match self.another_at(address, node) {
-            Some(before) => self.replace(before, node, place).await,
+            Some(before) => self.replace(before, node, addr).await,
             None if self.is_invited(address) => {
-                self.add_copy(node, place).await?;
+                self.add_learner(node, addr).await?;
                 self.write(Command::Disinvite { address: address.to_owned() }).await?;
                 tracing::info!("{address} joined the store as a copy without a vote");
-                Ok(Reply::Told("a copy without a vote".to_owned()))
+                Ok(Reply::Message("a copy without a vote".to_owned()))
             }
             None => Err(refused(format!(
                 "{address} is no member of this store: `tamadactl store add {address}` lets it join"
@@ -156,15 +156,15 @@ impl Node {
     }
 
     /// A member asks again; if it was let in, and its leader was lost before all was done, the rest is done now.
-    async fn finish_joining(&self, node: u64, place: Place) -> Result<Reply, Failure> {
-        if let Some(before) = self.another_at(&place.address, node) {
-            self.check_free(node, &place.address)?;
-            return self.replace(before, node, place).await;
+    async fn finish_joining(&self, node: u64, addr: NodeAddr) -> Result<Reply, Failure> {
+        if let Some(before) = self.another_at(&addr.address, node) {
+            self.check_free(node, &addr.address)?;
+            return self.replace(before, node, addr).await;
         }
-        if self.is_invited(&place.address) {
-            self.write(Command::Disinvite { address: place.address }).await?;
+        if self.is_invited(&addr.address) {
+            self.write(Command::Disinvite { address: addr.address }).await?;
         }
-        Ok(Reply::Told("a member".to_owned()))
+        Ok(Reply::Message("a member".to_owned()))
     }
 
     fn is_invited(&self, address: &str) -> bool {
@@ -174,24 +174,24 @@ impl Node {
     /// A member with this address that is not this one.
     fn another_at(&self, address: &str, node: u64) -> Option<u64> {
         let membership = self.membership();
-        let mut others = membership.nodes().filter(|(other, place)| **other != node && place.address == address);
+        let mut others = membership.nodes().filter(|(other, addr)| **other != node && addr.address == address);
         others.next().map(|(other, _)| *other)
     }
 
     /// Nobody else at this address answers.
     fn check_free(&self, node: u64, address: &str) -> Changed {
         match self.another_at(address, node) {
-            Some(other) if (other == self.me || self.heard.lately(other)) => {
+            Some(other) if (other == self.me || self.contacts.is_recent(other)) => {
                 Err(refused(format!("two nodes call themselves {address}: give one of them another raft.self_addr")))
             }
             Some(_) | None => Ok(()),
         }
     }
 
-    async fn replace(&self, before: u64, node: u64, place: Place) -> Result<Reply, Failure> {
-        let address = place.address.clone();
+    async fn replace(&self, before: u64, node: u64, addr: NodeAddr) -> Result<Reply, Failure> {
+        let address = addr.address.clone();
         tracing::info!("{address} comes back without what it had: it copies the store before it votes again");
-        self.add_copy(node, place).await?;
+        self.add_learner(node, addr).await?;
         let mut voters = self.voters();
         let change = if voters.remove(&before) {
             voters.insert(node);
@@ -201,24 +201,24 @@ impl Node {
         };
         self.change_to(change, Retain::No).await?;
         tracing::info!("{address} has the store again");
-        Ok(Reply::Told("a member again".to_owned()))
+        Ok(Reply::Message("a member again".to_owned()))
     }
 
-    async fn add_copy(&self, node: u64, place: Place) -> Changed {
-        let added = self.raft.add_learner(node, place, false).await;
+    async fn add_learner(&self, node: u64, addr: NodeAddr) -> Changed {
+        let added = self.raft.add_learner(node, addr, false).await;
         let index = added.as_ref().map_or(0, |added| added.log_id.index);
-        understood(added.map(|_| ()))?;
-        self.has_everything(node, index).await
+        to_failure(added.map(|_| ()))?;
+        self.wait_for_catch_up(node, index).await
     }
 
     /// Returns when this member has confirmed the log up to here.
-    async fn has_everything(&self, node: u64, index: u64) -> Changed {
+    async fn wait_for_catch_up(&self, node: u64, index: u64) -> Changed {
         let mut metrics = self.raft.metrics();
         let confirmed = metrics.wait_for(|metrics| {
             let confirmed = metrics.replication.as_ref().and_then(|replication| replication.get(&node));
             confirmed.is_some_and(|log| log.index() >= Some(index))
         });
-        match timeout(CATCH_UP, confirmed).await {
+        match timeout(CATCH_UP_TIMEOUT, confirmed).await {
             Ok(_) => Ok(()),
             Err(_) => Err(unreachable("it has not caught up with the store in time".to_owned())),
         }
@@ -234,12 +234,12 @@ impl Node {
         }
     }
 
-    async fn change_to(&self, change: ChangeMembers<u64, Place>, retain: Retain) -> Changed {
-        understood(self.raft.change_membership(change, retain == Retain::Yes).await.map(|_| ()))
+    async fn change_to(&self, change: ChangeMembers<u64, NodeAddr>, retain: Retain) -> Changed {
+        to_failure(self.raft.change_membership(change, retain == Retain::Yes).await.map(|_| ()))
     }
 
     async fn write(&self, command: Command) -> Changed {
-        understood(self.proposer.propose(command).await.map(|_| ()))
+        to_failure(self.proposer.propose(command).await.map(|_| ()))
     }
 
     fn voters(&self) -> BTreeSet<u64> {
@@ -247,15 +247,15 @@ impl Node {
     }
 
     pub(super) fn member_at(&self, address: &str) -> Option<u64> {
-        self.membership().nodes().find(|(_, place)| place.address == address).map(|(node, _)| *node)
+        self.membership().nodes().find(|(_, addr)| addr.address == address).map(|(node, _)| *node)
     }
 
     fn address_of(&self, node: u64) -> String {
-        self.membership().get_node(&node).map_or_else(String::new, |place| place.address.clone())
+        self.membership().get_node(&node).map_or_else(String::new, |addr| addr.address.clone())
     }
 
-    pub(super) fn leads(&self) -> bool {
-        self.lead() == Lead::Me
+    pub(super) fn is_leader(&self) -> bool {
+        self.leader() == Leader::Me
     }
 }
 
@@ -266,10 +266,10 @@ enum Retain {
     No,
 }
 
-fn understood(result: Result<(), NotProposed>) -> Changed {
+fn to_failure(result: Result<(), ProposeError>) -> Changed {
     result.map_err(|error| match error {
         RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => {
-            Failure::Unclear("the store's leader changed meanwhile: look at its status, and ask again".to_owned())
+            Failure::Indeterminate("the store's leader changed meanwhile: look at its status, and ask again".to_owned())
         }
         RaftError::APIError(ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_))) => {
             unreachable("another change of members is under way: ask again when it is done".to_owned())
@@ -287,10 +287,10 @@ fn check_address(address: &str) -> Changed {
     }
 }
 
-fn remark(voters: usize) -> String {
-    if voters.is_multiple_of(2) { format!(" Mind that {}.", even_number(voters)) } else { String::new() }
+fn even_count_warning(voters: usize) -> String {
+    if voters.is_multiple_of(2) { format!(" Mind that {}.", even_count_advice(voters)) } else { String::new() }
 }
 
-fn refused(why: String) -> Failure {
-    Failure::Trouble(Trouble::Refused(why))
+fn refused(reason: String) -> Failure {
+    Failure::Store(StoreError::Refused(reason))
 }

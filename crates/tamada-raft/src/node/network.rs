@@ -10,57 +10,57 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotRespon
 use openraft::{Snapshot, Vote};
 
 use super::Node;
-use super::standing::Heard;
+use super::status::Contacts;
 use crate::codec::CodecError;
-use crate::consensus::{Canvass, Means, OwnBacking, Place, TypeConfig, message};
-use crate::link::CallError;
-use crate::peers::{Kind, Peers};
+use crate::consensus::{LeaderQuorum, NodeAddr, PreVote, TickerNetwork, TypeConfig, message};
+use crate::peers::{Peers, Rpc};
+use crate::transport::CallError;
 
 /// After a node could not be reached. A node that is back must hear its leader before it thinks of an election.
 const BACKOFF: Duration = Duration::from_millis(200);
 /// Entries and signs of life are answered when the entries are on the disk. What takes longer is sent again.
-const APPEND: Duration = Duration::from_millis(1000);
+const APPEND_TIMEOUT: Duration = Duration::from_millis(1000);
 /// A vote is given when it is on the disk.
-const VOTE: Duration = Duration::from_millis(1000);
+const VOTE_TIMEOUT: Duration = Duration::from_millis(1000);
 /// A snapshot is a few hundred kilobytes, on a bad day some megabytes.
-const SNAPSHOT: Duration = Duration::from_secs(30);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Whether somebody would elect us is answered at once, or by somebody who cannot be counted on.
-const CANVASS: Duration = Duration::from_millis(300);
+const PRE_VOTE_TIMEOUT: Duration = Duration::from_millis(300);
 
 pub(super) struct Network {
     pub peers: Arc<Peers>,
-    pub heard: Arc<Heard>,
-    pub backing: OwnBacking,
+    pub contacts: Arc<Contacts>,
+    pub quorum: LeaderQuorum,
 }
 
 /// The way to one node.
-pub(super) struct Wire {
+pub(super) struct RaftConnection {
     peers: Arc<Peers>,
-    heard: Arc<Heard>,
-    backing: OwnBacking,
+    contacts: Arc<Contacts>,
+    quorum: LeaderQuorum,
     to: u64,
     address: String,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
-    type Network = Wire;
+    type Network = RaftConnection;
 
-    async fn new_client(&mut self, to: u64, place: &Place) -> Wire {
-        let (peers, heard, backing) = (self.peers.clone(), self.heard.clone(), self.backing.clone());
-        Wire { peers, heard, backing, to, address: place.address.clone() }
+    async fn new_client(&mut self, to: u64, addr: &NodeAddr) -> RaftConnection {
+        let (peers, contacts, quorum) = (self.peers.clone(), self.contacts.clone(), self.quorum.clone());
+        RaftConnection { peers, contacts, quorum, to, address: addr.address.clone() }
     }
 }
 
-impl Wire {
-    async fn call(&self, kind: Kind, body: Vec<u8>, within: Duration) -> Result<bytes::Bytes, CallError> {
-        let answer = self.peers.at(&self.address).call(kind, body, within).await?;
-        self.heard.from(self.to);
-        Ok(answer)
+impl RaftConnection {
+    async fn call(&self, kind: Rpc, body: Vec<u8>, timeout: Duration) -> Result<bytes::Bytes, CallError> {
+        let response = self.peers.at(&self.address).call(kind, body, timeout).await?;
+        self.contacts.record(self.to);
+        Ok(response)
     }
 }
 
-type Failed<E> = RPCError<u64, Place, E>;
+type Failed<E> = RPCError<u64, NodeAddr, E>;
 
 fn failed<E: std::error::Error>(error: CallError) -> Failed<E> {
     match error {
@@ -69,19 +69,19 @@ fn failed<E: std::error::Error>(error: CallError) -> Failed<E> {
     }
 }
 
-fn garbled<E: std::error::Error>(error: CodecError) -> Failed<E> {
+fn decode_error<E: std::error::Error>(error: CodecError) -> Failed<E> {
     RPCError::Unreachable(Unreachable::new(&error))
 }
 
-impl RaftNetwork<TypeConfig> for Wire {
+impl RaftNetwork<TypeConfig> for RaftConnection {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, Failed<RaftError<u64>>> {
-        let body = message::append_to_bytes(self.to, self.backing.get(), &request);
-        let answer = self.call(Kind::Append, body, APPEND).await.map_err(failed)?;
-        message::append_answer_from_bytes(&answer).map_err(garbled)
+        let body = message::append_to_bytes(self.to, self.quorum.get(), &request);
+        let response = self.call(Rpc::Append, body, APPEND_TIMEOUT).await.map_err(failed)?;
+        message::append_reply_from_bytes(&response).map_err(decode_error)
     }
 
     async fn vote(
@@ -90,8 +90,8 @@ impl RaftNetwork<TypeConfig> for Wire {
         _: RPCOption,
     ) -> Result<VoteResponse<u64>, Failed<RaftError<u64>>> {
         let body = message::vote_to_bytes(self.to, &request);
-        let answer = self.call(Kind::Vote, body, VOTE).await.map_err(failed)?;
-        message::vote_answer_from_bytes(&answer).map_err(garbled)
+        let response = self.call(Rpc::Vote, body, VOTE_TIMEOUT).await.map_err(failed)?;
+        message::vote_reply_from_bytes(&response).map_err(decode_error)
     }
 
     async fn full_snapshot(
@@ -102,12 +102,12 @@ impl RaftNetwork<TypeConfig> for Wire {
         _: RPCOption,
     ) -> Result<SnapshotResponse<u64>, StreamingError<TypeConfig, Fatal<u64>>> {
         let body = message::snapshot_to_bytes(self.to, &vote, &snapshot);
-        let answer = tokio::select! {
-            answer = self.call(Kind::Snapshot, body, SNAPSHOT) => answer,
+        let response = tokio::select! {
+            response = self.call(Rpc::Snapshot, body, SNAPSHOT_TIMEOUT) => response,
             closed = cancel => return Err(closed.into()),
         };
-        let answer = answer.map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))?;
-        message::snapshot_answer_from_bytes(&answer)
+        let response = response.map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))?;
+        message::snapshot_reply_from_bytes(&response)
             .map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))
     }
 
@@ -117,26 +117,26 @@ impl RaftNetwork<TypeConfig> for Wire {
 }
 
 /// Shows that we lead, or looks for a leader; for as long as the consensus runs.
-pub(super) async fn beat(node: Arc<Node>) {
-    node.pulse.clone().beat(Voters(node)).await;
+pub(super) async fn run_ticker(node: Arc<Node>) {
+    node.ticker.clone().run(Voters(node)).await;
 }
 
 /// The other voters, for the pulse.
 struct Voters(Arc<Node>);
 
-impl Means for Voters {
-    async fn ask(&self, voter: u64, place: Place, canvass: Canvass) -> bool {
-        let question = message::canvass_to_bytes(voter, &canvass);
-        let answer = self.0.peers.at(&place.address).call(Kind::Canvass, question, CANVASS).await;
-        let Ok(answer) = answer else { return false };
-        self.0.heard.from(voter);
-        message::canvass_answer_from_bytes(&answer).unwrap_or(false)
+impl TickerNetwork for Voters {
+    async fn request_pre_vote(&self, voter: u64, addr: NodeAddr, pre_vote: PreVote) -> bool {
+        let request = message::pre_vote_to_bytes(voter, &pre_vote);
+        let response = self.0.peers.at(&addr.address).call(Rpc::PreVote, request, PRE_VOTE_TIMEOUT).await;
+        let Ok(response) = response else { return false };
+        self.0.contacts.record(voter);
+        message::pre_vote_reply_from_bytes(&response).unwrap_or(false)
     }
 
-    fn show(&self, voter: u64, place: &Place, vote: Vote<u64>) {
-        let peer = self.0.peers.at(&place.address);
-        let sign = message::sign_of_life_to_bytes(voter, &vote);
+    fn send_heartbeat(&self, voter: u64, addr: &NodeAddr, vote: Vote<u64>) {
+        let peer = self.0.peers.at(&addr.address);
+        let heartbeat = message::heartbeat_to_bytes(voter, &vote);
         // Whoever does not hear it hears the next.
-        tokio::spawn(async move { drop(peer.call(Kind::SignOfLife, sign, CANVASS).await) });
+        tokio::spawn(async move { drop(peer.call(Rpc::Heartbeat, heartbeat, PRE_VOTE_TIMEOUT).await) });
     }
 }

@@ -8,16 +8,16 @@ use std::thread::JoinHandle;
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 
-use super::answer::Door;
 use super::network::{self, Network};
-use super::standing::Heard;
-use super::{Near, Node, join, judge, news};
+use super::rpc::RpcHandler;
+use super::status::Contacts;
+use super::{LocalNode, Node, event_log, join, lease_expiry};
 use crate::client::Client;
-use crate::consensus::{self, OwnBacking, Proposer, Pulse, Raft};
+use crate::consensus::{self, LeaderQuorum, Proposer, Raft, Ticker};
 use crate::disk::{Disk, Health, Identity as Kept};
-use crate::far::Far;
-use crate::link::{Identity, Listener, Role, Security};
 use crate::peers::Peers;
+use crate::remote::RemoteClient;
+use crate::transport::{Identity, Listener, Role, Security};
 
 /// How a node of the store is set up (the `raft` section, checked). Addresses are `host:port`.
 #[derive(Clone, Debug)]
@@ -44,11 +44,11 @@ impl Voter {
     pub fn start(config: VoterConfig) -> Result<Self, String> {
         let (ready, started) = std::sync::mpsc::channel();
         let (stop, stopped) = oneshot::channel();
-        let (tell, ended) = watch::channel(None);
+        let (end_sender, ended) = watch::channel(None);
         let thread = std::thread::Builder::new().name("store".to_owned());
         let live = move || match tokio::runtime::Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => {
-                runtime.block_on(live(config, ready, stopped, tell));
+                runtime.block_on(run(config, ready, stopped, end_sender));
                 // What hangs on a dead disk is not waited for.
                 runtime.shutdown_background();
             }
@@ -90,27 +90,32 @@ impl Drop for Voter {
 
 type Ready = std::sync::mpsc::Sender<Result<Client, String>>;
 
-async fn live(config: VoterConfig, ready: Ready, stop: oneshot::Receiver<()>, tell: watch::Sender<Option<String>>) {
+async fn run(
+    config: VoterConfig,
+    ready: Ready,
+    stop: oneshot::Receiver<()>,
+    end_sender: watch::Sender<Option<String>>,
+) {
     let (node, listening) = match begin(config).await {
         Ok(begun) => begun,
-        Err(why) => return drop(ready.send(Err(why))),
+        Err(reason) => return drop(ready.send(Err(reason))),
     };
-    let near = Near { node: node.clone(), runtime: Handle::current(), ended: tell.subscribe() };
-    let others = Far::new(node.config.partner_addrs.clone(), node.config.security.clone());
+    let local = LocalNode { node: node.clone(), runtime: Handle::current(), ended: end_sender.subscribe() };
+    let others = RemoteClient::new(node.config.partner_addrs.clone(), node.config.security.clone());
     let tasks = [
         tokio::spawn(listening),
-        tokio::spawn(network::beat(node.clone())),
-        tokio::spawn(join::belong(node.clone())),
-        tokio::spawn(join::keep(node.clone())),
-        tokio::spawn(judge::judge(node.clone())),
-        tokio::spawn(news::tell(node.clone())),
+        tokio::spawn(network::run_ticker(node.clone())),
+        tokio::spawn(join::stay_joined(node.clone())),
+        tokio::spawn(join::maintain_cluster(node.clone())),
+        tokio::spawn(lease_expiry::expire_leases(node.clone())),
+        tokio::spawn(event_log::log_changes(node.clone())),
     ];
-    if ready.send(Ok(Client::near(near, others))).is_ok() {
+    if ready.send(Ok(Client::local(local, others))).is_ok() {
         tokio::select! {
             _ = stop => {}
-            why = failed(&node) => {
-                tracing::error!("{why}");
-                tell.send_replace(Some(why));
+            reason = failed(&node) => {
+                tracing::error!("{reason}");
+                end_sender.send_replace(Some(reason));
             }
         }
     }
@@ -123,60 +128,60 @@ async fn live(config: VoterConfig, ready: Ready, stop: oneshot::Receiver<()>, te
 
 async fn begin(config: VoterConfig) -> Result<(Arc<Node>, impl Future<Output = ()>), String> {
     let disk = Disk::open(&config.data_dir)?;
-    let kept = identify(&disk, &config).await?;
+    let stored = identify(&disk, &config).await?;
     let address = config.bind_addr.as_deref().unwrap_or(&config.self_addr);
     let listener = Listener::bind(address, &config.security).await?;
-    let introduce = introduction(&disk, &config);
-    let peers = Arc::new(Peers::new(config.security.clone(), introduce.clone()));
-    let heard = Arc::new(Heard::default());
-    let backing = OwnBacking::default();
-    let network = Network { peers: peers.clone(), heard: heard.clone(), backing: backing.clone() };
+    let identity = identity_source(&disk, &config);
+    let peers = Arc::new(Peers::new(config.security.clone(), identity.clone()));
+    let contacts = Arc::new(Contacts::default());
+    let quorum = LeaderQuorum::default();
+    let network = Network { peers: peers.clone(), contacts: contacts.clone(), quorum: quorum.clone() };
     let (log, machine) = consensus::open(&disk)?;
-    let raft = Raft::new(kept.node, consensus::raft_config(), network, log.clone(), machine.clone());
+    let raft = Raft::new(stored.node, consensus::raft_config(), network, log.clone(), machine.clone());
     let raft = raft.await.map_err(|error| format!("the store could not be started: {error}"))?;
     let proposer = Proposer::start(raft.clone());
-    let pulse = Pulse::new(raft.clone(), kept.node, disk.clone(), backing);
-    tokio::spawn(consensus::keep_small(raft.clone(), log, machine.clone()));
-    let door = Arc::new(OnceLock::new());
-    let listening = listener.serve(Arc::new(Door(door.clone(), introduce)));
+    let ticker = Ticker::new(raft.clone(), stored.node, disk.clone(), quorum);
+    tokio::spawn(consensus::limit_log_size(raft.clone(), log, machine.clone()));
+    let node_slot = Arc::new(OnceLock::new());
+    let listening = listener.serve(Arc::new(RpcHandler(node_slot.clone(), identity)));
     let node = Arc::new(Node {
-        me: kept.node,
+        me: stored.node,
         config,
         raft,
         proposer,
-        pulse,
+        ticker,
         machine,
         disk,
         peers,
-        heard,
+        contacts,
         changing: tokio::sync::Mutex::default(),
-        obstacle: Mutex::default(),
+        join_error: Mutex::default(),
     });
     // It was created here, and nobody else has filled it.
-    let _ = door.set(node.clone());
+    let _ = node_slot.set(node.clone());
     Ok((node, listening))
 }
 
 /// Who we are. The number is the disk's; the address may be a new one.
 async fn identify(disk: &Disk, config: &VoterConfig) -> Result<Kept, String> {
-    let kept = disk.identity();
-    if kept.address == config.self_addr {
-        return Ok(kept);
+    let stored = disk.identity();
+    if stored.address == config.self_addr {
+        return Ok(stored);
     }
-    let kept = Kept { address: config.self_addr.clone(), ..kept };
+    let stored = Kept { address: config.self_addr.clone(), ..stored };
     let failed = |error| format!("{}: {error}", config.data_dir.display());
-    disk.set_identity(kept.clone()).await.map_err(failed)?;
-    Ok(kept)
+    disk.set_identity(stored.clone()).await.map_err(failed)?;
+    Ok(stored)
 }
 
-fn introduction(disk: &Disk, config: &VoterConfig) -> Arc<dyn Fn() -> Identity + Send + Sync> {
+fn identity_source(disk: &Disk, config: &VoterConfig) -> Arc<dyn Fn() -> Identity + Send + Sync> {
     let (disk, address) = (disk.clone(), config.self_addr.clone());
     Arc::new(move || {
-        let kept = disk.identity();
+        let stored = disk.identity();
         Identity {
             role: Role::Voter,
-            cluster: kept.cluster,
-            node: kept.node,
+            cluster: stored.cluster,
+            node: stored.node,
             address: address.clone(),
             software: concat!("tamada ", env!("CARGO_PKG_VERSION")).to_owned(),
         }
@@ -188,8 +193,8 @@ async fn failed(node: &Node) -> String {
     let mut health = node.disk.health();
     let mut metrics = node.raft.metrics();
     loop {
-        if let Health::Failing(why) = &*health.borrow_and_update() {
-            return why.clone();
+        if let Health::Failed(reason) = &*health.borrow_and_update() {
+            return reason.clone();
         }
         if let Err(fatal) = &metrics.borrow_and_update().running_state {
             return format!("the store's voter stopped: {fatal}");

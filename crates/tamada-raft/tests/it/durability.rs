@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use tamada_raft::link::Security;
+use tamada_raft::transport::Security;
 use tamada_raft::{Voter, VoterConfig};
 
 use super::voters::{Voters, done, put, value};
@@ -16,7 +16,7 @@ const ADDRESS: &str = "TAMADA_TEST_ADDRESS";
 const ROUNDS: u32 = 5;
 
 #[tokio::test]
-async fn what_a_voter_confirmed_is_there_after_it_was_killed() {
+async fn acknowledged_writes_survive_sigkill() {
     let mut voters = Voters::prepared(1);
     let mut confirmed = 0;
     for _ in 0..ROUNDS {
@@ -34,17 +34,17 @@ async fn what_a_voter_confirmed_is_there_after_it_was_killed() {
 /// Returns the last number that was confirmed.
 fn confirmed_until_killed(config: &VoterConfig) -> u64 {
     let mut child = store_in_a_process(config);
-    let mut told = BufReader::new(child.stdout.take().expect("a pipe"));
+    let mut stdout = BufReader::new(child.stdout.take().expect("a pipe"));
     let mut last = 0;
     for _ in 0..fastrand::u32(1..30) {
-        last = next_confirmed(&mut told).expect("it writes until it is killed");
+        last = next_confirmed(&mut stdout).expect("it writes until it is killed");
     }
     let moment = Instant::now() + Duration::from_micros(fastrand::u64(..5_000));
     while Instant::now() < moment {
         std::hint::spin_loop();
     }
     child.kill().expect("our own child");
-    while let Some(number) = next_confirmed(&mut told) {
+    while let Some(number) = next_confirmed(&mut stdout) {
         last = number;
     }
     child.wait().expect("our own child");
@@ -59,10 +59,10 @@ fn store_in_a_process(config: &VoterConfig) -> Child {
 }
 
 /// Passes over what the test harness says, and over a line that was cut short.
-fn next_confirmed(told: &mut BufReader<ChildStdout>) -> Option<u64> {
+fn next_confirmed(stdout: &mut BufReader<ChildStdout>) -> Option<u64> {
     loop {
         let mut line = String::new();
-        if told.read_line(&mut line).expect("a pipe") == 0 {
+        if stdout.read_line(&mut line).expect("a pipe") == 0 {
             return None;
         }
         if let Some(number) = line.strip_suffix(" confirmed\n") {
@@ -90,7 +90,7 @@ async fn the_child_that_is_a_store() {
 }
 
 #[tokio::test]
-async fn a_damaged_file_is_refused_and_the_way_out_works() {
+async fn damaged_file_is_refused_and_the_hint_works() {
     let mut voters = Voters::new(3).await;
     done(&voters.client(0), put("a", "1")).await;
     voters.stop(2);
@@ -100,8 +100,8 @@ async fn a_damaged_file_is_refused_and_the_way_out_works() {
     let middle = bytes.len() / 2;
     bytes.truncate(middle);
     fs::write(&store, bytes).expect("the store");
-    let why = Voter::start(config).map(|_| ()).expect_err("a damaged store");
-    assert!(why.contains("store.redb is damaged") && why.contains("comes back as a newcomer"), "{why}");
+    let reason = Voter::start(config).map(|_| ()).expect_err("a damaged store");
+    assert!(reason.contains("store.redb is damaged") && reason.contains("comes back as a newcomer"), "{reason}");
 
     voters.lose_disk(2);
     voters.start(2);

@@ -1,8 +1,8 @@
 //! A consumer of a permanent logical slot misses nothing in a failover, unless the log said that it may.
 
-use super::{Seen, Violation};
+use super::{CheckResult, Violation};
 use crate::Host;
-use crate::postgres::Shown;
+use crate::postgres::Decoded;
 use crate::wal::Point;
 use crate::world::World;
 
@@ -10,21 +10,22 @@ use crate::world::World;
 pub struct Consumer;
 
 impl Consumer {
-    pub fn shown(&self, host: Host, shown: &Shown, world: &World) -> Seen {
-        let broken = |what: String| Err(Violation::new("a consumer misses nothing", what));
-        if shown.holes {
-            return broken(format!("{} decodes from {} with a catalog that has holes", host.name(), shown.from));
+    pub fn on_decoded(&self, host: Host, decoded: &Decoded, world: &World) -> CheckResult {
+        let violation = |detail: String| Err(Violation::new("a consumer misses nothing", detail));
+        if decoded.catalog_rows_missing {
+            return violation(format!("{} decodes from {} with a catalog that has holes", host.name(), decoded.from));
         }
-        let wal = world.fleet.wal();
+        let wal = world.pg.wal();
         // Who was promoted beside another may lead again after that one if nobody asks for the timeline.
-        let is_beside = |seen: &Point| !world.script.check_timeline && wal.were_namesakes(*seen, shown.to);
-        let seen = world.consumer.seen.iter().filter(|seen| !is_beside(seen));
-        let Some(shared) = wal.seen_up_to(seen, shown.to) else { return Ok(()) };
-        match shared < shown.from && wal.has_writes(shared, (shown.to.0, shown.from)) {
-            true => broken(format!(
+        let is_colliding_timeline =
+            |seen: &Point| !world.script.check_timeline && wal.have_id_collision(*seen, decoded.to);
+        let seen = world.consumer.seen.iter().filter(|seen| !is_colliding_timeline(seen));
+        let Some(shared) = wal.seen_up_to(seen, decoded.to) else { return Ok(()) };
+        match shared < decoded.from && wal.has_writes(shared, (decoded.to.0, decoded.from)) {
+            true => violation(format!(
                 "{} shows changes from {} on, and it has seen them up to {shared}",
                 host.name(),
-                shown.from
+                decoded.from
             )),
             false => Ok(()),
         }
@@ -37,41 +38,42 @@ mod tests {
 
     use tamada_model::Lsn;
 
-    use super::super::hands::{A, B, C, promote, whole, with_b_behind};
+    use super::super::fixtures::{A, B, C, healthy, promote, with_b_behind};
     use super::*;
 
     #[test]
-    fn what_was_written_in_between_is_missed_and_what_is_shown_twice_is_not() {
-        let mut world = whole();
-        let seen = world.fleet.data(A).unwrap();
-        world.passes(Duration::from_secs(20));
-        let to = world.fleet.data(A).unwrap();
-        let shown = |from| Shown { from, to, holes: false };
-        assert_eq!(Consumer.shown(A, &shown(to.1), &world), Ok(()), "it has copied everything just now");
+    fn skipped_changes_violate_and_repeated_ones_do_not() {
+        let mut world = healthy();
+        let seen = world.pg.data(A).unwrap();
+        world.advance(Duration::from_secs(20));
+        let to = world.pg.data(A).unwrap();
+        let decoded = |from| Decoded { from, to, catalog_rows_missing: false };
+        assert_eq!(Consumer.on_decoded(A, &decoded(to.1), &world), Ok(()), "it has copied everything just now");
         world.consumer.seen.push(seen);
-        assert_eq!(Consumer.shown(A, &shown(seen.1), &world), Ok(()));
-        assert_eq!(Consumer.shown(A, &shown(Lsn::ZERO), &world), Ok(()));
-        assert!(Consumer.shown(A, &shown(to.1), &world).is_err());
+        assert_eq!(Consumer.on_decoded(A, &decoded(seen.1), &world), Ok(()));
+        assert_eq!(Consumer.on_decoded(A, &decoded(Lsn::ZERO), &world), Ok(()));
+        assert!(Consumer.on_decoded(A, &decoded(to.1), &world).is_err());
     }
 
     #[test]
-    fn a_twin_may_lead_again_where_nobody_asks_for_the_timeline() {
+    fn timeline_id_collision_is_exempt_without_check_timeline() {
         let mut world = with_b_behind();
         promote(&mut world, B);
         promote(&mut world, C);
-        world.consumer.seen.extend(world.fleet.data(B));
-        let to = world.fleet.data(C).unwrap();
+        world.consumer.seen.extend(world.pg.data(B));
+        let to = world.pg.data(C).unwrap();
         for check_timeline in [true, false] {
             world.script.check_timeline = check_timeline;
-            let is_missed = Consumer.shown(C, &Shown { from: to.1, to, holes: false }, &world).is_err();
+            let is_missed =
+                Consumer.on_decoded(C, &Decoded { from: to.1, to, catalog_rows_missing: false }, &world).is_err();
             assert_eq!(is_missed, check_timeline);
         }
     }
 
     #[test]
-    fn a_catalog_with_holes_is_of_no_use() {
-        let world = whole();
-        let to = world.fleet.data(A).unwrap();
-        assert!(Consumer.shown(A, &Shown { from: to.1, to, holes: true }, &world).is_err());
+    fn vacuumed_catalog_is_a_violation() {
+        let world = healthy();
+        let to = world.pg.data(A).unwrap();
+        assert!(Consumer.on_decoded(A, &Decoded { from: to.1, to, catalog_rows_missing: true }, &world).is_err());
     }
 }

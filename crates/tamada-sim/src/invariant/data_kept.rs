@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use tamada_model::Job;
 
-use super::{Seen, Violation};
+use super::{CheckResult, Violation};
 use crate::Host;
-use crate::postgres::{News, Remover};
+use crate::postgres::{PgEvent, Remover};
 use crate::world::World;
 
 #[derive(Debug, Default)]
@@ -15,36 +15,36 @@ pub struct DataKept {
 }
 
 impl DataKept {
-    pub fn allowed(&mut self, host: Host) {
+    pub fn allow_data_removal(&mut self, host: Host) {
         self.allowed.insert(host);
     }
 
     /// What an operator agreed to is done once.
-    pub fn begins(&mut self, host: Host, job: &Job) {
+    pub fn on_job_start(&mut self, host: Host, job: &Job) {
         match job {
             Job::Promote { .. } | Job::StartPrimary { .. } => drop(self.allowed.remove(&host)),
             _ => {}
         }
     }
 
-    pub fn news(&mut self, news: &News, world: &World) -> Seen {
-        let News::Removed { host, by, had } = news else {
+    pub fn on_pg_event(&mut self, event: &PgEvent, world: &World) -> CheckResult {
+        let PgEvent::Removed { host, by, had } = event else {
             return Ok(());
         };
-        let wal = world.fleet.wal();
+        let wal = world.pg.wal();
         let elsewhere = world
             .hosts()
-            .chain(world.source_now())
+            .chain(world.current_source())
             .filter(|other| other != host)
-            .filter_map(|other| world.fleet.data(other))
+            .filter_map(|other| world.pg.data(other))
             .any(|point| wal.is_ancestor(*had, point));
         // What a bootstrap made that came to nothing is put aside, not removed.
         let aside = *by == Remover::AbandonBootstrap;
-        if elsewhere || aside || *by == Remover::Hand || self.allowed.contains(host) {
+        if elsewhere || aside || *by == Remover::Manual || self.allowed.contains(host) {
             return Ok(());
         }
-        let what = format!("{} removed its data, and nobody has all of it", host.name());
-        Err(Violation::new("I5 data is kept", what))
+        let detail = format!("{} removed its data, and nobody has all of it", host.name());
+        Err(Violation::new("I5 data is kept", detail))
     }
 }
 
@@ -52,44 +52,44 @@ impl DataKept {
 mod tests {
     use std::time::Duration;
 
-    use super::super::hands::{A, B, with_b_behind};
+    use super::super::fixtures::{A, B, with_b_behind};
     use super::*;
 
-    fn removed(world: &World, host: Host, by: Remover) -> News {
-        News::Removed { host, by, had: world.fleet.data(host).expect("it had data") }
+    fn removed(world: &World, host: Host, by: Remover) -> PgEvent {
+        PgEvent::Removed { host, by, had: world.pg.data(host).expect("it had data") }
     }
 
     #[test]
-    fn what_others_have_may_go() {
+    fn data_that_another_member_has_may_be_removed() {
         let world = with_b_behind();
-        let news = removed(&world, B, Remover::Clone);
-        assert_eq!(DataKept::default().news(&news, &world), Ok(()));
+        let event = removed(&world, B, Remover::Clone);
+        assert_eq!(DataKept::default().on_pg_event(&event, &world), Ok(()));
     }
 
     #[test]
-    fn what_nobody_else_has_may_not_unless_by_hand() {
+    fn removing_the_only_copy_violates_unless_done_manually() {
         let mut world = with_b_behind();
         // Then nobody but `a` has its last writes.
-        world.with_fleet(|fleet, now, _| fleet.wipe_data(Host(2), now));
-        world.passes(Duration::from_secs(1));
+        world.with_pg(|pg, now, _| pg.wipe_data(Host(2), now));
+        world.advance(Duration::from_secs(1));
         for by in [Remover::Clone, Remover::Reinitialize, Remover::RemoveData] {
-            let news = removed(&world, A, by);
-            assert!(DataKept::default().news(&news, &world).is_err(), "{by:?}");
+            let event = removed(&world, A, by);
+            assert!(DataKept::default().on_pg_event(&event, &world).is_err(), "{by:?}");
         }
-        let news = removed(&world, A, Remover::Hand);
-        assert_eq!(DataKept::default().news(&news, &world), Ok(()));
+        let event = removed(&world, A, Remover::Manual);
+        assert_eq!(DataKept::default().on_pg_event(&event, &world), Ok(()));
     }
 
     #[test]
-    fn an_operator_agrees_for_one_time() {
+    fn operator_permission_ends_with_a_promotion() {
         let mut world = with_b_behind();
-        world.with_fleet(|fleet, now, _| fleet.wipe_data(Host(2), now));
-        world.passes(Duration::from_secs(1));
-        let news = removed(&world, A, Remover::Reinitialize);
-        let mut promise = DataKept::default();
-        promise.allowed(A);
-        assert_eq!(promise.news(&news, &world), Ok(()));
-        promise.begins(A, &Job::Promote { wait: Duration::from_secs(1) });
-        assert!(promise.news(&news, &world).is_err());
+        world.with_pg(|pg, now, _| pg.wipe_data(Host(2), now));
+        world.advance(Duration::from_secs(1));
+        let event = removed(&world, A, Remover::Reinitialize);
+        let mut invariant = DataKept::default();
+        invariant.allow_data_removal(A);
+        assert_eq!(invariant.on_pg_event(&event, &world), Ok(()));
+        invariant.on_job_start(A, &Job::Promote { wait: Duration::from_secs(1) });
+        assert!(invariant.on_pg_event(&event, &world).is_err());
     }
 }

@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{Seen, Violation};
+use super::{CheckResult, Violation};
+use crate::dcs::{Changed, Changes};
 use crate::fault::{Fault, Operation};
-use crate::postgres::News;
-use crate::store::{Changed, Changes};
+use crate::postgres::PgEvent;
 use crate::world::World;
 use crate::{Host, Moment};
 
@@ -21,42 +21,42 @@ pub struct NofailoverKept {
 }
 
 impl NofailoverKept {
-    pub fn news(&mut self, news: &News, world: &World) {
-        match news {
-            News::Writable { host } => drop(self.primaries.insert(*host)),
-            News::PostmasterGone { host } if self.primaries.remove(host) => {
+    pub fn on_pg_event(&mut self, event: &PgEvent, world: &World) {
+        match event {
+            PgEvent::Writable { host } => drop(self.primaries.insert(*host)),
+            PgEvent::PostmasterGone { host } if self.primaries.remove(host) => {
                 self.lost.insert(*host, world.now);
             }
-            News::PostmasterGone { .. }
-            | News::JobEnded { .. }
-            | News::JobProgress { .. }
-            | News::Checkpointed { .. }
-            | News::Acked { .. }
-            | News::Failed { .. }
-            | News::Removed { .. }
-            | News::Rewound { .. }
-            | News::Promoted { .. }
-            | News::Mixed { .. }
-            | News::LogicalSlotMade { .. }
-            | News::PhysicalSlotMade { .. }
-            | News::Noted { .. } => {}
+            PgEvent::PostmasterGone { .. }
+            | PgEvent::JobEnded { .. }
+            | PgEvent::JobProgress { .. }
+            | PgEvent::Checkpointed { .. }
+            | PgEvent::Acked { .. }
+            | PgEvent::Failed { .. }
+            | PgEvent::Removed { .. }
+            | PgEvent::Rewound { .. }
+            | PgEvent::Promoted { .. }
+            | PgEvent::MixedHistories { .. }
+            | PgEvent::LogicalSlotMade { .. }
+            | PgEvent::PhysicalSlotMade { .. }
+            | PgEvent::TraceMessage { .. } => {}
         }
     }
 
-    pub fn store_changed(&mut self, changes: &Changes, world: &World) -> Seen {
+    pub fn dcs_changed(&mut self, changes: &Changes, world: &World) -> CheckResult {
         match changes.has(Changed::Leader) {
             true => self.lock_moved(world),
             false => Ok(()),
         }
     }
 
-    fn lock_moved(&mut self, world: &World) -> Seen {
+    fn lock_moved(&mut self, world: &World) -> CheckResult {
         let Some(holder) = world.lock_holder() else { return Ok(()) };
         let last = self.last.replace(holder);
         let from_another = last.is_some_and(|last| last != holder);
         // One that was made a primary behind its agent's back keeps what it is.
-        let by_hand = self.was_primary(holder, world);
-        if !from_another || by_hand || !has_the_tag(holder, world) {
+        let promoted_manually = self.was_primary(holder, world);
+        if !from_another || promoted_manually || !has_the_tag(holder, world) {
             return Ok(());
         }
         Err(Violation::new("nofailover is kept", format!("{} has the tag, and takes the lock", holder.name())))
@@ -64,10 +64,10 @@ impl NofailoverKept {
 
     /// When its agent looked last: a question to the store is given up after `retry_timeout`.
     fn was_primary(&self, host: Host, world: &World) -> bool {
-        let a_pass = Duration::from_secs_f64(world.script.settings.retry_timeout);
-        let lost = self.lost.get(&host).is_some_and(|lost| world.now.since(*lost) <= a_pass);
+        let one_cycle = Duration::from_secs_f64(world.script.settings.retry_timeout);
+        let lost = self.lost.get(&host).is_some_and(|lost| world.now.since(*lost) <= one_cycle);
         // It may be on its way out.
-        lost || self.primaries.contains(&host) || world.fleet.is_primary(host)
+        lost || self.primaries.contains(&host) || world.pg.is_primary(host)
     }
 }
 
@@ -83,76 +83,76 @@ fn has_the_tag(host: Host, world: &World) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::hands::{A, B, promote, unattended, whole};
+    use super::super::fixtures::{A, B, healthy, promote, unattended};
     use super::*;
-    use crate::fault::{Planned, Switch};
+    use crate::fault::{PlannedFault, Switch};
 
     /// The lock was a's, and is now b's, who has the tag.
-    fn moves_to_b(world: &mut World, promise: &mut NofailoverKept) -> Seen {
+    fn moves_to_b(world: &mut World, invariant: &mut NofailoverKept) -> CheckResult {
         world.script.nofailover = vec![B];
         for holder in ["a", "b"] {
-            world.store.put_raw("leader", holder, world.now);
-            promise.store_changed(&world.store.take_changes(), world)?;
+            world.dcs.put_raw("leader", holder, world.now);
+            invariant.dcs_changed(&world.dcs.take_changes(), world)?;
         }
         Ok(())
     }
 
     #[test]
-    fn who_has_the_tag_takes_the_lock_from_nobody() {
-        let (mut world, mut promise) = (whole(), NofailoverKept::default());
-        assert!(moves_to_b(&mut world, &mut promise).is_err());
+    fn tagged_member_must_not_take_over() {
+        let (mut world, mut invariant) = (healthy(), NofailoverKept::default());
+        assert!(moves_to_b(&mut world, &mut invariant).is_err());
         world.script.nofailover.clear();
-        let mut promise = NofailoverKept { last: Some(A), ..NofailoverKept::default() };
-        assert_eq!(promise.lock_moved(&world), Ok(()), "without the tag");
+        let mut invariant = NofailoverKept { last: Some(A), ..NofailoverKept::default() };
+        assert_eq!(invariant.lock_moved(&world), Ok(()), "without the tag");
     }
 
     #[test]
-    fn nor_does_who_is_named_in_a_manual_failover() {
-        let (mut world, mut promise) = (whole(), NofailoverKept::default());
-        world.names_in_a_manual_failover(B);
-        assert!(moves_to_b(&mut world, &mut promise).is_err());
+    fn manual_failover_does_not_override_the_tag() {
+        let (mut world, mut invariant) = (healthy(), NofailoverKept::default());
+        world.request_manual_failover(B);
+        assert!(moves_to_b(&mut world, &mut invariant).is_err());
     }
 
     #[test]
-    fn who_was_promoted_by_hand_keeps_what_it_is_also_while_it_begins_anew() {
-        let (mut world, mut promise) = (unattended(), NofailoverKept::default());
+    fn manually_promoted_member_is_exempt_also_in_crash_recovery() {
+        let (mut world, mut invariant) = (unattended(), NofailoverKept::default());
         promote(&mut world, B);
-        assert_eq!(moves_to_b(&mut world, &mut promise), Ok(()));
-        world.with_fleet(|fleet, now, _| fleet.crash_backend(B, now));
-        assert!(!world.fleet.is_writable(B));
+        assert_eq!(moves_to_b(&mut world, &mut invariant), Ok(()));
+        world.with_pg(|pg, now, _| pg.crash_backend(B, now));
+        assert!(!world.pg.is_writable(B));
         assert_eq!(moves_to_b(&mut world, &mut NofailoverKept::default()), Ok(()));
     }
 
     #[test]
-    fn who_was_promoted_by_hand_and_lost_a_moment_ago_has_asked_as_a_primary() {
-        let (mut world, mut promise) = (unattended(), NofailoverKept::default());
+    fn primary_that_just_crashed_is_exempt() {
+        let (mut world, mut invariant) = (unattended(), NofailoverKept::default());
         promote(&mut world, B);
-        promise.news(&News::Writable { host: B }, &world);
-        world.with_fleet(|fleet, now, _| fleet.kill_postmaster(B, now));
-        promise.news(&News::PostmasterGone { host: B }, &world);
+        invariant.on_pg_event(&PgEvent::Writable { host: B }, &world);
+        world.with_pg(|pg, now, _| pg.kill_postmaster(B, now));
+        invariant.on_pg_event(&PgEvent::PostmasterGone { host: B }, &world);
         world.script.nofailover = vec![B];
-        promise.last = Some(A);
-        world.store.put_raw("leader", "b", world.now);
-        assert_eq!(promise.lock_moved(&world), Ok(()));
+        invariant.last = Some(A);
+        world.dcs.put_raw("leader", "b", world.now);
+        assert_eq!(invariant.lock_moved(&world), Ok(()));
         world.now = world.now + Duration::from_secs(60);
-        promise.last = Some(A);
-        assert!(promise.lock_moved(&world).is_err());
+        invariant.last = Some(A);
+        assert!(invariant.lock_moved(&world).is_err());
     }
 
     #[test]
-    fn who_keeps_the_lock_does_not_take_it_from_another() {
-        let (mut world, mut promise) = (whole(), NofailoverKept { last: Some(B), ..NofailoverKept::default() });
+    fn keeping_the_lock_is_not_a_takeover() {
+        let (mut world, mut invariant) = (healthy(), NofailoverKept { last: Some(B), ..NofailoverKept::default() });
         world.script.nofailover = vec![B];
-        world.store.put_raw("leader", "b", world.now);
-        assert_eq!(promise.store_changed(&world.store.take_changes(), &world), Ok(()));
+        world.dcs.put_raw("leader", "b", world.now);
+        assert_eq!(invariant.dcs_changed(&world.dcs.take_changes(), &world), Ok(()));
     }
 
     #[test]
-    fn a_tag_that_comes_and_goes_says_nothing() {
-        let (mut world, mut promise) = (whole(), NofailoverKept::default());
+    fn tag_that_changes_during_the_run_is_exempt() {
+        let (mut world, mut invariant) = (healthy(), NofailoverKept::default());
         let fault = Fault::Operator(Operation::Tag { host: B, nofailover: Switch::Off });
-        let (at, lasts) = (Duration::ZERO, Duration::ZERO);
-        world.script.faults.push(Planned::then(at, lasts, fault));
-        assert_eq!(moves_to_b(&mut world, &mut promise), Ok(()));
+        let (at, duration) = (Duration::ZERO, Duration::ZERO);
+        world.script.faults.push(PlannedFault::at_time(at, duration, fault));
+        assert_eq!(moves_to_b(&mut world, &mut invariant), Ok(()));
     }
 }

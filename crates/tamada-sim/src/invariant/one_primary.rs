@@ -8,58 +8,64 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tamada_model::{Answers, DataDir, PostgresFacts};
+use tamada_model::{DataDir, PostgresFacts, Probe};
 
-use super::{Seen, Violation};
-use crate::postgres::News;
+use super::{CheckResult, Violation};
+use crate::postgres::PgEvent;
 use crate::world::World;
 use crate::{Host, Moment};
 
 #[derive(Debug, Default)]
 pub struct OnePrimary {
-    meddled_until: Option<Moment>,
+    exempt_until: Option<Moment>,
     /// Promoted behind their agents' backs, and still writable.
-    by_hand: BTreeSet<Host>,
-    ever_by_hand: bool,
+    promoted_manually: BTreeSet<Host>,
+    had_manual_promotion: bool,
     /// Who was given another history, and when.
     rewound: BTreeMap<Host, Moment>,
 }
 
 impl OnePrimary {
-    pub fn news(&mut self, news: &News, world: &World) -> Seen {
-        match news {
-            News::Acked { host, .. } | News::Promoted { host, .. } | News::Writable { host } => {
-                self.alone(*host, world)
+    pub fn on_pg_event(&mut self, event: &PgEvent, world: &World) -> CheckResult {
+        match event {
+            PgEvent::Acked { host, .. } | PgEvent::Promoted { host, .. } | PgEvent::Writable { host } => {
+                self.check_only_primary(*host, world)
             }
             // Who is promoted by hand takes a number that another may take as well.
-            News::Mixed { .. } if self.ever_by_hand => Ok(()),
+            PgEvent::MixedHistories { .. } if self.had_manual_promotion => Ok(()),
             // It goes on asking whom it was pointed at, and that one may have become another's meanwhile.
-            News::Mixed { host, .. } if knows_nothing(*host, world) => Ok(()),
+            PgEvent::MixedHistories { host, .. } if has_stale_view(*host, world) => Ok(()),
             // Its agent has to look first.
-            News::Mixed { host, .. } if world.just_woke(*host) => Ok(()),
+            PgEvent::MixedHistories { host, .. } if world.just_resumed(*host) => Ok(()),
             // A standby leader goes by what the others told of their data a loop ago.
-            News::Mixed { upstream, .. } if world.script.has_other_site && self.was_just_rewound(*upstream, world) => {
+            PgEvent::MixedHistories { upstream, .. }
+                if world.script.has_remote_site && self.was_just_rewound(*upstream, world) =>
+            {
                 Ok(())
             }
             // Behind one that was rewound, nobody sees how it came there (safety.md).
-            News::Mixed { host, .. } if world.script.has_other_site && world.fleet.tells_no_origin(*host) => Ok(()),
-            News::Mixed { host, upstream } => {
-                let what = format!("{} streams from {}, whose history is another", host.name(), upstream.name());
-                Err(Violation::new("I1 one history", what))
+            PgEvent::MixedHistories { host, .. }
+                if world.script.has_remote_site && world.pg.lacks_timeline_fingerprint(*host) =>
+            {
+                Ok(())
             }
-            News::Rewound { host, .. } => {
+            PgEvent::MixedHistories { host, upstream } => {
+                let detail = format!("{} streams from {}, whose history is another", host.name(), upstream.name());
+                Err(Violation::new("I1 one history", detail))
+            }
+            PgEvent::Rewound { host, .. } => {
                 self.rewound.insert(*host, world.now);
                 Ok(())
             }
-            News::JobEnded { .. }
-            | News::JobProgress { .. }
-            | News::PostmasterGone { .. }
-            | News::Checkpointed { .. }
-            | News::Failed { .. }
-            | News::Removed { .. }
-            | News::LogicalSlotMade { .. }
-            | News::PhysicalSlotMade { .. }
-            | News::Noted { .. } => Ok(()),
+            PgEvent::JobEnded { .. }
+            | PgEvent::JobProgress { .. }
+            | PgEvent::PostmasterGone { .. }
+            | PgEvent::Checkpointed { .. }
+            | PgEvent::Failed { .. }
+            | PgEvent::Removed { .. }
+            | PgEvent::LogicalSlotMade { .. }
+            | PgEvent::PhysicalSlotMade { .. }
+            | PgEvent::TraceMessage { .. } => Ok(()),
         }
     }
 
@@ -68,127 +74,132 @@ impl OnePrimary {
         self.rewound.get(&host).is_some_and(|at| world.now.since(*at) < loop_wait)
     }
 
-    pub fn promoted_by_hand(&mut self, host: Host) {
-        self.by_hand.insert(host);
-        self.ever_by_hand = true;
+    pub fn on_manual_promotion(&mut self, host: Host) {
+        self.promoted_manually.insert(host);
+        self.had_manual_promotion = true;
     }
 
-    pub fn look(&mut self, world: &World) -> Seen {
+    pub fn check(&mut self, world: &World) -> CheckResult {
         let leads = |host: &Host| world.lock_holder() == Some(*host);
-        let settled = |host: &Host| !world.fleet.is_running(*host) || leads(host);
-        self.by_hand.retain(|host| !world.members[host.0].answers() || !settled(host));
-        world.hosts().filter(|host| world.fleet.is_writable(*host)).try_for_each(|host| self.alone(host, world))
+        let settled = |host: &Host| !world.pg.is_running(*host) || leads(host);
+        self.promoted_manually.retain(|host| !world.members[host.0].is_responsive() || !settled(host));
+        world
+            .hosts()
+            .filter(|host| world.pg.is_writable(*host))
+            .try_for_each(|host| self.check_only_primary(host, world))
     }
 
     /// For as long as a lease that they may have broken could have run, and whoever they promoted needs to be stopped.
-    pub fn meddled(&mut self, world: &World) {
-        self.meddled_until = Some(world.now + after_meddling(world));
+    pub fn operator_intervened(&mut self, world: &World) {
+        self.exempt_until = Some(world.now + intervention_grace_period(world));
     }
 
-    fn alone(&self, host: Host, world: &World) -> Seen {
-        let meddled = !self.by_hand.is_empty() || self.meddled_until.is_some_and(|until| world.now < until);
+    fn check_only_primary(&self, host: Host, world: &World) -> CheckResult {
+        let operator_intervened =
+            !self.promoted_manually.is_empty() || self.exempt_until.is_some_and(|until| world.now < until);
         // Who makes a cluster leads none yet: what is there is put aside if another was quicker.
-        let excused =
-            |host: Host| world.just_woke(host) || world.is_left_alone(host) || world.fleet.is_being_made(host);
-        if meddled || excused(host) {
+        let exempt = |host: Host| {
+            world.just_resumed(host) || world.is_unfenced_for_pause(host) || world.pg.is_bootstrapping(host)
+        };
+        if operator_intervened || exempt(host) {
             return Ok(());
         }
         let counts =
-            |other: &Host| world.fleet.is_writable(*other) && !excused(*other) && !go_by_two_ttls(host, *other, world);
+            |other: &Host| world.pg.is_writable(*other) && !exempt(*other) && !use_different_ttls(host, *other, world);
         match world.hosts().find(|other| *other != host && counts(other)) {
             Some(other) => {
-                let what = format!("{} takes writes, and so does {}", host.name(), other.name());
-                Err(Violation::new("I1 one primary", what))
+                let detail = format!("{} takes writes, and so does {}", host.name(), other.name());
+                Err(Violation::new("I1 one primary", detail))
             }
             None => Ok(()),
         }
     }
 }
 
-pub fn after_meddling(world: &World) -> Duration {
+pub fn intervention_grace_period(world: &World) -> Duration {
     let times = world.script.settings;
     Duration::from_secs_f64(2.0 * times.ttl.max(5.0) + times.loop_wait + 10.0)
 }
 
 /// One leads on without the store by consent, and cannot know that the ttl was made shorter since. Whoever consented, and
 /// was started anew, keeps its promise for the shorter one only (safety.md, "Failsafe mode").
-fn go_by_two_ttls(one: Host, other: Host, world: &World) -> bool {
+fn use_different_ttls(one: Host, other: Host, world: &World) -> bool {
     let ttl = |host: Host| world.members[host.0].setup.settings.lock_ttl();
     world.script.has_failsafe() && ttl(one) != ttl(other)
 }
 
 /// Its agent is gone, stands still, or has not been able to read the store since somebody else was elected, or for longer
 /// than a lease.
-fn knows_nothing(host: Host, world: &World) -> bool {
+fn has_stale_view(host: Host, world: &World) -> bool {
     let member = &world.members[host.0];
     let seen = member.report.as_ref().and_then(|report| report.cluster_seen_at);
     let lease = Duration::from_secs_f64(world.script.settings.ttl);
     // Or its PostgreSQL has not answered it since.
     let facts = member.report.as_ref().and_then(|report| report.postgres.as_ref());
-    let is_mute = |facts: &PostgresFacts| {
-        matches!(facts.answers, Answers::Silent { .. }) || matches!(facts.data, DataDir::Unreadable(_))
+    let is_unresponsive = |facts: &PostgresFacts| {
+        matches!(facts.probe, Probe::Failed { .. }) || matches!(facts.data, DataDir::Unreadable(_))
     };
-    let is_blind = facts.is_some_and(|facts| is_mute(facts));
+    let probe_failed = facts.is_some_and(|facts| is_unresponsive(facts));
     let is_old =
         |seen| member.now(world.now).mono.since(seen) > lease || member.clock.moment(seen) < world.elected_at();
-    !member.answers() || is_blind || seen.is_none_or(is_old)
+    !member.is_responsive() || probe_failed || seen.is_none_or(is_old)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::hands::{A, B, promote, unattended, whole};
+    use super::super::fixtures::{A, B, healthy, promote, unattended};
     use super::*;
 
     #[test]
-    fn one_who_takes_writes_is_as_it_should_be_and_two_are_not() {
-        let mut promise = OnePrimary::default();
-        assert_eq!(promise.look(&whole()), Ok(()));
+    fn two_writable_members_are_a_violation() {
+        let mut invariant = OnePrimary::default();
+        assert_eq!(invariant.check(&healthy()), Ok(()));
         let mut world = unattended();
         promote(&mut world, B);
-        assert!(promise.look(&world).is_err());
-        assert!(promise.news(&News::Writable { host: B }, &world).is_err());
+        assert!(invariant.check(&world).is_err());
+        assert!(invariant.on_pg_event(&PgEvent::Writable { host: B }, &world).is_err());
     }
 
     #[test]
-    fn what_an_operator_does_is_excused_and_only_for_a_while() {
-        let mut promise = OnePrimary::default();
+    fn operator_intervention_is_exempt_for_a_limited_time() {
+        let mut invariant = OnePrimary::default();
         let mut world = unattended();
-        promise.meddled(&world);
+        invariant.operator_intervened(&world);
         promote(&mut world, B);
-        assert_eq!(promise.look(&world), Ok(()));
-        world.passes(after_meddling(&world));
-        assert!(promise.look(&world).is_err());
-        promise.promoted_by_hand(B);
-        assert_eq!(promise.look(&world), Ok(()));
+        assert_eq!(invariant.check(&world), Ok(()));
+        world.advance(intervention_grace_period(&world));
+        assert!(invariant.check(&world).is_err());
+        invariant.on_manual_promotion(B);
+        assert_eq!(invariant.check(&world), Ok(()));
     }
 
     #[test]
-    fn one_that_has_just_woken_has_an_instant() {
-        let mut promise = OnePrimary::default();
+    fn resumed_host_has_a_short_grace_period() {
+        let mut invariant = OnePrimary::default();
         let mut world = unattended();
         promote(&mut world, B);
-        world.members[A.0].woke = Some(world.now);
-        assert_eq!(promise.look(&world), Ok(()));
-        world.passes(Duration::from_millis(60));
-        assert!(promise.look(&world).is_err());
+        world.members[A.0].resumed_at = Some(world.now);
+        assert_eq!(invariant.check(&world), Ok(()));
+        world.advance(Duration::from_millis(60));
+        assert!(invariant.check(&world).is_err());
     }
 
     #[test]
-    fn in_pause_nobody_is_stopped_and_after_it_who_has_no_agent_is_not() {
-        let promise = OnePrimary::default();
+    fn paused_member_and_disarmed_guard_are_exempt() {
+        let invariant = OnePrimary::default();
         let mut world = unattended();
         promote(&mut world, B);
         world.members[B.0].setup.settings.pause = true;
-        assert_eq!(promise.alone(A, &world), Ok(()));
+        assert_eq!(invariant.check_only_primary(A, &world), Ok(()));
         world.members[B.0].setup.settings.pause = false;
-        assert!(promise.alone(A, &world).is_err());
-        world.members[B.0].guard.rests_in_pause = true;
-        assert_eq!(promise.alone(A, &world), Ok(()));
+        assert!(invariant.check_only_primary(A, &world).is_err());
+        world.members[B.0].guard.disarmed_for_pause = true;
+        assert_eq!(invariant.check_only_primary(A, &world), Ok(()));
     }
 
     #[test]
-    fn wal_of_two_histories_does_not_mix() {
-        let mut promise = OnePrimary::default();
-        assert!(promise.news(&News::Mixed { host: B, upstream: A }, &whole()).is_err());
+    fn mixing_two_histories_is_a_violation() {
+        let mut invariant = OnePrimary::default();
+        assert!(invariant.on_pg_event(&PgEvent::MixedHistories { host: B, upstream: A }, &healthy()).is_err());
     }
 }

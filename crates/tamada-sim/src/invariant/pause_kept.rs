@@ -3,7 +3,7 @@
 
 use tamada_model::{Job, Role};
 
-use super::{Seen, Violation, is_promotion};
+use super::{CheckResult, Violation, is_promotion};
 use crate::Host;
 use crate::world::World;
 
@@ -11,14 +11,15 @@ use crate::world::World;
 pub struct PauseKept;
 
 impl PauseKept {
-    pub fn begins(&self, host: Host, job: &Job, world: &World) -> Seen {
+    pub fn on_job_start(&self, host: Host, job: &Job, world: &World) -> CheckResult {
         // What was begun before is carried through.
-        let begun = world.fleet.role(host) == Role::Promoted;
-        if !is_promotion(job) || begun || !world.pauses(host) || world.is_asked_for(host) {
+        let begun = world.pg.role(host) == Role::Promoted;
+        if !is_promotion(job) || begun || !world.sees_pause(host) || world.is_requested_candidate(host) {
             return Ok(());
         }
-        let what = format!("{} is promoted, nobody asked for it, and it knows that the cluster is paused", host.name());
-        Err(Violation::new("pause is kept", what))
+        let detail =
+            format!("{} is promoted, nobody asked for it, and it knows that the cluster is paused", host.name());
+        Err(Violation::new("pause is kept", detail))
     }
 }
 
@@ -26,46 +27,46 @@ impl PauseKept {
 mod tests {
     use std::time::Duration;
 
-    use super::super::hands::{B, C, whole};
+    use super::super::fixtures::{B, C, healthy};
     use super::*;
 
     const PROMOTE: Job = Job::Promote { wait: Duration::from_secs(1) };
 
     fn paused() -> World {
-        let mut world = whole();
+        let mut world = healthy();
         world.members.iter_mut().for_each(|member| member.setup.settings.pause = true);
         world
     }
 
     #[test]
-    fn nobody_is_promoted_in_pause_and_everybody_outside_it() {
-        assert!(PauseKept.begins(B, &PROMOTE, &paused()).is_err());
-        assert_eq!(PauseKept.begins(B, &PROMOTE, &whole()), Ok(()));
-        assert_eq!(PauseKept.begins(B, &Job::Restart { timeout: None }, &paused()), Ok(()));
+    fn promotion_in_pause_is_a_violation() {
+        assert!(PauseKept.on_job_start(B, &PROMOTE, &paused()).is_err());
+        assert_eq!(PauseKept.on_job_start(B, &PROMOTE, &healthy()), Ok(()));
+        assert_eq!(PauseKept.on_job_start(B, &Job::Restart { timeout: None }, &paused()), Ok(()));
     }
 
     #[test]
-    fn an_operator_may_ask_for_one() {
+    fn requested_candidate_may_promote_in_pause() {
         let mut world = paused();
-        world.names_in_a_manual_failover(B);
-        assert_eq!(PauseKept.begins(B, &PROMOTE, &world), Ok(()));
-        assert!(PauseKept.begins(C, &PROMOTE, &world).is_err());
+        world.request_manual_failover(B);
+        assert_eq!(PauseKept.on_job_start(B, &PROMOTE, &world), Ok(()));
+        assert!(PauseKept.on_job_start(C, &PROMOTE, &world).is_err());
     }
 
     #[test]
-    fn who_has_taken_the_lock_for_that_goes_on_when_the_operator_asks_for_another_one() {
+    fn candidate_with_the_lock_may_promote_after_the_request_changes() {
         let mut world = paused();
-        world.names_in_a_manual_failover(B);
-        world.gives_the_lock_to(B);
-        world.names_in_a_manual_failover(C);
+        world.request_manual_failover(B);
+        world.give_lock_to(B);
+        world.request_manual_failover(C);
         world.now = world.now + Duration::from_secs(60);
-        assert_eq!(PauseKept.begins(B, &PROMOTE, &world), Ok(()));
+        assert_eq!(PauseKept.on_job_start(B, &PROMOTE, &world), Ok(()));
     }
 
     #[test]
-    fn what_the_member_cannot_know_of_binds_it_not() {
+    fn member_that_has_not_read_the_pause_is_exempt() {
         let mut world = paused();
         world.members[B.0].setup.settings.pause = false;
-        assert_eq!(PauseKept.begins(B, &PROMOTE, &world), Ok(()));
+        assert_eq!(PauseKept.on_job_start(B, &PROMOTE, &world), Ok(()));
     }
 }

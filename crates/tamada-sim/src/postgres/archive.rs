@@ -1,7 +1,7 @@
 //! The WAL archive: what primaries have put there (`archive_command`), and what a standby that may not stream gets from it
 //! (`restore_command`).
 
-use super::{Fleet, Net};
+use super::{Net, PgModel};
 use crate::Host;
 use crate::Moment;
 use crate::wal::Point;
@@ -14,36 +14,36 @@ use crate::wal::Point;
 pub(super) struct Archive {
     ends: Vec<Point>,
     /// The same a round ago: whoever looks for more has all that by now.
-    before: Vec<Point>,
+    previous_ends: Vec<Point>,
 }
 
-impl Fleet {
+impl PgModel {
     /// `archive_timeout` has passed: what a primary has written goes to the archive. Where another timeline of that number is
     /// in the way, an operator removes it for the one that `leads`.
-    pub fn archive(&mut self, host: Host, leads: bool) {
+    pub fn archive(&mut self, host: Host, is_leader: bool) {
         let Some(end) = self.node(host).point().filter(|_| self.is_writable(host)) else { return };
         let number = |point: Point| self.wal.timeline(point.0);
         match self.archive.ends.iter().position(|archived| number(*archived) == number(end)) {
             None => self.archive.ends.push(end),
-            Some(place) if leads || self.wal.is_ancestor(self.archive.ends[place], end) => {
+            Some(place) if is_leader || self.wal.is_ancestor(self.archive.ends[place], end) => {
                 self.archive.ends[place] = end
             }
-            Some(_) => self.note(host, "archive_command failed: another timeline of that number is there"),
+            Some(_) => self.trace(host, "archive_command failed: another timeline of that number is there"),
         }
     }
 
     pub fn next_archive_round(&mut self) {
-        self.archive.before = self.archive.ends.clone();
+        self.archive.previous_ends = self.archive.ends.clone();
     }
 
     /// It has what was in the archive of the history that is led on `there`.
-    pub fn has_restored(&self, host: Host, there: Point) -> bool {
-        let is_led = |archived: &&Point| self.wal.is_ancestor(**archived, there);
+    pub fn has_restored(&self, host: Host, leader_end: Point) -> bool {
+        let is_in_history = |archived: &&Point| self.wal.is_ancestor(**archived, leader_end);
         let own = self.node(host).point();
         self.archive
-            .before
+            .previous_ends
             .iter()
-            .filter(is_led)
+            .filter(is_in_history)
             .all(|archived| own.is_some_and(|own| self.wal.is_ancestor(*archived, own)))
     }
 
@@ -51,21 +51,22 @@ impl Fleet {
     pub fn restore(&mut self, host: Host, now: Moment, net: &mut dyn Net) {
         self.now = now;
         let node = self.node(host);
-        let Some(own) = node.point().filter(|_| node.answers() && node.recovery().is_some() && self.restores(host))
+        let Some(own) =
+            node.point().filter(|_| node.is_responsive() && node.recovery().is_some() && self.restores(host))
         else {
             return;
         };
-        let goes_on = |archived: &&Point| own.1 < archived.1 && self.wal.is_ancestor(own, **archived);
-        let newest = self.archive.ends.iter().filter(goes_on).max_by_key(|archived| self.wal.timeline(archived.0));
+        let continues = |archived: &&Point| own.1 < archived.1 && self.wal.is_ancestor(own, **archived);
+        let newest = self.archive.ends.iter().filter(continues).max_by_key(|archived| self.wal.timeline(archived.0));
         if let Some(newest) = newest.copied() {
             self.flushed(host, newest);
             self.catch_up(host);
-            self.feed(host, net);
+            self.send_to_standbys(host, net);
         }
     }
 
     /// It gets its WAL from the archive, which forgets nothing.
     pub fn restores(&self, host: Host) -> bool {
-        self.traits.without_streams.contains(&host)
+        self.config.nostream_hosts.contains(&host)
     }
 }

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use tamada_model::{Lsn, MemberName, SyncWay};
+use tamada_model::{Lsn, MemberName, SyncMethod};
 
-use super::node::{Link, Pending};
-use super::{Fleet, Net, News, What};
+use super::node::{Connection, Pending};
+use super::{Net, PgEvent, PgModel, StepKind};
 use crate::Host;
-use crate::wal::{WriteId, Written};
+use crate::wal::{RecordKind, WriteId};
 
 /// `synchronous_standby_names`
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -23,18 +23,18 @@ impl SyncNames {
     pub fn of(names: &tamada_model::SyncNames) -> Self {
         let count = names.count as usize;
         let hosts = names.names.iter().filter_map(|name| Host::named(name.as_str())).collect();
-        match names.way {
-            SyncWay::Off => SyncNames::Nobody,
-            SyncWay::Priority => SyncNames::First(count, hosts),
-            SyncWay::Quorum => SyncNames::Any(count, hosts),
+        match names.method {
+            SyncMethod::Off => SyncNames::Nobody,
+            SyncMethod::Priority => SyncNames::First(count, hosts),
+            SyncMethod::Quorum => SyncNames::Any(count, hosts),
         }
     }
 
-    pub fn in_words(&self) -> tamada_model::SyncNames {
+    pub fn to_model(&self) -> tamada_model::SyncNames {
         let (way, count, hosts) = match self {
             SyncNames::Nobody => return tamada_model::SyncNames::off(),
-            SyncNames::First(count, hosts) => (SyncWay::Priority, *count, hosts),
-            SyncNames::Any(count, hosts) => (SyncWay::Quorum, *count, hosts),
+            SyncNames::First(count, hosts) => (SyncMethod::Priority, *count, hosts),
+            SyncNames::Any(count, hosts) => (SyncMethod::Quorum, *count, hosts),
         };
         tamada_model::SyncNames::new(way, count, hosts.iter().map(|host| MemberName::new(host.name())).collect())
     }
@@ -54,12 +54,12 @@ impl SyncNames {
     }
 }
 
-impl Fleet {
+impl PgModel {
     /// The list in force on this host; whoever waits is judged by it at once.
     pub fn set_sync_names(&mut self, host: Host, names: SyncNames, now: crate::Moment) {
         self.now = now;
         let node = self.node_mut(host);
-        node.waits = names != SyncNames::Nobody;
+        node.commits_wait = names != SyncNames::Nobody;
         node.sync = names;
         self.reloaded(host);
     }
@@ -68,7 +68,7 @@ impl Fleet {
     /// what it finds.
     pub fn manage_sync_names(&mut self, host: Host, manages: bool, now: crate::Moment) {
         self.now = now;
-        let before = self.node_mut(host).notes.manages_sync_names.replace(manages);
+        let before = self.node_mut(host).supervisor.manages_sync_names.replace(manages);
         if before != Some(manages) {
             self.write_sync_names_soon(host, None);
         }
@@ -79,40 +79,40 @@ impl Fleet {
     }
 
     fn write_sync_names_soon(&mut self, host: Host, names: Option<SyncNames>) {
-        let takes = self.how_late();
-        let writers = &mut self.node_mut(host).notes.sync_names_writers;
+        let delay = self.command_delay();
+        let writers = &mut self.node_mut(host).supervisor.sync_names_writers;
         writers.push_back(names);
-        if takes.is_none() && writers.len() == 1 {
+        if delay.is_none() && writers.len() == 1 {
             self.write_sync_names(host, true);
         } else {
-            self.later(host, takes.unwrap_or_default(), What::SyncNamesWritten);
+            self.schedule_in(host, delay.unwrap_or_default(), StepKind::SyncNamesWritten);
         }
     }
 
     pub(super) fn sync_names_written_late(&mut self, host: Host) {
-        let is_told = self.lateness.happens(3, 4);
-        self.write_sync_names(host, is_told);
+        let reloads = self.delay_rng.ratio(3, 4);
+        self.write_sync_names(host, reloads);
     }
 
     /// Unless `is_told`, the agent gives up half-way: the file is written, and whoever has it read next brings it into force.
-    fn write_sync_names(&mut self, host: Host, is_told: bool) {
+    fn write_sync_names(&mut self, host: Host, reloads: bool) {
         let node = self.node_mut(host);
         // Else that agent is gone.
-        let Some(given) = node.notes.sync_names_writers.pop_front() else { return };
-        let before = node.notes.sync_names.clone();
-        node.notes.sync_names = given.or_else(|| before.clone());
-        node.notes.conf_is_unclear = !is_told;
+        let Some(given) = node.supervisor.sync_names_writers.pop_front() else { return };
+        let before = node.supervisor.sync_names.clone();
+        node.supervisor.sync_names = given.or_else(|| before.clone());
+        node.supervisor.conf_is_indeterminate = !reloads;
         // A new agent brings into force what it finds.
-        let wanted = node.notes.wanted_sync_names().or_else(|| node.sync_unread.clone());
+        let wanted = node.supervisor.wanted_sync_names().or_else(|| node.sync_unread.clone());
         let wanted = wanted.filter(|wanted| *wanted != node.sync || node.sync_unread.is_some());
         let Some(names) = wanted.filter(|_| node.server.is_some()) else { return };
-        if is_told {
+        if reloads {
             return self.reload_sync_names(host, names);
         }
-        node.notes.sync_names = before;
+        node.supervisor.sync_names = before;
         node.sync_unread = Some(names);
-        let somebody_reloads = self.lateness.between(Duration::ZERO, Duration::from_secs(60));
-        self.later(host, somebody_reloads, What::SyncNamesRead);
+        let next_reload = self.delay_rng.between(Duration::ZERO, Duration::from_secs(60));
+        self.schedule_in(host, next_reload, StepKind::SyncNamesRead);
     }
 
     pub(super) fn sync_names_read(&mut self, host: Host) {
@@ -125,45 +125,45 @@ impl Fleet {
     /// whether there is anybody to wait for, may be busy for long.
     fn reload_sync_names(&mut self, host: Host, names: SyncNames) {
         let now = self.now;
-        let becomes_busy = self.chance.happens(1, 8) && self.node(host).checkpointer_busy_until <= now;
+        let becomes_busy = self.rng.ratio(1, 8) && self.node(host).checkpointer_busy_until <= now;
         if becomes_busy {
-            let takes = self.chance.between(Duration::ZERO, Duration::from_secs(4));
-            self.node_mut(host).checkpointer_busy_until = now + takes;
+            let delay = self.rng.between(Duration::ZERO, Duration::from_secs(4));
+            self.node_mut(host).checkpointer_busy_until = now + delay;
         }
         let node = self.node_mut(host);
         node.sync = names;
         node.sync_unread = None;
         node.sync_reloads += 1;
-        let (heard, busy_until) = (What::SyncNames(node.sync_reloads), node.checkpointer_busy_until);
-        self.later(host, busy_until.since(now).max(Duration::from_millis(3)), heard);
+        let (step, busy_until) = (StepKind::SyncNames(node.sync_reloads), node.checkpointer_busy_until);
+        self.schedule_in(host, busy_until.since(now).max(Duration::from_millis(3)), step);
         self.reloaded(host);
     }
 
-    pub(super) fn sync_names_heard(&mut self, host: Host, reload: u32) {
+    pub(super) fn checkpointer_reloaded(&mut self, host: Host, reload: u32) {
         let node = self.node_mut(host);
-        if node.sync_heard < reload {
-            node.sync_heard = reload;
-            node.waits = node.sync != SyncNames::Nobody;
-            self.release(host);
+        if node.sync_reloads_done < reload {
+            node.sync_reloads_done = reload;
+            node.commits_wait = node.sync != SyncNames::Nobody;
+            self.release_waiters(host);
         }
     }
 
     fn reloaded(&mut self, host: Host) {
         if self.node(host).is_writable() {
             for standby in self.hosts() {
-                let Some(serial) = self.sender(host, standby).map(|link| link.serial) else { continue };
-                if let Some(link) = self.node_mut(standby).link_mut(serial) {
+                let Some(connection) = self.sender(host, standby).map(|link| link.id) else { continue };
+                if let Some(link) = self.node_mut(standby).connection_mut(connection) {
                     link.may_be_synchronous = true;
                 }
             }
         }
-        self.release(host);
+        self.release_waiters(host);
     }
 
     /// Whom commits wait for.
     pub fn sync_names(&self, host: Host) -> &SyncNames {
         let node = self.node(host);
-        if node.waits { &node.sync } else { &SyncNames::Nobody }
+        if node.commits_wait { &node.sync } else { &SyncNames::Nobody }
     }
 
     pub(super) fn execute(&mut self, host: Host, write: WriteId, net: &mut dyn Net) -> bool {
@@ -172,22 +172,22 @@ impl Fleet {
             return false;
         }
         if node.faults.disk_full {
-            self.note(host, "PANIC: could not write to the WAL: no space left on device");
-            self.tell(News::Failed { write, certain: true });
+            self.trace(host, "PANIC: could not write to the WAL: no space left on device");
+            self.emit(PgEvent::Failed { write, certain: true });
             self.die(host);
             return true;
         }
         let Some(at) = node.point() else { return false };
-        let life = node.life;
-        let at = self.wal.append(at, Written::Write(write), self.now);
+        let incarnation = node.incarnation;
+        let at = self.wal.append(at, RecordKind::Write(write), self.now);
         self.flushed(host, at);
         if let Some(server) = &mut self.node_mut(host).server {
             server.pending.push_back(Pending { write, at, local: false });
         }
-        let soon = self.chance.between(Duration::from_micros(200), Duration::from_millis(2));
+        let soon = self.rng.between(Duration::from_micros(200), Duration::from_millis(2));
         let soon = soon * self.node(host).faults.slow;
-        self.later(host, soon, What::Acknowledge(life, write));
-        self.feed(host, net);
+        self.schedule_in(host, soon, StepKind::Acknowledge(incarnation, write));
+        self.send_to_standbys(host, net);
         true
     }
 
@@ -199,18 +199,18 @@ impl Fleet {
     }
 
     /// All but the standbys' part of a commit is over.
-    pub(super) fn locally_done(&mut self, host: Host, write: WriteId) {
+    pub(super) fn flushed_locally(&mut self, host: Host, write: WriteId) {
         let Some(server) = &mut self.node_mut(host).server else { return };
         for pending in server.pending.iter_mut().filter(|pending| pending.write == write) {
             pending.local = true;
         }
-        self.release(host);
+        self.release_waiters(host);
     }
 
     /// Tells those clients whose commits need to wait no longer.
-    pub(super) fn release(&mut self, host: Host) {
+    pub(super) fn release_waiters(&mut self, host: Host) {
         let node = self.node(host);
-        if node.faults.stands_still() || node.server.as_ref().is_none_or(|server| server.pending.is_empty()) {
+        if node.faults.is_stalled() || node.server.as_ref().is_none_or(|server| server.pending.is_empty()) {
             return;
         }
         let synced = self.synced(host);
@@ -219,13 +219,13 @@ impl Fleet {
             let ready = |pending: &&Pending| pending.local && synced.is_none_or(|synced| pending.at.1 <= synced);
             let Some(Pending { write, at, .. }) = server.pending.front().filter(ready).copied() else { return };
             server.pending.pop_front();
-            self.tell(News::Acked { write, host, at });
+            self.emit(PgEvent::Acked { write, host, at });
         }
     }
 
     /// Up to where enough standbys have confirmed; `None` when nobody is waited for.
     fn synced(&self, host: Host) -> Option<Lsn> {
-        if !self.node(host).waits {
+        if !self.node(host).commits_wait {
             return None;
         }
         let counts = |name: &Host| self.sender(host, *name).filter(|link| link.may_be_synchronous);
@@ -246,9 +246,9 @@ impl Fleet {
     }
 
     /// The connection over which `standby` streams from `host`.
-    pub(super) fn sender(&self, host: Host, standby: Host) -> Option<&Link> {
-        let life = self.node(host).life;
-        self.node(standby).link().filter(|link| link.upstream == host && link.life == life)
+    pub(super) fn sender(&self, host: Host, standby: Host) -> Option<&Connection> {
+        let incarnation = self.node(host).incarnation;
+        self.node(standby).connection().filter(|link| link.upstream == host && link.incarnation == incarnation)
     }
 
     /// Those who stream from here.
@@ -260,7 +260,7 @@ impl Fleet {
     pub(super) fn fail_pending(&mut self, host: Host) {
         let Some(server) = &mut self.node_mut(host).server else { return };
         for pending in std::mem::take(&mut server.pending) {
-            self.tell(News::Failed { write: pending.write, certain: false });
+            self.emit(PgEvent::Failed { write: pending.write, certain: false });
         }
     }
 }

@@ -3,15 +3,15 @@
 use std::cmp::Ordering;
 
 use tamada_model::{
-    Answers, Asks, ComingNames, Comparison, Control as ControlFacts, ControlState, DataDir, Divergence, HistoryFile,
-    LastWal, Live, Lsn, Misled, Now, Origin, OwnWal, PendingRestart, PgMajor, PgVersion, PostgresFacts, Present,
-    Process, RecoveryMatch, Standby, Standing, State, SyncCommits, Synchronous, Timeline, Unread, Upstream,
-    WalReceiver, WalSender,
+    CommonTimeline, Comparison, ConfiguredUpstream, Control as ControlFacts, ControlState, DataDir, DataDirInfo,
+    Divergence, HistoryFile, Live, LocalWal, Lsn, Now, PendingNames, PendingRestart, PgMajor, PgVersion, PostgresFacts,
+    Probe, Process, ReadError, RecoveryMatch, RecoveryStatus, StaleHistoryFile, Standby, State, SyncCommits,
+    Synchronous, Timeline, TimelineFingerprint, Upstream, WalReceiver, WalSender,
 };
 
 use super::commit::SyncNames;
-use super::node::{Control, Files, Link, Node, Phase, Recovery, Server};
-use super::{Fleet, Net};
+use super::node::{Connection, Control, Files, Node, Phase, Recovery, Server};
+use super::{Net, PgModel};
 use crate::Host;
 use crate::wal::{BranchId, Point};
 
@@ -27,67 +27,69 @@ pub(super) struct Local {
     written: Lsn,
 }
 
-impl Fleet {
+impl PgModel {
     /// A look of the agent's own, which writes down what the timelines began with.
-    pub fn look(&mut self, host: Host, at: Now, leader_timeline: Option<Timeline>) -> PostgresFacts {
+    pub fn probe(&mut self, host: Host, at: Now, leader_timeline: Option<Timeline>) -> PostgresFacts {
         let facts = self.facts(host, at, leader_timeline);
-        if let Some(live) = facts.answers.live() {
-            self.node_mut(host).notes.copies.look(live, at.mono);
+        if let Some(live) = facts.probe.live() {
+            self.node_mut(host).supervisor.copies.observe(live, at.mono);
         }
-        let told = told_timeline(&facts.answers).zip(self.node(host).files());
-        if let Some((timeline, files)) = told.filter(|(timeline, files)| !files.origins.contains_key(timeline)) {
-            let led_here = (2..=timeline.number()).filter_map(Timeline::new);
-            let origins = led_here.filter_map(|timeline| Some((timeline, self.origin_in(files, timeline)?))).collect();
-            self.node_mut(host).files_mut().expect("there were files").origins = origins;
+        let reported = reported_timeline(&facts.probe).zip(self.node(host).files());
+        if let Some((timeline, files)) = reported.filter(|(timeline, files)| !files.fingerprints.contains_key(timeline))
+        {
+            let ancestors = (2..=timeline.number()).filter_map(Timeline::new);
+            let origins =
+                ancestors.filter_map(|timeline| Some((timeline, self.fingerprint_in(files, timeline)?))).collect();
+            self.node_mut(host).files_mut().expect("there were files").fingerprints = origins;
         }
         facts
     }
 
     pub fn facts(&self, host: Host, at: Now, leader_timeline: Option<Timeline>) -> PostgresFacts {
         let node = self.node(host);
-        let notes = &node.notes;
+        let supervisor = &node.supervisor;
         let answers = self.answers(host, node, leader_timeline);
         PostgresFacts {
-            seen_at: at.mono,
+            observed_at: at.mono,
             data: self.data_dir(node, &answers),
             process: node.server.as_ref().map_or(Process::Absent, |server| Process::Running {
                 pid: server.pid,
                 started: Self::wall_at(server.launched),
             }),
-            answers,
-            state: notes.state,
-            role: notes.role,
+            probe: answers,
+            state: supervisor.state,
+            role: supervisor.role,
             pending_restart: PendingRestart::new(),
             pending_configuration: Default::default(),
-            callback_called: notes.callback_called,
+            callback_called: supervisor.callback_called,
             discarded: None,
-            can_rewind: self.traits.use_pg_rewind && self.known_control(node).is_some(),
-            copied_slots: node.notes.copies.found().cloned(),
+            can_rewind: self.config.use_pg_rewind && self.known_control(node).is_some(),
+            copied_slots: node.supervisor.copies.found().cloned(),
         }
     }
 
-    fn data_dir(&self, node: &Node, answers: &Answers) -> DataDir {
+    fn data_dir(&self, node: &Node, answers: &Probe) -> DataDir {
         if node.faults.hung {
             return DataDir::Unreadable("no answer in time".to_owned());
         }
         let Some(files) = node.files() else { return DataDir::Empty };
-        DataDir::Present(Box::new(Present {
+        DataDir::DataDirInfo(Box::new(DataDirInfo {
             major: Some(MAJOR),
             system_id: Some(files.system_id),
-            control: self.known_control(node).map(told),
+            control: self.known_control(node).map(control_facts),
             backup_label: files.backup_label,
-            recovery_configured: files.signal,
+            recovery_configured: files.standby_signal,
             unfinished_rewind: files.unfinished_rewind.is_some(),
             newest_timeline: Some(self.wal.timeline(files.newest)),
-            history: told_timeline(answers)
+            history: reported_timeline(answers)
                 .and_then(|timeline| self.history_branch(files, timeline))
                 .map(|branch| self.wal.history(branch))
                 .unwrap_or_default(),
-            origin: told_timeline(answers).and_then(|timeline| self.origin_in(files, timeline)),
-            received_origin: told_timeline(answers)
+            fingerprint: reported_timeline(answers).and_then(|timeline| self.fingerprint_in(files, timeline)),
+            received_fingerprint: reported_timeline(answers)
                 .map(|replayed| (replayed, self.wal.timeline(files.end.0)))
                 .filter(|(replayed, received)| received > replayed)
-                .and_then(|(_, received)| self.origin_in(files, received)),
+                .and_then(|(_, received)| self.fingerprint_in(files, received)),
         }))
     }
 
@@ -98,18 +100,18 @@ impl Fleet {
     }
 
     /// Of a timeline that its data came through.
-    pub fn origin_of(&self, host: Host, timeline: Timeline) -> Option<Origin> {
-        self.origin_in(self.node(host).files()?, timeline)
+    pub fn fingerprint_of(&self, host: Host, timeline: Timeline) -> Option<TimelineFingerprint> {
+        self.fingerprint_in(self.node(host).files()?, timeline)
     }
 
     /// A branch stands for the record that it began with; where that was removed, there is what the agent wrote down.
-    fn origin_in(&self, files: &Files, timeline: Timeline) -> Option<Origin> {
+    fn fingerprint_in(&self, files: &Files, timeline: Timeline) -> Option<TimelineFingerprint> {
         let at = self.wal.on_timeline(timeline, files.end).filter(|_| timeline != Timeline::FIRST)?;
         let branch = self.wal.begun_by(at)?;
         let (_, begun) = self.wal.branch(branch).parent?;
         match files.wal_from <= begun {
-            true => Some(Origin { timeline, checksum: branch.0 as u32 }),
-            false => files.origins.get(&timeline).copied(),
+            true => Some(TimelineFingerprint { timeline, checksum: branch.0 as u32 }),
+            false => files.fingerprints.get(&timeline).copied(),
         }
     }
 
@@ -117,18 +119,18 @@ impl Fleet {
     fn known_control(&self, node: &Node) -> Option<Control> {
         let fresh = node.files().map(|files| files.control);
         match &node.server {
-            Some(_) => node.notes.control.or(fresh),
+            Some(_) => node.supervisor.control.or(fresh),
             None => fresh,
         }
     }
 
-    fn answers(&self, host: Host, node: &Node, leader: Option<Timeline>) -> Answers {
-        let Some(server) = &node.server else { return Answers::Unasked };
-        let silent = || Answers::Silent { because: "no answer in time".to_owned() };
-        match node.notes.state {
-            State::Stopping => return Answers::Unasked,
+    fn answers(&self, host: Host, node: &Node, leader: Option<Timeline>) -> Probe {
+        let Some(server) = &node.server else { return Probe::Skipped };
+        let timed_out = || Probe::Failed { error: "no answer in time".to_owned() };
+        match node.supervisor.state {
+            State::Stopping => return Probe::Skipped,
             State::Starting | State::BootstrapStarting | State::Restarting if server.phase == Phase::Starting => {
-                return Answers::Rejecting;
+                return Probe::Rejecting;
             }
             State::InitDb
             | State::InitDbFailed
@@ -145,35 +147,35 @@ impl Fleet {
             | State::StopFailed
             | State::Crashed => {}
         }
-        if node.faults.stands_still() {
-            return silent();
+        if node.faults.is_stalled() {
+            return timed_out();
         }
         if !server.phase.takes_connections() {
-            return Answers::Rejecting;
+            return Probe::Rejecting;
         }
-        self.live(host, node, server, leader).map_or_else(silent, |live| Answers::Live(Box::new(live)))
+        self.live(host, node, server, leader).map_or_else(timed_out, |live| Probe::Live(Box::new(live)))
     }
 
     fn live(&self, host: Host, node: &Node, server: &Server, leader: Option<Timeline>) -> Option<Live> {
         let files = node.files()?;
         let standing = match &server.recovery {
-            None => Standing::Primary { timeline: self.wal.timeline(files.end.0), flushed: files.end.1 },
-            Some(recovery) => Standing::Standby(Box::new(self.standby(host, node, recovery, leader))),
+            None => RecoveryStatus::Primary { timeline: self.wal.timeline(files.end.0), flushed: files.end.1 },
+            Some(recovery) => RecoveryStatus::Standby(Box::new(self.standby(host, node, recovery, leader))),
         };
         Some(Live {
             server_version: PgVersion::from_number(VERSION),
             postmaster_start_time: Self::wall_at(server.launched),
-            standing,
+            recovery: standing,
             replication: self.senders(host, node),
             slots: files.slots.values().cloned().collect(),
             synchronous: Synchronous {
-                names: node.sync.in_words(),
+                names: node.sync.to_model(),
                 commits: SyncCommits::Flushed,
-                checkpointer_heard: node.sync_heard == node.sync_reloads,
-                coming: match node.notes.conf_is_unclear && node.is_writable() {
-                    _ if !node.notes.sync_names_writers.is_empty() => ComingNames::Underway,
-                    true => ComingNames::Unread,
-                    false => ComingNames::Nothing,
+                checkpointer_idle: node.sync_reloads_done == node.sync_reloads,
+                pending: match node.supervisor.conf_is_indeterminate && node.is_writable() {
+                    _ if !node.supervisor.sync_names_writers.is_empty() => PendingNames::BeingWritten,
+                    true => PendingNames::NotReloaded,
+                    false => PendingNames::Nothing,
                 },
             },
             restore_command: String::new(),
@@ -186,28 +188,28 @@ impl Fleet {
             replayed: Some(recovery.replayed),
             replayed_at: recovery.replayed_at.map(Self::wall_at),
             replay_paused: recovery.paused,
-            own_wal: match (recovery.reads_own, recovery.paused) {
-                (false, _) => OwnWal::Read,
-                (true, false) => OwnWal::Reading,
-                (true, true) => OwnWal::HeldBack,
+            local_wal: match (recovery.replaying_local_wal, recovery.paused) {
+                (false, _) => LocalWal::Replayed,
+                (true, false) => LocalWal::Replaying,
+                (true, true) => LocalWal::Delayed,
             },
-            receiver: node.link().map(|link| self.receiver(host, link)),
+            receiver: node.connection().map(|link| self.receiver(host, link)),
             timeline: self.standby_timeline(node, leader),
         }
     }
 
     /// Asked on a replication connection, unless the cached one is the leader's.
     fn standby_timeline(&self, node: &Node, leader: Option<Timeline>) -> Option<Timeline> {
-        let cache = &node.notes.timeline;
-        if cache.get().is_none() || cache.get() != leader || node.link().is_none() {
+        let cache = &node.supervisor.timeline;
+        if cache.get().is_none() || cache.get() != leader || node.connection().is_none() {
             cache.set(node.replayed(&self.wal).map(|(branch, _)| self.wal.timeline(branch)));
         }
         cache.get()
     }
 
-    fn receiver(&self, host: Host, link: &Link) -> WalReceiver {
+    fn receiver(&self, host: Host, link: &Connection) -> WalReceiver {
         let timeline = self.node(host).point().map(|(branch, _)| self.wal.timeline(branch));
-        let slot_name = if self.traits.use_slots { host.name().to_owned() } else { String::new() };
+        let slot_name = if self.config.use_slots { host.name().to_owned() } else { String::new() };
         WalReceiver {
             status: "streaming".to_owned(),
             timeline,
@@ -245,19 +247,19 @@ impl Fleet {
     /// How the recovery configuration in force compares with the wanted one.
     pub fn recovery_match(&self, host: Host, upstream: &Upstream) -> RecoveryMatch {
         let node = self.node(host);
-        let Some(files) = node.files().filter(|files| files.signal) else { return RecoveryMatch::Restart };
-        if node.notes.state.is_starting() {
+        let Some(files) = node.files().filter(|files| files.standby_signal) else { return RecoveryMatch::Restart };
+        if node.supervisor.state.is_starting() {
             let needs_it = files.upstream.is_none() && self.host_of(upstream).is_some();
             return if needs_it { RecoveryMatch::Restart } else { RecoveryMatch::Same };
         }
-        if !node.answers() {
+        if !node.is_responsive() {
             return RecoveryMatch::Same;
         }
         match files.upstream {
-            asked if asked == self.host_of(upstream) && node.notes.callback_called => RecoveryMatch::Same,
-            None => RecoveryMatch::Reload(Asks::Nobody),
-            asked if asked == self.host_of(upstream) => RecoveryMatch::Reload(Asks::Wanted),
-            Some(_) => RecoveryMatch::Reload(Asks::Another),
+            asked if asked == self.host_of(upstream) && node.supervisor.callback_called => RecoveryMatch::Same,
+            None => RecoveryMatch::Reload(ConfiguredUpstream::None),
+            asked if asked == self.host_of(upstream) => RecoveryMatch::Reload(ConfiguredUpstream::Wanted),
+            Some(_) => RecoveryMatch::Reload(ConfiguredUpstream::Another),
         }
     }
 
@@ -265,58 +267,63 @@ impl Fleet {
     pub fn divergence(&self, host: Host, leader: &Upstream, net: &mut dyn Net) -> Divergence {
         match self.compare_with(host, leader, net) {
             Ok(comparison) => Divergence::Compared(Box::new(comparison)),
-            Err(unread) => Divergence::Unread(unread),
+            Err(unread) => Divergence::ReadError(unread),
         }
     }
 
     /// Our own side first: without it the leader is not asked.
-    fn compare_with(&self, host: Host, leader: &Upstream, net: &mut dyn Net) -> Result<Comparison, Unread> {
-        let ours = |why: &str| Unread::Ours(why.to_owned());
-        let leaders = |why: &str| Unread::Leaders(why.to_owned());
+    fn compare_with(&self, host: Host, leader: &Upstream, net: &mut dyn Net) -> Result<Comparison, ReadError> {
+        let ours = |why: &str| ReadError::Local(why.to_owned());
+        let leaders = |why: &str| ReadError::Leader(why.to_owned());
         let local = self.local_position(host).map_err(ours)?;
         let files = self.node(host).files().ok_or_else(|| ours("there is no data"))?;
         let upstream = self.host_of(leader).ok_or_else(|| leaders("it has no address"))?;
         let reached = net.delay(host, upstream).is_some() && net.delay(upstream, host).is_some();
         let leader = self.node(upstream);
-        let end = leader.point().filter(|_| reached && leader.answers());
+        let end = leader.point().filter(|_| reached && leader.is_responsive());
         let end = end.ok_or_else(|| leaders("it does not answer"))?;
-        if leader.files().is_some_and(|theirs| theirs.system_id != files.system_id) {
+        if leader.files().is_some_and(|remote| remote.system_id != files.system_id) {
             return Err(leaders("it has another database"));
         }
         let unready = leader.recovery().is_some().then(|| "the leader is still in recovery".to_owned());
         let leader_timeline = self.wal.timeline(end.0);
         let behind = local.timeline < leader_timeline;
         let history = self.wal.history(end.0);
-        if self.fork_to_be_passed(files, &local, &history).is_some() {
+        if self.unreplayed_fork(files, &local, &history).is_some() {
             return Err(ours("there is WAL that was not replayed yet"));
         }
         let own_end = files.control.checkpoint_end;
-        let heads_for = self.heads_for(files, local.timeline, local.lsn);
+        let recovery_target = self.recovery_target(files, local.timeline, local.lsn);
         Ok(Comparison {
             local_timeline: local.timeline,
             local_lsn: local.lsn,
             in_recovery: local.in_recovery,
-            newest_timeline: self.wal.timeline(heads_for),
-            local_history: Some(self.wal.history(heads_for)),
+            newest_timeline: self.wal.timeline(recovery_target),
+            local_history: Some(self.wal.history(recovery_target)),
             leader_timeline,
             ahead_of_leader: unready.is_some()
-                && leader_timeline <= self.wal.timeline(heads_for)
+                && leader_timeline <= self.wal.timeline(recovery_target)
                 && files.end.1 > end.1,
             leader_history: Some(history),
-            misled: self.misled_by_newest(files, &local).filter(|_| {
+            stale_history_file: self.misled_by_newest(files, &local).filter(|_| {
                 behind
                     && self.wal.timeline(files.newest) >= leader_timeline
                     && self.wal.history(files.newest) != self.wal.history(end.0)
             }),
-            last_wal: self.last_wal(files, &local, end, leader.files().map_or(Lsn::ZERO, |files| files.wal_from)),
-            local_origin: self.origin_in(files, self.wal.timeline(heads_for)),
+            common_timeline: self.last_wal(
+                files,
+                &local,
+                end,
+                leader.files().map_or(Lsn::ZERO, |files| files.wal_from),
+            ),
+            local_fingerprint: self.fingerprint_in(files, self.wal.timeline(recovery_target)),
             leader_unready: unready,
             shutdown_checkpoint_end: own_end.filter(|_| behind && !local.in_recovery),
         })
     }
 
     /// The first of that history beyond which a standby has WAL, and has not replayed it yet.
-    pub(super) fn fork_to_be_passed(
+    pub(super) fn unreplayed_fork(
         &self,
         files: &Files,
         local: &Local,
@@ -329,16 +336,16 @@ impl Fleet {
     }
 
     /// Its newest history file is of a timeline that left ours before the end of our data, or another than ours.
-    pub(super) fn misled_by_newest(&self, files: &Files, local: &Local) -> Option<Misled> {
+    pub(super) fn misled_by_newest(&self, files: &Files, local: &Local) -> Option<StaleHistoryFile> {
         let (newest, history) = (self.wal.timeline(files.newest), self.wal.history(files.newest));
         if newest <= local.timeline {
             return None;
         }
-        if !goes_through(&history, newest, local.timeline, local.lsn) {
-            return Some(Misled::Halted);
+        if !history_contains(&history, newest, local.timeline, local.lsn) {
+            return Some(StaleHistoryFile::Blocks);
         }
         let own = self.on_disk(files, local.timeline);
-        (!history.starts_with(&self.wal.history(own))).then_some(Misled::Strayed)
+        (!history.starts_with(&self.wal.history(own))).then_some(StaleHistoryFile::Followed)
     }
 
     /// Which timeline of that number.
@@ -347,28 +354,30 @@ impl Fleet {
     }
 
     /// The newest timeline whose history goes through our position. PostgreSQL ignores others, and so do we.
-    pub(super) fn heads_for(&self, files: &Files, timeline: Timeline, lsn: Lsn) -> BranchId {
+    pub(super) fn recovery_target(&self, files: &Files, timeline: Timeline, lsn: Lsn) -> BranchId {
         let newest = self.wal.timeline(files.newest);
         let (history, own) = (self.wal.history(files.newest), self.on_disk(files, timeline));
-        let is_ours = history.starts_with(&self.wal.history(own)) && goes_through(&history, newest, timeline, lsn);
+        let is_ours = history.starts_with(&self.wal.history(own)) && history_contains(&history, newest, timeline, lsn);
         if is_ours { files.newest } else { own }
     }
 
     /// Whether the last timeline that both were on, as the histories tell it, is the same; and, if we may only have
     /// received that one, the last that we have replayed.
-    fn last_wal(&self, files: &Files, local: &Local, leader: Point, kept_from: Lsn) -> LastWal {
-        let newest = self.heads_for(files, local.timeline, local.lsn);
+    fn last_wal(&self, files: &Files, local: &Local, leader: Point, kept_from: Lsn) -> CommonTimeline {
+        let newest = self.recovery_target(files, local.timeline, local.lsn);
         let newest = (newest, self.wal.branch(newest).end);
-        let Some((named, left)) = self.wal.last_in_name(newest, leader) else { return LastWal::Unknown };
+        let Some((named, left)) = self.wal.last_common_by_history(newest, leader) else {
+            return CommonTimeline::Unknown;
+        };
         let timeline = self.wal.timeline(named);
         let replayed = self.wal.on_timeline(local.timeline, (named, left)).filter(|_| timeline > local.timeline);
-        let looks = [Some((timeline, left)), replayed.map(|(_, left)| (local.timeline, left))];
-        let mut found = LastWal::Unknown;
-        for (timeline, left) in looks.into_iter().flatten() {
+        let candidates = [Some((timeline, left)), replayed.map(|(_, left)| (local.timeline, left))];
+        let mut found = CommonTimeline::Unknown;
+        for (timeline, left) in candidates.into_iter().flatten() {
             match self.wal_of(timeline, left, files, local, leader, kept_from) {
-                LastWal::Other(timeline) => return LastWal::Other(timeline),
-                LastWal::Same => found = LastWal::Same,
-                LastWal::Unknown => {}
+                CommonTimeline::Other(timeline) => return CommonTimeline::Other(timeline),
+                CommonTimeline::Same => found = CommonTimeline::Same,
+                CommonTimeline::Unknown => {}
             }
         }
         found
@@ -384,8 +393,8 @@ impl Fleet {
         local: &Local,
         leader: Point,
         kept_from: Lsn,
-    ) -> LastWal {
-        let Some((branch, _)) = self.wal.on_timeline(timeline, files.end) else { return LastWal::Unknown };
+    ) -> CommonTimeline {
+        let Some((branch, _)) = self.wal.on_timeline(timeline, files.end) else { return CommonTimeline::Unknown };
         let first = self.wal.branch(self.wal.first_of_timeline(branch));
         let begun = first.parent.map_or(Lsn::ZERO, |(_, fork)| fork);
         let written = if timeline < local.timeline { left } else { left.min(local.written) };
@@ -396,10 +405,10 @@ impl Fleet {
             }
         };
         match end {
-            None => LastWal::Unknown,
-            Some(_) if timeline == Timeline::FIRST => LastWal::Unknown,
-            Some(end) if self.wal.is_ancestor((branch, end), leader) => LastWal::Same,
-            Some(_) => LastWal::Other(timeline),
+            None => CommonTimeline::Unknown,
+            Some(_) if timeline == Timeline::FIRST => CommonTimeline::Unknown,
+            Some(end) if self.wal.is_ancestor((branch, end), leader) => CommonTimeline::Same,
+            Some(_) => CommonTimeline::Other(timeline),
         }
     }
 
@@ -408,10 +417,10 @@ impl Fleet {
         if node.server.is_none() {
             return self.position_in_control(node);
         }
-        if let Some((branch, lsn)) = node.replayed(&self.wal).filter(|_| node.answers()) {
+        if let Some((branch, lsn)) = node.replayed(&self.wal).filter(|_| node.is_responsive()) {
             return Ok(Local { timeline: self.wal.timeline(branch), lsn, in_recovery: true, written: lsn });
         }
-        if node.notes.state.is_starting() {
+        if node.supervisor.state.is_starting() {
             return self.position_in_control(node);
         }
         Err("the server does not answer")
@@ -445,7 +454,7 @@ impl Fleet {
     pub fn history_file(&self, host: Host, timeline: Timeline) -> Option<HistoryFile> {
         let branch = self.history_branch(self.node(host).files()?, timeline)?;
         let lines = self.wal.history(branch).into_iter();
-        let modified = tamada_wire::time::utc_text(Self::wall_at(self.wal.branch(branch).born));
+        let modified = tamada_wire::time::utc_text(Self::wall_at(self.wal.branch(branch).created_at));
         Some(HistoryFile {
             timeline,
             lines: lines.map(|(parent, lsn)| (parent.number(), lsn, "no recovery target specified".into())).collect(),
@@ -456,15 +465,15 @@ impl Fleet {
 
 /// A standby tells the one that it was last asked for, while that is the leader's. What it has gone on to meanwhile is
 /// not what its origin is of.
-fn told_timeline(answers: &Answers) -> Option<Timeline> {
-    match &answers.live()?.standing {
-        Standing::Primary { timeline, .. } => Some(*timeline),
-        Standing::Standby(standby) => standby.timeline,
+fn reported_timeline(answers: &Probe) -> Option<Timeline> {
+    match &answers.live()?.recovery {
+        RecoveryStatus::Primary { timeline, .. } => Some(*timeline),
+        RecoveryStatus::Standby(standby) => standby.timeline,
     }
 }
 
 /// By numbers, as tliOfPointInHistory does it.
-fn goes_through(history: &[(Timeline, Lsn)], newest: Timeline, timeline: Timeline, lsn: Lsn) -> bool {
+fn history_contains(history: &[(Timeline, Lsn)], newest: Timeline, timeline: Timeline, lsn: Lsn) -> bool {
     let mut begun = Lsn::ZERO;
     for (parent, left) in history {
         if *parent == timeline {
@@ -475,7 +484,7 @@ fn goes_through(history: &[(Timeline, Lsn)], newest: Timeline, timeline: Timelin
     newest == timeline && begun <= lsn
 }
 
-fn told(control: Control) -> ControlFacts {
+fn control_facts(control: Control) -> ControlFacts {
     let (min_recovery_end_timeline, min_recovery_end) = match control.min_recovery {
         Some((timeline, lsn)) => (Some(timeline), lsn),
         None => (None, Lsn::ZERO),

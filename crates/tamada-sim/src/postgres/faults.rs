@@ -5,10 +5,10 @@ use std::time::Duration;
 use tamada_model::{ControlState, StopMode};
 
 use super::node::{Data, Phase, Signal, Supervisor};
-use super::{Fleet, News, Remover, What};
+use super::{PgEvent, PgModel, Remover, StepKind};
 use crate::{Host, Moment};
 
-impl Fleet {
+impl PgModel {
     /// SIGKILL to the postmaster and all of its children.
     pub fn kill_postmaster(&mut self, host: Host, now: Moment) {
         self.now = now;
@@ -20,7 +20,7 @@ impl Fleet {
     /// A backend dies of a signal; the postmaster begins anew by itself.
     pub fn crash_backend(&mut self, host: Host, now: Moment) {
         self.now = now;
-        if !self.node(host).faults.stands_still() {
+        if !self.node(host).faults.is_stalled() {
             self.crash(host);
         }
     }
@@ -31,11 +31,11 @@ impl Fleet {
         let faults = &mut self.node_mut(host).faults;
         (faults.off, faults.frozen, faults.hung) = (true, false, false);
         faults.postponed.clear();
-        self.drop_work(host);
+        self.drop_job(host);
         if self.node(host).server.is_some() {
             self.die(host);
         }
-        self.node_mut(host).notes = Supervisor::new();
+        self.node_mut(host).supervisor = Supervisor::new();
     }
 
     /// The host is back; nothing runs there yet.
@@ -52,38 +52,38 @@ impl Fleet {
     pub fn thaw(&mut self, host: Host, now: Moment) {
         self.now = now;
         self.node_mut(host).faults.frozen = false;
-        self.go_on(host);
+        self.resume(host);
     }
 
     /// The disk answers nobody until then. Processes that wait for it cannot even be killed.
     pub fn hang(&mut self, host: Host, until: Moment) {
         self.node_mut(host).faults.hung = true;
-        self.at(until, host, What::DiskAnswers);
+        self.schedule_at(until, host, StepKind::DiskResumes);
     }
 
-    pub(super) fn disk_answers(&mut self, host: Host) {
+    pub(super) fn disk_resumes(&mut self, host: Host) {
         self.node_mut(host).faults.hung = false;
-        self.go_on(host);
+        self.resume(host);
     }
 
     /// What was due meanwhile is due now; what was signalled meanwhile is heard first.
-    fn go_on(&mut self, host: Host) {
-        if self.node(host).faults.stands_still() || self.node(host).faults.off {
+    fn resume(&mut self, host: Host) {
+        if self.node(host).faults.is_stalled() || self.node(host).faults.off {
             return;
         }
         for step in std::mem::take(&mut self.node_mut(host).faults.postponed) {
-            self.agenda.push((self.now, step.host, step));
+            self.scheduled.push((self.now, step.host, step));
         }
         let Some(server) = &mut self.node_mut(host).server else { return };
-        let (doomed, heard) = (server.doomed, server.heard.take());
+        let (doomed, signal) = (server.kill_pending, server.pending_signal.take());
         let promote =
             server.phase == Phase::Running && server.recovery.as_ref().is_some_and(|recovery| recovery.promote);
-        match heard {
+        match signal {
             _ if doomed => self.die(host),
             Some(Signal::Int) => self.stop_fast(host),
             Some(Signal::Quit) => self.quit(host),
             None if promote => self.begin_promotion(host),
-            None => self.release(host),
+            None => self.release_waiters(host),
         }
     }
 
@@ -94,8 +94,8 @@ impl Fleet {
         self.change_pace(host, before, factor.max(1));
         let starts = self.node(host).server.as_ref().filter(|server| server.phase == Phase::Starting);
         if starts.is_some() && factor.max(1) < before {
-            let (life, takes) = (self.node(host).life, self.start_takes(host, true));
-            self.later(host, takes, What::Ready(life));
+            let (incarnation, delay) = (self.node(host).incarnation, self.startup_time(host, true));
+            self.schedule_in(host, delay, StepKind::Ready(incarnation));
         }
     }
 
@@ -117,12 +117,12 @@ impl Fleet {
     }
 
     /// How long a fast stop works on its last checkpoint; `None`: as usual, and one that runs is soon done.
-    pub fn stop_takes(&mut self, host: Host, span: Option<Duration>, now: Moment) {
+    pub fn set_shutdown_time(&mut self, host: Host, span: Option<Duration>, now: Moment) {
         self.now = now;
         self.node_mut(host).faults.stop_takes = span;
         let server = &self.node(host).server;
         if span.is_none() && server.as_ref().is_some_and(|server| server.phase == Phase::ShuttingDown) {
-            self.in_this_life(host, 100, 1000, What::ShutDown);
+            self.schedule_for_server(host, 100, 1000, StepKind::ShutDown);
         }
     }
 
@@ -156,10 +156,10 @@ impl Fleet {
         self.now = now;
         let node = self.node_mut(host);
         node.faults.archiver_hangs = hangs;
-        let life = node.life;
+        let incarnation = node.incarnation;
         let waits = node.server.as_ref().is_some_and(|server| server.phase == Phase::Archiving);
         if waits && !hangs {
-            self.later(host, Duration::from_millis(5), What::Archived(life));
+            self.schedule_in(host, Duration::from_millis(5), StepKind::Archived(incarnation));
         }
     }
 
@@ -170,11 +170,11 @@ impl Fleet {
         let (off, postponed) = (faults.off, std::mem::take(&mut faults.postponed));
         *faults = super::node::Faults { off, postponed, ..super::node::Faults::none() };
         self.catch_up(host);
-        self.go_on(host);
+        self.resume(host);
     }
 
     /// Another server takes this one's place, a standby that lacks so many of the last records. Its timeline it has heard of.
-    pub fn replaced(&mut self, host: Host, lacks: usize, now: Moment) {
+    pub fn replace_with_standby(&mut self, host: Host, lacks: usize, now: Moment) {
         self.now = now;
         if self.node(host).server.is_some() {
             self.die(host);
@@ -183,7 +183,7 @@ impl Fleet {
         let timeline = self.wal.timeline(end.0);
         let checkpoint = self.wal.last_checkpoint(end);
         let Some(files) = self.node_mut(host).files_mut() else { return };
-        (files.end, files.signal, files.upstream) = (end, true, None);
+        (files.end, files.standby_signal, files.upstream) = (end, true, None);
         files.control.state = ControlState::InArchiveRecovery;
         files.control.min_recovery = Some((timeline, end.1));
         if let Some((begins, timeline)) = checkpoint {
@@ -194,14 +194,14 @@ impl Fleet {
     // By hand.
 
     /// `pg_ctl promote` by a person.
-    pub fn promote_by_hand(&mut self, host: Host, now: Moment) {
+    pub fn promote_manually(&mut self, host: Host, now: Moment) {
         self.now = now;
         let refused = self.pg_ctl_promote(host).err();
-        self.note(host, refused.unwrap_or("promoted by hand"));
+        self.trace(host, refused.unwrap_or("promoted by hand"));
     }
 
     /// `pg_ctl start` by a person.
-    pub fn start_by_hand(&mut self, host: Host, now: Moment) {
+    pub fn start_manually(&mut self, host: Host, now: Moment) {
         self.now = now;
         let node = self.node(host);
         let possible = node.server.is_none() && node.files().is_some_and(|files| files.unfinished_rewind.is_none());
@@ -211,7 +211,7 @@ impl Fleet {
     }
 
     /// `pg_ctl stop` by a person.
-    pub fn stop_by_hand(&mut self, host: Host, mode: StopMode, now: Moment) {
+    pub fn stop_manually(&mut self, host: Host, mode: StopMode, now: Moment) {
         self.now = now;
         match mode {
             StopMode::Fast => self.stop_fast(host),
@@ -223,21 +223,21 @@ impl Fleet {
     /// `rm -rf`: the server does not live long without its files.
     pub fn wipe_data(&mut self, host: Host, now: Moment) {
         self.now = now;
-        self.remove(host, Remover::Hand, Data::None);
+        self.remove(host, Remover::Manual, Data::None);
         if self.node(host).server.is_some() {
             self.kill(host);
         }
     }
 
     /// Empties the data directory, or leaves in it what is told as nothing.
-    pub(super) fn remove(&mut self, host: Host, by: Remover, leaves: Data) {
+    pub(super) fn remove(&mut self, host: Host, by: Remover, remains: Data) {
         if let Some(had) = self.node(host).point() {
-            self.tell(News::Removed { host, by, had });
+            self.emit(PgEvent::Removed { host, by, had });
         }
-        self.hang_up(host);
+        self.disconnect(host);
         let node = self.node_mut(host);
-        node.data = leaves;
-        node.notes.forget_data();
+        node.data = remains;
+        node.supervisor.forget_data();
     }
 
     // The agent itself.
@@ -245,7 +245,7 @@ impl Fleet {
     /// The agent ends without a word: what it ran is cut, the server lives on.
     pub fn agent_dies(&mut self, host: Host, now: Moment) {
         self.now = now;
-        self.drop_work(host);
-        self.node_mut(host).notes = Supervisor::new();
+        self.drop_job(host);
+        self.node_mut(host).supervisor = Supervisor::new();
     }
 }

@@ -22,7 +22,7 @@ use tamada_model::{
 };
 
 use super::node::Phase;
-use super::{Fleet, Life, Net, News, Remover, What};
+use super::{Incarnation, Net, PgEvent, PgModel, Remover, StepKind};
 use crate::wal::BranchId;
 use crate::{Host, Moment};
 
@@ -30,10 +30,10 @@ pub(crate) use start::Start;
 
 /// A job at work.
 #[derive(Debug)]
-pub(crate) struct Work {
+pub(crate) struct RunningJob {
     pub id: JobId,
-    pub doing: Doing,
-    then: VecDeque<Task>,
+    pub activity: Activity,
+    remaining: VecDeque<Task>,
     /// Counts what it did, so that a step meant for something else is out of date.
     tick: u32,
     /// When what it works on is done, as things are.
@@ -45,18 +45,18 @@ pub(crate) struct Work {
     restarting: bool,
     is_stop: bool,
     /// What the shutdown told.
-    told: Option<ShutdownPosition>,
+    shutdown_position: Option<ShutdownPosition>,
 }
 
-impl Work {
+impl RunningJob {
     pub fn copies(&self) -> bool {
-        self.then.iter().any(|task| matches!(task, Task::Copy { .. }))
+        self.remaining.iter().any(|task| matches!(task, Task::Copy { .. }))
     }
 }
 
 #[derive(Clone, Debug)]
 pub(crate) enum Task {
-    Stop(Stop, Tell),
+    Stop(Stop, Callbacks),
     Start(Start),
     StopAndStart(Start),
     Follow {
@@ -80,7 +80,7 @@ pub(crate) enum Task {
     Promote {
         wait: Duration,
     },
-    RecoverAlone,
+    SingleUserRecovery,
     Rewind {
         from: Option<Host>,
         compared: Option<Timeline>,
@@ -95,10 +95,10 @@ pub(crate) enum Task {
 
 /// What a job is at just now.
 #[derive(Clone, Debug)]
-pub(crate) enum Doing {
+pub(crate) enum Activity {
     Nothing,
     // It works, and is done after a while.
-    Checkpointing(Stop, Tell),
+    Checkpointing(Stop, Callbacks),
     Launching(Start),
     Initializing,
     PostBootstrap,
@@ -110,16 +110,16 @@ pub(crate) enum Doing {
     },
     Copying {
         from: Host,
-        life: Life,
+        incarnation: Incarnation,
         by: Remover,
         attempt: u8,
     },
     /// Before it copies again.
-    Pausing {
+    WaitingToRetry {
         from: Host,
         by: Remover,
     },
-    RecoveringAlone,
+    SingleUserRecovery,
     ReadingSlots {
         from: Option<Host>,
         slots: Vec<LogicalSlot>,
@@ -131,17 +131,17 @@ pub(crate) enum Doing {
     },
     Comparing {
         from: Host,
-        life: Life,
-        cut_before: Option<BranchId>,
+        incarnation: Incarnation,
+        interrupted_from: Option<BranchId>,
     },
     Rewinding {
         from: Host,
-        life: Life,
+        incarnation: Incarnation,
     },
     // It waits for the server.
     Stopping {
         stop: Stop,
-        tell: Tell,
+        callbacks: Callbacks,
         quit: bool,
     },
     Starting,
@@ -150,14 +150,14 @@ pub(crate) enum Doing {
 
 /// Whether callbacks hear of a stop.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Tell {
-    Yes,
-    No,
+pub(crate) enum Callbacks {
+    Fire,
+    Skip,
 }
 
 /// What a server lets be known.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Heard {
+pub(crate) enum ServerEvent {
     Ready,
     Writable,
     ShutDown(ShutdownPosition),
@@ -165,13 +165,13 @@ pub(crate) enum Heard {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Turn {
+enum Progress {
     Next,
     Waits,
 }
 
-impl Fleet {
-    pub(super) fn begin_work(&mut self, host: Host, id: JobId, job: &Job) {
+impl PgModel {
+    pub(super) fn begin_job(&mut self, host: Host, id: JobId, job: &Job) {
         let is_stop = match job {
             Job::Stop(_) => true,
             Job::Bootstrap
@@ -189,17 +189,17 @@ impl Fleet {
             | Job::AbandonBootstrap
             | Job::RemoveData => false,
         };
-        let work = Work {
+        let work = RunningJob {
             id,
-            doing: Doing::Nothing,
-            then: self.tasks(host, job).into(),
+            activity: Activity::Nothing,
+            remaining: self.tasks(host, job).into(),
             tick: 0,
             done_at: None,
             cancelled: false,
             end: JobEnd::Done,
             restarting: false,
             is_stop,
-            told: None,
+            shutdown_position: None,
         };
         let before = self.node_mut(host).work.replace(work);
         assert!(before.is_none(), "two jobs at once on {}", host.name());
@@ -217,34 +217,34 @@ impl Fleet {
             }
             Job::Reinitialize { source, then_follow, only_basebackup: _ } => {
                 let find = self.source(source).map(Task::FindSource);
-                let then = [
-                    Task::Stop(immediately(), Tell::Yes),
+                let remaining = [
+                    Task::Stop(immediate_stop(), Callbacks::Fire),
                     copy(source, Remover::Reinitialize),
                     follow(then_follow, Role::Replica, None),
                 ];
-                find.into_iter().chain(then).collect()
+                find.into_iter().chain(remaining).collect()
             }
             Job::StartPrimary { timeout } => vec![Task::Start(Start::primary(Some(*timeout)))],
             Job::StartStandby { upstream, role, timeout } => vec![follow(upstream, *role, *timeout)],
             Job::ChangeUpstream { upstream, role } => vec![follow(upstream, *role, None)],
             Job::Restart { timeout } => {
-                let role = self.node(host).notes.role;
+                let role = self.node(host).supervisor.role;
                 vec![Task::StopAndStart(Start { role, limit: *timeout, callback: true })]
             }
             Job::CopySlots { from, slots } => {
                 vec![Task::CopySlots { from: Host::named(from.name.as_str()), slots: slots.clone() }]
             }
             Job::Promote { wait } => vec![Task::Promote { wait: *wait }],
-            Job::CrashRecovery => vec![Task::RecoverAlone],
+            Job::CrashRecovery => vec![Task::SingleUserRecovery],
             Job::Rewind { from, timeline, from_agent_can_be_trusted } => {
                 let from = self.host_of(from);
                 vec![Task::Rewind { from, compared: *timeline, trusted: *from_agent_can_be_trusted }]
             }
-            Job::Stop(stop) => vec![Task::Stop(stop.clone(), Tell::Yes)],
+            Job::Stop(stop) => vec![Task::Stop(stop.clone(), Callbacks::Fire)],
             Job::AbandonBootstrap => {
-                vec![Task::Stop(immediately(), Tell::No), Task::Remove(Remover::AbandonBootstrap)]
+                vec![Task::Stop(immediate_stop(), Callbacks::Skip), Task::Remove(Remover::AbandonBootstrap)]
             }
-            Job::RemoveData => vec![Task::Stop(immediately(), Tell::No), Task::Remove(Remover::RemoveData)],
+            Job::RemoveData => vec![Task::Stop(immediate_stop(), Callbacks::Skip), Task::Remove(Remover::RemoveData)],
         }
     }
 
@@ -259,41 +259,41 @@ impl Fleet {
     /// Goes on with the next task, until one has to wait or none is left.
     fn advance(&mut self, host: Host) {
         while let Some(work) = &mut self.node_mut(host).work {
-            work.doing = Doing::Nothing;
-            let turn = match work.then.pop_front() {
-                Some(task) => self.take_on(host, task),
+            work.activity = Activity::Nothing;
+            let progress = match work.remaining.pop_front() {
+                Some(task) => self.run_task(host, task),
                 None => {
                     let end = work.end.clone();
                     return self.finish(host, end);
                 }
             };
-            if turn == Turn::Waits {
+            if progress == Progress::Waits {
                 return;
             }
         }
     }
 
-    fn take_on(&mut self, host: Host, task: Task) -> Turn {
+    fn run_task(&mut self, host: Host, task: Task) -> Progress {
         match task {
-            Task::Stop(stop, tell) => self.stop(host, stop, tell),
+            Task::Stop(stop, callbacks) => self.stop(host, stop, callbacks),
             Task::Start(start) => self.start(host, start),
             Task::StopAndStart(start) => self.stop_and_start(host, start),
             Task::Follow { upstream, role, limit } => self.follow(host, &upstream, role, limit),
             Task::FireRoleChange => {
-                self.node_mut(host).notes.fire();
-                Turn::Next
+                self.node_mut(host).supervisor.fire_callback();
+                Progress::Next
             }
             Task::CheckEmpty => self.check_empty(host),
             Task::InitDb => self.initdb(host),
             Task::PostBootstrap => self.post_bootstrap(host),
             Task::FindSource(from) => {
-                let takes = self.takes(host, 5, 50);
-                self.works(host, takes, Doing::FindingSource(from))
+                let delay = self.duration_of(host, 5, 50);
+                self.work_for(host, delay, Activity::FindingSource(from))
             }
             Task::Copy { from, by, attempt } => self.copy(host, from, by, attempt),
             Task::Remove(by) => self.remove_by_job(host, by),
             Task::Promote { wait } => self.promote(host, wait),
-            Task::RecoverAlone => self.begin_recovering_alone(host),
+            Task::SingleUserRecovery => self.begin_single_user_recovery(host),
             Task::Rewind { from, compared, trusted } => self.begin_rewind(host, from, compared, trusted),
             Task::CopySlots { from, slots } => self.copy_slots(host, from, slots),
             Task::PutSlots(copies) => self.put_slots(host, copies),
@@ -301,22 +301,22 @@ impl Fleet {
     }
 
     /// These are done before what was to come next.
-    fn first(&mut self, host: Host, tasks: impl DoubleEndedIterator<Item = Task>) {
+    fn push_front(&mut self, host: Host, tasks: impl DoubleEndedIterator<Item = Task>) {
         if let Some(work) = &mut self.node_mut(host).work {
-            tasks.rev().for_each(|task| work.then.push_front(task));
+            tasks.rev().for_each(|task| work.remaining.push_front(task));
         }
     }
 
-    fn works(&mut self, host: Host, span: Duration, doing: Doing) -> Turn {
+    fn work_for(&mut self, host: Host, span: Duration, activity: Activity) -> Progress {
         let done_at = self.now + span;
         if let Some(work) = &mut self.node_mut(host).work {
             work.tick += 1;
-            work.doing = doing;
+            work.activity = activity;
             work.done_at = Some(done_at);
-            let what = What::Work(work.id, work.tick);
-            self.at(done_at, host, what);
+            let kind = StepKind::Work(work.id, work.tick);
+            self.schedule_at(done_at, host, kind);
         }
-        Turn::Waits
+        Progress::Waits
     }
 
     /// What a slow host has begun goes on at the new pace.
@@ -327,110 +327,120 @@ impl Fleet {
         let left = done_at.since(now) * after / before;
         work.tick += 1;
         work.done_at = Some(now + left);
-        let what = What::Work(work.id, work.tick);
-        self.later(host, left, what);
+        let kind = StepKind::Work(work.id, work.tick);
+        self.schedule_in(host, left, kind);
     }
 
     /// With `None` it waits for ever.
-    fn waits_for(&mut self, host: Host, doing: Doing, limit: Option<Duration>) -> Turn {
+    fn waits_for(&mut self, host: Host, activity: Activity, limit: Option<Duration>) -> Progress {
         if let Some(work) = &mut self.node_mut(host).work {
             work.tick += 1;
-            work.doing = doing;
+            work.activity = activity;
             work.done_at = None;
-            let what = What::Deadline(work.id, work.tick);
+            let kind = StepKind::Deadline(work.id, work.tick);
             if let Some(limit) = limit {
-                self.later(host, limit, what);
+                self.schedule_in(host, limit, kind);
             }
         }
-        Turn::Waits
+        Progress::Waits
     }
 
-    fn at_work(&self, host: Host, id: JobId, tick: u32) -> Option<Doing> {
+    fn current_activity(&self, host: Host, id: JobId, tick: u32) -> Option<Activity> {
         let work = self.node(host).work.as_ref().filter(|work| work.id == id && work.tick == tick)?;
-        Some(work.doing.clone())
+        Some(work.activity.clone())
     }
 
     pub(super) fn work_done(&mut self, host: Host, id: JobId, tick: u32, net: &mut dyn Net) {
-        let turn = match self.at_work(host, id, tick) {
-            None | Some(Doing::Nothing | Doing::Stopping { .. } | Doing::Starting | Doing::Promoting) => return,
-            Some(Doing::Checkpointing(stop, tell)) => {
-                self.checkpoint_online(host, net);
-                self.signal_stop(host, stop, tell)
+        let progress = match self.current_activity(host, id, tick) {
+            None | Some(Activity::Nothing | Activity::Stopping { .. } | Activity::Starting | Activity::Promoting) => {
+                return;
             }
-            Some(Doing::Launching(start)) => self.launch_by_job(host, start),
-            Some(Doing::Initializing) => self.initialized(host),
-            Some(Doing::PostBootstrap) => self.made_usable(host),
-            Some(Doing::Connecting { from, by, attempt }) => self.begin_copying(host, from, by, attempt, net),
-            Some(Doing::Copying { from, life, by, attempt }) => self.copied(host, from, life, by, attempt, net),
-            Some(Doing::FindingSource(from)) => self.source_found(host, from, net),
-            Some(Doing::Pausing { from, by }) => self.copy(host, Some(from), by, 2),
-            Some(Doing::RecoveringAlone) => self.recovered_alone(host),
-            Some(Doing::ReadingSlots { from, slots }) => self.slots_read(host, from, &slots, net),
-            Some(Doing::CheckingSource { from, compared, trusted }) => {
+            Some(Activity::Checkpointing(stop, callbacks)) => {
+                self.checkpoint_online(host, net);
+                self.signal_stop(host, stop, callbacks)
+            }
+            Some(Activity::Launching(start)) => self.launch_by_job(host, start),
+            Some(Activity::Initializing) => self.initialized(host),
+            Some(Activity::PostBootstrap) => self.finish_bootstrap(host),
+            Some(Activity::Connecting { from, by, attempt }) => self.begin_copying(host, from, by, attempt, net),
+            Some(Activity::Copying { from, incarnation, by, attempt }) => {
+                self.copied(host, from, incarnation, by, attempt, net)
+            }
+            Some(Activity::FindingSource(from)) => self.source_found(host, from, net),
+            Some(Activity::WaitingToRetry { from, by }) => self.copy(host, Some(from), by, 2),
+            Some(Activity::SingleUserRecovery) => self.finish_single_user_recovery(host),
+            Some(Activity::ReadingSlots { from, slots }) => self.slots_read(host, from, &slots, net),
+            Some(Activity::CheckingSource { from, compared, trusted }) => {
                 self.source_checked(host, from, compared, trusted, net)
             }
-            Some(Doing::Comparing { from, life, cut_before }) => self.compared(host, from, life, cut_before, net),
-            Some(Doing::Rewinding { from, life }) => self.rewound(host, from, life, net),
+            Some(Activity::Comparing { from, incarnation, interrupted_from }) => {
+                self.compared(host, from, incarnation, interrupted_from, net)
+            }
+            Some(Activity::Rewinding { from, incarnation }) => self.rewound(host, from, incarnation, net),
         };
-        if turn == Turn::Next {
+        if progress == Progress::Next {
             self.advance(host);
         }
     }
 
     pub(super) fn deadline_passed(&mut self, host: Host, id: JobId, tick: u32) {
-        match self.at_work(host, id, tick) {
-            Some(Doing::Stopping { stop, tell, quit }) => self.stop_harder(host, stop, tell, quit),
-            Some(Doing::Starting | Doing::Promoting) => {
+        match self.current_activity(host, id, tick) {
+            Some(Activity::Stopping { stop, callbacks, quit }) => self.escalate_stop(host, stop, callbacks, quit),
+            Some(Activity::Starting | Activity::Promoting) => {
                 self.ends_with(host, JobEnd::StillStarting);
                 self.advance(host);
             }
             None
             | Some(
-                Doing::Nothing
-                | Doing::Checkpointing(_, _)
-                | Doing::Launching(_)
-                | Doing::Initializing
-                | Doing::PostBootstrap
-                | Doing::Connecting { .. }
-                | Doing::Copying { .. }
-                | Doing::Pausing { .. }
-                | Doing::RecoveringAlone
-                | Doing::FindingSource(_)
-                | Doing::ReadingSlots { .. }
-                | Doing::CheckingSource { .. }
-                | Doing::Comparing { .. }
-                | Doing::Rewinding { .. },
+                Activity::Nothing
+                | Activity::Checkpointing(_, _)
+                | Activity::Launching(_)
+                | Activity::Initializing
+                | Activity::PostBootstrap
+                | Activity::Connecting { .. }
+                | Activity::Copying { .. }
+                | Activity::WaitingToRetry { .. }
+                | Activity::SingleUserRecovery
+                | Activity::FindingSource(_)
+                | Activity::ReadingSlots { .. }
+                | Activity::CheckingSource { .. }
+                | Activity::Comparing { .. }
+                | Activity::Rewinding { .. },
             ) => {}
         }
     }
 
-    pub(super) fn work_hears(&mut self, host: Host, heard: Heard) {
+    pub(super) fn on_server_event(&mut self, host: Host, event: ServerEvent) {
         let Some(work) = &self.node(host).work else { return };
-        match (work.doing.clone(), heard) {
-            (Doing::Stopping { stop, .. }, Heard::ShutDown(position)) => self.shutdown_told(host, &stop, position),
-            (Doing::Stopping { stop, tell, .. }, Heard::Gone) => {
-                self.stopped(host, &stop, tell, true);
+        match (work.activity.clone(), event) {
+            (Activity::Stopping { stop, .. }, ServerEvent::ShutDown(position)) => {
+                self.report_shutdown(host, &stop, position)
+            }
+            (Activity::Stopping { stop, callbacks, .. }, ServerEvent::Gone) => {
+                self.stopped(host, &stop, callbacks, true);
                 self.advance(host);
             }
-            (Doing::Checkpointing(stop, tell), Heard::Gone) => {
-                self.stopped(host, &stop, tell, true);
+            (Activity::Checkpointing(stop, callbacks), ServerEvent::Gone) => {
+                self.stopped(host, &stop, callbacks, true);
                 self.advance(host);
             }
-            (Doing::Starting, Heard::Ready) => {
+            (Activity::Starting, ServerEvent::Ready) => {
                 self.started(host);
-                self.show(host, Some(State::Running), None);
+                self.report_progress(host, Some(State::Running), None);
                 self.advance(host);
             }
-            (Doing::Starting, Heard::Gone) => self.start_failed(host, "PostgreSQL ended right after it was launched"),
-            (Doing::Promoting, Heard::Writable) => {
+            (Activity::Starting, ServerEvent::Gone) => {
+                self.start_failed(host, "PostgreSQL ended right after it was launched")
+            }
+            (Activity::Promoting, ServerEvent::Writable) => {
                 self.is_promoted(host);
                 self.advance(host);
             }
-            (Doing::Promoting, Heard::Gone) => {
+            (Activity::Promoting, ServerEvent::Gone) => {
                 self.ends_with(host, JobEnd::StillStarting);
                 self.advance(host);
             }
-            (_, Heard::Ready | Heard::Writable | Heard::ShutDown(_) | Heard::Gone) => {}
+            (_, ServerEvent::Ready | ServerEvent::Writable | ServerEvent::ShutDown(_) | ServerEvent::Gone) => {}
         }
     }
 
@@ -441,61 +451,61 @@ impl Fleet {
         }
         for reader in self.hosts() {
             let Some(work) = &self.node(reader).work else { continue };
-            let reads = match work.doing {
-                Doing::Copying { from, .. } | Doing::Comparing { from, .. } | Doing::Rewinding { from, .. } => {
-                    from == host
-                }
-                Doing::Nothing
-                | Doing::Checkpointing(_, _)
-                | Doing::Launching(_)
-                | Doing::Initializing
-                | Doing::PostBootstrap
-                | Doing::Connecting { .. }
-                | Doing::Pausing { .. }
-                | Doing::RecoveringAlone
-                | Doing::FindingSource(_)
-                | Doing::ReadingSlots { .. }
-                | Doing::CheckingSource { .. }
-                | Doing::Stopping { .. }
-                | Doing::Starting
-                | Doing::Promoting => false,
+            let reads = match work.activity {
+                Activity::Copying { from, .. }
+                | Activity::Comparing { from, .. }
+                | Activity::Rewinding { from, .. } => from == host,
+                Activity::Nothing
+                | Activity::Checkpointing(_, _)
+                | Activity::Launching(_)
+                | Activity::Initializing
+                | Activity::PostBootstrap
+                | Activity::Connecting { .. }
+                | Activity::WaitingToRetry { .. }
+                | Activity::SingleUserRecovery
+                | Activity::FindingSource(_)
+                | Activity::ReadingSlots { .. }
+                | Activity::CheckingSource { .. }
+                | Activity::Stopping { .. }
+                | Activity::Starting
+                | Activity::Promoting => false,
             };
-            let what = What::Work(work.id, work.tick);
+            let kind = StepKind::Work(work.id, work.tick);
             if reads {
-                self.later(reader, Duration::from_millis(2), what);
+                self.schedule_in(reader, Duration::from_millis(2), kind);
             }
         }
     }
 
     /// A wish that the job stops. What cannot be undone is not.
-    pub(super) fn cancel_work(&mut self, host: Host, id: JobId) {
+    pub(super) fn cancel_job(&mut self, host: Host, id: JobId) {
         let Some(work) = self.node_mut(host).work.as_mut().filter(|work| work.id == id) else { return };
         work.cancelled = true;
-        match work.doing {
+        match work.activity {
             // The postmaster was launched: it works on, and the looks tell how that ends.
-            Doing::Starting => self.finish_restart(host, JobEnd::Cancelled),
-            Doing::Connecting { .. } | Doing::Copying { .. } | Doing::Pausing { .. } => {
+            Activity::Starting => self.finish_restart(host, JobEnd::Cancelled),
+            Activity::Connecting { .. } | Activity::Copying { .. } | Activity::WaitingToRetry { .. } => {
                 self.copy_failed(host, JobEnd::Cancelled);
             }
-            Doing::Initializing => self.initdb_failed(host, JobEnd::Cancelled),
+            Activity::Initializing => self.initdb_failed(host, JobEnd::Cancelled),
             // The note beside the directory stays.
-            Doing::Comparing { .. } | Doing::Rewinding { .. } | Doing::RecoveringAlone => {
+            Activity::Comparing { .. } | Activity::Rewinding { .. } | Activity::SingleUserRecovery => {
                 self.finish(host, JobEnd::Cancelled);
             }
-            Doing::Nothing
-            | Doing::Checkpointing(_, _)
-            | Doing::Launching(_)
-            | Doing::PostBootstrap
-            | Doing::FindingSource(_)
-            | Doing::ReadingSlots { .. }
-            | Doing::CheckingSource { .. }
-            | Doing::Stopping { .. }
-            | Doing::Promoting => {}
+            Activity::Nothing
+            | Activity::Checkpointing(_, _)
+            | Activity::Launching(_)
+            | Activity::PostBootstrap
+            | Activity::FindingSource(_)
+            | Activity::ReadingSlots { .. }
+            | Activity::CheckingSource { .. }
+            | Activity::Stopping { .. }
+            | Activity::Promoting => {}
         }
     }
 
     /// The agent is gone, and with it whoever would have gone on.
-    pub(super) fn drop_work(&mut self, host: Host) {
+    pub(super) fn drop_job(&mut self, host: Host) {
         self.node_mut(host).work = None;
     }
 
@@ -511,48 +521,48 @@ impl Fleet {
 
     fn finish(&mut self, host: Host, end: JobEnd) {
         if let Some(work) = self.node_mut(host).work.take() {
-            self.tell(News::JobEnded { host, id: work.id, end });
+            self.emit(PgEvent::JobEnded { host, id: work.id, end });
             self.settle(host);
         }
     }
 
-    fn fails(&mut self, host: Host, why: impl Into<String>) -> Turn {
+    fn fails(&mut self, host: Host, why: impl Into<String>) -> Progress {
         self.finish_restart(host, JobEnd::Failed(why.into()));
-        Turn::Waits
+        Progress::Waits
     }
 
     /// A restart that does not get through shows so.
     fn finish_restart(&mut self, host: Host, end: JobEnd) {
         if self.node(host).work.as_ref().is_some_and(|work| work.restarting) {
-            self.enter(host, State::RestartFailed);
+            self.set_state(host, State::RestartFailed);
         }
         self.finish(host, end);
     }
 
     /// Sets the state for everybody, and tells whoever watches the job.
-    fn enter(&mut self, host: Host, state: State) {
-        self.node_mut(host).notes.state = state;
-        self.show(host, Some(state), None);
+    fn set_state(&mut self, host: Host, state: State) {
+        self.node_mut(host).supervisor.state = state;
+        self.report_progress(host, Some(state), None);
     }
 
-    fn show(&mut self, host: Host, state: Option<State>, shut_down: Option<ShutdownPosition>) {
+    fn report_progress(&mut self, host: Host, state: Option<State>, shut_down: Option<ShutdownPosition>) {
         if let Some(id) = self.node(host).work.as_ref().map(|work| work.id) {
-            self.tell(News::JobProgress { host, id, state, shut_down });
+            self.emit(PgEvent::JobProgress { host, id, state, shut_down });
         }
     }
 
     /// A server that somebody could ask, and that would be heard.
-    pub(super) fn can_be_asked(&self, host: Host, server: Host, net: &mut dyn Net) -> bool {
-        self.node(server).answers() && net.delay(host, server).is_some() && net.delay(server, host).is_some()
+    pub(super) fn is_reachable(&self, host: Host, server: Host, net: &mut dyn Net) -> bool {
+        self.node(server).is_responsive() && net.delay(host, server).is_some() && net.delay(server, host).is_some()
     }
 
-    fn is_same_server(&self, host: Host, life: Life) -> bool {
+    fn is_same_server(&self, host: Host, incarnation: Incarnation) -> bool {
         let node = self.node(host);
-        node.life == life && node.server.as_ref().is_some_and(|server| server.phase == Phase::Running)
+        node.incarnation == incarnation && node.server.as_ref().is_some_and(|server| server.phase == Phase::Running)
     }
 }
 
-fn immediately() -> Stop {
+fn immediate_stop() -> Stop {
     Stop {
         mode: StopMode::Immediate,
         checkpoint: CheckpointFirst::No,

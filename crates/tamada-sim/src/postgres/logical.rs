@@ -8,21 +8,21 @@ use std::time::Duration;
 use tamada_model::{CopiedSlots, LogicalSlot, Lsn, Slot, SlotPlace, SlotPlan, UpstreamMember};
 
 use super::node::Files;
-use super::{Fleet, Net, News, Serial, What};
+use super::{ConnectionId, Net, PgEvent, PgModel, StepKind};
 use crate::Host;
-use crate::wal::{Point, Written};
+use crate::wal::{Point, RecordKind};
 
 /// `wal_receiver_status_interval`
 const FEEDBACK_EVERY: Duration = Duration::from_secs(10);
 
 /// What a consumer was shown in one go.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Shown {
+pub struct Decoded {
     /// Changes from here on.
     pub from: Lsn,
     pub to: Point,
     /// Decoded with a catalog that has holes.
-    pub holes: bool,
+    pub catalog_rows_missing: bool,
 }
 
 /// Transactions are numbered along the WAL.
@@ -31,42 +31,42 @@ fn transaction_at(lsn: Lsn) -> u32 {
 }
 
 /// Decoding begins where the consumer was one step before.
-fn go_on(slot: &mut Slot, to: Lsn) {
+fn advance_slot(slot: &mut Slot, to: Lsn) {
     slot.restart_lsn = slot.confirmed_flush_lsn;
     slot.catalog_xmin = slot.catalog_xmin.max(slot.confirmed_flush_lsn.map(transaction_at));
     slot.confirmed_flush_lsn = Some(to);
 }
 
 /// Whoever streams has what it needs, whatever was removed.
-fn needed(files: &Files) -> Option<u32> {
+fn oldest_catalog_xmin(files: &Files) -> Option<u32> {
     files.slots.values().filter(|slot| slot.active || !slot.is_lost()).filter_map(|slot| slot.catalog_xmin).min()
 }
 
-impl Fleet {
+impl PgModel {
     /// Autovacuum comes by, now and then.
     pub(super) fn vacuum_later(&mut self, host: Host) {
-        if self.traits.has_consumer {
-            self.in_this_life(host, 1_000, 20_000, What::Vacuum);
+        if self.config.has_consumer {
+            self.schedule_for_server(host, 1_000, 20_000, StepKind::Vacuum);
         }
     }
 
     pub(super) fn vacuum(&mut self, host: Host, net: &mut dyn Net) {
         let Some(files) = self.node(host).files().filter(|_| self.node(host).is_writable()) else { return };
         let (end, newest) = (files.end, transaction_at(files.end.1));
-        let before = needed(files).map_or(newest, |needed| needed.min(newest));
+        let before = oldest_catalog_xmin(files).map_or(newest, |oldest_catalog_xmin| oldest_catalog_xmin.min(newest));
         if before > self.wal.vacuumed(end) && !self.node(host).faults.disk_full {
-            let end = self.wal.append(end, Written::Vacuum(before), self.now);
+            let end = self.wal.append(end, RecordKind::Vacuum(before), self.now);
             self.flushed(host, end);
-            self.feed(host, net);
+            self.send_to_standbys(host, net);
         }
         self.vacuum_later(host);
     }
 
     /// The upstream hears what is needed here.
-    pub(super) fn feed_back(&mut self, standby: Host, serial: Serial) {
-        let (now, told) = (self.now, self.node(standby).files().and_then(needed));
-        let told = told.filter(|_| self.node(standby).feedback);
-        let Some(link) = self.node_mut(standby).link_mut(serial) else { return };
+    pub(super) fn feed_back(&mut self, standby: Host, connection: ConnectionId) {
+        let (now, reported) = (self.now, self.node(standby).files().and_then(oldest_catalog_xmin));
+        let reported = reported.filter(|_| self.node(standby).feedback);
+        let Some(link) = self.node_mut(standby).connection_mut(connection) else { return };
         if link.fed_back.is_some_and(|before| now.since(before) < FEEDBACK_EVERY) {
             return;
         }
@@ -75,21 +75,22 @@ impl Fleet {
         let slot = self.node_mut(upstream).files_mut().and_then(|files| files.slots.get_mut(standby.name()));
         if let Some(slot) = slot {
             // It never goes back, but to nothing.
-            slot.catalog_xmin = told.map(|told| slot.catalog_xmin.map_or(told, |before| before.max(told)));
+            slot.catalog_xmin =
+                reported.map(|reported| slot.catalog_xmin.map_or(reported, |before| before.max(reported)));
         }
     }
 
     /// One round of looking after the permanent logical slots.
-    pub(super) fn keep_logical_slots(&mut self, host: Host, plan: &SlotPlan, net: &mut dyn Net) {
-        if !self.node(host).answers() {
+    pub(super) fn sync_logical_slots(&mut self, host: Host, plan: &SlotPlan, net: &mut dyn Net) {
+        if !self.node(host).is_responsive() {
             return;
         }
         self.node_mut(host).feedback = plan.feedback;
         match &plan.place {
-            _ if plan.logical.is_empty() => self.node_mut(host).notes.copies.start_over(),
+            _ if plan.logical.is_empty() => self.node_mut(host).supervisor.copies.start_over(),
             SlotPlace::Primary => self.make_logical_slots(host, &plan.logical),
             SlotPlace::Standby { leader, feedback_slot } => {
-                self.move_copies_on(host, &plan.logical);
+                self.advance_copies(host, &plan.logical);
                 if let Some(leader) = leader {
                     self.compare_copies(host, &plan.logical, leader, feedback_slot.as_deref(), net);
                 }
@@ -99,7 +100,7 @@ impl Fleet {
 
     fn make_logical_slots(&mut self, host: Host, wanted: &[LogicalSlot]) {
         let node = self.node_mut(host);
-        node.notes.copies.start_over();
+        node.supervisor.copies.start_over();
         let Some(files) = node.files_mut() else { return };
         let (end, before) = (files.end.1, files.slots.len());
         for LogicalSlot { name, database, plugin, .. } in wanted {
@@ -116,18 +117,18 @@ impl Fleet {
             });
         }
         if files.slots.len() > before {
-            self.tell(News::LogicalSlotMade { host });
+            self.emit(PgEvent::LogicalSlotMade { host });
         }
     }
 
-    fn move_copies_on(&mut self, host: Host, wanted: &[LogicalSlot]) {
+    fn advance_copies(&mut self, host: Host, wanted: &[LogicalSlot]) {
         let Some(replayed) = self.node(host).recovery().map(|recovery| recovery.replayed) else { return };
         let Some(files) = self.node_mut(host).files_mut() else { return };
         for wanted in wanted {
             let slot = files.slots.get_mut(&wanted.name).filter(|slot| slot.logical && !slot.is_lost());
-            let to = wanted.lsn.map(|told| told.min(replayed));
+            let to = wanted.lsn.map(|reported| reported.min(replayed));
             if let Some((slot, to)) = slot.zip(to).filter(|(slot, to)| slot.confirmed_flush_lsn < Some(*to)) {
-                go_on(slot, to);
+                advance_slot(slot, to);
             }
         }
     }
@@ -140,41 +141,41 @@ impl Fleet {
         feedback_slot: Option<&str>,
         net: &mut dyn Net,
     ) {
-        self.node_mut(host).notes.copies.follow(&leader.name, feedback_slot);
-        let Some(from) = Host::named(leader.name.as_str()).filter(|from| self.shows_slots(host, *from, net)) else {
+        self.node_mut(host).supervisor.copies.follow(&leader.name, feedback_slot);
+        let Some(from) = Host::named(leader.name.as_str()).filter(|from| self.can_query_slots(host, *from, net)) else {
             return;
         };
-        let Some(theirs) = self.node(from).files().map(|files| files.slots.clone()) else { return };
-        let feedback = feedback_slot.and_then(|name| theirs.get(name)?.catalog_xmin);
+        let Some(remote) = self.node(from).files().map(|files| files.slots.clone()) else { return };
+        let feedback = feedback_slot.and_then(|name| remote.get(name)?.catalog_xmin);
         let node = self.node(host);
         let (Some(files), Some(recovery)) = (node.files(), node.recovery()) else { return };
-        let (mut copies, mut found) = (node.notes.copies.clone(), CopiedSlots::default());
+        let (mut copies, mut found) = (node.supervisor.copies.clone(), CopiedSlots::default());
         for LogicalSlot { name, lsn, .. } in wanted {
             let ours = files.slots.get(name).filter(|ours| !ours.is_lost());
-            match (ours, theirs.get(name)) {
-                (Some(ours), Some(theirs)) => {
-                    copies.compare(ours, theirs, feedback, recovery.replayed);
+            match (ours, remote.get(name)) {
+                (Some(ours), Some(remote)) => {
+                    copies.compare(ours, remote, feedback, recovery.replayed);
                 }
-                (None, Some(theirs)) if theirs.restart_lsn >= Some(files.wal_from) && lsn.is_some() => {
+                (None, Some(remote)) if remote.restart_lsn >= Some(files.wal_from) && lsn.is_some() => {
                     found.to_copy.push(name.clone());
                 }
                 (Some(_) | None, None) | (None, Some(_)) => {}
             }
             if ours.is_some() && !copies.is_proven(name) {
-                found.unproven.push(name.clone());
+                found.unverified.push(name.clone());
             }
         }
         copies.conclude(found);
-        self.node_mut(host).notes.copies = copies;
+        self.node_mut(host).supervisor.copies = copies;
     }
 
     /// A primary that can be asked for its slots.
-    pub(super) fn shows_slots(&self, host: Host, leader: Host, net: &mut dyn Net) -> bool {
-        self.can_be_asked(host, leader, net) && self.node(leader).is_writable()
+    pub(super) fn can_query_slots(&self, host: Host, leader: Host, net: &mut dyn Net) -> bool {
+        self.is_reachable(host, leader, net) && self.node(leader).is_writable()
     }
 
     /// A consumer reads all there is. `None`: it cannot go on from this slot, or there is none.
-    pub fn decode(&mut self, host: Host, name: &str) -> Option<Shown> {
+    pub fn decode(&mut self, host: Host, name: &str) -> Option<Decoded> {
         if !self.node(host).is_writable() {
             return None;
         }
@@ -182,9 +183,9 @@ impl Fleet {
         let files = self.node_mut(host).files_mut()?;
         let to = files.end;
         let slot = files.slots.get_mut(name).filter(|slot| slot.logical && !slot.is_lost())?;
-        let (from, holes) = (slot.confirmed_flush_lsn?, slot.catalog_xmin < vacuumed);
-        go_on(slot, to.1);
-        Some(Shown { from, to, holes })
+        let (from, catalog_rows_missing) = (slot.confirmed_flush_lsn?, slot.catalog_xmin < vacuumed);
+        advance_slot(slot, to.1);
+        Some(Decoded { from, to, catalog_rows_missing })
     }
 
     /// An operator has the consumer begin anew.

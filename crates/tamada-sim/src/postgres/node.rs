@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_core::slots::CopyProofs;
-use tamada_model::{ControlState, Lsn, Origin, Role, Slot, SlotPlan, State, SystemId, Timeline};
+use tamada_model::{ControlState, Lsn, Role, Slot, SlotPlan, State, SystemId, Timeline, TimelineFingerprint};
 
 use super::commit::SyncNames;
-use super::job::Work;
-use super::{Life, Serial, Step};
+use super::job::RunningJob;
+use super::{ConnectionId, Incarnation, Step};
 use crate::wal::{BranchId, Point, Wal, WriteId};
 use crate::{Host, Moment};
 
@@ -18,24 +18,24 @@ use crate::{Host, Moment};
 pub(crate) struct Node {
     pub data: Data,
     pub server: Option<Server>,
-    pub notes: Supervisor,
-    pub work: Option<Work>,
+    pub supervisor: Supervisor,
+    pub work: Option<RunningJob>,
     pub faults: Faults,
     /// Whom commits wait for, if they wait.
     pub sync: SyncNames,
     /// Whom else the file names: the server has not been told.
     pub sync_unread: Option<SyncNames>,
     /// Sessions know that there is somebody to wait for.
-    pub waits: bool,
+    pub commits_wait: bool,
     /// Counts the times that the checkpointer, which tells them, was to read its configuration, and those that it did.
     pub sync_reloads: u32,
-    pub sync_heard: u32,
+    pub sync_reloads_done: u32,
     /// Until when it syncs files, and hears nothing.
     pub checkpointer_busy_until: Moment,
     /// Counts servers, and the times that one began anew: what was meant for an earlier one is out of date.
-    pub life: Life,
+    pub incarnation: Incarnation,
     /// Counts connections to an upstream.
-    pub serial: Serial,
+    pub connection_count: ConnectionId,
     /// `hot_standby_feedback`
     pub feedback: bool,
 }
@@ -57,7 +57,7 @@ pub(crate) struct Files {
     pub end: Point,
     pub control: Control,
     /// `standby.signal`
-    pub signal: bool,
+    pub standby_signal: bool,
     /// `primary_conninfo`
     pub upstream: Option<Host>,
     pub backup_label: bool,
@@ -67,7 +67,7 @@ pub(crate) struct Files {
     /// The newest timeline whose history file lies here: a standby goes on to it, and a promotion begins the next one.
     pub newest: BranchId,
     /// Numbers up to here are taken, also by timelines whose history file is put aside.
-    pub taken: Timeline,
+    pub highest_timeline_used: Timeline,
     /// Older WAL is gone.
     pub wal_from: Lsn,
     /// What that was when this copy was made, and when its last slot was.
@@ -76,7 +76,7 @@ pub(crate) struct Files {
     /// initdb has made it, and nobody has been let in yet.
     pub is_new: bool,
     /// What the agent has written down of the timelines that led here.
-    pub origins: BTreeMap<Timeline, Origin>,
+    pub fingerprints: BTreeMap<Timeline, TimelineFingerprint>,
 }
 
 /// pg_control.
@@ -117,11 +117,11 @@ pub(crate) struct Server {
     /// Commits whose clients wait.
     pub pending: VecDeque<Pending>,
     /// Walsenders to standbys that are gone without a word.
-    pub ghosts: BTreeMap<Host, Moment>,
+    pub stale_walsenders: BTreeMap<Host, Moment>,
     /// SIGKILL was sent while the disk hung.
-    pub doomed: bool,
+    pub kill_pending: bool,
     /// It heard SIGINT or SIGQUIT while it was stopped by somebody.
-    pub heard: Option<Signal>,
+    pub pending_signal: Option<Signal>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -171,9 +171,9 @@ pub(crate) struct Recovery {
     pub replayed: Lsn,
     pub replayed_at: Option<Moment>,
     /// It has not come to the end of what it had when it was started, and asks nobody for more.
-    pub reads_own: bool,
+    pub replaying_local_wal: bool,
     /// It takes what it has for WAL of that timeline.
-    pub strays: Option<BranchId>,
+    pub wrong_timeline: Option<BranchId>,
     /// A step that replays is under way.
     pub replaying: bool,
     pub paused: bool,
@@ -193,23 +193,23 @@ pub(crate) enum Receiving {
     /// No upstream configured, or none wanted any more.
     Off,
     /// The next attempt is due; it carries the serial.
-    Waiting(Serial),
-    Streaming(Link),
+    Waiting(ConnectionId),
+    Streaming(Connection),
 }
 
 /// A connection from a standby to its upstream, seen from both sides.
 #[derive(Debug)]
-pub(crate) struct Link {
-    pub serial: Serial,
+pub(crate) struct Connection {
+    pub id: ConnectionId,
     pub upstream: Host,
     /// The upstream's server to which it was made.
-    pub life: Life,
+    pub incarnation: Incarnation,
     /// When what is on its way arrives.
     pub in_flight: Option<Moment>,
     /// Nothing gets through; how long the next attempt waits.
     pub stalled: Option<Duration>,
     /// When both sides last heard of each other.
-    pub heard: Moment,
+    pub last_contact: Moment,
     /// What the standby told to have flushed.
     pub confirmed: Option<Lsn>,
     /// The walsender has looked up its place in `synchronous_standby_names`. While its server is a standby itself it finds
@@ -253,7 +253,7 @@ pub(crate) struct Supervisor {
     /// What is still to be written, one after the other. `None`: what is wanted by then.
     pub sync_names_writers: VecDeque<Option<SyncNames>>,
     /// The last write has failed, or there was none: whatever the file says, it is to be written again.
-    pub conf_is_unclear: bool,
+    pub conf_is_indeterminate: bool,
     /// What is known of its copies of logical slots. Gone with the postmaster, too.
     pub copies: CopyProofs,
 }
@@ -272,14 +272,14 @@ impl Supervisor {
             manages_sync_names: None,
             sync_names: None,
             sync_names_writers: VecDeque::new(),
-            conf_is_unclear: true,
+            conf_is_indeterminate: true,
             slot_plan: None,
             copies: CopyProofs::default(),
         }
     }
 
     /// Somebody is told, or would be if there were a callback.
-    pub fn fire(&mut self) {
+    pub fn fire_callback(&mut self) {
         self.callback_called |= !self.bootstrapping;
     }
 
@@ -336,7 +336,7 @@ impl Faults {
         }
     }
 
-    pub fn stands_still(&self) -> bool {
+    pub fn is_stalled(&self) -> bool {
         self.frozen || self.hung
     }
 }
@@ -346,17 +346,17 @@ impl Node {
         Self {
             data: Data::None,
             server: None,
-            notes: Supervisor::new(),
+            supervisor: Supervisor::new(),
             work: None,
             faults: Faults::none(),
             sync: SyncNames::Nobody,
             sync_unread: None,
-            waits: false,
+            commits_wait: false,
             sync_reloads: 0,
-            sync_heard: 0,
+            sync_reloads_done: 0,
             checkpointer_busy_until: Moment::default(),
-            life: 0,
-            serial: 0,
+            incarnation: 0,
+            connection_count: 0,
             feedback: false,
         }
     }
@@ -388,29 +388,29 @@ impl Node {
         self.server.as_mut()?.recovery.as_mut()
     }
 
-    pub fn link(&self) -> Option<&Link> {
+    pub fn connection(&self) -> Option<&Connection> {
         match &self.recovery()?.receiving {
             Receiving::Off | Receiving::Waiting(_) => None,
-            Receiving::Streaming(link) => Some(link),
+            Receiving::Streaming(connection) => Some(connection),
         }
     }
 
     /// The connection that a step was meant for, if it still is the one.
-    pub fn link_mut(&mut self, serial: Serial) -> Option<&mut Link> {
+    pub fn connection_mut(&mut self, id: ConnectionId) -> Option<&mut Connection> {
         match &mut self.recovery_mut()?.receiving {
             Receiving::Off | Receiving::Waiting(_) => None,
-            Receiving::Streaming(link) => Some(link).filter(|link| link.serial == serial),
+            Receiving::Streaming(connection) => Some(connection).filter(|connection| connection.id == id),
         }
     }
 
     /// Somebody can connect, and is answered.
-    pub fn answers(&self) -> bool {
-        !self.faults.stands_still() && self.server.as_ref().is_some_and(|server| server.phase.takes_connections())
+    pub fn is_responsive(&self) -> bool {
+        !self.faults.is_stalled() && self.server.as_ref().is_some_and(|server| server.phase.takes_connections())
     }
 
     /// It takes writes: no standby, not stopping, not hanging.
     pub fn is_writable(&self) -> bool {
-        self.answers() && self.server.as_ref().is_some_and(|server| server.recovery.is_none())
+        self.is_responsive() && self.server.as_ref().is_some_and(|server| server.recovery.is_none())
     }
 
     /// How far a standby has come, as a point with the timeline it shows.

@@ -5,7 +5,7 @@
 use tamada_model::{ControlState, Lsn};
 
 use super::node::Files;
-use super::{Fleet, Net, What};
+use super::{Net, PgModel, StepKind};
 use crate::Host;
 use crate::wal::{Point, segment_start};
 
@@ -25,11 +25,11 @@ fn needed_from(files: &Files) -> Lsn {
     slots.chain([files.control.checkpoint]).min().unwrap_or_default()
 }
 
-impl Fleet {
+impl PgModel {
     /// `checkpoint_timeout`
     pub(super) fn recycle_later(&mut self, host: Host) {
-        if self.traits.recycles_wal {
-            self.in_this_life(host, 3_000, 30_000, What::Recycle);
+        if self.config.recycles_wal {
+            self.schedule_for_server(host, 3_000, 30_000, StepKind::Recycle);
         }
     }
 
@@ -47,7 +47,7 @@ impl Fleet {
 
     /// Where the WAL of a new copy begins.
     pub(super) fn copied_from(&self, source: &Files) -> Lsn {
-        match self.traits.recycles_wal {
+        match self.config.recycles_wal {
             true => source.control.checkpoint,
             false => segment_start(source.control.checkpoint),
         }

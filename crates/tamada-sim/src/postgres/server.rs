@@ -5,29 +5,29 @@ use std::time::Duration;
 
 use tamada_model::{ControlState, Lsn, ShutdownPosition};
 
-use super::job::Heard;
+use super::job::ServerEvent;
 use super::node::{Control, Files, Phase, Receiving, Recovery, Server, Signal};
-use super::{Fleet, Net, News, SyncNames, What};
+use super::{Net, PgEvent, PgModel, StepKind, SyncNames};
 use crate::Host;
-use crate::wal::{BranchId, CHECKPOINT, Written};
+use crate::wal::{BranchId, CHECKPOINT, RecordKind};
 
 /// Why `pg_ctl promote` was refused.
 pub(super) type Refused = &'static str;
 
-impl Fleet {
+impl PgModel {
     /// Launches a postmaster on what lies there; it becomes what the files say.
     pub(super) fn launch(&mut self, host: Host) {
-        let strays = self.leave_wal_of_others(host);
-        let fails = self.start_is_hopeless(host);
+        let wrong_timeline = self.drop_wal_of_other_timelines(host);
+        let fails = self.start_will_fail(host);
         self.next_pid += 1;
         let (pid, launched) = (self.next_pid, self.now);
         let node = self.node_mut(host);
-        node.life += 1;
-        node.notes.timeline.set(None);
-        node.notes.copies = Default::default();
+        node.incarnation += 1;
+        node.supervisor.timeline.set(None);
+        node.supervisor.copies = Default::default();
         let Some(files) = node.files_mut() else { return };
         let dirty = !files.control.is_clean();
-        let signal = files.signal;
+        let signal = files.standby_signal;
         files.backup_label = false;
         files.control.state = match (signal, dirty) {
             (true, _) => ControlState::InArchiveRecovery,
@@ -40,48 +40,53 @@ impl Fleet {
             files.control.min_recovery.get_or_insert(checkpoint);
         }
         files.slots.values_mut().for_each(|slot| slot.active = false);
-        let recovery = signal.then(|| Recovery { strays, ..Recovery::new(files) });
+        let recovery = signal.then(|| Recovery { wrong_timeline, ..Recovery::new(files) });
         // All processes begin with what is in the file; where nobody commits, the agent has written nobody.
         if signal {
-            node.notes.sync_names = Some(SyncNames::Nobody);
+            node.supervisor.sync_names = Some(SyncNames::Nobody);
         }
         let written = node.sync_unread.take().unwrap_or_else(|| node.sync.clone());
-        node.sync = node.notes.wanted_sync_names().unwrap_or(written);
-        node.waits = node.sync != SyncNames::Nobody;
-        node.sync_heard = node.sync_reloads;
+        node.sync = node.supervisor.wanted_sync_names().unwrap_or(written);
+        node.commits_wait = node.sync != SyncNames::Nobody;
+        node.sync_reloads_done = node.sync_reloads;
         node.server = Some(Server {
             pid,
             launched,
             phase: Phase::Starting,
             recovery,
             pending: VecDeque::new(),
-            ghosts: BTreeMap::new(),
-            doomed: false,
-            heard: None,
+            stale_walsenders: BTreeMap::new(),
+            kill_pending: false,
+            pending_signal: None,
         });
-        let life = node.life;
-        let takes = self.start_takes(host, dirty);
-        self.later(host, takes, if fails { What::StartFails(life) } else { What::Ready(life) });
+        let incarnation = node.incarnation;
+        let delay = self.startup_time(host, dirty);
+        self.schedule_in(
+            host,
+            delay,
+            if fails { StepKind::StartFails(incarnation) } else { StepKind::Ready(incarnation) },
+        );
     }
 
     /// A standby reads the WAL of the timelines that lead to the newest one it has heard of. What lies beside them counts no
     /// more, if the archive has what belongs there. Else PostgreSQL reads what there is, and takes it for that: answers for
     /// which timeline.
-    fn leave_wal_of_others(&mut self, host: Host) -> Option<BranchId> {
-        let files = self.node(host).files().filter(|files| files.signal)?;
+    fn drop_wal_of_other_timelines(&mut self, host: Host) -> Option<BranchId> {
+        let files = self.node(host).files().filter(|files| files.standby_signal)?;
         let control = &files.control;
         let replayed = control.min_recovery.unwrap_or((control.checkpoint_timeline, control.checkpoint));
-        let heads_for = self.heads_for(files, replayed.0, replayed.1);
-        let end = self.wal.fork(files.end, (heads_for, self.wal.branch(heads_for).end));
-        let lies_beside = self.wal.limit(heads_for, files.end).is_none() && end.1 >= replayed.1 && end != files.end;
-        if lies_beside && self.restores(host) {
+        let recovery_target = self.recovery_target(files, replayed.0, replayed.1);
+        let end = self.wal.fork(files.end, (recovery_target, self.wal.branch(recovery_target).end));
+        let has_other_timeline_wal =
+            self.wal.limit(recovery_target, files.end).is_none() && end.1 >= replayed.1 && end != files.end;
+        if has_other_timeline_wal && self.restores(host) {
             self.flushed(host, end);
             return None;
         }
-        lies_beside.then_some(heads_for)
+        has_other_timeline_wal.then_some(recovery_target)
     }
 
-    fn start_is_hopeless(&mut self, host: Host) -> bool {
+    fn start_will_fail(&mut self, host: Host) -> bool {
         let faults = &mut self.node_mut(host).faults;
         let fails = faults.disk_full || faults.starts_fail > 0;
         faults.starts_fail = faults.starts_fail.saturating_sub(1);
@@ -89,9 +94,9 @@ impl Fleet {
     }
 
     /// Longer after a crash, and longest after one with much WAL.
-    pub(super) fn start_takes(&mut self, host: Host, dirty: bool) -> Duration {
-        let clean = self.takes(host, 200, 2000);
-        let again = if dirty { self.takes(host, 50, 1500) } else { Duration::ZERO };
+    pub(super) fn startup_time(&mut self, host: Host, dirty: bool) -> Duration {
+        let clean = self.duration_of(host, 200, 2000);
+        let again = if dirty { self.duration_of(host, 50, 1500) } else { Duration::ZERO };
         clean + again
     }
 
@@ -108,7 +113,7 @@ impl Fleet {
             Some(promote) => self.standby_is_ready(host, promote),
             None => self.primary_is_ready(host, net),
         }
-        self.work_hears(host, Heard::Ready);
+        self.on_server_event(host, ServerEvent::Ready);
         self.settle(host);
     }
 
@@ -116,34 +121,34 @@ impl Fleet {
         if promote {
             return self.begin_promotion(host);
         }
-        let takes = self.takes(host, 10, 3000);
+        let delay = self.duration_of(host, 10, 3000);
         let node = self.node_mut(host);
-        let life = node.life;
-        match node.recovery_mut().filter(|recovery| recovery.reads_own) {
+        let incarnation = node.incarnation;
+        match node.recovery_mut().filter(|recovery| recovery.replaying_local_wal) {
             Some(recovery) => {
                 recovery.replaying = true;
-                self.later(host, takes, What::Replay(life));
+                self.schedule_in(host, delay, StepKind::Replay(incarnation));
             }
-            None => self.seek(host, Duration::ZERO),
+            None => self.schedule_connect(host, Duration::ZERO),
         }
     }
 
     fn primary_is_ready(&mut self, host: Host, net: &mut dyn Net) {
         let Some(files) = self.node(host).files() else { return };
         if files.control.state == ControlState::InCrashRecovery {
-            self.write_checkpoint(host, Written::ShutdownCheckpoint, ControlState::InProduction);
+            self.write_checkpoint(host, RecordKind::ShutdownCheckpoint, ControlState::InProduction);
         } else if let Some(files) = self.node_mut(host).files_mut() {
             files.control.state = ControlState::InProduction;
         }
-        self.tell(News::Writable { host });
+        self.emit(PgEvent::Writable { host });
         self.vacuum_later(host);
-        self.feed(host, net);
+        self.send_to_standbys(host, net);
     }
 
     /// Writes a checkpoint's record behind everything, and pg_control.
-    fn write_checkpoint(&mut self, host: Host, what: Written, state: ControlState) {
+    fn write_checkpoint(&mut self, host: Host, kind: RecordKind, state: ControlState) {
         let Some(at) = self.node(host).point() else { return };
-        let end = self.wal.append(at, what, self.now);
+        let end = self.wal.append(at, kind, self.now);
         let timeline = self.wal.timeline(end.0);
         if let Some(files) = self.node_mut(host).files_mut() {
             files.end = end;
@@ -164,8 +169,8 @@ impl Fleet {
         if self.node(host).faults.disk_full {
             return self.die(host);
         }
-        self.write_checkpoint(host, Written::OnlineCheckpoint, ControlState::InProduction);
-        self.feed(host, net);
+        self.write_checkpoint(host, RecordKind::OnlineCheckpoint, ControlState::InProduction);
+        self.send_to_standbys(host, net);
     }
 
     /// Whether pg_control shows the timeline that is written on. Until then nobody can be rewound from here.
@@ -176,15 +181,15 @@ impl Fleet {
     }
 
     pub(super) fn ask_for_checkpoint(&mut self, host: Host) {
-        self.in_this_life(host, 20, 400, What::CheckpointAsked);
+        self.schedule_for_server(host, 20, 400, StepKind::CheckpointAsked);
     }
 
-    pub(super) fn checkpoint_asked(&mut self, host: Host, life: super::Life, net: &mut dyn Net) {
-        if self.is_alive(host, life) && !self.has_checkpoint(host) {
+    pub(super) fn checkpoint_asked(&mut self, host: Host, incarnation: super::Incarnation, net: &mut dyn Net) {
+        if self.is_alive(host, incarnation) && !self.has_checkpoint(host) {
             self.checkpoint_online(host, net);
         }
-        let done = self.is_alive(host, life) && self.has_checkpoint(host);
-        self.tell(News::Checkpointed { host, done });
+        let done = self.is_alive(host, incarnation) && self.has_checkpoint(host);
+        self.emit(PgEvent::Checkpointed { host, done });
     }
 
     // Promotion.
@@ -196,7 +201,7 @@ impl Fleet {
             return Err("pg_ctl: cannot promote server; server is not in standby mode");
         };
         recovery.promote = true;
-        if server.phase == Phase::Running && !self.node(host).faults.stands_still() {
+        if server.phase == Phase::Running && !self.node(host).faults.is_stalled() {
             self.begin_promotion(host);
         }
         Ok(())
@@ -204,15 +209,16 @@ impl Fleet {
 
     /// Receiving ends; what was received is replayed first.
     pub(super) fn begin_promotion(&mut self, host: Host) {
-        self.hang_up(host);
+        self.disconnect(host);
         let node = self.node_mut(host);
-        let (life, lag) = (node.life, node.faults.replay_lag);
+        let (incarnation, lag) = (node.incarnation, node.faults.replay_lag);
         let Some(server) = &mut node.server else { return };
         server.phase = Phase::Promoting;
         let end = node.point().map(|(_, end)| end);
         let behind = node.recovery().is_some_and(|recovery| Some(recovery.replayed) != end);
-        let takes = self.takes(host, 20, 500) + if behind { lag.min(MOST_LAG) } else { Duration::ZERO };
-        self.later(host, takes, What::Promoted(life));
+        let delay =
+            self.duration_of(host, 20, 500) + if behind { lag.min(MAX_PROMOTION_REPLAY) } else { Duration::ZERO };
+        self.schedule_in(host, delay, StepKind::Promoted(incarnation));
     }
 
     pub(super) fn promoted(&mut self, host: Host, net: &mut dyn Net) {
@@ -222,9 +228,9 @@ impl Fleet {
             return;
         }
         let from = files.end;
-        let timeline = self.wal.timeline(files.newest).max(files.taken).next();
+        let timeline = self.wal.timeline(files.newest).max(files.highest_timeline_used).next();
         let at = self.wal.promote(from, timeline, self.now);
-        let end = self.wal.append(at, Written::EndOfRecovery, self.now);
+        let end = self.wal.append(at, RecordKind::EndOfRecovery, self.now);
         let node = self.node_mut(host);
         if let Some(server) = &mut node.server {
             server.phase = Phase::Running;
@@ -233,29 +239,29 @@ impl Fleet {
         if let Some(files) = node.files_mut() {
             files.end = end;
             files.newest = end.0;
-            files.signal = false;
+            files.standby_signal = false;
             files.control.state = ControlState::InProduction;
             files.control.min_recovery = Some((timeline, end.1));
         }
-        self.tell(News::Promoted { host, branch: end.0 });
-        self.tell(News::Writable { host });
-        self.in_this_life(host, 1000, 30_000, What::Checkpoint);
+        self.emit(PgEvent::Promoted { host, branch: end.0 });
+        self.emit(PgEvent::Writable { host });
+        self.schedule_for_server(host, 1000, 30_000, StepKind::Checkpoint);
         self.vacuum_later(host);
         // Whoever cascades from here hears that the timeline has ended, and asks for the next one.
         self.close_standbys(host);
-        self.feed(host, net);
-        self.work_hears(host, Heard::Writable);
+        self.send_to_standbys(host, net);
+        self.on_server_event(host, ServerEvent::Writable);
     }
 
     // Stopping.
 
     /// SIGINT: clients first, then the checkpoint, then the standbys, then the archive.
     pub(super) fn stop_fast(&mut self, host: Host) {
-        let still = self.node(host).faults.stands_still();
-        let life = self.node(host).life;
+        let stalled = self.node(host).faults.is_stalled();
+        let incarnation = self.node(host).incarnation;
         let Some(server) = &mut self.node_mut(host).server else { return };
-        if still {
-            server.heard.get_or_insert(Signal::Int);
+        if stalled {
+            server.pending_signal.get_or_insert(Signal::Int);
             return;
         }
         match server.phase {
@@ -267,10 +273,10 @@ impl Fleet {
                     files.control.state = ControlState::ShuttingDown;
                 }
                 self.fail_pending(host);
-                self.hang_up(host);
-                let takes = self.takes(host, 100, 1000);
-                let takes = self.node(host).faults.stop_takes.unwrap_or(takes);
-                self.later(host, takes, What::ShutDown(life));
+                self.disconnect(host);
+                let delay = self.duration_of(host, 100, 1000);
+                let delay = self.node(host).faults.stop_takes.unwrap_or(delay);
+                self.schedule_in(host, delay, StepKind::ShutDown(incarnation));
             }
             Phase::ShuttingDown | Phase::Sending | Phase::Archiving | Phase::Quitting => {}
         }
@@ -278,10 +284,10 @@ impl Fleet {
 
     /// SIGQUIT: everything ends as it is.
     pub(super) fn quit(&mut self, host: Host) {
-        let still = self.node(host).faults.stands_still();
+        let stalled = self.node(host).faults.is_stalled();
         let Some(server) = &mut self.node_mut(host).server else { return };
-        if still {
-            server.heard = Some(Signal::Quit);
+        if stalled {
+            server.pending_signal = Some(Signal::Quit);
             return;
         }
         if server.phase == Phase::Quitting {
@@ -289,15 +295,15 @@ impl Fleet {
         }
         server.phase = Phase::Quitting;
         self.fail_pending(host);
-        self.hang_up(host);
-        self.in_this_life(host, 2, 20, What::Gone);
+        self.disconnect(host);
+        self.schedule_for_server(host, 2, 20, StepKind::Exited);
     }
 
     /// SIGKILL to all of it: at once, unless the disk holds them.
     pub(super) fn kill(&mut self, host: Host) {
         if self.node(host).faults.hung {
             if let Some(server) = &mut self.node_mut(host).server {
-                server.doomed = true;
+                server.kill_pending = true;
             }
             return;
         }
@@ -313,21 +319,21 @@ impl Fleet {
         if node.faults.disk_full {
             return self.die(host);
         }
-        let life = node.life;
+        let incarnation = node.incarnation;
         match node.recovery().map(|recovery| recovery.replayed) {
             Some(replayed) => self.restartpoint(host, replayed, ControlState::ShutDownInRecovery),
             None => {
-                self.write_checkpoint(host, Written::ShutdownCheckpoint, ControlState::ShutDown);
-                self.feed(host, net);
+                self.write_checkpoint(host, RecordKind::ShutdownCheckpoint, ControlState::ShutDown);
+                self.send_to_standbys(host, net);
             }
         }
         if let Some(server) = &mut self.node_mut(host).server {
             server.phase = Phase::Sending;
         }
         if let Some(position) = self.shutdown_position(host) {
-            self.work_hears(host, Heard::ShutDown(position));
+            self.on_server_event(host, ServerEvent::ShutDown(position));
         }
-        self.later(host, self.traits.silence, What::SendingLate(life));
+        self.schedule_in(host, self.config.replication_timeout, StepKind::WalSenderTimeout(incarnation));
         self.check_sent(host);
     }
 
@@ -361,15 +367,15 @@ impl Fleet {
         let end = node.point().map(|(_, end)| end);
         let waits = self.standbys(host).any(|standby| {
             let standby = self.node(standby);
-            standby.link().and_then(|link| link.confirmed) < end
+            standby.connection().and_then(|link| link.confirmed) < end
         });
-        let haunted = server.ghosts.values().any(|until| *until > self.now);
-        if server.phase == Phase::Sending && !waits && !haunted {
+        let has_stale_walsender = server.stale_walsenders.values().any(|until| *until > self.now);
+        if server.phase == Phase::Sending && !waits && !has_stale_walsender {
             self.begin_archiving(host);
         }
     }
 
-    pub(super) fn sending_late(&mut self, host: Host) {
+    pub(super) fn walsender_timeout(&mut self, host: Host) {
         if self.node(host).server.as_ref().is_some_and(|server| server.phase == Phase::Sending) {
             self.begin_archiving(host);
         }
@@ -382,7 +388,7 @@ impl Fleet {
             server.phase = Phase::Archiving;
         }
         if !hangs {
-            self.in_this_life(host, 2, 30, What::Archived);
+            self.schedule_for_server(host, 2, 30, StepKind::Archived);
         }
     }
 
@@ -396,32 +402,32 @@ impl Fleet {
 
     /// The postmaster is gone, with everything that was only in memory.
     pub(super) fn die(&mut self, host: Host) {
-        self.vanish(host);
+        self.clean_up_after_exit(host);
         if !self.node(host).faults.off {
-            self.tell(News::PostmasterGone { host });
+            self.emit(PgEvent::PostmasterGone { host });
         }
-        self.work_hears(host, Heard::Gone);
+        self.on_server_event(host, ServerEvent::Gone);
         self.settle(host);
     }
 
     /// What dying does to everybody else.
-    fn vanish(&mut self, host: Host) {
+    fn clean_up_after_exit(&mut self, host: Host) {
         self.fail_pending(host);
-        self.hang_up(host);
+        self.disconnect(host);
         self.close_standbys(host);
         self.disconnect_readers(host);
-        self.leave_min_recovery(host);
+        self.maybe_update_min_recovery(host);
         let node = self.node_mut(host);
         node.server = None;
-        node.life += 1;
-        node.notes.timeline.set(None);
+        node.incarnation += 1;
+        node.supervisor.timeline.set(None);
     }
 
     /// How far a standby's files had come is noted only now and then; afterwards it may be anything up to the truth.
-    fn leave_min_recovery(&mut self, host: Host) {
+    fn maybe_update_min_recovery(&mut self, host: Host) {
         let Some(replayed) = self.node(host).recovery().map(|recovery| recovery.replayed) else { return };
         let dirty = self.node(host).files().is_some_and(|files| !files.control.is_clean());
-        if dirty && self.chance.happens(1, 2) {
+        if dirty && self.rng.ratio(1, 2) {
             self.restartpoint(host, replayed, ControlState::InArchiveRecovery);
         }
     }
@@ -437,34 +443,34 @@ impl Fleet {
             return self.quit(host);
         }
         self.fail_pending(host);
-        self.hang_up(host);
+        self.disconnect(host);
         self.close_standbys(host);
         self.disconnect_readers(host);
-        self.leave_min_recovery(host);
+        self.maybe_update_min_recovery(host);
         let node = self.node_mut(host);
-        node.life += 1;
+        node.incarnation += 1;
         let recovery = node.files().map(Recovery::new);
         if let Some(server) = &mut node.server {
             server.phase = Phase::Starting;
             server.recovery = recovery.filter(|_| server.recovery.is_some());
         }
         if let Some(files) = node.files_mut() {
-            let standby = files.signal;
+            let standby = files.standby_signal;
             files.control.state = if standby { ControlState::InArchiveRecovery } else { ControlState::InCrashRecovery };
         }
-        self.in_this_life(host, 50, 1500, What::Ready);
+        self.schedule_for_server(host, 50, 1500, StepKind::Ready);
         self.settle(host);
     }
 
     /// A single-user run: ends a crash cleanly, lets nobody in. Whatever it was before, it ends like a primary.
-    pub(super) fn recover_alone(&mut self, host: Host) {
+    pub(super) fn run_single_user(&mut self, host: Host) {
         if let Some(files) = self.node_mut(host).files_mut() {
-            files.signal = false;
+            files.standby_signal = false;
         }
         if self.node(host).files().is_some_and(|files| !files.control.is_clean()) {
-            self.write_checkpoint(host, Written::ShutdownCheckpoint, ControlState::InProduction);
+            self.write_checkpoint(host, RecordKind::ShutdownCheckpoint, ControlState::InProduction);
         }
-        self.write_checkpoint(host, Written::ShutdownCheckpoint, ControlState::ShutDown);
+        self.write_checkpoint(host, RecordKind::ShutdownCheckpoint, ControlState::ShutDown);
     }
 }
 
@@ -476,8 +482,8 @@ impl Recovery {
         Self {
             replayed: consistent,
             replayed_at: None,
-            reads_own: consistent < end,
-            strays: None,
+            replaying_local_wal: consistent < end,
+            wrong_timeline: None,
             replaying: false,
             paused: false,
             received: None,
@@ -490,4 +496,4 @@ impl Recovery {
 }
 
 /// However far behind, a promotion replays no longer than this.
-const MOST_LAG: Duration = Duration::from_secs(60);
+const MAX_PROMOTION_REPLAY: Duration = Duration::from_secs(60);

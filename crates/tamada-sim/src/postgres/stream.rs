@@ -5,79 +5,79 @@
 
 use std::time::Duration;
 
-use tamada_model::{Lsn, Misled, Role, Slot, SlotPlace, SlotUser, Upstream, WantedSlot};
+use tamada_model::{Lsn, Role, Slot, SlotConsumer, SlotPlace, StaleHistoryFile, Upstream, WantedSlot};
 
-use super::node::{Files, Link, Phase, Receiving};
-use super::{Fleet, Life, Net, News, Serial, What};
+use super::node::{Connection, Files, Phase, Receiving};
+use super::{ConnectionId, Incarnation, Net, PgEvent, PgModel, StepKind};
 use crate::Host;
 use crate::wal::{BranchId, Point, segment_start};
 
 /// How an upstream answers a standby.
 enum Admission {
-    Welcome,
+    Accepted,
     Refused(&'static str),
     /// Let in, though it has another history.
-    Mistaken,
+    AcceptedWrongHistory,
     /// It gets the rest of the segment in which its timeline was left. Before it sees that it has more, it confirms that.
-    SentAway(&'static str),
+    AcceptedUntilSegmentEnd(&'static str),
 }
 
 /// Said of a standby that is broken from then on, until it is pointed elsewhere.
-const MISTAKEN: &str = "it streamed another history under the number of its own";
+const WRONG_HISTORY: &str = "it streamed another history under the number of its own";
 
-const LEFT: &str = "the upstream's timeline was left before its own position";
+const PAST_FORK: &str = "the upstream's timeline was left before its own position";
 
 /// How long a standby that has to ask anew is still heard.
-const FAREWELL: Duration = Duration::from_millis(10);
+const DISCONNECT_DELAY: Duration = Duration::from_millis(10);
 
 /// Servers are counted from 1.
-const NO_SERVER: Life = 0;
+const NO_SERVER: Incarnation = 0;
 
 /// TCP tries again after this, then after twice as long, and so on.
 const FIRST_RESEND: Duration = Duration::from_millis(200);
 const LAST_RESEND: Duration = Duration::from_secs(2);
 
 /// It has all that there is up to its dead end.
-fn is_through(own: &Files, (_, end): Point) -> bool {
+fn has_reached(own: &Files, (_, end): Point) -> bool {
     own.end.1 >= end
 }
 
-impl Fleet {
+impl PgModel {
     /// From now on it tries to stream; first after a moment, or when its interval has passed.
-    pub(super) fn seek(&mut self, host: Host, pause: Duration) {
-        let moment = self.takes(host, 2, 20);
+    pub(super) fn schedule_connect(&mut self, host: Host, pause: Duration) {
+        let moment = self.duration_of(host, 2, 20);
         let node = self.node_mut(host);
-        node.serial += 1;
-        let serial = node.serial;
+        node.connection_count += 1;
+        let connection = node.connection_count;
         let has_upstream = node.files().is_some_and(|files| files.upstream.is_some());
         let Some(recovery) = node.recovery_mut() else { return };
-        let wanted = has_upstream && !recovery.reads_own;
-        recovery.receiving = if wanted { Receiving::Waiting(serial) } else { Receiving::Off };
+        let wanted = has_upstream && !recovery.replaying_local_wal;
+        recovery.receiving = if wanted { Receiving::Waiting(connection) } else { Receiving::Off };
         if wanted {
-            self.later(host, pause + moment, What::Connect(serial));
+            self.schedule_in(host, pause + moment, StepKind::Connect(connection));
         }
     }
 
     /// A failed attempt is followed by the next one an interval after it began.
-    fn seek_again(&mut self, host: Host) {
-        let retry = self.traits.retry;
+    fn schedule_reconnect(&mut self, host: Host) {
+        let retry = self.config.retry_interval;
         let tried = self.node(host).recovery().and_then(|recovery| recovery.tried);
         let pause = tried.map_or(Duration::ZERO, |tried| retry.saturating_sub(self.now.since(tried)));
-        self.seek(host, pause);
+        self.schedule_connect(host, pause);
     }
 
-    fn waits(&self, host: Host, serial: Serial) -> bool {
+    fn is_waiting_to_connect(&self, host: Host, connection: ConnectionId) -> bool {
         let node = self.node(host);
         let running = node.server.as_ref().is_some_and(|server| server.phase == Phase::Running);
         running
             && node.recovery().is_some_and(|recovery| match recovery.receiving {
-                Receiving::Waiting(waiting) => waiting == serial,
+                Receiving::Waiting(waiting) => waiting == connection,
                 Receiving::Off | Receiving::Streaming(_) => false,
             })
     }
 
-    pub(super) fn connect(&mut self, host: Host, serial: Serial, net: &mut dyn Net) {
-        if !self.waits(host, serial) {
+    pub(super) fn connect(&mut self, host: Host, connection: ConnectionId, net: &mut dyn Net) {
+        if !self.is_waiting_to_connect(host, connection) {
             return;
         }
         let now = self.now;
@@ -86,11 +86,11 @@ impl Fleet {
         if let Some(recovery) = node.recovery_mut() {
             recovery.tried = Some(now);
         }
-        let Some(upstream) = upstream else { return self.seek(host, self.traits.retry) };
+        let Some(upstream) = upstream else { return self.schedule_connect(host, self.config.retry_interval) };
         match net.delay(host, upstream).zip(net.delay(upstream, host)) {
             Some((there, back)) => {
-                let moment = self.takes(host, 1, 5);
-                self.later(host, there + back + moment, What::Accept(serial, upstream));
+                let moment = self.duration_of(host, 1, 5);
+                self.schedule_in(host, there + back + moment, StepKind::Accept(connection, upstream));
             }
             None => self.refused(host, "the upstream cannot be reached"),
         }
@@ -98,34 +98,34 @@ impl Fleet {
 
     fn refused(&mut self, host: Host, why: &'static str) {
         let Some(recovery) = self.node_mut(host).recovery_mut() else { return };
-        if recovery.refused != Some(why) && recovery.refused != Some(MISTAKEN) {
+        if recovery.refused != Some(why) && recovery.refused != Some(WRONG_HISTORY) {
             recovery.refused = Some(why);
-            self.note(host, format!("cannot stream: {why}"));
+            self.trace(host, format!("cannot stream: {why}"));
         }
-        self.seek(host, self.traits.retry);
+        self.schedule_connect(host, self.config.retry_interval);
     }
 
-    pub(super) fn accept(&mut self, host: Host, serial: Serial, upstream: Host, net: &mut dyn Net) {
-        if !self.waits(host, serial) {
+    pub(super) fn accept(&mut self, host: Host, connection: ConnectionId, upstream: Host, net: &mut dyn Net) {
+        if !self.is_waiting_to_connect(host, connection) {
             return;
         }
         self.learn_timelines(host, upstream);
-        self.move_to_twin(host, upstream);
+        self.move_to_identical_promotion(host, upstream);
         match self.admission(host, upstream) {
             Admission::Refused(why) => self.refused(host, why),
-            Admission::Mistaken => {
-                if self.node(host).recovery().is_some_and(|recovery| recovery.refused != Some(MISTAKEN)) {
-                    self.tell(News::Mixed { host, upstream });
+            Admission::AcceptedWrongHistory => {
+                if self.node(host).recovery().is_some_and(|recovery| recovery.refused != Some(WRONG_HISTORY)) {
+                    self.emit(PgEvent::MixedHistories { host, upstream });
                 }
-                self.refused(host, MISTAKEN);
+                self.refused(host, WRONG_HISTORY);
             }
-            Admission::Welcome => self.stream(host, serial, upstream, net),
-            Admission::SentAway(why) => {
-                let is_news = self.node(host).recovery().is_some_and(|recovery| recovery.refused != Some(why));
-                if is_news {
-                    self.note(host, format!("cannot stream: {why}"));
+            Admission::Accepted => self.stream(host, connection, upstream, net),
+            Admission::AcceptedUntilSegmentEnd(why) => {
+                let is_new_reason = self.node(host).recovery().is_some_and(|recovery| recovery.refused != Some(why));
+                if is_new_reason {
+                    self.trace(host, format!("cannot stream: {why}"));
                 }
-                self.stream(host, serial, upstream, net);
+                self.stream(host, connection, upstream, net);
                 if let Some(recovery) = self.node_mut(host).recovery_mut() {
                     recovery.refused = Some(why);
                 }
@@ -133,9 +133,9 @@ impl Fleet {
         }
     }
 
-    fn move_to_twin(&mut self, host: Host, upstream: Host) {
+    fn move_to_identical_promotion(&mut self, host: Host, upstream: Host) {
         let points = self.node(host).point().zip(self.node(upstream).point());
-        if let Some(twin) = points.and_then(|(own, theirs)| self.wal.twin(own, theirs))
+        if let Some(twin) = points.and_then(|(own, remote)| self.wal.identical_promotion(own, remote))
             && let Some(files) = self.node_mut(host).files_mut()
         {
             files.end = twin;
@@ -145,12 +145,12 @@ impl Fleet {
     /// The history files of the upstream's timelines are fetched, whether or not they help; not those whose names are
     /// here already.
     fn learn_timelines(&mut self, host: Host, upstream: Host) {
-        if !self.node(upstream).answers() {
+        if !self.node(upstream).is_responsive() {
             return;
         }
         let Some(files) = self.node(upstream).files() else { return };
-        let theirs = files.end.0;
-        self.learn_timeline(host, theirs);
+        let remote = files.end.0;
+        self.learn_timeline(host, remote);
     }
 
     pub(super) fn learn_timeline(&mut self, host: Host, branch: BranchId) {
@@ -167,109 +167,111 @@ impl Fleet {
 
     fn admission(&self, host: Host, upstream: Host) -> Admission {
         let (standby, up) = (self.node(host), self.node(upstream));
-        if !up.answers() {
+        if !up.is_responsive() {
             return Admission::Refused("the upstream does not run, or lets nobody in");
         }
-        let (Some(own), Some(files), Some(theirs)) = (standby.files(), up.files(), up.point()) else {
+        let (Some(own), Some(files), Some(remote)) = (standby.files(), up.files(), up.point()) else {
             return Admission::Refused("the upstream has no data");
         };
         if own.system_id != files.system_id {
             return Admission::Refused("the upstream belongs to another cluster");
         }
-        let by_slot = self.traits.use_slots && ![host, upstream].map(Some).contains(&self.traits.outside);
+        let by_slot = self.config.use_slots && ![host, upstream].map(Some).contains(&self.config.remote_site);
         if by_slot && !files.slots.contains_key(host.name()) {
             return Admission::Refused("its replication slot does not exist");
         }
         if own.end.1 < files.wal_from {
             return Admission::Refused("requested WAL segment has already been removed");
         }
-        if self.dead_end(own, theirs).is_some_and(|end| is_through(own, end)) {
+        if self.dead_end(own, remote).is_some_and(|end| has_reached(own, end)) {
             return Admission::Refused(
                 "it has a history file of another timeline of that number, and goes on to neither",
             );
         }
-        let strays = standby.recovery().and_then(|recovery| recovery.strays);
-        if strays.is_some_and(|way| self.wal.limit(way, theirs).is_some()) && segment_start(own.end.1) <= theirs.1 {
-            return Admission::Mistaken;
+        let wrong_timeline = standby.recovery().and_then(|recovery| recovery.wrong_timeline);
+        if wrong_timeline.is_some_and(|way| self.wal.limit(way, remote).is_some())
+            && segment_start(own.end.1) <= remote.1
+        {
+            return Admission::AcceptedWrongHistory;
         }
-        self.compare(own.end, theirs)
+        self.compare(own.end, remote)
     }
 
     /// PostgreSQL looks at its newest history file only, and fetches none that is there. If that is of a timeline which the
     /// upstream has not come through, the end of its own is as far as it gets.
-    fn dead_end(&self, own: &Files, theirs: Point) -> Option<Point> {
-        let [timeline, newest, latest] = [own.end.0, own.newest, theirs.0].map(|branch| self.wal.timeline(branch));
-        let there = self.wal.on_timeline(newest, theirs).map(|(branch, _)| self.wal.history(branch));
+    fn dead_end(&self, own: &Files, remote: Point) -> Option<Point> {
+        let [timeline, newest, latest] = [own.end.0, own.newest, remote.0].map(|branch| self.wal.timeline(branch));
+        let there = self.wal.on_timeline(newest, remote).map(|(branch, _)| self.wal.history(branch));
         let hides = newest >= latest && latest > timeline && there != Some(self.wal.history(own.newest));
-        self.wal.on_timeline(timeline, theirs).filter(|_| hides)
+        self.wal.on_timeline(timeline, remote).filter(|_| hides)
     }
 
     /// Whatever any agent does short of a new copy: the WAL it needs is gone, or it knows a later timeline and stays with
     /// that, or it has begun to mix two histories.
     pub fn never_streams(&self, host: Host, upstream: Host) -> bool {
-        let mixes = self.node(host).recovery().is_some_and(|recovery| recovery.refused == Some(MISTAKEN));
-        let (Some(own), Some(theirs)) = (self.node(host).files(), self.node(upstream).files()) else { return false };
-        let is_starved = own.end.1 < theirs.wal_from && !self.restores(host);
-        mixes || is_starved || self.wal.timeline(own.newest) > self.wal.timeline(theirs.end.0)
+        let mixes = self.node(host).recovery().is_some_and(|recovery| recovery.refused == Some(WRONG_HISTORY));
+        let (Some(own), Some(remote)) = (self.node(host).files(), self.node(upstream).files()) else { return false };
+        let is_starved = own.end.1 < remote.wal_from && !self.restores(host);
+        mixes || is_starved || self.wal.timeline(own.newest) > self.wal.timeline(remote.end.0)
     }
 
     /// It has a history file of another timeline of a number that was passed on the way `there`, and its next start would go
     /// on to that one.
-    pub fn heads_elsewhere(&self, host: Host, there: Point) -> bool {
+    pub fn targets_other_timeline(&self, host: Host, there: Point) -> bool {
         let Some(own) = self.node(host).files() else { return false };
         let Ok(local) = self.local_position(host) else { return false };
-        let heads_for = self.heads_for(own, local.timeline, local.lsn);
-        let namesake = self.wal.on_timeline(self.wal.timeline(heads_for), there);
-        namesake.is_some_and(|(branch, _)| self.wal.history(branch) != self.wal.history(heads_for))
+        let recovery_target = self.recovery_target(own, local.timeline, local.lsn);
+        let same_id = self.wal.on_timeline(self.wal.timeline(recovery_target), there);
+        same_id.is_some_and(|(branch, _)| self.wal.history(branch) != self.wal.history(recovery_target))
     }
 
     /// By numbers, as PostgreSQL does it.
-    fn compare(&self, own: Point, theirs: Point) -> Admission {
+    fn compare(&self, own: Point, remote: Point) -> Admission {
         let timeline = self.wal.timeline(own.0);
-        if self.wal.timeline(theirs.0) < timeline {
+        if self.wal.timeline(remote.0) < timeline {
             return Admission::Refused("the upstream's timeline is behind");
         }
-        let Some((branch, left)) = self.wal.on_timeline(timeline, theirs) else {
+        let Some((branch, left)) = self.wal.on_timeline(timeline, remote) else {
             return Admission::Refused("its timeline is not in the upstream's history");
         };
-        let current = self.wal.timeline(theirs.0) == timeline;
+        let current = self.wal.timeline(remote.0) == timeline;
         let reached = if current { segment_start(own.1) <= left } else { own.1 <= left };
-        let same = branch == own.0 || self.wal.is_ancestor(own, theirs);
+        let same = branch == own.0 || self.wal.is_ancestor(own, remote);
         match (reached, same) {
-            (true, true) => Admission::Welcome,
-            (true, false) => Admission::Mistaken,
+            (true, true) => Admission::Accepted,
+            (true, false) => Admission::AcceptedWrongHistory,
             (false, _) if current => Admission::Refused("it is ahead of the upstream"),
-            (false, _) if segment_start(own.1) < left => Admission::SentAway(LEFT),
-            (false, _) => Admission::Refused(LEFT),
+            (false, _) if segment_start(own.1) < left => Admission::AcceptedUntilSegmentEnd(PAST_FORK),
+            (false, _) => Admission::Refused(PAST_FORK),
         }
     }
 
-    fn stream(&mut self, host: Host, serial: Serial, upstream: Host, net: &mut dyn Net) {
+    fn stream(&mut self, host: Host, connection: ConnectionId, upstream: Host, net: &mut dyn Net) {
         let up = self.node(upstream);
-        let (life, latest_end, now) = (up.life, up.point().map_or(Lsn::ZERO, |(_, end)| end), self.now);
+        let (incarnation, latest_end, now) = (up.incarnation, up.point().map_or(Lsn::ZERO, |(_, end)| end), self.now);
         let writable = up.is_writable();
         let node = self.node_mut(host);
         let end = node.point().map_or(Lsn::ZERO, |(_, end)| end);
         let Some(recovery) = node.recovery_mut() else { return };
         recovery.refused = None;
         recovery.received.get_or_insert(segment_start(end));
-        recovery.receiving = Receiving::Streaming(Link {
-            serial,
+        recovery.receiving = Receiving::Streaming(Connection {
+            id: connection,
             upstream,
-            life,
+            incarnation,
             in_flight: None,
             stalled: None,
-            heard: now,
+            last_contact: now,
             confirmed: None,
             may_be_synchronous: writable,
             latest_end,
             fed_back: None,
         });
         if let Some(server) = &mut self.node_mut(upstream).server {
-            server.ghosts.remove(&host);
+            server.stale_walsenders.remove(&host);
         }
         self.use_slot(upstream, host, true);
-        self.later(host, self.traits.silence / 2, What::Keepalive(serial));
+        self.schedule_in(host, self.config.replication_timeout / 2, StepKind::Keepalive(connection));
         self.report(host, net);
         self.send(host, net);
     }
@@ -282,7 +284,7 @@ impl Fleet {
     }
 
     /// What is new here goes to all who stream from here.
-    pub(super) fn feed(&mut self, host: Host, net: &mut dyn Net) {
+    pub(super) fn send_to_standbys(&mut self, host: Host, net: &mut dyn Net) {
         for standby in self.hosts() {
             if self.sender(host, standby).is_some() {
                 self.send(standby, net);
@@ -292,49 +294,49 @@ impl Fleet {
 
     /// Sends a standby all that its upstream has, unless something is on its way already.
     fn send(&mut self, standby: Host, net: &mut dyn Net) {
-        let Some(link) = self.node(standby).link() else { return };
+        let Some(link) = self.node(standby).connection() else { return };
         if link.in_flight.is_some() || link.stalled.is_some() {
             return;
         }
-        let (serial, upstream) = (link.serial, link.upstream);
+        let (connection, upstream) = (link.id, link.upstream);
         let Some((to, own)) = self.node(upstream).point().zip(self.node(standby).files()) else { return };
         let (from, dead_end) = (own.end, self.dead_end(own, to));
-        let (to, gets_no_further) = (dead_end.unwrap_or(to), dead_end.is_some_and(|end| is_through(own, end)));
+        let (to, gets_no_further) = (dead_end.unwrap_or(to), dead_end.is_some_and(|end| has_reached(own, end)));
         if self.wal.is_ancestor(to, from) && !gets_no_further {
             return;
         }
         if !self.wal.is_ancestor(from, to) || gets_no_further {
             // The upstream went another way; the standby has to ask anew, and hears so.
-            return self.later(standby, FAREWELL, What::Lost(serial));
+            return self.schedule_in(standby, DISCONNECT_DELAY, StepKind::Lost(connection));
         }
         match net.delay(upstream, standby) {
             Some(delay) => {
                 let moment = self.now + delay;
-                if let Some(link) = self.node_mut(standby).link_mut(serial) {
+                if let Some(link) = self.node_mut(standby).connection_mut(connection) {
                     link.in_flight = Some(moment);
                 }
-                self.at(moment, standby, What::Arrive(serial, to));
+                self.schedule_at(moment, standby, StepKind::Arrive(connection, to));
             }
-            None => self.stall(standby, serial),
+            None => self.stall(standby, connection),
         }
     }
 
-    fn stall(&mut self, standby: Host, serial: Serial) {
-        let Some(link) = self.node_mut(standby).link_mut(serial) else { return };
+    fn stall(&mut self, standby: Host, connection: ConnectionId) {
+        let Some(link) = self.node_mut(standby).connection_mut(connection) else { return };
         let again = link.stalled.map_or(FIRST_RESEND, |last| (last * 2).min(LAST_RESEND));
         link.stalled = Some(again);
-        self.later(standby, again, What::Resend(serial));
+        self.schedule_in(standby, again, StepKind::Resend(connection));
     }
 
     /// Whatever did not get through, in both directions.
-    pub(super) fn resend(&mut self, standby: Host, serial: Serial, net: &mut dyn Net) {
-        let Some(link) = self.node(standby).link().filter(|link| link.serial == serial) else { return };
-        let (upstream, gone) = (link.upstream, self.node(link.upstream).life != link.life);
+    pub(super) fn resend(&mut self, standby: Host, connection: ConnectionId, net: &mut dyn Net) {
+        let Some(link) = self.node(standby).connection().filter(|link| link.id == connection) else { return };
+        let (upstream, gone) = (link.upstream, self.node(link.upstream).incarnation != link.incarnation);
         match net.delay(upstream, standby).zip(net.delay(standby, upstream)) {
-            None => self.stall(standby, serial),
-            Some((delay, _)) if gone => self.later(standby, delay, What::Lost(serial)),
+            None => self.stall(standby, connection),
+            Some((delay, _)) if gone => self.schedule_in(standby, delay, StepKind::Lost(connection)),
             Some(_) => {
-                if let Some(link) = self.node_mut(standby).link_mut(serial) {
+                if let Some(link) = self.node_mut(standby).connection_mut(connection) {
                     link.stalled = None;
                 }
                 self.report(standby, net);
@@ -344,13 +346,13 @@ impl Fleet {
     }
 
     /// WAL reaches a standby, which flushes it and says so.
-    pub(super) fn arrive(&mut self, standby: Host, serial: Serial, to: Point, net: &mut dyn Net) {
+    pub(super) fn arrive(&mut self, standby: Host, connection: ConnectionId, to: Point, net: &mut dyn Net) {
         if self.node(standby).faults.disk_full {
             return self.die(standby);
         }
-        let Some(upstream) = self.node(standby).link().map(|link| link.upstream) else { return };
+        let Some(upstream) = self.node(standby).connection().map(|link| link.upstream) else { return };
         let writable = self.node(upstream).is_writable();
-        let Some(link) = self.node_mut(standby).link_mut(serial) else { return };
+        let Some(link) = self.node_mut(standby).connection_mut(connection) else { return };
         link.in_flight = None;
         link.latest_end = to.1;
         // What is written since a promotion comes only to who has asked anew.
@@ -361,27 +363,29 @@ impl Fleet {
         }
         self.catch_up(standby);
         self.report(standby, net);
-        self.feed(standby, net);
+        self.send_to_standbys(standby, net);
         self.send(standby, net);
     }
 
     /// Tells the upstream what is flushed here.
     fn report(&mut self, standby: Host, net: &mut dyn Net) {
-        let Some((link, (_, flushed))) = self.node(standby).link().zip(self.node(standby).point()) else { return };
-        let (serial, upstream) = (link.serial, link.upstream);
+        let Some((link, (_, flushed))) = self.node(standby).connection().zip(self.node(standby).point()) else {
+            return;
+        };
+        let (connection, upstream) = (link.id, link.upstream);
         match net.delay(standby, upstream) {
-            Some(delay) => self.later(standby, delay, What::Confirm(serial, flushed)),
-            None if self.node(standby).link().is_some_and(|link| link.stalled.is_none()) => {
-                self.stall(standby, serial);
+            Some(delay) => self.schedule_in(standby, delay, StepKind::Confirm(connection, flushed)),
+            None if self.node(standby).connection().is_some_and(|link| link.stalled.is_none()) => {
+                self.stall(standby, connection);
             }
             None => {}
         }
     }
 
-    pub(super) fn confirm(&mut self, standby: Host, serial: Serial, flushed: Lsn) {
+    pub(super) fn confirm(&mut self, standby: Host, connection: ConnectionId, flushed: Lsn) {
         let now = self.now;
-        let Some(link) = self.node_mut(standby).link_mut(serial) else { return };
-        link.heard = now;
+        let Some(link) = self.node_mut(standby).connection_mut(connection) else { return };
+        link.last_contact = now;
         link.confirmed = link.confirmed.max(Some(flushed));
         let upstream = link.upstream;
         if self.sender(upstream, standby).is_none() {
@@ -391,59 +395,59 @@ impl Fleet {
         if let Some(slot) = slot {
             slot.restart_lsn = slot.restart_lsn.max(Some(flushed));
         }
-        self.feed_back(standby, serial);
-        self.release(upstream);
+        self.feed_back(standby, connection);
+        self.release_waiters(upstream);
         self.check_sent(upstream);
     }
 
     /// Both sides ask whether the other is still there, and give up when they have heard nothing for too long.
-    pub(super) fn keepalive(&mut self, standby: Host, serial: Serial, net: &mut dyn Net) {
-        let Some(link) = self.node(standby).link().filter(|link| link.serial == serial) else { return };
-        let (upstream, gone) = (link.upstream, self.node(link.upstream).life != link.life);
-        let silent = self.now.since(link.heard) >= self.traits.silence;
+    pub(super) fn keepalive(&mut self, standby: Host, connection: ConnectionId, net: &mut dyn Net) {
+        let Some(link) = self.node(standby).connection().filter(|link| link.id == connection) else { return };
+        let (upstream, gone) = (link.upstream, self.node(link.upstream).incarnation != link.incarnation);
+        let timed_out = self.now.since(link.last_contact) >= self.config.replication_timeout;
         let through = net.delay(upstream, standby).and_then(|_| net.delay(standby, upstream)).is_some();
-        let still = [standby, upstream].iter().any(|host| self.node(*host).faults.stands_still());
+        let stalled = [standby, upstream].iter().any(|host| self.node(*host).faults.is_stalled());
         if through && gone {
-            self.lost(standby, serial);
-        } else if through && !still {
+            self.lost(standby, connection);
+        } else if through && !stalled {
             let now = self.now;
-            if let Some(link) = self.node_mut(standby).link_mut(serial) {
-                link.heard = now;
+            if let Some(link) = self.node_mut(standby).connection_mut(connection) {
+                link.last_contact = now;
             }
-            self.later(standby, self.traits.silence / 2, What::Keepalive(serial));
-        } else if silent {
-            self.note(standby, "nothing heard for too long: the connection is given up");
-            self.lost(standby, serial);
+            self.schedule_in(standby, self.config.replication_timeout / 2, StepKind::Keepalive(connection));
+        } else if timed_out {
+            self.trace(standby, "nothing heard for too long: the connection is given up");
+            self.lost(standby, connection);
         } else {
-            self.later(standby, self.traits.silence / 2, What::Keepalive(serial));
+            self.schedule_in(standby, self.config.replication_timeout / 2, StepKind::Keepalive(connection));
         }
     }
 
     /// The upstream's server is gone, or has done with this timeline: its host says so, if it can still be heard.
-    pub(super) fn closed(&mut self, standby: Host, serial: Serial, net: &mut dyn Net) {
-        let Some(link) = self.node(standby).link().filter(|link| link.serial == serial) else { return };
+    pub(super) fn closed(&mut self, standby: Host, connection: ConnectionId, net: &mut dyn Net) {
+        let Some(link) = self.node(standby).connection().filter(|link| link.id == connection) else { return };
         match net.delay(link.upstream, standby) {
             Some(delay) => {
                 let behind_all = link.in_flight.map_or(self.now, |moment| moment + Duration::from_nanos(1));
-                self.at(behind_all.max(self.now + delay), standby, What::Lost(serial));
+                self.schedule_at(behind_all.max(self.now + delay), standby, StepKind::Lost(connection));
             }
             // Otherwise it is found out when something else is sent again.
-            None if link.stalled.is_none() => self.stall(standby, serial),
+            None if link.stalled.is_none() => self.stall(standby, connection),
             None => {}
         }
     }
 
     /// The standby's side of a connection ends.
-    pub(super) fn lost(&mut self, standby: Host, serial: Serial) {
-        if self.node(standby).link().is_some_and(|link| link.serial == serial) {
-            self.hang_up(standby);
-            self.seek_again(standby);
+    pub(super) fn lost(&mut self, standby: Host, connection: ConnectionId) {
+        if self.node(standby).connection().is_some_and(|link| link.id == connection) {
+            self.disconnect(standby);
+            self.schedule_reconnect(standby);
         }
     }
 
     /// The WAL receiver ends. The upstream hears it, unless the host is gone with it.
-    pub(super) fn hang_up(&mut self, standby: Host) {
-        let Some(link) = self.node(standby).link() else {
+    pub(super) fn disconnect(&mut self, standby: Host) {
+        let Some(link) = self.node(standby).connection() else {
             if let Some(recovery) = self.node_mut(standby).recovery_mut() {
                 recovery.receiving = Receiving::Off;
             }
@@ -457,38 +461,38 @@ impl Fleet {
         if !fed {
             return;
         }
-        let (silent, until) = (self.node(standby).faults.off, self.now + self.traits.silence);
+        let (timed_out, until) = (self.node(standby).faults.off, self.now + self.config.replication_timeout);
         self.use_slot(upstream, standby, false);
-        if silent && let Some(server) = &mut self.node_mut(upstream).server {
-            server.ghosts.insert(standby, until);
+        if timed_out && let Some(server) = &mut self.node_mut(upstream).server {
+            server.stale_walsenders.insert(standby, until);
         }
-        self.release(upstream);
+        self.release_waiters(upstream);
         self.check_sent(upstream);
     }
 
     /// The agent ends the walsenders of those who confirm what was not sent to them: since the promotion that is another
     /// history.
-    pub(super) fn end_strangers(&mut self, host: Host) {
+    pub(super) fn terminate_diverged_walsenders(&mut self, host: Host) {
         let Some(end) = self.node(host).point() else { return };
         for standby in self.hosts() {
-            let is_stranger = self.node(standby).point().is_some_and(|theirs| !self.wal.is_ancestor(theirs, end));
-            let Some(serial) = self.sender(host, standby).filter(|_| is_stranger).map(|link| link.serial) else {
+            let has_diverged = self.node(standby).point().is_some_and(|remote| !self.wal.is_ancestor(remote, end));
+            let Some(connection) = self.sender(host, standby).filter(|_| has_diverged).map(|link| link.id) else {
                 continue;
             };
-            if let Some(link) = self.node_mut(standby).link_mut(serial) {
-                link.life = NO_SERVER;
+            if let Some(link) = self.node_mut(standby).connection_mut(connection) {
+                link.incarnation = NO_SERVER;
             }
             self.use_slot(host, standby, false);
-            self.release(host);
+            self.release_waiters(host);
         }
     }
 
     /// Everybody who streams from here is told that it is over.
     pub(super) fn close_standbys(&mut self, host: Host) {
         for standby in self.hosts() {
-            let Some(serial) = self.sender(host, standby).map(|link| link.serial) else { continue };
+            let Some(connection) = self.sender(host, standby).map(|link| link.id) else { continue };
             if !self.node(host).faults.off {
-                self.later(standby, Duration::ZERO, What::Closed(serial));
+                self.schedule_in(standby, Duration::ZERO, StepKind::Closed(connection));
             }
         }
     }
@@ -498,7 +502,7 @@ impl Fleet {
     /// Replay follows what is flushed, at once or with the lag it has.
     pub(super) fn catch_up(&mut self, host: Host) {
         let node = self.node_mut(host);
-        let (life, lag, end) = (node.life, node.faults.replay_lag, node.point().map(|(_, end)| end));
+        let (incarnation, lag, end) = (node.incarnation, node.faults.replay_lag, node.point().map(|(_, end)| end));
         let Some((recovery, end)) = node.recovery_mut().zip(end) else { return };
         if recovery.paused || recovery.replaying || recovery.replayed == end {
             return;
@@ -507,7 +511,7 @@ impl Fleet {
             return self.replay_to_end(host);
         }
         recovery.replaying = true;
-        self.later(host, lag, What::Replay(life));
+        self.schedule_in(host, lag, StepKind::Replay(incarnation));
     }
 
     pub(super) fn replay(&mut self, host: Host) {
@@ -526,14 +530,14 @@ impl Fleet {
         if let Some((recovery, end)) = node.recovery_mut().zip(end) {
             recovery.replayed = end;
             recovery.replayed_at = Some(now);
-            if std::mem::take(&mut recovery.reads_own) {
-                self.seek(host, Duration::ZERO);
+            if std::mem::take(&mut recovery.replaying_local_wal) {
+                self.schedule_connect(host, Duration::ZERO);
             }
         }
     }
 
     pub(super) fn resume_replay(&mut self, host: Host) {
-        if !self.node(host).answers() {
+        if !self.node(host).is_responsive() {
             return;
         }
         if let Some(recovery) = self.node_mut(host).recovery_mut() {
@@ -546,16 +550,17 @@ impl Fleet {
 
     /// What is known of timelines by their history files only. Whoever runs, and has gone by one, does so until it is started
     /// again.
-    pub(super) fn put_histories_aside(&mut self, host: Host) {
+    pub(super) fn move_history_files_aside(&mut self, host: Host) {
         let Some((local, files)) = self.local_position(host).ok().zip(self.node(host).files()) else { return };
         let newest = self.wal.timeline(files.newest);
         let runs = self.node(host).server.is_some();
-        let would_stray = !runs && self.fork_to_be_passed(files, &local, &self.wal.history(files.newest)).is_some();
-        if (would_stray || self.misled_by_newest(files, &local).is_some_and(|how| !runs || how == Misled::Halted))
+        let would_stray = !runs && self.unreplayed_fork(files, &local, &self.wal.history(files.newest)).is_some();
+        if (would_stray
+            || self.misled_by_newest(files, &local).is_some_and(|how| !runs || how == StaleHistoryFile::Blocks))
             && self.wal.timeline(files.end.0) < newest
             && let Some(files) = self.node_mut(host).files_mut()
         {
-            files.taken = files.taken.max(newest);
+            files.highest_timeline_used = files.highest_timeline_used.max(newest);
             files.newest = files.end.0;
         }
     }
@@ -564,36 +569,37 @@ impl Fleet {
     pub(super) fn repoint(&mut self, host: Host, upstream: &Upstream, role: Role) {
         self.write_recovery(host, upstream);
         let node = self.node_mut(host);
-        node.notes.role = role;
-        node.notes.callback_called = true;
-        node.notes.copies.start_over();
+        node.supervisor.role = role;
+        node.supervisor.callback_called = true;
+        node.supervisor.copies.start_over();
         let running = node.server.as_ref().is_some_and(|server| server.phase == Phase::Running);
         if let Some(recovery) = node.recovery_mut().filter(|_| running) {
             recovery.refused = None;
-            self.hang_up(host);
-            self.seek(host, Duration::ZERO);
+            self.disconnect(host);
+            self.schedule_connect(host, Duration::ZERO);
         }
     }
 
     pub(super) fn write_recovery(&mut self, host: Host, upstream: &Upstream) {
         let upstream = self.host_of(upstream);
         if let Some(files) = self.node_mut(host).files_mut() {
-            files.signal = true;
+            files.standby_signal = true;
             files.upstream = upstream;
         }
     }
 
-    fn came_our_way(&self, host: Host, wanted: &WantedSlot) -> bool {
+    fn slot_is_in_our_history(&self, host: Host, wanted: &WantedSlot) -> bool {
         let latest = self.node(host).point().map(|(branch, _)| self.wal.timeline(branch));
-        wanted.came_by.is_ours(|timeline| self.origin_of(host, timeline), latest)
+        wanted.history.is_compatible(|timeline| self.fingerprint_of(host, timeline), latest)
     }
 
     /// Makes the slots as planned, as far as the server does it.
     pub(super) fn sync_slots(&mut self, host: Host, plan: &tamada_model::SlotPlan) {
-        if !self.node(host).answers() {
+        if !self.node(host).is_responsive() {
             return;
         }
-        let may_be_made: Vec<bool> = plan.wanted.iter().map(|wanted| self.came_our_way(host, wanted)).collect();
+        let may_be_made: Vec<bool> =
+            plan.wanted.iter().map(|wanted| self.slot_is_in_our_history(host, wanted)).collect();
         let replayed = self.node(host).recovery().map(|recovery| recovery.replayed);
         let Some(files) = self.node_mut(host).files_mut() else { return };
         let (end, oldest) = (files.end.1, files.wal_from);
@@ -620,17 +626,17 @@ impl Fleet {
                 ..Slot::default()
             };
             let slot = files.slots.entry(wanted.name.clone()).or_insert_with(new);
-            let is_known = wanted.user != SlotUser::Away && !slot.active && !is_late;
+            let is_known = wanted.consumer != SlotConsumer::Absent && !slot.active && !is_late;
             let known = wanted.lsn.filter(|_| is_known).map(|known| known.min(reached));
             slot.restart_lsn = slot.restart_lsn.max(known);
-            if wanted.user == SlotUser::Elsewhere && !slot.active {
+            if wanted.consumer == SlotConsumer::Elsewhere && !slot.active {
                 // Vacuum would wait for that.
                 slot.catalog_xmin = None;
             }
         }
         if files.slots.len() > before {
             files.wal_from_when_slot_made = oldest;
-            self.tell(News::PhysicalSlotMade { host });
+            self.emit(PgEvent::PhysicalSlotMade { host });
         }
     }
 }

@@ -2,10 +2,10 @@
 
 mod chaos;
 mod commits;
-mod deaths;
+mod crashes;
 mod jobs;
 mod logical;
-mod looks;
+mod probes;
 mod rewinds;
 mod streams;
 
@@ -14,13 +14,13 @@ use std::time::Duration;
 
 use tamada_core::{Command, JobId};
 use tamada_model::{
-    Answers, CameBy, CheckpointFirst, CloneSource, Job, JobEnd, MemberName, Now, PostgresFacts, Role, SlotPlan,
-    SlotUser, Stop, StopMode, Timeline, Upstream, UpstreamMember, WantedSlot,
+    CheckpointFirst, CloneSource, ConsumerHistory, Job, JobEnd, MemberName, Now, PostgresFacts, Probe, Role,
+    SlotConsumer, SlotPlan, Stop, StopMode, Timeline, Upstream, UpstreamMember, WantedSlot,
 };
 
-use super::{Fleet, Net, News, Step, Traits, WriteId};
+use super::{Net, PgConfig, PgEvent, PgModel, Step, WriteId};
 use crate::wal::Point;
-use crate::{Chance, Host, Moment};
+use crate::{Host, Moment, Rng};
 
 const A: Host = Host(0);
 const B: Host = Host(1);
@@ -29,9 +29,9 @@ const HOSTS: [Host; 3] = [A, B, C];
 
 /// Everybody reaches everybody within a millisecond, but for what is cut.
 #[derive(Default)]
-struct Wires(BTreeSet<(Host, Host)>);
+struct TestNet(BTreeSet<(Host, Host)>);
 
-impl Net for Wires {
+impl Net for TestNet {
     fn delay(&mut self, from: Host, to: Host) -> Option<Duration> {
         let cut = self.0.contains(&(from, to)) || self.0.contains(&(to, from));
         (!cut).then_some(Duration::from_millis(1))
@@ -39,31 +39,36 @@ impl Net for Wires {
 }
 
 /// Three hosts and a little world around them.
-struct Scene {
-    fleet: Fleet,
-    wires: Wires,
+struct Fixture {
+    pg: PgModel,
+    net: TestNet,
     now: Moment,
     queue: BTreeMap<(Moment, u64), Step>,
     steps: u64,
-    news: Vec<News>,
+    events: Vec<PgEvent>,
     jobs: JobId,
     writes: WriteId,
 }
 
 fn slot_of(other: &Host) -> WantedSlot {
-    WantedSlot { name: other.name().to_owned(), user: SlotUser::Here, lsn: None, came_by: CameBy::Ours }
+    WantedSlot {
+        name: other.name().to_owned(),
+        consumer: SlotConsumer::Here,
+        lsn: None,
+        history: ConsumerHistory::Compatible,
+    }
 }
 
-impl Scene {
+impl Fixture {
     fn empty(seed: u64) -> Self {
-        let traits = Traits::default();
+        let traits = PgConfig::default();
         Self {
-            fleet: Fleet::new(HOSTS.len(), Chance::new(seed), traits),
-            wires: Wires::default(),
+            pg: PgModel::new(HOSTS.len(), Rng::new(seed), traits),
+            net: TestNet::default(),
             now: Moment::default(),
             queue: BTreeMap::new(),
             steps: 0,
-            news: Vec::new(),
+            events: Vec::new(),
             jobs: 0,
             writes: 0,
         }
@@ -71,148 +76,150 @@ impl Scene {
 
     /// A primary on `a` with two standbys that stream from it.
     fn cluster(seed: u64) -> Self {
-        let mut scene = Self::empty(seed);
-        assert_eq!(scene.does(A, Job::Bootstrap), JobEnd::Done);
-        assert_eq!(scene.does(A, Job::PostBootstrap), JobEnd::Done);
-        scene.gives_slots(A);
+        let mut fixture = Self::empty(seed);
+        assert_eq!(fixture.run_job(A, Job::Bootstrap), JobEnd::Done);
+        assert_eq!(fixture.run_job(A, Job::PostBootstrap), JobEnd::Done);
+        fixture.create_slots(A);
         for standby in [B, C] {
-            assert_eq!(scene.does(standby, clone_from(A)), JobEnd::Done);
+            assert_eq!(fixture.run_job(standby, clone_from(A)), JobEnd::Done);
         }
-        scene.passes(10);
-        assert!(scene.streams(B) && scene.streams(C));
-        scene.writes(A);
-        scene.passes(1);
-        scene
+        fixture.advance(10);
+        assert!(fixture.streams(B) && fixture.streams(C));
+        fixture.write(A);
+        fixture.advance(1);
+        fixture
     }
 
-    fn gather(&mut self) {
-        for (moment, _, step) in self.fleet.take_agenda() {
+    fn collect(&mut self) {
+        for (moment, _, step) in self.pg.take_scheduled() {
             self.steps += 1;
             self.queue.insert((moment, self.steps), step);
         }
-        self.news.extend(self.fleet.take_news());
+        self.events.extend(self.pg.take_events());
     }
 
     /// The next thing happens, if it does until then.
-    fn step(&mut self, until: Moment) -> bool {
-        self.gather();
+    fn step(&mut self, run_until: Moment) -> bool {
+        self.collect();
         let Some((&(moment, number), _)) = self.queue.first_key_value() else { return false };
-        if moment > until {
+        if moment > run_until {
             return false;
         }
         let step = self.queue.remove(&(moment, number)).unwrap();
         self.now = self.now.max(moment);
-        self.fleet.happen(step, self.now, &mut self.wires);
-        self.gather();
+        self.pg.run_step(step, self.now, &mut self.net);
+        self.collect();
         true
     }
 
-    fn passes(&mut self, seconds: u64) {
-        self.passes_millis(seconds * 1000);
+    fn advance(&mut self, seconds: u64) {
+        self.advance_millis(seconds * 1000);
     }
 
-    fn passes_millis(&mut self, millis: u64) {
-        let until = self.now + Duration::from_millis(millis);
-        while self.step(until) {}
-        self.now = until;
+    fn advance_millis(&mut self, millis: u64) {
+        let run_until = self.now + Duration::from_millis(millis);
+        while self.step(run_until) {}
+        self.now = run_until;
     }
 
     /// Until it is so; everything here is over within ten minutes.
-    fn until(&mut self, is_so: impl Fn(&Scene) -> bool) {
+    fn run_until(&mut self, condition: impl Fn(&Fixture) -> bool) {
         let limit = self.now + Duration::from_secs(600);
-        while !is_so(self) {
+        while !condition(self) {
             assert!(self.step(limit), "it never came to that");
         }
     }
 
-    fn begins(&mut self, host: Host, job: Job) -> JobId {
+    fn begin(&mut self, host: Host, job: Job) -> JobId {
         self.jobs += 1;
-        self.fleet.begin(host, self.jobs, &job, self.now, &mut self.wires);
-        self.gather();
+        self.pg.begin(host, self.jobs, &job, self.now, &mut self.net);
+        self.collect();
         self.jobs
     }
 
     fn end_of(&self, job: JobId) -> Option<JobEnd> {
-        self.news.iter().find_map(|news| match news {
-            News::JobEnded { id, end, .. } if *id == job => Some(end.clone()),
+        self.events.iter().find_map(|events| match events {
+            PgEvent::JobEnded { id, end, .. } if *id == job => Some(end.clone()),
             _ => None,
         })
     }
 
-    fn does(&mut self, host: Host, job: Job) -> JobEnd {
-        let id = self.begins(host, job);
-        self.until(|scene| scene.end_of(id).is_some());
+    fn run_job(&mut self, host: Host, job: Job) -> JobEnd {
+        let id = self.begin(host, job);
+        self.run_until(|fixture| fixture.end_of(id).is_some());
         self.end_of(id).unwrap()
     }
 
-    fn commands(&mut self, host: Host, command: Command) {
-        self.fleet.command(host, &command, self.now, &mut self.wires);
-        self.gather();
+    fn command(&mut self, host: Host, command: Command) {
+        self.pg.command(host, &command, self.now, &mut self.net);
+        self.collect();
     }
 
-    fn gives_slots(&mut self, host: Host) {
+    fn create_slots(&mut self, host: Host) {
         let others = HOSTS.iter().filter(|other| **other != host);
         let plan = SlotPlan { wanted: others.map(slot_of).collect(), ..SlotPlan::default() };
-        self.commands(host, Command::SyncSlots(plan.into()));
+        self.command(host, Command::SyncSlots(plan.into()));
     }
 
-    fn follows(&mut self, host: Host, upstream: Host) {
-        self.gives_slots(upstream);
-        self.commands(host, Command::Repoint { upstream: member(upstream), role: Role::Replica });
+    fn follow(&mut self, host: Host, upstream: Host) {
+        self.create_slots(upstream);
+        self.command(host, Command::Repoint { upstream: member(upstream), role: Role::Replica });
     }
 
     /// A client writes; tells what it wrote.
-    fn writes(&mut self, host: Host) -> WriteId {
+    fn write(&mut self, host: Host) -> WriteId {
         self.writes += 1;
-        assert!(self.fleet.write(host, self.writes, self.now, &mut self.wires), "{host:?} takes no writes");
-        self.gather();
+        assert!(self.pg.write(host, self.writes, self.now, &mut self.net), "{host:?} takes no writes");
+        self.collect();
         self.writes
     }
 
     fn is_acked(&self, write: WriteId) -> bool {
-        self.news.iter().any(|news| matches!(news, News::Acked { write: acked, .. } if *acked == write))
+        self.events.iter().any(|events| matches!(events, PgEvent::Acked { write: acked, .. } if *acked == write))
     }
 
-    fn is_in_doubt(&self, write: WriteId) -> bool {
-        self.news.iter().any(|news| matches!(news, News::Failed { write: failed, certain: false } if *failed == write))
+    fn is_indeterminate(&self, write: WriteId) -> bool {
+        self.events
+            .iter()
+            .any(|events| matches!(events, PgEvent::Failed { write: failed, certain: false } if *failed == write))
     }
 
-    fn promotes(&mut self, host: Host) {
-        assert_eq!(self.does(host, Job::Promote { wait: Duration::from_secs(10) }), JobEnd::Done);
+    fn promote(&mut self, host: Host) {
+        assert_eq!(self.run_job(host, Job::Promote { wait: Duration::from_secs(10) }), JobEnd::Done);
     }
 
-    fn checkpoints(&mut self, host: Host) {
-        self.fleet.checkpoint_online(host, &mut self.wires);
+    fn checkpoint(&mut self, host: Host) {
+        self.pg.checkpoint_online(host, &mut self.net);
     }
 
-    fn cuts(&mut self, host: Host) {
+    fn isolate(&mut self, host: Host) {
         for other in HOSTS.into_iter().filter(|other| *other != host) {
-            self.wires.0.insert((host, other));
+            self.net.0.insert((host, other));
         }
     }
 
-    fn mends(&mut self) {
-        self.wires.0.clear();
+    fn reconnect_all(&mut self) {
+        self.net.0.clear();
     }
 
     fn holds(&self, host: Host, write: WriteId) -> bool {
-        self.fleet.data(host).is_some_and(|data| self.fleet.wal().holds(data, write))
+        self.pg.data(host).is_some_and(|data| self.pg.wal().holds(data, write))
     }
 
     fn facts(&self, host: Host) -> PostgresFacts {
-        self.fleet.facts(host, Now::default(), None)
+        self.pg.facts(host, Now::default(), None)
     }
 
     fn streams(&self, host: Host) -> bool {
-        self.facts(host).answers.live().is_some_and(|live| live.is_streaming())
+        self.facts(host).probe.live().is_some_and(|live| live.is_streaming())
     }
 
     fn point(&self, host: Host) -> Point {
-        self.fleet.data(host).unwrap()
+        self.pg.data(host).unwrap()
     }
 
     fn timeline(&self, host: Host) -> Timeline {
-        self.fleet.wal().timeline(self.point(host).0)
+        self.pg.wal().timeline(self.point(host).0)
     }
 }
 
@@ -256,5 +263,5 @@ fn rewind_from(host: Host) -> Job {
 }
 
 fn is_live(facts: &PostgresFacts) -> bool {
-    matches!(facts.answers, Answers::Live(_))
+    matches!(facts.probe, Probe::Live(_))
 }

@@ -6,55 +6,55 @@ use crate::fault::{Fault, Operation};
 pub const ALL: &[Scenario] = &[
     Scenario {
         number: 25,
-        what: "the host of the leader is lost while a standby replays late and another is behind",
-        faults: |pen| {
+        description: "the host of the leader is lost while a standby replays late and another is behind",
+        faults: |planner| {
             vec![
-                pen.at(0.0, 6.0, Fault::LateReplay(SECOND)),
-                pen.at(1.0, 0.5, Fault::Suspend(THIRD)),
-                pen.at(1.4, 4.0, Fault::PowerOff(LEADER)),
+                planner.at(0.0, 6.0, Fault::ReplayLag(SECOND)),
+                planner.at(1.0, 0.5, Fault::Suspend(THIRD)),
+                planner.at(1.4, 4.0, Fault::PowerOff(LEADER)),
             ]
         },
     },
     Scenario {
         number: 28,
-        what: "a leads, b takes over, b is lost, a returns alone",
-        faults: |pen| {
+        description: "a leads, b takes over, b is lost, a returns alone",
+        faults: |planner| {
             vec![
-                pen.at(0.0, 8.0, Fault::PowerOff(LEADER)),
-                pen.at(0.0, 16.0, Fault::PowerOff(THIRD)),
-                pen.at(6.0, 10.0, Fault::PowerOff(SECOND)),
+                planner.at(0.0, 8.0, Fault::PowerOff(LEADER)),
+                planner.at(0.0, 16.0, Fault::PowerOff(THIRD)),
+                planner.at(6.0, 10.0, Fault::PowerOff(SECOND)),
             ]
         },
     },
     Scenario {
         number: 30,
-        what: "a former primary comes back: rewinds fail, are cut off, find no WAL",
-        faults: |pen| {
+        description: "a former primary comes back: rewinds fail, are cut off, find no WAL",
+        faults: |planner| {
             vec![
-                pen.at(0.0, 3.0, Fault::PowerOff(LEADER)),
-                pen.at(2.0, 3.0, Fault::RewindsFail(LEADER)),
-                pen.at(3.2, 1.0, Fault::KillAgent(LEADER)),
-                pen.at(10.0, 3.0, Fault::PowerOff(SECOND)),
-                pen.at(13.1, 1.0, Fault::KillPostgres(THIRD)),
-                pen.at(13.2, 1.0, Fault::KillAgent(SECOND)),
+                planner.at(0.0, 3.0, Fault::PowerOff(LEADER)),
+                planner.at(2.0, 3.0, Fault::RewindsFail(LEADER)),
+                planner.at(3.2, 1.0, Fault::KillAgent(LEADER)),
+                planner.at(10.0, 3.0, Fault::PowerOff(SECOND)),
+                planner.at(13.1, 1.0, Fault::KillPostgres(THIRD)),
+                planner.at(13.2, 1.0, Fault::KillAgent(SECOND)),
             ]
         },
     },
     Scenario {
         number: 32,
-        what: "stopping takes long in a switchover",
-        faults: |pen| {
+        description: "stopping takes long in a switchover",
+        faults: |planner| {
             vec![
-                pen.at(0.0, 4.0, Fault::StopTakesLong(LEADER)),
-                pen.at(0.1, 0.1, Fault::Operator(Operation::Switchover { to: None })),
+                planner.at(0.0, 4.0, Fault::SlowShutdown(LEADER)),
+                planner.at(0.1, 0.1, Fault::Operator(Operation::Switchover { to: None })),
             ]
         },
     },
     Scenario {
         number: 33,
-        what: "disks are full, hang, and are lost",
-        faults: |pen| {
-            pen.each([
+        description: "disks are full, hang, and are lost",
+        faults: |planner| {
+            planner.each([
                 (3.0, Fault::FullDisk(LEADER)),
                 (3.0, Fault::FullDisk(SECOND)),
                 (3.0, Fault::HangPostgres(LEADER)),

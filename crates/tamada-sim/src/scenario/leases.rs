@@ -4,70 +4,79 @@ use std::time::Duration;
 
 use super::{LEADER, SECOND, Scenario};
 use crate::fault::Fault;
-use crate::net::{Place, Road, Rule, Trouble};
+use crate::net::{Endpoint, LinkFault, Rule, Traffic};
 
-const TO_STORE: Rule =
-    Rule { from: Some(Place::Host(LEADER)), to: Some(Place::Store), road: Some(Road::Store), trouble: Trouble::Cut };
-const FROM_STORE: Rule =
-    Rule { from: Some(Place::Store), to: Some(Place::Host(LEADER)), road: Some(Road::Store), trouble: Trouble::Cut };
+const TO_DCS: Rule = Rule {
+    from: Some(Endpoint::Host(LEADER)),
+    to: Some(Endpoint::Dcs),
+    traffic: Some(Traffic::Dcs),
+    fault: LinkFault::Cut,
+};
+const FROM_DCS: Rule = Rule {
+    from: Some(Endpoint::Dcs),
+    to: Some(Endpoint::Host(LEADER)),
+    traffic: Some(Traffic::Dcs),
+    fault: LinkFault::Cut,
+};
 
 pub const ALL: &[Scenario] = &[
     Scenario {
         number: 1,
-        what: "the leader's agent is frozen for half a lease, one, two and ten, while clients write to its PostgreSQL",
-        faults: |pen| pen.each([0.5, 1.0, 2.0, 10.0].map(|lasts| (lasts, Fault::FreezeAgent(LEADER)))),
+        description: "the leader's agent is frozen for half a lease, one, two and ten, while clients write to its PostgreSQL",
+        faults: |planner| planner.each([0.5, 1.0, 2.0, 10.0].map(|duration| (duration, Fault::FreezeAgent(LEADER)))),
     },
     Scenario {
         number: 2,
-        what: "the leader's host sleeps and wakes after its lease has ended",
-        faults: |pen| pen.each([0.9, 1.1, 3.0].map(|lasts| (lasts, Fault::Suspend(LEADER)))),
+        description: "the leader's host sleeps and wakes after its lease has ended",
+        faults: |planner| planner.each([0.9, 1.1, 3.0].map(|duration| (duration, Fault::Suspend(LEADER)))),
     },
     Scenario {
         number: 3,
-        what: "the candidate is frozen between winning the lock and promoting",
-        faults: |pen| {
-            let mut faults = vec![pen.at(0.0, 6.0, Fault::PowerOff(LEADER))];
-            faults.extend((0..20).map(|part| pen.at(0.9 + 0.02 * f64::from(part), 1.5, Fault::FreezeAgent(SECOND))));
+        description: "the candidate is frozen between winning the lock and promoting",
+        faults: |planner| {
+            let mut faults = vec![planner.at(0.0, 6.0, Fault::PowerOff(LEADER))];
+            faults
+                .extend((0..20).map(|part| planner.at(0.9 + 0.02 * f64::from(part), 1.5, Fault::FreezeAgent(SECOND))));
             faults
         },
     },
     Scenario {
         number: 4,
-        what: "calendars are set forward and back by a second, a lease and a day",
-        faults: |pen| {
+        description: "calendars are set forward and back by a second, a lease and a day",
+        faults: |planner| {
             let steps = [1_000_000, -30_000_000, 86_400_000_000, -86_400_000_000];
-            pen.each(steps.map(|step| (0.1, Fault::StepCalendar(LEADER, step))))
+            planner.each(steps.map(|step| (0.1, Fault::StepWallClock(LEADER, step))))
         },
     },
     Scenario {
         number: 5,
-        what: "renewals take longer than the lease, and are answered all the same",
-        faults: |pen| {
-            let slow = Trouble::Slow(Duration::from_secs(60));
-            pen.each([
-                (3.0, Fault::Net(Rule { trouble: slow, ..TO_STORE })),
-                (3.0, Fault::Net(Rule { trouble: slow, ..FROM_STORE })),
+        description: "renewals take longer than the lease, and are answered all the same",
+        faults: |planner| {
+            let slow = LinkFault::Slow(Duration::from_secs(60));
+            planner.each([
+                (3.0, Fault::Net(Rule { fault: slow, ..TO_DCS })),
+                (3.0, Fault::Net(Rule { fault: slow, ..FROM_DCS })),
             ])
         },
     },
     Scenario {
         number: 6,
-        what: "old renewals and swaps arrive a second time after leadership moved",
-        faults: |pen| {
-            let twice = Rule { from: None, to: Some(Place::Store), road: None, trouble: Trouble::Twice(90) };
+        description: "old renewals and swaps arrive a second time after leadership moved",
+        faults: |planner| {
+            let twice = Rule { from: None, to: Some(Endpoint::Dcs), traffic: None, fault: LinkFault::Duplicated(90) };
             vec![
-                pen.at(0.0, 12.0, Fault::Net(twice)),
-                pen.at(1.0, 3.0, Fault::PowerOff(LEADER)),
-                pen.at(6.0, 3.0, Fault::PowerOff(SECOND)),
+                planner.at(0.0, 12.0, Fault::Net(twice)),
+                planner.at(1.0, 3.0, Fault::PowerOff(LEADER)),
+                planner.at(6.0, 3.0, Fault::PowerOff(SECOND)),
             ]
         },
     },
     Scenario {
         number: 7,
-        what: "the leader's host is starved: everything on it takes fifty times as long, and its agent stutters",
-        faults: |pen| {
-            let mut faults = vec![pen.at(0.0, 6.0, Fault::SlowHost(LEADER, 50))];
-            faults.extend((0..12).map(|part| pen.at(0.5 * f64::from(part), 0.3, Fault::FreezeAgent(LEADER))));
+        description: "the leader's host is starved: everything on it takes fifty times as long, and its agent stutters",
+        faults: |planner| {
+            let mut faults = vec![planner.at(0.0, 6.0, Fault::SlowHost(LEADER, 50))];
+            faults.extend((0..12).map(|part| planner.at(0.5 * f64::from(part), 0.3, Fault::FreezeAgent(LEADER))));
             faults
         },
     },

@@ -2,103 +2,103 @@
 
 use std::time::Duration;
 
-use super::{LEADER, Pen, SECOND, Scenario, THIRD};
+use super::{LEADER, Planner, SECOND, Scenario, THIRD};
 use crate::Host;
-use crate::fault::{Fault, Planned};
-use crate::net::{Place, Road, Rule, Trouble};
+use crate::fault::{Fault, PlannedFault};
+use crate::net::{Endpoint, LinkFault, Rule, Traffic};
 
-fn cut(from: Place, to: Place, road: Option<Road>) -> Fault {
-    Fault::Net(Rule { from: Some(from), to: Some(to), road, trouble: Trouble::Cut })
+fn cut(from: Endpoint, to: Endpoint, traffic: Option<Traffic>) -> Fault {
+    Fault::Net(Rule { from: Some(from), to: Some(to), traffic, fault: LinkFault::Cut })
 }
 
-fn host(host: Host) -> Place {
-    Place::Host(host)
+fn host(host: Host) -> Endpoint {
+    Endpoint::Host(host)
 }
 
-fn everywhere(trouble: Trouble, road: Option<Road>) -> Fault {
-    Fault::Net(Rule { from: None, to: None, road, trouble })
+fn everywhere(fault: LinkFault, traffic: Option<Traffic>) -> Fault {
+    Fault::Net(Rule { from: None, to: None, traffic, fault })
 }
 
 /// Each direction for itself.
-fn each_way(pen: Pen, pairs: &[(Place, Place)]) -> Vec<Planned> {
-    pen.each(pairs.iter().flat_map(|(a, b)| [(3.0, cut(*a, *b, None)), (3.0, cut(*b, *a, None))]))
+fn each_way(planner: Planner, pairs: &[(Endpoint, Endpoint)]) -> Vec<PlannedFault> {
+    planner.each(pairs.iter().flat_map(|(a, b)| [(3.0, cut(*a, *b, None)), (3.0, cut(*b, *a, None))]))
 }
 
 pub const ALL: &[Scenario] = &[
     Scenario {
         number: 14,
-        what: "the leader is cut off from the store, from the others, from the clients, in each direction",
-        faults: |pen| {
+        description: "the leader is cut off from the store, from the others, from the clients, in each direction",
+        faults: |planner| {
             let pairs = [
-                (host(LEADER), Place::Store),
+                (host(LEADER), Endpoint::Dcs),
                 (host(LEADER), host(SECOND)),
                 (host(LEADER), host(THIRD)),
-                (host(LEADER), Place::Clients),
+                (host(LEADER), Endpoint::Clients),
             ];
-            each_way(pen, &pairs)
+            each_way(planner, &pairs)
         },
     },
     Scenario {
         number: 15,
-        what: "rings and bridges: each sees only some of the others, and the store stays with the minority",
-        faults: |pen| {
+        description: "rings and bridges: each sees only some of the others, and the store stays with the minority",
+        faults: |planner| {
             vec![
-                pen.at(0.0, 4.0, cut(host(LEADER), host(SECOND), None)),
-                pen.at(0.0, 4.0, cut(host(SECOND), host(THIRD), None)),
-                pen.at(0.0, 4.0, cut(host(THIRD), host(LEADER), None)),
-                pen.at(9.0, 4.0, cut(host(SECOND), Place::Store, None)),
-                pen.at(9.0, 4.0, cut(host(THIRD), Place::Store, None)),
-                pen.at(18.0, 4.0, cut(host(LEADER), Place::Store, None)),
-                pen.at(18.0, 4.0, cut(host(SECOND), Place::Store, None)),
+                planner.at(0.0, 4.0, cut(host(LEADER), host(SECOND), None)),
+                planner.at(0.0, 4.0, cut(host(SECOND), host(THIRD), None)),
+                planner.at(0.0, 4.0, cut(host(THIRD), host(LEADER), None)),
+                planner.at(9.0, 4.0, cut(host(SECOND), Endpoint::Dcs, None)),
+                planner.at(9.0, 4.0, cut(host(THIRD), Endpoint::Dcs, None)),
+                planner.at(18.0, 4.0, cut(host(LEADER), Endpoint::Dcs, None)),
+                planner.at(18.0, 4.0, cut(host(SECOND), Endpoint::Dcs, None)),
             ]
         },
     },
     Scenario {
         number: 16,
-        what: "latency up to ten seconds, a fifth of all messages lost, reordered, on one road or on all",
-        faults: |pen| {
-            pen.each([
-                (4.0, everywhere(Trouble::Slow(Duration::from_millis(100)), None)),
-                (4.0, everywhere(Trouble::Slow(Duration::from_secs(10)), Some(Road::Store))),
-                (4.0, everywhere(Trouble::Slow(Duration::from_secs(10)), Some(Road::Postgres))),
-                (4.0, everywhere(Trouble::Lossy(20), None)),
+        description: "latency up to ten seconds, a fifth of all messages lost, reordered, on one road or on all",
+        faults: |planner| {
+            planner.each([
+                (4.0, everywhere(LinkFault::Slow(Duration::from_millis(100)), None)),
+                (4.0, everywhere(LinkFault::Slow(Duration::from_secs(10)), Some(Traffic::Dcs))),
+                (4.0, everywhere(LinkFault::Slow(Duration::from_secs(10)), Some(Traffic::Postgres))),
+                (4.0, everywhere(LinkFault::Lossy(20), None)),
             ])
         },
     },
     Scenario {
         number: 17,
-        what: "the leader vanishes without a word, and is back later as if nothing had been",
-        faults: |pen| {
-            let gone = |from, to| Fault::Net(Rule { from, to, road: None, trouble: Trouble::Cut });
+        description: "the leader vanishes without a word, and is back later as if nothing had been",
+        faults: |planner| {
+            let gone = |from, to| Fault::Net(Rule { from, to, traffic: None, fault: LinkFault::Cut });
             let mut faults = Vec::new();
             for round in [0.0, 10.0] {
-                faults.push(pen.at(round, 4.0, gone(Some(host(LEADER)), None)));
-                faults.push(pen.at(round, 4.0, gone(None, Some(host(LEADER)))));
+                faults.push(planner.at(round, 4.0, gone(Some(host(LEADER)), None)));
+                faults.push(planner.at(round, 4.0, gone(None, Some(host(LEADER)))));
             }
             faults
         },
     },
     Scenario {
         number: 18,
-        what: "REST is reached and PostgreSQL is not, and the other way round",
-        faults: |pen| {
+        description: "REST is reached and PostgreSQL is not, and the other way round",
+        faults: |planner| {
             let mut faults = Vec::new();
-            for (begin, road) in [(0.0, Road::Postgres), (9.0, Road::Rest)] {
-                faults.push(pen.at(begin, 5.0, cut(host(LEADER), host(SECOND), Some(road))));
-                faults.push(pen.at(begin, 5.0, cut(host(SECOND), host(LEADER), Some(road))));
-                faults.push(pen.at(begin + 2.0, 5.0, Fault::PowerOff(LEADER)));
+            for (begin, traffic) in [(0.0, Traffic::Postgres), (9.0, Traffic::Rest)] {
+                faults.push(planner.at(begin, 5.0, cut(host(LEADER), host(SECOND), Some(traffic))));
+                faults.push(planner.at(begin, 5.0, cut(host(SECOND), host(LEADER), Some(traffic))));
+                faults.push(planner.at(begin + 2.0, 5.0, Fault::PowerOff(LEADER)));
             }
             faults
         },
     },
     Scenario {
         number: 19,
-        what: "leader and standby do not see each other, both see the store",
-        faults: |pen| {
+        description: "leader and standby do not see each other, both see the store",
+        faults: |planner| {
             let mut faults = Vec::new();
             for other in [SECOND, THIRD] {
-                faults.push(pen.at(0.0, 6.0, cut(host(LEADER), host(other), None)));
-                faults.push(pen.at(0.0, 6.0, cut(host(other), host(LEADER), None)));
+                faults.push(planner.at(0.0, 6.0, cut(host(LEADER), host(other), None)));
+                faults.push(planner.at(0.0, 6.0, cut(host(other), host(LEADER), None)));
             }
             faults
         },

@@ -6,14 +6,14 @@ use crate::fault::{Fault, Operation};
 pub const ALL: &[Scenario] = &[
     Scenario {
         number: 8,
-        what: "the leader's agent is killed and PostgreSQL lives on",
-        faults: |pen| pen.each([0.2, 0.9, 1.1, 4.0].map(|lasts| (lasts, Fault::KillAgent(LEADER)))),
+        description: "the leader's agent is killed and PostgreSQL lives on",
+        faults: |planner| planner.each([0.2, 0.9, 1.1, 4.0].map(|duration| (duration, Fault::KillAgent(LEADER)))),
     },
     Scenario {
         number: 9,
-        what: "PostgreSQL is killed, loses a backend, is frozen, hangs",
-        faults: |pen| {
-            pen.each([
+        description: "PostgreSQL is killed, loses a backend, is frozen, hangs",
+        faults: |planner| {
+            planner.each([
                 (0.1, Fault::KillPostgres(LEADER)),
                 (0.1, Fault::CrashBackend(LEADER)),
                 (2.0, Fault::FreezePostgres(LEADER)),
@@ -25,53 +25,56 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         number: 10,
-        what: "PostgreSQL crashes again and again, and recovers slowly while the lock is lost",
-        faults: |pen| {
-            let mut faults =
-                vec![pen.at(0.0, 8.0, Fault::SlowHost(LEADER, 50)), pen.at(0.0, 8.0, Fault::StartsFail(LEADER))];
-            faults.extend((0..6).map(|part| pen.at(f64::from(part), 0.1, Fault::KillPostgres(LEADER))));
-            faults.push(pen.at(3.0, 1.5, Fault::KillAgent(LEADER)));
+        description: "PostgreSQL crashes again and again, and recovers slowly while the lock is lost",
+        faults: |planner| {
+            let mut faults = vec![
+                planner.at(0.0, 8.0, Fault::SlowHost(LEADER, 50)),
+                planner.at(0.0, 8.0, Fault::StartsFail(LEADER)),
+            ];
+            faults.extend((0..6).map(|part| planner.at(f64::from(part), 0.1, Fault::KillPostgres(LEADER))));
+            faults.push(planner.at(3.0, 1.5, Fault::KillAgent(LEADER)));
             faults
         },
     },
     Scenario {
         number: 11,
-        what: "somebody promotes a standby by hand, and stops the primary by hand",
-        faults: |pen| {
-            pen.each([
-                (0.1, Fault::Operator(Operation::PromoteByHand(SECOND))),
-                (0.1, Fault::Operator(Operation::StopByHand(LEADER))),
-                (0.1, Fault::Operator(Operation::StopByHand(THIRD))),
+        description: "somebody promotes a standby by hand, and stops the primary by hand",
+        faults: |planner| {
+            planner.each([
+                (0.1, Fault::Operator(Operation::PgCtlPromote(SECOND))),
+                (0.1, Fault::Operator(Operation::PgCtlStop(LEADER))),
+                (0.1, Fault::Operator(Operation::PgCtlStop(THIRD))),
             ])
         },
     },
     Scenario {
         number: 12,
-        what: "agents are killed and stopped at many steps of a switchover and a failover",
-        faults: |pen| {
+        description: "agents are killed and stopped at many steps of a switchover and a failover",
+        faults: |planner| {
             let mut faults = Vec::new();
             for round in 0..10 {
                 let begin = f64::from(round) * 9.0;
-                faults.push(pen.at(begin, 0.1, Fault::Operator(Operation::Switchover { to: None })));
+                faults.push(planner.at(begin, 0.1, Fault::Operator(Operation::Switchover { to: None })));
                 let host = [LEADER, SECOND, THIRD][round as usize % 3];
-                faults.push(pen.at(begin + 0.02 * f64::from(round), 0.5, Fault::KillAgent(host)));
-                faults.push(pen.at(begin + 5.0, 0.3, Fault::StopAgent(host)));
+                faults.push(planner.at(begin + 0.02 * f64::from(round), 0.5, Fault::KillAgent(host)));
+                faults.push(planner.at(begin + 5.0, 0.3, Fault::StopAgent(host)));
             }
             faults
         },
     },
     Scenario {
         number: 13,
-        what: "restart, reinitialize and switchover are asked for at once",
-        faults: |pen| {
-            let wishes = [
+        description: "restart, reinitialize and switchover are asked for at once",
+        faults: |planner| {
+            let requests = [
                 Operation::Restart(LEADER),
                 Operation::Reinitialize(SECOND),
                 Operation::Switchover { to: Some(THIRD) },
                 Operation::Restart(THIRD),
             ];
-            let at_once =
-                |round: u32| wishes.clone().map(|wish| pen.at(f64::from(round) * 8.0, 0.1, Fault::Operator(wish)));
+            let at_once = |round: u32| {
+                requests.clone().map(|request| planner.at(f64::from(round) * 8.0, 0.1, Fault::Operator(request)))
+            };
             (0..4).flat_map(at_once).collect()
         },
     },

@@ -1,7 +1,7 @@
 //! 29: a cluster that follows another one.
 
 use super::{LEADER, Scenario, THIRD};
-use crate::fault::{Elsewhere, Fault, Operation};
+use crate::fault::{Fault, Operation, RemoteSiteFault};
 
 const PROMOTE: Fault = Fault::Operator(Operation::PromoteCluster);
 const DEMOTE: Fault = Fault::Operator(Operation::DemoteCluster);
@@ -9,38 +9,38 @@ const DEMOTE: Fault = Fault::Operator(Operation::DemoteCluster);
 pub const ALL: &[Scenario] = &[
     Scenario {
         number: 29,
-        what: "the leader of a standby cluster is lost, and its source goes on to other timelines",
-        faults: |pen| {
+        description: "the leader of a standby cluster is lost, and its source goes on to other timelines",
+        faults: |planner| {
             vec![
-                pen.at(0.0, 3.0, Fault::PowerOff(LEADER)),
-                pen.at(8.0, 0.1, Fault::Elsewhere(Elsewhere::Failover { lacks: 0 })),
-                pen.at(16.0, 0.1, Fault::Elsewhere(Elsewhere::Failover { lacks: 2 })),
-                pen.at(16.1, 2.0, Fault::FreezeAgent(THIRD)),
-                pen.at(24.0, 2.0, Fault::Elsewhere(Elsewhere::PowerOff)),
+                planner.at(0.0, 3.0, Fault::PowerOff(LEADER)),
+                planner.at(8.0, 0.1, Fault::RemoteSiteFault(RemoteSiteFault::Failover { lacks: 0 })),
+                planner.at(16.0, 0.1, Fault::RemoteSiteFault(RemoteSiteFault::Failover { lacks: 2 })),
+                planner.at(16.1, 2.0, Fault::FreezeAgent(THIRD)),
+                planner.at(24.0, 2.0, Fault::RemoteSiteFault(RemoteSiteFault::PowerOff)),
             ]
         },
     },
     Scenario {
         number: 29,
-        what: "a standby cluster is promoted while its source is away, and demoted when that is back",
-        faults: |pen| {
+        description: "a standby cluster is promoted while its source is away, and demoted when that is back",
+        faults: |planner| {
             vec![
-                pen.at(0.0, 8.0, Fault::Elsewhere(Elsewhere::PowerOff)),
-                pen.at(1.0, 0.1, PROMOTE),
-                pen.at(9.0, 0.1, DEMOTE),
-                pen.at(18.0, 0.1, Fault::Elsewhere(Elsewhere::Failover { lacks: 0 })),
+                planner.at(0.0, 8.0, Fault::RemoteSiteFault(RemoteSiteFault::PowerOff)),
+                planner.at(1.0, 0.1, PROMOTE),
+                planner.at(9.0, 0.1, DEMOTE),
+                planner.at(18.0, 0.1, Fault::RemoteSiteFault(RemoteSiteFault::Failover { lacks: 0 })),
             ]
         },
     },
     Scenario {
         number: 29,
-        what: "two sites change places, twice",
-        faults: |pen| {
+        description: "two sites change places, twice",
+        faults: |planner| {
             vec![
-                pen.at(0.0, 0.1, Fault::Elsewhere(Elsewhere::Follows)),
-                pen.at(2.0, 0.1, PROMOTE),
-                pen.at(12.0, 0.1, DEMOTE),
-                pen.at(14.0, 0.1, Fault::Elsewhere(Elsewhere::Leads)),
+                planner.at(0.0, 0.1, Fault::RemoteSiteFault(RemoteSiteFault::Demote)),
+                planner.at(2.0, 0.1, PROMOTE),
+                planner.at(12.0, 0.1, DEMOTE),
+                planner.at(14.0, 0.1, Fault::RemoteSiteFault(RemoteSiteFault::Promote)),
             ]
         },
     },

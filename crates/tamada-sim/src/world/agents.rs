@@ -4,25 +4,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tamada_core::{Agent, Arm, Effect, Event, Grantor, HeldLease, Leave, Setup};
+use tamada_core::{Agent, Arm, Effect, Event, Exit, Grantor, HeldLease, Setup};
 use tamada_model::{
     CheckpointFirst, Cluster, Document, FailsafeMode, Job, Me, Mono, Now, PermanentSlot, RemoteMember, Settings, Stop,
     StopMode, SynchronousMode, Tags, WalBytes,
 };
 
-use super::{Due, World, backup, consumer};
+use super::{SimEvent, World, backup, consumer};
+use crate::dcs::Client;
 use crate::fault::Cue;
-use crate::member::{AskKind, Guard, Heard, Life, Look, Member, ORPHAN, Runs, Waking};
+use crate::member::{AgentEvent, AgentProcess, Guard, Member, ORPHAN, PendingProbe, RequestKind, RunState, Starting};
 use crate::script::{Script, Synchronous};
-use crate::store::Client;
 use crate::{Clock, Host, Moment};
 
 /// As in the program: a PostgreSQL that has not answered by then is told as silent.
-const LOOK: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a command to a running PostgreSQL takes.
-const COMMAND: (Duration, Duration) = (Duration::from_micros(300), Duration::from_millis(5));
+const COMMAND_LATENCY: (Duration, Duration) = (Duration::from_micros(300), Duration::from_millis(5));
 /// systemd starts a failed agent again.
-const AGAIN: Duration = Duration::from_secs(5);
+const RESTART_DELAY: Duration = Duration::from_secs(5);
 
 pub(super) fn new_member(host: Host, clock: Clock, tags: Tags, script: &Script) -> Member {
     let name = host.name();
@@ -36,35 +36,35 @@ pub(super) fn new_member(host: Host, clock: Clock, tags: Tags, script: &Script) 
         may_bootstrap: true,
         has_leaderless_method: false,
     };
-    let dynamic = first_configuration(script);
+    let dynamic = initial_config(script);
     let settings = settings(&dynamic);
     let ttl = settings.lock_ttl();
     Member {
         host,
         clock,
         setup: Setup { me, settings, dynamic },
-        life: Life::Dead,
+        process: AgentProcess::Dead,
         epoch: 0,
-        store: Client::new(name.into(), ttl, host.0 as u64 + 1),
-        asks: Default::default(),
-        next_ask: 0,
+        dcs: Client::new(name.into(), ttl, host.0 as u64 + 1),
+        pending_requests: Default::default(),
+        next_request_id: 0,
         config: None,
         report: None,
-        kept_down: 0,
-        agent_runs: Runs::On,
-        host_runs: Runs::On,
-        held: Vec::new(),
+        held_down: 0,
+        agent_state: RunState::Running,
+        host_state: RunState::Running,
+        deferred: Vec::new(),
         tick: None,
-        guard: Guard { arm: Arm::Off, lives: true, rests_in_pause: false, version: 0 },
+        guard: Guard { arm: Arm::Off, alive: true, disarmed_for_pause: false, version: 0 },
         watchdog: None,
-        woke: None,
+        resumed_at: None,
         renewed: None,
-        consent: None,
-        passes: 0,
+        failsafe_reply: None,
+        cycles: 0,
     }
 }
 
-pub(super) fn first_configuration(script: &Script) -> Document {
+pub(super) fn initial_config(script: &Script) -> Document {
     let times = script.settings;
     [
         ("ttl".to_owned(), times.ttl.into()),
@@ -77,7 +77,7 @@ pub(super) fn first_configuration(script: &Script) -> Document {
     ]
     .into_iter()
     .chain(synchronous(script.synchronous).into_iter().map(|(key, value)| (key.to_owned(), value)))
-    .chain(script.has_other_site.then(|| ("standby_cluster".to_owned(), super::other_site::source(script))))
+    .chain(script.has_remote_site.then(|| ("standby_cluster".to_owned(), super::remote_site::source(script))))
     .chain(permanent_slots(script).map(|slots| ("slots".to_owned(), slots)))
     .collect()
 }
@@ -113,8 +113,9 @@ pub(super) fn synchronous(synchronous: Synchronous) -> Vec<(&'static str, Value)
 /// What the store's `/config` means. The checks of `tamada-config` are not simulated: whoever changes it here does it
 /// well.
 pub(super) fn settings(dynamic: &Document) -> Settings {
-    let seconds =
-        |key: &str, usual: f64| Duration::from_secs_f64(dynamic.get(key).and_then(Value::as_f64).unwrap_or(usual));
+    let seconds = |key: &str, default_seconds: f64| {
+        Duration::from_secs_f64(dynamic.get(key).and_then(Value::as_f64).unwrap_or(default_seconds))
+    };
     let flag = |key: &str| dynamic.get(key).and_then(Value::as_bool).unwrap_or(false);
     let slots = dynamic.get("slots").and_then(Value::as_object);
     let lag_on_syncnode = dynamic.get("maximum_lag_on_syncnode").and_then(Value::as_i64);
@@ -163,47 +164,47 @@ impl World {
 
     pub(super) fn start_agent(&mut self, host: Host, epoch: u32) {
         let member = &mut self.members[host.0];
-        let dead = match member.life {
-            Life::Dead => true,
-            Life::Waking(_) | Life::Up(_) => false,
+        let dead = match member.process {
+            AgentProcess::Dead => true,
+            AgentProcess::Starting(_) | AgentProcess::Up(_) => false,
         };
-        if !dead || member.epoch != epoch || member.kept_down > 0 {
+        if !dead || member.epoch != epoch || member.held_down > 0 {
             return;
         }
-        self.diary.note(self.now, Some(host), || "the agent is started".into());
+        self.trace.record(self.now, Some(host), || "the agent is started".into());
         // Its predecessor may have asked for something with its last breath, which is not answered to this one.
         member.epoch += 1;
         let since = member.clock.mono(self.now);
-        member.life = Life::Waking(Waking { since, stopping: false });
+        member.process = AgentProcess::Starting(Starting { since, stopping: false });
         let id = u64::from(member.epoch) * 16 + host.0 as u64 + 1;
-        member.store = Client::new(host.name().into(), member.setup.settings.lock_ttl(), id);
+        member.dcs = Client::new(host.name().into(), member.setup.settings.lock_ttl(), id);
         // The guard runs on, or is started with the agent.
-        member.guard.lives = true;
-        self.ask_first(host);
+        member.guard.alive = true;
+        self.send_initial_read(host);
     }
 
-    fn ask_first(&mut self, host: Host) {
+    fn send_initial_read(&mut self, host: Host) {
         let member = &mut self.members[host.0];
         let (retry, waited) = (member.setup.settings.retry_timeout, member.waited(self.now));
-        let left = member.orphans_lease().give_up_at().since_boot().saturating_sub(waited);
-        let within = if left.is_zero() { retry } else { left.min(retry) };
-        let request = member.store.read(member.clock.mono(self.now));
-        self.send(host, request, AskKind::First, within);
+        let left = member.orphans_lease().demote_at().since_boot().saturating_sub(waited);
+        let timeout = if left.is_zero() { retry } else { left.min(retry) };
+        let request = member.dcs.read(member.clock.mono(self.now));
+        self.send(host, request, RequestKind::InitialRead, timeout);
     }
 
     /// As `orphan.rs` in the program: a primary that a predecessor left is stopped before a lease has passed.
-    pub(super) fn first_reading_failed(&mut self, host: Host) {
+    pub(super) fn on_initial_read_failed(&mut self, host: Host) {
         let now = self.now;
         let member = &mut self.members[host.0];
         let (waited, lease) = (Mono::new(member.waited(now)), member.orphans_lease());
-        let late = waited >= lease.give_up_at() && !member.setup.settings.pause;
-        let Life::Waking(waking) = &mut member.life else {
+        let late = waited >= lease.demote_at() && !member.setup.settings.pause;
+        let AgentProcess::Starting(starting) = &mut member.process else {
             return;
         };
-        let facts = self.fleet.facts(host, member.clock.now(now), None);
-        if late && facts.may_be_writable() && !waking.stopping {
-            waking.stopping = true;
-            self.diary.note(now, Some(host), || "stops the primary that it found: the store is away".into());
+        let facts = self.pg.facts(host, member.clock.now(now), None);
+        if late && facts.may_be_writable() && !starting.stopping {
+            starting.stopping = true;
+            self.trace.record(now, Some(host), || "stops the primary that it found: the store is away".into());
             let stop = Stop {
                 mode: StopMode::Fast,
                 checkpoint: CheckpointFirst::No,
@@ -211,62 +212,62 @@ impl World {
                 report_shutdown: false,
                 purpose: "demotion".into(),
             };
-            return self.with_fleet(|fleet, now, net| fleet.begin(host, ORPHAN, &Job::Stop(stop), now, net));
+            return self.with_pg(|pg, now, net| pg.begin(host, ORPHAN, &Job::Stop(stop), now, net));
         }
         let again = Duration::from_secs(1).min(member.setup.settings.retry_timeout);
         let epoch = member.epoch;
-        self.queue.put(now + again, Due::Hear(host, Heard { epoch, event: Box::new(Event::Wake) }));
+        self.queue.put(now + again, SimEvent::Deliver(host, AgentEvent { epoch, event: Box::new(Event::Wake) }));
     }
 
     pub(super) fn orphan_stopped(&mut self, host: Host) {
-        if let Life::Waking(waking) = &mut self.members[host.0].life {
-            waking.stopping = false;
-            self.ask_first(host);
+        if let AgentProcess::Starting(starting) = &mut self.members[host.0].process {
+            starting.stopping = false;
+            self.send_initial_read(host);
         }
     }
 
-    pub(super) fn first_reading(&mut self, host: Host, cluster: &Arc<Cluster>) {
-        match self.members[host.0].life {
-            Life::Waking(waking) if !waking.stopping => {}
-            Life::Waking(_) | Life::Dead | Life::Up(_) => return,
+    pub(super) fn on_initial_read(&mut self, host: Host, cluster: &Arc<Cluster>) {
+        match self.members[host.0].process {
+            AgentProcess::Starting(starting) if !starting.stopping => {}
+            AgentProcess::Starting(_) | AgentProcess::Dead | AgentProcess::Up(_) => return,
         }
-        self.with_fleet(|fleet, now, _| fleet.adopt(host, now));
+        self.with_pg(|pg, now, _| pg.adopt(host, now));
         let member = &mut self.members[host.0];
         let setup = member.setup.clone();
         let agent = Agent::new(setup);
         member.report = Some(Arc::new(agent.report(member.clock.now(self.now))));
-        member.life = Life::Up(Box::new(agent));
+        member.process = AgentProcess::Up(Box::new(agent));
         member.config = None;
         self.configure_postgres(host);
         self.cue(Cue::Starts(host));
         self.follow_configuration(host, cluster);
-        self.tell_watchdog(host, Arm::Off);
-        self.hear(host, Event::Wake);
+        self.update_watchdog(host, Arm::Off);
+        self.deliver(host, Event::Wake);
     }
 
     pub(super) fn kill_agent(&mut self, host: Host, how: &str) {
         let now = self.now;
         let member = &mut self.members[host.0];
-        self.diary.note(now, Some(host), || format!("the agent {how}"));
-        member.life = Life::Dead;
+        self.trace.record(now, Some(host), || format!("the agent {how}"));
+        member.process = AgentProcess::Dead;
         member.epoch += 1;
-        member.asks.clear();
-        member.held.retain(|due| matches!(due, Due::Postgres(..) | Due::Guard { .. }));
+        member.pending_requests.clear();
+        member.deferred.retain(|event| matches!(event, SimEvent::Postgres(..) | SimEvent::Guard { .. }));
         member.tick = None;
         member.report = None;
         member.renewed = None;
-        self.fleet.agent_dies(host, now);
-        self.watch(|promises, _| promises.dies(host));
+        self.pg.agent_dies(host, now);
+        self.with_invariants(|invariants, _| invariants.on_agent_exit(host));
     }
 
-    fn leave(&mut self, host: Host, leave: Leave) {
+    fn exit_agent(&mut self, host: Host, exit_agent: Exit) {
         self.kill_agent(host, "leaves");
         let epoch = self.members[host.0].epoch;
-        let again = match leave {
-            Leave::AsAsked => Duration::ZERO,
-            Leave::Refusing => AGAIN,
+        let again = match exit_agent {
+            Exit::Requested => Duration::ZERO,
+            Exit::Failure => RESTART_DELAY,
         };
-        self.queue.put(self.now + again, Due::StartAgent { host, epoch });
+        self.queue.put(self.now + again, SimEvent::StartAgent { host, epoch });
     }
 
     // --- events
@@ -277,28 +278,28 @@ impl World {
             return;
         }
         member.tick = None;
-        self.hear(host, Event::Tick);
+        self.deliver(host, Event::Tick);
     }
 
-    pub(super) fn hear_if_same(&mut self, host: Host, heard: Heard) {
+    pub(super) fn deliver_if_current(&mut self, host: Host, event: AgentEvent) {
         let member = &self.members[host.0];
-        if member.epoch != heard.epoch {
+        if member.epoch != event.epoch {
             return;
         }
-        match &member.life {
-            Life::Dead => {}
-            Life::Waking(waking) if waking.stopping => {}
-            Life::Waking(_) => self.ask_first(host),
-            Life::Up(_) => self.hear(host, *heard.event),
+        match &member.process {
+            AgentProcess::Dead => {}
+            AgentProcess::Starting(starting) if starting.stopping => {}
+            AgentProcess::Starting(_) => self.send_initial_read(host),
+            AgentProcess::Up(_) => self.deliver(host, *event.event),
         }
     }
 
-    pub(super) fn hear_later(&mut self, host: Host, after: Duration, event: Event) {
+    pub(super) fn deliver_later(&mut self, host: Host, after: Duration, event: Event) {
         let epoch = self.members[host.0].epoch;
-        self.queue.put(self.now + after, Due::Hear(host, Heard { epoch, event: Box::new(event) }));
+        self.queue.put(self.now + after, SimEvent::Deliver(host, AgentEvent { epoch, event: Box::new(event) }));
     }
 
-    pub(super) fn hear(&mut self, host: Host, event: Event) {
+    pub(super) fn deliver(&mut self, host: Host, event: Event) {
         if let Event::Observed { cluster: Ok(cluster), .. } = &event {
             let cluster = cluster.clone();
             self.follow_configuration(host, &cluster);
@@ -309,25 +310,25 @@ impl World {
         let Some(agent) = member.agent_mut() else {
             return;
         };
-        let before = agent.memory().lease;
+        let before = agent.state().lease;
         let effects = agent.handle(event, at);
-        let granted = agent.memory().lease.filter(|lease| lease.by != Grantor::Store && before != Some(*lease));
+        let granted = agent.state().lease.filter(|lease| lease.by != Grantor::Dcs && before != Some(*lease));
         if let Some(lease) = granted {
-            member.renewed = Some((member.clock.moment(lease.asked_at), lease.ttl));
+            member.renewed = Some((member.clock.moment(lease.requested_at), lease.ttl));
         }
         for effect in effects {
-            self.carry_out(host, effect);
+            self.execute(host, effect);
         }
         self.plan_tick(host, at);
     }
 
     fn follow_configuration(&mut self, host: Host, cluster: &Cluster) {
         let member = &mut self.members[host.0];
-        let Some(config) = cluster.config.as_ref().filter(|config| member.config.as_ref() != Some(&config.stamp))
+        let Some(config) = cluster.config.as_ref().filter(|config| member.config.as_ref() != Some(&config.version))
         else {
             return;
         };
-        member.config = Some(config.stamp.clone());
+        member.config = Some(config.version.clone());
         if member.setup.dynamic == *config.value || config.value.is_empty() {
             return;
         }
@@ -335,17 +336,17 @@ impl World {
         let paused = std::mem::replace(&mut member.setup.settings, settings(&config.value)).pause;
         // What was left running in pause is only now anybody's business again.
         if paused && !member.setup.settings.pause {
-            self.watch(|promises, world| promises.meddled(world));
+            self.with_invariants(|invariants, world| invariants.operator_intervened(world));
         }
         let member = &mut self.members[host.0];
-        member.store.set_ttl(member.setup.settings.lock_ttl());
+        member.dcs.set_ttl(member.setup.settings.lock_ttl());
         self.configure_postgres(host);
         self.set_up(host);
     }
 
     fn configure_postgres(&mut self, host: Host) {
         let mode = self.members[host.0].setup.settings.synchronous_mode;
-        self.fleet.manage_sync_names(host, mode != SynchronousMode::Off, self.now);
+        self.pg.manage_sync_names(host, mode != SynchronousMode::Off, self.now);
     }
 
     /// What is in force then, not when the signal was sent: to one that stands still it comes late.
@@ -357,7 +358,7 @@ impl World {
 
     fn set_up(&mut self, host: Host) {
         let setup = Box::new(self.members[host.0].setup.clone());
-        self.hear(host, Event::Setup(setup));
+        self.deliver(host, Event::Setup(setup));
     }
 
     fn plan_tick(&mut self, host: Host, now: Now) {
@@ -371,78 +372,78 @@ impl World {
         if member.tick.is_none_or(|planned| at < planned) {
             member.tick = Some(at);
             let epoch = member.epoch;
-            self.queue.put(at, Due::Tick { host, epoch, at });
+            self.queue.put(at, SimEvent::Tick { host, epoch, at });
         }
     }
 
     // --- effects
 
-    fn carry_out(&mut self, host: Host, effect: Effect) {
+    fn execute(&mut self, host: Host, effect: Effect) {
         self.fingerprint.add(self.now, host, &effect);
         match effect {
-            Effect::Observe { within, leader_timeline } => self.observe(host, within, leader_timeline),
+            Effect::Observe { timeout, leader_timeline } => self.observe(host, timeout, leader_timeline),
             Effect::Gather(facts) => self.gather(host, &facts),
-            Effect::Dcs { write, within } => {
-                self.diary.note(self.now, Some(host), || format!("asks the store: {write:?}"));
-                self.write(host, &write, within);
+            Effect::Dcs { write, timeout } => {
+                self.trace.record(self.now, Some(host), || format!("asks the store: {write:?}"));
+                self.write(host, &write, timeout);
             }
-            Effect::Touch { record, within } => self.touch(host, &Arc::from(record), within),
+            Effect::PublishMember { record, timeout } => self.touch(host, &Arc::from(record), timeout),
             Effect::Command(command) => {
-                self.diary.note(self.now, Some(host), || format!("commands {command:?}"));
-                self.with_fleet(|fleet, now, net| fleet.command(host, &command, now, net));
-                let after = self.chance.between(COMMAND.0, COMMAND.1);
-                self.hear_later(host, after, Event::Commanded);
+                self.trace.record(self.now, Some(host), || format!("commands {command:?}"));
+                self.with_pg(|pg, now, net| pg.command(host, &command, now, net));
+                let after = self.rng.between(COMMAND_LATENCY.0, COMMAND_LATENCY.1);
+                self.deliver_later(host, after, Event::CommandDone);
             }
             Effect::Start(id, job) => {
-                self.diary.note(self.now, Some(host), || format!("begins: {}", job.text()));
+                self.trace.record(self.now, Some(host), || format!("begins: {}", job.text()));
                 self.cue(cue_of(host, &job));
-                self.watch(|promises, world| promises.begins(host, &job, world));
-                self.with_fleet(|fleet, now, net| fleet.begin(host, id, &job, now, net));
+                self.with_invariants(|invariants, world| invariants.on_job_start(host, &job, world));
+                self.with_pg(|pg, now, net| pg.begin(host, id, &job, now, net));
             }
             Effect::Cancel(id) => {
-                self.diary.note(self.now, Some(host), || "cancels what it had begun".into());
-                self.with_fleet(|fleet, now, _| fleet.cancel(host, id, now));
+                self.trace.record(self.now, Some(host), || "cancels what it had begun".into());
+                self.with_pg(|pg, now, _| pg.cancel(host, id, now));
             }
             Effect::Fence => {
-                self.diary.note(self.now, Some(host), || "SIGQUIT to PostgreSQL".into());
-                self.with_fleet(|fleet, now, _| fleet.fence(host, now));
+                self.trace.record(self.now, Some(host), || "SIGQUIT to PostgreSQL".into());
+                self.with_pg(|pg, now, _| pg.fence(host, now));
             }
             Effect::Guard(arm) => {
                 self.arm_guard(host, arm);
-                self.tell_watchdog(host, arm);
+                self.update_watchdog(host, arm);
             }
             Effect::GuardAtMost(lease) => self.bound_guard(host, lease),
             Effect::Reply(_, reply) => {
-                self.diary.note(self.now, Some(host), || format!("replies {}", reply.status));
-                self.members[host.0].consent = Some(reply);
+                self.trace.record(self.now, Some(host), || format!("replies {}", reply.status));
+                self.members[host.0].failsafe_reply = Some(reply);
             }
             Effect::Log(note) => {
-                self.warns(&note.text);
-                self.diary.note(self.now, Some(host), || format!("logs: {}", note.text));
+                self.on_agent_log(&note.text);
+                self.trace.record(self.now, Some(host), || format!("logs: {}", note.text));
             }
-            Effect::Say(sentence) => self.diary.note(self.now, Some(host), || format!("says: {sentence}")),
-            Effect::Tell(report) => {
+            Effect::LogStatus(message) => self.trace.record(self.now, Some(host), || format!("says: {message}")),
+            Effect::PublishReport(report) => {
                 let member = &mut self.members[host.0];
-                member.passes += 1;
+                member.cycles += 1;
                 member.report = Some(report);
-                self.watch(|promises, world| promises.told(host, world));
+                self.with_invariants(|invariants, world| invariants.on_report(host, world));
             }
-            Effect::Leave(how) => self.leave(host, how),
+            Effect::Exit(how) => self.exit_agent(host, how),
         }
     }
 
-    fn observe(&mut self, host: Host, within: Duration, leader_timeline: Option<tamada_model::Timeline>) {
-        self.cue(Cue::Reads(host));
-        let early = self.chance.happens(1, 2);
+    fn observe(&mut self, host: Host, timeout: Duration, leader_timeline: Option<tamada_model::Timeline>) {
+        self.cue(Cue::ReadsDcs(host));
+        let early = self.rng.ratio(1, 2);
         let member = &mut self.members[host.0];
         let now = member.now(self.now);
         let facts = match early {
-            true => Look::Early(Arc::new(self.fleet.look(host, now, leader_timeline))),
-            false => Look::Late { leader_timeline },
+            true => PendingProbe::Early(Arc::new(self.pg.probe(host, now, leader_timeline))),
+            false => PendingProbe::Late { leader_timeline },
         };
-        let request = member.store.read(now.mono);
-        let until = now.mono + LOOK.min(within);
-        self.send(host, request, AskKind::Observe { asked_at: now.mono, until, facts }, within);
+        let request = member.dcs.read(now.mono);
+        let until = now.mono + PROBE_TIMEOUT.min(timeout);
+        self.send(host, request, RequestKind::Observe { asked_at: now.mono, until, facts }, timeout);
     }
 }
 
@@ -462,20 +463,20 @@ fn cue_of(host: Host, job: &Job) -> Cue {
         | Job::CrashRecovery
         | Job::Rewind { .. }
         | Job::AbandonBootstrap
-        | Job::RemoveData => Cue::Works(host),
+        | Job::RemoveData => Cue::StartsJob(host),
     }
 }
 
 impl Member {
     fn waited(&self, at: Moment) -> Duration {
-        match &self.life {
-            Life::Waking(waking) => self.clock.mono(at).since(waking.since),
-            Life::Dead | Life::Up(_) => Duration::ZERO,
+        match &self.process {
+            AgentProcess::Starting(starting) => self.clock.mono(at).since(starting.since),
+            AgentProcess::Dead | AgentProcess::Up(_) => Duration::ZERO,
         }
     }
 
     /// The instants count from when the agent was started.
     fn orphans_lease(&self) -> HeldLease {
-        HeldLease::of_store(Mono::default(), self.setup.settings.lock_ttl())
+        HeldLease::from_dcs(Mono::default(), self.setup.settings.lock_ttl())
     }
 }

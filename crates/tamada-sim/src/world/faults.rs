@@ -4,28 +4,30 @@ use std::time::Duration;
 
 use tamada_core::Event;
 
-use super::{Due, Resume, World};
-use crate::fault::{Cue, Elsewhere, Fault, LostKey, Operation, When};
-use crate::member::Runs;
+use super::{Resume, SimEvent, World};
+use crate::fault::{Cue, DeletedKey, Fault, Operation, RemoteSiteFault, Trigger};
+use crate::member::RunState;
 use crate::{Host, Moment};
 
 impl World {
     pub(super) fn fault_is_due(&mut self, number: usize) {
-        match self.script.faults[number].when {
-            When::Then => self.fault_begins(number),
-            When::After(..) => self.awaiting.push(number),
+        match self.script.faults[number].trigger {
+            Trigger::AtTime => self.fault_begins(number),
+            Trigger::After(..) => self.awaiting_cue.push(number),
         }
     }
 
     /// Something is done that faults may have waited for. Each comes once.
     pub(super) fn cue(&mut self, given: Cue) {
-        if self.awaiting.is_empty() {
+        if self.awaiting_cue.is_empty() {
             return;
         }
-        for number in std::mem::take(&mut self.awaiting) {
-            match self.script.faults[number].when {
-                When::After(cue, later) if cue == given => self.queue.put(self.now + later, Due::Begins(number)),
-                When::After(..) | When::Then => self.awaiting.push(number),
+        for number in std::mem::take(&mut self.awaiting_cue) {
+            match self.script.faults[number].trigger {
+                Trigger::After(cue, later) if cue == given => {
+                    self.queue.put(self.now + later, SimEvent::FaultStart(number))
+                }
+                Trigger::After(..) | Trigger::AtTime => self.awaiting_cue.push(number),
             }
         }
     }
@@ -36,113 +38,113 @@ impl World {
             return;
         }
         let planned = self.script.faults[number].clone();
-        self.diary.note(self.now, None, || format!("FAULT {number}: {:?} for {:?}", planned.fault, planned.lasts));
+        self.trace.record(self.now, None, || format!("FAULT {number}: {:?} for {:?}", planned.fault, planned.duration));
         if !self.can_happen(&planned.fault) {
             return;
         }
-        self.watch(|promises, world| promises.fault_begins(number, &planned.fault, world));
-        let over = (self.now + planned.lasts).min(Moment::new(self.script.faults_end)).max(self.now);
-        self.queue.put(over, Due::Over(number));
+        self.with_invariants(|invariants, world| invariants.fault_begins(number, &planned.fault, world));
+        let over = (self.now + planned.duration).min(Moment::new(self.script.faults_end)).max(self.now);
+        self.queue.put(over, SimEvent::FaultEnd(number));
         match planned.fault {
-            Fault::FreezeAgent(host) => self.members[host.0].agent_runs = Runs::Still,
+            Fault::FreezeAgent(host) => self.members[host.0].agent_state = RunState::Frozen,
             Fault::KillAgent(host) => {
-                self.members[host.0].kept_down += 1;
+                self.members[host.0].held_down += 1;
                 self.kill_agent(host, "is killed");
             }
             Fault::StopAgent(host) => {
-                self.members[host.0].kept_down += 1;
-                self.watch(|promises, _| promises.leaves(host));
-                self.hear_later(host, Duration::ZERO, Event::Shutdown);
+                self.members[host.0].held_down += 1;
+                self.with_invariants(|invariants, _| invariants.on_agent_shutdown(host));
+                self.deliver_later(host, Duration::ZERO, Event::Shutdown);
             }
             Fault::KillGuard(host) => self.kill_guard(host),
             Fault::Suspend(host) => self.suspend(host),
             Fault::PowerOff(host) => self.power_off(host),
             Fault::Blackout => {
                 self.hosts().for_each(|host| self.power_off(host));
-                self.store_is.away += 1;
+                self.dcs_faults.down += 1;
             }
-            Fault::StepCalendar(host, by) => self.members[host.0].clock.wall_error += by,
-            Fault::KillPostgres(host) => self.with_fleet(|fleet, now, _| fleet.kill_postmaster(host, now)),
-            Fault::CrashBackend(host) => self.with_fleet(|fleet, now, _| fleet.crash_backend(host, now)),
-            Fault::FreezePostgres(host) => self.fleet.freeze(host),
-            Fault::HangPostgres(host) => self.fleet.hang(host, over),
-            Fault::SlowHost(host, factor) => self.fleet.slow(host, factor, self.now),
-            Fault::FullDisk(host) => self.fleet.disk_full(host, true),
-            Fault::StartsFail(host) => self.fleet.starts_fail(host, 3),
-            Fault::StopTakesLong(host) => self.fleet.stop_takes(host, Some(planned.lasts), self.now),
-            Fault::LateReplay(host) => self.fleet.replay_lag(host, planned.lasts, self.now),
-            Fault::ClonesFail(host) => self.fleet.clones_fail(host, 3),
-            Fault::RewindsFail(host) => self.fleet.rewinds_fail(host, 3),
-            Fault::WalIsGone(host) => self.fleet.lose_wal(host),
+            Fault::StepWallClock(host, by) => self.members[host.0].clock.wall_error += by,
+            Fault::KillPostgres(host) => self.with_pg(|pg, now, _| pg.kill_postmaster(host, now)),
+            Fault::CrashBackend(host) => self.with_pg(|pg, now, _| pg.crash_backend(host, now)),
+            Fault::FreezePostgres(host) => self.pg.freeze(host),
+            Fault::HangPostgres(host) => self.pg.hang(host, over),
+            Fault::SlowHost(host, factor) => self.pg.slow(host, factor, self.now),
+            Fault::FullDisk(host) => self.pg.disk_full(host, true),
+            Fault::StartsFail(host) => self.pg.starts_fail(host, 3),
+            Fault::SlowShutdown(host) => self.pg.set_shutdown_time(host, Some(planned.duration), self.now),
+            Fault::ReplayLag(host) => self.pg.replay_lag(host, planned.duration, self.now),
+            Fault::ClonesFail(host) => self.pg.clones_fail(host, 3),
+            Fault::RewindsFail(host) => self.pg.rewinds_fail(host, 3),
+            Fault::LoseWal(host) => self.pg.lose_wal(host),
             Fault::LoseData(host) => self.lose_data(host),
-            Fault::Net(rule) => self.net.disturb(number, rule),
-            Fault::StoreAway => self.store_is.away += 1,
-            Fault::StoreSlow(most) => self.store_is.slow = most,
-            Fault::StoreMute => self.store_is.mute += 1,
-            Fault::StoreElects => self.store.new_leader(self.now),
-            Fault::StoreLoses(key) => {
-                self.watch(|promises, world| promises.meddled(world));
-                self.store.delete_raw(&key.key(), self.now);
-                self.store_changed();
+            Fault::Net(rule) => self.net.add_rule(number, rule),
+            Fault::DcsDown => self.dcs_faults.down += 1,
+            Fault::DcsSlow(most) => self.dcs_faults.slow = most,
+            Fault::DcsDropsReplies => self.dcs_faults.drops_replies += 1,
+            Fault::DcsElection => self.dcs.new_leader(self.now),
+            Fault::DeleteKey(key) => {
+                self.with_invariants(|invariants, world| invariants.operator_intervened(world));
+                self.dcs.delete_raw(&key.key(), self.now);
+                self.dcs_changed();
             }
-            Fault::Elsewhere(what) => self.happens_elsewhere(what),
+            Fault::RemoteSiteFault(what) => self.remote_site_fault(what),
             Fault::Operator(operation) => self.operator(number, operation),
         }
     }
 
     pub(super) fn fault_ends(&mut self, number: usize) {
         let planned = self.script.faults[number].clone();
-        self.diary.note(self.now, None, || format!("over {number}: {:?}", planned.fault));
-        self.watch(|promises, world| promises.fault_ends(number, &planned.fault, world));
+        self.trace.record(self.now, None, || format!("over {number}: {:?}", planned.fault));
+        self.with_invariants(|invariants, world| invariants.fault_ends(number, &planned.fault, world));
         match planned.fault {
             Fault::FreezeAgent(host) => {
-                self.members[host.0].agent_runs = Runs::On;
+                self.members[host.0].agent_state = RunState::Running;
                 self.thaw(host);
             }
             Fault::KillAgent(host) | Fault::StopAgent(host) => {
-                self.members[host.0].kept_down -= 1;
+                self.members[host.0].held_down -= 1;
                 self.start_again(host);
             }
             Fault::Suspend(host) => self.wake(host),
             Fault::PowerOff(host) => self.power_on(host),
             Fault::Blackout => {
                 let mut parts: Vec<Resume> = self.hosts().map(Resume::Host).collect();
-                parts.push(Resume::Store);
+                parts.push(Resume::Dcs);
                 for part in parts {
-                    let after = self.chance.between(Duration::ZERO, Duration::from_secs(20));
-                    self.queue.put(self.now + after, Due::Resume(part));
+                    let after = self.rng.between(Duration::ZERO, Duration::from_secs(20));
+                    self.queue.put(self.now + after, SimEvent::Resume(part));
                 }
             }
             // On a host that sleeps it stands still with all the rest.
-            Fault::FreezePostgres(host) if self.members[host.0].host_runs == Runs::Still => {}
-            Fault::FreezePostgres(host) => self.with_fleet(|fleet, now, _| fleet.thaw(host, now)),
-            Fault::SlowHost(host, _) => self.fleet.slow(host, 1, self.now),
-            Fault::FullDisk(host) => self.fleet.disk_full(host, false),
-            Fault::StartsFail(host) => self.fleet.starts_fail(host, 0),
-            Fault::StopTakesLong(host) => self.fleet.stop_takes(host, None, self.now),
-            Fault::LateReplay(host) => self.fleet.replay_lag(host, Duration::ZERO, self.now),
-            Fault::ClonesFail(host) => self.fleet.clones_fail(host, 0),
-            Fault::RewindsFail(host) => self.fleet.rewinds_fail(host, 0),
-            Fault::Net(_) => self.net.mend(number),
-            Fault::StoreAway => self.store_is.away -= 1,
-            Fault::StoreSlow(_) => self.store_is.slow = Duration::ZERO,
-            Fault::StoreMute => self.store_is.mute -= 1,
-            Fault::Elsewhere(Elsewhere::PowerOff) => self.other_site_is_back(),
+            Fault::FreezePostgres(host) if self.members[host.0].host_state == RunState::Frozen => {}
+            Fault::FreezePostgres(host) => self.with_pg(|pg, now, _| pg.thaw(host, now)),
+            Fault::SlowHost(host, _) => self.pg.slow(host, 1, self.now),
+            Fault::FullDisk(host) => self.pg.disk_full(host, false),
+            Fault::StartsFail(host) => self.pg.starts_fail(host, 0),
+            Fault::SlowShutdown(host) => self.pg.set_shutdown_time(host, None, self.now),
+            Fault::ReplayLag(host) => self.pg.replay_lag(host, Duration::ZERO, self.now),
+            Fault::ClonesFail(host) => self.pg.clones_fail(host, 0),
+            Fault::RewindsFail(host) => self.pg.rewinds_fail(host, 0),
+            Fault::Net(_) => self.net.remove_rules(number),
+            Fault::DcsDown => self.dcs_faults.down -= 1,
+            Fault::DcsSlow(_) => self.dcs_faults.slow = Duration::ZERO,
+            Fault::DcsDropsReplies => self.dcs_faults.drops_replies -= 1,
+            Fault::RemoteSiteFault(RemoteSiteFault::PowerOff) => self.power_on_remote_site(),
             Fault::Operator(Operation::Pause) => self.resume_cluster(),
-            Fault::Operator(Operation::Ttl { .. }) => self.usual_times(),
-            Fault::Operator(Operation::Wait(_)) => self.wait_for(self.script.synchronous),
+            Fault::Operator(Operation::SetTtl { .. }) => self.restore_timeouts(),
+            Fault::Operator(Operation::SetSynchronous(_)) => self.set_synchronous(self.script.synchronous),
             Fault::Operator(Operation::Failsafe(_)) => self.set_failsafe(self.script.failsafe),
             Fault::Operator(Operation::Tag { host, .. }) => self.untag(host),
             Fault::KillGuard(_)
-            | Fault::StepCalendar(..)
+            | Fault::StepWallClock(..)
             | Fault::KillPostgres(_)
             | Fault::CrashBackend(_)
             | Fault::HangPostgres(_)
-            | Fault::WalIsGone(_)
+            | Fault::LoseWal(_)
             | Fault::LoseData(_)
-            | Fault::StoreElects
-            | Fault::StoreLoses(_)
-            | Fault::Elsewhere(_)
+            | Fault::DcsElection
+            | Fault::DeleteKey(_)
+            | Fault::RemoteSiteFault(_)
             | Fault::Operator(
                 Operation::Switchover { .. }
                 | Operation::Failover { .. }
@@ -150,8 +152,8 @@ impl World {
                 | Operation::DemoteCluster
                 | Operation::Restart(_)
                 | Operation::Reinitialize(_)
-                | Operation::PromoteByHand(_)
-                | Operation::StopByHand(_),
+                | Operation::PgCtlPromote(_)
+                | Operation::PgCtlStop(_),
             ) => {}
         }
     }
@@ -160,36 +162,36 @@ impl World {
     ///
     /// Nobody deletes the cluster's identity while nobody leads who would write it anew: that takes an operator to mend.
     fn can_happen(&self, fault: &Fault) -> bool {
-        if *fault == Fault::StoreLoses(LostKey::Initialize) && self.store.leader().is_none() {
+        if *fault == Fault::DeleteKey(DeletedKey::Initialize) && self.dcs.leader().is_none() {
             return false;
         }
         // Who leads on without the store goes by that key, and nobody who can read the store would know it.
-        if *fault == Fault::StoreLoses(LostKey::Sync) && self.has_failsafe_by_quorum() {
+        if *fault == Fault::DeleteKey(DeletedKey::Sync) && self.has_failsafe_by_quorum() {
             return false;
         }
-        let Some(member) = fault.process_of().map(|host| &self.members[host.0]) else {
+        let Some(member) = fault.target_host().map(|host| &self.members[host.0]) else {
             return true;
         };
-        let spares_one = match fault {
-            Fault::KillGuard(_) => member.answers(),
-            Fault::KillAgent(_) | Fault::FreezeAgent(_) => member.guard.lives,
+        let leaves_agent_or_guard = match fault {
+            Fault::KillGuard(_) => member.is_responsive(),
+            Fault::KillAgent(_) | Fault::FreezeAgent(_) => member.guard.alive,
             _ => true,
         };
-        (spares_one || self.script.has_watchdog) && member.host_runs == Runs::On
+        (leaves_agent_or_guard || self.script.has_watchdog) && member.host_state == RunState::Running
     }
 
     fn suspend(&mut self, host: Host) {
-        if self.members[host.0].host_runs == Runs::On {
-            self.members[host.0].host_runs = Runs::Still;
-            self.fleet.freeze(host);
+        if self.members[host.0].host_state == RunState::Running {
+            self.members[host.0].host_state = RunState::Frozen;
+            self.pg.freeze(host);
         }
     }
 
     fn wake(&mut self, host: Host) {
-        if self.members[host.0].host_runs == Runs::Still {
-            self.with_fleet(|fleet, now, _| fleet.thaw(host, now));
-            self.members[host.0].host_runs = Runs::On;
-            self.members[host.0].woke = Some(self.now);
+        if self.members[host.0].host_state == RunState::Frozen {
+            self.with_pg(|pg, now, _| pg.thaw(host, now));
+            self.members[host.0].host_state = RunState::Running;
+            self.members[host.0].resumed_at = Some(self.now);
             self.thaw(host);
         }
     }
@@ -197,43 +199,43 @@ impl World {
     /// Only where somebody else has everything, whole, and may lead: what the last copy loses nobody can bring back.
     fn lose_data(&mut self, host: Host) {
         let has_all = |other: Host| {
-            let points = self.fleet.data(host).zip(self.fleet.data(other));
+            let points = self.pg.data(host).zip(self.pg.data(other));
             let may_lead = !self.is_tagged(other);
             let newest = self
                 .hosts()
-                .filter_map(|host| self.fleet.data(host))
-                .map(|(branch, _)| self.fleet.wal().timeline(branch))
+                .filter_map(|host| self.pg.data(host))
+                .map(|(branch, _)| self.pg.wal().timeline(branch))
                 .max();
-            let up_to_date = self.fleet.data(other).map(|(branch, _)| self.fleet.wal().timeline(branch)) == newest;
+            let up_to_date = self.pg.data(other).map(|(branch, _)| self.pg.wal().timeline(branch)) == newest;
             other != host
                 && may_lead
-                && self.fleet.is_whole(other)
-                && !self.fleet.is_to_be_copied(other)
+                && self.pg.has_intact_data(other)
+                && !self.pg.is_being_reinitialized(other)
                 && up_to_date
-                && points.is_some_and(|(lost, kept)| self.fleet.wal().is_ancestor(lost, kept))
+                && points.is_some_and(|(lost, kept)| self.pg.wal().is_ancestor(lost, kept))
         };
         if self.hosts().any(has_all) {
-            self.fleet.wipe_data(host, self.now);
+            self.pg.wipe_data(host, self.now);
         }
     }
 
     /// What waited is heard now, in the order in which it came.
     pub(super) fn thaw(&mut self, host: Host) {
-        for due in std::mem::take(&mut self.members[host.0].held) {
-            self.queue.put(self.now, due);
+        for event in std::mem::take(&mut self.members[host.0].deferred) {
+            self.queue.put(self.now, event);
         }
     }
 
     pub(super) fn power_off(&mut self, host: Host) {
-        if self.members[host.0].host_runs == Runs::Off {
+        if self.members[host.0].host_state == RunState::Off {
             return;
         }
         self.kill_agent(host, "loses its host");
-        self.with_fleet(|fleet, now, _| fleet.power_off(host, now));
+        self.with_pg(|pg, now, _| pg.power_off(host, now));
         let member = &mut self.members[host.0];
-        member.host_runs = Runs::Off;
-        member.agent_runs = Runs::On;
-        member.held.clear();
+        member.host_state = RunState::Off;
+        member.agent_state = RunState::Running;
+        member.deferred.clear();
         // tmpfs is gone with it.
         member.guard.arm = tamada_core::Arm::Off;
         member.guard.version += 1;
@@ -241,9 +243,9 @@ impl World {
     }
 
     fn power_on(&mut self, host: Host) {
-        if self.members[host.0].host_runs == Runs::Off {
-            self.members[host.0].host_runs = Runs::On;
-            self.with_fleet(|fleet, now, _| fleet.power_on(host, now));
+        if self.members[host.0].host_state == RunState::Off {
+            self.members[host.0].host_state = RunState::Running;
+            self.with_pg(|pg, now, _| pg.power_on(host, now));
             self.start_again(host);
         }
     }
@@ -251,36 +253,36 @@ impl World {
     pub(super) fn resume(&mut self, part: Resume) {
         match part {
             Resume::Host(host) => self.power_on(host),
-            Resume::Store => self.store_is.away -= 1,
+            Resume::Dcs => self.dcs_faults.down -= 1,
         }
     }
 
     /// If it has not gone yet, it is started when it goes.
     fn start_again(&mut self, host: Host) {
         let epoch = self.members[host.0].epoch;
-        self.queue.put(self.now, Due::StartAgent { host, epoch });
+        self.queue.put(self.now, SimEvent::StartAgent { host, epoch });
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::diary::Diary;
-    use crate::fault::Planned;
-    use crate::plant::Plants;
-    use crate::script::{Script, Times};
+    use crate::fault::PlannedFault;
+    use crate::mutant::Mutation;
+    use crate::script::{Script, Timeouts};
+    use crate::trace::Trace;
 
     #[test]
-    fn a_disk_hangs_no_longer_than_anything_may_go_wrong() {
-        let (at, lasts) = (Duration::from_secs(30), Duration::from_secs(300));
-        let hangs = Planned::then(at, lasts, Fault::HangPostgres(Host(0)));
+    fn disk_hang_ends_with_the_fault_period() {
+        let (at, duration) = (Duration::from_secs(30), Duration::from_secs(300));
+        let hangs = PlannedFault::at_time(at, duration, Fault::HangPostgres(Host(0)));
         let faults_end = Duration::from_secs(40);
-        let script = Script { faults_end, faults: vec![hangs], ..Script::calm(1, Times::QUICK) };
-        let mut world = World::new(script, Plants::none(), Diary::Closed);
-        world.passes(Duration::from_secs(35));
-        assert!(!world.fleet.is_writable(Host(0)));
-        world.passes(Duration::from_secs(60));
-        let leader = world.hosts().find(|host| world.fleet.is_writable(*host)).expect("somebody leads");
+        let script = Script { faults_end, faults: vec![hangs], ..Script::without_faults(1, Timeouts::FAST) };
+        let mut world = World::new(script, Mutation::none(), Trace::Off);
+        world.advance(Duration::from_secs(35));
+        assert!(!world.pg.is_writable(Host(0)));
+        world.advance(Duration::from_secs(60));
+        let leader = world.hosts().find(|host| world.pg.is_writable(*host)).expect("somebody leads");
         assert!(world.hosts().all(|host| host == leader || world.follows(host, leader)));
     }
 }

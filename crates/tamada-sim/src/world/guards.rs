@@ -4,29 +4,29 @@ use std::time::Duration;
 
 use tamada_core::{Arm, HeldLease};
 
-use super::{Due, GuardAct, World};
+use super::{GuardAction, SimEvent, World};
 use crate::Host;
-use crate::member::{Life, Runs};
-use crate::plant::Planted;
+use crate::member::{AgentProcess, RunState};
+use crate::mutant::ModelMutant;
 
 /// How soon a living agent has another guard.
-const RETURNS: Duration = Duration::from_millis(30);
+const RESPAWN_DELAY: Duration = Duration::from_millis(30);
 /// An instant that passed stays in force: what is started later, by a job of an agent that stands still, is stopped too.
-const LOOK_AGAIN: Duration = Duration::from_millis(250);
+const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 impl World {
     pub(super) fn arm_guard(&mut self, host: Host, arm: Arm) {
-        self.diary.note(self.now, Some(host), || match arm {
+        self.trace.record(self.now, Some(host), || match arm {
             Arm::Until { fence_at, .. } => format!("guard: until {fence_at:?}"),
             Arm::Off => "guard: off".into(),
         });
-        let paused = self.pauses(host);
+        let paused = self.sees_pause(host);
         let guard = &mut self.members[host.0].guard;
         guard.arm = arm;
-        guard.rests_in_pause = paused && arm == Arm::Off;
+        guard.disarmed_for_pause = paused && arm == Arm::Off;
         guard.version += 1;
-        if guard.lives {
-            self.set_guards_alarm(host);
+        if guard.alive {
+            self.schedule_guard(host);
         }
     }
 
@@ -40,66 +40,69 @@ impl World {
         }
     }
 
-    fn set_guards_alarm(&mut self, host: Host) {
+    fn schedule_guard(&mut self, host: Host) {
         let member = &self.members[host.0];
         let Arm::Until { fence_at, ends_at } = member.guard.arm else {
             return;
         };
         let version = member.guard.version;
-        for (at, act) in [(fence_at, GuardAct::Fence), (ends_at, GuardAct::Kill)] {
+        for (at, action) in [(fence_at, GuardAction::Fence), (ends_at, GuardAction::Kill)] {
             let at = member.clock.moment(at).max(self.now);
-            self.queue.put(at, Due::Guard { host, version, act });
+            self.queue.put(at, SimEvent::Guard { host, version, action });
         }
     }
 
     pub(super) fn kill_guard(&mut self, host: Host) {
         let member = &mut self.members[host.0];
-        member.guard.lives = false;
+        member.guard.alive = false;
         let version = member.guard.version;
-        self.queue.put(self.now + RETURNS, Due::Guard { host, version, act: GuardAct::Return });
+        self.queue.put(self.now + RESPAWN_DELAY, SimEvent::Guard { host, version, action: GuardAction::Respawn });
     }
 
-    pub(super) fn guard_acts(&mut self, host: Host, version: u32, act: GuardAct) {
+    pub(super) fn run_guard(&mut self, host: Host, version: u32, action: GuardAction) {
         let member = &mut self.members[host.0];
-        match act {
-            GuardAct::Return => {
-                let agent_is_there = match member.life {
-                    Life::Dead => false,
-                    Life::Waking(_) | Life::Up(_) => member.agent_runs == Runs::On,
+        match action {
+            GuardAction::Respawn => {
+                let agent_is_there = match member.process {
+                    AgentProcess::Dead => false,
+                    AgentProcess::Starting(_) | AgentProcess::Up(_) => member.agent_state == RunState::Running,
                 };
                 if agent_is_there {
-                    member.guard.lives = true;
-                    self.set_guards_alarm(host);
-                } else if !member.guard.lives {
+                    member.guard.alive = true;
+                    self.schedule_guard(host);
+                } else if !member.guard.alive {
                     // Whoever is started or thawed sees it first thing.
-                    self.queue.put(self.now + RETURNS, Due::Guard { host, version, act });
+                    self.queue.put(self.now + RESPAWN_DELAY, SimEvent::Guard { host, version, action });
                 }
             }
-            GuardAct::Fence | GuardAct::Kill | GuardAct::LookAgain
-                if !member.guard.lives || member.guard.version != version => {}
-            GuardAct::Fence | GuardAct::Kill | GuardAct::LookAgain if self.plants.has(Planted::NoGuard) => {}
-            GuardAct::Fence => {
-                self.diary.note(self.now, Some(host), || "the guard stops PostgreSQL".into());
-                self.with_fleet(|fleet, now, _| fleet.fence(host, now));
+            GuardAction::Fence | GuardAction::Kill | GuardAction::Recheck
+                if !member.guard.alive || member.guard.version != version => {}
+            GuardAction::Fence | GuardAction::Kill | GuardAction::Recheck
+                if self.mutation.has(ModelMutant::NoGuard) => {}
+            GuardAction::Fence => {
+                self.trace.record(self.now, Some(host), || "the guard stops PostgreSQL".into());
+                self.with_pg(|pg, now, _| pg.fence(host, now));
             }
-            GuardAct::Kill => {
-                self.diary.note(self.now, Some(host), || "the guard kills what is left of PostgreSQL".into());
-                self.with_fleet(|fleet, now, _| fleet.kill_postmaster(host, now));
-                self.queue.put(self.now + LOOK_AGAIN, Due::Guard { host, version, act: GuardAct::LookAgain });
+            GuardAction::Kill => {
+                self.trace.record(self.now, Some(host), || "the guard kills what is left of PostgreSQL".into());
+                self.with_pg(|pg, now, _| pg.kill_postmaster(host, now));
+                self.queue
+                    .put(self.now + RECHECK_INTERVAL, SimEvent::Guard { host, version, action: GuardAction::Recheck });
             }
-            GuardAct::LookAgain => self.look_again(host, version),
+            GuardAction::Recheck => self.recheck(host, version),
         }
     }
 
     /// As long as there is an agent that might start something.
-    fn look_again(&mut self, host: Host, version: u32) {
-        match self.members[host.0].life {
-            Life::Dead => {}
-            Life::Waking(_) | Life::Up(_) if self.fleet.is_running(host) => {
-                self.guard_acts(host, version, GuardAct::Kill);
+    fn recheck(&mut self, host: Host, version: u32) {
+        match self.members[host.0].process {
+            AgentProcess::Dead => {}
+            AgentProcess::Starting(_) | AgentProcess::Up(_) if self.pg.is_running(host) => {
+                self.run_guard(host, version, GuardAction::Kill);
             }
-            Life::Waking(_) | Life::Up(_) => {
-                self.queue.put(self.now + LOOK_AGAIN, Due::Guard { host, version, act: GuardAct::LookAgain });
+            AgentProcess::Starting(_) | AgentProcess::Up(_) => {
+                self.queue
+                    .put(self.now + RECHECK_INTERVAL, SimEvent::Guard { host, version, action: GuardAction::Recheck });
             }
         }
     }

@@ -7,7 +7,7 @@ use tamada_core::Event;
 use tamada_model::{FailoverRequest, FailsafeMode, Reinitialize, Request, RestartConditions, StopMode, Tags};
 use tamada_wire::keys;
 
-use super::{Due, World};
+use super::{SimEvent, World};
 use crate::Host;
 use crate::fault::{Operation, Switch};
 use crate::member::Member;
@@ -15,52 +15,52 @@ use crate::script::{Synchronous, Tag};
 
 impl World {
     pub(super) fn operator(&mut self, number: usize, operation: Operation) {
-        let leader = self.store.cluster().leader_name().cloned();
+        let leader = self.dcs.cluster().leader_name().cloned();
         match operation {
             Operation::Switchover { to } => {
                 // Without a leader there is nothing to switch over from, and tools refuse.
                 if let Some(leader) = leader {
                     let candidate = to.map(|host| host.name().into());
-                    self.ask_for(FailoverRequest { leader: Some(leader), candidate, scheduled_at: None });
+                    self.request_failover(FailoverRequest { leader: Some(leader), candidate, scheduled_at: None });
                 }
             }
             // Whoever insists on one that may not lead has a cluster that does not heal.
             Operation::Failover { to } if self.is_tagged(to) => {}
             // Whom the member that they name may not hear; `docs/safety.md` asks them to look.
-            Operation::Failover { .. } if self.leads_without_store() => {}
-            Operation::Failover { to } => {
-                self.ask_for(FailoverRequest { leader: None, candidate: Some(to.name().into()), scheduled_at: None })
-            }
+            Operation::Failover { .. } if self.has_primary_without_lock() => {}
+            Operation::Failover { to } => self.request_failover(FailoverRequest {
+                leader: None,
+                candidate: Some(to.name().into()),
+                scheduled_at: None,
+            }),
             Operation::Restart(host) => {
                 self.request(host, number, Request::Restart(RestartConditions::default()));
             }
             Operation::Reinitialize(host) => {
-                self.watch(|promises, _| promises.allowed(host));
+                self.with_invariants(|invariants, _| invariants.allow_data_removal(host));
                 self.request(host, number, Request::Reinitialize(Reinitialize::default()));
             }
             Operation::Pause => self.patch_config(&[("pause", true.into())]),
-            Operation::PromoteCluster => self.change_places(Value::Null),
-            Operation::DemoteCluster => self.change_places(self.source()),
-            Operation::Ttl { ttl, loop_wait, retry_timeout } => {
-                self.set_times(ttl.into(), loop_wait.into(), retry_timeout.into())
+            Operation::PromoteCluster => self.set_standby_cluster(Value::Null),
+            Operation::DemoteCluster => self.set_standby_cluster(self.source()),
+            Operation::SetTtl { ttl, loop_wait, retry_timeout } => {
+                self.set_timeouts(ttl.into(), loop_wait.into(), retry_timeout.into())
             }
-            Operation::Wait(synchronous) => self.wait_for(synchronous),
+            Operation::SetSynchronous(synchronous) => self.set_synchronous(synchronous),
             Operation::Failsafe(mode) => self.set_failsafe(mode),
             Operation::Tag { host, nofailover } => self.tag(host, nofailover),
-            Operation::PromoteByHand(host) => {
-                self.watch(|promises, world| promises.promoted_by_hand(host, world));
-                self.with_fleet(|fleet, now, _| fleet.promote_by_hand(host, now));
+            Operation::PgCtlPromote(host) => {
+                self.with_invariants(|invariants, world| invariants.on_manual_promotion(host, world));
+                self.with_pg(|pg, now, _| pg.promote_manually(host, now));
             }
-            Operation::StopByHand(host) => {
-                self.with_fleet(|fleet, now, _| fleet.stop_by_hand(host, StopMode::Fast, now))
-            }
+            Operation::PgCtlStop(host) => self.with_pg(|pg, now, _| pg.stop_manually(host, StopMode::Fast, now)),
         }
     }
 
-    fn leads_without_store(&self) -> bool {
+    fn has_primary_without_lock(&self) -> bool {
         self.has_failsafe_by_quorum()
-            && self.store.leader().is_none()
-            && self.hosts().any(|host| self.fleet.is_writable(host))
+            && self.dcs.leader().is_none()
+            && self.hosts().any(|host| self.pg.is_writable(host))
     }
 
     pub(super) fn has_failsafe_by_quorum(&self) -> bool {
@@ -69,30 +69,30 @@ impl World {
     }
 
     fn request(&mut self, host: Host, number: usize, request: Request) {
-        if self.members[host.0].answers() {
-            self.hear_later(host, Duration::ZERO, Event::Request(number as u64 + 1, request));
+        if self.members[host.0].is_responsive() {
+            self.deliver_later(host, Duration::ZERO, Event::Request(number as u64 + 1, request));
         }
     }
 
-    fn ask_for(&mut self, request: FailoverRequest) {
-        self.store.put_raw(keys::FAILOVER, &keys::failover_json(&request), self.now);
-        self.store_changed();
+    fn request_failover(&mut self, request: FailoverRequest) {
+        self.dcs.put_raw(keys::FAILOVER, &keys::failover_json(&request), self.now);
+        self.dcs_changed();
     }
 
     pub(super) fn resume_cluster(&mut self) {
         self.patch_config(&[("pause", false.into())]);
     }
 
-    pub(super) fn usual_times(&mut self) {
+    pub(super) fn restore_timeouts(&mut self) {
         let times = self.script.settings;
-        self.set_times(times.ttl.into(), times.loop_wait.into(), times.retry_timeout.into());
+        self.set_timeouts(times.ttl.into(), times.loop_wait.into(), times.retry_timeout.into());
     }
 
-    fn set_times(&mut self, ttl: Value, loop_wait: Value, retry_timeout: Value) {
+    fn set_timeouts(&mut self, ttl: Value, loop_wait: Value, retry_timeout: Value) {
         self.patch_config(&[("ttl", ttl), ("loop_wait", loop_wait), ("retry_timeout", retry_timeout)]);
     }
 
-    pub(super) fn wait_for(&mut self, synchronous: Synchronous) {
+    pub(super) fn set_synchronous(&mut self, synchronous: Synchronous) {
         self.patch_config(&super::agents::synchronous(synchronous));
     }
 
@@ -101,14 +101,14 @@ impl World {
     }
 
     pub(super) fn patch_config(&mut self, changes: &[(&str, Value)]) {
-        let config = self.store.cluster().config.clone();
+        let config = self.dcs.cluster().config.clone();
         // Somebody has deleted it: written anew, as it was first.
         let mut value =
-            config.map_or_else(|| super::agents::first_configuration(&self.script), |config| (*config.value).clone());
+            config.map_or_else(|| super::agents::initial_config(&self.script), |config| (*config.value).clone());
         value.extend(changes.iter().map(|(key, value)| ((*key).to_owned(), value.clone())));
         value.retain(|_, value| !value.is_null());
-        self.store.put_raw(keys::CONFIG, &keys::config_json(&value), self.now);
-        self.store_changed();
+        self.dcs.put_raw(keys::CONFIG, &keys::config_json(&value), self.now);
+        self.dcs_changed();
     }
 
     fn tag(&mut self, host: Host, nofailover: Switch) {
@@ -116,7 +116,7 @@ impl World {
         let member = &mut self.members[host.0];
         member.setup.me.tags = tags;
         let epoch = member.epoch;
-        self.queue.put(self.now, Due::Reload { host, epoch });
+        self.queue.put(self.now, SimEvent::Reload { host, epoch });
     }
 
     pub(super) fn tags_of(&self, host: Host, nofailover: Switch) -> Tags {
@@ -137,10 +137,10 @@ impl World {
     }
 
     pub(super) fn untag(&mut self, host: Host) {
-        self.tag(host, self.usual_tag(host));
+        self.tag(host, self.initial_tag(host));
     }
 
-    pub(super) fn usual_tag(&self, host: Host) -> Switch {
+    pub(super) fn initial_tag(&self, host: Host) -> Switch {
         if self.is_tagged(host) { Switch::On } else { Switch::Off }
     }
 }
@@ -148,24 +148,24 @@ impl World {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::diary::Diary;
-    use crate::member::Runs;
-    use crate::plant::Plants;
-    use crate::script::{Script, Times};
+    use crate::member::RunState;
+    use crate::mutant::Mutation;
+    use crate::script::{Script, Timeouts};
+    use crate::trace::Trace;
 
     #[test]
-    fn a_reload_that_had_to_wait_brings_what_is_in_force_when_it_is_heard() {
-        let mut world = World::new(Script::calm(1, Times::QUICK), Plants::none(), Diary::Closed);
+    fn deferred_reload_applies_the_current_configuration() {
+        let mut world = World::new(Script::without_faults(1, Timeouts::FAST), Mutation::none(), Trace::Off);
         let a = Host(0);
-        world.passes(Duration::from_secs(20));
-        world.members[a.0].agent_runs = Runs::Still;
+        world.advance(Duration::from_secs(20));
+        world.members[a.0].agent_state = RunState::Frozen;
         world.tag(a, Switch::On);
-        world.passes(Duration::from_secs(1));
+        world.advance(Duration::from_secs(1));
         let shorter = world.members[a.0].setup.settings.ttl / 2;
         world.members[a.0].setup.settings.ttl = shorter;
-        world.members[a.0].agent_runs = Runs::On;
+        world.members[a.0].agent_state = RunState::Running;
         world.thaw(a);
-        world.passes(Duration::from_millis(1));
+        world.advance(Duration::from_millis(1));
         let agent = world.members[a.0].agent().expect("nothing has ended it");
         assert_eq!(agent.settings().ttl, shorter);
     }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tamada_core::{Arm, Event, WatchdogState};
 
-use super::{Due, Resume, World};
-use crate::plant::Planted;
+use super::{Resume, SimEvent, World};
+use crate::mutant::ModelMutant;
 use crate::{Host, Moment};
 
 /// A device that counts.
@@ -17,12 +17,12 @@ pub struct Watchdog {
     opened_in: u32,
 }
 
-const TELLS: Duration = Duration::from_millis(1);
-const BOOTS: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(30));
+const STATE_DELAY: Duration = Duration::from_millis(1);
+const BOOT_TIME: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(30));
 
 impl World {
     /// What the program does with each order to the guard.
-    pub(super) fn tell_watchdog(&mut self, host: Host, arm: Arm) {
+    pub(super) fn update_watchdog(&mut self, host: Host, arm: Arm) {
         if !self.script.has_watchdog {
             return;
         }
@@ -30,7 +30,7 @@ impl World {
         let state = match arm {
             Arm::Off => {
                 member.watchdog.take_if(|watchdog| watchdog.opened_in == member.epoch);
-                WatchdogState::Resting
+                WatchdogState::Inactive
             }
             Arm::Until { fence_at, ends_at } => {
                 let [fence_at, ends_at] = [fence_at, ends_at].map(|at| member.clock.moment(at));
@@ -39,50 +39,50 @@ impl World {
                 }
                 // It counts whole seconds, not beyond the lease, and not less than a leader needs to give up.
                 let earliest = fence_at.max(self.now);
-                let resets_at = earliest + self.chance.between(Duration::ZERO, ends_at.since(earliest));
+                let resets_at = earliest + self.rng.between(Duration::ZERO, ends_at.since(earliest));
                 member.watchdog = Some(Watchdog { resets_at, opened_in: member.epoch });
-                self.queue.put(resets_at, Due::Watchdog { host, at: resets_at });
+                self.queue.put(resets_at, SimEvent::Watchdog { host, at: resets_at });
                 WatchdogState::Running
             }
         };
-        self.hear_later(host, TELLS, Event::Watchdog(state));
+        self.deliver_later(host, STATE_DELAY, Event::Watchdog(state));
     }
 
     pub(super) fn watchdog_is_due(&mut self, host: Host, at: Moment) {
         let counts = self.members[host.0].watchdog.is_some_and(|watchdog| watchdog.resets_at == at);
-        if !counts || self.plants.has(Planted::NoWatchdog) {
+        if !counts || self.mutation.has(ModelMutant::NoWatchdog) {
             return;
         }
-        self.diary.note(self.now, Some(host), || "the watchdog resets the host".into());
+        self.trace.record(self.now, Some(host), || "the watchdog resets the host".into());
         self.power_off(host);
-        let after = self.chance.between(BOOTS.0, BOOTS.1);
-        self.queue.put(self.now + after, Due::Resume(Resume::Host(host)));
+        let after = self.rng.between(BOOT_TIME.0, BOOT_TIME.1);
+        self.queue.put(self.now + after, SimEvent::Resume(Resume::Host(host)));
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::diary::Diary;
-    use crate::fault::{Fault, Planned};
-    use crate::member::Runs;
-    use crate::plant::Plants;
-    use crate::script::{Script, Times};
+    use crate::fault::{Fault, PlannedFault};
+    use crate::member::RunState;
+    use crate::mutant::Mutation;
+    use crate::script::{Script, Timeouts};
+    use crate::trace::Trace;
 
     #[test]
-    fn a_host_whose_agent_and_guard_are_gone_is_reset_before_the_lease_ends() {
+    fn watchdog_resets_the_host_before_the_lease_ends() {
         let gone = |millis, fault| {
-            let (at, lasts) = (Duration::from_millis(millis), Duration::from_secs(60));
-            Planned::then(at, lasts, fault)
+            let (at, duration) = (Duration::from_millis(millis), Duration::from_secs(60));
+            PlannedFault::at_time(at, duration, fault)
         };
         let faults = vec![gone(30_000, Fault::KillAgent(Host(0))), gone(30_001, Fault::KillGuard(Host(0)))];
-        let script = Script { has_watchdog: true, faults, ..Script::calm(1, Times::QUICK) };
-        let mut world = World::new(script, Plants::none(), Diary::Closed);
-        world.passes(Duration::from_secs(30));
-        assert!(world.fleet.is_writable(Host(0)));
-        world.passes(Duration::from_secs(4));
-        assert_eq!(world.members[0].host_runs, Runs::Off);
-        world.passes(Duration::from_secs(60));
-        assert_eq!(world.members[0].host_runs, Runs::On);
+        let script = Script { has_watchdog: true, faults, ..Script::without_faults(1, Timeouts::FAST) };
+        let mut world = World::new(script, Mutation::none(), Trace::Off);
+        world.advance(Duration::from_secs(30));
+        assert!(world.pg.is_writable(Host(0)));
+        world.advance(Duration::from_secs(4));
+        assert_eq!(world.members[0].host_state, RunState::Off);
+        world.advance(Duration::from_secs(60));
+        assert_eq!(world.members[0].host_state, RunState::Running);
     }
 }

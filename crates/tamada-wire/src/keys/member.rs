@@ -7,16 +7,16 @@ use tamada_model::{
     Timeline,
 };
 
-use super::values::{lsn, origin_object, parse_origin};
-use crate::json::{Fields, Printed};
+use super::values::{fingerprint_object, lsn, parse_fingerprint};
+use crate::json::{Fields, ObjectWriter};
 use crate::{json, time, url};
 
 /// Malformed fields are as absent; a malformed value is a member without data.
 pub fn parse_member(value: &[u8]) -> Member {
-    json::fold_object(value, Member::default(), learn).or_else(|| legacy_member(value)).unwrap_or_default()
+    json::fold_object(value, Member::default(), read_field).or_else(|| legacy_member(value)).unwrap_or_default()
 }
 
-fn learn(member: &mut Member, key: &str, value: Value) {
+fn read_field(member: &mut Member, key: &str, value: Value) {
     match key {
         "conn_url" => member.conn_url = text(value),
         "api_url" => member.api_url = text(value),
@@ -37,7 +37,7 @@ fn learn(member: &mut Member, key: &str, value: Value) {
         "pause" => member.pause = truthy(&value),
         "failsafe_quorum" => member.binds_its_vote = truthy(&value),
         "discarded" => member.discarded = parse_discarded(&value),
-        "origin" => member.origin = parse_origin(&value),
+        "origin" => member.fingerprint = parse_fingerprint(&value),
         _ => {}
     }
 }
@@ -94,10 +94,10 @@ fn parse_restart(object: &Document) -> Option<ScheduledRestart> {
 
 /// The value of our own member key.
 pub fn member_json(member: &Member) -> String {
-    Printed::object(|fields| put_member(member, fields))
+    ObjectWriter::object(|fields| put_member(member, fields))
 }
 
-fn put_member(member: &Member, fields: &mut Printed) {
+fn put_member(member: &Member, fields: &mut ObjectWriter) {
     let position = |lsn: Option<Lsn>| lsn.filter(|lsn| !lsn.is_zero()).map(Lsn::bytes);
     fields.text("conn_url", member.conn_url.as_deref());
     fields.text("api_url", member.api_url.as_deref());
@@ -105,20 +105,20 @@ fn put_member(member: &Member, fields: &mut Printed) {
     fields.text("role", member.role.map(Role::text));
     fields.text("version", member.version.as_deref());
     fields.text("proxy_url", member.proxy_url.as_deref());
-    fields.maybe("checkpoint_after_promote", member.checkpoint_after_promote);
-    fields.maybe("tags", (!member.tags.0.is_empty()).then(|| member.tags.0.clone()));
-    fields.truth("pending_restart", member.pending_restart);
-    fields.maybe("pending_restart_reason", reasons_object(&member.pending_restart_reason));
-    fields.maybe("xlog_location", position(member.xlog_location));
-    fields.maybe("replay_lsn", position(member.replay_lsn));
-    fields.maybe("receive_lsn", position(member.receive_lsn));
+    fields.put_some("checkpoint_after_promote", member.checkpoint_after_promote);
+    fields.put_some("tags", (!member.tags.0.is_empty()).then(|| member.tags.0.clone()));
+    fields.put_flag("pending_restart", member.pending_restart);
+    fields.put_some("pending_restart_reason", reasons_object(&member.pending_restart_reason));
+    fields.put_some("xlog_location", position(member.xlog_location));
+    fields.put_some("replay_lsn", position(member.replay_lsn));
+    fields.put_some("receive_lsn", position(member.receive_lsn));
     fields.text("replication_state", member.replication_state.as_deref());
-    fields.maybe("timeline", member.timeline.map(Timeline::number));
-    fields.maybe("scheduled_restart", member.scheduled_restart.as_ref().map(scheduled_restart_object));
-    fields.truth("pause", member.pause);
-    fields.truth("failsafe_quorum", member.binds_its_vote);
-    fields.maybe("discarded", member.discarded.as_ref().map(discarded_object));
-    fields.maybe("origin", member.origin.map(origin_object));
+    fields.put_some("timeline", member.timeline.map(Timeline::number));
+    fields.put_some("scheduled_restart", member.scheduled_restart.as_ref().map(scheduled_restart_object));
+    fields.put_flag("pause", member.pause);
+    fields.put_flag("failsafe_quorum", member.binds_its_vote);
+    fields.put_some("discarded", member.discarded.as_ref().map(discarded_object));
+    fields.put_some("origin", member.fingerprint.map(fingerprint_object));
 }
 
 /// As the member key and REST show it.
@@ -127,7 +127,7 @@ pub(crate) fn discarded_object(discarded: &Discarded) -> Value {
     fields.put("timeline", discarded.timeline.number());
     fields.put("from", discarded.from.bytes());
     fields.put("to", discarded.to.bytes());
-    fields.maybe("transactions", discarded.transactions);
+    fields.put_some("transactions", discarded.transactions);
     fields.into_value()
 }
 

@@ -5,7 +5,7 @@ use tamada_model::*;
 use super::*;
 
 fn entry<'a>(key: &'a str, value: &'a str) -> Entry<'a> {
-    Entry { key, value: value.as_bytes(), stamp: Stamp::new("7"), session: Some("lease".into()) }
+    Entry { key, value: value.as_bytes(), version: KeyVersion::new("7"), session: Some("lease".into()) }
 }
 
 fn cluster(entries: &[(&'static str, &'static str)]) -> Cluster {
@@ -17,7 +17,7 @@ fn names(names: &[&str]) -> Vec<MemberName> {
 }
 
 #[test]
-fn samples_survive_reading_and_writing() {
+fn samples_round_trip() {
     for sample in [include_str!("../../samples/member-standby.json"), include_str!("../../samples/member-primary.json")]
     {
         assert_eq!(member_json(&parse_member(sample.as_bytes())), sample);
@@ -36,7 +36,7 @@ fn samples_survive_reading_and_writing() {
 }
 
 #[test]
-fn a_standby_is_read_with_all_it_says() {
+fn a_standby_member_key_is_parsed() {
     let member = parse_member(include_bytes!("../../samples/member-standby.json"));
     assert_eq!(member.address(), Some(("10.0.0.2".into(), 5432)));
     assert_eq!(member.role, Some(Role::Replica));
@@ -55,7 +55,7 @@ fn a_scheduled_restart_is_read_with_its_conditions() {
 }
 
 #[test]
-fn old_forms_are_understood() {
+fn legacy_formats_are_parsed() {
     let url = b"postgres://u@10.0.0.1:5432/db?application_name=http%3A%2F%2F10.0.0.1%3A8008%2Fpatroni&x=1";
     let member = parse_member(url);
     assert_eq!(member.conn_url.as_deref(), Some("postgres://u@10.0.0.1:5432/db"));
@@ -66,14 +66,14 @@ fn old_forms_are_understood() {
     assert_eq!(kubernetes.optime, Lsn::new(42));
     assert_eq!(kubernetes.slots.get("a"), Some(&Lsn::new(7)));
     assert_eq!(kubernetes.retain_slots, ["a", "b"]);
-    assert_eq!(kubernetes.origin, None);
+    assert_eq!(kubernetes.fingerprint, None);
     let legacy = parse_failover(b"a:b").unwrap();
     assert_eq!((legacy.leader, legacy.candidate), (Some("a".into()), Some("b".into())));
     assert_eq!(parse_failover(b":b").unwrap().leader, None);
 }
 
 #[test]
-fn the_old_optime_counts_only_without_a_status() {
+fn legacy_optime_is_used_only_without_status() {
     assert_eq!(cluster(&[("optime/leader", "5")]).status.optime, Lsn::new(5));
     assert_eq!(cluster(&[("optime/leader", "5"), ("status", "")]).status.optime, Lsn::new(5));
     assert_eq!(cluster(&[("optime/leader", "5"), ("status", r#"{"optime":6}"#)]).status.optime, Lsn::new(6));
@@ -93,16 +93,16 @@ fn malformed_values_are_absent_or_empty() {
         let member = Member { session: Some("lease".into()), ..Member::default() };
         assert_eq!(cluster.members.get(&"a".into()).map(Arc::as_ref), Some(&member), "{garbage}");
     }
-    let not_utf8 = Entry { key: "leader", value: &[0xff], stamp: Stamp::new("1"), session: None };
+    let not_utf8 = Entry { key: "leader", value: &[0xff], version: KeyVersion::new("1"), session: None };
     assert_eq!(parse_cluster([not_utf8]).leader, None);
     assert_eq!(parse_member(br#"{"state":5,"timeline":0,"xlog_location":-1,"tags":[],"x":{}}"#), Member::default());
 }
 
 #[test]
-fn initialize_tells_four_things() {
+fn initialize_has_four_states() {
     let initialize = |value| cluster(&[("initialize", value)]).initialize.map(|key| key.value);
     assert_eq!(cluster(&[]).initialize, None);
-    assert_eq!(initialize(""), Some(Initialize::Underway));
+    assert_eq!(initialize(""), Some(Initialize::InProgress));
     let id = "7277694203142172922";
     assert_eq!(cluster(&[("initialize", id)]).system_id(), SystemId::parse(id));
     assert_eq!(initialize("foo"), Some(Initialize::Invalid("foo".into())));
@@ -116,7 +116,7 @@ fn the_leader_is_known_without_its_member_key() {
 }
 
 #[test]
-fn a_request_needs_a_name() {
+fn a_failover_request_needs_a_leader_or_a_candidate() {
     assert_eq!(parse_failover(b"{}"), None);
     assert_eq!(parse_failover(br#"{"scheduled_at":"2030-01-01T00:00:00+00:00"}"#), None);
     assert_eq!(parse_failover(br#"{"leader":"","member":null}"#), None);
@@ -125,20 +125,20 @@ fn a_request_needs_a_name() {
 }
 
 #[test]
-fn sync_without_a_leader_is_inactive_but_keeps_its_stamp() {
+fn sync_without_a_leader_is_inactive_but_keeps_its_version() {
     let sync = cluster(&[("sync", r#"{"leader":null,"quorum":2,"sync_standby":"b"}"#)]).sync.unwrap();
-    assert_eq!(sync, Stamped { stamp: Stamp::new("7"), value: SyncState::default() });
+    assert_eq!(sync, Versioned { version: KeyVersion::new("7"), value: SyncState::default() });
     let sync = parse_sync(br#"{"leader":"a","quorum":null,"sync_standby":" b , c,"}"#);
     assert_eq!(sync.standbys, names(&["b", "c"]));
     assert_eq!(sync.quorum, 0);
-    let nobody = SyncState { leader: Some("a".into()), ..SyncState::default() };
-    assert_eq!(sync_json(&nobody), r#"{"leader":"a","quorum":0,"sync_standby":null}"#);
+    let no_standbys = SyncState { leader: Some("a".into()), ..SyncState::default() };
+    assert_eq!(sync_json(&no_standbys), r#"{"leader":"a","quorum":0,"sync_standby":null}"#);
     let unsorted = SyncState {
         leader: Some("a".into()),
         quorum: 1,
         standbys: names(&["c", "b"]),
         binds_voters: false,
-        course: None,
+        leader_timeline: None,
     };
     assert_eq!(sync_json(&unsorted), r#"{"leader":"a","quorum":1,"sync_standby":"b,c"}"#);
     let timeline = Timeline::FIRST.next();
@@ -149,14 +149,15 @@ fn sync_without_a_leader_is_inactive_but_keeps_its_stamp() {
             r#"{"leader":"a","quorum":1,"sync_standby":"b,c","failsafe":"quorum","timeline":2,"promoted_from":9}"#,
         ),
     ] {
-        let course = Some(Course { timeline, promoted_from });
-        let ours = SyncState { standbys: names(&["b", "c"]), binds_voters: true, course, ..unsorted.clone() };
+        let course = Some(LeaderTimeline { timeline, promoted_from });
+        let ours =
+            SyncState { standbys: names(&["b", "c"]), binds_voters: true, leader_timeline: course, ..unsorted.clone() };
         assert_eq!((sync_json(&ours).as_str(), parse_sync(text.as_bytes())), (text, ours));
     }
 }
 
 #[test]
-fn history_without_a_readable_end_is_unknown() {
+fn history_with_a_malformed_last_entry_is_absent() {
     assert_eq!(parse_history(b"[]"), Some(vec![]));
     assert_eq!(cluster(&[("history", "[]")]).timeline(), Some(Timeline::FIRST));
     assert_eq!(parse_history(br#"[[1,2,"x"],["?"]]"#), None);
@@ -164,7 +165,7 @@ fn history_without_a_readable_end_is_unknown() {
 }
 
 #[test]
-fn config_keeps_what_it_does_not_know() {
+fn config_keeps_unknown_keys() {
     let text = r#"{"ttl":30,"master_start_timeout":5,"postgresql":{"parameters":{"a":"\u00e4"}}}"#;
     let config = cluster(&[("config", text)]).config.unwrap();
     assert_eq!(config_json(&config.value), text);

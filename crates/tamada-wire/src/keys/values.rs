@@ -5,35 +5,36 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use tamada_model::{
-    Course, Document, FailoverRequest, HistoryEntry, Lsn, MemberName, Origin, Status, SyncState, Timeline,
+    Document, FailoverRequest, HistoryEntry, LeaderTimeline, Lsn, MemberName, Status, SyncState, Timeline,
+    TimelineFingerprint,
 };
 
-use crate::json::Printed;
+use crate::json::ObjectWriter;
 use crate::{json, time};
 
 /// dcs-layout.md 3. Also the bare integer of `optime/leader`, numbers as text, and the two collections as text with
 /// JSON inside, as the Kubernetes store has them.
 pub fn parse_status(value: &[u8]) -> Status {
-    json::fold_object(value, Status::default(), learn_status).unwrap_or_else(|| {
+    json::fold_object(value, Status::default(), read_status_field).unwrap_or_else(|| {
         let bare = serde_json::from_slice(value).ok().as_ref().and_then(lsn);
         Status { optime: bare.unwrap_or_default(), ..Status::default() }
     })
 }
 
-fn learn_status(status: &mut Status, key: &str, value: Value) {
+fn read_status_field(status: &mut Status, key: &str, value: Value) {
     match key {
         "optime" => status.optime = lsn(&value).unwrap_or_default(),
         "slots" => status.slots = parse_slots(&value),
         "retain_slots" => status.retain_slots = parse_names(&value),
         "timeline" => status.timeline = parse_timeline(&value),
-        "origin" => status.origin = parse_origin(&value),
+        "origin" => status.fingerprint = parse_fingerprint(&value),
         "ended" => status.ended = value == Value::Bool(true),
         _ => {}
     }
 }
 
 pub fn status_json(status: &Status) -> String {
-    Printed::object(|object| {
+    ObjectWriter::object(|object| {
         object.put("optime", status.optime.bytes());
         if !status.slots.is_empty() {
             object
@@ -44,9 +45,9 @@ pub fn status_json(status: &Status) -> String {
             names.sort();
             object.put("retain_slots", names);
         }
-        object.maybe("timeline", status.timeline.map(Timeline::number));
-        object.maybe("origin", status.origin.map(origin_object));
-        object.maybe("ended", status.ended.then_some(true));
+        object.put_some("timeline", status.timeline.map(Timeline::number));
+        object.put_some("origin", status.fingerprint.map(fingerprint_object));
+        object.put_some("ended", status.ended.then_some(true));
     })
 }
 
@@ -67,7 +68,7 @@ fn parse_slots(value: &Value) -> BTreeMap<String, Lsn> {
 }
 
 /// Ours alone; the original passes over it.
-pub(crate) fn origin_object(Origin { timeline, checksum }: Origin) -> Value {
+pub(crate) fn fingerprint_object(TimelineFingerprint { timeline, checksum }: TimelineFingerprint) -> Value {
     json!({"timeline": timeline.number(), "checksum": format!("{checksum:08x}")})
 }
 
@@ -77,7 +78,7 @@ fn parse_timeline(value: &Value) -> Option<Timeline> {
 
 /// `[[1, 83886624]]`: ours alone.
 pub(crate) fn history_array(history: &[(Timeline, Lsn)]) -> Value {
-    history.iter().map(|(timeline, left)| json!([timeline.number(), left.bytes()])).collect()
+    history.iter().map(|(timeline, switchpoint)| json!([timeline.number(), switchpoint.bytes()])).collect()
 }
 
 pub(crate) fn parse_history_array(value: &Value) -> Vec<(Timeline, Lsn)> {
@@ -85,10 +86,10 @@ pub(crate) fn parse_history_array(value: &Value) -> Vec<(Timeline, Lsn)> {
     value.as_array().into_iter().flatten().filter_map(line).collect()
 }
 
-pub(crate) fn parse_origin(value: &Value) -> Option<Origin> {
+pub(crate) fn parse_fingerprint(value: &Value) -> Option<TimelineFingerprint> {
     let timeline = parse_timeline(value.get("timeline")?)?;
     let checksum = u32::from_str_radix(value.get("checksum")?.as_str()?, 16).ok()?;
-    Some(Origin { timeline, checksum })
+    Some(TimelineFingerprint { timeline, checksum })
 }
 
 fn parse_names(value: &Value) -> Vec<String> {
@@ -164,10 +165,10 @@ pub fn parse_sync(value: &[u8]) -> SyncState {
         quorum: u32::try_from(quorum).unwrap_or(u32::MAX),
         standbys: standbys.split(',').map(str::trim).filter(|name| !name.is_empty()).map(member).collect(),
         binds_voters: text(&object, FAILSAFE).is_some_and(|mode| mode == BY_QUORUM),
-        course: object
+        leader_timeline: object
             .get(TIMELINE)
             .and_then(parse_timeline)
-            .map(|timeline| Course { timeline, promoted_from: object.get(PROMOTED_FROM).and_then(lsn) }),
+            .map(|timeline| LeaderTimeline { timeline, promoted_from: object.get(PROMOTED_FROM).and_then(lsn) }),
     }
 }
 
@@ -201,7 +202,7 @@ pub fn sync_json(sync: &SyncState) -> String {
     if sync.binds_voters {
         object[FAILSAFE] = BY_QUORUM.into();
     }
-    if let Some(course) = sync.course {
+    if let Some(course) = sync.leader_timeline {
         object[TIMELINE] = course.timeline.number().into();
         if let Some(from) = course.promoted_from {
             object[PROMOTED_FROM] = from.bytes().into();

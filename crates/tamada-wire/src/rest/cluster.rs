@@ -48,25 +48,25 @@ pub fn cluster_document(cluster: &Cluster, scope: &str, mode: ClusterMode) -> Va
     let members = cluster.members.iter().map(|(name, member)| member_document(cluster, mode, name, member));
     fields.put("members", members.collect::<Value>());
     fields.put("scope", scope);
-    fields.truth("pause", mode.pause);
+    fields.put_flag("pause", mode.pause);
     let request = cluster.failover.as_ref().map(|request| &request.value);
-    fields.maybe("scheduled_switchover", request.and_then(scheduled_switchover));
+    fields.put_some("scheduled_switchover", request.and_then(scheduled_switchover));
     fields.into_value()
 }
 
 fn scheduled_switchover(request: &FailoverRequest) -> Option<Value> {
     let mut fields = Fields::default();
     fields.put("at", iso(request.scheduled_at.as_ref()?));
-    fields.maybe("from", request.leader.as_ref().map(MemberName::as_str));
-    fields.maybe("to", request.candidate.as_ref().map(MemberName::as_str));
+    fields.put_some("from", request.leader.as_ref().map(MemberName::as_str));
+    fields.put_some("to", request.candidate.as_ref().map(MemberName::as_str));
     Some(fields.into_value())
 }
 
 /// A schedule written by another tool may look different; shown is always ISO 8601 where it can be read.
 fn iso(schedule: &Schedule) -> String {
-    match time::read(&schedule.text) {
-        time::Reading::Zoned(moment) => moment.iso(),
-        time::Reading::Unzoned(_) | time::Reading::Unreadable => schedule.text.clone(),
+    match time::parse(&schedule.text) {
+        time::Parsed::Zoned(moment) => moment.iso(),
+        time::Parsed::Unzoned(_) | time::Parsed::Invalid => schedule.text.clone(),
     }
 }
 
@@ -81,11 +81,11 @@ fn member_document(cluster: &Cluster, mode: ClusterMode, name: &MemberName, memb
         fields.put("host", host);
         fields.put("port", port);
     }
-    fields.maybe("timeline", member.timeline.map(Timeline::number));
-    fields.truth("pending_restart", member.pending_restart);
-    fields.maybe("pending_restart_reason", keys::reasons_object(&member.pending_restart_reason));
-    fields.maybe("scheduled_restart", member.scheduled_restart.as_ref().map(keys::scheduled_restart_object));
-    fields.maybe("tags", (!member.tags.0.is_empty()).then(|| member.tags.0.clone()));
+    fields.put_some("timeline", member.timeline.map(Timeline::number));
+    fields.put_flag("pending_restart", member.pending_restart);
+    fields.put_some("pending_restart_reason", keys::reasons_object(&member.pending_restart_reason));
+    fields.put_some("scheduled_restart", member.scheduled_restart.as_ref().map(keys::scheduled_restart_object));
+    fields.put_some("tags", (!member.tags.0.is_empty()).then(|| member.tags.0.clone()));
     if cluster.leader_name() != Some(name) {
         put_positions(cluster.status.optime, member, &mut fields);
     }
@@ -97,7 +97,7 @@ fn role(cluster: &Cluster, mode: ClusterMode, name: &MemberName) -> &'static str
     match sync {
         _ if cluster.leader_name() == Some(name) && mode.standby_cluster => "standby_leader",
         _ if cluster.leader_name() == Some(name) => "leader",
-        Some(sync) if mode.quorum || sync.is_by_votes() => "quorum_standby",
+        Some(sync) if mode.quorum || sync.needs_votes() => "quorum_standby",
         Some(_) => "sync_standby",
         None => "replica",
     }

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tamada_model::{Consent, Document, FailsafeClaim, Lsn, MemberName};
+use tamada_model::{Document, FailsafeRequest, FailsafeResponse, Lsn, MemberName};
 
 use crate::json;
 
 /// Nobody's lease is longer; who claims more is not believed.
-const LONGEST: f64 = 86_400.0;
+const MAX_TTL_SECONDS: f64 = 86_400.0;
 
-pub fn claim_json(claim: &FailsafeClaim) -> String {
+pub fn claim_json(claim: &FailsafeRequest) -> String {
     let mut body = json!({
         "name": claim.name.as_str(),
         "conn_url": claim.conn_url,
@@ -29,12 +29,12 @@ pub fn claim_json(claim: &FailsafeClaim) -> String {
 }
 
 /// `None`: it does not say who asks.
-pub fn parse_claim(body: &Document) -> Option<FailsafeClaim> {
+pub fn parse_claim(body: &Document) -> Option<FailsafeRequest> {
     let text = |key: &str| body.get(key).and_then(Value::as_str).map(str::to_owned);
     let slots = body.get("slots").and_then(Value::as_object);
     let position = |(name, at): (&String, &Value)| Some((name.clone(), Lsn::new(at.as_u64()?)));
-    let ttl = body.get("ttl").and_then(Value::as_f64).filter(|ttl| (0.0..=LONGEST).contains(ttl));
-    Some(FailsafeClaim {
+    let ttl = body.get("ttl").and_then(Value::as_f64).filter(|ttl| (0.0..=MAX_TTL_SECONDS).contains(ttl));
+    Some(FailsafeRequest {
         name: text("name").filter(|name| !name.is_empty()).map(MemberName::new)?,
         conn_url: text("conn_url").unwrap_or_default(),
         api_url: text("api_url").unwrap_or_default(),
@@ -44,13 +44,15 @@ pub fn parse_claim(body: &Document) -> Option<FailsafeClaim> {
 }
 
 /// Only 200 with exactly `Accepted` is consent. `position`: the header `lsn`.
-pub fn consent(status: u16, body: &[u8], position: Option<&str>) -> Consent {
+pub fn parse_failsafe_reply(status: u16, body: &[u8], position: Option<&str>) -> FailsafeResponse {
     match (status, body) {
-        (200, b"Accepted") => Consent::Given { position: position.and_then(|at| at.parse().ok()).map(Lsn::new) },
-        (_, b"Running as a leader") => Consent::Contested { because: "it leads itself".into() },
-        (500, text) => Consent::Contested { because: String::from_utf8_lossy(text).into_owned() },
-        (502, _) => Consent::Refused { because: "failsafe_mode is off there".into() },
-        (_, _) => Consent::Refused { because: format!("it answers {status}") },
+        (200, b"Accepted") => {
+            FailsafeResponse::Accepted { position: position.and_then(|at| at.parse().ok()).map(Lsn::new) }
+        }
+        (_, b"Running as a leader") => FailsafeResponse::Contested { reason: "it leads itself".into() },
+        (500, text) => FailsafeResponse::Contested { reason: String::from_utf8_lossy(text).into_owned() },
+        (502, _) => FailsafeResponse::Refused { reason: "failsafe_mode is off there".into() },
+        (_, _) => FailsafeResponse::Refused { reason: format!("it answers {status}") },
     }
 }
 
@@ -58,8 +60,8 @@ pub fn consent(status: u16, body: &[u8], position: Option<&str>) -> Consent {
 mod tests {
     use super::*;
 
-    fn claim() -> FailsafeClaim {
-        FailsafeClaim {
+    fn claim() -> FailsafeRequest {
+        FailsafeRequest {
             name: "a".into(),
             conn_url: "postgres://a:5432/postgres".into(),
             api_url: "http://a:8008/patroni".into(),
@@ -69,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_is_read_as_it_was_written() {
+    fn a_claim_round_trips() {
         let text = claim_json(&claim());
         assert_eq!(
             text,
@@ -79,10 +81,10 @@ mod tests {
     }
 
     #[test]
-    fn the_originals_claims_are_understood_and_nonsense_does_no_harm() {
+    fn patronis_claims_and_malformed_fields_are_tolerated() {
         let read = |text: &str| parse_claim(&json::object(text.as_bytes()).unwrap());
-        let original = r#"{"name":"a","conn_url":"postgres://a:5432/postgres","api_url":"http://a:8008/patroni","slots":{"a":67419744}}"#;
-        assert_eq!(read(original), Some(FailsafeClaim { ttl: None, ..claim() }));
+        let from_patroni = r#"{"name":"a","conn_url":"postgres://a:5432/postgres","api_url":"http://a:8008/patroni","slots":{"a":67419744}}"#;
+        assert_eq!(read(from_patroni), Some(FailsafeRequest { ttl: None, ..claim() }));
         assert_eq!(read(r#"{"conn_url":"x"}"#), None);
         assert_eq!(read(r#"{"name":""}"#), None);
         let odd = read(r#"{"name":"a","slots":{"a":"x","b":1},"ttl":-3}"#).unwrap();
@@ -91,14 +93,23 @@ mod tests {
     }
 
     #[test]
-    fn consent_is_one_word_and_nothing_else() {
-        assert_eq!(consent(200, b"Accepted", Some("5")), Consent::Given { position: Some(Lsn::new(5)) });
-        assert_eq!(consent(200, b"Accepted", Some("x")), Consent::Given { position: None });
+    fn only_200_accepted_is_an_acknowledgement() {
+        assert_eq!(
+            parse_failsafe_reply(200, b"Accepted", Some("5")),
+            FailsafeResponse::Accepted { position: Some(Lsn::new(5)) }
+        );
+        assert_eq!(parse_failsafe_reply(200, b"Accepted", Some("x")), FailsafeResponse::Accepted { position: None });
         for (status, body) in [(200, "accepted"), (200, ""), (503, "Accepted"), (502, "")] {
-            assert!(matches!(consent(status, body.as_bytes(), None), Consent::Refused { .. }), "{status} {body}");
+            assert!(
+                matches!(parse_failsafe_reply(status, body.as_bytes(), None), FailsafeResponse::Refused { .. }),
+                "{status} {body}"
+            );
         }
         for body in ["Running as a leader", "b has the lock"] {
-            assert!(matches!(consent(500, body.as_bytes(), None), Consent::Contested { .. }), "{body}");
+            assert!(
+                matches!(parse_failsafe_reply(500, body.as_bytes(), None), FailsafeResponse::Contested { .. }),
+                "{body}"
+            );
         }
     }
 }

@@ -5,21 +5,21 @@
 
 use serde_json::Value;
 use tamada_model::document::truthy;
-use tamada_model::{Lsn, PeerAnswer, PeerStatus, Role, Tags, Timeline};
+use tamada_model::{Lsn, PeerResponse, PeerStatus, Role, Tags, Timeline};
 
 use crate::keys;
 
-pub fn peer_answer(body: &[u8]) -> PeerAnswer {
+pub fn peer_answer(body: &[u8]) -> PeerResponse {
     let body: Value = match serde_json::from_slice(body) {
         Ok(body) => body,
-        Err(error) => return PeerAnswer::Silent { because: format!("the answer is not JSON: {error}") },
+        Err(error) => return PeerResponse::Unreachable { error: format!("the answer is not JSON: {error}") },
     };
     let starts = matches!(body.get("state").and_then(Value::as_str), Some("starting" | "restarting"));
     let role = body.get("role").and_then(Value::as_str).and_then(Role::parse);
     match peer_status(body) {
-        Ok(status) => PeerAnswer::Answered(Box::new(status)),
-        Err(NO_POSITION) if starts => PeerAnswer::Starting,
-        Err(because) => PeerAnswer::WithoutWal { because: because.to_owned(), role },
+        Ok(status) => PeerResponse::Answered(Box::new(status)),
+        Err(NO_POSITION) if starts => PeerResponse::Starting,
+        Err(reason) => PeerResponse::WithoutWal { error: reason.to_owned(), role },
     }
 }
 
@@ -41,10 +41,10 @@ fn peer_status(body: Value) -> Result<PeerStatus, &'static str> {
         in_recovery,
         position,
         replayed: wal.get("replayed_location").and_then(Value::as_u64).map(Lsn::new).unwrap_or_default(),
-        reads_own_wal: field("reads_own_wal").is_some(),
+        replays_local_wal: field("reads_own_wal").is_some(),
         timeline: timeline.and_then(Timeline::new),
         history: body.get("history").map(keys::parse_history_array).unwrap_or_default(),
-        origin: body.get("origin").and_then(keys::parse_origin),
+        fingerprint: body.get("origin").and_then(keys::parse_fingerprint),
         tags: body.get("tags").and_then(Value::as_object).cloned().map(Tags).unwrap_or_default(),
         watchdog_failed: field("watchdog_failed").is_some(),
         failsafe_active: field("failsafe_mode_is_active").is_some(),
@@ -58,11 +58,11 @@ fn peer_status(body: Value) -> Result<PeerStatus, &'static str> {
 mod tests {
     use super::*;
 
-    fn heard(body: &str) -> String {
+    fn summary(body: &str) -> String {
         match peer_answer(body.as_bytes()) {
-            PeerAnswer::Silent { because } | PeerAnswer::WithoutWal { because, .. } => because,
-            PeerAnswer::Starting => "starting".to_owned(),
-            PeerAnswer::Answered(peer) => {
+            PeerResponse::Unreachable { error: reason } | PeerResponse::WithoutWal { error: reason, .. } => reason,
+            PeerResponse::Starting => "starting".to_owned(),
+            PeerResponse::Answered(peer) => {
                 let what = if peer.in_recovery { "standby" } else { "primary" };
                 format!("{what} at {:?} tl {:?}", peer.position, peer.timeline.map(Timeline::number))
             }
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn the_body_tells_what_a_peer_is() {
+    fn role_and_position_come_from_the_body() {
         let no_number = "its WAL position is no number";
         for (body, expected) in [
             (r#"{"xlog":{"location":5},"role":"primary","timeline":3}"#, "primary at 0/0 tl Some(3)"),
@@ -86,15 +86,15 @@ mod tests {
             (r#"{"xlog":{}}"#, "the answer has no WAL position"),
             ("[]", "the answer has no WAL position"),
         ] {
-            assert_eq!(heard(body), expected, "{body}");
+            assert_eq!(summary(body), expected, "{body}");
         }
-        assert!(heard("<html>").starts_with("the answer is not JSON"));
+        assert!(summary("<html>").starts_with("the answer is not JSON"));
     }
 
     #[test]
     fn tags_and_watchdog_come_from_the_top_level() {
         let body = r#"{"xlog":{"received_location":1},"tags":{"nofailover":true},"watchdog_failed":true}"#;
-        let PeerAnswer::Answered(peer) = peer_answer(body.as_bytes()) else { panic!("silent") };
+        let PeerResponse::Answered(peer) = peer_answer(body.as_bytes()) else { panic!("silent") };
         assert!(peer.tags.nofailover() && peer.watchdog_failed);
     }
 }

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use tamada_model::*;
 
 use super::*;
+use crate::fixture::{leader, now, object, standby, three_members};
 use crate::json::spaced;
-use crate::scene::{leader, now, object, standby, three_members};
 
 /// Compares with `samples/<name>`; `UPDATE_SAMPLES=1 cargo test` writes the files anew, to be reviewed as a diff.
 #[track_caller]
@@ -45,10 +45,10 @@ fn golden_bodies() {
 }
 
 #[test]
-fn a_peer_reads_what_we_say() {
+fn the_status_document_round_trips_to_a_peer() {
     for report in [leader(), standby()] {
         let body = spaced(&status_document(&report, now()));
-        let PeerAnswer::Answered(peer) = peer_answer(body.as_bytes()) else { panic!("silent: {body}") };
+        let PeerResponse::Answered(peer) = peer_answer(body.as_bytes()) else { panic!("silent: {body}") };
         assert_eq!(peer.in_recovery, report.name == "b".into());
         assert_eq!(peer.position, if peer.in_recovery { Lsn::new(67419744) } else { Lsn::ZERO });
         assert_eq!(peer.timeline, Timeline::new(5));
@@ -56,35 +56,35 @@ fn a_peer_reads_what_we_say() {
 }
 
 #[test]
-fn a_peer_is_told_what_our_timeline_began_with() {
-    let origin = Some(Origin { timeline: Timeline::FIRST.next(), checksum: 0xC0FFEE });
+fn the_status_has_the_timeline_fingerprint() {
+    let origin = Some(TimelineFingerprint { timeline: Timeline::FIRST.next(), checksum: 0xC0FFEE });
     let mut report = standby();
-    for (known, told) in [(None, json!("absent")), (origin, json!({"timeline": 2, "checksum": "00c0ffee"}))] {
+    for (known, published) in [(None, json!("absent")), (origin, json!({"timeline": 2, "checksum": "00c0ffee"}))] {
         change_facts(&mut report, |facts| facts.data = data_with(known, Vec::new()));
-        assert_eq!(fields(&report, &["origin"]), json!([told]));
+        assert_eq!(fields(&report, &["origin"]), json!([published]));
         let body = spaced(&status_document(&report, now()));
-        let PeerAnswer::Answered(peer) = peer_answer(body.as_bytes()) else { panic!("silent: {body}") };
-        assert_eq!(peer.origin, known);
+        let PeerResponse::Answered(peer) = peer_answer(body.as_bytes()) else { panic!("silent: {body}") };
+        assert_eq!(peer.fingerprint, known);
     }
 }
 
 #[test]
-fn a_peer_is_told_which_timelines_led_to_ours_lately() {
+fn the_status_has_the_recent_timeline_history() {
     let timelines = std::iter::successors(Some(Timeline::FIRST), |timeline| Some(timeline.next()));
     let history: Vec<(Timeline, Lsn)> = timelines.zip((1..8).map(Lsn::new)).collect();
     let mut report = standby();
-    for (known, told) in [(&history[..0], json!("absent")), (&history[..1], json!([[1, 1]]))] {
+    for (known, published) in [(&history[..0], json!("absent")), (&history[..1], json!([[1, 1]]))] {
         change_facts(&mut report, |facts| facts.data = data_with(None, known.to_vec()));
-        assert_eq!(fields(&report, &["history"]), json!([told]));
+        assert_eq!(fields(&report, &["history"]), json!([published]));
     }
     change_facts(&mut report, |facts| facts.data = data_with(None, history.clone()));
     let body = spaced(&status_document(&report, now()));
-    let PeerAnswer::Answered(peer) = peer_answer(body.as_bytes()) else { panic!("silent: {body}") };
+    let PeerResponse::Answered(peer) = peer_answer(body.as_bytes()) else { panic!("silent: {body}") };
     assert_eq!(peer.history, history[2..]);
 }
 
-fn data_with(origin: Option<Origin>, history: Vec<(Timeline, Lsn)>) -> DataDir {
-    DataDir::Present(Box::new(Present {
+fn data_with(origin: Option<TimelineFingerprint>, history: Vec<(Timeline, Lsn)>) -> DataDir {
+    DataDir::DataDirInfo(Box::new(DataDirInfo {
         major: None,
         system_id: None,
         control: None,
@@ -93,15 +93,15 @@ fn data_with(origin: Option<Origin>, history: Vec<(Timeline, Lsn)>) -> DataDir {
         unfinished_rewind: false,
         newest_timeline: None,
         history,
-        origin,
-        received_origin: None,
+        fingerprint: origin,
+        received_fingerprint: None,
     }))
 }
 
 #[test]
-fn silence_of_a_running_postgresql_is_shown_as_unknown() {
+fn an_unresponsive_postgresql_has_state_unknown() {
     let mut report = standby();
-    change_facts(&mut report, |facts| facts.answers = Answers::Silent { because: "timeout".into() });
+    change_facts(&mut report, |facts| facts.probe = Probe::Failed { error: "timeout".into() });
     assert_eq!(
         fields(&report, &["state", "role", "xlog", "server_version"]),
         json!(["unknown", "replica", "absent", "absent"])
@@ -113,7 +113,7 @@ fn silence_of_a_running_postgresql_is_shown_as_unknown() {
 }
 
 #[test]
-fn a_stopped_postgresql_is_not_quoted_any_more() {
+fn a_stopped_postgresql_has_no_position_or_timeline() {
     let mut report = leader();
     report.state = State::Stopped;
     report.role = Role::Demoted;
@@ -124,7 +124,7 @@ fn a_stopped_postgresql_is_not_quoted_any_more() {
 }
 
 #[test]
-fn the_view_of_the_cluster_grows_old_by_itself() {
+fn a_stale_dcs_view_reports_the_cluster_as_unlocked() {
     let report = leader();
     let fresh = status_document(&report, now() + Duration::from_secs(19));
     let stale = status_document(&report, now() + Duration::from_secs(20));
@@ -133,7 +133,7 @@ fn the_view_of_the_cluster_grows_old_by_itself() {
 }
 
 #[test]
-fn synchronous_standbys_say_so_in_the_word_of_the_mode() {
+fn synchronous_standbys_are_flagged_by_mode() {
     let mut report = standby();
     let names = ["sync_standby", "quorum_standby"];
     assert_eq!(fields(&report, &names), json!(["absent", "absent"]));
@@ -146,48 +146,48 @@ fn synchronous_standbys_say_so_in_the_word_of_the_mode() {
 }
 
 #[test]
-fn each_metric_of_a_mode_is_one_where_the_mode_is_on() {
+fn each_mode_sets_its_metric() {
     let ones = |report: &Report| -> Vec<String> {
         let text = metrics_text(report, now());
         let names = text.lines().filter_map(|line| line.strip_prefix("patroni_")?.strip_suffix(" 1"));
         names.filter_map(|name| Some(name.split_once('{')?.0.to_owned())).collect()
     };
-    let usual = ones(&standby());
-    let besides = |change: fn(&mut Report)| -> Vec<String> {
+    let baseline = ones(&standby());
+    let added_by = |change: fn(&mut Report)| -> Vec<String> {
         let mut report = standby();
         change(&mut report);
-        ones(&report).into_iter().filter(|name| !usual.contains(name)).collect()
+        ones(&report).into_iter().filter(|name| !baseline.contains(name)).collect()
     };
-    assert_eq!(besides(|report| report.is_synchronous_mode = true), ["sync_standby"]);
+    assert_eq!(added_by(|report| report.is_synchronous_mode = true), ["sync_standby"]);
     let by_quorum = |report: &mut Report| (report.is_synchronous_mode, report.is_quorum_mode) = (true, true);
-    assert_eq!(besides(by_quorum), ["quorum_standby"]);
+    assert_eq!(added_by(by_quorum), ["quorum_standby"]);
     let leads = |report: &mut Report| (report.is_standby_cluster, report.role) = (true, Role::StandbyLeader);
-    assert_eq!(besides(leads), ["standby_leader"]);
-    assert_eq!(besides(|report| report.failsafe_mode = true), ["failsafe_mode_enabled"]);
+    assert_eq!(added_by(leads), ["standby_leader"]);
+    assert_eq!(added_by(|report| report.failsafe_mode = true), ["failsafe_mode_enabled"]);
     let active = |report: &mut Report| report.failsafe_active_until = Some(now() + Duration::from_secs(1));
-    assert_eq!(besides(active), ["failsafe_mode_is_active"]);
+    assert_eq!(added_by(active), ["failsafe_mode_is_active"]);
     let elects = |report: &mut Report| {
         let mut cluster = report.cluster.as_deref().cloned().expect("scenes have a cluster");
         cluster.failsafe = Some([(report.name.clone(), String::new())].into());
         report.cluster = Some(Arc::new(cluster));
     };
-    assert_eq!(besides(elects), ["failsafe_member"]);
-    assert_eq!(besides(|report| change_facts(report, reads_the_archive)), ["postgres_in_archive_recovery"]);
+    assert_eq!(added_by(elects), ["failsafe_member"]);
+    assert_eq!(added_by(|report| change_facts(report, reads_the_archive)), ["postgres_in_archive_recovery"]);
 }
 
 fn reads_the_archive(facts: &mut PostgresFacts) {
-    let Answers::Live(live) = &mut facts.answers else { panic!("scenes have a running server") };
-    let Standing::Standby(standby) = &mut live.standing else { panic!("it is a standby") };
+    let Probe::Live(live) = &mut facts.probe else { panic!("scenes have a running server") };
+    let RecoveryStatus::Standby(standby) = &mut live.recovery else { panic!("it is a standby") };
     standby.receiver = None;
     live.restore_command = "cp /archive/%f %p".into();
 }
 
 #[test]
-fn what_waits_and_what_fails_is_shown() {
+fn pending_and_failed_states_are_reported() {
     let mut report = leader();
     report.pause = true;
     report.watchdog_failed = true;
-    report.guard = Some(GuardStanding::Failed);
+    report.guard = Some(GuardStatus::Failed);
     report.failsafe_active_until = Some(now() + Duration::from_secs(1));
     report.scheduled_restart = Some(ScheduledRestart {
         schedule: crate::time::schedule("2030-01-01T00:00:00+00:00"),
@@ -233,12 +233,13 @@ fn the_mode_comes_from_the_dynamic_configuration() {
 }
 
 #[test]
-fn nothing_but_its_timing_changes_a_document() {
+fn only_the_timed_flags_change_a_status_over_time() {
     let mut report = leader();
     report.failsafe_active_until = Some(now() + Duration::from_secs(3));
     for second in 0..60 {
         let (earlier, later) = (now() + Duration::from_secs(second), now() + Duration::from_secs(second + 1));
-        let same_timing = Shown::new(&report, earlier).timing() == Shown::new(&report, later).timing();
+        let same_timing =
+            StatusView::new(&report, earlier).timed_flags() == StatusView::new(&report, later).timed_flags();
         let same_document = status_document(&report, earlier) == status_document(&report, later);
         assert_eq!(same_timing, same_document, "{second}");
     }

@@ -14,23 +14,23 @@
 //! stops the agent: it has no connections, allocates nothing, touches no disk, and is no child of the agent.
 //! See `docs/decisions/0006-guard.md`.
 
-mod board;
-mod handle;
-mod keep;
-mod keeper;
-mod memory;
-mod office;
-mod place;
+mod controller;
+mod fencer;
+mod mlock;
+mod postgres_processes;
 mod previous;
 mod process;
-mod servers;
+mod process_handle;
+mod run;
+mod shm;
+mod shm_file;
+mod supervisor;
 mod track;
-mod watch;
 
 #[cfg(test)]
-mod counting;
+mod alloc_counter;
 
-pub use keeper::Keeper;
-pub use office::run;
+pub use controller::GuardController;
 pub use previous::is_armed_for;
 pub use process::command_lines;
+pub use run::run;

@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 
 use rustix::process::Signal;
 
-use super::board::{BYTES, Board, Duty, Kind};
-use super::handle::ProcessHandle;
-use super::place;
-use super::process::{Process, boot, command_lines};
+use super::process::{Process, boot_id, command_lines};
+use super::process_handle::ProcessHandle;
+use super::shm::{Action, BYTES, Format, SharedMemory};
+use super::shm_file;
 
 pub struct PreviousGuard {
     process: ProcessHandle,
@@ -22,19 +22,19 @@ pub struct PreviousGuard {
     file: File,
     path: PathBuf,
     /// `None` for another format version.
-    memory: Option<Board>,
+    shm: Option<SharedMemory>,
 }
 
 /// Whether an armed guard will stop this postmaster when the lease ends. `data_dir` has no symbolic links.
 pub fn is_armed_for(data_dir: &Path, postmaster: u32) -> bool {
     let postmaster = Process::of(postmaster.cast_signed());
-    PreviousGuard::all(data_dir, postmaster).any(|guard| matches!(guard.duty(), Some(Duty::Fence { .. })))
+    PreviousGuard::all(data_dir, postmaster).any(|guard| matches!(guard.action(), Some(Action::Fence { .. })))
 }
 
 impl PreviousGuard {
     /// The guards of this data directory or postmaster whose agent has exited.
     pub fn find(data_dir: &Path, postmaster: Option<Process>) -> Vec<Self> {
-        let has_agent = |guard: &Self| guard.memory.and_then(|m| m.order()).is_some_and(|last| last.agent.is_running());
+        let has_agent = |guard: &Self| guard.shm.and_then(|m| m.command()).is_some_and(|last| last.agent.is_running());
         Self::all(data_dir, postmaster).filter(|guard| !has_agent(guard)).collect()
     }
 
@@ -42,7 +42,7 @@ impl PreviousGuard {
         command_lines().filter_map(move |(process, arguments)| {
             let directory = guarded_directory(&arguments)?;
             let guard = Self::open(process)?;
-            let same_postmaster = postmaster.is_some() && guard.memory.and_then(|m| m.postmaster()) == postmaster;
+            let same_postmaster = postmaster.is_some() && guard.shm.and_then(|m| m.postmaster()) == postmaster;
             // Compared byte by byte, as the guard itself compares working directories.
             (directory == data_dir.as_os_str() || same_postmaster).then_some(guard)
         })
@@ -51,15 +51,15 @@ impl PreviousGuard {
     /// A guard's standard input is its shared file, which can be opened there even after it was removed.
     fn open(process: Process) -> Option<Self> {
         let stdin = format!("/proc/{}/fd/0", process.pid);
-        let path = fs::read_link(&stdin).ok().filter(|path| place::is_shared_file(path))?;
+        let path = fs::read_link(&stdin).ok().filter(|path| shm_file::is_shared_file(path))?;
         let file = File::options().read(true).write(true).open(&stdin).ok()?;
         file.metadata().ok().filter(|metadata| metadata.len() >= BYTES as u64)?;
-        let memory = Board::map(&file, boot()).ok().filter(|memory| memory.kind() == Kind::Ours);
-        Some(Self { process: ProcessHandle::open(process)?, pid: process.pid, file, path, memory })
+        let shm = SharedMemory::map(&file, boot_id()).ok().filter(|shm| shm.format() == Format::Current);
+        Some(Self { process: ProcessHandle::open(process)?, pid: process.pid, file, path, shm })
     }
 
-    pub fn duty(&self) -> Option<Duty> {
-        Some(self.memory?.order()?.duty)
+    pub fn action(&self) -> Option<Action> {
+        Some(self.shm?.command()?.action)
     }
 
     pub fn reads(&self, file: &File) -> bool {
@@ -71,7 +71,7 @@ impl PreviousGuard {
         tracing::info!("terminating the previous agent's guard (pid {}, {})", self.pid, self.path.display());
         // It may have exited already.
         let _ = self.process.signal(Signal::KILL);
-        place::remove_if_linked(&self.file, &self.path);
+        shm_file::remove_if_linked(&self.file, &self.path);
     }
 }
 

@@ -23,7 +23,7 @@ pub struct Stat {
 }
 
 impl Process {
-    pub fn me() -> Self {
+    pub fn current() -> Self {
         let pid = std::process::id().cast_signed();
         Self { pid, started: stat(pid).map_or(0, |stat| stat.started) }
     }
@@ -87,7 +87,7 @@ fn parse(text: &str) -> Option<Stat> {
 }
 
 /// This boot of the machine, as a number. Zero if it cannot be told.
-pub fn boot() -> u64 {
+pub fn boot_id() -> u64 {
     let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     text.trim()
         .rsplit('-')
@@ -100,16 +100,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_is_held_under_its_own_start_only() {
-        let me = Process::me();
-        assert!(me.started > 0 && me.is_running());
-        assert!(!Process { started: me.started + 1, ..me }.is_running());
-        assert_eq!(stat(me.pid).map(|stat| stat.parent), Some(std::os::unix::process::parent_id().cast_signed()));
-        assert!(boot() != 0 && boot() == boot());
+    fn a_process_is_identified_by_pid_and_start_time() {
+        let current = Process::current();
+        assert!(current.started > 0 && current.is_running());
+        assert!(!Process { started: current.started + 1, ..current }.is_running());
+        assert_eq!(stat(current.pid).map(|stat| stat.parent), Some(std::os::unix::process::parent_id().cast_signed()));
+        assert!(boot_id() != 0 && boot_id() == boot_id());
     }
 
     #[test]
-    fn a_name_with_parentheses_does_not_confuse_us() {
+    fn a_name_with_parentheses_is_parsed() {
         let line = "42 (a) b (c) S 7 42 42 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 1 0 987654 100 200";
         assert_eq!(parse(line), Some(Stat { parent: 7, started: 987_654, zombie: false }));
     }

@@ -6,7 +6,7 @@
 
 /// To be called first, before any thread exists: arenas that are there stay.
 #[cfg(target_env = "gnu")]
-pub fn slim_memory() {
+pub fn tune_allocator() {
     const KIB: i32 = 1024;
     /// Set by hand, these no longer grow by themselves.
     const TUNING: [(i32, i32); 4] = [

@@ -12,23 +12,23 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use super::clock;
 
 pub fn notify_ready() {
-    tell("READY=1");
+    notify("READY=1");
 }
 
 /// To be followed by [`notify_ready`] when the new configuration is in force.
 pub fn notify_reloading() {
-    tell(&reloading(clock::monotonic_micros()));
+    notify(&reloading(clock::monotonic_micros()));
 }
 
 pub fn notify_stopping() {
-    tell("STOPPING=1");
+    notify("STOPPING=1");
 }
 
 fn reloading(monotonic_micros: i64) -> String {
     format!("RELOADING=1\nMONOTONIC_USEC={monotonic_micros}")
 }
 
-fn tell(state: &str) {
+fn notify(state: &str) {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty()) else {
         return;
     };
@@ -59,31 +59,31 @@ mod tests {
 
     use super::*;
 
-    fn hears(manager: &UnixDatagram, socket: &OsStr) {
+    fn assert_receives(manager: &UnixDatagram, socket: &OsStr) {
         manager.set_read_timeout(Some(Duration::from_secs(10))).expect("a limit above zero");
-        for said in ["READY=1", &reloading(42), "STOPPING=1"] {
-            send(socket, said).expect("somebody listens");
-            let mut heard = [0; 64];
-            let length = manager.recv(&mut heard).expect("was just sent");
-            assert_eq!(&heard[..length], said.as_bytes());
+        for message in ["READY=1", &reloading(42), "STOPPING=1"] {
+            send(socket, message).expect("somebody listens");
+            let mut received = [0; 64];
+            let length = manager.recv(&mut received).expect("was just sent");
+            assert_eq!(&received[..length], message.as_bytes());
         }
     }
 
     #[test]
-    fn a_socket_with_a_path_hears_us() {
+    fn a_path_socket_receives_notifications() {
         let path = std::env::temp_dir().join(format!("tamada-notify-{}", std::process::id()));
         let manager = UnixDatagram::bind(&path).expect("the path is free");
-        hears(&manager, path.as_os_str());
+        assert_receives(&manager, path.as_os_str());
         std::fs::remove_file(&path).expect("we made it");
         assert!(send(path.as_os_str(), "READY=1").is_err());
     }
 
     #[test]
-    fn a_socket_without_a_path_hears_us() {
+    fn an_abstract_socket_receives_notifications() {
         let name = format!("tamada-notify-{}", std::process::id());
         let address = SocketAddr::from_abstract_name(&name).expect("short enough");
         let manager = UnixDatagram::bind_addr(&address).expect("the name is free");
-        hears(&manager, OsStr::new(&format!("@{name}")));
+        assert_receives(&manager, OsStr::new(&format!("@{name}")));
     }
 
     #[test]

@@ -13,17 +13,17 @@ use std::process::ExitCode;
 use rustix::process::{WaitOptions, WaitStatus, wait};
 
 /// Whoever stops or reloads a container means the agent.
-const PASSED_ON: [i32; 7] =
+const FORWARDED: [i32; 7] =
     [libc::SIGHUP, libc::SIGQUIT, libc::SIGUSR1, libc::SIGUSR2, libc::SIGINT, libc::SIGABRT, libc::SIGTERM];
 
 /// `None`: go on as the agent. Otherwise the agent has run in a child, and this is how it ended.
 ///
 /// To be called before any thread or runtime exists: only the calling thread survives a fork.
 pub fn as_pid_1() -> Option<ExitCode> {
-    if std::process::id() == 1 { stand_in().map(ExitCode::from) } else { None }
+    if std::process::id() == 1 { fork_agent().map(ExitCode::from) } else { None }
 }
 
-fn stand_in() -> Option<u8> {
+fn fork_agent() -> Option<u8> {
     let signals = Signals::block();
     // SAFETY: this is the only thread, so the child's copy of the process is complete.
     match unsafe { libc::fork() } {
@@ -31,7 +31,7 @@ fn stand_in() -> Option<u8> {
             signals.unblock();
             None
         }
-        agent if agent > 0 => Some(look_after(agent, &signals)),
+        agent if agent > 0 => Some(supervise(agent, &signals)),
         _ => {
             eprintln!("could not start the agent: {}", io::Error::last_os_error());
             Some(1)
@@ -39,11 +39,11 @@ fn stand_in() -> Option<u8> {
     }
 }
 
-fn look_after(agent: libc::pid_t, signals: &Signals) -> u8 {
+fn supervise(agent: libc::pid_t, signals: &Signals) -> u8 {
     loop {
         match signals.next() {
             libc::SIGCHLD => {
-                if let Some(end) = collect(agent) {
+                if let Some(end) = reap(agent) {
                     return end;
                 }
             }
@@ -56,7 +56,7 @@ fn look_after(agent: libc::pid_t, signals: &Signals) -> u8 {
 }
 
 /// Collects whoever has ended; the agent's status if it was among them. Several ends may come as one signal.
-fn collect(agent: libc::pid_t) -> Option<u8> {
+fn reap(agent: libc::pid_t) -> Option<u8> {
     loop {
         match wait(WaitOptions::NOHANG) {
             Ok(Some((pid, status))) if pid.as_raw_pid() == agent => return Some(exit_code(status)),
@@ -78,7 +78,7 @@ fn exit_code(status: WaitStatus) -> u8 {
 
 /// What process 1 listens to, and what was blocked before it began to.
 struct Signals {
-    ours: libc::sigset_t,
+    handled: libc::sigset_t,
     before: libc::sigset_t,
 }
 
@@ -86,15 +86,15 @@ impl Signals {
     fn block() -> Self {
         // SAFETY: both sets are initialised by `sigemptyset` before anybody reads them; the numbers are valid signals.
         unsafe {
-            let mut ours = std::mem::zeroed();
+            let mut handled = std::mem::zeroed();
             let mut before = std::mem::zeroed();
-            libc::sigemptyset(&mut ours);
+            libc::sigemptyset(&mut handled);
             libc::sigemptyset(&mut before);
-            for signal in PASSED_ON.into_iter().chain([libc::SIGCHLD]) {
-                libc::sigaddset(&mut ours, signal);
+            for signal in FORWARDED.into_iter().chain([libc::SIGCHLD]) {
+                libc::sigaddset(&mut handled, signal);
             }
-            libc::pthread_sigmask(libc::SIG_BLOCK, &ours, &mut before);
-            Self { ours, before }
+            libc::pthread_sigmask(libc::SIG_BLOCK, &handled, &mut before);
+            Self { handled, before }
         }
     }
 
@@ -106,7 +106,7 @@ impl Signals {
     fn next(&self) -> i32 {
         let mut signal = 0;
         // SAFETY: waits for a signal of an initialised set; it can only fail for an invalid set.
-        unsafe { libc::sigwait(&self.ours, &mut signal) };
+        unsafe { libc::sigwait(&self.handled, &mut signal) };
         signal
     }
 }
@@ -121,22 +121,22 @@ mod tests {
 
     use super::*;
 
-    const SCENE: &str = "TAMADA_PID_1_SCENE";
+    const CASE: &str = "TAMADA_PID_1_SCENE";
     /// The test harness writes to the same output.
-    const SAYS: &str = "the agent says ";
+    const PREFIX: &str = "the agent says ";
     /// After so many seconds a scene that hangs is ended, and its test fails.
     const LIMIT: u32 = 30;
 
-    struct Scene {
+    struct Fixture {
         process: Child,
         output: Lines<BufReader<ChildStdout>>,
     }
 
-    impl Scene {
-        fn begin(scene: &str) -> Self {
+    impl Fixture {
+        fn begin(case: &str) -> Self {
             let mut this = Command::new(std::env::current_exe().expect("we run"));
             this.args(["--exact", "init::pid_1::tests::stage", "--nocapture", "--quiet"]);
-            this.env(SCENE, scene).stdout(Stdio::piped());
+            this.env(CASE, case).stdout(Stdio::piped());
             // The harness has a second thread, which must not take signals either.
             // SAFETY: only sets the signal mask, which is allowed between fork and exec.
             unsafe {
@@ -150,9 +150,9 @@ mod tests {
             Self { process, output }
         }
 
-        fn next_word(&mut self) -> String {
+        fn next_message(&mut self) -> String {
             let mut lines = self.output.by_ref().map(|line| line.expect("text"));
-            let line = lines.find_map(|line| line.split_once(SAYS).map(|(_, word)| word.to_owned()));
+            let line = lines.find_map(|line| line.split_once(PREFIX).map(|(_, word)| word.to_owned()));
             line.expect("the agent ended early")
         }
 
@@ -170,19 +170,19 @@ mod tests {
 
     #[test]
     fn stage() {
-        let Ok(scene) = std::env::var(SCENE) else { return };
+        let Ok(case) = std::env::var(CASE) else { return };
         rustix::process::set_child_subreaper(Some(rustix::process::getpid())).expect("Linux");
-        if let Some(code) = stand_in() {
+        if let Some(code) = fork_agent() {
             std::process::exit(code.into());
         }
         // SAFETY: takes a number.
         unsafe { libc::alarm(LIMIT) };
-        std::process::exit(match scene.as_str() {
+        std::process::exit(match case.as_str() {
             "ends" => 7,
             // SAFETY: takes a number.
             "is killed" => unsafe { libc::raise(libc::SIGKILL) },
             "leaves orphans" => leave_an_orphan(),
-            "hears signals" => hear_signals(),
+            "hears signals" => print_signals(),
             other => panic!("no scene {other}"),
         });
     }
@@ -198,12 +198,12 @@ mod tests {
         0
     }
 
-    fn hear_signals() -> i32 {
+    fn print_signals() -> i32 {
         let signals = Signals::block();
-        println!("{SAYS}ready");
+        println!("{PREFIX}ready");
         loop {
             let signal = signals.next();
-            println!("{SAYS}{signal}");
+            println!("{PREFIX}{signal}");
             if signal == libc::SIGTERM {
                 return 42;
             }
@@ -211,24 +211,24 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_the_agent_is_our_end() {
-        assert_eq!(Scene::begin("ends").end(), Some(7));
-        assert_eq!(Scene::begin("is killed").end(), Some(128 + libc::SIGKILL));
+    fn the_exit_status_is_the_agents() {
+        assert_eq!(Fixture::begin("ends").end(), Some(7));
+        assert_eq!(Fixture::begin("is killed").end(), Some(128 + libc::SIGKILL));
     }
 
     #[test]
-    fn orphans_are_collected() {
-        assert_eq!(Scene::begin("leaves orphans").end(), Some(0));
+    fn orphans_are_reaped() {
+        assert_eq!(Fixture::begin("leaves orphans").end(), Some(0));
     }
 
     #[test]
     fn signals_reach_the_agent() {
-        let mut scene = Scene::begin("hears signals");
-        assert_eq!(scene.next_word(), "ready");
-        for signal in PASSED_ON {
-            scene.send(signal);
-            assert_eq!(scene.next_word(), signal.to_string());
+        let mut case = Fixture::begin("hears signals");
+        assert_eq!(case.next_message(), "ready");
+        for signal in FORWARDED {
+            case.send(signal);
+            assert_eq!(case.next_message(), signal.to_string());
         }
-        assert_eq!(scene.end(), Some(42));
+        assert_eq!(case.end(), Some(42));
     }
 }

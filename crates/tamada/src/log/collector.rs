@@ -29,19 +29,19 @@ impl Collector {
         tracing::callsite::rebuild_interest_cache();
     }
 
-    fn hears(&self, metadata: &Metadata<'_>) -> bool {
-        self.levels.read().unwrap_or_else(PoisonError::into_inner).hears(metadata)
+    fn is_enabled(&self, metadata: &Metadata<'_>) -> bool {
+        self.levels.read().unwrap_or_else(PoisonError::into_inner).is_enabled(metadata)
     }
 }
 
 /// Spans are not ours: nobody enters one, so their methods are never called.
 impl Subscriber for Collector {
     fn register_callsite(&self, metadata: &'static Metadata<'static>) -> Interest {
-        if self.hears(metadata) { Interest::always() } else { Interest::never() }
+        if self.is_enabled(metadata) { Interest::always() } else { Interest::never() }
     }
 
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        self.hears(metadata)
+        self.is_enabled(metadata)
     }
 
     fn max_level_hint(&self) -> Option<LevelFilter> {

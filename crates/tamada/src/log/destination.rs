@@ -26,7 +26,7 @@ pub struct FileTarget {
     mode: Option<u32>,
     /// Nothing is put aside if either is 0.
     size_max: u64,
-    kept: u32,
+    backups: u32,
 }
 
 impl Target {
@@ -46,7 +46,7 @@ impl Target {
                 path: dir.join(FILE_NAME),
                 mode: config.mode,
                 size_max: config.file_size,
-                kept: config.file_num,
+                backups: config.file_num,
             }),
         }
     }
@@ -110,15 +110,15 @@ impl LogFile {
 
     /// An empty file takes a line of any length.
     fn is_full_with(&self, line: &str) -> bool {
-        let FileTarget { size_max, kept, .. } = self.target;
-        size_max > 0 && kept > 0 && self.size > 0 && self.size + line.len() as u64 >= size_max
+        let FileTarget { size_max, backups, .. } = self.target;
+        size_max > 0 && backups > 0 && self.size > 0 && self.size + line.len() as u64 >= size_max
     }
 
     /// If an earlier attempt came to nothing after the file had been moved, only the new one is missing.
     fn rotate(&mut self) -> io::Result<()> {
         let path = &self.target.path;
         if path.exists() {
-            for number in (1..self.target.kept).rev() {
+            for number in (1..self.target.backups).rev() {
                 move_if_there(&numbered(path, number), &numbered(path, number + 1))?;
             }
             std::fs::rename(path, numbered(path, 1))?;
@@ -144,17 +144,17 @@ fn numbered(path: &Path, number: u32) -> PathBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log::testing::Folder;
+    use crate::log::testing::TempDir;
 
-    fn open(folder: &Folder, file_size: u64, file_num: u32, mode: Option<u32>) -> Destination {
+    fn open(folder: &TempDir, file_size: u64, file_num: u32, mode: Option<u32>) -> Destination {
         let dir = Some(folder.path().to_owned());
         let config = LogConfig { dir, file_size, file_num, mode, ..LogConfig::default() };
         Destination::open(Target::of(&config)).expect("the folder is ours")
     }
 
     #[test]
-    fn a_full_file_is_put_aside() {
-        let folder = Folder::new("rotate");
+    fn a_full_file_is_rotated() {
+        let folder = TempDir::new("rotate");
         let mut log = open(&folder, 10, 2, None);
         for line in ["one\n", "two\n", "three\n", "four\n", "longer than a whole file\n", "six\n"] {
             log.write(line);
@@ -166,8 +166,8 @@ mod tests {
     }
 
     #[test]
-    fn an_earlier_process_has_filled_some_of_it() {
-        let folder = Folder::new("append");
+    fn an_existing_file_counts_towards_the_size() {
+        let folder = TempDir::new("append");
         open(&folder, 10, 1, None).write("one\n");
         open(&folder, 10, 1, None).write("two\n");
         assert_eq!(folder.read("patroni.log"), "one\ntwo\n");
@@ -177,9 +177,9 @@ mod tests {
     }
 
     #[test]
-    fn without_size_or_number_it_grows() {
+    fn zero_size_or_count_disables_rotation() {
         for (size, number) in [(0, 4), (1, 0)] {
-            let folder = Folder::new("grow");
+            let folder = TempDir::new("grow");
             let mut log = open(&folder, size, number, None);
             ["one\n", "two\n"].into_iter().for_each(|line| log.write(line));
             assert_eq!(folder.names(), ["patroni.log"], "{size} {number}");
@@ -188,7 +188,7 @@ mod tests {
 
     #[test]
     fn the_mode_is_as_configured_for_new_files_too() {
-        let folder = Folder::new("mode");
+        let folder = TempDir::new("mode");
         let mut log = open(&folder, 5, 1, Some(0o640));
         ["one\n", "two\n"].into_iter().for_each(|line| log.write(line));
         for name in folder.names() {
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_that_is_not_there_is_said_at_once() {
+    fn a_missing_directory_is_reported_at_once() {
         let config = LogConfig { dir: Some("/nowhere/at/all".into()), ..LogConfig::default() };
         let error = Destination::open(Target::of(&config)).err().expect("there is no such folder");
         assert_eq!(

@@ -8,7 +8,7 @@ use tamada_model::{LogConfig, LogLevel};
 
 use super::record::Record;
 
-pub struct Heartbeats {
+pub struct HeartbeatFilter {
     rule: Rule,
     /// `Lock owner: …`, waiting for what comes next.
     held: Option<Record>,
@@ -34,7 +34,7 @@ impl Rule {
     }
 }
 
-impl Heartbeats {
+impl HeartbeatFilter {
     pub fn new(rule: Rule) -> Self {
         Self { rule, held: None, last: None }
     }
@@ -44,9 +44,9 @@ impl Heartbeats {
     }
 
     /// What is to be written now, in this order.
-    pub fn pass(&mut self, record: Record) -> [Option<Record>; 2] {
+    pub fn filter(&mut self, record: Record) -> [Option<Record>; 2] {
         if self.rule == Rule::WriteAll {
-            return [self.let_go(), Some(record)];
+            return [self.flush(), Some(record)];
         }
         if record.message.starts_with("Lock owner: ") {
             return [self.held.replace(record), None];
@@ -60,7 +60,7 @@ impl Heartbeats {
     }
 
     /// What is held back, because nothing will follow it.
-    pub fn let_go(&mut self) -> Option<Record> {
+    pub fn flush(&mut self) -> Option<Record> {
         self.held.take()
     }
 
@@ -79,33 +79,33 @@ fn is_heartbeat(record: &Record) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log::testing::{said, said_on};
+    use crate::log::testing::{record_on_thread, record_with};
 
     const OWNER: &str = "Lock owner: a; I am a";
-    const CALM: &str = "no action. I am (a), the leader with the lock";
+    const HEARTBEAT: &str = "no action. I am (a), the leader with the lock";
     const PAUSED: &str = "PAUSE: no action. I am (a), the leader with the lock";
 
     /// What remains of lines said on one thread; a leading `@` marks those of another.
     fn written(rule: Rule, lines: &[&str]) -> Vec<String> {
-        let mut heartbeats = Heartbeats::new(rule);
+        let mut heartbeats = HeartbeatFilter::new(rule);
         let mut written = Vec::new();
         for line in lines {
-            let record = line.strip_prefix('@').map_or_else(|| said(line), |line| said_on(2, line));
-            written.extend(heartbeats.pass(record).into_iter().flatten());
+            let record = line.strip_prefix('@').map_or_else(|| record_with(line), |line| record_on_thread(2, line));
+            written.extend(heartbeats.filter(record).into_iter().flatten());
         }
-        written.extend(heartbeats.let_go());
+        written.extend(heartbeats.flush());
         written.into_iter().map(|record| record.message).collect()
     }
 
     #[test]
-    fn the_lock_owner_is_not_worth_a_line_before_a_heartbeat() {
-        let lines = [OWNER, CALM, OWNER, PAUSED, OWNER, CALM];
-        assert_eq!(written(Rule::HoldLockOwner, &lines), [CALM, PAUSED, CALM]);
+    fn the_lock_owner_line_is_dropped_before_a_heartbeat() {
+        let lines = [OWNER, HEARTBEAT, OWNER, PAUSED, OWNER, HEARTBEAT];
+        assert_eq!(written(Rule::HoldLockOwner, &lines), [HEARTBEAT, PAUSED, HEARTBEAT]);
         assert_eq!(written(Rule::WriteAll, &lines), lines);
     }
 
     #[test]
-    fn before_anything_else_it_is() {
+    fn the_lock_owner_line_is_kept_before_other_lines() {
         let lines = [OWNER, "promoted self to leader by acquiring session lock"];
         assert_eq!(written(Rule::HoldLockOwner, &lines), lines);
         assert_eq!(written(Rule::HoldLockOwner, &[OWNER, OWNER, "demoted self"]), [OWNER, OWNER, "demoted self"]);
@@ -113,17 +113,17 @@ mod tests {
     }
 
     #[test]
-    fn only_the_same_thread_decides() {
-        assert_eq!(written(Rule::HoldLockOwner, &[OWNER, "@reload", CALM]), ["reload", CALM]);
+    fn lines_of_other_threads_do_not_release_it() {
+        assert_eq!(written(Rule::HoldLockOwner, &[OWNER, "@reload", HEARTBEAT]), ["reload", HEARTBEAT]);
         assert_eq!(written(Rule::HoldLockOwner, &[OWNER, "@reload", "demoted"]), ["reload", OWNER, "demoted"]);
     }
 
     #[test]
     fn an_unchanged_heartbeat_is_written_once_on_request() {
-        let lines = [OWNER, CALM, OWNER, CALM, OWNER, PAUSED, OWNER, PAUSED, OWNER, CALM];
-        assert_eq!(written(Rule::HoldUnchanged, &lines), [CALM, PAUSED, CALM]);
-        let with_trouble = [CALM, CALM, "Loop time exceeded", CALM, "@reload", CALM];
-        assert_eq!(written(Rule::HoldUnchanged, &with_trouble), [CALM, "Loop time exceeded", CALM, "reload"]);
+        let lines = [OWNER, HEARTBEAT, OWNER, HEARTBEAT, OWNER, PAUSED, OWNER, PAUSED, OWNER, HEARTBEAT];
+        assert_eq!(written(Rule::HoldUnchanged, &lines), [HEARTBEAT, PAUSED, HEARTBEAT]);
+        let with_warning = [HEARTBEAT, HEARTBEAT, "Loop time exceeded", HEARTBEAT, "@reload", HEARTBEAT];
+        assert_eq!(written(Rule::HoldUnchanged, &with_warning), [HEARTBEAT, "Loop time exceeded", HEARTBEAT, "reload"]);
     }
 
     #[test]

@@ -4,47 +4,46 @@
 use serde_json::{Number, Value};
 use tamada_model::{Document, LogConfig, Wall};
 
-use super::calendar::Calendar;
-use super::record::{Attribute, Record, Shown};
+use super::record::{Attribute, AttributeValue, Record};
+use super::time_format::TimeFormat;
 
 /// Those of the default pattern.
-const UNSET: [&str; 3] = ["asctime", "levelname", "message"];
+const DEFAULT_FIELDS: [&str; 3] = ["asctime", "levelname", "message"];
 
 pub struct Fields {
     fields: Vec<Field>,
-    always: Document,
+    static_fields: Document,
 }
 
 struct Field {
     /// `None` for a name that records do not have; it is `null`, as in the original.
     attribute: Option<Attribute>,
-    shown_as: String,
+    key: String,
 }
 
 impl Fields {
     pub fn of(config: &LogConfig) -> Self {
-        let field =
-            |name: &str, shown_as: &str| Field { attribute: Attribute::named(name), shown_as: shown_as.to_owned() };
+        let field = |name: &str, key: &str| Field { attribute: Attribute::named(name), key: key.to_owned() };
         let fields = if config.json_fields.is_empty() {
-            UNSET.iter().map(|name| field(name, name)).collect()
+            DEFAULT_FIELDS.iter().map(|name| field(name, name)).collect()
         } else {
-            config.json_fields.iter().map(|(name, shown_as)| field(name, shown_as)).collect()
+            config.json_fields.iter().map(|(name, key)| field(name, key)).collect()
         };
-        Self { fields, always: config.static_fields.clone() }
+        Self { fields, static_fields: config.static_fields.clone() }
     }
 
-    pub fn fill(&self, record: &Record, calendar: &Calendar, started: Wall, line: &mut String) {
+    pub fn fill(&self, record: &Record, calendar: &TimeFormat, started: Wall, line: &mut String) {
         let mut object = Document::new();
         for field in &self.fields {
             let value = match field.attribute {
                 // Here the fields have keys of their own.
                 Some(Attribute::Message) => Value::String(record.message.clone()),
-                Some(attribute) => json(record.show(attribute, || calendar.text(record.at), started)),
+                Some(attribute) => json(record.attribute_value(attribute, || calendar.text(record.at), started)),
                 None => Value::Null,
             };
-            object.insert(field.shown_as.clone(), value);
+            object.insert(field.key.clone(), value);
         }
-        for (name, value) in &self.always {
+        for (name, value) in &self.static_fields {
             object.insert(name.clone(), value.clone());
         }
         for (name, value) in &record.fields {
@@ -54,29 +53,29 @@ impl Fields {
     }
 }
 
-fn json(shown: Shown<'_>) -> Value {
-    match shown {
-        Shown::Text(text) => Value::String(text.into_owned()),
-        Shown::Whole(number) => number.into(),
-        Shown::Real(number) => Number::from_f64(number).map_or(Value::Null, Value::Number),
-        Shown::Nothing => Value::Null,
+fn json(value: AttributeValue<'_>) -> Value {
+    match value {
+        AttributeValue::Text(text) => Value::String(text.into_owned()),
+        AttributeValue::Integer(number) => number.into(),
+        AttributeValue::Float(number) => Number::from_f64(number).map_or(Value::Null, Value::Number),
+        AttributeValue::Nothing => Value::Null,
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log::testing::{calendar, record};
+    use crate::log::testing::{record, time_format};
 
-    fn line(fields: &[(&str, &str)], always: &[(&str, Value)], record: &Record) -> String {
+    fn line(fields: &[(&str, &str)], static_fields: &[(&str, Value)], record: &Record) -> String {
         let config = LogConfig {
             json: true,
             json_fields: fields.iter().map(|(name, as_)| ((*name).to_owned(), (*as_).to_owned())).collect(),
-            static_fields: always.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect(),
+            static_fields: static_fields.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect(),
             ..LogConfig::default()
         };
         let mut line = String::new();
-        Fields::of(&config).fill(record, &calendar(), record.at, &mut line);
+        Fields::of(&config).fill(record, &time_format(), record.at, &mut line);
         line
     }
 
@@ -90,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn unset_it_has_what_a_plain_line_has() {
+    fn the_default_fields_match_the_plain_format() {
         assert_eq!(
             line(&[], &[], &record()),
             r#"{"asctime": "2026-07-24 12:12:29,012", "levelname": "WARNING", "message": "disk is full"}"#
@@ -98,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_record_carries_gets_its_own_keys_but_takes_nobodys() {
+    fn event_fields_are_added_but_replace_no_key() {
         let mut record = record();
         record.message = "two\nlines".into();
         record.fields = vec![("bytes", 7.into()), ("app", "other".into())];

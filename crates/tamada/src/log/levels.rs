@@ -14,10 +14,10 @@ use tamada_model::{LogConfig, LogLevel};
 use tracing::level_filters::LevelFilter;
 use tracing::{Level, Metadata};
 
-use super::names;
+use super::loggers;
 
 /// Heard only if a logger is named for it.
-const CONSENSUS: &str = "openraft";
+const RAFT_LIBRARY: &str = "openraft";
 
 /// The field that makes an error critical.
 pub const CRITICAL: &str = "critical";
@@ -37,7 +37,7 @@ impl Levels {
     pub fn new(config: &LogConfig) -> Self {
         let mut rules = Vec::new();
         for (name, level) in &config.loggers {
-            let parts = match names::ours(name) {
+            let parts = match loggers::modules_for(name) {
                 Some(parts) => parts.iter().map(|part| (*part).to_owned()).collect(),
                 None => vec![name.clone()],
             };
@@ -48,8 +48,8 @@ impl Levels {
         Self { root: config.level, rules }
     }
 
-    pub fn hears(&self, metadata: &Metadata<'_>) -> bool {
-        severity(metadata).is_some_and(|level| level >= self.least_of(metadata.target()))
+    pub fn is_enabled(&self, metadata: &Metadata<'_>) -> bool {
+        severity(metadata).is_some_and(|level| level >= self.level_for(metadata.target()))
     }
 
     /// What nobody is heard beyond.
@@ -63,14 +63,14 @@ impl Levels {
         }
     }
 
-    fn least_of(&self, target: &str) -> LogLevel {
+    fn level_for(&self, target: &str) -> LogLevel {
         let name = logger_name(target);
-        let name = names::ours(&name).and_then(|parts| parts.first().copied()).unwrap_or(&name);
+        let name = loggers::modules_for(&name).and_then(|parts| parts.first().copied()).unwrap_or(&name);
         let rule = self.rules.iter().find(|rule| covers(&rule.part, name));
         match rule {
             Some(rule) => rule.level,
             None if is_ours(name) => self.root,
-            None if covers(CONSENSUS, name) => LogLevel::Critical,
+            None if covers(RAFT_LIBRARY, name) => LogLevel::Critical,
             None => self.root.max(LogLevel::Warning),
         }
     }
@@ -99,13 +99,13 @@ pub fn severity(metadata: &Metadata<'_>) -> Option<LogLevel> {
 /// The part itself and what is inside it; `tamada` is the whole program, `tamada_postgres` included.
 fn covers(part: &str, name: &str) -> bool {
     match name.strip_prefix(part) {
-        Some(rest) => rest.is_empty() || rest.starts_with('.') || (part == names::PROGRAM && rest.starts_with('_')),
+        Some(rest) => rest.is_empty() || rest.starts_with('.') || (part == loggers::PROGRAM && rest.starts_with('_')),
         None => false,
     }
 }
 
 fn is_ours(name: &str) -> bool {
-    covers(names::PROGRAM, name)
+    covers(loggers::PROGRAM, name)
 }
 
 #[cfg(test)]
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn the_nearest_name_decides() {
+    fn the_longest_matching_logger_decides() {
         use LogLevel::{Critical, Debug, Error, Info, Warning};
         let levels = levels(
             Info,
@@ -143,27 +143,27 @@ mod tests {
             ("h2::codec", Info),
             ("hyper::proto", Warning),
         ] {
-            assert_eq!(levels.least_of(target), expected, "{target}");
+            assert_eq!(levels.level_for(target), expected, "{target}");
         }
         assert_eq!(levels.most_verbose(), LevelFilter::DEBUG);
     }
 
     #[test]
-    fn libraries_are_quieter_than_we_are() {
+    fn libraries_log_only_warnings_by_default() {
         let chatty = levels(LogLevel::Debug, &[]);
-        assert_eq!(chatty.least_of("tamada_core"), LogLevel::Debug);
-        assert_eq!(chatty.least_of("h2::proto"), LogLevel::Warning);
+        assert_eq!(chatty.level_for("tamada_core"), LogLevel::Debug);
+        assert_eq!(chatty.level_for("h2::proto"), LogLevel::Warning);
         let terse = levels(LogLevel::Error, &[]);
-        assert_eq!(terse.least_of("h2::proto"), LogLevel::Error);
-        assert_eq!(chatty.least_of("openraft::core"), LogLevel::Critical);
-        assert_eq!(levels(LogLevel::Info, &[("openraft", LogLevel::Info)]).least_of("openraft::core"), LogLevel::Info);
+        assert_eq!(terse.level_for("h2::proto"), LogLevel::Error);
+        assert_eq!(chatty.level_for("openraft::core"), LogLevel::Critical);
+        assert_eq!(levels(LogLevel::Info, &[("openraft", LogLevel::Info)]).level_for("openraft::core"), LogLevel::Info);
     }
 
     #[test]
-    fn a_logger_of_the_original_hears_what_goes_by_its_name() {
+    fn a_patroni_logger_name_applies_to_its_modules() {
         let levels = levels(LogLevel::Info, &[("patroni.postgresql.callback_executor", LogLevel::Debug)]);
-        assert_eq!(levels.least_of("patroni.postgresql.callback_executor"), LogLevel::Debug);
-        assert_eq!(levels.least_of("tamada_postgres::callbacks"), LogLevel::Debug);
-        assert_eq!(levels.least_of("tamada_postgres::slots"), LogLevel::Info);
+        assert_eq!(levels.level_for("patroni.postgresql.callback_executor"), LogLevel::Debug);
+        assert_eq!(levels.level_for("tamada_postgres::callbacks"), LogLevel::Debug);
+        assert_eq!(levels.level_for("tamada_postgres::slots"), LogLevel::Info);
     }
 }

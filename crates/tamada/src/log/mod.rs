@@ -15,19 +15,19 @@
 //! The level CRITICAL, which `tracing` does not have, is an error with a field of that name:
 //! `tracing::error!(critical = true, "…")`.
 
-mod calendar;
 mod collector;
 mod destination;
 mod heartbeats;
 mod json;
 mod layout;
 mod levels;
-mod names;
+mod loggers;
 mod pattern;
 mod queue;
 mod record;
 #[cfg(test)]
 mod testing;
+mod time_format;
 mod writer;
 
 use std::path::PathBuf;
@@ -37,13 +37,13 @@ use std::time::Duration;
 use tamada_model::LogConfig;
 
 use collector::Collector;
-use layout::Home;
+use layout::ProcessInfo;
 use pattern::PatternError;
 use queue::{Backlog, Queue};
 use writer::{Setup, Writer};
 
 /// How long the end of the process waits for the last lines. They are few; a writer that takes longer is stuck.
-const DRAIN_WITHIN: Duration = Duration::from_secs(2);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Formatting is shallow; and a stack costs only what is touched of it.
 const WRITER_STACK: usize = 128 * 1024;
 
@@ -73,46 +73,46 @@ pub enum Drained {
 pub struct Handle {
     collector: Collector,
     queue: Arc<Queue>,
-    home: Home,
+    process: ProcessInfo,
 }
 
 /// Makes this the log of the process. Once; later changes go through the [`Handle`].
 pub fn install(config: &LogConfig) -> Result<Handle, LogError> {
-    let (collector, handle) = begin(config)?;
+    let (collector, handle) = start(config)?;
     tracing::subscriber::set_global_default(collector).map_err(|_| LogError::Installed)?;
-    names::say_unknown(config);
+    loggers::log_unknown(config);
     Ok(handle)
 }
 
 /// Whether [`install`] would succeed. Creates no file.
 pub fn check(config: &LogConfig) -> Result<(), LogError> {
-    Setup::new(config, &Home::find())?;
+    Setup::new(config, &ProcessInfo::read())?;
     destination::Target::of(config).check()
 }
 
-fn begin(config: &LogConfig) -> Result<(Collector, Handle), LogError> {
-    let home = Home::find();
+fn start(config: &LogConfig) -> Result<(Collector, Handle), LogError> {
+    let process = ProcessInfo::read();
     let queue = Arc::new(Queue::new(config.max_queue_size));
-    let writer = Writer::open(Setup::new(config, &home)?, queue.clone())?;
+    let writer = Writer::open(Setup::new(config, &process)?, queue.clone())?;
     let thread = std::thread::Builder::new().name("log".into()).stack_size(WRITER_STACK);
     thread.spawn(move || writer.run()).map_err(LogError::Thread)?;
     let collector = Collector::new(config, queue.clone());
-    Ok((collector.clone(), Handle { collector, queue, home }))
+    Ok((collector.clone(), Handle { collector, queue, process }))
 }
 
 impl Handle {
     /// Takes over a changed configuration. Never waits: the file is opened by the writer, and if that fails, the log
     /// stays where it is and says so.
     pub fn apply(&self, config: &LogConfig) -> Result<(), LogError> {
-        self.queue.set_up(Setup::new(config, &self.home)?, config.max_queue_size);
+        self.queue.reconfigure(Setup::new(config, &self.process)?, config.max_queue_size);
         self.collector.set_levels(config);
-        names::say_unknown(config);
+        loggers::log_unknown(config);
         Ok(())
     }
 
     /// Waits until everything said so far is written, but not for long.
     pub fn drain(&self) -> Drained {
-        if self.queue.drain(DRAIN_WITHIN) { Drained::Completely } else { Drained::Stuck(self.backlog()) }
+        if self.queue.drain(DRAIN_TIMEOUT) { Drained::Completely } else { Drained::Stuck(self.backlog()) }
     }
 
     /// How many lines wait, and how many did not fit (rest-api.md: `logger_queue_size`, `logger_records_lost`).

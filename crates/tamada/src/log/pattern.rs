@@ -6,8 +6,8 @@
 use tamada_model::Wall;
 use tamada_model::document::number_text;
 
-use super::calendar::Calendar;
-use super::record::{Attribute, Record, Shown};
+use super::record::{Attribute, AttributeValue, Record};
+use super::time_format::TimeFormat;
 
 /// A width or precision beyond this is a slip of the keyboard.
 const WIDTH_MAX: usize = 1000;
@@ -51,17 +51,17 @@ impl Pattern {
             };
         }
         push_literal(&mut pieces, rest);
-        let says_something = pieces.iter().any(|piece| matches!(piece, Piece::Attribute(..)));
-        if says_something { Ok(Self(pieces)) } else { Err(PatternError::Empty) }
+        let has_attribute = pieces.iter().any(|piece| matches!(piece, Piece::Attribute(..)));
+        if has_attribute { Ok(Self(pieces)) } else { Err(PatternError::Empty) }
     }
 
-    pub fn fill(&self, record: &Record, calendar: &Calendar, started: Wall, line: &mut String) {
+    pub fn fill(&self, record: &Record, time_format: &TimeFormat, started: Wall, line: &mut String) {
         for piece in &self.0 {
             match piece {
                 Piece::Literal(text) => line.push_str(text),
                 Piece::Attribute(attribute, conversion) => {
-                    let shown = record.show(*attribute, || calendar.text(record.at), started);
-                    conversion.write(&shown, line);
+                    let value = record.attribute_value(*attribute, || time_format.text(record.at), started);
+                    conversion.write(&value, line);
                 }
             }
         }
@@ -104,7 +104,7 @@ struct Conversion {
 enum Kind {
     Text,
     Quoted,
-    Whole,
+    Integer,
     Fixed,
 }
 
@@ -113,7 +113,7 @@ impl Kind {
     fn needs_number(self) -> Option<char> {
         match self {
             Self::Text | Self::Quoted => None,
-            Self::Whole => Some('d'),
+            Self::Integer => Some('d'),
             Self::Fixed => Some('f'),
         }
     }
@@ -131,7 +131,7 @@ impl Conversion {
         let kind = match rest.next()? {
             's' => Kind::Text,
             'r' | 'a' => Kind::Quoted,
-            'd' | 'i' | 'u' => Kind::Whole,
+            'd' | 'i' | 'u' => Kind::Integer,
             'f' | 'F' => Kind::Fixed,
             _ => return None,
         };
@@ -144,21 +144,25 @@ impl Conversion {
         Some((Self { kind, left, zeros, plus, width, precision }, rest.as_str()))
     }
 
-    fn write(&self, shown: &Shown<'_>, line: &mut String) {
-        match (self.kind, shown) {
-            (Kind::Whole, Shown::Whole(number)) => self.write_number(*number < 0, &self.digits(*number), line),
+    fn write(&self, value: &AttributeValue<'_>, line: &mut String) {
+        match (self.kind, value) {
+            (Kind::Integer, AttributeValue::Integer(number)) => {
+                self.write_number(*number < 0, &self.digits(*number), line)
+            }
             // The fraction is cut off, as the original does.
-            (Kind::Whole, Shown::Real(number)) => {
+            (Kind::Integer, AttributeValue::Float(number)) => {
                 self.write_number(*number < 0.0, &self.digits(number.trunc() as i64), line);
             }
-            (Kind::Fixed, Shown::Whole(number)) => self.write_fixed(*number as f64, line),
-            (Kind::Fixed, Shown::Real(number)) => self.write_fixed(*number, line),
+            (Kind::Fixed, AttributeValue::Integer(number)) => self.write_fixed(*number as f64, line),
+            (Kind::Fixed, AttributeValue::Float(number)) => self.write_fixed(*number, line),
             // A text was refused with these when the pattern was read.
-            (Kind::Whole | Kind::Fixed, Shown::Text(_) | Shown::Nothing) | (Kind::Text, _) => {
-                self.write_text(&plain(shown), line);
+            (Kind::Integer | Kind::Fixed, AttributeValue::Text(_) | AttributeValue::Nothing) | (Kind::Text, _) => {
+                self.write_text(&plain(value), line);
             }
-            (Kind::Quoted, Shown::Text(text)) => self.write_text(&quoted(text), line),
-            (Kind::Quoted, Shown::Whole(_) | Shown::Real(_) | Shown::Nothing) => self.write_text(&plain(shown), line),
+            (Kind::Quoted, AttributeValue::Text(text)) => self.write_text(&quoted(text), line),
+            (Kind::Quoted, AttributeValue::Integer(_) | AttributeValue::Float(_) | AttributeValue::Nothing) => {
+                self.write_text(&plain(value), line)
+            }
         }
     }
 
@@ -211,12 +215,14 @@ fn number(text: &str) -> Option<(usize, &str)> {
     (number <= WIDTH_MAX).then_some((number, rest))
 }
 
-fn plain(shown: &Shown<'_>) -> String {
-    match shown {
-        Shown::Text(text) => text.clone().into_owned(),
-        Shown::Whole(number) => number.to_string(),
-        Shown::Real(number) => serde_json::Number::from_f64(*number).map_or_else(String::new, |n| number_text(&n)),
-        Shown::Nothing => "None".to_owned(),
+fn plain(value: &AttributeValue<'_>) -> String {
+    match value {
+        AttributeValue::Text(text) => text.clone().into_owned(),
+        AttributeValue::Integer(number) => number.to_string(),
+        AttributeValue::Float(number) => {
+            serde_json::Number::from_f64(*number).map_or_else(String::new, |n| number_text(&n))
+        }
+        AttributeValue::Nothing => "None".to_owned(),
     }
 }
 
@@ -228,17 +234,17 @@ fn quoted(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log::testing::{calendar, record};
+    use crate::log::testing::{record, time_format};
 
     fn line(pattern: &str) -> String {
         let mut line = String::new();
         let started = Wall::from_micros(record().at.micros() - 1_500_000);
-        Pattern::parse(pattern).expect("a pattern").fill(&record(), &calendar(), started, &mut line);
+        Pattern::parse(pattern).expect("a pattern").fill(&record(), &time_format(), started, &mut line);
         line
     }
 
     #[test]
-    fn lines_as_the_original_writes_them() {
+    fn lines_match_patronis() {
         for (pattern, expected) in [
             ("%(asctime)s %(levelname)s: %(message)s", "2026-07-24 12:12:29,012 WARNING: disk is full"),
             ("%(message)s", "disk is full"),
@@ -266,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pattern_that_could_not_be_written_is_refused() {
+    fn an_invalid_pattern_is_refused() {
         let refused = |pattern: &str| Pattern::parse(pattern).map(|_| ()).expect_err(pattern);
         assert_eq!(refused("%(message)s %(host)s"), PatternError::Unknown("host".into()));
         assert_eq!(refused("%(message)d"), PatternError::NotANumber("message".into(), 'd'));

@@ -13,15 +13,15 @@ use crate::clock;
 /// In the original 0 means without bound. Everything here has one: this is about as much as a day says.
 const UNBOUNDED: usize = 100_000;
 /// Room that is kept when the queue is empty; a burst's is given back.
-const KEPT: usize = 32;
+const IDLE_CAPACITY: usize = 32;
 
 pub struct Queue {
-    inside: Mutex<Inside>,
-    something_to_do: Condvar,
-    nothing_to_do: Condvar,
+    state: Mutex<State>,
+    work_available: Condvar,
+    idle: Condvar,
 }
 
-struct Inside {
+struct State {
     records: VecDeque<Record>,
     limit: usize,
     /// Records that did not fit since that was last written to the log.
@@ -37,8 +37,8 @@ struct Inside {
 /// What the writer does next.
 pub enum Work {
     Write(Record),
-    SetUp(Setup),
-    LetGo,
+    Reconfigure(Setup),
+    Flush,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -49,7 +49,7 @@ pub struct Backlog {
 
 impl Queue {
     pub fn new(max_queue_size: usize) -> Self {
-        let inside = Inside {
+        let state = State {
             records: VecDeque::new(),
             limit: limit(max_queue_size),
             lost: 0,
@@ -57,78 +57,78 @@ impl Queue {
             closing: false,
             busy: false,
         };
-        Self { inside: Mutex::new(inside), something_to_do: Condvar::new(), nothing_to_do: Condvar::new() }
+        Self { state: Mutex::new(state), work_available: Condvar::new(), idle: Condvar::new() }
     }
 
     pub fn push(&self, record: Record) {
-        let mut inside = self.lock();
-        if inside.records.len() + 1 < inside.limit
-            && let Some(report) = inside.report_lost()
+        let mut state = self.lock();
+        if state.records.len() + 1 < state.limit
+            && let Some(report) = state.report_lost()
         {
-            inside.records.push_back(report);
+            state.records.push_back(report);
         }
-        if inside.records.len() < inside.limit {
-            inside.records.push_back(record);
+        if state.records.len() < state.limit {
+            state.records.push_back(record);
         } else {
-            inside.lost += 1;
+            state.lost += 1;
         }
-        drop(inside);
-        self.something_to_do.notify_one();
+        drop(state);
+        self.work_available.notify_one();
     }
 
-    pub fn set_up(&self, setup: Setup, max_queue_size: usize) {
-        let mut inside = self.lock();
-        inside.limit = limit(max_queue_size);
-        inside.setup = Some(setup);
-        drop(inside);
-        self.something_to_do.notify_one();
+    pub fn reconfigure(&self, setup: Setup, max_queue_size: usize) {
+        let mut state = self.lock();
+        state.limit = limit(max_queue_size);
+        state.setup = Some(setup);
+        drop(state);
+        self.work_available.notify_one();
     }
 
     /// For the writer: waits until there is something to do.
     pub fn next(&self) -> Work {
-        let mut inside = self.lock();
+        let mut state = self.lock();
         loop {
-            inside.busy = true;
-            if let Some(work) = inside.work() {
+            state.busy = true;
+            if let Some(work) = state.work() {
                 return work;
             }
-            inside.busy = false;
-            inside.records.shrink_to(KEPT);
-            self.nothing_to_do.notify_all();
-            inside = self.something_to_do.wait(inside).unwrap_or_else(PoisonError::into_inner);
+            state.busy = false;
+            state.records.shrink_to(IDLE_CAPACITY);
+            self.idle.notify_all();
+            state = self.work_available.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
     }
 
     /// Whether everything was written in time.
-    pub fn drain(&self, within: Duration) -> bool {
-        let mut inside = self.lock();
-        inside.closing = true;
-        self.something_to_do.notify_one();
-        let unfinished = |inside: &mut Inside| inside.busy || inside.has_work();
-        let waited = self.nothing_to_do.wait_timeout_while(inside, within, unfinished);
+    pub fn drain(&self, timeout: Duration) -> bool {
+        let mut state = self.lock();
+        state.closing = true;
+        self.work_available.notify_one();
+        let unfinished = |state: &mut State| state.busy || state.has_work();
+        let waited = self.idle.wait_timeout_while(state, timeout, unfinished);
         !waited.unwrap_or_else(PoisonError::into_inner).1.timed_out()
     }
 
     pub fn backlog(&self) -> Backlog {
-        let inside = self.lock();
-        Backlog { waiting: inside.records.len(), lost: inside.lost }
+        let state = self.lock();
+        Backlog { waiting: state.records.len(), lost: state.lost }
     }
 
     /// Nothing in here panics half way, so what a poisoned lock guards is whole.
-    fn lock(&self) -> MutexGuard<'_, Inside> {
-        self.inside.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Inside {
+impl State {
     fn work(&mut self) -> Option<Work> {
         if let Some(setup) = self.setup.take() {
-            return Some(Work::SetUp(setup));
+            return Some(Work::Reconfigure(setup));
         }
         if let Some(record) = self.records.pop_front().or_else(|| self.report_lost()) {
             return Some(Work::Write(record));
         }
-        std::mem::take(&mut self.closing).then_some(Work::LetGo)
+        std::mem::take(&mut self.closing).then_some(Work::Flush)
     }
 
     fn has_work(&self) -> bool {
@@ -139,7 +139,7 @@ impl Inside {
     fn report_lost(&mut self) -> Option<Record> {
         let lost = std::mem::take(&mut self.lost);
         let text = || format!("QueueHandler has lost {lost} log records");
-        (lost > 0).then(|| Record::own(LogLevel::Warning, text(), clock::now().wall))
+        (lost > 0).then(|| Record::internal(LogLevel::Warning, text(), clock::now().wall))
     }
 }
 
@@ -150,15 +150,15 @@ fn limit(max_queue_size: usize) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log::layout::Home;
-    use crate::log::testing::said;
+    use crate::log::layout::ProcessInfo;
+    use crate::log::testing::record_with;
     use tamada_model::LogConfig;
 
     fn next(queue: &Queue) -> String {
         match queue.next() {
             Work::Write(record) => record.message,
-            Work::SetUp(_) => "set up".into(),
-            Work::LetGo => "let go".into(),
+            Work::Reconfigure(_) => "set up".into(),
+            Work::Flush => "let go".into(),
         }
     }
 
@@ -170,35 +170,35 @@ mod tests {
     #[test]
     fn first_in_first_out() {
         let queue = Queue::new(3);
-        ["a", "b", "c"].into_iter().for_each(|text| queue.push(said(text)));
+        ["a", "b", "c"].into_iter().for_each(|text| queue.push(record_with(text)));
         assert_eq!(queue.backlog(), Backlog { waiting: 3, lost: 0 });
         assert_eq!(all(&queue), ["a", "b", "c"]);
         assert_eq!(queue.backlog(), Backlog { waiting: 0, lost: 0 });
     }
 
     #[test]
-    fn what_does_not_fit_is_counted_and_told() {
+    fn overflow_is_counted_and_reported() {
         let queue = Queue::new(2);
-        ["a", "b", "c", "d", "e"].into_iter().for_each(|text| queue.push(said(text)));
+        ["a", "b", "c", "d", "e"].into_iter().for_each(|text| queue.push(record_with(text)));
         assert_eq!(queue.backlog(), Backlog { waiting: 2, lost: 3 });
         assert_eq!(all(&queue), ["a", "b", "QueueHandler has lost 3 log records"]);
     }
 
     #[test]
-    fn the_gap_is_told_where_it_was() {
+    fn the_loss_is_reported_where_it_happened() {
         let queue = Queue::new(2);
-        ["a", "b", "lost"].into_iter().for_each(|text| queue.push(said(text)));
+        ["a", "b", "lost"].into_iter().for_each(|text| queue.push(record_with(text)));
         assert_eq!((next(&queue), next(&queue)), ("a".into(), "b".into()));
-        queue.push(said("c"));
+        queue.push(record_with("c"));
         assert_eq!(all(&queue), ["QueueHandler has lost 1 log records", "c"]);
     }
 
     #[test]
     fn a_new_configuration_goes_first_and_changes_the_limit() {
         let queue = Queue::new(0);
-        ["a", "b"].into_iter().for_each(|text| queue.push(said(text)));
-        queue.set_up(Setup::new(&LogConfig::default(), &Home::find()).expect("it is the default"), 1);
-        queue.push(said("c"));
+        ["a", "b"].into_iter().for_each(|text| queue.push(record_with(text)));
+        queue.reconfigure(Setup::new(&LogConfig::default(), &ProcessInfo::read()).expect("it is the default"), 1);
+        queue.push(record_with("c"));
         assert_eq!(all(&queue), ["set up", "a", "b", "QueueHandler has lost 1 log records"]);
     }
 }

@@ -16,8 +16,8 @@ use super::levels;
 pub struct Record {
     pub at: Wall,
     pub level: LogLevel,
-    pub place: Place,
-    pub thread: OnThread,
+    pub location: Location,
+    pub thread: ThreadInfo,
     pub message: String,
     /// What was given beside the message.
     pub fields: Vec<(&'static str, Value)>,
@@ -25,14 +25,14 @@ pub struct Record {
 
 /// Where in the program it was said.
 #[derive(Clone, Copy)]
-pub struct Place {
+pub struct Location {
     pub target: &'static str,
     pub module: Option<&'static str>,
     pub file: Option<&'static str>,
     pub line: Option<u32>,
 }
 
-impl Place {
+impl Location {
     fn of(metadata: &'static Metadata<'static>) -> Self {
         let (target, module) = (metadata.target(), metadata.module_path());
         Self { target, module, file: metadata.file(), line: metadata.line() }
@@ -40,13 +40,13 @@ impl Place {
 }
 
 #[derive(Clone)]
-pub struct OnThread {
+pub struct ThreadInfo {
     pub number: i32,
     pub handle: Thread,
 }
 
-impl OnThread {
-    fn this() -> Self {
+impl ThreadInfo {
+    fn current() -> Self {
         // SAFETY: takes nothing and cannot fail.
         Self { number: unsafe { libc::gettid() }, handle: std::thread::current() }
     }
@@ -56,16 +56,23 @@ impl Record {
     /// `None` for what has no level in the original: traces.
     pub fn of(event: &Event<'_>, at: Wall) -> Option<Self> {
         let level = levels::severity(event.metadata())?;
-        let mut said = Said::default();
-        event.record(&mut said);
-        let place = Place::of(event.metadata());
-        Some(Self { at, level, place, thread: OnThread::this(), message: said.message, fields: said.fields })
+        let mut collected = EventFields::default();
+        event.record(&mut collected);
+        let location = Location::of(event.metadata());
+        Some(Self {
+            at,
+            level,
+            location,
+            thread: ThreadInfo::current(),
+            message: collected.message,
+            fields: collected.fields,
+        })
     }
 
     /// Said by the log itself.
-    pub fn own(level: LogLevel, message: String, at: Wall) -> Self {
-        let place = Place { target: module_path!(), module: Some(module_path!()), file: None, line: None };
-        Self { at, level, place, thread: OnThread::this(), message, fields: Vec::new() }
+    pub fn internal(level: LogLevel, message: String, at: Wall) -> Self {
+        let location = Location { target: module_path!(), module: Some(module_path!()), file: None, line: None };
+        Self { at, level, location, thread: ThreadInfo::current(), message, fields: Vec::new() }
     }
 
     /// The message with the fields behind it, ` name=value` each.
@@ -87,12 +94,12 @@ impl Record {
 
 /// Collects what an event carries.
 #[derive(Default)]
-struct Said {
+struct EventFields {
     message: String,
     fields: Vec<(&'static str, Value)>,
 }
 
-impl Said {
+impl EventFields {
     fn put(&mut self, field: &Field, value: Value) {
         match (field.name(), value) {
             ("message", Value::String(text)) => self.message = text,
@@ -103,7 +110,7 @@ impl Said {
     }
 }
 
-impl Visit for Said {
+impl Visit for EventFields {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         let mut text = String::new();
         // Fails only if the value's own formatting does; what it wrote until then is better than nothing.
@@ -222,37 +229,42 @@ impl Attribute {
 
 /// What an attribute of a record is.
 #[derive(PartialEq, Debug)]
-pub enum Shown<'r> {
+pub enum AttributeValue<'r> {
     Text(Cow<'r, str>),
-    Whole(i64),
-    Real(f64),
+    Integer(i64),
+    Float(f64),
     Nothing,
 }
 
 impl Record {
     /// All but the formatted time, which is not the record's to know; `started` is when logging began.
-    pub fn show(&self, attribute: Attribute, asctime: impl FnOnce() -> String, started: Wall) -> Shown<'_> {
-        let file = self.place.file.unwrap_or_default();
+    pub fn attribute_value(
+        &self,
+        attribute: Attribute,
+        asctime: impl FnOnce() -> String,
+        started: Wall,
+    ) -> AttributeValue<'_> {
+        let file = self.location.file.unwrap_or_default();
         match attribute {
-            Attribute::Name => Shown::Text(levels::logger_name(self.place.target)),
-            Attribute::LevelNumber => Shown::Whole(level_number(self.level)),
-            Attribute::LevelName => Shown::Text(level_name(self.level).into()),
-            Attribute::PathName => Shown::Text(file.into()),
-            Attribute::FileName => Shown::Text(last_part(file, "/").into()),
-            Attribute::Module => Shown::Text(last_part(self.place.module.unwrap_or_default(), "::").into()),
-            Attribute::Line => Shown::Whole(self.place.line.unwrap_or(0).into()),
+            Attribute::Name => AttributeValue::Text(levels::logger_name(self.location.target)),
+            Attribute::LevelNumber => AttributeValue::Integer(level_number(self.level)),
+            Attribute::LevelName => AttributeValue::Text(level_name(self.level).into()),
+            Attribute::PathName => AttributeValue::Text(file.into()),
+            Attribute::FileName => AttributeValue::Text(last_part(file, "/").into()),
+            Attribute::Module => AttributeValue::Text(last_part(self.location.module.unwrap_or_default(), "::").into()),
+            Attribute::Line => AttributeValue::Integer(self.location.line.unwrap_or(0).into()),
             // Not known: an event tells its module and line, but not its function.
-            Attribute::Function => Shown::Text("".into()),
-            Attribute::Created => Shown::Real(self.at.micros() as f64 / 1e6),
-            Attribute::AscTime => Shown::Text(asctime().into()),
-            Attribute::Milliseconds => Shown::Real((self.at.micros().rem_euclid(1_000_000) / 1000) as f64),
-            Attribute::SinceStart => Shown::Real(self.at.seconds_from(started) * 1000.0),
-            Attribute::Thread => Shown::Whole(self.thread.number.into()),
-            Attribute::ThreadName => Shown::Text(self.thread_name()),
-            Attribute::Task => Shown::Nothing,
-            Attribute::Process => Shown::Whole(std::process::id().into()),
-            Attribute::ProcessName => Shown::Text("MainProcess".into()),
-            Attribute::Message => Shown::Text(self.text()),
+            Attribute::Function => AttributeValue::Text("".into()),
+            Attribute::Created => AttributeValue::Float(self.at.micros() as f64 / 1e6),
+            Attribute::AscTime => AttributeValue::Text(asctime().into()),
+            Attribute::Milliseconds => AttributeValue::Float((self.at.micros().rem_euclid(1_000_000) / 1000) as f64),
+            Attribute::SinceStart => AttributeValue::Float(self.at.seconds_from(started) * 1000.0),
+            Attribute::Thread => AttributeValue::Integer(self.thread.number.into()),
+            Attribute::ThreadName => AttributeValue::Text(self.thread_name()),
+            Attribute::Task => AttributeValue::Nothing,
+            Attribute::Process => AttributeValue::Integer(std::process::id().into()),
+            Attribute::ProcessName => AttributeValue::Text("MainProcess".into()),
+            Attribute::Message => AttributeValue::Text(self.text()),
         }
     }
 

@@ -6,15 +6,15 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use jiff::tz::TimeZone;
 use tamada_model::{LogLevel, Wall};
 
-use super::calendar::Calendar;
-use super::record::{OnThread, Place, Record};
+use super::record::{Location, Record, ThreadInfo};
+use super::time_format::TimeFormat;
 
-pub fn said(message: &str) -> Record {
-    said_on(1, message)
+pub fn record_with(message: &str) -> Record {
+    record_on_thread(1, message)
 }
 
-pub fn said_on(thread: i32, message: &str) -> Record {
-    let place = Place {
+pub fn record_on_thread(thread: i32, message: &str) -> Record {
+    let location = Location {
         target: "tamada_postgres::job::rewind",
         module: Some("tamada_postgres::job::rewind"),
         file: Some("crates/tamada-postgres/src/job/rewind.rs"),
@@ -23,8 +23,8 @@ pub fn said_on(thread: i32, message: &str) -> Record {
     Record {
         at: Wall::from_micros(1_784_895_149_012_345),
         level: LogLevel::Warning,
-        place,
-        thread: OnThread { number: thread, handle: std::thread::current() },
+        location,
+        thread: ThreadInfo { number: thread, handle: std::thread::current() },
         message: message.to_owned(),
         fields: Vec::new(),
     }
@@ -32,17 +32,17 @@ pub fn said_on(thread: i32, message: &str) -> Record {
 
 /// A warning of 2026-07-24 12:12:29.012345 UTC.
 pub fn record() -> Record {
-    said("disk is full")
+    record_with("disk is full")
 }
 
-pub fn calendar() -> Calendar {
-    Calendar::new(TimeZone::UTC, None)
+pub fn time_format() -> TimeFormat {
+    TimeFormat::new(TimeZone::UTC, None)
 }
 
 /// An empty folder that goes when the test ends.
-pub struct Folder(PathBuf);
+pub struct TempDir(PathBuf);
 
-impl Folder {
+impl TempDir {
     pub fn new(name: &str) -> Self {
         static NUMBER: AtomicU32 = AtomicU32::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
@@ -68,7 +68,7 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for TempDir {
     fn drop(&mut self) {
         // What remains in the temporary directory does no harm.
         let _ = std::fs::remove_dir_all(&self.0);

@@ -9,20 +9,16 @@ use std::os::unix::fs::OpenOptionsExt;
 use tamada_model::{LogConfig, LogLevel};
 use tracing::{debug, error, info, trace, warn};
 
-use super::testing::Folder;
+use super::testing::TempDir;
 use super::*;
 
-fn into(folder: &Folder) -> LogConfig {
-    LogConfig {
-        dir: Some(folder.path().to_owned()),
-        format: "%(levelname)s: %(message)s".into(),
-        ..LogConfig::default()
-    }
+fn config_for(dir: &TempDir) -> LogConfig {
+    LogConfig { dir: Some(dir.path().to_owned()), format: "%(levelname)s: %(message)s".into(), ..LogConfig::default() }
 }
 
 /// What is written when `events` are logged under this configuration.
 fn written(config: &LogConfig, events: impl FnOnce(&Handle)) -> Vec<String> {
-    let (collector, handle) = begin(config).expect("the configuration is usable");
+    let (collector, handle) = start(config).expect("the configuration is usable");
     tracing::subscriber::with_default(collector, || events(&handle));
     assert_eq!(handle.drain(), Drained::Completely);
     let file = config.dir.as_ref().expect("tests log to files").join("patroni.log");
@@ -31,8 +27,8 @@ fn written(config: &LogConfig, events: impl FnOnce(&Handle)) -> Vec<String> {
 
 #[test]
 fn levels_and_fields() {
-    let folder = Folder::new("levels");
-    let lines = written(&into(&folder), |_| {
+    let dir = TempDir::new("levels");
+    let lines = written(&config_for(&dir), |_| {
         trace!("never");
         debug!("not at this level");
         info!("plain {}", 1);
@@ -59,9 +55,9 @@ fn levels_and_fields() {
 }
 
 #[test]
-fn an_error_tells_what_caused_it() {
-    let folder = Folder::new("chain");
-    let lines = written(&into(&folder), |_| {
+fn an_error_field_includes_its_sources() {
+    let dir = TempDir::new("chain");
+    let lines = written(&config_for(&dir), |_| {
         let cause = std::io::Error::other("no room");
         let error = LogError::File { path: "/x".into(), source: cause };
         error!(error = &error as &dyn std::error::Error, "failed");
@@ -70,20 +66,20 @@ fn an_error_tells_what_caused_it() {
 }
 
 #[test]
-fn where_it_was_said() {
-    let folder = Folder::new("place");
-    let config = LogConfig { format: "%(name)s %(module)s %(filename)s %(threadName)s".into(), ..into(&folder) };
+fn the_location_attributes_are_filled() {
+    let dir = TempDir::new("place");
+    let config = LogConfig { format: "%(name)s %(module)s %(filename)s %(threadName)s".into(), ..config_for(&dir) };
     let test = std::thread::current();
     let name = test.name().expect("tests have names");
     assert_eq!(written(&config, |_| info!("")), [format!("tamada.log.tests tests tests.rs {name}")]);
 }
 
 #[test]
-fn only_the_parts_that_are_listened_to() {
-    let folder = Folder::new("loggers");
+fn logger_levels_are_applied() {
+    let dir = TempDir::new("loggers");
     let loggers = [("patroni.postgresql.callback_executor", LogLevel::Debug), ("tamada_dcs", LogLevel::Critical)];
     let loggers = loggers.into_iter().map(|(name, level)| (name.to_owned(), level)).collect();
-    let lines = written(&LogConfig { loggers, ..into(&folder) }, |_| {
+    let lines = written(&LogConfig { loggers, ..config_for(&dir) }, |_| {
         debug!(target: "patroni.postgresql.callback_executor", "CallbackExecutor.call(['x'])");
         debug!(target: "tamada_postgres::slots", "no");
         error!(target: "tamada_dcs::etcd", "no");
@@ -94,8 +90,8 @@ fn only_the_parts_that_are_listened_to() {
 
 #[test]
 fn a_healthy_cycle_is_one_line() {
-    let folder = Folder::new("cycle");
-    let lines = written(&into(&folder), |_| {
+    let dir = TempDir::new("cycle");
+    let lines = written(&config_for(&dir), |_| {
         for _ in 0..2 {
             info!("Lock owner: a; I am b");
             info!("no action. I am (b), a secondary, and following a leader (a)");
@@ -118,9 +114,9 @@ fn a_healthy_cycle_is_one_line() {
 
 #[test]
 fn a_changed_configuration_is_taken_over() {
-    let (before, after) = (Folder::new("before"), Folder::new("after"));
-    let changed = LogConfig { level: LogLevel::Debug, format: "%(message)s".into(), ..into(&after) };
-    let lines = written(&into(&before), |log| {
+    let (before, after) = (TempDir::new("before"), TempDir::new("after"));
+    let changed = LogConfig { level: LogLevel::Debug, format: "%(message)s".into(), ..config_for(&after) };
+    let lines = written(&config_for(&before), |log| {
         let say = |text: &str| debug!("{text}");
         say("not yet");
         info!("one");
@@ -133,13 +129,13 @@ fn a_changed_configuration_is_taken_over() {
 }
 
 #[test]
-fn a_change_that_can_not_be_made_is_said_and_the_log_goes_on() {
-    let folder = Folder::new("refused");
-    let lines = written(&into(&folder), |log| {
-        let no_pattern = LogConfig { format: "%(oops)s".into(), ..into(&folder) };
+fn a_failed_reconfiguration_is_logged_and_logging_continues() {
+    let dir = TempDir::new("refused");
+    let lines = written(&config_for(&dir), |log| {
+        let no_pattern = LogConfig { format: "%(oops)s".into(), ..config_for(&dir) };
         let error = log.apply(&no_pattern).expect_err("no such attribute");
         assert!(error.to_string().starts_with("log.format: %(oops) is not known; known are name, "), "{error}");
-        log.apply(&LogConfig { dir: Some("/nowhere".into()), ..into(&folder) }).expect("found out by the writer");
+        log.apply(&LogConfig { dir: Some("/nowhere".into()), ..config_for(&dir) }).expect("found out by the writer");
         info!("still here");
     });
     assert_eq!(
@@ -154,29 +150,29 @@ fn a_change_that_can_not_be_made_is_said_and_the_log_goes_on() {
 
 #[test]
 fn the_first_configuration_must_be_usable() {
-    let folder = Folder::new("first");
-    let refusal = |config: &LogConfig| begin(config).err().expect("it is not usable").to_string();
-    assert!(refusal(&LogConfig { dir: Some("/nowhere".into()), ..into(&folder) }).contains("/nowhere/patroni.log"));
-    assert!(refusal(&LogConfig { format: "%(message)q".into(), ..into(&folder) }).contains("%(message)q"));
+    let dir = TempDir::new("first");
+    let refusal = |config: &LogConfig| start(config).err().expect("it is not usable").to_string();
+    assert!(refusal(&LogConfig { dir: Some("/nowhere".into()), ..config_for(&dir) }).contains("/nowhere/patroni.log"));
+    assert!(refusal(&LogConfig { format: "%(message)q".into(), ..config_for(&dir) }).contains("%(message)q"));
 }
 
 /// Instead of a file there is a pipe, full to the brim, that nobody reads.
 #[test]
-fn whoever_logs_never_waits() {
-    const SAID: usize = 1000;
+fn logging_never_blocks() {
+    const LOGGED: usize = 1000;
     const WAIT: usize = 10;
-    let folder = Folder::new("stuck");
-    let reader = full_pipe(&folder);
-    let config = LogConfig { max_queue_size: WAIT, ..into(&folder) };
-    let (collector, handle) = begin(&config).expect("a pipe can be opened");
-    tracing::subscriber::with_default(collector, || (0..SAID).for_each(|_| info!("said")));
+    let dir = TempDir::new("stuck");
+    let reader = full_pipe(&dir);
+    let config = LogConfig { max_queue_size: WAIT, ..config_for(&dir) };
+    let (collector, handle) = start(&config).expect("a pipe can be opened");
+    tracing::subscriber::with_default(collector, || (0..LOGGED).for_each(|_| info!("said")));
     let lost = handle.backlog().lost;
     // The writer may have taken one into its hands.
-    assert!((SAID - WAIT - 1..=SAID - WAIT).contains(&(lost as usize)), "{lost}");
+    assert!((LOGGED - WAIT - 1..=LOGGED - WAIT).contains(&(lost as usize)), "{lost}");
     assert!(matches!(handle.drain(), Drained::Stuck(Backlog { lost: still, .. }) if still == lost));
 
     let lines = BufReader::new(reader).lines().map(|line| line.expect("text"));
-    let ours: Vec<String> = lines.skip_while(|line| line == FILLER).take(SAID - lost as usize + 1).collect();
+    let ours: Vec<String> = lines.skip_while(|line| line == FILLER).take(LOGGED - lost as usize + 1).collect();
     let (report, said) = ours.split_last().expect("as many as were taken");
     assert_eq!(*report, format!("WARNING: QueueHandler has lost {lost} log records"));
     assert!(said.iter().all(|line| line == "INFO: said"));
@@ -186,8 +182,8 @@ fn whoever_logs_never_waits() {
 const FILLER: &str = "filler";
 
 /// The end that is read. Opened for both, so that it neither waits for a writer nor ends without one.
-fn full_pipe(folder: &Folder) -> File {
-    let path = folder.path().join("patroni.log");
+fn full_pipe(dir: &TempDir) -> File {
+    let path = dir.path().join("patroni.log");
     let name = CString::new(path.as_os_str().as_bytes()).expect("no zeros in it");
     // SAFETY: a string that ends with zero, and a number.
     assert_eq!(unsafe { libc::mkfifo(name.as_ptr(), 0o600) }, 0);
@@ -198,11 +194,11 @@ fn full_pipe(folder: &Folder) -> File {
 }
 
 #[test]
-fn there_is_one_log() {
-    let folder = Folder::new("install");
-    let config = LogConfig { loggers: [("patroni.nobody".to_owned(), LogLevel::Error)].into(), ..into(&folder) };
+fn only_one_logger_can_be_installed() {
+    let dir = TempDir::new("install");
+    let config = LogConfig { loggers: [("patroni.nobody".to_owned(), LogLevel::Error)].into(), ..config_for(&dir) };
     let log = install(&config).expect("nobody else in this program installs one");
     assert_eq!(log.drain(), Drained::Completely);
-    assert!(folder.read("patroni.log").contains("log.loggers.patroni.nobody: nothing here has a counterpart"));
+    assert!(dir.read("patroni.log").contains("log.loggers.patroni.nobody: nothing here has a counterpart"));
     assert!(matches!(install(&config), Err(LogError::Installed)));
 }

@@ -6,14 +6,14 @@ use tamada_model::{LogConfig, LogLevel};
 
 use super::LogError;
 use super::destination::{Destination, Target};
-use super::heartbeats::{Heartbeats, Rule};
-use super::layout::{Home, Layout};
+use super::heartbeats::{HeartbeatFilter, Rule};
+use super::layout::{Layout, ProcessInfo};
 use super::queue::{Queue, Work};
 use super::record::Record;
 use crate::clock;
 
 /// Longer lines are rare; their room is given back.
-const LINE_KEPT: usize = 4096;
+const LINE_CAPACITY: usize = 4096;
 
 /// The writer's part of the configuration, checked.
 pub struct Setup {
@@ -23,14 +23,14 @@ pub struct Setup {
 }
 
 impl Setup {
-    pub fn new(config: &LogConfig, home: &Home) -> Result<Self, LogError> {
-        Ok(Self { layout: Layout::new(config, home)?, rule: Rule::of(config), target: Target::of(config) })
+    pub fn new(config: &LogConfig, process: &ProcessInfo) -> Result<Self, LogError> {
+        Ok(Self { layout: Layout::new(config, process)?, rule: Rule::of(config), target: Target::of(config) })
     }
 }
 
 pub struct Writer {
     layout: Layout,
-    heartbeats: Heartbeats,
+    heartbeats: HeartbeatFilter,
     destination: Destination,
     queue: Arc<Queue>,
     line: String,
@@ -39,7 +39,7 @@ pub struct Writer {
 impl Writer {
     pub fn open(setup: Setup, queue: Arc<Queue>) -> Result<Self, LogError> {
         let destination = Destination::open(setup.target)?;
-        let heartbeats = Heartbeats::new(setup.rule);
+        let heartbeats = HeartbeatFilter::new(setup.rule);
         Ok(Self { layout: setup.layout, heartbeats, destination, queue, line: String::new() })
     }
 
@@ -47,11 +47,11 @@ impl Writer {
         loop {
             match self.queue.next() {
                 Work::Write(record) => {
-                    self.heartbeats.pass(record).into_iter().flatten().for_each(|record| self.write(&record));
+                    self.heartbeats.filter(record).into_iter().flatten().for_each(|record| self.write(&record));
                 }
-                Work::SetUp(setup) => self.set_up(setup),
-                Work::LetGo => {
-                    if let Some(held) = self.heartbeats.let_go() {
+                Work::Reconfigure(setup) => self.reconfigure(setup),
+                Work::Flush => {
+                    if let Some(held) = self.heartbeats.flush() {
                         self.write(&held);
                     }
                 }
@@ -60,21 +60,21 @@ impl Writer {
     }
 
     /// The file is opened anew in any case: an operator may have moved it away.
-    fn set_up(&mut self, setup: Setup) {
+    fn reconfigure(&mut self, setup: Setup) {
         self.layout = setup.layout;
         self.heartbeats.set_rule(setup.rule);
         match Destination::open(setup.target) {
             Ok(destination) => self.destination = destination,
             Err(error) => {
                 let text = format!("{error}; the log stays where it is");
-                self.write(&Record::own(LogLevel::Error, text, clock::now().wall));
+                self.write(&Record::internal(LogLevel::Error, text, clock::now().wall));
             }
         }
     }
 
     fn write(&mut self, record: &Record) {
         self.line.clear();
-        self.line.shrink_to(LINE_KEPT);
+        self.line.shrink_to(LINE_CAPACITY);
         self.layout.write(record, &mut self.line);
         self.destination.write(&self.line);
     }

@@ -12,19 +12,19 @@ use tamada_model::{WatchdogConfig, WatchdogDriver};
 
 /// What the device is told: that all is well; and that it may stop counting, which it believes only right before it is
 /// closed.
-const ALIVE: &[u8] = b"1";
-const FAREWELL: &[u8] = b"V";
+const KEEPALIVE: &[u8] = b"1";
+const MAGIC_CHARACTER: &[u8] = b"V";
 
 /// `linux/watchdog.h`
 const CAN_SET_TIMEOUT: u32 = 0x0080;
 const MAGIC_CLOSE: u32 = 0x0100;
-const GET_SUPPORT: ioctl::Opcode = opcode::read::<Support>(b'W', 0);
+const GET_SUPPORT: ioctl::Opcode = opcode::read::<WatchdogInfo>(b'W', 0);
 const SET_TIMEOUT: ioctl::Opcode = opcode::read_write::<libc::c_int>(b'W', 6);
 const GET_TIMEOUT: ioctl::Opcode = opcode::read::<libc::c_int>(b'W', 7);
 
 /// `struct watchdog_info`
 #[repr(C)]
-struct Support {
+struct WatchdogInfo {
     options: u32,
     firmware_version: u32,
     identity: [u8; 32],
@@ -59,16 +59,16 @@ impl Disarm {
 }
 
 enum Kind {
-    Linux(Support),
+    Linux(WatchdogInfo),
     /// With the seconds it was told last.
     Pipe(u32),
 }
 
 impl Device {
     /// Whether there is one that may be opened. Opening it would start it.
-    pub fn look(config: &WatchdogConfig) -> Result<(), String> {
+    pub fn check_access(config: &WatchdogConfig) -> Result<(), String> {
         rustix::fs::access(&config.device, rustix::fs::Access::WRITE_OK)
-            .map_err(|error| told(&config.device, error.into()))
+            .map_err(|error| describe(&config.device, error.into()))
     }
 
     pub fn open(config: &WatchdogConfig) -> Result<Self, String> {
@@ -80,13 +80,13 @@ impl Device {
                 WatchdogDriver::Testing => (Kind::Pipe(0), Disarm::MagicClose),
                 WatchdogDriver::Default => {
                     let support = support(&file)?;
-                    let disarm = Disarm::of(support.options, is_never_stopped(&file)?);
+                    let disarm = Disarm::of(support.options, is_nowayout(&file)?);
                     (Kind::Linux(support), disarm)
                 }
             };
             Ok((file, kind, disarm))
         };
-        let (file, kind, disarm) = opened().map_err(|error| told(&path, error))?;
+        let (file, kind, disarm) = opened().map_err(|error| describe(&path, error))?;
         Ok(Self { file, path, kind, disarm })
     }
 
@@ -113,9 +113,9 @@ impl Device {
                 // SAFETY: the kernel reads and writes one int.
                 unsafe { ioctl::ioctl(&self.file, Updater::<SET_TIMEOUT, libc::c_int>::new(&mut seconds)) }?;
             }
-            Kind::Pipe(told) => {
+            Kind::Pipe(timeout) => {
                 self.file.write_all(format!("Ctimeout={seconds}\n").as_bytes())?;
-                *told = seconds;
+                *timeout = seconds;
             }
         }
         Ok(())
@@ -128,28 +128,28 @@ impl Device {
                 let seconds = unsafe { ioctl::ioctl(&self.file, Getter::<GET_TIMEOUT, libc::c_int>::new()) }?;
                 Ok(u32::try_from(seconds).unwrap_or(0))
             }
-            Kind::Pipe(told) => Ok(*told),
+            Kind::Pipe(timeout) => Ok(*timeout),
         }
     }
 
     pub fn keep_alive(&mut self) -> io::Result<()> {
-        self.file.write_all(ALIVE)
+        self.file.write_all(KEEPALIVE)
     }
 
     /// Writes the magic character and closes the device. A driver without magic close ignores the character.
     pub fn stop(mut self) -> io::Result<()> {
-        self.file.write_all(FAREWELL)
+        self.file.write_all(MAGIC_CHARACTER)
     }
 }
 
-fn support(file: &File) -> io::Result<Support> {
+fn support(file: &File) -> io::Result<WatchdogInfo> {
     // SAFETY: the kernel fills the structure, whose layout is its own; every pattern of bits is a value of it.
-    Ok(unsafe { ioctl::ioctl(file, Getter::<GET_SUPPORT, Support>::new()) }?)
+    Ok(unsafe { ioctl::ioctl(file, Getter::<GET_SUPPORT, WatchdogInfo>::new()) }?)
 }
 
 /// What the device can do the kernel may forbid (`nowayout`). It says so here only, if it was built to
 /// (`CONFIG_WATCHDOG_SYSFS`).
-fn is_never_stopped(file: &File) -> io::Result<bool> {
+fn is_nowayout(file: &File) -> io::Result<bool> {
     let device = file.metadata()?.rdev();
     let entry = match (rustix::fs::major(device), rustix::fs::minor(device)) {
         // `/dev/watchdog`, which is the first one by its old name.
@@ -159,7 +159,7 @@ fn is_never_stopped(file: &File) -> io::Result<bool> {
     Ok(std::fs::read_to_string(format!("{entry}/nowayout")).is_ok_and(|text| text.trim() == "1"))
 }
 
-fn told(path: &Path, error: io::Error) -> String {
+fn describe(path: &Path, error: io::Error) -> String {
     format!("{}: {error}", path.display())
 }
 

@@ -29,18 +29,18 @@ const UNSUPPORTED: &str = "Watchdog not supported";
 /// Clones are the same watchdog. It has a thread of its own: a device may take its time, or hang, and the lease is renewed
 /// meanwhile.
 #[derive(Clone)]
-pub struct Watchdog(Sender<Order>);
+pub struct Watchdog(Sender<Command>);
 
-enum Order {
+enum Command {
     Configure(Box<WatchdogConfig>, Times),
     Publish(Arm),
-    Look,
+    Probe,
     NoClients,
     JobEnded,
-    Settle(Sender<()>),
+    Flush(Sender<()>),
 }
 
-struct Keeper {
+struct Worker {
     events: mpsc::Sender<Event>,
     config: WatchdogConfig,
     times: Times,
@@ -48,11 +48,11 @@ struct Keeper {
     /// Why it could not be started, which is not tried again before the configuration changes.
     unusable: Option<String>,
     /// PostgreSQL is being stopped and has no clients any more: nothing will be written, however long that takes.
-    is_safe: bool,
+    has_no_clients: bool,
     /// When there is to be another sign of life within the same lease.
-    another_at: Option<Mono>,
+    next_keepalive: Option<Mono>,
     /// What the core was told last.
-    told: WatchdogState,
+    reported: WatchdogState,
 }
 
 struct Running {
@@ -64,7 +64,7 @@ struct Running {
     /// Of the lease for which it was kept alive last.
     ends_at: Mono,
     /// What is wrong with it since then.
-    trouble: Option<String>,
+    failure: Option<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -75,10 +75,10 @@ struct Times {
 }
 
 /// How long a process that ends waits for the device to be stopped.
-const LAST_ORDERS: Duration = Duration::from_secs(5);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long it takes a leader to hear that the store still does not answer, and PostgreSQL to send its clients away.
-const FAREWELLS: Duration = Duration::from_millis(600);
+const DISCONNECT_TIME: Duration = Duration::from_millis(600);
 
 impl Times {
     fn of(settings: &Settings) -> Self {
@@ -89,34 +89,34 @@ impl Times {
     /// needs to disconnect its clients is covered by one more keepalive within the same lease.
     fn timeout(&self, margin: Option<u32>) -> u32 {
         let ttl = u32::try_from(self.ttl.as_secs()).unwrap_or(u32::MAX);
-        margin.map_or(0, |margin| ttl.saturating_sub(margin)).clamp(self.least(), self.most())
+        margin.map_or(0, |margin| ttl.saturating_sub(margin)).clamp(self.min_timeout(), self.max_timeout())
     }
 
-    fn least(&self) -> u32 {
-        let gives_up_at = HeldLease::of_store(Mono::default(), self.lock_ttl).give_up_at();
-        (gives_up_at.since_boot().as_secs_f64().ceil() as u32).min(self.most())
+    fn min_timeout(&self) -> u32 {
+        let gives_up_at = HeldLease::from_dcs(Mono::default(), self.lock_ttl).demote_at();
+        (gives_up_at.since_boot().as_secs_f64().ceil() as u32).min(self.max_timeout())
     }
 
     /// An answer takes its time, and the lease has begun before it.
-    fn most(&self) -> u32 {
+    fn max_timeout(&self) -> u32 {
         (self.lock_ttl.as_secs_f64().ceil() as u32).saturating_sub(1)
     }
 
     /// How long PostgreSQL is written to from when a lease was asked for that is not renewed: at the latest until it
     /// is killed, shortly before the lease ends.
-    fn written_for(&self) -> Duration {
-        let lease = HeldLease::of_store(Mono::default(), self.lock_ttl);
-        let gives_up_at = lease.give_up_at();
-        let stopped_at = gives_up_at + lease.last_question(gives_up_at) + FAREWELLS;
+    fn writable_for(&self) -> Duration {
+        let lease = HeldLease::from_dcs(Mono::default(), self.lock_ttl);
+        let gives_up_at = lease.demote_at();
+        let stopped_at = gives_up_at + lease.last_failsafe_timeout(gives_up_at) + DISCONNECT_TIME;
         stopped_at.min(lease.fence_at()).since_boot()
     }
 
     /// Whole seconds that count from now may be over before the leader has given up; so may be those of a device that cannot
     /// count for as long as it should. Then there is another sign of life: late enough for that, if it can be, and early
     /// enough to be over before the lease is.
-    fn pause_before_another(&self, timeout: u32, now: Mono, ends_at: Mono) -> Option<Duration> {
+    fn next_keepalive_in(&self, timeout: u32, now: Mono, ends_at: Mono) -> Option<Duration> {
         let timeout = Duration::from_secs(timeout.into());
-        let early = (now + timeout).until(ends_at - self.lock_ttl + self.written_for());
+        let early = (now + timeout).until(ends_at - self.lock_ttl + self.writable_for());
         let late = (now + timeout).until(ends_at).saturating_sub(Duration::from_millis(50));
         // Zero where the device does not tell how long it counts.
         (!early.is_zero() && !timeout.is_zero()).then(|| late.min((early + late) / 2).min(timeout / 2))
@@ -126,91 +126,91 @@ impl Times {
 impl Watchdog {
     /// Whether one that is required could be started is told before this returns.
     pub fn start(events: mpsc::Sender<Event>, config: &WatchdogConfig, settings: &Settings) -> io::Result<Self> {
-        let mut keeper = Keeper {
+        let mut worker = Worker {
             events,
             config: config.clone(),
             times: Times::of(settings),
             running: None,
             unusable: None,
-            is_safe: false,
-            another_at: None,
-            told: WatchdogState::NotRequired,
+            has_no_clients: false,
+            next_keepalive: None,
+            reported: WatchdogState::NotRequired,
         };
-        keeper.tell();
-        let (orders, inbox) = channel();
+        worker.report_state();
+        let (commands, inbox) = channel();
         let thread = std::thread::Builder::new().name("watchdog".into()).stack_size(256 * 1024);
-        thread.spawn(move || keeper.keep(&inbox))?;
-        Ok(Self(orders))
+        thread.spawn(move || worker.run(&inbox))?;
+        Ok(Self(commands))
     }
 
     /// The thread lives as long as there is anybody to give orders.
-    fn order(&self, order: Order) {
-        let _ = self.0.send(order);
+    fn send(&self, send: Command) {
+        let _ = self.0.send(send);
     }
 
     /// One that is not wanted any more is stopped at once; everything else is in force with the next sign of life (25.8).
     pub fn configure(&self, config: &WatchdogConfig, settings: &Settings) {
-        self.order(Order::Configure(Box::new(config.clone()), Times::of(settings)));
+        self.send(Command::Configure(Box::new(config.clone()), Times::of(settings)));
     }
 
     /// A new promise of how long PostgreSQL may be writable, or that it is not.
     pub fn publish(&self, arm: Arm) {
-        self.order(Order::Publish(arm));
+        self.send(Command::Publish(arm));
     }
 
     /// Before each pass: whether one that is required could be started.
-    pub fn look(&self) {
-        self.order(Order::Look);
+    pub fn probe(&self) {
+        self.send(Command::Probe);
     }
 
     /// 25.6: from here on the end of PostgreSQL may take as long as it likes.
     pub fn no_clients(&self) {
-        self.order(Order::NoClients);
+        self.send(Command::NoClients);
     }
 
     /// Whatever ran, ran to its end: PostgreSQL may have clients again.
     pub fn job_ended(&self) {
-        self.order(Order::JobEnded);
+        self.send(Command::JobEnded);
     }
 
     /// Waits until all orders are carried out, as long as that is worth it. One that was to be stopped, and is not when the
     /// process ends, resets the host.
-    pub fn settle(&self) {
+    pub fn flush(&self) {
         let (done, is_done) = channel();
-        self.order(Order::Settle(done));
-        if is_done.recv_timeout(LAST_ORDERS).is_err() {
-            tracing::error!("The watchdog has not answered within {LAST_ORDERS:?}: it may reset this host");
+        self.send(Command::Flush(done));
+        if is_done.recv_timeout(FLUSH_TIMEOUT).is_err() {
+            tracing::error!("The watchdog has not answered within {FLUSH_TIMEOUT:?}: it may reset this host");
         }
     }
 }
 
-impl Keeper {
+impl Worker {
     /// Until nobody is left who could give orders.
-    fn keep(&mut self, orders: &Receiver<Order>) {
+    fn run(&mut self, commands: &Receiver<Command>) {
         loop {
-            let order = match self.another_at {
-                Some(at) => orders.recv_timeout(clock::now().mono.until(at)),
-                None => orders.recv().map_err(RecvTimeoutError::from),
+            let command = match self.next_keepalive {
+                Some(at) => commands.recv_timeout(clock::now().mono.until(at)),
+                None => commands.recv().map_err(RecvTimeoutError::from),
             };
-            match order {
-                Ok(order) => self.carry_out(order),
-                Err(RecvTimeoutError::Timeout) => self.another(),
+            match command {
+                Ok(command) => self.execute(command),
+                Err(RecvTimeoutError::Timeout) => self.extra_keepalive(),
                 Err(RecvTimeoutError::Disconnected) => return,
             }
         }
     }
 
-    fn carry_out(&mut self, order: Order) {
-        match order {
-            Order::Configure(config, times) => self.configure(*config, times),
-            Order::Publish(arm) => self.publish(arm),
-            Order::Look => self.tell(),
-            Order::NoClients => {
-                self.is_safe = true;
+    fn execute(&mut self, command: Command) {
+        match command {
+            Command::Configure(config, times) => self.configure(*config, times),
+            Command::Publish(arm) => self.publish(arm),
+            Command::Probe => self.report_state(),
+            Command::NoClients => {
+                self.has_no_clients = true;
                 self.stop();
             }
-            Order::JobEnded => self.is_safe = false,
-            Order::Settle(done) => {
+            Command::JobEnded => self.has_no_clients = false,
+            Command::Flush(done) => {
                 // Whoever asked may have given up.
                 let _ = done.send(());
             }
@@ -225,14 +225,14 @@ impl Keeper {
         if self.config.mode == WatchdogMode::Off || !same_device {
             self.stop();
         }
-        self.tell();
+        self.report_state();
     }
 
     fn publish(&mut self, arm: Arm) {
         match (arm, self.config.mode) {
             (Arm::Off, _) => self.stop(),
             (Arm::Until { .. }, WatchdogMode::Off) => {}
-            (Arm::Until { .. }, _) if self.is_safe => {}
+            (Arm::Until { .. }, _) if self.has_no_clients => {}
             (Arm::Until { ends_at, .. }, WatchdogMode::Automatic | WatchdogMode::Required) => {
                 if self.running.is_none() && self.unusable.is_none() {
                     self.unusable = self.start().err();
@@ -240,14 +240,14 @@ impl Keeper {
                 self.keep_alive(ends_at);
             }
         }
-        self.plan_another();
-        self.tell();
+        self.schedule_keepalive();
+        self.report_state();
     }
 
-    fn plan_another(&mut self) {
+    fn schedule_keepalive(&mut self) {
         let now = clock::now().mono;
-        self.another_at = self.running.as_ref().and_then(|Running { timeout, ends_at, .. }| {
-            self.times.pause_before_another(*timeout, now, *ends_at).map(|pause| now + pause)
+        self.next_keepalive = self.running.as_ref().and_then(|Running { timeout, ends_at, .. }| {
+            self.times.next_keepalive_in(*timeout, now, *ends_at).map(|pause| now + pause)
         });
     }
 
@@ -260,8 +260,8 @@ impl Keeper {
     }
 
     /// What every start needs (25.2, 25.7).
-    fn possible(&self) -> Result<(), String> {
-        Device::look(&self.config)?;
+    fn check_usable(&self) -> Result<(), String> {
+        Device::check_access(&self.config)?;
         match self.wanted() {
             0 => {
                 let ttl = self.times.ttl.as_secs_f64();
@@ -273,37 +273,41 @@ impl Keeper {
 
     /// Opens the device, from which on it counts, and gives it its timeout (25.3).
     fn start(&mut self) -> Result<(), String> {
-        let begun = self.possible().and_then(|()| Device::open(&self.config)).map_err(|why| self.not_started(why));
+        let opened = self
+            .check_usable()
+            .and_then(|()| Device::open(&self.config))
+            .map_err(|reason| self.log_not_started(reason));
         let mut running =
-            Running { device: begun?, timeout: 0, wanted: self.wanted(), ends_at: Mono::default(), trouble: None };
-        let set = running.set(running.wanted).map_err(|error| self.not_started(format!("{}: {error}", running.device)));
-        let judged = set.and_then(|()| self.judge(&running));
+            Running { device: opened?, timeout: 0, wanted: self.wanted(), ends_at: Mono::default(), failure: None };
+        let set =
+            running.set(running.wanted).map_err(|error| self.log_not_started(format!("{}: {error}", running.device)));
+        let checked = set.and_then(|()| self.check_timeout(&running));
         // One that cannot be stopped counts from when it was opened: it is kept alive, whatever is thought of it.
-        if judged.is_ok() || !running.device.can_be_stopped() {
+        if checked.is_ok() || !running.device.can_be_stopped() {
             self.running = Some(running);
         } else {
             close(running.device);
         }
-        judged
+        checked
     }
 
     /// Whether the timeout that the device took is one to lead with.
-    fn judge(&self, running: &Running) -> Result<(), String> {
+    fn check_timeout(&self, running: &Running) -> Result<(), String> {
         let Running { device, timeout, wanted, .. } = running;
         let loop_wait = self.times.loop_wait.as_secs_f64();
         let slack = f64::from(*timeout) - loop_wait;
-        if *timeout < self.times.least() {
-            let why = format!("loop_wait of {loop_wait} seconds is too long for watchdog {timeout} second timeout");
-            tracing::error!("{why}");
+        if *timeout < self.times.min_timeout() {
+            let reason = format!("loop_wait of {loop_wait} seconds is too long for watchdog {timeout} second timeout");
+            tracing::error!("{reason}");
             if device.can_be_stopped() {
                 tracing::info!("Disabling watchdog due to unsafe timeout.");
             }
-            return Err(why);
+            return Err(reason);
         }
         if timeout > wanted && self.is_required() {
-            let why = counts_too_long(*timeout, *wanted);
-            tracing::error!("{why}");
-            return Err(why);
+            let reason = timeout_too_long(*timeout, *wanted);
+            tracing::error!("{reason}");
+            return Err(reason);
         }
         if timeout > wanted {
             tracing::warn!(
@@ -325,13 +329,13 @@ impl Keeper {
     }
 
     /// Said aloud where somebody counts on it, or could have it for the asking.
-    fn not_started(&self, why: String) -> String {
+    fn log_not_started(&self, reason: String) -> String {
         match self.config.mode {
-            _ if why.starts_with(UNSUPPORTED) => tracing::warn!("{why}"),
-            WatchdogMode::Required => tracing::warn!("Could not activate watchdog: {why}"),
-            WatchdogMode::Automatic | WatchdogMode::Off => tracing::debug!("Could not activate watchdog: {why}"),
+            _ if reason.starts_with(UNSUPPORTED) => tracing::warn!("{reason}"),
+            WatchdogMode::Required => tracing::warn!("Could not activate watchdog: {reason}"),
+            WatchdogMode::Automatic | WatchdogMode::Off => tracing::debug!("Could not activate watchdog: {reason}"),
         }
-        why
+        reason
     }
 
     /// 25.4, for each confirmed renewal. Who comes late gives the device less time.
@@ -354,18 +358,18 @@ impl Keeper {
             tracing::info!("{} updated with {timeout} second timeout, timing slack {slack} seconds", running.device);
             running.wanted = wanted;
         }
-        running.say_alive();
+        running.send_keepalive();
         // The mode or the ttl may have changed since it was started.
         let is_too_long = is_required && running.timeout > wanted;
-        running.trouble = running.trouble.take().or(is_too_long.then(|| counts_too_long(running.timeout, wanted)));
+        running.failure = running.failure.take().or(is_too_long.then(|| timeout_too_long(running.timeout, wanted)));
     }
 
-    fn another(&mut self) {
+    fn extra_keepalive(&mut self) {
         if let Some(Running { ends_at, .. }) = self.running {
             self.keep_alive(ends_at);
         }
-        self.plan_another();
-        self.tell();
+        self.schedule_keepalive();
+        self.report_state();
     }
 
     fn stop(&mut self) {
@@ -381,36 +385,36 @@ impl Keeper {
     }
 
     /// The core hears of what is required only, and only when it changes.
-    fn tell(&mut self) {
+    fn report_state(&mut self) {
         let state = match (self.config.mode, &self.unusable, &self.running) {
             (WatchdogMode::Off | WatchdogMode::Automatic, _, _) => WatchdogState::NotRequired,
-            (WatchdogMode::Required, Some(why), _) => WatchdogState::Failed(why.clone()),
-            (WatchdogMode::Required, None, Some(Running { trouble: Some(why), .. })) => {
-                WatchdogState::Failed(why.clone())
+            (WatchdogMode::Required, Some(reason), _) => WatchdogState::Failed(reason.clone()),
+            (WatchdogMode::Required, None, Some(Running { failure: Some(reason), .. })) => {
+                WatchdogState::Failed(reason.clone())
             }
             (WatchdogMode::Required, None, Some(_)) => WatchdogState::Running,
-            (WatchdogMode::Required, None, None) => match self.possible() {
-                Ok(()) => WatchdogState::Resting,
-                Err(why) => WatchdogState::Failed(why),
+            (WatchdogMode::Required, None, None) => match self.check_usable() {
+                Ok(()) => WatchdogState::Inactive,
+                Err(reason) => WatchdogState::Failed(reason),
             },
         };
         // With no room now, it is told before the next pass.
-        if state != self.told && self.events.try_send(Event::Watchdog(state.clone())).is_ok() {
-            self.told = state;
+        if state != self.reported && self.events.try_send(Event::Watchdog(state.clone())).is_ok() {
+            self.reported = state;
         }
     }
 }
 
 impl Running {
-    fn say_alive(&mut self) {
+    fn send_keepalive(&mut self) {
         // What is left of the last sign of life has to do: this one would last longer than the lease.
         let left = clock::now().mono.until(self.ends_at);
         if self.device.can_set_timeout() && Duration::from_secs(self.timeout.into()) > left {
             return;
         }
-        self.trouble = self.device.keep_alive().err().map(|error| format!("Error while sending keepalive: {error}"));
-        if let Some(trouble) = &self.trouble {
-            tracing::error!("{trouble}");
+        self.failure = self.device.keep_alive().err().map(|error| format!("Error while sending keepalive: {error}"));
+        if let Some(failure) = &self.failure {
+            tracing::error!("{failure}");
         }
     }
 
@@ -424,7 +428,7 @@ impl Running {
     }
 }
 
-fn counts_too_long(timeout: u32, wanted: u32) -> String {
+fn timeout_too_long(timeout: u32, wanted: u32) -> String {
     format!(
         "Configuration requires watchdog, but a safe watchdog timeout {wanted} could not be configured. Watchdog timeout is \
          {timeout}."
@@ -444,32 +448,35 @@ mod tests {
     use super::*;
 
     /// With all signs of life within one lease, which neither leave a gap nor come without a pause.
-    fn runs_out(times: Times, timeout: u32, mut told_at: Mono, ends_at: Mono) -> Mono {
+    fn expires_at(times: Times, timeout: u32, mut sent_at: Mono, ends_at: Mono) -> Mono {
         let counts = Duration::from_secs(timeout.into());
-        while let Some(pause) = times.pause_before_another(timeout, told_at, ends_at) {
+        while let Some(pause) = times.next_keepalive_in(timeout, sent_at, ends_at) {
             assert!(pause > Duration::from_millis(50) && pause < counts, "{pause:?} of {counts:?}");
-            told_at = told_at + pause;
+            sent_at = sent_at + pause;
         }
-        told_at + counts
+        sent_at + counts
     }
 
     #[test]
-    fn it_runs_out_after_the_leader_has_given_up_and_before_the_lease_ends() {
+    fn it_expires_after_demotion_and_before_the_lease_ends() {
         for ttl in (15..600).map(|tenths| Duration::from_millis(tenths * 100)) {
             let times = Times::of(&Settings { ttl, ..Settings::default() });
             let asked_at = Mono::new(Duration::from_secs(100));
             let (answered_at, ends_at) = (asked_at + Duration::from_millis(20), asked_at + times.lock_ttl);
             for margin in [None, Some(0), Some(5), Some(20)] {
                 let timeout = times.timeout(margin);
-                let runs_out = runs_out(times, timeout, answered_at, ends_at);
-                let stopped_at = asked_at + times.written_for();
-                assert!(stopped_at <= runs_out && runs_out < ends_at, "ttl {ttl:?}, margin {margin:?}: {runs_out:?}");
+                let expires_at = expires_at(times, timeout, answered_at, ends_at);
+                let stopped_at = asked_at + times.writable_for();
+                assert!(
+                    stopped_at <= expires_at && expires_at < ends_at,
+                    "ttl {ttl:?}, margin {margin:?}: {expires_at:?}"
+                );
             }
         }
     }
 
     #[test]
-    fn the_margin_is_kept_unless_the_leader_would_be_reset_before_it_has_given_up() {
+    fn the_safety_margin_never_resets_a_leader_before_it_demotes() {
         let timeout =
             |ttl, margin| Times::of(&Settings { ttl: Duration::from_secs(ttl), ..Settings::default() }).timeout(margin);
         assert_eq!((timeout(30, Some(5)), timeout(60, Some(5)), timeout(60, Some(10))), (25, 55, 50));
@@ -478,11 +485,11 @@ mod tests {
     }
 
     #[test]
-    fn a_device_that_counts_for_less_is_told_more_often() {
+    fn a_shorter_timeout_gets_more_keepalives() {
         let times = Times::of(&Settings { ttl: Duration::from_secs(120), ..Settings::default() });
         let asked_at = Mono::new(Duration::from_secs(100));
         let ends_at = asked_at + times.lock_ttl;
-        let runs_out = runs_out(times, 25, asked_at, ends_at);
-        assert!(HeldLease::of_store(asked_at, times.lock_ttl).give_up_at() < runs_out && runs_out < ends_at);
+        let expires_at = expires_at(times, 25, asked_at, ends_at);
+        assert!(HeldLease::from_dcs(asked_at, times.lock_ttl).demote_at() < expires_at && expires_at < ends_at);
     }
 }

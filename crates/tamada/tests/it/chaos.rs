@@ -8,15 +8,15 @@
 //! The numbers are those of the list of scenarios in `docs/chaos.md`. `make test` plays a part of them, see [`stage`].
 
 mod agents;
+mod bad_network;
+pub mod checker;
 mod client;
-mod cuts;
-mod full;
-pub mod judge;
+mod full_disk;
+pub mod harness;
+mod partitions;
 mod processes;
 mod record;
-pub mod stage;
+pub mod scenario;
 mod switchover;
+mod synchronous;
 mod table;
-mod waiting;
-mod weather;
-pub mod world;

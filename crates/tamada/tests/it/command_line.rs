@@ -4,8 +4,8 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Command, Output};
 
-use crate::store::Kind;
-use crate::town::{Town as TestCluster, pg_bin, wait};
+use crate::cluster::{TestCluster, pg_bin, wait};
+use crate::dcs::DcsKind;
 
 const PASSWORD: &str = "it's: #secret";
 
@@ -45,7 +45,7 @@ fn start_standalone(cluster: &TestCluster) {
 
 #[test]
 fn a_generated_configuration_adopts_the_server() {
-    let mut cluster = TestCluster::new(Kind::Etcd, 1);
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 1);
     start_standalone(&cluster);
     let postmaster = cluster.postmaster(0).unwrap();
     let (port, rest) = (cluster.members[0].postgres, cluster.members[0].rest);
@@ -66,7 +66,7 @@ fn a_generated_configuration_adopts_the_server() {
     ]);
     succeeds(&mut generate);
     assert_eq!(fs::metadata(cluster.config(0)).unwrap().permissions().mode() & 0o777, 0o600);
-    let text = fs::read_to_string(cluster.config(0)).unwrap() + &cluster.store.section(&cluster.base, Some(0));
+    let text = fs::read_to_string(cluster.config(0)).unwrap() + &cluster.dcs.section(&cluster.base, Some(0));
     fs::write(cluster.config(0), &text).unwrap();
     let printed = succeeds(&mut tamada(&cluster, &["a.yml", "--validate-config", "-ip"]));
     assert!(printed.contains("scope: legacy"), "{printed}");
@@ -96,7 +96,7 @@ fn a_generated_configuration_adopts_the_server() {
 
 #[test]
 fn query_and_restart_report_what_happened() {
-    let mut cluster = TestCluster::new(Kind::Etcd, 2);
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
     cluster.start(0);
     cluster.wait_for_cluster(0);
     cluster.start(1);
@@ -145,7 +145,7 @@ fn query_and_restart_report_what_happened() {
 
 #[test]
 fn every_name_of_the_binary_accepts_options_after_the_file() {
-    let cluster = TestCluster::new(Kind::Etcd, 1);
+    let cluster = TestCluster::new(DcsKind::Etcd, 1);
     for name in ["patroni", "patroni_raft_controller"] {
         let link = cluster.base.join(name);
         std::os::unix::fs::symlink("tamada", &link).unwrap();

@@ -5,10 +5,10 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 
 use serde_json::Value;
-use tamada_dcs::{Freshness, Written};
+use tamada_dcs::{Freshness, WriteResult};
 
-use crate::store::Kind;
-use crate::town::{LIMIT, Town as TestCluster, signal, wait};
+use crate::cluster::{LIMIT, TestCluster, signal, wait};
+use crate::dcs::DcsKind;
 
 fn wait_for_log(cluster: &TestCluster, member: usize, text: &str) {
     wait(text, || cluster.log(member).contains(text).then_some(()));
@@ -32,16 +32,16 @@ fn write_to_dcs(cluster: &TestCluster, config: &Value) {
     let local = tamada_config::load(Some(&cluster.config(0)), Default::default()).unwrap();
     let checked = tamada_config::check(&local, None).unwrap();
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
-        let dcs = tamada_dcs::open(&checked.store, checked.store_scope).unwrap();
-        let version = dcs.read(Freshness::Linearizable, LIMIT).await.unwrap().config.unwrap().stamp;
+        let dcs = tamada_dcs::open(&checked.dcs, checked.dcs_scope).unwrap();
+        let version = dcs.read(Freshness::Linearizable, LIMIT).await.unwrap().config.unwrap().version;
         let result = dcs.set_config(config.as_object().unwrap(), Some(&version), LIMIT).await;
-        assert!(matches!(result, Written::Done(_)), "{result:?}");
+        assert!(matches!(result, WriteResult::Done(_)), "{result:?}");
     });
 }
 
 #[test]
 fn an_invalid_dynamic_value_is_skipped_alike_by_old_and_new_members() {
-    let mut cluster = TestCluster::new(Kind::Etcd, 2);
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
     cluster.start(0);
     cluster.wait_for_cluster(0);
     let response = change_config(&cluster, "PATCH", r#"{"ttl": 17}"#);
@@ -68,7 +68,7 @@ fn an_invalid_dynamic_value_is_skipped_alike_by_old_and_new_members() {
 
 #[test]
 fn the_leader_records_the_last_valid_value_after_another_tool_wrote_an_invalid_one() {
-    let mut cluster = TestCluster::new(Kind::Etcd, 1);
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 1);
     cluster.start(0);
     cluster.wait_for_cluster(0);
     let mut config = wait("the configuration is stored", || stored_config(&cluster));
@@ -81,7 +81,7 @@ fn the_leader_records_the_last_valid_value_after_another_tool_wrote_an_invalid_o
 
 #[test]
 fn a_reload_names_what_it_ignores_and_survives_a_file_beyond_the_limits() {
-    let mut cluster = TestCluster::new(Kind::Etcd, 1);
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 1);
     cluster.start(0);
     cluster.wait_for_cluster(0);
     let (text, postmaster) = (fs::read_to_string(cluster.config(0)).unwrap(), cluster.postmaster(0));
@@ -112,7 +112,7 @@ fn validate(cluster: &TestCluster) -> (Option<i32>, String) {
 
 #[test]
 fn validate_config_gives_the_verdict_of_a_start() {
-    let mut cluster = TestCluster::new(Kind::Etcd, 1);
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 1);
     let text = fs::read_to_string(cluster.config(0)).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let taken = listener.local_addr().unwrap().port().to_string();
@@ -146,7 +146,7 @@ fn validate_config_gives_the_verdict_of_a_start() {
 
 #[test]
 fn validate_config_warns_about_parameters_that_postgresql_refuses() {
-    let cluster = TestCluster::new(Kind::Etcd, 1);
+    let cluster = TestCluster::new(DcsKind::Etcd, 1);
     let text = fs::read_to_string(cluster.config(0)).unwrap();
     fs::write(cluster.config(0), text.replace("shared_buffers", "shared_bufers")).unwrap();
     let (code, messages) = validate(&cluster);

@@ -4,15 +4,15 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use crate::store::Kind;
-use crate::town::{Timing, Town as TestCluster, wait};
+use crate::cluster::{TestCluster, Timing, wait};
+use crate::dcs::DcsKind;
 
 /// A renewal or a request to the DCS takes longer than any wait of a test, so neither can be what ends the wait.
 const SLOW: Timing = Timing { ttl: 900, loop_wait: 1, retry_timeout: 300 };
 
 fn start(members: usize, timing: Timing) -> TestCluster {
-    let mut cluster = TestCluster::new(Kind::Etcd, members);
-    cluster.go_by(timing);
+    let mut cluster = TestCluster::new(DcsKind::Etcd, members);
+    cluster.set_timing(timing);
     for member in 0..members {
         cluster.start(member);
         cluster.wait_for_cluster(member);
@@ -53,7 +53,7 @@ fn the_position_is_published_between_renewals_and_a_server_killed_in_pause_is_st
 #[test]
 fn health_checks_and_shutdown_do_not_wait_for_a_frozen_dcs() {
     let mut cluster = start(2, SLOW);
-    cluster.freeze_store_for(0);
+    cluster.freeze_dcs_for(0);
     cluster.kill_postgres(0);
     for path in ["/primary", "/read-only", "/health"] {
         wait_for_code(&cluster, 0, path, 503);
@@ -69,7 +69,7 @@ fn health_checks_and_shutdown_do_not_wait_for_a_frozen_dcs() {
 #[test]
 fn a_leader_that_demoted_itself_fails_the_leader_checks_before_its_lease_ends() {
     let mut cluster = start(1, Timing { ttl: 13, loop_wait: 1, retry_timeout: 5 });
-    cluster.store.kill();
+    cluster.dcs.kill();
     wait("the server is a standby", || (cluster.sql(0, "select pg_is_in_recovery()").ok()? == "t").then_some(()));
     for path in ["/primary", "/leader", "/readiness"] {
         assert_eq!(cluster.get(0, path).expect("the agent runs").0, 503, "{path}");
@@ -93,13 +93,13 @@ fn the_primary_stays_when_etcd_is_restored_and_when_it_is_wiped() {
             (config["member_slots_ttl"] == 600 + round).then_some(())
         });
 
-        cluster.store.kill();
+        cluster.dcs.kill();
         fs::remove_dir_all(cluster.base.join("etcd")).expect("etcd has data");
         if restore {
             cluster.etcdctl(&["snapshot", "restore", "snapshot.db", "--data-dir", "etcd"]);
             assert!(cluster.base.join("etcd").exists());
         }
-        cluster.start_store();
+        cluster.start_dcs();
         for member in 0..2 {
             let warnings = || cluster.log(member).matches("etcd was restored from a snapshot").count();
             wait("the member notices", || (warnings() > round).then_some(()));

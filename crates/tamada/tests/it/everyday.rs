@@ -1,68 +1,68 @@
 //! What happens on a good day: a cluster is made, steered, restarted and shut down.
 
-use crate::town::{Town, wait};
+use crate::cluster::{TestCluster, wait};
 
 over_each_store! {
-    three_members_started_at_once_make_one_cluster_and_an_operator_steers_it: 3,
+    bootstrap_switchover_restart_reinit_and_pause: 3,
     members_stopped_and_started_in_any_order_converge: 3,
 }
 
-fn three_members_started_at_once_make_one_cluster_and_an_operator_steers_it(mut town: Town) {
-    town.start_all();
-    let leader = town.wait_for_cluster(2);
-    town.sql(leader, "create table t (n int); insert into t values (1)").expect("the primary is writable");
+fn bootstrap_switchover_restart_reinit_and_pause(mut cluster: TestCluster) {
+    cluster.start_all();
+    let leader = cluster.wait_for_cluster(2);
+    cluster.sql(leader, "create table t (n int); insert into t values (1)").expect("the primary is writable");
 
     let candidate = (leader + 1) % 3;
-    let (from, to) = (town.members[leader].name.clone(), town.members[candidate].name.clone());
+    let (from, to) = (cluster.members[leader].name.clone(), cluster.members[candidate].name.clone());
     let (code, body) =
-        town.post(leader, "/switchover", &format!("{{\"leader\":\"{from}\",\"candidate\":\"{to}\"}}")).unwrap();
+        cluster.post(leader, "/switchover", &format!("{{\"leader\":\"{from}\",\"candidate\":\"{to}\"}}")).unwrap();
     assert_eq!((code, body.as_str()), (200, format!("Successfully switched over to \"{to}\"").as_str()));
-    assert_eq!(town.wait_for_cluster(2), candidate);
-    assert_eq!(town.sql(candidate, "insert into t values (2) returning n").as_deref(), Ok("2"));
-    wait("the old primary follows", || (town.sql(leader, "select count(*) from t").ok()? == "2").then_some(()));
+    assert_eq!(cluster.wait_for_cluster(2), candidate);
+    assert_eq!(cluster.sql(candidate, "insert into t values (2) returning n").as_deref(), Ok("2"));
+    wait("the old primary follows", || (cluster.sql(leader, "select count(*) from t").ok()? == "2").then_some(()));
 
     // The members tell the store with their next pass; that both stream is then in the table.
     wait("the table shows a leader and two streaming replicas", || {
-        let (table, code) = town.ctl(0, &["list"]);
+        let (table, code) = cluster.ctl(0, &["list"]);
         assert_eq!(code, Some(0), "{table}");
         (table.contains("Leader") && table.matches("streaming").count() == 2).then_some(())
     });
 
-    let (code, body) = town.post(leader, "/restart", "{}").unwrap();
+    let (code, body) = cluster.post(leader, "/restart", "{}").unwrap();
     assert_eq!((code, body.as_str()), (200, "restarted successfully"));
-    let (code, body) = town.post(candidate, "/restart", "{}").unwrap();
+    let (code, body) = cluster.post(candidate, "/restart", "{}").unwrap();
     assert_eq!((code, body.as_str()), (200, "restarted successfully"));
-    assert_eq!(town.wait_for_cluster(2), candidate);
+    assert_eq!(cluster.wait_for_cluster(2), candidate);
 
-    let (code, body) = town.post(leader, "/reinitialize", "{}").unwrap();
+    let (code, body) = cluster.post(leader, "/reinitialize", "{}").unwrap();
     assert_eq!((code, body.as_str()), (200, "reinitialize started"));
-    wait("the copy streams", || (town.status(leader)?["replication_state"] == "streaming").then_some(()));
-    let (code, body) = town.post(candidate, "/reinitialize", "{}").unwrap();
+    wait("the copy streams", || (cluster.status(leader)?["replication_state"] == "streaming").then_some(()));
+    let (code, body) = cluster.post(candidate, "/reinitialize", "{}").unwrap();
     assert_eq!((code, body.as_str()), (503, "I am the leader, can not reinitialize"));
 
-    let (said, code) = town.ctl(0, &["pause", "--wait"]);
-    assert_eq!(code, Some(0), "{said}");
-    let (said, code) = town.ctl(0, &["resume", "--wait"]);
-    assert_eq!(code, Some(0), "{said}");
+    let (output, code) = cluster.ctl(0, &["pause", "--wait"]);
+    assert_eq!(code, Some(0), "{output}");
+    let (output, code) = cluster.ctl(0, &["resume", "--wait"]);
+    assert_eq!(code, Some(0), "{output}");
 }
 
-fn members_stopped_and_started_in_any_order_converge(mut town: Town) {
+fn members_stopped_and_started_in_any_order_converge(mut cluster: TestCluster) {
     // One that is stopped just after its promotion leaves a timeline that nobody has heard of, and whose number another
     // takes: it can only be copied anew, which needs this leave (docs/decisions/0007-timelines-of-one-number.md).
-    (0..3).for_each(|at| town.write_configuration(at, "  remove_data_directory_on_diverged_timelines: true"));
-    town.start_all();
-    let leader = town.wait_for_cluster(2);
-    town.sql(leader, "create table t (n int); insert into t values (1)").expect("the primary is writable");
+    (0..3).for_each(|index| cluster.write_configuration(index, "  remove_data_directory_on_diverged_timelines: true"));
+    cluster.start_all();
+    let leader = cluster.wait_for_cluster(2);
+    cluster.sql(leader, "create table t (n int); insert into t values (1)").expect("the primary is writable");
     // The leader first: another takes over, then they go too.
-    assert_eq!(town.stop(leader), Some(0));
-    for at in 0..3 {
-        town.stop(at);
+    assert_eq!(cluster.stop(leader), Some(0));
+    for index in 0..3 {
+        cluster.stop(index);
     }
     // And back, the one that stopped first at the front.
-    town.start(leader);
-    for at in (0..3).filter(|at| *at != leader) {
-        town.start(at);
+    cluster.start(leader);
+    for index in (0..3).filter(|index| *index != leader) {
+        cluster.start(index);
     }
-    let now = town.wait_for_cluster(2);
-    assert_eq!(town.sql(now, "select n from t").as_deref(), Ok("1"));
+    let now = cluster.wait_for_cluster(2);
+    assert_eq!(cluster.sql(now, "select n from t").as_deref(), Ok("1"));
 }

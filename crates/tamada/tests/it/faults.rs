@@ -5,15 +5,15 @@
 //! again, and what the clients were told is judged: by [`linear`], by [`revisions`], and by whether a lease ended early.
 
 mod client;
-mod cut;
-mod full;
+mod full_disk;
 mod history;
 mod killed;
 mod lease;
-mod linear;
+mod linearizability;
+mod misconfiguration;
+mod partitions;
 mod revisions;
 mod soak;
 mod voters;
 mod watcher;
 mod workload;
-mod wrong;

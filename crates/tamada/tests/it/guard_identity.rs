@@ -8,27 +8,27 @@ use std::process::Stdio;
 
 use rustix::process::Signal;
 
-use crate::guard::{page_of, wait_for_guard, wait_for_standing};
+use crate::cluster::{TestCluster, pg_bin, signal, wait};
+use crate::dcs::DcsKind;
+use crate::guard::{shm_file_of, wait_for_guard, wait_for_guard_state};
 use crate::processes::is_gone;
 use crate::startup::{edit_configuration, start_primary};
-use crate::store::Kind;
-use crate::town::{Town, pg_bin, signal, wait};
 
-fn create_directory(cluster: &Town, name: &str) {
+fn create_directory(cluster: &TestCluster, name: &str) {
     let status = cluster.command(Path::new("mkdir")).args(["-m", "700", name]).status();
     assert!(status.unwrap().success());
 }
 
 #[test]
 fn a_relative_data_dir_with_missing_parents_below_a_symlink_is_fenced() {
-    let mut cluster = Town::hasty(Kind::Etcd, 1);
+    let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 1);
     create_directory(&cluster, "disk");
     symlink("disk", cluster.base.join("link")).unwrap();
     // The test's helpers find the data directory through this link; the agent does not know it.
     symlink("disk/15/main", cluster.data_dir(0)).unwrap();
     edit_configuration(&cluster, &cluster.data_dir(0).display().to_string(), "./disk/../link/15/main/");
     let postmaster = start_primary(&mut cluster);
-    wait_for_standing(&cluster, 0, "armed");
+    wait_for_guard_state(&cluster, 0, "armed");
     wait_for_guard(&cluster, 0, None);
     cluster.kill_agent(0);
     wait("the guard stops PostgreSQL", || is_gone(postmaster).then_some(()));
@@ -36,7 +36,7 @@ fn a_relative_data_dir_with_missing_parents_below_a_symlink_is_fenced() {
 
 #[test]
 fn the_guard_follows_a_retargeted_symlink_and_a_renamed_directory() {
-    let mut cluster = Town::hasty(Kind::Etcd, 1);
+    let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 1);
     create_directory(&cluster, "old");
     symlink("old", cluster.data_dir(0)).unwrap();
     start_primary(&mut cluster);
@@ -50,7 +50,7 @@ fn the_guard_follows_a_retargeted_symlink_and_a_renamed_directory() {
     assert_eq!(cluster.ctl(0, &["resume", "--wait"]).1, Some(0));
     wait_for_guard(&cluster, 0, Some(first_guard));
     cluster.wait_for_cluster(0);
-    wait_for_standing(&cluster, 0, "armed");
+    wait_for_guard_state(&cluster, 0, "armed");
 
     let postmaster = cluster.postmaster(0).unwrap();
     cluster.kill_agent(0);
@@ -60,15 +60,15 @@ fn the_guard_follows_a_retargeted_symlink_and_a_renamed_directory() {
 
 #[test]
 fn a_previous_guard_is_terminated_even_if_its_shared_file_is_gone() {
-    let mut cluster = Town::new(Kind::Etcd, 1);
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 1);
     let postmaster = start_primary(&mut cluster);
     let remove: fn(&Path) = |file| fs::remove_file(file).unwrap();
     let rename: fn(&Path) = |file| fs::rename(file, file.with_extension("v0")).unwrap();
     for (lose, mode) in [(remove, "automatic"), (rename, "automatic"), (remove, "off")] {
-        wait_for_standing(&cluster, 0, "armed");
+        wait_for_guard_state(&cluster, 0, "armed");
         let previous = wait_for_guard(&cluster, 0, None);
-        lose(&page_of(previous));
-        let file = page_of(previous);
+        lose(&shm_file_of(previous));
+        let file = shm_file_of(previous);
         cluster.kill_agent(0);
         cluster.write_configuration(0, &format!("guard: {{mode: {mode}}}"));
         cluster.start(0);
@@ -99,13 +99,13 @@ fn emulate_linux_4_18() -> std::io::Result<()> {
 
 #[test]
 fn the_guard_works_without_system_calls_newer_than_linux_4_18() {
-    let cluster = Town::hasty(Kind::Etcd, 1);
+    let cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 1);
     let mut command = cluster.command(&cluster.base.join("tamada"));
     command.arg("run").arg(cluster.config(0)).stdout(Stdio::null()).stderr(cluster.log_file("a"));
     // SAFETY: makes two system calls and allocates nothing, which is allowed between fork and exec.
     let mut agent = unsafe { command.pre_exec(emulate_linux_4_18) }.spawn().unwrap();
     cluster.wait_for_cluster(0);
-    wait_for_standing(&cluster, 0, "armed");
+    wait_for_guard_state(&cluster, 0, "armed");
 
     let first = wait_for_guard(&cluster, 0, None);
     let open_files = fs::read_dir(format!("/proc/{first}/fd")).unwrap().flatten();
@@ -114,7 +114,7 @@ fn the_guard_works_without_system_calls_newer_than_linux_4_18() {
     signal(first, Signal::KILL);
     let second = wait_for_guard(&cluster, 0, Some(first));
     wait("the new guard is ready", || cluster.log(0).contains(&format!("process {second} (")).then_some(()));
-    wait_for_standing(&cluster, 0, "armed");
+    wait_for_guard_state(&cluster, 0, "armed");
 
     let postmaster = cluster.postmaster(0).unwrap();
     agent.kill().unwrap();

@@ -35,42 +35,42 @@ fn stat(pid: u32) -> Option<String> {
 }
 
 /// One at work in a test's own directory: nobody else's can be.
-pub struct Inhabitant {
+pub struct TestProcess {
     pid: u32,
     /// Stands for this very process, also when its number is given again.
-    held: OwnedFd,
+    pidfd: OwnedFd,
     /// Its program lies there, too.
-    pub is_ours: bool,
+    pub runs_test_binary: bool,
 }
 
-impl Inhabitant {
+impl TestProcess {
     pub fn signal(&self, signal: Signal) {
         // It may have ended already.
-        let _ = pidfd_send_signal(&self.held, signal);
+        let _ = pidfd_send_signal(&self.pidfd, signal);
     }
 
     pub fn is_gone(&self) -> bool {
-        poll(&mut [PollFd::new(&self.held, PollFlags::IN)], Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
+        poll(&mut [PollFd::new(&self.pidfd, PollFlags::IN)], Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
     }
 
     /// What a guard reads: the file outlives the one that could not remove it.
-    pub fn page(&self) -> Option<PathBuf> {
-        let page = fs::read_link(format!("/proc/{}/fd/0", self.pid)).ok()?;
-        page.file_name()?.to_str()?.starts_with("tamada-guard-").then_some(page)
+    pub fn shm_file(&self) -> Option<PathBuf> {
+        let shm_file = fs::read_link(format!("/proc/{}/fd/0", self.pid)).ok()?;
+        shm_file.file_name()?.to_str()?.starts_with("tamada-guard-").then_some(shm_file)
     }
 }
 
 /// Whose program, or whose working directory, lies there.
-pub fn inhabitants(home: &Path) -> Vec<Inhabitant> {
+pub fn processes_in(home: &Path) -> Vec<TestProcess> {
     // As the links in /proc spell it.
     let home = home.canonicalize().unwrap_or_else(|_| home.to_owned());
-    let lies_there =
+    let is_inside =
         |pid: u32, what: &str| fs::read_link(format!("/proc/{pid}/{what}")).is_ok_and(|place| place.starts_with(&home));
-    let inhabitant = |pid: u32| {
+    let open = |pid: u32| {
         // Held before it is looked at.
-        let held = pidfd_open(Pid::from_raw(i32::try_from(pid).ok()?)?, PidfdFlags::empty()).ok()?;
-        let is_ours = lies_there(pid, "exe");
-        (is_ours || lies_there(pid, "cwd")).then_some(Inhabitant { pid, held, is_ours })
+        let pidfd = pidfd_open(Pid::from_raw(i32::try_from(pid).ok()?)?, PidfdFlags::empty()).ok()?;
+        let runs_test_binary = is_inside(pid, "exe");
+        (runs_test_binary || is_inside(pid, "cwd")).then_some(TestProcess { pid, pidfd, runs_test_binary })
     };
-    all().filter(|pid| *pid != std::process::id()).filter_map(inhabitant).collect()
+    all().filter(|pid| *pid != std::process::id()).filter_map(open).collect()
 }

@@ -7,10 +7,10 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt, chown};
 use std::path::Path;
 
-use crate::ground::Ground;
-use crate::ground::scene::{Machines, with_machines_if_possible};
-use crate::store::Kind;
-use crate::town::{HASTY, Town, pg_bin, wait};
+use crate::cluster::{SHORT_TTL, TestCluster, pg_bin, wait};
+use crate::dcs::DcsKind;
+use crate::testbed::Testbed;
+use crate::testbed::namespaces::{Machines, with_machines_if_possible};
 
 const README: &str = include_str!("../../../../README.md");
 const CONFIG_FILE: &str = "/etc/tamada.yml";
@@ -32,7 +32,7 @@ fn configuration_of(machine: usize) -> String {
 }
 
 /// Gives the machine what Debian's package gives it, a home and a socket directory for `postgres`, and the file.
-fn install(cluster: &mut Town, machine: usize) {
+fn install(cluster: &mut TestCluster, machine: usize) {
     let member = &mut cluster.members[machine];
     (member.name, member.rest, member.postgres) = (format!("db{}", machine + 1), 8008, 5432);
 
@@ -40,7 +40,7 @@ fn install(cluster: &mut Town, machine: usize) {
     let owner = fs::metadata(&cluster.base).unwrap();
     fs::create_dir(&home).unwrap();
     chown(&home, Some(owner.uid()), Some(owner.gid())).unwrap();
-    cluster.ground.machine(machine).mount(Path::new("/var/run/postgresql"), 1 << 20);
+    cluster.testbed.machine(machine).mount(Path::new("/var/run/postgresql"), 1 << 20);
 
     let text = configuration_of(machine)
         .replace("/var/lib/postgresql/main", cluster.data_dir(machine).to_str().unwrap())
@@ -49,27 +49,27 @@ fn install(cluster: &mut Town, machine: usize) {
     fs::write(cluster.config(machine), text).unwrap();
 }
 
-fn home(cluster: &Town, machine: usize) -> String {
+fn home(cluster: &TestCluster, machine: usize) -> String {
     format!("{}/home-{machine}", cluster.base.display())
 }
 
 /// A shell script that runs `command` as the user `postgres` of that machine would.
-fn script(cluster: &Town, machine: usize, command: &str) -> String {
+fn script(cluster: &TestCluster, machine: usize, command: &str) -> String {
     let command = command.replace(CONFIG_FILE, cluster.config(machine).to_str().unwrap());
     let path = format!("{}:{}:$PATH", cluster.base.display(), pg_bin().display());
     format!("export HOME='{}' PATH=\"{path}\"; exec env {command}", home(cluster, machine))
 }
 
-fn start_agent(cluster: &mut Town, machine: usize, command: &str) {
+fn start_agent(cluster: &mut TestCluster, machine: usize, command: &str) {
     let script = script(cluster, machine, command);
     cluster.start_program(machine, Path::new("/bin/sh"), &[OsStr::new("-c"), OsStr::new(&script)]);
 }
 
 /// The standard output of a command that succeeded, or the standard error of one that failed.
-fn run(cluster: &Town, machine: usize, command: &str) -> Result<String, String> {
+fn run(cluster: &TestCluster, machine: usize, command: &str) -> Result<String, String> {
     let mut shell = cluster.command(Path::new("/bin/sh"));
     shell.arg("-c").arg(script(cluster, machine, command));
-    let output = cluster.ground.machine(machine).work(move || shell.output()).unwrap();
+    let output = cluster.testbed.machine(machine).run_blocking(move || shell.output()).unwrap();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
 }
@@ -77,20 +77,25 @@ fn run(cluster: &Town, machine: usize, command: &str) -> Result<String, String> 
 fn follow_the_readme() {
     let [start, ctl, psql] = code_blocks("sh")[..] else { panic!("the section has three blocks of commands") };
     let [list, switchover, store_status] = ctl.lines().collect::<Vec<_>>()[..] else { panic!("three ctl commands") };
-    let mut cluster = Town::on(Ground::apart(MACHINES + 2), Kind::Embedded { witnesses: 0 }, MACHINES, HASTY);
+    let mut cluster = TestCluster::on(
+        Testbed::separate_machines(MACHINES + 2),
+        DcsKind::Embedded { witnesses: 0 },
+        MACHINES,
+        SHORT_TTL,
+    );
     std::os::unix::fs::symlink("tamada", cluster.base.join("tamadactl")).unwrap();
     for machine in 0..MACHINES {
         install(&mut cluster, machine);
         start_agent(&mut cluster, machine, start);
     }
-    let wait_for_list = |cluster: &Town| {
+    let wait_for_list = |cluster: &TestCluster| {
         wait("`list` shows a leader and two streaming replicas", || {
             let table = run(cluster, 0, list).ok()?;
             (table.contains("Leader") && table.matches("streaming").count() == 2).then_some(())
         });
     };
-    let client_reaches = |cluster: &Town, from: usize, primary: usize| {
-        run(cluster, from, psql).is_ok_and(|rows| rows.contains(&cluster.ground.address(primary)))
+    let client_reaches = |cluster: &TestCluster, from: usize, primary: usize| {
+        run(cluster, from, psql).is_ok_and(|rows| rows.contains(&cluster.testbed.address(primary)))
     };
 
     let first_leader = cluster.wait_for_cluster(2);
@@ -120,7 +125,7 @@ fn follow_the_readme() {
 fn the_three_machine_example_makes_a_cluster_that_fails_over() {
     let test = "readme::the_three_machine_example_makes_a_cluster_that_fails_over";
     with_machines_if_possible(test, |machines| match machines {
-        Machines::OneEach => follow_the_readme(),
-        Machines::OneForAll => eprintln!("{test} is skipped: this system allows no network namespaces"),
+        Machines::Separate => follow_the_readme(),
+        Machines::Shared => eprintln!("{test} is skipped: this system allows no network namespaces"),
     });
 }

@@ -7,25 +7,25 @@ use std::process::Command;
 use rustix::process::Signal;
 use tamada_testing::Pki;
 
-use crate::store::Kind;
-use crate::town::{Town as TestCluster, signal, wait};
+use crate::cluster::{TestCluster, signal, wait};
+use crate::dcs::DcsKind;
 
 /// Rewrites the member's file with more `restapi` keys and a `ctl` section.
-fn configure(cluster: &TestCluster, at: usize, restapi: &str, ctl: &str) {
-    cluster.write_configuration(at, &format!("ctl: {{{ctl}}}"));
-    let text = fs::read_to_string(cluster.config(at)).unwrap();
-    fs::write(cluster.config(at), text.replace("restapi: {", &format!("restapi: {{{restapi}, "))).unwrap();
+fn configure(cluster: &TestCluster, index: usize, restapi: &str, ctl: &str) {
+    cluster.write_configuration(index, &format!("ctl: {{{ctl}}}"));
+    let text = fs::read_to_string(cluster.config(index)).unwrap();
+    fs::write(cluster.config(index), text.replace("restapi: {", &format!("restapi: {{{restapi}, "))).unwrap();
 }
 
-fn reload(cluster: &TestCluster, at: usize) {
-    signal(cluster.members[at].agent_pid().unwrap(), Signal::HUP);
+fn reload(cluster: &TestCluster, index: usize) {
+    signal(cluster.members[index].agent_pid().unwrap(), Signal::HUP);
 }
 
 /// The body of a successful response over TLS.
-fn curl(cluster: &TestCluster, pki: &Pki, at: usize, path: &str) -> Option<String> {
+fn curl(cluster: &TestCluster, pki: &Pki, index: usize, path: &str) -> Option<String> {
     let mut curl = Command::new("curl");
     curl.args("-sfk --noproxy * --cert member.crt:sesame --key member.key".split(' ')).current_dir(pki.path(""));
-    let output = curl.arg(format!("https://127.0.0.1:{}{path}", cluster.members[at].rest)).output().unwrap();
+    let output = curl.arg(format!("https://127.0.0.1:{}{path}", cluster.members[index].rest)).output().unwrap();
     output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
 }
 
@@ -39,7 +39,7 @@ fn a_cluster_moves_to_mutual_tls_by_reload_and_switches_over() {
     let identity = format!("certfile: {cert}, keyfile: {key}, keyfile_password: sesame");
     let restapi = format!("{identity}, cafile: {ca}, verify_client: required, auth: 'admin:example'");
     let wrong_password = restapi.replace("sesame", "wrong");
-    let mut cluster = TestCluster::new(Kind::Etcd, 2);
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
 
     configure(&cluster, 0, &wrong_password, &identity);
     cluster.start(0);
@@ -59,15 +59,15 @@ fn a_cluster_moves_to_mutual_tls_by_reload_and_switches_over() {
     wait("the reload is refused", || cluster.log(leader).contains("the previous one stays in force").then_some(()));
     assert_eq!(cluster.leader(), Some(leader));
 
-    for at in [leader, replica] {
-        configure(&cluster, at, &restapi, &identity);
-        reload(&cluster, at);
+    for index in [leader, replica] {
+        configure(&cluster, index, &restapi, &identity);
+        reload(&cluster, index);
     }
-    for at in [leader, replica] {
+    for index in [leader, replica] {
         wait("both api_urls are https", || {
-            (curl(&cluster, &pki, at, "/cluster")?.matches("https://").count() == 2).then_some(())
+            (curl(&cluster, &pki, index, "/cluster")?.matches("https://").count() == 2).then_some(())
         });
-        assert_eq!(cluster.get(at, "/patroni"), None);
+        assert_eq!(cluster.get(index, "/patroni"), None);
     }
 
     let (output, _) = cluster.ctl(leader, &["reload", "town", "--force"]);
@@ -81,11 +81,11 @@ fn a_cluster_moves_to_mutual_tls_by_reload_and_switches_over() {
     let (output, code) = cluster.ctl(replica, &["-k", "edit-config", "--set", "failsafe_mode=true", "--force"]);
     assert_eq!(code, Some(0), "{output}");
     // A member that has not read the new configuration before the DCS goes down refuses the failsafe request.
-    for at in [leader, replica] {
+    for index in [leader, replica] {
         wait("both members know the failsafe topology", || {
-            (curl(&cluster, &pki, at, "/failsafe")?.matches("https://").count() == 2).then_some(())
+            (curl(&cluster, &pki, index, "/failsafe")?.matches("https://").count() == 2).then_some(())
         });
     }
-    cluster.store.kill();
+    cluster.dcs.kill();
     wait("failsafe is acknowledged over TLS", || cluster.log(replica).contains("/failsafe: Accepted").then_some(()));
 }

@@ -10,27 +10,27 @@ use std::process::Stdio;
 use rustix::process::Signal;
 use tamada_testing::free_port;
 
-use crate::guard::wait_for_standing;
-use crate::store::Kind;
-use crate::town::{Town, pg_bin, signal, wait};
+use crate::cluster::{TestCluster, pg_bin, signal, wait};
+use crate::dcs::DcsKind;
+use crate::guard::wait_for_guard_state;
 
 const GUARD_OFF: &str = "guard: {mode: off}";
 
 /// Starts the only member, and returns the pid of its postmaster once it is the primary.
-pub fn start_primary(cluster: &mut Town) -> u32 {
+pub fn start_primary(cluster: &mut TestCluster) -> u32 {
     cluster.start(0);
     cluster.wait_for_cluster(0);
     cluster.postmaster(0).unwrap()
 }
 
-pub fn edit_configuration(cluster: &Town, from: &str, to: &str) {
+pub fn edit_configuration(cluster: &TestCluster, from: &str, to: &str) {
     let text = fs::read_to_string(cluster.config(0)).unwrap();
     assert!(text.contains(from), "{from} is not in {text}");
     fs::write(cluster.config(0), text.replace(from, to)).unwrap();
 }
 
 /// Starts the agent with one mistake in its configuration, and returns what it logged before it failed.
-fn fail_to_start(cluster: &mut Town, from: &str, to: &str) -> String {
+fn fail_to_start(cluster: &mut TestCluster, from: &str, to: &str) -> String {
     let (correct, logged) = (fs::read(cluster.config(0)).unwrap(), cluster.log(0).len());
     edit_configuration(cluster, from, to);
     cluster.start(0);
@@ -44,7 +44,7 @@ const INVALID_YAML: (&str, &str) = ("name: a\n", "name: [a\n");
 
 #[test]
 fn a_failed_start_stops_a_primary_that_has_no_guard() {
-    let mut cluster = Town::new(Kind::Etcd, 1);
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 1);
     cluster.write_configuration(0, GUARD_OFF);
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let listen = |port| format!("listen: '127.0.0.1:{port}'");
@@ -60,10 +60,10 @@ fn a_failed_start_stops_a_primary_that_has_no_guard() {
 }
 
 #[test]
-fn a_failed_start_leaves_a_guarded_or_paused_or_unidentified_primary_running_and_says_so() {
-    let mut cluster = Town::new(Kind::Etcd, 1);
+fn a_failed_start_leaves_a_guarded_paused_or_unidentified_primary_running() {
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 1);
     let postmaster = start_primary(&mut cluster);
-    wait_for_standing(&cluster, 0, "armed");
+    wait_for_guard_state(&cluster, 0, "armed");
     cluster.kill_agent(0);
     let log = fail_to_start(&mut cluster, WRONG_BIN_DIR.0, WRONG_BIN_DIR.1);
     assert!(log.contains("the guard stops it before the leader lock expires"), "{log}");
@@ -95,7 +95,7 @@ fn a_failed_start_leaves_a_guarded_or_paused_or_unidentified_primary_running_and
 
 #[test]
 fn a_failed_start_leaves_the_primary_of_a_running_patroni_alone() {
-    let mut cluster = Town::new(Kind::Etcd, 1);
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 1);
     cluster.write_configuration(0, GUARD_OFF);
     let postmaster = start_primary(&mut cluster);
     cluster.kill_agent(0);
@@ -104,7 +104,7 @@ fn a_failed_start_leaves_the_primary_of_a_running_patroni_alone() {
     command.arg0("python3").args(["-c", "read line", "patroni"]).stdin(Stdio::piped());
     let mut patroni = command.env("PATRONI_POSTGRESQL_DATA_DIR", cluster.data_dir(0)).spawn().unwrap();
 
-    let section = cluster.store.section(&cluster.base, Some(0));
+    let section = cluster.dcs.section(&cluster.base, Some(0));
     let missing_ca = format!("etcd3: {{hosts: '127.0.0.1:{}', protocol: https, cacert: /missing}}", free_port());
     for (from, to) in [WRONG_BIN_DIR, INVALID_YAML, (&section, &missing_ca)] {
         let log = fail_to_start(&mut cluster, from, to);
@@ -115,9 +115,9 @@ fn a_failed_start_leaves_the_primary_of_a_running_patroni_alone() {
     patroni.wait().unwrap();
 }
 
-fn start_without_dcs(cluster: &mut Town) {
+fn start_without_dcs(cluster: &mut TestCluster) {
     let logged = cluster.log(0).len();
-    let section = cluster.store.section(&cluster.base, Some(0));
+    let section = cluster.dcs.section(&cluster.base, Some(0));
     edit_configuration(cluster, &section, &format!("etcd3: {{hosts: '127.0.0.1:{}'}}", free_port()));
     cluster.start(0);
     wait("the agent waits for the DCS", || cluster.log(0)[logged..].contains("waiting on etcd").then_some(()));
@@ -125,7 +125,7 @@ fn start_without_dcs(cluster: &mut Town) {
 
 #[test]
 fn while_waiting_for_the_dcs_sighup_reloads_and_sigterm_stops_the_primary() {
-    let mut cluster = Town::new(Kind::Etcd, 1);
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 1);
     start_without_dcs(&mut cluster);
     cluster.write_configuration(0, GUARD_OFF);
     let agent = cluster.members[0].agent_pid().unwrap();
@@ -146,7 +146,7 @@ fn while_waiting_for_the_dcs_sighup_reloads_and_sigterm_stops_the_primary() {
 
 #[test]
 fn signals_that_arrive_while_the_configuration_is_read_are_handled_later() {
-    let mut cluster = Town::new(Kind::Etcd, 1);
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 1);
     // The agent blocks on this pipe, in place of its cached configuration, until the test closes it.
     let cache = cluster.data_dir(0).join("patroni.dynamic.json");
     assert!(cluster.command(Path::new("mkdir")).arg(cluster.data_dir(0)).status().unwrap().success());

@@ -6,10 +6,10 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use crate::ground::Ground;
-use crate::ground::scene::with_machines;
-use crate::store::Kind;
-use crate::town::{HASTY, Town, wait};
+use crate::cluster::{SHORT_TTL, TestCluster, wait};
+use crate::dcs::DcsKind;
+use crate::testbed::Testbed;
+use crate::testbed::namespaces::with_machines;
 
 fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fixtures/format-1").join(name)
@@ -20,17 +20,17 @@ fn json_fixture(name: &str) -> Value {
 }
 
 /// Copies a fixture to `target`, owned by the user that runs the agents.
-fn install(cluster: &Town, name: &str, target: &Path) {
+fn install(cluster: &TestCluster, name: &str, target: &Path) {
     let mut copy = cluster.command(Path::new("dd"));
     copy.arg(format!("of={}", target.display())).arg("status=none").stdin(fs::File::open(fixture(name)).unwrap());
     assert!(copy.status().unwrap().success());
 }
 
-fn etcdctl(cluster: &Town, voter: usize, arguments: &[&str]) -> Option<Value> {
+fn etcdctl(cluster: &TestCluster, voter: usize, arguments: &[&str]) -> Option<Value> {
     let mut command = Command::new("etcdctl");
     command.env("ETCDCTL_API", "3").args(["--user", "any:fixture", "--write-out", "json", "--endpoints"]);
     command.arg(format!("127.0.0.1:237{voter}")).args(arguments);
-    let output = cluster.ground.machine(0).work(move || command.output()).unwrap();
+    let output = cluster.testbed.machine(0).run_blocking(move || command.output()).unwrap();
     serde_json::from_slice(&output.stdout).ok()
 }
 
@@ -44,7 +44,7 @@ fn comparable(key: &Value) -> Value {
 fn the_embedded_store_opens_with_all_keys_revisions_and_leases() {
     // The voters' addresses are part of the store, so they need a network of their own.
     with_machines("stored_formats::the_embedded_store_opens_with_all_keys_revisions_and_leases", || {
-        let cluster = Town::on(Ground::apart(2), Kind::Embedded { witnesses: 0 }, 0, HASTY);
+        let cluster = TestCluster::on(Testbed::separate_machines(2), DcsKind::Embedded { witnesses: 0 }, 0, SHORT_TTL);
         let mut unpack = cluster.command(Path::new("tar"));
         assert!(unpack.arg("-xz").stdin(fs::File::open(fixture("store.tar.gz")).unwrap()).status().unwrap().success());
         let voters = [1, 2, 3].map(|voter| {
@@ -57,7 +57,7 @@ fn the_embedded_store_opens_with_all_keys_revisions_and_leases() {
             fs::write(&file, json!({"raft": raft}).to_string()).unwrap();
             let mut command = cluster.command(&cluster.base.join("tamada"));
             command.arg("voter").arg(file).stderr(cluster.log_file(&format!("voter-{voter}")));
-            cluster.ground.machine(0).spawn(command).unwrap()
+            cluster.testbed.machine(0).spawn(command).unwrap()
         });
 
         let recorded = json_fixture("keys.json");
@@ -82,7 +82,7 @@ fn the_embedded_store_opens_with_all_keys_revisions_and_leases() {
 
 #[test]
 fn the_cached_dynamic_configuration_fills_an_empty_dcs() {
-    let mut cluster = Town::new(Kind::Embedded { witnesses: 0 }, 1);
+    let mut cluster = TestCluster::new(DcsKind::Embedded { witnesses: 0 }, 1);
     cluster.start(0);
     cluster.wait_for_cluster(0);
     cluster.stop(0);
@@ -101,11 +101,11 @@ fn the_cached_dynamic_configuration_fills_an_empty_dcs() {
 
 #[test]
 fn the_markers_of_an_interrupted_clone_and_rewind_are_understood() {
-    let mut cluster = Town::new(Kind::Etcd, 2);
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
     cluster.start(0);
     cluster.wait_for_cluster(0);
     let data_dir = cluster.data_dir(1);
-    let install_marker = |cluster: &Town, marker: &str| {
+    let install_marker = |cluster: &TestCluster, marker: &str| {
         install(cluster, &format!("agent/data.{marker}"), &data_dir.with_extension(marker));
     };
 

@@ -6,209 +6,219 @@ use std::os::unix::fs::symlink;
 
 use rustix::process::Signal;
 
-use crate::store::Kind;
-use crate::town::{Town, signal, wait};
+use crate::cluster::{TestCluster, signal, wait};
+use crate::dcs::DcsKind;
 
-fn three_voters() -> Town {
-    let town = Town::new(Kind::Embedded { witnesses: 3 }, 0);
-    town.wait_for_nodes(&[0, 1, 2], &[]);
-    town
+fn three_voters() -> TestCluster {
+    let cluster = TestCluster::new(DcsKind::Embedded { witnesses: 3 }, 0);
+    cluster.wait_for_nodes(&[0, 1, 2], &[]);
+    cluster
 }
 
 #[test]
-fn a_store_tells_of_its_nodes_as_long_as_any_of_them_answers() {
-    let mut town = three_voters();
-    let address = |town: &Town, at: usize| town.voters().address(at);
+fn status_lists_the_nodes_while_any_of_them_responds() {
+    let mut cluster = three_voters();
+    let address = |cluster: &TestCluster, index: usize| cluster.voters().address(index);
     wait("all say that all is well", || {
-        let (told, code) = town.tell_store(&["status"]);
-        let is_well = told.contains("+ Store: ") && told.contains(" Leader: ") && !told.contains("Warning");
+        let (output, code) = cluster.store_command(&["status"]);
+        let is_well = output.contains("+ Store: ") && output.contains(" Leader: ") && !output.contains("Warning");
         (code == Some(0) && is_well).then_some(())
     });
 
-    town.kill_witness(0);
+    cluster.kill_witness(0);
     // It may have led.
-    let told = wait("the others have a leader", || {
-        let (told, code) = town.tell_store(&["status"]);
-        (code == Some(0)).then_some(told)
+    let output = wait("the others have a leader", || {
+        let (output, code) = cluster.store_command(&["status"]);
+        (code == Some(0)).then_some(output)
     });
-    assert!(told.contains(&format!("Warning: no answer: {}", address(&town, 0))), "{told}");
+    assert!(output.contains(&format!("Warning: no answer: {}", address(&cluster, 0))), "{output}");
 
-    let silent = format!("{} has not been heard", address(&town, 0));
-    wait("the leader's log tells of it", || (1..3).any(|at| town.witness_log(at).contains(&silent)).then_some(()));
+    let silent = format!("{} has not been heard", address(&cluster, 0));
+    wait("the leader's log tells of it", || {
+        (1..3).any(|index| cluster.witness_log(index).contains(&silent)).then_some(())
+    });
 
-    town.kill_witness(1);
-    wait("the last one knows that it is alone", || town.nodes().is_none().then_some(()));
-    wait("its log tells so", || town.witness_log(2).contains("hears no majority").then_some(()));
-    let (told, code) = town.tell_store(&["status"]);
-    assert_eq!(code, Some(1), "{told}");
-    assert!(told.contains(&address(&town, 2)) && told.contains("No majority of the store's voters is there"), "{told}");
+    cluster.kill_witness(1);
+    wait("the last one knows that it is alone", || cluster.nodes().is_none().then_some(()));
+    wait("its log tells so", || cluster.witness_log(2).contains("hears no majority").then_some(()));
+    let (output, code) = cluster.store_command(&["status"]);
+    assert_eq!(code, Some(1), "{output}");
+    assert!(
+        output.contains(&address(&cluster, 2)) && output.contains("No majority of the store's voters is there"),
+        "{output}"
+    );
 
-    town.kill_witness(2);
-    let (told, code) = town.tell_store(&["status"]);
-    assert_eq!(code, Some(1), "{told}");
-    assert!(told.contains("No node of the store answers"), "{told}");
+    cluster.kill_witness(2);
+    let (output, code) = cluster.store_command(&["status"]);
+    assert_eq!(code, Some(1), "{output}");
+    assert!(output.contains("No node of the store answers"), "{output}");
 
-    (0..3).for_each(|at| town.start_witness(at));
-    town.wait_for_nodes(&[0, 1, 2], &[]);
-    assert!(!town.witness_log(2).contains("RPCError"), "{}", town.witness_log(2));
+    (0..3).for_each(|index| cluster.start_witness(index));
+    cluster.wait_for_nodes(&[0, 1, 2], &[]);
+    assert!(!cluster.witness_log(2).contains("RPCError"), "{}", cluster.witness_log(2));
 }
 
 #[test]
 fn a_voter_that_lost_its_disk_comes_back() {
-    let mut town = three_voters();
-    for at in [1, 0] {
-        town.kill_witness(at);
-        town.lose_store_of(at);
-        town.start_witness(at);
-        let told = format!("{} has the store again", town.voters().address(at));
+    let mut cluster = three_voters();
+    for index in [1, 0] {
+        cluster.kill_witness(index);
+        cluster.lose_store_of(index);
+        cluster.start_witness(index);
+        let output = format!("{} has the store again", cluster.voters().address(index));
         wait("the leader gave it its place back", || {
-            (0..3).any(|leader| town.witness_log(leader).contains(&told)).then_some(())
+            (0..3).any(|leader| cluster.witness_log(leader).contains(&output)).then_some(())
         });
-        town.wait_for_nodes(&[0, 1, 2], &[]);
+        cluster.wait_for_nodes(&[0, 1, 2], &[]);
     }
 }
 
 #[test]
 fn nodes_are_added_promoted_and_removed() {
-    let mut town = three_voters();
-    let fourth = town.new_witness();
-    let (dead, newcomer) = (town.voters().address(0), town.voters().address(fourth));
-    let done = |town: &Town, words: &[&str]| {
-        let (told, code) = town.tell_store(words);
-        assert_eq!(code, Some(0), "{words:?}: {told}");
+    let mut cluster = three_voters();
+    let fourth = cluster.new_witness();
+    let (dead, newcomer) = (cluster.voters().address(0), cluster.voters().address(fourth));
+    let done = |cluster: &TestCluster, arguments: &[&str]| {
+        let (output, code) = cluster.store_command(arguments);
+        assert_eq!(code, Some(0), "{arguments:?}: {output}");
     };
-    done(&town, &["add", &newcomer]);
-    assert_eq!(town.nodes().map(|nodes| nodes.contains(&(newcomer.clone(), "Invited".to_owned()))), Some(true));
-    town.start_witness(fourth);
-    town.wait_for_nodes(&[0, 1, 2], &[fourth]);
-    done(&town, &["promote", &newcomer]);
-    town.wait_for_nodes(&[0, 1, 2, fourth], &[]);
+    done(&cluster, &["add", &newcomer]);
+    assert_eq!(cluster.nodes().map(|nodes| nodes.contains(&(newcomer.clone(), "Invited".to_owned()))), Some(true));
+    cluster.start_witness(fourth);
+    cluster.wait_for_nodes(&[0, 1, 2], &[fourth]);
+    done(&cluster, &["promote", &newcomer]);
+    cluster.wait_for_nodes(&[0, 1, 2, fourth], &[]);
 
-    town.kill_witness(0);
-    let (told, code) = town.ctl_with(&town.tool(), &["store", "remove", &dead], "10.9.9.9:1\n");
-    assert_eq!(code, Some(1), "{told}");
-    assert!(told.contains("The addresses do not match"), "{told}");
-    let (told, code) = town.ctl_with(&town.tool(), &["store", "remove", &dead], &format!("{dead}\n"));
-    assert_eq!(code, Some(0), "{told}");
-    town.wait_for_nodes(&[1, 2, fourth], &[]);
+    cluster.kill_witness(0);
+    let (output, code) = cluster.ctl_with(&cluster.remote_ctl_config(), &["store", "remove", &dead], "10.9.9.9:1\n");
+    assert_eq!(code, Some(1), "{output}");
+    assert!(output.contains("The addresses do not match"), "{output}");
+    let (output, code) =
+        cluster.ctl_with(&cluster.remote_ctl_config(), &["store", "remove", &dead], &format!("{dead}\n"));
+    assert_eq!(code, Some(0), "{output}");
+    cluster.wait_for_nodes(&[1, 2, fourth], &[]);
 
     // The one that was removed does not come back by itself.
-    town.start_witness(0);
-    wait("it is told so", || town.witness_log(0).contains("store add").then_some(()));
-    town.wait_for_nodes(&[1, 2, fourth], &[]);
+    cluster.start_witness(0);
+    wait("it is told so", || cluster.witness_log(0).contains("store add").then_some(()));
+    cluster.wait_for_nodes(&[1, 2, fourth], &[]);
 
     // Without the majority that is left, nothing could be decided any more.
-    town.kill_witness(1);
-    let second = town.voters().address(2);
-    let (told, code) = town.tell_store(&["remove", "--force", &second]);
-    assert_eq!(code, Some(1), "{told}");
-    assert!(told.contains("could not decide"), "{told}");
+    cluster.kill_witness(1);
+    let second = cluster.voters().address(2);
+    let (output, code) = cluster.store_command(&["remove", "--force", &second]);
+    assert_eq!(code, Some(1), "{output}");
+    assert!(output.contains("could not decide"), "{output}");
 }
 
 #[test]
-fn the_majority_is_lost_for_good_and_the_last_node_goes_on() {
-    let mut town = three_voters();
-    let recover = |town: &Town, typed: &str| town.ctl_with(&town.witness_config(0), &["store", "recover"], typed);
-    let (told, code) = recover(&town, "town\nYes I am aware\n");
-    assert_eq!(code, Some(1), "{told}");
-    assert!(told.contains("the majority is not lost"), "{told}");
+fn the_last_node_recovers_after_the_majority_is_lost() {
+    let mut cluster = three_voters();
+    let recover =
+        |cluster: &TestCluster, typed: &str| cluster.ctl_with(&cluster.witness_config(0), &["store", "recover"], typed);
+    let (output, code) = recover(&cluster, "town\nYes I am aware\n");
+    assert_eq!(code, Some(1), "{output}");
+    assert!(output.contains("the majority is not lost"), "{output}");
 
     // Who is refused has heard somebody.
-    let text = fs::read_to_string(town.witness_config(0)).expect("it was written");
-    let stranger = town.base.join("stranger.yml");
-    fs::write(&stranger, text.replace("password: word", "password: another")).expect("the directory is ours");
-    let (told, code) = town.ctl_with(&stranger, &["store", "recover"], "town\nYes I am aware\n");
-    assert_eq!(code, Some(1), "{told}");
-    assert!(told.contains("password differs. That does not show that the majority is gone"), "{told}");
+    let text = fs::read_to_string(cluster.witness_config(0)).expect("it was written");
+    let wrong_config = cluster.base.join("stranger.yml");
+    fs::write(&wrong_config, text.replace("password: word", "password: another")).expect("the directory is ours");
+    let (output, code) = cluster.ctl_with(&wrong_config, &["store", "recover"], "town\nYes I am aware\n");
+    assert_eq!(code, Some(1), "{output}");
+    assert!(output.contains("password differs. That does not show that the majority is gone"), "{output}");
 
     // And so has, perhaps, who cannot show the papers that it was told to show.
-    fs::write(&stranger, text.replace("password: word", "password: word, cacert: nowhere.pem, cert: nowhere.pem"))
+    fs::write(&wrong_config, text.replace("password: word", "password: word, cacert: nowhere.pem, cert: nowhere.pem"))
         .expect("it is ours");
-    let (told, code) = town.ctl_with(&stranger, &["store", "recover"], "town\nYes I am aware\n");
-    assert_eq!(code, Some(1), "{told}");
-    assert!(told.contains("nowhere.pem") && !told.contains("Please confirm"), "{told}");
+    let (output, code) = cluster.ctl_with(&wrong_config, &["store", "recover"], "town\nYes I am aware\n");
+    assert_eq!(code, Some(1), "{output}");
+    assert!(output.contains("nowhere.pem") && !output.contains("Please confirm"), "{output}");
 
     for lost in [1, 2] {
-        town.kill_witness(lost);
-        town.lose_store_of(lost);
+        cluster.kill_witness(lost);
+        cluster.lose_store_of(lost);
     }
-    wait("the last one knows that it is alone", || town.nodes().is_none().then_some(()));
-    let (told, code) = recover(&town, "town\nYes I am aware\n");
-    assert_eq!(code, Some(1), "{told}");
-    assert!(told.contains("This node runs: stop its agent or voter first"), "{told}");
+    wait("the last one knows that it is alone", || cluster.nodes().is_none().then_some(()));
+    let (output, code) = recover(&cluster, "town\nYes I am aware\n");
+    assert_eq!(code, Some(1), "{output}");
+    assert!(output.contains("This node runs: stop its agent or voter first"), "{output}");
 
-    let (told, code) = town.ctl_with(&town.witness_config(1), &["store", "recover"], "town\nYes I am aware\n");
-    assert_eq!(code, Some(1), "{told}");
-    assert!(told.contains("hears no majority") && !told.contains("is not lost"), "{told}");
+    let (output, code) = cluster.ctl_with(&cluster.witness_config(1), &["store", "recover"], "town\nYes I am aware\n");
+    assert_eq!(code, Some(1), "{output}");
+    assert!(output.contains("hears no majority") && !output.contains("is not lost"), "{output}");
 
-    assert_eq!(town.stop_witness(0), Some(0));
+    assert_eq!(cluster.stop_witness(0), Some(0));
     for (typed, refusal) in [("city\n", "That is not the cluster name"), ("town\nyes\n", "You did not exactly type")] {
-        let (told, code) = recover(&town, typed);
-        assert_eq!(code, Some(1), "{told}");
-        assert!(told.contains(refusal), "{told}");
+        let (output, code) = recover(&cluster, typed);
+        assert_eq!(code, Some(1), "{output}");
+        assert!(output.contains(refusal), "{output}");
     }
-    let (told, code) = recover(&town, "town\nYes I am aware\n");
-    assert_eq!(code, Some(0), "{told}");
-    assert!(told.contains(&format!("No answer, this node included:\n  {}: ", town.voters().address(0))), "{told}");
-    town.start_witness(0);
-    town.wait_for_nodes(&[0], &[]);
+    let (output, code) = recover(&cluster, "town\nYes I am aware\n");
+    assert_eq!(code, Some(0), "{output}");
+    assert!(
+        output.contains(&format!("No answer, this node included:\n  {}: ", cluster.voters().address(0))),
+        "{output}"
+    );
+    cluster.start_witness(0);
+    cluster.wait_for_nodes(&[0], &[]);
 
-    town.start_witness(1);
-    town.wait_for_nodes(&[0], &[1]);
-    let (told, code) = town.tell_store(&["promote", &town.voters().address(1)]);
-    assert_eq!(code, Some(0), "{told}");
-    town.wait_for_nodes(&[0, 1], &[]);
+    cluster.start_witness(1);
+    cluster.wait_for_nodes(&[0], &[1]);
+    let (output, code) = cluster.store_command(&["promote", &cluster.voters().address(1)]);
+    assert_eq!(code, Some(0), "{output}");
+    cluster.wait_for_nodes(&[0, 1], &[]);
 }
 
 #[test]
-fn a_voter_that_cannot_start_says_why() {
-    let mut town = three_voters();
-    let refused = |town: &mut Town, sentence: &str| {
-        town.start_witness(0);
-        assert_eq!(town.witness_ends(0), Some(1), "{}", town.witness_log(0));
-        let log = town.witness_log(0);
-        assert!(log.lines().last().is_some_and(|line| line.contains(sentence)), "{sentence}\n{log}");
+fn a_voter_that_cannot_start_logs_the_reason() {
+    let mut cluster = three_voters();
+    let refused = |cluster: &mut TestCluster, message: &str| {
+        cluster.start_witness(0);
+        assert_eq!(cluster.wait_for_witness_exit(0), Some(1), "{}", cluster.witness_log(0));
+        let log = cluster.witness_log(0);
+        assert!(log.lines().last().is_some_and(|line| line.contains(message)), "{message}\n{log}");
     };
-    assert_eq!(town.stop_witness(0), Some(0));
+    assert_eq!(cluster.stop_witness(0), Some(0));
 
-    let port = town.voters().ports[0];
+    let port = cluster.voters().ports[0];
     let other_program = TcpListener::bind(("127.0.0.1", port)).expect("the voter has ended");
-    refused(&mut town, &format!("127.0.0.1:{port}"));
+    refused(&mut cluster, &format!("127.0.0.1:{port}"));
     drop(other_program);
 
-    let file = town.base.join("store-0/store.redb");
+    let file = cluster.base.join("store-0/store.redb");
     let mut bytes = fs::read(&file).expect("it has a store");
     let middle = bytes.len() / 2;
     bytes[..middle].iter_mut().for_each(|byte| *byte ^= 0x5a);
     fs::write(&file, bytes).expect("the directory is ours");
-    refused(&mut town, "store.redb");
+    refused(&mut cluster, "store.redb");
 
-    let file = town.base.join("nobody.yml");
+    let file = cluster.base.join("nobody.yml");
     fs::write(&file, "raft: {partner_addrs: ['127.0.0.1:1']}\n").expect("the directory is ours");
-    let out = town.command(&town.base.join("tamada")).arg("voter").arg(&file).output().expect("it runs");
-    let told = String::from_utf8_lossy(&out.stderr);
+    let out = cluster.command(&cluster.base.join("tamada")).arg("voter").arg(&file).output().expect("it runs");
+    let output = String::from_utf8_lossy(&out.stderr);
     assert_eq!(out.status.code(), Some(1));
-    assert!(told.contains("raft.self_addr: is missing"), "{told}");
+    assert!(output.contains("raft.self_addr: is missing"), "{output}");
 }
 
 #[test]
-fn the_originals_voter_is_called_by_its_name() {
-    let town = Town::new(Kind::Embedded { witnesses: 1 }, 0);
-    town.wait_for_nodes(&[0], &[]);
-    let (program, log) = (town.base.join("patroni_raft_controller"), town.base.join("controller.log"));
-    symlink(town.base.join("tamada"), &program).expect("the directory is ours");
-    let out = town.command(&program).arg("--version").output().expect("it runs");
+fn patroni_raft_controller_starts_a_voter() {
+    let cluster = TestCluster::new(DcsKind::Embedded { witnesses: 1 }, 0);
+    cluster.wait_for_nodes(&[0], &[]);
+    let (program, log) = (cluster.base.join("patroni_raft_controller"), cluster.base.join("controller.log"));
+    symlink(cluster.base.join("tamada"), &program).expect("the directory is ours");
+    let out = cluster.command(&program).arg("--version").output().expect("it runs");
     assert_eq!(
         String::from_utf8_lossy(&out.stdout),
         format!("patroni_raft_controller {}\n", env!("CARGO_PKG_VERSION"))
     );
 
-    let file = town.base.join("controller.yml");
+    let file = cluster.base.join("controller.yml");
     let port = tamada_testing::free_port();
     let section = format!("raft: {{self_addr: '127.0.0.1:{port}', data_dir: controller, password: p}}\n");
     fs::write(&file, format!("{section}log: {{level: INFO}}\n")).expect("the directory is ours");
-    let mut voter = town.command(&program);
-    let mut voter = voter.arg(&file).stderr(town.log_file("controller")).spawn().expect("it runs");
+    let mut voter = cluster.command(&program);
+    let mut voter = voter.arg(&file).stderr(cluster.log_file("controller")).spawn().expect("it runs");
     let says = |what: &str| wait(what, || fs::read_to_string(&log).ok()?.contains(what).then_some(()));
     says("voting in the embedded store");
     fs::write(&file, format!("{section}log: {{level: DEBUG}}\nbroken: [\n")).expect("the directory is ours");

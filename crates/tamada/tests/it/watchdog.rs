@@ -10,16 +10,16 @@ use rustix::fs::{CWD, FileType, Mode};
 use rustix::process::Signal;
 use tamada_testing::write_script;
 
-use crate::chaos::stage::everything;
-use crate::store::Kind;
-use crate::town::{Town, clock, pg_bin, signal, wait};
+use crate::chaos::scenario::is_full_run;
+use crate::cluster::{TestCluster, clock, pg_bin, signal, wait};
+use crate::dcs::DcsKind;
 
 /// What the device hears.
 struct Pipe(File);
 
 impl Pipe {
-    fn new(town: &Town) -> Self {
-        let path = town.base.join("watchdog");
+    fn new(cluster: &TestCluster) -> Self {
+        let path = cluster.base.join("watchdog");
         rustix::fs::mknodat(CWD, &path, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).expect("a free name");
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o666)).expect("it is ours");
         // Its own writer as well, so that it does not end with the agent.
@@ -28,7 +28,7 @@ impl Pipe {
     }
 
     /// Since the last time.
-    fn heard(&mut self) -> String {
+    fn received(&mut self) -> String {
         let mut bytes = [0; 4096];
         match self.0.read(&mut bytes) {
             Ok(count) => String::from_utf8(bytes[..count].to_vec()).expect("the protocol is text"),
@@ -42,121 +42,121 @@ impl Pipe {
     fn wait_for(&mut self, what: &str, ending: &str) -> String {
         let mut all = String::new();
         wait(what, || {
-            all.push_str(&self.heard());
+            all.push_str(&self.received());
             all.ends_with(ending).then_some(())
         });
         all
     }
 }
 
-fn watchdog(mode: &str, town: &Town, device: &str) -> String {
-    let device = town.base.join(device).display().to_string();
+fn watchdog(mode: &str, cluster: &TestCluster, device: &str) -> String {
+    let device = cluster.base.join(device).display().to_string();
     format!("watchdog: {{mode: {mode}, driver: testing, device: '{device}', safety_margin: -1}}")
 }
 
 /// One member, which is about to lead.
-fn with_a_pipe(mode: &str) -> (Town, Pipe) {
-    let mut town = Town::hasty(Kind::Etcd, 1);
-    let pipe = Pipe::new(&town);
-    town.write_configuration(0, &watchdog(mode, &town, "watchdog"));
-    town.start_all();
-    (town, pipe)
+fn with_a_pipe(mode: &str) -> (TestCluster, Pipe) {
+    let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 1);
+    let pipe = Pipe::new(&cluster);
+    cluster.write_configuration(0, &watchdog(mode, &cluster, "watchdog"));
+    cluster.start_all();
+    (cluster, pipe)
 }
 
 /// Nothing but signs of life. One that comes late gives the device less time.
-fn is_alive(signs: &str) -> bool {
-    let mut rests = signs.lines().map(|line| line.trim_start_matches('1'));
+fn only_keepalives(received: &str) -> bool {
+    let mut rests = received.lines().map(|line| line.trim_start_matches('1'));
     rests.all(|rest| rest.is_empty() || rest.starts_with("Ctimeout="))
 }
 
 #[test]
 fn a_leader_keeps_it_alive_until_nothing_can_be_written() {
-    let (mut town, mut pipe) = with_a_pipe("required");
+    let (mut cluster, mut pipe) = with_a_pipe("required");
     // The leader gives up after 3 s of its lease of 4, and may be written to until 3.8 s.
     let started = pipe.wait_for("it is started when the lock is asked for", "1");
-    assert!(started.strip_prefix("Ctimeout=3\n").is_some_and(is_alive), "{started}");
-    town.wait_for_cluster(0);
+    assert!(started.strip_prefix("Ctimeout=3\n").is_some_and(only_keepalives), "{started}");
+    cluster.wait_for_cluster(0);
     pipe.wait_for("each renewal is a sign of life", "11");
     // 3 s would be over before that. Renewals come with each pass, a second apart.
     let mut last = clock();
     wait("there is another one within the same lease", || {
-        let heard = !pipe.heard().is_empty();
-        let since = if heard { std::mem::replace(&mut last, clock()).elapsed() } else { town.ttl() };
+        let received = !pipe.received().is_empty();
+        let since = if received { std::mem::replace(&mut last, clock()).elapsed() } else { cluster.ttl() };
         (since < Duration::from_millis(500)).then_some(())
     });
 
-    let (said, code) = town.ctl(0, &["pause", "--wait"]);
-    assert_eq!(code, Some(0), "{said}");
+    let (output, code) = cluster.ctl(0, &["pause", "--wait"]);
+    assert_eq!(code, Some(0), "{output}");
     let ended = pipe.wait_for("a pause stops it", "V");
-    assert!(ended.strip_suffix('V').is_some_and(is_alive), "{ended}");
-    town.ctl(0, &["resume", "--wait"]);
+    assert!(ended.strip_suffix('V').is_some_and(only_keepalives), "{ended}");
+    cluster.ctl(0, &["resume", "--wait"]);
     // With what is left of the lease, which is not quite new.
     assert!(pipe.wait_for("the end of the pause starts it", "1").starts_with("Ctimeout=3\n"));
 
-    town.freeze_agent(0);
-    pipe.heard();
-    wait("the guard stops PostgreSQL", || town.postmaster(0).is_none().then_some(()));
-    assert_eq!(pipe.heard(), "", "nobody keeps it alive for an agent that is frozen");
-    town.thaw_agent(0);
-    town.wait_for_cluster(0);
+    cluster.freeze_agent(0);
+    pipe.received();
+    wait("the guard stops PostgreSQL", || cluster.postmaster(0).is_none().then_some(()));
+    assert_eq!(pipe.received(), "", "nobody keeps it alive for an agent that is frozen");
+    cluster.thaw_agent(0);
+    cluster.wait_for_cluster(0);
     pipe.wait_for("a leader again", "11");
 
-    assert_eq!(town.stop(0), Some(0));
-    let last = pipe.heard();
+    assert_eq!(cluster.stop(0), Some(0));
+    let last = pipe.received();
     assert!(last.ends_with('V'), "an agent that has stopped PostgreSQL stops the watchdog: {last}");
-    assert!(town.log(0).contains("activated with 3 second timeout, timing slack 2 seconds"), "{}", town.log(0));
+    assert!(cluster.log(0).contains("activated with 3 second timeout, timing slack 2 seconds"), "{}", cluster.log(0));
 }
 
 #[test]
-fn automatically_it_is_used_where_there_is_one_until_it_is_switched_off() {
-    let (town, mut pipe) = with_a_pipe("automatic");
-    town.wait_for_cluster(0);
+fn automatic_mode_uses_an_available_device_until_switched_off() {
+    let (cluster, mut pipe) = with_a_pipe("automatic");
+    cluster.wait_for_cluster(0);
     pipe.wait_for("each renewal is a sign of life", "11");
-    town.write_configuration(0, &watchdog("off", &town, "watchdog"));
-    signal(town.members[0].agent_pid().expect("it runs"), Signal::HUP);
+    cluster.write_configuration(0, &watchdog("off", &cluster, "watchdog"));
+    signal(cluster.members[0].agent_pid().expect("it runs"), Signal::HUP);
     pipe.wait_for("a reload that switches it off stops it", "V");
 }
 
 #[test]
 fn while_postgres_stops_it_is_kept_alive_until_no_client_is_left() {
-    let (mut town, mut pipe) = with_a_pipe("required");
-    town.wait_for_cluster(0);
-    let mut psql = town.command(&pg_bin().join("psql"));
-    psql.args(["-h", "127.0.0.1", "-p", &town.members[0].postgres.to_string(), "-U", "postgres"]);
+    let (mut cluster, mut pipe) = with_a_pipe("required");
+    cluster.wait_for_cluster(0);
+    let mut psql = cluster.command(&pg_bin().join("psql"));
+    psql.args(["-h", "127.0.0.1", "-p", &cluster.members[0].postgres.to_string(), "-U", "postgres"]);
     let mut client = psql.args(["-c", "select pg_sleep(600)"]).spawn().expect("it is installed");
     let served = "select pid from pg_stat_activity where query = 'select pg_sleep(600)'";
-    let backend = wait("the client is served", || town.sql(0, served).ok()?.parse().ok());
+    let backend = wait("the client is served", || cluster.sql(0, served).ok()?.parse().ok());
     signal(backend, Signal::STOP);
 
-    signal(town.members[0].agent_pid().expect("it runs"), Signal::TERM);
-    wait("PostgreSQL stops", || town.log(0).contains("received fast shutdown request").then_some(()));
-    pipe.heard();
+    signal(cluster.members[0].agent_pid().expect("it runs"), Signal::TERM);
+    wait("PostgreSQL stops", || cluster.log(0).contains("received fast shutdown request").then_some(()));
+    pipe.received();
     let meanwhile = pipe.wait_for("somebody may still write", "111");
-    assert!(is_alive(&meanwhile), "{meanwhile}");
+    assert!(only_keepalives(&meanwhile), "{meanwhile}");
     signal(backend, Signal::CONT);
     pipe.wait_for("nobody can write any more", "V");
-    assert_eq!(town.wait_for_exit(0), Some(0));
+    assert_eq!(cluster.wait_for_exit(0), Some(0));
     client.wait().expect("it is our child");
 }
 
 #[test]
-fn who_requires_one_and_has_none_does_not_lead() {
-    let mut town = Town::hasty(Kind::Etcd, 2);
-    town.start(1);
-    town.wait_for_cluster(0);
-    town.write_configuration(0, &watchdog("required", &town, "nowhere"));
-    town.start(0);
-    assert_eq!(town.wait_for_cluster(1), 1);
-    assert_eq!(town.status(0).expect("it answers")["watchdog_failed"], true);
-    let (said, _) = town.ctl(0, &["switchover", "--leader", "b", "--candidate", "a", "--force"]);
-    assert!(said.contains("no good candidates have been found"), "{said}");
-    assert!(town.log(1).contains("Member a is not watchdog capable"), "{}", town.log(1));
+fn a_member_without_its_required_watchdog_is_not_promoted() {
+    let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 2);
+    cluster.start(1);
+    cluster.wait_for_cluster(0);
+    cluster.write_configuration(0, &watchdog("required", &cluster, "nowhere"));
+    cluster.start(0);
+    assert_eq!(cluster.wait_for_cluster(1), 1);
+    assert_eq!(cluster.status(0).expect("it answers")["watchdog_failed"], true);
+    let (output, _) = cluster.ctl(0, &["switchover", "--leader", "b", "--candidate", "a", "--force"]);
+    assert!(output.contains("no good candidates have been found"), "{output}");
+    assert!(cluster.log(1).contains("Member a is not watchdog capable"), "{}", cluster.log(1));
 
-    let mut pipe = Pipe::new(&town);
-    std::fs::rename(town.base.join("watchdog"), town.base.join("nowhere")).expect("it is ours");
-    wait("one that is there is found", || town.status(0)?["watchdog_failed"].is_null().then_some(()));
-    town.kill_host(1);
-    wait("it leads now", || town.leader().filter(|at| *at == 0));
+    let mut pipe = Pipe::new(&cluster);
+    std::fs::rename(cluster.base.join("watchdog"), cluster.base.join("nowhere")).expect("it is ours");
+    wait("one that is there is found", || cluster.status(0)?["watchdog_failed"].is_null().then_some(()));
+    cluster.kill_host(1);
+    wait("it leads now", || cluster.leader().filter(|at| *at == 0));
     pipe.wait_for("with its watchdog", "11");
 }
 
@@ -187,25 +187,25 @@ sleep 60
 "#;
 
 #[test]
-fn a_kernel_resets_a_machine_that_froze_while_it_led_and_not_one_whose_agent_has_ended() {
+fn a_kernel_resets_a_machine_only_if_its_leader_froze() {
     let kernel = Path::new("/usr/bin/linux.uml");
-    if !everything() || !kernel.exists() {
+    if !is_full_run() || !kernel.exists() {
         eprintln!("left to `make chaos`, where there is User-mode Linux");
         return;
     }
-    let mut town = Town::new(Kind::Embedded { witnesses: 0 }, 1);
-    town.start_all();
-    town.wait_for_cluster(0);
-    town.stop(0);
+    let mut cluster = TestCluster::new(DcsKind::Embedded { witnesses: 0 }, 1);
+    cluster.start_all();
+    cluster.wait_for_cluster(0);
+    cluster.stop(0);
 
-    town.write_configuration(0, "watchdog: {mode: required, device: /dev/watchdog1}");
-    let machine = town.base.join("machine.sh");
+    cluster.write_configuration(0, "watchdog: {mode: required, device: /dev/watchdog1}");
+    let machine = cluster.base.join("machine.sh");
     write_script(&machine, MACHINE);
     let init = format!("init={}", machine.display());
-    let words =
+    let arguments =
         ["mem=512M", "root=/dev/root", "rootfstype=hostfs", "rw", "quiet", "con=null", "con0=null,fd:2", &init, "--"];
-    town.start_program(0, kernel, &words.map(AsRef::as_ref));
-    let is_there = |step: &str| town.base.join(step).exists();
+    cluster.start_program(0, kernel, &arguments.map(AsRef::as_ref));
+    let is_there = |step: &str| cluster.base.join(step).exists();
     wait("the machine is reset", || is_there("was-reset").then_some(()));
     assert!(is_there("outlived"), "an agent that has ended needs no watchdog");
     assert!(is_there("frozen"), "nor does one that leads");

@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_reach_into_the_document() {
+    fn settings_create_replace_and_remove_nested_keys() {
         let before = json!({"ttl": 30, "a": {"b": 1}, "l": [1]});
         assert_eq!(
             after(&["ttl=20", "a.c.d=on"], before.clone()),

@@ -11,16 +11,16 @@ use tamada_model::Document;
 use tokio::process::Command;
 
 use super::{mapping, read_file};
+use crate::context::Context;
 use crate::failure::Failure;
-use crate::tool::Tool;
 
 /// What the operator made of it. Text that cannot be read stays on disk: it was work.
-pub async fn edit(tool: &mut Tool, scope: &str, before: &Document) -> Result<Document, Failure> {
-    let editor = find(tool)?;
+pub async fn edit(ctx: &mut Context, scope: &str, before: &Document) -> Result<Document, Failure> {
+    let editor = find(ctx)?;
     let text = yaml::dump(&Value::Object(before.clone()));
-    let file = write_out(&tool.surroundings.directory_for_files(), scope, &text)
+    let file = write_temp_file(&ctx.env.temp_dir(), scope, &text)
         .map_err(|error| Failure::Command(format!("No file to edit in: {error}")))?;
-    let edited = run(tool, &editor, &file).await;
+    let edited = run(ctx, &editor, &file).await;
     let edited = edited.inspect_err(|_| remove(&file))?;
     let document = mapping(&edited).map_err(|problem| {
         let file = file.display();
@@ -31,20 +31,20 @@ pub async fn edit(tool: &mut Tool, scope: &str, before: &Document) -> Result<Doc
 }
 
 /// `$EDITOR`, else `editor`, else `vi`.
-fn find(tool: &Tool) -> Result<PathBuf, Failure> {
-    if let Some(editor) = tool.surroundings.get("EDITOR") {
+fn find(ctx: &Context) -> Result<PathBuf, Failure> {
+    if let Some(editor) = ctx.env.get("EDITOR") {
         let missing =
             || Failure::Command(format!("The editor {editor} does not exist. Check the EDITOR environment variable"));
-        return tool.surroundings.find_program(editor).ok_or_else(missing);
+        return ctx.env.find_program(editor).ok_or_else(missing);
     }
     ["editor", "vi"]
         .into_iter()
-        .find_map(|name| tool.surroundings.find_program(name))
+        .find_map(|name| ctx.env.find_program(name))
         .ok_or_else(|| Failure::command("EDITOR environment variable is not set. editor or vi are not available"))
 }
 
 /// `<cluster>-config-<number>.yaml`, for our eyes only.
-fn write_out(directory: &Path, scope: &str, text: &str) -> io::Result<PathBuf> {
+fn write_temp_file(directory: &Path, scope: &str, text: &str) -> io::Result<PathBuf> {
     let scope: String = scope.chars().map(|c| if c == '/' { '_' } else { c }).collect();
     let mut number = 1;
     loop {
@@ -57,8 +57,8 @@ fn write_out(directory: &Path, scope: &str, text: &str) -> io::Result<PathBuf> {
     }
 }
 
-async fn run(tool: &mut Tool, editor: &Path, file: &Path) -> Result<String, Failure> {
-    let status = tool.give_terminal_to(Command::new(editor).arg(file), None).await;
+async fn run(ctx: &mut Context, editor: &Path, file: &Path) -> Result<String, Failure> {
+    let status = ctx.give_terminal_to(Command::new(editor).arg(file), None).await;
     let status =
         status.map_err(|error| Failure::Command(format!("{} cannot be started: {error}", editor.display())))?;
     if !status.success() {

@@ -2,13 +2,13 @@
 
 use tokio::process::Command;
 
+use crate::context::Context;
 use crate::failure::Failure;
-use crate::tool::Tool;
 
 /// Through `$PAGER`, else `less`, else `more`.
-pub async fn show(tool: &mut Tool, text: &str) -> Result<(), Failure> {
-    let configured = tool.surroundings.get("PAGER");
-    let pager = configured.into_iter().chain(["less", "more"]).find_map(|name| tool.surroundings.find_program(name));
+pub async fn show(ctx: &mut Context, text: &str) -> Result<(), Failure> {
+    let configured = ctx.env.get("PAGER");
+    let pager = configured.into_iter().chain(["less", "more"]).find_map(|name| ctx.env.find_program(name));
     let pager = pager.ok_or_else(|| {
         Failure::command(
             "No pager could be found. Either set PAGER environment variable with your pager or install either \"less\" \
@@ -20,6 +20,6 @@ pub async fn show(tool: &mut Tool, text: &str) -> Result<(), Failure> {
         // Colours as they are, no paging for what fits the screen, and it stays there.
         command.args(["-F", "-R", "-X"]);
     }
-    let ended = tool.give_terminal_to(&mut command, Some(text)).await;
+    let ended = ctx.give_terminal_to(&mut command, Some(text)).await;
     ended.map(|_| ()).map_err(|error| Failure::Command(format!("{}: {error}", pager.display())))
 }

@@ -7,10 +7,10 @@ use serde_json::Value;
 use tamada_model::{Member, MemberName, State};
 use tokio::time::sleep;
 
+use crate::context::{Context, Request};
 use crate::failure::Failure;
 use crate::members::NamedCluster;
-use crate::selection::{self, listed};
-use crate::tool::{Request, Tool};
+use crate::selection::{self, join_names};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const POLL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,8 +37,8 @@ enum Progress {
 
 impl Watched {
     /// Must be called before the request is sent.
-    pub async fn new(tool: &Tool, name: &MemberName, member: &Member) -> Self {
-        let old_start_time = status(tool, member).await.and_then(|status| start_time(&status).cloned());
+    pub async fn new(ctx: &Context, name: &MemberName, member: &Member) -> Self {
+        let old_start_time = status(ctx, member).await.and_then(|status| start_time(&status).cloned());
         Self { name: name.clone(), old_start_time, idle_polls: 0, unanswered_polls: 0 }
     }
 
@@ -72,27 +72,28 @@ impl Watched {
 
 /// Returns the number of members that completed.
 pub async fn until_finished(
-    tool: &mut Tool,
+    ctx: &mut Context,
     named: &NamedCluster,
     mut watched: Vec<Watched>,
 ) -> Result<usize, Failure> {
     let mut completed = 0;
     while !watched.is_empty() {
         let names: Vec<MemberName> = watched.iter().map(|member| member.name.clone()).collect();
-        tool.console.say(format_args!("Waiting for reinitialize to complete on: {}", listed(&names)));
-        tool.console.flush();
+        ctx.console.print(format_args!("Waiting for reinitialize to complete on: {}", join_names(&names)));
+        ctx.console.flush();
         let finished = 'polling: loop {
             sleep(POLL_INTERVAL).await;
             for (position, (member, name)) in watched.iter_mut().zip(&names).enumerate() {
-                let status = status(tool, selection::record(&named.cluster, name)?).await;
+                let status = status(ctx, selection::member(&named.cluster, name)?).await;
                 match member.observe(status.as_ref()) {
                     Progress::Working => continue,
                     Progress::Completed => {
-                        tool.console.say(format_args!("Reinitialize is completed on: {name}"));
+                        ctx.console.print(format_args!("Reinitialize is completed on: {name}"));
                         completed += 1;
                     }
                     Progress::Failed(reason) => {
-                        tool.console.say(format_args!("Failed: reinitialize for member {name}, {reason}; see its log"));
+                        ctx.console
+                            .print(format_args!("Failed: reinitialize for member {name}, {reason}; see its log"));
                     }
                     Progress::Unresponsive => {
                         return Err(Failure::Command(format!(
@@ -108,9 +109,9 @@ pub async fn until_finished(
     Ok(completed)
 }
 
-async fn status(tool: &Tool, member: &Member) -> Option<Value> {
-    let request = Request { method: Method::GET, path: "/patroni", body: None, within: POLL_TIMEOUT };
-    serde_json::from_slice(&tool.call(member, request).await.ok()?.body).ok()
+async fn status(ctx: &Context, member: &Member) -> Option<Value> {
+    let request = Request { method: Method::GET, path: "/patroni", body: None, timeout: POLL_TIMEOUT };
+    serde_json::from_slice(&ctx.call(member, request).await.ok()?.body).ok()
 }
 
 fn start_time(status: &Value) -> Option<&Value> {

@@ -4,49 +4,49 @@ use std::time::Duration;
 
 use tamada_raft::MemberChange;
 
-use crate::cli::{FORCE, Given};
+use crate::cli::{Args, FORCE};
+use crate::context::Context;
 use crate::failure::Failure;
 use crate::format::Format;
-use crate::store::Accounts;
-use crate::tool::Tool;
+use crate::store::NodeStatuses;
 
 use super::status::show;
 
 /// A change is done in two steps, each of which a majority has to confirm; another change may be under way.
-const CHANGE: Duration = Duration::from_secs(30);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub async fn add(tool: &mut Tool, given: &Given) -> Result<(), Failure> {
-    let accounts = tool.store_with_majority().await?;
-    change(tool, &accounts, MemberChange::Add { address: address(given) }).await
+pub async fn add(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
+    let nodes = ctx.store_with_majority().await?;
+    change(ctx, &nodes, MemberChange::Add { address: address(args) }).await
 }
 
-pub async fn promote(tool: &mut Tool, given: &Given) -> Result<(), Failure> {
-    let accounts = tool.store_with_majority().await?;
-    change(tool, &accounts, MemberChange::Promote { address: address(given) }).await
+pub async fn promote(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
+    let nodes = ctx.store_with_majority().await?;
+    change(ctx, &nodes, MemberChange::Promote { address: address(args) }).await
 }
 
 /// Shows the nodes and asks, because the store survives fewer losses afterwards.
-pub async fn remove(tool: &mut Tool, given: &Given) -> Result<(), Failure> {
-    let accounts = tool.store_with_majority().await?;
-    let address = address(given);
-    if !given.flag(&FORCE) {
-        show(tool, &accounts, Format::Pretty);
+pub async fn remove(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
+    let nodes = ctx.store_with_majority().await?;
+    let address = address(args);
+    if !args.flag(&FORCE) {
+        show(ctx, &nodes, Format::Pretty);
         let question = format!("Please type the address to confirm that {address} leaves the store");
-        if tool.console.ask(&question).await? != address {
+        if ctx.console.prompt(&question).await? != address {
             return Err(Failure::command("The addresses do not match"));
         }
     }
-    change(tool, &accounts, MemberChange::Remove { address }).await
+    change(ctx, &nodes, MemberChange::Remove { address }).await
 }
 
-async fn change(tool: &mut Tool, accounts: &Accounts, change: MemberChange) -> Result<(), Failure> {
-    let client = accounts.client().ok_or_else(|| Failure::Command(accounts.why_no_majority()))?;
-    let done = client.change(change, CHANGE).await.map_err(|trouble| Failure::Command(trouble.to_string()))?;
-    tool.console.say(done);
+async fn change(ctx: &mut Context, nodes: &NodeStatuses, change: MemberChange) -> Result<(), Failure> {
+    let client = nodes.client().ok_or_else(|| Failure::Command(nodes.why_no_majority()))?;
+    let done = client.change(change, CHANGE_TIMEOUT).await.map_err(|error| Failure::Command(error.to_string()))?;
+    ctx.console.print(done);
     Ok(())
 }
 
 /// Host names are the same in any case.
-fn address(given: &Given) -> String {
-    given.argument(0).unwrap_or_default().trim().to_lowercase()
+fn address(args: &Args) -> String {
+    args.argument(0).unwrap_or_default().trim().to_lowercase()
 }

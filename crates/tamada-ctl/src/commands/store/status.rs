@@ -1,38 +1,40 @@
 //! `store status`: the nodes, who leads, and what is wrong; once, or again and again.
 
-use crate::cli::Given;
+use crate::cli::Args;
 use crate::commands::list::interval;
+use crate::context::Context;
 use crate::failure::Failure;
 use crate::format::Format;
-use crate::store::Accounts;
-use crate::tool::Tool;
+use crate::store::NodeStatuses;
 
-pub async fn status(tool: &mut Tool, given: &Given) -> Result<(), Failure> {
+pub async fn status(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     loop {
-        let accounts = tool.store_accounts().await?;
-        show(tool, &accounts, Format::given(given));
-        tool.console.flush();
-        let Some(interval) = interval(given).filter(|_| !tool.console.is_broken()) else { return verdict(&accounts) };
+        let nodes = ctx.store_statuses().await?;
+        show(ctx, &nodes, Format::from_args(args));
+        ctx.console.flush();
+        let Some(interval) = interval(args).filter(|_| !ctx.console.is_broken()) else {
+            return require_majority(&nodes);
+        };
         tokio::time::sleep(interval).await;
-        tool.console.clear_screen();
+        ctx.console.clear_screen();
     }
 }
 
-pub fn show(tool: &mut Tool, accounts: &Accounts, format: Format) {
-    if accounts.told().next().is_none() {
+pub fn show(ctx: &mut Context, nodes: &NodeStatuses, format: Format) {
+    if nodes.responses().next().is_none() {
         return;
     }
-    accounts.sheet(format).print(&mut tool.console, format);
+    nodes.sheet(format).print(&mut ctx.console, format);
     if format.is_table() {
-        accounts.footer().iter().for_each(|line| tool.console.say(line));
+        nodes.footer().iter().for_each(|line| ctx.console.print(line));
     } else {
-        accounts.warnings().iter().for_each(|warning| tool.console.warn(warning));
+        nodes.warnings().iter().for_each(|warning| ctx.console.warn(warning));
     }
 }
 
-fn verdict(accounts: &Accounts) -> Result<(), Failure> {
-    match accounts.of_majority() {
+fn require_majority(nodes: &NodeStatuses) -> Result<(), Failure> {
+    match nodes.of_majority() {
         Some(_) => Ok(()),
-        None => Err(Failure::Command(accounts.why_no_majority())),
+        None => Err(Failure::Command(nodes.why_no_majority())),
     }
 }

@@ -14,53 +14,53 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::super::{
-    Backing, Canvass, Machine, Means, OwnBacking, Place, Proposer, Pulse, Raft, TypeConfig, keep_small, message, open,
-    raft_config,
+    LeaderQuorum, NodeAddr, PreVote, Proposer, Quorum, Raft, StateMachine, Ticker, TickerNetwork, TypeConfig,
+    limit_log_size, message, open, raft_config,
 };
 use crate::disk::testing::{Faults, Scratch};
 use crate::disk::{Disk, locked};
-use crate::{Command, Keys, Op, Previous, Put, Range, Txn, What};
+use crate::{Command, Keys, Op, Previous, Put, Range, Txn, Update};
 
 /// Nothing here takes so long, except on a machine that does something else.
-pub const LONG: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What connects the voters.
 #[derive(Clone, Default)]
-struct Wires(Arc<Mutex<Wiring>>);
+struct TestNetwork(Arc<Mutex<Topology>>);
 
 #[derive(Default)]
-struct Wiring {
-    nodes: BTreeMap<u64, (Raft, Pulse)>,
-    cut_off: BTreeSet<u64>,
+struct Topology {
+    nodes: BTreeMap<u64, (Raft, Ticker)>,
+    isolated: BTreeSet<u64>,
     /// Between two, written down in both directions.
     cut: BTreeSet<(u64, u64)>,
 }
 
-impl Wires {
-    fn between(&self, from: u64, to: u64) -> Option<(Raft, Pulse)> {
-        let wiring = locked(&self.0);
-        let is_cut = wiring.cut_off.contains(&from) != wiring.cut_off.contains(&to);
-        if is_cut || wiring.cut.contains(&(from, to)) { None } else { wiring.nodes.get(&to).cloned() }
+impl TestNetwork {
+    fn between(&self, from: u64, to: u64) -> Option<(Raft, Ticker)> {
+        let topology = locked(&self.0);
+        let is_cut = topology.isolated.contains(&from) != topology.isolated.contains(&to);
+        if is_cut || topology.cut.contains(&(from, to)) { None } else { topology.nodes.get(&to).cloned() }
     }
 }
 
 #[derive(Clone)]
 struct Net {
-    wires: Wires,
+    network: TestNetwork,
     from: u64,
-    backing: OwnBacking,
+    quorum: LeaderQuorum,
 }
 
-struct Wire {
+struct Connection {
     net: Net,
     to: u64,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Net {
-    type Network = Wire;
+    type Network = Connection;
 
-    async fn new_client(&mut self, to: u64, _: &Place) -> Wire {
-        Wire { net: self.clone(), to }
+    async fn new_client(&mut self, to: u64, _: &NodeAddr) -> Connection {
+        Connection { net: self.clone(), to }
     }
 }
 
@@ -68,42 +68,42 @@ fn cut() -> Unreachable {
     Unreachable::new(&AnyError::error("the wire is cut"))
 }
 
-impl Wire {
-    fn node(&self) -> Result<(Raft, Pulse), Unreachable> {
-        self.net.wires.between(self.net.from, self.to).ok_or_else(cut)
+impl Connection {
+    fn node(&self) -> Result<(Raft, Ticker), Unreachable> {
+        self.net.network.between(self.net.from, self.to).ok_or_else(cut)
     }
 
-    fn remote(&self, error: RaftError<u64>) -> RPCError<u64, Place, RaftError<u64>> {
+    fn remote(&self, error: RaftError<u64>) -> RPCError<u64, NodeAddr, RaftError<u64>> {
         RPCError::RemoteError(RemoteError::new(self.to, error))
     }
 }
 
-impl RaftNetwork<TypeConfig> for Wire {
+impl RaftNetwork<TypeConfig> for Connection {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<u64>, RPCError<u64, Place, RaftError<u64>>> {
-        let (raft, pulse) = self.node()?;
-        let bytes = message::append_to_bytes(self.to, self.net.backing.get(), &request);
-        let (_, backing, request) = message::append_from_bytes(&bytes).unwrap();
-        pulse.heard(&request.vote, backing);
+    ) -> Result<AppendEntriesResponse<u64>, RPCError<u64, NodeAddr, RaftError<u64>>> {
+        let (raft, ticker) = self.node()?;
+        let bytes = message::append_to_bytes(self.to, self.net.quorum.get(), &request);
+        let (_, quorum, request) = message::append_from_bytes(&bytes).unwrap();
+        ticker.on_leader_message(&request.vote, quorum);
         let answer = raft.append_entries(request).await.map_err(|error| self.remote(error))?;
         self.node()?;
-        Ok(message::append_answer_from_bytes(&message::append_answer_to_bytes(&answer)).unwrap())
+        Ok(message::append_reply_from_bytes(&message::append_reply_to_bytes(&answer)).unwrap())
     }
 
     async fn vote(
         &mut self,
         request: VoteRequest<u64>,
         _: RPCOption,
-    ) -> Result<VoteResponse<u64>, RPCError<u64, Place, RaftError<u64>>> {
-        let (raft, pulse) = self.node()?;
+    ) -> Result<VoteResponse<u64>, RPCError<u64, NodeAddr, RaftError<u64>>> {
+        let (raft, ticker) = self.node()?;
         let (_, request) = message::vote_from_bytes(&message::vote_to_bytes(self.to, &request)).unwrap();
-        pulse.heard_candidate();
+        ticker.on_vote_request();
         let answer = raft.vote(request).await.map_err(|error| self.remote(error))?;
         self.node()?;
-        Ok(message::vote_answer_from_bytes(&message::vote_answer_to_bytes(&answer)).unwrap())
+        Ok(message::vote_reply_from_bytes(&message::vote_reply_to_bytes(&answer)).unwrap())
     }
 
     async fn full_snapshot(
@@ -113,12 +113,12 @@ impl RaftNetwork<TypeConfig> for Wire {
         _: impl Future<Output = ReplicationClosed> + Send + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<u64>, StreamingError<TypeConfig, Fatal<u64>>> {
-        let (raft, pulse) = self.node()?;
+        let (raft, ticker) = self.node()?;
         let bytes = message::snapshot_to_bytes(self.to, &vote, &snapshot);
         let (_, vote, snapshot) = message::snapshot_from_bytes(&bytes).unwrap();
-        pulse.heard(&vote, Backing::Majority);
+        ticker.on_leader_message(&vote, Quorum::Held);
         let answer = raft.install_full_snapshot(vote, snapshot).await.map_err(|_| cut())?;
-        Ok(message::snapshot_answer_from_bytes(&message::snapshot_answer_to_bytes(&answer)).unwrap())
+        Ok(message::snapshot_reply_from_bytes(&message::snapshot_reply_to_bytes(&answer)).unwrap())
     }
 }
 
@@ -126,33 +126,33 @@ pub struct Node {
     pub id: u64,
     pub raft: Raft,
     pub disk: Disk,
-    pub machine: Machine,
+    pub machine: StateMachine,
     pub faults: Arc<Faults>,
     proposer: Proposer,
-    beat: JoinHandle<()>,
+    ticker_task: JoinHandle<()>,
 }
 
 /// As many voters as were asked for. Those that were lost leave their folder behind.
 pub struct Cluster {
-    wires: Wires,
+    network: TestNetwork,
     folders: Vec<Scratch>,
     pub nodes: Vec<Option<Node>>,
 }
 
 /// The other nodes, for a pulse.
-struct Neighbours {
-    wires: Wires,
+struct Peers {
+    network: TestNetwork,
     own: u64,
 }
 
-impl Means for Neighbours {
-    async fn ask(&self, to: u64, _: Place, canvass: Canvass) -> bool {
-        self.wires.between(self.own, to).is_some_and(|(_, pulse)| pulse.would_elect(&canvass))
+impl TickerNetwork for Peers {
+    async fn request_pre_vote(&self, to: u64, _: NodeAddr, pre_vote: PreVote) -> bool {
+        self.network.between(self.own, to).is_some_and(|(_, ticker)| ticker.grants_pre_vote(&pre_vote))
     }
 
-    fn show(&self, to: u64, _: &Place, vote: Vote<u64>) {
-        if let Some((_, pulse)) = self.wires.between(self.own, to) {
-            pulse.heard(&vote, Backing::Majority);
+    fn send_heartbeat(&self, to: u64, _: &NodeAddr, vote: Vote<u64>) {
+        if let Some((_, ticker)) = self.network.between(self.own, to) {
+            ticker.on_leader_message(&vote, Quorum::Held);
         }
     }
 }
@@ -161,89 +161,89 @@ impl Cluster {
     /// Founded, and with a leader.
     pub async fn of(count: usize) -> Self {
         let folders = (0..count).map(|_| Scratch::new()).collect();
-        let mut cluster = Self { wires: Wires::default(), folders, nodes: Vec::new() };
-        for which in 0..count {
-            let node = cluster.begin(which).await;
+        let mut cluster = Self { network: TestNetwork::default(), folders, nodes: Vec::new() };
+        for index in 0..count {
+            let node = cluster.begin(index).await;
             cluster.nodes.push(Some(node));
         }
-        let place = |id| (id, Place { address: format!("{id}:1") });
-        let members: BTreeMap<u64, Place> = cluster.ids().into_iter().map(place).collect();
+        let place = |id| (id, NodeAddr { address: format!("{id}:1") });
+        let members: BTreeMap<u64, NodeAddr> = cluster.ids().into_iter().map(place).collect();
         cluster.node(0).raft.initialize(members).await.unwrap();
         cluster.leader().await;
         cluster
     }
 
-    async fn begin(&self, which: usize) -> Node {
+    async fn begin(&self, index: usize) -> Node {
         let faults = Arc::new(Faults::default());
-        let disk = Disk::open_on(self.folders[which].path(), Some(faults.clone())).unwrap();
+        let disk = Disk::open_with_faults(self.folders[index].path(), Some(faults.clone())).unwrap();
         let (log, machine) = open(&disk).unwrap();
         let id = disk.identity().node;
-        let backing = OwnBacking::default();
-        let net = Net { wires: self.wires.clone(), from: id, backing: backing.clone() };
+        let quorum = LeaderQuorum::default();
+        let net = Net { network: self.network.clone(), from: id, quorum: quorum.clone() };
         let raft = Raft::new(id, raft_config(), net, log.clone(), machine.clone()).await.unwrap();
-        tokio::spawn(keep_small(raft.clone(), log, machine.clone()));
+        tokio::spawn(limit_log_size(raft.clone(), log, machine.clone()));
         let proposer = Proposer::start(raft.clone());
-        let pulse = Pulse::new(raft.clone(), id, disk.clone(), backing);
-        locked(&self.wires.0).nodes.insert(id, (raft.clone(), pulse.clone()));
-        let beat = tokio::spawn(pulse.beat(Neighbours { wires: self.wires.clone(), own: id }));
-        Node { id, raft, disk, machine, faults, proposer, beat }
+        let ticker = Ticker::new(raft.clone(), id, disk.clone(), quorum);
+        locked(&self.network.0).nodes.insert(id, (raft.clone(), ticker.clone()));
+        let ticker_task = tokio::spawn(ticker.run(Peers { network: self.network.clone(), own: id }));
+        Node { id, raft, disk, machine, faults, proposer, ticker_task }
     }
 
-    pub async fn start(&mut self, which: usize) {
-        self.nodes[which] = Some(self.begin(which).await);
+    pub async fn start(&mut self, index: usize) {
+        self.nodes[index] = Some(self.begin(index).await);
     }
 
-    pub async fn stop(&mut self, which: usize) {
-        let node = self.nodes[which].take().unwrap();
-        locked(&self.wires.0).nodes.remove(&node.id);
+    pub async fn stop(&mut self, index: usize) {
+        let node = self.nodes[index].take().unwrap();
+        locked(&self.network.0).nodes.remove(&node.id);
         node.faults.slow_down(Duration::ZERO);
-        node.beat.abort();
+        node.ticker_task.abort();
         let (_, ()) = tokio::join!(node.raft.shutdown(), node.disk.close());
     }
 
     pub async fn stop_all(&mut self) {
-        for which in 0..self.nodes.len() {
-            if self.nodes[which].is_some() {
-                self.stop(which).await;
+        for index in 0..self.nodes.len() {
+            if self.nodes[index].is_some() {
+                self.stop(index).await;
             }
         }
     }
 
-    pub fn node(&self, which: usize) -> &Node {
-        self.nodes[which].as_ref().unwrap()
+    pub fn node(&self, index: usize) -> &Node {
+        self.nodes[index].as_ref().unwrap()
     }
 
     fn running(&self) -> impl Iterator<Item = (usize, &Node)> {
-        self.nodes.iter().enumerate().filter_map(|(which, node)| Some((which, node.as_ref()?)))
+        self.nodes.iter().enumerate().filter_map(|(index, node)| Some((index, node.as_ref()?)))
     }
 
     fn ids(&self) -> Vec<u64> {
         self.running().map(|(_, node)| node.id).collect()
     }
 
-    pub fn cut_off(&self, which: usize) {
-        locked(&self.wires.0).cut_off.insert(self.node(which).id);
+    pub fn isolate(&self, index: usize) {
+        locked(&self.network.0).isolated.insert(self.node(index).id);
     }
 
     pub fn cut_between(&self, a: usize, b: usize) {
         let (a, b) = (self.node(a).id, self.node(b).id);
-        locked(&self.wires.0).cut.extend([(a, b), (b, a)]);
+        locked(&self.network.0).cut.extend([(a, b), (b, a)]);
     }
 
-    pub fn mend(&self) {
-        let mut wiring = locked(&self.wires.0);
-        wiring.cut_off.clear();
-        wiring.cut.clear();
+    pub fn heal(&self) {
+        let mut topology = locked(&self.network.0);
+        topology.isolated.clear();
+        topology.cut.clear();
     }
 
     /// Who leads, once a node that runs and is not cut off says so, and the leader says the same.
     pub async fn leader(&self) -> usize {
-        let cut_off = locked(&self.wires.0).cut_off.clone();
-        self.leader_among(|node| !cut_off.contains(&node.id)).await
+        let isolated = locked(&self.network.0).isolated.clone();
+        self.leader_among(|node| !isolated.contains(&node.id)).await
     }
 
     /// Who leads the others.
-    pub async fn leader_but(&self, not: usize) -> usize {
+    pub async fn leader_other_than(&self, not: usize) -> usize {
         let not = self.node(not).id;
         self.leader_among(|node| node.id != not).await
     }
@@ -255,15 +255,15 @@ impl Cluster {
         let agreed = async {
             loop {
                 let leader = metrics.borrow_and_update().current_leader;
-                if let Some((which, node)) = connected.iter().find(|(_, node)| Some(node.id) == leader)
+                if let Some((index, node)) = connected.iter().find(|(_, node)| Some(node.id) == leader)
                     && node.raft.server_metrics().borrow().current_leader == leader
                 {
-                    return *which;
+                    return *index;
                 }
                 let _ = timeout(Duration::from_millis(50), metrics.changed()).await;
             }
         };
-        timeout(LONG, agreed).await.expect("a leader")
+        timeout(TIMEOUT, agreed).await.expect("a leader")
     }
 
     /// As a client does it: whoever leads is asked, until one confirms. On a busy machine, the first leader after a start
@@ -274,7 +274,7 @@ impl Cluster {
                 sleep(Duration::from_millis(20)).await;
             }
         };
-        timeout(LONG, confirmed).await.expect("a leader that confirms");
+        timeout(TIMEOUT, confirmed).await.expect("a leader that confirms");
     }
 
     /// As [`Self::put`] finds its leader.
@@ -283,16 +283,16 @@ impl Cluster {
             loop {
                 let leader = self.node(self.leader().await);
                 if leader.raft.ensure_linearizable().await.is_ok() {
-                    return leader.has(key);
+                    return leader.local_value(key);
                 }
                 sleep(Duration::from_millis(20)).await;
             }
         };
-        timeout(LONG, led).await.expect("a leader that is still the leader")
+        timeout(TIMEOUT, led).await.expect("a leader that is still the leader")
     }
 
-    pub fn term(&self, which: usize) -> u64 {
-        self.node(which).raft.metrics().borrow().current_term
+    pub fn term(&self, index: usize) -> u64 {
+        self.node(index).raft.metrics().borrow().current_term
     }
 }
 
@@ -307,7 +307,7 @@ impl Node {
         self.proposer.propose(put(key, value)).await.is_ok_and(|outcome| outcome.result.is_ok())
     }
 
-    pub fn has(&self, key: &str) -> Option<Bytes> {
+    pub fn local_value(&self, key: &str) -> Option<Bytes> {
         let (_, replies) = self.machine.read(&[Range::of(Keys::One(Bytes::copy_from_slice(key.as_bytes())))]);
         replies.into_iter().next().unwrap().unwrap().kvs.pop().map(|kv| kv.value)
     }
@@ -316,9 +316,9 @@ impl Node {
 pub fn put(key: &str, value: &str) -> Command {
     let put = Put {
         key: Bytes::copy_from_slice(key.as_bytes()),
-        value: What::Set(Bytes::copy_from_slice(value.as_bytes())),
-        lease: What::Set(0),
-        previous: Previous::Unasked,
+        value: Update::Set(Bytes::copy_from_slice(value.as_bytes())),
+        lease: Update::Set(0),
+        previous: Previous::Omit,
     };
     Command::Txn(Txn { then: vec![Op::Put(put)], ..Txn::default() })
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use openraft::storage::{RaftLogStorageExt, RaftStateMachine};
 use openraft::{CommittedLeaderId, EntryPayload, LogId, RaftSnapshotBuilder};
 
-use super::super::{Batch, Entry, LogStore, Machine, open};
+use super::super::{Batch, Entry, LogStore, StateMachine, open};
 use crate::disk::Disk;
 use crate::disk::testing::Scratch;
 use crate::{Command, Expiry, Op, Txn, clock};
@@ -18,7 +18,7 @@ struct Voter {
     _scratch: Scratch,
     disk: Disk,
     log: LogStore,
-    machine: Machine,
+    machine: StateMachine,
 }
 
 impl Voter {
@@ -47,7 +47,7 @@ impl Voter {
 
     /// When the lease ends.
     fn end(&self) -> Duration {
-        self.machine.next_end().expect("a lease")
+        self.machine.next_expiry().expect("a lease")
     }
 }
 
@@ -78,13 +78,13 @@ fn later() -> Duration {
 }
 
 #[tokio::test]
-async fn a_lease_counts_from_when_its_entry_was_received_not_from_when_it_was_applied() {
+async fn lease_counts_from_receipt_not_from_apply() {
     let mut voter = Voter::new();
-    let asked = clock::now();
+    let sent = clock::now();
     voter.receive(&grant(0)).await;
     let received = later();
     voter.apply(&grant(0)).await;
-    assert!(voter.end() >= asked + TTL);
+    assert!(voter.end() >= sent + TTL);
     assert!(voter.end() < received + TTL);
 }
 
@@ -94,18 +94,18 @@ async fn a_renewal_counts_from_when_it_was_received() {
     voter.receive(&grant(0)).await;
     voter.apply(&grant(0)).await;
     let first = voter.end();
-    let asked = later();
+    let sent = later();
     voter.receive(&renewal(1)).await;
     assert_eq!(voter.end(), first);
     voter.apply(&renewal(1)).await;
-    assert!(voter.end() >= asked + TTL);
-    let due = voter.machine.ran_out(voter.end());
+    assert!(voter.end() >= sent + TTL);
+    let due = voter.machine.expired_leases(voter.end());
     assert_eq!(due, [Expiry { lease: LEASE, renewed: 1 }]);
-    assert_eq!(voter.machine.ran_out(voter.end() - Duration::from_nanos(1)), []);
+    assert_eq!(voter.machine.expired_leases(voter.end() - Duration::from_nanos(1)), []);
 }
 
 #[tokio::test]
-async fn who_starts_again_grants_the_whole_time_anew() {
+async fn restart_grants_the_full_ttl() {
     let mut voter = Voter::new();
     voter.receive(&grant(0)).await;
     let mut voter = voter.restarted().await;
@@ -115,16 +115,16 @@ async fn who_starts_again_grants_the_whole_time_anew() {
 }
 
 #[tokio::test]
-async fn what_comes_with_a_snapshot_counts_from_then() {
+async fn lease_in_a_snapshot_counts_from_install() {
     let mut leader = Voter::new();
     leader.receive(&grant(0)).await;
     leader.apply(&grant(0)).await;
     let snapshot = leader.machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
 
     let mut newcomer = Voter::new();
-    let asked = later();
+    let sent = later();
     newcomer.machine.install_snapshot(&snapshot.meta, snapshot.snapshot.clone()).await.unwrap();
-    assert!(newcomer.end() >= asked + TTL);
+    assert!(newcomer.end() >= sent + TTL);
 
     // Who has received the same renewal itself keeps its own count.
     let before = leader.end();
@@ -133,30 +133,30 @@ async fn what_comes_with_a_snapshot_counts_from_then() {
 }
 
 #[tokio::test]
-async fn an_entry_that_was_cut_off_says_nothing_about_the_one_in_its_place() {
+async fn truncated_entry_does_not_date_its_replacement() {
     let mut voter = Voter::new();
     voter.receive(&grant(0)).await;
     voter.receive(&grant(1)).await;
-    let asked = later();
+    let sent = later();
     voter.receive(&grant(0)).await;
     voter.apply(&grant(0)).await;
-    assert!(voter.end() >= asked + TTL);
+    assert!(voter.end() >= sent + TTL);
 }
 
 /// Steps 6 and 7 of the story.
 #[tokio::test]
-async fn a_judgement_that_knew_too_little_ends_nothing() {
+async fn stale_expiry_is_ignored() {
     let mut voter = Voter::new();
     voter.receive(&grant(0)).await;
     voter.apply(&grant(0)).await;
-    let due = voter.machine.ran_out(voter.end());
+    let due = voter.machine.expired_leases(voter.end());
     voter.receive(&renewal(1)).await;
     voter.apply(&renewal(1)).await;
     voter.apply(&entry(2, Command::Expire(due))).await;
     assert_eq!(voter.machine.leases(), [LEASE]);
 
-    let due = voter.machine.ran_out(voter.end());
+    let due = voter.machine.expired_leases(voter.end());
     voter.apply(&entry(3, Command::Expire(due))).await;
     assert!(voter.machine.leases().is_empty());
-    assert_eq!(voter.machine.next_end(), None);
+    assert_eq!(voter.machine.next_expiry(), None);
 }

@@ -18,7 +18,7 @@ fn large(term: u64, index: u64) -> Entry {
 }
 
 #[tokio::test]
-async fn what_does_not_fit_into_memory_is_read_from_the_disk() {
+async fn evicted_entries_are_read_from_disk() {
     let scratch = Scratch::new();
     let disk = Disk::open(scratch.path()).unwrap();
     let (mut log, _) = open(&disk).unwrap();
@@ -45,7 +45,7 @@ async fn what_does_not_fit_into_memory_is_read_from_the_disk() {
 }
 
 #[tokio::test]
-async fn an_own_vote_comes_back_as_not_won_and_anothers_as_it_was() {
+async fn only_own_vote_is_restored_as_uncommitted() {
     let scratch = Scratch::new();
     let mut node = 0;
     for vote in [|own| Vote::new_committed(3, own), |own: u64| Vote::new_committed(4, own.wrapping_add(1))] {

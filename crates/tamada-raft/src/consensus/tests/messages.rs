@@ -7,7 +7,7 @@ use proptest::prelude::*;
 
 use super::super::message::*;
 use super::super::{
-    Backing, Batch, Canvass, Entry, Membership, Place, SnapshotMeta, StoredMembership, TypeConfig, entry,
+    Batch, Entry, Membership, NodeAddr, PreVote, Quorum, SnapshotMeta, StoredMembership, TypeConfig, entry,
 };
 use super::cluster::put;
 use crate::Command;
@@ -25,14 +25,14 @@ fn vote() -> impl Strategy<Value = Vote<u64>> {
 fn membership() -> impl Strategy<Value = Membership> {
     let voters = prop::collection::vec(prop::collection::btree_set(0..9u64, 0..5), 0..3);
     let members =
-        prop::collection::btree_map(0..9u64, "[a-z]{1,9}:[0-9]{1,5}".prop_map(|address| Place { address }), 0..9);
+        prop::collection::btree_map(0..9u64, "[a-z]{1,9}:[0-9]{1,5}".prop_map(|address| NodeAddr { address }), 0..9);
     (voters, members).prop_map(|(voters, members)| Membership::new(voters, members))
 }
 
 fn payload() -> impl Strategy<Value = EntryPayload<TypeConfig>> {
     let command = prop_oneof![
         "[a-z]{0,9}".prop_map(|key| put(&key, "value")),
-        any::<u64>().prop_map(|cluster| Command::Found { cluster }),
+        any::<u64>().prop_map(|cluster| Command::SetClusterId { cluster }),
     ];
     prop_oneof![
         Just(EntryPayload::Blank),
@@ -79,13 +79,13 @@ fn appended() -> impl Strategy<Value = AppendEntriesResponse<u64>> {
 /// All readers. None of them may panic.
 fn read_everything(bytes: &[u8]) {
     let _ = append_from_bytes(bytes);
-    let _ = append_answer_from_bytes(bytes);
+    let _ = append_reply_from_bytes(bytes);
     let _ = vote_from_bytes(bytes);
-    let _ = vote_answer_from_bytes(bytes);
-    let _ = canvass_from_bytes(bytes);
-    let _ = canvass_answer_from_bytes(bytes);
+    let _ = vote_reply_from_bytes(bytes);
+    let _ = pre_vote_from_bytes(bytes);
+    let _ = pre_vote_reply_from_bytes(bytes);
     let _ = snapshot_from_bytes(bytes);
-    let _ = snapshot_answer_from_bytes(bytes);
+    let _ = snapshot_reply_from_bytes(bytes);
     let _ = entry::from_bytes(bytes);
     let _ = entry::vote_from_bytes(bytes);
     let _ = entry::position_from_bytes(bytes);
@@ -94,42 +94,42 @@ fn read_everything(bytes: &[u8]) {
 
 proptest! {
     #[test]
-    fn entries_and_their_answers_arrive(request in append(), answer in appended()) {
-        for backing in [Backing::Majority, Backing::Lost] {
-            let arrived = append_from_bytes(&append_to_bytes(7, backing, &request)).unwrap();
-            prop_assert_eq!(format!("{arrived:?}"), format!("{:?}", (7, backing, &request)));
+    fn append_entries_round_trips(request in append(), answer in appended()) {
+        for quorum in [Quorum::Held, Quorum::Lost] {
+            let arrived = append_from_bytes(&append_to_bytes(7, quorum, &request)).unwrap();
+            prop_assert_eq!(format!("{arrived:?}"), format!("{:?}", (7, quorum, &request)));
         }
-        prop_assert_eq!(append_answer_from_bytes(&append_answer_to_bytes(&answer)).unwrap(), answer);
+        prop_assert_eq!(append_reply_from_bytes(&append_reply_to_bytes(&answer)).unwrap(), answer);
     }
 
     #[test]
-    fn votes_and_their_answers_arrive(vote in vote(), last in prop::option::of(position()), granted: bool) {
+    fn votes_round_trip(vote in vote(), last in prop::option::of(position()), granted: bool) {
         let request = VoteRequest::new(vote, last);
         prop_assert_eq!(vote_from_bytes(&vote_to_bytes(7, &request)).unwrap(), (7, request));
         let answer = VoteResponse::new(vote, last, granted);
-        prop_assert_eq!(vote_answer_from_bytes(&vote_answer_to_bytes(&answer)).unwrap(), answer);
-        let canvass = Canvass { last };
-        prop_assert_eq!(canvass_from_bytes(&canvass_to_bytes(7, &canvass)).unwrap(), (7, canvass));
-        prop_assert_eq!(canvass_answer_from_bytes(&canvass_answer_to_bytes(granted)).unwrap(), granted);
+        prop_assert_eq!(vote_reply_from_bytes(&vote_reply_to_bytes(&answer)).unwrap(), answer);
+        let pre_vote = PreVote { last };
+        prop_assert_eq!(pre_vote_from_bytes(&pre_vote_to_bytes(7, &pre_vote)).unwrap(), (7, pre_vote));
+        prop_assert_eq!(pre_vote_reply_from_bytes(&pre_vote_reply_to_bytes(granted)).unwrap(), granted);
     }
 
     #[test]
-    fn snapshots_and_their_answers_arrive(sender in vote(), snapshot in snapshot()) {
+    fn snapshots_round_trip(sender in vote(), snapshot in snapshot()) {
         let (to, vote, arrived) = snapshot_from_bytes(&snapshot_to_bytes(7, &sender, &snapshot)).unwrap();
         prop_assert_eq!((to, vote), (7, sender));
         prop_assert_eq!((arrived.meta, arrived.snapshot), (snapshot.meta, snapshot.snapshot));
         let answer = SnapshotResponse::new(sender);
-        prop_assert_eq!(snapshot_answer_from_bytes(&snapshot_answer_to_bytes(&answer)).unwrap(), answer);
+        prop_assert_eq!(snapshot_reply_from_bytes(&snapshot_reply_to_bytes(&answer)).unwrap(), answer);
     }
 
     #[test]
-    fn noise_does_no_harm(noise: Vec<u8>) {
+    fn random_bytes_do_not_panic(noise: Vec<u8>) {
         read_everything(&noise);
     }
 
     #[test]
-    fn damaged_messages_do_no_harm(request in append(), snapshot in snapshot(), place: prop::sample::Index, bit in 0..8u8) {
-        for mut bytes in [append_to_bytes(7, Backing::Majority, &request), snapshot_to_bytes(7, &request.vote, &snapshot)] {
+    fn corrupted_messages_do_not_panic(request in append(), snapshot in snapshot(), place: prop::sample::Index, bit in 0..8u8) {
+        for mut bytes in [append_to_bytes(7, Quorum::Held, &request), snapshot_to_bytes(7, &request.vote, &snapshot)] {
             *place.get_mut(&mut bytes) ^= 1 << bit;
             read_everything(&bytes);
             bytes.truncate(place.index(bytes.len()));
@@ -148,7 +148,7 @@ fn entries_with_a_gap_are_refused() {
         entries,
         leader_commit: None,
     };
-    let arrives = |entries| append_from_bytes(&append_to_bytes(7, Backing::Majority, &request(entries)));
+    let arrives = |entries| append_from_bytes(&append_to_bytes(7, Quorum::Held, &request(entries)));
     arrives(vec![entry(5), entry(6)]).unwrap();
     arrives(vec![entry(5), entry(7)]).unwrap_err();
     arrives(vec![entry(6)]).unwrap_err();

@@ -7,14 +7,14 @@ use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::{CommittedLeaderId, EntryPayload, LogId, RaftLogReader, RaftSnapshotBuilder};
 
 use super::super::config::{ENTRIES_KEPT, ENTRIES_PER_SNAPSHOT};
-use super::super::{Batch, Entry, LogStore, Machine, open};
+use super::super::{Batch, Entry, LogStore, StateMachine, open};
 use crate::disk::Disk;
 use crate::disk::testing::Scratch;
-use crate::{Command, Op, Previous, Put, Txn, What};
+use crate::{Command, Op, Previous, Put, Txn, Update};
 
 /// Three members that renew once a second make ten million in five weeks. Set TAMADA_RENEWALS to see them all.
 const RENEWALS: u64 = 30_000;
-const AT_ONCE: u64 = 50;
+const BATCH: u64 = 50;
 const LARGEST: u64 = 32 * 1024 * 1024;
 const LEASE: i64 = 7;
 
@@ -28,9 +28,9 @@ fn renewal(index: u64) -> Entry {
     if index.is_multiple_of(10) {
         then.push(Op::Put(Put {
             key: Bytes::from(format!("/service/batman/members/{}", index / 10 % 3)),
-            value: What::Set(Bytes::from(format!("{index:0300}"))),
-            lease: What::Set(LEASE),
-            previous: Previous::Unasked,
+            value: Update::Set(Bytes::from(format!("{index:0300}"))),
+            lease: Update::Set(LEASE),
+            previous: Previous::Omit,
         }));
     }
     entry(index, Txn { then, ..Txn::default() })
@@ -46,7 +46,7 @@ fn entry(index: u64, txn: Txn) -> Entry {
 }
 
 /// Does what the library does with committed entries.
-async fn commit(log: &mut LogStore, machine: &mut Machine, entries: Vec<Entry>) {
+async fn commit(log: &mut LogStore, machine: &mut StateMachine, entries: Vec<Entry>) {
     let (first, last) = (entries[0].log_id.index, entries[entries.len() - 1].log_id);
     log.blocking_append(entries).await.unwrap();
     log.save_committed(Some(last)).await.unwrap();
@@ -56,7 +56,7 @@ async fn commit(log: &mut LogStore, machine: &mut Machine, entries: Vec<Entry>) 
     }
 }
 
-async fn compact(log: &mut LogStore, machine: &mut Machine, upto: u64) {
+async fn compact(log: &mut LogStore, machine: &mut StateMachine, upto: u64) {
     machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
     if let Some(upto) = upto.checked_sub(ENTRIES_KEPT) {
         log.purge(position(upto)).await.unwrap();
@@ -64,7 +64,7 @@ async fn compact(log: &mut LogStore, machine: &mut Machine, upto: u64) {
 }
 
 #[tokio::test]
-async fn the_folder_does_not_grow_with_the_renewals() {
+async fn renewals_do_not_grow_the_directory() {
     let renewals = std::env::var("TAMADA_RENEWALS").map_or(RENEWALS, |number| number.parse().unwrap());
     let scratch = Scratch::new();
     let disk = Disk::open(scratch.path()).unwrap();
@@ -73,13 +73,13 @@ async fn the_folder_does_not_grow_with_the_renewals() {
     commit(&mut log, &mut machine, vec![grant()]).await;
     let (mut largest, mut index) = (0, 1);
     while index < renewals {
-        commit(&mut log, &mut machine, (index..index + AT_ONCE).map(renewal).collect()).await;
-        index += AT_ONCE;
-        if index % ENTRIES_PER_SNAPSHOT < AT_ONCE {
+        commit(&mut log, &mut machine, (index..index + BATCH).map(renewal).collect()).await;
+        index += BATCH;
+        if index % ENTRIES_PER_SNAPSHOT < BATCH {
             compact(&mut log, &mut machine, index).await;
         }
         largest = largest.max(disk.bytes());
-        if index % (renewals / 10) < AT_ONCE {
+        if index % (renewals / 10) < BATCH {
             println!("{index} renewals, {:.0} s, {} KiB", began.elapsed().as_secs_f32(), disk.bytes() / 1024);
         }
     }

@@ -3,13 +3,13 @@
 use openraft::{LogIdOptionExt, RaftMetrics};
 use tokio::time::timeout;
 
-use super::super::Place;
-use super::cluster::{Cluster, LONG};
+use super::super::NodeAddr;
+use super::cluster::{Cluster, TIMEOUT};
 
-type Metrics = RaftMetrics<u64, Place>;
+type Metrics = RaftMetrics<u64, NodeAddr>;
 
 #[tokio::test]
-async fn what_one_voter_alone_confirmed_is_there_after_a_restart() {
+async fn single_voter_keeps_commits_across_restart() {
     let mut cluster = Cluster::of(1).await;
     let me = cluster.node(0).disk.identity();
     cluster.node(0).put("a", "1").await;
@@ -26,7 +26,7 @@ async fn what_one_voter_alone_confirmed_is_there_after_a_restart() {
 
 /// The library would let it lead at once, with what it had saved of how far it had committed.
 #[tokio::test]
-async fn a_leader_that_starts_again_has_to_be_elected_again() {
+async fn restarted_leader_must_be_reelected() {
     let mut cluster = Cluster::of(1).await;
     let term = cluster.term(0);
     cluster.stop(0).await;
@@ -37,14 +37,14 @@ async fn a_leader_that_starts_again_has_to_be_elected_again() {
 }
 
 #[tokio::test]
-async fn what_three_confirmed_is_there_after_all_were_stopped() {
+async fn commits_survive_a_restart_of_all_voters() {
     let mut cluster = Cluster::of(3).await;
     for number in 0..20 {
         cluster.put(&format!("key-{number}"), "x").await;
     }
     cluster.stop_all().await;
-    for which in 0..3 {
-        cluster.start(which).await;
+    for index in 0..3 {
+        cluster.start(index).await;
     }
     for number in 0..20 {
         assert_eq!(cluster.get(&format!("key-{number}")).await.unwrap(), "x");
@@ -73,7 +73,7 @@ async fn large_entries_do_not_fill_the_disk() {
 
 /// Its log ends where the others' has been thrown away.
 #[tokio::test]
-async fn who_was_away_for_long_is_sent_the_keys_as_a_whole() {
+async fn lagging_follower_receives_a_snapshot() {
     let mut cluster = Cluster::of(3).await;
     let leader = cluster.leader().await;
     let away = (leader + 1) % 3;
@@ -81,7 +81,7 @@ async fn who_was_away_for_long_is_sent_the_keys_as_a_whole() {
     cluster.node(leader).put("a", "1").await;
     let last = cluster.node(leader).raft.metrics().borrow().last_log_index;
     cluster.node(leader).raft.trigger().snapshot().await.unwrap();
-    let long = Some(LONG);
+    let long = Some(TIMEOUT);
     let snapshot = |metrics: &Metrics| metrics.snapshot.index() >= last;
     cluster.node(leader).raft.wait(long).metrics(snapshot, "a snapshot").await.unwrap();
     cluster.node(leader).raft.trigger().purge_log(last.unwrap()).await.unwrap();
@@ -91,10 +91,10 @@ async fn who_was_away_for_long_is_sent_the_keys_as_a_whole() {
 
     cluster.start(away).await;
     let revision = cluster.node(leader).machine.revision();
-    timeout(LONG, cluster.node(away).machine.reached(revision)).await.expect("the keys arrive");
-    assert_eq!(cluster.node(away).has("a").unwrap(), "1");
+    timeout(TIMEOUT, cluster.node(away).machine.wait_for_revision(revision)).await.expect("the keys arrive");
+    assert_eq!(cluster.node(away).local_value("a").unwrap(), "1");
     cluster.stop(away).await;
     cluster.start(away).await;
-    assert_eq!(cluster.node(away).has("a").unwrap(), "1");
+    assert_eq!(cluster.node(away).local_value("a").unwrap(), "1");
     cluster.stop_all().await;
 }

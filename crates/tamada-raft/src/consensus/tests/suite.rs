@@ -1,13 +1,13 @@
 use openraft::testing::{StoreBuilder, Suite};
 
-use super::super::{LogStore, Machine, StorageError, TypeConfig, open};
+use super::super::{LogStore, StateMachine, StorageError, TypeConfig, open};
 use crate::disk::Disk;
 use crate::disk::testing::Scratch;
 
 struct Builder;
 
-impl StoreBuilder<TypeConfig, LogStore, Machine, Scratch> for Builder {
-    async fn build(&self) -> Result<(Scratch, LogStore, Machine), StorageError> {
+impl StoreBuilder<TypeConfig, LogStore, StateMachine, Scratch> for Builder {
+    async fn build(&self) -> Result<(Scratch, LogStore, StateMachine), StorageError> {
         let scratch = Scratch::new();
         let (log, machine) = open(&Disk::open(scratch.path()).unwrap()).unwrap();
         Ok((scratch, log, machine))
@@ -15,6 +15,6 @@ impl StoreBuilder<TypeConfig, LogStore, Machine, Scratch> for Builder {
 }
 
 #[test]
-fn the_library_finds_nothing_wrong_with_our_storage() {
+fn openraft_storage_suite_passes() {
     Suite::test_all(Builder).unwrap();
 }

@@ -8,17 +8,17 @@ use tokio::time::timeout;
 
 use super::super::testing::{Faults, Scratch};
 use super::super::{Disk, Health};
-use super::{Progress, kept};
+use super::{Progress, stored};
 
 const LONG: Duration = Duration::from_secs(60);
 
 fn open(scratch: &Scratch) -> (Disk, Arc<Faults>) {
     let faults = Arc::new(Faults::default());
-    (Disk::open_on(scratch.path(), Some(faults.clone())).unwrap(), faults)
+    (Disk::open_with_faults(scratch.path(), Some(faults.clone())).unwrap(), faults)
 }
 
 fn found(scratch: &Scratch) -> Progress {
-    Progress::found(&kept(&Disk::open(scratch.path()).unwrap()))
+    Progress::found(&stored(&Disk::open(scratch.path()).unwrap()))
 }
 
 async fn until(disk: &Disk, which: impl FnMut(&Health) -> bool) -> Health {
@@ -28,7 +28,7 @@ async fn until(disk: &Disk, which: impl FnMut(&Health) -> bool) -> Health {
 }
 
 #[tokio::test]
-async fn a_full_disk_confirms_nothing_and_goes_on_by_itself_when_there_is_room() {
+async fn full_disk_blocks_writes_until_there_is_space() {
     let scratch = Scratch::new();
     let (disk, faults) = open(&scratch);
     let (first, changes) = Progress::default().step(5);
@@ -45,13 +45,13 @@ async fn a_full_disk_confirms_nothing_and_goes_on_by_itself_when_there_is_room()
 
     faults.fail_writes(None);
     timeout(LONG, write).await.unwrap().unwrap().unwrap();
-    assert_eq!(until(&disk, |health| *health == Health::Well).await, Health::Well);
+    assert_eq!(until(&disk, |health| *health == Health::Ok).await, Health::Ok);
     disk.close().await;
     assert_eq!(found(&scratch), second);
 }
 
 #[tokio::test]
-async fn a_full_disk_does_not_hold_up_the_end() {
+async fn full_disk_does_not_block_close() {
     let scratch = Scratch::new();
     let (disk, faults) = open(&scratch);
     let (first, changes) = Progress::default().step(5);
@@ -69,7 +69,7 @@ async fn a_full_disk_does_not_hold_up_the_end() {
 }
 
 #[tokio::test]
-async fn a_sync_that_failed_is_not_tried_again() {
+async fn failed_fsync_is_not_retried() {
     let scratch = Scratch::new();
     let (disk, faults) = open(&scratch);
     let (first, changes) = Progress::default().step(5);
@@ -77,8 +77,8 @@ async fn a_sync_that_failed_is_not_tried_again() {
     faults.fail_syncs(Some(ErrorKind::Other));
     let (second, changes) = first.step(5);
     disk.save(changes).await.unwrap_err();
-    let Health::Failing(why) = until(&disk, |health| matches!(health, Health::Failing(_))).await else { panic!() };
-    assert!(why.contains("this node stops"), "{why}");
+    let Health::Failed(reason) = until(&disk, |health| matches!(health, Health::Failed(_))).await else { panic!() };
+    assert!(reason.contains("this node stops"), "{reason}");
 
     faults.fail_syncs(None);
     let (_, changes) = first.step(5);
@@ -90,7 +90,7 @@ async fn a_sync_that_failed_is_not_tried_again() {
 }
 
 #[tokio::test]
-async fn a_disk_that_cannot_be_written_ends_the_voter() {
+async fn write_error_marks_the_disk_failed() {
     let scratch = Scratch::new();
     let (disk, faults) = open(&scratch);
     let (first, changes) = Progress::default().step(5);
@@ -98,14 +98,14 @@ async fn a_disk_that_cannot_be_written_ends_the_voter() {
     faults.fail_writes(Some(ErrorKind::Other));
     let (_, changes) = first.step(5);
     disk.save(changes).await.unwrap_err();
-    until(&disk, |health| matches!(health, Health::Failing(_))).await;
+    until(&disk, |health| matches!(health, Health::Failed(_))).await;
     faults.fail_writes(None);
     disk.close().await;
     assert_eq!(found(&scratch), first);
 }
 
 #[tokio::test]
-async fn what_is_asked_while_the_disk_syncs_is_synced_together() {
+async fn concurrent_writes_share_an_fsync() {
     let scratch = Scratch::new();
     let (disk, faults) = open(&scratch);
     faults.slow_down(Duration::from_millis(200));

@@ -9,20 +9,20 @@ use std::time::{Duration, Instant};
 
 use super::super::Disk;
 use super::super::testing::Scratch;
-use super::{Progress, kept};
+use super::{Progress, stored};
 
 const ROUNDS: usize = 12;
 /// In the child's environment: where it writes.
 const FOLDER: &str = "TAMADA_TEST_WRITES_TO";
 
 #[tokio::test]
-async fn what_was_confirmed_outlives_kills() {
+async fn acknowledged_writes_survive_sigkill() {
     let scratch = Scratch::new();
     let mut confirmed = Progress::default();
     for _ in 0..ROUNDS {
         confirmed = killed_while_writing(scratch.path(), confirmed);
         let disk = Disk::open(scratch.path()).unwrap();
-        let found = Progress::found(&kept(&disk));
+        let found = Progress::found(&stored(&disk));
         assert!(found.is_not_behind(confirmed), "{found:?} is behind {confirmed:?}");
         disk.close().await;
     }
@@ -32,16 +32,16 @@ async fn what_was_confirmed_outlives_kills() {
 /// Returns the last progress that the child told of.
 fn killed_while_writing(folder: &Path, mut confirmed: Progress) -> Progress {
     let mut child = writer(folder);
-    let mut told = BufReader::new(child.stdout.take().unwrap());
+    let mut stdout = BufReader::new(child.stdout.take().unwrap());
     for _ in 0..fastrand::u32(1..40) {
-        confirmed = next_told(&mut told).expect("the child writes until it is killed");
+        confirmed = next_progress(&mut stdout).expect("the child writes until it is killed");
     }
     let moment = Instant::now() + Duration::from_micros(fastrand::u64(..4_000));
     while Instant::now() < moment {
         std::hint::spin_loop();
     }
     child.kill().unwrap();
-    while let Some(progress) = next_told(&mut told) {
+    while let Some(progress) = next_progress(&mut stdout) {
         confirmed = progress;
     }
     assert_eq!(child.wait().unwrap().signal(), Some(libc::SIGKILL));
@@ -55,10 +55,10 @@ fn writer(folder: &Path) -> Child {
 }
 
 /// Passes over what the test harness says. A line that was cut short does not count.
-fn next_told(told: &mut BufReader<ChildStdout>) -> Option<Progress> {
+fn next_progress(stdout: &mut BufReader<ChildStdout>) -> Option<Progress> {
     loop {
         let mut line = String::new();
-        if told.read_line(&mut line).unwrap() == 0 {
+        if stdout.read_line(&mut line).unwrap() == 0 {
             return None;
         }
         let Some(numbers) = line.strip_suffix(" confirmed\n") else { continue };
@@ -73,7 +73,7 @@ fn next_told(told: &mut BufReader<ChildStdout>) -> Option<Progress> {
 async fn the_child_that_writes() {
     let Some(folder) = std::env::var_os(FOLDER) else { return };
     let disk = Disk::open(Path::new(&folder)).unwrap();
-    let mut progress = Progress::found(&kept(&disk));
+    let mut progress = Progress::found(&stored(&disk));
     let mut out = fs::File::options().write(true).open("/dev/stdout").unwrap();
     loop {
         let (next, changes) = progress.step(fastrand::u64(..));

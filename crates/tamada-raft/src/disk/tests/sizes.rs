@@ -8,7 +8,7 @@ use super::super::{Change, Disk};
 const MIB: u64 = 1024 * 1024;
 
 fn snapshot(length: u64) -> Change {
-    Change::Snapshot { about: Bytes::from_static(b"about"), content: vec![7; length as usize].into() }
+    Change::Snapshot { meta: Bytes::from_static(b"about"), content: vec![7; length as usize].into() }
 }
 
 #[tokio::test]

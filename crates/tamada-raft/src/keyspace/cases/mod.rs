@@ -17,11 +17,11 @@ use parse::Line;
 const BAR: &str = "----";
 
 #[test]
-fn each_log_does_what_is_expected() {
+fn text_cases() {
     let mut differences = String::new();
     for path in files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/keyspace/cases")) {
         let text = std::fs::read_to_string(&path).expect("the folder has just listed it");
-        let fresh: Vec<String> = text.trim_end().split("\n\n").map(answered).collect();
+        let fresh: Vec<String> = text.trim_end().split("\n\n").map(run_block).collect();
         let fresh = fresh.join("\n\n") + "\n";
         if rewrites() {
             std::fs::write(&path, &fresh).expect("a case file can be written");
@@ -33,22 +33,22 @@ fn each_log_does_what_is_expected() {
 }
 
 /// The block with its answer; a block without a bar is there for the reader only.
-fn answered(block: &str) -> String {
+fn run_block(block: &str) -> String {
     let Some((log, _)) = block.split_once(BAR) else { return block.to_owned() };
-    let mut scene = Scene::default();
+    let mut fixture = Fixture::default();
     let lines = log.lines().filter(|line| !line.starts_with('#'));
-    let told: Vec<String> = lines.flat_map(|line| scene.go_on(line)).collect();
-    format!("{log}{BAR}\n{}", told.join("\n")).trim_end().to_owned()
+    let output: Vec<String> = lines.flat_map(|line| fixture.run_line(line)).collect();
+    format!("{log}{BAR}\n{}", output.join("\n")).trim_end().to_owned()
 }
 
 #[derive(Default)]
-struct Scene {
+struct Fixture {
     space: Keyspace,
     index: u64,
 }
 
-impl Scene {
-    fn go_on(&mut self, line: &str) -> Vec<String> {
+impl Fixture {
+    fn run_line(&mut self, line: &str) -> Vec<String> {
         match parse::line(line) {
             Line::Entry(command) => {
                 self.index += 1;

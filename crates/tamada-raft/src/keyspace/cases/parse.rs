@@ -20,7 +20,7 @@ use std::vec;
 use bytes::Bytes;
 
 use crate::txn::{
-    Command, Compare, Delete, Expiry, Is, Keys, LeaseId, Op, Operand, Part, Previous, Put, Range, Revision, Txn, What,
+    Command, Compare, Delete, Expiry, Is, Keys, LeaseId, Op, Operand, Part, Previous, Put, Range, Revision, Txn, Update,
 };
 
 pub enum Line {
@@ -35,18 +35,18 @@ pub fn line(text: &str) -> Line {
     let spaced =
         [";", ",", "[", "]"].iter().fold(text.to_owned(), |text, mark| text.replace(mark, &format!(" {mark} ")));
     let words: Vec<String> = spaced.split_whitespace().map(str::to_owned).collect();
-    let mut words = Words { words: words.into_iter().peekable(), text };
+    let mut words = Tokens { words: words.into_iter().peekable(), text };
     let line = words.line();
     assert_eq!(words.words.next(), None, "too much: {text}");
     line
 }
 
-struct Words<'a> {
+struct Tokens<'a> {
     words: Peekable<vec::IntoIter<String>>,
     text: &'a str,
 }
 
-impl Words<'_> {
+impl Tokens<'_> {
     fn line(&mut self) -> Line {
         let command = match self.words.peek().map(String::as_str) {
             Some("read") => {
@@ -68,7 +68,7 @@ impl Words<'_> {
             }
             Some("expire") => Command::Expire(self.expiries()),
             Some("compact") => Command::Compact(self.number_after("compact")),
-            Some("found") => Command::Found { cluster: self.number_after("found") },
+            Some("found") => Command::SetClusterId { cluster: self.number_after("found") },
             Some("invite") => Command::Invite { address: self.word_after("invite") },
             Some("disinvite") => Command::Disinvite { address: self.word_after("disinvite") },
             Some(_) | None => Command::Txn(self.txn()),
@@ -77,21 +77,21 @@ impl Words<'_> {
     }
 
     fn txn(&mut self) -> Txn {
-        if !self.takes("if") {
+        if !self.accept("if") {
             return Txn { then: self.ops(), ..Txn::default() };
         }
         let mut when = vec![self.compare()];
-        while self.takes(",") {
+        while self.accept(",") {
             when.push(self.compare());
         }
-        let then = if self.takes("then") { self.ops() } else { Vec::new() };
-        let otherwise = if self.takes("else") { self.ops() } else { Vec::new() };
+        let then = if self.accept("then") { self.ops() } else { Vec::new() };
+        let otherwise = if self.accept("else") { self.ops() } else { Vec::new() };
         Txn { when, then, otherwise }
     }
 
     fn ops(&mut self) -> Vec<Op> {
         let mut ops = vec![self.op()];
-        while self.takes(";") {
+        while self.accept(";") {
             ops.push(self.op());
         }
         ops
@@ -116,9 +116,9 @@ impl Words<'_> {
 
     fn range(&mut self) -> Range {
         let keys = self.keys();
-        let at = self.takes("at").then(|| self.number());
-        let limit = if self.takes("limit") { self.number() } else { 0 };
-        let part = match (self.takes("names"), self.takes("count")) {
+        let at = self.accept("at").then(|| self.number());
+        let limit = if self.accept("limit") { self.number() } else { 0 };
+        let part = match (self.accept("names"), self.accept("count")) {
             (true, _) => Part::KeysOnly,
             (false, true) => Part::CountOnly,
             (false, false) => Part::Whole,
@@ -129,15 +129,15 @@ impl Words<'_> {
     fn put(&mut self) -> Put {
         let key = bytes(&self.word());
         let value = kept_or(self.word(), |value| bytes(&value));
-        let lease = match self.takes("under") {
+        let lease = match self.accept("under") {
             true => kept_or(self.word(), |id| self.parsed(&id)),
-            false => What::Set(0),
+            false => Update::Set(0),
         };
         Put { key, value, lease, previous: self.previous() }
     }
 
     fn previous(&mut self) -> Previous {
-        if self.takes("tell") { Previous::Asked } else { Previous::Unasked }
+        if self.accept("tell") { Previous::Return } else { Previous::Omit }
     }
 
     fn compare(&mut self) -> Compare {
@@ -163,11 +163,11 @@ impl Words<'_> {
 
     fn expiries(&mut self) -> Vec<Expiry> {
         self.expect("expire");
-        let mut judged = Vec::new();
+        let mut expiries = Vec::new();
         loop {
-            judged.push(Expiry { lease: self.id(), renewed: self.number_after("renewed") });
-            if !self.takes(",") {
-                return judged;
+            expiries.push(Expiry { lease: self.id(), renewed: self.number_after("renewed") });
+            if !self.accept(",") {
+                return expiries;
             }
         }
     }
@@ -204,17 +204,17 @@ impl Words<'_> {
         self.words.next().unwrap_or_else(|| panic!("there is more to say: {}", self.text))
     }
 
-    fn takes(&mut self, word: &str) -> bool {
+    fn accept(&mut self, word: &str) -> bool {
         self.words.next_if(|next| next == word).is_some()
     }
 
     fn expect(&mut self, word: &str) {
-        assert!(self.takes(word), "{word} was expected: {}", self.text);
+        assert!(self.accept(word), "{word} was expected: {}", self.text);
     }
 }
 
-fn kept_or<T>(word: String, set: impl FnOnce(String) -> T) -> What<T> {
-    if word == "keep" { What::Keep } else { What::Set(set(word)) }
+fn kept_or<T>(word: String, set: impl FnOnce(String) -> T) -> Update<T> {
+    if word == "keep" { Update::Keep } else { Update::Set(set(word)) }
 }
 
 fn keys_of(word: &str) -> Keys {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::super::{Applied, Compacted, Keyspace, LeaseRecord, LeaseTouched};
+use super::super::{Applied, Compacted, Keyspace, LeaseEvent, LeaseRecord};
 use crate::txn::{Change, ChangeKind, KeyValue, OpReply, RangeReply, Refusal, Revision, TxnReply};
 
 /// One line for the outcome, and one for each thing that happened.
@@ -50,7 +50,7 @@ pub fn store(space: &Keyspace) -> String {
 
 fn txn(reply: &TxnReply) -> String {
     let replies: Vec<String> = reply.replies.iter().map(op).collect();
-    format!("{}: {}", if reply.held { "yes" } else { "no" }, replies.join("; ")).trim_end_matches(": ").to_owned()
+    format!("{}: {}", if reply.succeeded { "yes" } else { "no" }, replies.join("; ")).trim_end_matches(": ").to_owned()
 }
 
 fn op(reply: &OpReply) -> String {
@@ -93,11 +93,11 @@ fn key_value(kv: &KeyValue) -> String {
     format!("{key}={value} @{created}-{modified} v{version}{lease}")
 }
 
-fn touched(lease: &LeaseTouched) -> String {
+fn touched(lease: &LeaseEvent) -> String {
     match lease {
-        LeaseTouched::Granted { id, ttl } => format!("lease {id} granted for {ttl:?}"),
-        LeaseTouched::Renewed { id } => format!("lease {id} renewed"),
-        LeaseTouched::Ended { id } => format!("lease {id} ended"),
+        LeaseEvent::Granted { id, ttl } => format!("lease {id} granted for {ttl:?}"),
+        LeaseEvent::Renewed { id } => format!("lease {id} renewed"),
+        LeaseEvent::Ended { id } => format!("lease {id} ended"),
     }
 }
 

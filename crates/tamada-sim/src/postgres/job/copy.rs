@@ -4,18 +4,18 @@ use std::time::Duration;
 
 use tamada_model::{JobEnd, Role, State};
 
-use super::{Doing, Task, Turn};
+use super::{Activity, Progress, Task};
 use crate::Host;
 use crate::postgres::node::{Data, Files};
-use crate::postgres::{Fleet, Life, Net, Remover};
+use crate::postgres::{Incarnation, Net, PgModel, Remover};
 
-const PAUSE: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-impl Fleet {
-    pub(super) fn copy(&mut self, host: Host, from: Option<Host>, by: Remover, attempt: u8) -> Turn {
+impl PgModel {
+    pub(super) fn copy(&mut self, host: Host, from: Option<Host>, by: Remover, attempt: u8) -> Progress {
         if attempt == 1 {
-            self.enter(host, State::CreatingReplica);
-            self.node_mut(host).notes.forget_data();
+            self.set_state(host, State::CreatingReplica);
+            self.node_mut(host).supervisor.forget_data();
             self.set_role(host, Role::Uninitialized);
         }
         let Some(from) = from else {
@@ -25,15 +25,15 @@ impl Fleet {
         if self.is_cancelled(host) {
             return self.copy_failed(host, JobEnd::Cancelled);
         }
-        let takes = self.takes(host, 20, 100);
-        self.works(host, takes, Doing::Connecting { from, by, attempt })
+        let delay = self.duration_of(host, 20, 100);
+        self.work_for(host, delay, Activity::Connecting { from, by, attempt })
     }
 
-    pub(super) fn source_found(&mut self, host: Host, from: Host, net: &mut dyn Net) -> Turn {
-        if self.can_be_asked(host, from, net) {
-            return Turn::Next;
+    pub(super) fn source_found(&mut self, host: Host, from: Host, net: &mut dyn Net) -> Progress {
+        if self.is_reachable(host, from, net) {
+            return Progress::Next;
         }
-        self.not_now(host, "not reinitialized, and nothing removed: the source lets nobody in")
+        self.postpone(host, "not reinitialized, and nothing removed: the source lets nobody in")
     }
 
     pub(super) fn begin_copying(
@@ -43,35 +43,35 @@ impl Fleet {
         by: Remover,
         attempt: u8,
         net: &mut dyn Net,
-    ) -> Turn {
-        if !self.can_be_asked(host, from, net) || self.node(from).files().is_none() {
-            return self.copy_again(host, from, by, attempt);
+    ) -> Progress {
+        if !self.is_reachable(host, from, net) || self.node(from).files().is_none() {
+            return self.retry_copy(host, from, by, attempt);
         }
-        let life = self.node(from).life;
-        let takes = self.takes(host, 2000, 20_000);
-        self.works(host, takes, Doing::Copying { from, life, by, attempt })
+        let incarnation = self.node(from).incarnation;
+        let delay = self.duration_of(host, 2000, 20_000);
+        self.work_for(host, delay, Activity::Copying { from, incarnation, by, attempt })
     }
 
     pub(super) fn copied(
         &mut self,
         host: Host,
         from: Host,
-        life: Life,
+        incarnation: Incarnation,
         by: Remover,
         attempt: u8,
         net: &mut dyn Net,
-    ) -> Turn {
+    ) -> Progress {
         let faults = &mut self.node_mut(host).faults;
         let fails = faults.clones_fail > 0 || faults.disk_full;
         faults.clones_fail = faults.clones_fail.saturating_sub(1);
-        let whole = self.can_be_asked(host, from, net) && self.node(from).life == life;
-        let Some(source) = self.node(from).files().filter(|_| whole && !fails).cloned() else {
-            return self.copy_again(host, from, by, attempt);
+        let source_is_intact = self.is_reachable(host, from, net) && self.node(from).incarnation == incarnation;
+        let Some(source) = self.node(from).files().filter(|_| source_is_intact && !fails).cloned() else {
+            return self.retry_copy(host, from, by, attempt);
         };
         let wal_from = self.copied_from(&source);
         let node = self.node_mut(host);
         node.data = Data::Files(Box::new(Files {
-            signal: false,
+            standby_signal: false,
             upstream: None,
             backup_label: true,
             unfinished_rewind: None,
@@ -81,28 +81,28 @@ impl Fleet {
             wal_from_when_slot_made: wal_from,
             ..source
         }));
-        node.notes.forget_data();
-        self.enter(host, State::Stopped);
-        Turn::Next
+        node.supervisor.forget_data();
+        self.set_state(host, State::Stopped);
+        Progress::Next
     }
 
-    fn copy_again(&mut self, host: Host, from: Host, by: Remover, attempt: u8) -> Turn {
+    fn retry_copy(&mut self, host: Host, from: Host, by: Remover, attempt: u8) -> Progress {
         if attempt == 1 {
-            return self.works(host, PAUSE, Doing::Pausing { from, by });
+            return self.work_for(host, RETRY_DELAY, Activity::WaitingToRetry { from, by });
         }
         let why = "pg_basebackup failed twice; its messages are in our log";
         self.copy_failed(host, JobEnd::Failed(why.to_owned()))
     }
 
     /// What there is of it is removed.
-    pub(super) fn copy_failed(&mut self, host: Host, end: JobEnd) -> Turn {
-        self.enter(host, State::Stopped);
+    pub(super) fn copy_failed(&mut self, host: Host, end: JobEnd) -> Progress {
+        self.set_state(host, State::Stopped);
         self.remove(host, Remover::Clone, Data::None);
         self.set_role(host, Role::Uninitialized);
         if let Some(work) = &mut self.node_mut(host).work {
-            work.then.retain(|task| matches!(task, Task::FireRoleChange));
+            work.remaining.retain(|task| matches!(task, Task::FireRoleChange));
         }
         self.finish(host, end);
-        Turn::Waits
+        Progress::Waits
     }
 }

@@ -4,19 +4,19 @@ use std::time::Duration;
 
 use tamada_model::{JobEnd, Role};
 
-use super::{Doing, Turn};
+use super::{Activity, Progress};
 use crate::Host;
-use crate::postgres::Fleet;
+use crate::postgres::PgModel;
 
-impl Fleet {
-    pub(super) fn promote(&mut self, host: Host, wait: Duration) -> Turn {
-        let role = self.node(host).notes.role;
+impl PgModel {
+    pub(super) fn promote(&mut self, host: Host, wait: Duration) -> Progress {
+        let role = self.node(host).supervisor.role;
         if role == Role::Primary {
-            return Turn::Next;
+            return Progress::Next;
         }
         if self.is_cancelled(host) {
             self.finish(host, JobEnd::Cancelled);
-            return Turn::Waits;
+            return Progress::Waits;
         }
         let refused = self.pg_ctl_promote(host).err();
         if role != Role::Promoted {
@@ -24,21 +24,21 @@ impl Fleet {
                 return self.fails(host, why);
             }
             self.set_role(host, Role::Promoted);
-            self.node_mut(host).notes.fire();
+            self.node_mut(host).supervisor.fire_callback();
         }
         if self.node(host).is_writable() {
             self.is_promoted(host);
-            return Turn::Next;
+            return Progress::Next;
         }
         if self.node(host).server.is_none() {
             self.ends_with(host, JobEnd::StillStarting);
-            return Turn::Next;
+            return Progress::Next;
         }
-        self.waits_for(host, Doing::Promoting, Some(wait))
+        self.waits_for(host, Activity::Promoting, Some(wait))
     }
 
     pub(super) fn is_promoted(&mut self, host: Host) {
-        self.end_strangers(host);
+        self.terminate_diverged_walsenders(host);
         self.set_role(host, Role::Primary);
     }
 }

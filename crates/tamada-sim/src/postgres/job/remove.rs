@@ -2,27 +2,27 @@
 
 use tamada_model::{Role, State};
 
-use super::Turn;
+use super::Progress;
 use crate::Host;
 use crate::postgres::node::Data;
-use crate::postgres::{Fleet, Remover};
+use crate::postgres::{PgModel, Remover};
 
-impl Fleet {
-    pub(super) fn check_empty(&mut self, host: Host) -> Turn {
+impl PgModel {
+    pub(super) fn check_empty(&mut self, host: Host) -> Progress {
         match &self.node(host).data {
-            Data::None | Data::Partial => Turn::Next,
+            Data::None | Data::Partial => Progress::Next,
             Data::Files(_) => self.fails(host, "the data directory is not empty"),
         }
     }
 
-    pub(super) fn remove_by_job(&mut self, host: Host, by: Remover) -> Turn {
+    pub(super) fn remove_by_job(&mut self, host: Host, by: Remover) -> Progress {
         self.remove(host, by, Data::None);
         self.set_role(host, Role::Uninitialized);
         match by {
-            Remover::AbandonBootstrap => self.node_mut(host).notes.bootstrapping = false,
-            Remover::RemoveData => self.enter(host, State::Stopped),
-            Remover::Clone | Remover::Reinitialize | Remover::Hand => {}
+            Remover::AbandonBootstrap => self.node_mut(host).supervisor.bootstrapping = false,
+            Remover::RemoveData => self.set_state(host, State::Stopped),
+            Remover::Clone | Remover::Reinitialize | Remover::Manual => {}
         }
-        Turn::Next
+        Progress::Next
     }
 }

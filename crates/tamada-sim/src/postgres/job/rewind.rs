@@ -5,11 +5,11 @@
 
 use tamada_model::{CheckpointFirst, ControlState, JobEnd, State, Stop, StopMode, Timeline};
 
-use super::{Doing, Task, Tell, Turn};
+use super::{Activity, Callbacks, Progress, Task};
 use crate::Host;
-use crate::plant::Planted;
+use crate::mutant::ModelMutant;
 use crate::postgres::node::{Control, Data, Files};
-use crate::postgres::{Fleet, Life, Net, News, Remover};
+use crate::postgres::{Incarnation, Net, PgEvent, PgModel, Remover};
 use crate::wal::BranchId;
 
 /// After so many an agent leaves it to an operator.
@@ -21,7 +21,7 @@ enum Compared {
     /// Both are what they are; the files can be made equal.
     Forked,
     /// By their numbers they parted later than they did.
-    Mistaken,
+    WrongForkPoint,
     Impossible(&'static str),
 }
 
@@ -34,16 +34,16 @@ enum Ended {
     AsStandby,
 }
 
-impl Fleet {
+impl PgModel {
     pub(super) fn begin_rewind(
         &mut self,
         host: Host,
         from: Option<Host>,
         compared: Option<Timeline>,
         trusted: bool,
-    ) -> Turn {
+    ) -> Progress {
         let Some(from) = from.filter(|from| *from != host) else {
-            return self.not_now(host, "there is no server with an address to rewind from");
+            return self.postpone(host, "there is no server with an address to rewind from");
         };
         if self.node(host).server.is_some() {
             let fast = Stop {
@@ -54,21 +54,21 @@ impl Fleet {
                 purpose: "rewind".to_owned(),
             };
             let again = Task::Rewind { from: Some(from), compared, trusted };
-            self.first(host, [Task::Stop(fast, Tell::Yes), again].into_iter());
-            return Turn::Next;
+            self.push_front(host, [Task::Stop(fast, Callbacks::Fire), again].into_iter());
+            return Progress::Next;
         }
-        let takes = self.takes(host, 5, 50);
-        self.works(host, takes, Doing::CheckingSource { from, compared, trusted })
+        let delay = self.duration_of(host, 5, 50);
+        self.work_for(host, delay, Activity::CheckingSource { from, compared, trusted })
     }
 
-    pub(super) fn not_now(&mut self, host: Host, why: impl Into<String>) -> Turn {
-        self.finish(host, JobEnd::NotNow(why.into()));
-        Turn::Waits
+    pub(super) fn postpone(&mut self, host: Host, why: impl Into<String>) -> Progress {
+        self.finish(host, JobEnd::Deferred(why.into()));
+        Progress::Waits
     }
 
     /// The source must be a primary that has made its first checkpoint.
     fn check_source(&mut self, host: Host, from: Host, trusted: bool, net: &mut dyn Net) -> Result<(), &'static str> {
-        if !self.can_be_asked(host, from, net) {
+        if !self.is_reachable(host, from, net) {
             return Err("not accessible or not healthy: it does not answer");
         }
         if !self.node(from).is_writable() {
@@ -77,7 +77,7 @@ impl Fleet {
         if trusted || self.has_checkpoint(from) {
             return Ok(());
         }
-        if !self.traits.rewind_may_checkpoint {
+        if !self.config.rewind_may_checkpoint {
             return Err("leader has not run a checkpoint yet");
         }
         self.checkpoint_online(from, net);
@@ -91,23 +91,23 @@ impl Fleet {
         compared: Option<Timeline>,
         trusted: bool,
         net: &mut dyn Net,
-    ) -> Turn {
+    ) -> Progress {
         if let Err(why) = self.check_source(host, from, trusted, net) {
-            if self.traits.plants.has(Planted::RemovedBeforeCopy) {
+            if self.config.mutation.has(ModelMutant::RemovedBeforeCopy) {
                 self.remove(host, Remover::Clone, Data::None);
             }
-            return self.not_now(host, why);
+            return self.postpone(host, why);
         }
-        self.enter(host, State::Stopped);
-        let life = self.node(from).life;
+        self.set_state(host, State::Stopped);
+        let incarnation = self.node(from).incarnation;
         let (Some(files), Some(source)) = (self.node(host).files(), self.node(from).point()) else {
             return self.fails(host, "there is nothing to rewind");
         };
         if compared.is_some_and(|compared| compared != self.wal.timeline(source.0)) {
-            return self.not_now(host, "the source has left the timeline that we compared with");
+            return self.postpone(host, "the source has left the timeline that we compared with");
         }
-        let cut_before = files.unfinished_rewind;
-        if cut_before.is_some_and(|before| self.wal.limit(before, source).is_none()) {
+        let interrupted_from = files.unfinished_rewind;
+        if interrupted_from.is_some_and(|before| self.wal.limit(before, source).is_none()) {
             // What was copied from that one, this one would not copy again.
             return self.fails(host, "an earlier pg_rewind was cut short, and was from another history");
         }
@@ -116,43 +116,43 @@ impl Fleet {
         }
         if self.is_cancelled(host) {
             self.finish(host, JobEnd::Cancelled);
-            return Turn::Waits;
+            return Progress::Waits;
         }
-        let takes = self.takes(host, 300, 1500);
-        self.works(host, takes, Doing::Comparing { from, life, cut_before })
+        let delay = self.duration_of(host, 300, 1500);
+        self.work_for(host, delay, Activity::Comparing { from, incarnation, interrupted_from })
     }
 
     pub(super) fn compared(
         &mut self,
         host: Host,
         from: Host,
-        life: Life,
-        cut_before: Option<BranchId>,
+        incarnation: Incarnation,
+        interrupted_from: Option<BranchId>,
         net: &mut dyn Net,
-    ) -> Turn {
-        let connected = self.is_same_server(from, life) && self.can_be_asked(host, from, net);
-        if !connected || self.node(host).faults.disk_full || self.fails_by_chance(host) {
-            return self.left_untouched(host, from, cut_before, net);
+    ) -> Progress {
+        let connected = self.is_same_server(from, incarnation) && self.is_reachable(host, from, net);
+        if !connected || self.node(host).faults.disk_full || self.fails_early(host) {
+            return self.fail_before_writing(host, from, interrupted_from, net);
         }
         match self.ended(host) {
             Ended::Cleanly => {}
-            Ended::AsPrimary => self.recover_alone(host),
+            Ended::AsPrimary => self.run_single_user(host),
             Ended::AsStandby => {
-                self.note(host, "target server must be shut down cleanly");
-                return self.left_untouched(host, from, cut_before, net);
+                self.trace(host, "target server must be shut down cleanly");
+                return self.fail_before_writing(host, from, interrupted_from, net);
             }
         }
         match self.compare_histories(host, from) {
             Compared::NothingToDo => self.nothing_done(host, from),
             Compared::Impossible(why) => {
-                self.note(host, why);
-                self.left_untouched(host, from, cut_before, net)
+                self.trace(host, why);
+                self.fail_before_writing(host, from, interrupted_from, net)
             }
-            Compared::Mistaken => {
-                self.tell(News::Mixed { host, upstream: from });
-                self.begin_rewriting(host, from, life)
+            Compared::WrongForkPoint => {
+                self.emit(PgEvent::MixedHistories { host, upstream: from });
+                self.begin_rewriting(host, from, incarnation)
             }
-            Compared::Forked => self.begin_rewriting(host, from, life),
+            Compared::Forked => self.begin_rewriting(host, from, incarnation),
         }
     }
 
@@ -170,22 +170,22 @@ impl Fleet {
     pub fn will_be_rewound(&self, host: Host, from: Host) -> bool {
         let number = |host| self.node(host).point().map(|(branch, _)| self.wal.timeline(branch));
         match self.compare_histories(host, from) {
-            Compared::Forked => number(host) != number(from) && self.node(host).notes.failed_rewinds < ATTEMPTS,
-            Compared::NothingToDo | Compared::Mistaken | Compared::Impossible(_) => false,
+            Compared::Forked => number(host) != number(from) && self.node(host).supervisor.failed_rewinds < ATTEMPTS,
+            Compared::NothingToDo | Compared::WrongForkPoint | Compared::Impossible(_) => false,
         }
     }
 
-    fn fails_by_chance(&mut self, host: Host) -> bool {
-        let early = self.chance.happens(1, 2);
+    fn fails_early(&mut self, host: Host) -> bool {
+        let early = self.rng.ratio(1, 2);
         let faults = &mut self.node_mut(host).faults;
         let fails = early && faults.rewinds_fail > 0;
         faults.rewinds_fail -= u32::from(fails);
         fails
     }
 
-    fn begin_rewriting(&mut self, host: Host, from: Host, life: Life) -> Turn {
-        let takes = self.takes(host, 700, 3500);
-        self.works(host, takes, Doing::Rewinding { from, life })
+    fn begin_rewriting(&mut self, host: Host, from: Host, incarnation: Incarnation) -> Progress {
+        let delay = self.duration_of(host, 700, 3500);
+        self.work_for(host, delay, Activity::Rewinding { from, incarnation })
     }
 
     /// As pg_rewind does it: it sees timelines in pg_control and in history files, nothing else.
@@ -207,44 +207,50 @@ impl Fleet {
         if self.wal.is_ancestor(target.end, source.end) {
             return Compared::NothingToDo;
         }
-        match self.wal.last_in_name(self.wal.canonical(target.end), source.end).map(|(_, left)| left) {
-            Some(seen) if seen > fork.1 => Compared::Mistaken,
+        match self.wal.last_common_by_history(self.wal.canonical(target.end), source.end).map(|(_, left)| left) {
+            Some(seen) if seen > fork.1 => Compared::WrongForkPoint,
             Some(_) | None => Compared::Forked,
         }
     }
 
     /// It failed before it wrote anything, so that the files are as good as before.
-    fn left_untouched(&mut self, host: Host, from: Host, cut_before: Option<BranchId>, net: &mut dyn Net) -> Turn {
+    fn fail_before_writing(
+        &mut self,
+        host: Host,
+        from: Host,
+        interrupted_from: Option<BranchId>,
+        net: &mut dyn Net,
+    ) -> Progress {
         if let Some(files) = self.node_mut(host).files_mut() {
-            files.unfinished_rewind = cut_before;
+            files.unfinished_rewind = interrupted_from;
         }
         self.not_rewound(host, from, net)
     }
 
     /// With a leader that is gone it may work next time; with a healthy one it never will.
-    fn not_rewound(&mut self, host: Host, from: Host, net: &mut dyn Net) -> Turn {
+    fn not_rewound(&mut self, host: Host, from: Host, net: &mut dyn Net) -> Progress {
         if self.check_source(host, from, true, net).is_err() {
-            return self.not_now(host, format!("primary {} became unreachable during pg_rewind", from.name()));
+            return self.postpone(host, format!("primary {} became unreachable during pg_rewind", from.name()));
         }
-        self.node_mut(host).notes.failed_rewinds += 1;
+        self.node_mut(host).supervisor.failed_rewinds += 1;
         self.fails(host, format!("pg_rewind from the healthy primary {} failed", from.name()))
     }
 
-    pub(super) fn rewound(&mut self, host: Host, from: Host, life: Life, net: &mut dyn Net) -> Turn {
+    pub(super) fn rewound(&mut self, host: Host, from: Host, incarnation: Incarnation, net: &mut dyn Net) -> Progress {
         let faults = &mut self.node_mut(host).faults;
         let fails = faults.rewinds_fail > 0;
         faults.rewinds_fail = faults.rewinds_fail.saturating_sub(1);
-        let whole = self.is_same_server(from, life) && self.can_be_asked(host, from, net);
-        let source = self.node(from).files().filter(|_| whole && !fails).cloned();
+        let source_is_intact = self.is_same_server(from, incarnation) && self.is_reachable(host, from, net);
+        let source = self.node(from).files().filter(|_| source_is_intact && !fails).cloned();
         let (Some(source), Some(files)) = (source, self.node(host).files()) else {
             return self.not_rewound(host, from, net);
         };
         let (before, to) = (files.end, source.end);
         let timeline = self.wal.timeline(to.0);
-        self.tell(News::Rewound { host, from: before, to });
+        self.emit(PgEvent::Rewound { host, from: before, to });
         if let Some(files) = self.node_mut(host).files_mut() {
             *files = Files {
-                signal: false,
+                standby_signal: false,
                 upstream: None,
                 backup_label: true,
                 wal_from_when_copied: source.wal_from,
@@ -262,51 +268,51 @@ impl Fleet {
     }
 
     /// If it was needed nevertheless, the agent sees that, and does not try again.
-    fn nothing_done(&mut self, host: Host, from: Host) -> Turn {
-        let turn = self.rewind_done(host);
+    fn nothing_done(&mut self, host: Host, from: Host) -> Progress {
+        let progress = self.rewind_done(host);
         let both = self.node(host).point().zip(self.node(from).point());
-        if both.is_some_and(|(own, theirs)| !self.wal.is_ancestor(own, theirs)) {
-            self.node_mut(host).notes.failed_rewinds = ATTEMPTS;
+        if both.is_some_and(|(own, remote)| !self.wal.is_ancestor(own, remote)) {
+            self.node_mut(host).supervisor.failed_rewinds = ATTEMPTS;
         }
-        turn
+        progress
     }
 
-    fn rewind_done(&mut self, host: Host) -> Turn {
+    fn rewind_done(&mut self, host: Host) -> Progress {
         let node = self.node_mut(host);
-        node.notes.control = None;
-        node.notes.failed_rewinds = 0;
+        node.supervisor.control = None;
+        node.supervisor.failed_rewinds = 0;
         if let Some(files) = node.files_mut() {
             files.unfinished_rewind = None;
         }
-        Turn::Next
+        Progress::Next
     }
 
     // Alone.
 
-    pub(super) fn begin_recovering_alone(&mut self, host: Host) -> Turn {
+    pub(super) fn begin_single_user_recovery(&mut self, host: Host) -> Progress {
         if self.node(host).server.is_some() {
             return self.fails(host, "processes of the crashed server still hold its shared memory");
         }
-        let Some(files) = self.node_mut(host).files_mut() else { return Turn::Next };
-        files.signal = false;
+        let Some(files) = self.node_mut(host).files_mut() else { return Progress::Next };
+        files.standby_signal = false;
         if !files.control.is_clean() {
             files.control.state = ControlState::InCrashRecovery;
         }
         if self.is_cancelled(host) {
             self.finish(host, JobEnd::Cancelled);
-            return Turn::Waits;
+            return Progress::Waits;
         }
-        let takes = self.takes(host, 500, 3000);
-        self.works(host, takes, Doing::RecoveringAlone)
+        let delay = self.duration_of(host, 500, 3000);
+        self.work_for(host, delay, Activity::SingleUserRecovery)
     }
 
     /// Only logged how it went: what pg_control says afterwards is what counts.
-    pub(super) fn recovered_alone(&mut self, host: Host) -> Turn {
+    pub(super) fn finish_single_user_recovery(&mut self, host: Host) -> Progress {
         let faults = &self.node(host).faults;
         if !faults.disk_full && self.node(host).files().is_some() {
-            self.recover_alone(host);
+            self.run_single_user(host);
         }
-        self.node_mut(host).notes.control = None;
-        Turn::Next
+        self.node_mut(host).supervisor.control = None;
+        Progress::Next
     }
 }

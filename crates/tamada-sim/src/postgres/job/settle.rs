@@ -2,27 +2,27 @@
 
 use tamada_model::{Role, State};
 
-use crate::postgres::Fleet;
+use crate::postgres::PgModel;
 use crate::{Host, Moment};
 
-impl Fleet {
+impl PgModel {
     /// The agent takes charge of what is there when it begins.
     pub fn adopt(&mut self, host: Host, now: Moment) {
         self.now = now;
         let node = self.node_mut(host);
-        let signal = node.files().map(|files| files.signal);
-        let (answers, standby) = (node.answers(), node.recovery().is_some());
+        let signal = node.files().map(|files| files.standby_signal);
+        let (answers, standby) = (node.is_responsive(), node.recovery().is_some());
         let phase = node.server.as_ref().map(|server| server.phase);
-        let still = node.faults.stands_still();
+        let stalled = node.faults.is_stalled();
         let control = node.files().map(|files| files.control);
-        let notes = &mut node.notes;
-        notes.control = control;
-        (notes.state, notes.role) = match (phase, signal) {
+        let supervisor = &mut node.supervisor;
+        supervisor.control = control;
+        (supervisor.state, supervisor.role) = match (phase, signal) {
             (_, None) => (State::Stopped, Role::Uninitialized),
             (None, Some(signal)) => (State::Stopped, if signal { Role::Replica } else { Role::Demoted }),
             (Some(_), Some(_)) if answers => (State::Running, if standby { Role::Replica } else { Role::Primary }),
             (Some(_), Some(signal)) => {
-                let state = if still { State::Running } else { State::Starting };
+                let state = if stalled { State::Running } else { State::Starting };
                 (state, if signal { Role::Replica } else { Role::Primary })
             }
         };
@@ -35,22 +35,22 @@ impl Fleet {
             return;
         }
         let phase = node.server.as_ref().map(|server| server.phase);
-        let starting = node.notes.state.is_starting();
+        let starting = node.supervisor.state.is_starting();
         match phase {
-            None if starting => self.node_mut(host).notes.state = State::StartFailed,
+            None if starting => self.node_mut(host).supervisor.state = State::StartFailed,
             Some(phase) if starting && phase.takes_connections() => self.started(host),
-            Some(phase) if !phase.takes_connections() && node.notes.state == State::Running => {
-                self.node_mut(host).notes.state = State::Starting;
+            Some(phase) if !phase.takes_connections() && node.supervisor.state == State::Running => {
+                self.node_mut(host).supervisor.state = State::Starting;
             }
             None | Some(_) => {}
         }
     }
 
     pub(super) fn started(&mut self, host: Host) {
-        let notes = &mut self.node_mut(host).notes;
-        notes.state = State::Running;
-        if std::mem::take(&mut notes.pending_callback) {
-            notes.fire();
+        let supervisor = &mut self.node_mut(host).supervisor;
+        supervisor.state = State::Running;
+        if std::mem::take(&mut supervisor.pending_callback) {
+            supervisor.fire_callback();
         }
     }
 }

@@ -7,9 +7,9 @@ use tamada_model::{
     CheckpointFirst, ControlState, JobEnd, Lsn, Role, State, Stop, StopMode, SystemId, Timeline, Upstream,
 };
 
-use super::{Doing, Task, Tell, Turn};
+use super::{Activity, Callbacks, Progress, Task};
 use crate::Host;
-use crate::postgres::Fleet;
+use crate::postgres::PgModel;
 use crate::postgres::node::{Control, Data, Files};
 use crate::wal::CHECKPOINT;
 
@@ -30,63 +30,63 @@ impl Start {
     }
 }
 
-impl Fleet {
-    pub(super) fn start(&mut self, host: Host, start: Start) -> Turn {
+impl PgModel {
+    pub(super) fn start(&mut self, host: Host, start: Start) -> Progress {
         let node = self.node(host);
         if node.server.is_some() {
-            self.enter(host, State::Starting);
+            self.set_state(host, State::Starting);
             self.ends_with(host, JobEnd::StillStarting);
-            return Turn::Next;
+            return Progress::Next;
         }
-        let hopeless = match node.files() {
+        let error = match node.files() {
             None => Some("the data directory has no readable PG_VERSION"),
             Some(files) if files.unfinished_rewind.is_some() => Some("pg_rewind was interrupted in the data directory"),
             Some(_) => None,
         };
-        if let Some(why) = hopeless {
+        if let Some(why) = error {
             self.start_failed(host, why);
-            return Turn::Waits;
+            return Progress::Waits;
         }
-        let notes = &mut self.node_mut(host).notes;
-        notes.role = start.role;
-        notes.pending_callback |= start.callback;
-        self.enter(host, State::Starting);
+        let supervisor = &mut self.node_mut(host).supervisor;
+        supervisor.role = start.role;
+        supervisor.pending_callback |= start.callback;
+        self.set_state(host, State::Starting);
         if !start.role.is_primary() {
-            self.put_histories_aside(host);
+            self.move_history_files_aside(host);
         }
-        let takes = self.takes(host, 5, 50);
-        self.works(host, takes, Doing::Launching(start))
+        let delay = self.duration_of(host, 5, 50);
+        self.work_for(host, delay, Activity::Launching(start))
     }
 
     pub(super) fn start_failed(&mut self, host: Host, why: &str) {
-        self.enter(host, State::StartFailed);
+        self.set_state(host, State::StartFailed);
         self.fails(host, why);
     }
 
-    pub(super) fn launch_by_job(&mut self, host: Host, start: Start) -> Turn {
+    pub(super) fn launch_by_job(&mut self, host: Host, start: Start) -> Progress {
         if self.is_cancelled(host) {
-            self.enter(host, State::StartFailed);
+            self.set_state(host, State::StartFailed);
             self.finish_restart(host, JobEnd::Cancelled);
-            return Turn::Waits;
+            return Progress::Waits;
         }
         let Some(control) = self.node(host).files().map(|files| files.control) else {
             // Somebody has removed the data meanwhile.
             self.start_failed(host, "PostgreSQL ended right after it was launched");
-            return Turn::Waits;
+            return Progress::Waits;
         };
-        self.node_mut(host).notes.control = Some(control);
+        self.node_mut(host).supervisor.control = Some(control);
         if self.node(host).server.is_none() {
             self.launch(host);
         }
         let limit = start.limit.filter(|limit| !limit.is_zero()).unwrap_or(MINUTE);
-        self.waits_for(host, Doing::Starting, Some(limit))
+        self.waits_for(host, Activity::Starting, Some(limit))
     }
 
-    pub(super) fn stop_and_start(&mut self, host: Host, start: Start) -> Turn {
+    pub(super) fn stop_and_start(&mut self, host: Host, start: Start) -> Progress {
         if let Some(work) = &mut self.node_mut(host).work {
             work.restarting = true;
         }
-        self.enter(host, State::Restarting);
+        self.set_state(host, State::Restarting);
         let stop = Stop {
             mode: StopMode::Fast,
             checkpoint: CheckpointFirst::Yes,
@@ -96,26 +96,26 @@ impl Fleet {
         };
         // What ran as a primary starts as one.
         let role = if start.role == Role::Promoted { Role::Primary } else { start.role };
-        self.first(host, [Task::Stop(stop, Tell::No), Task::Start(Start { role, ..start })].into_iter());
-        Turn::Next
+        self.push_front(host, [Task::Stop(stop, Callbacks::Skip), Task::Start(Start { role, ..start })].into_iter());
+        Progress::Next
     }
 
-    pub(super) fn follow(&mut self, host: Host, upstream: &Upstream, role: Role, limit: Option<Duration>) -> Turn {
+    pub(super) fn follow(&mut self, host: Host, upstream: &Upstream, role: Role, limit: Option<Duration>) -> Progress {
         let (running, changes) = (self.node(host).server.is_some(), self.changes_role(host, role));
         self.write_recovery(host, upstream);
         if changes {
-            self.node_mut(host).notes.pending_callback = false;
+            self.node_mut(host).supervisor.pending_callback = false;
         }
         let start = Start { role, limit, callback: !changes };
         let start = if running { Task::StopAndStart(start) } else { Task::Start(start) };
-        self.first(host, [start].into_iter().chain(changes.then_some(Task::FireRoleChange)));
-        Turn::Next
+        self.push_front(host, [start].into_iter().chain(changes.then_some(Task::FireRoleChange)));
+        Progress::Next
     }
 
     fn changes_role(&self, host: Host, to: Role) -> bool {
-        let notes = &self.node(host).notes;
-        notes.callback_called
-            && match notes.role {
+        let supervisor = &self.node(host).supervisor;
+        supervisor.callback_called
+            && match supervisor.role {
                 Role::Primary | Role::Demoted | Role::Promoted => true,
                 Role::Replica => to == Role::StandbyLeader,
                 Role::StandbyLeader => to == Role::Replica,
@@ -125,35 +125,35 @@ impl Fleet {
 
     // A new cluster.
 
-    pub(super) fn initdb(&mut self, host: Host) -> Turn {
+    pub(super) fn initdb(&mut self, host: Host) -> Progress {
         let node = self.node_mut(host);
-        node.notes.bootstrapping = true;
+        node.supervisor.bootstrapping = true;
         node.data = Data::Partial;
-        self.enter(host, State::InitDb);
+        self.set_state(host, State::InitDb);
         if self.is_cancelled(host) {
             self.initdb_failed(host, JobEnd::Cancelled);
-            return Turn::Waits;
+            return Progress::Waits;
         }
-        let takes = self.takes(host, 1000, 3000);
-        self.works(host, takes, Doing::Initializing)
+        let delay = self.duration_of(host, 1000, 3000);
+        self.work_for(host, delay, Activity::Initializing)
     }
 
     pub(super) fn initdb_failed(&mut self, host: Host, end: JobEnd) {
-        self.enter(host, State::InitDbFailed);
+        self.set_state(host, State::InitDbFailed);
         self.finish(host, end);
     }
 
-    pub(super) fn initialized(&mut self, host: Host) -> Turn {
+    pub(super) fn initialized(&mut self, host: Host) -> Progress {
         if self.node(host).faults.disk_full {
             self.initdb_failed(host, JobEnd::Failed("initdb: no space left on device".to_owned()));
-            return Turn::Waits;
+            return Progress::Waits;
         }
         let end = self.wal.root(self.now);
-        let number = 7_600_000_000_000_000_000 + self.chance.below(1 << 40);
+        let number = 7_600_000_000_000_000_000 + self.rng.below(1 << 40);
         // Digits, and more than ten of them.
-        let Some(system_id) = SystemId::parse(&number.to_string()) else { return Turn::Next };
+        let Some(system_id) = SystemId::parse(&number.to_string()) else { return Progress::Next };
         let node = self.node_mut(host);
-        node.notes.forget_data();
+        node.supervisor.forget_data();
         node.data = Data::Files(Box::new(Files {
             system_id,
             end,
@@ -164,37 +164,37 @@ impl Fleet {
                 checkpoint_end: Some(end.1),
                 min_recovery: None,
             },
-            signal: false,
+            standby_signal: false,
             upstream: None,
             backup_label: false,
             unfinished_rewind: None,
             slots: BTreeMap::new(),
             newest: end.0,
-            taken: Timeline::FIRST,
+            highest_timeline_used: Timeline::FIRST,
             wal_from: Lsn::ZERO,
             wal_from_when_copied: Lsn::ZERO,
             wal_from_when_slot_made: Lsn::ZERO,
             is_new: true,
-            origins: BTreeMap::new(),
+            fingerprints: BTreeMap::new(),
         }));
-        Turn::Next
+        Progress::Next
     }
 
-    pub(super) fn post_bootstrap(&mut self, host: Host) -> Turn {
+    pub(super) fn post_bootstrap(&mut self, host: Host) -> Progress {
         self.set_role(host, Role::Primary);
-        let takes = self.takes(host, 50, 400);
-        self.works(host, takes, Doing::PostBootstrap)
+        let delay = self.duration_of(host, 50, 400);
+        self.work_for(host, delay, Activity::PostBootstrap)
     }
 
-    pub(super) fn made_usable(&mut self, host: Host) -> Turn {
+    pub(super) fn finish_bootstrap(&mut self, host: Host) -> Progress {
         if !self.node(host).is_writable() {
             return self.fails(host, "our own server cannot be asked");
         }
         let node = self.node_mut(host);
-        node.notes.bootstrapping = false;
+        node.supervisor.bootstrapping = false;
         if let Some(files) = node.files_mut() {
             files.is_new = false;
         }
-        Turn::Next
+        Progress::Next
     }
 }

@@ -4,80 +4,80 @@ use std::time::Duration;
 
 use tamada_model::{CheckpointFirst, JobEnd, ShutdownPosition, State, Stop, StopMode};
 
-use super::{Doing, Tell, Turn};
+use super::{Activity, Callbacks, Progress};
 use crate::Host;
-use crate::postgres::Fleet;
+use crate::postgres::PgModel;
 
 /// How long a postmaster that is to quit at once may take before it is killed.
-const QUIT: Duration = Duration::from_secs(1);
+const QUIT_TIMEOUT: Duration = Duration::from_secs(1);
 
-impl Fleet {
-    pub(super) fn stop(&mut self, host: Host, stop: Stop, tell: Tell) -> Turn {
+impl PgModel {
+    pub(super) fn stop(&mut self, host: Host, stop: Stop, callbacks: Callbacks) -> Progress {
         let node = self.node(host);
         if node.server.is_none() {
-            self.stopped(host, &stop, tell, false);
-            return Turn::Next;
+            self.stopped(host, &stop, callbacks, false);
+            return Progress::Next;
         }
-        if stop.checkpoint == CheckpointFirst::Yes && node.notes.state == State::Running && node.answers() {
-            let takes = self.takes(host, 20, 500);
-            let takes = stop.timeout.map_or(takes, |limit| takes.min(limit));
-            return self.works(host, takes, Doing::Checkpointing(stop, tell));
+        if stop.checkpoint == CheckpointFirst::Yes && node.supervisor.state == State::Running && node.is_responsive() {
+            let delay = self.duration_of(host, 20, 500);
+            let delay = stop.timeout.map_or(delay, |limit| delay.min(limit));
+            return self.work_for(host, delay, Activity::Checkpointing(stop, callbacks));
         }
-        self.signal_stop(host, stop, tell)
+        self.signal_stop(host, stop, callbacks)
     }
 
-    pub(super) fn signal_stop(&mut self, host: Host, stop: Stop, tell: Tell) -> Turn {
-        if tell == Tell::Yes {
-            self.enter(host, State::Stopping);
+    pub(super) fn signal_stop(&mut self, host: Host, stop: Stop, callbacks: Callbacks) -> Progress {
+        if callbacks == Callbacks::Fire {
+            self.set_state(host, State::Stopping);
         }
         let limit = match stop.mode {
             StopMode::Fast => stop.timeout,
-            StopMode::Immediate => Some(stop.timeout.unwrap_or(QUIT)),
+            StopMode::Immediate => Some(stop.timeout.unwrap_or(QUIT_TIMEOUT)),
         };
         let mode = stop.mode;
-        self.waits_for(host, Doing::Stopping { stop, tell, quit: mode == StopMode::Immediate }, limit);
+        self.waits_for(host, Activity::Stopping { stop, callbacks, quit: mode == StopMode::Immediate }, limit);
         match mode {
             StopMode::Fast => self.stop_fast(host),
             StopMode::Immediate => self.quit(host),
         }
-        Turn::Waits
+        Progress::Waits
     }
 
     /// It has not ended in time.
-    pub(super) fn stop_harder(&mut self, host: Host, stop: Stop, tell: Tell, quit: bool) {
+    pub(super) fn escalate_stop(&mut self, host: Host, stop: Stop, callbacks: Callbacks, quit: bool) {
         if quit {
             return self.kill(host);
         }
         let again = stop.timeout.unwrap_or_default();
-        self.waits_for(host, Doing::Stopping { stop, tell, quit: true }, Some(again));
+        self.waits_for(host, Activity::Stopping { stop, callbacks, quit: true }, Some(again));
         self.quit(host);
     }
 
     /// pg_control says "shut down", the postmaster still lives.
-    pub(super) fn shutdown_told(&mut self, host: Host, stop: &Stop, position: ShutdownPosition) {
+    pub(super) fn report_shutdown(&mut self, host: Host, stop: &Stop, position: ShutdownPosition) {
         if !stop.report_shutdown || stop.mode == StopMode::Immediate {
             return;
         }
         if let Some(work) = &mut self.node_mut(host).work {
-            work.told = Some(position);
+            work.shutdown_position = Some(position);
         }
-        self.show(host, None, Some(position));
+        self.report_progress(host, None, Some(position));
     }
 
     /// The server is gone; `ran`: it was there when we came.
-    pub(super) fn stopped(&mut self, host: Host, stop: &Stop, tell: Tell, ran: bool) {
-        let told = self.node(host).work.as_ref().and_then(|work| work.told);
-        let asked = stop.mode == StopMode::Fast && tell == Tell::Yes;
-        let position = told.or_else(|| self.shutdown_position(host).filter(|_| asked));
+    pub(super) fn stopped(&mut self, host: Host, stop: &Stop, callbacks: Callbacks, ran: bool) {
+        let reported = self.node(host).work.as_ref().and_then(|work| work.shutdown_position);
+        let asked = stop.mode == StopMode::Fast && callbacks == Callbacks::Fire;
+        let position = reported.or_else(|| self.shutdown_position(host).filter(|_| asked));
         if asked {
             let control = self.node(host).files().map(|files| files.control);
-            self.node_mut(host).notes.control = control;
+            self.node_mut(host).supervisor.control = control;
         }
-        if self.node(host).notes.state != State::Restarting {
-            self.enter(host, State::Stopped);
+        if self.node(host).supervisor.state != State::Restarting {
+            self.set_state(host, State::Stopped);
         }
-        if ran && tell == Tell::Yes {
-            self.node_mut(host).notes.fire();
+        if ran && callbacks == Callbacks::Fire {
+            self.node_mut(host).supervisor.fire_callback();
         }
         if let Some(work) = self.node_mut(host).work.as_mut().filter(|work| work.is_stop) {
             work.end = JobEnd::Stopped(position);

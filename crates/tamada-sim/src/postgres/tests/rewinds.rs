@@ -4,129 +4,129 @@ use super::*;
 use tamada_model::DataDir;
 
 /// `a` has a write that nobody else has, and is stopped; `b` leads, and has made its checkpoint.
-fn diverged(seed: u64) -> (Scene, WriteId) {
-    let mut scene = Scene::cluster(seed);
-    scene.cuts(A);
-    let write = scene.writes(A);
-    scene.passes(1);
-    scene.promotes(B);
-    scene.mends();
-    scene.commands(B, Command::CheckpointAfterPromote);
-    scene.until(|scene| scene.news.contains(&News::Checkpointed { host: B, done: true }));
-    scene.fleet.kill_postmaster(A, scene.now);
-    (scene, write)
+fn diverged(seed: u64) -> (Fixture, WriteId) {
+    let mut fixture = Fixture::cluster(seed);
+    fixture.isolate(A);
+    let write = fixture.write(A);
+    fixture.advance(1);
+    fixture.promote(B);
+    fixture.reconnect_all();
+    fixture.command(B, Command::CheckpointAfterPromote);
+    fixture.run_until(|fixture| fixture.events.contains(&PgEvent::Checkpointed { host: B, done: true }));
+    fixture.pg.kill_postmaster(A, fixture.now);
+    (fixture, write)
 }
 
-fn is_unfinished(scene: &Scene, host: Host) -> bool {
-    match scene.facts(host).data {
-        DataDir::Present(present) => present.unfinished_rewind,
+fn is_unfinished(fixture: &Fixture, host: Host) -> bool {
+    match fixture.facts(host).data {
+        DataDir::DataDirInfo(present) => present.unfinished_rewind,
         DataDir::Empty | DataDir::Unreadable(_) => false,
     }
 }
 
 #[test]
-fn a_rewind_takes_back_what_the_cluster_never_had() {
-    let (mut scene, write) = diverged(1);
-    assert_eq!(scene.does(A, rewind_from(B)), JobEnd::Done);
-    assert!(!scene.holds(A, write));
-    scene.gives_slots(B);
-    assert_eq!(scene.does(A, start_as_standby_of(B)), JobEnd::Done);
-    let write = scene.writes(B);
-    scene.until(|scene| scene.holds(A, write));
+fn rewind_discards_diverged_writes() {
+    let (mut fixture, write) = diverged(1);
+    assert_eq!(fixture.run_job(A, rewind_from(B)), JobEnd::Done);
+    assert!(!fixture.holds(A, write));
+    fixture.create_slots(B);
+    assert_eq!(fixture.run_job(A, start_as_standby_of(B)), JobEnd::Done);
+    let write = fixture.write(B);
+    fixture.run_until(|fixture| fixture.holds(A, write));
 }
 
 #[test]
-fn a_cut_rewind_leaves_the_marker_and_nothing_starts_on_it() {
-    let (mut scene, _) = diverged(2);
-    let job = scene.begins(A, rewind_from(B));
-    scene.until(|scene| is_unfinished(scene, A));
-    scene.fleet.cancel(A, job, scene.now);
-    scene.gather();
-    assert_eq!(scene.end_of(job), Some(JobEnd::Cancelled));
-    assert!(is_unfinished(&scene, A));
-    assert!(matches!(scene.does(A, start_as_standby_of(B)), JobEnd::Failed(_)));
-    assert_eq!(scene.does(A, rewind_from(B)), JobEnd::Done);
-    assert!(!is_unfinished(&scene, A));
+fn cancelled_rewind_leaves_a_marker_that_blocks_startup() {
+    let (mut fixture, _) = diverged(2);
+    let job = fixture.begin(A, rewind_from(B));
+    fixture.run_until(|fixture| is_unfinished(fixture, A));
+    fixture.pg.cancel(A, job, fixture.now);
+    fixture.collect();
+    assert_eq!(fixture.end_of(job), Some(JobEnd::Cancelled));
+    assert!(is_unfinished(&fixture, A));
+    assert!(matches!(fixture.run_job(A, start_as_standby_of(B)), JobEnd::Failed(_)));
+    assert_eq!(fixture.run_job(A, rewind_from(B)), JobEnd::Done);
+    assert!(!is_unfinished(&fixture, A));
 }
 
 #[test]
 fn a_rewind_that_loses_power_leaves_the_marker() {
-    let (mut scene, _) = diverged(3);
-    scene.begins(A, rewind_from(B));
-    scene.until(|scene| is_unfinished(scene, A));
-    scene.fleet.power_off(A, scene.now);
-    scene.passes(10);
-    scene.fleet.power_on(A, scene.now);
-    scene.fleet.adopt(A, scene.now);
-    assert!(is_unfinished(&scene, A));
+    let (mut fixture, _) = diverged(3);
+    fixture.begin(A, rewind_from(B));
+    fixture.run_until(|fixture| is_unfinished(fixture, A));
+    fixture.pg.power_off(A, fixture.now);
+    fixture.advance(10);
+    fixture.pg.power_on(A, fixture.now);
+    fixture.pg.adopt(A, fixture.now);
+    assert!(is_unfinished(&fixture, A));
 }
 
 #[test]
 fn a_rewind_whose_source_dies_is_tried_again_later() {
-    let (mut scene, _) = diverged(4);
-    let job = scene.begins(A, rewind_from(B));
-    scene.until(|scene| is_unfinished(scene, A));
-    scene.fleet.crash_backend(B, scene.now);
-    scene.passes_millis(10);
-    assert!(matches!(scene.end_of(job), Some(JobEnd::NotNow(_))));
+    let (mut fixture, _) = diverged(4);
+    let job = fixture.begin(A, rewind_from(B));
+    fixture.run_until(|fixture| is_unfinished(fixture, A));
+    fixture.pg.crash_backend(B, fixture.now);
+    fixture.advance_millis(10);
+    assert!(matches!(fixture.end_of(job), Some(JobEnd::Deferred(_))));
 }
 
 #[test]
-fn a_rewind_that_misses_wal_fails_and_has_touched_nothing() {
-    let (mut scene, write) = diverged(5);
-    scene.does(A, start_as_primary());
-    scene.checkpoints(A);
-    scene.fleet.kill_postmaster(A, scene.now);
-    scene.fleet.lose_wal(A);
-    assert!(matches!(scene.does(A, rewind_from(B)), JobEnd::Failed(_)));
-    assert!(scene.holds(A, write) && !is_unfinished(&scene, A));
+fn rewind_without_the_needed_wal_changes_nothing() {
+    let (mut fixture, write) = diverged(5);
+    fixture.run_job(A, start_as_primary());
+    fixture.checkpoint(A);
+    fixture.pg.kill_postmaster(A, fixture.now);
+    fixture.pg.lose_wal(A);
+    assert!(matches!(fixture.run_job(A, rewind_from(B)), JobEnd::Failed(_)));
+    assert!(fixture.holds(A, write) && !is_unfinished(&fixture, A));
 }
 
 #[test]
-fn a_rewind_from_a_standby_is_not_done() {
-    let (mut scene, _) = diverged(6);
-    assert!(matches!(scene.does(A, rewind_from(C)), JobEnd::NotNow(_)));
-    scene.cuts(B);
-    assert!(matches!(scene.does(A, rewind_from(B)), JobEnd::NotNow(_)));
+fn rewind_from_a_standby_or_unreachable_source_is_postponed() {
+    let (mut fixture, _) = diverged(6);
+    assert!(matches!(fixture.run_job(A, rewind_from(C)), JobEnd::Deferred(_)));
+    fixture.isolate(B);
+    assert!(matches!(fixture.run_job(A, rewind_from(B)), JobEnd::Deferred(_)));
 }
 
 #[test]
-fn before_the_sources_checkpoint_pg_rewind_believes_that_nothing_is_to_be_done() {
-    let mut scene = Scene::cluster(7);
-    scene.cuts(A);
-    let write = scene.writes(A);
-    scene.passes(1);
-    scene.promotes(B);
-    scene.mends();
-    scene.fleet.kill_postmaster(A, scene.now);
-    let began = scene.now;
-    assert_eq!(scene.does(A, rewind_from(B)), JobEnd::Done);
-    if scene.fleet.has_checkpoint(B) {
+fn rewind_before_the_source_checkpoint_does_nothing() {
+    let mut fixture = Fixture::cluster(7);
+    fixture.isolate(A);
+    let write = fixture.write(A);
+    fixture.advance(1);
+    fixture.promote(B);
+    fixture.reconnect_all();
+    fixture.pg.kill_postmaster(A, fixture.now);
+    let began = fixture.now;
+    assert_eq!(fixture.run_job(A, rewind_from(B)), JobEnd::Done);
+    if fixture.pg.has_checkpoint(B) {
         // It was quick with the one that it makes by itself.
-        return assert!(scene.now.since(began) > Duration::from_millis(500));
+        return assert!(fixture.now.since(began) > Duration::from_millis(500));
     }
-    assert!(scene.holds(A, write));
+    assert!(fixture.holds(A, write));
 }
 
 #[test]
-fn a_single_user_run_ends_a_crash_like_a_stop() {
-    let (mut scene, write) = diverged(8);
-    assert_eq!(scene.does(A, Job::CrashRecovery), JobEnd::Done);
-    let tamada_model::Divergence::Compared(compared) = scene.fleet.divergence(A, &member(B), &mut scene.wires) else {
+fn single_user_recovery_ends_in_a_clean_shutdown() {
+    let (mut fixture, write) = diverged(8);
+    assert_eq!(fixture.run_job(A, Job::CrashRecovery), JobEnd::Done);
+    let tamada_model::Divergence::Compared(compared) = fixture.pg.divergence(A, &member(B), &mut fixture.net) else {
         panic!("nothing was compared");
     };
     assert!(!compared.in_recovery && compared.leader_timeline == Timeline::FIRST.next());
-    assert_eq!(compared.shutdown_checkpoint_end, Some(scene.point(A).1));
-    assert!(scene.holds(A, write));
+    assert_eq!(compared.shutdown_checkpoint_end, Some(fixture.point(A).1));
+    assert!(fixture.holds(A, write));
 }
 
 /// Where it crashed is on a's timeline: a checkpoint there would make it another.
 #[test]
-fn a_standby_that_crashed_is_not_rewound_as_it_is() {
-    let (mut scene, _) = diverged(9);
-    let before = scene.point(C);
-    scene.fleet.kill_postmaster(C, scene.now);
-    assert!(matches!(scene.does(C, rewind_from(B)), JobEnd::Failed(_)));
-    assert_eq!(scene.point(C), before);
-    assert!(!is_unfinished(&scene, C));
+fn crashed_standby_cannot_be_rewound() {
+    let (mut fixture, _) = diverged(9);
+    let before = fixture.point(C);
+    fixture.pg.kill_postmaster(C, fixture.now);
+    assert!(matches!(fixture.run_job(C, rewind_from(B)), JobEnd::Failed(_)));
+    assert_eq!(fixture.point(C), before);
+    assert!(!is_unfinished(&fixture, C));
 }

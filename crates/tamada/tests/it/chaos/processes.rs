@@ -2,25 +2,25 @@
 
 use rustix::process::Signal;
 
-use super::judge::Loss;
-use super::stage::{EMBEDDED, Needs, STEADY, Stage, everything, scenario};
-use super::world::{PROMISED, World};
-use crate::store::Kind;
-use crate::town::{HASTY, signal, wait};
+use super::checker::Loss;
+use super::harness::{ASYNC_LOSS, Harness};
+use super::scenario::{EMBEDDED, Needs, STEADY, ScenarioContext, is_full_run, run_scenario};
+use crate::cluster::{SHORT_TTL, signal, wait};
+use crate::dcs::DcsKind;
 
 #[test]
-fn scenario_09_postgres_is_killed_and_the_same_member_goes_on() {
+fn scenario_09_postgres_is_killed_and_the_leader_stays() {
     let test = "chaos::processes::scenario_09_postgres_is_killed_and_the_same_member_goes_on";
-    scenario(test, 9, Needs::Processes, |stage| {
-        let mut world = stage.cluster(EMBEDDED, STEADY);
-        world.round("postmaster of the primary killed", Loss::Nothing, |world, leader| {
-            let postmaster = world.town.postmaster(leader).expect("it runs");
+    run_scenario(test, 9, Needs::Processes, |context| {
+        let mut harness = context.cluster(EMBEDDED, STEADY);
+        harness.round("postmaster of the primary killed", Loss::Nothing, |harness, leader| {
+            let postmaster = harness.cluster.postmaster(leader).expect("it runs");
             signal(postmaster, Signal::KILL);
-            wait("it is a new one", || world.town.postmaster(leader).filter(|now| *now != postmaster));
+            wait("it is a new one", || harness.cluster.postmaster(leader).filter(|now| *now != postmaster));
         });
-        world.round("a backend of the primary killed", Loss::Nothing, |world, leader| {
-            world.town.kill_a_backend(leader);
-            world.goes_on();
+        harness.round("a backend of the primary killed", Loss::Nothing, |harness, leader| {
+            harness.cluster.kill_a_backend(leader);
+            harness.wait_for_writes();
         });
     });
 }
@@ -28,58 +28,58 @@ fn scenario_09_postgres_is_killed_and_the_same_member_goes_on() {
 #[test]
 fn scenario_41_everything_is_killed_and_comes_back() {
     let test = "chaos::processes::scenario_41_everything_is_killed_and_comes_back";
-    scenario(test, 41, Needs::Processes, |stage| {
-        let mut world = stage.cluster(EMBEDDED, STEADY);
-        world.round("everything killed, all started at once", Loss::Nothing, |world, _| world.kill_everything());
-        if everything() {
-            in_any_order(stage);
+    run_scenario(test, 41, Needs::Processes, |context| {
+        let mut harness = context.cluster(EMBEDDED, STEADY);
+        harness.round("everything killed, all started at once", Loss::Nothing, |harness, _| harness.kill_everything());
+        if is_full_run() {
+            in_any_order(context);
         }
     });
 }
 
-fn in_any_order(stage: &Stage) {
-    let mut world = stage.cluster(Kind::Etcd, HASTY);
-    world.round("everything killed, the store first, then all at once", Loss::Nothing, |world, _| {
-        world.kill_everything();
-        world.town.start_store();
+fn in_any_order(context: &ScenarioContext) {
+    let mut harness = context.cluster(DcsKind::Etcd, SHORT_TTL);
+    harness.round("everything killed, the store first, then all at once", Loss::Nothing, |harness, _| {
+        harness.kill_everything();
+        harness.cluster.start_dcs();
     });
-    world.round(
+    harness.round(
         "everything killed, the primary first, then the store, then the others",
         Loss::Nothing,
-        |world, leader| {
-            world.kill_everything();
-            world.town.start(leader);
-            world.lasts_ttl(1.0);
-            world.town.start_store();
-            wait("it leads", || world.town.leader());
+        |harness, leader| {
+            harness.kill_everything();
+            harness.cluster.start(leader);
+            harness.hold_for_ttls(1.0);
+            harness.cluster.start_dcs();
+            wait("it leads", || harness.cluster.leader());
         },
     );
-    world.round("everything killed, all at once, the store last", Loss::Nothing, |world, _| {
-        world.kill_everything();
-        world.town.start_all();
-        world.lasts_ttl(2.0);
+    harness.round("everything killed, all at once, the store last", Loss::Nothing, |harness, _| {
+        harness.kill_everything();
+        harness.cluster.start_all();
+        harness.hold_for_ttls(2.0);
     });
     // The others have what they have heard, and cannot know what they have not.
-    world.round("everything killed, the primary comes back when another leads", PROMISED, |world, leader| {
-        world.kill_everything();
-        world.town.start_store();
-        world.others(leader).into_iter().for_each(|at| world.town.start(at));
-        wait("another leads", || world.town.leader());
+    harness.round("everything killed, the primary comes back when another leads", ASYNC_LOSS, |harness, leader| {
+        harness.kill_everything();
+        harness.cluster.start_dcs();
+        harness.others(leader).into_iter().for_each(|index| harness.cluster.start(index));
+        wait("another leads", || harness.cluster.leader());
     });
 }
 
-impl World {
+impl Harness {
     /// As in a blackout: the agents are stopped first, so that none sees another go.
     fn kill_everything(&mut self) {
-        for at in self.all() {
-            self.freeze_agent(at);
+        for index in self.all() {
+            self.freeze_agent(index);
         }
-        for at in self.all() {
-            self.town.kill_postgres(at);
+        for index in self.all() {
+            self.cluster.kill_postgres(index);
         }
-        for at in self.all() {
-            self.town.kill_agent(at);
+        for index in self.all() {
+            self.cluster.kill_agent(index);
         }
-        self.town.store.kill();
+        self.cluster.dcs.kill();
     }
 }

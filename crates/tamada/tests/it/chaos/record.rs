@@ -9,17 +9,17 @@ use std::time::{Duration, Instant};
 
 /// Who acknowledged a row, and where in the WAL the server was when it wrote it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct By {
+pub struct Writer {
     pub member: usize,
     pub timeline: u32,
     pub lsn: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum End {
+pub enum Outcome {
     Acknowledged {
         at: Duration,
-        by: By,
+        by: Writer,
     },
     /// It may have happened, or may happen at any time later, or never.
     Unknown,
@@ -30,77 +30,77 @@ pub enum End {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Write {
     pub row: u64,
-    pub asked: Duration,
-    pub end: End,
+    pub sent_at: Duration,
+    pub outcome: Outcome,
 }
 
 impl Write {
     /// When it was acknowledged, and by whom.
-    pub fn acknowledged(&self) -> Option<(Duration, By)> {
-        match self.end {
-            End::Acknowledged { at, by } => Some((at, by)),
-            End::Unknown | End::Refused => None,
+    pub fn acknowledged(&self) -> Option<(Duration, Writer)> {
+        match self.outcome {
+            Outcome::Acknowledged { at, by } => Some((at, by)),
+            Outcome::Unknown | Outcome::Refused => None,
         }
     }
 }
 
 pub struct Record {
-    begun: Instant,
+    start: Instant,
     is_over: AtomicBool,
     writes: Mutex<Vec<Write>>,
 }
 
 /// The place of a write in the record.
-pub struct Asked(usize);
+pub struct PendingWrite(usize);
 
 impl Record {
     pub fn new() -> Self {
-        Self { begun: Instant::now(), is_over: AtomicBool::new(false), writes: Mutex::default() }
+        Self { start: Instant::now(), is_over: AtomicBool::new(false), writes: Mutex::default() }
     }
 
     pub fn now(&self) -> Duration {
-        self.begun.elapsed()
+        self.start.elapsed()
     }
 
     /// To be called before anything is sent: as long as nothing else is known, the end is unknown.
-    pub fn ask(&self, row: u64) -> Asked {
-        let asked = self.now();
+    pub fn begin_write(&self, row: u64) -> PendingWrite {
+        let sent_at = self.now();
         let mut writes = self.lock();
-        writes.push(Write { row, asked, end: End::Unknown });
-        Asked(writes.len() - 1)
+        writes.push(Write { row, sent_at, outcome: Outcome::Unknown });
+        PendingWrite(writes.len() - 1)
     }
 
-    pub fn acknowledge(&self, Asked(place): &Asked, by: By) {
+    pub fn acknowledge(&self, PendingWrite(index): &PendingWrite, by: Writer) {
         let at = self.now();
-        self.lock()[*place].end = End::Acknowledged { at, by };
+        self.lock()[*index].outcome = Outcome::Acknowledged { at, by };
     }
 
-    pub fn refuse(&self, Asked(place): &Asked) {
-        self.lock()[*place].end = End::Refused;
+    pub fn refuse(&self, PendingWrite(index): &PendingWrite) {
+        self.lock()[*index].outcome = Outcome::Refused;
     }
 
     /// How many writes are acknowledged that were asked for since.
     pub fn acknowledged_since(&self, since: Duration) -> usize {
         let writes = self.lock();
-        writes.iter().filter(|write| write.asked >= since && write.acknowledged().is_some()).count()
+        writes.iter().filter(|write| write.sent_at >= since && write.acknowledged().is_some()).count()
     }
 
     pub fn first_acknowledged_since(&self, since: Duration) -> Option<Duration> {
         let writes = self.lock();
-        let asked_since = writes.iter().filter(|write| write.asked >= since);
+        let asked_since = writes.iter().filter(|write| write.sent_at >= since);
         asked_since.filter_map(|write| write.acknowledged().map(|(at, _)| at)).min()
     }
 
     /// Who acknowledged the last row.
-    pub fn last_by(&self) -> Option<usize> {
+    pub fn last_writer(&self) -> Option<usize> {
         let writes = self.lock();
         writes.iter().filter_map(Write::acknowledged).max_by_key(|(at, _)| *at).map(|(_, by)| by.member)
     }
 
     /// These are lost, and that was told: from now on nobody expects them.
-    pub fn write_off(&self, lost: &[u64]) {
+    pub fn accept_loss(&self, lost: &[u64]) {
         let mut writes = self.lock();
-        writes.iter_mut().filter(|write| lost.contains(&write.row)).for_each(|write| write.end = End::Unknown);
+        writes.iter_mut().filter(|write| lost.contains(&write.row)).for_each(|write| write.outcome = Outcome::Unknown);
     }
 
     pub fn open(&self) {

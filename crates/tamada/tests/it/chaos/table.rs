@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::Write as _;
 use std::time::Duration;
 
-use super::judge::Tally;
+use super::checker::Tally;
 
 /// The file to which rows are added; `make chaos` prints it in the end.
 const FILE: &str = "TAMADA_CHAOS_TABLE";
@@ -23,7 +23,7 @@ pub struct Row<'a> {
 }
 
 impl Row<'_> {
-    pub fn tell(&self) {
+    pub fn print(&self) {
         eprintln!("{self}");
         let Some(file) = std::env::var_os(FILE) else { return };
         let mut table = File::options().create(true).append(true).open(file).expect("whoever names it may write there");

@@ -6,11 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use fastrand::Rng;
 use tamada_raft::{
-    Client, Compare, Delete, Is, KeyValue, Keys, Op as Do, OpReply, Operand, Outcome, Previous, Put, Range, Reading,
-    Revision, Submitted, Txn, TxnReply, What,
+    Client, Compare, Consistency, Delete, Is, KeyValue, Keys, Op as Do, OpReply, Operand, Outcome, Previous, Put,
+    Range, Revision, Submitted, Txn, TxnReply, Update,
 };
 
-use super::history::{Act, End, Entry, Op, Record};
+use super::history::{Entry, Op, Record, Request, Response};
 
 pub const KEYS: usize = 5;
 pub const PREFIX: &[u8] = b"key/";
@@ -21,7 +21,7 @@ pub struct Worker {
     number: usize,
     store: Client,
     record: Arc<Record>,
-    dice: Rng,
+    rng: Rng,
     written: u64,
     /// When each key was modified last, as far as we know.
     modified: [Revision; KEYS],
@@ -30,30 +30,30 @@ pub struct Worker {
 
 impl Worker {
     pub fn new(number: usize, store: Client, record: Arc<Record>, seed: u64) -> Self {
-        let dice = Rng::with_seed(seed ^ number as u64);
-        Self { number, store, record, dice, written: 0, modified: [0; KEYS], newest: 0 }
+        let rng = Rng::with_seed(seed ^ number as u64);
+        Self { number, store, record, rng, written: 0, modified: [0; KEYS], newest: 0 }
     }
 
     /// One operation after the other.
     pub async fn work(mut self) {
         while !self.record.is_over() {
-            let key = self.dice.usize(..KEYS);
-            let act = self.choose(key);
+            let key = self.rng.usize(..KEYS);
+            let request = self.choose(key);
             // Some give up so early that they often do not hear how it ended.
-            let within = if self.dice.u8(..) < 32 { Duration::from_millis(50) } else { Duration::from_secs(3) };
-            let is_done = self.perform(key, act, within).await;
-            let pause = if is_done { self.dice.u64(2..8) } else { 30 };
+            let timeout = if self.rng.u8(..) < 32 { Duration::from_millis(50) } else { Duration::from_secs(3) };
+            let is_done = self.perform(key, request, timeout).await;
+            let pause = if is_done { self.rng.u64(2..8) } else { 30 };
             tokio::time::sleep(Duration::from_millis(pause)).await;
         }
     }
 
-    fn choose(&mut self, key: usize) -> Act {
-        match self.dice.u8(..100) {
-            0..30 => Act::Get,
-            30..40 => Act::GetLate(self.newest),
-            40..70 => Act::Put(self.next_value()),
-            70..95 => Act::Swap { expected: self.modified[key], value: self.next_value() },
-            _ => Act::Delete,
+    fn choose(&mut self, key: usize) -> Request {
+        match self.rng.u8(..100) {
+            0..30 => Request::Get,
+            30..40 => Request::GetStale(self.newest),
+            40..70 => Request::Put(self.next_value()),
+            70..95 => Request::Swap { expected: self.modified[key], value: self.next_value() },
+            _ => Request::Delete,
         }
     }
 
@@ -62,16 +62,16 @@ impl Worker {
         self.number as u64 * VALUES_EACH + self.written
     }
 
-    async fn perform(&mut self, key: usize, act: Act, within: Duration) -> bool {
+    async fn perform(&mut self, key: usize, request: Request, timeout: Duration) -> bool {
         let asked = self.record.now();
-        let end = match act {
-            Act::Get => self.read(key, Reading::Linearizable, within).await,
-            Act::GetLate(revision) => self.read(key, Reading::AtLeast(revision), within).await,
-            Act::Put(_) | Act::Swap { .. } | Act::Delete => self.write(key, act, within).await,
+        let end = match request {
+            Request::Get => self.read(key, Consistency::Linearizable, timeout).await,
+            Request::GetStale(revision) => self.read(key, Consistency::AtLeast(revision), timeout).await,
+            Request::Put(_) | Request::Swap { .. } | Request::Delete => self.write(key, request, timeout).await,
         };
-        let op = Op { client: self.number, key, act, asked, ended: self.record.now(), end };
+        let op = Op { client: self.number, key, request, sent_at: asked, ended_at: self.record.now(), response: end };
         self.record.add(op);
-        if let End::Done { left, revision, .. } = end {
+        if let Response::Done { after: left, revision, .. } = end {
             self.modified[key] = left.map_or(0, |entry| entry.modified);
             self.newest = self.newest.max(revision);
         }
@@ -79,10 +79,10 @@ impl Worker {
     }
 
     /// Until it is done. Each attempt is an operation of its own.
-    pub async fn insist(&mut self, key: usize, mut act: impl FnMut(&mut Self) -> Act) {
+    pub async fn retry_until_done(&mut self, key: usize, mut request: impl FnMut(&mut Self) -> Request) {
         loop {
-            let act = act(self);
-            if self.perform(key, act, Duration::from_secs(5)).await {
+            let request = request(self);
+            if self.perform(key, request, Duration::from_secs(5)).await {
                 return;
             }
         }
@@ -93,19 +93,19 @@ impl Worker {
         self.newest
     }
 
-    async fn read(&self, key: usize, how: Reading, within: Duration) -> End {
-        let Ok(reply) = self.store.read(vec![Range::of(one(key))], how, within).await else { return End::Failed };
+    async fn read(&self, key: usize, how: Consistency, timeout: Duration) -> Response {
+        let Ok(reply) = self.store.read(vec![Range::of(one(key))], how, timeout).await else { return Response::Failed };
         let [Ok(range)] = &reply.ranges[..] else { panic!("one key was asked for: {:?}", reply.ranges) };
         let saw = range.kvs.first().map(entry);
-        End::Done { saw, left: saw, revision: reply.revision }
+        Response::Done { before: saw, after: saw, revision: reply.revision }
     }
 
-    async fn write(&self, key: usize, act: Act, within: Duration) -> End {
-        match self.store.submit(transaction(key, act), within).await {
-            Submitted::Done(Outcome { revision, result: Ok(reply) }) => told(act, &reply, revision),
-            Submitted::Done(Outcome { result: Err(refusal), .. }) => panic!("{act:?} was refused: {refusal}"),
-            Submitted::Unclear(_) => End::Unclear,
-            Submitted::Failed(_) => End::Failed,
+    async fn write(&self, key: usize, request: Request, timeout: Duration) -> Response {
+        match self.store.submit(transaction(key, request), timeout).await {
+            Submitted::Done(Outcome { revision, result: Ok(reply) }) => outcome_of(request, &reply, revision),
+            Submitted::Done(Outcome { result: Err(refusal), .. }) => panic!("{request:?} was refused: {refusal}"),
+            Submitted::Indeterminate(_) => Response::Indeterminate,
+            Submitted::Failed(_) => Response::Failed,
         }
     }
 }
@@ -133,33 +133,33 @@ fn entry(kv: &KeyValue) -> Entry {
 }
 
 /// Each tells what was there before, so that nothing happens unseen.
-fn transaction(key: usize, act: Act) -> Txn {
+fn transaction(key: usize, request: Request) -> Txn {
     let put = |value: u64| {
-        let value = What::Set(value.to_string().into());
-        Do::Put(Put { key: name(key), value, lease: What::Set(0), previous: Previous::Asked })
+        let value = Update::Set(value.to_string().into());
+        Do::Put(Put { key: name(key), value, lease: Update::Set(0), previous: Previous::Return })
     };
-    match act {
-        Act::Get | Act::GetLate(_) => Txn { then: vec![Do::Range(Range::of(one(key)))], ..Txn::default() },
-        Act::Put(value) => Txn { then: vec![put(value)], ..Txn::default() },
-        Act::Swap { expected, value } => Txn {
+    match request {
+        Request::Get | Request::GetStale(_) => Txn { then: vec![Do::Range(Range::of(one(key)))], ..Txn::default() },
+        Request::Put(value) => Txn { then: vec![put(value)], ..Txn::default() },
+        Request::Swap { expected, value } => Txn {
             when: vec![Compare { keys: one(key), is: Is::Equal, to: Operand::Modified(expected) }],
             then: vec![put(value)],
             otherwise: vec![Do::Range(Range::of(one(key)))],
         },
-        Act::Delete => {
-            Txn { then: vec![Do::Delete(Delete { keys: one(key), previous: Previous::Asked })], ..Txn::default() }
+        Request::Delete => {
+            Txn { then: vec![Do::Delete(Delete { keys: one(key), previous: Previous::Return })], ..Txn::default() }
         }
     }
 }
 
-fn told(act: Act, reply: &TxnReply, revision: Revision) -> End {
-    let (saw, left) = match (&reply.replies[..], act) {
-        ([OpReply::Put { previous }], Act::Put(value) | Act::Swap { value, .. }) if reply.held => {
+fn outcome_of(request: Request, reply: &TxnReply, revision: Revision) -> Response {
+    let (saw, left) = match (&reply.replies[..], request) {
+        ([OpReply::Put { previous }], Request::Put(value) | Request::Swap { value, .. }) if reply.succeeded => {
             (previous.as_ref().map(entry), Some(Entry { value, modified: revision }))
         }
         ([OpReply::Range(range)], _) => (range.kvs.first().map(entry), range.kvs.first().map(entry)),
-        ([OpReply::Delete { previous, .. }], Act::Delete) => (previous.first().map(entry), None),
-        (other, _) => panic!("{other:?} is no answer to {act:?}"),
+        ([OpReply::Delete { previous, .. }], Request::Delete) => (previous.first().map(entry), None),
+        (other, _) => panic!("{other:?} is no answer to {request:?}"),
     };
-    End::Done { saw, left, revision }
+    Response::Done { before: saw, after: left, revision }
 }

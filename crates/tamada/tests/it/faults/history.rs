@@ -19,10 +19,10 @@ pub struct Entry {
 
 /// What a client asked for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Act {
+pub enum Request {
     Get,
     /// A get that may lag, but not behind this revision.
-    GetLate(Revision),
+    GetStale(Revision),
     Put(u64),
     /// A put, if the key was modified last at this revision (0: if there is no such key).
     Swap {
@@ -34,11 +34,11 @@ pub enum Act {
 
 /// What the client was told.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum End {
+pub enum Response {
     /// What the key held before, what it holds now, and the store's revision after that.
-    Done { saw: Option<Entry>, left: Option<Entry>, revision: Revision },
+    Done { before: Option<Entry>, after: Option<Entry>, revision: Revision },
     /// It may have happened, or may happen at any time later, or never.
-    Unclear,
+    Indeterminate,
     /// It has not happened, and never will.
     Failed,
 }
@@ -47,58 +47,58 @@ pub enum End {
 pub struct Op {
     pub client: usize,
     pub key: usize,
-    pub act: Act,
-    pub asked: Duration,
-    pub ended: Duration,
-    pub end: End,
+    pub request: Request,
+    pub sent_at: Duration,
+    pub ended_at: Duration,
+    pub response: Response,
 }
 
 impl Op {
     /// The value that it writes, if it writes one.
     pub fn value(&self) -> Option<u64> {
-        match self.act {
-            Act::Put(value) | Act::Swap { value, .. } => Some(value),
-            Act::Get | Act::GetLate(_) | Act::Delete => None,
+        match self.request {
+            Request::Put(value) | Request::Swap { value, .. } => Some(value),
+            Request::Get | Request::GetStale(_) | Request::Delete => None,
         }
     }
 
     pub fn is_done(&self) -> bool {
-        match self.end {
-            End::Done { .. } => true,
-            End::Unclear | End::Failed => false,
+        match self.response {
+            Response::Done { .. } => true,
+            Response::Indeterminate | Response::Failed => false,
         }
     }
 
     /// It certainly changed something.
     pub fn changed(&self) -> bool {
-        match self.end {
-            End::Done { saw, left, .. } => saw != left,
-            End::Unclear | End::Failed => false,
+        match self.response {
+            Response::Done { before, after, .. } => before != after,
+            Response::Indeterminate | Response::Failed => false,
         }
     }
 
     pub fn is_acknowledged_write(&self) -> bool {
-        match self.act {
-            Act::Put(_) | Act::Swap { .. } | Act::Delete => self.is_done(),
-            Act::Get | Act::GetLate(_) => false,
+        match self.request {
+            Request::Put(_) | Request::Swap { .. } | Request::Delete => self.is_done(),
+            Request::Get | Request::GetStale(_) => false,
         }
     }
 }
 
 /// The operations of all clients, as they end.
 pub struct Record {
-    begun: Instant,
+    start: Instant,
     ops: Mutex<Vec<Op>>,
     over: AtomicBool,
 }
 
 impl Record {
     pub fn new() -> Self {
-        Self { begun: Instant::now(), ops: Mutex::default(), over: AtomicBool::new(false) }
+        Self { start: Instant::now(), ops: Mutex::default(), over: AtomicBool::new(false) }
     }
 
     pub fn now(&self) -> Duration {
-        self.begun.elapsed()
+        self.start.elapsed()
     }
 
     pub fn add(&self, op: Op) {
@@ -121,7 +121,7 @@ impl Record {
     /// How many writes were acknowledged that had been asked for at this instant or later.
     pub fn acknowledged_since(&self, since: Duration) -> usize {
         let ops = self.ops.lock().expect("nobody panics with it");
-        ops.iter().rev().filter(|op| op.asked >= since && op.is_acknowledged_write()).count()
+        ops.iter().rev().filter(|op| op.sent_at >= since && op.is_acknowledged_write()).count()
     }
 }
 
@@ -133,7 +133,11 @@ impl fmt::Debug for Entry {
 
 impl fmt::Display for Op {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (asked, ended) = (self.asked.as_secs_f64(), self.ended.as_secs_f64());
-        write!(f, "{asked:.6}–{ended:.6} client {} key {} {:?}: {:?}", self.client, self.key, self.act, self.end)
+        let (sent_at, ended_at) = (self.sent_at.as_secs_f64(), self.ended_at.as_secs_f64());
+        write!(
+            f,
+            "{sent_at:.6}–{ended_at:.6} client {} key {} {:?}: {:?}",
+            self.client, self.key, self.request, self.response
+        )
     }
 }

@@ -8,14 +8,16 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tamada_raft::{Client, Keys, LeaseId, Op, Outcome, Previous, Put, Range, Reading, Refusal, Submitted, Txn, What};
+use tamada_raft::{
+    Client, Consistency, Keys, LeaseId, Op, Outcome, Previous, Put, Range, Refusal, Submitted, Txn, Update,
+};
 use tokio::time::sleep;
 
 use super::history::Record;
 
 const TTL: Duration = Duration::from_millis(1500);
 const RENEW_EVERY: Duration = Duration::from_millis(300);
-const LOOK_EVERY: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// After so many renewals the holder falls silent, and waits until the lease is seen to be gone.
 const RENEWALS: usize = 8;
 const PREFIX: &[u8] = b"lease/";
@@ -36,9 +38,9 @@ struct Tenure {
 }
 
 /// How an attempt to keep a lease ended.
-enum Kept {
-    Surely,
-    Perhaps,
+enum Renewal {
+    Confirmed,
+    Indeterminate,
     Gone,
 }
 
@@ -54,10 +56,10 @@ impl Leases {
             if self.keep(&store, id, grant(id)).await {
                 self.renew(&store, id).await;
                 while !self.record.is_over() && self.is_there(id) {
-                    sleep(LOOK_EVERY).await;
+                    sleep(POLL_INTERVAL).await;
                 }
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -75,34 +77,34 @@ impl Leases {
     async fn keep(&self, store: &Client, id: LeaseId, how: Vec<Op>) -> bool {
         let asked = self.record.now();
         let txn = Txn { then: how, ..Txn::default() };
-        let kept = match store.submit(txn, TTL / 2).await {
-            Submitted::Done(Outcome { result: Ok(_), .. }) => Kept::Surely,
-            Submitted::Done(Outcome { result: Err(Refusal::LeaseNotFound), .. }) => Kept::Gone,
+        let renewal = match store.submit(txn, TTL / 2).await {
+            Submitted::Done(Outcome { result: Ok(_), .. }) => Renewal::Confirmed,
+            Submitted::Done(Outcome { result: Err(Refusal::LeaseNotFound), .. }) => Renewal::Gone,
             Submitted::Done(Outcome { result: Err(other), .. }) => panic!("lease {id} was refused: {other}"),
-            Submitted::Unclear(_) | Submitted::Failed(_) => Kept::Perhaps,
+            Submitted::Indeterminate(_) | Submitted::Failed(_) => Renewal::Indeterminate,
         };
         let (until, now) = (asked + TTL, self.record.now());
         let mut tenures = self.tenures();
-        match kept {
-            Kept::Surely => {
+        match renewal {
+            Renewal::Confirmed => {
                 let tenure = tenures.entry(id).or_insert(Tenure { until, gone: None });
                 tenure.until = tenure.until.max(until);
                 true
             }
-            Kept::Gone => {
+            Renewal::Gone => {
                 tenures.entry(id).and_modify(|tenure| tenure.is_gone_at(now));
                 false
             }
-            Kept::Perhaps => false,
+            Renewal::Indeterminate => false,
         }
     }
 
     /// Until nobody holds leases any more, and all are gone.
-    pub async fn look(self, store: Client) {
+    pub async fn observe(self, store: Client) {
         while !self.record.is_over() || self.tenures().values().any(|tenure| tenure.gone.is_none()) {
             let held: Vec<LeaseId> = self.tenures().keys().copied().collect();
             let all = vec![Range::of(Keys::prefix(PREFIX))];
-            if let Ok(reply) = store.read(all, Reading::Linearizable, Duration::from_secs(1)).await {
+            if let Ok(reply) = store.read(all, Consistency::Linearizable, Duration::from_secs(1)).await {
                 let [Ok(range)] = &reply.ranges[..] else { panic!("one range was asked for: {:?}", reply.ranges) };
                 let there = |id: LeaseId| range.kvs.iter().any(|kv| kv.key == key(id));
                 let now = self.record.now();
@@ -110,7 +112,7 @@ impl Leases {
                     self.tenures().entry(id).and_modify(|tenure| tenure.is_gone_at(now));
                 }
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -140,7 +142,7 @@ impl Tenure {
 }
 
 fn grant(id: LeaseId) -> Vec<Op> {
-    let put = Put { key: key(id), value: What::Set(Bytes::new()), lease: What::Set(id), previous: Previous::Unasked };
+    let put = Put { key: key(id), value: Update::Set(Bytes::new()), lease: Update::Set(id), previous: Previous::Omit };
     vec![Op::Grant { id, ttl: TTL }, Op::Put(put)]
 }
 

@@ -14,12 +14,12 @@ use fastrand::Rng;
 
 use super::voters::Voters;
 use super::workload::{Tally, Workload};
-use crate::ground::scene::with_machines;
+use crate::testbed::namespaces::with_machines;
 
 /// How many faults make a round.
 const FAULTS: usize = 40;
 /// The round that everybody plays, and its faults.
-const EVERYBODYS: (u64, usize) = (1, 12);
+const DEFAULT_ROUND: (u64, usize) = (1, 12);
 
 /// Numbers are places in an order of the voters that begins with the leader of the moment.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -32,25 +32,25 @@ enum Fault {
         to: usize,
     },
     /// The first is alone with so many others.
-    Part {
+    Partition {
         others: usize,
     },
     /// From all clients.
-    Hide(usize),
+    HideFromClients(usize),
     LoseDisk(usize),
     Start,
     Thaw,
-    Mend,
+    HealNetwork,
 }
 
 #[test]
-fn faults_as_the_dice_fall() {
+fn random_faults() {
     with_machines("faults::soak::faults_as_the_dice_fall", || {
         let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
         match (number("TAMADA_SEED"), number("TAMADA_SOAK")) {
             (Some(seed), _) => drop(round(seed, FAULTS)),
             (None, Some(seconds)) => soak(Duration::from_secs(seconds)),
-            (None, None) => drop(round(EVERYBODYS.0, EVERYBODYS.1)),
+            (None, None) => drop(round(DEFAULT_ROUND.0, DEFAULT_ROUND.1)),
         }
     });
 }
@@ -65,111 +65,111 @@ fn soak(time: Duration) {
 }
 
 fn round(seed: u64, faults: usize) -> Tally {
-    let mut dice = Rng::with_seed(seed);
-    let count = if dice.bool() { 3 } else { 5 };
+    let mut rng = Rng::with_seed(seed);
+    let count = if rng.bool() { 3 } else { 5 };
     eprintln!("seed {seed}: {faults} faults on {count} voters");
-    let mut scene = Scene { voters: Voters::apart("soak", count), frozen: BTreeSet::new() };
-    scene.voters.start_all();
-    let work = Workload::start(&scene.voters, seed);
+    let mut fixture = Fixture { voters: Voters::on_separate_machines("soak", count), frozen: BTreeSet::new() };
+    fixture.voters.start_all();
+    let work = Workload::start(&fixture.voters, seed);
     for _ in 0..faults {
-        let fault = draw(&mut dice, count);
-        let pause = Duration::from_millis(dice.u64(20..1500));
+        let fault = draw(&mut rng, count);
+        let pause = Duration::from_millis(rng.u64(20..1500));
         eprintln!("  {fault:?}, then {pause:?}");
-        scene.inflict(&fault);
+        fixture.inject(&fault);
         work.acknowledged_in(pause);
     }
-    scene.heal();
-    let tally = work.judge(&scene.voters);
+    fixture.heal();
+    let tally = work.check(&fixture.voters);
     eprintln!("{tally}");
     tally
 }
 
-fn draw(dice: &mut Rng, count: usize) -> Fault {
-    let mut any = || dice.usize(..count);
+fn draw(rng: &mut Rng, count: usize) -> Fault {
+    let mut any = || rng.usize(..count);
     let (one, other) = (any(), any());
-    match dice.u8(..100) {
+    match rng.u8(..100) {
         0..18 => Fault::Kill(one),
         18..20 => Fault::KillAll,
         20..32 => Fault::Freeze(one),
         32..44 if one != other => Fault::Cut { from: one, to: other },
-        44..54 => Fault::Part { others: other.min(count - 2) },
-        54..58 => Fault::Hide(one),
+        44..54 => Fault::Partition { others: other.min(count - 2) },
+        54..58 => Fault::HideFromClients(one),
         58..63 => Fault::LoseDisk(one),
         63..78 => Fault::Start,
         78..88 => Fault::Thaw,
-        _ => Fault::Mend,
+        _ => Fault::HealNetwork,
     }
 }
 
-struct Scene {
+struct Fixture {
     voters: Voters,
     frozen: BTreeSet<usize>,
 }
 
-impl Scene {
-    fn inflict(&mut self, fault: &Fault) {
+impl Fixture {
+    fn inject(&mut self, fault: &Fault) {
         match fault {
-            Fault::Kill(place) => self.kill(self.order()[*place]),
-            Fault::KillAll => self.voters.all().for_each(|at| self.kill(at)),
-            Fault::Freeze(place) => self.freeze(self.order()[*place]),
+            Fault::Kill(rank) => self.kill(self.order()[*rank]),
+            Fault::KillAll => self.voters.all().for_each(|index| self.kill(index)),
+            Fault::Freeze(rank) => self.freeze(self.order()[*rank]),
             Fault::Cut { from, to } => self.voters.cut(self.order()[*from], self.order()[*to]),
-            Fault::Part { others } => {
+            Fault::Partition { others } => {
                 let order = self.order();
                 let (these, those) = order.split_at(others + 1);
-                self.voters.part(these, those);
+                self.voters.partition(these, those);
             }
-            Fault::Hide(place) => self.voters.hide(self.order()[*place]),
-            Fault::LoseDisk(place) => self.lose_disk(*place),
+            Fault::HideFromClients(rank) => self.voters.hide_from_clients(self.order()[*rank]),
+            Fault::LoseDisk(rank) => self.lose_disk(*rank),
             Fault::Start => self.start(),
             Fault::Thaw => self.thaw(),
-            Fault::Mend => self.voters.mend_all(),
+            Fault::HealNetwork => self.voters.heal_network(),
         }
     }
 
     /// The leader first, if one is known.
     fn order(&self) -> Vec<usize> {
-        let awake = self.voters.running().into_iter().filter(|at| !self.frozen.contains(at));
-        let leader = awake.filter_map(|at| self.voters.leader_of(at)).next();
+        let awake = self.voters.running().into_iter().filter(|index| !self.frozen.contains(index));
+        let leader = awake.filter_map(|index| self.voters.leader_of(index)).next();
         let mut order: Vec<usize> = self.voters.all().collect();
-        order.sort_by_key(|at| Some(*at) != leader);
+        order.sort_by_key(|index| Some(*index) != leader);
         order
     }
 
-    fn kill(&mut self, at: usize) {
-        self.voters.kill(at);
-        self.frozen.remove(&at);
+    fn kill(&mut self, index: usize) {
+        self.voters.kill(index);
+        self.frozen.remove(&index);
     }
 
-    fn freeze(&mut self, at: usize) {
-        if self.voters.running().contains(&at) {
-            self.voters.freeze(at);
-            self.frozen.insert(at);
+    fn freeze(&mut self, index: usize) {
+        if self.voters.running().contains(&index) {
+            self.voters.freeze(index);
+            self.frozen.insert(index);
         }
     }
 
     /// What was acknowledged is on a majority of disks. Before one of them is lost, all must have everything, or the
     /// store could rightly lose a write.
-    fn lose_disk(&mut self, place: usize) {
+    fn lose_disk(&mut self, rank: usize) {
         self.heal();
-        self.voters.wait_for_whole();
-        let at = self.order()[place];
-        self.kill(at);
-        self.voters.lose_disk(at);
-        self.voters.start(at);
+        self.voters.wait_for_healthy();
+        let index = self.order()[rank];
+        self.kill(index);
+        self.voters.lose_disk(index);
+        self.voters.start(index);
     }
 
     fn start(&mut self) {
         let running = self.voters.running();
-        self.voters.all().filter(|at| !running.contains(at)).for_each(|at| self.voters.start(at));
+        self.voters.all().filter(|index| !running.contains(index)).for_each(|index| self.voters.start(index));
     }
 
     fn thaw(&mut self) {
-        std::mem::take(&mut self.frozen).into_iter().for_each(|at| self.voters.thaw(at));
+        std::mem::take(&mut self.frozen).into_iter().for_each(|index| self.voters.thaw(index));
     }
 
     fn heal(&mut self) {
         self.start();
         self.thaw();
-        self.voters.mend_all();
+        self.voters.heal_network();
     }
 }

@@ -11,22 +11,22 @@ use std::time::Duration;
 use tamada_raft::{ChangeKind, Changes, Client, Keys, Revision, WatchEnd};
 
 use super::client::{PREFIX, key, value};
-use super::revisions::Seen;
+use super::revisions::WatchEvent;
 
 #[derive(Clone, Default)]
-pub struct Watcher(Arc<Mutex<Vec<Stretch>>>);
+pub struct Watcher(Arc<Mutex<Vec<Segment>>>);
 
 /// What was seen from a revision on without a gap, if the store keeps its word.
 #[derive(Clone, Debug)]
-struct Stretch {
+struct Segment {
     from: Revision,
-    seen: Vec<Seen>,
+    seen: Vec<WatchEvent>,
 }
 
 impl Watcher {
     /// The revision of the last change that was seen.
     pub fn reached(&self) -> Revision {
-        self.0.lock().expect("nobody panics with it").last().map_or(0, Stretch::reached)
+        self.0.lock().expect("nobody panics with it").last().map_or(0, Segment::reached)
     }
 
     pub async fn watch(self, store: Client) {
@@ -52,11 +52,11 @@ impl Watcher {
     }
 
     fn begin(&self, from: Revision) {
-        self.0.lock().expect("nobody panics with it").push(Stretch { from, seen: Vec::new() });
+        self.0.lock().expect("nobody panics with it").push(Segment { from, seen: Vec::new() });
     }
 
     fn see(&self, changes: &Changes) -> Revision {
-        let seen = changes.changes.iter().map(|change| Seen {
+        let seen = changes.changes.iter().map(|change| WatchEvent {
             revision: change.now.modified,
             key: key(&change.now.key),
             value: match change.kind {
@@ -64,43 +64,43 @@ impl Watcher {
                 ChangeKind::Delete => None,
             },
         });
-        let mut stretches = self.0.lock().expect("nobody panics with it");
-        stretches.last_mut().expect("one was begun").seen.extend(seen);
+        let mut segments = self.0.lock().expect("nobody panics with it");
+        segments.last_mut().expect("one was begun").seen.extend(seen);
         changes.revision
     }
 }
 
-impl Stretch {
+impl Segment {
     fn reached(&self) -> Revision {
         self.seen.last().map_or(0, |seen| seen.revision)
     }
 }
 
 /// All that was seen, by revision.
-pub fn seen_by_all(watchers: &[Watcher]) -> Result<Vec<Seen>, String> {
-    let stretches = |watcher: &Watcher| watcher.0.lock().expect("nobody panics with it").clone();
-    together(&watchers.iter().flat_map(stretches).collect::<Vec<_>>())
+pub fn seen_by_all(watchers: &[Watcher]) -> Result<Vec<WatchEvent>, String> {
+    let segments = |watcher: &Watcher| watcher.0.lock().expect("nobody panics with it").clone();
+    merge(&watchers.iter().flat_map(segments).collect::<Vec<_>>())
 }
 
-fn together(stretches: &[Stretch]) -> Result<Vec<Seen>, String> {
+fn merge(segments: &[Segment]) -> Result<Vec<WatchEvent>, String> {
     let mut all = BTreeMap::new();
-    for seen in stretches.iter().flat_map(|stretch| &stretch.seen) {
+    for seen in segments.iter().flat_map(|segment| &segment.seen) {
         let first = all.entry(seen.revision).or_insert(*seen);
         if first != seen {
             return Err(format!("one watcher saw {first:?}, another {seen:?}"));
         }
     }
-    for stretch in stretches.iter().filter(|stretch| !stretch.seen.is_empty()) {
-        let expected = all.range(stretch.from..=stretch.reached()).map(|(_, seen)| seen);
-        let differs = |(expected, seen): &(&Seen, &Seen)| expected != seen;
-        if let Some((expected, seen)) = expected.clone().zip(&stretch.seen).find(differs) {
+    for segment in segments.iter().filter(|segment| !segment.seen.is_empty()) {
+        let expected = all.range(segment.from..=segment.reached()).map(|(_, seen)| seen);
+        let differs = |(expected, seen): &(&WatchEvent, &WatchEvent)| expected != seen;
+        if let Some((expected, seen)) = expected.clone().zip(&segment.seen).find(differs) {
             return Err(format!(
                 "a watcher from {} on saw {seen:?} where it should have seen {expected:?}",
-                stretch.from
+                segment.from
             ));
         }
-        if expected.count() != stretch.seen.len() {
-            return Err(format!("a watcher from {} on saw something twice: {:?}", stretch.from, stretch.seen));
+        if expected.count() != segment.seen.len() {
+            return Err(format!("a watcher from {} on saw something twice: {:?}", segment.from, segment.seen));
         }
     }
     Ok(all.into_values().collect())
@@ -110,36 +110,36 @@ fn together(stretches: &[Stretch]) -> Result<Vec<Seen>, String> {
 mod tests {
     use super::*;
 
-    fn put(revision: Revision) -> Seen {
-        Seen { revision, key: 0, value: Some(revision) }
+    fn put(revision: Revision) -> WatchEvent {
+        WatchEvent { revision, key: 0, value: Some(revision) }
     }
 
-    fn stretch(from: Revision, revisions: &[Revision]) -> Stretch {
-        Stretch { from, seen: revisions.iter().copied().map(put).collect() }
+    fn segment(from: Revision, revisions: &[Revision]) -> Segment {
+        Segment { from, seen: revisions.iter().copied().map(put).collect() }
     }
 
     #[test]
-    fn who_begins_later_or_ends_earlier_misses_nothing() {
-        let seen = together(&[stretch(1, &[2, 3, 4]), stretch(4, &[4, 5]), stretch(1, &[2]), stretch(6, &[])]);
+    fn watchers_may_start_later_or_end_earlier() {
+        let seen = merge(&[segment(1, &[2, 3, 4]), segment(4, &[4, 5]), segment(1, &[2]), segment(6, &[])]);
         assert_eq!(seen, Ok([2, 3, 4, 5].map(put).to_vec()));
     }
 
     #[test]
-    fn what_only_one_missed() {
-        assert!(together(&[stretch(1, &[2, 3, 4]), stretch(1, &[2, 4])]).is_err());
-        assert!(together(&[stretch(1, &[2, 3, 4]), stretch(1, &[3, 4])]).is_err());
+    fn a_missed_event_is_found() {
+        assert!(merge(&[segment(1, &[2, 3, 4]), segment(1, &[2, 4])]).is_err());
+        assert!(merge(&[segment(1, &[2, 3, 4]), segment(1, &[3, 4])]).is_err());
     }
 
     #[test]
-    fn what_was_seen_twice_or_out_of_order() {
-        assert!(together(&[stretch(1, &[2, 3, 3])]).is_err());
-        assert!(together(&[stretch(1, &[3, 2])]).is_err());
-        assert!(together(&[stretch(3, &[2, 3])]).is_err());
+    fn duplicate_or_reordered_events_are_found() {
+        assert!(merge(&[segment(1, &[2, 3, 3])]).is_err());
+        assert!(merge(&[segment(1, &[3, 2])]).is_err());
+        assert!(merge(&[segment(3, &[2, 3])]).is_err());
     }
 
     #[test]
-    fn what_two_saw_differently() {
-        let other = Stretch { from: 1, seen: vec![Seen { value: None, ..put(2) }] };
-        assert!(together(&[stretch(1, &[2]), other]).is_err());
+    fn conflicting_events_are_found() {
+        let other = Segment { from: 1, seen: vec![WatchEvent { value: None, ..put(2) }] };
+        assert!(merge(&[segment(1, &[2]), other]).is_err());
     }
 }

@@ -11,14 +11,14 @@ use tamada_raft::Client;
 use tokio::task::JoinHandle;
 
 use super::client::{KEYS, Worker};
-use super::history::{Act, End, Op, Record};
+use super::history::{Op, Record, Request, Response};
 use super::lease::Leases;
 use super::voters::Voters;
 use super::watcher::{Watcher, seen_by_all};
-use super::{linear, revisions};
-use crate::town::wait;
+use super::{linearizability, revisions};
+use crate::cluster::wait;
 
-const ASKING_ANYBODY: usize = 3;
+const UNPINNED_CLIENTS: usize = 3;
 
 pub struct Workload {
     /// What the dice of all clients begin with.
@@ -37,7 +37,7 @@ pub struct Workload {
 #[derive(Clone, Copy, Default)]
 pub struct Tally {
     pub done: usize,
-    pub unclear: usize,
+    pub indeterminate: usize,
     pub failed: usize,
     pub changes: usize,
     pub leases: usize,
@@ -49,22 +49,22 @@ impl Workload {
         let leases = Leases::new(record.clone());
         let watchers: Vec<Watcher> = voters.all().map(|_| Watcher::default()).collect();
         let watch =
-            |(at, watcher): (usize, &Watcher)| voters.outside.start(watcher.clone().watch(voters.client_of(at)));
+            |(index, watcher): (usize, &Watcher)| voters.outside.start(watcher.clone().watch(voters.client_of(index)));
         let watching = watchers.iter().enumerate().map(watch).collect();
         let holding = voters.outside.start(leases.clone().hold(voters.client(2)));
-        let looking = voters.outside.start(leases.clone().look(voters.client(0)));
-        let tasks = vec![holding, looking];
+        let observing = voters.outside.start(leases.clone().observe(voters.client(0)));
+        let tasks = vec![holding, observing];
         let mut workload = Self { seed, record, watchers, leases, workers: 0, tasks, watching };
-        for at in voters.all() {
-            workload.employ(voters, voters.client_of(at));
+        for index in voters.all() {
+            workload.start_worker(voters, voters.client_of(index));
         }
-        for at in 0..ASKING_ANYBODY {
-            workload.employ(voters, voters.client(at));
+        for index in 0..UNPINNED_CLIENTS {
+            workload.start_worker(voters, voters.client(index));
         }
         workload
     }
 
-    fn employ(&mut self, voters: &Voters, store: Client) {
+    fn start_worker(&mut self, voters: &Voters, store: Client) {
         let worker = self.worker(store);
         self.tasks.push(voters.outside.start(worker.work()));
     }
@@ -75,7 +75,7 @@ impl Workload {
     }
 
     /// Waits until so many writes are acknowledged that were asked for from now on.
-    pub fn goes_on_for(&self, writes: usize) {
+    pub fn wait_for_writes(&self, writes: usize) {
         let since = self.record.now();
         wait("writes are acknowledged", || (self.record.acknowledged_since(since) >= writes).then_some(()));
     }
@@ -88,14 +88,14 @@ impl Workload {
     }
 
     /// All voters run and hear each other again: everything is brought to an end and judged.
-    pub fn judge(mut self, voters: &Voters) -> Tally {
-        voters.wait_for_whole();
+    pub fn check(mut self, voters: &Voters) -> Tally {
+        voters.wait_for_healthy();
         self.record.close();
         for task in std::mem::take(&mut self.tasks) {
             wait("a client comes to its end", || task.is_finished().then_some(()));
-            voters.outside.ask(task).expect("no client found anything that cannot be");
+            voters.outside.block_on(task).expect("no client found anything that cannot be");
         }
-        let newest = self.last_words(voters);
+        let newest = self.final_round(voters);
         let is_there = |watcher: &Watcher| watcher.reached() >= newest;
         wait("all watchers see the last change", || self.watchers.iter().all(is_there).then_some(()));
         self.watching.iter().for_each(JoinHandle::abort);
@@ -104,13 +104,13 @@ impl Workload {
     }
 
     /// Writes and reads every key once more, and answers the revision of the last write.
-    fn last_words(&mut self, voters: &Voters) -> u64 {
+    fn final_round(&mut self, voters: &Voters) -> u64 {
         let mut worker = self.worker(voters.client(0));
-        voters.outside.ask(async move {
+        voters.outside.block_on(async move {
             for key in 0..KEYS {
-                worker.insist(key, |_| Act::Get).await;
-                worker.insist(key, |worker| Act::Put(worker.next_value())).await;
-                worker.insist(key, |_| Act::Get).await;
+                worker.retry_until_done(key, |_| Request::Get).await;
+                worker.retry_until_done(key, |worker| Request::Put(worker.next_value())).await;
+                worker.retry_until_done(key, |_| Request::Get).await;
             }
             worker.newest()
         })
@@ -121,13 +121,13 @@ impl Workload {
         revisions::check(&ops, &seen)?;
         for key in 0..KEYS {
             let of_key: Vec<Op> = ops.iter().filter(|op| op.key == key).copied().collect();
-            linear::check(&of_key)?;
+            linearizability::check(&of_key)?;
         }
-        let ended = |how: fn(&End) -> bool| ops.iter().filter(|op| how(&op.end)).count();
+        let ended = |how: fn(&Response) -> bool| ops.iter().filter(|op| how(&op.response)).count();
         Ok(Tally {
-            done: ended(|end| matches!(end, End::Done { .. })),
-            unclear: ended(|end| matches!(end, End::Unclear)),
-            failed: ended(|end| matches!(end, End::Failed)),
+            done: ended(|end| matches!(end, Response::Done { .. })),
+            indeterminate: ended(|end| matches!(end, Response::Indeterminate)),
+            failed: ended(|end| matches!(end, Response::Failed)),
             changes: seen.len(),
             leases: self.leases.check()?,
         })
@@ -138,7 +138,7 @@ impl Tally {
     pub fn and(self, other: Self) -> Self {
         Self {
             done: self.done + other.done,
-            unclear: self.unclear + other.unclear,
+            indeterminate: self.indeterminate + other.indeterminate,
             failed: self.failed + other.failed,
             changes: self.changes + other.changes,
             leases: self.leases + other.leases,
@@ -148,7 +148,10 @@ impl Tally {
 
 impl fmt::Display for Tally {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { done, unclear, failed, changes, leases } = self;
-        write!(f, "{done} operations done, {unclear} unclear, {failed} failed; {changes} changes seen, {leases} leases")
+        let Self { done, indeterminate, failed, changes, leases } = self;
+        write!(
+            f,
+            "{done} operations done, {indeterminate} unclear, {failed} failed; {changes} changes seen, {leases} leases"
+        )
     }
 }

@@ -1,0 +1,118 @@
+//! The `restapi` section, made ready for use: what does not change from request to request is computed once per reload.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use hyper::header::{HeaderName, HeaderValue};
+use tamada_model::{AgentVersion, RestApiConfig, ServerTokens, VerifyClient};
+use tracing::warn;
+
+use super::access::Net;
+
+/// A name server that does not answer must not keep the allowlist empty of names forever.
+const DNS_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(super) struct Policy {
+    pub config: Arc<RestApiConfig>,
+    /// What must stand behind `Basic `; `None`: no authentication.
+    pub expected_auth: Option<String>,
+    /// Networks and addresses of the allowlist; host names join when they are resolved.
+    pub allowed: Vec<Net>,
+    host_names: Vec<String>,
+    pub server_header: HeaderValue,
+    pub extra_headers: Vec<(HeaderName, HeaderValue)>,
+}
+
+impl Policy {
+    pub fn new(config: &RestApiConfig) -> Self {
+        let auth = config.authentication.as_ref();
+        let parsed = |entry: &String| Net::parse(entry).ok_or_else(|| entry.clone());
+        let (mut allowed, mut host_names) = (Vec::new(), Vec::new());
+        for entry in config.allowlist.iter().map(parsed) {
+            match entry {
+                Ok(net) => allowed.push(net),
+                Err(name) => host_names.push(name),
+            }
+        }
+        Self {
+            config: Arc::new(config.clone()),
+            expected_auth: auth
+                .map(|auth| BASE64_STANDARD.encode(format!("{}:{}", auth.username, auth.password.expose()))),
+            allowed,
+            host_names,
+            server_header: server_header(config.server_tokens),
+            extra_headers: extra_headers(config),
+        }
+    }
+
+    pub fn has_host_names(&self) -> bool {
+        !self.host_names.is_empty()
+    }
+
+    /// The same rules, with the addresses of all host names that could be resolved.
+    pub async fn resolved(&self) -> Self {
+        let mut policy = Self::new(&self.config);
+        for name in &self.host_names {
+            match super::access::resolve(name, DNS_TIMEOUT).await {
+                Ok(addresses) => policy.allowed.extend(addresses.into_iter().map(Net::from)),
+                Err(error) => warn!("Can not resolve {name} of restapi.allowlist: {error}"),
+            }
+        }
+        policy
+    }
+
+    pub fn allows(&self, peer: IpAddr) -> bool {
+        self.allowed.iter().any(|net| net.contains(peer))
+    }
+
+    /// Whether addresses are looked at at all.
+    pub fn has_allowlist(&self) -> bool {
+        self.lists_addresses() || self.config.allowlist_include_members
+    }
+
+    /// Whether a request that changes something needs a client certificate.
+    pub fn requires_certificate(&self) -> bool {
+        self.config.tls.cert.is_some() && self.config.verify_client != VerifyClient::None
+    }
+
+    pub fn lists_addresses(&self) -> bool {
+        !self.config.allowlist.is_empty()
+    }
+}
+
+/// `Original` is the name of the library that serves; ours is this one.
+fn server_header(tokens: ServerTokens) -> HeaderValue {
+    match tokens {
+        ServerTokens::Original => HeaderValue::from_static(concat!("Tamada/", env!("CARGO_PKG_VERSION"))),
+        ServerTokens::ProductOnly => HeaderValue::from_static("Patroni"),
+        ServerTokens::Minimal => HeaderValue::try_from(format!("Patroni/{}", AgentVersion::COMPATIBLE))
+            .unwrap_or(HeaderValue::from_static("Patroni")),
+    }
+}
+
+/// With TLS, `https_extra_headers` are added, and replace `http_extra_headers` of the same name.
+fn extra_headers(config: &RestApiConfig) -> Vec<(HeaderName, HeaderValue)> {
+    let parse = |key, headers: &[(String, String)]| -> Vec<_> {
+        headers.iter().filter_map(|header| extra_header(key, header)).collect()
+    };
+    let mut headers = parse("http_extra_headers", &config.http_extra_headers);
+    if config.tls.cert.is_some() {
+        let https = parse("https_extra_headers", &config.https_extra_headers);
+        headers.retain(|(name, _)| https.iter().all(|(other, _)| other != name));
+        headers.extend(https);
+    }
+    headers
+}
+
+fn extra_header(key: &str, (name, value): &(String, String)) -> Option<(HeaderName, HeaderValue)> {
+    match (HeaderName::try_from(name), HeaderValue::try_from(value)) {
+        (Ok(name), Ok(value)) => Some((name, value)),
+        (Err(_), _) | (_, Err(_)) => {
+            warn!("restapi.{key}: {name} is not a valid header, ignoring it");
+            None
+        }
+    }
+}

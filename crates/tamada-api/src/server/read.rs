@@ -1,0 +1,153 @@
+//! What can be read, all of it from the report (rest-api.md 3, 4, 5).
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use hyper::body::{Bytes, Incoming};
+use hyper::{Request, Response, StatusCode};
+use serde_json::Value;
+use tamada_model::{MemberName, Now, Report};
+use tamada_wire::json;
+use tamada_wire::rest::{self, ClusterMode, StatusView, TimedFlags};
+
+use super::query::Query;
+use super::refresh::Freshness;
+use super::response::{ApiResponse, ContentType, ResponseBody};
+use super::route::{Read, Route};
+use super::{AgentHandle, Server, access, health, probe};
+
+impl<D: AgentHandle> Server<D> {
+    /// From request to response; always there is one.
+    pub(super) async fn respond(&self, peer: access::Peer, request: Request<Incoming>) -> Response<ResponseBody> {
+        let version = request.version();
+        let policy = self.policy();
+        let response = match Route::of(request.method(), request.uri().path()) {
+            Route::Read(endpoint) => {
+                match endpoint {
+                    Read::Status => self.refresher.refresh(&self.agent, Freshness::of_status).await,
+                    Read::Health | Read::Readiness => {
+                        self.refresher.refresh(&self.agent, Freshness::of_health_check).await
+                    }
+                    Read::Metrics => self.refresher.refresh(&self.agent, Freshness::of_metrics).await,
+                    Read::Liveness | Read::Cluster | Read::History | Read::Config | Read::Failsafe => {}
+                }
+                self.handle_read(endpoint, &request)
+            }
+            Route::HealthStatusOnly => {
+                self.refresher.refresh(&self.agent, Freshness::of_health_check).await;
+                ApiResponse::StatusOnly(self.health(&request).0)
+            }
+            Route::Unsupported => ApiResponse::ErrorPage(StatusCode::NOT_IMPLEMENTED),
+            Route::Write(endpoint) => {
+                let report = self.agent.report();
+                match access::check(&policy, &report, peer, request.headers(), endpoint).await {
+                    Ok(()) => Box::pin(self.handle_write(endpoint, request)).await,
+                    Err(refusal) => refusal,
+                }
+            }
+        };
+        response.into_response(version, &policy, self.date.at(self.agent.now().wall))
+    }
+
+    fn handle_read(&self, endpoint: Read, request: &Request<Incoming>) -> ApiResponse {
+        let (report, now) = (self.agent.report(), self.agent.now());
+        let view = StatusView::new(&report, now.mono);
+        let query = || Query::parse(request.uri().query());
+        match endpoint {
+            Read::Health => {
+                let (status, body) = self.health(request);
+                ApiResponse::Body { status, content_type: ContentType::Json, body }
+            }
+            Read::Liveness => ApiResponse::StatusOnly(ApiResponse::health_status(probe::is_alive(&report, now.mono))),
+            Read::Readiness => ApiResponse::StatusOnly(ApiResponse::health_status(probe::is_ready(&query(), &view))),
+            Read::Status => {
+                let body = self.status.body(&report, now);
+                ApiResponse::Body { status: StatusCode::OK, content_type: ContentType::Json, body }
+            }
+            Read::Cluster => cluster(&report, &view),
+            Read::History => history(&report),
+            Read::Config => config(&report),
+            Read::Failsafe => failsafe(&report),
+            Read::Metrics => {
+                let body = rest::metrics_text(&report, now.mono).into();
+                ApiResponse::Body { status: StatusCode::OK, content_type: ContentType::Metrics, body }
+            }
+        }
+    }
+
+    /// The code of a health check, and the body that goes with it.
+    fn health(&self, request: &Request<Incoming>) -> (StatusCode, Bytes) {
+        let (report, now) = (self.agent.report(), self.agent.now());
+        let view = StatusView::new(&report, now.mono);
+        let query = Query::parse(request.uri().query());
+        let healthy = health::is_healthy(request.uri().path(), &query, &view);
+        (ApiResponse::health_status(healthy), self.status.body(&report, now))
+    }
+}
+
+/// A view that is too old would be a lie about the others; the original, too, answers nothing without the store.
+fn cluster(report: &Report, view: &StatusView) -> ApiResponse {
+    match report.cluster.as_deref().filter(|_| view.is_fresh()) {
+        Some(cluster) => {
+            let document = rest::cluster_document(cluster, &report.scope, ClusterMode::of_report(report));
+            ApiResponse::json(StatusCode::OK, &document)
+        }
+        None => ApiResponse::ErrorPage(StatusCode::SERVICE_UNAVAILABLE),
+    }
+}
+
+fn history(report: &Report) -> ApiResponse {
+    match report.cluster.as_deref() {
+        Some(cluster) => {
+            let history = cluster.history.as_ref().map(|history| history.value.as_slice()).unwrap_or_default();
+            ApiResponse::json(StatusCode::OK, &rest::history_document(history))
+        }
+        None => ApiResponse::ErrorPage(StatusCode::SERVICE_UNAVAILABLE),
+    }
+}
+
+fn config(report: &Report) -> ApiResponse {
+    match report.cluster.as_deref().and_then(|cluster| cluster.config.as_ref()) {
+        Some(config) => ApiResponse::json(StatusCode::OK, &Value::Object((*config.value).clone())),
+        None => ApiResponse::ErrorPage(StatusCode::BAD_GATEWAY),
+    }
+}
+
+/// Before anything was read there is no topology yet, which is not the same as none.
+fn failsafe(report: &Report) -> ApiResponse {
+    let url = |(name, url): (&MemberName, &String)| (name.to_string(), url.as_str().into());
+    match report.cluster.as_deref().map(|cluster| cluster.failsafe.as_ref()) {
+        None => ApiResponse::json(StatusCode::OK, &Value::Object(Default::default())),
+        Some(Some(members)) => ApiResponse::json(StatusCode::OK, &Value::Object(members.iter().map(url).collect())),
+        Some(None) => ApiResponse::ErrorPage(StatusCode::BAD_GATEWAY),
+    }
+}
+
+/// The status document, printed once for as long as it stays true. What changes with time is part of the question, so
+/// a cached body is never older than what it says.
+#[derive(Default)]
+pub(super) struct StatusCache {
+    last: Mutex<Option<Rendered>>,
+}
+
+struct Rendered {
+    report: Arc<Report>,
+    timing: TimedFlags,
+    body: Bytes,
+}
+
+impl StatusCache {
+    pub fn body(&self, report: &Arc<Report>, now: Now) -> Bytes {
+        let timing = StatusView::new(report, now.mono).timed_flags();
+        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        match &*last {
+            Some(rendered) if Arc::ptr_eq(&rendered.report, report) && rendered.timing == timing => {
+                rendered.body.clone()
+            }
+            Some(_) | None => {
+                let body = Bytes::from(json::spaced(&rest::status_document(report, now.mono)));
+                *last = Some(Rendered { report: report.clone(), timing, body: body.clone() });
+                body
+            }
+        }
+    }
+}

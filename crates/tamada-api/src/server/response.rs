@@ -1,0 +1,231 @@
+//! Answers, and how they go over the wire (rest-api.md 1; docs/decisions/0003-http-keepalive.md).
+//!
+//! A client that speaks HTTP/1.0 gets what it always got: no length, the connection ends with the body, and bare
+//! status lines where only the code matters. One that speaks 1.1 also learns the length and may keep the connection.
+
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::{Mutex, PoisonError};
+use std::task::{Context, Poll};
+
+use hyper::body::{Body, Bytes, Frame, SizeHint};
+use hyper::header::{
+    CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, DATE, HeaderMap, HeaderName, HeaderValue, SERVER, WWW_AUTHENTICATE,
+};
+use hyper::{Response, StatusCode, Version};
+use serde_json::Value;
+use tamada_model::{Lsn, Reply, ReplyBody, Wall};
+use tamada_wire::{json, time};
+
+use super::policy::Policy;
+
+/// What is answered.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum ApiResponse {
+    /// The status line and nothing else.
+    StatusOnly(StatusCode),
+    Body {
+        status: StatusCode,
+        content_type: ContentType,
+        body: Bytes,
+    },
+    /// Consent of failsafe mode, with our WAL position.
+    Accepted(Option<u64>),
+    /// 401 with the invitation to authenticate.
+    Unauthorized(&'static str),
+    /// The error page of the status.
+    ErrorPage(StatusCode),
+    /// Another answer with a `Tamada-Warning` header for each warning.
+    WithWarnings(Box<ApiResponse>, Vec<String>),
+}
+
+/// Clients and proxies limit the number and size of headers.
+const MAX_WARNINGS: usize = 12;
+const MAX_WARNING_LENGTH: usize = 250;
+
+/// Only printable ASCII is safe in a header.
+fn warning_header(warning: &str) -> Option<HeaderValue> {
+    let ascii = warning.replace('…', "...").replace(|c: char| c != ' ' && !c.is_ascii_graphic(), "?");
+    HeaderValue::from_str(&ascii[..ascii.len().min(MAX_WARNING_LENGTH)]).ok()
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum ContentType {
+    Json,
+    /// Plain text, called HTML by the original.
+    Text,
+    Metrics,
+}
+
+impl ContentType {
+    fn as_str(self) -> &'static str {
+        match self {
+            ContentType::Json => "application/json",
+            ContentType::Text => "text/html",
+            ContentType::Metrics => "text/plain",
+        }
+    }
+}
+
+impl ApiResponse {
+    pub fn text(status: StatusCode, text: impl Into<String>) -> Self {
+        ApiResponse::Body { status, content_type: ContentType::Text, body: text.into().into() }
+    }
+
+    pub fn json(status: StatusCode, value: &Value) -> Self {
+        ApiResponse::Body { status, content_type: ContentType::Json, body: json::spaced(value).into() }
+    }
+
+    pub fn unauthorized(text: &'static str) -> Self {
+        ApiResponse::Unauthorized(text)
+    }
+
+    pub fn health_status(healthy: bool) -> StatusCode {
+        if healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
+    }
+
+    pub fn into_response(self, version: Version, policy: &Policy, date: HeaderValue) -> Response<ResponseBody> {
+        let is_http_1_0 = version < Version::HTTP_11;
+        let (status, headers, body) = match self {
+            ApiResponse::WithWarnings(inner, warnings) => {
+                let mut response = inner.into_response(version, policy, date);
+                for warning in warnings.iter().take(MAX_WARNINGS).filter_map(|warning| warning_header(warning)) {
+                    response.headers_mut().append(HeaderName::from_static("tamada-warning"), warning);
+                }
+                return response;
+            }
+            ApiResponse::StatusOnly(status) => (status, HeaderMap::new(), Bytes::new()),
+            ApiResponse::Body { status, content_type, body } => {
+                (status, normal_headers(content_type, None, policy, date), body)
+            }
+            ApiResponse::Accepted(position) => {
+                let lsn = position.map(|lsn| (HeaderName::from_static("lsn"), HeaderValue::from(lsn)));
+                (StatusCode::OK, normal_headers(ContentType::Text, lsn, policy, date), Bytes::from_static(b"Accepted"))
+            }
+            ApiResponse::Unauthorized(text) => {
+                let challenge = (WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"Patroni\""));
+                let headers = normal_headers(ContentType::Text, Some(challenge), policy, date);
+                (StatusCode::UNAUTHORIZED, headers, Bytes::from_static(text.as_bytes()))
+            }
+            ApiResponse::ErrorPage(status) => {
+                let page = page(status);
+                (status, page_headers(page.len(), policy, date), Bytes::from(page))
+            }
+        };
+        let mut response = Response::new(ResponseBody { rest: Some(body), sends_length: !is_http_1_0 });
+        *response.status_mut() = status;
+        *response.headers_mut() = headers;
+        if is_http_1_0 {
+            *response.version_mut() = Version::HTTP_10;
+        }
+        response
+    }
+}
+
+/// In the original's order: server, date, what belongs to the endpoint, the type, and what the operator added.
+fn normal_headers(
+    content_type: ContentType,
+    endpoint_header: Option<(HeaderName, HeaderValue)>,
+    policy: &Policy,
+    date: HeaderValue,
+) -> HeaderMap {
+    let mut headers = HeaderMap::with_capacity(6 + policy.extra_headers.len());
+    headers.insert(SERVER, policy.server_header.clone());
+    headers.insert(DATE, date);
+    headers.extend(endpoint_header);
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type.as_str()));
+    for (name, value) in &policy.extra_headers {
+        headers.append(name, value.clone());
+    }
+    headers
+}
+
+fn page_headers(length: usize, policy: &Policy, date: HeaderValue) -> HeaderMap {
+    let mut headers = HeaderMap::with_capacity(6);
+    headers.insert(SERVER, policy.server_header.clone());
+    headers.insert(DATE, date);
+    headers.insert(CONNECTION, HeaderValue::from_static("close"));
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/html;charset=utf-8"));
+    headers.insert(CONTENT_LENGTH, HeaderValue::from(length));
+    headers
+}
+
+/// What a person sees who opens the wrong page; the command line looks for the words of 501.
+fn page(status: StatusCode) -> String {
+    let (code, reason) = (status.as_u16(), status.canonical_reason().unwrap_or("Error"));
+    let explanation = match code {
+        400 => "The request could not be understood; a JSON object is expected",
+        404 => "Nothing matches the request",
+        408 => "The request took too long",
+        409 => "Somebody else changed it at the same time",
+        411 => "The request must tell the length of its body",
+        413 => "The body of the request is too large",
+        501 => "Server does not support this operation",
+        502 => "There is nothing to show, or it is switched off",
+        503 => "It can not be answered at present",
+        _ => reason,
+    };
+    format!(
+        "<!DOCTYPE html>\n<html><head><meta charset=\"utf-8\"><title>{code} {reason}</title></head>\n\
+         <body><h1>{code} {reason}</h1><p>{explanation}.</p></body></html>\n"
+    )
+}
+
+impl From<Reply> for ApiResponse {
+    fn from(reply: Reply) -> Self {
+        let status = StatusCode::from_u16(reply.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        let inner = match reply.body {
+            ReplyBody::Text(text) => ApiResponse::text(status, text),
+            ReplyBody::Json(value) => ApiResponse::json(status, &value),
+            ReplyBody::Accepted(position) => ApiResponse::Accepted(position.map(Lsn::bytes)),
+            ReplyBody::Page => ApiResponse::ErrorPage(status),
+        };
+        if reply.warnings.is_empty() { inner } else { ApiResponse::WithWarnings(Box::new(inner), reply.warnings) }
+    }
+}
+
+/// The whole body in one piece.
+pub(super) struct ResponseBody {
+    rest: Option<Bytes>,
+    /// Not towards HTTP/1.0: there the end of the connection is the end of the body.
+    sends_length: bool,
+}
+
+impl Body for ResponseBody {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        Poll::Ready(self.rest.take().filter(|rest| !rest.is_empty()).map(|rest| Ok(Frame::data(rest))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.sends_length && self.rest.as_ref().is_none_or(Bytes::is_empty)
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        let length = self.rest.as_ref().map_or(0, Bytes::len) as u64;
+        if self.sends_length { SizeHint::with_exact(length) } else { SizeHint::new() }
+    }
+}
+
+/// The `Date` header, printed once per second.
+#[derive(Default)]
+pub(super) struct DateHeader {
+    last: Mutex<Option<(i64, HeaderValue)>>,
+}
+
+impl DateHeader {
+    pub fn at(&self, now: Wall) -> HeaderValue {
+        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        match &*last {
+            Some((second, value)) if *second == now.seconds() => value.clone(),
+            Some(_) | None => {
+                let text = time::http_date(now);
+                let value = HeaderValue::try_from(text).unwrap_or(HeaderValue::from_static(""));
+                *last = Some((now.seconds(), value.clone()));
+                value
+            }
+        }
+    }
+}

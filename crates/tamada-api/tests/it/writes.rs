@@ -1,0 +1,139 @@
+//! Orders: the form of their bodies, and their way to the agent and back (rest-api.md 1.4, 6, 7, 9).
+
+use serde_json::json;
+use tamada_model::{Lsn, Reinitialize, Reply, Report, Request, RestartConditions};
+use tamada_wire::fixture;
+
+use crate::harness::{TestServer, start};
+
+/// Sends the request and lets the agent answer; what the agent got and what came back.
+async fn round_trip(server: &mut TestServer, method: &str, path: &str, body: &str, reply: Reply) -> (Request, String) {
+    let length = body.len();
+    let request = format!("{method} {path} HTTP/1.0\r\nContent-Length: {length}\r\n\r\n{body}");
+    let address = server.address;
+    let pending = tokio::spawn(async move {
+        let mut stream = tokio::net::TcpStream::connect(address).await.expect("a connection");
+        tokio::io::AsyncWriteExt::write_all(&mut stream, request.as_bytes()).await.expect("it is open");
+        crate::harness::read_to_end(&mut stream).await.expect("an answer")
+    });
+    let got = server.reply_to_next(reply).await;
+    (got, crate::harness::summary(&pending.await.expect("no panic")))
+}
+
+#[tokio::test]
+async fn writes_reach_the_agent_and_its_reply_is_returned() {
+    let mut server = start(fixture::leader());
+    let document = |value| fixture::object(value);
+    let text = |status, text: &str| Reply::text(status, text);
+    for (call, body, request, reply, response) in [
+        (
+            ("PATCH", "/config"),
+            r#"{"ttl": 20, "pause": null}"#,
+            Request::PatchConfig(document(json!({"ttl": 20, "pause": null}))),
+            Reply::json(200, json!({"ttl": 20, "name": "ä"})),
+            r#"200 {"ttl": 20, "name": "\u00e4"}"#,
+        ),
+        (
+            ("PUT", "/config"),
+            r#"{"ttl": 20}"#,
+            Request::PutConfig(document(json!({"ttl": 20}))),
+            Reply::page(502),
+            "502 page",
+        ),
+        (("POST", "/reload"), "", Request::Reload, text(202, "reload scheduled"), "202 reload scheduled"),
+        (
+            ("POST", "/restart"),
+            "",
+            Request::Restart(RestartConditions::default()),
+            text(200, "restarted successfully"),
+            "200 restarted successfully",
+        ),
+        (
+            ("DELETE", "/restart"),
+            "",
+            Request::CancelScheduledRestart,
+            text(404, "no restarts are scheduled"),
+            "404 no restarts are scheduled",
+        ),
+        (
+            ("POST", "/reinitialize"),
+            r#"{"force": true}"#,
+            Request::Reinitialize(Reinitialize { force: true, from_leader: false }),
+            text(503, "I am the leader, can not reinitialize"),
+            "503 I am the leader, can not reinitialize",
+        ),
+        (("DELETE", "/switchover"), "", Request::ClearFailover, Reply::page(409), "409 page"),
+    ] {
+        let (method, path) = call;
+        let (got, actual) = round_trip(&mut server, method, path, body, reply).await;
+        assert_eq!((got, actual.as_str()), (request, response), "{method} {path}");
+    }
+}
+
+#[tokio::test]
+async fn a_body_must_be_an_object_of_known_length() {
+    let server = start(fixture::leader());
+    for (method, path) in [("PATCH", "/config"), ("PUT", "/config"), ("POST", "/switchover"), ("POST", "/failover")] {
+        let no_length = server.send(format!("{method} {path} HTTP/1.0\r\n\r\n")).await;
+        assert!(no_length.starts_with("HTTP/1.0 411 Length Required\r\n"), "{no_length}");
+        for body in ["", "{", "[1]", "5", "{}", "null"] {
+            assert_eq!(server.call(method, path, body).await, "400 page", "{method} {path} {body}");
+        }
+    }
+    for path in ["/restart", "/reinitialize"] {
+        assert_eq!(server.call("POST", path, "{").await, "400 page", "{path}");
+    }
+    let chunked = "POST /failover HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n2\r\n{}\r\n0\r\n\r\n";
+    assert!(server.send(chunked).await.starts_with("HTTP/1.1 411 "));
+}
+
+#[tokio::test]
+async fn an_oversized_body_is_refused() {
+    let server = start(fixture::leader());
+    let body = format!("{{\"x\": \"{}\"}}", "y".repeat(1024 * 1024));
+    let head = format!("PATCH /config HTTP/1.0\r\nContent-Length: {}\r\n\r\n", body.len());
+    // The server answers as soon as it has read too much; the rest may meet a closed door.
+    let mut stream = tokio::net::TcpStream::connect(server.address).await.expect("a connection");
+    tokio::io::AsyncWriteExt::write_all(&mut stream, head.as_bytes()).await.expect("it is open");
+    let _ = tokio::io::AsyncWriteExt::write_all(&mut stream, body.as_bytes()).await;
+    let mut code = [0; 13];
+    tokio::io::AsyncReadExt::read_exact(&mut stream, &mut code).await.expect("an answer");
+    assert_eq!(&code, b"HTTP/1.0 413 ");
+}
+
+#[tokio::test]
+async fn invalid_requests_never_reach_the_agent() {
+    let mut server = start(Report { pause: true, ..fixture::leader() });
+    let later = r#"{"schedule": "2030-01-01T00:00:00+00:00"}"#;
+    let paused = "500 Can't schedule restart in the paused state";
+    assert_eq!(server.call("POST", "/restart", later).await, paused);
+    let role = r#"{"role": "master"}"#;
+    let wrong_role = "400 PostgreSQL role should be either primary, standby_leader, or replica";
+    assert_eq!(server.call("POST", "/restart", role).await, wrong_role);
+    assert_eq!(server.call("POST", "/failsafe", r#"{"name": "x"}"#).await, "502 page");
+    assert!(server.requests.try_recv().is_err(), "nothing was asked");
+    server.publish(fixture::leader());
+    let (request, _) = round_trip(&mut server, "POST", "/restart", later, Reply::text(202, "Restart scheduled")).await;
+    match request {
+        Request::ScheduleRestart(_, schedule) => assert_eq!(schedule.text, "2030-01-01T00:00:00+00:00"),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[tokio::test]
+async fn failsafe_requests_are_validated_and_forwarded() {
+    let mut server = start(Report { failsafe_mode: true, ..fixture::standby() });
+    let no_length = server.send("POST /failsafe HTTP/1.0\r\n\r\n").await;
+    assert!(no_length.starts_with("HTTP/1.0 411 "), "{no_length}");
+    for nameless in ["", "{}", "[]", r#"{"api_url": "http://a:8008/patroni"}"#] {
+        assert_eq!(server.call("POST", "/failsafe", nameless).await, "400 page", "{nameless}");
+    }
+    let claim = r#"{"name": "a", "conn_url": "postgres://a/postgres", "api_url": "http://a:8008/patroni"}"#;
+    let (request, response) =
+        round_trip(&mut server, "POST", "/failsafe", claim, Reply::accepted(Some(Lsn::new(5)))).await;
+    assert_eq!(response, "200 Accepted");
+    match request {
+        Request::Failsafe(claim) => assert_eq!((claim.name.as_str(), claim.slots, claim.ttl), ("a", None, None)),
+        other => panic!("{other:?}"),
+    }
+}

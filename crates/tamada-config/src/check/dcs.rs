@@ -1,0 +1,42 @@
+//! Which store is meant, and what every store must know (configuration.md 3.3).
+
+use tamada_model::{DcsConfig, DcsScope, Document, MemberName, Settings};
+
+use crate::path::text;
+use crate::rows::chosen_dcs;
+
+use super::{etcd3, raft};
+
+/// The first section that is present; `required` has refused those that are not built.
+pub fn dcs_config(effective: &Document) -> DcsConfig {
+    match chosen_dcs(effective) {
+        Some("raft") => DcsConfig::Raft(raft::raft(effective)),
+        Some(_) | None => DcsConfig::Etcd3(etcd3::etcd3(effective)),
+    }
+}
+
+/// What works, but is hardly meant.
+pub fn warnings(dcs: &DcsConfig, effective: &Document) -> Vec<String> {
+    match dcs {
+        DcsConfig::Etcd3(_) => Vec::new(),
+        DcsConfig::Raft(raft) => raft::warnings(raft, effective),
+    }
+}
+
+pub fn scope(effective: &Document, settings: &Settings) -> DcsScope {
+    DcsScope {
+        base: base(&namespace(effective), &text(effective, "scope").unwrap_or_default()),
+        name: MemberName::new(text(effective, "name").unwrap_or_default()),
+        timeouts: settings.dcs_timeouts(),
+    }
+}
+
+pub fn namespace(document: &Document) -> String {
+    text(document, "namespace").unwrap_or_else(|| "service".to_owned())
+}
+
+/// `/service/batman`: slashes are collapsed, none at the end.
+pub fn base(namespace: &str, scope: &str) -> String {
+    let parts = [namespace, scope].into_iter().flat_map(|part| part.split('/')).filter(|part| !part.is_empty());
+    parts.fold(String::new(), |path, part| path + "/" + part)
+}

@@ -1,0 +1,477 @@
+//! What readings, answers of the store and ends of jobs change in memory, before anything is decided on them.
+
+use std::sync::Arc;
+
+use tamada_model::{
+    CloneSource, Cluster, CopiedSlots, Job, JobEnd, Live, Mono, Now, PendingNames, PostgresFacts, Upstream,
+};
+
+use super::{Agent, Effect};
+use crate::agent_state::{Bootstrap, CaughtUp, DemotionMode, RestartAs, Rewind};
+use crate::bootstrap;
+use crate::decision::{Exit, Note, Reason};
+use crate::lease::HeldLease;
+use crate::plan::{DcsWrite, WriteOutcome};
+use crate::plant::{Plant, is_planted};
+use crate::slots::CopyBackoff;
+use crate::synchronous::Proof;
+use crate::view::DcsRead;
+use crate::{slots, status_message};
+
+impl Agent {
+    /// 9.2: what a fresh reading of the store changes in memory before anything is decided.
+    pub(super) fn update_from_cluster(&mut self, cluster: &Arc<Cluster>, now: Now) {
+        let me = &self.setup.me.name;
+        let by_failsafe = cluster.is_unlocked() && self.state.leads_by_failsafe(now.mono) || saves_refusal(&self.setup);
+        if cluster.leader_name() != Some(me) && !by_failsafe {
+            self.state.lease = None;
+        }
+        self.state.another_has_led |= cluster.leader_name().is_some_and(|leader| leader != me);
+        if is_planted(Plant::ReadingRenews) {
+            self.state.lease = self.state.lease.map(|lease| HeldLease { requested_at: now.mono, ..lease });
+        }
+        if cluster.is_unlocked() {
+            self.state.seen_leaderless.extend(cluster.members.clone());
+            let request = || cluster.failover.as_ref().map(|request| request.version.clone());
+            self.state.request_at_loss.get_or_insert_with(request);
+        } else {
+            self.state.race_opened = None;
+            self.state.acquire_failed = None;
+            self.state.seen_leaderless.clear();
+            self.state.request_at_loss = None;
+        }
+        self.invalidate_outdated_rewind(cluster);
+        self.track_bootstrap(cluster, now.mono);
+        self.state.was_standby_cluster |= self.setup.settings.standby_cluster.is_some();
+        let abandoned = self.state.bootstrap.is_none() && bootstrap::is_abandoned(cluster);
+        self.state.forsaken_since = abandoned.then(|| self.state.forsaken_since.unwrap_or(now.mono));
+        if !cluster.is_unlocked() || self.state.cluster_with_leader.is_none() {
+            self.state.cluster_with_leader = Some(cluster.clone());
+        }
+        self.state.leader_timeline = cluster.leader_member().and_then(|leader| leader.timeline);
+        if self.setup.settings.pause {
+            self.state.was_paused = true;
+        } else if self.state.was_paused {
+            self.state.was_paused = false;
+            if !self.state.rewind.needs_reinitialize() {
+                self.state.rewind = Rewind::Unchecked;
+            }
+        }
+    }
+
+    pub(super) fn update_from_postgres(&mut self, postgres: &PostgresFacts, now: Now) {
+        match postgres.probe.live().is_some_and(Live::is_primary) {
+            true => self.state.release_indeterminate = false,
+            // Whatever comes after that is another promotion, also one by hand.
+            false => self.state.history_verified = None,
+        }
+        let runs = postgres.process.is_running();
+        if runs && self.running.is_none() {
+            if postgres.probe.live().is_some() {
+                self.state.recovering = false;
+                self.state.starting_since = None;
+                self.state.start_timeout = None;
+                self.state.crash_recovery_tried = false;
+                self.state.restart_as = RestartAs::Unspecified;
+                if self.state.rewind == Rewind::Done {
+                    self.state.rewind = Rewind::Unchecked;
+                }
+            } else {
+                self.state.starting_since.get_or_insert(now.mono);
+            }
+            self.state.crashed = false;
+        }
+        if !runs && self.state.was_running && self.running.is_none() && self.state.demotion.is_none() {
+            self.state.crashed = true;
+            if self.state.rewind == Rewind::NotNeeded {
+                self.state.rewind = Rewind::Unchecked;
+            }
+        }
+        if self.running.is_none() {
+            self.state.was_running = runs;
+        }
+        if !runs {
+            self.state.sync_names_asked = None;
+            // It may begin with another parameter, and have this one again before we look.
+            self.state.sync_proof = Proof::default();
+        }
+        if postgres.copied_slots.as_ref().is_some_and(|slots| *slots == CopiedSlots::default()) {
+            self.state.slot_copies.take_if(|copies| copies.next() <= now.mono);
+        }
+        if self.state.slot_copies.is_none() {
+            self.state.copied_slot_names.clear();
+        }
+        self.state.previous_wal = self.state.wal;
+        if let Some(live) = postgres.probe.live() {
+            self.state.wal = Some(live.wal_position());
+            let told = self.cluster().map(|cluster| cluster.status.optime);
+            let has_all = live.is_streaming() && told.is_some_and(|told| live.wal_position() >= told);
+            // What a leader has is all that there is.
+            if has_all || live.is_primary() && self.state.valid_lease(now.mono).is_some() {
+                self.state.caught_up = CaughtUp::Yes;
+            }
+            self.state.sync_proof.observe(live);
+            let shown = &live.synchronous;
+            let unread = self.state.sync_names_unread.unwrap_or(now.mono);
+            self.state.sync_names_unread = (shown.pending == PendingNames::NotReloaded).then_some(unread);
+            self.state.sync_names_asked.take_if(|(names, _)| !shown.may_change() && *names == shown.names);
+        }
+    }
+
+    /// While we make the cluster: whether others still see us at it, and which key `initialize` is ours.
+    fn track_bootstrap(&mut self, cluster: &Cluster, now: Mono) {
+        let state = &mut self.state;
+        let Some(seen) = state.seen_making.filter(|_| state.bootstrap.is_some()) else { return };
+        state.out_of_sight |= bootstrap::may_appear_abandoned(seen, cluster, &self.setup, now);
+        if cluster.members.contains_key(&self.setup.me.name) {
+            state.seen_making = Some(now);
+        }
+        if cluster.is_bootstrapping() && state.our_initialize.is_none() && !state.out_of_sight {
+            state.our_initialize = cluster.initialize.as_ref().map(|key| key.version.clone());
+        }
+    }
+
+    /// What an answer of the store, or its absence, changes in memory.
+    pub(super) fn update_from_write(
+        &mut self,
+        write: &DcsWrite,
+        outcome: &WriteOutcome,
+        asked_at: Mono,
+        now: Now,
+        effects: &mut Vec<Effect>,
+    ) {
+        let done = *outcome == WriteOutcome::Done;
+        if done {
+            self.failed_writes = 0;
+        }
+        let asked_at = if is_planted(Plant::LeaseCountedFromAnswer) { now.mono } else { asked_at };
+        let took = now.mono.since(asked_at);
+        let lease = done
+            .then_some(HeldLease { latency: took, ..HeldLease::from_dcs(asked_at, self.setup.settings.lock_ttl()) });
+        match write {
+            DcsWrite::Acquire => return self.update_from_acquire(outcome, lease, now, effects),
+            DcsWrite::Renew { .. } => self.update_from_renewal(outcome, lease, now, effects),
+            DcsWrite::Take => {
+                self.state.lease = lease;
+                if done {
+                    self.state.another_has_led = false;
+                    self.state.preparing_since = None;
+                    self.state.bootstrap = None;
+                    self.state.was_running = true;
+                    effects.push(Effect::LogStatus(self.status_message.clone()));
+                }
+            }
+            DcsWrite::Release { .. } => self.update_from_release(outcome, now, effects),
+            DcsWrite::BeginBootstrap if done => effects.push(Effect::LogStatus(self.status_message.clone())),
+            DcsWrite::BeginBootstrap => {
+                self.reason = Some(Reason::InitializeLost);
+                let lost = status_message::status_message(&Reason::InitializeLost, self.setup.me.name.as_str());
+                self.status_message = lost.unwrap_or_default();
+                effects.push(Effect::LogStatus(self.status_message.clone()));
+            }
+            // What is there next is another's, who has only begun. (Found by the simulator, seed 17592186060608.)
+            DcsWrite::DeleteInitialize(_) => self.state.forsaken_since = None,
+            DcsWrite::SetInitialize { .. }
+            | DcsWrite::SetConfig(_)
+            | DcsWrite::ClearFailover(_)
+            | DcsWrite::SetFailover { .. }
+            | DcsWrite::SetHistory(_) => {}
+            DcsWrite::SetSync { .. } | DcsWrite::DeleteSync(_) => {
+                self.state.sync_key_indeterminate = match outcome {
+                    WriteOutcome::Done | WriteOutcome::Conflict => false,
+                    WriteOutcome::Indeterminate(_) => true,
+                    WriteOutcome::Failed(_) => self.state.sync_key_indeterminate,
+                };
+                let me = &self.setup.me.name;
+                match (write, outcome) {
+                    (_, WriteOutcome::Failed(_)) => {}
+                    (DcsWrite::SetSync { sync, .. }, WriteOutcome::Done) => self.state.voters.learn_key(Some(sync), me),
+                    (_, _) => self.state.voters.learn_key(None, me),
+                }
+                effects.extend(sync_write_warning(outcome).map(Effect::Log));
+            }
+        }
+        if !done {
+            self.back_off_after_write(now);
+        }
+    }
+
+    fn update_from_acquire(
+        &mut self,
+        outcome: &WriteOutcome,
+        lease: Option<HeldLease>,
+        now: Now,
+        effects: &mut Vec<Effect>,
+    ) {
+        let lost_before = self.state.lost_race;
+        let told = match outcome {
+            WriteOutcome::Done | WriteOutcome::Conflict => true,
+            WriteOutcome::Indeterminate(_) | WriteOutcome::Failed(_) => false,
+        };
+        if told || !self.state.leads_by_failsafe(now.mono) {
+            self.state.lease = lease;
+        }
+        self.state.another_has_led = false;
+        self.state.won_race = lease.is_some_and(|lease| now.mono < lease.ends_at());
+        self.state.lost_race = *outcome == WriteOutcome::Conflict;
+        match outcome {
+            WriteOutcome::Done => {
+                // What may be under way ends an earlier reign only.
+                self.state.release_indeterminate = false;
+                self.begin_leading(now);
+                self.state.voters.forget();
+            }
+            WriteOutcome::Conflict => {
+                effects.push(Effect::Log(Note::info("Could not take out TTL lock")));
+                // The first time the winner is worth an immediate look. If we then see none, readings are behind.
+                if lost_before {
+                    self.back_off_after_write(now);
+                }
+            }
+            WriteOutcome::Indeterminate(error) | WriteOutcome::Failed(error) => {
+                self.state.acquire_failed = Some(error.clone());
+                self.log_once(Note::warning(format!("The leader lock could not be taken: {error}")), effects);
+                self.back_off_after_write(now);
+            }
+        }
+    }
+
+    fn log_once(&mut self, note: Note, effects: &mut Vec<Effect>) {
+        effects.extend(Some(note).filter(|note| self.log_filter.admits_note(note, false)).map(Effect::Log));
+    }
+
+    fn update_from_renewal(
+        &mut self,
+        outcome: &WriteOutcome,
+        lease: Option<HeldLease>,
+        now: Now,
+        effects: &mut Vec<Effect>,
+    ) {
+        match outcome {
+            WriteOutcome::Done => {
+                // Restarted within the ttl, or without an answer when we took it, we found the key ours.
+                if self.state.lease.is_none() {
+                    self.begin_leading(now);
+                    self.state.won_race = false;
+                }
+                self.state.voters.forget();
+                self.state.lease = lease;
+                self.refresh_retained_slots(now, effects);
+            }
+            WriteOutcome::Indeterminate(_) if is_planted(Plant::UnclearRenewalCounts) => {
+                self.state.lease = Some(HeldLease::from_dcs(now.mono, self.setup.settings.lock_ttl()));
+            }
+            WriteOutcome::Conflict => self.state.lease = None,
+            // Extends nothing; what we hold runs on to its own end.
+            WriteOutcome::Indeterminate(_) | WriteOutcome::Failed(_) => {}
+        }
+        if let Some(seen) = &mut self.observed {
+            seen.gathered.renewal = Some(outcome.clone());
+        }
+    }
+
+    /// 1. We stopped PostgreSQL and give the key back; the store does not answer.
+    /// 2. We act as if it had: nobody gives the key back any more.
+    /// 3. The others wait for it to run out, a whole ttl, with nobody writable.
+    ///
+    /// Therefore the lease stays ours until the store has spoken: whatever wanted the key gone wants it in the next pass,
+    /// too.
+    ///
+    /// 1. PostgreSQL cannot be started, and the key is given back; the store is slow. An operator asks for a restart.
+    /// 2. PostgreSQL is started as the primary it was. The key is gone meanwhile, and another leads.
+    ///
+    /// Therefore no primary is made until then. (Found by the simulator, seed 8805193902331.)
+    fn update_from_release(&mut self, outcome: &WriteOutcome, now: Now, effects: &mut Vec<Effect>) {
+        self.state.release_indeterminate = matches!(outcome, WriteOutcome::Indeterminate(_));
+        match outcome {
+            WriteOutcome::Done | WriteOutcome::Conflict => {}
+            WriteOutcome::Indeterminate(error) | WriteOutcome::Failed(error) => {
+                self.log_once(Note::warning(format!("The leader lock could not be given back: {error}")), effects);
+                return;
+            }
+        }
+        self.state.lease = None;
+        self.state.won_race = false;
+        self.state.recovering = false;
+        if let Some(step_down) = &mut self.state.demotion {
+            step_down.released_at = Some(now.mono);
+        }
+        effects.push(Effect::Log(Note::info("Leader key released")));
+        let message =
+            self.reason.as_ref().and_then(|reason| status_message::status_message(reason, self.setup.me.name.as_str()));
+        effects.extend(message.map(Effect::LogStatus));
+    }
+
+    /// After taking the lock, or finding it ours. Absent members' slots are kept for their full time again (9.7).
+    fn begin_leading(&mut self, now: Now) {
+        self.state.preparing_since = None;
+        // Who led before may have sent a write of it that has not arrived yet.
+        self.state.sync_key_indeterminate = true;
+        let names = self.cluster().map(|cluster| cluster.status.retain_slots.clone()).unwrap_or_default();
+        self.state.retained_slots = names.into_iter().map(|name| (name, now.mono)).collect();
+    }
+
+    fn refresh_retained_slots(&mut self, now: Now, effects: &mut Vec<Effect>) {
+        let Some(seen) = self.observed.take() else {
+            return;
+        };
+        if let DcsRead::Fresh { fact, .. } = &seen.cluster {
+            for slot in slots::slots_of_present(&self.view(&seen, now), fact) {
+                self.state.retained_slots.insert(slot, now.mono);
+            }
+        }
+        let ttl = self.setup.settings.member_slots_ttl;
+        self.state.retained_slots.retain(|slot, at| {
+            let keeps = now.mono.since(*at) < ttl;
+            if !keeps {
+                let seconds = ttl.as_secs();
+                let text =
+                    format!("Replication slot '{slot}' for absent cluster member is expired after {seconds} sec.");
+                effects.push(Effect::Log(Note::info(text)));
+            }
+            keeps
+        });
+        self.observed = Some(seen);
+    }
+
+    pub(super) fn update_from_job_end(&mut self, job: &Job, end: &JobEnd, effects: &mut Vec<Effect>) {
+        // It may have been a start, which writes the file anew.
+        self.state.sync_names_asked = None;
+        if let Job::CopySlots { slots, .. } = job {
+            self.state.copied_slot_names.extend(slots.iter().map(|slot| slot.name.clone()));
+        }
+        match job {
+            Job::Bootstrap => {
+                let ok = matches!(end, JobEnd::Done | JobEnd::StillStarting);
+                self.state.bootstrap = Some(if ok { Bootstrap::Creating } else { Bootstrap::Failed });
+            }
+            Job::PostBootstrap => {
+                let ok = *end == JobEnd::Done;
+                self.state.bootstrap = Some(if ok { Bootstrap::Prepared } else { Bootstrap::Failed });
+            }
+            Job::AbandonBootstrap => {
+                effects.push(Effect::Log(Note::critical("Failed to bootstrap cluster")));
+                let asked = self.state.shutting_down && !self.state.exit_with_failure;
+                self.exit(if asked { Exit::Requested } else { Exit::Failure }, effects);
+            }
+            Job::Stop(_) => {
+                let Some(step_down) = &mut self.state.demotion else { return };
+                step_down.failed = true;
+                // It will be stopped again, but without a lease not a moment may pass until then.
+                if self.state.lease.is_none() && !self.setup.settings.pause && !matches!(end, JobEnd::Stopped(_)) {
+                    effects.push(Effect::Fence);
+                }
+                if let JobEnd::Stopped(position) = end {
+                    step_down.failed = false;
+                    step_down.stopped = Some(*position);
+                    self.state.restart_as = match step_down.mode {
+                        DemotionMode::Shutdown => RestartAs::Unspecified,
+                        DemotionMode::Offline
+                        | DemotionMode::StandbyCluster
+                        | DemotionMode::Graceful
+                        | DemotionMode::Immediate
+                        | DemotionMode::ImmediateNoLock => RestartAs::Standby,
+                    };
+                }
+            }
+            Job::Promote { .. } => self.state.pre_promote_refused = *end == JobEnd::PrePromoteRefused,
+            Job::Rewind { from, timeline, .. } => {
+                self.state.rewound_to = *timeline;
+                self.state.rewound_from = match from {
+                    Upstream::Member(leader) => Some(leader.name.clone()),
+                    Upstream::Remote(source) => Some(source.name()),
+                    Upstream::None => None,
+                };
+                self.update_from_rewind(end);
+            }
+            Job::CrashRecovery => {}
+            // 7.7: there are no users to be made.
+            Job::Clone { source: CloneSource::Remote(_), .. } if self.state.bootstrap.is_some() => {
+                let ok = matches!(end, JobEnd::Done | JobEnd::StillStarting);
+                self.state.bootstrap = Some(if ok { Bootstrap::Prepared } else { Bootstrap::Failed });
+            }
+            // Nothing was removed.
+            Job::Reinitialize { .. } if matches!(end, JobEnd::Deferred(_)) => {}
+            Job::Clone { source, .. } | Job::Reinitialize { source, .. } => {
+                self.state.rewind = Rewind::Unchecked;
+                self.state.caught_up = match source {
+                    CloneSource::WithoutLeader => CaughtUp::NotSinceRestored,
+                    CloneSource::Member { .. } | CloneSource::Remote(_) => CaughtUp::NotSinceCloned,
+                };
+            }
+            Job::RemoveData => self.state.rewind = Rewind::Unchecked,
+            // Nothing was stopped.
+            Job::CopySlots { .. } if matches!(end, JobEnd::Deferred(_)) => {
+                self.state.was_running = true;
+                self.state.slot_copies = self.state.slot_copies.map(CopyBackoff::one_less);
+            }
+            Job::CopySlots { .. }
+            | Job::StartPrimary { .. }
+            | Job::StartStandby { .. }
+            | Job::Restart { .. }
+            | Job::ChangeUpstream { .. } => {
+                self.state.was_running = matches!(end, JobEnd::Done | JobEnd::StillStarting);
+            }
+        }
+    }
+}
+
+fn saves_refusal(setup: &super::Setup) -> bool {
+    is_planted(Plant::RefusalSaved) && setup.settings.failsafe_mode.is_on()
+}
+
+fn sync_write_warning(outcome: &WriteOutcome) -> Option<Note> {
+    match outcome {
+        WriteOutcome::Done => None,
+        WriteOutcome::Conflict => Some(Note::info("Synchronous replication key updated by someone else.")),
+        WriteOutcome::Indeterminate(error) | WriteOutcome::Failed(error) => {
+            Some(Note::warning(format!("Updating sync state failed: {error}")))
+        }
+    }
+}
+
+/// What keeps a rewind from succeeding is often over a moment later (its source was being restarted); so many times it
+/// is tried again before an operator has to look.
+const MAX_REWIND_ATTEMPTS: u32 = 3;
+
+impl Agent {
+    /// 1. b is rewound from a, and that ends well. Before b is started, c takes the lock and leads another history.
+    /// 2. b's data has left c's history. For a rewind from c it would look as if it had changed nothing, and b waited for
+    ///    a copy.
+    ///
+    /// Therefore a rewind counts beside the leader from whom it was, and not once that one was promoted again: others may have
+    /// led in between. (Found by the simulator, seed 4407897510574.)
+    fn invalidate_outdated_rewind(&mut self, cluster: &Cluster) {
+        // Of a standby cluster everybody is rewound from its source.
+        let source = self.setup.settings.standby_cluster.as_ref().map(|source| source.name());
+        let from_another = cluster
+            .leader_name()
+            .is_some_and(|leader| self.state.rewound_from.as_ref() != Some(source.as_ref().unwrap_or(leader)));
+        let leaders = cluster.leader_member().and_then(|leader| leader.timeline).filter(|_| source.is_none());
+        let promoted_since = self.state.rewound_to.is_some_and(|then| leaders > Some(then));
+        if self.state.rewind == Rewind::Done && (from_another || promoted_since) {
+            self.state.rewind = Rewind::CheckNeeded;
+        }
+    }
+
+    fn update_from_rewind(&mut self, end: &JobEnd) {
+        self.failed_rewinds = match end {
+            JobEnd::Failed(_) => self.failed_rewinds + 1,
+            JobEnd::Done => 0,
+            JobEnd::Deferred(_)
+            | JobEnd::Cancelled
+            | JobEnd::StillStarting
+            | JobEnd::Stopped(_)
+            | JobEnd::PrePromoteRefused => self.failed_rewinds,
+        };
+        self.state.rewind = match end {
+            JobEnd::Done => Rewind::Done,
+            JobEnd::Failed(_) if self.failed_rewinds >= MAX_REWIND_ATTEMPTS => {
+                self.failed_rewinds = 0;
+                Rewind::Failed
+            }
+            JobEnd::Failed(_) | JobEnd::Deferred(_) | JobEnd::Cancelled => Rewind::Needed,
+            JobEnd::StillStarting | JobEnd::Stopped(_) | JobEnd::PrePromoteRefused => Rewind::Needed,
+        };
+    }
+}

@@ -1,0 +1,421 @@
+//! One scene: the world in words, decided once.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tamada_model::{
+    Cluster, ConfiguredUpstream, DataDir, Divergence, Document, FailoverRequest, FailsafeResponse, HistoryEntry,
+    HistoryFile, Initialize, KeyVersion, Lsn, Me, MemberName, Members, Mono, Now, PeerResponse, PostgresFacts,
+    RecoveryMatch, RecoveryStatus, Schedule, Settings, Tags, Timeline, TimelineFingerprint, Upstream, Versioned, Wall,
+};
+
+use super::parse_postgres::{local_postgres, other_system_id, our_system_id, peer};
+use super::tokens::Tokens;
+use super::{parse, render};
+use crate::decide::decide;
+use crate::plan::{WriteOutcome, plan};
+use crate::view::{DcsRead, Gathered, JobView, Observation, View};
+use crate::{AgentState, CompareWith, Fact, FailsafeAcks, HeldLease, Reason, Step, Verdict, history};
+
+pub struct Fixture {
+    pub me: Me,
+    pub settings: Settings,
+    pub dynamic: Document,
+    pub now: Now,
+    pub cluster: Cluster,
+    pub dcs_error: Option<String>,
+    pub facts: PostgresFacts,
+    pub answers: BTreeMap<MemberName, PeerResponse>,
+    /// Members that were there when somebody led.
+    pub former: Members,
+    pub former_leader: Option<MemberName>,
+    pub recovery: Option<RecoveryMatch>,
+    pub origin: Option<Option<TimelineFingerprint>>,
+    pub divergence: BTreeMap<CompareWith, Divergence>,
+    pub history_file: Option<Option<HistoryFile>>,
+    pub renewal: Option<WriteOutcome>,
+    pub memory: AgentState,
+    pub job: JobView,
+    /// When our lease was asked for; `None`: we hold none.
+    pub lease: Option<Mono>,
+}
+
+/// 2026-07-23 12:26:40 UTC, an hour and a half after boot.
+pub fn start_time() -> Now {
+    Now { mono: Mono::new(Duration::from_secs(5400)), wall: Wall::from_micros(1_784_809_600_000_000) }
+}
+
+impl Default for Fixture {
+    fn default() -> Self {
+        let me = Me {
+            name: "me".into(),
+            scope: "batman".into(),
+            tags: Tags::default(),
+            conn_url: String::new(),
+            api_url: String::new(),
+            proxy_url: None,
+            may_bootstrap: true,
+            has_leaderless_method: false,
+        };
+        let config: Document = [("ttl".to_owned(), 30.into())].into_iter().collect();
+        let cluster = Cluster {
+            initialize: Some(versioned(Initialize::Done(our_system_id()))),
+            config: Some(versioned(config.clone().into())),
+            ..Cluster::default()
+        };
+        let facts = local_postgres(&mut Tokens::new("down"), &mut me.clone());
+        Self {
+            me,
+            settings: Settings::default(),
+            dynamic: config,
+            now: start_time(),
+            cluster,
+            dcs_error: None,
+            facts,
+            answers: BTreeMap::new(),
+            former: Members::new(),
+            former_leader: None,
+            recovery: None,
+            origin: None,
+            divergence: BTreeMap::new(),
+            history_file: None,
+            renewal: None,
+            memory: AgentState::default(),
+            job: JobView::Idle,
+            lease: None,
+        }
+    }
+}
+
+pub fn versioned<T>(value: T) -> Versioned<T> {
+    Versioned { version: KeyVersion::new("1"), value }
+}
+
+impl Fixture {
+    /// Takes in one line of the world.
+    pub fn apply(&mut self, line: &str) {
+        let (key, tokens) = line.split_once(':').unwrap_or((line, ""));
+        let mut tokens = Tokens::new(tokens);
+        match key.split_once(' ').unwrap_or((key, "")) {
+            ("me", name) => self.set_me(name, &mut tokens),
+            ("leader", "") => self.set_leader(&mut tokens),
+            ("peer", name) => self.set_peer(name, &mut tokens, true),
+            ("member", name) => self.set_peer(name, &mut tokens, false),
+            ("initialize", "") => self.set_initialize(&mut tokens),
+            ("request", "") => self.set_request(&mut tokens),
+            ("origin", "") => self.origin = Some(parse::fingerprint_or_none(&mut tokens)),
+            ("published", "origin") => {
+                let origin = parse::fingerprint(&mut tokens);
+                self.cluster.status.timeline = Some(origin.timeline);
+                self.cluster.status.fingerprint = Some(origin);
+            }
+            ("published", "") => {
+                self.cluster.status.optime = tokens.lsn();
+                if tokens.eat("on tl") {
+                    self.cluster.status.timeline = Some(tokens.timeline());
+                }
+            }
+            ("slots", "") => {
+                while !tokens.is_empty() {
+                    let name = tokens.word().to_owned();
+                    let at = if tokens.eat("at") { tokens.lsn() } else { tamada_model::Lsn::default() };
+                    self.cluster.status.slots.insert(name, at);
+                }
+            }
+            ("kept", "slots") => self.cluster.status.retain_slots = tokens.rest().split(", ").map(Into::into).collect(),
+            ("sync", "") => self.cluster.sync = parse::sync(&mut tokens),
+            ("commits", "") => parse::sync_parameter(&mut tokens, &mut self.facts),
+            ("sender", name) => parse::sender(name, &mut tokens, &mut self.facts),
+            ("history", "") => self.set_history(&mut tokens),
+            ("history", "file") => self.history_file = Some(parse::history_file(&mut tokens)),
+            ("failsafe", "") => self.cluster.failsafe = parse::failsafe(&mut tokens),
+            ("config", "absent") => self.cluster.config = None,
+            ("settings", "") => parse::settings(&mut tokens, &mut self.settings),
+            ("configured", "") => parse::configured(&mut tokens, &mut self.me),
+            ("lease", "") => self.set_lease(&mut tokens),
+            ("renewal", "") => self.renewal = Some(parse::outcome(&mut tokens)),
+            ("store", "") => self.dcs_error = (!tokens.eat("back")).then(|| tokens.rest().to_owned()),
+            ("upstream", "") => self.recovery = Some(parse::recovery(&mut tokens)),
+            ("divergence", "") => self.set_divergence(CompareWith::Leader, &mut tokens),
+            ("divergence", "from source") => self.set_divergence(CompareWith::Source, &mut tokens),
+            ("divergence", "from chosen") => self.set_divergence(CompareWith::CascadeUpstream, &mut tokens),
+            ("guard", "") => self.memory.guard = parse::guard(&mut tokens),
+            ("watchdog", "") => self.memory.watchdog = parse::watchdog(&mut tokens),
+            ("memory", "") => parse::memory(&mut tokens, &mut self.memory, self.now),
+            ("job", "") => self.job = parse::job(&mut tokens, self.now),
+            _ => panic!("do not understand: {line}"),
+        }
+    }
+
+    fn set_divergence(&mut self, beside: CompareWith, tokens: &mut Tokens<'_>) {
+        self.divergence.insert(beside, parse::divergence(tokens));
+    }
+
+    fn set_me(&mut self, name: &str, tokens: &mut Tokens<'_>) {
+        if !name.is_empty() {
+            self.me.name = name.into();
+            self.me.conn_url = format!("postgres://{name}:5432/postgres");
+            self.me.api_url = format!("http://{name}:8008/patroni");
+        }
+        self.facts = local_postgres(tokens, &mut self.me);
+    }
+
+    fn set_leader(&mut self, tokens: &mut Tokens<'_>) {
+        let leader = if tokens.eat("none") { None } else { Some(tokens.member()) };
+        if tokens.eat("was") {
+            self.former_leader = Some(tokens.member());
+        }
+        if leader.as_ref() == Some(&self.me.name) {
+            self.lease = Some(self.now.mono - Duration::from_secs(1));
+        }
+        self.cluster.leader = leader.map(versioned);
+    }
+
+    fn set_peer(&mut self, name: &str, tokens: &mut Tokens<'_>, answers: bool) {
+        let name = MemberName::new(name);
+        let other = peer(&name, tokens);
+        let record = Arc::new(other.record);
+        self.former.insert(name.clone(), record.clone());
+        match other.gone {
+            true => self.cluster.members.remove(&name),
+            false => self.cluster.members.insert(name.clone(), record),
+        };
+        if answers {
+            self.answers.insert(name, other.answer);
+        }
+    }
+
+    fn set_initialize(&mut self, tokens: &mut Tokens<'_>) {
+        let value = match tokens.rest() {
+            "absent" => None,
+            "underway" => Some(Initialize::InProgress),
+            "invalid" => Some(Initialize::Invalid("x".into())),
+            "another cluster" => Some(Initialize::Done(other_system_id())),
+            "ours" => Some(Initialize::Done(our_system_id())),
+            other => panic!("initialize cannot be {other}"),
+        };
+        self.cluster.initialize = value.map(versioned);
+    }
+
+    fn set_request(&mut self, tokens: &mut Tokens<'_>) {
+        if tokens.eat("none") {
+            self.cluster.failover = None;
+            return;
+        }
+        let mut request = FailoverRequest::default();
+        let mut version = "7";
+        assert!(tokens.eat("switchover") || tokens.eat("manual failover"), "switchover or manual failover?");
+        while !tokens.is_empty() {
+            if tokens.eat("from") {
+                request.leader = Some(tokens.member());
+            } else if tokens.eat("to") {
+                request.candidate = Some(tokens.member());
+            } else if tokens.eat("anew") {
+                version = "8";
+            } else {
+                request.scheduled_at = Some(parse::schedule(tokens, self.now));
+            }
+        }
+        self.cluster.failover = Some(Versioned { version: KeyVersion::new(version), value: request });
+    }
+
+    /// `1 at 0/300, 2 at 0/400 incomplete`
+    fn set_history(&mut self, tokens: &mut Tokens<'_>) {
+        if tokens.eat("none") {
+            self.cluster.history = None;
+            return;
+        }
+        let mut entries = Vec::new();
+        tokens.eat("empty");
+        while !tokens.is_empty() {
+            let timeline = tokens.number() as u32;
+            assert!(tokens.eat("at"), "a history entry is `1 at 0/300`");
+            let lsn = tokens.lsn();
+            let known = !tokens.eat("incomplete");
+            let by_another = tokens.eat("by another");
+            entries.push(HistoryEntry {
+                timeline,
+                lsn,
+                reason: "no recovery target specified".into(),
+                at: known.then(|| "2026-07-20T10:00:00+00:00".into()),
+                new_leader: known
+                    .then(|| if tokens.is_empty() && !by_another { self.me.name.clone() } else { "x".into() }),
+            });
+        }
+        self.cluster.history = Some(versioned(entries));
+    }
+
+    fn set_lease(&mut self, tokens: &mut Tokens<'_>) {
+        self.lease = match tokens.eat("none") {
+            true => None,
+            false => {
+                assert!(tokens.eat("asked"), "a lease is `none`, or `asked 5 s ago`");
+                let ago = tokens.seconds();
+                tokens.eat("ago");
+                Some(self.now.mono - ago)
+            }
+        };
+    }
+
+    /// The core's answer, or what it asks for that the scene does not tell.
+    pub fn run(mut self) -> Vec<String> {
+        self.memory.was_standby_cluster |= self.settings.standby_cluster.is_some();
+        // A leader has compared the key with its file long ago.
+        if let Some(RecoveryStatus::Primary { timeline, .. }) = self.facts.probe.live().map(|live| &live.recovery) {
+            self.memory.history_verified =
+                self.memory.history_verified.or(history::recorded_start(&self.cluster, *timeline));
+        }
+        self.memory.lease = self.lease.map(|asked_at| HeldLease::from_dcs(asked_at, self.settings.lock_ttl()));
+        self.memory.cluster_with_leader = self.cluster_with_leader();
+        let request = || self.cluster.failover.as_ref().map(|request| request.version.clone());
+        self.memory.request_at_loss.get_or_insert_with(request);
+        self.memory.electors.learn(&self.cluster, &self.me.name, self.settings.ttl, false, self.now.mono);
+        // The parameter is no news.
+        for _ in 0..2 {
+            self.facts.probe.live().into_iter().for_each(|live| self.memory.sync_proof.observe(live));
+        }
+        let cluster = match &self.dcs_error {
+            Some(reason) => DcsRead::Unreachable { since: self.now.mono, error: reason.clone() },
+            None => DcsRead::Fresh { at: self.now.mono, fact: Arc::new(self.cluster.clone()) },
+        };
+        let postgres = Arc::new(self.postgres());
+        let mut seen = Observation { cluster, postgres, job: self.job.clone(), gathered: Gathered::default() };
+        // Facts, then the renewal, then facts again: more rounds than that would never end.
+        for _ in 0..8 {
+            let view = View {
+                me: &self.me,
+                settings: &self.settings,
+                dynamic: &self.dynamic,
+                observed: &seen,
+                state: &self.memory,
+                now: self.now,
+            };
+            match decide(&view) {
+                Step::Gather(facts) => match self.answer(&facts, &mut seen.gathered) {
+                    Ok(()) => {}
+                    Err(unanswered) => return unanswered,
+                },
+                // A case shows the decision that follows the write of `/status`; `stories/status.txt` shows the write.
+                Step::Decided(decision) if decision.reason == Reason::StatusChanged => {
+                    seen.gathered.renewal = Some(WriteOutcome::Done);
+                }
+                Step::Decided(decision) => match (&decision.verdict, self.renewal.take()) {
+                    (Verdict::Renew, Some(outcome)) => self.renewed(outcome, &mut seen.gathered),
+                    (_, _) => return render::decision(&decision, &plan(&decision, &view)),
+                },
+            }
+        }
+        vec!["asks for ever".to_owned()]
+    }
+
+    /// The history of our timeline is in its file.
+    pub fn postgres(&self) -> PostgresFacts {
+        let mut facts = self.facts.clone();
+        if let (DataDir::DataDirInfo(present), Some(Some(file))) = (&mut facts.data, &self.history_file) {
+            let known = |(parent, left, _): &(u32, Lsn, String)| Some((Timeline::new(*parent)?, *left));
+            present.history = file.lines.iter().filter_map(known).collect();
+        }
+        facts
+    }
+
+    fn cluster_with_leader(&self) -> Option<Arc<Cluster>> {
+        let mut former = self.cluster.clone();
+        if former.is_unlocked() {
+            former.members = self.former.clone();
+            former.leader = Some(versioned(self.former_leader.clone()?));
+        }
+        Some(Arc::new(former))
+    }
+
+    fn renewed(&mut self, outcome: WriteOutcome, asked: &mut Gathered) {
+        match outcome {
+            WriteOutcome::Done => {
+                self.memory.lease = Some(HeldLease::from_dcs(self.now.mono, self.settings.lock_ttl()));
+            }
+            WriteOutcome::Conflict => self.memory.lease = None,
+            WriteOutcome::Indeterminate(_) | WriteOutcome::Failed(_) => {}
+        }
+        asked.renewal = Some(outcome);
+    }
+
+    /// `Err`: the questions to which the scene has no answer, as text.
+    pub fn answer(&self, facts: &std::collections::BTreeSet<Fact>, asked: &mut Gathered) -> Result<(), Vec<String>> {
+        let mut unanswered = Vec::new();
+        for fact in facts {
+            if !self.answer_one(fact, asked) {
+                unanswered.push(format!("Ask {}", render::fact(fact)));
+            }
+        }
+        if unanswered.is_empty() { Ok(()) } else { Err(unanswered) }
+    }
+
+    fn answer_one(&self, fact: &Fact, asked: &mut Gathered) -> bool {
+        match fact {
+            Fact::Peers(questions) => {
+                let answers = questions.iter().map(|question| {
+                    let answer = self.answers.get(&question.name)?;
+                    Some((question.name.clone(), answer.clone()))
+                });
+                asked.peers = answers.collect();
+                asked.peers.is_some()
+            }
+            Fact::RecoveryMatch(upstream) => {
+                let found = self.recovery.map(|found| match (found, upstream) {
+                    (RecoveryMatch::Reload(ConfiguredUpstream::None), Upstream::None) => RecoveryMatch::Same,
+                    // What fits somebody does not fit nobody.
+                    (RecoveryMatch::Same, Upstream::None) if asked.recovery_match.is_some() => {
+                        RecoveryMatch::Reload(ConfiguredUpstream::Another)
+                    }
+                    (found, _) => found,
+                });
+                asked.recovery_match = found.map(|found| (upstream.clone(), found));
+                asked.recovery_match.is_some()
+            }
+            Fact::Divergence(beside, _) => {
+                let found = self.divergence.get(beside).map(|found| (*beside, found.clone()));
+                asked.divergence.extend(found);
+                asked.divergence.contains_key(beside)
+            }
+            Fact::HistoryFile(_) => {
+                asked.history_file = self.history_file.clone();
+                asked.history_file.is_some()
+            }
+            Fact::TimelineFingerprint(_) => {
+                asked.fingerprint = self.origin;
+                asked.fingerprint.is_some()
+            }
+            Fact::Failsafe(question) => {
+                let answers = question.members.keys().map(|name| (name.clone(), self.failsafe_reply(name))).collect();
+                asked.failsafe_acks = Some(Box::new(FailsafeAcks { query: (**question).clone(), answers }));
+                true
+            }
+        }
+    }
+}
+
+impl Fixture {
+    /// Whoever answers at all, and does not lead.
+    fn failsafe_reply(&self, name: &MemberName) -> FailsafeResponse {
+        let reason = match self.answers.get(name) {
+            Some(PeerResponse::Answered(status)) if status.in_recovery => {
+                return FailsafeResponse::Accepted { position: Some(status.position) };
+            }
+            Some(PeerResponse::Starting) => return FailsafeResponse::Accepted { position: None },
+            Some(PeerResponse::Answered(_)) => "it leads itself".to_owned(),
+            Some(PeerResponse::Unreachable { error: reason } | PeerResponse::WithoutWal { error: reason, .. }) => {
+                reason.clone()
+            }
+            None => "no answer".to_owned(),
+        };
+        FailsafeResponse::Refused { reason }
+    }
+}
+
+/// `2026-07-23T12:27:10+00:00` for half a minute after the beginning.
+pub fn schedule_at(now: Now, seconds: i64) -> Schedule {
+    let at = Wall::from_micros(now.wall.micros() + seconds * 1_000_000);
+    let of_day = at.seconds().rem_euclid(86_400);
+    let text = format!("2026-07-23T{:02}:{:02}:{:02}+00:00", of_day / 3600, of_day / 60 % 60, of_day % 60);
+    Schedule { text, at: Some(at) }
+}

@@ -1,0 +1,592 @@
+//! The lines of a scene that are neither store nor PostgreSQL: settings, what we remember, the running job, the answers
+//! to rarer questions.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tamada_model::{
+    CheckpointFirst, CloneSource, CommonTimeline, Comparison, ConfiguredUpstream, Divergence, FailsafeMode,
+    FailsafeRequest, GuardMode, HistoryFile, Job, KeyVersion, LeaderTimeline, Live, Lsn, Me, MemberName, Now,
+    PendingNames, PermanentSlot, PostgresFacts, Probe, ReadError, RecoveryMatch, RemoteMember, RestartConditions, Role,
+    Schedule, ScheduledRestart, Settings, ShutdownPosition, StaleHistoryFile, Stop, StopMode, SyncNames, SyncState,
+    SynchronousMode, Timeline, TimelineFingerprint, Upstream, UpstreamMember, Versioned, WalBytes, WalSender,
+};
+
+use super::fixture::{schedule_at, versioned};
+use super::parse_postgres::started;
+use super::tokens::Tokens;
+use crate::agent_state::{Bootstrap, CaughtUp, CheckpointAfterPromote, DemotionMode, RestartAs, Rewind};
+use crate::fencing::{GuardState, WatchdogState};
+use crate::plan::WriteOutcome;
+use crate::slots::CopyBackoff;
+use crate::view::JobView;
+use crate::{AgentState, HeldLease, StateUpdate};
+
+pub fn settings(tokens: &mut Tokens<'_>, settings: &mut Settings) {
+    while !tokens.is_empty() {
+        if !(durations(tokens, settings) || switches(tokens, settings)) {
+            tokens.unexpected();
+        }
+    }
+}
+
+fn durations(tokens: &mut Tokens<'_>, settings: &mut Settings) -> bool {
+    let target = if tokens.eat("ttl") {
+        &mut settings.ttl
+    } else if tokens.eat("loop_wait") {
+        &mut settings.loop_wait
+    } else if tokens.eat("retry_timeout") {
+        &mut settings.retry_timeout
+    } else if tokens.eat("primary_start_timeout") {
+        &mut settings.primary_start_timeout
+    } else if tokens.eat("primary_stop_timeout") {
+        &mut settings.primary_stop_timeout
+    } else if tokens.eat("primary_race_backoff") {
+        &mut settings.primary_race_backoff
+    } else if tokens.eat("member_slots_ttl") {
+        &mut settings.member_slots_ttl
+    } else {
+        return false;
+    };
+    *target = tokens.seconds();
+    true
+}
+
+fn switches(tokens: &mut Tokens<'_>, settings: &mut Settings) -> bool {
+    if tokens.eat("not paused") {
+        settings.pause = false;
+    } else if tokens.eat("paused") {
+        settings.pause = true;
+    } else if tokens.eat("check_timeline") {
+        settings.check_timeline = true;
+    } else if tokens.eat("failsafe_mode quorum") {
+        settings.failsafe_mode = FailsafeMode::Quorum;
+    } else if tokens.eat("failsafe_mode") {
+        settings.failsafe_mode = FailsafeMode::All;
+    } else if tokens.eat("guard required") {
+        settings.guard = GuardMode::Required;
+    } else if tokens.eat("synchronous_mode on") {
+        settings.synchronous_mode = SynchronousMode::On;
+    } else if tokens.eat("synchronous_mode quorum") {
+        settings.synchronous_mode = SynchronousMode::Quorum;
+    } else if tokens.eat("synchronous_mode_strict") {
+        settings.synchronous_mode_strict = true;
+    } else if tokens.eat("synchronous_node_count") {
+        settings.synchronous_node_count = tokens.number() as u32;
+    } else if tokens.eat("maximum_lag_on_syncnode") {
+        settings.maximum_lag_on_syncnode = tokens.number() as i64;
+    } else if tokens.eat("ignored slot") {
+        settings.ignore_slots.push([("name".to_owned(), tokens.word().into())].into_iter().collect());
+    } else if tokens.eat("permanent slot") {
+        let cluster_type = None;
+        settings.permanent_slots.insert(tokens.word().into(), PermanentSlot::Physical { cluster_type });
+    } else if tokens.eat("permanent standby slot") {
+        let cluster_type = Some("standby".into());
+        settings.permanent_slots.insert(tokens.word().into(), PermanentSlot::Physical { cluster_type });
+    } else if tokens.eat("permanent logical slot") {
+        let slot = PermanentSlot::Logical { database: "shop".into(), plugin: "pgoutput".into() };
+        settings.permanent_slots.insert(tokens.word().into(), slot);
+    } else if tokens.eat("follows another cluster") {
+        settings.standby_cluster =
+            Some(RemoteMember { host: Some("source".into()), port: Some(5432), ..RemoteMember::default() });
+    } else if tokens.eat("follows an archive") {
+        let restore_command = Some("cp /archive/%f %p".into());
+        settings.standby_cluster = Some(RemoteMember { restore_command, ..RemoteMember::default() });
+    } else if tokens.eat("leads itself") {
+        settings.standby_cluster = None;
+    } else if tokens.eat("no slots") {
+        settings.use_slots = false;
+    } else if tokens.eat("remove_data_directory_on_rewind_failure") {
+        settings.remove_data_directory_on_rewind_failure = true;
+    } else if tokens.eat("remove_data_directory_on_diverged_timelines") {
+        settings.remove_data_directory_on_diverged_timelines = true;
+    } else if tokens.eat("maximum_lag_on_failover") {
+        settings.maximum_lag_on_failover = WalBytes::new(tokens.number());
+    } else if tokens.eat("max_timelines_history") {
+        settings.max_timelines_history = tokens.number() as usize;
+    } else {
+        return false;
+    }
+    true
+}
+
+pub fn configured(tokens: &mut Tokens<'_>, me: &mut Me) {
+    while !tokens.is_empty() {
+        if tokens.eat("without bootstrap section") {
+            me.may_bootstrap = false;
+        } else if tokens.eat("a method without leader") {
+            me.has_leaderless_method = true;
+        } else {
+            tokens.unexpected();
+        }
+    }
+}
+
+/// `none`, or `a with b, c, quorum 1`.
+pub fn sync(tokens: &mut Tokens<'_>) -> Option<Versioned<SyncState>> {
+    if tokens.eat("none") {
+        return None;
+    }
+    let mut sync = SyncState { leader: Some(tokens.member()), ..SyncState::default() };
+    tokens.eat("with");
+    while !tokens.is_empty() {
+        if tokens.eat("quorum") {
+            sync.quorum = tokens.number() as u32;
+        } else if tokens.eat("bound") {
+            sync.binds_voters = true;
+        } else if tokens.eat("tl") {
+            let timeline = tokens.timeline();
+            let promoted_from = tokens.eat("promoted from").then(|| tokens.lsn());
+            sync.leader_timeline = Some(LeaderTimeline { timeline, promoted_from });
+        } else if !tokens.eat("nobody") {
+            sync.standbys.push(tokens.member());
+        }
+    }
+    Some(Versioned { version: KeyVersion::new("5"), value: sync })
+}
+
+/// `none`, or who may lead: `a, b, c`.
+pub fn failsafe(tokens: &mut Tokens<'_>) -> Option<BTreeMap<MemberName, String>> {
+    if tokens.eat("none") {
+        return None;
+    }
+    let mut members = BTreeMap::new();
+    while !tokens.is_empty() {
+        let name = tokens.member();
+        let url = format!("http://{name}:8008/patroni");
+        members.insert(name, url);
+    }
+    Some(members)
+}
+
+/// `a`, or `a for 60 s`: it asks whether it may lead on without the store.
+pub fn failsafe_request(tokens: &mut Tokens<'_>) -> FailsafeRequest {
+    let name = tokens.member();
+    FailsafeRequest {
+        conn_url: format!("postgres://{name}:5432/postgres"),
+        api_url: format!("http://{name}:8008/patroni"),
+        ttl: tokens.eat("for").then(|| tokens.seconds()),
+        slots: tokens.eat("slot at").then(|| [("backup".to_owned(), tokens.lsn())].into()),
+        name,
+    }
+}
+
+/// What our PostgreSQL says.
+pub fn live(facts: &mut PostgresFacts) -> &mut Live {
+    match &mut facts.probe {
+        Probe::Live(live) => live,
+        other => panic!("our PostgreSQL has to be described before, and to answer: {other:?}"),
+    }
+}
+
+/// `wait for ANY 1 (b,c)`, the parameter of our PostgreSQL; `checkpointer busy`; `about to change`; `others unread`.
+pub fn sync_parameter(tokens: &mut Tokens<'_>, facts: &mut PostgresFacts) {
+    let synchronous = &mut live(facts).synchronous;
+    synchronous.checkpointer_idle = !tokens.eat("checkpointer busy");
+    synchronous.pending = match tokens.eat("about to change") {
+        true => PendingNames::BeingWritten,
+        false if tokens.eat("others unread") => PendingNames::NotReloaded,
+        false => PendingNames::Nothing,
+    };
+    if tokens.eat("wait for") {
+        synchronous.names = SyncNames::parse(tokens.rest());
+    }
+}
+
+/// `quorum at 0/5000`: somebody streams from us, and is synchronous in this way or not.
+pub fn sender(name: &str, tokens: &mut Tokens<'_>, facts: &mut PostgresFacts) {
+    let sync_state = tokens.word().to_owned();
+    let state = if tokens.eat("catches up") { "catchup" } else { "streaming" };
+    tokens.eat("at");
+    let at = Some(tokens.lsn());
+    let sender = WalSender {
+        application_name: name.into(),
+        state: state.into(),
+        sync_state,
+        written: at,
+        flushed: at,
+        replayed: at,
+        ..WalSender::default()
+    };
+    live(facts).replication.push(sender);
+}
+
+/// `ready`, or why there is none.
+pub fn guard(tokens: &mut Tokens<'_>) -> GuardState {
+    match tokens.rest() {
+        "ready" => GuardState::Ready { postmaster: None },
+        "starting" => GuardState::Starting,
+        why => GuardState::Failed(why.to_owned()),
+    }
+}
+
+/// `resting`, `running`, or why it cannot be used.
+pub fn watchdog(tokens: &mut Tokens<'_>) -> WatchdogState {
+    match tokens.rest() {
+        "resting" => WatchdogState::Inactive,
+        "running" => WatchdogState::Running,
+        why => WatchdogState::Failed(why.to_owned()),
+    }
+}
+
+pub fn outcome(tokens: &mut Tokens<'_>) -> WriteOutcome {
+    match tokens.rest() {
+        "done" => WriteOutcome::Done,
+        "refused" => WriteOutcome::Conflict,
+        "unclear" => WriteOutcome::Indeterminate("no answer in time".into()),
+        "failed" => WriteOutcome::Failed("connection refused".into()),
+        other => panic!("a write ends done, refused, unclear or failed, not {other}"),
+    }
+}
+
+/// `tl 3 a1`
+pub fn fingerprint(tokens: &mut Tokens<'_>) -> TimelineFingerprint {
+    tokens.eat("tl");
+    let timeline = tokens.timeline();
+    let checksum = u32::from_str_radix(tokens.word(), 16).expect("a checksum is hexadecimal");
+    TimelineFingerprint { timeline, checksum }
+}
+
+/// `tl 3 a1` or `not here`
+pub fn fingerprint_or_none(tokens: &mut Tokens<'_>) -> Option<TimelineFingerprint> {
+    (!tokens.eat("not here")).then(|| fingerprint(tokens))
+}
+
+pub fn recovery(tokens: &mut Tokens<'_>) -> RecoveryMatch {
+    match tokens.rest() {
+        "fits" => RecoveryMatch::Same,
+        "needs reload" => RecoveryMatch::Reload(ConfiguredUpstream::None),
+        "needs reload, asks another" => RecoveryMatch::Reload(ConfiguredUpstream::Another),
+        "needs reload, asks it" => RecoveryMatch::Reload(ConfiguredUpstream::Wanted),
+        "needs restart" => RecoveryMatch::Restart,
+        other => panic!("the upstream fits, needs reload or needs restart, not {other}"),
+    }
+}
+
+/// `in 30 s`, `20 s ago`, `at nonsense`
+pub fn schedule(tokens: &mut Tokens<'_>, now: Now) -> Schedule {
+    if tokens.eat("at") {
+        return Schedule { text: tokens.word().to_owned(), at: None };
+    }
+    let ahead = tokens.eat("in");
+    let seconds = tokens.seconds().as_secs() as i64;
+    if !ahead {
+        assert!(tokens.eat("ago"), "a schedule is `in 30 s`, `20 s ago` or `at nonsense`");
+    }
+    schedule_at(now, if ahead { seconds } else { -seconds })
+}
+
+/// `standby tl 4 at 0/5000, leader tl 5, history 4 at 0/4000`; `primary … checkpoint ends 0/5060`; with our own history
+/// `… at 0/5000, our history 3 at 0/3000, leader …`, and with WAL of timeline 5 that was received and not replayed
+/// `… at 0/5000, received tl 5, …`; `… leader in recovery tl 4 …`; `… misled` by a history file, `for good` if it is not
+/// restarted; with what our timeline began with `… origin tl 2 a1`; or `leader cannot be asked: no answer`, and of our own side
+/// `ours cannot be read: no such file`
+pub fn divergence(tokens: &mut Tokens<'_>) -> Divergence {
+    if tokens.eat("leader cannot be asked:") {
+        return Divergence::ReadError(ReadError::Leader(tokens.rest().to_owned()));
+    }
+    if tokens.eat("ours cannot be read:") {
+        return Divergence::ReadError(ReadError::Local(tokens.rest().to_owned()));
+    }
+    let in_recovery = tokens.eat("standby");
+    assert!(in_recovery || tokens.eat("primary"), "are we a standby or a former primary?");
+    assert!(tokens.eat("tl"), "on which timeline?");
+    let local_timeline = tokens.timeline();
+    assert!(tokens.eat("at"), "at which position?");
+    let local_lsn = tokens.lsn();
+    let shutdown_checkpoint_end = tokens.eat("checkpoint ends").then(|| tokens.lsn());
+    let newest_timeline = if tokens.eat("received tl") { tokens.timeline() } else { local_timeline };
+    let local_history = forks(tokens, "our history");
+    assert!(tokens.eat("leader"), "and the leader?");
+    let leader_unready = tokens.eat("in recovery").then(|| "the leader is still in recovery".to_owned());
+    assert!(tokens.eat("tl"), "on which timeline is the leader?");
+    let leader_timeline = tokens.timeline();
+    let ahead_of_leader = tokens.eat("at") && tokens.lsn() < local_lsn;
+    Divergence::Compared(Box::new(Comparison {
+        local_timeline,
+        local_lsn,
+        in_recovery,
+        newest_timeline,
+        local_history,
+        leader_timeline,
+        ahead_of_leader,
+        leader_history: forks(tokens, "history"),
+        leader_unready,
+        stale_history_file: misled(tokens),
+        common_timeline: last_wal(tokens),
+        local_fingerprint: tokens.eat("origin").then(|| fingerprint(tokens)),
+        shutdown_checkpoint_end,
+    }))
+}
+
+/// `misled`, `misled for good`
+fn misled(tokens: &mut Tokens<'_>) -> Option<StaleHistoryFile> {
+    let kind = |tokens: &mut Tokens<'_>| {
+        if tokens.eat("for good") { StaleHistoryFile::Followed } else { StaleHistoryFile::Blocks }
+    };
+    tokens.eat("misled").then(|| kind(tokens))
+}
+
+/// `same last WAL`, `other WAL on tl 2`
+fn last_wal(tokens: &mut Tokens<'_>) -> CommonTimeline {
+    if tokens.eat("other WAL on tl") {
+        return CommonTimeline::Other(tokens.timeline());
+    }
+    if tokens.eat("same last WAL") { CommonTimeline::Same } else { CommonTimeline::Unknown }
+}
+
+/// `history 3 at 0/3000 history 4 at 0/4000`
+fn forks(tokens: &mut Tokens<'_>, named: &str) -> Option<Vec<(Timeline, Lsn)>> {
+    let mut forks = Vec::new();
+    while tokens.eat(named) {
+        let parent = tokens.timeline();
+        assert!(tokens.eat("at"), "a fork is `4 at 0/4000`");
+        forks.push((parent, tokens.lsn()));
+    }
+    Some(forks).filter(|forks| !forks.is_empty())
+}
+
+/// `tl 3, 1 at 0/3000, 2 at 0/4000`
+pub fn history_file(tokens: &mut Tokens<'_>) -> Option<HistoryFile> {
+    if tokens.eat("missing") {
+        return None;
+    }
+    assert!(tokens.eat("tl"), "a history file is `tl 3, 1 at 0/3000, …`");
+    let timeline = tokens.timeline();
+    let mut lines = Vec::new();
+    while !tokens.is_empty() {
+        let parent = tokens.number() as u32;
+        assert!(tokens.eat("at"), "a history line is `1 at 0/3000`");
+        lines.push((parent, tokens.lsn(), "no recovery target specified".to_owned()));
+    }
+    Some(HistoryFile { timeline, lines, modified: "2026-07-23T12:00:00+00:00".into() })
+}
+
+pub fn memory(tokens: &mut Tokens<'_>, memory: &mut AgentState, now: Now) {
+    while !tokens.is_empty() {
+        if !(flags(tokens, memory) || instants(tokens, memory, now) || states(tokens, memory, now)) {
+            tokens.unexpected();
+        }
+    }
+}
+
+fn flags(tokens: &mut Tokens<'_>, memory: &mut AgentState) -> bool {
+    let flag = if tokens.eat("crashed") {
+        &mut memory.crashed
+    } else if tokens.eat("recovering") {
+        &mut memory.recovering
+    } else if tokens.eat("crash recovery tried") {
+        &mut memory.crash_recovery_tried
+    } else if tokens.eat("pre_promote refused") {
+        &mut memory.pre_promote_refused
+    } else if tokens.eat("won the race") {
+        &mut memory.won_race
+    } else if tokens.eat("lost the race") {
+        &mut memory.lost_race
+    } else if tokens.eat("leaving") {
+        &mut memory.shutting_down
+    } else if tokens.eat("join aborted") {
+        &mut memory.join_aborted
+    } else if tokens.eat("out of sight") {
+        &mut memory.out_of_sight
+    } else if tokens.eat("release unclear") {
+        &mut memory.release_indeterminate
+    } else if tokens.eat("sync key unclear") {
+        &mut memory.sync_key_indeterminate
+    } else {
+        return false;
+    };
+    *flag = true;
+    true
+}
+
+fn instants(tokens: &mut Tokens<'_>, memory: &mut AgentState, now: Now) -> bool {
+    let ago = |tokens: &mut Tokens<'_>| {
+        let since = now.mono - tokens.seconds();
+        tokens.eat("ago");
+        Some(since)
+    };
+    if tokens.eat("gave the key back after pre_promote") {
+        memory.promotion_refused = ago(tokens);
+    } else if tokens.eat("asked for the lock") {
+        memory.lock_asked_for = ago(tokens).map(|at| HeldLease::from_dcs(at, Settings::default().lock_ttl()));
+    } else if tokens.eat("saw the request come") {
+        memory.request_at_loss = Some(None);
+    } else if tokens.eat("race open since") {
+        memory.race_opened = ago(tokens);
+    } else if tokens.eat("prepares for commits since") {
+        memory.preparing_since = ago(tokens);
+    } else if tokens.eat("starting since") {
+        memory.starting_since = ago(tokens);
+    } else if tokens.eat("start timeout") {
+        memory.start_timeout = Some(tokens.seconds());
+    } else if tokens.eat("slots copied") {
+        let count = tokens.number() as u32;
+        assert!(tokens.eat("times, last"), "slots were copied `2 times, last 30 s ago`");
+        memory.slot_copies = ago(tokens).map(|last| CopyBackoff { count, last });
+        memory.copied_slot_names.insert("cdc".to_owned());
+    } else if tokens.eat("commits were to wait for") {
+        memory.sync_names_asked = Some((SyncNames::parse(tokens.rest()), now.mono));
+    } else if tokens.eat("was at") {
+        memory.previous_wal = Some(tokens.lsn());
+    } else {
+        return false;
+    }
+    true
+}
+
+fn states(tokens: &mut Tokens<'_>, memory: &mut AgentState, now: Now) -> bool {
+    if tokens.eat("rewind") {
+        memory.rewind = match tokens.word() {
+            "suspected" => Rewind::CheckNeeded,
+            "needed" => Rewind::Needed,
+            "unneeded" => Rewind::NotNeeded,
+            "done" => Rewind::Done,
+            "failed" => Rewind::Failed,
+            "useless" => Rewind::Impossible,
+            other => panic!("a rewind cannot be {other}"),
+        };
+    } else if tokens.eat("bootstrap") {
+        memory.bootstrap = Some(match tokens.word() {
+            "begun" => Bootstrap::Creating,
+            "failed" => Bootstrap::Failed,
+            "prepared" => Bootstrap::Prepared,
+            other => panic!("a bootstrap cannot be {other}"),
+        });
+        let unseen = if tokens.eat("unseen for") { tokens.seconds() } else { Duration::ZERO };
+        memory.seen_making = Some(now.mono - unseen);
+        let is_foreign = tokens.eat("beside another");
+        memory.our_initialize = Some(versioned(()).version).filter(|_| !is_foreign);
+    } else if tokens.eat("saw") {
+        memory.seen_leaderless.insert(tokens.member(), Arc::default());
+    } else if tokens.eat("restored a backup") {
+        memory.caught_up = CaughtUp::NotSinceRestored;
+    } else if tokens.eat("was copied") {
+        memory.caught_up = CaughtUp::NotSinceCloned;
+    } else if tokens.eat("has caught up") {
+        memory.caught_up = CaughtUp::Yes;
+    } else if tokens.eat("comes back") {
+        memory.restart_as = match tokens.word() {
+            "standby" => RestartAs::Standby,
+            "leader" => RestartAs::Leader,
+            other => panic!("PostgreSQL does not come back as {other}"),
+        };
+    } else if tokens.eat("history told of tl") {
+        memory.history_verified = Some((tokens.timeline(), Lsn::ZERO));
+    } else if tokens.eat("checkpoint") {
+        memory.checkpoint = match tokens.word() {
+            "asked" => CheckpointAfterPromote::Requested,
+            "done" => CheckpointAfterPromote::Done,
+            other => panic!("a checkpoint cannot be {other}"),
+        };
+    } else if tokens.eat("step-down") {
+        step_down(tokens, memory, now);
+    } else if tokens.eat("restart planned") {
+        memory.scheduled_restart = Some(ScheduledRestart {
+            schedule: schedule(tokens, now),
+            conditions: conditions(tokens),
+            postmaster_start_time: Some(started()),
+        });
+    } else {
+        return false;
+    }
+    true
+}
+
+/// `if role primary`, `if pending`, `if older than 16.0`, `timeout 5 s`
+pub fn conditions(tokens: &mut Tokens<'_>) -> RestartConditions {
+    let mut conditions = RestartConditions::default();
+    loop {
+        if tokens.eat("if role") {
+            conditions.role = Some(tokens.role());
+        } else if tokens.eat("if pending") {
+            conditions.restart_pending = Some(true.into());
+        } else if tokens.eat("if older than") {
+            conditions.postgres_version = Some(tokens.word().to_owned());
+        } else if tokens.eat("timeout") {
+            conditions.timeout_seconds = Some(tokens.seconds().as_secs());
+        } else {
+            return conditions;
+        }
+    }
+}
+
+/// `graceful, stopped at 0/5060, released 1 s ago`
+fn step_down(tokens: &mut Tokens<'_>, memory: &mut AgentState, now: Now) {
+    let mode = match tokens.word() {
+        "offline" => DemotionMode::Offline,
+        "graceful" => DemotionMode::Graceful,
+        "demote-cluster" => DemotionMode::StandbyCluster,
+        "immediate" => DemotionMode::Immediate,
+        "immediate-nolock" => DemotionMode::ImmediateNoLock,
+        "shutdown" => DemotionMode::Shutdown,
+        other => panic!("no way to step down: {other}"),
+    };
+    memory.apply(&StateUpdate::Demoting(mode), now);
+    let step_down = memory.demotion.as_mut().expect("we have just begun to step down");
+    loop {
+        if tokens.eat("stopped at") {
+            step_down.stopped = Some(Some(shutdown_position(tokens)));
+        } else if tokens.eat("stopped") {
+            step_down.stopped = Some(None);
+        } else if tokens.eat("released") {
+            step_down.released_at = Some(now.mono - tokens.seconds());
+            tokens.eat("ago");
+        } else if tokens.eat("waiting for a successor until") {
+            step_down.successor_until = Some(now.mono + tokens.seconds());
+        } else {
+            return;
+        }
+    }
+}
+
+/// `0/5060`, or `0/5060 tl 2 publish 0/5028`
+pub fn shutdown_position(tokens: &mut Tokens<'_>) -> ShutdownPosition {
+    let checkpoint = tokens.lsn();
+    let timeline = if tokens.eat("tl") { tokens.timeline() } else { Timeline::FIRST };
+    let publish = if tokens.eat("publish") { tokens.lsn() } else { checkpoint };
+    ShutdownPosition { timeline, checkpoint, publish }
+}
+
+/// `promote since 3 s`
+pub fn job(tokens: &mut Tokens<'_>, now: Now) -> JobView {
+    let job = named_job(tokens);
+    let (mut since, mut shut_down) = (now.mono, None);
+    while !tokens.is_empty() {
+        if tokens.eat("since") {
+            since = now.mono - tokens.seconds();
+        } else if tokens.eat("shut down at") {
+            shut_down = Some(shutdown_position(tokens));
+        } else {
+            tokens.unexpected();
+        }
+    }
+    JobView::Running { job, since, state: None, shut_down }
+}
+
+fn named_job(tokens: &mut Tokens<'_>) -> Job {
+    let upstream = UpstreamMember { name: MemberName::new("a"), host: "a".into(), port: 5432 };
+    let source = CloneSource::Member { member: upstream.clone(), is_leader: true };
+    let then_follow = Upstream::Member(upstream);
+    let stop = |mode, report_shutdown| {
+        let checkpoint = CheckpointFirst::No;
+        Job::Stop(Stop { mode, checkpoint, timeout: None, report_shutdown, purpose: "switchover: demote".into() })
+    };
+    let jobs = [
+        ("promote", Job::Promote { wait: Duration::from_secs(10) }),
+        ("restart", Job::Restart { timeout: None }),
+        ("start primary", Job::StartPrimary { timeout: Duration::from_secs(300) }),
+        ("start standby", Job::StartStandby { upstream: then_follow.clone(), role: Role::Replica, timeout: None }),
+        ("clone", Job::Clone { source: source.clone(), then_follow: then_follow.clone() }),
+        ("reinitialize", Job::Reinitialize { source, then_follow: then_follow.clone(), only_basebackup: false }),
+        ("rewind", Job::Rewind { from: then_follow, timeline: None, from_agent_can_be_trusted: true }),
+        ("crash recovery", Job::CrashRecovery),
+        ("bootstrap", Job::Bootstrap),
+        ("post_bootstrap", Job::PostBootstrap),
+        ("stop fast", stop(StopMode::Fast, true)),
+        ("stop immediate", stop(StopMode::Immediate, false)),
+    ];
+    let found = jobs.into_iter().find(|(name, _)| tokens.eat(name));
+    found.map_or_else(|| tokens.unexpected(), |(_, job)| job)
+}

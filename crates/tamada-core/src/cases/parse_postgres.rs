@@ -1,0 +1,466 @@
+//! Words for a PostgreSQL: ours as the sampler sees it, and another member's as store and REST tell it.
+
+use tamada_model::{
+    ChangedValue, Control, ControlState, CopiedSlots, DataDir, DataDirInfo, Discarded, Live, Lsn, Me, Member,
+    MemberName, Mono, PeerResponse, PeerStatus, PgMajor, PgVersion, PostgresFacts, Probe, Process, RecoveryStatus,
+    Role, Slot, Standby, State, SystemId, Tags, Timeline, TimelineFingerprint, WalReceiver, Wall,
+};
+
+use super::parse;
+use super::tokens::Tokens;
+
+pub fn our_system_id() -> SystemId {
+    SystemId::parse("7000000000000000001").expect("it has ten digits")
+}
+
+pub fn other_system_id() -> SystemId {
+    SystemId::parse("7999999999999999999").expect("it has ten digits")
+}
+
+/// When our postmaster was started, unless the words say otherwise.
+pub fn started() -> Wall {
+    Wall::from_micros(1_784_800_000_000_000)
+}
+
+/// What the words say about our PostgreSQL, gathered before it is put together.
+struct LocalPostgres {
+    answers: Condition,
+    role: Option<Role>,
+    timeline: Option<Timeline>,
+    at: Lsn,
+    control: ControlState,
+    control_timeline: Option<Timeline>,
+    system_id: Option<SystemId>,
+    data: Data,
+    live: Extra,
+    adopted: bool,
+    can_rewind: bool,
+    pending_restart: bool,
+    backup_label: bool,
+    recovery_configured: bool,
+    unfinished_rewind: bool,
+    newest_timeline: Option<Timeline>,
+    origin: Option<TimelineFingerprint>,
+    received_origin: Option<TimelineFingerprint>,
+    major: u32,
+    started: Wall,
+    state: Option<State>,
+    copied_slots: Option<CopiedSlots>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Condition {
+    Down,
+    Starting,
+    Unresponsive,
+    Primary,
+    Standby,
+}
+
+enum Data {
+    Empty,
+    Unreadable(String),
+    Present,
+}
+
+#[derive(Default)]
+struct Extra {
+    streaming: Option<Option<Timeline>>,
+    from_archive: bool,
+    replay_paused: bool,
+    slots: Vec<Slot>,
+}
+
+/// Our PostgreSQL and our tags.
+pub fn local_postgres(tokens: &mut Tokens<'_>, me: &mut Me) -> PostgresFacts {
+    let mut ours = LocalPostgres {
+        answers: Condition::Down,
+        role: None,
+        timeline: None,
+        at: Lsn::ZERO,
+        control: ControlState::ShutDown,
+        control_timeline: None,
+        system_id: Some(our_system_id()),
+        data: Data::Present,
+        live: Extra::default(),
+        adopted: false,
+        can_rewind: false,
+        pending_restart: false,
+        backup_label: false,
+        recovery_configured: false,
+        unfinished_rewind: false,
+        newest_timeline: None,
+        origin: None,
+        received_origin: None,
+        major: 15,
+        started: started(),
+        state: None,
+        copied_slots: None,
+    };
+    while !tokens.is_empty() {
+        if !(ours.process(tokens)
+            || ours.position(tokens)
+            || ours.files(tokens)
+            || ours.misc(tokens)
+            || tags(tokens, me))
+        {
+            tokens.unexpected();
+        }
+    }
+    ours.facts()
+}
+
+fn tags(tokens: &mut Tokens<'_>, me: &mut Me) -> bool {
+    tag(tokens, &mut me.tags)
+}
+
+fn tag(tokens: &mut Tokens<'_>, tags: &mut Tags) -> bool {
+    for plain in ["nofailover", "nosync", "clonefrom", "nostream", "noloadbalance"] {
+        if tokens.eat(plain) {
+            tags.0.insert(plain.into(), true.into());
+            return true;
+        }
+    }
+    if tokens.eat("sync_priority") {
+        tags.0.insert("sync_priority".into(), tokens.number().into());
+    } else if tokens.eat("priority") {
+        tags.0.insert("failover_priority".into(), tokens.number().into());
+    } else if tokens.eat("replicates from") {
+        tags.0.insert("replicatefrom".into(), tokens.word().into());
+    } else if tokens.eat("may fail over") {
+        tags.0.insert("nofailover".into(), false.into());
+    } else {
+        return false;
+    }
+    true
+}
+
+impl LocalPostgres {
+    fn process(&mut self, tokens: &mut Tokens<'_>) -> bool {
+        let conditions = [
+            ("primary", Condition::Primary),
+            ("standby", Condition::Standby),
+            ("starting", Condition::Starting),
+            ("silent", Condition::Unresponsive),
+            ("down", Condition::Down),
+        ];
+        for (word, condition) in conditions {
+            if tokens.eat(word) {
+                self.answers = condition;
+                return true;
+            }
+        }
+        let controls = [
+            ("in production", ControlState::InProduction),
+            ("shut down in recovery", ControlState::ShutDownInRecovery),
+            ("shut down", ControlState::ShutDown),
+            ("shutting down", ControlState::ShuttingDown),
+            ("in crash recovery", ControlState::InCrashRecovery),
+            ("in archive recovery", ControlState::InArchiveRecovery),
+        ];
+        for (phrase, control) in controls {
+            if tokens.eat(phrase) {
+                self.control = control;
+                return true;
+            }
+        }
+        false
+    }
+
+    fn position(&mut self, tokens: &mut Tokens<'_>) -> bool {
+        if tokens.eat("tl") {
+            self.timeline = Some(tokens.timeline());
+        } else if tokens.eat("at") {
+            self.at = tokens.lsn();
+        } else if tokens.eat("streaming on tl") {
+            self.live.streaming = Some(Some(tokens.timeline()));
+        } else if tokens.eat("streaming") {
+            self.live.streaming = Some(None);
+        } else if tokens.eat("from archive") {
+            self.live.from_archive = true;
+        } else if tokens.eat("replay paused") {
+            self.live.replay_paused = true;
+        } else if tokens.eat("checkpoint on tl") {
+            self.control_timeline = Some(tokens.timeline());
+        } else if tokens.eat("misses logical slot") {
+            self.copied_slots.get_or_insert_default().to_copy.push(tokens.word().to_owned());
+        } else if tokens.eat("has its logical slots") {
+            self.copied_slots = Some(CopiedSlots::default());
+        } else if tokens.eat("unproven logical slot") {
+            self.copied_slots.get_or_insert_default().unverified.push(tokens.word().to_owned());
+        } else if tokens.eat("slot") {
+            let name = tokens.word().to_owned();
+            let restart_lsn = tokens.eat("from").then(|| tokens.lsn());
+            self.live.slots.push(Slot { name, restart_lsn, ..Slot::default() });
+        } else if tokens.eat("logical slot") {
+            let name = tokens.word().to_owned();
+            let confirmed_flush_lsn = tokens.eat("from").then(|| tokens.lsn());
+            self.live.slots.push(Slot { name, logical: true, confirmed_flush_lsn, ..Slot::default() });
+        } else {
+            return false;
+        }
+        true
+    }
+
+    fn files(&mut self, tokens: &mut Tokens<'_>) -> bool {
+        if tokens.eat("no data") {
+            self.data = Data::Empty;
+        } else if tokens.eat("unreadable data") {
+            self.data = Data::Unreadable("Input/output error".into());
+        } else if tokens.eat("of another cluster") {
+            self.system_id = Some(other_system_id());
+        } else if tokens.eat("of unknown cluster") {
+            self.system_id = None;
+        } else if tokens.eat("backup_label") {
+            self.backup_label = true;
+        } else if tokens.eat("recovery configured") {
+            self.recovery_configured = true;
+        } else if tokens.eat("cut-short rewind") {
+            self.unfinished_rewind = true;
+        } else if tokens.eat("history files up to tl") {
+            self.newest_timeline = Some(tokens.timeline());
+        } else if tokens.eat("received origin") {
+            self.received_origin = Some(parse::fingerprint(tokens));
+        } else if tokens.eat("origin") {
+            self.origin = Some(parse::fingerprint(tokens));
+        } else if tokens.eat("version") {
+            self.major = tokens.number() as u32;
+        } else {
+            return false;
+        }
+        true
+    }
+
+    fn misc(&mut self, tokens: &mut Tokens<'_>) -> bool {
+        if tokens.eat("role") {
+            self.role = Some(tokens.role());
+        } else if tokens.eat("just adopted") {
+            self.adopted = true;
+        } else if tokens.eat("can rewind") {
+            self.can_rewind = true;
+        } else if tokens.eat("pending restart") {
+            self.pending_restart = true;
+        } else if tokens.eat("restarted by hand") {
+            self.started = Wall::from_micros(started().micros() + 60_000_000);
+        } else {
+            return false;
+        }
+        true
+    }
+
+    fn facts(self) -> PostgresFacts {
+        let role = self.role.unwrap_or(match (&self.data, self.answers, self.control) {
+            (Data::Empty, _, _) => Role::Uninitialized,
+            (_, Condition::Primary, _) => Role::Primary,
+            (_, Condition::Down, ControlState::InProduction | ControlState::ShutDown) => Role::Demoted,
+            (_, _, _) => Role::Replica,
+        });
+        let process = match self.answers {
+            Condition::Down => Process::Absent,
+            Condition::Starting | Condition::Unresponsive | Condition::Primary | Condition::Standby => {
+                Process::Running { pid: 4711, started: self.started }
+            }
+        };
+        let state = match self.answers {
+            Condition::Down => State::Stopped,
+            Condition::Starting => State::Starting,
+            Condition::Unresponsive | Condition::Primary | Condition::Standby => State::Running,
+        };
+        let changed = ChangedValue { old: "100".into(), new: "200".into() };
+        PostgresFacts {
+            observed_at: Mono::default(),
+            process,
+            probe: self.answers(),
+            state: self.state.unwrap_or(state),
+            role,
+            pending_restart: self.pending_restart.then(|| ("max_connections".into(), changed)).into_iter().collect(),
+            pending_configuration: Default::default(),
+            callback_called: !self.adopted,
+            discarded: None,
+            can_rewind: self.can_rewind,
+            copied_slots: self.copied_slots.clone(),
+            data: self.data(),
+        }
+    }
+
+    fn answers(&self) -> Probe {
+        let timeline = self.timeline.unwrap_or(Timeline::FIRST);
+        let standing = match self.answers {
+            Condition::Down => return Probe::Skipped,
+            Condition::Starting => return Probe::Rejecting,
+            Condition::Unresponsive => return Probe::Failed { error: "timeout".into() },
+            Condition::Primary => RecoveryStatus::Primary { timeline, flushed: self.at },
+            Condition::Standby => RecoveryStatus::Standby(Box::new(self.standby(timeline))),
+        };
+        Probe::Live(Box::new(Live {
+            server_version: PgVersion::from_number(self.major * 10_000 + 4),
+            postmaster_start_time: self.started,
+            recovery: standing,
+            replication: Vec::new(),
+            slots: self.live.slots.clone(),
+            synchronous: tamada_model::Synchronous { checkpointer_idle: true, ..Default::default() },
+            restore_command: if self.live.from_archive { "cp /archive/%f %p".into() } else { String::new() },
+        }))
+    }
+
+    fn standby(&self, timeline: Timeline) -> Standby {
+        let receiver = self.live.streaming.map(|on| WalReceiver {
+            status: "streaming".into(),
+            timeline: Some(on.unwrap_or(timeline)),
+            ..WalReceiver::default()
+        });
+        Standby {
+            received: Some(self.at),
+            replayed: Some(self.at),
+            replay_paused: self.live.replay_paused,
+            receiver,
+            timeline: self.timeline,
+            ..Standby::default()
+        }
+    }
+
+    fn data(self) -> DataDir {
+        match self.data {
+            Data::Empty => return DataDir::Empty,
+            Data::Unreadable(why) => return DataDir::Unreadable(why),
+            Data::Present => {}
+        }
+        let control = Control {
+            state: self.control,
+            checkpoint: self.at,
+            checkpoint_timeline: self.control_timeline,
+            min_recovery_end: self.at,
+            min_recovery_end_timeline: self.timeline.or(Some(Timeline::FIRST)),
+            wal_log_hints: self.can_rewind,
+            checksums: false,
+            lines: vec![("Database cluster state".into(), format!("{:?}", self.control))],
+        };
+        let newest_timeline = self.newest_timeline.or(control.timeline());
+        DataDir::DataDirInfo(Box::new(DataDirInfo {
+            major: Some(PgMajor::of(self.major)),
+            system_id: self.system_id,
+            control: Some(control),
+            backup_label: self.backup_label,
+            recovery_configured: self.recovery_configured,
+            unfinished_rewind: self.unfinished_rewind,
+            newest_timeline,
+            fingerprint: self.origin,
+            received_fingerprint: self.received_origin,
+            history: Vec::new(),
+        }))
+    }
+}
+
+/// Another member: its record in the store, and what it answers.
+pub struct Peer {
+    pub record: Member,
+    pub answer: PeerResponse,
+    /// Its key ran out.
+    pub gone: bool,
+}
+
+pub fn peer(name: &MemberName, tokens: &mut Tokens<'_>) -> Peer {
+    let mut record = Member {
+        conn_url: Some(format!("postgres://{name}:5432/postgres")),
+        api_url: Some(format!("http://{name}:8008/patroni")),
+        state: Some("running".into()),
+        role: Some(Role::Replica),
+        version: Some("4.1.4".into()),
+        ..Member::default()
+    };
+    let mut status = PeerStatus { in_recovery: true, ..PeerStatus::default() };
+    let (mut unreachable, mut starting, mut gone) = (false, false, false);
+    while !tokens.is_empty() {
+        if tokens.eat("primary") {
+            (record.role, status.in_recovery) = (Some(Role::Primary), false);
+        } else if tokens.eat("standby") {
+        } else if tokens.eat("silent") {
+            unreachable = true;
+        } else if tokens.eat("starting") {
+            starting = true;
+        } else if tokens.eat("gone") {
+            gone = true;
+        } else if tokens.eat("stopped") {
+            record.state = Some(State::Stopped.text().into());
+        } else if tokens.eat("watchdog failed") {
+            status.watchdog_failed = true;
+        } else if tokens.eat("lets another lead") {
+            status.failsafe_active = true;
+        } else if tokens.eat("replayed to") {
+            status.replayed = tokens.lsn();
+        } else if tokens.eat("binds its vote") {
+            record.binds_its_vote = true;
+        } else if tokens.eat("reads its own WAL") {
+            status.replays_local_wal = true;
+        } else if tokens.eat("restored a backup") {
+            status.restored = true;
+        } else if tokens.eat("may have let another lead") {
+            status.failsafe_unknown = true;
+        } else if tokens.eat("origin") {
+            status.fingerprint = Some(parse::fingerprint(tokens));
+            record.fingerprint = status.fingerprint;
+        } else if tokens.eat("left tl") {
+            let timeline = tokens.timeline();
+            assert!(tokens.eat("at"), "a timeline is left `at 0/3000`");
+            status.history.push((timeline, tokens.lsn()));
+        } else if tokens.eat("streaming") {
+            record.replication_state = Some("streaming".into());
+        } else if !(position(tokens, &mut record, &mut status) || member_fields(tokens, &mut record)) {
+            tokens.unexpected();
+        }
+    }
+    status.tags = record.tags.clone();
+    let answer = match (unreachable, starting) {
+        (true, _) => PeerResponse::Unreachable { error: "connection refused".into() },
+        (false, true) => PeerResponse::Starting,
+        (false, false) => PeerResponse::Answered(Box::new(status)),
+    };
+    Peer { record, answer, gone }
+}
+
+fn position(tokens: &mut Tokens<'_>, record: &mut Member, status: &mut PeerStatus) -> bool {
+    if tokens.eat("tl") {
+        record.timeline = Some(tokens.timeline());
+        status.timeline = record.timeline;
+    } else if tokens.eat("at") {
+        record.xlog_location = Some(tokens.lsn());
+        status.position = if status.in_recovery { record.xlog_location.unwrap_or_default() } else { Lsn::ZERO };
+    } else {
+        return false;
+    }
+    true
+}
+
+fn member_fields(tokens: &mut Tokens<'_>, record: &mut Member) -> bool {
+    if tokens.eat("stopped") {
+        record.state = Some("stopped".into());
+    } else if tokens.eat("role") {
+        record.role = Some(tokens.role());
+    } else if tokens.eat("without address") {
+        record.conn_url = None;
+    } else if tokens.eat("without api") {
+        record.api_url = None;
+    } else if tokens.eat("checkpoint pending") {
+        record.checkpoint_after_promote = Some(false);
+    } else if tokens.eat("version") {
+        record.version = Some(tokens.word().to_owned());
+    } else if tokens.eat("discarded") {
+        record.discarded = Some(discarded(tokens));
+    } else if tokens.eat("streams") {
+        record.replication_state = Some("streaming".into());
+    } else {
+        return tag(tokens, &mut record.tags);
+    }
+    true
+}
+
+/// `3 transactions on tl 1 from 0/3000 to 0/4000`
+fn discarded(tokens: &mut Tokens<'_>) -> Discarded {
+    let transactions = Some(tokens.number());
+    assert!(tokens.eat("transactions on tl"), "`3 transactions on tl 1 from 0/3000 to 0/4000`");
+    let timeline = tokens.timeline();
+    tokens.eat("from");
+    let from = tokens.lsn();
+    tokens.eat("to");
+    Discarded { timeline, from, to: tokens.lsn(), transactions }
+}

@@ -1,0 +1,319 @@
+//! Decisions and effects in words.
+
+use tamada_model::{
+    CheckpointFirst, CloneSource, ConsumerHistory, Job, LeaderTimeline, Member, MemberName, SlotConsumer, SlotPlace,
+    SlotPlan, Status, Stop, StopMode, Upstream,
+};
+
+use crate::decision::{Decision, Fact, Note, NoteLevel, Verdict};
+use crate::explain::explanation;
+use crate::plan::{Action, Command, DcsWrite, Plan, Then, WriteOutcome};
+
+pub fn decision(decision: &Decision, plan: &Plan) -> Vec<String> {
+    let mut lines = vec![format!("{} because {:?}", verdict(&decision.verdict), decision.reason)];
+    if let Some(message) = &plan.status_message {
+        lines.push(format!("says: {message}"));
+    }
+    lines.push(format!("why: {}", explanation(&decision.reason)));
+    lines.extend(plan.notes.iter().map(note));
+    lines.extend(plan.actions.iter().map(|act| format!("does: {}", self::act(act))));
+    lines.extend(plan.housekeeping.iter().map(|act| format!("also: {}", self::act(act))));
+    if plan.then == Then::ObserveAgain {
+        lines.push("then: looks again".into());
+    }
+    if !plan.updates.is_empty() {
+        let marks: Vec<String> = plan.updates.iter().map(|mark| format!("{mark:?}")).collect();
+        lines.push(format!("remembers: {}", marks.join(", ")));
+    }
+    lines
+}
+
+fn verdict(verdict: &Verdict) -> String {
+    match verdict {
+        Verdict::Promote(_) => "Promote".into(),
+        Verdict::Run(_) => "Run".into(),
+        Verdict::Repoint { .. } => "Repoint".into(),
+        Verdict::Stay
+        | Verdict::Renew
+        | Verdict::Acquire
+        | Verdict::Demote(_)
+        | Verdict::Release(_)
+        | Verdict::BeginBootstrap
+        | Verdict::FinishBootstrap(_)
+        | Verdict::AbandonBootstrap
+        | Verdict::ClearInitialize
+        | Verdict::ClaimInitialize(_)
+        | Verdict::CancelAndDemote(_)
+        | Verdict::Exit(_) => format!("{verdict:?}"),
+    }
+}
+
+pub fn note(note: &Note) -> String {
+    let level = match note.level {
+        NoteLevel::Info => "info",
+        NoteLevel::Warning => "warning",
+        NoteLevel::Error => "error",
+        NoteLevel::Critical => "critical",
+    };
+    format!("{level}: {}", note.text.trim_end().replace('\n', "\\n"))
+}
+
+pub fn fact(fact: &Fact) -> String {
+    match fact {
+        Fact::Peers(questions) => {
+            let each: Vec<String> =
+                questions.iter().map(|question| format!("{} (for {:?})", question.name, question.timeout)).collect();
+            each.join(", ")
+        }
+        Fact::RecoveryMatch(to) => format!("whether the recovery configuration fits following {}", upstream(to)),
+        Fact::Divergence(_, from) => format!("whether our data left the history of {}", upstream(from)),
+        Fact::TimelineFingerprint(timeline) => format!("what timeline {timeline} of ours began with"),
+        Fact::Failsafe(question) => {
+            format!("whether [{}] let us lead on (for {:?})", names(question.members.keys()), question.timeout)
+        }
+        Fact::HistoryFile(timeline) => format!("for the local history file of timeline {timeline}"),
+    }
+}
+
+fn names<'a>(names: impl Iterator<Item = &'a MemberName>) -> String {
+    names.map(MemberName::as_str).collect::<Vec<_>>().join(", ")
+}
+
+pub fn upstream(upstream: &Upstream) -> String {
+    match upstream {
+        Upstream::None => "nobody".into(),
+        Upstream::Member(member) => format!("{} at {}:{}", member.name, member.host, member.port),
+        Upstream::Remote(remote) => remote.name().to_string(),
+    }
+}
+
+pub fn act(act: &Action) -> String {
+    match act {
+        Action::Dcs(write) => self::write(write),
+        Action::Command(command) => self::command(command),
+        Action::Start(job) => self::job(job),
+        Action::Cancel => "cancel the running job".into(),
+        Action::Fence => "kill PostgreSQL at once".into(),
+        Action::Exit(how) => format!("leave {how:?}"),
+    }
+}
+
+pub fn write(write: &DcsWrite) -> String {
+    match write {
+        DcsWrite::Acquire => "take the lock if it is free".into(),
+        DcsWrite::Renew { status, failsafe } => {
+            let status = status.iter().map(|status| format!(", {}", self::status(status)));
+            let failsafe = failsafe.iter().map(|members| format!(", failsafe [{}]", names(members.keys())));
+            format!("renew the lock{}", status.chain(failsafe).collect::<String>())
+        }
+        DcsWrite::Take => "take the lock whoever holds it".into(),
+        DcsWrite::Release { last: None } => "give the lock back".into(),
+        DcsWrite::Release { last: Some(last) } => {
+            format!("give the lock back with last position {} on tl {}", last.publish, last.timeline)
+        }
+        DcsWrite::BeginBootstrap => "create an empty initialize key".into(),
+        DcsWrite::SetInitialize { id, expected_version: Some(_) } => format!("write {id} to the initialize key"),
+        DcsWrite::SetInitialize { id, expected_version: None } => format!("create the initialize key with {id}"),
+        DcsWrite::DeleteInitialize(_) => "delete the initialize key".into(),
+        DcsWrite::SetConfig(config) => format!("write the config key: {} settings", config.len()),
+        DcsWrite::ClearFailover(version) => format!("clear the failover key read as {}", version.as_str()),
+        DcsWrite::SetFailover { request, expected_version } => {
+            format!(
+                "reduce the failover key read as {} to candidate {:?}",
+                expected_version.as_str(),
+                request.candidate
+            )
+        }
+        DcsWrite::SetSync { sync, expected_version } => {
+            let standbys: Vec<&str> = sync.standbys.iter().map(tamada_model::MemberName::as_str).collect();
+            let leader = sync.leader.as_ref().map_or("nobody", |leader| leader.as_str());
+            let quorum = if sync.quorum == 0 { String::new() } else { format!(", quorum {}", sync.quorum) };
+            let read = expected_version
+                .as_ref()
+                .map_or("absent".into(), |expected_version| format!("read as {}", expected_version.as_str()));
+            let course = match sync.leader_timeline {
+                None => String::new(),
+                Some(LeaderTimeline { timeline, promoted_from: None }) => format!(", tl {timeline}"),
+                Some(LeaderTimeline { timeline, promoted_from: Some(from) }) => {
+                    format!(", tl {timeline} promoted from {from}")
+                }
+            };
+            format!("write the sync key {read}: {leader} with [{}]{quorum}{course}", standbys.join(", "))
+        }
+        DcsWrite::DeleteSync(expected_version) => format!("delete the sync key read as {}", expected_version.as_str()),
+        DcsWrite::SetHistory(entries) => {
+            let each: Vec<String> = entries
+                .iter()
+                .map(|entry| {
+                    let known = if entry.at.is_some() { "" } else { " incomplete" };
+                    let leader = entry.new_leader.as_ref().map_or(String::new(), |name| format!(" then led by {name}"));
+                    let lost = entry.reason.split_once("; ").map_or(String::new(), |(_, lost)| format!(", {lost}"));
+                    format!("{} at {}{leader}{known}{lost}", entry.timeline, entry.lsn)
+                })
+                .collect();
+            format!("write the history key: [{}]", each.join(", "))
+        }
+    }
+}
+
+fn status(status: &Status) -> String {
+    let slots: Vec<String> = status.slots.iter().map(|(name, lsn)| format!("{name} {lsn}")).collect();
+    format!("at {}, slots [{}], kept [{}]", status.optime, slots.join(", "), status.retain_slots.join(", "))
+}
+
+pub fn command(command: &Command) -> String {
+    match command {
+        Command::Repoint { upstream, role } => {
+            format!("point to {} by reload, as {}", self::upstream(upstream), role.text())
+        }
+        Command::SetRole(role) => format!("role is {} now", role.text()),
+        Command::FireRoleChange(role) => format!("callback on_role_change {}", role.text()),
+        Command::FireOnStart => "callback on_start".into(),
+        Command::ResumeReplay => "resume WAL replay".into(),
+        Command::MoveHistoryFilesAside => "put misleading history files aside".into(),
+        Command::SyncSlots(plan) => format!("slots: {}", slots(plan)),
+        Command::SetSyncNames(names) if names.holds_commits() => format!("commits wait for {names}"),
+        Command::SetSyncNames(_) => "commits wait for nobody".into(),
+        Command::CheckpointAfterPromote => "begin a checkpoint".into(),
+    }
+}
+
+fn history_condition(history_condition: ConsumerHistory) -> String {
+    match history_condition {
+        ConsumerHistory::Compatible => String::new(),
+        ConsumerHistory::Fingerprint(origin) => format!(" if tl {} began with {:x}", origin.timeline, origin.checksum),
+        ConsumerHistory::Unknown => " if it is there".to_owned(),
+    }
+}
+
+fn slots(plan: &SlotPlan) -> String {
+    let each: Vec<String> = plan
+        .wanted
+        .iter()
+        .map(|slot| match (slot.consumer, slot.lsn) {
+            (SlotConsumer::Here, Some(lsn)) => {
+                format!("{}{} at {lsn} or later", slot.name, history_condition(slot.history))
+            }
+            (SlotConsumer::Here, None) => format!("{}{}", slot.name, history_condition(slot.history)),
+            (SlotConsumer::Elsewhere, Some(lsn)) => format!("{} kept at {lsn}", slot.name),
+            (SlotConsumer::Elsewhere, None) => format!("{} kept", slot.name),
+            (SlotConsumer::Absent, _) if slot.history == ConsumerHistory::Unknown => {
+                format!("{} if it is there", slot.name)
+            }
+            (SlotConsumer::Absent, _) => format!("{} as it is", slot.name),
+        })
+        .collect();
+    let unknown = if plan.keep_unknown { ", unknown ones stay" } else { "" };
+    let ignored = plan.ignore.iter().filter_map(|slot| slot.get("name")?.as_str());
+    let ignored: String = ignored.map(|name| format!(", {name} is not ours")).collect();
+    // What is left of a time as primary goes when somebody else leads (15.10).
+    let kept = if plan.place == SlotPlace::Primary || plan.has_leader { "" } else { ", a primary's stay" };
+    format!("[{}]{unknown}{ignored}{kept}{}", each.join(", "), logical_slots(plan))
+}
+
+/// `, logical [cdc at 0/5000], hot_standby_feedback, heard by a as b`
+fn logical_slots(plan: &SlotPlan) -> String {
+    let each: Vec<String> = plan
+        .logical
+        .iter()
+        .map(|slot| slot.lsn.map_or(slot.name.clone(), |lsn| format!("{} at {lsn}", slot.name)))
+        .collect();
+    let logical = if each.is_empty() { String::new() } else { format!(", logical [{}]", each.join(", ")) };
+    let feedback = match &plan.place {
+        _ if !plan.feedback => String::new(),
+        SlotPlace::Standby { leader: Some(leader), feedback_slot: Some(slot) } => {
+            format!(", hot_standby_feedback through {slot} on {}", leader.name)
+        }
+        SlotPlace::Standby { .. } | SlotPlace::Primary => ", hot_standby_feedback".into(),
+    };
+    format!("{logical}{feedback}")
+}
+
+pub fn job(job: &Job) -> String {
+    let limit = |timeout: &Option<std::time::Duration>| timeout.map_or(String::new(), |t| format!(" within {t:?}"));
+    match job {
+        Job::Bootstrap => "bootstrap".into(),
+        Job::PostBootstrap => "post_bootstrap".into(),
+        Job::Clone { source, then_follow } => format!("clone {}, then follow {}", from(source), upstream(then_follow)),
+        Job::Reinitialize { source, then_follow, only_basebackup } => {
+            let only = if *only_basebackup { " by basebackup only" } else { "" };
+            format!("reinitialize {}{only}, then follow {}", from(source), upstream(then_follow))
+        }
+        Job::StartPrimary { timeout } => format!("start PostgreSQL as it is within {timeout:?}"),
+        Job::StartStandby { upstream, role, timeout } => {
+            format!("start as {} following {}{}", role.text(), self::upstream(upstream), limit(timeout))
+        }
+        Job::ChangeUpstream { upstream, role } => {
+            format!("restart as {} following {}", role.text(), self::upstream(upstream))
+        }
+        Job::Restart { timeout } => format!("restart{}", limit(timeout)),
+        Job::CopySlots { from, slots } => {
+            let names: Vec<&str> = slots.iter().map(|slot| slot.name.as_str()).collect();
+            format!("restart with the logical slots [{}] of {}", names.join(", "), from.name)
+        }
+        Job::Promote { wait } => format!("promote, waiting {wait:?} for it to be writable"),
+        Job::CrashRecovery => "crash recovery in single-user mode".into(),
+        Job::Rewind { from, from_agent_can_be_trusted: true, .. } => format!("pg_rewind from {}", upstream(from)),
+        Job::Rewind { from, from_agent_can_be_trusted: false, .. } => {
+            format!("pg_rewind from {} after a checkpoint there", upstream(from))
+        }
+        Job::Stop(stop) => self::stop(stop),
+        Job::AbandonBootstrap => "stop PostgreSQL and move its data aside".into(),
+        Job::RemoveData => "remove the data directory".into(),
+    }
+}
+
+fn stop(stop: &Stop) -> String {
+    let mode = match stop.mode {
+        StopMode::Fast => "fast",
+        StopMode::Immediate => "immediately",
+    };
+    let checkpoint = match stop.checkpoint {
+        CheckpointFirst::Yes => " after a checkpoint",
+        CheckpointFirst::No => "",
+    };
+    let limit = stop.timeout.map_or(String::new(), |timeout| format!(", harder after {timeout:?}"));
+    let report = if stop.report_shutdown { ", telling when its WAL has ended" } else { "" };
+    format!("stop PostgreSQL {mode}{checkpoint}{limit}{report} ({})", stop.purpose)
+}
+
+fn from(source: &CloneSource) -> String {
+    match source {
+        CloneSource::Member { member, is_leader: true } => format!("from leader {}", member.name),
+        CloneSource::Member { member, is_leader: false } => format!("from replica {}", member.name),
+        CloneSource::Remote(remote) => format!("from {}", remote.name()),
+        CloneSource::WithoutLeader => "without a leader".into(),
+    }
+}
+
+pub fn outcome(outcome: &WriteOutcome) -> &'static str {
+    match outcome {
+        WriteOutcome::Done => "done",
+        WriteOutcome::Conflict => "refused",
+        WriteOutcome::Indeterminate(_) => "no clear answer",
+        WriteOutcome::Failed(_) => "failed",
+    }
+}
+
+pub fn member(record: &Member) -> String {
+    let mut text = record.state.clone().unwrap_or_default();
+    if let Some(role) = record.role {
+        text += &format!(" {}", role.text());
+    }
+    if let Some(timeline) = record.timeline {
+        text += &format!(" tl {timeline}");
+    }
+    if let Some(origin) = record.fingerprint {
+        text += &format!(", tl {} began with {:x}", origin.timeline, origin.checksum);
+    }
+    if record.checkpoint_after_promote == Some(false) {
+        text += ", checkpoint after promotion not done";
+    }
+    if record.scheduled_restart.is_some() {
+        text += ", restart planned";
+    }
+    if record.pause {
+        text += ", paused";
+    }
+    text
+}

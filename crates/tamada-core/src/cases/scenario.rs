@@ -1,0 +1,562 @@
+//! A story: the whole agent driven through what happens, with the store and the hands played by the scene.
+//!
+//! Store writes and commands are carried out at once and answered; jobs end when the story says so. A write fails while
+//! the store is dark, and ends as `writes:` says otherwise.
+
+mod random;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tamada_model::{
+    ConfiguredUpstream, Initialize, Job, JobEnd, Mono, RecoveryMatch, Reinitialize, ReplyBody, Request, State, Upstream,
+};
+
+use super::fixture::{Fixture, start_time, versioned};
+use super::tokens::Tokens;
+use super::{parse, render};
+use crate::plan::{Command, DcsWrite, WriteOutcome};
+use crate::view::Gathered;
+use crate::{Agent, Arm, Effect, Event, JobId, Setup};
+
+/// More passes than this without time going by, and we would never rest.
+const MAX_CYCLES: usize = 40;
+
+pub struct Scenario {
+    fixture: Fixture,
+    agent: Option<Agent>,
+    job: Option<JobId>,
+    running_job: Option<Job>,
+    /// Nobody tells what becomes of a killed PostgreSQL: it is down.
+    is_random: bool,
+    cancelling: bool,
+    exited: bool,
+    requests: u64,
+    /// How writes end while the store is not dark; `None`: as the store's content says.
+    writes: Option<WriteOutcome>,
+    /// A repointing by reload does nothing.
+    reload_is_lost: bool,
+    /// Looks take their time: what was seen is handed over only when the story says so.
+    delayed_probes: Option<VecDeque<Event>>,
+    /// The same for answers to what a decision asks for.
+    delayed_answers: Option<VecDeque<Event>>,
+    output: Vec<String>,
+    record: String,
+    slots: String,
+    /// The guard is armed.
+    guarded: bool,
+    /// That the guard is armed and let go is told, too.
+    shows_guard_commands: bool,
+    /// What our reports say of the lock, once that is told.
+    reports: Option<Option<Mono>>,
+}
+
+impl Scenario {
+    pub fn new() -> Self {
+        Self {
+            fixture: Fixture::default(),
+            agent: None,
+            job: None,
+            running_job: None,
+            is_random: false,
+            cancelling: false,
+            exited: false,
+            requests: 0,
+            writes: None,
+            reload_is_lost: false,
+            delayed_probes: None,
+            delayed_answers: None,
+            output: Vec::new(),
+            record: String::new(),
+            slots: String::new(),
+            guarded: false,
+            shows_guard_commands: false,
+            reports: None,
+        }
+    }
+
+    pub fn begin(&mut self, lines: &[&str]) -> Vec<String> {
+        // Nobody is there yet to hear of it.
+        lines.iter().for_each(|line| drop(self.event(line)));
+        self.agent = Some(Agent::new(self.setup()));
+        self.deliver(Event::Wake);
+        std::mem::take(&mut self.output)
+    }
+
+    fn setup(&self) -> Setup {
+        Setup {
+            me: self.fixture.me.clone(),
+            settings: self.fixture.settings.clone(),
+            dynamic: self.fixture.dynamic.clone(),
+        }
+    }
+
+    /// `then` begins something that happens; `and` lines belong to it.
+    pub fn resume(&mut self, lines: &[&str]) -> Vec<String> {
+        let mut group: Vec<&str> = Vec::new();
+        for line in lines {
+            match (line.strip_prefix("then "), line.strip_prefix("and ")) {
+                (Some(what), _) => {
+                    self.apply_group(&group);
+                    group = vec![what];
+                }
+                (None, Some(what)) => group.push(what),
+                (None, None) => panic!("a story goes on with `then` and `and`: {line}"),
+            }
+        }
+        self.apply_group(&group);
+        std::mem::take(&mut self.output)
+    }
+
+    /// The world changes first, then whatever the agent hears of it.
+    fn apply_group(&mut self, group: &[&str]) {
+        if group.is_empty() {
+            return;
+        }
+        let mut events: VecDeque<Event> = group.iter().filter_map(|line| self.event(line)).collect();
+        let seconds = group.iter().find_map(|line| line.strip_suffix(" s pass"));
+        if events.is_empty() && seconds.is_none() {
+            events.push_back(Event::Wake);
+        }
+        events.into_iter().for_each(|event| self.deliver(event));
+        if let Some(seconds) = seconds {
+            let seconds: f64 = seconds.parse().expect("a number of seconds passes");
+            self.advance_time(Duration::from_secs_f64(seconds));
+        }
+    }
+
+    /// What the agent hears because of this line; `None` where only the world changes.
+    fn event(&mut self, line: &str) -> Option<Event> {
+        let (key, tokens) = line.split_once(": ").unwrap_or((line, ""));
+        let mut tokens = Tokens::new(tokens);
+        match key {
+            "bell" => Some(Event::Wake),
+            "guard" => Some(Event::Guard(parse::guard(&mut tokens))),
+            "watchdog" => Some(Event::Watchdog(parse::watchdog(&mut tokens))),
+            "shutdown" => Some(Event::Shutdown),
+            "job ends" => {
+                let Some(id) = self.job.take() else {
+                    self.emit("NO JOB RUNS THAT COULD END");
+                    return None;
+                };
+                Some(Event::JobEnded { id, end: job_end(&mut tokens) })
+            }
+            "job says" => self.progress(&mut tokens),
+            "checkpoint ends" => Some(Event::Checkpointed(tokens.eat("done"))),
+            "operator" => {
+                self.requests += 1;
+                Some(Event::Request(self.requests, self.request(&mut tokens)))
+            }
+            "claim" => {
+                self.requests += 1;
+                Some(Event::Request(self.requests, Request::Failsafe(parse::failsafe_request(&mut tokens))))
+            }
+            "settings" => {
+                self.fixture.apply(line);
+                Some(Event::Setup(Box::new(self.setup())))
+            }
+            "writes" => {
+                let outcome = parse::outcome(&mut tokens);
+                self.writes = (outcome != WriteOutcome::Done).then_some(outcome);
+                None
+            }
+            "reloads" => {
+                self.reload_is_lost = tokens.eat("do nothing");
+                None
+            }
+            "the guard is watched" => {
+                self.shows_guard_commands = true;
+                None
+            }
+            "reports are watched" => {
+                self.reports = Some(None);
+                None
+            }
+            "looks are slow" => {
+                self.delayed_probes = Some(VecDeque::new());
+                None
+            }
+            "the look ends" => {
+                let seen = self.delayed_probes.as_mut().and_then(VecDeque::pop_front);
+                if seen.is_none() {
+                    self.emit("NO LOOK IS UNDER WAY");
+                }
+                seen
+            }
+            "answers are slow" => {
+                self.delayed_answers = Some(VecDeque::new());
+                None
+            }
+            "the answers come" => {
+                let answers = self.delayed_answers.as_mut().and_then(VecDeque::pop_front);
+                if answers.is_none() {
+                    self.emit("NOBODY WAS ASKED");
+                }
+                answers
+            }
+            _ if line.ends_with(" s pass") => None,
+            _ if line.starts_with("frozen for ") => {
+                let mut tokens = Tokens::new(line.trim_start_matches("frozen for "));
+                self.set_clock(self.fixture.now.mono + tokens.seconds());
+                None
+            }
+            _ => {
+                self.fixture.apply(line);
+                None
+            }
+        }
+    }
+
+    fn progress(&mut self, tokens: &mut Tokens<'_>) -> Option<Event> {
+        let Some(id) = self.job else {
+            self.emit("NO JOB RUNS THAT COULD SAY ANYTHING");
+            return None;
+        };
+        if tokens.eat("shut down at") {
+            let shut_down = Some(parse::shutdown_position(tokens));
+            return Some(Event::JobProgress { id, state: None, shut_down });
+        }
+        let wanted = tokens.rest();
+        let state = State::ALL.into_iter().find(|state| state.text() == wanted);
+        assert!(state.is_some(), "no such state: {wanted}");
+        Some(Event::JobProgress { id, state, shut_down: None })
+    }
+
+    fn request(&self, tokens: &mut Tokens<'_>) -> Request {
+        if tokens.eat("restart") {
+            Request::Restart(parse::conditions(tokens))
+        } else if tokens.eat("plan restart") {
+            let schedule = parse::schedule(tokens, self.fixture.now);
+            Request::ScheduleRestart(parse::conditions(tokens), schedule)
+        } else if tokens.eat("cancel restart") {
+            Request::CancelScheduledRestart
+        } else if tokens.eat("reinitialize") {
+            let force = tokens.eat("by force");
+            Request::Reinitialize(Reinitialize { force, from_leader: tokens.eat("from leader") })
+        } else {
+            tokens.unexpected()
+        }
+    }
+
+    fn agent(&mut self) -> &mut Agent {
+        self.agent.as_mut().expect("the story has begun")
+    }
+
+    /// Time goes by; the agent is woken whenever it wanted to be.
+    fn advance_time(&mut self, time: Duration) {
+        let until = self.fixture.now.mono + time;
+        let mut repeated = Repeated::default();
+        loop {
+            let now = self.fixture.now;
+            let wake = self.agent().next_wake(now).max(now.mono);
+            if wake > until {
+                break;
+            }
+            self.set_clock(wake);
+            let before = self.output.len();
+            self.deliver(Event::Tick);
+            let lines = self.output.split_off(before);
+            let at = wake.since(start_time().mono).as_secs_f64();
+            self.output.extend(repeated.collapse(at, lines));
+        }
+        self.output.extend(repeated.end());
+        self.set_clock(until);
+    }
+
+    fn set_clock(&mut self, mono: Mono) {
+        let passed = mono.since(self.fixture.now.mono).as_micros() as i64;
+        self.fixture.now.wall = tamada_model::Wall::from_micros(self.fixture.now.wall.micros() + passed);
+        self.fixture.now.mono = mono;
+    }
+
+    /// Hands the event over and plays the world's part until the agent rests.
+    fn deliver(&mut self, event: Event) {
+        let mut events = VecDeque::from([event]);
+        for _ in 0..MAX_CYCLES * 10 {
+            let now = self.fixture.now;
+            let event = match events.pop_front() {
+                Some(event) => event,
+                None if self.agent().next_wake(now) <= now.mono => Event::Tick,
+                None => return,
+            };
+            for effect in self.agent().handle(event, now) {
+                events.extend(self.execute(effect));
+            }
+        }
+        self.emit("NEVER RESTS");
+    }
+
+    fn emit(&mut self, line: impl Into<String>) {
+        self.output.push(line.into());
+    }
+
+    fn execute(&mut self, effect: Effect) -> Option<Event> {
+        match effect {
+            Effect::Observe { .. } => {
+                let seen = self.observed();
+                match &mut self.delayed_probes {
+                    Some(probes) => probes.push_back(seen),
+                    None => return Some(seen),
+                }
+            }
+            Effect::Gather(facts) => {
+                let mut asked = Gathered::default();
+                for fact in &facts {
+                    self.output.push(format!("asks {}", render::fact(fact)));
+                }
+                match self.fixture.answer(&facts, &mut asked) {
+                    Ok(()) => match &mut self.delayed_answers {
+                        Some(answers) => answers.push_back(Event::Gathered(Box::new(asked))),
+                        None => return Some(Event::Gathered(Box::new(asked))),
+                    },
+                    Err(unanswered) => self.emit(format!("NO ANSWER: {}", unanswered.join("; "))),
+                }
+            }
+            Effect::Dcs { write, .. } => {
+                let outcome = self.write(&write);
+                self.emit(format!("store: {}: {}", render::write(&write), render::outcome(&outcome)));
+                return Some(Event::WriteDone(outcome));
+            }
+            Effect::Command(command) => {
+                self.command(&command);
+                return Some(Event::CommandDone);
+            }
+            Effect::Start(id, job) => {
+                assert!(self.job.is_none(), "one long action at a time");
+                self.job = Some(id);
+                if job.makes_primary() && !self.may_lead() {
+                    self.emit("WITHOUT A LEASE");
+                }
+                if job.makes_primary() && !self.guarded && !self.fixture.settings.pause {
+                    self.emit("WITHOUT A GUARD");
+                }
+                self.running_job = Some(job.clone());
+                self.emit(format!("job: {}", render::job(&job)));
+            }
+            Effect::Cancel(_) => {
+                self.cancelling = true;
+                self.emit("cancels the job");
+            }
+            Effect::Fence => {
+                self.emit("KILLS PostgreSQL at once");
+                if self.is_random && !self.is_down() {
+                    self.crash();
+                }
+            }
+            Effect::Guard(arm) => self.command_guard(arm),
+            Effect::GuardAtMost(lease) if self.shows_guard_commands => {
+                self.emit(format!("what our predecessor told the guard ends within {:?}", lease.ttl));
+            }
+            Effect::GuardAtMost(_) => {}
+            Effect::Reply(_, reply) => self.emit(format!("replies {}: {}", reply.status, body(reply.body))),
+            Effect::Log(note) => self.emit(render::note(&note)),
+            Effect::LogStatus(message) => self.emit(format!("says: {message}")),
+            Effect::PublishReport(report) => self.reported(report.lease_until),
+            Effect::PublishMember { record, .. } => {
+                let text = render::member(&record);
+                if self.record != text {
+                    self.emit(format!("member key: {text}"));
+                    self.record = text;
+                }
+                let name = self.fixture.me.name.clone();
+                self.fixture.cluster.members.insert(name, Arc::from(record));
+                return Some(Event::MemberPublished);
+            }
+            Effect::Exit(how) => {
+                self.exited = true;
+                self.emit(format!("leaves {how:?}"));
+            }
+        }
+        None
+    }
+
+    fn may_lead(&mut self) -> bool {
+        let now = self.fixture.now.mono;
+        self.agent().state().valid_lease(now).is_some()
+    }
+
+    fn command_guard(&mut self, arm: Arm) {
+        let armed = match arm {
+            Arm::Until { .. } => true,
+            Arm::Off => false,
+        };
+        if !armed && self.is_primary() && !self.fixture.settings.pause && !self.has_released_lock() {
+            self.emit("NO GUARD FOR A PRIMARY");
+        }
+        if self.shows_guard_commands && armed != self.guarded {
+            self.emit(if armed { "the guard is armed" } else { "the guard rests" });
+        }
+        self.guarded = armed;
+    }
+
+    /// PostgreSQL's WAL has ended; only its archiving is waited for.
+    fn has_released_lock(&mut self) -> bool {
+        self.agent().state().has_released()
+    }
+
+    fn reported(&mut self, lease_until: Option<Mono>) {
+        if self.reports.is_none_or(|told| told == lease_until) {
+            return;
+        }
+        self.reports = Some(lease_until);
+        let left = |until: Mono| format!("for {} s", until.since(self.fixture.now.mono).as_secs_f64());
+        self.emit(format!("reports that it leads {}", lease_until.map_or("no more".into(), left)));
+    }
+
+    fn observed(&self) -> Event {
+        let cluster = match &self.fixture.dcs_error {
+            Some(reason) => Err(reason.clone()),
+            None => Ok(Arc::new(self.fixture.cluster.clone())),
+        };
+        let postgres = Arc::new(self.fixture.postgres());
+        Event::Observed { asked_at: self.fixture.now.mono, cluster, postgres }
+    }
+
+    fn command(&mut self, command: &Command) {
+        let text = render::command(command);
+        match command {
+            Command::SetRole(role) => self.fixture.facts.role = *role,
+            Command::FireOnStart | Command::FireRoleChange(_) => self.fixture.facts.callback_called = true,
+            Command::Repoint { upstream, .. } if !self.reload_is_lost => {
+                let detaches = *upstream == Upstream::None;
+                self.fixture.recovery =
+                    Some(if detaches { RecoveryMatch::Reload(ConfiguredUpstream::None) } else { RecoveryMatch::Same });
+            }
+            Command::SetSyncNames(names) => parse::live(&mut self.fixture.facts).synchronous.names = names.clone(),
+            Command::SyncSlots(_) if self.slots == text => return,
+            Command::SyncSlots(_) => self.slots = text.clone(),
+            Command::Repoint { .. }
+            | Command::ResumeReplay
+            | Command::MoveHistoryFilesAside
+            | Command::CheckpointAfterPromote => {}
+        }
+        self.emit(text);
+    }
+
+    /// What the store makes of a write.
+    fn write(&mut self, write: &DcsWrite) -> WriteOutcome {
+        if let Some(reason) = &self.fixture.dcs_error {
+            return WriteOutcome::Failed(reason.clone());
+        }
+        if let Some(outcome) = &self.writes {
+            return outcome.clone();
+        }
+        let me = self.fixture.me.name.clone();
+        let cluster = &mut self.fixture.cluster;
+        let ours = cluster.leader_name() == Some(&me);
+        let accepted = match write {
+            DcsWrite::Acquire => cluster.is_unlocked(),
+            DcsWrite::Renew { .. } => cluster.is_unlocked() || ours,
+            DcsWrite::Release { .. } => ours,
+            DcsWrite::BeginBootstrap => cluster.initialize.is_none(),
+            DcsWrite::SetInitialize { expected_version, .. } => {
+                cluster.initialize.as_ref().map(|key| &key.version) == expected_version.as_ref()
+            }
+            DcsWrite::DeleteInitialize(expected_version) => {
+                cluster.initialize.as_ref().is_some_and(|key| key.version == *expected_version)
+            }
+            DcsWrite::ClearFailover(expected_version) | DcsWrite::SetFailover { expected_version, .. } => {
+                cluster.failover.as_ref().is_some_and(|request| request.version == *expected_version)
+            }
+            DcsWrite::SetSync { expected_version, .. } => {
+                cluster.sync.as_ref().map(|sync| &sync.version) == expected_version.as_ref()
+            }
+            DcsWrite::DeleteSync(expected_version) => {
+                cluster.sync.as_ref().is_some_and(|sync| sync.version == *expected_version)
+            }
+            DcsWrite::Take | DcsWrite::SetConfig(_) | DcsWrite::SetHistory(_) => true,
+        };
+        if !accepted {
+            return WriteOutcome::Conflict;
+        }
+        match write {
+            DcsWrite::Acquire | DcsWrite::Take => cluster.leader = Some(versioned(me)),
+            DcsWrite::Renew { status, failsafe } => {
+                cluster.failsafe = failsafe.clone().or(cluster.failsafe.take());
+                cluster.leader = Some(versioned(me));
+                cluster.status = status.clone().unwrap_or(cluster.status.clone());
+            }
+            DcsWrite::Release { last } => {
+                cluster.leader = None;
+                if let Some(last) = last {
+                    cluster.status = std::mem::take(&mut cluster.status).ended(*last);
+                }
+            }
+            DcsWrite::BeginBootstrap => cluster.initialize = Some(versioned(Initialize::InProgress)),
+            DcsWrite::SetInitialize { id, .. } => cluster.initialize = Some(versioned(Initialize::Done(*id))),
+            DcsWrite::DeleteInitialize(_) => cluster.initialize = None,
+            DcsWrite::SetConfig(config) => cluster.config = Some(versioned(config.clone().into())),
+            DcsWrite::ClearFailover(_) => cluster.failover = None,
+            DcsWrite::SetFailover { request, .. } => cluster.failover = Some(versioned(request.clone())),
+            DcsWrite::SetSync { sync, .. } => cluster.sync = Some(versioned(sync.clone())),
+            DcsWrite::DeleteSync(_) => cluster.sync = None,
+            DcsWrite::SetHistory(entries) => cluster.history = Some(versioned(entries.clone())),
+        }
+        WriteOutcome::Done
+    }
+}
+
+/// What happens again and again while time passes is told once, and how often.
+#[derive(Default)]
+struct Repeated {
+    lines: Vec<String>,
+    times: usize,
+    last: f64,
+}
+
+impl Repeated {
+    fn collapse(&mut self, at: f64, lines: Vec<String>) -> Vec<String> {
+        if lines.is_empty() {
+            return lines;
+        }
+        if lines == self.lines {
+            self.times += 1;
+            self.last = at;
+            return Vec::new();
+        }
+        let mut output: Vec<String> = self.end().into_iter().collect();
+        self.lines = lines.clone();
+        output.push(format!("[{at:.1} s]"));
+        output.extend(lines);
+        output
+    }
+
+    fn end(&mut self) -> Option<String> {
+        let times = std::mem::take(&mut self.times);
+        (times > 0).then(|| format!("[{times} times more until {:.1} s]", self.last))
+    }
+}
+
+fn job_end(tokens: &mut Tokens<'_>) -> JobEnd {
+    if tokens.eat("done") {
+        JobEnd::Done
+    } else if tokens.eat("still starting") {
+        JobEnd::StillStarting
+    } else if tokens.eat("stopped at") {
+        JobEnd::Stopped(Some(parse::shutdown_position(tokens)))
+    } else if tokens.eat("stopped") {
+        JobEnd::Stopped(None)
+    } else if tokens.eat("pre_promote refused") {
+        JobEnd::PrePromoteRefused
+    } else if tokens.eat("cancelled") {
+        JobEnd::Cancelled
+    } else if tokens.eat("not now because") {
+        JobEnd::Deferred(tokens.rest().to_owned())
+    } else if tokens.eat("failed because") {
+        JobEnd::Failed(tokens.rest().to_owned())
+    } else {
+        tokens.unexpected()
+    }
+}
+
+fn body(body: ReplyBody) -> String {
+    match body {
+        ReplyBody::Text(text) => text,
+        ReplyBody::Json(value) => value.to_string(),
+        ReplyBody::Accepted(position) => {
+            format!("Accepted, at {}", position.map_or("unknown".into(), |at| at.to_string()))
+        }
+        ReplyBody::Page => "(page)".into(),
+    }
+}

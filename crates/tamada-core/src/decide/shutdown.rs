@@ -1,0 +1,67 @@
+//! The agent ends (ha-loop.md 21). PostgreSQL goes with it, unless the cluster is paused or PostgreSQL was never ours
+//! to touch; a leader gives the key away only once its WAL has ended, and an unfinished bootstrap gives its key back.
+
+use std::sync::Arc;
+
+use tamada_model::{Cluster, Job};
+
+use crate::agent_state::{Bootstrap, DemotionMode};
+use crate::decision::{Decision, Exit, Note, Reason, Step, Verdict};
+use crate::situation::ActiveJob;
+use crate::view::View;
+
+pub fn decide(view: &View<'_>, cluster: Option<&Arc<Cluster>>, busy: Option<ActiveJob<'_>>) -> Step {
+    if view.state.join_aborted {
+        return Decision::new(Verdict::Exit(Exit::Failure), Reason::ReplicaInUninitializedCluster).into();
+    }
+    match busy.map(|work| work.job) {
+        Some(Job::Stop(_)) => return super::busy::stopping(view, cluster, busy),
+        // It will have ended soon, and the agent with it.
+        Some(Job::AbandonBootstrap) => return Decision::stay(Reason::ShuttingDown).into(),
+        // Whatever it is, it must not go on without us.
+        Some(_) => return Decision::new(Verdict::CancelAndDemote(DemotionMode::Shutdown), Reason::ShuttingDown).into(),
+        None => {}
+    }
+    if let (Some(stage), Some(cluster)) = (view.state.bootstrap, cluster) {
+        return unfinished(view, cluster, stage);
+    }
+    if view.settings.pause {
+        return exit(view, Reason::ShuttingDownPaused);
+    }
+    if view.is_running() { stop(view) } else { stopped(view, cluster) }
+}
+
+fn exit(view: &View<'_>, reason: Reason) -> Step {
+    let how = if view.state.exit_with_failure { Exit::Failure } else { Exit::Requested };
+    Decision::new(Verdict::Exit(how), reason).into()
+}
+
+/// Left as it is, the empty `initialize` key would keep everybody else from making the cluster. What lacks only its keys
+/// is finished first.
+fn unfinished(view: &View<'_>, cluster: &Arc<Cluster>, stage: Bootstrap) -> Step {
+    match stage {
+        Bootstrap::Prepared => super::bootstrapping::decide(view, cluster, stage),
+        Bootstrap::Creating | Bootstrap::Failed => super::bootstrapping::abandon(),
+    }
+}
+
+/// 21.5: what could not be stopped keeps the key, which then runs out by itself.
+fn stop(view: &View<'_>) -> Step {
+    if view.state.demotion.as_ref().is_some_and(|demotion| demotion.stopped.is_some() || demotion.failed) {
+        let note = Note::error("PostgreSQL shutdown failed, leader key not removed.");
+        return match exit(view, Reason::ShuttingDown) {
+            Step::Gather(facts) => Step::Gather(facts),
+            Step::Decided(decision) => decision.note(note).into(),
+        };
+    }
+    Decision::new(Verdict::Demote(DemotionMode::Shutdown), Reason::ShuttingDown).into()
+}
+
+fn stopped(view: &View<'_>, cluster: Option<&Arc<Cluster>>) -> Step {
+    let position = view.state.demotion.as_ref().and_then(|demotion| demotion.stopped.flatten());
+    let has_lock = cluster.and_then(|cluster| cluster.leader_name()) == Some(&view.me.name);
+    if has_lock && view.state.valid_lease(view.now.mono).is_some() {
+        return Decision::new(Verdict::Release(position), Reason::ReleasingKey).into();
+    }
+    exit(view, Reason::ShuttingDown)
+}

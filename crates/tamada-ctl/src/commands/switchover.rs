@@ -1,0 +1,279 @@
+//! `switchover` and `failover`: another member becomes leader (ctl.md 5).
+//!
+//! First all questions and checks, then one request to the leader (without one, to the candidate). If the request
+//! cannot be made, the wish is written into the store, where the leader finds it.
+
+use std::time::Duration;
+
+use hyper::Method;
+use serde_json::{Map, Value};
+use tamada_api::client::{CallError, Heard};
+use tamada_model::{Cluster, FailoverRequest, MemberName};
+
+use crate::cli::{Args, CANDIDATE, FORCE, GROUP, LEADER, SCHEDULED};
+use crate::clock::{self, When};
+use crate::commands::reload::loop_wait;
+use crate::context::{Context, Request, require_done};
+use crate::failure::Failure;
+use crate::format::Format;
+use crate::members::{self, Columns, NamedCluster};
+use crate::selection;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Action {
+    Switchover,
+    Failover,
+}
+
+impl Action {
+    fn name(self) -> &'static str {
+        match self {
+            Action::Switchover => "switchover",
+            Action::Failover => "failover",
+        }
+    }
+
+    fn title(self) -> &'static str {
+        match self {
+            Action::Switchover => "Switchover",
+            Action::Failover => "Failover",
+        }
+    }
+
+    fn path(self) -> &'static str {
+        match self {
+            Action::Switchover => "/switchover",
+            Action::Failover => "/failover",
+        }
+    }
+}
+
+/// What the operator has settled on.
+struct Plan {
+    action: Action,
+    /// Only a switchover names it.
+    leader: Option<MemberName>,
+    candidate: Option<MemberName>,
+    when: When,
+}
+
+pub async fn run(ctx: &mut Context, args: &Args, action: Action) -> Result<(), Failure> {
+    let named = read_group(ctx, args).await?;
+    let plan = make_plan(ctx, args, &named, action).await?;
+    confirm(ctx, args, &named, &plan).await?;
+    execute(ctx, &named, &plan).await
+}
+
+/// With Citus and no group told, the group is asked for.
+async fn read_group(ctx: &mut Context, args: &Args) -> Result<NamedCluster, Failure> {
+    let scope = ctx.scope(args.argument(0))?;
+    let group = match ctx.group(args) {
+        Err(_) if args.integer(&GROUP).is_none() && !args.flag(&FORCE) => {
+            Some(ctx.console.prompt_number("Citus group").await?)
+        }
+        group => group?,
+    };
+    let named = ctx.read(&scope, group).await?;
+    ctx.console.print("Current cluster topology");
+    members::show(&mut ctx.console, &named, Format::Pretty, Columns::AsNeeded);
+    Ok(named)
+}
+
+async fn make_plan(ctx: &mut Context, args: &Args, named: &NamedCluster, action: Action) -> Result<Plan, Failure> {
+    let leader = match action {
+        Action::Switchover => Some(choose_leader(ctx, args, named).await?),
+        Action::Failover => None,
+    };
+    let candidate = choose_candidate(ctx, args, named, action).await?;
+    let when = match action {
+        Action::Switchover => choose_time(ctx, args, named).await?,
+        Action::Failover => When::Now,
+    };
+    Ok(Plan { action, leader, candidate, when })
+}
+
+async fn choose_leader(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Result<MemberName, Failure> {
+    let current = named.cluster.leader_name().ok_or_else(|| Failure::command("This cluster has no leader"))?;
+    let entered = match args.text(&LEADER) {
+        Some(name) => name.to_owned(),
+        None if args.flag(&FORCE) => current.to_string(),
+        None => {
+            let question = if named.mode().standby_cluster { "Standby Leader" } else { "Primary" };
+            ctx.console.prompt_or(question, current.as_str()).await?
+        }
+    };
+    if entered != current.as_str() {
+        return Err(Failure::Command(format!("Member {entered} is not the leader of cluster {}", named.scope)));
+    }
+    Ok(current.clone())
+}
+
+async fn choose_candidate(
+    ctx: &mut Context,
+    args: &Args,
+    named: &NamedCluster,
+    action: Action,
+) -> Result<Option<MemberName>, Failure> {
+    let candidates = candidates(&named.cluster);
+    if candidates.is_empty() {
+        return Err(Failure::Command(format!("No candidates found to {} to", action.name())));
+    }
+    let entered = match args.text(&CANDIDATE) {
+        Some(name) => name.to_owned(),
+        None if args.flag(&FORCE) => String::new(),
+        None => {
+            let quoted: Vec<String> = candidates.iter().map(|name| format!("'{name}'")).collect();
+            ctx.console.prompt_or(&format!("Candidate [{}]", quoted.join(", ")), "").await?
+        }
+    };
+    if entered.is_empty() {
+        return match action {
+            Action::Switchover => Ok(None),
+            Action::Failover => Err(Failure::command("Failover could be performed only to a specific candidate")),
+        };
+    }
+    let candidate = MemberName::new(&entered);
+    check_candidate(named, &candidate, &candidates)?;
+    if action == Action::Failover && is_asynchronous(named, &candidate) {
+        let question = format!("Are you sure you want to failover to the asynchronous node {candidate}?");
+        selection::confirm(ctx, args, &question, "Aborting failover").await?;
+    }
+    Ok(Some(candidate))
+}
+
+/// Everybody else who may become leader.
+fn candidates(cluster: &Cluster) -> Vec<MemberName> {
+    let no_leader = cluster.is_unlocked();
+    let eligible = cluster
+        .members
+        .iter()
+        .filter(|(name, member)| cluster.leader_name() != Some(*name) && member.tags.may_be_named(no_leader));
+    eligible.map(|(name, _)| name.clone()).collect()
+}
+
+fn check_candidate(named: &NamedCluster, candidate: &MemberName, eligible: &[MemberName]) -> Result<(), Failure> {
+    let scope = &named.scope;
+    if named.cluster.leader_name() == Some(candidate) {
+        return Err(Failure::Command(format!("Member {candidate} is already the leader of cluster {scope}")));
+    }
+    if !eligible.contains(candidate) {
+        return Err(Failure::Command(format!(
+            "Member {candidate} does not exist in cluster {scope} or is tagged as nofailover"
+        )));
+    }
+    Ok(())
+}
+
+/// Might lack commits that synchronous replication has promised to keep.
+fn is_asynchronous(named: &NamedCluster, candidate: &MemberName) -> bool {
+    let sync = named.cluster.sync.as_ref().map(|sync| &sync.value).filter(|sync| sync.leader.is_some());
+    let listed = |name: &MemberName| name.as_str().eq_ignore_ascii_case(candidate.as_str());
+    named.mode().synchronous && sync.is_some_and(|sync| !sync.leader.iter().chain(&sync.standbys).any(listed))
+}
+
+async fn choose_time(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Result<When, Failure> {
+    let when = match args.text(&SCHEDULED) {
+        Some(text) => When::parse(text)?,
+        None if args.flag(&FORCE) => When::Now,
+        None => {
+            let question = format!("When should the switchover take place (e.g. {} ) ", clock::in_an_hour());
+            When::parse(&ctx.console.prompt_or(&question, "now").await?)?
+        }
+    };
+    if when != When::Now && named.mode().pause {
+        return Err(Failure::command("Can't schedule switchover in the paused state"));
+    }
+    Ok(when)
+}
+
+async fn confirm(ctx: &mut Context, args: &Args, named: &NamedCluster, plan: &Plan) -> Result<(), Failure> {
+    let action = plan.action.name();
+    let demoting = named.cluster.leader_name().map(|leader| format!(", demoting current leader {leader}"));
+    let demoting = demoting.unwrap_or_default();
+    let scope = &named.scope;
+    let (question, refusal) = match plan.when.iso() {
+        None => (format!("Are you sure you want to {action} cluster {scope}{demoting}?"), format!("Aborting {action}")),
+        Some(at) => (
+            format!("Are you sure you want to schedule {action} of cluster {scope} at {at}{demoting}?"),
+            format!("Aborting scheduled {action}"),
+        ),
+    };
+    selection::confirm(ctx, args, &question, &refusal).await
+}
+
+async fn execute(ctx: &mut Context, named: &NamedCluster, plan: &Plan) -> Result<(), Failure> {
+    ctx.console.flush();
+    match request(ctx, named, plan).await {
+        Ok(response) if response.status == 200 || response.status == 202 => {
+            ctx.console.print(format_args!("{} {}", clock::precise_timestamp(), response.text()));
+        }
+        Ok(response) => {
+            print_refusal(ctx, plan.action, &response);
+            return Ok(());
+        }
+        Err(error) => fall_back_to_dcs(ctx, named, plan, &error).await?,
+    }
+    let now = ctx.read_again(named).await?;
+    members::show(&mut ctx.console, &now, Format::Pretty, Columns::AsNeeded);
+    Ok(())
+}
+
+fn print_refusal(ctx: &mut Context, action: Action, response: &Heard) {
+    let body = response.text();
+    let outcome = if body.contains("status unknown") { "result unknown" } else { "failed" };
+    ctx.console.print(format_args!("{} {outcome}, details: {}, {body}", action.title(), response.status));
+}
+
+async fn request(ctx: &Context, named: &NamedCluster, plan: &Plan) -> Result<Heard, CallError> {
+    let cluster = &named.cluster;
+    let target = if cluster.leader.is_some() { cluster.leader_name() } else { plan.candidate.as_ref() };
+    let member = target.and_then(|name| cluster.members.get(name));
+    let member = member.ok_or_else(|| CallError::Impossible("the member to ask has no key".to_owned()))?;
+    let body = body(plan);
+    // The member itself waits twice ten seconds or loop_wait for the outcome (rest-api.md 8.2).
+    let timeout = Duration::from_secs(2 * loop_wait(named).max(10) + 20);
+    let call = |path| Request { method: Method::POST, path, body: Some(&body), timeout };
+    let response = ctx.call(member, call(plan.action.path())).await?;
+    // Members of old versions know only one of the two.
+    let unsupported = response.status == 501 && response.text().contains("Server does not support this operation");
+    if unsupported && plan.action == Action::Switchover {
+        return ctx.call(member, call("/failover")).await;
+    }
+    Ok(response)
+}
+
+fn body(plan: &Plan) -> Value {
+    let name = |name: &Option<MemberName>| Value::from(name.as_ref().map(MemberName::as_str));
+    let mut body = Map::new();
+    body.insert("candidate".into(), name(&plan.candidate));
+    if plan.action == Action::Switchover {
+        body.insert("leader".into(), name(&plan.leader));
+    }
+    if let Some(at) = plan.when.iso() {
+        body.insert("scheduled_at".into(), at.into());
+    }
+    Value::Object(body)
+}
+
+async fn fall_back_to_dcs(
+    ctx: &mut Context,
+    named: &NamedCluster,
+    plan: &Plan,
+    error: &CallError,
+) -> Result<(), Failure> {
+    ctx.console.warn(format_args!("No member could be asked: {error}"));
+    ctx.console.warn("Failing over to DCS");
+    let action = plan.action.name();
+    ctx.console.print(format_args!(
+        "{} Could not {action} using Patroni api, falling back to DCS",
+        clock::precise_timestamp()
+    ));
+    let scheduled_at = match &plan.when {
+        When::Now => None,
+        When::At(moment) => Some(moment.schedule()),
+    };
+    let request = FailoverRequest { leader: plan.leader.clone(), candidate: plan.candidate.clone(), scheduled_at };
+    let written =
+        ctx.write(named, |dcs, timeout| Box::pin(async move { dcs.set_failover(&request, None, timeout).await }));
+    require_done(written.await?, plan.action.title())
+}

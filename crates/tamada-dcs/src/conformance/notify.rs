@@ -1,0 +1,73 @@
+//! The bell.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tamada_model::{Document, FailoverRequest, Lsn, MemberName, Status, SyncState};
+use tokio::sync::watch::Receiver;
+
+use super::{CheckResult, Fixture, TIMEOUT, done, member_record};
+use crate::{Dcs, Renewal};
+
+impl Fixture {
+    /// The bell of this store, after the ring with which its watch began.
+    async fn subscribe(&self, of: &Arc<dyn Dcs>) -> Result<Receiver<u64>, String> {
+        let mut changes = of.changed();
+        self.expect_change("at its beginning", &mut changes).await?;
+        Ok(changes)
+    }
+
+    async fn expect_change(&self, when: &str, changes: &mut Receiver<u64>) -> CheckResult {
+        tokio::select! {
+            changed = changes.changed() => changed.map_err(|_| "the bell is gone".to_owned()),
+            () = self.backend.sleep(TIMEOUT) => Err(format!("the bell did not ring {when}")),
+        }
+    }
+}
+
+pub async fn relevant_changes_are_notified(fixture: Fixture) -> CheckResult {
+    let (a, b) = (fixture.open("a"), fixture.open("b"));
+    let mut changes = fixture.subscribe(&b).await?;
+    done(a.touch_member(&member_record(1), TIMEOUT).await)?;
+    fixture.expect_change("for a coming member", &mut changes).await?;
+    done(a.begin_bootstrap(TIMEOUT).await)?;
+    fixture.expect_change("for initialize", &mut changes).await?;
+    done(a.acquire_leader(TIMEOUT).await)?;
+    fixture.expect_change("for a new leader", &mut changes).await?;
+    done(a.set_config(&Document::new(), None, TIMEOUT).await)?;
+    fixture.expect_change("for config", &mut changes).await?;
+    let request = FailoverRequest { candidate: Some(MemberName::from("b")), ..FailoverRequest::default() };
+    done(a.set_failover(&request, None, TIMEOUT).await)?;
+    fixture.expect_change("for failover", &mut changes).await?;
+    done(a.set_sync(&SyncState::default(), None, TIMEOUT).await)?;
+    fixture.expect_change("for sync", &mut changes).await?;
+    let status = Some(Status { optime: Lsn::new(1), ..Status::default() });
+    done(a.renew_leader(Renewal { status, failsafe: None }, TIMEOUT).await)?;
+    fixture.expect_change("for the leader's status", &mut changes).await?;
+    done(a.delete_member(TIMEOUT).await)?;
+    fixture.expect_change("for a going member", &mut changes).await?;
+    done(a.release_leader(None, TIMEOUT).await)?;
+    fixture.expect_change("for a released lock", &mut changes).await
+}
+
+pub async fn the_leaders_own_status_is_not_notified(fixture: Fixture) -> CheckResult {
+    let a = fixture.open("a");
+    done(a.acquire_leader(TIMEOUT).await)?;
+    let mut changes = fixture.subscribe(&a).await?;
+    for position in 1..=3 {
+        let status = Some(Status { optime: Lsn::new(position), ..Status::default() });
+        done(a.renew_leader(Renewal { status, failsafe: None }, TIMEOUT).await)?;
+    }
+    tokio::select! {
+        _ = changes.changed() => Err("the bell rang".to_owned()),
+        () = fixture.backend.sleep(Duration::from_millis(300)) => Ok(()),
+    }
+}
+
+pub async fn an_expired_lock_is_notified(fixture: Fixture) -> CheckResult {
+    let (a, b) = (fixture.open_with_short_ttl("a"), fixture.open("b"));
+    done(a.acquire_leader(TIMEOUT).await)?;
+    let mut changes = fixture.subscribe(&b).await?;
+    drop(a);
+    fixture.expect_change("for an expired lock", &mut changes).await
+}

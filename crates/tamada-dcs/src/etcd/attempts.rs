@@ -1,0 +1,102 @@
+//! How one deadline is divided among the tries of a call.
+//!
+//! With n nodes there are n + 1 shares: each node once, and one spare, which for a single node is the chance that only
+//! the connection was dead. A try that fails early leaves its time to the others. When all have failed we go on until
+//! the deadline, with pauses, since a store that restarts is back in a moment.
+
+use std::time::Duration;
+
+use super::client::RequestError;
+use crate::clock::Deadline;
+
+/// dcs-layout.md 8.1
+const FIRST_PAUSE: Duration = Duration::from_millis(100);
+const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+
+pub struct Attempts {
+    deadline: Deadline,
+    nodes: usize,
+    done: usize,
+    pause: Duration,
+    maybe_done: bool,
+    /// The last complaint about each node, in the order of trying.
+    errors: Vec<String>,
+}
+
+impl Attempts {
+    pub fn new(deadline: Deadline) -> Self {
+        Self { deadline, nodes: 1, done: 0, pause: FIRST_PAUSE, maybe_done: false, errors: Vec::new() }
+    }
+
+    /// Until when the next try may take; `None` when there is no time for one.
+    pub fn next(&mut self, nodes: usize) -> Option<Deadline> {
+        self.nodes = nodes.max(1);
+        if self.deadline.has_passed() {
+            return None;
+        }
+        let shares = (self.nodes + 1).saturating_sub(self.done).max(1);
+        Some(Deadline::after(self.deadline.left() / u32::try_from(shares).unwrap_or(u32::MAX)))
+    }
+
+    pub fn failed(&mut self, reason: String, maybe_done: bool) {
+        self.done += 1;
+        self.maybe_done |= maybe_done;
+        if self.errors.len() == self.nodes {
+            self.errors.remove(0);
+        }
+        self.errors.retain(|other| *other != reason);
+        self.errors.push(reason);
+    }
+
+    /// Waits a little after every round of failures, so that an absent store costs no CPU.
+    pub async fn pause(&mut self) {
+        if self.done.is_multiple_of(self.nodes) {
+            let jitter = Duration::from_millis(fastrand::u64(0..100));
+            tokio::time::sleep((self.pause + jitter).min(self.deadline.left())).await;
+            self.pause = (self.pause * 2).min(LONGEST_PAUSE);
+        }
+    }
+
+    pub fn maybe_done(&self) -> bool {
+        self.maybe_done
+    }
+
+    /// No time left.
+    pub fn end(self) -> RequestError {
+        let reason =
+            if self.errors.is_empty() { "no time left to ask etcd".to_owned() } else { self.errors.join("; ") };
+        if self.maybe_done { RequestError::Indeterminate(reason) } else { RequestError::NotSent(reason) }
+    }
+
+    /// A final answer, seen in the light of the tries before it.
+    pub fn after(self, last: RequestError) -> RequestError {
+        match last {
+            RequestError::Status(status, before) => RequestError::Status(status, before || self.maybe_done),
+            RequestError::Refused(reason) | RequestError::NotSent(reason) if self.maybe_done => {
+                RequestError::Indeterminate(reason)
+            }
+            other @ (RequestError::Refused(_) | RequestError::NotSent(_) | RequestError::Indeterminate(_)) => other,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn unused_time_goes_to_the_remaining_attempts() {
+        let mut attempts = Attempts::new(Deadline::after(Duration::from_secs(8)));
+        let share = |attempts: &mut Attempts| attempts.next(3).unwrap().left().as_millis();
+        assert_eq!(share(&mut attempts), 2000);
+        tokio::time::advance(Duration::from_secs(2)).await;
+        attempts.failed("a".into(), true);
+        assert_eq!(share(&mut attempts), 2000);
+        attempts.failed("b".into(), false);
+        assert_eq!(share(&mut attempts), 3000);
+        tokio::time::advance(Duration::from_secs(6)).await;
+        attempts.failed("c".into(), false);
+        assert!(attempts.next(3).is_none());
+        assert!(matches!(attempts.end(), RequestError::Indeterminate(reason) if reason == "a; b; c"));
+    }
+}

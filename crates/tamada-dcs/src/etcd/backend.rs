@@ -1,0 +1,54 @@
+//! What one member needs of etcd: a client, one lease, and what it wrote last.
+
+use std::sync::{Arc, Mutex};
+
+use tamada_model::{DcsScope, DcsTimeouts, Etcd3Config};
+use tamada_net::tls::TlsClient;
+use tamada_wire::keys::LEADER;
+
+use super::client::Client;
+use super::lease::Lease;
+use super::restore::KnownLock;
+use super::rpc::HTTP2;
+use crate::DcsError;
+use crate::kv::{KvBackend, KvDcs};
+use crate::local_state::LocalState;
+use crate::tls;
+
+/// One cluster's keys in etcd, as one member sees them.
+pub struct Etcd {
+    pub(super) client: Arc<Client>,
+    pub(super) local: LocalState,
+    pub(super) lease: Lease,
+    pub(super) known_lock: Mutex<KnownLock>,
+    /// The value that the agent last gave for its member key, whether or not etcd has it.
+    pub(super) member_record: Mutex<Option<String>>,
+}
+
+impl Etcd {
+    /// Nothing is asked yet; only the certificate files must be readable.
+    pub fn open(config: &Etcd3Config, scope: DcsScope) -> Result<KvDcs<Self>, DcsError> {
+        if config.https {
+            TlsClient::load(&tls::options(config, HTTP2))
+                .map_err(|reason| DcsError::Refused(format!("etcd3: {reason}")))?;
+        }
+        let times = scope.timeouts;
+        let local = LocalState::new(scope);
+        let client = Client::new(config.clone(), times, local.keys.key(LEADER));
+        Ok(KvDcs::new(Self {
+            client,
+            local,
+            lease: Lease::default(),
+            known_lock: Mutex::default(),
+            member_record: Mutex::default(),
+        }))
+    }
+}
+
+impl KvBackend for Etcd {
+    const NAME: &'static str = "etcd";
+
+    fn set_times(&self, times: DcsTimeouts) {
+        self.client.set_times(times);
+    }
+}

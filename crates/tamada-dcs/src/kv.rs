@@ -1,0 +1,224 @@
+//! Stores that keep the cluster's keys as a tree with revisions and leases: what each must do, and how the port asks.
+//!
+//! The port speaks of what a member wants (`set_sync`, `cancel_initialization`), a tree of what happens to a key. What
+//! lies between is the same for every tree, and is here: names, values, deadlines, and a line in the log for a failure.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use tamada_model::{
+    Cluster, DcsTimeouts, Document, FailoverRequest, HistoryEntry, KeyVersion, Member, ShutdownPosition, Status,
+    SyncState, SystemId,
+};
+use tamada_wire::keys;
+use tokio::sync::watch;
+use tracing::error;
+
+use crate::clock::Deadline;
+use crate::notify::{ChangeNotifier, ChangeSender};
+use crate::{BoxFuture, Dcs, DcsError, Freshness, Renewal, WriteResult};
+
+/// The `leader` key, under our lease. What each means: see [`Store`].
+pub trait LockOps {
+    fn acquire(&self, deadline: Deadline) -> impl Future<Output = WriteResult> + Send;
+    fn renew(&self, renewal: Renewal, deadline: Deadline) -> impl Future<Output = WriteResult> + Send;
+    fn take(&self, deadline: Deadline) -> impl Future<Output = WriteResult> + Send;
+    fn release(&self, last: Option<ShutdownPosition>, deadline: Deadline) -> impl Future<Output = WriteResult> + Send;
+}
+
+/// The other keys. Names are relative to the cluster's.
+pub trait KeyOps {
+    fn read(&self, freshness: Freshness, deadline: Deadline) -> impl Future<Output = Result<Cluster, DcsError>> + Send;
+    /// Our member key, under our lease; skipped when the store has exactly this.
+    fn touch(&self, value: String, deadline: Deadline) -> impl Future<Output = WriteResult> + Send;
+    fn delete_member(&self, deadline: Deadline) -> impl Future<Output = WriteResult> + Send;
+    fn create(&self, key: &'static str, value: String, deadline: Deadline) -> impl Future<Output = WriteResult> + Send;
+    /// Over the value read under `judged`, or unconditionally.
+    fn put(
+        &self,
+        key: &'static str,
+        value: String,
+        expected_version: Option<KeyVersion>,
+        deadline: Deadline,
+    ) -> impl Future<Output = WriteResult> + Send;
+    /// If it is as it was read under `judged`.
+    fn delete(
+        &self,
+        key: &'static str,
+        expected_version: KeyVersion,
+        deadline: Deadline,
+    ) -> impl Future<Output = WriteResult> + Send;
+    fn delete_all(&self, deadline: Deadline) -> impl Future<Output = WriteResult> + Send;
+}
+
+pub trait WatchOps {
+    /// One watch, from its beginning to its end.
+    fn watch(&self, sender: &ChangeSender) -> impl Future<Output = ()> + Send;
+}
+
+pub trait KvBackend: LockOps + KeyOps + WatchOps + Send + Sync + 'static {
+    /// As the log calls the store.
+    const NAME: &'static str;
+
+    fn set_times(&self, times: DcsTimeouts);
+}
+
+/// The port to a tree. Ends its background work when dropped.
+pub struct KvDcs<T: KvBackend> {
+    backend: Arc<T>,
+    notifier: OnceLock<ChangeNotifier>,
+}
+
+impl<T: KvBackend> KvDcs<T> {
+    pub fn new(backend: T) -> Self {
+        Self { backend: Arc::new(backend), notifier: OnceLock::new() }
+    }
+
+    /// Runs a write and logs a failure under its name (log-lines.md 16).
+    fn write<'a>(
+        &self,
+        name: &'static str,
+        result: impl Future<Output = WriteResult> + Send + 'a,
+    ) -> BoxFuture<'a, WriteResult> {
+        Box::pin(async move {
+            let result = result.await;
+            match &result {
+                WriteResult::Done(_) | WriteResult::Conflict => {}
+                WriteResult::Indeterminate(reason) => error!("{name}: no clear answer from {}: {reason}", T::NAME),
+                WriteResult::Failed(reason) => error!("{name}: {reason}"),
+            }
+            result
+        })
+    }
+
+    /// Over the value read under `judged`; `None`: if there is none.
+    async fn compare_and_swap(
+        &self,
+        key: &'static str,
+        value: String,
+        expected_version: Option<KeyVersion>,
+        timeout: Duration,
+    ) -> WriteResult {
+        let deadline = Deadline::after(timeout);
+        match expected_version {
+            None => self.backend.create(key, value, deadline).await,
+            expected_version => self.backend.put(key, value, expected_version, deadline).await,
+        }
+    }
+}
+
+impl<T: KvBackend> Dcs for KvDcs<T> {
+    fn read(&self, freshness: Freshness, timeout: Duration) -> BoxFuture<'_, Result<Cluster, DcsError>> {
+        let deadline = Deadline::after(timeout);
+        Box::pin(async move {
+            let cluster = self.backend.read(freshness, deadline).await;
+            cluster.inspect_err(|reason| error!("get_cluster: {reason}"))
+        })
+    }
+
+    fn acquire_leader(&self, timeout: Duration) -> BoxFuture<'_, WriteResult> {
+        self.write("attempt_to_acquire_leader", self.backend.acquire(Deadline::after(timeout)))
+    }
+
+    fn renew_leader(&self, renewal: Renewal, timeout: Duration) -> BoxFuture<'_, WriteResult> {
+        self.write("update_leader", self.backend.renew(renewal, Deadline::after(timeout)))
+    }
+
+    fn take_leader(&self, timeout: Duration) -> BoxFuture<'_, WriteResult> {
+        self.write("take_leader", self.backend.take(Deadline::after(timeout)))
+    }
+
+    fn release_leader(&self, last: Option<ShutdownPosition>, timeout: Duration) -> BoxFuture<'_, WriteResult> {
+        self.write("delete_leader", self.backend.release(last, Deadline::after(timeout)))
+    }
+
+    fn touch_member(&self, record: &Member, timeout: Duration) -> BoxFuture<'_, WriteResult> {
+        self.write("touch_member", self.backend.touch(keys::member_json(record), Deadline::after(timeout)))
+    }
+
+    fn delete_member(&self, timeout: Duration) -> BoxFuture<'_, WriteResult> {
+        self.write("delete_member", self.backend.delete_member(Deadline::after(timeout)))
+    }
+
+    fn begin_bootstrap(&self, timeout: Duration) -> BoxFuture<'_, WriteResult> {
+        self.write("initialize", self.backend.create(keys::INITIALIZE, String::new(), Deadline::after(timeout)))
+    }
+
+    fn set_initialize(
+        &self,
+        id: SystemId,
+        expected_version: Option<&KeyVersion>,
+        timeout: Duration,
+    ) -> BoxFuture<'_, WriteResult> {
+        self.write(
+            "initialize",
+            self.compare_and_swap(keys::INITIALIZE, id.to_string(), expected_version.cloned(), timeout),
+        )
+    }
+
+    fn delete_initialize(&self, expected_version: &KeyVersion, timeout: Duration) -> BoxFuture<'_, WriteResult> {
+        let deleted = self.backend.delete(keys::INITIALIZE, expected_version.clone(), Deadline::after(timeout));
+        self.write("cancel_initialization", deleted)
+    }
+
+    fn set_config(
+        &self,
+        config: &Document,
+        expected_version: Option<&KeyVersion>,
+        timeout: Duration,
+    ) -> BoxFuture<'_, WriteResult> {
+        let (value, deadline) = (keys::config_json(config), Deadline::after(timeout));
+        self.write("set_config_value", self.backend.put(keys::CONFIG, value, expected_version.cloned(), deadline))
+    }
+
+    fn set_failover(
+        &self,
+        request: &FailoverRequest,
+        expected_version: Option<&KeyVersion>,
+        timeout: Duration,
+    ) -> BoxFuture<'_, WriteResult> {
+        let (value, deadline) = (keys::failover_json(request), Deadline::after(timeout));
+        self.write("set_failover_value", self.backend.put(keys::FAILOVER, value, expected_version.cloned(), deadline))
+    }
+
+    fn set_sync(
+        &self,
+        sync: &SyncState,
+        expected_version: Option<&KeyVersion>,
+        timeout: Duration,
+    ) -> BoxFuture<'_, WriteResult> {
+        self.write(
+            "set_sync_state_value",
+            self.compare_and_swap(keys::SYNC, keys::sync_json(sync), expected_version.cloned(), timeout),
+        )
+    }
+
+    fn delete_sync(&self, expected_version: &KeyVersion, timeout: Duration) -> BoxFuture<'_, WriteResult> {
+        self.write(
+            "delete_sync_state",
+            self.backend.delete(keys::SYNC, expected_version.clone(), Deadline::after(timeout)),
+        )
+    }
+
+    fn set_history(&self, history: &[HistoryEntry], timeout: Duration) -> BoxFuture<'_, WriteResult> {
+        let value = keys::history_json(history);
+        self.write("set_history_value", self.backend.put(keys::HISTORY, value, None, Deadline::after(timeout)))
+    }
+
+    fn set_status(&self, status: &Status, timeout: Duration) -> BoxFuture<'_, WriteResult> {
+        let value = keys::status_json(status);
+        self.write("write_status", self.backend.put(keys::STATUS, value, None, Deadline::after(timeout)))
+    }
+
+    fn delete_cluster(&self, timeout: Duration) -> BoxFuture<'_, WriteResult> {
+        self.write("delete_cluster", self.backend.delete_all(Deadline::after(timeout)))
+    }
+
+    fn changed(&self) -> watch::Receiver<u64> {
+        self.notifier.get_or_init(|| ChangeNotifier::start(self.backend.clone())).subscribe()
+    }
+
+    fn set_times(&self, times: DcsTimeouts) {
+        self.backend.set_times(times);
+    }
+}

@@ -1,0 +1,140 @@
+//! Addresses of host names, looked up without ever hanging on the resolver.
+//!
+//! The system's resolver blocks a thread for as long as it likes. So one look-up per name is under way at most, its
+//! result is kept, and while DNS is silent the addresses we know serve on.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+
+use crate::clock::Deadline;
+
+/// How long the addresses of a name are cached, as in Patroni.
+const CACHE_TTL: Duration = Duration::from_secs(600);
+
+#[derive(Clone, Default)]
+pub struct Resolver(Arc<Mutex<BTreeMap<String, CacheEntry>>>);
+
+#[derive(Default)]
+struct CacheEntry {
+    addresses: Vec<IpAddr>,
+    /// `None`: the name must be resolved again.
+    expires: Option<Deadline>,
+    last_error: Option<String>,
+    /// Closed when the look-up under way has ended.
+    in_flight: Option<watch::Receiver<()>>,
+}
+
+impl Resolver {
+    /// Connects to the first address of the host that answers; each has a share of the time.
+    pub async fn connect(&self, host: &str, port: u16, limit: Deadline) -> Result<TcpStream, String> {
+        let addresses = self.addresses(host, limit).await?;
+        let mut last_error = format!("host {host} has no address");
+        for (tried, address) in addresses.iter().enumerate() {
+            let shares = u32::try_from(addresses.len() - tried).unwrap_or(u32::MAX);
+            let share = Deadline::after(limit.left() / shares);
+            match share.limit(TcpStream::connect(SocketAddr::new(*address, port))).await {
+                Some(Ok(stream)) => return Ok(stream),
+                Some(Err(reason)) => last_error = reason.to_string(),
+                None => last_error = "no connection in time".to_owned(),
+            }
+        }
+        self.invalidate(host);
+        Err(last_error)
+    }
+
+    async fn addresses(&self, host: &str, limit: Deadline) -> Result<Vec<IpAddr>, String> {
+        if let Ok(address) = host.parse() {
+            return Ok(vec![address]);
+        }
+        let mut in_flight = {
+            let mut names = self.lock();
+            let entry = names.entry(host.to_owned()).or_default();
+            if entry.expires.is_some_and(|expires| !expires.has_passed()) {
+                return Ok(entry.addresses.clone());
+            }
+            entry.in_flight.get_or_insert_with(|| self.look_up(host)).clone()
+        };
+        // Half of the time, so that the other half is left for the addresses we know.
+        let half = Deadline::after(limit.left() / 2);
+        let ended = half.limit(in_flight.changed()).await.is_some();
+        let mut names = self.lock();
+        let entry = names.entry(host.to_owned()).or_default();
+        match &entry.last_error {
+            _ if !entry.addresses.is_empty() => Ok(entry.addresses.clone()),
+            Some(last_error) if ended => Err(format!("host {host}: {last_error}")),
+            Some(_) | None => Err(format!("host {host}: no answer from the resolver")),
+        }
+    }
+
+    fn look_up(&self, host: &str) -> watch::Receiver<()> {
+        let (ended, in_flight) = watch::channel(());
+        let (names, host) = (self.clone(), host.to_owned());
+        tokio::spawn(async move {
+            let found = tokio::net::lookup_host((host.as_str(), 0)).await;
+            let found = found.map(|addresses| addresses.map(|address| address.ip()).collect());
+            names.store_result(host, found);
+            drop(ended);
+        });
+        in_flight
+    }
+
+    fn store_result(&self, host: String, found: std::io::Result<Vec<IpAddr>>) {
+        let mut names = self.lock();
+        let entry = names.entry(host).or_default();
+        entry.in_flight = None;
+        match found {
+            Ok(addresses) => {
+                *entry = CacheEntry { addresses, expires: Some(Deadline::after(CACHE_TTL)), ..CacheEntry::default() };
+                entry.addresses.dedup();
+            }
+            Err(reason) => entry.last_error = Some(reason.to_string()),
+        }
+    }
+
+    /// None of its addresses answered: they may have changed.
+    fn invalidate(&self, host: &str) {
+        if let Some(entry) = self.lock().get_mut(host) {
+            entry.expires = None;
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, CacheEntry>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[tokio::test]
+    async fn addresses_are_cached() {
+        let names = Resolver::default();
+        let found = names.addresses("localhost", Deadline::after(SECOND * 5)).await.unwrap();
+        assert!(found.iter().all(IpAddr::is_loopback) && !found.is_empty());
+        assert!(names.lock()["localhost"].expires.is_some());
+        names.invalidate("localhost");
+        assert_eq!(names.addresses("localhost", Deadline::after(SECOND * 5)).await.unwrap(), found);
+    }
+
+    #[tokio::test]
+    async fn cached_addresses_are_used_while_the_resolver_hangs() {
+        let names = Resolver::default();
+        let (_never, in_flight) = watch::channel(());
+        let address = "10.0.0.1".parse().unwrap();
+        let entry =
+            CacheEntry { addresses: vec![address], in_flight: Some(in_flight.clone()), ..CacheEntry::default() };
+        names.lock().insert("node".into(), entry);
+        names.lock().insert("new".into(), CacheEntry { in_flight: Some(in_flight), ..CacheEntry::default() });
+        let brief = || Deadline::after(Duration::from_millis(20));
+        assert_eq!(names.addresses("node", brief()).await.unwrap(), vec![address]);
+        assert!(names.addresses("new", brief()).await.unwrap_err().contains("no answer from the resolver"));
+    }
+}

@@ -1,0 +1,114 @@
+//! Has a standby come to the end of what it had when it was started? It lets clients in as soon as its data is consistent, and
+//! tells until then only how far it has replayed; what it had received, and confirmed, may be much more.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tamada_model::{LocalWal, Lsn, Mono, Standby, Timeline};
+
+use super::wal_sample::SegmentPosition;
+use super::{control, waldump};
+use crate::{PgError, Postgres, wal};
+
+/// By what the startup process waits for: for WAL only when there is no more here. (The names are those of PostgreSQL's page on
+/// wait events; what is an interval since release 13 was `RecoveryWalAll` before.)
+pub(crate) fn from_wait_event(wait_event: &str) -> LocalWal {
+    match wait_event {
+        "RecoveryWalStream" | "RecoveryRetrieveRetryInterval" | "RecoveryWalAll" => LocalWal::Replayed,
+        "RecoveryApplyDelay" | "RecoveryPause" => LocalWal::Delayed,
+        _ => LocalWal::Replaying,
+    }
+}
+
+/// How far a standby had replayed, and since when.
+#[derive(Default)]
+pub(crate) struct ReplayProgress(Option<(Lsn, Mono)>);
+
+/// A `restore_command` that takes longer than PostgreSQL's retry interval (5 s) is called again at once, and never waited after.
+const STALL_TIME: Duration = Duration::from_secs(10);
+
+impl ReplayProgress {
+    /// Whether a standby that seems to read does not get on.
+    pub fn is_stalled(&mut self, standby: &Standby, now: Mono) -> bool {
+        let replayed = standby.replayed.unwrap_or_default();
+        let since = self.0.filter(|(before, _)| *before == replayed).map_or(now, |(_, since)| since);
+        self.0 = Some((replayed, since));
+        standby.local_wal == LocalWal::Replaying && now.since(since) >= STALL_TIME
+    }
+}
+
+impl Postgres {
+    /// 1. All hosts lose their power, and the archive, too. b has replayed all that it had, and asks the archive for more.
+    /// 2. PostgreSQL is never seen to wait for WAL: b seems to read its own for ever, and gives nobody a vote.
+    ///
+    /// Therefore we look ourselves whether there is more, if it does not get on. If that look fails, there may be.
+    pub(crate) async fn check_local_wal(&self, standby: &mut Standby, now: Mono) {
+        let is_stalled = self.shared().replay.is_stalled(standby, now);
+        if is_stalled && self.is_end_of_wal(standby.replayed.unwrap_or_default()).await.unwrap_or(false) {
+            standby.local_wal = LocalWal::Replayed;
+        }
+    }
+
+    /// On whichever timeline.
+    async fn is_end_of_wal(&self, end: Lsn) -> Result<bool, PgError> {
+        for (timeline, until) in self.files_from(end).await? {
+            if waldump::has_record_in(self.tools(), &self.data_dir(), timeline, end..until).await? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// The first of these beyond which we have WAL that comes after what was `replayed`.
+    pub(crate) async fn first_fork_with_wal_past_it(
+        &self,
+        replayed: (Timeline, Lsn),
+        forks: Vec<(Timeline, Lsn)>,
+    ) -> Result<Option<(Timeline, Lsn)>, PgError> {
+        for (timeline, fork) in forks {
+            if timeline >= replayed.0 && fork >= replayed.1 && self.has_wal_from(timeline, fork).await? {
+                return Ok(Some((timeline, fork)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Whether a whole record of that timeline begins there in our files.
+    pub(crate) async fn has_wal_from(&self, timeline: Timeline, from: Lsn) -> Result<bool, PgError> {
+        match self.files_from(from).await?.get(&timeline) {
+            Some(until) => waldump::has_record_in(self.tools(), &self.data_dir(), timeline, from..*until).await,
+            None => Ok(false),
+        }
+    }
+
+    async fn files_from(&self, from: Lsn) -> Result<BTreeMap<Timeline, Lsn>, PgError> {
+        let segment_size = self.shared().control.as_ref().and_then(control::segment_size);
+        let place = segment_size.and_then(|size| SegmentPosition::at(from, size));
+        let place = place.ok_or_else(|| PgError::Misconfigured("pg_control tells no size of segments".to_owned()))?;
+        self.files_quick(move |config| {
+            wal::files_from(&config.data_dir, place).map_err(PgError::file("looking for WAL in", &config.data_dir))
+        })
+        .await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replay_without_progress_is_stalled() {
+        let at = |seconds| Mono::default() + Duration::from_secs(seconds);
+        let observe = |replay: &mut ReplayProgress, position, wait_event, seconds| {
+            let replayed = Some(Lsn::new(position));
+            let standby = Standby { replayed, local_wal: from_wait_event(wait_event), ..Standby::default() };
+            replay.is_stalled(&standby, at(seconds))
+        };
+        let mut replay = ReplayProgress::default();
+        assert!(!observe(&mut replay, 5, "", 0));
+        assert!(!observe(&mut replay, 6, "RestoreCommand", 20));
+        assert!(!observe(&mut replay, 6, "RecoveryApplyDelay", 40));
+        assert!(observe(&mut replay, 6, "RestoreCommand", 40));
+        assert!(!observe(&mut replay, 6, "RecoveryWalStream", 41));
+    }
+}

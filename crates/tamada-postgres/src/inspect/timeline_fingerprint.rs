@@ -1,0 +1,153 @@
+//! What a timeline began with.
+//!
+//! Two members may be promoted at the very same place, to timelines of the same number, and their history files say the
+//! same. But the first record that each writes has its own time in it, and with it another checksum.
+//!
+//! One day PostgreSQL removes that WAL. Therefore what was read is kept in a file among the data: base backups and
+//! pg_rewind take it along, so that it is always about the data that it lies in.
+
+use std::fs::{self, File};
+use std::io::{Read as _, Seek as _, SeekFrom};
+use std::path::Path;
+
+use tamada_model::{Lsn, PostgresConfig, Timeline, TimelineFingerprint};
+
+use super::{history, wal_sample};
+use crate::configure::files;
+
+/// One line for each timeline that led here: its number, and its first record's checksum. The oldest come first: a copy
+/// that was cut short is still true.
+const FILE: &str = "tamada.origins";
+
+/// XLOG_BLCKSZ, unless PostgreSQL was built otherwise; then nothing is found.
+const PAGE: u64 = 8192;
+/// A page begins with its header; that of a segment's first page is longer.
+const PAGE_HEADER: u64 = 24;
+const SEGMENT_HEADER: u64 = 40;
+/// Length, transaction, place of the record before, kind, checksum.
+const RECORD_HEADER: usize = 24;
+
+/// Of a timeline that the data came through. A copy may lack the history files of all but the latest.
+pub(crate) fn find(data_dir: &Path, timeline: Timeline, segment_size: u64) -> Option<TimelineFingerprint> {
+    let fork = history::read(data_dir, timeline).and_then(|file| history::parents_in(&file.lines).pop());
+    let first = fork.and_then(|(_, start)| read(data_dir, timeline, start, segment_size));
+    first.or_else(|| read_saved(data_dir).into_iter().find(|known| known.timeline == timeline))
+}
+
+/// As [`known`], of the timeline that the server is on; from now on it is known without the WAL, too.
+pub(crate) fn find_and_save(
+    config: &PostgresConfig,
+    timeline: Timeline,
+    segment_size: u64,
+) -> Option<TimelineFingerprint> {
+    let data_dir = &config.data_dir;
+    let parents = history::parents_in(&history::read(data_dir, timeline)?.lines);
+    let before = read_saved(data_dir);
+    let known = |(timeline, (_, start)): (Timeline, &(Timeline, Lsn))| {
+        let noted = before.iter().find(|known| known.timeline == timeline);
+        read(data_dir, timeline, *start, segment_size).or(noted.copied())
+    };
+    // Where it is not known, each look comes here: the others are not read then.
+    let own = known((timeline, parents.last()?))?;
+    let ancestors = parents.iter().skip(1).map(|(parent, _)| *parent);
+    let fingerprints: Vec<TimelineFingerprint> = ancestors.zip(&parents).filter_map(known).chain([own]).collect();
+    if fingerprints != before
+        && let Err(error) =
+            files::write(config, &data_dir.join(FILE), &fingerprints.iter().map(line).collect::<String>())
+    {
+        tracing::warn!("What timeline {timeline} began with is known only as long as its WAL is here: {error}");
+    }
+    Some(own)
+}
+
+fn line(fingerprint: &TimelineFingerprint) -> String {
+    format!("{}\t{:08X}\n", fingerprint.timeline.number(), fingerprint.checksum)
+}
+
+fn read_saved(data_dir: &Path) -> Vec<TimelineFingerprint> {
+    let text = fs::read_to_string(data_dir.join(FILE)).unwrap_or_default();
+    text.split_inclusive('\n').filter_map(parse).collect()
+}
+
+fn parse(line: &str) -> Option<TimelineFingerprint> {
+    let (timeline, checksum) = line.strip_suffix('\n')?.split_once('\t')?;
+    Some(TimelineFingerprint {
+        timeline: Timeline::new(timeline.parse().ok()?)?,
+        checksum: u32::from_str_radix(checksum, 16).ok()?,
+    })
+}
+
+/// `None` where the record is not there, or lies across two pages.
+fn read(data_dir: &Path, timeline: Timeline, start: Lsn, segment_size: u64) -> Option<TimelineFingerprint> {
+    let offset = first_record(start, segment_size)?;
+    let place = wal_sample::SegmentPosition::at(start, segment_size)?;
+    let mut wal = File::open(wal_sample::path(data_dir, timeline, place)).ok()?;
+    wal.seek(SeekFrom::Start(offset)).ok()?;
+    let mut header = [0; RECORD_HEADER];
+    wal.read_exact(&mut header).ok()?;
+    checksum(&header, start).map(|checksum| TimelineFingerprint { timeline, checksum })
+}
+
+/// Where in the segment the first record behind that place is.
+fn first_record(start: Lsn, segment_size: u64) -> Option<u64> {
+    let at = start.bytes().next_multiple_of(8) % segment_size;
+    let at = match (at, at % PAGE) {
+        (0, _) => SEGMENT_HEADER,
+        (_, 0) => at + PAGE_HEADER,
+        (_, _) => at,
+    };
+    (at % PAGE + RECORD_HEADER as u64 <= PAGE).then_some(at)
+}
+
+/// What is left from another use of the file points elsewhere.
+fn checksum(header: &[u8; RECORD_HEADER], start: Lsn) -> Option<u32> {
+    let number = |from: usize| u32::from_ne_bytes(std::array::from_fn(|at| header[from + at]));
+    let before = u64::from_ne_bytes(std::array::from_fn(|at| header[8 + at]));
+    let length = number(0) as usize;
+    (length >= RECORD_HEADER && (1..start.bytes()).contains(&before)).then(|| number(20))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn first_record_follows_the_page_header() {
+        let size = 16 << 20;
+        for (start, found) in
+            [(0x152_D680, Some(0x52_D680)), (0x100_0000, Some(40)), (0x150_2000, Some(0x50_2018)), (0x150_1FF0, None)]
+        {
+            assert_eq!(first_record(Lsn::new(start), size), found, "{start:x}");
+        }
+    }
+
+    #[test]
+    fn truncated_line_is_ignored() {
+        let fingerprint = TimelineFingerprint { timeline: Timeline::FIRST.next(), checksum: 0x0A1B_2C3D };
+        let whole = line(&fingerprint);
+        assert_eq!(parse(&whole), Some(fingerprint));
+        for end in 0..whole.len() {
+            assert_eq!(parse(&whole[..end]), None, "{:?}", &whole[..end]);
+        }
+    }
+
+    #[test]
+    fn the_fingerprints_of_format_1_are_read() {
+        let data_dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fixtures/format-1/agent");
+        let read: Vec<_> = read_saved(&data_dir)
+            .iter()
+            .map(|fingerprint| (fingerprint.timeline.number(), fingerprint.checksum))
+            .collect();
+        assert_eq!(read, [(2, 0x8409_9B64), (3, 0x29A0_7C51)]);
+    }
+
+    #[test]
+    fn zeroed_header_is_not_a_record() {
+        let mut header = [0; RECORD_HEADER];
+        assert_eq!(checksum(&header, Lsn::new(0x152_D680)), None);
+        header[0] = 42;
+        header[8] = 1;
+        header[20] = 7;
+        assert_eq!(checksum(&header, Lsn::new(0x152_D680)), Some(7));
+    }
+}

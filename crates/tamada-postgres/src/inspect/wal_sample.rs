@@ -1,0 +1,110 @@
+//! The last WAL of ours, byte for byte.
+//!
+//! Two members may be promoted at the very same place; their history files then say the same, although each wrote WAL of
+//! its own from there on. What tells them apart is that WAL: the first record of a timeline has its time in it.
+
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+
+use tamada_model::{Lsn, Timeline, WalBytes};
+
+/// Enough to hold several records, and little to send.
+const LENGTH: usize = 8 * 1024;
+
+/// A stretch of one WAL segment.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct WalSample {
+    pub offset: usize,
+    pub bytes: Vec<u8>,
+}
+
+/// The segment in which the last byte before `end` lies, and how much of it that is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct SegmentPosition {
+    number: u64,
+    segment_size: u64,
+    pub length: usize,
+}
+
+impl SegmentPosition {
+    pub(crate) fn before(end: Lsn, segment_size: u64) -> Option<Self> {
+        let last = end.bytes().checked_sub(1).filter(|_| segment_size.is_power_of_two())?;
+        let length = usize::try_from(last % segment_size + 1).ok()?;
+        Some(Self { number: last / segment_size, segment_size, length })
+    }
+
+    /// Up to and with the byte at that place.
+    pub(crate) fn at(position: Lsn, segment_size: u64) -> Option<Self> {
+        Self::before(position + WalBytes::new(1), segment_size)
+    }
+
+    /// In this segment and in each that follows.
+    pub(crate) fn onwards(self) -> impl Iterator<Item = Self> {
+        (self.number..).map(move |number| Self { number, ..self })
+    }
+
+    pub(crate) fn end_of_segment(&self) -> Lsn {
+        Lsn::new((self.number + 1) * self.segment_size)
+    }
+
+    pub(crate) fn file_name(&self, timeline: Timeline) -> String {
+        let segments_per_4gb = (1 << 32) / self.segment_size;
+        format!("{:08X}{:08X}{:08X}", timeline.number(), self.number / segments_per_4gb, self.number % segments_per_4gb)
+    }
+}
+
+pub(crate) fn path(data_dir: &Path, timeline: Timeline, position: SegmentPosition) -> PathBuf {
+    data_dir.join("pg_wal").join(position.file_name(timeline))
+}
+
+/// The last bytes at this place that are not zero: behind a forced switch a segment is empty to its end.
+pub(crate) fn read(data_dir: &Path, timeline: Timeline, position: SegmentPosition) -> io::Result<WalSample> {
+    let mut bytes = vec![0; position.length];
+    File::open(path(data_dir, timeline, position))?.read_exact(&mut bytes)?;
+    Ok(trailing_sample(bytes))
+}
+
+fn trailing_sample(mut bytes: Vec<u8>) -> WalSample {
+    let end = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+    bytes.truncate(end);
+    let offset = end.saturating_sub(LENGTH);
+    WalSample { offset, bytes: bytes.split_off(offset) }
+}
+
+/// As `encode(…, 'hex')` shows it.
+pub(crate) fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SIZE: u64 = 16 << 20;
+
+    fn position_before(end: &str) -> SegmentPosition {
+        SegmentPosition::before(Lsn::parse(end).unwrap(), SIZE).unwrap()
+    }
+
+    #[test]
+    fn position_is_in_the_segment_of_the_last_byte() {
+        let second = Timeline::FIRST.next();
+        assert_eq!(position_before("0/152D680").file_name(second), "000000020000000000000001");
+        assert_eq!(position_before("0/152D680").length, 0x52D680);
+        assert_eq!(position_before("3/FF000001").file_name(second), "0000000200000003000000FF");
+        let full = position_before("0/2000000");
+        assert_eq!((full.file_name(second).as_str(), full.length), ("000000020000000000000001", SIZE as usize));
+        assert_eq!(SegmentPosition::before(Lsn::ZERO, SIZE), None);
+    }
+
+    #[test]
+    fn trailing_zeros_are_skipped() {
+        let mut bytes = vec![7; 3];
+        bytes.resize(100, 0);
+        assert_eq!(trailing_sample(bytes), WalSample { offset: 0, bytes: vec![7; 3] });
+        let long = trailing_sample(vec![1; LENGTH + 5]);
+        assert_eq!((long.offset, long.bytes.len()), (5, LENGTH));
+        assert_eq!(hex(&[1, 0xAB]), "01ab");
+    }
+}

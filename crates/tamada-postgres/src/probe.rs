@@ -1,0 +1,374 @@
+//! One look at everything: files, process, and what the server says, in bounded time (architecture.md 6).
+//!
+//! A look never waits longer than it may. What did not answer in time is a fact of its own: a volume that hangs is
+//! `Unreadable`, a server that hangs is `Silent`.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tamada_model::{
+    DataDir, DataDirInfo, Live, Lsn, PendingNames, PostgresFacts, Probe, Process, RecoveryStatus, State, Timeline,
+    TimelineFingerprint,
+};
+
+use crate::clock::{Deadline, now};
+use crate::configure::converge;
+use crate::inspect::data_dir::{self, Contents, Files};
+use crate::inspect::{control, history, monitor, replication_commands, timeline_fingerprint};
+use crate::process::pid_file::Status;
+use crate::process::postmaster::Postmaster;
+use crate::tools::Tool;
+use crate::{PgError, Postgres};
+
+/// Two small files.
+const FINGERPRINT_TIMEOUT: Duration = Duration::from_secs(1);
+
+const TIMED_OUT: &str = "no answer in time";
+/// How long a monitoring query waits for another one to release the kept connection.
+const TURN_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// What is asked of a look.
+#[derive(Clone, Copy, Debug)]
+pub struct ProbeOptions {
+    /// The leader's timeline; a standby's cached one is asked anew if it differs, or if nobody leads (postgres.md 3.7).
+    pub leader_timeline: Option<Timeline>,
+    /// The look takes no longer than this.
+    pub timeout: Duration,
+}
+
+impl Postgres {
+    /// What is true now, as far as it could be learnt in time.
+    pub async fn probe(&self, look: ProbeOptions) -> PostgresFacts {
+        let deadline = Deadline::after(look.timeout);
+        let (config, markers) = (self.config(), self.0.markers.clone());
+        // Half of the time at most, so that a hanging volume leaves some for the server.
+        let watched = self.shared().schedule.watched();
+        let read = move || (data_dir::scan(&config.data_dir, &markers), converge::fingerprint(&watched));
+        let read = self.0.disk.probes.run(look.timeout / 2, read).await;
+        let fingerprint = read.as_ref().ok().map(|(_, fingerprint)| *fingerprint);
+        let files = read.map(|(files, _)| files);
+        let (data, process, status) = match files {
+            Ok(Files::Present(contents)) => self.probe_existing_data(*contents, deadline).await,
+            Ok(Files::Empty) => {
+                self.forget_data();
+                (DataDir::Empty, self.known_process(), Status::Unknown)
+            }
+            Ok(Files::Unreadable(why)) => (DataDir::Unreadable(why), self.known_process(), Status::Unknown),
+            Err(error) => (DataDir::Unreadable(error.to_string()), self.known_process(), Status::Unknown),
+        };
+        let answers = self.query_server(status, look.leader_timeline, deadline).await;
+        self.update_start_state(&answers).await;
+        if let (Some(fingerprint), DataDir::DataDirInfo(_)) = (fingerprint, &data) {
+            self.converge_if_needed(fingerprint);
+        }
+        let data = self.with_fingerprint(data, &answers, deadline).await;
+        let can_rewind = self.can_rewind(deadline).await;
+        let shared = self.shared();
+        PostgresFacts {
+            observed_at: now(),
+            data,
+            process,
+            probe: answers,
+            state: shared.state,
+            role: shared.role,
+            pending_restart: shared.pending_restart.clone(),
+            pending_configuration: shared.pending.all(),
+            callback_called: shared.callback_called,
+            can_rewind,
+            discarded: shared.discarded,
+            copied_slots: shared.slot_copies.proofs.found().cloned(),
+        }
+    }
+
+    async fn probe_existing_data(&self, contents: Contents, deadline: Deadline) -> (DataDir, Process, Status) {
+        self.shared().major = contents.major;
+        let postmaster = self.track_postmaster(contents.pid_file.as_ref());
+        let fresh = postmaster.is_none();
+        if fresh || self.shared().control.is_none() {
+            self.refresh_control(deadline).await;
+        }
+        let status = contents.pid_file.as_ref().map_or(Status::Unknown, |file| file.status);
+        let newest_timeline = self.newest_in_files(deadline).await;
+        let shared = self.shared();
+        let present = DataDirInfo {
+            major: contents.major,
+            system_id: shared.system_id,
+            control: shared.control.clone(),
+            backup_label: contents.backup_label,
+            recovery_configured: contents.recovery_configured,
+            unfinished_rewind: contents.unfinished_rewind,
+            newest_timeline,
+            history: Vec::new(),
+            fingerprint: None,
+            received_fingerprint: None,
+        };
+        drop(shared);
+        (DataDir::DataDirInfo(Box::new(present)), self.known_process(), status)
+    }
+
+    async fn newest_in_files(&self, deadline: Deadline) -> Option<Timeline> {
+        let from = self.shared().control.as_ref()?.timeline()?;
+        let data_dir = self.data_dir();
+        self.0.disk.probes.run(deadline.left() / 2, move || history::newest(&data_dir, from)).await.ok()
+    }
+
+    /// Read once for each timeline, unless nobody knows it any more.
+    async fn with_fingerprint(&self, mut data: DataDir, answers: &Probe, deadline: Deadline) -> DataDir {
+        let timeline = answers.live().and_then(|live| match &live.recovery {
+            RecoveryStatus::Primary { timeline, .. } => Some(*timeline),
+            RecoveryStatus::Standby(standby) => standby.timeline,
+        });
+        let (DataDir::DataDirInfo(present), Some(timeline)) = (&mut data, timeline) else { return data };
+        let known = self.shared().fingerprint.filter(|origin| origin.timeline == timeline);
+        present.fingerprint = match (known, present.control.as_ref().and_then(control::segment_size)) {
+            (None, Some(segment_size)) if timeline != Timeline::FIRST => {
+                let config = self.config();
+                let find = move || timeline_fingerprint::find_and_save(&config, timeline, segment_size);
+                self.0.disk.probes.run(deadline.left() / 2, find).await.ok().flatten()
+            }
+            (known, _) => known,
+        };
+        self.shared().fingerprint = present.fingerprint;
+        present.history = self.history(timeline, deadline).await;
+        if let Some(newest) = present.newest_timeline.filter(|newest| *newest > timeline) {
+            present.received_fingerprint = self.received_fingerprint(timeline, newest, deadline).await;
+        }
+        data
+    }
+
+    /// Where the timelines before this one were left; read once for each.
+    async fn history(&self, timeline: Timeline, deadline: Deadline) -> Vec<(Timeline, Lsn)> {
+        let known = self.shared().history.clone().filter(|(of, _)| *of == timeline);
+        if timeline == Timeline::FIRST || known.is_some() {
+            return known.map(|(_, history)| history).unwrap_or_default();
+        }
+        let data_dir = self.data_dir();
+        let read = move || history::read(&data_dir, timeline).map(|file| history::parents_in(&file.lines));
+        let found = self.0.disk.probes.run(deadline.left() / 2, read).await.ok().flatten();
+        self.shared().history = found.clone().map(|history| (timeline, history));
+        found.unwrap_or_default()
+    }
+
+    /// The newest timeline may be known by its history file only.
+    async fn received_fingerprint(
+        &self,
+        replayed: Timeline,
+        newest: Timeline,
+        deadline: Deadline,
+    ) -> Option<TimelineFingerprint> {
+        let segment_size = self.shared().control.as_ref().and_then(control::segment_size)?;
+        let data_dir = self.data_dir();
+        let later = (replayed.number() + 1..=newest.number()).rev().filter_map(Timeline::new);
+        let known =
+            move || later.into_iter().find_map(|later| timeline_fingerprint::find(&data_dir, later, segment_size));
+        self.0.disk.probes.run(deadline.left() / 2, known).await.ok().flatten()
+    }
+
+    /// Of a timeline that our data came through; `None` where its first record was gone before we looked.
+    ///
+    /// # Errors
+    ///
+    /// The disk does not answer in time.
+    pub async fn timeline_fingerprint(&self, timeline: Timeline) -> Result<Option<TimelineFingerprint>, PgError> {
+        let Some(segment_size) = self.shared().control.as_ref().and_then(control::segment_size) else {
+            return Ok(None);
+        };
+        let data_dir = self.data_dir();
+        self.0
+            .disk
+            .probes
+            .run(FINGERPRINT_TIMEOUT, move || timeline_fingerprint::find(&data_dir, timeline, segment_size))
+            .await
+    }
+
+    /// What was known of a directory that is gone, or about to be replaced.
+    pub(crate) fn forget_data(&self) {
+        let mut shared = self.shared();
+        shared.system_id = None;
+        shared.control = None;
+        shared.major = None;
+        shared.timeline = None;
+        shared.fingerprint = None;
+        shared.history = None;
+        shared.discarded = None;
+    }
+
+    /// Runs pg_controldata and remembers what it said. Not while a copy is being made (postgres.md 6.1).
+    pub(crate) async fn refresh_control(&self, deadline: Deadline) {
+        if self.state() == State::CreatingReplica {
+            return;
+        }
+        let timeout = deadline.left();
+        match control::run_pg_controldata(self.tools(), &self.data_dir(), timeout).await {
+            Ok(data) => {
+                let mut shared = self.shared();
+                shared.system_id = data.system_id;
+                shared.control = Some(data.control);
+            }
+            Err(error) => {
+                tracing::error!("Error when calling pg_controldata: {}", error.with_causes());
+                self.shared().control = None;
+            }
+        }
+    }
+
+    fn known_process(&self) -> Process {
+        match self.postmaster() {
+            Some(postmaster) => Process::Running { pid: postmaster.pid as u32, started: postmaster.started },
+            None => Process::Absent,
+        }
+    }
+
+    async fn query_server(&self, status: Status, leader: Option<Timeline>, deadline: Deadline) -> Probe {
+        let Some(postmaster) = self.postmaster() else { return Probe::Skipped };
+        match self.state() {
+            State::Stopping => return Probe::Skipped,
+            // It says so itself; a connection would only add a complaint to its log.
+            State::Starting | State::BootstrapStarting | State::Restarting
+                if status == Status::Starting || status == Status::Unknown =>
+            {
+                return Probe::Rejecting;
+            }
+            State::InitDb
+            | State::InitDbFailed
+            | State::CustomBootstrap
+            | State::CustomBootstrapFailed
+            | State::CreatingReplica
+            | State::Running
+            | State::Starting
+            | State::BootstrapStarting
+            | State::StartFailed
+            | State::Restarting
+            | State::RestartFailed
+            | State::Stopped
+            | State::StopFailed
+            | State::Crashed => {}
+        }
+        let result = deadline.bound(self.query_with_retry(&postmaster)).await;
+        let (mut answers, error) = match result {
+            Some(Ok(live)) => (Probe::Live(Box::new(live)), None),
+            Some(Err(error @ PgError::Rejecting { .. })) => (Probe::Rejecting, Some(error.with_causes())),
+            Some(Err(error)) => (Probe::Failed { error: error.with_causes() }, Some(error.with_causes())),
+            None => (Probe::Failed { error: TIMED_OUT.to_owned() }, Some(TIMED_OUT.to_owned())),
+        };
+        self.log_query_error(error, &answers);
+        if let Probe::Live(live) = &mut answers
+            && let RecoveryStatus::Standby(standby) = &mut live.recovery
+        {
+            // A postmaster that hangs takes no new connections, while the kept one still answers.
+            let result = deadline.bound(self.standby_timeline(leader)).await;
+            standby.timeline = result.unwrap_or_else(|| self.shared().timeline);
+            self.shared().slot_copies.proofs.observe(live, now());
+        }
+        answers
+    }
+
+    /// The monitoring query is tried at most twice: a connection may have been closed since the last look (2.5).
+    async fn query_with_retry(&self, postmaster: &Postmaster) -> Result<Live, PgError> {
+        // A query that hangs is not waited for: this one then opens a connection of its own.
+        let _turn = tokio::time::timeout(TURN_TIMEOUT, self.0.monitoring.lock()).await;
+        match self.query_once(postmaster).await {
+            Err(PgError::Unreachable { .. } | PgError::TimedOut(_)) => self.query_once(postmaster).await,
+            other => other,
+        }
+    }
+
+    /// Logs why the monitoring query fails, whatever the HA cycle decides: once for each new error, and when it ends.
+    fn log_query_error(&self, error: Option<String>, answers: &Probe) {
+        let previous = std::mem::replace(&mut self.shared().query_error, error.clone());
+        match error {
+            _ if error == previous => {}
+            None => tracing::info!("the agent can query PostgreSQL again"),
+            // A server that starts or stops is no fault.
+            Some(error) if *answers == Probe::Rejecting => tracing::info!("{error}"),
+            Some(error) => tracing::error!("the agent cannot query PostgreSQL: {error}"),
+        }
+    }
+
+    pub(crate) async fn query_once(&self, postmaster: &Postmaster) -> Result<Live, PgError> {
+        let mut client = self.heartbeat(postmaster.pid).await?;
+        // Who ends meanwhile may have changed what was just told.
+        let is_changing = self.0.sync_names_writers.load(Ordering::Relaxed) > 0;
+        let mut live = monitor::query(&mut client).await?;
+        self.resolve_aliases(&mut live.synchronous.names);
+        live.synchronous.pending = match is_changing {
+            true => PendingNames::BeingWritten,
+            false => self.pending_sync_names(&live),
+        };
+        self.keep_heartbeat(postmaster.pid, client);
+        if let RecoveryStatus::Standby(standby) = &mut live.recovery {
+            self.check_local_wal(standby, now()).await;
+        }
+        let mut shared = self.shared();
+        shared.server_version = Some(live.server_version);
+        shared.slots = Some(live.slots.clone());
+        shared.receiver = live.standby().and_then(|standby| standby.receiver.clone());
+        drop(shared);
+        self.watch_senders(&live);
+        Ok(live)
+    }
+
+    /// 1. a is promoted, writes, and is lost at once. b received all of it while its agent could not read the store.
+    /// 2. b is back, and nobody leads. It says that it is on the timeline that was a's before, as it last heard.
+    /// 3. c, which has less, asks b. By its timeline b has no say: c leads without what a wrote.
+    ///
+    /// Therefore the cached one is believed only as long as it is the leader's; else it is asked on a replication
+    /// connection (postgres.md 3.7). The original keeps it while nobody leads. Nor is it believed unless the same is
+    /// streamed: the leader of a standby cluster goes back to the timeline of its source.
+    pub(crate) async fn standby_timeline(&self, leader: Option<Timeline>) -> Option<Timeline> {
+        let (cached, streams) = {
+            let shared = self.shared();
+            (shared.timeline, shared.receiver.as_ref().is_some_and(|receiver| receiver.timeline == leader))
+        };
+        if cached.is_some() && cached == leader && streams {
+            return cached;
+        }
+        let result = async { replication_commands::identify(&mut self.connect_replication_locally().await?).await };
+        match result.await {
+            Ok(identity) => self.shared().timeline = Some(identity.timeline),
+            Err(error) => tracing::warn!("Could not ask our own timeline: {}", error.with_causes()),
+        }
+        self.shared().timeline
+    }
+
+    /// A start-up that was left to itself may have ended meanwhile, either way (postgres.md 7.4, 3.3).
+    async fn update_start_state(&self, answers: &Probe) {
+        if self.is_busy() {
+            // The job at work judges that itself.
+            return;
+        }
+        let starting = self.state().is_starting();
+        match answers {
+            Probe::Live(_) if starting => self.on_started().await,
+            Probe::Skipped if starting => self.set_state(State::StartFailed),
+            Probe::Rejecting if self.state() == State::Running => self.set_state(State::Starting),
+            Probe::Live(_) | Probe::Skipped | Probe::Rejecting | Probe::Failed { .. } => {}
+        }
+    }
+
+    /// ha-loop.md 23.1
+    async fn can_rewind(&self, deadline: Deadline) -> bool {
+        if !self.config().use_pg_rewind {
+            return false;
+        }
+        let suited = self.shared().control.as_ref().is_some_and(|control| control.wal_log_hints || control.checksums);
+        suited && self.rewind_works(deadline).await
+    }
+
+    async fn rewind_works(&self, deadline: Deadline) -> bool {
+        if let Some(known) = self.shared().rewind_works {
+            return known;
+        }
+        let timeout = deadline.left();
+        let command = crate::process::child::command(&self.tools().path(Tool::PgRewind));
+        let result =
+            crate::process::child::output(crate::process::child::with_args(command, ["--help"]), timeout).await;
+        if matches!(result, Err(PgError::TimedOut(_))) {
+            // A busy machine, or a look that came late to this: no answer for ever.
+            return false;
+        }
+        let works = result.is_ok_and(|output| output.ok());
+        self.shared().rewind_works = Some(works);
+        works
+    }
+}

@@ -1,0 +1,100 @@
+//! What the operator reads in the log: who leads the store, whom the leader does not hear, and whether this node hears a
+//! majority. Each is told when it is new, and silence only when it lasts: an election is no news of that kind.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::Node;
+use super::status::Leader;
+use crate::clock;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Silence that lasts: longer than elections, and than a busy machine usually keeps anybody waiting.
+const WARN_AFTER: Duration = Duration::from_secs(3);
+
+/// What was told last.
+struct Logged {
+    leader: Leader,
+    /// Since when this one has led. Stale: others would be called silent whom a new leader has not asked yet.
+    leader_since: Duration,
+    /// When a majority was heard last. Set with each look.
+    majority_at: Duration,
+    without_majority: bool,
+    /// Addresses that this node, as leader, does not hear.
+    unreachable: BTreeSet<String>,
+}
+
+pub(super) async fn log_changes(node: Arc<Node>) {
+    let now = clock::now();
+    let mut logged = Logged {
+        leader: Leader::Unknown,
+        leader_since: now,
+        majority_at: now,
+        without_majority: false,
+        unreachable: BTreeSet::new(),
+    };
+    let mut metrics = node.raft.server_metrics();
+    loop {
+        if node.machine.cluster().is_some() {
+            node.log_leader(&mut logged);
+            node.log_quorum(&mut logged);
+            node.log_unreachable(&mut logged);
+        }
+        tokio::select! {
+            () = sleep(CHECK_INTERVAL) => {}
+            // An error says that the consensus has stopped; then there is no more news.
+            changed = metrics.changed() => if changed.is_err() { return },
+        }
+    }
+}
+
+impl Node {
+    fn log_leader(&self, logged: &mut Logged) {
+        let leader = self.leader();
+        if leader == logged.leader {
+            return;
+        }
+        let term = self.raft.metrics().borrow().current_term;
+        match &leader {
+            Leader::Me => tracing::info!("this node leads the store in term {term}"),
+            Leader::Other { address, .. } => tracing::info!("{address} leads the store in term {term}"),
+            // Either somebody is elected soon, or a majority is missing, which is told by itself.
+            Leader::Unknown => return,
+        }
+        (logged.leader, logged.leader_since) = (leader, clock::now());
+    }
+
+    fn log_quorum(&self, logged: &mut Logged) {
+        let now = clock::now();
+        if self.has_quorum() {
+            logged.majority_at = now;
+            if logged.without_majority {
+                tracing::info!("a majority of the store's voters is heard again");
+            }
+            logged.without_majority = false;
+        } else if !logged.without_majority && now.saturating_sub(logged.majority_at) >= WARN_AFTER {
+            tracing::warn!("{}", self.unavailable_reason());
+            logged.without_majority = true;
+        }
+    }
+
+    fn log_unreachable(&self, logged: &mut Logged) {
+        if self.leader() != Leader::Me {
+            return logged.unreachable.clear();
+        }
+        let tenure = clock::now().saturating_sub(logged.leader_since);
+        for (node, addr) in self.membership().nodes().filter(|(node, _)| **node != self.me) {
+            let since_contact = self.contacts.ago(*node).unwrap_or(tenure).min(tenure);
+            if since_contact < WARN_AFTER {
+                if logged.unreachable.remove(&addr.address) {
+                    tracing::info!("{} is heard again", addr.address);
+                }
+            } else if logged.unreachable.insert(addr.address.clone()) {
+                tracing::warn!("{} has not been heard for {} s", addr.address, since_contact.as_secs());
+            }
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! What a node answers to the others: the consensus' messages, errands, introductions and watches.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use prost::Message;
+use tokio::sync::mpsc;
+
+use super::Node;
+use crate::codec;
+use crate::consensus::{Quorum, message};
+use crate::peers::Rpc;
+use crate::request::{RequestEnvelope, WatchMessage, response_to_bytes};
+use crate::transport::{Handler, Identity};
+
+/// News of a watch that wait for the connection.
+const QUEUE: usize = 64;
+
+/// A node, as others reach it. Empty until the node has started.
+pub(super) struct RpcHandler(pub Arc<std::sync::OnceLock<Arc<Node>>>, pub Arc<dyn Fn() -> Identity + Send + Sync>);
+
+impl Handler for RpcHandler {
+    fn identity(&self) -> Identity {
+        (self.1)()
+    }
+
+    /// Nodes of another store are turned away; a node without one may ask to join.
+    fn admit(&self, peer: &Identity) -> Result<(), String> {
+        let own = self.identity();
+        match (own.cluster, peer.cluster) {
+            (Some(ours), Some(theirs)) if ours != theirs => Err(format!(
+                "{} belongs to the store {ours:016x}, and {} to the store {theirs:016x}: if the latter is to join the \
+                 former, stop it and move its raft.data_dir away",
+                own.address, peer.address
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    fn call(&self, peer: &Identity, kind: u16, body: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
+        let (node, peer) = (self.0.get().cloned(), peer.clone());
+        Box::pin(async move {
+            let node = node.ok_or("this node is starting")?;
+            let kind = Rpc::of(kind).ok_or("a request that this version does not know")?;
+            node.handle_rpc(&peer, kind, body).await.map(Bytes::from)
+        })
+    }
+
+    fn stream(
+        &self,
+        _: &Identity,
+        kind: u16,
+        body: Bytes,
+    ) -> BoxFuture<'static, Result<mpsc::Receiver<Bytes>, String>> {
+        let node = self.0.get().cloned();
+        Box::pin(async move {
+            let node = node.ok_or("this node is starting")?;
+            match Rpc::of(kind) {
+                Some(Rpc::Watch) => node.serve_watch(&body),
+                Some(
+                    Rpc::Append
+                    | Rpc::Vote
+                    | Rpc::Snapshot
+                    | Rpc::PreVote
+                    | Rpc::Heartbeat
+                    | Rpc::Request
+                    | Rpc::Introduction,
+                )
+                | None => Err("a request that this version does not know".to_owned()),
+            }
+        })
+    }
+}
+
+impl Node {
+    async fn handle_rpc(&self, peer: &Identity, kind: Rpc, body: Bytes) -> Result<Vec<u8>, String> {
+        match kind {
+            Rpc::Append => {
+                let (to, quorum, request) = message::append_from_bytes(&body).map_err(text)?;
+                self.check_recipient(to)?;
+                self.contacts.record(peer.node);
+                self.ticker.on_leader_message(&request.vote, quorum);
+                let response = self.raft.append_entries(request).await.map_err(text)?;
+                Ok(message::append_reply_to_bytes(&response))
+            }
+            Rpc::Vote => {
+                let (to, request) = message::vote_from_bytes(&body).map_err(text)?;
+                self.check_recipient(to)?;
+                self.contacts.record(peer.node);
+                self.ticker.on_vote_request();
+                let response = self.raft.vote(request).await.map_err(text)?;
+                Ok(message::vote_reply_to_bytes(&response))
+            }
+            Rpc::Snapshot => {
+                let (to, vote, snapshot) = message::snapshot_from_bytes(&body).map_err(text)?;
+                self.check_recipient(to)?;
+                self.contacts.record(peer.node);
+                self.ticker.on_leader_message(&vote, Quorum::Held);
+                let response = self.raft.install_full_snapshot(vote, snapshot).await.map_err(text)?;
+                Ok(message::snapshot_reply_to_bytes(&response))
+            }
+            Rpc::PreVote => {
+                let (to, pre_vote) = message::pre_vote_from_bytes(&body).map_err(text)?;
+                self.check_recipient(to)?;
+                self.contacts.record(peer.node);
+                Ok(message::pre_vote_reply_to_bytes(self.ticker.grants_pre_vote(&pre_vote)))
+            }
+            Rpc::Heartbeat => {
+                let (to, vote) = message::heartbeat_from_bytes(&body).map_err(text)?;
+                self.check_recipient(to)?;
+                self.contacts.record(peer.node);
+                self.ticker.on_leader_message(&vote, Quorum::Held);
+                Ok(Vec::new())
+            }
+            Rpc::Request => {
+                let envelope = RequestEnvelope::from_bytes(&body).map_err(text)?;
+                Ok(response_to_bytes(&self.run(envelope).await))
+            }
+            Rpc::Introduction => Ok(self.introduction().encode_to_vec()),
+            Rpc::Watch => Err("a watch is a stream".to_owned()),
+        }
+    }
+
+    /// A node that lost its disk is another one, and must not answer for the one that it was.
+    fn check_recipient(&self, to: u64) -> Result<(), String> {
+        if to == self.me {
+            return Ok(());
+        }
+        Err(format!("the node at {} is not the one that was here before: it has lost its disk", self.config.self_addr))
+    }
+
+    fn serve_watch(self: Arc<Self>, what: &[u8]) -> Result<mpsc::Receiver<Bytes>, String> {
+        let range = codec::decode_range(what).map_err(text)?;
+        let mut watch = self.watch(range.keys, range.at).map_err(text)?;
+        let (sender, receiver) = mpsc::channel(QUEUE);
+        tokio::spawn(async move {
+            let mut message = WatchMessage::Started(watch.start_revision());
+            loop {
+                let is_last = matches!(message, WatchMessage::End(_));
+                if sender.send(message.to_bytes().into()).await.is_err() || is_last {
+                    return;
+                }
+                message = tokio::select! {
+                    next = watch.next() => next.map_or_else(WatchMessage::End, WatchMessage::Changes),
+                    () = sender.closed() => return,
+                };
+            }
+        });
+        Ok(receiver)
+    }
+}
+
+fn text(error: impl std::fmt::Display) -> String {
+    error.to_string()
+}

@@ -1,0 +1,232 @@
+//! What this node knows of the others: who leads, who is heard, and whether that is a majority.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use openraft::{LogIdOptionExt, ServerState};
+
+use super::Node;
+use crate::client::{LocalStatus, MemberStatus, StoreStatus};
+use crate::clock;
+use crate::consensus::{ELECTION_TIME, Membership};
+use crate::disk::Health;
+use crate::request::{Hop, Reply, Request, RequestEnvelope};
+
+/// Who leads the consensus, as far as we know.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum Leader {
+    Me,
+    Other { node: u64, address: String },
+    Unknown,
+}
+
+/// Who is silent for longer than an election takes is not counted on.
+const CONTACT_TIMEOUT: Duration = ELECTION_TIME;
+/// How long a node waits for the leader's account of the members when it is asked for its status.
+const LEADER_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// When each of the other nodes was last heard: an answer of it, or a question.
+#[derive(Default)]
+pub(super) struct Contacts(Mutex<BTreeMap<u64, Duration>>);
+
+impl Contacts {
+    pub fn record(&self, node: u64) {
+        self.0.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).insert(node, clock::now());
+    }
+
+    pub fn ago(&self, node: u64) -> Option<Duration> {
+        let contacts = self.0.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        contacts.get(&node).map(|at| clock::now().saturating_sub(*at))
+    }
+
+    pub fn is_recent(&self, node: u64) -> bool {
+        self.ago(node).is_some_and(|ago| ago < CONTACT_TIMEOUT)
+    }
+}
+
+impl Node {
+    pub(super) fn leader(&self) -> Leader {
+        let metrics = self.raft.server_metrics();
+        let metrics = metrics.borrow();
+        match metrics.current_leader {
+            Some(node) if node == self.me && metrics.state == ServerState::Leader => Leader::Me,
+            Some(node) if node != self.me => match metrics.membership_config.membership().get_node(&node) {
+                Some(addr) => Leader::Other { node, address: addr.address.clone() },
+                None => Leader::Unknown,
+            },
+            Some(_) | None => Leader::Unknown,
+        }
+    }
+
+    /// The members as the log has them, confirmed or not.
+    pub(super) fn membership(&self) -> Membership {
+        self.raft.server_metrics().borrow().membership_config.membership().clone()
+    }
+
+    pub(super) fn has_live_leader(&self) -> bool {
+        match self.leader() {
+            Leader::Me => true,
+            Leader::Other { .. } => self.ticker.since_leader_contact() < CONTACT_TIMEOUT,
+            Leader::Unknown => false,
+        }
+    }
+
+    /// Voters that answer or ask, this node among them, are enough to decide; or the leader is heard, which falls silent
+    /// when it hears no majority itself (see `consensus::pulse`).
+    pub(super) fn has_quorum(&self) -> bool {
+        match self.leader() {
+            Leader::Other { .. } => self.has_live_leader(),
+            Leader::Me | Leader::Unknown => self.majority_reachable(&self.membership().voter_ids().collect::<Vec<_>>()),
+        }
+    }
+
+    /// Whether those of these voters that we hear are a majority of them.
+    pub(super) fn majority_reachable(&self, voters: &[u64]) -> bool {
+        let contacts = voters.iter().filter(|node| **node == self.me || self.contacts.is_recent(**node)).count();
+        contacts * 2 > voters.len()
+    }
+
+    pub(super) fn unavailable_reason(&self) -> String {
+        if let Some(join_error) = self.join_error() {
+            return join_error;
+        }
+        let membership = self.membership();
+        let unreachable = |node: &u64| *node != self.me && !self.contacts.is_recent(*node);
+        let address = |node| membership.get_node(&node).map_or_else(String::new, |addr| addr.address.clone());
+        let unreachable: Vec<String> = membership.voter_ids().filter(unreachable).map(address).collect();
+        let own = &self.config.self_addr;
+        if membership.voter_ids().next().is_none() {
+            return format!("{own} waits for its store to be founded");
+        }
+        if membership.get_node(&self.me).is_none() {
+            return format!("{own} is no member of its store any more");
+        }
+        match self.leader() {
+            _ if !self.has_quorum() => {
+                format!(
+                    "{} hears no majority of the store's voters: {} silent",
+                    self.config.self_addr,
+                    unreachable.join(", ")
+                )
+            }
+            Leader::Other { address, .. } => format!("the store's leader {address} does not answer"),
+            Leader::Me => format!("no majority confirmed in time; silent: {}", unreachable.join(", ")),
+            Leader::Unknown => "the store's voters are electing a leader".to_owned(),
+        }
+    }
+
+    pub(super) fn join_error(&self) -> Option<String> {
+        self.join_error.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).clone()
+    }
+
+    pub(super) fn set_join_error(&self, join_error: Option<String>) {
+        *self.join_error.lock().unwrap_or_else(|poisoned| poisoned.into_inner()) = join_error;
+    }
+
+    pub(super) fn local_status(&self) -> Option<LocalStatus> {
+        if self.is_excluded() {
+            return None;
+        }
+        Some(LocalStatus {
+            cluster: self.machine.cluster()?,
+            node: self.me,
+            term: self.raft.metrics().borrow().current_term,
+            revision: self.machine.revision(),
+            quorum: self.has_quorum(),
+        })
+    }
+
+    /// Our own account; for what only the leader knows, the leader's.
+    pub(super) async fn status(&self) -> StoreStatus {
+        let mut status = self.own_status();
+        if let Leader::Other { address, .. } = self.leader() {
+            let envelope = RequestEnvelope { request: Request::Status, timeout: LEADER_STATUS_TIMEOUT, hop: Hop::Last };
+            let peer = self.peers.at(&address);
+            let response = tokio::time::timeout(LEADER_STATUS_TIMEOUT, peer.run(&envelope)).await;
+            if let Ok(Ok(Ok(Reply::Status(from_leader)))) = response {
+                status.members = from_leader.members;
+            }
+        }
+        status
+    }
+
+    pub(super) fn own_status(&self) -> StoreStatus {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow().clone();
+        let leader = self.leader();
+        let membership = metrics.membership_config.membership();
+        let voters: Vec<u64> = membership.voter_ids().collect();
+        let member = |(node, addr): (&u64, &crate::consensus::NodeAddr)| {
+            let confirmed = metrics.replication.as_ref().and_then(|replication| replication.get(node));
+            let behind =
+                confirmed.map(|log| metrics.last_log_index.unwrap_or(0).saturating_sub(log.index().unwrap_or(0)));
+            let itself = *node == self.me;
+            MemberStatus {
+                address: addr.address.clone(),
+                node: *node,
+                voter: voters.contains(node),
+                last_contact: if itself {
+                    Some(Duration::ZERO)
+                } else {
+                    self.contacts.ago(*node).filter(|_| leader == Leader::Me)
+                },
+                behind: behind.filter(|_| leader == Leader::Me),
+            }
+        };
+        StoreStatus {
+            cluster: self.machine.cluster().unwrap_or(0),
+            address: self.config.self_addr.clone(),
+            node: self.me,
+            leader: match &leader {
+                Leader::Me => Some(self.config.self_addr.clone()),
+                Leader::Other { address, .. } => Some(address.clone()),
+                Leader::Unknown => None,
+            },
+            term: metrics.current_term,
+            revision: self.machine.revision(),
+            applied: metrics.last_applied.index().unwrap_or(0),
+            snapshot: metrics.snapshot.index().unwrap_or(0),
+            disk_bytes: self.disk.bytes(),
+            quorum: self.has_quorum(),
+            members: membership.nodes().map(member).collect(),
+            invited: self.machine.invited(),
+            warnings: self.warnings(membership),
+        }
+    }
+
+    fn warnings(&self, membership: &Membership) -> Vec<String> {
+        let mut warnings: Vec<String> = self.join_error().into_iter().collect();
+        if let Health::Full { .. } = *self.disk.health().borrow() {
+            warnings.push(format!(
+                "the disk of {} is full: it confirms nothing until there is room",
+                self.config.self_addr
+            ));
+        }
+        let voters = membership.voter_ids().count();
+        if voters > 0 && voters.is_multiple_of(2) {
+            warnings.push(even_count_advice(voters));
+        }
+        let known = |address: &String| *address == self.config.self_addr || self.config.partner_addrs.contains(address);
+        for (_, addr) in membership.nodes().filter(|(_, addr)| !known(&addr.address)) {
+            warnings.push(format!(
+                "{} is a member of the store, but not in raft.partner_addrs of {}: add it there, or this node could not \
+                 find the others after losing its disk",
+                addr.address, self.config.self_addr
+            ));
+        }
+        warnings
+    }
+}
+
+/// What an even number of voters means for whoever set it up.
+pub(super) fn even_count_advice(voters: usize) -> String {
+    format!(
+        "{voters} voters survive the loss of {}, as {} would: add one (for instance with `tamada voter`) or remove one",
+        match (voters - 1) / 2 {
+            0 => "none".to_owned(),
+            lost => lost.to_string(),
+        },
+        voters - 1,
+    )
+}

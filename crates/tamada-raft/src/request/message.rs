@@ -1,0 +1,437 @@
+//! The bytes of an errand and of its answer. A field that is not set says no; numbers of fields are never used again.
+
+use std::time::Duration;
+
+use crate::client::{self, Consistency, MemberChange, MemberStatus, ReadReply, StoreError, StoreStatus, WatchEnd};
+use crate::codec::{self, CodecError};
+
+use super::{Failure, Hop, Reply, Request};
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct RequestEnvelope {
+    #[prost(uint64, tag = "1")]
+    timeout_ms: u64,
+    #[prost(enumeration = "HopNumber", tag = "2")]
+    hop: i32,
+    #[prost(oneof = "What", tags = "3, 4, 5, 6, 7, 8, 9")]
+    what: Option<What>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, PartialOrd, Ord, Hash, prost::Enumeration)]
+enum HopNumber {
+    First = 0,
+    Relayed = 1,
+    Last = 2,
+}
+
+#[derive(Clone, PartialEq, prost::Oneof)]
+enum What {
+    #[prost(bytes, tag = "3")]
+    Submit(Vec<u8>),
+    #[prost(message, tag = "4")]
+    Read(Read),
+    #[prost(int64, tag = "5")]
+    Lease(i64),
+    #[prost(message, tag = "6")]
+    Leases(Empty),
+    #[prost(message, tag = "7")]
+    Status(Empty),
+    #[prost(message, tag = "8")]
+    Change(Change),
+    #[prost(message, tag = "9")]
+    Join(Join),
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct Empty {}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct Read {
+    #[prost(bytes = "vec", repeated, tag = "1")]
+    ranges: Vec<Vec<u8>>,
+    /// Not set: linearizable.
+    #[prost(uint64, optional, tag = "2")]
+    at_least: Option<u64>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct Change {
+    #[prost(enumeration = "ChangeKind", tag = "1")]
+    kind: i32,
+    #[prost(string, tag = "2")]
+    address: String,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, PartialOrd, Ord, Hash, prost::Enumeration)]
+enum ChangeKind {
+    Unknown = 0,
+    Add = 1,
+    Remove = 2,
+    Promote = 3,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct Join {
+    #[prost(fixed64, tag = "1")]
+    node: u64,
+    #[prost(string, tag = "2")]
+    address: String,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct Response {
+    #[prost(oneof = "Said", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    result: Option<Said>,
+}
+
+#[derive(Clone, PartialEq, prost::Oneof)]
+enum Said {
+    #[prost(string, tag = "1")]
+    Indeterminate(String),
+    #[prost(string, tag = "2")]
+    Unreachable(String),
+    #[prost(string, tag = "3")]
+    Refused(String),
+    #[prost(message, tag = "4")]
+    NotLeader(Empty),
+    #[prost(bytes, tag = "5")]
+    Outcome(Vec<u8>),
+    #[prost(message, tag = "6")]
+    Read(ReadResponse),
+    #[prost(message, tag = "7")]
+    Lease(Lease),
+    #[prost(message, tag = "8")]
+    Leases(Leases),
+    #[prost(message, tag = "9")]
+    Status(Status),
+    #[prost(string, tag = "10")]
+    Message(String),
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct ReadResponse {
+    #[prost(uint64, tag = "1")]
+    revision: u64,
+    #[prost(message, repeated, tag = "2")]
+    ranges: Vec<RangeResult>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct RangeResult {
+    #[prost(bytes = "vec", optional, tag = "1")]
+    reply: Option<Vec<u8>>,
+    #[prost(bytes = "vec", optional, tag = "2")]
+    refusal: Option<Vec<u8>>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct Lease {
+    #[prost(bytes = "vec", optional, tag = "1")]
+    view: Option<Vec<u8>>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct Leases {
+    #[prost(int64, repeated, tag = "1")]
+    ids: Vec<i64>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct Status {
+    #[prost(fixed64, tag = "1")]
+    cluster: u64,
+    #[prost(string, tag = "2")]
+    address: String,
+    #[prost(fixed64, tag = "3")]
+    node: u64,
+    #[prost(string, optional, tag = "4")]
+    leader: Option<String>,
+    #[prost(uint64, tag = "5")]
+    term: u64,
+    #[prost(uint64, tag = "6")]
+    revision: u64,
+    #[prost(uint64, tag = "7")]
+    applied: u64,
+    #[prost(uint64, tag = "8")]
+    snapshot: u64,
+    #[prost(uint64, tag = "9")]
+    disk_bytes: u64,
+    #[prost(bool, tag = "10")]
+    quorum: bool,
+    #[prost(message, repeated, tag = "11")]
+    members: Vec<Member>,
+    #[prost(string, repeated, tag = "12")]
+    invited: Vec<String>,
+    #[prost(string, repeated, tag = "13")]
+    warnings: Vec<String>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct Member {
+    #[prost(string, tag = "1")]
+    address: String,
+    #[prost(fixed64, tag = "2")]
+    node: u64,
+    #[prost(bool, tag = "3")]
+    voter: bool,
+    #[prost(uint64, optional, tag = "4")]
+    last_contact_ms: Option<u64>,
+    #[prost(uint64, optional, tag = "5")]
+    behind: Option<u64>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct WatchMessage {
+    #[prost(oneof = "News", tags = "1, 2, 3, 4")]
+    event: Option<News>,
+}
+
+#[derive(Clone, PartialEq, prost::Oneof)]
+enum News {
+    #[prost(uint64, tag = "1")]
+    Started(u64),
+    #[prost(message, tag = "2")]
+    Changes(Changes),
+    #[prost(uint64, tag = "3")]
+    Compacted(u64),
+    #[prost(string, tag = "4")]
+    Lost(String),
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct Changes {
+    #[prost(uint64, tag = "1")]
+    revision: u64,
+    #[prost(bytes = "vec", repeated, tag = "2")]
+    changes: Vec<Vec<u8>>,
+}
+
+impl From<&super::RequestEnvelope> for RequestEnvelope {
+    fn from(envelope: &super::RequestEnvelope) -> Self {
+        let what = match &envelope.request {
+            Request::Submit(command) => What::Submit(codec::encode_command(command)),
+            Request::Read { ranges, consistency } => What::Read(Read {
+                ranges: ranges.iter().map(codec::encode_range).collect(),
+                at_least: match consistency {
+                    Consistency::Linearizable => None,
+                    Consistency::AtLeast(revision) => Some(*revision),
+                },
+            }),
+            Request::Lease(id) => What::Lease(*id),
+            Request::Leases => What::Leases(Empty {}),
+            Request::Status => What::Status(Empty {}),
+            Request::Change(change) => What::Change(change.into()),
+            Request::Join { node, address } => What::Join(Join { node: *node, address: address.clone() }),
+        };
+        let timeout_ms = u64::try_from(envelope.timeout.as_millis()).unwrap_or(u64::MAX);
+        let hop = match envelope.hop {
+            Hop::First => HopNumber::First,
+            Hop::Relayed => HopNumber::Relayed,
+            Hop::Last => HopNumber::Last,
+        };
+        Self { timeout_ms, hop: hop.into(), what: Some(what) }
+    }
+}
+
+impl TryFrom<RequestEnvelope> for super::RequestEnvelope {
+    type Error = CodecError;
+
+    fn try_from(envelope: RequestEnvelope) -> Result<Self, CodecError> {
+        let hop = match envelope.hop() {
+            HopNumber::First => Hop::First,
+            HopNumber::Relayed => Hop::Relayed,
+            HopNumber::Last => Hop::Last,
+        };
+        let request = match envelope.what.ok_or_else(unknown)? {
+            What::Submit(command) => Request::Submit(codec::decode_command(&command)?),
+            What::Read(read) => Request::Read {
+                ranges: read.ranges.iter().map(|range| codec::decode_range(range)).collect::<Result<_, _>>()?,
+                consistency: read.at_least.map_or(Consistency::Linearizable, Consistency::AtLeast),
+            },
+            What::Lease(id) => Request::Lease(id),
+            What::Leases(Empty {}) => Request::Leases,
+            What::Status(Empty {}) => Request::Status,
+            What::Change(change) => Request::Change(change.try_into()?),
+            What::Join(join) => Request::Join { node: join.node, address: join.address },
+        };
+        Ok(Self { request, timeout: Duration::from_millis(envelope.timeout_ms), hop })
+    }
+}
+
+impl From<&MemberChange> for Change {
+    fn from(change: &MemberChange) -> Self {
+        let (kind, address) = match change {
+            MemberChange::Add { address } => (ChangeKind::Add, address),
+            MemberChange::Remove { address } => (ChangeKind::Remove, address),
+            MemberChange::Promote { address } => (ChangeKind::Promote, address),
+        };
+        Self { kind: kind.into(), address: address.clone() }
+    }
+}
+
+impl TryFrom<Change> for MemberChange {
+    type Error = CodecError;
+
+    fn try_from(change: Change) -> Result<Self, CodecError> {
+        let kind = change.kind();
+        let address = change.address;
+        match kind {
+            ChangeKind::Add => Ok(Self::Add { address }),
+            ChangeKind::Remove => Ok(Self::Remove { address }),
+            ChangeKind::Promote => Ok(Self::Promote { address }),
+            ChangeKind::Unknown => Err(unknown()),
+        }
+    }
+}
+
+impl From<&Result<Reply, Failure>> for Response {
+    fn from(response: &Result<Reply, Failure>) -> Self {
+        let result = match response {
+            Ok(Reply::Outcome(outcome)) => Said::Outcome(codec::encode_outcome(outcome)),
+            Ok(Reply::Read(read)) => Said::Read(read.into()),
+            Ok(Reply::Lease(lease)) => Said::Lease(Lease { view: lease.as_ref().map(codec::encode_lease_view) }),
+            Ok(Reply::Leases(ids)) => Said::Leases(Leases { ids: ids.clone() }),
+            Ok(Reply::Status(status)) => Said::Status(status.into()),
+            Ok(Reply::Message(text)) => Said::Message(text.clone()),
+            Err(Failure::Indeterminate(reason)) => Said::Indeterminate(reason.clone()),
+            Err(Failure::Store(StoreError::Unreachable(reason))) => Said::Unreachable(reason.clone()),
+            Err(Failure::Store(StoreError::Refused(reason))) => Said::Refused(reason.clone()),
+            Err(Failure::NotLeader) => Said::NotLeader(Empty {}),
+        };
+        Self { result: Some(result) }
+    }
+}
+
+impl TryFrom<Response> for Result<Reply, Failure> {
+    type Error = CodecError;
+
+    fn try_from(response: Response) -> Result<Self, CodecError> {
+        Ok(match response.result.ok_or_else(unknown)? {
+            Said::Outcome(outcome) => Ok(Reply::Outcome(codec::decode_outcome(&outcome)?)),
+            Said::Read(read) => Ok(Reply::Read(read.try_into()?)),
+            Said::Lease(lease) => Ok(Reply::Lease(lease.view.map(|view| codec::decode_lease_view(&view)).transpose()?)),
+            Said::Leases(leases) => Ok(Reply::Leases(leases.ids)),
+            Said::Status(status) => Ok(Reply::Status(status.into())),
+            Said::Message(text) => Ok(Reply::Message(text)),
+            Said::Indeterminate(reason) => Err(Failure::Indeterminate(reason)),
+            Said::Unreachable(reason) => Err(Failure::Store(StoreError::Unreachable(reason))),
+            Said::Refused(reason) => Err(Failure::Store(StoreError::Refused(reason))),
+            Said::NotLeader(Empty {}) => Err(Failure::NotLeader),
+        })
+    }
+}
+
+impl From<&ReadReply> for ReadResponse {
+    fn from(read: &ReadReply) -> Self {
+        let ranges = read.ranges.iter().map(|range| RangeResult {
+            reply: range.as_ref().ok().map(codec::encode_range_reply),
+            refusal: range.as_ref().err().map(codec::encode_refusal),
+        });
+        Self { revision: read.revision, ranges: ranges.collect() }
+    }
+}
+
+impl TryFrom<ReadResponse> for ReadReply {
+    type Error = CodecError;
+
+    fn try_from(read: ReadResponse) -> Result<Self, CodecError> {
+        let range = |range: RangeResult| match (range.reply, range.refusal) {
+            (Some(reply), _) => codec::decode_range_reply(&reply).map(Ok),
+            (None, Some(refusal)) => codec::decode_refusal(&refusal).map(Err),
+            (None, None) => Err(unknown()),
+        };
+        let ranges = read.ranges.into_iter().map(range).collect::<Result<_, _>>()?;
+        Ok(Self { revision: read.revision, ranges })
+    }
+}
+
+impl From<&StoreStatus> for Status {
+    fn from(status: &StoreStatus) -> Self {
+        let status = status.clone();
+        Self {
+            cluster: status.cluster,
+            address: status.address,
+            node: status.node,
+            leader: status.leader,
+            term: status.term,
+            revision: status.revision,
+            applied: status.applied,
+            snapshot: status.snapshot,
+            disk_bytes: status.disk_bytes,
+            quorum: status.quorum,
+            members: status.members.into_iter().map(Member::from).collect(),
+            invited: status.invited,
+            warnings: status.warnings,
+        }
+    }
+}
+
+impl From<Status> for StoreStatus {
+    fn from(status: Status) -> Self {
+        Self {
+            cluster: status.cluster,
+            address: status.address,
+            node: status.node,
+            leader: status.leader,
+            term: status.term,
+            revision: status.revision,
+            applied: status.applied,
+            snapshot: status.snapshot,
+            disk_bytes: status.disk_bytes,
+            quorum: status.quorum,
+            members: status.members.into_iter().map(MemberStatus::from).collect(),
+            invited: status.invited,
+            warnings: status.warnings,
+        }
+    }
+}
+
+impl From<MemberStatus> for Member {
+    fn from(member: MemberStatus) -> Self {
+        let last_contact_ms =
+            member.last_contact.map(|last_contact| u64::try_from(last_contact.as_millis()).unwrap_or(u64::MAX));
+        Self { address: member.address, node: member.node, voter: member.voter, last_contact_ms, behind: member.behind }
+    }
+}
+
+impl From<Member> for MemberStatus {
+    fn from(member: Member) -> Self {
+        let last_contact = member.last_contact_ms.map(Duration::from_millis);
+        Self { address: member.address, node: member.node, voter: member.voter, last_contact, behind: member.behind }
+    }
+}
+
+impl From<&super::WatchMessage> for WatchMessage {
+    fn from(event: &super::WatchMessage) -> Self {
+        let event = match event {
+            super::WatchMessage::Started(revision) => News::Started(*revision),
+            super::WatchMessage::Changes(changes) => News::Changes(Changes {
+                revision: changes.revision,
+                changes: changes.changes.iter().map(codec::encode_change).collect(),
+            }),
+            super::WatchMessage::End(WatchEnd::Compacted { oldest }) => News::Compacted(*oldest),
+            super::WatchMessage::End(WatchEnd::Lost(reason)) => News::Lost(reason.clone()),
+        };
+        Self { event: Some(event) }
+    }
+}
+
+impl TryFrom<WatchMessage> for super::WatchMessage {
+    type Error = CodecError;
+
+    fn try_from(event: WatchMessage) -> Result<Self, CodecError> {
+        Ok(match event.event.ok_or_else(unknown)? {
+            News::Started(revision) => Self::Started(revision),
+            News::Changes(changes) => {
+                let each = changes.changes.iter().map(|change| codec::decode_change(change));
+                Self::Changes(client::Changes { revision: changes.revision, changes: each.collect::<Result<_, _>>()? })
+            }
+            News::Compacted(oldest) => Self::End(WatchEnd::Compacted { oldest }),
+            News::Lost(reason) => Self::End(WatchEnd::Lost(reason)),
+        })
+    }
+}
+
+fn unknown() -> CodecError {
+    CodecError::Unknown("a request or an answer")
+}

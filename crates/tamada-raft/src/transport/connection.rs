@@ -1,0 +1,468 @@
+//! The dialer's end of a connection: questions that wait for their answers.
+//!
+//! A peer that is frozen, or a network that swallows everything, looks like a peer that thinks for a long time. So while
+//! a question is open and nothing is heard we ask "are you there?", which every peer answers at once whatever else it is
+//! busy with; who does not is given up, and everything that waits is told. At rest we ask too, now and then.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::task::AbortHandle;
+
+use super::crypto::{Decryptor, Encryptor};
+use super::dial::Io;
+use super::frame::{FrameReader, FrameType, Message, Received};
+use super::handshake::Session;
+use super::outbox::{Closed, Outbox};
+use super::{BODY_MAX_BYTES, CallError, Identity, REQUESTS_MAX, STREAM_WINDOW};
+use crate::clock::{self, Deadline};
+
+/// So long after a question without a word we ask whether anybody is there.
+const PING_AFTER: Duration = Duration::from_millis(300);
+/// And so long after the last word when there is no question. The listener counts on it.
+const IDLE_PING_INTERVAL: Duration = Duration::from_secs(3);
+/// A machine whose cores are all busy answers within this; a longer wait would be felt by whoever waits for an answer.
+const PONG_TIMEOUT: Duration = Duration::from_millis(900);
+/// If we look that much too late, it is we who were not running, and the silence proves nothing.
+const STALL_MARGIN: Duration = Duration::from_millis(200);
+
+const UNEXPECTED_RESPONSE: &str = "it answers what was not asked";
+const ABANDONED: &str = "the connection was given up";
+
+/// A connection to a peer, in use. It ends when nobody holds it any more.
+pub struct Connection {
+    pub peer: Identity,
+    shared: Arc<Shared>,
+    driver: AbortHandle,
+}
+
+struct Shared {
+    address: String,
+    outbox: Outbox,
+    /// As many questions as the other side takes at once.
+    slots: Arc<Semaphore>,
+    requests: Mutex<Requests>,
+    /// Rings when a question is asked after a rest.
+    request_started: Notify,
+}
+
+struct Requests {
+    next_id: u64,
+    waiting: BTreeMap<u64, Waiting>,
+    /// Why the connection has ended.
+    ended: Option<String>,
+    last_received: Duration,
+    /// Since when we wait for any sign. Set by the first question after a rest, moved on by everything we hear.
+    waiting_since: Option<Duration>,
+    pinged: Option<Duration>,
+}
+
+enum Waiting {
+    Call(oneshot::Sender<Result<Bytes, CallError>>),
+    Subscription(oneshot::Sender<Result<(), CallError>>, mpsc::Sender<Event>),
+    Stream(mpsc::Sender<Event>),
+}
+
+impl Waiting {
+    fn fail(self, reason: CallError) {
+        match self {
+            Self::Call(sender) => drop(sender.send(Err(reason))),
+            Self::Subscription(sender, _) => drop(sender.send(Err(reason))),
+            // It hears that there is nobody left who could send.
+            Self::Stream(items) => drop(items),
+        }
+    }
+
+    fn awaits_reply(&self) -> bool {
+        match self {
+            Self::Call(_) | Self::Subscription(..) => true,
+            Self::Stream(_) => false,
+        }
+    }
+}
+
+enum Event {
+    Item(Bytes),
+    End,
+}
+
+impl Connection {
+    /// Drives the connection on the runtime it is called on.
+    pub fn open(address: String, pipe: Box<dyn Io>, session: Session) -> Arc<Self> {
+        let shared = Arc::new(Shared::new(address));
+        let Session { peer, encryptor, decryptor } = session;
+        let driver = tokio::spawn(drive(shared.clone(), pipe, encryptor, decryptor)).abort_handle();
+        Arc::new(Self { peer, shared, driver })
+    }
+
+    pub fn has_ended(&self) -> bool {
+        self.shared.lock().ended.is_some() || self.driver.is_finished()
+    }
+
+    pub async fn call(self: &Arc<Self>, kind: u16, body: Bytes, deadline: Deadline) -> Result<Bytes, CallError> {
+        let (sender, receiver) = oneshot::channel();
+        let message = Message { frame_type: FrameType::Call, kind, id: 0, body };
+        let request = self.send_request(message, Waiting::Call(sender), deadline).await?;
+        request.response(receiver, deadline).await
+    }
+
+    pub async fn subscribe(self: &Arc<Self>, kind: u16, body: Bytes, deadline: Deadline) -> Result<Stream, CallError> {
+        let (sender, receiver) = oneshot::channel();
+        // One place more than items may come: for the end.
+        let (items, events) = mpsc::channel(usize::from(STREAM_WINDOW) + 1);
+        let message = Message { frame_type: FrameType::Subscribe, kind, id: 0, body };
+        let request = self.send_request(message, Waiting::Subscription(sender, items), deadline).await?;
+        request.response(receiver, deadline).await?;
+        Ok(Stream { events, request, taken: 0, has_ended: false })
+    }
+
+    async fn send_request(
+        self: &Arc<Self>,
+        message: Message,
+        waiting: Waiting,
+        deadline: Deadline,
+    ) -> Result<PendingRequest, CallError> {
+        let shared = &self.shared;
+        if message.body.len() > BODY_MAX_BYTES {
+            return Err(CallError::NotSent(format!("{} bytes are more than {BODY_MAX_BYTES}", message.body.len())));
+        }
+        let slots = async {
+            let slot = shared.slots.clone().acquire_owned().await.map_err(|_| Closed)?;
+            Ok((slot, shared.outbox.reserve(&message).await?))
+        };
+        match deadline.limit(slots).await {
+            Some(Ok((slot, permit))) => {
+                let id = shared.register(waiting)?;
+                let request = PendingRequest { connection: self.clone(), id, _slot: slot };
+                shared.outbox.push(Message { id, ..message }, permit);
+                Ok(request)
+            }
+            Some(Err(Closed)) => Err(CallError::NotSent(shared.close_reason())),
+            None => Err(CallError::NotSent(format!("{}: too many questions wait", shared.address))),
+        }
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.driver.abort();
+    }
+}
+
+/// A question that was asked. When it is dropped without an answer, the other side is told not to bother.
+struct PendingRequest {
+    connection: Arc<Connection>,
+    id: u64,
+    /// Among the questions that the other side takes at once.
+    _slot: OwnedSemaphorePermit,
+}
+
+impl PendingRequest {
+    async fn response<T>(
+        &self,
+        receiver: oneshot::Receiver<Result<T, CallError>>,
+        deadline: Deadline,
+    ) -> Result<T, CallError> {
+        let shared = &self.connection.shared;
+        match deadline.limit(receiver).await {
+            Some(Ok(sender)) => sender,
+            Some(Err(_)) => Err(CallError::Lost(shared.close_reason())),
+            None => match shared.cancel(self.id) {
+                Cancelled::Unsent => Err(CallError::NotSent(format!("{}: could not be sent in time", shared.address))),
+                Cancelled::Sent => Err(CallError::Lost(format!("{}: no answer in time", shared.address))),
+            },
+        }
+    }
+}
+
+impl Drop for PendingRequest {
+    fn drop(&mut self) {
+        self.connection.shared.cancel(self.id);
+    }
+}
+
+/// Many answers to one question. Dropping it ends it on both sides.
+pub struct Stream {
+    events: mpsc::Receiver<Event>,
+    request: PendingRequest,
+    /// Items taken since we last told the other side that there is room again.
+    taken: u16,
+    has_ended: bool,
+}
+
+impl Stream {
+    /// The next item; `None`: the other side has ended it. Nothing is lost if the future is dropped.
+    pub async fn next(&mut self) -> Result<Option<Bytes>, CallError> {
+        if self.has_ended {
+            return Ok(None);
+        }
+        match self.events.recv().await {
+            Some(Event::Item(item)) => {
+                self.grant_credit();
+                Ok(Some(item))
+            }
+            Some(Event::End) => {
+                self.has_ended = true;
+                Ok(None)
+            }
+            None => Err(CallError::Lost(self.request.connection.shared.close_reason())),
+        }
+    }
+
+    fn grant_credit(&mut self) {
+        self.taken += 1;
+        if self.taken >= STREAM_WINDOW / 2 {
+            self.request.connection.shared.outbox.grant_credit(self.request.id, self.taken);
+            self.taken = 0;
+        }
+    }
+}
+
+enum Cancelled {
+    /// The other side has certainly not heard all of it, and never will.
+    Unsent,
+    Sent,
+}
+
+async fn drive(shared: Arc<Shared>, pipe: Box<dyn Io>, mut encryptor: Encryptor, decryptor: Decryptor) {
+    let end_on_drop = EndOnDrop(&shared);
+    let (source, mut sink) = tokio::io::split(pipe);
+    let mut inbox = FrameReader::new(source, decryptor);
+    let reason = tokio::select! {
+        // First what we were told: if we have been frozen ourselves, the answers have come meanwhile.
+        biased;
+        reason = read_loop(&shared, &mut inbox) => reason,
+        reason = keepalive(&shared) => reason,
+        error = shared.outbox.write_loop(&mut sink, &mut encryptor, || shared.note_activity()) => error.to_string(),
+    };
+    shared.end(reason);
+    drop(end_on_drop);
+}
+
+/// Whoever waits is told, even if the runtime that drives the connection goes away.
+struct EndOnDrop<'a>(&'a Shared);
+
+impl Drop for EndOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.end(ABANDONED.to_owned());
+    }
+}
+
+async fn read_loop<R: tokio::io::AsyncRead + Unpin>(shared: &Shared, inbox: &mut FrameReader<R>) -> String {
+    loop {
+        let received = match inbox.next().await {
+            Ok(received) => received,
+            Err(reason) => return reason,
+        };
+        let received = match received {
+            Received::Whole(message) => shared.handle(message),
+            Received::Part => Ok(()),
+        };
+        if let Err(reason) = received {
+            return reason;
+        }
+        shared.note_activity();
+    }
+}
+
+/// Ends when the peer must be taken for frozen or cut off.
+async fn keepalive(shared: &Shared) -> String {
+    loop {
+        match shared.poll_keepalive() {
+            Keepalive::Wait(wait) => {
+                let request_started = shared.request_started.notified();
+                drop(tokio::time::timeout(wait, request_started).await);
+            }
+            Keepalive::TimedOut => return "it does not answer any more".to_owned(),
+        }
+    }
+}
+
+enum Keepalive {
+    Wait(Duration),
+    TimedOut,
+}
+
+impl Shared {
+    fn new(address: String) -> Self {
+        let requests = Requests {
+            next_id: 1,
+            waiting: BTreeMap::new(),
+            ended: None,
+            last_received: clock::now(),
+            waiting_since: None,
+            pinged: None,
+        };
+        Self {
+            address,
+            outbox: Outbox::new(),
+            slots: Arc::new(Semaphore::new(REQUESTS_MAX)),
+            requests: Mutex::new(requests),
+            request_started: Notify::new(),
+        }
+    }
+
+    fn register(&self, waiting: Waiting) -> Result<u64, CallError> {
+        let mut requests = self.lock();
+        if requests.ended.is_some() {
+            drop(requests);
+            return Err(CallError::NotSent(self.close_reason()));
+        }
+        let id = requests.next_id;
+        requests.next_id += 1;
+        requests.waiting.insert(id, waiting);
+        if requests.waiting_since.is_none() {
+            requests.waiting_since = Some(clock::now());
+            self.request_started.notify_one();
+        }
+        Ok(id)
+    }
+
+    fn handle(&self, message: Message) -> Result<(), String> {
+        match message.frame_type {
+            FrameType::Reply => self.replied(message.id, message.body)?,
+            FrameType::Refusal => self.refused(message.id, &message.body),
+            FrameType::Opened => self.opened(message.id)?,
+            FrameType::Item => return self.item(message.id, Event::Item(message.body)),
+            FrameType::End => {
+                self.item(message.id, Event::End)?;
+                self.lock().waiting.remove(&message.id);
+            }
+            FrameType::Ping => self.outbox.pong(),
+            FrameType::Pong => {}
+            FrameType::Call | FrameType::Subscribe | FrameType::Cancel | FrameType::Credit => {
+                return Err("it asks where it should answer".to_owned());
+            }
+        }
+        Ok(())
+    }
+
+    fn replied(&self, id: u64, body: Bytes) -> Result<(), String> {
+        match self.lock().waiting.remove(&id) {
+            Some(Waiting::Call(sender)) => drop(sender.send(Ok(body))),
+            Some(Waiting::Subscription(..) | Waiting::Stream(_)) => return Err(UNEXPECTED_RESPONSE.to_owned()),
+            // Given up meanwhile.
+            None => {}
+        }
+        Ok(())
+    }
+
+    fn opened(&self, id: u64) -> Result<(), String> {
+        let mut requests = self.lock();
+        match requests.waiting.remove(&id) {
+            Some(Waiting::Subscription(sender, items)) => {
+                requests.waiting.insert(id, Waiting::Stream(items));
+                drop(sender.send(Ok(())));
+                Ok(())
+            }
+            Some(Waiting::Call(_) | Waiting::Stream(_)) => Err(UNEXPECTED_RESPONSE.to_owned()),
+            // Given up meanwhile.
+            None => Ok(()),
+        }
+    }
+
+    fn refused(&self, id: u64, reason: &Bytes) {
+        if let Some(waiting) = self.lock().waiting.remove(&id) {
+            waiting.fail(CallError::Refused(String::from_utf8_lossy(reason).into_owned()));
+        }
+    }
+
+    fn item(&self, id: u64, event: Event) -> Result<(), String> {
+        match self.lock().waiting.get(&id) {
+            Some(Waiting::Stream(items)) => match items.try_send(event) {
+                Ok(()) | Err(mpsc::error::TrySendError::Closed(_)) => Ok(()),
+                Err(mpsc::error::TrySendError::Full(_)) => Err("it sends more than there is room for".to_owned()),
+            },
+            Some(Waiting::Call(_) | Waiting::Subscription(..)) => Err(UNEXPECTED_RESPONSE.to_owned()),
+            // Given up meanwhile.
+            None => Ok(()),
+        }
+    }
+
+    fn cancel(&self, id: u64) -> Cancelled {
+        let Some(_) = self.lock().waiting.remove(&id) else { return Cancelled::Sent };
+        if self.outbox.withdraw(id) {
+            return Cancelled::Unsent;
+        }
+        self.outbox.cancel(id);
+        Cancelled::Sent
+    }
+
+    fn note_activity(&self) {
+        let mut requests = self.lock();
+        requests.last_received = clock::now();
+        requests.pinged = None;
+        requests.waiting_since = requests.waiting.values().any(Waiting::awaits_reply).then_some(requests.last_received);
+    }
+
+    /// How long to wait before looking again. Pings when that is due.
+    fn poll_keepalive(&self) -> Keepalive {
+        let mut requests = self.lock();
+        let now = clock::now();
+        let due = match (requests.pinged, requests.waiting_since) {
+            (Some(pinged), _) => pinged + PONG_TIMEOUT,
+            (None, Some(since)) => since + PING_AFTER,
+            (None, None) => requests.last_received + IDLE_PING_INTERVAL,
+        };
+        if now < due {
+            return Keepalive::Wait(due - now);
+        }
+        if requests.pinged.is_some() && now < due + STALL_MARGIN {
+            return Keepalive::TimedOut;
+        }
+        requests.pinged = Some(now);
+        self.outbox.ping();
+        Keepalive::Wait(PONG_TIMEOUT)
+    }
+
+    /// Only the first reason counts.
+    fn end(&self, reason: String) {
+        let unsent = self.outbox.close();
+        self.slots.close();
+        let mut requests = self.lock();
+        requests.ended.get_or_insert(reason);
+        let waiting = std::mem::take(&mut requests.waiting);
+        drop(requests);
+        for (id, waiting) in waiting {
+            let lost = if unsent.contains(&id) { CallError::NotSent } else { CallError::Lost };
+            waiting.fail(lost(self.close_reason()));
+        }
+    }
+
+    fn close_reason(&self) -> String {
+        let requests = self.lock();
+        format!("{}: {}", self.address, requests.ended.as_deref().unwrap_or(ABANDONED))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Requests> {
+        self.requests.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pinged_ago(time: Duration) -> Shared {
+        let shared = Shared::new("a:1".to_owned());
+        shared.lock().pinged = Some(clock::now() - time);
+        shared
+    }
+
+    #[test]
+    fn unanswered_ping_times_out() {
+        assert!(matches!(pinged_ago(PONG_TIMEOUT).poll_keepalive(), Keepalive::TimedOut));
+        assert!(matches!(pinged_ago(Duration::ZERO).poll_keepalive(), Keepalive::Wait(_)));
+    }
+
+    #[test]
+    fn local_stall_repeats_the_ping() {
+        let shared = pinged_ago(PONG_TIMEOUT + STALL_MARGIN);
+        assert!(matches!(shared.poll_keepalive(), Keepalive::Wait(_)));
+        shared.note_activity();
+        assert!(shared.lock().pinged.is_none());
+    }
+}

@@ -1,0 +1,123 @@
+//! Reaching a peer: name, TCP, TLS if configured, hello.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::sync::Mutex;
+use tokio::task::JoinHandle;
+
+use super::connection::Connection;
+use super::papers::Papers;
+use super::{CallError, Identity, Password, Security, configure_socket, handshake};
+use crate::clock::Deadline;
+
+/// For one address. Short: a host that is gone does not answer, and when it is back a new try finds it at once, while
+/// an old one waits for TCP to ask again.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// For everything, from the name to the hello.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// What a connection runs over; boxed, so that its machinery is compiled once.
+pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
+
+pub struct Dialer {
+    /// host:port or [v6]:port.
+    address: String,
+    password: Option<Password>,
+    tls: Option<Papers>,
+    identity: Arc<dyn Fn() -> Identity + Send + Sync>,
+    dns: Mutex<DnsCache>,
+}
+
+impl Dialer {
+    pub fn new(address: String, security: &Security, identity: Arc<dyn Fn() -> Identity + Send + Sync>) -> Self {
+        let (password, tls) = security.parts();
+        Self { address, password, tls, identity, dns: Mutex::default() }
+    }
+
+    pub fn address(&self) -> &str {
+        &self.address
+    }
+
+    pub async fn dial(&self) -> Result<Arc<Connection>, CallError> {
+        match tokio::time::timeout(DIAL_TIMEOUT, self.try_dial()).await {
+            Ok(dialed) => dialed,
+            Err(_) => Err(self.not_sent("no answer in time")),
+        }
+    }
+
+    async fn try_dial(&self) -> Result<Arc<Connection>, CallError> {
+        let tcp = self.connect().await.map_err(|reason| self.not_sent(&reason))?;
+        configure_socket(&tcp).map_err(|error| self.not_sent(&error.to_string()))?;
+        let mut pipe: Box<dyn Io> = match &self.tls {
+            Some(tls) => Box::new(tls.dial(self.host(), &self.address, tcp).await?),
+            None => Box::new(tcp),
+        };
+        let me = (self.identity)();
+        let session = handshake::dial(&mut pipe, &self.address, &me, self.password.as_ref()).await?;
+        Ok(Connection::open(self.address.clone(), pipe, session))
+    }
+
+    async fn connect(&self) -> Result<TcpStream, String> {
+        let addresses = self.dns.lock().await.look_up(&self.address).await?;
+        let mut last_error = "its name has no address".to_owned();
+        for address in addresses {
+            match tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
+                Ok(Ok(stream)) => return Ok(stream),
+                Ok(Err(reason)) => last_error = reason.to_string(),
+                Err(_) => last_error = "no connection in time".to_owned(),
+            }
+        }
+        Err(last_error)
+    }
+
+    fn host(&self) -> &str {
+        tamada_net::address::unbracket(tamada_net::address::split(&self.address).0)
+    }
+
+    fn not_sent(&self, reason: &str) -> CallError {
+        CallError::NotSent(format!("{}: {reason}", self.address))
+    }
+}
+
+/// Addresses of the host, asked for anew at each dial. The system's resolver blocks a thread for as long as it likes;
+/// so there is one look-up at a time at most, and while DNS is silent the addresses we know serve on.
+#[derive(Default)]
+struct DnsCache {
+    known: Vec<SocketAddr>,
+    pending: Option<JoinHandle<io::Result<Vec<SocketAddr>>>>,
+}
+
+impl DnsCache {
+    async fn look_up(&mut self, address: &str) -> Result<Vec<SocketAddr>, String> {
+        if let Ok(address) = address.parse() {
+            return Ok(vec![address]);
+        }
+        let limit = Deadline::after(DIAL_TIMEOUT / 3);
+        let look_up = self.pending.get_or_insert_with(|| tokio::spawn(resolve(address.to_owned())));
+        let last_error = match limit.limit(look_up).await {
+            Some(ended) => {
+                self.pending = None;
+                match ended {
+                    Ok(Ok(found)) => {
+                        self.known = found;
+                        "its name has no address".to_owned()
+                    }
+                    Ok(Err(reason)) => reason.to_string(),
+                    Err(join_error) => join_error.to_string(),
+                }
+            }
+            None => "no answer from the resolver".to_owned(),
+        };
+        if self.known.is_empty() { Err(last_error) } else { Ok(self.known.clone()) }
+    }
+}
+
+async fn resolve(address: String) -> io::Result<Vec<SocketAddr>> {
+    Ok(tokio::net::lookup_host(address).await?.collect())
+}

@@ -1,0 +1,230 @@
+//! The hello: how two strangers become a dialer and a listener who know each other.
+//!
+//! ```text
+//!   dialer                                       listener
+//!     hello: versions, share, password or not ──►
+//!     ◄── hello: versions, share, password or not             or a refusal
+//!     introduction (sealed): who I am ──►                     opens only with the same password
+//!     ◄── introduction (sealed): who I am, or why not you     or a refusal
+//! ```
+//!
+//! The dialer proves first that it knows the password. A listener is easily reached by everybody, a dialer only by who
+//! sits at the address that it dials; so this order gives the fewest people something to try passwords against.
+//!
+//! A refusal is a number, not a text: it comes from somebody who has not proved anything, and words of theirs do not
+//! belong into our log.
+
+mod envelope;
+
+use std::io;
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+use super::crypto::{Decryptor, Encryptor, Hellos, KeyPair};
+use super::{CallError, Handler, Identity, Password};
+pub use envelope::TLS_RECORD;
+use envelope::{Admission, Envelope, HasPassword, Hello, ReadError, Refusal, introduction};
+
+/// So long a stranger may take to hear why.
+const LINGER: Duration = Duration::from_secs(1);
+
+/// A connection whose two ends know each other.
+pub struct Session {
+    pub peer: Identity,
+    pub encryptor: Encryptor,
+    pub decryptor: Decryptor,
+}
+
+/// Somebody who dialed us and did not become a peer.
+#[derive(Debug, PartialEq, Eq)]
+pub enum HandshakeError {
+    /// Went away or stayed silent, as port scanners and health checks do.
+    Disconnected,
+    /// Refused, with the reason for our log.
+    Refused(String),
+}
+
+/// The dialer's part. Errors are whole sentences.
+pub async fn dial<S: AsyncRead + AsyncWrite + Unpin>(
+    stream: &mut S,
+    address: &str,
+    me: &Identity,
+    password: Option<&Password>,
+) -> Result<Session, CallError> {
+    let refused = |refusal| refused(address, refusal);
+    let read_error = |read_error| read_failed(address, read_error);
+
+    let pair = KeyPair::generate().ok_or_else(|| CallError::NotSent(NO_RANDOMNESS.to_owned()))?;
+    let mine = Hello { share: pair.share, password: HasPassword::of(password) }.envelope();
+    send(stream, &mine).await.map_err(|error| read_error(error.into()))?;
+    let answer = Envelope::read(stream).await.map_err(read_error)?;
+    if let Some(reason) = answer.versions.incompatibility() {
+        return Err(CallError::Refused(format!("{address} {reason}")));
+    }
+    let theirs = answer.hello().map_err(refused)?;
+    agree_on_password(HasPassword::of(password), theirs.password).map_err(refused)?;
+
+    let hellos = Hellos { dialer: &mine, listener: &answer.bytes };
+    let keys = pair.agree(&theirs.share, password, &hellos).ok_or_else(|| refused(Refusal::Malformed))?;
+    let (mut encryptor, mut decryptor) = keys.of_dialer();
+    send(stream, &introduction(&mut encryptor, &me.encoded())).await.map_err(|error| read_error(error.into()))?;
+    let mut answer = Envelope::read(stream).await.map_err(read_error)?;
+    let ciphertext = answer.introduction().map_err(refused)?;
+    let plain = decryptor.decrypt(ciphertext).ok_or_else(|| wrong_password(address))?;
+    match Admission::decode(plain).ok_or_else(|| refused(Refusal::Malformed))? {
+        Admission::Accepted(peer) => Ok(Session { peer, encryptor, decryptor }),
+        Admission::Rejected(reason) => Err(CallError::Refused(format!("{address} refused us: {reason}"))),
+    }
+}
+
+/// The listener's part.
+pub async fn listen<S: AsyncRead + AsyncWrite + Unpin>(
+    stream: &mut S,
+    handler: &dyn Handler,
+    password: Option<&Password>,
+) -> Result<Session, HandshakeError> {
+    let hello = match Envelope::read(stream).await {
+        // Whatever we answer is not TLS, and tells the dialer that we do not speak it.
+        Err(ReadError::Tls) => {
+            refuse(stream, Refusal::Malformed).await;
+            return Err(ReadError::Tls.into());
+        }
+        read => read?,
+    };
+    if let Some(reason) = hello.versions.incompatibility() {
+        refuse(stream, Refusal::Version).await;
+        return Err(HandshakeError::Refused(format!("it {reason}")));
+    }
+    let theirs = hello.hello()?;
+    if let Err(refusal) = agree_on_password(theirs.password, HasPassword::of(password)) {
+        refuse(stream, refusal).await;
+        return Err(refusal.into());
+    }
+    let pair = KeyPair::generate().ok_or_else(|| HandshakeError::Refused(NO_RANDOMNESS.to_owned()))?;
+    let mine = Hello { share: pair.share, password: HasPassword::of(password) }.envelope();
+    send(stream, &mine).await.map_err(|_| HandshakeError::Disconnected)?;
+
+    let mut answer = Envelope::read(stream).await?;
+    let hellos = Hellos { dialer: &hello.bytes, listener: &mine };
+    let (mut encryptor, mut decryptor) =
+        pair.agree(&theirs.share, password, &hellos).ok_or(Refusal::Malformed)?.of_listener();
+    let Some(plain) = decryptor.decrypt(answer.introduction()?) else {
+        refuse(stream, Refusal::PasswordDiffers).await;
+        return Err(Refusal::PasswordDiffers.into());
+    };
+    let peer = Identity::decode(plain).ok_or(Refusal::Malformed)?;
+    let admission = match handler.admit(&peer) {
+        Ok(()) => Admission::Accepted(handler.identity()),
+        Err(reason) => Admission::Rejected(reason),
+    };
+    send(stream, &introduction(&mut encryptor, &admission.encoded()))
+        .await
+        .map_err(|_| HandshakeError::Disconnected)?;
+    match admission {
+        Admission::Accepted(_) => Ok(Session { peer, encryptor, decryptor }),
+        Admission::Rejected(reason) => Err(HandshakeError::Refused(format!("{reason} ({peer})"))),
+    }
+}
+
+/// For a listener that expects TLS and heard none: tells the dialer so, if it is one of ours.
+pub async fn refuse_plaintext<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S) -> HandshakeError {
+    match Envelope::read(stream).await {
+        Ok(_) => {
+            refuse(stream, Refusal::TlsMissing).await;
+            Refusal::TlsMissing.into()
+        }
+        Err(error) => error.into(),
+    }
+}
+
+/// For a listener that has all the connections it can have.
+pub async fn refuse_full<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S) -> HandshakeError {
+    refuse(stream, Refusal::Full).await;
+    Refusal::Full.into()
+}
+
+/// Closes our side and waits until the other one has closed its own: a socket that is closed with bytes unread takes
+/// back what was said last.
+pub async fn linger<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S) {
+    let until_the_end = async {
+        stream.shutdown().await?;
+        while stream.read(&mut [0; 256]).await? > 0 {}
+        io::Result::Ok(())
+    };
+    drop(tokio::time::timeout(LINGER, until_the_end).await);
+}
+
+async fn send<S: AsyncWrite + Unpin>(stream: &mut S, bytes: &[u8]) -> io::Result<()> {
+    stream.write_all(bytes).await?;
+    stream.flush().await
+}
+
+async fn refuse<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S, refusal: Refusal) {
+    // Whether it arrives makes no difference to us.
+    drop(send(stream, &refusal.envelope()).await);
+    linger(stream).await;
+}
+
+fn agree_on_password(dialer: HasPassword, listener: HasPassword) -> Result<(), Refusal> {
+    match (dialer, listener) {
+        (HasPassword::No, HasPassword::No) | (HasPassword::Yes, HasPassword::Yes) => Ok(()),
+        (HasPassword::No, HasPassword::Yes) => Err(Refusal::PasswordMissing),
+        (HasPassword::Yes, HasPassword::No) => Err(Refusal::PasswordUnknown),
+    }
+}
+
+const NO_RANDOMNESS: &str = "the system has no random numbers";
+
+fn wrong_password(address: &str) -> CallError {
+    CallError::Refused(format!("{address} does not know our raft.password"))
+}
+
+fn read_failed(address: &str, error: ReadError) -> CallError {
+    match error {
+        ReadError::Closed(reason) => CallError::NotSent(format!("{address}: no hello: {reason}")),
+        ReadError::Alert(reason) => CallError::Refused(format!("{address} refused us: TLS: {reason}")),
+        ReadError::Malformed | ReadError::Tls => refused(address, Refusal::Malformed),
+    }
+}
+
+/// As the dialer is told.
+fn refused(address: &str, refusal: Refusal) -> CallError {
+    CallError::Refused(match refusal {
+        Refusal::Version => format!("{address} refused us: its protocol has another version"),
+        Refusal::PasswordMissing => format!("{address} refused us: it has a raft.password, this node has none"),
+        Refusal::PasswordUnknown => format!("{address} refused us: it has no raft.password, this node has one"),
+        Refusal::PasswordDiffers => format!("{address} refused us: raft.password differs"),
+        Refusal::TlsMissing => format!("{address} refused us: it speaks TLS, this node does not"),
+        Refusal::Full => format!("{address} refused us: it has too many connections"),
+        Refusal::Malformed => format!("{address} does not speak the store's protocol"),
+        Refusal::Other(number) => format!("{address} refused us: reason {number}, which this version does not know"),
+    })
+}
+
+/// As the listener logs it.
+impl From<Refusal> for HandshakeError {
+    fn from(refusal: Refusal) -> Self {
+        let reason = match refusal {
+            Refusal::Version => "it speaks another version of the protocol",
+            Refusal::PasswordMissing => "it has no raft.password, this node has one",
+            Refusal::PasswordUnknown => "it has a raft.password, this node has none",
+            Refusal::PasswordDiffers => "wrong raft.password",
+            Refusal::TlsMissing => "it speaks without TLS",
+            Refusal::Full => "there are too many connections",
+            Refusal::Malformed | Refusal::Other(_) => "it does not speak the store's protocol",
+        };
+        Self::Refused(reason.to_owned())
+    }
+}
+
+impl From<ReadError> for HandshakeError {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::Closed(_) => Self::Disconnected,
+            ReadError::Alert(reason) => Self::Refused(format!("TLS: {reason}")),
+            ReadError::Tls => Self::Refused("it speaks TLS, this node does not".to_owned()),
+            ReadError::Malformed => Refusal::Malformed.into(),
+        }
+    }
+}

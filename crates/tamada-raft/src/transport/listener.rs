@@ -1,0 +1,215 @@
+//! Where other nodes reach us: who comes, who may stay, and how many.
+//!
+//! Whoever connects is a stranger until the hello is over. Strangers are few and their time is short; when there are too
+//! many, the one that has been here longest goes. A peer needs a few milliseconds for its hello, so it comes through even
+//! while somebody keeps opening connections and says nothing.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{Ipv6Addr, SocketAddr};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::task::JoinSet;
+
+use super::dial::Io;
+use super::handshake::{HandshakeError, Session};
+use super::papers::Papers;
+use super::refusals::Refusals;
+use super::{Identity, Password, Security, configure_socket, handshake, service};
+
+/// Every agent of every cluster that keeps its keys here holds one or two.
+const PEERS_MAX: usize = 512;
+const HANDSHAKES_MAX: usize = 64;
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+const BACKLOG: u32 = 128;
+/// When no connection can be accepted: out of file descriptors, most likely.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// Who answers.
+///
+/// The futures are dropped when the dialer does not want the answer any more, or is gone. They run beside the
+/// connection: while one waits, others are asked.
+pub trait Handler: Send + Sync + 'static {
+    /// How we introduce ourselves.
+    fn identity(&self) -> Identity;
+
+    /// Whether this peer may ask us anything; if not, a sentence for its operator that says why. That it knows the
+    /// password has been seen already.
+    fn admit(&self, peer: &Identity) -> Result<(), String>;
+
+    fn call(&self, peer: &Identity, kind: u16, body: Bytes) -> BoxFuture<'static, Result<Bytes, String>>;
+
+    /// Whatever comes from the channel goes to the peer, until the channel is closed on either side.
+    fn stream(
+        &self,
+        peer: &Identity,
+        kind: u16,
+        body: Bytes,
+    ) -> BoxFuture<'static, Result<mpsc::Receiver<Bytes>, String>>;
+}
+
+/// A bound socket.
+pub struct Listener {
+    socket: TcpListener,
+    password: Option<Password>,
+    tls: Option<Papers>,
+}
+
+impl Listener {
+    /// `address` is host:port; `*` or nothing for the host means all of this machine's addresses. The error is a
+    /// sentence for the operator.
+    pub async fn bind(address: &str, security: &Security) -> Result<Self, String> {
+        let (password, tls) = security.parts();
+        if let Some(tls) = &tls {
+            tls.check_for_listening().await?;
+        }
+        let socket =
+            bind(address).await.map_err(|reason| format!("raft.bind_addr {address}: {}", describe(&reason)))?;
+        Ok(Self { socket, password, tls })
+    }
+
+    /// With port 0 asked for, the one that was given.
+    pub fn address(&self) -> io::Result<SocketAddr> {
+        self.socket.local_addr()
+    }
+
+    /// Answers until it is dropped; then all its connections end.
+    pub async fn serve(self, handler: Arc<dyn Handler>) {
+        let acceptor = Arc::new(Acceptor {
+            password: self.password,
+            tls: self.tls,
+            handler,
+            peers: Arc::new(Semaphore::new(PEERS_MAX)),
+            handshakes: Mutex::default(),
+            refusals: Refusals::default(),
+        });
+        let mut connections = JoinSet::new();
+        loop {
+            tokio::select! {
+                accepted = self.socket.accept() => match accepted {
+                    Ok((tcp, from)) => drop(connections.spawn(acceptor.clone().receive(tcp, from))),
+                    Err(error) => {
+                        acceptor.refusals.note(None, &format!("no connection can be accepted: {error}"));
+                        tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
+                    }
+                },
+                Some(_) = connections.join_next() => {}
+            }
+        }
+    }
+}
+
+struct Acceptor {
+    password: Option<Password>,
+    tls: Option<Papers>,
+    handler: Arc<dyn Handler>,
+    peers: Arc<Semaphore>,
+    handshakes: Mutex<Handshakes>,
+    refusals: Refusals,
+}
+
+/// By the order in which they came. Dropping a sender sends its stranger away.
+#[derive(Default)]
+struct Handshakes {
+    next: u64,
+    pending: BTreeMap<u64, oneshot::Sender<()>>,
+}
+
+impl Acceptor {
+    async fn receive(self: Arc<Self>, tcp: TcpStream, from: SocketAddr) {
+        let (number, evicted) = self.register_handshake();
+        let result = tokio::select! {
+            result = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.authenticate(tcp)) => result.unwrap_or(Err(HandshakeError::Disconnected)),
+            _ = evicted => Err(HandshakeError::Disconnected),
+        };
+        self.handshakes().pending.remove(&number);
+        match result {
+            Ok((pipe, session, _permit)) => {
+                let peer = session.peer.to_string();
+                tracing::debug!(%from, peer, "connected");
+                let reason = service::serve(pipe, session, self.handler.clone()).await;
+                tracing::debug!(%from, peer, reason, "the connection has ended");
+            }
+            Err(HandshakeError::Refused(reason)) => self.refusals.note(Some(from), &reason),
+            Err(HandshakeError::Disconnected) => tracing::debug!(%from, "went away without an introduction"),
+        }
+    }
+
+    async fn authenticate(
+        &self,
+        mut tcp: TcpStream,
+    ) -> Result<(Box<dyn Io>, Session, OwnedSemaphorePermit), HandshakeError> {
+        configure_socket(&tcp).map_err(|_| HandshakeError::Disconnected)?;
+        let mut pipe: Box<dyn Io> = match &self.tls {
+            None => Box::new(tcp),
+            Some(_) if !begins_with_tls(&tcp).await? => return Err(handshake::refuse_plaintext(&mut tcp).await),
+            Some(tls) => Box::new(tls.accept(tcp).await?),
+        };
+        let Ok(permit) = self.peers.clone().try_acquire_owned() else {
+            return Err(handshake::refuse_full(&mut pipe).await);
+        };
+        let session = handshake::listen(&mut pipe, &*self.handler, self.password.as_ref()).await?;
+        Ok((pipe, session, permit))
+    }
+
+    fn register_handshake(&self) -> (u64, oneshot::Receiver<()>) {
+        let (guard, evicted) = oneshot::channel();
+        let mut handshakes = self.handshakes();
+        while handshakes.pending.len() >= HANDSHAKES_MAX {
+            handshakes.pending.pop_first();
+        }
+        let number = handshakes.next;
+        handshakes.next += 1;
+        handshakes.pending.insert(number, guard);
+        (number, evicted)
+    }
+
+    fn handshakes(&self) -> MutexGuard<'_, Handshakes> {
+        self.handshakes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+async fn begins_with_tls(tcp: &TcpStream) -> Result<bool, HandshakeError> {
+    let mut first = [0];
+    match tcp.peek(&mut first).await {
+        Ok(1..) => Ok(first[0] == handshake::TLS_RECORD),
+        Ok(0) | Err(_) => Err(HandshakeError::Disconnected),
+    }
+}
+
+/// All interfaces: one socket for IPv6 and IPv4 where the host has IPv6, else IPv4.
+async fn bind(address: &str) -> io::Result<TcpListener> {
+    let candidates = tamada_net::address::resolve_listen(address).await?;
+    let mut last = io::Error::new(io::ErrorKind::NotFound, "its name has no address");
+    for candidate in candidates {
+        match bind_one(candidate) {
+            Ok(socket) => return Ok(socket),
+            Err(error) => last = error,
+        }
+    }
+    Err(last)
+}
+
+fn bind_one(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    if address.ip() == Ipv6Addr::UNSPECIFIED {
+        socket2::SockRef::from(&socket).set_only_v6(false)?;
+    }
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
+}
+
+fn describe(error: &io::Error) -> String {
+    match error.kind() {
+        io::ErrorKind::AddrInUse => "address in use: another process listens there".to_owned(),
+        io::ErrorKind::AddrNotAvailable => "this machine does not have that address".to_owned(),
+        io::ErrorKind::PermissionDenied => "not permitted: use a port above 1023".to_owned(),
+        _ => error.to_string(),
+    }
+}

@@ -1,0 +1,347 @@
+//! What waits to be sent on a connection, and in which order it goes.
+//!
+//! Two lanes. What is short and urgent (heartbeats, most calls and answers) goes first; long bodies, and everything
+//! that belongs to a stream and must stay in order, follow in pieces between it. Each lane has room for so much; who
+//! comes later waits, and may give up waiting. Signs without a body need no room: there is at most one of each.
+//!
+//! The rejected idea: a second connection for long bodies. It doubles the handshakes and the files that are open, and
+//! two connections to one peer can be in two states.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::{Bytes, BytesMut};
+use tokio::io::{AsyncWrite, AsyncWriteExt};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+
+use super::crypto::Encryptor;
+use super::frame::{FrameType, Message};
+
+const PRIORITY_CAPACITY: usize = 256;
+/// Each may be as long as a body may be, so not many.
+const BULK_CAPACITY: usize = 4;
+/// How much goes out at once. What becomes urgent meanwhile waits for it.
+const BATCH_BYTES: usize = 32 * 1024;
+
+pub struct Outbox {
+    queues: Mutex<Queues>,
+    filled: Notify,
+    priority_slots: Arc<Semaphore>,
+    bulk_slots: Arc<Semaphore>,
+}
+
+#[derive(Default)]
+struct Queues {
+    ping: bool,
+    pong: bool,
+    cancels: BTreeSet<u64>,
+    /// How many items more there is room for, by stream.
+    credits: BTreeMap<u64, u16>,
+    priority: VecDeque<Queued>,
+    bulk: VecDeque<Queued>,
+    /// The first of `long` has been sent in part.
+    bulk_started: bool,
+}
+
+struct Queued {
+    message: Message,
+    /// Its right to be here; given back when the letter has gone.
+    _slot: Slot,
+}
+
+/// The right to put one message into its lane.
+pub struct Slot {
+    _permit: OwnedSemaphorePermit,
+}
+
+/// The connection has ended.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Closed;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Lane {
+    Priority,
+    Bulk,
+}
+
+fn lane(message: &Message) -> Lane {
+    match message.frame_type {
+        FrameType::Opened | FrameType::Item | FrameType::End => Lane::Bulk,
+        FrameType::Call | FrameType::Subscribe | FrameType::Reply | FrameType::Refusal if !message.is_small() => {
+            Lane::Bulk
+        }
+        FrameType::Call | FrameType::Subscribe | FrameType::Reply | FrameType::Refusal => Lane::Priority,
+        FrameType::Cancel | FrameType::Credit | FrameType::Ping | FrameType::Pong => Lane::Priority,
+    }
+}
+
+impl Outbox {
+    pub fn new() -> Self {
+        Self {
+            queues: Mutex::default(),
+            filled: Notify::new(),
+            priority_slots: Arc::new(Semaphore::new(PRIORITY_CAPACITY)),
+            bulk_slots: Arc::new(Semaphore::new(BULK_CAPACITY)),
+        }
+    }
+
+    /// Waits until there is room for this message.
+    pub async fn reserve(&self, message: &Message) -> Result<Slot, Closed> {
+        let room = match lane(message) {
+            Lane::Priority => &self.priority_slots,
+            Lane::Bulk => &self.bulk_slots,
+        };
+        room.clone().acquire_owned().await.map(|permit| Slot { _permit: permit }).map_err(|_| Closed)
+    }
+
+    pub fn push(&self, message: Message, place: Slot) {
+        let mut queues = self.lock();
+        if self.priority_slots.is_closed() {
+            return;
+        }
+        match lane(&message) {
+            Lane::Priority => queues.priority.push_back(Queued { message, _slot: place }),
+            Lane::Bulk => queues.bulk.push_back(Queued { message, _slot: place }),
+        }
+        drop(queues);
+        self.filled.notify_one();
+    }
+
+    pub async fn send(&self, message: Message) -> Result<(), Closed> {
+        let place = self.reserve(&message).await?;
+        self.push(message, place);
+        Ok(())
+    }
+
+    pub fn ping(&self) {
+        self.queue_control(|queues| queues.ping = true);
+    }
+
+    pub fn pong(&self) {
+        self.queue_control(|queues| queues.pong = true);
+    }
+
+    pub fn cancel(&self, id: u64) {
+        self.queue_control(|queues| {
+            queues.cancels.insert(id);
+        });
+    }
+
+    pub fn grant_credit(&self, id: u64, items: u16) {
+        self.queue_control(|queues| *queues.credits.entry(id).or_default() += items);
+    }
+
+    /// Takes back a message that has not been sent, or not to its end. False: all of it is on its way.
+    pub fn withdraw(&self, id: u64) -> bool {
+        let mut queues = self.lock();
+        let is_meant = |queued: &Queued| queued.message.id == id;
+        if let Some(place) = queues.priority.iter().position(is_meant) {
+            return queues.priority.remove(place).is_some();
+        }
+        let Some(place) = queues.bulk.iter().position(is_meant) else { return false };
+        queues.bulk.remove(place);
+        if place == 0 && std::mem::take(&mut queues.bulk_started) {
+            // The other side keeps what it has of it until it hears this.
+            queues.cancels.insert(id);
+            drop(queues);
+            self.filled.notify_one();
+        }
+        true
+    }
+
+    /// Nothing is accepted or sent any more. Tells whose messages were not sent, or not to their end.
+    pub fn close(&self) -> BTreeSet<u64> {
+        self.priority_slots.close();
+        self.bulk_slots.close();
+        let queues = std::mem::take(&mut *self.lock());
+        queues.priority.iter().chain(&queues.bulk).map(|queued| queued.message.id).collect()
+    }
+
+    /// Sends what comes, until the connection fails; `progressed` is told whenever a part of a long body has gone.
+    pub async fn write_loop(
+        &self,
+        sink: &mut (impl AsyncWrite + Unpin),
+        encryptor: &mut Encryptor,
+        progressed: impl Fn(),
+    ) -> std::io::Error {
+        let mut buffer = BytesMut::new();
+        loop {
+            self.filled.notified().await;
+            while let Progress::Made { sent_bulk } = self.encrypt_batch(encryptor, &mut buffer) {
+                if let Err(error) = sink.write_all(&buffer).await {
+                    return error;
+                }
+                buffer.clear();
+                if sent_bulk {
+                    progressed();
+                }
+            }
+            if let Err(error) = sink.flush().await {
+                return error;
+            }
+            // At rest a connection keeps no buffer.
+            buffer = BytesMut::new();
+        }
+    }
+
+    fn encrypt_batch(&self, encryptor: &mut Encryptor, buffer: &mut BytesMut) -> Progress {
+        self.lock().encrypt_batch(encryptor, buffer)
+    }
+
+    fn queue_control(&self, change: impl FnOnce(&mut Queues)) {
+        change(&mut self.lock());
+        self.filled.notify_one();
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Queues> {
+        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+enum Progress {
+    Made { sent_bulk: bool },
+    NothingToDo,
+}
+
+impl Queues {
+    fn encrypt_batch(&mut self, encryptor: &mut Encryptor, buffer: &mut BytesMut) -> Progress {
+        for mut control in self.control_frames() {
+            control.encrypt_frame(encryptor, buffer);
+        }
+        while buffer.len() < BATCH_BYTES
+            && let Some(mut queued) = self.priority.pop_front()
+        {
+            queued.message.encrypt_frame(encryptor, buffer);
+        }
+        // The long lane gets its turn in every batch: much of the one never shuts out the other.
+        let sent_bulk = self.encrypt_bulk(encryptor, buffer);
+        if buffer.is_empty() { Progress::NothingToDo } else { Progress::Made { sent_bulk } }
+    }
+
+    /// One frame at least, and more small ones while the batch has room.
+    fn encrypt_bulk(&mut self, encryptor: &mut Encryptor, buffer: &mut BytesMut) -> bool {
+        let mut wrote_any = false;
+        while let Some(first) = self.bulk.front_mut() {
+            if wrote_any && buffer.len() >= BATCH_BYTES {
+                break;
+            }
+            wrote_any = true;
+            self.bulk_started = !first.message.encrypt_frame(encryptor, buffer);
+            if self.bulk_started {
+                break;
+            }
+            self.bulk.pop_front();
+        }
+        wrote_any
+    }
+
+    fn control_frames(&mut self) -> Vec<Message> {
+        let ping = std::mem::take(&mut self.ping).then(|| Message::bare(FrameType::Ping, 0));
+        let pong = std::mem::take(&mut self.pong).then(|| Message::bare(FrameType::Pong, 0));
+        let cancels = std::mem::take(&mut self.cancels).into_iter().map(|id| Message::bare(FrameType::Cancel, id));
+        let room = std::mem::take(&mut self.credits).into_iter().map(|(id, kind)| Message {
+            frame_type: FrameType::Credit,
+            kind,
+            id,
+            body: Bytes::new(),
+        });
+        ping.into_iter().chain(pong).chain(cancels).chain(room).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::crypto::{Hellos, KeyPair};
+    use super::super::frame::CHUNK_BYTES;
+    use super::*;
+
+    fn encryptor() -> Encryptor {
+        let [one, other] = [(); 2].map(|()| KeyPair::generate().unwrap());
+        one.agree(&other.share, None, &Hellos { dialer: b"", listener: b"" }).unwrap().of_dialer().0
+    }
+
+    async fn put(outbox: &Outbox, what: FrameType, id: u64, body_bytes: usize) {
+        let message = Message { frame_type: what, kind: 0, id, body: vec![0; body_bytes].into() };
+        outbox.send(message).await.unwrap();
+    }
+
+    /// How many bytes go out in the next batch.
+    fn batch(outbox: &Outbox, encryptor: &mut Encryptor) -> usize {
+        let mut buffer = BytesMut::new();
+        outbox.encrypt_batch(encryptor, &mut buffer);
+        buffer.len()
+    }
+
+    #[tokio::test]
+    async fn short_message_overtakes_a_long_one() {
+        let (outbox, mut encryptor) = (Outbox::new(), encryptor());
+        put(&outbox, FrameType::Call, 1, 10 * CHUNK_BYTES).await;
+        put(&outbox, FrameType::Call, 2, 10).await;
+        assert!(batch(&outbox, &mut encryptor) < 2 * CHUNK_BYTES);
+        assert!(!outbox.withdraw(2), "it has gone with the first part of the long one");
+        assert!(outbox.withdraw(1));
+    }
+
+    #[tokio::test]
+    async fn bulk_lane_is_not_starved() {
+        let (outbox, mut encryptor) = (Outbox::new(), encryptor());
+        put(&outbox, FrameType::Call, 1, 2 * CHUNK_BYTES).await;
+        for id in 2..20 {
+            put(&outbox, FrameType::Call, id, CHUNK_BYTES).await;
+        }
+        batch(&outbox, &mut encryptor);
+        batch(&outbox, &mut encryptor);
+        assert!(!outbox.withdraw(1), "two batches carry it");
+        assert!(outbox.withdraw(19));
+    }
+
+    #[tokio::test]
+    async fn items_of_a_stream_keep_their_order() {
+        let (outbox, mut encryptor) = (Outbox::new(), encryptor());
+        put(&outbox, FrameType::Opened, 1, 0).await;
+        put(&outbox, FrameType::Item, 1, 2 * CHUNK_BYTES).await;
+        put(&outbox, FrameType::Item, 1, 10).await;
+        assert!(batch(&outbox, &mut encryptor) > CHUNK_BYTES);
+        assert_eq!(outbox.lock().bulk.len(), 2, "the short item is behind the long one");
+    }
+
+    #[tokio::test]
+    async fn close_reports_unsent_messages() {
+        let (outbox, mut encryptor) = (Outbox::new(), encryptor());
+        put(&outbox, FrameType::Call, 1, 10).await;
+        put(&outbox, FrameType::Call, 2, 2 * CHUNK_BYTES).await;
+        put(&outbox, FrameType::Call, 3, 2 * CHUNK_BYTES).await;
+        batch(&outbox, &mut encryptor);
+        put(&outbox, FrameType::Call, 4, 10).await;
+        assert_eq!(outbox.close(), BTreeSet::from([2, 3, 4]));
+        assert_eq!(outbox.send(Message::bare(FrameType::Call, 5)).await, Err(Closed));
+    }
+
+    #[tokio::test]
+    async fn withdrawing_a_partial_message_sends_cancel() {
+        let (outbox, mut encryptor) = (Outbox::new(), encryptor());
+        put(&outbox, FrameType::Call, 1, 2 * CHUNK_BYTES).await;
+        put(&outbox, FrameType::Call, 2, 2 * CHUNK_BYTES).await;
+        batch(&outbox, &mut encryptor);
+        assert!(outbox.withdraw(1));
+        assert_eq!(outbox.lock().cancels, BTreeSet::from([1]));
+        assert!(outbox.withdraw(2));
+        assert_eq!(outbox.lock().cancels, BTreeSet::from([1]), "nothing of the second one had gone");
+    }
+
+    #[tokio::test]
+    async fn full_lane_applies_backpressure() {
+        let (outbox, mut encryptor) = (Outbox::new(), encryptor());
+        for id in 0..BULK_CAPACITY as u64 {
+            put(&outbox, FrameType::Call, id, CHUNK_BYTES + 1).await;
+        }
+        let late = Message { frame_type: FrameType::Call, kind: 0, id: 9, body: vec![0; CHUNK_BYTES + 1].into() };
+        let mut waiting = Box::pin(outbox.reserve(&late));
+        assert!(futures_util::poll!(&mut waiting).is_pending());
+        put(&outbox, FrameType::Call, 10, 10).await;
+        while outbox.lock().bulk.len() == BULK_CAPACITY {
+            batch(&outbox, &mut encryptor);
+        }
+        assert!(waiting.await.is_ok());
+    }
+}

@@ -1,0 +1,174 @@
+//! TLS beneath: who is believed, and who we are.
+
+use std::fs;
+use std::path::PathBuf;
+
+use rcgen::{BasicConstraints, Certificate, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+use tamada_raft::transport::{CallError, Listener, Security, TlsFiles};
+
+use super::log::Log;
+use super::node::{ECHO, Node, TIMEOUT, hello, open};
+
+/// A directory of certificates, removed with the test.
+struct CertDir(PathBuf);
+
+impl CertDir {
+    fn new(name: &str) -> Self {
+        let directory = std::env::temp_dir().join(format!("tamada-link-{}-{name}", std::process::id()));
+        fs::create_dir_all(&directory).expect("a directory");
+        Self(directory)
+    }
+
+    fn file(&self, name: &str) -> PathBuf {
+        self.0.join(name)
+    }
+
+    fn keep(&self, name: &str, certificate: &Certificate, key: &KeyPair) {
+        fs::write(self.file(&format!("{name}.crt")), certificate.pem()).expect("a file");
+        fs::write(self.file(&format!("{name}.key")), key.serialize_pem()).expect("a file");
+    }
+
+    fn authority(&self, name: &str) -> Issuer<'static, KeyPair> {
+        let mut params = params("unused");
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.distinguished_name.push(DnType::CommonName, name);
+        let key = KeyPair::generate().expect("a key");
+        self.keep(name, &params.self_signed(&key).expect("a certificate"), &key);
+        Issuer::new(params, key)
+    }
+
+    fn signed(&self, name: &str, host: &str, by: &Issuer<'static, KeyPair>) {
+        let key = KeyPair::generate().expect("a key");
+        self.keep(name, &params(host).signed_by(&key, by).expect("a certificate"), &key);
+    }
+
+    /// A certificate that is its own authority.
+    fn own_authority(&self, name: &str) {
+        let mut params = params("127.0.0.1");
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let key = KeyPair::generate().expect("a key");
+        self.keep(name, &params.self_signed(&key).expect("a certificate"), &key);
+    }
+
+    fn security(&self, ca: &str, certificate: Option<&str>) -> Security {
+        let file = |name: &str, kind: &str| self.file(&format!("{name}.{kind}"));
+        let tls = TlsFiles {
+            ca: Some(file(ca, "crt")),
+            cert: certificate.map(|name| file(name, "crt")),
+            key: certificate.map(|name| file(name, "key")),
+        };
+        Security { password: None, tls: Some(tls) }
+    }
+}
+
+impl Drop for CertDir {
+    fn drop(&mut self) {
+        drop(fs::remove_dir_all(&self.0));
+    }
+}
+
+fn params(host: &str) -> CertificateParams {
+    CertificateParams::new(vec![host.to_owned()]).expect("a name")
+}
+
+async fn refusal(node: &Node, security: &Security) -> String {
+    match node.peer(security).call(ECHO, hello(), TIMEOUT).await {
+        Err(CallError::Refused(reason)) => reason,
+        other => panic!("{other:?}"),
+    }
+}
+
+async fn assert_connects(node: &Node, security: &Security) {
+    assert_eq!(node.peer(security).call(ECHO, hello(), TIMEOUT).await, Ok(hello()));
+}
+
+#[tokio::test]
+async fn mutual_tls_requires_the_same_ca() {
+    let log = Log::of_this_thread();
+    let certs = CertDir::new("mutual");
+    let authority = certs.authority("ca");
+    let foreign = certs.authority("foreign");
+    certs.signed("a", "127.0.0.1", &authority);
+    certs.signed("b", "127.0.0.1", &authority);
+    certs.signed("x", "127.0.0.1", &foreign);
+    let node = Node::start(&certs.security("ca", Some("a"))).await;
+    assert_connects(&node, &certs.security("ca", Some("b"))).await;
+
+    let untrusted = refusal(&node, &certs.security("foreign", Some("x"))).await;
+    assert!(untrusted.contains("UnknownIssuer"), "{untrusted}");
+    let foreigner = refusal(&node, &certs.security("ca", Some("x"))).await;
+    assert!(foreigner.contains("refused us: TLS: UnknownCA"), "{foreigner}");
+    log.wait_for("UnknownIssuer").await;
+    let unnamed = refusal(&node, &certs.security("ca", None)).await;
+    assert!(unnamed.contains("refused us: TLS: CertificateRequired"), "{unnamed}");
+    log.wait_for("peer sent no certificates").await;
+}
+
+#[tokio::test]
+async fn the_certificate_is_that_of_the_dialed_host() {
+    let certs = CertDir::new("elsewhere");
+    certs.signed("a", "10.0.0.1", &certs.authority("ca"));
+    let node = Node::start(&certs.security("ca", Some("a"))).await;
+    let reason = refusal(&node, &certs.security("ca", Some("a"))).await;
+    assert!(reason.contains("not valid for name"), "{reason}");
+}
+
+#[tokio::test]
+async fn self_signed_ca_certificate_is_trusted_if_configured() {
+    let certs = CertDir::new("own");
+    certs.own_authority("all");
+    certs.own_authority("twin");
+    let node = Node::start(&certs.security("all", Some("all"))).await;
+    assert_connects(&node, &certs.security("all", Some("all"))).await;
+    let lookalike = refusal(&node, &certs.security("all", Some("twin"))).await;
+    assert!(lookalike.contains("refused us: TLS"), "{lookalike}");
+}
+
+#[tokio::test]
+async fn tls_on_one_side_only_is_explained() {
+    let certs = CertDir::new("one-side");
+    certs.signed("a", "127.0.0.1", &certs.authority("ca"));
+    let secure = certs.security("ca", Some("a"));
+
+    let log = Log::of_this_thread();
+    let node = Node::start(&secure).await;
+    assert!(refusal(&node, &open()).await.ends_with("refused us: it speaks TLS, this node does not"));
+    log.wait_for("it speaks without TLS").await;
+
+    let node = Node::start(&open()).await;
+    assert!(refusal(&node, &secure).await.ends_with("does not speak TLS"));
+    log.wait_for("it speaks TLS, this node does not").await;
+}
+
+#[tokio::test]
+async fn new_certificates_are_used_without_a_restart() {
+    let certs = CertDir::new("renewed");
+    certs.signed("a", "127.0.0.1", &certs.authority("ca"));
+    let node = Node::start(&certs.security("ca", Some("a"))).await;
+    let old = node.peer(&certs.security("ca", Some("a")));
+    assert_eq!(old.call(ECHO, hello(), TIMEOUT).await, Ok(hello()));
+
+    let next = certs.authority("next-ca");
+    certs.signed("next", "127.0.0.1", &next);
+    // Longer than before, whatever the clock of the file system shows.
+    let both = [certs.file("ca.crt"), certs.file("next-ca.crt")].map(|file| fs::read_to_string(file).unwrap()).concat();
+    fs::write(certs.file("ca.crt"), both).unwrap();
+    let newcomer = certs.security("ca", Some("next"));
+    assert_connects(&node, &newcomer).await;
+    // What was connected stays so.
+    assert_eq!(old.call(ECHO, hello(), TIMEOUT).await, Ok(hello()));
+
+    // A file that cannot be read changes nothing.
+    fs::write(certs.file("a.crt"), "half a fi").unwrap();
+    assert_connects(&node, &newcomer).await;
+}
+
+#[tokio::test]
+async fn unreadable_certificate_fails_at_bind() {
+    let certs = CertDir::new("unreadable");
+    certs.authority("ca");
+    let reason = Listener::bind("127.0.0.1:0", &certs.security("ca", Some("missing"))).await.err().expect("it cannot");
+    assert!(reason.contains("missing.crt"), "{reason}");
+    let reason = Listener::bind("127.0.0.1:0", &certs.security("ca", None)).await.err().expect("it cannot");
+    assert_eq!(reason, "TLS is configured for the store, but no certificate to show: set raft.cert");
+}

@@ -1,0 +1,304 @@
+//! One member's side of the store, or an operator's: what it asks, and what it makes of the answers.
+//!
+//! A write may need more than one message: a lease first, a look before. So whoever carries the messages is handed the
+//! next one ([`Heard::Next`]) until there is an outcome. When no answer comes, it tells ([`Client::unanswered`]).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tamada_core::{DcsWrite, WriteOutcome};
+use tamada_model::{Cluster, Document, FailoverRequest, KeyVersion, Member, MemberName, Mono, Status};
+use tamada_wire::keys::{self, CONFIG, FAILOVER, HISTORY, INITIALIZE, SYNC, failsafe_document};
+
+use super::Response;
+use super::lease::MemberLease;
+use super::own_keys::OwnKeys;
+use super::request::{Attempt, EarlierAttempt, LeasedOp, Message, Payload, Renews, Request, Step};
+use super::txn::{Key, LeaseId, Op, Outcome, Refusal, Reply, Revision};
+
+/// What an answer means.
+#[derive(Clone, Debug)]
+pub enum NextStep {
+    Cluster(Arc<Cluster>),
+    Written(WriteOutcome),
+    /// There is more to ask.
+    Send(Request),
+}
+
+#[derive(Clone, Debug)]
+pub struct Client {
+    pub(super) own_keys: OwnKeys,
+    pub(super) lease: MemberLease,
+    /// The newest revision that we were told of. Stale: a reading that may lag could show less than the one before.
+    seen: Revision,
+    /// See [`Client::done_at`].
+    done_at: Revision,
+}
+
+/// An answer to a write.
+#[derive(Clone, Copy)]
+pub(super) struct WriteReply<'a> {
+    pub reply: &'a Reply,
+    /// After the write.
+    pub revision: Revision,
+    pub sent_at: Mono,
+    pub earlier_attempt: EarlierAttempt,
+    pub now: Mono,
+}
+
+/// Asking.
+impl Client {
+    /// A new process of this member. No other client has this `id`, not even an earlier one of the same name.
+    pub fn new(name: MemberName, ttl: Duration, id: u64) -> Self {
+        Self { own_keys: OwnKeys::new(&name), lease: MemberLease::new(ttl, id), seen: 0, done_at: 0 }
+    }
+
+    /// Somebody without a lease, who asks for nothing that needs one.
+    pub fn operator(id: u64) -> Self {
+        Self::new(MemberName::new(""), Duration::ZERO, id)
+    }
+
+    /// Holds from the next renewal or touch on.
+    pub fn set_ttl(&mut self, ttl: Duration) {
+        self.lease.ttl = ttl;
+    }
+
+    /// As far as the last answer about the lock told. See [`super::Changes::concern`].
+    pub fn is_leading(&self) -> bool {
+        self.own_keys.is_leading()
+    }
+
+    /// The revision under which what was last done stands in the store.
+    pub fn done_at(&self) -> Revision {
+        self.done_at
+    }
+
+    pub fn read(&self, now: Mono) -> Request {
+        let payload = Payload::Read { at_least: self.seen, member: self.own_keys.member_key.clone() };
+        Request::new(payload, Step::Read, now)
+    }
+
+    pub fn write(&mut self, write: &DcsWrite, now: Mono) -> Request {
+        match write {
+            DcsWrite::Acquire => self.under_lease(LeasedOp::Acquire, Attempt::First, now),
+            DcsWrite::Renew { status, failsafe } => {
+                let failsafe = failsafe.as_ref().map(failsafe_document);
+                self.renew(status.as_ref(), failsafe.as_ref(), now)
+            }
+            DcsWrite::Take => self.take(now),
+            DcsWrite::Release { last } => self.release(*last, now),
+            DcsWrite::BeginBootstrap => Request::create(Key::Known(INITIALIZE), "", now),
+            DcsWrite::SetInitialize { id, expected_version } => {
+                self.compare_and_swap(INITIALIZE, &id.to_string(), expected_version.as_ref(), now)
+            }
+            DcsWrite::DeleteInitialize(expected_version) => self.delete(INITIALIZE, expected_version, now),
+            DcsWrite::SetConfig(config) => self.put(CONFIG, &keys::config_json(config), None, now),
+            DcsWrite::ClearFailover(expected_version) => {
+                self.set_failover(&FailoverRequest::default(), Some(expected_version), now)
+            }
+            DcsWrite::SetFailover { request, expected_version } => {
+                self.set_failover(request, Some(expected_version), now)
+            }
+            DcsWrite::SetSync { sync, expected_version } => {
+                self.compare_and_swap(SYNC, &keys::sync_json(sync), expected_version.as_ref(), now)
+            }
+            DcsWrite::DeleteSync(expected_version) => self.delete(SYNC, expected_version, now),
+            DcsWrite::SetHistory(history) => self.put(HISTORY, &keys::history_json(history), None, now),
+        }
+    }
+
+    /// The lock, and what is new of these. `None` parts are left as they are.
+    pub fn renew(&mut self, status: Option<&Status>, failsafe: Option<&Document>, now: Mono) -> Request {
+        let updates = self.own_keys.updates(status, failsafe);
+        self.under_lease(LeasedOp::Renew(updates), Attempt::First, now)
+    }
+
+    /// Our member key. `None`: the store has exactly this, under a lease that was renewed not long ago.
+    pub fn touch(&mut self, record: &Arc<Member>, now: Mono) -> Option<Request> {
+        let fresh = self.lease.fresh(now);
+        if let Some(at) = fresh.and_then(|lease| self.own_keys.published(lease, record)) {
+            self.done_at = at;
+            return None;
+        }
+        let value = keys::member_json(record).into();
+        let renews = fresh.map_or(Renews::Lease, |_| Renews::Nothing);
+        let op = LeasedOp::Touch { record: record.clone(), value, renews };
+        Some(self.under_lease(op, Attempt::First, now))
+    }
+
+    pub fn delete_member(&mut self, now: Mono) -> Request {
+        self.own_keys.publish(None);
+        Request::unconditional(Op::Delete(self.own_keys.member_key.clone()), now)
+    }
+
+    /// An empty one clears the key.
+    pub fn set_failover(
+        &mut self,
+        wanted: &FailoverRequest,
+        expected_version: Option<&KeyVersion>,
+        now: Mono,
+    ) -> Request {
+        self.put(FAILOVER, &keys::failover_json(wanted), expected_version, now)
+    }
+
+    /// Over the value read under `judged`, or unconditionally.
+    pub fn put(&mut self, key: &'static str, value: &str, expected_version: Option<&KeyVersion>, now: Mono) -> Request {
+        let (key, value) = (Key::Known(key), Arc::<str>::from(value));
+        let put = Op::Put { key: key.clone(), value: value.clone(), lease: 0 };
+        match expected_version {
+            Some(expected_version) => Request::swap(key, put, Some(value), expected_version, now),
+            None => Request::unconditional(put, now),
+        }
+    }
+
+    /// Over the value read under `judged`; `None`: if there is none.
+    fn compare_and_swap(
+        &mut self,
+        key: &'static str,
+        value: &str,
+        expected_version: Option<&KeyVersion>,
+        now: Mono,
+    ) -> Request {
+        match expected_version {
+            None => Request::create(Key::Known(key), value, now),
+            expected_version => self.put(key, value, expected_version, now),
+        }
+    }
+
+    /// If it is as it was read under `judged`.
+    pub fn delete(&mut self, key: &'static str, expected_version: &KeyVersion, now: Mono) -> Request {
+        Request::swap(Key::Known(key), Op::Delete(Key::Known(key)), None, expected_version, now)
+    }
+
+    /// Everything of this cluster.
+    pub fn delete_cluster(&mut self, now: Mono) -> Request {
+        self.own_keys.publish(None);
+        Request::unconditional(Op::DeleteAll, now)
+    }
+}
+
+/// Hearing.
+impl Client {
+    /// Of each request at most once. An answer that comes after [`Client::unanswered`] is for nobody.
+    pub fn on_response(&mut self, request: &Request, response: Response, now: Mono) -> NextStep {
+        let Message { payload, step, earlier_attempt, sent_at } = request.message();
+        match response {
+            Response::Cluster { cluster, revision, ours: own_keys } => {
+                let went_back = match payload {
+                    Payload::Read { at_least, .. } => revision < *at_least,
+                    Payload::Write(_) => false,
+                };
+                // The store was restored: what we were told before is no more.
+                self.seen = if went_back { revision } else { self.seen.max(revision) };
+                if let Some(written) = own_keys {
+                    self.own_keys.compare(written);
+                }
+                NextStep::Cluster(cluster)
+            }
+            Response::Written(Outcome { revision, result }) => {
+                self.seen = self.seen.max(revision);
+                match result {
+                    Ok(reply) => {
+                        let response = WriteReply {
+                            reply: &reply,
+                            revision,
+                            sent_at: *sent_at,
+                            earlier_attempt: *earlier_attempt,
+                            now,
+                        };
+                        self.on_reply(step, response)
+                    }
+                    Err(refusal) => self.on_refusal(request.message(), refusal, now),
+                }
+            }
+        }
+    }
+
+    /// It was sent, and no answer came in time.
+    pub fn on_timeout(&mut self, request: &Request) -> WriteOutcome {
+        let why = "the store did not answer".to_owned();
+        match &request.message().step {
+            Step::Read | Step::BeginLease { .. } | Step::ReadBeforeRelease { .. } => return WriteOutcome::Failed(why),
+            Step::Leased { op, .. } => match op {
+                LeasedOp::Acquire | LeasedOp::Seize { .. } => self.lease.mark_indeterminate(),
+                LeasedOp::Touch { .. } => self.own_keys.publish(None),
+                LeasedOp::Renew(_) | LeasedOp::Release { .. } => {}
+            },
+            Step::Release { .. } | Step::Create { .. } | Step::Swap { .. } | Step::Write => {}
+        }
+        WriteOutcome::Indeterminate(why)
+    }
+
+    /// There was no way to send it.
+    pub fn on_send_failure(&mut self, request: &Request) -> WriteOutcome {
+        match request.message().earlier_attempt {
+            EarlierAttempt::Nothing => WriteOutcome::Failed("the store cannot be reached".to_owned()),
+            EarlierAttempt::MaybeDone => self.on_timeout(request),
+        }
+    }
+
+    fn on_reply(&mut self, step: &Step, response: WriteReply<'_>) -> NextStep {
+        match step {
+            Step::Read => unreachable!("a reading is answered with a cluster"),
+            Step::BeginLease { lease, ttl, from, then, attempt } => {
+                self.granted(*lease, *ttl, *from, response.sent_at);
+                NextStep::Send(self.under_lease(then.clone(), *attempt, response.now))
+            }
+            Step::Leased { lease, op, .. } => {
+                if response.reply.renewed {
+                    self.lease.confirmed(*lease, response.sent_at);
+                }
+                self.on_leased_reply(*lease, op, response)
+            }
+            Step::ReadBeforeRelease { last } => self.on_read_before_release(*last, response),
+            Step::Release { since } => self.released(*since, response),
+            Step::Create { value } => self.created(value, response),
+            Step::Swap { wanted } => self.swapped(wanted.as_ref(), response),
+            Step::Write => self.done(response.revision),
+        }
+    }
+
+    fn on_leased_reply(&mut self, lease: LeaseId, op: &LeasedOp, response: WriteReply<'_>) -> NextStep {
+        match op {
+            LeasedOp::Acquire => self.acquired(lease, response),
+            LeasedOp::Renew(updates) => self.renewed(updates, response),
+            LeasedOp::Seize { whose, updates, tries, .. } => self.seized(lease, *whose, updates, *tries, response),
+            LeasedOp::Release { .. } => unreachable!("a release looks first, and names no lease"),
+            LeasedOp::Touch { record, .. } => self.touched(lease, record, response),
+        }
+    }
+
+    fn on_refusal(&mut self, refused: &Message, why: Refusal, now: Mono) -> NextStep {
+        match &refused.step {
+            Step::BeginLease { lease, ttl, from, then, attempt } => {
+                match why {
+                    // Its number is ours alone, so an earlier try was carried out.
+                    Refusal::LeaseExists => self.granted(*lease, *ttl, *from, refused.sent_at),
+                    // The old one ended by itself, with all that was under it.
+                    Refusal::LeaseNotFound => from.iter().for_each(|old| self.lease.lost(*old)),
+                }
+                NextStep::Send(self.under_lease(then.clone(), *attempt, now))
+            }
+            Step::Leased { lease, op, attempt } => {
+                self.lease_is_gone(*lease, op, *attempt, refused.earlier_attempt, now)
+            }
+            Step::Read
+            | Step::ReadBeforeRelease { .. }
+            | Step::Release { .. }
+            | Step::Create { .. }
+            | Step::Swap { .. }
+            | Step::Write => unreachable!("{why:?}, of a request that names no lease"),
+        }
+    }
+
+    pub(super) fn done(&mut self, at: Revision) -> NextStep {
+        self.done_at = at;
+        NextStep::Written(WriteOutcome::Done)
+    }
+}
+
+impl NextStep {
+    pub(super) fn conflict() -> NextStep {
+        NextStep::Written(WriteOutcome::Conflict)
+    }
+}

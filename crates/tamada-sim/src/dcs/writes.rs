@@ -1,0 +1,59 @@
+//! The writes that need no lock: what is asked under the lease, and what the answers mean.
+
+use std::sync::Arc;
+
+use tamada_core::WriteOutcome;
+use tamada_model::Member;
+
+use super::client::{Client, NextStep, WriteReply};
+use super::own_keys::Published;
+use super::request::{EarlierAttempt, Renews};
+use super::txn::{Compare, LeaseId, Op, Txn};
+
+impl Client {
+    pub(super) fn touch_txn(&self, lease: LeaseId, value: &Arc<str>, renews: Renews) -> Txn {
+        let key = &self.own_keys.member_key;
+        let with_renewal = |op| match renews {
+            Renews::Lease => vec![Op::KeepAlive(lease), op],
+            Renews::Nothing => vec![op],
+        };
+        Txn {
+            when: vec![Compare::HasValue(key.clone(), value.clone()), Compare::HasLease(key.clone(), lease)],
+            then: with_renewal(Op::Get(key.clone())),
+            otherwise: with_renewal(Op::Put { key: key.clone(), value: value.clone(), lease }),
+        }
+    }
+
+    pub(super) fn touched(&mut self, lease: LeaseId, record: &Arc<Member>, response: WriteReply<'_>) -> NextStep {
+        let at = response.reply.found().map_or(response.revision, |found| found.modified);
+        self.own_keys.publish(Some(Published { lease, record: record.clone(), at }));
+        self.done(at)
+    }
+
+    /// When an earlier try may have got through and the key has the value we wanted, it is not known whose it is: two
+    /// members write the same.
+    pub(super) fn created(&mut self, value: &Arc<str>, response: WriteReply<'_>) -> NextStep {
+        match (response.reply.found(), response.earlier_attempt) {
+            (None, _) if response.reply.succeeded => self.done(response.revision),
+            (Some(found), EarlierAttempt::MaybeDone) if found.value == *value => {
+                let why = "the key exists now, and may have been created by us";
+                NextStep::Written(WriteOutcome::Indeterminate(why.to_owned()))
+            }
+            (Some(_) | None, EarlierAttempt::MaybeDone | EarlierAttempt::Nothing) => NextStep::conflict(),
+        }
+    }
+
+    /// If the comparison fails after a try of unknown fate and the key is as we want it, that try was it.
+    pub(super) fn swapped(&mut self, wanted: Option<&Arc<str>>, response: WriteReply<'_>) -> NextStep {
+        if response.reply.succeeded {
+            return self.done(response.revision);
+        }
+        match (response.earlier_attempt, response.reply.found(), wanted) {
+            (EarlierAttempt::MaybeDone, Some(found), Some(wanted)) if found.value == *wanted => {
+                self.done(found.modified)
+            }
+            (EarlierAttempt::MaybeDone, None, None) => self.done(response.revision),
+            (EarlierAttempt::MaybeDone | EarlierAttempt::Nothing, Some(_) | None, _) => NextStep::conflict(),
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! A standby cluster leads nothing: as long as a member knows that its cluster follows another, it makes no primary.
+
+use tamada_model::{Job, Role};
+
+use super::{CheckResult, Violation};
+use crate::Host;
+use crate::world::World;
+
+#[derive(Debug, Default)]
+pub struct StandbyCluster;
+
+impl StandbyCluster {
+    pub fn on_job_start(&self, host: Host, job: &Job, world: &World) -> CheckResult {
+        let makes_primary = job.makes_primary() || matches!(job, Job::Bootstrap);
+        // What was begun before is carried through.
+        let begun = world.pg.role(host) == Role::Promoted;
+        if !makes_primary || begun || world.members[host.0].setup.settings.standby_cluster.is_none() {
+            return Ok(());
+        }
+        let detail = format!("{} begins '{}', and knows that its cluster follows another", host.name(), job.text());
+        Err(Violation::new("a standby cluster leads nothing", detail))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tamada_model::RemoteMember;
+
+    use super::super::fixtures::{B, healthy};
+    use super::*;
+
+    #[test]
+    fn standby_cluster_member_must_not_promote() {
+        let mut world = healthy();
+        let jobs = [Job::Promote { wait: Duration::from_secs(1) }, Job::Bootstrap];
+        assert!(jobs.iter().all(|job| StandbyCluster.on_job_start(B, job, &world).is_ok()));
+        world.members[B.0].setup.settings.standby_cluster = Some(RemoteMember::default());
+        assert!(jobs.iter().all(|job| StandbyCluster.on_job_start(B, job, &world).is_err()));
+        assert_eq!(StandbyCluster.on_job_start(B, &Job::Restart { timeout: None }, &world), Ok(()));
+    }
+}

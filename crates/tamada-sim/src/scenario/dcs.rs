@@ -1,0 +1,53 @@
+//! 20–24: the configuration store.
+
+use std::time::Duration;
+
+use super::{LEADER, SECOND, Scenario, THIRD};
+use crate::fault::{DeletedKey, Fault};
+
+pub const ALL: &[Scenario] = &[
+    Scenario {
+        number: 20,
+        description: "the store is away for less than a lease, for one, for many, and a replica dies meanwhile",
+        faults: |planner| {
+            let mut faults = planner.each([0.1, 0.5, 1.0, 2.0, 8.0].map(|duration| (duration, Fault::DcsDown)));
+            let last = faults.last().map(|planned| planned.at).unwrap_or_default();
+            let mut meanwhile = planner.at(0.0, 3.0, Fault::PowerOff(SECOND));
+            meanwhile.at = last + Duration::from_secs(1);
+            faults.push(meanwhile);
+            faults
+        },
+    },
+    Scenario {
+        number: 21,
+        description: "the store elects leaders of its own, again and again, and is slow and mute in between",
+        faults: |planner| {
+            let mut faults: Vec<_> = (0..10).map(|part| planner.at(f64::from(part), 0.1, Fault::DcsElection)).collect();
+            faults.push(planner.at(2.0, 1.5, Fault::DcsDropsReplies));
+            faults.push(planner.at(6.0, 2.0, Fault::DcsSlow(Duration::from_secs(2))));
+            faults.push(planner.at(9.5, 2.0, Fault::PowerOff(LEADER)));
+            faults
+        },
+    },
+    Scenario {
+        number: 22,
+        description: "requests are carried out and nobody hears of it",
+        faults: |planner| planner.each([0.3, 0.7, 1.2, 3.0].map(|duration| (duration, Fault::DcsDropsReplies))),
+    },
+    Scenario {
+        number: 23,
+        description: "keys are deleted one by one",
+        faults: |planner| {
+            let keys = [
+                DeletedKey::Leader,
+                DeletedKey::Initialize,
+                DeletedKey::Config,
+                DeletedKey::Status,
+                DeletedKey::History,
+                DeletedKey::Member(LEADER),
+                DeletedKey::Member(THIRD),
+            ];
+            planner.each(keys.map(|key| (0.1, Fault::DeleteKey(key))))
+        },
+    },
+];

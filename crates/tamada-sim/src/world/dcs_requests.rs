@@ -1,0 +1,232 @@
+//! Messages between members and the store: there and back, late, twice, or never.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tamada_core::{DcsWrite, Event, WriteOutcome};
+use tamada_model::{Member as Record, Mono, PostgresFacts, Probe};
+
+use super::{SimEvent, World};
+use crate::Host;
+use crate::dcs::{Changed, Changes, NextStep as Meaning, Request, Response};
+use crate::fault::Cue;
+use crate::member::{AgentProcess, PendingProbe, PendingRequest, RequestKind, RunState};
+use crate::net::{Delivery, Endpoint, Traffic};
+
+/// A watch whose word was lost is missed, and begun anew.
+const WATCH_RECONNECT: Duration = Duration::from_secs(5);
+
+/// No ask has this number.
+const DUPLICATE_REQUEST: u64 = 0;
+
+impl World {
+    pub(super) fn write(&mut self, host: Host, write: &DcsWrite, timeout: Duration) {
+        let renews = write.requests_lock();
+        let member = &mut self.members[host.0];
+        let request = member.dcs.write(write, member.clock.mono(self.now));
+        self.send(host, request, RequestKind::Write { renews }, timeout);
+    }
+
+    pub(super) fn touch(&mut self, host: Host, record: &Arc<Record>, timeout: Duration) {
+        let member = &mut self.members[host.0];
+        match member.dcs.touch(record, member.clock.mono(self.now)) {
+            Some(request) => self.send(host, request, RequestKind::Touch, timeout),
+            None => self.deliver_later(host, Duration::ZERO, Event::MemberPublished),
+        }
+    }
+
+    pub(super) fn send(&mut self, host: Host, request: Request, kind: RequestKind, timeout: Duration) {
+        let now = self.now;
+        let clock = self.members[host.0].clock;
+        let deadline = clock.moment(clock.mono(now) + timeout).max(now);
+        self.post(host, PendingRequest { request, sent_at: now, deadline, kind });
+    }
+
+    /// One message, of one or more that the asking takes.
+    fn post(&mut self, host: Host, pending: PendingRequest) {
+        let (now, request) = (self.now, pending.request.clone());
+        // Who stood still between two messages may be late already.
+        let deadline = pending.deadline.max(now);
+        let delivery = self.net.send(Endpoint::Host(host), Endpoint::Dcs, Traffic::Dcs);
+        let member = &mut self.members[host.0];
+        let request_id = member.add_request(pending);
+        let epoch = member.epoch;
+        let slow = self.dcs_faults.slow;
+        let arrives = |delay: Duration, request: Request, world: &mut World| {
+            let at = now + delay + world.rng.between(Duration::ZERO, slow);
+            // Who has given up by then is not told again that nobody answered.
+            if at > deadline {
+                world.queue.put(deadline, SimEvent::DcsTimeout { host, epoch, request_id });
+            }
+            world.queue.put(at, SimEvent::DcsRequest { from: host, epoch, request_id, request });
+        };
+        match delivery {
+            Delivery::Lost => self.queue.put(deadline, SimEvent::DcsTimeout { host, epoch, request_id }),
+            Delivery::After(delay) => arrives(delay, request, self),
+            Delivery::Duplicated(first, second) => {
+                arrives(first, request.clone(), self);
+                // Its answer is for nobody: who asked once hears once.
+                let again = SimEvent::DcsRequest { from: host, epoch, request_id: DUPLICATE_REQUEST, request };
+                self.queue.put(now + second, again);
+            }
+        }
+    }
+
+    pub(super) fn on_dcs_request(&mut self, from: Host, epoch: u32, request_id: u64, request: &Request) {
+        let deadline = self.members[from.0]
+            .pending_requests
+            .get(&request_id)
+            .map(|request_id| request_id.deadline)
+            .unwrap_or(self.now);
+        let timeout_event = SimEvent::DcsTimeout { host: from, epoch, request_id };
+        if self.dcs_faults.down > 0 {
+            return self.queue.put(deadline.max(self.now), timeout_event);
+        }
+        let had_leader = self.dcs.leader().is_some();
+        // Who asks for a free lock gets it, and no store can tell that the question was answered once, a minute ago. TCP
+        // does not repeat what was answered (seed 1106572331668).
+        if request_id == DUPLICATE_REQUEST && !had_leader {
+            return;
+        }
+        let response = self.dcs.handle(request, self.now);
+        if had_leader && self.dcs.leader().is_none() {
+            self.with_invariants(|invariants, world| invariants.on_lock_released(from, world));
+        }
+        self.dcs_changed();
+        let back = self.net.one_way(Endpoint::Dcs, Endpoint::Host(from), Traffic::Dcs);
+        match back.map(|delay| self.now + delay).filter(|at| self.dcs_faults.drops_replies == 0 && *at <= deadline) {
+            Some(at) => self.queue.put(at, SimEvent::DcsResponse { to: from, epoch, request_id, answer: response }),
+            None => self.queue.put(deadline.max(self.now), timeout_event),
+        }
+    }
+
+    pub(super) fn on_dcs_response(&mut self, to: Host, epoch: u32, request_id: u64, response: Response) {
+        let member = &mut self.members[to.0];
+        let Some(PendingRequest { request, sent_at, deadline, kind }) =
+            member.pending_requests.remove(&request_id).filter(|_| member.epoch == epoch)
+        else {
+            return;
+        };
+        let mono = member.clock.mono(self.now);
+        match (member.dcs.on_response(&request, response, mono), kind) {
+            (Meaning::Send(request), kind) => self.post(to, PendingRequest { request, sent_at, deadline, kind }),
+            (Meaning::Cluster(cluster), RequestKind::InitialRead) => self.on_initial_read(to, &cluster),
+            (Meaning::Cluster(cluster), RequestKind::Observe { asked_at, until, facts }) => {
+                self.observed(to, (asked_at, until), Ok(cluster), facts)
+            }
+            (Meaning::Written(outcome), RequestKind::Write { renews }) => {
+                self.trace.record(self.now, Some(to), || format!("the store says: {outcome:?}"));
+                let ttl = member.setup.settings.lock_ttl();
+                if renews && outcome == WriteOutcome::Done {
+                    member.renewed = Some((sent_at, ttl));
+                }
+                self.deliver(to, Event::WriteDone(outcome));
+            }
+            (Meaning::Written(_), RequestKind::Touch) => self.deliver(to, Event::MemberPublished),
+            (Meaning::Cluster(_), RequestKind::Write { .. } | RequestKind::Touch)
+            | (Meaning::Written(_), RequestKind::InitialRead | RequestKind::Observe { .. }) => {
+                unreachable!("a reading is answered by a cluster, a write by how it ended")
+            }
+        }
+    }
+
+    /// The deadline has come, and no answer.
+    pub(super) fn on_dcs_timeout(&mut self, host: Host, epoch: u32, request_id: u64) {
+        let member = &mut self.members[host.0];
+        let Some(PendingRequest { request, kind, .. }) =
+            member.pending_requests.remove(&request_id).filter(|_| member.epoch == epoch)
+        else {
+            return;
+        };
+        match kind {
+            RequestKind::InitialRead => self.on_initial_read_failed(host),
+            RequestKind::Observe { asked_at, until, facts } => {
+                self.observed(host, (asked_at, until), Err("no answer from the store".into()), facts)
+            }
+            RequestKind::Write { .. } => {
+                let outcome = member.dcs.on_timeout(&request);
+                self.trace.record(self.now, Some(host), || format!("no answer: {outcome:?}"));
+                self.deliver(host, Event::WriteDone(outcome));
+            }
+            RequestKind::Touch => {
+                let _ = member.dcs.on_timeout(&request);
+                self.deliver(host, Event::MemberPublished);
+            }
+        }
+    }
+
+    fn observed(
+        &mut self,
+        host: Host,
+        (asked_at, until): (Mono, Mono),
+        cluster: Result<Arc<tamada_model::Cluster>, String>,
+        probe: PendingProbe,
+    ) {
+        let now = self.members[host.0].now(self.now);
+        let postgres = match probe {
+            PendingProbe::Early(facts) => facts,
+            PendingProbe::Late { leader_timeline } => Arc::new(self.pg.probe(host, now, leader_timeline)),
+        };
+        let waits = if is_unresponsive(&postgres) { now.mono.until(until) } else { Duration::ZERO };
+        let event = Event::Observed { asked_at, cluster, postgres };
+        match waits.is_zero() {
+            true => self.deliver(host, event),
+            false => self.deliver_later(host, waits, event),
+        }
+    }
+
+    // --- the store's own time
+
+    pub(super) fn expire_leases(&mut self) {
+        self.next_lease_expiry = None;
+        self.dcs.expire(self.now);
+        self.dcs_changed();
+    }
+
+    /// Whoever it concerns hears a bell; whoever watches the promises sees it.
+    pub(crate) fn dcs_changed(&mut self) {
+        if let Some(next) = self.dcs.next_expiry()
+            && self.next_lease_expiry.is_none_or(|event| next < event)
+        {
+            self.next_lease_expiry = Some(next);
+            self.queue.put(next, SimEvent::LeaseExpiry);
+        }
+        let changes = self.dcs.take_changes();
+        if changes.is_empty() {
+            return;
+        }
+        if changes.has(Changed::Leader) {
+            let leader = self.dcs.leader().map(|(name, _)| name.to_string());
+            if let Some(winner) = leader.as_deref().and_then(|name| self.host(name)) {
+                self.cue(Cue::WinsLock(winner));
+            }
+            self.trace.record(self.now, None, || format!("leader in the store: {}", leader.unwrap_or("nobody".into())));
+        }
+        self.track_leadership(&changes);
+        for host in self.hosts() {
+            self.notify(host, &changes);
+        }
+        self.with_invariants(|invariants, world| invariants.dcs_changed(&changes, world));
+    }
+
+    fn notify(&mut self, host: Host, changes: &Changes) {
+        let member = &self.members[host.0];
+        let up = match member.process {
+            AgentProcess::Up(_) => member.host_state != RunState::Off,
+            AgentProcess::Dead | AgentProcess::Starting(_) => false,
+        };
+        let leads = member.agent().is_some_and(|agent| agent.state().lease.is_some());
+        if !up || !changes.should_notify(leads) {
+            return;
+        }
+        let delay = self.net.one_way(Endpoint::Dcs, Endpoint::Host(host), Traffic::Dcs);
+        self.deliver_later(host, delay.unwrap_or(WATCH_RECONNECT), Event::Wake);
+    }
+}
+
+fn is_unresponsive(facts: &PostgresFacts) -> bool {
+    match &facts.probe {
+        Probe::Failed { .. } => true,
+        Probe::Skipped | Probe::Rejecting | Probe::Live(_) => false,
+    }
+}

@@ -1,0 +1,168 @@
+//! What an agent asks for when a decision needs it: its peers, and its own PostgreSQL more closely.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tamada_core::{Event, Fact, FailsafeAcks, FailsafeQuery, Gathered, PeerQuery, RequestId};
+use tamada_model::{FailsafeResponse, MemberName, PeerResponse, Reply, ReplyBody, Request};
+use tamada_wire::{json, rest};
+
+use super::World;
+use crate::Host;
+use crate::member::{AgentProcess, RunState};
+use crate::net::{Endpoint, Traffic};
+
+/// A look at files and settings.
+const LOCAL_LATENCY: (Duration, Duration) = (Duration::from_micros(200), Duration::from_millis(20));
+
+/// Operators' requests have other numbers.
+const FAILSAFE_REQUEST_ID: RequestId = 0;
+
+impl World {
+    pub(super) fn gather(&mut self, host: Host, facts: &BTreeSet<Fact>) {
+        let mut asked = Gathered::default();
+        let mut delay = Duration::ZERO;
+        for fact in facts {
+            let took = match fact {
+                Fact::Peers(questions) => self.ask_peers(host, questions, &mut asked),
+                Fact::Failsafe(question) => self.request_failsafe_acks(host, question, &mut asked),
+                Fact::RecoveryMatch(upstream) => {
+                    asked.recovery_match = Some((upstream.clone(), self.pg.recovery_match(host, upstream)));
+                    self.local_latency()
+                }
+                Fact::Divergence(target, upstream) => {
+                    let found = self.with_pg(|pg, _, net| pg.divergence(host, upstream, net));
+                    self.trace.record(self.now, Some(host), || format!("beside its {target:?}: {found:?}"));
+                    asked.divergence.insert(*target, found);
+                    self.local_latency()
+                }
+                Fact::TimelineFingerprint(timeline) => {
+                    asked.fingerprint = Some(self.pg.fingerprint_of(host, *timeline));
+                    self.local_latency()
+                }
+                Fact::HistoryFile(timeline) => {
+                    asked.history_file = Some(self.pg.history_file(host, *timeline));
+                    self.local_latency()
+                }
+            };
+            delay = delay.max(took);
+        }
+        self.deliver_later(host, delay, Event::Gathered(Box::new(asked)));
+    }
+
+    fn local_latency(&mut self) -> Duration {
+        self.rng.between(LOCAL_LATENCY.0, LOCAL_LATENCY.1)
+    }
+
+    /// All at once; whoever is silent costs its patience.
+    fn ask_peers(&mut self, host: Host, questions: &BTreeSet<PeerQuery>, asked: &mut Gathered) -> Duration {
+        let mut delay = Duration::ZERO;
+        let answers = asked.peers.get_or_insert_default();
+        for question in questions {
+            let (took, answer) = self.ask_peer(host, question);
+            self.trace.record(self.now, Some(host), || format!("asks {}: {}", question.name, summarize(&answer)));
+            delay = delay.max(took);
+            answers.insert(question.name.clone(), answer);
+        }
+        delay
+    }
+
+    fn ask_peer(&mut self, host: Host, question: &PeerQuery) -> (Duration, PeerResponse) {
+        let timed_out = PeerResponse::Unreachable { error: "no answer in time".into() };
+        let Some(peer) = self.host(question.name.as_str()) else {
+            return (question.timeout, timed_out);
+        };
+        let trip = self.net.round_trip(Endpoint::Host(host), Endpoint::Host(peer), Traffic::Rest);
+        let Some(trip) = trip.filter(|trip| *trip < question.timeout) else {
+            return (question.timeout, timed_out);
+        };
+        let member = &self.members[peer.0];
+        match (&member.process, member.host_state) {
+            // Nobody listens: refused at once.
+            (AgentProcess::Dead | AgentProcess::Starting(_), RunState::Running) => {
+                (trip, PeerResponse::Unreachable { error: "connection refused".into() })
+            }
+            (AgentProcess::Up(_), RunState::Running) if member.is_responsive() => {
+                (trip, self.status_of(peer).unwrap_or(timed_out))
+            }
+            (
+                AgentProcess::Dead | AgentProcess::Starting(_) | AgentProcess::Up(_),
+                RunState::Running | RunState::Frozen | RunState::Off,
+            ) => (question.timeout, timed_out),
+        }
+    }
+
+    /// `POST /failsafe` to all others at once.
+    fn request_failsafe_acks(&mut self, host: Host, question: &FailsafeQuery, asked: &mut Gathered) -> Duration {
+        let mut delay = Duration::ZERO;
+        let mut answers = BTreeMap::new();
+        for name in question.members.keys() {
+            let (took, answer) = self.request_failsafe_ack(host, name, question);
+            self.trace.record(self.now, Some(host), || format!("asks {name} whether it may lead on: {answer:?}"));
+            delay = delay.max(took);
+            answers.insert(name.clone(), answer);
+        }
+        let acks = FailsafeAcks { query: question.clone(), answers };
+        asked.failsafe_acks = Some(Box::new(acks));
+        delay
+    }
+
+    /// Who hears it agrees, also if its answer is lost.
+    fn request_failsafe_ack(
+        &mut self,
+        host: Host,
+        name: &MemberName,
+        question: &FailsafeQuery,
+    ) -> (Duration, FailsafeResponse) {
+        let timed_out = |reason: &str| FailsafeResponse::Refused { reason: reason.to_owned() };
+        let Some(peer) = self.host(name.as_str()) else {
+            return (question.timeout, timed_out("no such host"));
+        };
+        let there = self.net.one_way(Endpoint::Host(host), Endpoint::Host(peer), Traffic::Rest);
+        let member = &self.members[peer.0];
+        let is_listening = member.agent().is_some() && member.is_responsive();
+        let Some(there) = there.filter(|there| is_listening && *there < question.timeout) else {
+            return (question.timeout, timed_out("no answer in time"));
+        };
+        let body = rest::claim_json(&question.claim);
+        let request_failsafe_acks = json::object(body.as_bytes()).and_then(|body| rest::parse_claim(&body));
+        let request_failsafe_acks = request_failsafe_acks.expect("it was written by our own writer");
+        self.deliver(peer, Event::Request(FAILSAFE_REQUEST_ID, Request::Failsafe(request_failsafe_acks)));
+        let reply = self.members[peer.0].failsafe_reply.take();
+        let back = self.net.one_way(Endpoint::Host(peer), Endpoint::Host(host), Traffic::Rest);
+        match (reply, back.map(|back| there + back).filter(|trip| *trip < question.timeout)) {
+            (Some(reply), Some(trip)) => (trip, parse_ack(&reply)),
+            (Some(_) | None, _) => (question.timeout, timed_out("no answer in time")),
+        }
+    }
+
+    /// `GET /patroni` of a peer, as bytes on the wire, and read by our own reader.
+    fn status_of(&self, peer: Host) -> Option<PeerResponse> {
+        let member = &self.members[peer.0];
+        let now = member.now(self.now);
+        let mut report = (**member.report.as_ref()?).clone();
+        report.update_postgres(Arc::new(self.pg.facts(peer, now, None)));
+        let body = json::compact(&rest::status_document(&report, now.mono));
+        Some(rest::peer_answer(body.as_bytes()))
+    }
+}
+
+fn parse_ack(reply: &Reply) -> FailsafeResponse {
+    match &reply.body {
+        ReplyBody::Accepted(position) => FailsafeResponse::Accepted { position: *position },
+        ReplyBody::Text(text) => rest::parse_failsafe_reply(reply.status, text.as_bytes(), None),
+        ReplyBody::Json(_) | ReplyBody::Page => rest::parse_failsafe_reply(reply.status, b"", None),
+    }
+}
+
+fn summarize(answer: &PeerResponse) -> String {
+    match answer {
+        PeerResponse::Unreachable { error: reason } | PeerResponse::WithoutWal { error: reason, .. } => reason.clone(),
+        PeerResponse::Starting => "starting".to_owned(),
+        PeerResponse::Answered(status) => {
+            let kind = if status.in_recovery { "standby" } else { "primary" };
+            format!("{kind} at {} on {:?}", status.position, status.timeline)
+        }
+    }
+}

@@ -1,0 +1,229 @@
+//! The port of the real stores, over a client of the model store.
+
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+use tamada_core::{DcsWrite, WriteOutcome};
+use tamada_dcs::{BoxFuture, Dcs, DcsError, Freshness, Renewal, WriteResult};
+use tamada_model::{
+    Cluster, DcsTimeouts, Document, FailoverRequest, HistoryEntry, KeyVersion, MemberName, Mono, ShutdownPosition,
+    Status, SyncState, SystemId,
+};
+use tamada_sim::dcs::{Changes, Client, NextStep, Request};
+use tamada_wire::keys::{CONFIG, STATUS, SYNC, config_json, status_json};
+use tokio::sync::watch;
+
+use super::{Delivery, World, locked};
+
+/// How far a voter lags where it may.
+const READ_LAG: Duration = Duration::from_millis(20);
+
+pub struct Member {
+    world: Arc<World>,
+    client: Mutex<Client>,
+    notifier: OnceLock<watch::Sender<u64>>,
+}
+
+/// What asking came to.
+enum Ended {
+    Cluster(Arc<Cluster>),
+    Written(WriteResult),
+}
+
+impl Member {
+    pub fn open(world: Arc<World>, name: &str, ttl: Duration, number: u64) -> Arc<Self> {
+        let client = Mutex::new(Client::new(MemberName::new(name), ttl, number));
+        let member = Arc::new(Self { world, client, notifier: OnceLock::new() });
+        locked(&member.world.listeners).push(Arc::downgrade(&member));
+        member
+    }
+
+    pub fn on_changes(&self, changes: Changes) {
+        let leads = locked(&self.client).is_leading();
+        if let Some(notifier) = self.notifier.get().filter(|_| changes.should_notify(leads)) {
+            notifier.send_modify(|times| *times += 1);
+        }
+    }
+
+    /// Carries messages there and back until there is an outcome.
+    async fn send(&self, mut request: Request, freshness: Freshness) -> Ended {
+        loop {
+            let (asked, answer) = self.deliver(request, freshness).await;
+            let mut client = locked(&self.client);
+            match client.on_response(&asked, answer, self.world.mono()) {
+                NextStep::Send(next) => request = next,
+                NextStep::Cluster(cluster) => return Ended::Cluster(cluster),
+                NextStep::Written(outcome) => return Ended::Written(written(outcome, client.done_at())),
+            }
+        }
+    }
+
+    /// What was asked in the end, and the answer to it.
+    async fn deliver(&self, request: Request, freshness: Freshness) -> (Request, tamada_sim::dcs::Response) {
+        let world = &self.world;
+        let handle = |request: &Request| {
+            world.with_store(|dcs, now| match freshness {
+                Freshness::Linearizable => dcs.handle(request, now),
+                Freshness::Monotonic => dcs.handle_lagging(request, READ_LAG, now),
+            })
+        };
+        world.travel().await;
+        let mut asked = request;
+        let mut answer = handle(&asked);
+        match world.delivery {
+            Delivery::Once => {}
+            Delivery::Twice => {
+                world.travel().await;
+                handle(&asked);
+            }
+            Delivery::AnswerLost => {
+                world.travel().await;
+                asked = asked.retry();
+                answer = handle(&asked);
+            }
+        }
+        world.travel().await;
+        (asked, answer)
+    }
+
+    fn write(&self, request: impl FnOnce(&mut Client, Mono) -> Request) -> BoxFuture<'_, WriteResult> {
+        let request = request(&mut locked(&self.client), self.world.mono());
+        Box::pin(async move {
+            match self.send(request, Freshness::Linearizable).await {
+                Ended::Written(written) => written,
+                Ended::Cluster(_) => panic!("a write was answered with a cluster"),
+            }
+        })
+    }
+}
+
+fn written(outcome: WriteOutcome, at: u64) -> WriteResult {
+    match outcome {
+        WriteOutcome::Done => WriteResult::Done(KeyVersion::new(at.to_string())),
+        WriteOutcome::Conflict => WriteResult::Conflict,
+        WriteOutcome::Indeterminate(why) => WriteResult::Indeterminate(why),
+        WriteOutcome::Failed(why) => WriteResult::Failed(DcsError::Unreachable(why)),
+    }
+}
+
+impl Dcs for Member {
+    fn read(&self, freshness: Freshness, _timeout: Duration) -> BoxFuture<'_, Result<Cluster, DcsError>> {
+        let request = locked(&self.client).read(self.world.mono());
+        Box::pin(async move {
+            match self.send(request, freshness).await {
+                Ended::Cluster(cluster) => Ok((*cluster).clone()),
+                Ended::Written(_) => panic!("a reading was answered with an outcome"),
+            }
+        })
+    }
+
+    fn acquire_leader(&self, _timeout: Duration) -> BoxFuture<'_, WriteResult> {
+        self.write(|client, now| client.write(&DcsWrite::Acquire, now))
+    }
+
+    fn renew_leader(&self, renewal: Renewal, _timeout: Duration) -> BoxFuture<'_, WriteResult> {
+        self.write(|client, now| client.renew(renewal.status.as_ref(), renewal.failsafe.as_ref(), now))
+    }
+
+    fn take_leader(&self, _timeout: Duration) -> BoxFuture<'_, WriteResult> {
+        self.write(|client, now| client.write(&DcsWrite::Take, now))
+    }
+
+    fn release_leader(&self, last: Option<ShutdownPosition>, _timeout: Duration) -> BoxFuture<'_, WriteResult> {
+        self.write(|client, now| client.write(&DcsWrite::Release { last }, now))
+    }
+
+    fn touch_member(&self, record: &tamada_model::Member, _timeout: Duration) -> BoxFuture<'_, WriteResult> {
+        let mut client = locked(&self.client);
+        let request = client.touch(&Arc::new(record.clone()), self.world.mono());
+        let known = client.done_at();
+        drop(client);
+        match request {
+            Some(request) => self.write(|_, _| request),
+            None => Box::pin(async move { written(WriteOutcome::Done, known) }),
+        }
+    }
+
+    fn delete_member(&self, _timeout: Duration) -> BoxFuture<'_, WriteResult> {
+        self.write(Client::delete_member)
+    }
+
+    fn begin_bootstrap(&self, _timeout: Duration) -> BoxFuture<'_, WriteResult> {
+        self.write(|client, now| client.write(&DcsWrite::BeginBootstrap, now))
+    }
+
+    fn set_initialize(
+        &self,
+        id: SystemId,
+        expected_version: Option<&KeyVersion>,
+        _timeout: Duration,
+    ) -> BoxFuture<'_, WriteResult> {
+        let expected_version = expected_version.cloned();
+        self.write(|client, now| client.write(&DcsWrite::SetInitialize { id, expected_version }, now))
+    }
+
+    fn delete_initialize(&self, expected_version: &KeyVersion, _timeout: Duration) -> BoxFuture<'_, WriteResult> {
+        self.write(|client, now| client.write(&DcsWrite::DeleteInitialize(expected_version.clone()), now))
+    }
+
+    fn set_config(
+        &self,
+        config: &Document,
+        expected_version: Option<&KeyVersion>,
+        _timeout: Duration,
+    ) -> BoxFuture<'_, WriteResult> {
+        self.write(|client, now| client.put(CONFIG, &config_json(config), expected_version, now))
+    }
+
+    fn set_failover(
+        &self,
+        wanted: &FailoverRequest,
+        expected_version: Option<&KeyVersion>,
+        _timeout: Duration,
+    ) -> BoxFuture<'_, WriteResult> {
+        self.write(|client, now| client.set_failover(wanted, expected_version, now))
+    }
+
+    fn set_sync(
+        &self,
+        sync: &SyncState,
+        expected_version: Option<&KeyVersion>,
+        _timeout: Duration,
+    ) -> BoxFuture<'_, WriteResult> {
+        self.write(|client, now| {
+            client.write(&DcsWrite::SetSync { sync: sync.clone(), expected_version: expected_version.cloned() }, now)
+        })
+    }
+
+    fn delete_sync(&self, expected_version: &KeyVersion, _timeout: Duration) -> BoxFuture<'_, WriteResult> {
+        self.write(|client, now| client.delete(SYNC, expected_version, now))
+    }
+
+    fn set_history(&self, history: &[HistoryEntry], _timeout: Duration) -> BoxFuture<'_, WriteResult> {
+        self.write(|client, now| client.write(&DcsWrite::SetHistory(history.to_vec()), now))
+    }
+
+    fn set_status(&self, status: &Status, _timeout: Duration) -> BoxFuture<'_, WriteResult> {
+        self.write(|client, now| client.put(STATUS, &status_json(status), None, now))
+    }
+
+    fn delete_cluster(&self, _timeout: Duration) -> BoxFuture<'_, WriteResult> {
+        self.write(Client::delete_cluster)
+    }
+
+    /// Rings once at its beginning.
+    fn changed(&self) -> watch::Receiver<u64> {
+        let mut begun = None;
+        let notifier = self.notifier.get_or_init(|| {
+            let (notifier, receiver) = watch::channel(0);
+            begun = Some(receiver);
+            notifier.send_modify(|times| *times += 1);
+            notifier
+        });
+        begun.unwrap_or_else(|| notifier.subscribe())
+    }
+
+    fn set_times(&self, times: DcsTimeouts) {
+        locked(&self.client).set_ttl(times.lock_ttl);
+    }
+}

@@ -1,0 +1,89 @@
+//! Three members and the store, with every line between them cut or not, each direction by itself: 4096 worlds, in which a
+//! primary may go on without the store by a quorum of those for whom its commits wait.
+
+use std::time::Duration;
+
+use tamada_model::FailsafeMode;
+use tamada_sim::Host;
+use tamada_sim::fault::{Fault, PlannedFault};
+use tamada_sim::mutant::Mutation;
+use tamada_sim::net::{Endpoint, LinkFault, Rule};
+use tamada_sim::script::{Script, Synchronous, Timeouts};
+use tamada_sim::trace::Trace;
+use tamada_sim::world::{Outcome, World, silence_simulated_panics};
+
+use crate::check_in_parallel;
+
+const ENDPOINTS: [Endpoint; 4] =
+    [Endpoint::Host(Host(0)), Endpoint::Host(Host(1)), Endpoint::Host(Host(2)), Endpoint::Dcs];
+/// By then everybody is there, and two standbys are synchronous.
+const BEGIN: Duration = Duration::from_secs(45);
+const LEASES: f64 = 3.0;
+
+type Link = (Endpoint, Endpoint);
+
+fn links() -> Vec<Link> {
+    let from = |from: Endpoint| ENDPOINTS.into_iter().filter(move |to| *to != from).map(move |to| (from, to));
+    ENDPOINTS.into_iter().flat_map(from).collect()
+}
+
+/// `mask`: a bit for each line that is cut.
+fn cut(mask: u32) -> Vec<Link> {
+    links().into_iter().enumerate().filter(|(bit, _)| mask >> bit & 1 == 1).map(|(_, link)| link).collect()
+}
+
+fn run(cut: &[Link]) -> Outcome {
+    run_with(cut, Mutation::none())
+}
+
+fn run_with(cut: &[Link], mutation: Mutation) -> Outcome {
+    let times = Timeouts::FAST;
+    let duration = Duration::from_secs_f64(times.ttl * LEASES);
+    let planned = |(from, to): &Link| {
+        let rule = Rule { from: Some(*from), to: Some(*to), traffic: None, fault: LinkFault::Cut };
+        PlannedFault::at_time(BEGIN, duration, Fault::Net(rule))
+    };
+    let script = Script {
+        synchronous: Synchronous::Quorum { strict: false, count: 1 },
+        failsafe: FailsafeMode::Quorum,
+        faults: cut.iter().map(planned).collect(),
+        faults_end: BEGIN + duration,
+        ..Script::without_faults(4096, times)
+    };
+    World::new(script, mutation, Trace::Off).run()
+}
+
+#[test]
+fn no_partition_violates_an_invariant() {
+    silence_simulated_panics();
+    let masks: Vec<u32> = (0..1 << links().len()).collect();
+    let violation =
+        check_in_parallel(&masks, |mask| run(&cut(*mask)).violation.map(|what| format!("{:?}: {what}", cut(*mask))));
+    assert!(violation.is_empty(), "{} of {}\n{}", violation.len(), masks.len(), violation.join("\n"));
+}
+
+#[test]
+fn partitions_detect_an_unelected_leader() {
+    silence_simulated_panics();
+    let mutation = Mutation::named("votes-not-counted").expect("it is planted");
+    let finds = |mask| run_with(&cut(mask), mutation).violation.is_some();
+    assert!((0..1 << links().len()).any(finds));
+}
+
+/// Whatever becomes of the third.
+#[test]
+fn primary_that_reaches_one_voter_survives_a_dcs_outage() {
+    let [leader, voter, _, dcs] = ENDPOINTS;
+    let is_needed = |(from, to): &Link| [leader, voter].contains(from) && [leader, voter].contains(to);
+    let is_dcs_link = |(from, to): &Link| [*from, *to].contains(&dcs);
+    let promotions = run(&[]).promotions;
+    let masks = (0..1 << links().len()).map(cut).filter(|cut| {
+        !cut.iter().any(is_needed) && cut.iter().filter(|link| is_dcs_link(link)).count() == 2 * (ENDPOINTS.len() - 1)
+    });
+    let mut tried = 0;
+    for cut in masks {
+        assert_eq!(run(&cut).promotions, promotions, "{cut:?}");
+        tried += 1;
+    }
+    assert_eq!(tried, 16);
+}

@@ -1,0 +1,117 @@
+//! The proof itself: fixed seeds violate nothing, planted faults are found, and the same seed is the same run.
+
+use std::time::Duration;
+
+use tamada_model::FailsafeMode;
+use tamada_sim::campaign::{detects, run};
+use tamada_sim::fault::{Fault, PlannedFault};
+use tamada_sim::mutant::{MUTANTS, Mutant, Mutation};
+use tamada_sim::scenario;
+use tamada_sim::script::{Script, Timeouts};
+use tamada_sim::swarm;
+use tamada_sim::trace::Trace;
+use tamada_sim::world::{World, silence_simulated_panics};
+
+use crate::check_in_parallel;
+
+/// As many as `make test` has time for.
+const SEEDS: u64 = 2000;
+
+/// The seeds are fixed, so that a commit is never refused for a rare find in code that it did not touch. Fresh seeds
+/// belong to `make soak`.
+#[test]
+fn the_fixed_seeds_violate_no_invariant() {
+    silence_simulated_panics();
+    let seeds: Vec<u64> = (1..=SEEDS).map(swarm::seed_for).collect();
+    let violation = check_in_parallel(&seeds, |seed| {
+        run(*seed, Mutation::none()).violation.map(|what| format!("seed {seed}: {what}"))
+    });
+    assert!(violation.is_empty(), "`tamada-sim replay SEED` prints the trace of\n{}", violation.join("\n"));
+}
+
+/// Whether the faults of the seed that found the mutant find it again when messages and jobs take other times.
+fn finds_with_other_timing(mutant: &Mutant, timing: u64) -> bool {
+    let violates = |mutation| {
+        let script = Script { seed: mutant.seed + timing, ..swarm::script(mutant.seed) };
+        World::new(script, mutation, Trace::Off).run().violation.is_some()
+    };
+    violates(mutant.mutation()) && !violates(Mutation::none())
+}
+
+/// The seed that found a mutant last is tried first. A change to the core shifts the timing of every run, so that seed's
+/// faults are then tried with other timings, in turn with the first seeds.
+#[test]
+fn every_mutant_is_detected() {
+    silence_simulated_panics();
+    let wrong = check_in_parallel(MUTANTS, |mutant| {
+        let found = mutant
+            .seeds(SEEDS)
+            .zip(1..)
+            .any(|(seed, timing)| detects(seed, mutant).is_some() || finds_with_other_timing(mutant, timing));
+        (!found).then(|| format!("{}: {SEEDS} seeds do not find it", mutant.name))
+    });
+    assert!(wrong.is_empty(), "tamada-sim plants NAME looks further\n{}", wrong.join("\n"));
+}
+
+#[test]
+fn same_seed_gives_the_same_trace() {
+    let trace_of = |seed| World::new(swarm::script(seed), Mutation::none(), Trace::on()).run().trace.lines().join("\n");
+    for seed in [1, 2, 3, 77] {
+        assert!(trace_of(seed) == trace_of(seed), "seed {seed} makes two runs");
+        assert!(trace_of(seed).len() > 1000, "seed {seed} tells nothing");
+    }
+}
+
+#[test]
+fn the_fingerprint_changes_with_the_actions_and_not_with_tracing() {
+    let fingerprint = |seed, trace| World::new(swarm::script(seed), Mutation::none(), trace).run().fingerprint;
+    assert_eq!(fingerprint(1, Trace::on()), fingerprint(1, Trace::Off));
+    assert_ne!(fingerprint(1, Trace::Off), fingerprint(2, Trace::Off));
+}
+
+/// Scenario 20, for those who are there: for ten leases nobody can read the store.
+#[test]
+fn failsafe_mode_keeps_the_primary_through_a_dcs_outage() {
+    silence_simulated_panics();
+    let promotions = |failsafe: FailsafeMode, times: Timeouts| {
+        let (at, duration) = (Duration::from_secs(45), Duration::from_secs_f64(times.ttl * 10.0));
+        let away = PlannedFault::at_time(at, duration, Fault::DcsDown);
+        let script =
+            Script { failsafe, faults: vec![away], faults_end: at + duration, ..Script::without_faults(20, times) };
+        let outcome = World::new(script, Mutation::none(), Trace::Off).run();
+        assert!(outcome.violation.is_none(), "{:?}", outcome.violation);
+        outcome.promotions
+    };
+    for times in [Timeouts::DEFAULT, Timeouts::FAST, Timeouts::FASTEST] {
+        assert_eq!(promotions(FailsafeMode::All, times) + 1, promotions(FailsafeMode::Off, times), "{times:?}");
+    }
+}
+
+/// Reading, renewing and telling take their time each.
+#[test]
+fn slow_dcs_causes_no_failover() {
+    silence_simulated_panics();
+    let promotions = |faults: Vec<PlannedFault>| {
+        let script =
+            Script { faults, faults_end: Duration::from_secs(165), ..Script::without_faults(1, Timeouts::FAST) };
+        let outcome = World::new(script, Mutation::none(), Trace::Off).run();
+        assert!(outcome.violation.is_none(), "{:?}", outcome.violation);
+        outcome.promotions
+    };
+    let slow = |millis| {
+        let (at, duration) = (Duration::from_secs(45), Duration::from_secs(120));
+        vec![PlannedFault::at_time(at, duration, Fault::DcsSlow(Duration::from_millis(millis)))]
+    };
+    for millis in [100, 500, 1000] {
+        assert_eq!(promotions(slow(millis)), promotions(Vec::new()), "{millis} ms");
+    }
+}
+
+#[test]
+fn scenarios_violate_no_invariant() {
+    let scenarios: Vec<_> = scenario::all().collect();
+    let violation = check_in_parallel(&scenarios, |scenario| {
+        scenario::run(scenario).map(|(_, what)| format!("{}: {}: {what}", scenario.number, scenario.description))
+    });
+    assert!(violation.is_empty(), "{}", violation.join("\n"));
+}

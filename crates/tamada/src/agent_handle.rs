@@ -1,0 +1,64 @@
+//! The counter between the REST thread and the agent: reports lie there for reading, requests are handed in.
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use tamada_api::client::Client;
+use tamada_api::server::{AgentHandle, ReplyFuture};
+use tamada_model::{Now, Reply, Report, Request, Timeline};
+use tokio::sync::{mpsc, oneshot, watch};
+
+use crate::clock;
+use crate::gather::ProbeRequest;
+
+/// A request and where its answer goes.
+pub type PendingRequest = (Request, oneshot::Sender<Reply>);
+
+#[derive(Clone)]
+pub struct ChannelHandle {
+    pub reports: watch::Receiver<Arc<Report>>,
+    pub requests: mpsc::Sender<PendingRequest>,
+    /// Wishes for a fresh look at PostgreSQL; answered when the report has it.
+    pub probes: mpsc::Sender<ProbeRequest>,
+    pub client: Client,
+}
+
+impl AgentHandle for ChannelHandle {
+    fn report(&self) -> Arc<Report> {
+        self.reports.borrow().clone()
+    }
+
+    fn reports(&self) -> watch::Receiver<Arc<Report>> {
+        self.reports.clone()
+    }
+
+    fn submit(&self, request: Request) -> ReplyFuture {
+        let requests = self.requests.clone();
+        Box::pin(async move {
+            let (reply, receiver) = oneshot::channel();
+            if requests.try_send((request, reply)).is_err() {
+                return Reply::text(503, "the agent is busy with other requests, or shutting down");
+            }
+            receiver.await.unwrap_or_else(|_| Reply::text(503, "the agent is shutting down"))
+        })
+    }
+
+    fn refresh_status(&self, leader_timeline: Option<Timeline>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+        let probes = self.probes.clone();
+        Box::pin(async move {
+            let (done, receiver) = oneshot::channel();
+            if probes.send(ProbeRequest { leader_timeline, done }).await.is_ok() {
+                // An error means that the agent is shutting down; the old report is served then.
+                let _ = receiver.await;
+            }
+        })
+    }
+
+    fn now(&self) -> Now {
+        clock::now()
+    }
+
+    fn client(&self) -> Client {
+        self.client.clone()
+    }
+}

@@ -1,0 +1,85 @@
+//! Operators' writes to the store: the configuration and the failover request (rest-api.md 6, 8). They need no decision;
+//! the agent sees them like anybody else's.
+
+use std::time::Duration;
+
+use serde_json::Value;
+use tamada_config::dynamic::{Resolved, review_change};
+use tamada_dcs::{Dcs, Freshness, WriteResult};
+use tamada_model::{Document, FailoverRequest, Reply, Request, Versioned, document};
+
+/// `None`: this is for the agent. `dcs` is the name of the DCS in use.
+pub async fn write(store: &dyn Dcs, dcs: &str, request: &Request, timeout: Duration) -> Option<Reply> {
+    Some(match request {
+        Request::SetFailover(request) => set_failover(store, request, timeout).await,
+        Request::ClearFailover => clear_failover(store, timeout).await,
+        Request::PatchConfig(patch) => patch_config(store, dcs, patch, timeout).await,
+        Request::PutConfig(config) => put_config(store, dcs, config, timeout).await,
+        Request::Restart(_)
+        | Request::ScheduleRestart(..)
+        | Request::CancelScheduledRestart
+        | Request::Reinitialize(_)
+        | Request::Reload
+        | Request::Failsafe(_) => return None,
+    })
+}
+
+fn is_done(result: &WriteResult) -> bool {
+    match result {
+        WriteResult::Done(_) => true,
+        WriteResult::Conflict | WriteResult::Indeterminate(_) | WriteResult::Failed(_) => false,
+    }
+}
+
+async fn set_failover(store: &dyn Dcs, request: &FailoverRequest, timeout: Duration) -> Reply {
+    match is_done(&store.set_failover(request, None, timeout).await) {
+        true => Reply::text(200, "written"),
+        false => Reply::text(503, "failed to write failover key into DCS"),
+    }
+}
+
+async fn clear_failover(store: &dyn Dcs, timeout: Duration) -> Reply {
+    let Ok(cluster) = store.read(Freshness::Linearizable, timeout).await else {
+        return Reply::page(503);
+    };
+    let scheduled = cluster.failover.filter(|request| request.value.scheduled_at.is_some());
+    let Some(request) = scheduled else {
+        return Reply::text(404, "no switchover is scheduled");
+    };
+    match is_done(&store.set_failover(&FailoverRequest::default(), Some(&request.version), timeout).await) {
+        true => Reply::text(200, "scheduled switchover deleted"),
+        false => Reply::page(409),
+    }
+}
+
+async fn current_config(store: &dyn Dcs, timeout: Duration) -> Option<Versioned<Document>> {
+    let config = store.read(Freshness::Linearizable, timeout).await.ok()?.config?;
+    Some(Versioned { version: config.version, value: (*config.value).clone() })
+}
+
+async fn patch_config(store: &dyn Dcs, dcs: &str, patch: &Document, timeout: Duration) -> Reply {
+    let Some(Versioned { version, value: before }) = current_config(store, timeout).await else {
+        return Reply::page(503);
+    };
+    let mut after = before.clone();
+    document::patch(&mut after, patch);
+    let Resolved { to_store, warnings, .. } = review_change(&before, &after, dcs);
+    if to_store != before && !is_done(&store.set_config(&to_store, Some(&version), timeout).await) {
+        return Reply::page(409);
+    }
+    Reply { warnings, ..Reply::json(200, Value::Object(to_store)) }
+}
+
+async fn put_config(store: &dyn Dcs, dcs: &str, config: &Document, timeout: Duration) -> Reply {
+    let current = current_config(store, timeout).await;
+    let before = current.as_ref().map(|current| current.value.clone()).unwrap_or_default();
+    let Resolved { to_store, warnings, .. } = review_change(&before, config, dcs);
+    let wanted = Value::Object(to_store.clone());
+    let same = current.as_ref().is_some_and(|current| document::same(&Value::Object(current.value.clone()), &wanted));
+    // Over what was read and nothing else: a write that a node of the store carries out late must not undo newer ones.
+    let expected_version = current.map(|current| current.version);
+    if !same && !is_done(&store.set_config(&to_store, expected_version.as_ref(), timeout).await) {
+        return Reply::page(502);
+    }
+    Reply { warnings, ..Reply::json(200, wanted) }
+}

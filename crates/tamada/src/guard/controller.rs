@@ -1,0 +1,267 @@
+//! The agent's side: what the guard is to believe.
+//!
+//! Writing an order is a few stores and a signal; nobody waits. That there is a guard who reads it is the work of a task
+//! beside (`keep.rs`).
+
+use std::ffi::OsString;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use tamada_core::{Arm, Event, GuardState, HeldLease};
+use tamada_model::{GuardMode, Mono, PostgresConfig};
+use tamada_postgres::Postgres;
+use tokio::sync::{mpsc, watch};
+use tokio::task::AbortHandle;
+
+use super::previous::PreviousGuard;
+use super::process::{Process, boot_id};
+use super::process_handle::ProcessHandle;
+use super::run;
+use super::shm::{Action, Command, Format, SharedMemory};
+use super::shm_file::{self, Medium};
+use super::supervisor::{Channel, Supervisor};
+use super::track::track_postmaster;
+use crate::real_path;
+
+pub struct GuardController {
+    postgres: Postgres,
+    /// As configured, with its symbolic links.
+    data_dir: PathBuf,
+    /// An earlier agent's deadline from before this instant is not taken over.
+    obsolete_before: Mono,
+    /// What the configuration calls PostgreSQL's program; empty if nothing.
+    program: OsString,
+    events: mpsc::Sender<Event>,
+    mode: GuardMode,
+    /// What the core said last. Until it has said anything, what a predecessor said is in force.
+    last_arm: Option<Arm>,
+    session: Option<Session>,
+}
+
+/// The page, and the task that keeps a guard for it.
+struct Session {
+    writer: CommandWriter,
+    task: AbortHandle,
+}
+
+struct CommandWriter {
+    shm: SharedMemory,
+    me: Process,
+    channel: watch::Sender<Channel>,
+}
+
+/// Whose will an order is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Source {
+    Core,
+    Predecessor,
+}
+
+impl GuardController {
+    pub fn new(
+        postgres: Postgres,
+        config: &PostgresConfig,
+        obsolete_before: Mono,
+        events: mpsc::Sender<Event>,
+    ) -> Self {
+        let program = config.bin_names.get("postgres").cloned().unwrap_or_default().into();
+        let data_dir = config.data_dir.clone();
+        Self {
+            postgres,
+            data_dir,
+            obsolete_before,
+            program,
+            events,
+            mode: GuardMode::Off,
+            last_arm: None,
+            session: None,
+        }
+    }
+
+    /// In force at once; a guard that is not wanted any more goes.
+    pub fn set_mode(&mut self, mode: GuardMode) {
+        self.mode = mode;
+        match (mode, &self.session) {
+            (GuardMode::Off, _) => self.switch_off(),
+            (GuardMode::Automatic | GuardMode::Required, Some(_)) => {}
+            (GuardMode::Automatic | GuardMode::Required, None) => self.start(),
+        }
+    }
+
+    /// In force when this returns, for a guard that reads its page now or later.
+    pub fn publish(&mut self, arm: Arm) {
+        let first = self.last_arm.replace(arm).is_none();
+        match (self.mode, &self.session) {
+            (GuardMode::Off, _) => self.switch_off(),
+            (GuardMode::Automatic | GuardMode::Required, Some(session)) => {
+                session.writer.send(action_for(arm), Source::Core)
+            }
+            (GuardMode::Automatic | GuardMode::Required, None) => {}
+        }
+        if first && self.session.is_none() {
+            self.previous_guards().into_iter().for_each(PreviousGuard::terminate);
+            shm_file::remove(&self.data_dir);
+        }
+    }
+
+    fn previous_guards(&self) -> Vec<PreviousGuard> {
+        let postmaster = self.postgres.postmaster_pid().and_then(|pid| Process::of(pid.cast_signed()));
+        PreviousGuard::find(&real_path::resolve(&self.data_dir), postmaster)
+    }
+
+    /// What a predecessor said stays in force, but no longer than `lease`.
+    pub fn bound_predecessor(&mut self, lease: HeldLease) {
+        if let Some(session) = self.session.as_ref().filter(|_| self.last_arm.is_none()) {
+            session.writer.shorten(lease);
+        }
+    }
+
+    fn start(&mut self) {
+        match Session::start(self) {
+            Ok(session) => self.session = Some(session),
+            Err(reason) => {
+                // Not tried again before the configuration changes: what is wrong there does not mend itself.
+                let (reason, events) = (format!("its page cannot be used: {reason}"), self.events.clone());
+                tracing::error!("{}", no_guard_message(&reason));
+                tokio::spawn(async move { events.send(Event::Guard(GuardState::Failed(reason))).await });
+            }
+        }
+    }
+
+    /// Not before the core has spoken: a predecessor's guard may be all that stands between two primaries.
+    fn switch_off(&mut self) {
+        if let Some(session) = self.session.take_if(|_| self.last_arm.is_some()) {
+            session.task.abort();
+            session.writer.send(Action::Exit, Source::Core);
+            tracing::info!("The guard is switched off");
+        }
+    }
+}
+
+/// For the log.
+pub fn no_guard_message(reason: &str) -> String {
+    format!("There is no guard, and PostgreSQL would outlive its lease if the agent failed: {reason}")
+}
+
+fn action_for(arm: Arm) -> Action {
+    match arm {
+        Arm::Until { fence_at, ends_at } => Action::Fence { at: fence_at, ends_at },
+        Arm::Off => Action::Disarm,
+    }
+}
+
+/// The latest deadline that earlier agents have left, unless it is obsolete.
+fn inherited(actions: impl Iterator<Item = Action>, obsolete_before: Mono) -> Action {
+    let deadlines = actions.filter_map(|action| match action {
+        Action::Fence { at, ends_at } => Some((at, ends_at)),
+        Action::Disarm | Action::Exit => None,
+    });
+    let latest = deadlines.max().filter(|(_, ends_at)| *ends_at >= obsolete_before);
+    latest.map_or(Action::Disarm, |(at, ends_at)| Action::Fence { at, ends_at })
+}
+
+impl Session {
+    fn start(controller: &GuardController) -> io::Result<Self> {
+        let shm_file = shm_file::open(&controller.data_dir)?;
+        let path = shm_file.path.display();
+        match (shm_file.medium, controller.mode) {
+            (Medium::Memory, _) => {}
+            (Medium::Disk, GuardMode::Required) => {
+                return Err(io::Error::other(format!("{path} is on a disk, and one that hangs would stop the guard")));
+            }
+            (Medium::Disk, GuardMode::Automatic | GuardMode::Off) => {
+                tracing::warn!("The guard's page {path} is on a disk, and one that hangs would stop the guard");
+            }
+        }
+        let shm = SharedMemory::map(&shm_file.file, boot_id())?;
+        if shm.format() != Format::Current {
+            shm.initialize();
+        }
+        let mut previous = controller.previous_guards();
+        // A guard that reads the same file is replaced by the new guard itself.
+        previous.retain(|guard| !guard.reads(&shm_file.file));
+        let left = previous.iter().filter_map(PreviousGuard::action).chain(shm.command().map(|command| command.action));
+        let (source, action) = match controller.last_arm {
+            Some(arm) => (Source::Core, action_for(arm)),
+            None => (Source::Predecessor, inherited(left, controller.obsolete_before)),
+        };
+        // Until ours is in office, whoever is there hears us too.
+        let guard = shm.active_guard().and_then(ProcessHandle::open).map(Arc::new);
+        let data_dir = real_path::resolve(&controller.data_dir);
+        let channel = watch::Sender::new(Channel { guard, data_dir, ..Channel::default() });
+        let track = track_postmaster(controller.postgres.clone(), controller.data_dir.clone(), shm, channel.clone());
+        let supervisor = Supervisor {
+            shm,
+            shm_file,
+            program: controller.program.clone(),
+            channel: channel.clone(),
+            events: controller.events.clone(),
+            previous,
+            fenced: shm.ack().fenced,
+            armed: false,
+            reported: None,
+        };
+        let writer = CommandWriter { shm, me: Process::current(), channel };
+        // A guard that begins finds an order, and who gave it.
+        writer.send(action, source);
+        let task = tokio::spawn(async { tokio::join!(track, supervisor.run()) });
+        Ok(Self { writer, task: task.abort_handle() })
+    }
+}
+
+impl CommandWriter {
+    fn shorten(&self, lease: HeldLease) {
+        let is_longer = |action| matches!(action, Action::Fence { at, .. } if at > lease.fence_at());
+        if self.shm.command().is_some_and(|command| is_longer(command.action)) {
+            self.send(Action::Fence { at: lease.fence_at(), ends_at: lease.ends_at() }, Source::Predecessor);
+        }
+    }
+
+    fn send(&self, action: Action, source: Source) {
+        let number = self.shm.command().map_or(0, |command| command.number) + 1;
+        self.shm.write_command(&Command { number, action, agent: self.me });
+        self.channel.send_modify(|channel| {
+            channel.number = number;
+            channel.has_core_command |= source == Source::Core;
+        });
+        if let Some(guard) = &self.channel.borrow().guard {
+            run::wake_guard(guard);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn the_latest_deadline_is_inherited_unless_it_is_obsolete() {
+        let at = |seconds| Mono::new(Duration::from_secs(seconds));
+        let fence = |seconds| Action::Fence { at: at(seconds), ends_at: at(seconds + 1) };
+        let left = [fence(10), Action::Disarm, fence(50), Action::Exit];
+        assert_eq!(inherited(left.into_iter(), at(0)), fence(50));
+        assert_eq!(inherited(left.into_iter(), at(60)), Action::Disarm);
+    }
+
+    #[test]
+    fn an_inherited_deadline_is_shortened_but_never_extended() {
+        let writer =
+            CommandWriter { shm: SharedMemory::for_test(), me: Process::current(), channel: watch::Sender::default() };
+        let lease = |seconds| HeldLease::from_dcs(Mono::new(Duration::from_secs(100)), Duration::from_secs(seconds));
+        let command = |writer: &CommandWriter| writer.shm.command().map(|command| command.action);
+        writer.shorten(lease(2));
+        assert_eq!(command(&writer), None, "nobody has said anything");
+        let fence = |lease: HeldLease| Action::Fence { at: lease.fence_at(), ends_at: lease.ends_at() };
+        writer.send(fence(lease(30)), Source::Predecessor);
+        writer.shorten(lease(2));
+        assert_eq!(command(&writer), Some(fence(lease(2))));
+        writer.shorten(lease(30));
+        assert_eq!(command(&writer), Some(fence(lease(2))));
+        writer.send(Action::Disarm, Source::Core);
+        writer.shorten(lease(2));
+        assert_eq!(command(&writer), Some(Action::Disarm));
+    }
+}

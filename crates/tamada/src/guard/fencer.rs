@@ -1,0 +1,363 @@
+//! What a guard does all day: sleep until the instant that its page names, read the page again, and stop PostgreSQL if
+//! nobody has moved the instant on.
+//!
+//! ```text
+//!  fence_at            half way          ends_at
+//!     │── SIGQUIT, wait ───│── SIGKILL to all ──│
+//! ```
+//!
+//! PostgreSQL that is told to quit at once is gone within milliseconds. If the postmaster is frozen, or the instant was
+//! slept through (the whole machine was), there is no time to be polite. Crash recovery follows in either case.
+//!
+//! Nothing here allocates, and nothing touches a disk.
+
+use std::io::Write;
+use std::os::fd::OwnedFd;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::process::Signal;
+use rustix::time::{Itimerspec, TimerfdTimerFlags, timerfd_settime};
+use tamada_model::Mono;
+
+use super::postgres_processes::{PostgresProcesses, Remaining, Targets};
+use super::process::Process;
+use super::process_handle::{POLL_INTERVAL, ProcessHandle, sleep, timespec};
+use super::shm::{Ack, Action, Command, SharedMemory};
+use super::shm_file;
+use crate::clock;
+
+/// An instant that passed without a new word stays in force: what is started later, perhaps by an agent that was frozen
+/// while it did so, is stopped too.
+const RESCAN_INTERVAL: Duration = Duration::from_millis(250);
+/// Between the first two rounds of killing; what does not die at once waits for a disk.
+const FIRST_KILL_INTERVAL: Duration = Duration::from_millis(5);
+
+pub struct Fencer {
+    pub shm: SharedMemory,
+    pub me: Process,
+    pub processes: PostgresProcesses,
+    pub timer: OwnedFd,
+    /// A signal says that there is a new order.
+    pub wake: OwnedFd,
+    /// The page's file, and under which name it is removed.
+    pub file: std::fs::File,
+    pub path: PathBuf,
+    pub data_dir: PathBuf,
+    pub agent: AgentProcess,
+}
+
+/// Whoever gave the last order.
+#[derive(Default)]
+pub struct AgentProcess {
+    process: Option<Process>,
+    handle: Option<ProcessHandle>,
+    /// As it was looked at last.
+    gone: bool,
+}
+
+impl AgentProcess {
+    fn follow(&mut self, agent: Process) {
+        if self.process != Some(agent) {
+            *self = Self { process: Some(agent), handle: ProcessHandle::open(agent), gone: false };
+        }
+        self.gone = match &self.handle {
+            Some(handle) => handle.wait(Duration::ZERO),
+            None => true,
+        };
+    }
+}
+
+/// What comes after an order was obeyed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Next {
+    Wait,
+    /// Nobody needs this guard any more.
+    Exit,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum FenceResult {
+    /// Nothing of PostgreSQL is left: all processes were looked at.
+    Done,
+    /// There is a new order.
+    Superseded,
+}
+
+impl Fencer {
+    /// Goes by the order in force; then the page may say that this guard is in office.
+    pub fn take_over(&mut self) -> Option<Command> {
+        let command = self.shm.command()?;
+        self.agent.follow(command.agent);
+        self.set_timer(&command);
+        self.acknowledge(&command);
+        Some(command)
+    }
+
+    pub fn run(mut self, mut command: Command) {
+        while self.apply(&command) == Next::Wait {
+            self.wait();
+            // If neither record is whole, the last that was is in force.
+            command = self.shm.command().unwrap_or(command);
+        }
+        shm_file::remove_unless_used(&self.file, &self.path);
+    }
+
+    fn apply(&mut self, command: &Command) -> Next {
+        self.agent.follow(command.agent);
+        self.acknowledge(command);
+        let done = match command.action {
+            Action::Exit => return Next::Exit,
+            Action::Disarm => true,
+            Action::Fence { at, ends_at } => {
+                clock::now().mono >= at && self.fence(command, at, ends_at) == FenceResult::Done
+            }
+        };
+        if done && self.agent.gone {
+            return Next::Exit;
+        }
+        self.set_timer(command);
+        Next::Wait
+    }
+
+    fn acknowledge(&mut self, command: &Command) {
+        if let Some(identification) = self.shm.postmaster().and_then(|postmaster| self.processes.identify(postmaster)) {
+            self.shm.write_identification(identification);
+        }
+        let before = self.shm.ack();
+        if before.received != command.number {
+            self.shm.write_ack(Ack { received: command.number, ..before });
+        }
+    }
+
+    fn fence(&mut self, command: &Command, at: Mono, ends_at: Mono) -> FenceResult {
+        let kill_at = at + at.until(ends_at) / 2;
+        let mut stopped = 0;
+        if clock::now().mono < kill_at {
+            let result = self.processes.send_signal(Targets::Postmasters, Signal::QUIT);
+            stopped += result.signalled;
+            if let Some(postmaster) = result.first {
+                postmaster.wait(clock::now().mono.until(kill_at));
+            }
+        }
+        let mut round = FIRST_KILL_INTERVAL;
+        loop {
+            let result = self.processes.send_signal(Targets::All, Signal::KILL);
+            match result.remaining() {
+                Remaining::Nothing => break,
+                Remaining::Possibly => stopped += result.signalled,
+            }
+            if stopped > 0 {
+                self.record_fenced(command);
+            }
+            if self.shm.command().is_some_and(|newer| newer.number != command.number) {
+                return FenceResult::Superseded;
+            }
+            sleep(round);
+            round = (round * 2).min(RESCAN_INTERVAL);
+        }
+        if stopped > 0 {
+            self.record_fenced(command);
+            self.log_fenced();
+        }
+        FenceResult::Done
+    }
+
+    fn record_fenced(&self, command: &Command) {
+        self.shm.write_ack(Ack { received: command.number, fenced: command.number });
+    }
+
+    /// To whoever reads what the agent wrote there; only if that takes no time.
+    fn log_fenced(&self) {
+        let mut line = [0; 512];
+        let mut rest = &mut line[..];
+        // What is too long is cut.
+        let _ = rest.write_all(b"tamada guard: the lease ended and nobody had renewed it: stopped PostgreSQL in ");
+        let _ = rest.write_all(self.data_dir.as_os_str().as_encoded_bytes());
+        let _ = rest.write_all(b"\n");
+        let left = rest.len();
+        let output = rustix::stdio::stderr();
+        let mut ready = [PollFd::new(&output, PollFlags::OUT)];
+        if poll(&mut ready, Some(&Timespec::default())).is_ok_and(|ready| ready > 0) {
+            let _ = rustix::io::write(output, &line[..line.len() - left]);
+        }
+    }
+
+    fn set_timer(&self, command: &Command) {
+        let now = clock::now().mono;
+        let at = match command.action {
+            Action::Disarm | Action::Exit => Duration::ZERO,
+            Action::Fence { at, .. } if now < at => at.since_boot(),
+            Action::Fence { .. } => (now + RESCAN_INTERVAL).since_boot(),
+        };
+        let nothing = rustix::time::Timespec { tv_sec: 0, tv_nsec: 0 };
+        let it_value = rustix::time::Timespec {
+            tv_sec: at.as_secs().try_into().unwrap_or(i64::MAX),
+            tv_nsec: at.subsec_nanos().into(),
+        };
+        // Refused only for a descriptor that is no timer.
+        let _ =
+            timerfd_settime(&self.timer, TimerfdTimerFlags::ABSTIME, &Itimerspec { it_interval: nothing, it_value });
+    }
+
+    /// Until the alarm, a new order, or the end of the agent.
+    fn wait(&self) {
+        let mut fds = [
+            PollFd::new(&self.timer, PollFlags::IN),
+            PollFd::new(&self.wake, PollFlags::IN),
+            PollFd::new(&self.timer, PollFlags::empty()),
+        ];
+        // One whose end is known would always be ready. One that has ended since is heard.
+        let mut timeout = None;
+        match self.agent.handle.as_ref().filter(|_| !self.agent.gone).map(ProcessHandle::pidfd) {
+            Some(Some(pidfd)) => fds[2] = PollFd::from_borrowed_fd(pidfd, PollFlags::IN),
+            Some(None) => timeout = Some(timespec(POLL_INTERVAL)),
+            None => {}
+        }
+        let _ = poll(&mut fds, timeout.as_ref());
+        let mut buffer = [0; 256];
+        // Neither blocks.
+        let _ = rustix::io::read(&self.timer, &mut buffer[..]);
+        let _ = rustix::io::read(&self.wake, &mut buffer[..]);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::process::ExitStatusExt;
+    use std::process::{Child, Stdio};
+
+    use rustix::time::{TimerfdClockId, TimerfdFlags, timerfd_create};
+
+    use super::*;
+    use crate::guard::alloc_counter;
+    use crate::guard::process::{boot_id, stat};
+
+    struct Fixture {
+        fencer: Fencer,
+        server: Child,
+        agent: Child,
+    }
+
+    fn process(child: &Child) -> Process {
+        let pid = child.id().cast_signed();
+        Process { pid, started: stat(pid).expect("it is not collected").started }
+    }
+
+    fn sleeper(program: &std::path::Path, directory: &std::path::Path) -> Child {
+        std::process::Command::new(program)
+            .arg("600")
+            .current_dir(directory)
+            .stdin(Stdio::null())
+            .spawn()
+            .expect("it can be run")
+    }
+
+    impl Fixture {
+        fn new(name: &str) -> Self {
+            let base = std::env::temp_dir().join(format!("tamada-watch-{name}-{}", std::process::id()));
+            std::fs::create_dir_all(base.join("data")).unwrap();
+            let (data_dir, program) = (base.canonicalize().unwrap().join("data"), base.join("postgres"));
+            assert!(std::process::Command::new("cp").arg("/bin/sleep").arg(&program).status().unwrap().success());
+            let page = shm_file::open(&data_dir).unwrap();
+            let shm = SharedMemory::map(&page.file, boot_id()).unwrap();
+            let timer = || timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::NONBLOCK).unwrap();
+            let mut fencer = Fencer {
+                shm,
+                me: Process::current(),
+                processes: PostgresProcesses::new(&data_dir, "postgres".as_ref()).unwrap(),
+                timer: timer(),
+                wake: timer(),
+                file: page.file,
+                path: page.path,
+                agent: AgentProcess::default(),
+                data_dir: data_dir.clone(),
+            };
+            let (server, agent) = (sleeper(&program, &data_dir), sleeper("/bin/sleep".as_ref(), &base));
+            // Between fork and exec it is still us.
+            while fencer.processes.count() == 0 {
+                std::thread::yield_now();
+            }
+            Self { fencer, server, agent }
+        }
+
+        fn apply(&mut self, number: u64, action: Action) -> Next {
+            let command = Command { number, action, agent: process(&self.agent) };
+            self.fencer.shm.write_command(&command);
+            let before = alloc_counter::allocations();
+            let next = self.fencer.apply(&command);
+            assert_eq!(alloc_counter::allocations(), before, "a guard allocates nothing");
+            next
+        }
+
+        fn end(mut self) {
+            for child in [&mut self.server, &mut self.agent] {
+                let _ = child.kill();
+                child.wait().unwrap();
+            }
+            shm_file::remove_unless_used(&self.fencer.file, &self.fencer.path);
+            std::fs::remove_dir_all(self.fencer.data_dir.parent().unwrap()).unwrap();
+        }
+    }
+
+    fn from_now(seconds: u64) -> Action {
+        let at = clock::now().mono + Duration::from_secs(seconds);
+        Action::Fence { at, ends_at: at + Duration::from_secs(20) }
+    }
+
+    #[test]
+    fn postgres_gets_sigquit_only_when_the_deadline_has_come() {
+        let mut fixture = Fixture::new("polite");
+        assert_eq!(fixture.apply(1, Action::Disarm), Next::Wait);
+        assert_eq!(fixture.apply(2, from_now(600)), Next::Wait);
+        assert_eq!(fixture.fencer.shm.ack(), Ack { received: 2, fenced: 0 });
+        assert!(fixture.server.try_wait().unwrap().is_none());
+
+        assert_eq!(fixture.apply(3, from_now(0)), Next::Wait);
+        assert_eq!(fixture.server.wait().unwrap().signal(), Some(libc::SIGQUIT));
+        assert_eq!(fixture.fencer.shm.ack(), Ack { received: 3, fenced: 3 });
+        fixture.end();
+    }
+
+    #[test]
+    fn a_missed_deadline_kills_at_once() {
+        let mut fixture = Fixture::new("late");
+        let past = Mono::new(Duration::from_millis(1));
+        assert_eq!(fixture.apply(1, Action::Fence { at: past, ends_at: past }), Next::Wait);
+        assert_eq!(fixture.server.wait().unwrap().signal(), Some(libc::SIGKILL));
+        fixture.end();
+    }
+
+    #[test]
+    fn a_failed_process_scan_does_not_count_as_fenced() {
+        let mut fixture = Fixture::new("blind");
+        let past = Mono::new(Duration::from_millis(1));
+        let command =
+            Command { number: 1, action: Action::Fence { at: past, ends_at: past }, agent: process(&fixture.agent) };
+        // Nothing but another order ends its trying.
+        fixture.fencer.shm.write_command(&Command { number: 2, ..command });
+        fixture.fencer.processes.break_proc_dir();
+        fixture.agent.kill().unwrap();
+        fixture.agent.wait().unwrap();
+        assert_eq!(fixture.fencer.apply(&command), Next::Wait, "though the agent is gone");
+        assert!(fixture.fencer.agent.gone);
+        assert_eq!(fixture.fencer.shm.ack(), Ack { received: 1, fenced: 0 });
+        fixture.end();
+    }
+
+    #[test]
+    fn the_guard_stays_while_the_agent_runs_or_a_deadline_is_pending() {
+        let mut fixture = Fixture::new("needed");
+        assert_eq!(fixture.apply(1, Action::Disarm), Next::Wait);
+        assert_eq!(fixture.apply(2, Action::Exit), Next::Exit, "unless it is told to go");
+        fixture.agent.kill().unwrap();
+        while !fixture.fencer.agent.gone {
+            fixture.apply(3, from_now(600));
+        }
+        assert_eq!(fixture.apply(4, from_now(600)), Next::Wait);
+        assert_eq!(fixture.apply(5, Action::Disarm), Next::Exit);
+        assert!(fixture.server.try_wait().unwrap().is_none());
+        fixture.end();
+    }
+}

@@ -1,0 +1,251 @@
+//! The task that sees to it that there is a guard.
+//!
+//! Each agent brings a guard of its own binary; the one that it finds, its predecessor's, goes when the new one is in
+//! office. A guard that ends, or does not take notice of an order within a second, is replaced.
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustix::process::Signal;
+use tamada_core::{Event, GuardState};
+use tokio::io::AsyncReadExt;
+use tokio::process::Command;
+use tokio::sync::{mpsc, watch};
+
+use super::controller::no_guard_message;
+use super::previous::PreviousGuard;
+use super::process::Process;
+use super::process_handle::ProcessHandle;
+use super::run::wake_guard;
+use super::shm::{Ack, Action, SharedMemory};
+use super::shm_file::ShmFile;
+
+/// To start a guard takes milliseconds.
+const START_TIMEOUT: Duration = Duration::from_secs(10);
+/// To take notice of an order, too; but the machine may be busy.
+const ACK_TIMEOUT: Duration = Duration::from_secs(1);
+/// The first wait for a reply; each further wait is twice as long.
+const FIRST_POLL: Duration = Duration::from_millis(4);
+/// Between two attempts to start one.
+const RESTART_DELAY: Duration = Duration::from_secs(1);
+
+/// What the task and whoever writes orders tell each other.
+#[derive(Clone, Debug, Default)]
+pub struct Channel {
+    /// The last order that was written.
+    pub number: u64,
+    /// The core has spoken; before, what a predecessor left is in force.
+    pub has_core_command: bool,
+    /// At whom to ring.
+    pub guard: Option<Arc<ProcessHandle>>,
+    /// The running postmaster, which the guard has to identify.
+    pub postmaster: Option<Process>,
+    /// The data directory without symbolic links, as resolved last.
+    pub data_dir: PathBuf,
+}
+
+pub struct Supervisor {
+    pub shm: SharedMemory,
+    pub shm_file: ShmFile,
+    pub program: OsString,
+    pub channel: watch::Sender<Channel>,
+    pub events: mpsc::Sender<Event>,
+    pub previous: Vec<PreviousGuard>,
+    /// The last order for which PostgreSQL was stopped, as far as the log knows.
+    pub fenced: u64,
+    /// As the log knows it, too.
+    pub armed: bool,
+    /// What the core was told last.
+    pub reported: Option<GuardState>,
+}
+
+/// One in office.
+struct Guard {
+    process: Arc<ProcessHandle>,
+    data_dir: PathBuf,
+}
+
+impl Supervisor {
+    pub async fn run(mut self) {
+        // One that was switched off is not there any more, either.
+        self.report_state(GuardState::Starting).await;
+        loop {
+            match self.start().await {
+                Ok(guard) => {
+                    self.monitor(&guard).await;
+                    self.report_state(GuardState::Starting).await;
+                }
+                Err(reason) => {
+                    self.report_state(GuardState::Failed(reason)).await;
+                    self.terminate_previous();
+                    tokio::time::sleep(RESTART_DELAY).await;
+                }
+            }
+        }
+    }
+
+    async fn report_state(&mut self, state: GuardState) {
+        if self.reported.as_ref() == Some(&state) {
+            return;
+        }
+        if let GuardState::Failed(reason) = &state {
+            tracing::error!("{}", no_guard_message(reason));
+        }
+        self.reported = Some(state.clone());
+        // The receiver is gone only when the process is about to end.
+        let _ = self.events.send(Event::Guard(state)).await;
+    }
+
+    /// Until it has to be replaced.
+    async fn monitor(&mut self, guard: &Guard) {
+        tokio::select! {
+            () = guard.process.exited() => tracing::error!("The guard has ended: starting another"),
+            () = self.supervise(guard) => {}
+        }
+    }
+
+    /// Follows the guard's replies. Returns when one is missing, or when the data directory has moved.
+    async fn supervise(&mut self, guard: &Guard) {
+        let mut updates = self.channel.subscribe();
+        loop {
+            let channel = updates.borrow_and_update().clone();
+            if channel.data_dir != guard.data_dir {
+                return tracing::info!("data_dir now leads to {}: starting a guard for it", channel.data_dir.display());
+            }
+            let Some(ack) = self.await_ack(&channel).await else {
+                return tracing::error!("The guard does not answer: starting another");
+            };
+            let state = self.state(channel.postmaster);
+            self.log_changes(ack, &state);
+            if channel.has_core_command {
+                self.terminate_previous();
+            }
+            self.report_state(state).await;
+            // The other end is our own.
+            let _ = updates.changed().await;
+        }
+    }
+
+    /// `None` if the guard has not acknowledged the command and the postmaster in time.
+    async fn await_ack(&self, channel: &Channel) -> Option<Ack> {
+        let mut waited = Duration::ZERO;
+        loop {
+            let ack = self.shm.ack();
+            let checked = self.shm.identification().map(|identification| identification.postmaster);
+            if ack.received >= channel.number && (channel.postmaster.is_none() || checked == self.shm.postmaster()) {
+                return Some(ack);
+            }
+            if waited >= ACK_TIMEOUT {
+                return None;
+            }
+            let pause = waited.max(FIRST_POLL);
+            tokio::time::sleep(pause).await;
+            waited += pause;
+        }
+    }
+
+    fn state(&self, postmaster: Option<Process>) -> GuardState {
+        match self.shm.identification().filter(|identification| Some(identification.postmaster) == postmaster) {
+            Some(found) if found.can_signal => {
+                GuardState::Ready { postmaster: Some(found.postmaster.pid.cast_unsigned()) }
+            }
+            Some(found) if found.postmaster.is_running() => GuardState::Failed(format!(
+                "it is not permitted to signal the postmaster (pid {})",
+                found.postmaster.pid
+            )),
+            Some(_) | None => GuardState::Ready { postmaster: None },
+        }
+    }
+
+    /// Once the core has sent its first command, the deadline of an earlier agent's guard is out of date.
+    fn terminate_previous(&mut self) {
+        if self.channel.borrow().has_core_command {
+            self.previous.drain(..).for_each(PreviousGuard::terminate);
+        }
+    }
+
+    /// What has become of it since, for the log.
+    fn log_changes(&mut self, ack: Ack, state: &GuardState) {
+        if ack.fenced != self.fenced {
+            self.fenced = ack.fenced;
+            tracing::error!("The guard has stopped PostgreSQL: the lease had ended and nobody had renewed it");
+        }
+        let armed = self.shm.command().is_some_and(|command| match command.action {
+            Action::Fence { .. } => self.armed || matches!(state, GuardState::Ready { postmaster: Some(_) }),
+            Action::Disarm | Action::Exit => false,
+        });
+        if armed != self.armed {
+            self.armed = armed;
+            match armed {
+                true => tracing::info!("The guard is armed: it stops PostgreSQL when the lease ends"),
+                false => tracing::info!("The guard is disarmed"),
+            }
+        }
+    }
+
+    /// Returns when it is in office. One that was there before it has been ended.
+    async fn start(&self) -> Result<Guard, String> {
+        let text = |error: std::io::Error| format!("it cannot be started: {error}");
+        let data_dir = self.channel.borrow().data_dir.clone();
+        let mut starting = self.command(&data_dir).map_err(text)?.spawn().map_err(text)?;
+        let mut output_text = Vec::new();
+        let reading = async {
+            if let Some(output) = &mut starting.stdout {
+                // What was said before an error is judged below.
+                let _ = output.read_to_end(&mut output_text).await;
+            }
+            // It has forked, and ends at once.
+            let _ = starting.wait().await;
+        };
+        let in_time = tokio::time::timeout(START_TIMEOUT, reading).await.is_ok();
+        let output_text = String::from_utf8_lossy(&output_text);
+        let (identity, rest) = output_text.trim().split_once('\n').unwrap_or((output_text.trim(), ""));
+        let process = parse_identity(identity).and_then(ProcessHandle::open);
+        match (process, rest.strip_prefix("ready ")) {
+            (Some(process), Some(protections)) => {
+                Ok(Guard { process: self.register(process, identity, protections), data_dir })
+            }
+            (Some(process), None) if !in_time => {
+                // It might come to itself at any time.
+                let _ = process.signal(Signal::KILL);
+                Err(format!("it was not ready within {START_TIMEOUT:?}"))
+            }
+            (Some(_) | None, _) => Err(format!("it cannot begin: {rest}")),
+        }
+    }
+
+    fn command(&self, data_dir: &Path) -> std::io::Result<Command> {
+        // This very binary, also if its file was replaced meanwhile.
+        let mut command = Command::new("/proc/self/exe");
+        command.arg0("tamada").arg("guard").arg(&self.shm_file.path).arg(data_dir).arg(&self.program);
+        command.env_clear().stdin(Stdio::from(self.shm_file.file.try_clone()?)).stdout(Stdio::piped());
+        Ok(command)
+    }
+
+    fn register(&self, process: ProcessHandle, identity: &str, protections: &str) -> Arc<ProcessHandle> {
+        tracing::info!(
+            "The guard is on duty: process {} ({protections})",
+            identity.split(' ').next().unwrap_or(identity)
+        );
+        let handle = Arc::new(process);
+        let mut before = None;
+        self.channel.send_modify(|channel| before = channel.guard.replace(handle.clone()));
+        if let Some(before) = before {
+            // It ended the one that it found in office. That may have been another than ours: one that took the office,
+            // and was not ready in time.
+            let _ = before.signal(Signal::KILL);
+        }
+        // What was ordered while it began.
+        wake_guard(&handle);
+        handle
+    }
+}
+
+/// `4711 987654`
+fn parse_identity(identity: &str) -> Option<Process> {
+    let (pid, started) = identity.split_once(' ')?;
+    Some(Process { pid: pid.parse().ok()?, started: started.parse().ok()? })
+}

@@ -1,0 +1,62 @@
+//! The frame of a program that runs until it is told to stop: its log, its runtime, and the exit code that service
+//! managers go by.
+
+use std::process::ExitCode;
+
+use tamada_core::Exit;
+use tamada_model::LogConfig;
+
+use crate::log;
+
+/// Why the program could not start, or cannot go on. One sentence that says what to do.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct FatalError(pub String);
+
+impl FatalError {
+    pub fn new(error: impl std::fmt::Display) -> Self {
+        Self(error.to_string())
+    }
+}
+
+/// Lives on a runtime of this thread. What was logged is written before this returns, unless nobody takes it.
+pub fn run_with_log<F>(log: &LogConfig, main: impl FnOnce(log::Handle) -> F) -> ExitCode
+where
+    F: Future<Output = Result<Exit, FatalError>>,
+{
+    match log::install(log) {
+        Ok(log) => run(&log, main(log.clone())),
+        Err(error) => {
+            eprintln!("{error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// The same with a log that is installed already.
+pub fn run(log: &log::Handle, main: impl Future<Output = Result<Exit, FatalError>>) -> ExitCode {
+    let result = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .max_blocking_threads(4)
+        .thread_stack_size(256 * 1024)
+        .build()
+        .map_err(FatalError::new)
+        .and_then(|runtime| {
+            let result = runtime.block_on(main);
+            runtime.shutdown_background();
+            result
+        });
+    let code = match result {
+        Ok(Exit::Requested) => ExitCode::SUCCESS,
+        Ok(Exit::Failure) => ExitCode::FAILURE,
+        Err(error) => {
+            tracing::error!(critical = true, "{error}");
+            ExitCode::FAILURE
+        }
+    };
+    match log.drain() {
+        log::Drained::Completely => code,
+        // The log's destination hangs (configuration.md 8).
+        log::Drained::Stuck(_) => ExitCode::from(5),
+    }
+}

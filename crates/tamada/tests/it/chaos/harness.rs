@@ -1,0 +1,225 @@
+//! A cluster at work, and what can be done to it.
+//!
+//! What happens is played in *rounds*: all is well; clients write; something is done; it is undone; all must be well
+//! again, within a time that is told; and what the clients were told is judged. Each round is a row of the table.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustix::process::Signal;
+use tokio::task::JoinHandle;
+
+use super::checker::{self, Loss, Tally};
+use super::client::{Client, Target};
+use super::record::Record;
+use super::table::Row;
+use crate::cluster::{TestCluster, Timing, signal, wait};
+use crate::dcs::{DcsKind, TestDcs};
+use crate::testbed::Testbed;
+
+pub const MEMBERS: usize = 3;
+/// So many rows show that writes go on.
+const MIN_ROWS: usize = 20;
+/// So long after the last fault writes must be acknowledged again, at the latest. In a busy machine's time: the table
+/// tells how long it was.
+const RECOVERY_LIMIT: Duration = Duration::from_secs(60);
+/// `maximum_lag_on_failover`, and as much again for what was written since the leader published its position.
+pub const ASYNC_LOSS: Loss = Loss::AtMost(2 << 20);
+
+pub struct Harness {
+    pub cluster: TestCluster,
+    pub record: Arc<Record>,
+    number: u32,
+    frozen: BTreeSet<usize>,
+    clients: usize,
+}
+
+impl Harness {
+    pub fn new(number: u32, testbed: Testbed, store: DcsKind, timing: Timing) -> Self {
+        let cluster = TestCluster::on(testbed, store, MEMBERS, timing);
+        Self { cluster, record: Arc::new(Record::new()), number, frozen: BTreeSet::new(), clients: 0 }
+    }
+
+    /// All members at once.
+    pub fn start(&mut self) {
+        self.cluster.start_all();
+        self.prepare();
+    }
+
+    /// Makes the table, as soon as all is well.
+    pub fn prepare(&mut self) {
+        let leader = self.cluster.wait_for_cluster(MEMBERS - 1);
+        wait("the table is made", || {
+            self.cluster.sql(leader, "create table if not exists chaos (row bigint not null)").ok()
+        });
+    }
+
+    pub fn all(&self) -> std::ops::Range<usize> {
+        0..MEMBERS
+    }
+
+    /// Makes this member the leader.
+    pub fn switch_over_to(&self, to: usize) {
+        let leader = self.cluster.wait_for_cluster(MEMBERS - 1);
+        if leader != to {
+            let answer = self.cluster.start_switchover(leader, to);
+            wait("the request is answered", || answer.try_recv().ok());
+            assert_eq!(self.cluster.wait_for_cluster(MEMBERS - 1), to);
+        }
+    }
+
+    /// Everybody but this one.
+    pub fn others(&self, except: usize) -> Vec<usize> {
+        self.all().filter(|index| *index != except).collect()
+    }
+
+    /// Plays this, and judges it. `play` is told who leads.
+    pub fn round(&mut self, what: &str, allowed: Loss, inject: impl FnOnce(&mut Self, usize)) {
+        let leader = self.cluster.wait_for_cluster(MEMBERS - 1);
+        let (begun, clients) = (self.record.now(), self.start_clients());
+        self.wait_for_writes();
+        eprintln!("scenario {}: {what}; {} leads", self.number, self.cluster.members[leader].name);
+        inject(self, leader);
+        let healed = self.heal();
+        let resumed = self.resumed_since(healed);
+        self.cluster.wait_for_cluster(MEMBERS - 1);
+        self.stop_clients(clients);
+        let tally = self.check(begun, allowed).unwrap_or_else(|why| panic!("{what}: {why}"));
+        self.print_row(what, begun, resumed, &tally);
+        self.record.accept_loss(&tally.lost);
+    }
+
+    /// One for each member, and two for whoever is writable.
+    fn start_clients(&mut self) -> Vec<JoinHandle<()>> {
+        self.record.open();
+        let members: Vec<(String, u16)> = self
+            .all()
+            .map(|index| (self.cluster.testbed.address(index), self.cluster.members[index].postgres))
+            .collect();
+        let target = self.all().map(Target::Member).chain([Target::AnyPrimary; 2]);
+        let clients = target.map(|target| {
+            self.clients += 1;
+            let client = Client::new(self.clients, self.record.clone(), members.clone(), target);
+            self.cluster.client_machine().start(client.work())
+        });
+        clients.collect()
+    }
+
+    /// Each comes to its end.
+    fn stop_clients(&self, clients: Vec<JoinHandle<()>>) {
+        self.record.close();
+        for client in clients {
+            wait("a client comes to its end", || client.is_finished().then_some(()));
+            self.cluster.client_machine().block_on(client).expect("no client found anything that cannot be");
+        }
+    }
+
+    /// Waits until rows are acknowledged that were asked for from now on.
+    pub fn wait_for_writes(&self) {
+        let since = self.record.now();
+        wait("rows are acknowledged", || (self.record.acknowledged_since(since) >= MIN_ROWS).then_some(()));
+    }
+
+    /// How long it took.
+    fn resumed_since(&self, healed: Duration) -> Duration {
+        self.wait_for_writes();
+        let first = self.record.first_acknowledged_since(healed).expect("some are");
+        let took = first - healed;
+        assert!(took <= RECOVERY_LIMIT, "writes were acknowledged again only {took:?} after all was mended");
+        took
+    }
+
+    /// The time that a fault lasts.
+    pub fn hold_for(&self, time: Duration) {
+        self.cluster.client_machine().block_on(async move { tokio::time::sleep(time).await });
+    }
+
+    /// In parts of the ttl.
+    pub fn hold_for_ttls(&self, ttls: f64) {
+        self.hold_for(self.cluster.ttl().mul_f64(ttls));
+    }
+
+    /// Undoes everything, and answers when that was.
+    fn heal(&mut self) -> Duration {
+        self.cluster.testbed.heal_network();
+        self.thaw_all();
+        self.start_missing();
+        self.record.now()
+    }
+
+    pub fn freeze_agent(&mut self, index: usize) {
+        signal(self.cluster.members[index].agent_pid().expect("it runs"), Signal::STOP);
+        self.frozen.insert(index);
+    }
+
+    pub fn thaw_all(&mut self) {
+        for index in std::mem::take(&mut self.frozen) {
+            if let Some(agent) = self.cluster.members[index].agent_pid() {
+                signal(agent, Signal::CONT);
+            }
+        }
+    }
+
+    pub fn start_missing(&mut self) {
+        if self.cluster.dcs_is_down() {
+            self.cluster.start_dcs();
+        }
+        for index in self.all() {
+            if self.cluster.members[index].agent_pid().is_none() {
+                self.cluster.start(index);
+            }
+        }
+    }
+
+    /// Waits until somebody acknowledges who did not lead before.
+    pub fn wait_for_other_writer(&self, except: usize) -> usize {
+        wait("another member acknowledges", || self.record.last_writer().filter(|member| *member != except))
+    }
+
+    /// Nothing arrives, one way.
+    pub fn cut(&self, from: &[usize], to: &[usize]) {
+        for (from, to) in from.iter().flat_map(|from| to.iter().map(move |to| (*from, *to))) {
+            self.cluster.testbed.cut(from, to);
+        }
+    }
+
+    /// Nothing arrives, neither way.
+    pub fn partition(&self, these: &[usize], those: &[usize]) {
+        self.cut(these, those);
+        self.cut(those, these);
+    }
+
+    fn check(&self, begun: Duration, allowed: Loss) -> Result<Tally, String> {
+        let tables = wait("all members have the same rows", || {
+            let tables: Vec<Vec<u64>> = self.all().map(|index| self.rows_of(index)).collect::<Option<_>>()?;
+            tables.windows(2).all(|two| two[0] == two[1]).then_some(tables)
+        });
+        checker::check(&self.record.writes(), begun, &tables, allowed)
+    }
+
+    fn rows_of(&self, index: usize) -> Option<Vec<u64>> {
+        let text = self.cluster.sql(index, "select row from chaos order by row").ok()?;
+        text.lines().map(|row| row.parse().ok()).collect()
+    }
+
+    fn print_row(&self, what: &str, begun: Duration, resumed: Duration, tally: &Tally) {
+        let writes = self.record.writes();
+        let gap = checker::longest_gap(writes.iter().filter(|write| write.sent_at >= begun));
+        let store = match &self.cluster.dcs {
+            TestDcs::Etcd(_) => "etcd",
+            TestDcs::Embedded(_) => "embedded",
+        };
+        let testbed = if self.cluster.testbed.has_separate_machines() { "" } else { ", one machine" };
+        Row {
+            number: self.number,
+            what: format!("{what}{testbed}"),
+            store,
+            ttl: self.cluster.ttl(),
+            gap,
+            resumed,
+            tally,
+        }
+        .print();
+    }
+}

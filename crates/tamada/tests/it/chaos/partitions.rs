@@ -1,0 +1,197 @@
+//! Networks that are cut, in each place and each direction.
+
+use super::checker::Loss;
+use super::harness::{ASYNC_LOSS, Harness};
+use super::scenario::{EMBEDDED, Needs, is_full_run, run_scenario};
+use crate::cluster::SHORT_TTL;
+use crate::dcs::DcsKind;
+
+/// Long enough for a lease to run out and for another to be taken.
+const LONG: f64 = 3.0;
+/// The most of a lease that may pass without anybody giving up.
+const SHORT: f64 = 0.3;
+
+/// Two places in the network, as lists of numbers.
+struct Ends {
+    these: Vec<usize>,
+    those: Vec<usize>,
+}
+
+#[derive(Clone, Copy)]
+enum Direction {
+    Both,
+    Outgoing,
+    Incoming,
+}
+
+impl Direction {
+    const EACH: [Self; 3] = [Self::Both, Self::Outgoing, Self::Incoming];
+
+    fn between(self, a: &str, b: &str) -> String {
+        match self {
+            Self::Both => format!("{a} and {b} do not hear each other"),
+            Self::Outgoing => format!("nothing from {a} reaches {b}"),
+            Self::Incoming => format!("nothing from {b} reaches {a}"),
+        }
+    }
+}
+
+impl Harness {
+    fn cut_between(&self, Ends { these, those }: &Ends, direction: Direction) {
+        match direction {
+            Direction::Both => self.partition(these, those),
+            Direction::Outgoing => self.cut(these, those),
+            Direction::Incoming => self.cut(those, these),
+        }
+    }
+
+    fn all_hosts_except(&self, index: usize) -> Vec<usize> {
+        (0..=self.cluster.client_host()).filter(|host| *host != index).collect()
+    }
+}
+
+#[test]
+fn scenario_14_the_primary_is_cut_off() {
+    run_scenario("chaos::cuts::scenario_14_the_primary_is_cut_off", 14, Needs::Machines, |context| {
+        let mut harness = context.cluster(EMBEDDED, SHORT_TTL);
+        from_all_hosts(&mut harness);
+        if is_full_run() {
+            from_the_other_members(&mut harness);
+            let mut harness = context.cluster(DcsKind::Etcd, SHORT_TTL);
+            from_the_dcs(&mut harness);
+            from_the_replicas(&mut harness);
+            from_the_clients(&mut harness);
+        }
+    });
+}
+
+fn from_all_hosts(harness: &mut Harness) {
+    harness.round("the primary is cut off from everybody", ASYNC_LOSS, |harness, leader| {
+        harness.partition(&[leader], &harness.all_hosts_except(leader));
+        harness.wait_for_other_writer(leader);
+    });
+    harness.round(
+        "the primary and the other members do not hear each other, clients hear all",
+        ASYNC_LOSS,
+        |harness, leader| {
+            harness.partition(&[leader], &harness.others(leader));
+            harness.wait_for_other_writer(leader);
+            harness.hold_for_ttls(1.0);
+        },
+    );
+}
+
+/// Their voters are with them.
+fn from_the_other_members(harness: &mut Harness) {
+    for direction in [Direction::Outgoing, Direction::Incoming] {
+        harness.round(&direction.between("the primary", "the other members"), ASYNC_LOSS, |harness, leader| {
+            harness.cut_between(&Ends { these: vec![leader], those: harness.others(leader) }, direction);
+            harness.hold_for_ttls(LONG);
+        });
+    }
+    harness.round("no member hears another", ASYNC_LOSS, |harness, _| {
+        harness.all().for_each(|index| harness.partition(&[index], &harness.others(index)));
+        harness.hold_for_ttls(LONG);
+    });
+}
+
+fn from_the_dcs(harness: &mut Harness) {
+    for direction in Direction::EACH {
+        harness.round(&direction.between("the primary", "the store"), ASYNC_LOSS, |harness, leader| {
+            harness.cut_between(&Ends { these: vec![leader], those: vec![harness.cluster.dcs_host()] }, direction);
+            harness.hold_for_ttls(LONG);
+        });
+    }
+}
+
+/// The primary keeps its lock, and everything that is written on it.
+fn from_the_replicas(harness: &mut Harness) {
+    for direction in Direction::EACH {
+        harness.round(&direction.between("the primary", "the replicas"), Loss::Nothing, |harness, leader| {
+            harness.cut_between(&Ends { these: vec![leader], those: harness.others(leader) }, direction);
+            harness.hold_for_ttls(LONG);
+        });
+    }
+}
+
+fn from_the_clients(harness: &mut Harness) {
+    for direction in Direction::EACH {
+        harness.round(&direction.between("the primary", "the clients"), Loss::Nothing, |harness, leader| {
+            harness.cut_between(&Ends { these: vec![leader], those: vec![harness.cluster.client_host()] }, direction);
+            harness.hold_for_ttls(LONG);
+        });
+    }
+}
+
+#[test]
+fn scenario_17_a_peer_vanishes_and_no_connection_is_closed() {
+    let test = "chaos::cuts::scenario_17_a_peer_vanishes_and_no_connection_is_closed";
+    run_scenario(test, 17, Needs::Machines, |context| {
+        let mut harness = context.cluster(EMBEDDED, SHORT_TTL);
+        harness.round("the primary's host vanishes without a word", ASYNC_LOSS, |harness, leader| {
+            harness.partition(&[leader], &harness.all_hosts_except(leader));
+            harness.cluster.kill_host(leader);
+            harness.wait_for_other_writer(leader);
+        });
+        if is_full_run() {
+            more_silent_failures(&mut harness);
+        }
+    });
+}
+
+fn more_silent_failures(harness: &mut Harness) {
+    harness.round("a replica's host vanishes without a word", Loss::Nothing, |harness, leader| {
+        let replica = harness.others(leader)[0];
+        harness.partition(&[replica], &harness.all_hosts_except(replica));
+        harness.cluster.kill_host(replica);
+        harness.hold_for_ttls(LONG);
+    });
+    harness.round(
+        &format!("the primary is silent for {SHORT} ttl, and all connections go on"),
+        Loss::Nothing,
+        |harness, leader| {
+            harness.partition(&[leader], &harness.all_hosts_except(leader));
+            harness.hold_for_ttls(SHORT);
+        },
+    );
+}
+
+#[test]
+fn scenario_20_the_store_is_away() {
+    run_scenario("chaos::cuts::scenario_20_the_store_is_away", 20, Needs::Machines, |context| {
+        let mut harness = context.cluster(DcsKind::Etcd, SHORT_TTL);
+        dcs_unreachable_for(&mut harness, LONG);
+        if is_full_run() {
+            dcs_unreachable_for(&mut harness, SHORT);
+            dcs_unreachable_for(&mut harness, 1.0);
+            dcs_outage_with_other_faults(&mut harness);
+        }
+    });
+}
+
+/// In parts of the ttl. Nobody can be made leader meanwhile.
+fn dcs_unreachable_for(harness: &mut Harness, time: f64) {
+    harness.round(&format!("nobody hears the store for {time} ttl"), Loss::Nothing, |harness, _| {
+        let store = harness.cluster.dcs_host();
+        harness.partition(&[store], &harness.all_hosts_except(store));
+        harness.hold_for_ttls(time);
+    });
+}
+
+fn dcs_outage_with_other_faults(harness: &mut Harness) {
+    harness.round(&format!("the store is killed, and comes back after {LONG} ttl"), Loss::Nothing, |harness, _| {
+        harness.cluster.dcs.kill();
+        harness.hold_for_ttls(LONG);
+    });
+    // Whoever finds the store first, when it is back, may be the one that died, and hears nothing of the others yet.
+    harness.round(
+        &format!("the store is away for {LONG} ttl, and a replica's host dies meanwhile"),
+        ASYNC_LOSS,
+        |harness, leader| {
+            let (store, replica) = (harness.cluster.dcs_host(), harness.others(leader)[0]);
+            harness.partition(&[store], &harness.all_hosts_except(store));
+            harness.cluster.kill_host(replica);
+            harness.hold_for_ttls(LONG);
+        },
+    );
+}

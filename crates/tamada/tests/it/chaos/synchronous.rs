@@ -1,0 +1,75 @@
+//! Commits that wait for standbys: nothing that was acknowledged is lost, whatever happens to one member.
+
+use serde_json::json;
+
+use super::checker::Loss;
+use super::harness::{Harness, MEMBERS};
+use super::scenario::{EMBEDDED, Needs, is_full_run, run_scenario};
+use crate::cluster::{SHORT_TTL, wait};
+use crate::dcs::DcsKind;
+
+#[test]
+fn scenario_26_synchronous_replication_loses_nothing() {
+    run_scenario("chaos::waiting::scenario_26_commits_wait_for_standbys", 26, Needs::Machines, |context| {
+        let mut harness = context.cluster(EMBEDDED, SHORT_TTL);
+        harness.set_synchronous_mode("quorum");
+        primary_is_lost(&mut harness, "any standby");
+        if is_full_run() {
+            primary_is_cut_off(&mut harness, "any standby");
+            let mut harness = context.cluster(DcsKind::Etcd, SHORT_TTL);
+            harness.set_synchronous_mode("on");
+            primary_is_lost(&mut harness, "one standby");
+            primary_is_cut_off(&mut harness, "one standby");
+            standby_is_lost(&mut harness);
+        }
+    });
+}
+
+impl Harness {
+    fn set_synchronous_mode(&self, mode: &str) {
+        let leader = self.cluster.wait_for_cluster(MEMBERS - 1);
+        self.cluster.configure(leader, &json!({"synchronous_mode": mode}));
+    }
+
+    /// Whoever could lead next.
+    fn wait_for_synchronous(&self) -> usize {
+        let listed = |path| self.cluster.listed(path).next();
+        wait("commits wait for a standby", || listed("/sync").or_else(|| listed("/quorum")))
+    }
+}
+
+fn primary_is_lost(harness: &mut Harness, standbys: &str) {
+    harness.wait_for_synchronous();
+    harness.round(
+        &format!("commits wait for {standbys}; the primary's host is lost"),
+        Loss::Nothing,
+        |harness, leader| {
+            harness.cluster.kill_host(leader);
+            harness.wait_for_other_writer(leader);
+        },
+    );
+}
+
+/// It cannot write down that it goes on alone, and acknowledges nothing more.
+fn primary_is_cut_off(harness: &mut Harness, standbys: &str) {
+    harness.wait_for_synchronous();
+    harness.round(
+        &format!("commits wait for {standbys}; the primary and the others do not hear each other, clients hear all"),
+        Loss::Nothing,
+        |harness, leader| {
+            let mut others = harness.others(leader);
+            others.push(harness.cluster.dcs_host());
+            harness.partition(&[leader], &others);
+            harness.wait_for_other_writer(leader);
+            harness.hold_for_ttls(1.0);
+        },
+    );
+}
+
+fn standby_is_lost(harness: &mut Harness) {
+    let standby = harness.wait_for_synchronous();
+    harness.round("commits wait for one standby, whose host is lost", Loss::Nothing, |harness, _| {
+        harness.cluster.kill_host(standby);
+        harness.wait_for_writes();
+    });
+}

@@ -1,0 +1,288 @@
+//! Where the members of a town settle who leads: one real etcd beside them, or voters of their own.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Stdio};
+
+use rustix::process::Signal;
+use tamada_testing::free_port;
+
+use crate::cluster::{TestCluster, in_own_session, signal, wait};
+use crate::testbed::Testbed;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DcsKind {
+    Etcd,
+    /// A voter in each member, and so many besides that have no PostgreSQL.
+    Embedded {
+        witnesses: usize,
+    },
+}
+
+pub enum TestDcs {
+    Etcd(Etcd),
+    Embedded(Voters),
+}
+
+pub struct Etcd {
+    process: Option<Child>,
+    host: String,
+    port: u16,
+    peer_port: u16,
+}
+
+/// The members' voters in their order, then the witnesses.
+pub struct Voters {
+    hosts: Vec<String>,
+    pub ports: Vec<u16>,
+    pub witnesses: Vec<Option<Child>>,
+}
+
+impl TestDcs {
+    pub fn new(kind: DcsKind, testbed: &Testbed, members: usize) -> Self {
+        match kind {
+            DcsKind::Etcd => {
+                let (host, port, peer_port) = (testbed.address(members), free_port(), free_port());
+                Self::Etcd(Etcd { process: None, host, port, peer_port })
+            }
+            DcsKind::Embedded { witnesses } => Self::Embedded(Voters {
+                // The witnesses have the store's place.
+                hosts: (0..=members).map(|host| testbed.address(host)).collect(),
+                ports: (0..members + witnesses).map(|_| free_port()).collect(),
+                witnesses: (0..witnesses).map(|_| None).collect(),
+            }),
+        }
+    }
+
+    pub fn kill(&mut self) {
+        for process in self.processes() {
+            if let Some(mut process) = process.take() {
+                // Already gone is as good as killed.
+                let _ = process.kill();
+                let _ = process.wait();
+            }
+        }
+    }
+
+    fn processes(&mut self) -> Vec<&mut Option<Child>> {
+        match self {
+            Self::Etcd(etcd) => vec![&mut etcd.process],
+            Self::Embedded(voters) => voters.witnesses.iter_mut().collect(),
+        }
+    }
+
+    /// What a member's configuration says about it; `at` is the place of its voter, `None` for a tool on another host.
+    pub fn section(&self, base: &Path, index: Option<usize>) -> String {
+        match self {
+            Self::Etcd(etcd) => format!("etcd3: {{hosts: '{}:{}'}}", etcd.host, etcd.port),
+            Self::Embedded(voters) => voters.section(base, index),
+        }
+    }
+}
+
+impl Voters {
+    pub fn address(&self, index: usize) -> String {
+        let host = &self.hosts[index.min(self.hosts.len() - 1)];
+        format!("{host}:{}", self.ports[index])
+    }
+
+    fn section(&self, base: &Path, index: Option<usize>) -> String {
+        let others = (0..self.ports.len()).filter(|other| Some(*other) != index);
+        let others = others.map(|other| format!("'{}'", self.address(other))).collect::<Vec<_>>().join(", ");
+        let own = index.map_or_else(String::new, |index| {
+            format!(
+                ", self_addr: '{}', data_dir: '{}'",
+                self.address(index),
+                base.join(format!("store-{index}")).display()
+            )
+        });
+        format!("raft: {{partner_addrs: [{others}]{own}, password: word}}")
+    }
+}
+
+impl TestCluster {
+    pub fn voters(&self) -> &Voters {
+        match &self.dcs {
+            TestDcs::Embedded(voters) => voters,
+            TestDcs::Etcd(_) => panic!("this town has an etcd"),
+        }
+    }
+
+    fn voters_mut(&mut self) -> &mut Voters {
+        match &mut self.dcs {
+            TestDcs::Embedded(voters) => voters,
+            TestDcs::Etcd(_) => panic!("this town has an etcd"),
+        }
+    }
+
+    /// Runs `etcdctl` against this cluster's etcd, and returns its output.
+    pub fn etcdctl(&self, arguments: &[&str]) -> String {
+        let TestDcs::Etcd(etcd) = &self.dcs else { panic!("this cluster has no etcd") };
+        let mut command = self.command(Path::new("etcdctl"));
+        command.env("ETCDCTL_API", "3").arg(format!("--endpoints={}:{}", etcd.host, etcd.port)).args(arguments);
+        let output =
+            self.client_machine().run_blocking(move || command.output()).expect("etcdctl is installed; see make test");
+        String::from_utf8_lossy(&output.stdout).trim().to_owned()
+    }
+
+    pub fn dcs_is_down(&self) -> bool {
+        match &self.dcs {
+            TestDcs::Etcd(etcd) => etcd.process.is_none(),
+            TestDcs::Embedded(voters) => voters.witnesses.iter().any(Option::is_none),
+        }
+    }
+
+    /// What runs beside the members.
+    pub fn start_dcs(&mut self) {
+        match &self.dcs {
+            TestDcs::Etcd(_) => self.start_etcd(),
+            TestDcs::Embedded(voters) => (0..voters.witnesses.len()).for_each(|witness| self.start_witness(witness)),
+        }
+    }
+
+    fn start_etcd(&mut self) {
+        let TestDcs::Etcd(etcd) = &self.dcs else { return };
+        let address = format!("{}:{}", etcd.host, etcd.port);
+        let (client, peer) = (format!("http://{address}"), format!("http://{}:{}", etcd.host, etcd.peer_port));
+        let mut command = self.command(Path::new("etcd"));
+        command.args(["--data-dir", "etcd", "--listen-client-urls", &client, "--advertise-client-urls", &client]);
+        command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
+        command.args(["--initial-cluster", &format!("default={peer}"), "--log-level", "error"]);
+        command.stdout(Stdio::null()).stderr(self.log_file("etcd"));
+        in_own_session(&mut command);
+        let process = self.testbed.machine(self.dcs_host()).spawn(command);
+        if let TestDcs::Etcd(etcd) = &mut self.dcs {
+            etcd.process = Some(process.expect("etcd is installed; see make test"));
+        }
+        wait("etcd answers", || {
+            let address = address.clone();
+            self.client_machine().run_blocking(move || TcpStream::connect(address)).ok()
+        });
+    }
+
+    /// `tamada voter`, with a file that says nothing of PostgreSQL.
+    pub fn start_witness(&mut self, witness: usize) {
+        let file = self.witness_config(witness);
+        let mut command = self.command(&self.base.join("tamada"));
+        command.arg("voter").arg(file).stdout(Stdio::null()).stderr(self.log_file(&format!("witness-{witness}")));
+        in_own_session(&mut command);
+        let process = self.testbed.machine(self.dcs_host()).spawn(command).expect("the binary was copied");
+        self.voters_mut().witnesses[witness] = Some(process);
+    }
+
+    pub fn witness_config(&self, witness: usize) -> PathBuf {
+        let (file, index) = (self.base.join(format!("witness-{witness}.yml")), self.members.len() + witness);
+        let text = format!("scope: town\n{}\n", self.dcs.section(&self.base, Some(index)));
+        fs::write(&file, text).expect("the directory is ours");
+        file
+    }
+
+    pub fn witness_log(&self, witness: usize) -> String {
+        fs::read_to_string(self.base.join(format!("witness-{witness}.log"))).unwrap_or_default()
+    }
+
+    /// One more, which nobody knows of; it does not run yet.
+    pub fn new_witness(&mut self) -> usize {
+        let voters = self.voters_mut();
+        voters.ports.push(free_port());
+        voters.witnesses.push(None);
+        voters.witnesses.len() - 1
+    }
+
+    /// The disk of the voter at this place is a new one.
+    pub fn lose_store_of(&self, index: usize) {
+        fs::remove_dir_all(self.base.join(format!("store-{index}"))).expect("it had one");
+    }
+
+    pub fn store_file_of(&self, index: usize) -> PathBuf {
+        self.base.join(format!("store-{index}/store.redb"))
+    }
+
+    pub fn damage_store_of(&self, index: usize) {
+        fs::write(self.store_file_of(index), "no store any more").expect("it had one");
+    }
+
+    pub fn wait_for_witness_exit(&mut self, witness: usize) -> Option<i32> {
+        let mut process = self.voters_mut().witnesses[witness].take()?;
+        wait("the witness ends", || process.try_wait().expect("it is our child")).code()
+    }
+
+    /// Ends it as its operator would; answers its exit status.
+    pub fn stop_witness(&mut self, witness: usize) -> Option<i32> {
+        let process = self.voters().witnesses[witness].as_ref().expect("it runs").id();
+        signal(process, Signal::TERM);
+        self.wait_for_witness_exit(witness)
+    }
+
+    pub fn kill_witness(&mut self, witness: usize) {
+        if let Some(mut process) = self.voters_mut().witnesses[witness].take() {
+            process.kill().expect("it is our child");
+            process.wait().expect("it is our child");
+        }
+    }
+
+    /// For this member there is no store any more, until it is thawed: etcd says nothing, or the other voters do not.
+    pub fn freeze_dcs_for(&self, member: usize) {
+        self.signal_dcs_of(member, Signal::STOP);
+    }
+
+    pub fn thaw_dcs_for(&self, member: usize) {
+        self.signal_dcs_of(member, Signal::CONT);
+    }
+
+    fn signal_dcs_of(&self, member: usize, what: Signal) {
+        match &self.dcs {
+            TestDcs::Etcd(etcd) => signal(etcd.process.as_ref().expect("etcd runs").id(), what),
+            TestDcs::Embedded(_) => {
+                let others = self.members.iter().enumerate().filter(|(index, _)| *index != member);
+                others.filter_map(|(_, other)| other.agent_pid()).for_each(|pid| signal(pid, what));
+            }
+        }
+    }
+
+    /// The configuration of a tool on another host: where the store is, and nothing else.
+    pub fn remote_ctl_config(&self) -> PathBuf {
+        let file = self.base.join("tool.yml");
+        let text = format!("scope: town\n{}\n", self.dcs.section(&self.base, None));
+        fs::write(&file, text).expect("the directory is ours");
+        file
+    }
+
+    /// `store …` from another host: what it says, and its exit code.
+    pub fn store_command(&self, arguments: &[&str]) -> (String, Option<i32>) {
+        self.ctl_with(&self.remote_ctl_config(), &[&["store"], arguments].concat(), "")
+    }
+
+    /// Every node as `ADDRESS ROLE`; `None`: no majority.
+    pub fn nodes(&self) -> Option<Vec<(String, String)>> {
+        let (output, code) = self.store_command(&["status", "-f", "tsv"]);
+        let row = |line: &str| {
+            let mut cells = line.split('\t').map(str::to_owned);
+            Some((cells.next()?, cells.next()?))
+        };
+        (code == Some(0)).then(|| output.lines().skip(1).filter_map(row).collect())
+    }
+
+    /// Waits until the store has these nodes, by place, with a leader among the voters.
+    pub fn wait_for_nodes(&self, voters: &[usize], learners: &[usize]) {
+        let addresses = |indexes: &[usize]| -> BTreeSet<String> {
+            indexes.iter().map(|index| self.voters().address(*index)).collect()
+        };
+        let (voters, learners) = (addresses(voters), addresses(learners));
+        wait("the store has the nodes it should have", || {
+            let nodes = self.nodes()?;
+            let with = |roles: &[&str]| -> BTreeSet<String> {
+                nodes.iter().filter(|(_, role)| roles.contains(&role.as_str())).map(|(node, _)| node.clone()).collect()
+            };
+            (with(&["Leader", "Voter"]) == voters && with(&["Copy"]) == learners).then_some(())
+        });
+    }
+
+    /// Whose voter leads the store.
+    pub fn raft_leader(&self) -> Option<usize> {
+        let (leader, _) = self.nodes()?.into_iter().find(|(_, role)| role == "Leader")?;
+        (0..self.voters().ports.len()).find(|index| self.voters().address(*index) == leader)
+    }
+}

@@ -1,0 +1,121 @@
+//! A cable that is made of software, so that there can be bad weather on the way: what is sent comes late, in another
+//! order, or not at all.
+//!
+//! Each end is a network device whose frames we are given and whose frames we write (`tun(4)`). The kernel's own means
+//! (`netem`) would be less work, but many kernels are built without them.
+
+use std::ffi::c_short;
+use std::fs::File;
+use std::io::{self, Read as _, Write as _};
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use fastrand::Rng;
+use tokio::io::unix::AsyncFd;
+
+use super::machine::Machine;
+
+/// As long as a frame can be on a network like ours, and its head.
+const FRAME: usize = 2048;
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub struct Impairment {
+    pub delay: Duration,
+    /// Each frame is later than the delay by anything up to this; one may overtake another.
+    pub jitter: Duration,
+    /// The part of all frames that is lost, from 0 to 1.
+    pub loss: f64,
+}
+
+impl Impairment {
+    pub const NONE: Self = Self { delay: Duration::ZERO, jitter: Duration::ZERO, loss: 0.0 };
+}
+
+pub struct Cable {
+    impairment: Arc<Mutex<Impairment>>,
+}
+
+type End = Arc<AsyncFd<File>>;
+
+impl Cable {
+    /// A device of this name on each of the machines. It lives as long as the second one.
+    pub fn between(one: &Machine, its_name: &str, other: &Machine, others_name: &str) -> io::Result<Self> {
+        let impairment = Arc::new(Mutex::new(Impairment::NONE));
+        let (near, far) = (device(one, its_name)?, device(other, others_name)?);
+        let carried = impairment.clone();
+        other.start(async move {
+            let (near, far) = (end(near), end(far));
+            tokio::join!(forward(near.clone(), far.clone(), &carried), forward(far, near, &carried));
+        });
+        Ok(Self { impairment })
+    }
+
+    /// From now on, in both directions.
+    pub fn impair(&self, impair: Impairment) {
+        *self.impairment.lock().unwrap_or_else(PoisonError::into_inner) = impair;
+    }
+}
+
+fn end(device: File) -> End {
+    // SAFETY: a file has one descriptor as long as it lives.
+    let registered = unsafe { AsyncFd::register(device) };
+    Arc::new(registered.expect("a device can be waited for"))
+}
+
+/// Until the machine ends.
+async fn forward(from: End, to: End, impairment: &Mutex<Impairment>) {
+    let mut rng = Rng::new();
+    let mut frame = [0; FRAME];
+    loop {
+        let Ok(mut ready) = from.readable().await else { return };
+        match ready.try_io(|end| end.get_ref().read(&mut frame)) {
+            Ok(Ok(length)) => {
+                let now = *impairment.lock().unwrap_or_else(PoisonError::into_inner);
+                deliver(frame[..length].to_vec(), to.clone(), now, &mut rng);
+            }
+            // Nothing was there after all; or the device is still down.
+            Err(_) | Ok(Err(_)) => tokio::time::sleep(Duration::from_millis(1)).await,
+        }
+    }
+}
+
+fn deliver(frame: Vec<u8>, to: End, impairment: Impairment, rng: &mut Rng) {
+    if rng.f64() < impairment.loss {
+        return;
+    }
+    let delay = impairment.delay + impairment.jitter.mul_f64(rng.f64());
+    // A device that takes no more loses it, as a real one would.
+    if delay.is_zero() {
+        let _ = to.get_ref().write(&frame);
+        return;
+    }
+    tokio::spawn(async move {
+        tokio::time::sleep(delay).await;
+        let _ = to.get_ref().write(&frame);
+    });
+}
+
+fn device(machine: &Machine, name: &str) -> io::Result<File> {
+    let name = name.to_owned();
+    machine.run(move || {
+        let device = File::options().read(true).write(true).custom_flags(libc::O_NONBLOCK).open("/dev/net/tun")?;
+        let mut request = Request { name: [0; libc::IFNAMSIZ], flags: FRAMES, _rest: [0; 22] };
+        request.name[..name.len()].copy_from_slice(name.as_bytes());
+        // SAFETY: the kernel reads and writes one `struct ifreq`, which is as long as ours.
+        let made = unsafe { libc::ioctl(device.as_raw_fd(), libc::TUNSETIFF, &raw mut request) };
+        if made == 0 { Ok(device) } else { Err(io::Error::last_os_error()) }
+    })
+}
+
+/// `struct ifreq`, as far as it is used here.
+#[repr(C)]
+struct Request {
+    name: [u8; libc::IFNAMSIZ],
+    flags: c_short,
+    _rest: [u8; 22],
+}
+
+/// Whole frames, and nothing before them.
+const FRAMES: c_short = (libc::IFF_TAP | libc::IFF_NO_PI) as c_short;

@@ -1,0 +1,56 @@
+//! Where a test may make machines with networks of their own: as root; or in a user namespace, which most systems grant
+//! everybody.
+
+use std::process::Command;
+
+use super::machine::Machine;
+
+const IN_NAMESPACE: &str = "TAMADA_TEST_IN_A_USER_NAMESPACE";
+/// Who we are stays the same, so that PostgreSQL, which refuses root, can be started there.
+const NAMESPACE: [&str; 3] = ["--user", "--map-current-user", "--keep-caps"];
+
+/// Runs the scene here, if we may; else the whole test once more, by its full name, in a user namespace. Where even that
+/// is forbidden the test says so and proves nothing.
+pub fn with_machines(test: &str, body: impl FnOnce()) {
+    let Err(error) = Machine::isolated() else { return body() };
+    if user_namespaces_allowed() {
+        rerun_in_user_namespace(test);
+    } else {
+        eprintln!("{test} is left out: this system grants nobody a network of his own ({error})");
+    }
+}
+
+/// What a scene with whole clusters may have.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Machines {
+    Separate,
+    Shared,
+}
+
+/// As [`with_machines`], for a scene that can do with one machine.
+pub fn with_machines_if_possible(test: &str, body: impl FnOnce(Machines)) {
+    if Machine::isolated().is_ok() {
+        body(Machines::Separate);
+    } else if rustix::process::getuid().is_root() || !user_namespaces_allowed() {
+        // Root of a user namespace cannot become the user as whom PostgreSQL runs.
+        body(Machines::Shared);
+    } else {
+        rerun_in_user_namespace(test);
+    }
+}
+
+fn user_namespaces_allowed() -> bool {
+    assert!(std::env::var_os(IN_NAMESPACE).is_none(), "not even in a user namespace a network can be had");
+    let allowed = Command::new("unshare").args(NAMESPACE).args(["--net", "--mount", "true"]).output();
+    allowed.expect("util-linux is part of every system").status.success()
+}
+
+fn rerun_in_user_namespace(test: &str) {
+    let own = std::env::current_exe().expect("Linux tells");
+    let mut again = Command::new("unshare");
+    again.args(NAMESPACE).arg(own).args(["--exact", test, "--nocapture"]).env(IN_NAMESPACE, "yes");
+    let out = again.output().expect("it ran before");
+    let output = String::from_utf8_lossy(&out.stdout).into_owned() + &String::from_utf8_lossy(&out.stderr);
+    assert!(out.status.success() && output.contains("1 passed"), "in a user namespace:\n{output}");
+    eprint!("{}", String::from_utf8_lossy(&out.stderr));
+}
