@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use super::Violation;
 use super::tree::Tree;
 
-const ARCHITECTURE: &str = "docs/ARCHITECTURE.md";
+const ARCHITECTURE: &str = "docs/design/architecture.md";
 
 /// The allowed arrows between our crates. Changing one is a decision: change the table in docs/ARCHITECTURE.md with it.
 const ARROWS: &[(&str, &[&str])] = &[

@@ -57,7 +57,7 @@ impl Voters {
             let is_unbroken = self.acked_until.get(name).is_some_and(|until| now < *until);
             match ack {
                 FailsafeResponse::Accepted { .. } if under_lock || is_unbroken => {
-                    drop(self.acked_until.insert(name.clone(), until))
+                    self.acked_until.insert(name.clone(), until);
                 }
                 FailsafeResponse::Accepted { .. }
                 | FailsafeResponse::Refused { .. }
