@@ -31,7 +31,7 @@ struct State {
     tls: Reloading<TlsClient>,
 }
 
-/// What is asked.
+/// One REST request.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Call {
     pub method: Method,
@@ -63,7 +63,7 @@ impl Client {
         Self { state: Arc::new(Mutex::new(State { authentication: config.authentication.clone(), tls })), is_agent }
     }
 
-    /// New credentials and certificates, for this client and all its clones.
+    /// Replaces the credentials and certificates of this client and all its clones.
     pub fn configure(&self, config: &CtlConfig) {
         let options = client_options(config, self.is_agent);
         let mut state = self.state();
@@ -81,14 +81,14 @@ impl Client {
         self.send(Call { method: Method::GET, url: url.to_owned(), body: None }, timeout).await
     }
 
-    /// Sends the request and reads the whole answer, all before `within` has passed.
+    /// Sends the request and reads the whole response within `timeout`.
     pub async fn send(&self, call: Call, timeout: Duration) -> Result<Heard, CallError> {
         let State { authentication, tls } = self.state().clone();
         let mut headers = HeaderMap::new();
         if call.body.is_some() {
             headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         }
-        // Reading needs no password, so none is sent with it.
+        // GET endpoints need no authentication, so the password is not sent to them.
         if let Some(value) = authentication.filter(|_| call.method != Method::GET).and_then(|auth| basic(&auth)) {
             headers.insert(AUTHORIZATION, value);
         }

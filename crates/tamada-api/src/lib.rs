@@ -1,8 +1,7 @@
-//! REST: the server every member runs, and the client that peers, the command line and tests ask with.
+//! The REST API: the server that every member runs, and the client that members, `tamadactl` and tests use.
 //!
-//! The server answers from the published report and never looks anything up: no SQL, no store, no lock shared with the
-//! agent. What changes something is checked here and handed to the agent through the [`server::Desk`]. Knows nothing
-//! about decisions, stores or PostgreSQL.
+//! The server responds from the report that the agent published. It runs no SQL, reads no DCS key and shares no lock
+//! with the agent. Write requests are validated here and passed to the agent through [`server::AgentHandle`].
 
 pub mod client;
 pub mod server;

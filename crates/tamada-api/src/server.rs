@@ -1,8 +1,7 @@
-//! The REST server every member runs (rest-api.md).
+//! The REST server: accepts connections and applies changes of the `restapi` section.
 //!
-//! It is meant for a thread and a runtime of its own, so that nothing the agent does can hold up a health check. What
-//! it knows comes from the [`Desk`]: the published report, both clocks, and a slot for requests. Slow and silent
-//! clients cost a socket each, bounded in number and time (`connection.rs`).
+//! It runs on its own thread and runtime, so a busy agent cannot delay a health check. All its data comes from the
+//! [`AgentHandle`]. `connection.rs` limits the number of connections and how long a slow or idle client may keep one.
 
 mod access;
 mod agent_handle;
@@ -39,19 +38,18 @@ use read::StatusCache;
 use response::DateHeader;
 use tls::Tls;
 
-/// How long to wait before trying again to get a socket or a file descriptor: long enough not to burn the processor,
-/// short enough that nobody waits for it.
+/// The delay before a failed `bind` or `accept` is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Binds to `listen` and serves until `config` is dropped. An error only if the first socket cannot be had; a later
-/// one is logged and tried again.
+/// Binds to `restapi.listen` and serves until the sender of `config` is dropped. Only the first bind can fail this
+/// function; a failed bind after a reload is logged and retried.
 pub async fn serve<D: AgentHandle>(config: watch::Receiver<Arc<RestApiConfig>>, agent: D) -> Result<(), ListenError> {
     let listener = Listener::bind(&config.borrow())?;
     serve_on(listener, config, agent).await;
     Ok(())
 }
 
-/// As [`serve`], on a socket bound before, so that whoever starts us learns early that the port is taken.
+/// Like [`serve`], on a socket that is already bound, so that the caller can report a port in use at startup.
 pub async fn serve_on<D: AgentHandle>(listener: Listener, mut config: watch::Receiver<Arc<RestApiConfig>>, agent: D) {
     let mut acceptor = Acceptor::open(listener);
     let server = Arc::new(Server::new(agent, &config.borrow()));
@@ -77,7 +75,7 @@ pub async fn serve_on<D: AgentHandle>(listener: Listener, mut config: watch::Rec
     }
 }
 
-/// Everything the answers are made of.
+/// The state that all connections share.
 struct Server<D> {
     agent: D,
     policy: RwLock<Arc<Policy>>,
@@ -102,7 +100,7 @@ impl<D: AgentHandle> Server<D> {
     }
 
     fn policy(&self) -> Arc<Policy> {
-        // Nothing that could panic runs while the lock is held; a poisoned one still holds whole rules.
+        // Nothing can panic while the lock is held, so even a poisoned lock holds a complete policy.
         self.policy.read().unwrap_or_else(std::sync::PoisonError::into_inner).clone()
     }
 
@@ -110,8 +108,8 @@ impl<D: AgentHandle> Server<D> {
         *self.policy.write().unwrap_or_else(std::sync::PoisonError::into_inner) = policy;
     }
 
-    /// Host names in the allowlist are looked up once per configuration, beside the service: until then, and if they
-    /// are unknown, nobody comes in by them.
+    /// Applies a new configuration. Host names in the allowlist are resolved once, in the background; a name admits no
+    /// client until it is resolved.
     fn reconfigure(self: Arc<Self>, config: &RestApiConfig) {
         self.tls.configure(config);
         let policy = Arc::new(Policy::new(config));
@@ -133,12 +131,12 @@ impl<D: AgentHandle> Server<D> {
     }
 }
 
-/// The socket in use, or the wish for one.
+/// The listening socket. It is absent while binding to a new address fails.
 struct Acceptor {
     listener: Option<tokio::net::TcpListener>,
-    /// The configuration that `listener` belongs to, or shall belong to.
+    /// The configuration that `listener` is, or is to be, bound for.
     config: RestApiConfig,
-    /// The failure to get the socket was logged; once is enough until it is there.
+    /// A bind failure is logged once, until a bind succeeds.
     failure_logged: bool,
 }
 
@@ -156,7 +154,7 @@ impl Acceptor {
         }
     }
 
-    /// After a change of `listen` the old socket goes first: the new address may overlap with it.
+    /// Rebinds if `listen` changed. The old socket is closed first, because the new address may overlap with it.
     fn reconfigure(&mut self, config: &RestApiConfig) {
         let address_changed = config.listen != self.config.listen;
         self.config = config.clone();
@@ -182,7 +180,7 @@ impl Acceptor {
         }
     }
 
-    /// The next connection. Without a socket: tries to get one, for as long as it takes.
+    /// The next connection. Without a socket, this retries the bind until it succeeds.
     async fn accept(&mut self) -> std::io::Result<(TcpStream, SocketAddr)> {
         loop {
             match &self.listener {

@@ -1,4 +1,4 @@
-//! From the `restapi` and `ctl` sections to TLS options.
+//! Converts the `restapi` and `ctl` sections to TLS options.
 
 use std::path::Path;
 

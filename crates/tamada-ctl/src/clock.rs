@@ -1,4 +1,4 @@
-//! The time as people read it on the terminal, local and in the forms of ctl.md; and how long we wait.
+//! Local timestamps for the terminal, and the time of a scheduled action.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -7,18 +7,18 @@ use tamada_wire::time::{self, Parsed, ZonedTime};
 
 use crate::failure::Failure;
 
-/// `2026-11-23 09:00:00`, before the tables of `list -t` (ctl.md 3).
+/// `2026-11-23 09:00:00`, as `list -t` prints it.
 pub fn timestamp() -> String {
     seconds(now())
 }
 
-/// `2026-11-23 09:00:00.12345`: five digits (ctl.md 5).
+/// `2026-11-23 09:00:00.12345`, with five digits as in patronictl.
 pub fn precise_timestamp() -> String {
     let now = now();
     format!("{}.{:05}", seconds(now), now.micros().rem_euclid(1_000_000) / 10)
 }
 
-/// `2026-11-23 09:00:00,123`, at the head of log lines (ctl.md 1).
+/// `2026-11-23 09:00:00,123`, for log lines.
 pub fn log_timestamp() -> String {
     let now = now();
     format!("{},{:03}", seconds(now), now.micros().rem_euclid(1_000_000) / 1000)
@@ -28,7 +28,7 @@ fn seconds(at: Wall) -> String {
     ZonedTime::local(at).iso().chars().take(19).collect::<String>().replacen('T', " ", 1)
 }
 
-/// An hour from now as `2026-11-23T10:00`: the example in questions for a time.
+/// One hour from now as `2026-11-23T10:00`, the example in prompts for a time.
 pub fn in_an_hour() -> String {
     let later = Wall::from_micros(now().micros() + 3_600_000_000);
     ZonedTime::local(later).iso().chars().take(16).collect()
@@ -54,7 +54,7 @@ impl Deadline {
     }
 }
 
-/// When an operator wants something done.
+/// When an action is to run.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum When {
     Now,
@@ -62,7 +62,7 @@ pub enum When {
 }
 
 impl When {
-    /// `now` and nothing mean now; a time without a zone is local (ctl.md 4.2).
+    /// `now` and the empty string mean now. A time without a zone is local time.
     pub fn parse(text: &str) -> Result<Self, Failure> {
         if text.is_empty() || text == "now" {
             return Ok(When::Now);
@@ -79,7 +79,7 @@ impl When {
         })
     }
 
-    /// As REST and the store carry it; `None` for now.
+    /// The form for REST and the DCS; `None` for now.
     pub fn iso(&self) -> Option<String> {
         match self {
             When::Now => None,

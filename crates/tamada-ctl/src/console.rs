@@ -1,8 +1,7 @@
-//! Where the tool talks to people: output, complaints, questions.
+//! Standard output, standard error and prompts.
 //!
-//! Questions look like `text [default]: ` and `text [y/N]: ` (ctl.md 1.3). The answer is read on a thread of its own, so
-//! that an interrupt is heard while we wait for it; commands that ask nothing never start that thread. Tests put
-//! buffers in place of the terminal.
+//! Prompts look like patronictl's: `text [default]: ` and `text [y/N]: `. Input is read on a separate thread, so that
+//! Ctrl-C is handled during a prompt. Tests replace the terminal with buffers.
 
 use std::collections::VecDeque;
 use std::fmt::Display;
@@ -16,17 +15,17 @@ pub struct Console {
     err: Box<dyn Write>,
     input: Input,
     terminal: bool,
-    /// Standard output went away (a pager was closed): nobody reads on, so watching may end.
+    /// A write to standard output failed (a pager was closed), so a watch loop should end.
     broken: bool,
 }
 
-/// Where answers come from.
+/// Where the answers to prompts come from.
 enum Input {
     StandardInput,
     Scripted(VecDeque<String>),
 }
 
-/// What somebody said to a yes-or-no question.
+/// The answer to a yes-or-no prompt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Confirmation {
     Yes,
@@ -46,7 +45,7 @@ impl Console {
         }
     }
 
-    /// Not a terminal; answers are taken from `answers` until they run out.
+    /// A console for tests. Prompts are answered from the given lines until they run out.
     pub fn scripted(out: Box<dyn Write>, err: Box<dyn Write>, input: &[&str]) -> Self {
         let input = input.iter().map(|answer| (*answer).to_owned()).collect();
         Self { out, err, input: Input::Scripted(input), terminal: false, broken: false }
@@ -66,7 +65,7 @@ impl Console {
 
     pub fn print_error(&mut self, line: &str) {
         self.flush();
-        // If standard error is gone there is nobody left to tell.
+        // If standard error is closed, there is nowhere to report that.
         let _ = writeln!(self.err, "{line}");
     }
 
@@ -89,7 +88,7 @@ impl Console {
         self.broken |= self.out.write_all(text.as_bytes()).is_err();
     }
 
-    /// Asks until there is an answer.
+    /// Prompts until the answer is not empty.
     pub async fn prompt(&mut self, question: &str) -> Result<String, Failure> {
         loop {
             let answer = self.read_after(&format!("{question}: ")).await?;
@@ -121,7 +120,7 @@ impl Console {
         Ok(if answer.is_empty() { default.to_owned() } else { answer })
     }
 
-    /// Asks until the answer is a whole number.
+    /// Prompts until the answer is an integer.
     pub async fn prompt_number(&mut self, question: &str) -> Result<i64, Failure> {
         loop {
             let answer = self.prompt(question).await?;
@@ -165,7 +164,7 @@ impl Console {
 }
 
 impl Input {
-    /// One line without its end; `None` when no more will come.
+    /// One line without its newline; `None` at the end of the input.
     async fn next(&mut self) -> Option<String> {
         match self {
             Input::StandardInput => blocking(|| io::stdin().lines().next().transpose()).await.ok().flatten(),

@@ -1,4 +1,4 @@
-//! What every command works with: the console, the configuration, the store, the members' REST APIs.
+//! What every command uses: the console, the configuration, the DCS and the members' REST APIs.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -28,17 +28,16 @@ use crate::members::NamedCluster;
 use crate::setup::Setup;
 use crate::store::NodeStatuses;
 
-/// One write.
 const DCS_WRITE_TIMEOUT: Duration = Duration::from_secs(5);
-/// After this the operator is told why nothing happens.
+/// After this time the operator is warned that the DCS is unreachable.
 const DCS_FIRST_READ_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long an unreachable store is tried in all. The original tries for ever; a person at a terminal wants to know,
-/// and a script wants an exit code. Long enough for a store that elects a leader.
+/// The total time for which an unreachable DCS is retried. It covers a leader election in the DCS. patronictl retries
+/// forever, which leaves a script without an exit code.
 const DCS_TIMEOUT: Duration = Duration::from_secs(10);
 const DCS_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 pub struct Context {
-    /// How we were called: `tamadactl`, `patronictl`, `tamada ctl`.
+    /// The program name: `tamadactl`, `patronictl` or `tamada ctl`.
     pub prog: String,
     pub console: Console,
     pub env: Env,
@@ -61,8 +60,8 @@ impl Context {
         }
     }
 
-    /// Gives the terminal to an editor or a pager until it ends; `input` goes to its standard input. What we start for
-    /// the operator gets no password that was meant for us.
+    /// Runs an editor or pager on the terminal, with `input` on its standard input. The configuration variables are
+    /// removed from its environment, because they may hold passwords.
     pub async fn give_terminal_to(&mut self, command: &mut Command, input: Option<&str>) -> io::Result<ExitStatus> {
         self.console.flush();
         for name in self.env.configuration().recognised() {
@@ -87,7 +86,7 @@ impl Context {
         self.setup.scope()
     }
 
-    /// The embedded store of the configuration, and what its nodes want to see before they talk to us.
+    /// The `raft` section, and the credentials for connecting to its nodes.
     pub fn embedded_store(&mut self) -> Result<(RaftConfig, Security), Failure> {
         self.setup.embedded_store()
     }
@@ -97,7 +96,7 @@ impl Context {
         Ok(NodeStatuses::gather(raft.voters(), security).await)
     }
 
-    /// As told by a majority; one that elects a leader just now is waited for.
+    /// Like `store_statuses`, but fails without a majority. Waits for an election in progress.
     pub async fn store_with_majority(&mut self) -> Result<NodeStatuses, Failure> {
         let deadline = Deadline::after(DCS_TIMEOUT);
         loop {
@@ -113,7 +112,7 @@ impl Context {
         }
     }
 
-    /// `--group` as given. With Citus configured one must be given: a tree of all groups at once is not read yet.
+    /// The value of `--group`. It is required with Citus, because reading all groups at once is not implemented.
     pub fn group(&self, args: &Args) -> Result<Option<i64>, Failure> {
         match args.integer(&GROUP) {
             Some(group) => Ok(Some(group)),
@@ -139,7 +138,7 @@ impl Context {
         Ok(dcs)
     }
 
-    /// The cluster's keys as they are now.
+    /// Reads the cluster's keys from the DCS.
     pub async fn read(&mut self, scope: &str, group: Option<i64>) -> Result<NamedCluster, Failure> {
         let dcs = self.dcs(scope, group)?;
         let cluster = self.read_with_retries(&*dcs).await?;
@@ -153,7 +152,7 @@ impl Context {
         self.read(&named.scope, named.group).await
     }
 
-    /// An unreachable store is told once and tried again for a while.
+    /// If the DCS is unreachable, warns once and retries until `DCS_TIMEOUT`.
     async fn read_with_retries(&mut self, dcs: &dyn Dcs) -> Result<Cluster, Failure> {
         let deadline = Deadline::after(DCS_TIMEOUT);
         let mut timeout = DCS_FIRST_READ_TIMEOUT;
@@ -178,7 +177,7 @@ impl Context {
         }
     }
 
-    /// One write to the store of this cluster.
+    /// Performs one DCS write for this cluster.
     pub async fn write<F>(&mut self, named: &NamedCluster, write: F) -> Result<WriteResult, Failure>
     where
         F: for<'s> FnOnce(&'s dyn Dcs, Duration) -> tamada_dcs::BoxFuture<'s, WriteResult>,
@@ -197,7 +196,7 @@ impl Context {
     }
 }
 
-/// Whether somebody else has the terminal, so that interrupts are not meant for us.
+/// Set while an editor or pager has the terminal, so that Ctrl-C is left to it.
 #[derive(Clone, Default)]
 pub struct ChildHasTerminal(Rc<Cell<bool>>);
 
@@ -210,13 +209,13 @@ impl ChildHasTerminal {
 async fn run_with_input(command: &mut Command, input: Option<&str>) -> io::Result<ExitStatus> {
     let mut child = command.spawn()?;
     if let (Some(mut pipe), Some(input)) = (child.stdin.take(), input) {
-        // Who leaves a pager early has seen enough.
+        // The write fails if the operator quits the pager early, which is not an error.
         let _ = pipe.write_all(input.as_bytes()).await;
     }
     child.wait().await
 }
 
-/// What a member is asked for.
+/// A request to a member's REST API.
 pub struct Request<'a> {
     pub method: Method,
     /// `/restart`
@@ -225,14 +224,14 @@ pub struct Request<'a> {
     pub timeout: Duration,
 }
 
-/// Scheme and host of the member's API with another path.
+/// Replaces the path of `api_url`.
 fn endpoint(api_url: &str, path: &str) -> Option<String> {
     let (scheme, rest) = api_url.split_once("://")?;
     let host = rest.split(['/', '?', '#']).next().filter(|host| !host.is_empty())?;
     Some(format!("{scheme}://{host}{path}"))
 }
 
-/// A write that must have succeeded for the command to go on.
+/// Turns every result other than success into the command's failure.
 pub fn require_done(result: WriteResult, what: &str) -> Result<(), Failure> {
     match result {
         WriteResult::Done(_) => Ok(()),

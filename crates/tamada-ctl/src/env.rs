@@ -1,4 +1,4 @@
-//! What the environment tells the tool: variables by name, taken once.
+//! A snapshot of the environment variables, and the paths derived from them.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
@@ -14,7 +14,7 @@ impl Env {
         Self(variables.into_iter().collect())
     }
 
-    /// Those of this process; names and values that are not text are nobody's.
+    /// Variables whose name or value is not UTF-8 are ignored.
     pub fn of_this_process() -> Self {
         let text = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
             Some((name.into_string().ok()?, value.into_string().ok()?))
@@ -27,24 +27,23 @@ impl Env {
         self.0.get(name).map(String::as_str).filter(|value| !value.is_empty())
     }
 
-    /// The variables that configure a member, for the configuration to read.
+    /// The variables, for `tamada_config` to read the `PATRONI_*` settings from.
     pub fn configuration(&self) -> Environment {
         Environment::new(self.0.iter().map(|(name, value)| (name.clone(), value.clone())))
     }
 
-    /// `patronictl.yaml` in the user's configuration directory (ctl.md 1).
+    /// `patronictl.yaml` in the user's configuration directory.
     pub fn default_config_file(&self) -> Option<PathBuf> {
         let home = || Some(Path::new(self.get("HOME")?).join(".config"));
         let base = self.get("XDG_CONFIG_HOME").map(PathBuf::from).or_else(home)?;
         Some(base.join("patroni").join("patronictl.yaml"))
     }
 
-    /// Where files that are soon gone belong.
     pub fn temp_dir(&self) -> PathBuf {
         self.get("TMPDIR").map_or_else(|| PathBuf::from("/tmp"), PathBuf::from)
     }
 
-    /// A program as the shell would find it.
+    /// Searches `PATH` as a shell does.
     pub fn find_program(&self, name: &str) -> Option<PathBuf> {
         let is_program =
             |path: &PathBuf| path.metadata().is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0);

@@ -1,17 +1,16 @@
-//! How a command ends when it does not end well (ctl.md 1.3).
+//! How a command fails: the message and the exit code.
 
 use crate::console::Console;
 
-/// Sorted by what the operator sees; each has its exit code.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Failure {
-    /// The command line makes no sense: this text, as it stands.
+    /// The command line is invalid. The text is printed unchanged.
     Usage(String),
     /// `Error: <message>`.
     Command(String),
     /// The action failed, and standard output already says why.
     Reported,
-    /// A question was interrupted, or nobody is there to answer.
+    /// A prompt was interrupted, or standard input ended.
     Aborted,
 }
 

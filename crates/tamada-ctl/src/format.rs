@@ -1,4 +1,4 @@
-//! One sheet of values, printed in the formats of ctl.md 2.
+//! Prints rows of values as a table, TSV, JSON or YAML.
 
 use serde_json::{Map, Value};
 use tamada_config::yaml;
@@ -13,7 +13,7 @@ use crate::table::{Align, Column, Table};
 pub enum Format {
     #[default]
     Pretty,
-    /// As pretty, members in tree order.
+    /// Like `Pretty`, with the members in tree order.
     Topology,
     Tsv,
     Json,
@@ -21,7 +21,7 @@ pub enum Format {
 }
 
 impl Format {
-    /// `--format`; the grammar lets no other words through.
+    /// The value of `--format`, which the parser has validated.
     pub fn from_args(args: &Args) -> Self {
         match args.text(&FORMAT) {
             Some("tsv") => Format::Tsv,
@@ -31,7 +31,6 @@ impl Format {
         }
     }
 
-    /// A table for people.
     pub fn is_table(self) -> bool {
         match self {
             Format::Pretty | Format::Topology => true,
@@ -40,7 +39,7 @@ impl Format {
     }
 }
 
-/// What becomes of empty cells in JSON and YAML.
+/// Whether JSON and YAML include empty cells.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EmptyCells {
     Kept,
@@ -54,7 +53,7 @@ pub struct Sheet {
     pub empty: EmptyCells,
 }
 
-/// Numbers and positions stand at the right.
+/// The columns that are right-aligned.
 const RIGHT: &[&str] = &[
     "Group",
     "TL",
@@ -69,7 +68,7 @@ const RIGHT: &[&str] = &[
     "Term",
     "Revision",
 ];
-/// Both are called `Lag` in tables: each stands right of its LSN.
+/// Tables title both columns `Lag`, because each follows its LSN column.
 const LAGS: &[&str] = &["Receive Lag", "Replay Lag"];
 
 impl Sheet {

@@ -1,7 +1,7 @@
-//! The operator's commands: `tamadactl`, `tamada ctl`, and `patronictl` by link (ctl.md).
+//! The command-line tool: `tamadactl`, `tamada ctl`, or `patronictl` through a symbolic link.
 //!
-//! Reads clusters straight from the store, acts through the members' REST APIs, and writes to the store only where no
-//! member could do it. Decides nothing about clusters: whatever is wanted is a request that members check themselves.
+//! It reads cluster state directly from the DCS and acts through the members' REST APIs. It writes to the DCS only for
+//! `edit-config`, `remove`, and when no member responds. Members validate every request themselves.
 
 mod cli;
 mod clock;
@@ -34,8 +34,8 @@ use context::{ChildHasTerminal, Context};
 use failure::Failure;
 use setup::Setup;
 
-/// Does what the command line says. `args` are the words behind the program's name, `prog` is that name as usage lines
-/// shall show it: `tamadactl`, `patronictl`, `tamada ctl`.
+/// Runs the command line. `args` excludes the program name; `prog` is the name for usage lines: `tamadactl`,
+/// `patronictl` or `tamada ctl`.
 pub fn main(args: Vec<OsString>, prog: &str) -> ExitCode {
     let words: Vec<String> = args.into_iter().map(|word| word.to_string_lossy().into_owned()).collect();
     let env = Env::of_this_process();
@@ -44,7 +44,7 @@ pub fn main(args: Vec<OsString>, prog: &str) -> ExitCode {
     ExitCode::from(code)
 }
 
-/// As [`main`], in surroundings and on a console of the caller's choice. Returns the exit code.
+/// Like [`main`], with the caller's environment and console. Returns the exit code.
 pub fn run(words: &[String], prog: &str, env: Env, mut console: Console) -> u8 {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
@@ -54,7 +54,7 @@ pub fn run(words: &[String], prog: &str, env: Env, mut console: Console) -> u8 {
         }
     };
     let code = runtime.block_on(execute(words, prog, env, console));
-    // A thread may still wait for an answer that nobody will give.
+    // A thread may still be blocked reading standard input.
     runtime.shutdown_background();
     code
 }
@@ -77,9 +77,9 @@ async fn execute(words: &[String], prog: &str, env: Env, mut console: Console) -
     finish(&mut ctx.console, outcome)
 }
 
-/// Ends when the operator interrupts us, and not some program that we have given the terminal to.
+/// Completes on Ctrl-C, unless an editor or pager has the terminal.
 async fn interrupted(child_has_terminal: &ChildHasTerminal) {
-    // Without a way to hear of interrupts they end this process as they end any other.
+    // If the signal handler cannot be installed, SIGINT keeps its default action.
     while tokio::signal::ctrl_c().await.is_ok() {
         if !child_has_terminal.get() {
             return;

@@ -1,7 +1,6 @@
-//! What libraries below have to say, on standard error: `2026-11-23 09:00:00,123 - DEBUG - message` (ctl.md 1).
+//! Prints the log records of libraries to standard error: `2026-11-23 09:00:00,123 - DEBUG - message`.
 //!
-//! Their troubles reach the operator as this tool's own errors, so nothing is listened to unless one of the level
-//! variables asks for it.
+//! The tool reports their errors itself, so logging is off unless a log level variable is set.
 
 use std::fmt::{self, Write};
 
@@ -19,7 +18,7 @@ const VARIABLES: [&str; 3] = ["LOGLEVEL", "PATRONI_LOGLEVEL", "PATRONI_LOG_LEVEL
 pub fn install(env: &Env) {
     let wanted = VARIABLES.iter().rev().find_map(|name| env.get(name));
     if let Some(level) = wanted.and_then(level) {
-        // Somebody who called us may have a log already; theirs stays.
+        // If the caller has already installed a subscriber, it stays.
         let _ = tracing::subscriber::set_global_default(Log { level });
     }
 }

@@ -1,6 +1,6 @@
-//! The member table: what `list` and `topology` print, and what most actions show first (ctl.md 2.1).
+//! The member table that `list` and `topology` print, and that most actions show first.
 //!
-//! Rows are made of the `/cluster` document, so this tool and the REST API cannot tell different stories.
+//! Rows are built from the `/cluster` document, so this tool and the REST API cannot disagree.
 
 use serde_json::{Map, Value};
 use tamada_config::yaml;
@@ -12,11 +12,11 @@ use crate::console::Console;
 use crate::format::{EmptyCells, Format, Sheet};
 use crate::topology;
 
-/// One cluster's keys with the name we asked for.
+/// A cluster's DCS keys, with its name.
 #[derive(Clone, PartialEq, Debug)]
 pub struct NamedCluster {
     pub scope: String,
-    /// The Citus group we were told to work on.
+    /// The selected Citus group.
     pub group: Option<i64>,
     pub cluster: Cluster,
 }
@@ -45,7 +45,7 @@ impl NamedCluster {
     }
 }
 
-/// Are columns shown that nobody has a value for?
+/// Whether optional columns are shown when no member has a value for them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Columns {
     AsNeeded,
@@ -87,7 +87,7 @@ const BASIC: [&str; 9] =
     ["Member", "Host", "Role", "State", "TL", "Receive LSN", "Receive Lag", "Replay LSN", "Replay Lag"];
 const OPTIONAL: [&str; 4] = ["Pending restart", "Pending restart reason", "Scheduled restart", "Tags"];
 
-/// Longer reasons for a pending restart would tear a table apart.
+/// A longer reason for a pending restart is hidden, because it would make the table too wide.
 const REASON_LENGTH_MAX: usize = 50;
 
 fn items(document: &Value) -> impl Iterator<Item = &Map<String, Value>> {
@@ -98,7 +98,7 @@ fn items(document: &Value) -> impl Iterator<Item = &Map<String, Value>> {
 #[derive(Clone, Copy)]
 struct Member<'a>(&'a Map<String, Value>);
 
-/// Do hosts need their port to be told apart?
+/// Whether the `Host` column includes the port.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Ports {
     Shown,
@@ -106,7 +106,7 @@ enum Ports {
 }
 
 impl Ports {
-    /// As soon as any port is unusual, or two members share a host.
+    /// Ports are shown if any port is not 5432, or if two members share a host.
     fn needed_for(members: &[Member]) -> Self {
         let mut hosts: Vec<&str> = members.iter().filter_map(|member| member.host()).collect();
         let with_host = hosts.len();
@@ -131,7 +131,7 @@ impl<'a> Member<'a> {
         topology::Node { name: self.text("name"), is_leader: self.text("role").ends_with("leader"), parent }
     }
 
-    /// Whether this member makes an optional column appear; one without an address does not.
+    /// Whether this member has a value for an optional column. As in patronictl, a member without a host never does.
     fn needs_column(&self, column: &str) -> bool {
         let key = match column {
             "Pending restart" => "pending_restart",
@@ -171,8 +171,8 @@ impl<'a> Member<'a> {
         }
     }
 
-    /// LSN and lag. A member of an old version tells one position only: what it received while it streams, else what
-    /// it replayed.
+    /// The LSN and the lag. Old Patroni versions publish only one position: the received one while streaming, otherwise
+    /// the replayed one.
     fn position(&self, of: Position) -> (Value, Value) {
         let known = |key: &str| self.0.get(key).is_some_and(|lsn| lsn != "unknown");
         let old_only = !known("receive_lsn") && !known("replay_lsn") && known("lsn");
@@ -236,7 +236,7 @@ fn title_case(role: &str) -> String {
     role.split('_').map(word).collect::<Vec<_>>().join(" ")
 }
 
-/// Rounded; a half goes to the even side.
+/// Rounds half to even, as Python does.
 fn whole_mebibytes(bytes: u64) -> u64 {
     const MEBIBYTE: u64 = 1 << 20;
     let (whole, rest) = (bytes / MEBIBYTE, bytes % MEBIBYTE);

@@ -1,6 +1,7 @@
-//! What members answered to an action, told one line each (ctl.md 4).
+//! Prints each member's response to an action, one line each.
 //!
-//! An error response is printed and leaves the exit code 0, as in patronictl. A member that does not respond makes it 1.
+//! An error response is printed and leaves the exit code 0, as in patronictl. A member that does not respond makes it
+//! 1.
 
 use tamada_api::client::{CallError, Heard};
 use tamada_model::MemberName;
@@ -9,14 +10,14 @@ use crate::console::Console;
 use crate::failure::Failure;
 use crate::selection::join_names;
 
-/// One action, asked of several members.
+/// The results of one action on several members.
 pub struct Outcomes {
-    /// As failures call it: `restart`.
+    /// The action's name in messages: `restart`.
     action: &'static str,
     unreachable: Vec<MemberName>,
 }
 
-/// Why there is no answer to a request that was to change something.
+/// Why a write request got no response, and whether it may have taken effect.
 pub fn describe_call_error(error: CallError) -> String {
     match error {
         CallError::Impossible(reason) | CallError::Unreachable(reason) => reason,
@@ -29,7 +30,7 @@ impl Outcomes {
         Self { action, unreachable: Vec::new() }
     }
 
-    /// The answer, unless there is none.
+    /// Returns the response. If there is none, prints the error and remembers the member.
     pub fn record(
         &mut self,
         console: &mut Console,

@@ -1,11 +1,11 @@
-//! Members by role (ctl.md 1.4).
+//! Selects members by role.
 
 use tamada_model::{Cluster, Member, MemberName, Role};
 
 use crate::cli::{Args, MEMBER, ROLE};
 use crate::failure::Failure;
 
-/// What `--role` may ask for.
+/// The values of `--role`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RoleFilter {
     Leader,
@@ -17,7 +17,7 @@ pub enum RoleFilter {
 }
 
 impl RoleFilter {
-    /// `--role`, if given; the grammar lets no other words through.
+    /// The value of `--role`, which the parser has validated.
     pub fn from_args(args: &Args) -> Option<Self> {
         Some(match args.text(&ROLE)? {
             "leader" => RoleFilter::Leader,
@@ -47,7 +47,7 @@ pub fn refuse_role_with_member(args: &Args) -> Result<(), Failure> {
     Ok(())
 }
 
-/// In the order of their names.
+/// Sorted by name.
 pub fn members_with(cluster: &Cluster, filter: RoleFilter) -> Vec<MemberName> {
     let matching = cluster.members.iter().filter(|(name, member)| filter.matches(cluster, name, member));
     matching.map(|(name, _)| name.clone()).collect()

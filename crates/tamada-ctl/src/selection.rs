@@ -1,4 +1,4 @@
-//! Which members an action is about, and whether it is really wanted (ctl.md 4).
+//! Selects the members for an action, and asks for confirmation.
 
 use tamada_model::{Cluster, Member, MemberName};
 
@@ -10,14 +10,14 @@ use crate::format::Format;
 use crate::members::{self, Columns, NamedCluster};
 use crate::roles::{self, RoleFilter};
 
-/// Members that an action is about, of a cluster that was shown to the operator.
+/// The selected members, and their cluster.
 pub struct Selection {
     pub named: NamedCluster,
     pub members: Vec<MemberName>,
 }
 
-/// Reads the cluster of the first argument, shows it, and picks those members of the second that have the role; all
-/// with the role if none is named. `role_shown` is how a complaint calls it.
+/// Reads and prints the cluster, then selects the named members that match `filter`, or all that match if none is
+/// named. `role_label` is the role's name in the error message.
 pub async fn choose(
     ctx: &mut Context,
     args: &Args,
@@ -42,7 +42,7 @@ pub async fn choose(
     Ok(Selection { named, members })
 }
 
-/// By `--role`, anybody without it.
+/// Selects by `--role`; without it, any role matches.
 pub async fn choose_by_role(ctx: &mut Context, args: &Args) -> Result<Selection, Failure> {
     let label = format!("'{}'", args.text(&ROLE).unwrap_or("any"));
     choose(ctx, args, RoleFilter::from_args(args).unwrap_or(RoleFilter::Any), &label).await
@@ -53,7 +53,7 @@ pub fn join_names(names: &[MemberName]) -> String {
     names.iter().map(MemberName::as_str).collect::<Vec<_>>().join(", ")
 }
 
-/// With `--force` nothing is asked.
+/// `--force` skips the prompt.
 pub async fn confirm(ctx: &mut Context, args: &Args, question: &str, refusal: &str) -> Result<(), Failure> {
     if args.flag(&FORCE) {
         return Ok(());

@@ -1,7 +1,6 @@
-//! The configuration as this tool needs it (ctl.md 1).
+//! Loads the tool's configuration.
 //!
-//! It is checked when a command first needs the store or a member: `version` works without any configuration, and a
-//! missing store is told by the command that misses it.
+//! It is validated only when a command first needs the DCS or a member, so `version` works without any configuration.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -26,7 +25,7 @@ pub struct Setup {
 }
 
 impl Setup {
-    /// Finds and reads the configuration; the options before the command win over variables.
+    /// Finds and reads the configuration. Global options override environment variables.
     pub fn load(global: &Args, env: &Env) -> Result<Self, Failure> {
         let environment = env.configuration();
         let named = global.text(&CONFIG_FILE).or_else(|| env.get("PATRONICTL_CONFIG_FILE"));
@@ -55,7 +54,7 @@ impl Setup {
         self.local.document().get("citus")?.get("group")?.as_i64()
     }
 
-    /// How to talk to members.
+    /// The credentials and TLS settings for REST requests.
     pub fn ctl(&mut self) -> Result<CtlConfig, Failure> {
         let insecure = self.insecure;
         let mut ctl = self.checked()?.ctl.clone();
@@ -63,7 +62,7 @@ impl Setup {
         Ok(ctl)
     }
 
-    /// The keys of one cluster; with `group` those of one of its Citus groups.
+    /// A DCS client for one cluster, or for one of its Citus groups.
     pub fn open(&mut self, cluster: &str, group: Option<i64>) -> Result<Arc<dyn Dcs>, Failure> {
         let checked = self.checked()?;
         let mut scope = checked.dcs_scope(cluster);
@@ -75,7 +74,7 @@ impl Setup {
         })
     }
 
-    /// The section `raft`, if that is the store.
+    /// The `raft` section. Fails if another DCS is configured.
     pub fn embedded_store(&mut self) -> Result<(RaftConfig, Security), Failure> {
         match &self.checked()?.dcs {
             DcsConfig::Raft(raft) => Ok((raft.clone(), security(raft))),

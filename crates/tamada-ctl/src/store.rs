@@ -1,7 +1,6 @@
-//! The embedded store, as its nodes tell it.
+//! Collects and formats the status of the embedded store's nodes.
 //!
-//! Each node is asked for itself, instead of one for all of them: when no majority is there, what every node says alone
-//! is all there is to go by.
+//! Every node is queried separately, because without a majority no node can report on the others.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,17 +12,17 @@ use tokio::task::JoinSet;
 
 use crate::format::{EmptyCells, Format, Sheet};
 
-/// A node asks the leader before it answers, for a second at the most.
+/// A node waits up to one second for the Raft leader before it responds.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// What each node said, by the address at which it was asked.
+/// Each node's status or error, by the address at which it was queried.
 pub struct NodeStatuses {
     by_address: BTreeMap<String, Result<StoreStatus, StoreError>>,
     security: Security,
 }
 
 impl NodeStatuses {
-    /// Asks these nodes, and then those that they know of.
+    /// Queries these nodes, and then the other members that they list.
     pub async fn gather(addresses: Vec<String>, security: Security) -> Self {
         let mut nodes = Self { by_address: BTreeMap::new(), security };
         nodes.query(addresses).await;
@@ -52,19 +51,19 @@ impl NodeStatuses {
         self.by_address.contains_key(address) || self.responses().any(|status| status.address == address)
     }
 
-    /// What those said that answered.
+    /// The statuses of the nodes that responded.
     pub fn responses(&self) -> impl Iterator<Item = &StoreStatus> {
         self.by_address.values().filter_map(|result| result.as_ref().ok())
     }
 
-    /// The account to believe: that of the consensus leader, or of one who follows it, in the newest term. `None`: no
-    /// majority is there.
+    /// The authoritative status: that of the Raft leader in the newest term, or else of one of its followers. `None` if
+    /// there is no majority.
     pub fn of_majority(&self) -> Option<&StoreStatus> {
         let follows = self.responses().filter(|status| status.quorum && status.leader.is_some());
         follows.max_by_key(|status| (status.term, status.leader.as_ref() == Some(&status.address)))
     }
 
-    /// A way to the store through those that answered, its leader first.
+    /// A client for the nodes that responded, the leader first.
     pub fn client(&self) -> Option<Client> {
         let leader = &self.of_majority()?.leader;
         let mut addresses: Vec<String> = self.responses().map(|status| status.address.clone()).collect();
@@ -72,7 +71,7 @@ impl NodeStatuses {
         Some(Client::remote(addresses, self.security.clone()))
     }
 
-    /// Why there is no majority, as far as that can be seen from here.
+    /// The error message for a missing majority.
     pub fn why_no_majority(&self) -> String {
         if self.responses().next().is_none() {
             return format!("No node of the store answers: {}", self.unreachable().join("; "));
@@ -84,7 +83,7 @@ impl NodeStatuses {
             .to_owned()
     }
 
-    /// What the first said that answered, and will not talk to us.
+    /// The error of the first node that is reachable but refused the request.
     pub fn refusal(&self) -> Option<&str> {
         self.by_address.values().find_map(|result| match result {
             Err(StoreError::Refused(reason)) => Some(reason.as_str()),
@@ -92,12 +91,12 @@ impl NodeStatuses {
         })
     }
 
-    /// `10.0.0.3:2222: connection refused`, for each that did not answer.
+    /// `10.0.0.3:2222: connection refused`, for each node that returned no status.
     pub fn unreachable(&self) -> Vec<String> {
         self.by_address.values().filter_map(|result| Some(result.as_ref().err()?.to_string())).collect()
     }
 
-    /// The nodes as a majority knows them; without one, every node by its own word.
+    /// The members as the majority sees them. Without a majority, each node's own view.
     pub fn sheet(&self, format: Format) -> Sheet {
         match self.of_majority() {
             Some(status) => self.members(status, format),
@@ -160,7 +159,7 @@ impl NodeStatuses {
         Sheet { title, columns, rows: self.responses().map(row).collect(), empty: EmptyCells::Omitted }
     }
 
-    /// What stands below the table.
+    /// The lines below the table.
     pub fn footer(&self) -> Vec<String> {
         let mut lines = Vec::new();
         if let Some(status) = self.of_majority() {
@@ -171,14 +170,14 @@ impl NodeStatuses {
         lines
     }
 
-    /// What an operator should look at, one sentence each.
+    /// One warning for each unreachable node, and the nodes' own warnings.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings: Vec<String> =
             self.unreachable().into_iter().map(|reason| format!("no answer: {reason}")).collect();
         for status in self.responses() {
             for warning in &status.warnings {
                 let line = format!("{}: {warning}", status.address);
-                // Several nodes may see the same, and then one of them is enough.
+                // Several nodes may report the same warning; it is printed once.
                 if !warnings.iter().any(|known| known.ends_with(warning.as_str())) {
                     warnings.push(line);
                 }
@@ -188,25 +187,25 @@ impl NodeStatuses {
     }
 }
 
-/// Somebody who may join and has not come yet.
+/// The row of a node that was added and has not joined yet.
 fn invited<'s>(status: &'s StoreStatus, address: &'s String) -> (&'s String, Vec<Value>) {
     let unknown = [empty(), empty(), empty()];
     let row = [address.clone().into(), "Invited".into()].into_iter().chain(unknown);
     (address, row.chain([cluster_id(status).into(), status.term.into(), status.revision.into()]).collect())
 }
 
-/// As the log writes it.
+/// The cluster ID, formatted as in the log.
 fn cluster_id(status: &StoreStatus) -> String {
     format!("{:016x}", status.cluster)
 }
 
-/// `0.4 s` for people, `0.4` for programs.
+/// `0.4 s` in a table, otherwise `0.4`.
 fn seconds(time: Duration, format: Format) -> Value {
     let tenths = (time.as_secs_f64() * 10.0).round() / 10.0;
     if format.is_table() { format!("{tenths:.1} s").into() } else { tenths.into() }
 }
 
-/// `1.5 MiB` for people, bytes for programs.
+/// `1.5 MiB` in a table, otherwise bytes.
 fn size(bytes: u64, format: Format) -> Value {
     if format.is_table() { format!("{:.1} MiB", bytes as f64 / 1_048_576.0).into() } else { bytes.into() }
 }

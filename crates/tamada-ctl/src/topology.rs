@@ -1,16 +1,16 @@
-//! Who replicates from whom, as a tree.
+//! Orders members as a replication tree.
 //!
-//! The root is the leader; a replica hangs under its `replicatefrom` member if that is another replica of this cluster, else
-//! under the leader. Members that replicate from each other in a circle hang nowhere and are not shown (ctl.md 2.1).
+//! The leader is the root. A replica is a child of its `replicatefrom` member if that is another replica of the
+//! cluster, and otherwise of the leader. As in patronictl, members that form a cycle are not shown.
 
-/// Where one member belongs.
+/// A member's position in the tree.
 pub struct Node<'a> {
     pub name: &'a str,
     pub is_leader: bool,
     pub parent: Option<&'a str>,
 }
 
-/// Puts `members` into tree order and returns what stands before each name. Members in a circle are dropped.
+/// Puts `members` into tree order and returns the indentation of each name. Members in a cycle are dropped.
 pub fn arrange<'a, M: Copy>(members: &mut Vec<M>, node: impl Fn(&M) -> Node<'a>) -> Vec<String> {
     let nodes: Vec<Node> = members.iter().map(node).collect();
     let mut order: Vec<(usize, usize)> = Vec::new();
@@ -24,7 +24,7 @@ pub fn arrange<'a, M: Copy>(members: &mut Vec<M>, node: impl Fn(&M) -> Node<'a>)
     order.iter().map(|(_, depth)| indent(*depth)).collect()
 }
 
-/// Children of `parent`, each followed by its own children; of the leader for `None`.
+/// Appends the children of `parent`, depth first. `None` stands for the leader.
 fn append_children(nodes: &[Node], parent: Option<&str>, depth: usize, order: &mut Vec<(usize, usize)>) {
     for (at, member) in nodes.iter().enumerate() {
         if !member.is_leader && upstream(nodes, member) == parent {
@@ -51,7 +51,7 @@ fn indent(depth: usize) -> String {
 mod tests {
     use super::*;
 
-    /// `a<b`: a replicates from b; `*a`: a leads.
+    /// `a<b`: a replicates from b. `*a`: a is the leader.
     fn tree(members: &'static str) -> String {
         let node = |word: &&'static str| {
             let (name, parent) = word.split_once('<').map_or((*word, None), |(name, parent)| (name, Some(parent)));

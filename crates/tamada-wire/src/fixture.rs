@@ -1,4 +1,5 @@
-//! A small cluster for tests, ours and those of other crates (feature `scene`): a leads, b streams, c is stopped.
+//! A cluster for the tests of this and other crates (feature `fixture`): `a` is the leader, `b` streams, `c` is
+//! stopped.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +9,7 @@ use tamada_model::*;
 
 use crate::{keys, time};
 
-/// The instant at which scenes are looked at: ten seconds after the last reading of the store.
+/// The current time in fixtures: ten seconds after the last DCS read.
 pub const NOW: Duration = Duration::from_secs(1000);
 
 pub fn now() -> Mono {
@@ -125,7 +126,7 @@ fn report(name: &str, role: Role, facts: PostgresFacts) -> Report {
     }
 }
 
-/// a, whose lease runs for twenty seconds more, with b streaming from it.
+/// Member `a`. Its lease is valid for another twenty seconds, and `b` streams from it.
 pub fn leader() -> Report {
     let standing = RecoveryStatus::Primary { timeline: Timeline::new(5).unwrap(), flushed: Lsn::new(67419744) };
     let mut live = live(standing);
@@ -142,7 +143,7 @@ pub fn leader() -> Report {
     report
 }
 
-/// b, streaming from a.
+/// Member `b`, streaming from `a`.
 pub fn standby() -> Report {
     let standing = RecoveryStatus::Standby(Box::new(Standby {
         received: Some(Lsn::new(67419744)),

@@ -1,8 +1,7 @@
-//! JSON the way the original prints it.
+//! Prints JSON byte for byte as Patroni does with Python's `json.dumps`.
 //!
-//! Same values, two spellings: compact in the store, with blanks after `,` and `:` in REST answers. Both are pure
-//! ASCII, and floats look as the original shows them, because people compare these texts byte by byte. A printer of forty
-//! lines is less than the adapters a general one would need.
+//! DCS values are compact; REST bodies have a space after `,` and `:`. Both are pure ASCII, and floats have Python's
+//! format.
 
 use std::fmt::{self, Write};
 
@@ -12,17 +11,17 @@ use serde_json::Value;
 use tamada_model::Document;
 use tamada_model::document::number_text;
 
-/// As long as a member's key or a little longer.
+/// A little more than a typical member key.
 const TEXT_CAPACITY: usize = 512;
 
-/// `{"a":1,"b":[2]}` – the form of the store's keys (dcs-layout.md 1).
+/// `{"a":1,"b":[2]}`, the form of DCS values.
 pub fn compact(value: &Value) -> String {
     let mut out = String::with_capacity(TEXT_CAPACITY);
     print(value, &COMPACT, &mut out);
     out
 }
 
-/// `{"a": 1, "b": [2]}` – the form of REST bodies (rest-api.md 1).
+/// `{"a": 1, "b": [2]}`, the form of REST bodies.
 pub fn spaced(value: &Value) -> String {
     let mut out = String::with_capacity(TEXT_CAPACITY);
     print(value, &SPACED, &mut out);
@@ -37,8 +36,8 @@ pub fn object(bytes: &[u8]) -> Option<Document> {
     }
 }
 
-/// Hands over each key of the object in `bytes` with its value, and what had come before; `None` for anything else. Member
-/// keys are read too often to make a map of each first.
+/// Folds over the entries of the object in `bytes`; `None` for anything else. It builds no map, because member keys are
+/// parsed in every HA cycle.
 pub(crate) fn fold_object<T>(bytes: &[u8], begin: T, take: impl FnMut(&mut T, &str, Value)) -> Option<T> {
     let mut text = serde_json::Deserializer::from_str(std::str::from_utf8(bytes).ok()?);
     let folded = text.deserialize_map(Fold { folded: begin, take }).ok()?;
@@ -65,7 +64,7 @@ impl<'de, T, F: FnMut(&mut T, &str, Value)> Visitor<'de> for Fold<T, F> {
     }
 }
 
-/// An object that is printed, compact, while it is put together: for the keys that are written in every pass.
+/// Writes a compact object without building a map, for the keys that are written in every HA cycle.
 pub(crate) struct ObjectWriter(String);
 
 impl ObjectWriter {
@@ -87,7 +86,7 @@ impl ObjectWriter {
         }
     }
 
-    /// Ours need no escapes.
+    /// The keys are literals that need no escaping.
     fn key(&mut self, key: &'static str) {
         self.next();
         self.0.push('"');
@@ -101,7 +100,7 @@ impl ObjectWriter {
         print(&value.into(), &COMPACT, &mut self.0);
     }
 
-    /// Under a name that is not ours.
+    /// Like `put`, for a key that may need escaping.
     pub(crate) fn put_named(&mut self, name: &str, value: impl Into<Value>) {
         self.next();
         print_string(name, &mut self.0);
@@ -127,16 +126,16 @@ impl ObjectWriter {
         }
     }
 
-    /// `true`, or not there.
+    /// Writes `true`, or omits the key.
     pub(crate) fn put_flag(&mut self, key: &'static str, flag: bool) {
         self.put_some(key, flag.then_some(true));
     }
 }
 
-/// An object under construction: keys stay in the order they were put.
+/// Builds an object whose keys keep their insertion order.
 pub(crate) struct Fields(Document);
 
-/// Room for a member or an answer, without growing bit by bit.
+/// Enough for a typical member or status document.
 const FIELDS_CAPACITY: usize = 16;
 
 impl Default for Fields {
@@ -156,7 +155,7 @@ impl Fields {
         }
     }
 
-    /// `true`, or not there.
+    /// Inserts `true`, or omits the key.
     pub(crate) fn put_flag(&mut self, key: &str, flag: bool) {
         self.put_some(key, flag.then_some(true));
     }

@@ -1,7 +1,7 @@
-//! The store's keys: names, values and what malformed ones mean (dcs-layout.md 1–7).
+//! The DCS keys: their names, and how their values are parsed.
 //!
-//! A reader meets values of other agents, older agents and tired operators. None may stop it, so each reader here
-//! answers "absent" or "empty" where it cannot understand, and ignores what it does not know.
+//! Values may come from Patroni, from older versions or from manual edits, and none may stop the agent. A parser
+//! therefore treats a malformed value as absent or empty, and ignores unknown fields.
 
 mod member;
 #[cfg(test)]
@@ -38,14 +38,14 @@ pub fn member_key(name: &MemberName) -> String {
     format!("{MEMBERS}{name}")
 }
 
-/// One key as a store returned it.
+/// One key as the DCS returned it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entry<'a> {
     /// Relative to the cluster's base path: `leader`, `members/a`.
     pub key: &'a str,
     pub value: &'a [u8],
     pub version: KeyVersion,
-    /// What keeps the key alive (etcd: the lease id), where the store tells it.
+    /// The lease that keeps the key alive, if the DCS reports it.
     pub session: Option<String>,
 }
 

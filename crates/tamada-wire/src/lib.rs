@@ -1,7 +1,7 @@
-//! Every text another process reads or writes: the store's keys, the REST bodies, the timestamps inside them.
+//! The formats that other processes read or write: DCS values, REST bodies, and the timestamps in them.
 //!
-//! The formats are contracts with agents and tools that we do not ship, so each has one place here with its reader
-//! beside its writer, and golden samples in `samples/`. Knows nothing about sockets, clocks or decisions.
+//! Patroni and third-party tools depend on these formats. Each has its parser next to its serializer, and golden
+//! samples in `samples/`. The crate does no network I/O and reads no clock.
 
 #[cfg(any(test, feature = "scene"))]
 pub mod fixture;

@@ -1,8 +1,8 @@
-//! The REST bodies (rest-api.md 2, 4, 5; ha-loop.md 12.9).
+//! The bodies of REST requests and responses.
 //!
-//! What a member says about itself is computed once, in [`Shown`]; the status document, the metrics and the health
-//! checks all ask there, so they cannot disagree. Whatever depends on the time (does the lease run, is the view fresh)
-//! is judged at the moment of the answer and never stored.
+//! The status document, the metrics and the health checks all derive a member's state from [`StatusView`], so they
+//! cannot disagree. Values that depend on the time, such as whether the lease is valid, are computed per request and
+//! never stored.
 
 mod cluster;
 mod failsafe;

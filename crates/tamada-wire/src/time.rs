@@ -1,8 +1,8 @@
-//! Timestamps in keys and requests.
+//! Parses and formats the timestamps in DCS values and REST bodies.
 //!
-//! People write them in many ways; we read those that can mean one thing only: year first, or the mail form with the
-//! month's name. `02/03/2026` is refused, because half of the world would schedule a switchover for the wrong day.
-//! An instant needs a zone; without one the reader is told so and decides (the CLI assumes its own, REST refuses).
+//! Only unambiguous forms are accepted: year first, or RFC 2822. `02/03/2026` is refused, because it could schedule a
+//! switchover for the wrong day. A timestamp without a zone is a separate result: `tamadactl` takes it as local time,
+//! and the REST API refuses it.
 
 use jiff::Timestamp;
 use jiff::civil::{Date, DateTime, Time};
@@ -36,7 +36,7 @@ impl ZonedTime {
         format!("{}T{}{fraction}{}", date_text(civil.date()), time_text(civil), offset_text(self.offset))
     }
 
-    /// As the failover key, the member key and REST carry it.
+    /// The form for the failover key, the member key and REST.
     pub fn schedule(&self) -> Schedule {
         Schedule { text: self.iso(), at: Some(self.at) }
     }
@@ -46,13 +46,13 @@ impl ZonedTime {
     }
 }
 
-/// What a timestamp turned out to be.
+/// The result of parsing a timestamp.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Parsed {
     Zoned(ZonedTime),
-    /// A calendar time that says nothing about its zone.
+    /// A date and time without a zone.
     Unzoned(LocalTime),
-    /// Not a timestamp, or one that could mean different things.
+    /// Not a timestamp, or an ambiguous one.
     Invalid,
 }
 
@@ -61,26 +61,27 @@ pub enum Parsed {
 pub struct LocalTime(DateTime);
 
 impl LocalTime {
-    /// Read in the zone of this host; of two possible instants (clocks set back) the earlier.
+    /// Interprets the time in this host's zone. If the clocks were set back and it occurs twice, the earlier instant is
+    /// used.
     pub fn in_local_zone(self) -> Option<ZonedTime> {
         let instant = local_zone().to_timestamp(self.0).ok()?;
         Some(ZonedTime::local(Wall::from_micros(instant.as_microsecond())))
     }
 }
 
-/// Reads `2026-11-23T09:00:00+01:00` and its relatives: blank for `T`, no colons, no seconds, fraction, `Z`, `UTC`,
-/// and `Mon, 23 Nov 2026 09:00:00 +0100`.
+/// Parses `2026-11-23T09:00:00+01:00` and its variants (a space for `T`, no colons, no seconds, a fraction, `Z`,
+/// `UTC`), and `Mon, 23 Nov 2026 09:00:00 +0100`.
 pub fn parse(text: &str) -> Parsed {
     let text = text.trim();
     parse_year_first(text).or_else(|| parse_rfc2822(text)).unwrap_or(Parsed::Invalid)
 }
 
-/// A timestamp found in a key: kept as text, with the instant if there is one.
+/// A timestamp from a DCS value. The text is kept even if it cannot be parsed.
 pub fn schedule(text: &str) -> Schedule {
     Schedule { text: text.to_owned(), at: instant(text) }
 }
 
-/// The instant a text names; `None` without a zone.
+/// `None` if the text is invalid or has no zone.
 pub fn instant(text: &str) -> Option<Wall> {
     match parse(text) {
         Parsed::Zoned(time) => Some(time.at),
@@ -88,7 +89,7 @@ pub fn instant(text: &str) -> Option<Wall> {
     }
 }
 
-/// `2026-11-23 09:00:00.123456+00:00`, the form of every timestamp in REST bodies that has no other (rest-api.md 1).
+/// `2026-11-23 09:00:00.123456+00:00`, the form of PostgreSQL's timestamps in REST bodies.
 pub fn utc_text(at: Wall) -> String {
     let civil = ZonedTime::utc(at).civil();
     let micros = at.micros().rem_euclid(1_000_000);
@@ -110,7 +111,7 @@ fn local_zone() -> TimeZone {
     TimeZone::try_system().unwrap_or(TimeZone::UTC)
 }
 
-/// Instants beyond the calendar's end (year 9999) are shown as its end.
+/// Clamps instants outside the years -9999 to 9999.
 fn timestamp(at: Wall) -> Timestamp {
     let end = if at.micros() < 0 { Timestamp::MIN } else { Timestamp::MAX };
     Timestamp::from_microsecond(at.micros()).unwrap_or(end)
@@ -191,7 +192,7 @@ fn read_offset(cursor: &mut Cursor) -> Option<Offset> {
     Offset::from_seconds(sign * i32::try_from(hours * 3600 + minutes * 60).ok()?).ok()
 }
 
-/// What is left to read.
+/// The input that is not parsed yet.
 struct Cursor<'a>(&'a str);
 
 impl Cursor<'_> {
@@ -205,7 +206,7 @@ impl Cursor<'_> {
         self.0 = self.0.trim_start_matches(' ');
     }
 
-    /// `T`, or at least one blank with something behind it.
+    /// Skips `T`, or spaces that are followed by a digit.
     fn skip_separator(&mut self) -> bool {
         let blanks = self.0.starts_with(' ');
         self.skip_blanks();

@@ -1,6 +1,6 @@
-//! What queries of URLs mean.
+//! Decodes URL query strings.
 
-/// `%3A` → `:`, `+` → blank.
+/// `%3A` becomes `:`, and `+` becomes a space.
 pub fn decoded(text: &str) -> String {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();

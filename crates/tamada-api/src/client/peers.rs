@@ -1,8 +1,7 @@
-//! Asking many peers at once: how they are, each answer delivered as it comes; and whether we may lead on without the
-//! store, which takes all answers.
+//! Concurrent requests to other members: their status for the leader race, and `POST /failsafe`.
 //!
-//! A race must not wait for the slowest: whoever asked may stop as soon as the missing answers cannot change the
-//! outcome. Dropping [`Asked`] ends all questions that are still open.
+//! Status responses are delivered as they arrive, so the caller can stop as soon as the missing ones cannot change the
+//! outcome. Dropping [`PeerRequests`] cancels the requests that are still open.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,17 +13,18 @@ use tracing::{info, warn};
 
 use super::{Call, Client};
 
-/// Questions under way.
+/// Status requests in flight.
 #[derive(Debug)]
 pub struct PeerRequests(JoinSet<(MemberName, PeerResponse)>);
 
 impl PeerRequests {
-    /// The next answer; `None` when all have come. Takes no longer than the time given for the questions.
+    /// The next response, or `None` after the last. Waits no longer than the timeout of the requests.
     pub async fn next(&mut self) -> Option<(MemberName, PeerResponse)> {
         loop {
             match self.0.join_next().await? {
                 Ok(answer) => return Some(answer),
-                // A question cannot fail but by a fault of ours; the member then counts as silent by its absence.
+                // Only a panic ends the task this way. The member is missing from the results, which counts as
+                // unreachable.
                 Err(error) => warn!("asking a member ended without an answer: {error}"),
             }
         }
@@ -32,7 +32,7 @@ impl PeerRequests {
 }
 
 impl Client {
-    /// Asks `GET` of every URL at once (ha-loop.md 12.9): no retries, and the HTTP status does not matter.
+    /// Sends `GET` to all URLs concurrently. There are no retries, and the HTTP status is ignored.
     pub fn poll_peers(&self, urls: &[(MemberName, String)], timeout: Duration) -> PeerRequests {
         let mut requests = JoinSet::new();
         for (name, url) in urls {
@@ -45,7 +45,7 @@ impl Client {
         PeerRequests(requests)
     }
 
-    /// `POST /failsafe` to all of these members, by their `api_url`s, at once. Who has not answered in time refuses.
+    /// Sends `POST /failsafe` to all members concurrently. A timeout counts as a refusal.
     pub async fn send_failsafe(
         &self,
         claim: &FailsafeRequest,
@@ -66,7 +66,7 @@ impl Client {
         while let Some(answer) = requests.join_next().await {
             match answer {
                 Ok((name, reply)) => drop(replies.insert(name, reply)),
-                // A fault of ours; who is missing has not agreed.
+                // Only a panic ends the task this way. A member that is missing from the result has not acknowledged.
                 Err(error) => warn!("asking a member ended without an answer: {error}"),
             }
         }

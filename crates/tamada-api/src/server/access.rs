@@ -1,4 +1,4 @@
-//! Who may change something (rest-api.md 1.2). Reading is free for all.
+//! Access control for write endpoints: allowlist, client certificate, password. Read endpoints are open to all.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use super::policy::Policy;
 use super::response::ApiResponse;
 use super::route::Write;
 
-/// Members' host names are looked up for every request; a name server that does not answer means "not a member".
+/// Members' host names are resolved on every request. After this timeout the client counts as not a member.
 const DNS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The client of a connection.
@@ -24,10 +24,11 @@ pub(super) struct Peer {
     pub has_certificate: bool,
 }
 
-/// The address, the certificate, the password: the first that fails answers.
+/// Checks the address, the certificate and the password, in that order, and returns the first refusal.
 ///
-/// A member that asks whether it may lead on may come from another address than its `api_url` has, and is let in unless
-/// addresses are listed. Where they are, known members need not be (in the original they do).
+/// A member may send `POST /failsafe` from an address other than that of its `api_url`, so its address is checked only
+/// if `restapi.allowlist` has entries. With `allowlist_include_members`, members need not be listed there (in Patroni
+/// they must).
 pub(super) async fn check(
     policy: &Policy,
     report: &Report,
@@ -45,8 +46,9 @@ pub(super) async fn check(
     check_password(policy, headers)
 }
 
-/// Whether `peer` is the address of some member's `api_url`, if that counts. The key of one that cannot reach the store
-/// has run out, but `/failsafe` still names it, and it may ask whether it may go on as primary.
+/// Whether `allowlist_include_members` is on and `peer` is the host of a member's `api_url`. The members in `/failsafe`
+/// count too: the member key of a primary that cannot reach the DCS expires, and it must still be able to send `POST
+/// /failsafe`.
 async fn is_member(policy: &Policy, report: &Report, peer: IpAddr) -> bool {
     let Some(cluster) = report.cluster.as_ref().filter(|_| policy.config.allowlist_include_members) else {
         return false;
@@ -93,14 +95,14 @@ fn check_password(policy: &Policy, headers: &HeaderMap) -> Result<(), ApiRespons
     }
 }
 
-/// Takes the same time wherever the first difference is.
+/// Compares in constant time.
 fn same_bytes(a: &[u8], b: &[u8]) -> bool {
     let difference = a.iter().zip(b).fold(0, |all, (a, b)| all | std::hint::black_box(a ^ b));
     a.len() == b.len() && difference == 0
 }
 
-/// A network, or a single address. Addresses that reach us as IPv4 in IPv6 (one socket for both) are compared as what
-/// they are; the original compares them as they come and refuses them.
+/// A network or a single address. An IPv4-mapped IPv6 address, as a dual-stack socket reports it, is compared as IPv4.
+/// Patroni refuses such clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Net {
     address: IpAddr,

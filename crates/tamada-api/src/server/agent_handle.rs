@@ -1,4 +1,4 @@
-//! What the server needs from the agent.
+//! The interface through which the REST server uses the agent.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -9,24 +9,23 @@ use tokio::sync::watch;
 
 use crate::client::Client;
 
-/// An answer to come.
+/// The agent's reply to a request.
 pub type ReplyFuture = Pin<Box<dyn Future<Output = Reply> + Send>>;
 
-/// The counter between the server and the agent: reports lie there for reading, requests are handed in.
+/// The server reads the agent's published reports and submits requests to it.
 pub trait AgentHandle: Clone + Send + Sync + 'static {
-    /// The latest report; never waits.
+    /// The latest report. Never blocks.
     fn report(&self) -> Arc<Report>;
 
-    /// The reports as they come out.
+    /// A subscription to new reports.
     fn reports(&self) -> watch::Receiver<Arc<Report>>;
 
-    /// Hands a request to the agent. What it answers goes to the client as it is, but for `SetFailover`: there any
-    /// status of success means that the key is written, and the end is awaited here.
+    /// Submits a request to the agent. Its reply goes to the client unchanged, except for `SetFailover`: there a
+    /// success status means that the key was written, and the server then waits for the outcome.
     fn submit(&self, request: Request) -> ReplyFuture;
 
-    /// Asks for a look at PostgreSQL before its position is told to somebody who may decide by it. Ends when a report
-    /// with it is out; whoever asks limits the wait. `leader_timeline`: a standby that was on it need not be asked for its
-    /// own anew.
+    /// Makes the agent probe PostgreSQL, and completes when a report with the result is published. The caller must
+    /// limit the wait. A standby that is known to be on `leader_timeline` is not queried for its timeline again.
     fn refresh_status(&self, leader_timeline: Option<Timeline>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         let _ = leader_timeline;
         Box::pin(std::future::ready(()))
@@ -34,6 +33,6 @@ pub trait AgentHandle: Clone + Send + Sync + 'static {
 
     fn now(&self) -> Now;
 
-    /// To ask peers whether one of them could take over.
+    /// The client for checking whether a switchover candidate is eligible.
     fn client(&self) -> Client;
 }

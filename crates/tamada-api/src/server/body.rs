@@ -1,4 +1,4 @@
-//! Reading the JSON object of a request (rest-api.md 1.4).
+//! Reads the JSON object in a request's body.
 
 use std::time::Duration;
 
@@ -12,12 +12,12 @@ use tokio::time::timeout;
 
 use super::response::ApiResponse;
 
-/// A dynamic configuration is some kilobytes; this is far beyond any.
+/// A dynamic configuration, the largest body, has a few kilobytes.
 const BODY_MAX: usize = 1024 * 1024;
 
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Whether the endpoint means something without a body.
+/// Whether the endpoint needs a body.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Presence {
     Required,

@@ -1,8 +1,8 @@
-//! One client at a time, and how many of them.
+//! Serves one connection, and limits the number and idle time of all connections.
 //!
-//! A client may connect and say nothing, say a little every few seconds, or stop listening. Each of them gets a socket
-//! and a small task, but no more than its time: the first request must be complete soon, later ones may take a while
-//! (a kept connection). When all places are taken, the one that has been silent longest is closed for the newcomer.
+//! A client may connect and send nothing, send very slowly, or stop reading. The first request therefore has a short
+//! timeout, and a keep-alive connection a longer one. At the connection limit, the connection that has been idle
+//! longest is closed to admit the new one.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -25,20 +25,20 @@ use tracing::debug;
 use super::access::Peer;
 use super::{AgentHandle, Server, tls};
 
-/// Far more than load balancers and dashboards need. A process may usually open 1024 files, and the agent must never
-/// miss one because of its clients.
+/// Far more than load balancers and dashboards need, and well below the usual limit of 1024 open files, so that clients
+/// cannot use up the agent's file descriptors.
 const CONNECTIONS_MAX: usize = 500;
 
-/// A new client's first request, complete with its headers.
+/// The time for a new client to send its first request line and headers.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A kept connection without a next request. Longer than the interval at which dashboards usually scrape.
+/// The idle time of a keep-alive connection. It is longer than the usual scrape interval.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 
-/// Request line and headers.
+/// The size limit of the request line and headers.
 const HEAD_MAX: usize = 16 * 1024;
 
-/// Talks with one client until it goes, is too slow, or has to make room.
+/// Serves one client until it disconnects, times out or is evicted.
 pub(super) async fn handle<D: AgentHandle>(
     server: Arc<Server<D>>,
     stream: TcpStream,
@@ -48,7 +48,7 @@ pub(super) async fn handle<D: AgentHandle>(
     if let Err(error) = set_socket_options(&stream) {
         debug!("{peer}: {error}");
     }
-    // The conversation needs buffers; silence does not.
+    // The HTTP buffers are allocated only after the client has sent something.
     let has_data = tokio::select! {
         readable = timeout(FIRST_REQUEST_TIMEOUT, stream.readable()) => matches!(readable, Ok(Ok(()))),
         () = permit.slot.evict.notified() => false,
@@ -91,8 +91,8 @@ async fn serve<D: AgentHandle>(server: &Server<D>, stream: &mut TcpStream, addre
     tls::linger(stream).await;
 }
 
-/// A kept connection must not outlive the TLS settings that admitted it: after a change it is closed as soon as it has
-/// been served.
+/// A keep-alive connection must not outlive the TLS settings that admitted it. After they change, it is closed as soon
+/// as its request has been served.
 async fn serve_http<D: AgentHandle>(
     server: &Server<D>,
     stream: &mut dyn Stream,
@@ -137,7 +137,7 @@ async fn serve_http<D: AgentHandle>(
     }
 }
 
-/// A peer that vanished without a word is noticed (rest-api.md 1, "Keepalive"); small answers leave at once.
+/// Enables TCP keepalive to detect dead peers, and `TCP_NODELAY` so that small responses are sent at once.
 fn set_socket_options(stream: &TcpStream) -> std::io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = SockRef::from(stream);
@@ -159,7 +159,7 @@ struct Slots {
 }
 
 impl Connections {
-    /// A place for a new client; `None` if all are taken by clients that are being served.
+    /// A slot for a new client, or `None` if all connections are in the middle of a request.
     pub fn admit(self: &Arc<Self>, now: Mono) -> Option<Permit> {
         let mut slots = self.lock();
         if slots.taken.len() >= CONNECTIONS_MAX {
@@ -178,12 +178,12 @@ impl Connections {
     }
 
     fn lock(&self) -> MutexGuard<'_, Slots> {
-        // The map is whole after every statement.
+        // No statement leaves the map inconsistent, so poisoning can be ignored.
         self.slots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// The right to be connected; given back when dropped.
+/// Holds a connection's slot, and frees it when dropped.
 pub(super) struct Permit {
     id: u64,
     slot: Arc<Slot>,
@@ -196,7 +196,7 @@ impl Drop for Permit {
     }
 }
 
-/// One connection as the others see it.
+/// The state of one connection that eviction needs.
 struct Slot {
     /// Milliseconds since boot, or [`BUSY`].
     idle_since: AtomicU64,
@@ -224,7 +224,7 @@ impl Slot {
         self.has_requested.load(Ordering::Relaxed)
     }
 
-    /// `None` while a request is being answered.
+    /// `None` while a request is being served.
     fn idle_since(&self) -> Option<u64> {
         Some(self.idle_since.load(Ordering::Relaxed)).filter(|since| *since != BUSY)
     }

@@ -1,7 +1,7 @@
-//! Health checks: which code a path asks for, and whether it is 200 now (rest-api.md 3.1, 3.2).
+//! Health checks: which check a path selects, and whether it passes.
 //!
-//! Load balancers decide by these codes who gets writes, so everything here is judged at the moment of the answer:
-//! `/primary` is 200 only while our own lease runs and PostgreSQL runs as a primary, whatever the last HA cycle found.
+//! Load balancers route writes by these status codes, so each check is evaluated at request time. `/primary` is 200
+//! only while this member's lease is valid and PostgreSQL runs as a primary, whatever the last HA cycle found.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use tamada_wire::rest::StatusView;
 
 use super::query::Query;
 
-/// 200 or 503 for the path of a GET, HEAD or OPTIONS request.
+/// Whether a GET, HEAD or OPTIONS request for this path gets 200 rather than 503.
 pub(super) fn is_healthy(path: &str, query: &Query, view: &StatusView) -> bool {
     let check = Check { query, view };
     match Endpoint::of_path(path) {
@@ -47,7 +47,7 @@ fn runs_as_primary(view: &StatusView) -> bool {
     }
 }
 
-/// What a path asks for. The first test that fits wins, most of them by what the path contains.
+/// The check that a path selects. As in Patroni, the first match wins, and most checks match a substring of the path.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Endpoint {
     StandbyLeader,
@@ -56,12 +56,12 @@ enum Endpoint {
     Replica,
     ReadOnly,
     Health,
-    /// Needs a fresh view of the cluster.
+    /// Needs a recent read of the DCS.
     Synchronous(SyncCheck),
     Unknown,
 }
 
-/// The checks that ask about synchronous replication.
+/// The checks that depend on synchronous replication.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum SyncCheck {
     Sync,
@@ -92,11 +92,11 @@ impl Endpoint {
     }
 }
 
-/// Who may call itself leader, and by which right.
+/// What decides whether this member counts as the leader.
 enum Leadership {
-    /// Paused and without a fresh view: PostgreSQL runs as it is, so its role counts.
+    /// The cluster is paused and the DCS view is stale, so PostgreSQL's own role decides.
     ByRole(Role),
-    /// Our lease runs.
+    /// This member's lease on the leader lock is valid.
     Locked {
         standby_cluster: bool,
     },
@@ -195,7 +195,7 @@ impl Check<'_> {
     }
 }
 
-/// Text as it is; `true`, `1`, `1.4` in lower case.
+/// A tag's value for comparison: a string unchanged, other values (`true`, `1`, `1.4`) in lower case.
 fn tag_text(tags: &Tags, key: &str) -> Option<String> {
     match tags.0.get(key)? {
         serde_json::Value::Null => None,
@@ -204,7 +204,7 @@ fn tag_text(tags: &Tags, key: &str) -> Option<String> {
     }
 }
 
-/// The newest position of the leader that we know of: what it published, or what our receiver was told.
+/// The leader's newest known WAL position: the one in the DCS, or the one that the WAL receiver last got.
 pub(super) fn leader_position(view: &StatusView) -> u64 {
     let cluster = view.report().cluster.as_ref().filter(|_| view.is_fresh());
     let published = cluster.map(|cluster| cluster.status.optime).unwrap_or_default();
@@ -261,7 +261,7 @@ mod tests {
         Report { is_standby_cluster: true, role: Role::StandbyLeader, lease_until, ..fixture::standby() }
     }
 
-    /// Leads; streams; leads a standby cluster; streams as synchronous standby; streams as voter of a quorum.
+    /// The leader, a replica, a standby leader, a synchronous standby, a quorum standby.
     fn five_roles() -> [Report; 5] {
         [fixture::leader(), fixture::standby(), standby_leader(), synchronous(false), synchronous(true)]
     }
@@ -293,7 +293,7 @@ mod tests {
             ("/liveness", "-----"),
             ("/patroni", "-----"),
             ("/nonsense", "-----"),
-            // The first test that fits wins.
+            // The first match wins.
             ("/replica-of-the-leader", "+-+--"),
             ("/replica-or-primary", "+----"),
         ] {
@@ -397,7 +397,7 @@ mod tests {
 
     #[test]
     fn lag_is_measured_from_the_newest_known_leader_position() {
-        // The standby of the scene has replayed 310880 bytes less than the leader has published.
+        // The fixture's standby has replayed 310880 bytes less than the leader has published.
         let mut receiver_is_ahead = fixture::standby();
         change_standby(&mut receiver_is_ahead, |standby| {
             standby.receiver.as_mut().expect("it streams").latest_end = Some(Lsn::new(67419744 + 100));

@@ -1,4 +1,4 @@
-//! Getting the socket (rest-api.md 1, "Listener").
+//! Binds the listening socket.
 
 use std::net::{Ipv6Addr, SocketAddr, TcpListener};
 
@@ -6,8 +6,8 @@ use socket2::{Domain, Protocol, Socket, Type};
 use tamada_model::RestApiConfig;
 use tamada_net::address::listen_candidates;
 
-/// The original queues five connections and drops the rest for a second. Queueing costs nothing, so the configured
-/// number only ever makes the queue longer.
+/// Patroni's default backlog of 5 drops further connections for a second. A longer queue costs nothing, so
+/// `request_queue_size` can only raise this minimum.
 const BACKLOG_MIN: u32 = 128;
 
 /// A bound socket.
@@ -18,7 +18,7 @@ pub struct Listener {
     config: RestApiConfig,
 }
 
-/// Why there is no socket, in one sentence.
+/// The socket could not be bound.
 #[derive(Debug, thiserror::Error)]
 #[error("REST API can not listen on {host}:{port}: {reason}")]
 pub struct ListenError {
@@ -43,12 +43,12 @@ impl Listener {
         Err(error(last))
     }
 
-    /// The address that was bound: with port 0 configured, the one that was given.
+    /// The bound address. If port 0 was configured, it has the port that the kernel chose.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// What it was bound for.
+    /// The configuration that the socket was bound for.
     pub(super) fn config(&self) -> &RestApiConfig {
         &self.config
     }

@@ -1,4 +1,4 @@
-//! The `restapi` section, made ready for use: what does not change from request to request is computed once per reload.
+//! The access rules and response headers of the `restapi` section, computed once per reload.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -12,14 +12,14 @@ use tracing::warn;
 
 use super::access::Net;
 
-/// A name server that does not answer must not keep the allowlist empty of names forever.
+/// Limits each lookup, so that an unresponsive DNS server cannot hold up the remaining names forever.
 const DNS_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) struct Policy {
     pub config: Arc<RestApiConfig>,
-    /// What must stand behind `Basic `; `None`: no authentication.
+    /// The expected text after `Basic `, or `None` if authentication is off.
     pub expected_auth: Option<String>,
-    /// Networks and addresses of the allowlist; host names join when they are resolved.
+    /// The networks and addresses of the allowlist. Host names are added once they are resolved.
     pub allowed: Vec<Net>,
     host_names: Vec<String>,
     pub server_header: HeaderValue,
@@ -52,7 +52,7 @@ impl Policy {
         !self.host_names.is_empty()
     }
 
-    /// The same rules, with the addresses of all host names that could be resolved.
+    /// A copy that also has the addresses of all host names that could be resolved.
     pub async fn resolved(&self) -> Self {
         let mut policy = Self::new(&self.config);
         for name in &self.host_names {
@@ -68,12 +68,12 @@ impl Policy {
         self.allowed.iter().any(|net| net.contains(peer))
     }
 
-    /// Whether addresses are looked at at all.
+    /// Whether client addresses are checked.
     pub fn has_allowlist(&self) -> bool {
         self.lists_addresses() || self.config.allowlist_include_members
     }
 
-    /// Whether a request that changes something needs a client certificate.
+    /// Whether write requests need a client certificate.
     pub fn requires_certificate(&self) -> bool {
         self.config.tls.cert.is_some() && self.config.verify_client != VerifyClient::None
     }
@@ -83,7 +83,7 @@ impl Policy {
     }
 }
 
-/// `Original` is the name of the library that serves; ours is this one.
+/// With `server_tokens: Original`, Patroni names its HTTP library; Tamada names itself.
 fn server_header(tokens: ServerTokens) -> HeaderValue {
     match tokens {
         ServerTokens::Original => HeaderValue::from_static(concat!("Tamada/", env!("CARGO_PKG_VERSION"))),

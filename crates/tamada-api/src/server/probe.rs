@@ -1,4 +1,4 @@
-//! The probes of container platforms: is the agent's loop alive, is this node ready (rest-api.md 3.3).
+//! `/liveness` and `/readiness`, the probes for container platforms.
 
 use tamada_model::{Mono, Process, Report, Role};
 use tamada_wire::rest::StatusView;
@@ -6,7 +6,7 @@ use tamada_wire::rest::StatusView;
 use super::health::{leader_position, receiver_position};
 use super::query::Query;
 
-/// The loop has not missed its turn for too long. A primary gets less patience: it holds a lease.
+/// Whether the HA cycle is overdue by less than `ttl` on a primary, which holds a lease, or twice `ttl` elsewhere.
 pub(super) fn is_alive(report: &Report, now: Mono) -> bool {
     let process = report.postgres.as_ref().map(|facts| &facts.process);
     let is_primary = report.role == Role::Primary && process.is_some_and(Process::is_running);
@@ -14,7 +14,7 @@ pub(super) fn is_alive(report: &Report, now: Mono) -> bool {
     report.pause || now < report.next_cycle + grace
 }
 
-/// Leads, or streams and keeps up.
+/// Whether this member holds the leader lock, or streams within the lag limit.
 pub(super) fn is_ready(query: &Query, view: &StatusView) -> bool {
     view.is_locked() || is_streaming(view) && is_within_lag(query, view)
 }
@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn a_standby_is_ready_when_it_streams_within_the_lag_limit() {
-        // It has received everything and replayed 310880 bytes less; the default allowance is a megabyte.
+        // The standby has received everything and replayed 310880 bytes less. The default limit is 1 MB.
         for (query, ready) in [
             ("", true),
             ("lag=310880", true),

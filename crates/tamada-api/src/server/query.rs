@@ -1,9 +1,9 @@
-//! The query of a request: `lag=1MB&tag_dc=x`.
+//! Parses the query string of a request: `lag=1MB&tag_dc=x`.
 
 use tamada_model::units;
 use tamada_wire::url::decoded;
 
-/// Parameters in the order given; of repeated ones the first, and none without a value (rest-api.md 3.2).
+/// The parameters in the order given. Of a repeated parameter the first counts, and empty values are ignored.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Query(Vec<(String, String)>);
 

@@ -1,4 +1,4 @@
-//! What can be read, all of it from the report (rest-api.md 3, 4, 5).
+//! Dispatches requests, and serves the read endpoints from the agent's report.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -16,7 +16,6 @@ use super::route::{Read, Route};
 use super::{AgentHandle, Server, access, health, probe};
 
 impl<D: AgentHandle> Server<D> {
-    /// From request to response; always there is one.
     pub(super) async fn respond(&self, peer: access::Peer, request: Request<Incoming>) -> Response<ResponseBody> {
         let version = request.version();
         let policy = self.policy();
@@ -74,7 +73,7 @@ impl<D: AgentHandle> Server<D> {
         }
     }
 
-    /// The code of a health check, and the body that goes with it.
+    /// The status code and body of a health check.
     fn health(&self, request: &Request<Incoming>) -> (StatusCode, Bytes) {
         let (report, now) = (self.agent.report(), self.agent.now());
         let view = StatusView::new(&report, now.mono);
@@ -84,7 +83,7 @@ impl<D: AgentHandle> Server<D> {
     }
 }
 
-/// A view that is too old would be a lie about the others; the original, too, answers nothing without the store.
+/// A stale view would misreport the other members, so it gives 503. Patroni also fails this request without the DCS.
 fn cluster(report: &Report, view: &StatusView) -> ApiResponse {
     match report.cluster.as_deref().filter(|_| view.is_fresh()) {
         Some(cluster) => {
@@ -112,7 +111,7 @@ fn config(report: &Report) -> ApiResponse {
     }
 }
 
-/// Before anything was read there is no topology yet, which is not the same as none.
+/// Before the first DCS read the response is `{}`. If the key is known not to exist, it is 502.
 fn failsafe(report: &Report) -> ApiResponse {
     let url = |(name, url): (&MemberName, &String)| (name.to_string(), url.as_str().into());
     match report.cluster.as_deref().map(|cluster| cluster.failsafe.as_ref()) {
@@ -122,8 +121,8 @@ fn failsafe(report: &Report) -> ApiResponse {
     }
 }
 
-/// The status document, printed once for as long as it stays true. What changes with time is part of the question, so
-/// a cached body is never older than what it says.
+/// Caches the serialized status document. The cache key includes the flags that change with time, so a cached body is
+/// never out of date.
 #[derive(Default)]
 pub(super) struct StatusCache {
     last: Mutex<Option<Rendered>>,

@@ -1,7 +1,7 @@
-//! Answers, and how they go over the wire (rest-api.md 1; docs/decisions/0003-http-keepalive.md).
+//! REST responses and their HTTP encoding.
 //!
-//! A client that speaks HTTP/1.0 gets what it always got: no length, the connection ends with the body, and bare
-//! status lines where only the code matters. One that speaks 1.1 also learns the length and may keep the connection.
+//! An HTTP/1.0 client gets what Patroni sends: no `Content-Length`, the connection closed after the body, and a bare
+//! status line where only the status matters. An HTTP/1.1 client also gets the length and may keep the connection open.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -19,7 +19,6 @@ use tamada_wire::{json, time};
 
 use super::policy::Policy;
 
-/// What is answered.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum ApiResponse {
     /// The status line and nothing else.
@@ -29,13 +28,13 @@ pub(super) enum ApiResponse {
         content_type: ContentType,
         body: Bytes,
     },
-    /// Consent of failsafe mode, with our WAL position.
+    /// A failsafe acknowledgement, with this member's WAL position.
     Accepted(Option<u64>),
-    /// 401 with the invitation to authenticate.
+    /// 401 with a `WWW-Authenticate` header.
     Unauthorized(&'static str),
-    /// The error page of the status.
+    /// The HTML error page for the status.
     ErrorPage(StatusCode),
-    /// Another answer with a `Tamada-Warning` header for each warning.
+    /// Another response, with a `Tamada-Warning` header for each warning.
     WithWarnings(Box<ApiResponse>, Vec<String>),
 }
 
@@ -52,7 +51,7 @@ fn warning_header(warning: &str) -> Option<HeaderValue> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum ContentType {
     Json,
-    /// Plain text, called HTML by the original.
+    /// Plain text, which Patroni labels as HTML.
     Text,
     Metrics,
 }
@@ -122,7 +121,7 @@ impl ApiResponse {
     }
 }
 
-/// In the original's order: server, date, what belongs to the endpoint, the type, and what the operator added.
+/// The headers in Patroni's order: `Server`, `Date`, the endpoint's own, `Content-Type`, the configured extra headers.
 fn normal_headers(
     content_type: ContentType,
     endpoint_header: Option<(HeaderName, HeaderValue)>,
@@ -150,7 +149,7 @@ fn page_headers(length: usize, policy: &Policy, date: HeaderValue) -> HeaderMap 
     headers
 }
 
-/// What a person sees who opens the wrong page; the command line looks for the words of 501.
+/// The HTML of an error page. `patronictl` and `tamadactl` match the text of 501, so it must not change.
 fn page(status: StatusCode) -> String {
     let (code, reason) = (status.as_u16(), status.canonical_reason().unwrap_or("Error"));
     let explanation = match code {
@@ -184,10 +183,10 @@ impl From<Reply> for ApiResponse {
     }
 }
 
-/// The whole body in one piece.
+/// A body that is sent in one frame.
 pub(super) struct ResponseBody {
     rest: Option<Bytes>,
-    /// Not towards HTTP/1.0: there the end of the connection is the end of the body.
+    /// False for HTTP/1.0, where closing the connection ends the body.
     sends_length: bool,
 }
 
@@ -209,7 +208,7 @@ impl Body for ResponseBody {
     }
 }
 
-/// The `Date` header, printed once per second.
+/// The `Date` header, formatted at most once per second.
 #[derive(Default)]
 pub(super) struct DateHeader {
     last: Mutex<Option<(i64, HeaderValue)>>,

@@ -1,4 +1,4 @@
-//! Which endpoint a request means (rest-api.md 1.1).
+//! Maps a method and path to an endpoint.
 
 use hyper::Method;
 
@@ -6,16 +6,16 @@ use hyper::Method;
 pub(super) enum Route {
     Read(Read),
     Write(Write),
-    /// HEAD and OPTIONS: the health check's code, nothing else.
+    /// HEAD and OPTIONS: only the status code of the health check.
     HealthStatusOnly,
     /// 501
     Unsupported,
 }
 
-/// Reading: free for all, answered from the report.
+/// Read endpoints need no authentication and are served from the report.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Read {
-    /// Also every path we do not know: load balancers may ask for anything, and get 503.
+    /// Also every unknown path, which gets 503 as in Patroni.
     Health,
     Liveness,
     Readiness,
@@ -27,7 +27,7 @@ pub(super) enum Read {
     Failsafe,
 }
 
-/// Changing something: needs the right to.
+/// Write endpoints are subject to access control.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Write {
     PatchConfig,
@@ -43,7 +43,7 @@ pub(super) enum Write {
 }
 
 impl Route {
-    /// By method and first segment of the path: `/patroni/x` is `/patroni`.
+    /// Only the method and the first path segment count: `/patroni/x` is `/patroni`.
     pub fn of(method: &Method, path: &str) -> Self {
         let segment = path.trim_start_matches('/').split('/').next().unwrap_or_default();
         let write = match (method.as_str(), segment) {

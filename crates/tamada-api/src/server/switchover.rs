@@ -1,7 +1,8 @@
-//! `POST /switchover` and `POST /failover` (rest-api.md 8): is it meant, is it possible, and how did it end.
+//! `POST /switchover` and `POST /failover`: validate the request, check the candidates, write the failover key, and
+//! wait for the outcome.
 //!
-//! The original looks at the store once per second for the outcome. We look at the reports as they come out, so the
-//! operator hears of the new leader when this member does.
+//! Patroni polls the DCS once per second for the outcome. This server watches the agent's reports, so it responds as
+//! soon as this member sees the new leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,11 +20,11 @@ use tracing::{info, warn};
 use super::response::ApiResponse;
 use super::{AgentHandle, Server, write};
 
-/// For a member to say whether it could take over.
+/// The timeout for a candidate's status response.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A reading of the store may lag a little behind our own write. The key's absence means something only when it was
-/// seen before, or in a reading that began this long after the write.
+/// A DCS read may lag behind this member's own write. A missing failover key therefore counts only if the key was seen
+/// before, or if the read began at least this long after the write.
 const READ_LAG: Duration = Duration::from_secs(1);
 
 impl<D: AgentHandle> Server<D> {
@@ -38,7 +39,7 @@ impl<D: AgentHandle> Server<D> {
         let (kind, request) = body.check(requested, report.pause, self.agent.now().wall)?;
         let immediate = request.scheduled_at.is_none();
         let cluster = report.cluster.clone().filter(|_| report.is_fresh(self.agent.now().mono));
-        // Without a view of the cluster nothing can be promised.
+        // The request cannot be checked without a recent view of the cluster.
         let cluster = cluster.ok_or(ApiResponse::ErrorPage(StatusCode::SERVICE_UNAVAILABLE))?;
         if immediate {
             self.check_feasible(kind, &request, &report, &cluster).await?;
@@ -90,7 +91,6 @@ impl<D: AgentHandle> Server<D> {
     }
 }
 
-/// What the body says.
 #[derive(Clone, PartialEq, Debug, Default)]
 struct RequestBody {
     leader: Option<MemberName>,
@@ -119,7 +119,7 @@ impl RequestBody {
         );
     }
 
-    /// What is wrong with the wish itself, in the original's order; else what it comes to.
+    /// Validates the body, reporting errors in Patroni's order.
     fn check(
         self,
         requested: FailoverKind,
@@ -155,7 +155,7 @@ impl RequestBody {
     }
 }
 
-/// Who could take over, by what the cluster's keys say; else why nobody can (rest-api.md 8.1).
+/// The candidates according to the DCS keys, with their API URLs, or the reason why there is none.
 fn candidates(
     kind: FailoverKind,
     request: &FailoverRequest,
@@ -190,7 +190,7 @@ fn candidates(
     Ok(with_url)
 }
 
-/// Why a member can not take over, in the words that follow "Member x is"; `None` if it can (ha-loop.md 12.10).
+/// Why a member cannot be promoted, as the words after "Member x is"; `None` if it can.
 fn ineligibility(answer: &PeerResponse, no_leader: bool) -> Option<&'static str> {
     match answer {
         PeerResponse::Unreachable { .. } | PeerResponse::WithoutWal { .. } | PeerResponse::Starting => {
@@ -202,7 +202,7 @@ fn ineligibility(answer: &PeerResponse, no_leader: bool) -> Option<&'static str>
     }
 }
 
-/// A request that was written and whose end is awaited (rest-api.md 8.2).
+/// A request that is in the failover key and has no outcome yet.
 struct PendingRequest {
     kind: FailoverKind,
     old_leader: Option<MemberName>,
@@ -210,12 +210,12 @@ struct PendingRequest {
     limit: Duration,
 }
 
-/// What a report says about it.
+/// What one report says about the request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Outcome {
     Pending,
     NewLeader(MemberName),
-    /// The request is gone and the leader is the same.
+    /// The failover key is gone and the leader is unchanged.
     Withdrawn,
 }
 
@@ -230,7 +230,7 @@ impl PendingRequest {
         ApiResponse::text(status, text)
     }
 
-    /// `None` if there will be no more reports.
+    /// Returns `None` if the agent publishes no more reports.
     async fn wait_for_outcome(&self, reports: &mut watch::Receiver<Arc<Report>>, written_at: Mono) -> Option<Outcome> {
         let mut was_seen = false;
         loop {
@@ -408,7 +408,7 @@ mod tests {
         let no_watchdog = PeerStatus { watchdog_failed: true, ..PeerStatus::default() };
         assert_eq!(ineligibility(&peer(no_watchdog), false), Some("not watchdog capable"));
         assert_eq!(ineligibility(&peer(PeerStatus::default()), false), None);
-        // Whose data is of no use may be chosen if nobody leads.
+        // A member that is waiting to be reinitialized may be named only while there is no leader.
         let refusal = Some("not allowed to promote");
         for (value, no_leader, expected) in [
             (json!(true), false, refusal),
@@ -425,7 +425,7 @@ mod tests {
         PendingRequest { kind, old_leader: Some("a".into()), candidate: candidate.map(MemberName::from), limit }
     }
 
-    /// A reading of the store this long after the write.
+    /// A report of a DCS read that began `after` the write.
     fn read(leader: Option<&str>, has_request: bool, after: Duration) -> Report {
         let mut cluster = fixture::three_members();
         cluster.leader = cluster.leader.map(|known| tamada_model::Versioned {

@@ -1,7 +1,7 @@
-//! What operators order: configuration, reload, restart, reinitialize (rest-api.md 6, 7, 9); and what a primary without
-//! the store asks (10).
+//! The write endpoints: `/config`, `/reload`, `/restart`, `/reinitialize` and `/failsafe`.
 //!
-//! Here the form is checked; whether it can be done now is for the agent to say, and its words go out unchanged.
+//! This module validates the request body. The agent decides whether the request can be carried out, and its reply is
+//! returned unchanged.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use super::response::ApiResponse;
 use super::route::Write;
 use super::{AgentHandle, Server};
 
-/// The agent has deadlines of its own, all of them shorter. Only an agent that hangs is cut off here.
+/// The agent's own timeouts are all shorter, so this one expires only if the agent hangs.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl<D: AgentHandle> Server<D> {
@@ -70,7 +70,7 @@ impl<D: AgentHandle> Server<D> {
         }
     }
 
-    /// An immediate restart is answered when it is over, however long PostgreSQL takes to stop.
+    /// The response to an immediate restart has no timeout: it is sent when the restart has ended.
     async fn restart(&self, fields: &Document) -> Result<ApiResponse, ApiResponse> {
         match parse_restart(fields, self.agent.now().wall)? {
             (conditions, None) => Ok(self.agent.submit(Request::Restart(conditions)).await.into()),
@@ -83,7 +83,7 @@ impl<D: AgentHandle> Server<D> {
     }
 }
 
-/// Keys are judged in the order given; the first that is wrong answers (rest-api.md 7).
+/// Validates the keys in the order given, and reports the first invalid one.
 fn parse_restart(fields: &Document, now: Wall) -> Result<(RestartConditions, Option<Schedule>), ApiResponse> {
     let mut conditions = RestartConditions::default();
     let mut at = None;
@@ -104,7 +104,7 @@ fn bad_request(text: impl Into<String>) -> ApiResponse {
     ApiResponse::text(StatusCode::BAD_REQUEST, text)
 }
 
-/// A timestamp with a zone, not in the past.
+/// Accepts a timestamp that has a time zone and is not in the past.
 pub(super) fn schedule(value: &Value, action: &str, now: Wall) -> Result<Schedule, ApiResponse> {
     let unprocessable = |text: String| ApiResponse::text(StatusCode::UNPROCESSABLE_ENTITY, text);
     match value.as_str().map(time::parse) {
@@ -130,7 +130,7 @@ fn role(value: &Value) -> Result<Role, ApiResponse> {
     }
 }
 
-/// `X.Y` from 10 on, `X.Y.Z` for all.
+/// Accepts `X.Y.Z`, and `X.Y` for version 10 and later.
 fn postgres_version(value: &Value) -> Result<String, ApiResponse> {
     let text = scalar_text(value);
     let parts: Option<Vec<u32>> = text.split('.').map(|part| part.trim().parse().ok()).collect();
@@ -148,7 +148,7 @@ fn seconds(value: &Value) -> Result<u64, ApiResponse> {
     seconds.ok_or_else(|| bad_request("Timeout should be a positive number of seconds"))
 }
 
-/// The documentation of the original spells `from-leader`, its code `from_leader`; both are understood.
+/// Patroni's documentation spells the key `from-leader` and its code `from_leader`, so both are accepted.
 fn reinitialize(fields: &Document) -> Reinitialize {
     let on = |key: &str| fields.get(key).and_then(boolean).unwrap_or(false);
     Reinitialize { force: on("force"), from_leader: on("from_leader") || on("from-leader") }

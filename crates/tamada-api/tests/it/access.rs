@@ -1,4 +1,4 @@
-//! Who may change something (rest-api.md 1.2).
+//! Access control for write endpoints.
 
 use std::sync::Arc;
 
@@ -37,7 +37,7 @@ async fn writes_require_the_password() {
     assert!(response.ends_with("\r\n\r\nreload scheduled"), "{response}");
 }
 
-/// What never reaches the agent: `POST /failsafe` is answered with 502 to whoever is let in, half a document with 400.
+/// These requests never reach the agent: an admitted `POST /failsafe` gets 502, and a truncated JSON body gets 400.
 async fn post_failsafe(report: Report, allowlist: &[&str], include_members: bool) -> String {
     call_with_allowlist(report, allowlist, include_members, ("POST", "/failsafe", "{}")).await
 }

@@ -1,4 +1,4 @@
-//! The exact bytes of answers (rest-api.md 1; docs/decisions/0003-http-keepalive.md).
+//! The exact bytes of responses.
 
 use std::time::Duration;
 

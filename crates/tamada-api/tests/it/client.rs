@@ -1,4 +1,4 @@
-//! The client, against members and against things that are not.
+//! The client, against real servers and misbehaving ones.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use tokio::net::TcpListener;
 
 use crate::harness::{TIMEOUT, start};
 
-/// A port at which one client is answered with these bytes; what it asked comes back.
+/// A server that responds to one client with these bytes. The task returns the request that it received.
 async fn one_shot_server(bytes: &'static str) -> (String, tokio::task::JoinHandle<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let url = format!("http://{}/patroni", listener.local_addr().expect("it is bound"));
@@ -31,7 +31,7 @@ async fn one_shot_server(bytes: &'static str) -> (String, tokio::task::JoinHandl
     (url, pending)
 }
 
-/// A port where connections are accepted by the system and by nobody else.
+/// A port where the kernel accepts connections and nothing reads them.
 fn unresponsive_server() -> (String, std::net::TcpListener) {
     let listener = std::net::TcpListener::bind(("127.0.0.1", free_port())).expect("a free port");
     (format!("http://{}/patroni", listener.local_addr().expect("it is bound")), listener)
@@ -40,7 +40,7 @@ fn unresponsive_server() -> (String, std::net::TcpListener) {
 fn with_password() -> Client {
     let client = Client::default();
     let authentication = Some(BasicAuth { username: "u".into(), password: Secret::new("p") });
-    // As after a reload: whoever has a clone goes by that.
+    // Configuring a clone, as a reload does, must change this client too.
     client.clone().configure(&CtlConfig { authentication, ..CtlConfig::default() });
     client
 }
@@ -138,7 +138,7 @@ async fn failsafe_requests_go_to_all_members() {
     assert!(matches!(answers[&"c".into()], FailsafeResponse::Refused { .. }));
 }
 
-/// Who, and whether it answered as a standby.
+/// The next member, and whether it responded as a standby.
 async fn next(pending: &mut PeerRequests) -> Option<(MemberName, bool)> {
     let (name, answer) = pending.next().await?;
     let answered = match answer {

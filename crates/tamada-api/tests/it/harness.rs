@@ -1,4 +1,4 @@
-//! A running server with a desk that the test sits behind.
+//! A running server whose agent is played by the test.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -13,10 +13,10 @@ use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
-/// For whatever should happen at once, on a busy machine.
+/// The timeout for anything that should happen at once. It is long because the machine may be busy.
 pub const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A request that waits for its answer.
+/// A request to the agent, and the channel for its reply.
 pub type PendingRequest = (Request, oneshot::Sender<Reply>);
 
 #[derive(Clone)]
@@ -50,7 +50,7 @@ impl AgentHandle for FakeAgent {
     }
 }
 
-/// The server, and the agent's side of its desk.
+/// The server, and the agent's side of its handle.
 pub struct TestServer {
     pub address: SocketAddr,
     pub config: watch::Sender<Arc<RestApiConfig>>,
@@ -92,7 +92,7 @@ impl TestServer {
         now.mono = now.mono + time;
     }
 
-    /// Sends these bytes, and returns all that comes until the server closes.
+    /// Sends these bytes, and returns everything received until the server closes the connection.
     pub async fn send(&self, bytes: impl AsRef<[u8]>) -> String {
         let exchange = async {
             let mut stream = TcpStream::connect(self.address).await?;
@@ -106,7 +106,7 @@ impl TestServer {
         self.send(format!("GET {path} HTTP/1.0\r\n\r\n")).await
     }
 
-    /// With a JSON body; the answer's code and body.
+    /// Sends a JSON body, and returns the response's status and body.
     pub async fn call(&self, method: &str, path: &str, body: &str) -> String {
         self.call_with(method, path, "", body).await
     }
@@ -118,7 +118,7 @@ impl TestServer {
         summary(&response)
     }
 
-    /// The next request for the agent, answered with `reply`.
+    /// Takes the next request to the agent and replies to it.
     pub async fn reply_to_next(&mut self, reply: Reply) -> Request {
         let (request, response) =
             timeout(TIMEOUT, self.requests.recv()).await.expect("a request").expect("a running server");
@@ -127,7 +127,7 @@ impl TestServer {
     }
 }
 
-/// `200 body` of a whole answer; of pages only `409 page`.
+/// Shortens a response to `200 body`, and an error page to `409 page`.
 pub fn summary(response: &str) -> String {
     let code = response.split(' ').nth(1).unwrap_or_default();
     let (head, body) = response.split_once("\r\n\r\n").unwrap_or((response, ""));

@@ -1,4 +1,4 @@
-//! The socket: taken, moved, unknown.
+//! Binding the socket, and moving it on reload.
 
 use tamada_api::server::Listener;
 use tamada_model::RestApiConfig;

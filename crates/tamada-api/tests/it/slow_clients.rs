@@ -1,4 +1,4 @@
-//! Clients that say nothing, or too slowly.
+//! Clients that send nothing, or send too slowly.
 
 use std::time::Duration;
 
@@ -15,14 +15,14 @@ async fn idle_clients_do_not_delay_health_checks() {
     let mut idle = Vec::new();
     for i in 0..200 {
         let mut stream = TcpStream::connect(server.address).await.expect("a connection");
-        // Some never speak, some stop in the middle of a request.
+        // Half of the clients send nothing, and half stop in the middle of a request.
         if i % 2 == 0 {
             stream.write_all(b"GET /primary HTTP/1.0\r\nHos").await.expect("it is open");
         }
         idle.push(stream);
     }
     for path in ["/primary", "/health", "/patroni"] {
-        // The silent are sent away after ten seconds.
+        // Idle clients are closed after ten seconds; the response must come well before that.
         let response = timeout(Duration::from_secs(5), server.get(path)).await.expect("nobody has to wait for that");
         assert!(response.starts_with("HTTP/1.0 200 "), "{path}: {response}");
     }

@@ -1,4 +1,4 @@
-//! Switchover and failover from the request to its end, with peers that answer (rest-api.md 8).
+//! Switchover and failover from request to outcome, with real peer servers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use crate::harness::{TIMEOUT, TestServer, start, summary};
 
-/// a leads; b is a peer at the given address.
+/// `a` is the leader, and `b` is the given peer.
 fn cluster(peer: &TestServer) -> Cluster {
     let url = format!("http://{}/patroni", peer.address);
     fixture::cluster(&[
@@ -47,7 +47,7 @@ fn written(request: Request) -> FailoverRequest {
     }
 }
 
-/// The report that the agent would publish after reading this.
+/// The report that the agent would publish after reading this state from the DCS.
 fn report_after_read(
     mut cluster: Cluster,
     leader: Option<&str>,

@@ -1,4 +1,4 @@
-//! Orders: the form of their bodies, and their way to the agent and back (rest-api.md 1.4, 6, 7, 9).
+//! Write endpoints: body validation, and the path to the agent and back.
 
 use serde_json::json;
 use tamada_model::{Lsn, Reinitialize, Reply, Report, Request, RestartConditions};
@@ -6,7 +6,7 @@ use tamada_wire::fixture;
 
 use crate::harness::{TestServer, start};
 
-/// Sends the request and lets the agent answer; what the agent got and what came back.
+/// Sends a request and replies as the agent. Returns what the agent received and what the client received.
 async fn round_trip(server: &mut TestServer, method: &str, path: &str, body: &str, reply: Reply) -> (Request, String) {
     let length = body.len();
     let request = format!("{method} {path} HTTP/1.0\r\nContent-Length: {length}\r\n\r\n{body}");
@@ -92,7 +92,7 @@ async fn an_oversized_body_is_refused() {
     let server = start(fixture::leader());
     let body = format!("{{\"x\": \"{}\"}}", "y".repeat(1024 * 1024));
     let head = format!("PATCH /config HTTP/1.0\r\nContent-Length: {}\r\n\r\n", body.len());
-    // The server answers as soon as it has read too much; the rest may meet a closed door.
+    // The server responds and closes as soon as the limit is exceeded, so writing the rest may fail.
     let mut stream = tokio::net::TcpStream::connect(server.address).await.expect("a connection");
     tokio::io::AsyncWriteExt::write_all(&mut stream, head.as_bytes()).await.expect("it is open");
     let _ = tokio::io::AsyncWriteExt::write_all(&mut stream, body.as_bytes()).await;

@@ -1,5 +1,4 @@
-//! `demote-cluster` and `promote-cluster`: the whole cluster follows another one from now on, or leads itself again
-//! (ctl.md 6.4).
+//! `demote-cluster` and `promote-cluster`: turn a cluster into a standby cluster, and back.
 
 use std::time::Duration;
 
@@ -17,7 +16,7 @@ use crate::members::{self, Columns, NamedCluster};
 use crate::outcome::describe_call_error;
 use crate::selection;
 
-/// The member that is asked reads the configuration and writes it: each may take `retry_timeout`, 10 s by default.
+/// The member reads the configuration and then writes it. Each step may take `retry_timeout`, 10 s by default.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -42,7 +41,7 @@ impl Action {
         }
     }
 
-    /// Of the leader, in the end.
+    /// The role that the leader has afterwards.
     fn role(self) -> Role {
         match self {
             Action::Demote => Role::StandbyLeader,
@@ -106,7 +105,7 @@ async fn configure(ctx: &Context, named: &NamedCluster, leader: &MemberName, pat
     }
 }
 
-/// Until it is done, however long that takes: a former primary may have to be rewound. Each second tells how it stands.
+/// Prints the progress every second. There is no timeout, because the former primary may have to be rewound.
 async fn wait(
     ctx: &mut Context,
     before: &NamedCluster,
@@ -125,7 +124,7 @@ async fn wait(
     }
 }
 
-/// A cluster that was demoted wants its former leader back, too.
+/// A demotion is complete only when the former leader runs again too.
 fn is_done(cluster: &Cluster, former: &MemberName, action: Action) -> bool {
     let runs = |member: Option<&Member>| member.is_some_and(Member::is_running);
     let leader_is_ready = runs(cluster.leader_member()) && role(cluster) == Some(action.role());

@@ -1,4 +1,4 @@
-//! `dsn`: where to connect (ctl.md 3).
+//! `dsn`: prints the host and port of a member.
 
 use tamada_model::{Member, MemberName};
 

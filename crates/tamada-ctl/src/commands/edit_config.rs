@@ -1,6 +1,6 @@
-//! `edit-config`: changes the dynamic configuration, by options, from files, or in an editor (ctl.md 6.1).
+//! `edit-config`: changes the dynamic configuration with options, from files, or in an editor.
 //!
-//! The result replaces exactly the value that was read: if somebody else changes it meanwhile, nothing is written.
+//! The write is a compare-and-swap: if the key changed after it was read, nothing is written.
 
 mod change;
 mod diff;
@@ -29,7 +29,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let Some(before) = named.cluster.config.as_ref() else {
         return Err(Failure::Command(format!("The config key does not exist in the cluster {scope}")));
     };
-    // The record of last valid values is not the operator's to edit: it is worked out below.
+    // The last valid values are hidden from the operator; `review_change` computes them again below.
     let mut written = (*before.value).clone();
     written.shift_remove(LAST_VALID);
     let after = changed(ctx, args, &scope, &written).await?;
@@ -56,7 +56,7 @@ fn warn(ctx: &mut Context, warnings: &[String]) {
     warnings.iter().for_each(|warning| ctx.console.print_error(&format!("Warning: {warning}")));
 }
 
-/// Replaced, then merged, then single settings; or, if none is given, what comes back from the editor.
+/// Applies `--replace`, then `--apply`, then `-s` and `-p`. Without any of them, opens the editor.
 async fn changed(ctx: &mut Context, args: &Args, scope: &str, before: &Document) -> Result<Document, Failure> {
     let settings = change::settings(&args.texts(&SET), &args.texts(&PG))?;
     if settings.is_empty() && args.text(&APPLY).is_none() && args.text(&REPLACE).is_none() {
@@ -98,7 +98,7 @@ fn read_file(file: &Path) -> Result<String, Failure> {
     })
 }
 
-/// Configuration is a mapping; a text of anything else is a slip of somebody's.
+/// Parses YAML that must be a mapping.
 fn mapping(text: &str) -> Result<Document, String> {
     match yaml::parse(text).map_err(|error| error.to_string())? {
         Value::Object(document) => Ok(document),
@@ -119,7 +119,7 @@ async fn show_difference(ctx: &mut Context, before: &Document, after: &Document)
     Ok(())
 }
 
-/// Who feeds us through standard input cannot answer questions as well.
+/// If the input came from standard input, there is no way to prompt, so `--force` is required.
 async fn confirm(ctx: &mut Context, args: &Args) -> Result<Confirmation, Failure> {
     if args.flag(&FORCE) {
         return Ok(Confirmation::Yes);

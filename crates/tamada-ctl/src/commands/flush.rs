@@ -1,4 +1,4 @@
-//! `flush`: drops what is scheduled (ctl.md 4.4).
+//! `flush`: cancels scheduled restarts or a scheduled switchover.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::selection::{self, Selection, choose_by_role, join_names};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
-    // The grammar knows two targets.
+    // The parser accepts only `restart` and `switchover`.
     match args.argument(2) {
         Some("restart") => flush_restarts(ctx, args).await,
         Some(_) | None => flush_switchover(ctx, args).await,
@@ -73,7 +73,7 @@ async fn flush_switchover(ctx: &mut Context, args: &Args) -> Result<(), Failure>
     clear_in_dcs(ctx, &named).await
 }
 
-/// Members that can be asked; whoever leads knows best.
+/// The members that have an `api_url`, the leader first.
 pub fn leader_first(named: &NamedCluster) -> impl Iterator<Item = (&MemberName, &Member)> {
     let leader = named.cluster.leader_name();
     let (first, others): (Vec<_>, Vec<_>) = named.cluster.members.iter().partition(|(name, _)| Some(*name) == leader);

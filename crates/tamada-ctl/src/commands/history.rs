@@ -1,4 +1,4 @@
-//! `history`: the past promotions (ctl.md 3).
+//! `history`: prints the past promotions.
 
 use serde_json::Value;
 use tamada_wire::rest::history_document;
@@ -23,7 +23,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Entries of promotions that the cluster has not seen are short.
+/// An entry has no timestamp and new leader if the promotion happened outside the cluster.
 fn padded(entry: &[Value]) -> Vec<Value> {
     (0..COLUMNS.len()).map(|i| entry.get(i).cloned().unwrap_or_else(|| Value::String(String::new()))).collect()
 }

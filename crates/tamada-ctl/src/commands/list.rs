@@ -1,4 +1,4 @@
-//! `list` and `topology`: the members of clusters, once or again and again (ctl.md 3).
+//! `list` and `topology`: print the members of clusters, once or repeatedly.
 
 use std::time::Duration;
 
@@ -43,7 +43,7 @@ async fn show_clusters(ctx: &mut Context, args: &Args, format: Format, columns: 
     }
 }
 
-/// `None`: show once.
+/// The interval of `-w` or `-W`; `None` to print once.
 pub fn interval(args: &Args) -> Option<Duration> {
     match args.float(&WATCH) {
         Some(seconds) if seconds > 0.0 => Duration::try_from_secs_f64(seconds).ok(),

@@ -1,4 +1,4 @@
-//! One file per command.
+//! Dispatches to the commands, each of which has its own file.
 
 mod cluster_role;
 mod dsn;
@@ -21,7 +21,6 @@ use crate::cli::{Args, CommandSpec};
 use crate::context::Context;
 use crate::failure::Failure;
 
-/// Runs the command that the grammar has recognised.
 pub async fn run(ctx: &mut Context, command: &CommandSpec, args: &Args) -> Result<(), Failure> {
     match command.name {
         "demote-cluster" => cluster_role::demote(ctx, args).await,

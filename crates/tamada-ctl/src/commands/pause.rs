@@ -1,4 +1,4 @@
-//! `pause` and `resume`: automatic failover off and on (ctl.md 6.2).
+//! `pause` and `resume`: turn automatic failover off and on.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::failure::Failure;
 use crate::members::NamedCluster;
 use crate::selection::join_names;
 
-/// Writing the configuration is one write to the store for the member that is asked.
+/// The member needs one DCS write to change the configuration.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -77,7 +77,7 @@ pub async fn run(ctx: &mut Context, args: &Args, action: Action) -> Result<(), F
     Err(Failure::command("Can not find accessible cluster member"))
 }
 
-/// One member's answer speaks for all.
+/// Reports the first response. The configuration is shared, so no other member is tried.
 async fn report(
     ctx: &mut Context,
     args: &Args,
@@ -103,7 +103,7 @@ fn print_success(ctx: &mut Context, action: Action) {
     ctx.console.print(format_args!("Success: cluster management is {}", action.done()));
 }
 
-/// Until every member that was there before shows it in its key, for little more than `loop_wait`.
+/// Waits a little longer than `loop_wait` for all members to publish the new state in their member keys.
 async fn wait_for_all(ctx: &mut Context, before: &NamedCluster, action: Action) -> Result<(), Failure> {
     let verb = action.verb();
     ctx.console.print(format_args!("'{verb}' request sent, waiting until it is recognized by all nodes"));
@@ -117,7 +117,8 @@ async fn wait_for_all(ctx: &mut Context, before: &NamedCluster, action: Action) 
             print_success(ctx, action);
             return Ok(());
         }
-        // A member whose key does not change may be dead, but it may also hang and still act on the old state.
+        // This is a failure: a member whose key does not change may be dead, but it may also be hung and still act on
+        // the old state.
         if expired {
             let behind = join_names(&behind);
             ctx.console.print(format_args!("{behind} members didn't recognized pause state after {loop_wait} seconds"));
@@ -127,7 +128,7 @@ async fn wait_for_all(ctx: &mut Context, before: &NamedCluster, action: Action) 
     }
 }
 
-/// Members of before that do not show the new state yet.
+/// The members from before the request that have not published the new state yet.
 fn behind(before: &NamedCluster, now: &NamedCluster, action: Action) -> Vec<MemberName> {
     let was_there = |name| before.cluster.members.get(name).is_some_and(|member| member.api_url.is_some());
     let members =

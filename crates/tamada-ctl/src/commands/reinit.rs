@@ -1,4 +1,4 @@
-//! `reinit`: replicas throw their data away and copy it anew (ctl.md 4.3).
+//! `reinit`: replicas delete their data directory and take a new base backup.
 
 mod wait;
 
@@ -17,7 +17,7 @@ use crate::outcome::Outcomes;
 use crate::roles::RoleFilter;
 use crate::selection::{self, Selection, choose, join_names};
 
-/// The member starts the copy and answers; with force it cancels what runs first.
+/// The member responds once it has started. With `force`, it first cancels its running job.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
@@ -63,7 +63,7 @@ enum Started {
     No,
 }
 
-/// A member busy with something else may be told to drop that.
+/// If the member is busy with another job, offers to cancel that job.
 async fn reinitialize(
     ctx: &mut Context,
     args: &Args,

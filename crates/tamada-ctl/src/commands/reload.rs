@@ -1,4 +1,4 @@
-//! `reload`: members read their configuration again (ctl.md 4.1).
+//! `reload`: members read their configuration again.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::members::NamedCluster;
 use crate::outcome::Outcomes;
 use crate::selection::{self, Selection, choose_by_role, join_names};
 
-/// The member only notes the request.
+/// The member responds at once and reloads later.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
@@ -36,7 +36,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     outcomes.finish()
 }
 
-/// As the dynamic configuration has it.
+/// `loop_wait` of the dynamic configuration, in seconds.
 pub fn loop_wait(named: &NamedCluster) -> u64 {
     named.config_in_force().get("loop_wait").and_then(Value::as_u64).unwrap_or(10)
 }

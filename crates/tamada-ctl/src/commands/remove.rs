@@ -1,4 +1,4 @@
-//! `remove`: deletes what the store knows of a cluster, after three questions (ctl.md 6.3).
+//! `remove`: deletes a cluster's keys from the DCS, after up to three confirmations.
 
 use crate::cli::{Args, GROUP};
 use crate::context::{Context, require_done};

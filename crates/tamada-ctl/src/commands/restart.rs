@@ -1,4 +1,4 @@
-//! `restart`: PostgreSQL of some members, now or later, under conditions (ctl.md 4.2).
+//! `restart`: restarts PostgreSQL on members, now or at a scheduled time, optionally under conditions.
 
 use std::time::Duration;
 
@@ -15,9 +15,9 @@ use crate::members::NamedCluster;
 use crate::outcome::Outcomes;
 use crate::selection::{self, Selection, choose_by_role, join_names};
 
-/// Dropping a schedule is only a note for the member.
+/// Cancelling a scheduled restart takes the member no time.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
-/// Stopping may take long: a checkpoint of much memory to slow disks. This comes on top of the start's own limit.
+/// The shutdown checkpoint may take long on slow disks. This time is added to the start timeout.
 const STOP_TIMEOUT: Duration = Duration::from_secs(900);
 const START_TIMEOUT: Duration = Duration::from_secs(300);
 /// The response of a member that `--pending` or `--pg-version` excludes. It keeps running, so that is not a failure.
@@ -41,7 +41,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     restart_each(ctx, args, &named, &chosen, &body).await
 }
 
-/// Any one will do, so the microseconds of the clock are chance enough.
+/// The clock's microseconds are random enough for this.
 fn pick_one(mut members: Vec<MemberName>) -> Vec<MemberName> {
     let random = std::time::UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.subsec_micros()) as usize;
     let at = random % members.len().max(1);
@@ -78,7 +78,7 @@ async fn confirm(ctx: &mut Context, args: &Args, chosen: &[MemberName], when: &W
     selection::confirm(ctx, args, &question, refusal).await
 }
 
-/// Empty: whatever version runs.
+/// An empty result means no version condition.
 async fn ask_version(ctx: &mut Context, args: &Args) -> Result<String, Failure> {
     let version = match args.text(&PG_VERSION) {
         Some(version) => version.to_owned(),
@@ -91,7 +91,7 @@ async fn ask_version(ctx: &mut Context, args: &Args) -> Result<String, Failure> 
     check_version(&version).map(|()| version)
 }
 
-/// As REST checks it (rest-api.md 7).
+/// The same check as in the REST API.
 fn check_version(version: &str) -> Result<(), Failure> {
     if version.is_empty() {
         return Ok(());
@@ -170,7 +170,7 @@ fn restarted_or_skipped(response: &Heard) -> bool {
     matches!(response.status, 200 | 202) || response.text() == CONDITIONS_NOT_MET
 }
 
-/// A new schedule replaces the old one; only trouble is worth a line.
+/// Cancels the old schedule before a new one is set. Prints only failures.
 async fn cancel_scheduled_restart(ctx: &mut Context, named: &NamedCluster, name: &MemberName) -> Result<(), Failure> {
     let mut outcomes = Outcomes::of("flush scheduled restart");
     let request = Request { method: Method::DELETE, path: "/restart", body: None, timeout: FLUSH_TIMEOUT };
@@ -182,7 +182,7 @@ async fn cancel_scheduled_restart(ctx: &mut Context, named: &NamedCluster, name:
     Ok(())
 }
 
-/// The member answers when it is up again, or has given up.
+/// The member responds only when PostgreSQL is up again or has failed to start.
 fn request_timeout(args: &Args, named: &NamedCluster) -> Duration {
     let configured = || named.config_in_force().get("primary_start_timeout").and_then(Value::as_u64);
     let wanted = args.text(&TIMEOUT).and_then(|text| units::integer(text, Some("s")));

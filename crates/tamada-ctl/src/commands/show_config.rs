@@ -1,4 +1,4 @@
-//! `show-config`: the dynamic configuration as YAML (ctl.md 3).
+//! `show-config`: prints the dynamic configuration as YAML.
 
 use serde_json::Value;
 use tamada_config::yaml;

@@ -1,7 +1,7 @@
-//! `switchover` and `failover`: another member becomes leader (ctl.md 5).
+//! `switchover` and `failover`: make another member the leader.
 //!
-//! First all questions and checks, then one request to the leader (without one, to the candidate). If the request
-//! cannot be made, the wish is written into the store, where the leader finds it.
+//! After all prompts and checks, one request goes to the leader, or to the candidate if there is no leader. If that
+//! request gets no response, the failover key is written to the DCS directly.
 
 use std::time::Duration;
 
@@ -48,10 +48,10 @@ impl Action {
     }
 }
 
-/// What the operator has settled on.
+/// What the operator chose, by options or at the prompts.
 struct Plan {
     action: Action,
-    /// Only a switchover names it.
+    /// Set only for a switchover.
     leader: Option<MemberName>,
     candidate: Option<MemberName>,
     when: When,
@@ -64,7 +64,7 @@ pub async fn run(ctx: &mut Context, args: &Args, action: Action) -> Result<(), F
     execute(ctx, &named, &plan).await
 }
 
-/// With Citus and no group told, the group is asked for.
+/// With Citus configured and no `--group`, prompts for the group.
 async fn read_group(ctx: &mut Context, args: &Args) -> Result<NamedCluster, Failure> {
     let scope = ctx.scope(args.argument(0))?;
     let group = match ctx.group(args) {
@@ -141,7 +141,7 @@ async fn choose_candidate(
     Ok(Some(candidate))
 }
 
-/// Everybody else who may become leader.
+/// All members other than the leader whose tags allow promotion.
 fn candidates(cluster: &Cluster) -> Vec<MemberName> {
     let no_leader = cluster.is_unlocked();
     let eligible = cluster
@@ -164,7 +164,7 @@ fn check_candidate(named: &NamedCluster, candidate: &MemberName, eligible: &[Mem
     Ok(())
 }
 
-/// Might lack commits that synchronous replication has promised to keep.
+/// Whether synchronous mode is active and the candidate is not in `/sync`, so that it may lack acknowledged commits.
 fn is_asynchronous(named: &NamedCluster, candidate: &MemberName) -> bool {
     let sync = named.cluster.sync.as_ref().map(|sync| &sync.value).filter(|sync| sync.leader.is_some());
     let listed = |name: &MemberName| name.as_str().eq_ignore_ascii_case(candidate.as_str());
@@ -230,11 +230,11 @@ async fn request(ctx: &Context, named: &NamedCluster, plan: &Plan) -> Result<Hea
     let member = target.and_then(|name| cluster.members.get(name));
     let member = member.ok_or_else(|| CallError::Impossible("the member to ask has no key".to_owned()))?;
     let body = body(plan);
-    // The member itself waits twice ten seconds or loop_wait for the outcome (rest-api.md 8.2).
+    // The member waits up to twice `max(loop_wait, 10 s)` for the outcome.
     let timeout = Duration::from_secs(2 * loop_wait(named).max(10) + 20);
     let call = |path| Request { method: Method::POST, path, body: Some(&body), timeout };
     let response = ctx.call(member, call(plan.action.path())).await?;
-    // Members of old versions know only one of the two.
+    // Old Patroni versions have `/failover` but no `/switchover`.
     let unsupported = response.status == 501 && response.text().contains("Server does not support this operation");
     if unsupported && plan.action == Action::Switchover {
         return ctx.call(member, call("/failover")).await;

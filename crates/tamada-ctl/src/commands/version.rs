@@ -1,4 +1,4 @@
-//! `version`: ours, and what each member runs (ctl.md 3).
+//! `version`: prints the version of this tool and of each member.
 
 use std::time::Duration;
 
@@ -11,11 +11,11 @@ use crate::cli::Args;
 use crate::context::{Context, Request};
 use crate::failure::Failure;
 
-/// A member answers this at once or is in trouble.
+/// A healthy member responds at once.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
-    // `tamada ctl` is the same tool by another road.
+    // `tamada ctl` reports itself as `tamadactl`.
     let name = if ctx.prog == "patronictl" { "patronictl" } else { "tamadactl" };
     ctx.console.print(format_args!("{name} version {}", env!("CARGO_PKG_VERSION")));
     let Some(scope) = args.argument(0) else { return Ok(()) };

@@ -1,6 +1,6 @@
-//! The lines of a scene.
+//! Parses a text case.
 
-/// One instruction of a scene, in the scene's own words and as we understand it.
+/// One instruction of a case.
 pub enum Line {
     Comment,
     /// A line of the configuration file.
@@ -24,7 +24,7 @@ pub enum Line {
     },
 }
 
-/// Instructions with their text; what was recorded before is left out.
+/// Returns each instruction with its source text. Recorded output is skipped.
 pub fn parse(text: &str) -> Vec<(String, Line)> {
     let mut lines = text.lines().peekable();
     let mut parsed = Vec::new();
@@ -73,7 +73,7 @@ fn reply(text: &str) -> Line {
     Line::Reply { method, path, status: next().parse().expect("a status"), text: next() }
 }
 
-/// As a shell splits them: blanks separate, quotes keep together.
+/// Splits like a shell: at spaces, except inside quotes.
 fn words(text: &str) -> Vec<String> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;

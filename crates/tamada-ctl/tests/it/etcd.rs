@@ -1,4 +1,4 @@
-//! Debian's etcd as a child process, and keys written past every layer of ours.
+//! Runs Debian's etcd as a child process, and reads and writes keys without Tamada's DCS code.
 
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -26,7 +26,7 @@ impl Etcd {
     pub fn start() -> Self {
         assert!(PathBuf::from(BINARY).exists(), "{BINARY} is missing: install the package etcd-server");
         let (port, peer_port) = (free_port(), free_port());
-        // In memory if possible: a slow disk is not what we test.
+        // Use a memory file system if there is one, so that a slow disk cannot fail the tests.
         let memory = PathBuf::from("/dev/shm");
         let base = if memory.is_dir() { memory } else { std::env::temp_dir() };
         let directory = base.join(format!("tamada-ctl-{}-{port}", std::process::id()));
@@ -84,7 +84,7 @@ impl Etcd {
 
 impl Drop for Etcd {
     fn drop(&mut self) {
-        // Already gone is as good as stopped.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
         let _ = std::fs::remove_dir_all(&self.directory);

@@ -1,8 +1,8 @@
-//! The commands against a real etcd, with keys written directly, and scripted members.
+//! Runs the commands against a real etcd and scripted members.
 //!
-//! Each file under `tests/scenes` is one scene (see the README there). Those in `original` were recorded from Patroni
-//! 4.1.5 and must match to the byte; those in `own` show where we answer differently on purpose. After a wanted change
-//! of ours, `UPDATE_SCENES=1 cargo test -p tamada-ctl` writes the scenes in `own` anew, to be reviewed as a difference.
+//! Each file under `tests/cases` is one text case (see the README there). Those in `patronictl` were recorded from
+//! Patroni 4.1.5 and must match byte for byte. Those in `tamada` show deliberate differences; `UPDATE_CASES=1 cargo
+//! test -p tamada-ctl` rewrites them, for review as a diff.
 
 mod case;
 mod etcd;
@@ -34,7 +34,7 @@ enum Recording {
     Updated,
 }
 
-/// Plays the scenes of one directory side by side; returns what differed.
+/// Runs the cases of one directory concurrently, and returns a diff for each that failed.
 fn run_all(directory: &str, recording: Recording) -> Vec<String> {
     let etcd = Etcd::start();
     let cases = files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenes").join(directory));
@@ -71,7 +71,8 @@ fn check(etcd: &Etcd, file: &Path, recording: Recording) -> Option<String> {
     Some(difference.unified_diff().context_radius(6).header(&file.display().to_string(), "what happened").to_string())
 }
 
-/// Patroni's `edit-config` prints no warnings and records no last valid values; `own/invalid_values.txt` covers both.
+/// Patroni's `edit-config` prints no warnings and records no last valid values; `tamada/invalid-values.txt` covers
+/// both.
 fn without_warnings(output: &str) -> String {
     let without_record = |line: &str| match line.split_once(r#","last_valid_values":{"#) {
         Some((before, record)) => format!("{before}{}", record.split_once('}').map_or("", |(_, after)| after)),

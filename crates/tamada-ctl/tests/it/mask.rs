@@ -1,4 +1,4 @@
-//! What differs from run to run, replaced by a word: times, ports, directories, our version.
+//! Replaces what differs between runs with placeholders: times, ports, directories, the version.
 
 use tamada_model::Wall;
 use tamada_wire::time::ZonedTime;
@@ -8,7 +8,7 @@ pub struct Masks {
     pub directory: String,
 }
 
-/// A template, what it becomes, and what may follow it. In a template `d` stands for a digit, anything else for itself.
+/// A template, its placeholder, and a check of the text after it. In a template `d` matches any digit.
 type Template = (&'static str, &'static str, fn(&str) -> bool);
 
 const TEMPLATES: [Template; 4] = [
@@ -28,7 +28,7 @@ impl Masks {
     }
 }
 
-/// Times without a zone are local; scenes write them at ten past ten in January 2030.
+/// Times without a zone are local. The cases use 10:10 on a day in January 2030.
 fn local_zone() -> String {
     let january = Wall::from_micros(1_893_492_600_000_000);
     ZonedTime::local(january).iso().split_off("2030-01-01T10:10:00".len())

@@ -1,4 +1,4 @@
-//! A member's REST API that says what the scene tells it to.
+//! A fake member REST API with scripted responses.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 
 #[derive(Clone)]
 pub struct Reply {
-    /// 0: the connection is closed without an answer.
+    /// 0 closes the connection without a response.
     pub status: u16,
     pub text: String,
 }
@@ -32,7 +32,7 @@ impl Member {
         let serving = script.clone();
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                // A client that goes away ends only its own conversation.
+                // An error ends only this connection.
                 let _ = serve(&stream, &serving);
             }
         });

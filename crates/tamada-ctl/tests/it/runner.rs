@@ -1,4 +1,4 @@
-//! Plays one scene: writes its keys, runs its commands, and tells what happened in the scene's own form.
+//! Runs one text case: writes its keys, runs its commands, and returns the transcript in the case's own format.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -74,7 +74,7 @@ impl<'e> Runner<'e> {
     fn run(&self, words: &[String], answers: &[String]) -> Vec<String> {
         self.directory.write("ctl.yml", &(self.config.join("\n") + "\n"));
         let mut words: Vec<String> = words.iter().map(|word| self.filled(word)).collect();
-        // A raw command gets no configuration file of ours.
+        // A command that starts with `raw` gets no `-c` option.
         match words.first().map(String::as_str) {
             Some("raw") => drop(words.remove(0)),
             Some(_) | None => drop(words.splice(0..0, ["-c".to_owned(), self.directory.file("ctl.yml")])),
@@ -103,7 +103,7 @@ impl<'e> Runner<'e> {
     }
 }
 
-/// Each line behind its mark; a backslash where the last line has no end.
+/// Prefixes each line with `mark`. A final backslash shows that the last line has no newline.
 fn gutter(mark: &str, text: &str) -> Vec<String> {
     if text.is_empty() {
         return Vec::new();
@@ -114,7 +114,7 @@ fn gutter(mark: &str, text: &str) -> Vec<String> {
     lines
 }
 
-/// A temporary directory, gone with the scene.
+/// A temporary directory that is removed when dropped.
 struct Directory(PathBuf);
 
 impl Directory {
@@ -145,7 +145,7 @@ impl Directory {
 
 impl Drop for Directory {
     fn drop(&mut self) {
-        // Left over, it would only be untidy.
+        // A leftover directory is harmless.
         let _ = fs::remove_dir_all(&self.0);
     }
 }

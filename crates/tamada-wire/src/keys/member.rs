@@ -1,4 +1,4 @@
-//! `members/<name>`: what a member tells about itself (dcs-layout.md 2).
+//! The `members/<name>` key, in which a member publishes its state.
 
 use serde_json::{Value, json};
 use tamada_model::document::{scalar_text, truthy};
@@ -11,7 +11,7 @@ use super::values::{fingerprint_object, lsn, parse_fingerprint};
 use crate::json::{Fields, ObjectWriter};
 use crate::{json, time, url};
 
-/// Malformed fields are as absent; a malformed value is a member without data.
+/// A malformed field counts as absent. A malformed value gives a member with no fields set.
 pub fn parse_member(value: &[u8]) -> Member {
     json::fold_object(value, Member::default(), read_field).or_else(|| legacy_member(value)).unwrap_or_default()
 }
@@ -56,7 +56,7 @@ fn parse_tags(value: Value) -> Tags {
     }
 }
 
-/// The very old form: `postgres://host/db?application_name=<api_url>`.
+/// The format of very old Patroni versions: `postgres://host/db?application_name=<api_url>`.
 fn legacy_member(value: &[u8]) -> Option<Member> {
     let url = std::str::from_utf8(value).ok()?.trim();
     let (base, query) = url.split_once('?').unwrap_or((url, ""));
@@ -92,7 +92,7 @@ fn parse_restart(object: &Document) -> Option<ScheduledRestart> {
     })
 }
 
-/// The value of our own member key.
+/// The value of this member's key.
 pub fn member_json(member: &Member) -> String {
     ObjectWriter::object(|fields| put_member(member, fields))
 }
@@ -121,7 +121,7 @@ fn put_member(member: &Member, fields: &mut ObjectWriter) {
     fields.put_some("origin", member.fingerprint.map(fingerprint_object));
 }
 
-/// As the member key and REST show it.
+/// The `discarded` field of the member key and the status document.
 pub(crate) fn discarded_object(discarded: &Discarded) -> Value {
     let mut fields = Fields::default();
     fields.put("timeline", discarded.timeline.number());
@@ -140,13 +140,13 @@ fn parse_discarded(value: &Value) -> Option<Discarded> {
     })
 }
 
-/// `{guc: {"old_value": s, "new_value": s}}`; `None` when nothing waits for a restart.
+/// `{guc: {"old_value": s, "new_value": s}}`; `None` if no restart is pending.
 pub(crate) fn reasons_object(reasons: &PendingRestart) -> Option<Document> {
     let object = |change: &ChangedValue| json!({"old_value": change.old, "new_value": change.new});
     (!reasons.is_empty()).then(|| reasons.iter().map(|(name, change)| (name.clone(), object(change))).collect())
 }
 
-/// The schedule with its conditions, as the member key and REST show it.
+/// The `scheduled_restart` field of the member key and the status document.
 pub fn scheduled_restart_object(plan: &ScheduledRestart) -> Document {
     let mut object = Document::new();
     object.insert("schedule".into(), plan.schedule.text.as_str().into());

@@ -1,4 +1,4 @@
-//! What the keys' readers make of good, old and malformed values; each sample reads and prints as itself.
+//! Parses valid, legacy and malformed DCS values, and checks that each sample round-trips.
 
 use tamada_model::*;
 

@@ -1,4 +1,4 @@
-//! `status`, `failover`, `sync`, `history`, `config`, `failsafe`: each reader beside its writer.
+//! Parsers and serializers for the keys `status`, `failover`, `sync`, `history`, `config` and `failsafe`.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -12,8 +12,8 @@ use tamada_model::{
 use crate::json::ObjectWriter;
 use crate::{json, time};
 
-/// dcs-layout.md 3. Also the bare integer of `optime/leader`, numbers as text, and the two collections as text with
-/// JSON inside, as the Kubernetes store has them.
+/// Also accepts the bare integer of `optime/leader`, and the form that Patroni uses on Kubernetes: numbers as strings,
+/// and `slots` and `retain_slots` as strings that contain JSON.
 pub fn parse_status(value: &[u8]) -> Status {
     json::fold_object(value, Status::default(), read_status_field).unwrap_or_else(|| {
         let bare = serde_json::from_slice(value).ok().as_ref().and_then(lsn);
@@ -51,7 +51,7 @@ pub fn status_json(status: &Status) -> String {
     })
 }
 
-/// A position as number or as text.
+/// A WAL position, as a number or a numeric string.
 pub(super) fn lsn(value: &Value) -> Option<Lsn> {
     match value {
         Value::Number(number) => number.as_u64().map(Lsn::new),
@@ -67,7 +67,7 @@ fn parse_slots(value: &Value) -> BTreeMap<String, Lsn> {
     }
 }
 
-/// Ours alone; the original passes over it.
+/// The timeline fingerprint, in the field `origin`. Patroni ignores it.
 pub(crate) fn fingerprint_object(TimelineFingerprint { timeline, checksum }: TimelineFingerprint) -> Value {
     json!({"timeline": timeline.number(), "checksum": format!("{checksum:08x}")})
 }
@@ -76,7 +76,7 @@ fn parse_timeline(value: &Value) -> Option<Timeline> {
     u32::try_from(value.as_u64()?).ok().and_then(Timeline::new)
 }
 
-/// `[[1, 83886624]]`: ours alone.
+/// `[[timeline, switchpoint], …]`, a field that only Tamada has.
 pub(crate) fn history_array(history: &[(Timeline, Lsn)]) -> Value {
     history.iter().map(|(timeline, switchpoint)| json!([timeline.number(), switchpoint.bytes()])).collect()
 }
@@ -99,7 +99,7 @@ fn parse_names(value: &Value) -> Vec<String> {
     }
 }
 
-/// A collection, or the text that contains one.
+/// The value itself, or the JSON inside it if it is a string.
 fn unwrapped(value: &Value) -> Cow<'_, Value> {
     match value {
         Value::String(text) => Cow::Owned(serde_json::from_str(text).unwrap_or_default()),
@@ -107,7 +107,7 @@ fn unwrapped(value: &Value) -> Cow<'_, Value> {
     }
 }
 
-/// dcs-layout.md 4. `None` unless it names a leader or a candidate; also the old text `leader:candidate`.
+/// `None` unless the value names a leader or a candidate. Also accepts the legacy form `leader:candidate`.
 pub fn parse_failover(value: &[u8]) -> Option<FailoverRequest> {
     let request = match serde_json::from_slice::<Value>(value) {
         Ok(Value::Object(object)) => FailoverRequest {
@@ -128,7 +128,7 @@ fn legacy_failover(value: &[u8]) -> Option<FailoverRequest> {
     Some(FailoverRequest { leader: name(leader), candidate: name(candidate), scheduled_at: None })
 }
 
-/// An empty request becomes `{}`: "none".
+/// An empty request becomes `{}`, which means no request.
 pub fn failover_json(request: &FailoverRequest) -> String {
     let mut object = Document::new();
     if let Some(leader) = &request.leader {
@@ -151,7 +151,7 @@ fn name(object: &Document, key: &str) -> Option<MemberName> {
     text(object, key).map(MemberName::from)
 }
 
-/// dcs-layout.md 5. Malformed, or without a leader: not active, nobody synchronous.
+/// A value that is malformed or names no leader means that synchronous replication is not active.
 pub fn parse_sync(value: &[u8]) -> SyncState {
     let Some(object) = json::object(value) else { return SyncState::default() };
     let Some(leader) = name(&object, "leader") else { return SyncState::default() };
@@ -172,7 +172,7 @@ pub fn parse_sync(value: &[u8]) -> SyncState {
     }
 }
 
-/// Not there unless it says this: members of the original pass over it, as over the course.
+/// Fields that only Tamada writes and Patroni ignores. `failsafe` is present only with the value `quorum`.
 const FAILSAFE: &str = "failsafe";
 const BY_QUORUM: &str = "quorum";
 const TIMELINE: &str = "timeline";
@@ -211,8 +211,8 @@ pub fn sync_json(sync: &SyncState) -> String {
     json::compact(&object)
 }
 
-/// dcs-layout.md 6. Entries that cannot be read are passed over; but without the last one the cluster's timeline would
-/// be guessed too low, so then there is no history.
+/// Malformed entries are skipped. If the last entry is malformed the whole history counts as absent, because the
+/// cluster's timeline would otherwise be taken too low.
 pub fn parse_history(value: &[u8]) -> Option<Vec<HistoryEntry>> {
     let Ok(Value::Array(lines)) = serde_json::from_slice(value) else { return None };
     let last_is_readable = lines.last().is_none_or(|line| parse_history_entry(line).is_some());

@@ -1,4 +1,4 @@
-//! `GET /cluster`: every member as its key tells it (rest-api.md 4.1). The CLI's tables are made of the same document.
+//! `GET /cluster`: all members, from their DCS keys. `tamadactl list` builds its table from the same document.
 
 use serde_json::{Value, json};
 use tamada_model::document::{boolean, scalar_text, truthy};
@@ -7,12 +7,12 @@ use tamada_model::{Cluster, Document, FailoverRequest, Lsn, Member, MemberName, 
 use crate::json::Fields;
 use crate::{keys, time};
 
-/// What the dynamic configuration makes of the cluster, as far as the document shows it.
+/// The settings of the dynamic configuration that affect the document.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ClusterMode {
     pub pause: bool,
     pub synchronous: bool,
-    /// With `synchronous`.
+    /// Implies `synchronous`.
     pub quorum: bool,
     pub standby_cluster: bool,
 }
@@ -27,7 +27,7 @@ impl ClusterMode {
         }
     }
 
-    /// For readers without a running agent (configuration.md 4.2). A standby cluster knows no synchronous mode.
+    /// For callers without a running agent. A standby cluster ignores `synchronous_mode`.
     pub fn of_config(config: &Document) -> Self {
         let on = |key: &str| config.get(key).and_then(boolean).unwrap_or(false);
         let quorum = config.get("synchronous_mode").is_some_and(|mode| scalar_text(mode).to_lowercase() == "quorum");
@@ -62,7 +62,7 @@ fn scheduled_switchover(request: &FailoverRequest) -> Option<Value> {
     Some(fields.into_value())
 }
 
-/// A schedule written by another tool may look different; shown is always ISO 8601 where it can be read.
+/// Another tool may have written the time in another format. It is shown as ISO 8601 if it can be parsed.
 fn iso(schedule: &Schedule) -> String {
     match time::parse(&schedule.text) {
         time::Parsed::Zoned(moment) => moment.iso(),

@@ -1,4 +1,4 @@
-//! `POST /failsafe` (rest-api.md 10): what a primary without the store asks, and what it is answered.
+//! `POST /failsafe`: the request of a primary that cannot reach the DCS, and the response to it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use tamada_model::{Document, FailsafeRequest, FailsafeResponse, Lsn, MemberName}
 
 use crate::json;
 
-/// Nobody's lease is longer; who claims more is not believed.
+/// A longer `ttl` in a request is implausible, and is ignored.
 const MAX_TTL_SECONDS: f64 = 86_400.0;
 
 pub fn claim_json(claim: &FailsafeRequest) -> String {
@@ -21,14 +21,14 @@ pub fn claim_json(claim: &FailsafeRequest) -> String {
         let slots: Document = slots.iter().map(|(name, at)| (name.clone(), at.bytes().into())).collect();
         body["slots"] = slots.into();
     }
-    // Members of the original pass over it.
+    // Patroni members ignore this field.
     if let Some(ttl) = claim.ttl {
         body["ttl"] = ttl.as_secs_f64().into();
     }
     json::compact(&body)
 }
 
-/// `None`: it does not say who asks.
+/// `None` if the body does not name the sender.
 pub fn parse_claim(body: &Document) -> Option<FailsafeRequest> {
     let text = |key: &str| body.get(key).and_then(Value::as_str).map(str::to_owned);
     let slots = body.get("slots").and_then(Value::as_object);
@@ -43,7 +43,7 @@ pub fn parse_claim(body: &Document) -> Option<FailsafeRequest> {
     })
 }
 
-/// Only 200 with exactly `Accepted` is consent. `position`: the header `lsn`.
+/// Only status 200 with the exact body `Accepted` is an acknowledgement. `position` is the `lsn` header.
 pub fn parse_failsafe_reply(status: u16, body: &[u8], position: Option<&str>) -> FailsafeResponse {
     match (status, body) {
         (200, b"Accepted") => {

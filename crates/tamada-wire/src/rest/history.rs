@@ -3,7 +3,7 @@
 use serde_json::Value;
 use tamada_model::{HistoryEntry, MemberName};
 
-/// The last two items are missing where the cluster did not see the promotion.
+/// The last two items are missing if the promotion happened outside the cluster.
 pub fn history_document(history: &[HistoryEntry]) -> Value {
     history.iter().map(entry).collect()
 }

@@ -1,5 +1,5 @@
-//! `GET /metrics`: the report as Prometheus text (rest-api.md 5). Names, order and values are a contract with
-//! people's dashboards; the help texts are ours.
+//! `GET /metrics`: the report in Prometheus text format. Names, order and values are Patroni's, because dashboards
+//! depend on them; the help texts differ.
 
 use std::fmt::{Display, Write};
 
@@ -12,7 +12,7 @@ use super::StatusView;
 const GAUGE: &str = "gauge";
 const COUNTER: &str = "counter";
 
-/// Versions from here on tell whether they stream.
+/// The first PostgreSQL version that has `pg_stat_wal_receiver`.
 const HAS_REPLICATION_STATE: u32 = 90_600;
 
 pub fn metrics_text(report: &Report, now: Mono) -> String {
@@ -112,7 +112,7 @@ fn bytes(lsn: Option<Lsn>) -> u64 {
     lsn.unwrap_or_default().bytes()
 }
 
-/// Epoch seconds with their fraction; an instant is always a finite number.
+/// Epoch seconds with their fraction.
 fn epoch(at: Wall) -> String {
     Number::from_f64(at.micros() as f64 / 1e6).map_or("0".into(), |seconds| number_text(&seconds))
 }
@@ -149,7 +149,7 @@ impl Page {
     }
 }
 
-/// As the exposition format wants label values.
+/// Escapes a label value for the Prometheus text format.
 fn escaped(label: &str) -> String {
     label.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }

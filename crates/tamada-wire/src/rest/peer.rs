@@ -1,7 +1,6 @@
-//! A peer's status document as the leader race reads it (ha-loop.md 12.9).
+//! Parses another member's status document for the leader race.
 //!
-//! The HTTP status does not matter, the body does: an agent that lives but whose PostgreSQL does not tell its position
-//! is no obstacle.
+//! Only the body counts, not the HTTP status. A member that responds without a WAL position does not block a promotion.
 
 use serde_json::Value;
 use tamada_model::document::truthy;

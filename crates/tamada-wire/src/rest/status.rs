@@ -1,4 +1,4 @@
-//! The status document: `GET /patroni` and the body of every health check (rest-api.md 2).
+//! The status document: the body of `GET /patroni` and of every health check.
 
 use serde_json::{Value, json};
 use tamada_model::{AgentVersion, GuardStatus, Live, LocalWal, Lsn, Mono, Report, Standby, Timeline, WalSender};
@@ -7,7 +7,7 @@ use super::{StatusView, TimedFlags};
 use crate::json::Fields;
 use crate::{keys, time};
 
-/// What this member says about itself at `now`.
+/// This member's status at `now`.
 pub fn status_document(report: &Report, now: Mono) -> Value {
     let view = StatusView::new(report, now);
     let mut fields = Fields::default();
@@ -39,7 +39,8 @@ fn put_postgres(view: &StatusView, live: &Live, fields: &mut Fields) {
     fields.put_flag("quorum_standby", view.is_quorum_standby());
 }
 
-/// It is asked how far a member has come in the last leader's history, which is at most some promotions ago.
+/// The leader race needs this member's position on the former leader's timeline, which is at most a few promotions
+/// back.
 const MAX_HISTORY_ENTRIES: usize = 5;
 
 fn xlog(view: &StatusView) -> Value {
@@ -103,7 +104,7 @@ fn put_member(report: &Report, fields: &mut Fields) {
     fields.put("patroni", json!({"version": AgentVersion::COMPATIBLE, "scope": scope, "name": name}));
 }
 
-/// Unlike the member key, without the start time that guards it.
+/// Unlike the member key, this omits `postmaster_start_time`.
 fn scheduled_restart(plan: &tamada_model::ScheduledRestart) -> Value {
     let mut object = keys::scheduled_restart_object(plan);
     object.shift_remove("postmaster_start_time");

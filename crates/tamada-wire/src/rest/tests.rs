@@ -1,4 +1,4 @@
-//! Golden bodies, and what becomes of them when the world is less well.
+//! Golden REST bodies, and how failures and modes change them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use super::*;
 use crate::fixture::{leader, now, object, standby, three_members};
 use crate::json::spaced;
 
-/// Compares with `samples/<name>`; `UPDATE_SAMPLES=1 cargo test` writes the files anew, to be reviewed as a diff.
+/// Compares with `samples/<name>`. `UPDATE_SAMPLES=1 cargo test` rewrites the files, for review as a diff.
 #[track_caller]
 fn check_sample(name: &str, actual: &str) {
     let path = format!("{}/samples/{name}", env!("CARGO_MANIFEST_DIR"));

@@ -1,10 +1,10 @@
-//! What a report says to the outside at a given moment (rest-api.md 2, 3.1).
+//! Derives a member's externally visible state from a report and the current time.
 
 use tamada_model::{
     Cluster, DataDirInfo, Live, Lsn, Mono, RecoveryStatus, Report, Role, Standby, State, Timeline, TimelineFingerprint,
 };
 
-/// A report, read at an instant.
+/// A report, evaluated at one instant.
 #[derive(Clone, Copy, Debug)]
 pub struct StatusView<'a> {
     report: &'a Report,
@@ -12,7 +12,7 @@ pub struct StatusView<'a> {
     live: Option<&'a Live>,
 }
 
-/// The state as shown: PostgreSQL should run but does not answer is a state of its own.
+/// `Unknown` means that PostgreSQL should be running but does not respond.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReportedState {
     Known(State),
@@ -36,7 +36,7 @@ impl ReportedState {
     }
 }
 
-/// See [`Shown::timing`].
+/// See [`StatusView::timed_flags`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TimedFlags {
     pub cluster_unlocked: bool,
@@ -55,7 +55,7 @@ impl<'a> StatusView<'a> {
         self.report
     }
 
-    /// What PostgreSQL answered; `None` in states in which it is not asked.
+    /// The result of the last probe of PostgreSQL; `None` in states in which it is not probed.
     pub fn live(&self) -> Option<&'a Live> {
         self.live
     }
@@ -75,7 +75,8 @@ impl<'a> StatusView<'a> {
         self.state() == ReportedState::Known(State::Running)
     }
 
-    /// What PostgreSQL says about itself, as far as it can be asked; in a standby cluster our own word for it.
+    /// The role that PostgreSQL reports. The agent's own value is used if PostgreSQL does not respond, and for a
+    /// standby in a standby cluster.
     pub fn role(&self) -> Role {
         match self.live {
             Some(live) if live.is_primary() => Role::Primary,
@@ -91,12 +92,12 @@ impl<'a> StatusView<'a> {
         }
     }
 
-    /// Of that timeline.
+    /// The fingerprint of the current timeline.
     pub fn fingerprint(&self) -> Option<TimelineFingerprint> {
         self.running_data()?.fingerprint
     }
 
-    /// Which timelines led to it.
+    /// The ancestors of the current timeline, with their switchpoints.
     pub fn history(&self) -> &'a [(Timeline, Lsn)] {
         self.running_data().map(|present| present.history.as_slice()).unwrap_or_default()
     }
@@ -135,7 +136,8 @@ impl<'a> StatusView<'a> {
         self.is_listed_by_quorum() == Some(true)
     }
 
-    /// `None`: not listed.
+    /// Whether `/sync` lists this member as a quorum standby (`true`) or a synchronous standby (`false`); `None` if it
+    /// is not listed.
     fn is_listed_by_quorum(&self) -> Option<bool> {
         let is_replica = self.live.is_some() && self.role() == Role::Replica;
         let sync = &self.report.cluster.as_ref()?.sync.as_ref()?.value;
@@ -151,7 +153,7 @@ impl<'a> StatusView<'a> {
         self.report.is_fresh(self.now)
     }
 
-    /// No leader is known, or nothing is known freshly enough.
+    /// True if there is no leader, or the DCS view is stale.
     pub fn is_cluster_unlocked(&self) -> bool {
         !self.is_fresh() || self.report.cluster.as_deref().is_none_or(Cluster::is_unlocked)
     }
@@ -160,7 +162,8 @@ impl<'a> StatusView<'a> {
         self.report.failsafe_active_until.is_some_and(|until| self.now < until)
     }
 
-    /// All that time can change in the status document of one report: while this stays equal, so does the document.
+    /// The only parts of the status document that change with time. The same report with equal flags gives the same
+    /// document.
     pub fn timed_flags(&self) -> TimedFlags {
         TimedFlags {
             cluster_unlocked: self.is_cluster_unlocked(),
@@ -170,7 +173,7 @@ impl<'a> StatusView<'a> {
     }
 }
 
-/// PostgreSQL is asked only in these states (rest-api.md 2.1).
+/// The states in which PostgreSQL is probed.
 fn is_probed_in(state: State) -> bool {
     match state {
         State::Running | State::Restarting | State::Starting => true,

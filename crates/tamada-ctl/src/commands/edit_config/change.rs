@@ -8,7 +8,7 @@ use tamada_model::Document;
 
 use crate::failure::Failure;
 
-/// One place in the configuration and what shall stand there; `null` removes.
+/// A key path in the configuration and its new value. `null` removes the key.
 #[derive(Debug)]
 pub struct Setting {
     path: Vec<String>,
@@ -55,7 +55,8 @@ fn depth(value: &Value) -> usize {
     }
 }
 
-/// What is missing on the way, or is no mapping, becomes one; what is left empty behind a removal goes too.
+/// Creates missing sections on the path, replacing values that are not mappings. Removes sections that a removal leaves
+/// empty.
 fn put(document: &mut Document, path: &[String], value: Value) {
     match path {
         [] => {}

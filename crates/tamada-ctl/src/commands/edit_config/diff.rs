@@ -12,7 +12,7 @@ pub fn unified(before: &str, after: &str) -> String {
     text.trim_end_matches('\n').to_owned()
 }
 
-/// What goes is red, what comes is green.
+/// Removed lines are red, and added lines are green.
 pub fn coloured(before: &str, after: &str) -> String {
     let paint = |line: &str| match line.chars().next() {
         Some('-') => format!("\x1b[31m{line}\x1b[0m\n"),

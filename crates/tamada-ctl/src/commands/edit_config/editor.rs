@@ -1,4 +1,4 @@
-//! The configuration in the operator's editor.
+//! Opens the configuration in the operator's editor.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -14,7 +14,7 @@ use super::{mapping, read_file};
 use crate::context::Context;
 use crate::failure::Failure;
 
-/// What the operator made of it. Text that cannot be read stays on disk: it was work.
+/// Returns the edited configuration. If it is invalid, the file is kept, so that the edits are not lost.
 pub async fn edit(ctx: &mut Context, scope: &str, before: &Document) -> Result<Document, Failure> {
     let editor = find(ctx)?;
     let text = yaml::dump(&Value::Object(before.clone()));
@@ -43,7 +43,7 @@ fn find(ctx: &Context) -> Result<PathBuf, Failure> {
         .ok_or_else(|| Failure::command("EDITOR environment variable is not set. editor or vi are not available"))
 }
 
-/// `<cluster>-config-<number>.yaml`, for our eyes only.
+/// Creates `<cluster>-config-<number>.yaml`, readable only by its owner.
 fn write_temp_file(directory: &Path, scope: &str, text: &str) -> io::Result<PathBuf> {
     let scope: String = scope.chars().map(|c| if c == '/' { '_' } else { c }).collect();
     let mut number = 1;
@@ -68,7 +68,7 @@ async fn run(ctx: &mut Context, editor: &Path, file: &Path) -> Result<String, Fa
     read_file(file)
 }
 
-/// Nothing depends on it: a file left over in the temporary directory is only untidy.
+/// A leftover temporary file is harmless, so errors are ignored.
 fn remove(file: &Path) {
     let _ = fs::remove_file(file);
 }

@@ -1,4 +1,4 @@
-//! Long texts on a terminal, page by page.
+//! Shows long text in a pager.
 
 use tokio::process::Command;
 
@@ -17,7 +17,7 @@ pub async fn show(ctx: &mut Context, text: &str) -> Result<(), Failure> {
     })?;
     let mut command = Command::new(&pager);
     if pager.file_name().is_some_and(|name| name == "less") {
-        // Colours as they are, no paging for what fits the screen, and it stays there.
+        // Keep colours, do not page text that fits the screen, and leave it on the screen.
         command.args(["-F", "-R", "-X"]);
     }
     let ended = ctx.give_terminal_to(&mut command, Some(text)).await;

@@ -1,4 +1,4 @@
-//! `store add`, `promote` and `remove`: who belongs to the store. The store itself judges what is asked.
+//! `store add`, `promote` and `remove`: Raft membership changes. The Raft leader validates them.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::store::NodeStatuses;
 
 use super::status::show;
 
-/// A change is done in two steps, each of which a majority has to confirm; another change may be under way.
+/// A membership change needs two commits, and may have to wait for another change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub async fn add(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
@@ -25,7 +25,7 @@ pub async fn promote(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     change(ctx, &nodes, MemberChange::Promote { address: address(args) }).await
 }
 
-/// Shows the nodes and asks, because the store survives fewer losses afterwards.
+/// Shows the nodes and asks for confirmation, because the Raft cluster tolerates fewer failures afterwards.
 pub async fn remove(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let nodes = ctx.store_with_majority().await?;
     let address = address(args);
@@ -46,7 +46,7 @@ async fn change(ctx: &mut Context, nodes: &NodeStatuses, change: MemberChange) -
     Ok(())
 }
 
-/// Host names are the same in any case.
+/// Host names are case-insensitive.
 fn address(args: &Args) -> String {
     args.argument(0).unwrap_or_default().trim().to_lowercase()
 }

@@ -1,4 +1,4 @@
-//! `store`: what the embedded store's operator does with its nodes. The original has no such commands.
+//! `store`: administers the nodes of the embedded store. patronictl has no such commands.
 
 mod members;
 mod recover;

@@ -1,8 +1,8 @@
-//! `store recover`: the way back when the majority of the voters is lost for good.
+//! `store recover`: makes this node the only voter after the majority of the voters is permanently lost.
 //!
-//! The node goes on alone with what it has. What the lost voters had confirmed and this one had not received is gone;
-//! and if they are not lost, there are two stores, and with them two primaries. Nobody must come here by accident, so we
-//! ask the others first, and then the operator, twice.
+//! Writes that the lost voters committed and this node did not receive are lost. If those voters come back, there are
+//! two Raft clusters, and so there can be two primaries. The command therefore queries the other nodes first, and then
+//! asks the operator twice.
 
 use tamada_model::{RaftConfig, RaftVoter};
 use tamada_raft::StoreStatus;
@@ -33,8 +33,8 @@ pub async fn recover(ctx: &mut Context, _: &Args) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A node without a store has nothing to lose: it waits to be let in again. Everybody else has a say, and so has one
-/// that does not want to talk to us. Answers with why each of the others counts as gone.
+/// Fails if this node is running, or if another node has Raft data or refuses the connection. A node without Raft data
+/// is ignored: it only waits to join. Returns the error of each unreachable node.
 async fn check_majority_is_lost(raft: &RaftConfig, security: Security) -> Result<Vec<String>, Failure> {
     let nodes = NodeStatuses::gather(raft.voters(), security).await;
     if let Some(reason) = nodes.refusal() {

@@ -1,4 +1,4 @@
-//! `store status`: the nodes, who leads, and what is wrong; once, or again and again.
+//! `store status`: prints the Raft nodes, their leader and warnings, once or repeatedly.
 
 use crate::cli::Args;
 use crate::commands::list::interval;
