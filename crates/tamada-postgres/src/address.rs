@@ -1,4 +1,4 @@
-//! How we reach our own server (postgres.md 2.1).
+//! The host and port at which the agent connects to the local server.
 
 use std::path::{Path, PathBuf};
 
@@ -6,7 +6,7 @@ use tamada_model::PostgresConfig;
 
 use crate::client::Host;
 
-/// Where the server listens for us: fixed at its start, whatever the configuration says afterwards (2.2).
+/// Where the local server listens. This is fixed when the server starts; later configuration changes do not affect it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Addresses {
     queries: Listener,

@@ -1,5 +1,4 @@
-//! Taking charge of what is there when the agent begins: a running server, a stopped one, or nothing (postgres.md 4.8,
-//! ha-loop.md 4.6).
+//! Adopts what the agent finds at startup: a running server, a stopped one, or an empty data directory.
 
 use std::time::Duration;
 
@@ -11,7 +10,7 @@ use crate::configure::files;
 use crate::inspect::data_dir::{self, Files};
 use crate::{PgError, Postgres};
 
-/// A server that does not answer within this time is adopted as it is, and looked at again and again.
+/// A server that does not respond within this time is adopted anyway; later probes keep trying to reach it.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Postgres {
@@ -38,7 +37,8 @@ impl Postgres {
         }
     }
 
-    /// What an earlier agent wrote is the configuration in force, whether or not the server accepts a connection.
+    /// Loads the files that an earlier agent wrote. They are the active configuration even if the server refuses
+    /// connections.
     async fn adopt_files(&self, is_standby: bool, has_started: bool) -> Result<(), PgError> {
         self.load_last_good().await?;
         if is_standby {
@@ -53,7 +53,7 @@ impl Postgres {
         Ok(())
     }
 
-    /// A stopped former primary is `demoted`: whatever it was before, it must not come back as one by itself.
+    /// A stopped former primary gets the role `demoted`, so that it is not started as a primary automatically.
     async fn adopt_stopped(&self, recovery_configured: bool) {
         self.refresh_control(Deadline::after(TIMEOUT)).await;
         let readable = self.shared().control.as_ref().is_some_and(|control| control.state != ControlState::Unknown);
@@ -81,7 +81,7 @@ impl Postgres {
         }
     }
 
-    /// Where it listens: the port from its pid file, the sockets as configured.
+    /// The port comes from the pid file, the socket directories from the configuration.
     async fn adopt_addresses(&self) {
         let config = self.config();
         let addresses = Addresses::new(&config, crate::supervisor::sockets(&config));

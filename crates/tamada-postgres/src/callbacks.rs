@@ -1,8 +1,8 @@
-//! Callbacks: the operator's programs that hear of starts, stops and changes of role (ha-loop.md 24).
+//! Runs the operator's callback programs on start, stop, restart, reload and role change.
 //!
-//! Nobody waits for them and nobody asks how they ended. What counts is the last word: when the role changes twice in a
-//! second, the program that still announces the first change is killed with all it started, and of the events that
-//! arrive meanwhile only the newest is told. Reloads are told on a line of their own.
+//! The agent does not wait for a callback and ignores its exit code. Only the latest event matters: a new event kills
+//! the running callback and its children, and replaces any event that is still queued. `on_reload` has a separate
+//! queue.
 
 use std::process::Stdio;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,7 +16,7 @@ use crate::Postgres;
 use crate::process::{child, secrets, table};
 use crate::shell_words;
 
-/// An event that operators may want to hear of.
+/// An event for which a callback can be configured.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Callback {
     OnStart,
@@ -44,7 +44,7 @@ pub(crate) struct Callbacks {
     reloads: Arc<Queue>,
 }
 
-/// One process at a time, one event waiting.
+/// Runs one process at a time, with at most one event waiting.
 #[derive(Default)]
 struct Queue {
     state: Mutex<QueueState>,
@@ -58,7 +58,7 @@ struct QueueState {
 }
 
 impl Postgres {
-    /// Tells the operator's program, if there is one and no bootstrap is under way (24.1, 24.3).
+    /// Runs the callback, if one is configured and no bootstrap is in progress.
     pub fn fire(&self, callback: Callback, role: Role) {
         if !self.record_callback(callback) {
             return;
@@ -82,7 +82,7 @@ impl Postgres {
 }
 
 impl Postgres {
-    /// Remembers that somebody was told something; `false` while nobody is to be told.
+    /// Records that a callback event occurred. Returns `false` during a bootstrap, when callbacks are suppressed.
     fn record_callback(&self, callback: Callback) -> bool {
         let mut shared = self.shared();
         match callback {
@@ -106,7 +106,7 @@ impl Queue {
         }
     }
 
-    /// Lives as long as there is something to tell or something running.
+    /// Runs until no event is waiting and no callback is running.
     async fn run_worker(self: Arc<Self>) {
         let mut running: Option<(Child, Vec<String>)> = None;
         loop {
@@ -134,7 +134,7 @@ impl Queue {
         self.state.lock().unwrap_or_else(PoisonError::into_inner).waiting.take()
     }
 
-    /// Whether the worker may go; decided under the lock, so that no event falls between.
+    /// Returns whether the worker may exit. This is decided under the lock, so that no event is missed.
     fn stop_if_idle(&self) -> bool {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.has_worker = state.waiting.is_some();
@@ -153,10 +153,10 @@ fn start(argv: Vec<String>) -> Option<(Child, Vec<String>)> {
     }
 }
 
-/// Suspended first, so that it starts nothing more while we look for what it has started.
+/// Suspends the process first, so that it cannot fork while its descendants are listed.
 async fn kill(mut running: Child, argv: &[String]) {
     let Some(pid) = running.id().and_then(|pid| Pid::from_raw(pid as i32)) else { return };
-    // Any of them may have ended by itself.
+    // Any of the processes may have exited already.
     let _ = kill_process(pid, Signal::STOP);
     child::kill_all(&table::descendants(pid.as_raw_nonzero().get()));
     if kill_process(pid, Signal::KILL).is_ok() {

@@ -1,4 +1,4 @@
-//! The connections we open: to our own server and to others (postgres.md 2).
+//! Opens the agent's connections to the local server and to other members' servers.
 
 use std::time::Duration;
 
@@ -8,25 +8,25 @@ use crate::address::Protocol;
 use crate::client::{Client, Host, Target};
 use crate::{PgError, Postgres, session_settings};
 
-/// A server on this host that does not take us within this time hangs (postgres.md 2.3).
+/// A server that does not accept a connection within this time is considered hung.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Statements have two seconds by the server's clock; a server that hangs does not look at it.
+/// The client-side limit. It backs up `statement_timeout`, which a hung server does not enforce.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
 
 const STATEMENT_TIMEOUT_MS: u32 = 2000;
 
-/// How long a session's statements may take.
+/// The `statement_timeout` of a session.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StatementTimeout {
-    /// Two seconds a statement.
+    /// Two seconds.
     Short,
-    /// No limit by the server; the caller has one.
+    /// No limit on the server; the caller enforces its own.
     Unlimited,
 }
 
 impl Postgres {
-    /// A session with our own server as superuser.
+    /// A superuser session on the local server.
     pub(crate) async fn connect_locally(
         &self,
         name: &str,
@@ -35,7 +35,7 @@ impl Postgres {
         self.connect_to_database(name, statement_timeout, None).await
     }
 
-    /// The same in another database than the configured one.
+    /// Like [`Self::connect_locally`], optionally in another database than the configured one.
     pub(crate) async fn connect_to_database(
         &self,
         name: &str,
@@ -64,7 +64,7 @@ impl Postgres {
         connect(&target).await
     }
 
-    /// A replication session with our own server.
+    /// A replication session on the local server.
     pub(crate) async fn connect_replication_locally(&self) -> Result<Client, PgError> {
         let config = self.config();
         let (host, port) = self.local_address(Protocol::Replication);
@@ -88,7 +88,7 @@ impl Postgres {
         credentials
     }
 
-    /// A session on another server with the credentials for rewinding (postgres.md 14.2).
+    /// A session on another server, as the rewind user.
     pub(crate) async fn connect_to(&self, host: &str, port: u16) -> Result<Client, PgError> {
         let config = self.config();
         let target = Target {
@@ -109,7 +109,7 @@ impl Postgres {
     }
 }
 
-/// Who runs pg_rewind and looks at the leader: its own section, else the superuser.
+/// The user for pg_rewind and for queries on the leader: `authentication.rewind`, or else the superuser.
 pub(crate) fn rewind_credentials(config: &PostgresConfig) -> &Credentials {
     config.rewind.as_ref().unwrap_or(&config.superuser)
 }
@@ -148,7 +148,7 @@ async fn connect(target: &Target) -> Result<Client, PgError> {
     }
 }
 
-/// libpq's default: the operating system's name of the user we run as.
+/// libpq's default user: the name of the operating system user that runs the agent.
 pub(crate) fn os_user_name() -> String {
     let name = user_name(rustix::process::geteuid().as_raw());
     name.or_else(|| std::env::var("USER").ok()).unwrap_or_else(|| "postgres".to_owned())

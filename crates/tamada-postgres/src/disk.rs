@@ -1,8 +1,8 @@
-//! File work that may hang.
+//! Runs file operations that may hang, each with a timeout.
 //!
-//! A volume whose server is gone does not fail, it waits. So whatever touches the data directory runs on a thread of its own,
-//! and we wait for it only so long. A look that hangs keeps its thread, which is why there is never more than one of them:
-//! the next look waits for the same permit and hears the same silence.
+//! A network volume whose server is gone blocks instead of failing. So everything that touches the data directory runs
+//! on a thread of its own. A hung operation keeps its thread, so the threads are limited: the next probe waits for the
+//! same permit and times out too.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -13,15 +13,15 @@ use tokio::sync::{Semaphore, oneshot};
 use crate::PgError;
 
 pub(crate) struct Disk {
-    /// Looks, one at a time.
+    /// For probes, one at a time.
     pub probes: ThreadLimit,
-    /// What a job asks again and again until it is so.
+    /// For conditions that a job polls.
     pub polls: ThreadLimit,
-    /// Work that each pass may begin anew.
+    /// For work that every HA cycle may start again.
     pub cycle_work: ThreadLimit,
 }
 
-/// For so many threads at most: what is repeated while a volume hangs must not fill the host with them.
+/// Limits the number of threads, so that work which is repeated while a volume hangs cannot exhaust the host.
 pub(crate) struct ThreadLimit(Arc<Semaphore>);
 
 impl Default for Disk {
@@ -32,7 +32,7 @@ impl Default for Disk {
 }
 
 impl Disk {
-    /// A job's work on files. Of these there is one at a time, which waits for nobody else's.
+    /// Runs a job's file operation. It needs no permit, because only one job runs at a time.
     pub async fn run<T: Send + 'static>(
         &self,
         timeout: Duration,
@@ -43,7 +43,7 @@ impl Disk {
 }
 
 impl ThreadLimit {
-    /// `Err` when the disk does not answer in time.
+    /// Fails if the disk does not respond in time.
     pub async fn run<T: Send + 'static>(
         &self,
         timeout: Duration,
@@ -53,7 +53,7 @@ impl ThreadLimit {
         let work = async move {
             let permit = limit.acquire_owned().await;
             run_on_new_thread(move || {
-                // Given back when the work ends, even if nobody waits for it any more.
+                // The permit is released when the work ends, even if the caller has timed out.
                 let _permit = permit;
                 work()
             })
@@ -63,15 +63,15 @@ impl ThreadLimit {
     }
 }
 
-/// 1. The store and the name server are silent. The members are asked whether we may lead on, by their host names.
-/// 2. Each look-up hangs, and keeps one of the runtime's few threads for blocking work.
-/// 3. The store is back; a look at the disk finds no thread. A healthy primary is stopped, because its data "cannot be read".
+/// Uses a new thread, which costs about 30 microseconds, instead of Tokio's blocking pool.
 ///
-/// Therefore those threads are not ours. One of our own takes some 30 microseconds to begin.
+/// That pool can be exhausted: when the DCS and DNS are both down, the host name lookups for failsafe requests hang in
+/// it. A disk probe would then find no thread, and a healthy primary would be stopped because its data seems
+/// unreadable.
 async fn run_on_new_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, PgError> {
     let (done, result) = oneshot::channel();
     let thread = std::thread::Builder::new().name("disk".into()).stack_size(256 * 1024);
-    // Nobody may wait for it any more.
+    // The caller may have timed out already.
     let spawned = thread.spawn(move || drop(done.send(catch_unwind(AssertUnwindSafe(work)))));
     spawned.map_err(PgError::Thread)?;
     match result.await {

@@ -1,5 +1,5 @@
-//! The numbers behind the question whether this data directory has left the leader's history (ha-loop.md 23.5). What
-//! they mean is the core's to judge.
+//! Collects the positions and timeline histories from which the core decides whether this member has diverged from the
+//! leader.
 
 use std::cmp::Ordering;
 use std::time::Duration;
@@ -17,21 +17,21 @@ use crate::inspect::{history, monitor, replication_commands, waldump};
 use crate::job::stale_histories;
 use crate::{PgError, Postgres};
 
-/// Where we are.
+/// This member's position.
 struct LocalPosition {
     timeline: Timeline,
     lsn: Lsn,
     in_recovery: bool,
-    /// Up to here our WAL on this timeline is certainly in its files.
+    /// The WAL of this timeline is certainly in the local files up to here.
     written: Lsn,
-    /// No record begins from here on that is still to be replayed. `None`: only its files can tell.
+    /// No unreplayed record starts at or after this position. `None` if only the WAL files can tell.
     end: Option<Lsn>,
 }
 
-/// The parents of a timeline, and where each was left.
+/// The ancestors of a timeline, each with the position at which the next one forked from it.
 type History = Vec<(Timeline, Lsn)>;
 
-/// Where the leader is and how it got there.
+/// The leader's position and timeline history.
 pub(crate) struct LeaderPosition {
     pub timeline: Timeline,
     lsn: Lsn,
@@ -47,7 +47,7 @@ impl Postgres {
         }
     }
 
-    /// Our own side first: what is late is told as the side that was being read.
+    /// Reads the local side first. A timeout is attributed to the side that was being read.
     async fn compare(&self, upstream: &Upstream, deadline: Deadline) -> Result<Comparison, ReadError> {
         let (local, newest, local_history) = read_local(deadline, self.local_timelines(deadline)).await?;
         let fingerprint = async { self.timeline_fingerprint(newest).await.map_err(|error| error.with_causes()) };
@@ -90,12 +90,12 @@ impl Postgres {
         })
     }
 
-    /// 1. b has received WAL up to 900, and its host is lost. By pg_control it has come to 300. c leads on from 500.
-    /// 2. By that b fits. PostgreSQL knows c's timeline from the archive, finds none of its WAL there yet, and replays its own,
-    ///    beyond 500, to the end. Then it streams from c as if nothing were. (Seen with PostgreSQL 15.)
+    /// A standby with unreplayed WAL past a fork must replay it without an upstream before it is compared. A standby
+    /// that only lags is not held up.
     ///
-    /// Therefore a standby with WAL beyond a fork that it has not come to runs alone, and is compared when it is there. One that
-    /// is only late is not held up.
+    /// Example, seen with PostgreSQL 15: b has received WAL up to 900 and crashes with 300 in `pg_control`; c is
+    /// promoted at 500. By `pg_control`, b has not diverged. PostgreSQL finds c's history file in the archive but none
+    /// of its WAL, replays its own WAL past 500, and then streams from c without an error.
     async fn has_unreplayed_wal_past_fork(
         &self,
         local: &LocalPosition,
@@ -134,8 +134,8 @@ impl Postgres {
         }
     }
 
-    /// The position first, the timeline after it: read the other way round, a standby that crosses to the leader's
-    /// timeline between the two looks would seem to have gone past the switch point on the old one.
+    /// Reads the position before the timeline. In the other order, a standby that switches to the leader's timeline
+    /// between the two queries would seem to have passed the fork on the old timeline.
     async fn position_of_standby(&self) -> Result<LocalPosition, PgError> {
         let mut client = self.connect_locally("heartbeat", StatementTimeout::Short).await?;
         let mut replication = self.connect_replication_locally().await?;
@@ -160,9 +160,9 @@ impl Postgres {
         let standby = matches!(control.state, ControlState::ShutDownInRecovery | ControlState::InArchiveRecovery);
         match (control.state, recovered) {
             (_, Some(timeline)) if standby => {
-                // After a rewind the end of recovery may lie in WAL that is still to come, and in its place is something
-                // else. The checkpoint was read.
-                // A rewound directory's pg_control was taken after its WAL, and may tell of more than that.
+                // After a rewind, the minimum recovery point may lie in WAL that has not arrived yet, and the local
+                // file holds other data there. So only the checkpoint counts as written. While `backup_label` exists,
+                // not even that does: pg_rewind copies `pg_control` after the WAL.
                 let rewound = self.files_quick(|config| Ok(config.data_dir.join("backup_label").exists())).await;
                 let rewound = rewound.map_err(|error| error.with_causes())?;
                 let read = control.checkpoint_timeline == Some(timeline) && !rewound;
@@ -186,14 +186,14 @@ impl Postgres {
         }
     }
 
-    /// Up to where it was replayed, or ends where the server was stopped.
+    /// The replay position of a running standby, or the end of WAL of a stopped server.
     pub(crate) async fn end_of_data(&self, deadline: Deadline) -> Option<(Timeline, Lsn)> {
         let local = self.local_position(deadline).await.ok()?;
         Some((local.timeline, local.lsn))
     }
 
-    /// Where PostgreSQL would go on to from there: the newest timeline whose history goes through our position. Others
-    /// it ignores.
+    /// The timeline that recovery would switch to, with its history: the newest one whose history contains the local
+    /// position. PostgreSQL ignores the others.
     async fn recovery_target_timeline(&self, local: &LocalPosition) -> Result<(Timeline, Option<History>), String> {
         let from = local.timeline;
         let newest = self.files_quick(move |config| Ok(history::newest(&config.data_dir, from))).await;
@@ -207,8 +207,8 @@ impl Postgres {
         Ok(newer.filter(is_descendant).map_or((from, own), |history| (newest, Some(history))))
     }
 
-    /// PostgreSQL looks at its newest history file only. One of another timeline hides those before it, and the leader's of the
-    /// same name.
+    /// Detects a stale history file that hides the leader's. PostgreSQL reads only its newest history file, so a stale
+    /// one hides all older ones, and the leader's file of the same name.
     async fn stale_history(&self, local: &LocalPosition, leader: &LeaderPosition) -> Option<StaleHistoryFile> {
         let theirs = leader.history.as_ref().filter(|_| leader.timeline > local.timeline)?;
         let end = (local.timeline, local.lsn);
@@ -279,7 +279,7 @@ impl Postgres {
         Ok((client, EndOfWal { segment: row.number(0), page: row.number(1), end: row.lsn(2) }))
     }
 
-    /// Our last bytes that the leader should have, too; `None` where there are none.
+    /// The last local WAL bytes that the leader should also have; `None` if there are none.
     async fn local_sample(
         &self,
         common: SharedTimeline,
@@ -290,7 +290,7 @@ impl Postgres {
             Some(end) => Some(end),
             None => self.first_record_end(common, size, page).await.map_err(|error| error.with_causes())?,
         };
-        // One that was just promoted may be behind us.
+        // A leader that was just promoted may be behind this member.
         let end = ours.zip(theirs.end).map(|(ours, theirs)| ours.min(theirs)).filter(|end| *end > common.start);
         let Some(place) = end.and_then(|end| SegmentPosition::before(end, size)) else { return Ok(None) };
         let read = move |config: &PostgresConfig| {
@@ -301,7 +301,8 @@ impl Postgres {
         Ok(sample.filter(|sample| !sample.bytes.is_empty()).map(|sample| (place, sample)))
     }
 
-    /// `None`: of that timeline we have nothing. For a file that is not there pg_waldump would wait five seconds.
+    /// `None` if there is no local WAL of that timeline. The file is checked first, because pg_waldump waits five
+    /// seconds for a missing one.
     async fn first_record_end(&self, common: SharedTimeline, size: u64, page: u64) -> Result<Option<Lsn>, PgError> {
         let Some(place) = SegmentPosition::at(common.start, size) else { return Ok(None) };
         let is_here =
@@ -320,10 +321,11 @@ impl Postgres {
         }
     }
 
-    /// Whether it is a primary comes first: one that is promoted between the two questions shows its new timeline.
+    /// Checks `pg_is_in_recovery()` first, so that a server that is promoted between the two queries shows its new
+    /// timeline.
     ///
-    /// That question needs a login that a member without pg_rewind may not have there; the timeline and its history come
-    /// over a replication connection, as following does.
+    /// That check needs a SQL login, which a member without pg_rewind may not have. The timeline and its history are
+    /// read over a replication connection, which every standby has.
     pub(crate) async fn leader_position(&self, leader: &Upstream, local: Timeline) -> Result<LeaderPosition, String> {
         let (host, port) = self.resolve_host(leader).await.ok_or("it has no address")?;
         let not_ready = match self.is_in_recovery(&host, port).await {
@@ -347,8 +349,8 @@ impl Postgres {
         Ok(LeaderPosition { timeline, lsn: identity.position, history, not_ready })
     }
 
-    /// A standby cluster may know several hosts of its source: the one that is primary, as libpq would choose for a
-    /// rewind; if there is none, the first that answers.
+    /// The host and port of an upstream. A standby cluster may list several hosts: the primary is chosen, as libpq
+    /// would for a rewind, or else the first that responds.
     pub(crate) async fn resolve_host(&self, upstream: &Upstream) -> Option<(String, u16)> {
         let (hosts, port) = address(upstream)?;
         let named: Vec<String> = hosts.split(',').map(|host| host.trim().to_owned()).collect();
@@ -402,10 +404,10 @@ impl Postgres {
         self.files_quick(move |config| Ok(history::read(&config.data_dir, timeline))).await.ok().flatten()
     }
 
-    /// Whether pg_control shows the timeline we write on; a CHECKPOINT sees to it if not (23.11). Until then nobody can
-    /// be rewound from us.
+    /// Returns whether `pg_control` shows the current timeline, after running a CHECKPOINT if it does not. Until then
+    /// no member can be rewound from this one.
     pub async fn checkpoint_after_promote(&self) -> Result<bool, PgError> {
-        // A slow promotion outlasts its job.
+        // A slow promotion may have finished after its job ended.
         self.switch_promotion_segment().await;
         let mut client = self.connect_locally("heartbeat", StatementTimeout::Unlimited).await?;
         let sql = "SELECT ('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::int = timeline_id \
@@ -417,7 +419,7 @@ impl Postgres {
         Ok(client.query_row(sql).await?.boolean(0))
     }
 
-    /// A standby paused because a parameter was too small goes on (11.7).
+    /// Resumes a standby whose replay was paused because a parameter was lower than on the primary.
     pub async fn resume_replay(&self) {
         tracing::info!("Resuming paused WAL replay for PostgreSQL 14+");
         let resumed = async {
@@ -430,20 +432,21 @@ impl Postgres {
     }
 }
 
-/// WAL that we and the leader have in common if the histories tell all.
+/// A timeline that this member and the leader have in common according to their history files.
 #[derive(Clone, Copy)]
 struct SharedTimeline {
     timeline: Timeline,
     start: Lsn,
-    /// Up to here we certainly have it. `None`: we have received some of it at the most.
+    /// This member certainly has its WAL up to here. `None` if it has at most received some.
     end: Option<Lsn>,
-    /// In whose files it is. Where a timeline was left in the middle of a segment, the next one has a copy of that.
+    /// The timelines whose files hold that WAL. After a fork in the middle of a segment, the next timeline's file has a
+    /// copy.
     local_files: [Option<Timeline>; 2],
     leader_files: [Option<Timeline>; 2],
 }
 
-/// The last timeline on which both were; and, if we may only have received that one, the last that we have replayed. The
-/// first timeline needs no such look: there is only one.
+/// The last timeline that both sides were on. If this member may only have received that one, the last one that it has
+/// replayed is added. Timeline 1 needs no check, because there is only one.
 fn common_timelines(
     local: &LocalPosition,
     newest: Timeline,
@@ -452,7 +455,7 @@ fn common_timelines(
 ) -> Vec<SharedTimeline> {
     let Some(theirs) = &leader.history else { return Vec::new() };
     let both = history.iter().zip(theirs).take_while(|(ours, theirs)| ours == theirs).count();
-    // Behind the forks that both know, either side is on a timeline, which it has left since or not.
+    // After the forks that both histories share, each side is on some timeline, which it may have left since.
     let (local_files, our_end) = timeline_after_forks(history, both, newest);
     let (leader_files, their_end) = timeline_after_forks(theirs, both, leader.timeline);
     let known_end = |timeline: Timeline, left: Option<Lsn>| match timeline.cmp(&local.timeline) {
@@ -481,7 +484,7 @@ fn common_timelines(
     last.into_iter().chain(other_than_last).collect()
 }
 
-/// The timeline behind that many forks, the next one, and where it was left for that.
+/// The timeline after that many forks and its successor, and the position of the fork between them.
 fn timeline_after_forks(history: &History, forks: usize, last: Timeline) -> ([Option<Timeline>; 2], Option<Lsn>) {
     let at = |index: usize| history.get(index).map_or(last, |(timeline, _)| *timeline);
     match history.get(forks) {
@@ -490,7 +493,7 @@ fn timeline_after_forks(history: &History, forks: usize, last: Timeline) -> ([Op
     }
 }
 
-/// Asked file by file: which of them is there, only the leader knows.
+/// Tries each of the leader's candidate files, because only the leader knows which of them exists.
 async fn compare_with_leader_wal(
     client: &mut Client,
     common: SharedTimeline,
@@ -512,7 +515,7 @@ async fn compare_with_leader_wal(
     Ok(CommonTimeline::Unknown)
 }
 
-/// What the leader says of its WAL: how it is cut, and where it ends.
+/// The leader's WAL segment size, page size and end of WAL.
 #[derive(Clone, Copy)]
 struct EndOfWal {
     segment: Option<u64>,
@@ -530,7 +533,7 @@ async fn read_leader<T>(deadline: Deadline, answer: impl Future<Output = Result<
 
 const TIMED_OUT: &str = "no answer in time";
 
-/// `None`: the leader has answered that it will not say, to this user at least.
+/// `None` if the leader is reachable but denies the login or the query.
 async fn unless_denied<T>(result: impl Future<Output = Result<T, PgError>>) -> Result<Option<T>, String> {
     match result.await {
         Ok(answer) => Ok(Some(answer)),

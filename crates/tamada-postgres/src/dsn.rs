@@ -1,7 +1,7 @@
-//! Connection strings as libpq reads them (postgres.md 14.3).
+//! Writes and parses libpq connection strings.
 //!
-//! We write them for `primary_conninfo` and for PostgreSQL's programs, always in one order, so that two strings can be
-//! compared by eye; and we read them back to see whether a standby follows whom it should.
+//! They are written for `primary_conninfo` and for PostgreSQL's programs, always in the same key order, so that two
+//! strings are easy to compare. They are parsed to check which upstream a standby follows.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -11,7 +11,7 @@ use tamada_model::{Credentials, PgMajor, PostgresConfig, UpstreamMember};
 
 use crate::client::defaults;
 
-/// Every key we ever write, in the order of writing, with the first version that knows it.
+/// Every key that is written, in output order, with the first version that supports it.
 const KEYS: [(&str, PgMajor); 20] = [
     ("dbname", PgMajor::of(9)),
     ("user", PgMajor::of(9)),
@@ -35,7 +35,7 @@ const KEYS: [(&str, PgMajor); 20] = [
     ("sslnegotiation", PgMajor::of(17)),
 ];
 
-/// What libpq assumes for keys that a string leaves out (postgres.md 11.7, 14.4).
+/// libpq's defaults for keys that a string omits.
 pub(crate) const DEFAULTS: [(&str, &str); 4] =
     [("sslmode", "prefer"), ("gssencmode", "prefer"), ("channel_binding", "prefer"), ("sslnegotiation", "postgres")];
 
@@ -60,7 +60,7 @@ impl Dsn {
         self.0.iter().map(|(key, value)| (key.as_str(), value.as_str()))
     }
 
-    /// User name and the TLS keys of a section of `authentication`; never the password.
+    /// Adds the user name and TLS keys of an `authentication` section, but never the password.
     pub fn add_credentials(&mut self, credentials: &Credentials) {
         if let Some(user) = &credentials.username {
             self.set("user", user);
@@ -109,14 +109,14 @@ impl Dsn {
         text
     }
 
-    /// Reads a connection string; `None` if libpq would refuse it. Keys we do not know are kept too.
+    /// Parses a connection string, keeping unknown keys. `None` if libpq would reject it.
     pub fn parse(text: &str) -> Option<Self> {
         let mut pairs = BTreeMap::new();
         let mut rest = text.trim_start();
         while !rest.is_empty() {
             let (key, tail) = rest.split_once('=')?;
             let key = key.trim();
-            // PostgreSQL shows a value with a blank in it without quotes: the rest of that is no key.
+            // The WAL receiver shows a value with a space unquoted, so its second half looks like the start of a key.
             if key.contains(char::is_whitespace) {
                 return None;
             }
@@ -159,9 +159,9 @@ fn value(text: &str) -> Option<(String, &str)> {
     (!quoted).then_some((value, ""))
 }
 
-/// The string by which our standby, or a base backup, reaches `member` with the replication user. Only a standby adds
-/// its `application_name`: a backup under the member's name would be taken for the member streaming, and in a
-/// synchronous mode for one that confirms commits.
+/// The connection string with which a standby or a base backup reaches `member` as the replication user. Only a standby
+/// adds `application_name`: a backup under the member's name would be mistaken for the member streaming, and in
+/// synchronous mode for a synchronous standby.
 pub(crate) fn replication(config: &PostgresConfig, member: &UpstreamMember) -> Dsn {
     let mut dsn = to_server(&member.host, member.port, &config.replication);
     if let Some(service) = &config.krbsrvname {
@@ -170,7 +170,7 @@ pub(crate) fn replication(config: &PostgresConfig, member: &UpstreamMember) -> D
     dsn
 }
 
-/// Host, port and user; the database is the caller's to choose.
+/// Host, port and user. The caller sets the database.
 pub(crate) fn to_server(host: &str, port: u16, credentials: &Credentials) -> Dsn {
     let mut dsn = Dsn::default();
     dsn.set("host", host);

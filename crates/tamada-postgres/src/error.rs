@@ -1,5 +1,5 @@
-//! What can go wrong with PostgreSQL, sorted by what the caller does about it: look again later, tell the operator,
-//! or stop because somebody wished so.
+//! The crate's errors, grouped by what the caller does about them: retry later, report to the operator, or stop because
+//! the job was cancelled.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use tamada_model::PgMajor;
 
-/// Something asked of PostgreSQL, its programs or its files did not work.
+/// An operation on PostgreSQL, its programs or its files failed.
 #[derive(Debug, thiserror::Error)]
 pub enum PgError {
-    /// No connection, or it broke. Look again later.
+    /// The connection could not be opened, or broke. Retry later.
     #[error("PostgreSQL at {at} cannot be reached: {why}")]
     Unreachable { at: String, why: String },
-    /// It is there and rejects connections for now: starting up or shutting down.
+    /// The server rejects connections for now, because it is starting up or shutting down.
     #[error("PostgreSQL at {at} accepts no connections: {why}")]
     Rejecting { at: String, why: String },
     /// The server is there, but TLS or authentication cannot be completed as configured. The operator has to act.
@@ -21,7 +21,7 @@ pub enum PgError {
     ConnectionFailed { at: String, why: String },
     #[error("no answer within {:.1} s", .0.as_secs_f64())]
     TimedOut(Duration),
-    /// PostgreSQL understood and said no.
+    /// The server returned an SQL error.
     #[error("{message} (SQLSTATE {sqlstate})")]
     Refused { sqlstate: String, message: String },
     #[error("{what} {path:?}")]
@@ -39,10 +39,10 @@ pub enum PgError {
     },
     #[error("{tool} exited with code={code}: {complaint}")]
     Exited { tool: String, code: String, complaint: String },
-    /// The configuration asks for something impossible; the sentence says what.
+    /// The operation is impossible in the current configuration or state; the message says why.
     #[error("{0}")]
     Misconfigured(String),
-    /// Another time it may stand still for long enough.
+    /// The slot advanced while its files were read. A retry may succeed.
     #[error("slot {0} moved on while it was read")]
     SlotMoved(String),
     #[error("no thread to work on files")]
@@ -57,7 +57,7 @@ impl PgError {
         move |source| PgError::File { what, path, source }
     }
 
-    /// The error and its causes in one line, for sentences shown to people.
+    /// The error and its causes on one line.
     pub fn with_causes(&self) -> String {
         let mut text = self.to_string();
         let mut cause = std::error::Error::source(self);
@@ -70,8 +70,7 @@ impl PgError {
     }
 }
 
-/// Why this member's PostgreSQL cannot be supervised at all. Each is one sentence that says what to do; nothing was
-/// changed (issue 2, section 7).
+/// Why the agent cannot manage this PostgreSQL at all. Each message says what to do. Nothing has been changed on disk.
 #[derive(Debug, thiserror::Error)]
 pub enum SetupError {
     #[error(

@@ -1,15 +1,15 @@
-//! Everything that touches PostgreSQL: looking at it, configuring it, and the long jobs from bootstrap to rewind.
+//! Manages the local PostgreSQL: probes it, configures it, and runs the long jobs from bootstrap to rewind.
 //!
-//! It knows nothing of the store, of leases, or of other members' agents, and decides nothing that could cost data: the
-//! core says what shall be done, here is how. All of it may be cut in half at any point and is found again by looking.
+//! This crate knows nothing about the DCS, leases or other agents, and makes no decision that could lose data: the core
+//! decides, and this crate executes. Any operation may be interrupted, and the next probe finds the state that it left.
 //!
-//! | to see | open |
+//! | Topic | Files |
 //! |---|---|
-//! | what a look tells | `look.rs`, `inspect/` |
-//! | how a server is started, stopped, cloned, rewound | `job/` |
-//! | what stands in postgresql.conf and why | `configure/` |
-//! | what a crash in the middle leaves behind | `markers.rs` |
-//! | which files a copy or a rewind may remove | `storage/` |
+//! | what a probe reports | `probe.rs`, `inspect/` |
+//! | how a server is started, stopped, cloned and rewound | `job/` |
+//! | what is written to `postgresql.conf` | `configure/` |
+//! | how an interrupted clone or rewind is detected | `markers.rs` |
+//! | which files a clone or rewind may remove | `storage/` |
 
 mod address;
 mod adopt;

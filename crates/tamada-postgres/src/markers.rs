@@ -1,17 +1,16 @@
-//! Notes beside the data directory about work that must not be mistaken for done.
+//! Marker files that record an unfinished clone, bootstrap or rewind.
 //!
-//! 1. We clone; the directory fills with files that look like a database.
-//! 2. The agent is killed with -9, or the machine dies.
-//! 3. The next agent finds a directory that is not empty. Starting it would run on half a copy; refusing it would wait
-//!    for a person who is asleep; deleting it might destroy what a person restored meanwhile.
+//! A killed agent can leave a directory that looks like a database. The next agent must not start it, should not wait
+//! for an operator, and must not delete data that an operator has restored meanwhile.
 //!
-//! So we write down what we are doing before we begin, beside the directory, because initdb and pg_basebackup insist on
-//! an empty one and pg_rewind deletes what it does not know. For a copy we leave a second note inside as soon as there
-//! is something inside. What is found later is garbage only if the outer note exists and either the inner one does too
-//! or pg_control (which every honest copy writes last) is missing. Somebody who restores by hand replaces the content
-//! and with it the inner note; then the outer one is out of date and is ignored.
+//! So a marker is written before the work starts. It lies next to the data directory, because initdb and pg_basebackup
+//! need an empty one and pg_rewind deletes unknown files. A copy also gets a marker inside the directory as soon as
+//! files appear there. The contents count as an unfinished copy only if the outer marker exists, and either the inner
+//! one exists or `pg_control` (which a copy writes last) is missing. A manual restore replaces the contents and with
+//! them the inner marker; the outer one is then ignored.
 //!
-//! The note also names the process group at work: a copy that outlived its agent is ended before another begins.
+//! The outer marker also names the working process group, so that a copy that outlived its agent is killed before the
+//! next one starts.
 
 use std::fs;
 use std::io;
@@ -21,13 +20,13 @@ use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::process::table;
 
-/// What is being done to the data directory.
+/// The kinds of marker file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Marker {
     /// initdb, a custom bootstrap, or a replica method.
     Copy,
     Rewind,
-    /// Beside the one of the rewind: from which timeline, and where that began.
+    /// Accompanies `Rewind`: the source's timeline and its start position.
     RewindSource,
     /// The storage layout before a copy, as JSON.
     Layout,
@@ -47,10 +46,10 @@ impl Marker {
     }
 }
 
-/// Name of the note inside the directory; no dot, so that `rm -rf dir/*` takes it along.
+/// The marker inside the data directory. It is not a hidden file, so that `rm -rf dir/*` removes it.
 const INNER: &str = "copy.underway";
 
-/// Where notes may lie: beside the data directory, or, where that is not ours to write, beside the pgpass file.
+/// The marker files of one data directory. They lie next to it or, if that is not writable, next to the pgpass file.
 #[derive(Clone, Debug)]
 pub(crate) struct Markers(Vec<PathBuf>);
 
@@ -79,7 +78,7 @@ impl Markers {
         self.write_text(marker, &format!("{}\n", table::boot_id()))
     }
 
-    /// Writes the note; in the worst place that works rather than not at all.
+    /// Writes the marker to the first location that works.
     pub fn write_text(&self, marker: Marker, text: &str) -> io::Result<()> {
         let mut result = Err(io::Error::other("there is no place for a note"));
         for path in self.paths(marker.suffix()) {
@@ -96,7 +95,7 @@ impl Markers {
     pub fn record_process_group(&self, marker: Marker, group: i32) {
         let Some(stat) = table::stat(group) else { return };
         if let Some(path) = self.find(marker) {
-            // Without it, at worst, a copy that outlived us is not ended before the next begins.
+            // If this fails, a copy that outlives the agent is not killed before the next one starts.
             let _ = fs::write(path, format!("{} {group} {}\n", table::boot_id(), stat.start_ticks));
         }
     }
@@ -111,7 +110,7 @@ impl Markers {
         }
     }
 
-    /// Ends work that outlived the agent that began it.
+    /// Kills the processes that outlived the agent which started them.
     pub fn kill_leftover_processes(&self, marker: Marker) {
         let Some(text) = self.read(marker) else { return };
         let mut words = text.split_whitespace();
@@ -120,7 +119,8 @@ impl Markers {
         let (group, ticks) = (number().and_then(|group| i32::try_from(group).ok()), number());
         let (true, Some(group), Some(ticks)) = (same_boot, group, ticks) else { return };
         let leader = table::stat(group);
-        // A leader with another birth is a stranger; with no leader left the number cannot have been given away.
+        // A group leader with another start time is an unrelated process. If the leader has exited, its ID cannot be
+        // reused while the group exists.
         if leader.is_none_or(|leader| leader.start_ticks == ticks)
             && let Some(group) = Pid::from_raw(group)
             && kill_process_group(group, Signal::KILL).is_ok()
@@ -132,14 +132,14 @@ impl Markers {
         }
     }
 
-    /// Whether what lies in `data_dir` is the rest of a copy that never ended.
+    /// Whether `data_dir` holds the remains of an unfinished copy.
     pub fn is_unfinished_copy(&self, data_dir: &Path) -> bool {
         self.find(Marker::Copy).is_some()
             && (data_dir.join(INNER).exists() || !data_dir.join("global/pg_control").exists())
     }
 }
 
-/// Puts the inner note as soon as the copy has begun to write, not before.
+/// Writes the inner marker, but only once the copy has started to write.
 pub(crate) fn mark_inside(data_dir: &Path) {
     if data_dir.join("PG_VERSION").exists() && !data_dir.join(INNER).exists() {
         // A full disk makes the copy fail anyway, and then the copy itself is cleaned up.

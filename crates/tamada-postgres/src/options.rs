@@ -1,7 +1,7 @@
-//! Options that operators add to initdb, pg_basebackup and pg_rewind (postgres.md 18.1, 18.2).
+//! Converts the configured options of initdb, pg_basebackup and pg_rewind to command-line arguments.
 //!
-//! They come as a map or as a list, and some would break what we rely on. What to do with a wrong one is the caller's
-//! choice: initdb refuses to begin, the others go on without it.
+//! They are given as a map or a list. Options that would conflict with the agent's own are rejected. The caller decides
+//! what follows: initdb is not run, and the others run without the option.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,14 +12,14 @@ use tamada_model::document::{scalar_text, truthy};
 
 use crate::shell_words::unquote;
 
-/// The options as command-line words, and a complaint for each that was left out.
+/// The command-line arguments, and an error message for each rejected option.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Options {
     pub args: Vec<String>,
     pub errors: Vec<String>,
 }
 
-/// Which options a program must not be given.
+/// The program that the options are for.
 #[derive(Clone, Copy)]
 pub(crate) enum Program {
     InitDb,

@@ -1,5 +1,5 @@
-//! Passwords reach PostgreSQL's programs and its WAL receiver through a file only we can read, never through a command
-//! line or a log (postgres.md 14.5).
+//! Writes the password file. PostgreSQL's programs and the WAL receiver get passwords only through this private file,
+//! never on a command line or in a log.
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -8,7 +8,7 @@ use std::path::Path;
 
 use tamada_model::Credentials;
 
-/// For whom a password is meant: one server.
+/// The server that a password is for.
 #[derive(Clone, Debug)]
 pub(crate) struct Server<'a> {
     /// A name, an address, several separated by commas, or the directory of a socket.
@@ -28,7 +28,7 @@ pub(crate) fn lines(server: &Server<'_>, credentials: &Credentials) -> Vec<Strin
         .collect()
 }
 
-/// Writes the file whole or not at all; tells whether there is one now. Without a password it is left alone.
+/// Replaces the file atomically, and returns `true`. Without any lines it leaves the file alone and returns `false`.
 pub(crate) fn write(path: &Path, lines: &[String]) -> io::Result<bool> {
     if lines.is_empty() {
         return Ok(false);

@@ -1,7 +1,6 @@
-//! One look at everything: files, process, and what the server says, in bounded time (architecture.md 6).
+//! Probes the data directory, the postmaster and the running server within a timeout.
 //!
-//! A look never waits longer than it may. What did not answer in time is a fact of its own: a volume that hangs is
-//! `Unreadable`, a server that hangs is `Silent`.
+//! A timeout is a result too: a hung volume is reported as unreadable, and a hung server as not responding.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -20,28 +19,28 @@ use crate::process::postmaster::Postmaster;
 use crate::tools::Tool;
 use crate::{PgError, Postgres};
 
-/// Two small files.
+/// The fingerprint is read from two small files.
 const FINGERPRINT_TIMEOUT: Duration = Duration::from_secs(1);
 
 const TIMED_OUT: &str = "no answer in time";
 /// How long a monitoring query waits for another one to release the kept connection.
 const TURN_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// What is asked of a look.
+/// The input of a probe.
 #[derive(Clone, Copy, Debug)]
 pub struct ProbeOptions {
-    /// The leader's timeline; a standby's cached one is asked anew if it differs, or if nobody leads (postgres.md 3.7).
+    /// The leader's timeline. A standby's timeline is queried again if the cached one differs, or if there is no
+    /// leader.
     pub leader_timeline: Option<Timeline>,
-    /// The look takes no longer than this.
     pub timeout: Duration,
 }
 
 impl Postgres {
-    /// What is true now, as far as it could be learnt in time.
+    /// The current facts, as far as they can be collected in time.
     pub async fn probe(&self, look: ProbeOptions) -> PostgresFacts {
         let deadline = Deadline::after(look.timeout);
         let (config, markers) = (self.config(), self.0.markers.clone());
-        // Half of the time at most, so that a hanging volume leaves some for the server.
+        // The disk gets at most half of the time, so that a hung volume leaves some for the server.
         let watched = self.shared().schedule.watched();
         let read = move || (data_dir::scan(&config.data_dir, &markers), converge::fingerprint(&watched));
         let read = self.0.disk.probes.run(look.timeout / 2, read).await;
@@ -112,7 +111,7 @@ impl Postgres {
         self.0.disk.probes.run(deadline.left() / 2, move || history::newest(&data_dir, from)).await.ok()
     }
 
-    /// Read once for each timeline, unless nobody knows it any more.
+    /// Adds the timeline's history and fingerprint. The fingerprint is cached once it has been found.
     async fn with_fingerprint(&self, mut data: DataDir, answers: &Probe, deadline: Deadline) -> DataDir {
         let timeline = answers.live().and_then(|live| match &live.recovery {
             RecoveryStatus::Primary { timeline, .. } => Some(*timeline),
@@ -136,7 +135,7 @@ impl Postgres {
         data
     }
 
-    /// Where the timelines before this one were left; read once for each.
+    /// The history of `timeline`, cached after the first read.
     async fn history(&self, timeline: Timeline, deadline: Deadline) -> Vec<(Timeline, Lsn)> {
         let known = self.shared().history.clone().filter(|(of, _)| *of == timeline);
         if timeline == Timeline::FIRST || known.is_some() {
@@ -149,7 +148,7 @@ impl Postgres {
         found.unwrap_or_default()
     }
 
-    /// The newest timeline may be known by its history file only.
+    /// The fingerprint of the newest received timeline that has one. The very newest may exist only as a history file.
     async fn received_fingerprint(
         &self,
         replayed: Timeline,
@@ -164,11 +163,12 @@ impl Postgres {
         self.0.disk.probes.run(deadline.left() / 2, known).await.ok().flatten()
     }
 
-    /// Of a timeline that our data came through; `None` where its first record was gone before we looked.
+    /// The fingerprint of a timeline in the local history; `None` if its first record was removed before the agent read
+    /// it.
     ///
     /// # Errors
     ///
-    /// The disk does not answer in time.
+    /// The disk does not respond in time.
     pub async fn timeline_fingerprint(&self, timeline: Timeline) -> Result<Option<TimelineFingerprint>, PgError> {
         let Some(segment_size) = self.shared().control.as_ref().and_then(control::segment_size) else {
             return Ok(None);
@@ -181,7 +181,7 @@ impl Postgres {
             .await
     }
 
-    /// What was known of a directory that is gone, or about to be replaced.
+    /// Clears what is cached about a data directory that is gone or about to be replaced.
     pub(crate) fn forget_data(&self) {
         let mut shared = self.shared();
         shared.system_id = None;
@@ -193,7 +193,7 @@ impl Postgres {
         shared.discarded = None;
     }
 
-    /// Runs pg_controldata and remembers what it said. Not while a copy is being made (postgres.md 6.1).
+    /// Runs pg_controldata and caches the result. Does nothing while a replica is being created.
     pub(crate) async fn refresh_control(&self, deadline: Deadline) {
         if self.state() == State::CreatingReplica {
             return;
@@ -223,7 +223,7 @@ impl Postgres {
         let Some(postmaster) = self.postmaster() else { return Probe::Skipped };
         match self.state() {
             State::Stopping => return Probe::Skipped,
-            // It says so itself; a connection would only add a complaint to its log.
+            // The pid file shows that the server is starting; a connection would only add an error to its log.
             State::Starting | State::BootstrapStarting | State::Restarting
                 if status == Status::Starting || status == Status::Unknown =>
             {
@@ -255,7 +255,7 @@ impl Postgres {
         if let Probe::Live(live) = &mut answers
             && let RecoveryStatus::Standby(standby) = &mut live.recovery
         {
-            // A postmaster that hangs takes no new connections, while the kept one still answers.
+            // A hung postmaster accepts no new connections, while the kept one still responds.
             let result = deadline.bound(self.standby_timeline(leader)).await;
             standby.timeline = result.unwrap_or_else(|| self.shared().timeline);
             self.shared().slot_copies.proofs.observe(live, now());
@@ -263,7 +263,7 @@ impl Postgres {
         answers
     }
 
-    /// The monitoring query is tried at most twice: a connection may have been closed since the last look (2.5).
+    /// Tries the monitoring query twice, because the kept connection may have been closed since the last probe.
     async fn query_with_retry(&self, postmaster: &Postmaster) -> Result<Live, PgError> {
         // A query that hangs is not waited for: this one then opens a connection of its own.
         let _turn = tokio::time::timeout(TURN_TIMEOUT, self.0.monitoring.lock()).await;
@@ -279,7 +279,7 @@ impl Postgres {
         match error {
             _ if error == previous => {}
             None => tracing::info!("the agent can query PostgreSQL again"),
-            // A server that starts or stops is no fault.
+            // A server that is starting or stopping is not an error.
             Some(error) if *answers == Probe::Rejecting => tracing::info!("{error}"),
             Some(error) => tracing::error!("the agent cannot query PostgreSQL: {error}"),
         }
@@ -287,7 +287,7 @@ impl Postgres {
 
     pub(crate) async fn query_once(&self, postmaster: &Postmaster) -> Result<Live, PgError> {
         let mut client = self.heartbeat(postmaster.pid).await?;
-        // Who ends meanwhile may have changed what was just told.
+        // Read this before the query: a writer that finishes during the query may have changed what it returned.
         let is_changing = self.0.sync_names_writers.load(Ordering::Relaxed) > 0;
         let mut live = monitor::query(&mut client).await?;
         self.resolve_aliases(&mut live.synchronous.names);
@@ -308,13 +308,12 @@ impl Postgres {
         Ok(live)
     }
 
-    /// 1. a is promoted, writes, and is lost at once. b received all of it while its agent could not read the store.
-    /// 2. b is back, and nobody leads. It says that it is on the timeline that was a's before, as it last heard.
-    /// 3. c, which has less, asks b. By its timeline b has no say: c leads without what a wrote.
+    /// The standby's timeline. The cached one is used only while it equals the leader's and the one being streamed (a
+    /// standby leader may return to the timeline of its source). Otherwise `IDENTIFY_SYSTEM` is run.
     ///
-    /// Therefore the cached one is believed only as long as it is the leader's; else it is asked on a replication
-    /// connection (postgres.md 3.7). The original keeps it while nobody leads. Nor is it believed unless the same is
-    /// streamed: the leader of a standby cluster goes back to the timeline of its source.
+    /// Patroni keeps the cached one while there is no leader, which can lose commits: a is promoted, writes and fails,
+    /// and b receives it all while its agent cannot read the DCS. b then reports the old timeline, so c ignores b's
+    /// position and is promoted without a's commits.
     pub(crate) async fn standby_timeline(&self, leader: Option<Timeline>) -> Option<Timeline> {
         let (cached, streams) = {
             let shared = self.shared();
@@ -331,10 +330,10 @@ impl Postgres {
         self.shared().timeline
     }
 
-    /// A start-up that was left to itself may have ended meanwhile, either way (postgres.md 7.4, 3.3).
+    /// Updates the state when a start that outlasted its job has succeeded or failed.
     async fn update_start_state(&self, answers: &Probe) {
         if self.is_busy() {
-            // The job at work judges that itself.
+            // The running job sets the state itself.
             return;
         }
         let starting = self.state().is_starting();
@@ -346,7 +345,7 @@ impl Postgres {
         }
     }
 
-    /// ha-loop.md 23.1
+    /// pg_rewind must be enabled and installed, and the cluster needs `wal_log_hints` or data checksums.
     async fn can_rewind(&self, deadline: Deadline) -> bool {
         if !self.config().use_pg_rewind {
             return false;
@@ -364,7 +363,7 @@ impl Postgres {
         let result =
             crate::process::child::output(crate::process::child::with_args(command, ["--help"]), timeout).await;
         if matches!(result, Err(PgError::TimedOut(_))) {
-            // A busy machine, or a look that came late to this: no answer for ever.
+            // A timeout may come from a busy machine or a late probe, so it is not cached.
             return false;
         }
         let works = result.is_ok_and(|output| output.ok());

@@ -1,4 +1,4 @@
-//! Is a server running, which one, and telling it to stop without waiting for anything.
+//! Tracks the running postmaster, fences it, and keeps the heartbeat connection to it.
 
 use std::path::PathBuf;
 use std::sync::{Arc, PoisonError};
@@ -14,11 +14,11 @@ use crate::{PgError, Postgres};
 
 /// Reading one small file of the data directory.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// A postmaster that hears SIGQUIT has ended its backends within milliseconds; no lease leaves more than this.
+/// After SIGQUIT a postmaster ends its backends within milliseconds. No lease leaves more time than this for fencing.
 const QUIT_TIMEOUT: Duration = Duration::from_millis(100);
 
 impl Postgres {
-    /// The running postmaster: the one we know, else the one that the pid file names (postgres.md 7.1, 7.2).
+    /// The running postmaster: the known one, or else the one that the pid file names.
     pub(crate) async fn discover(&self) -> Result<Option<Arc<Postmaster>>, PgError> {
         if let Some(known) = self.postmaster() {
             return Ok(Some(known));
@@ -28,7 +28,7 @@ impl Postgres {
         Ok(self.track_postmaster(file.as_ref()))
     }
 
-    /// Remembers the postmaster that `file` names, if it is ours; forgets one that is gone.
+    /// Tracks the postmaster that `file` names, if it runs in this data directory. Forgets one that has exited.
     pub(crate) fn track_postmaster(&self, file: Option<&PidFile>) -> Option<Arc<Postmaster>> {
         if let Some(known) = self.postmaster() {
             return Some(self.with_port(known, file));
@@ -42,12 +42,12 @@ impl Postgres {
         found
     }
 
-    /// A server that we launched has no port yet; it writes it down a moment later.
+    /// Adds the port, which a newly launched postmaster writes to its pid file a moment later.
     fn with_port(&self, known: Arc<Postmaster>, file: Option<&PidFile>) -> Arc<Postmaster> {
         let with_port = file.filter(|file| file.pid == known.pid && file.port.is_some());
         let (None, Some(file)) = (known.port, with_port) else { return known };
         let Some(complete) = Postmaster::watch(file.pid, file.started, file.port).map(Arc::new) else { return known };
-        // Same pid, so nobody who waits for its end needs to hear of it.
+        // The pid is unchanged, so subscribers are not notified.
         self.0.postmaster.send_if_modified(|current| {
             *current = Some(Arc::clone(&complete));
             false
@@ -55,13 +55,10 @@ impl Postgres {
         complete
     }
 
-    /// SIGQUIT to the postmaster at once, without awaiting anything: fencing.
+    /// Fences the server: sends SIGQUIT to the postmaster without waiting, and kills what is left of it a moment later.
     ///
-    /// 1. The postmaster is frozen, or hangs on its disk; its backends go on committing.
-    /// 2. The lease ends; we tell the postmaster to quit, and it does not hear us.
-    /// 3. Another member is promoted while clients still write here.
-    ///
-    /// Therefore whatever is left of the server a moment later is killed.
+    /// SIGQUIT alone is not enough. A frozen postmaster ignores it, and its backends would keep committing while
+    /// another member is promoted.
     pub fn stop_now(&self) {
         let Some(postmaster) = self.postmaster() else { return };
         if let Err(error) = postmaster.signal(Signal::QUIT) {
@@ -85,7 +82,7 @@ impl Postgres {
         *self.0.heartbeat.lock().unwrap_or_else(PoisonError::into_inner) = Some((pid, client));
     }
 
-    /// Nothing of ours may talk to a server that is about to go (postgres.md 2.4).
+    /// Closes the kept connection before the server is stopped or started.
     pub(crate) fn close_connections(&self) {
         let kept = self.0.heartbeat.lock().unwrap_or_else(PoisonError::into_inner).take();
         if kept.is_some() {

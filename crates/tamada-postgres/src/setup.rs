@@ -1,4 +1,4 @@
-//! What must be right before anything is supervised (issue 2, section 7). Nothing is changed here.
+//! Checks the PostgreSQL installation and the data directory before the agent starts. Nothing is changed here.
 
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
@@ -12,12 +12,11 @@ use crate::tools::{Tool, Tools};
 use crate::{Postgres, SetupError};
 
 const OLDEST: PgMajor = PgMajor::of(13);
-/// Printing a version; more means the disk with the programs hangs.
+/// For `postgres --version`. If it takes longer, the disk that holds the program hangs.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Postgres {
-    /// Checks programs, versions and permissions. Each complaint is one sentence that says what to do; the data
-    /// directory is never altered.
+    /// Checks programs, versions and permissions. Each error says what to do. The data directory is not changed.
     pub async fn open(config: PostgresConfig) -> Result<Self, SetupError> {
         if rustix::process::geteuid().is_root() {
             return Err(SetupError::RunsAsRoot);
@@ -36,7 +35,7 @@ impl Postgres {
         }
         let (checked, place) = (config.clone(), tools.location());
         let check = tokio::task::spawn_blocking(move || check_data_dir(&checked, version.major(), place));
-        // A volume that hangs is no mistake in the set-up; the looks will show it.
+        // A hung volume is not a setup error; the probes will report it.
         if let Ok(Ok(checked)) = tokio::time::timeout(TIMEOUT, check).await {
             checked?;
         }
@@ -90,7 +89,7 @@ fn check_data_dir(config: &PostgresConfig, programs: PgMajor, place: String) -> 
     Ok(())
 }
 
-/// A directory that does not exist yet must be ours to create.
+/// The agent must be able to create a data directory that does not exist yet.
 fn check_parent(data_dir: &Path) -> Result<(), SetupError> {
     let Some(parent) = data_dir.ancestors().skip(1).find(|parent| parent.exists()) else { return Ok(()) };
     rustix::fs::access(parent, rustix::fs::Access::WRITE_OK).map_err(|error| SetupError::CannotCreate {

@@ -1,5 +1,5 @@
-//! Command lines in configuration are written as for a shell, but no shell runs them: we cut them into words by the
-//! shell's rules of quoting and nothing else (no variables, no globs).
+//! Splits configured command lines into words by the shell's quoting rules. No shell runs them, so variables and globs
+//! are not expanded.
 
 /// `a 'b c' "d \" e" f\ g` → four words. `None` when a quote is not closed.
 pub(crate) fn split(line: &str) -> Option<Vec<String>> {
@@ -41,7 +41,7 @@ fn double_quoted(chars: &mut std::str::Chars<'_>, word: &mut String) -> Option<(
     }
 }
 
-/// A value that is quoted as a whole loses its quotes (postgres.md 18.1): `'a b'` → `a b`.
+/// Removes the quotes from a value that is quoted as a whole: `'a b'` → `a b`.
 pub(crate) fn unquote(value: &str) -> String {
     match split(value).as_deref() {
         Some([only]) => only.clone(),

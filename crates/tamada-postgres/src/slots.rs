@@ -1,8 +1,8 @@
-//! Physical replication slots, and which slots have to go (postgres.md 15.7–15.11).
+//! Creates and advances physical replication slots, and drops unwanted slots of any type.
 //!
-//! A slot keeps WAL for a member that is away. Too few, and the member must be cloned again; one too many, and the disk
-//! fills up. So we make them equal to the plan, and leave alone what the operator says is not ours. Logical ones are
-//! looked after in `slots/logical.rs`, because that may take long.
+//! A slot retains WAL for an absent member. Without it the member may have to be cloned again; a surplus slot fills the
+//! disk. So the slots are made equal to the core's plan, except those in `ignore_slots`. Logical slots are created and
+//! advanced in `slots/logical.rs`, because that may take long.
 
 mod copied;
 mod logical;
@@ -22,20 +22,18 @@ pub(crate) use copied::SlotCopies;
 #[derive(Clone, Debug, PartialEq)]
 enum SlotAction {
     Create(String, ConsumerHistory),
-    /// And why, as the log says it.
+    /// The slot's name, and its description for the log.
     Drop(String, String),
-    /// Dropped and made anew, and why.
+    /// Drop and create again: the slot's name, and the reason.
     Recreate(String, String),
     Advance(String, Lsn),
 }
 
 impl Postgres {
-    /// Makes the slots as planned. In a quiet pass the last look shows that nothing is to be done, and nobody is asked.
+    /// Makes the slots match the plan. No query is sent if the last probe shows that they already do.
     ///
-    /// 1. A consumer is gone, and its slot fills the disk. An operator takes it out of the configuration.
-    /// 2. `hot_standby_feedback` is not needed any more. `postgresql.conf` cannot be written, because the disk is full.
-    ///
-    /// Therefore the slots do not wait for that.
+    /// Slots are changed even if `hot_standby_feedback` cannot be written: the disk may be full because of the very
+    /// slot that is to be dropped.
     ///
     /// Returns whether a slot was created, which the leader has to publish.
     pub async fn sync_slots(&self, plan: &SlotPlan) -> Result<bool, PgError> {
@@ -64,7 +62,7 @@ impl Postgres {
         Ok(created)
     }
 
-    /// Returns whether there is a new slot.
+    /// Returns whether a new slot was created.
     async fn perform(&self, client: &mut Client, action: SlotAction, place: &SlotPlace) -> Result<bool, PgError> {
         match action {
             SlotAction::Create(name, came_by) => match self.is_on_our_history(came_by).await? {
@@ -106,11 +104,8 @@ impl Postgres {
         shared.timeline.max(shared.fingerprint.map(|origin| origin.timeline)).max(checkpointed)
     }
 
-    /// 1. One slot cannot be made, because there are `max_replication_slots` already.
-    /// 2. The others wait for it, and are not moved on in any pass.
-    /// 3. They keep WAL until the disk is full.
-    ///
-    /// Therefore a refusal is told, and the others have their turn.
+    /// A refusal, such as reaching `max_replication_slots`, is only logged. As an error it would keep the other slots
+    /// from being advanced, and they would fill the disk.
     async fn create(&self, client: &mut Client, name: &str) -> Result<bool, PgError> {
         let quoted = escape_literal(name);
         let sql = format!(
@@ -126,14 +121,15 @@ impl Postgres {
         }
     }
 
-    /// A warning about a slot, unless it was the last one given about it.
+    /// Logs a warning about a slot, unless it repeats the previous one.
     fn warn_about_slot(&self, slot: &str, text: &str) {
         if self.shared().slot_copies.is_new_warning(slot, text) {
             tracing::warn!("{text}");
         }
     }
 
-    /// 3.8: whatever the operator's parameters say. A job that is at work writes the file itself.
+    /// Forces `hot_standby_feedback` on, overriding the configuration, or ends that. A running job writes the file
+    /// itself.
     async fn enforce_feedback(&self, on: bool) -> Result<(), PgError> {
         let before = self.needs_feedback().await;
         if before != on && self.is_busy() {
@@ -148,7 +144,7 @@ impl Postgres {
     }
 }
 
-/// Drops first: a slot of the wrong kind is in the way of the right one.
+/// Drops come first, because a slot of the wrong type blocks the creation of the right one.
 fn plan_actions(plan: &SlotPlan, existing: &[Slot]) -> Vec<SlotAction> {
     let unwanted = unwanted(plan, existing);
     let found = |wanted: &WantedSlot| {
@@ -163,20 +159,17 @@ fn plan_actions(plan: &SlotPlan, existing: &[Slot]) -> Vec<SlotAction> {
     unwanted.iter().cloned().map(|(name, why)| SlotAction::Drop(name, why)).chain(made).collect()
 }
 
-/// A slot that somebody uses here looks after itself. Who is expected here and streams from elsewhere tells how far it has come.
+/// An active slot needs nothing. An inactive one is advanced to the position that its member has published.
 ///
-/// 1. b is lost; its slot on the leader has an `xmin`, by `hot_standby_feedback`. Its key runs out.
-/// 2. The slot is made anew, because vacuum waits for that.
-/// 3. b is back within `member_slots_ttl`, and the WAL that the slot kept for it is gone.
-///
-/// Therefore only slots are cleaned whose users are known to stream from elsewhere.
+/// A slot is recreated to release its `xmin` only if its member is known to stream from elsewhere. A member that is
+/// merely down may return within `member_slots_ttl`, and needs the WAL that the slot has retained.
 fn maintenance_action(wanted: &WantedSlot, slot: &Slot) -> Option<SlotAction> {
     if wanted.consumer == SlotConsumer::Absent || slot.active {
         return None;
     }
     let streams_elsewhere = wanted.consumer == SlotConsumer::Elsewhere;
     if let Some(xmin) = slot.xmin.or(slot.catalog_xmin).filter(|_| streams_elsewhere) {
-        // A leftover, for which vacuum waits.
+        // A leftover `xmin` holds back vacuum.
         return Some(SlotAction::Recreate(wanted.name.clone(), format!("of its xmin value {xmin}")));
     }
     match (slot.restart_lsn, wanted.lsn) {
@@ -189,7 +182,8 @@ fn maintenance_action(wanted: &WantedSlot, slot: &Slot) -> Option<SlotAction> {
 const NO_RESTART_LSN: &str =
     "it has no restart_lsn. This slot was probably not created by Patroni, but by an external agent.";
 
-/// Not in the plan, of the wrong kind, or useless because its WAL is gone; with the log's words for it.
+/// The slots that are not in the plan, have the wrong type, or have lost their WAL, each with its description for the
+/// log.
 fn unwanted(plan: &SlotPlan, existing: &[Slot]) -> Vec<(String, String)> {
     let ours = |slot: &&Slot| !plan.ignore.iter().any(|matcher| matches(matcher, slot));
     let why = |slot: &Slot| Some((slot.name.clone(), drop_reason(plan, slot)?));
@@ -209,15 +203,15 @@ fn drop_reason(plan: &SlotPlan, slot: &Slot) -> Option<String> {
         }
         _ if plan.keep_unknown => None,
         None => Some(format!("unknown replication slot '{name}'")),
-        // Its consumer would go on with the new one, and never know what it missed.
+        // The consumer would continue from a new slot without noticing the gap.
         Some(_) if slot.logical && plan.place == SlotPlace::Primary => None,
         Some(_) if slot.is_lost() => Some(format!("replication slot '{name}' with wal_status=lost")),
         Some(_) => None,
     }
 }
 
-/// 15.10: PostgreSQL 17 keeps such slots itself in step with the leader's, but refuses to if it finds one of its own. On the
-/// leader of a standby cluster it would keep WAL for ever.
+/// PostgreSQL 17 synchronizes failover slots from the primary, but not while the standby has an unsynced one of the
+/// same name. On a standby leader such a slot would retain WAL forever.
 fn is_former_primarys_failover_slot(plan: &SlotPlan) -> bool {
     plan.place != SlotPlace::Primary && plan.has_leader && !plan.keep_unknown
 }
@@ -239,7 +233,8 @@ fn logical_kind(database: &str, plugin: &str) -> String {
     format!("logical ({plugin} in {database})")
 }
 
-/// Every attribute that the matcher gives equals the slot's (postgres.md 15.7). A null is not given: in doubt a slot is kept.
+/// Whether the slot has every attribute that the `ignore_slots` entry gives. A null counts as not given, so that in
+/// doubt the slot is kept.
 fn matches(matcher: &Document, slot: &Slot) -> bool {
     let attributes = [
         ("name", Some(slot.name.as_str())),
@@ -253,7 +248,7 @@ fn matches(matcher: &Document, slot: &Slot) -> bool {
     })
 }
 
-/// An active slot cannot be dropped; the next pass tries again.
+/// An active slot cannot be dropped; the next HA cycle tries again.
 async fn drop_slot(client: &mut Client, name: &str) -> Result<bool, PgError> {
     let sql = format!(
         "SELECT active, CASE WHEN NOT active THEN pg_drop_replication_slot(slot_name) END FROM pg_replication_slots \
@@ -276,13 +271,11 @@ async fn drop_slot(client: &mut Client, name: &str) -> Result<bool, PgError> {
     Ok(false)
 }
 
-/// Up to there, or as far as we have WAL.
+/// Advances the slot to `to`, or to the end of the local WAL.
 ///
-/// 1. We follow a, whose backup is at 500. The plan to move our slot there waits for a slow server.
-/// 2. a is lost; we are promoted at 400, and write past 500. The plan is carried out.
-/// 3. The backup comes here, and needs what follows 400.
-///
-/// Therefore a standby's plan moves nothing on a primary.
+/// A plan made for a standby advances nothing once the server is a primary. Example: a plan to advance a backup's slot
+/// to 500 is delayed, this member is promoted at 400 and writes past 500, and the backup then needs the new WAL from
+/// 400 on.
 async fn advance(client: &mut Client, name: &str, to: Lsn, place: &SlotPlace) -> Result<(), PgError> {
     let guard = match place {
         SlotPlace::Primary => "",
@@ -290,7 +283,7 @@ async fn advance(client: &mut Client, name: &str, to: Lsn, place: &SlotPlace) ->
     };
     let sql = format!("SELECT pg_replication_slot_advance({}, '{to}') {guard}", escape_literal(name));
     match client.query(&sql).await {
-        // Somebody came to use it; another time.
+        // The slot may have become active. A later HA cycle tries again.
         Err(PgError::Refused { message, .. }) => {
             tracing::debug!("Replication slot '{name}' could not be advanced to {to}: {message}");
             Ok(())
@@ -366,10 +359,10 @@ mod tests {
         let existing = [Slot { failover: true, ..logical("cdc", "pgoutput") }];
         let mut plan = SlotPlan::default();
         assert!(names(&plan, &existing).is_empty());
-        // Of a former primary, which may be one again as long as nobody leads.
+        // A former primary keeps the slot while there is no leader, because it may be promoted again.
         plan.place = SlotPlace::Standby { leader: None, feedback_slot: None };
         assert!(names(&plan, &existing).is_empty());
-        // It would be in the way of the leader's, or nobody would ever move it on.
+        // With a leader, the slot would block the synchronized one, or would never advance.
         plan.has_leader = true;
         assert_eq!(names(&plan, &existing), ["cdc"]);
     }

@@ -1,4 +1,4 @@
-//! The handle everybody else holds: [`Postgres`], and what it remembers between two looks.
+//! The [`Postgres`] handle, and the state that it keeps between probes.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -30,7 +30,7 @@ use crate::process::watched::ProcessHandle;
 use crate::slots::SlotCopies;
 use crate::tools::Tools;
 
-/// One supervised PostgreSQL. Cheap to clone; all clones are the same.
+/// The local PostgreSQL instance. Clones are cheap and share all state.
 #[derive(Clone)]
 pub struct Postgres(pub(crate) Arc<Inner>);
 
@@ -41,26 +41,27 @@ pub(crate) struct Inner {
     pub disk: Disk,
     pub callbacks: Callbacks,
     pub validator: Validator,
-    /// The running postmaster, if we know one; whoever waits for its end listens here.
+    /// The running postmaster, if one is known.
     pub postmaster: watch::Sender<Option<Arc<Postmaster>>>,
-    /// The kept connection of the monitoring query, and the postmaster it belongs to. Empty while it is in use or out
-    /// of order.
+    /// The kept connection of the monitoring query, with the pid of its postmaster. `None` while it is in use or
+    /// broken.
     pub heartbeat: Mutex<Option<(i32, Client)>>,
     /// Held during the monitoring query, so that a health check and the HA cycle take turns on the kept connection.
     pub monitoring: tokio::sync::Mutex<()>,
-    /// Jobs at work; while there is one, looks leave role and state alone.
+    /// The number of running jobs. While there is one, probes do not change the role or state.
     pub jobs: Arc<AtomicUsize>,
     config: RwLock<Arc<PostgresConfig>>,
-    /// The connections of synchronous standbys, as the last look saw them.
+    /// The walsenders of the synchronous standbys at the last probe.
     pub senders: watch::Sender<Vec<Arc<ProcessHandle>>>,
-    /// Held by whoever writes the configuration of a running server: what is written last was worked out last.
+    /// Held while a configuration is computed and written, so that an older one cannot overwrite a newer one.
     pub config_lock: Arc<tokio::sync::Mutex<()>>,
-    /// Those who are about to write whom commits wait for: what a look shows may be another any moment.
+    /// The number of changes of `synchronous_standby_names` in progress. While there is one, the probed value may be
+    /// outdated.
     pub sync_names_writers: Arc<AtomicUsize>,
     shared: Mutex<SharedState>,
 }
 
-/// Counts some work as long as it lives, however it ends.
+/// Increments a counter for as long as it lives.
 pub(crate) struct InProgress(Arc<AtomicUsize>);
 
 impl InProgress {
@@ -76,11 +77,11 @@ impl Drop for InProgress {
     }
 }
 
-/// What outlives a look. Each line: who sets it, who clears it, what breaks if it is stale.
+/// The state kept between probes. The comments say when a field is set and cleared, and what a stale value would cause.
 pub(crate) struct SharedState {
-    /// Set by jobs and by the core; shown to everybody. Stale: the wrong callbacks fire.
+    /// Set by jobs and by the core. If stale, the wrong callbacks run.
     pub role: Role,
-    /// Set by jobs and when a start-up is seen to have ended.
+    /// Set by jobs, and by a probe that sees a start finish.
     pub state: State,
     /// Set at start and by each verification of the configuration.
     pub pending_restart: PendingRestart,
@@ -92,67 +93,71 @@ pub(crate) struct SharedState {
     pub launched_with: Option<BTreeMap<String, String>>,
     /// `application_name` → member, for the members whose name is not their `application_name`.
     pub aliases: BTreeMap<String, MemberName>,
-    /// Set by the first callback event, never cleared (ha-loop.md 24.2).
+    /// Set by the first callback event, never cleared.
     pub callback_called: bool,
-    /// Between winning the initialize race and the end of post_bootstrap: no callbacks (24.3).
+    /// Set from the start of a bootstrap to the end of `post_bootstrap`. Suppresses callbacks.
     pub bootstrapping: bool,
-    /// A custom bootstrap runs; set when its method is done, cleared at the end of post_bootstrap or when abandoned.
+    /// Set when a custom bootstrap method has finished; cleared at the end of `post_bootstrap` or when the bootstrap is
+    /// abandoned.
     pub custom_bootstrap: Option<CustomBootstrap>,
     /// The storage layout before the last bootstrap or copy began; taken when that is rolled back.
     pub copy_layout: Option<crate::storage::Layout>,
-    /// What to tell when a started server is ready (postgres.md 9.3). Cleared when told.
+    /// The callback to run when the starting server is ready. Cleared when it runs.
     pub pending_callback: Option<Callback>,
-    /// From pg_control; cleared when the directory is emptied or copied. Stale: a wrong identity is published.
+    /// From `pg_control`; cleared when the data is removed or replaced. If stale, a wrong system identifier is
+    /// published.
     pub system_id: Option<SystemId>,
-    /// The last account of pg_control; renewed whenever no postmaster runs.
+    /// The last output of pg_controldata; refreshed by every probe while no postmaster runs.
     pub control: Option<Control>,
-    /// By IDENTIFY_SYSTEM; cleared when the postmaster changes. Stale: see `standby_timeline`.
+    /// From `IDENTIFY_SYSTEM`; cleared when the postmaster changes. `standby_timeline` explains the risk of a stale
+    /// value.
     pub timeline: Option<Timeline>,
-    /// Of the timeline that the server is on; cleared together with that. Stale: our data is taken for another's, or
-    /// another's for ours.
+    /// The fingerprint of the current timeline; cleared with `timeline`. If stale, different timelines are taken for
+    /// the same, or the reverse.
     pub fingerprint: Option<TimelineFingerprint>,
-    /// A timeline that the server was seen on, and where those before it were left.
+    /// The last probed timeline and its history.
     pub history: Option<(Timeline, Vec<(Timeline, Lsn)>)>,
-    /// How far a standby had replayed, and since when. Stale: a standby that has just begun passes for one that is at the end.
+    /// If stale, a standby that has just started is taken for one that has reached the end of its WAL.
     pub replay: ReplayProgress,
     /// Where the running server listens; set at start and at adoption.
     pub addresses: Addresses,
     /// The parameters last written to `postgresql.conf`.
     pub parameters: BTreeMap<String, String>,
-    /// Nobody knows whether these stand in `postgresql.conf`: a write has failed, or there was none since we began. Cleared by
-    /// the next one. Stale: one too many, and until then no standby becomes synchronous.
+    /// Whether `parameters` may differ from the file, because a write has failed or this agent has not written it yet.
+    /// Cleared by the next write. While it is set, no standby becomes synchronous.
     pub conf_is_unknown: bool,
-    /// `synchronous_standby_names`, where the core decides about it. `None`: not decided since we began; what stands in
-    /// the file holds. Stale: commits wait for the wrong ones until the next look.
+    /// The `synchronous_standby_names` that the core has chosen. `None` until its first decision; the value in the file
+    /// applies meanwhile. If stale, the wrong standbys are synchronous until the next probe.
     pub sync_names: Option<SyncNames>,
     /// The recovery parameters last wanted; written with every postgresql.conf.
     pub recovery: BTreeMap<String, String>,
     pub recovery_cache: RecoveryCache,
-    /// The WAL receiver as the last look saw it; cleared when its upstream is changed.
+    /// The WAL receiver at the last probe; cleared when the upstream is changed.
     pub receiver: Option<WalReceiver>,
-    /// The slots as the last look saw them; cleared when they are changed or the postmaster is. Stale: at worst one
-    /// needless or refused statement.
+    /// The slots at the last probe; cleared when they or the postmaster change. A stale value costs at most one
+    /// needless or failed statement.
     pub slots: Option<Vec<Slot>>,
-    /// What the last rewind took back; cleared when the directory is emptied or copied. Stale: an old loss is told again.
+    /// The WAL that the last rewind discarded; cleared when the data is removed or replaced. If stale, an old loss is
+    /// reported again.
     pub discarded: Option<Discarded>,
-    /// `hot_standby_feedback` has to be on, as the last plan said. `None`: none came since we began; what stands in the file
-    /// holds. Stale: the leader removes what logical slots here need, or keeps it for nobody.
+    /// Whether the last slot plan needs `hot_standby_feedback`. `None` before the first plan; the value in the file
+    /// applies meanwhile. If stale, the primary vacuums rows that logical slots here need, or retains them needlessly.
     pub feedback: Option<bool>,
-    /// Of the logical slots of a standby; cleared with the postmaster.
+    /// Reset when the postmaster changes.
     pub slot_copies: SlotCopies,
-    /// The server process that moves a logical slot on.
+    /// The pid of the backend that is advancing a logical slot.
     pub advancing_backend: Option<i32>,
     /// The error of the last monitoring query; it is logged when it changes.
     pub query_error: Option<String>,
-    /// Whether `pg_rewind --help` works; asked once.
+    /// Whether `pg_rewind --help` succeeds; checked once.
     pub rewind_works: Option<bool>,
-    /// The server of this version is running, as it said itself.
+    /// The version that the running server reports.
     pub server_version: Option<PgVersion>,
     /// Major version of the data directory.
     pub major: Option<PgMajor>,
 }
 
-/// What a custom bootstrap asks of the starts that belong to it (postgres.md 4.4, 5.7).
+/// How the server is started during a custom bootstrap.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CustomBootstrap {
     pub keeps_recovery: bool,
@@ -160,19 +165,19 @@ pub(crate) struct CustomBootstrap {
 }
 
 impl SharedState {
-    /// `postgresql.conf` is written.
+    /// Records a successful write of `postgresql.conf`.
     pub fn record_written(&mut self, parameters: BTreeMap<String, String>) {
         self.parameters = parameters;
         self.conf_is_unknown = false;
     }
 }
 
-/// Whoever has it writes the configuration alone; a thread that hangs at that keeps it.
+/// The exclusive right to write the configuration. A writing thread that hangs keeps it.
 pub(crate) type ConfigLock = Arc<OwnedMutexGuard<()>>;
 
 impl Postgres {
     /// # Errors
-    /// Somebody else hangs.
+    /// Another writer did not release the lock in time.
     pub(crate) async fn lock_config(&self) -> Result<ConfigLock, crate::PgError> {
         let config_lock = Arc::clone(&self.0.config_lock).lock_owned();
         let config_lock = tokio::time::timeout(CONFIG_LOCK_TIMEOUT, config_lock).await;
@@ -245,7 +250,7 @@ impl Postgres {
         *self.0.config.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(config);
     }
 
-    /// Held for a few assignments, never across a wait.
+    /// The guard is held only briefly, never across an await.
     pub(crate) fn shared(&self) -> MutexGuard<'_, SharedState> {
         self.0.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -254,12 +259,12 @@ impl Postgres {
         &self.0.tools
     }
 
-    /// The major version that counts: the data directory's, else the programs'.
+    /// The major version of the data directory, or else that of the programs.
     pub(crate) fn major(&self) -> PgMajor {
         self.shared().major.unwrap_or_else(|| self.0.program_version.major())
     }
 
-    /// The running postmaster, if we know of one that lives.
+    /// The known postmaster, if it is still running.
     pub(crate) fn postmaster(&self) -> Option<Arc<Postmaster>> {
         self.0.postmaster.borrow().clone().filter(|postmaster| postmaster.is_alive())
     }
@@ -281,7 +286,7 @@ impl Postgres {
         self.0.postmaster.send_replace(postmaster);
     }
 
-    /// Resolves when the running postmaster exits, whoever started it; pends for ever if none runs.
+    /// Resolves when the running postmaster exits, even if another process started it. Never resolves if none runs.
     pub async fn postmaster_exit(&self) {
         let mut changes = self.0.postmaster.subscribe();
         loop {
@@ -294,7 +299,7 @@ impl Postgres {
             };
             tokio::select! {
                 () = exited => break,
-                // The sender lives in ourselves, so this cannot fail.
+                // The sender is part of `self`, so this cannot fail.
                 _ = changes.changed() => {}
             }
         }
@@ -309,7 +314,7 @@ impl Postgres {
         self.shared().role = role;
     }
 
-    /// Of a server that runs on. It gets the settings, and lets in the clients, that the operator has for that role (5.1).
+    /// Sets the role of a server that keeps running, and applies that role's parameters, `pg_hba` and `pg_ident`.
     pub fn switch_role(&self, role: Role) {
         let before = std::mem::replace(&mut self.shared().role, role);
         let is_different = before == Role::Promoted || role_class(before) != role_class(role);
@@ -329,7 +334,7 @@ impl Postgres {
         self.shared().state = state;
     }
 
-    /// Reads and writes of a few files in or near the data directory, off the async thread.
+    /// Runs a job's file operation on another thread.
     pub(crate) async fn files<T: Send + 'static>(
         &self,
         work: impl FnOnce(&PostgresConfig) -> Result<T, crate::PgError> + Send + 'static,
@@ -338,7 +343,7 @@ impl Postgres {
         self.0.disk.run(JOB_FILES_TIMEOUT, move || work(&config)).await?
     }
 
-    /// The same for work that a pass waits for.
+    /// Like [`Self::files`] with a short timeout, for work that an HA cycle waits for.
     pub(crate) async fn files_quick<T: Send + 'static>(
         &self,
         work: impl FnOnce(&PostgresConfig) -> Result<T, crate::PgError> + Send + 'static,
@@ -356,12 +361,12 @@ impl Postgres {
     }
 }
 
-/// A job's work on files; it may have to write megabytes to a busy disk, or delete a directory of many files.
+/// A job may write megabytes to a busy disk, or delete a directory with many files.
 const JOB_FILES_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// A few small files; a disk that takes longer hangs.
+/// Enough for a few small files. A disk that takes longer is considered hung.
 const CYCLE_FILES_TIMEOUT: Duration = Duration::from_secs(2);
-/// The same for a few of these.
+/// Enough for a few such operations.
 const CONFIG_LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) fn sockets(config: &PostgresConfig) -> Option<&str> {

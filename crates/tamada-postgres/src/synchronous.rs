@@ -1,4 +1,4 @@
-//! Whom commits wait for on the running server (postgres.md 16), and hearing at once when one of these is gone.
+//! Sets `synchronous_standby_names` on the running server, and notices when a synchronous standby disconnects.
 
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
@@ -17,28 +17,26 @@ use crate::process::watched::ProcessHandle;
 use crate::supervisor::InProgress;
 use crate::{PgError, Postgres};
 
-/// A server reads its configuration within milliseconds; one that has not by then has other worries.
+/// A healthy server reloads its configuration within milliseconds.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The value; whether it matters; and whether somebody is synchronous, whose sender has heard of it then.
+/// The setting, whether the server is in recovery, and whether a walsender has become synchronous.
 const SYNC_STATE: &str = "\
 SELECT current_setting('synchronous_standby_names'), pg_is_in_recovery(),
        EXISTS (SELECT FROM pg_stat_replication WHERE sync_state IN ('sync', 'quorum'))";
-/// There may be none.
+/// How long to wait for a walsender to become synchronous. None may be connected.
 const WALSENDER_TIMEOUT: Duration = Duration::from_millis(100);
 
 impl Postgres {
-    /// Commits are to wait for these from now on. Ends when the server says that they do.
+    /// Sets `synchronous_standby_names`, and returns when the server shows the new value.
+    ///
+    /// A value that could not be written is dropped, not retried. Otherwise an unrelated later write could make c
+    /// synchronous while `/sync` names b again, and b could be promoted without commits that only c has.
     ///
     /// # Errors
-    /// The server does not run or cannot be asked, its file cannot be written, or something stronger than our file
-    /// (`ALTER SYSTEM`) says otherwise.
-    ///
-    /// 1. b is lost. Commits are to wait for c, and the file cannot be written. b is back, and may lead next.
-    /// 2. Later the file is written for another reason, and c with it. b leads without what c alone confirmed.
-    ///
-    /// Therefore what could not be written is not wanted any more.
+    /// The server is not running or cannot be queried, the file cannot be written, or `ALTER SYSTEM` overrides the
+    /// value.
     pub async fn set_sync_names(&self, names: SyncNames) -> Result<(), PgError> {
         let _in_progress = InProgress::begin(&self.0.sync_names_writers);
         let text = names.text(self.major());
@@ -77,11 +75,11 @@ impl Postgres {
         }
     }
 
-    /// 1. The primary is lost while b writes a checkpoint, which takes its time. b is to lead once its commits wait.
-    /// 2. Before release 14.3 a checkpointer that rests between two writes does not say so: nobody can tell whether it has heard
-    ///    for whom they wait, and nobody leads for minutes.
+    /// Before PostgreSQL 14.3, requests an immediate checkpoint if the checkpointer is busy.
     ///
-    /// Therefore it is asked for a checkpoint at once, and does not rest.
+    /// In those versions a checkpointer that sleeps between writes shows no wait event, so the agent cannot see whether
+    /// it has reloaded. A promotion that waits for synchronous replication to take effect would stall for the minutes
+    /// of a spread checkpoint.
     async fn hurry_checkpointer(&self, client: &mut Client) -> Result<(), PgError> {
         if client.version.number() >= 140_003 {
             return Ok(());
@@ -90,17 +88,16 @@ impl Postgres {
             "SELECT wait_event = 'CheckpointerMain' FROM pg_stat_activity WHERE backend_type = 'checkpointer'";
         if !client.query_row(is_idle).await?.boolean(0) {
             let mut session = self.connect_locally("heartbeat", StatementTimeout::Unlimited).await?;
-            // It ends with the checkpoint, for which nobody waits.
+            // The task ends with the checkpoint; its result is not needed.
             tokio::spawn(async move { session.query("CHECKPOINT").await });
         }
         Ok(())
     }
 
-    /// 1. The agent is restarted, or the server; the `sync` key says that b has every commit.
-    /// 2. Whom commits wait for has not been decided anew. The file is written without anybody.
-    /// 3. Commits are acknowledged at once. The server is lost, and b leads without them.
+    /// The value to write. Until the core decides otherwise, it is the one already in the file.
     ///
-    /// Therefore what stood in the file goes on until something else is decided.
+    /// Writing an empty value after a restart would turn synchronous replication off while `/sync` still names b, and b
+    /// could then be promoted without acknowledged commits.
     pub(crate) async fn sync_names(&self) -> Result<String, PgError> {
         let decided = self.shared().sync_names.clone();
         if let Some(names) = decided {
@@ -114,7 +111,7 @@ impl Postgres {
         Ok(written.unwrap_or_default())
     }
 
-    /// Whether our file may name others than a primary goes by.
+    /// Whether the file may name other standbys than the primary currently uses.
     pub(crate) fn pending_sync_names(&self, live: &Live) -> PendingNames {
         if !live.is_primary() || !manages_sync_names(&self.config()) {
             return PendingNames::Nothing;
@@ -157,14 +154,14 @@ impl Postgres {
         });
     }
 
-    /// Resolves when the connection of a synchronous standby ends: commits may wait for it in vain.
+    /// Resolves when the walsender of a synchronous standby exits, after which commits may block.
     pub async fn sync_sender_exit(&self) {
         let mut changes = self.0.senders.subscribe();
         loop {
             let watched = changes.borrow_and_update().clone();
             tokio::select! {
                 () = any_exit(&watched) => break,
-                // The sender lives in ourselves, so this cannot fail.
+                // The sender is part of `self`, so this cannot fail.
                 _ = changes.changed() => {}
             }
         }
@@ -172,18 +169,17 @@ impl Postgres {
     }
 }
 
-/// 1. Commits wait for b, which is gone. From now on they are to wait for c, which has them all.
-/// 2. c's sender looks after those who wait when c confirms something. There is nothing new to confirm: everybody waits.
+/// Writes a WAL record, so that blocked commits are released after the synchronous standby has changed.
 ///
-/// Therefore something new is written, without waiting for anybody: the lock on a row, which whoever decodes the WAL
-/// passes over.
+/// A walsender releases waiting commits only when its standby reports progress, and one that already has everything
+/// reports none. The record is a row lock, which logical decoding ignores, and its own commit does not wait.
 async fn release_waiters(client: &mut Client) -> Result<(), PgError> {
     let write_something = "BEGIN READ WRITE; SET LOCAL synchronous_commit TO local; \
                            SELECT FROM pg_database WHERE datname = current_database() FOR KEY SHARE; COMMIT";
     client.query(write_something).await.map(drop)
 }
 
-/// Pends for ever if there are none.
+/// Never resolves for an empty list.
 async fn any_exit(watched: &[Arc<ProcessHandle>]) {
     let mut exits: Vec<Pin<Box<dyn Future<Output = ()> + Send + '_>>> = Vec::new();
     for process in watched {

@@ -1,4 +1,4 @@
-//! PostgreSQL's own programs: where they are, and what version they are (postgres.md 1.1).
+//! Locates PostgreSQL's programs.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ pub(crate) enum Tool {
 }
 
 impl Tool {
-    /// Without these nothing works; pg_rewind and pg_waldump only make some things better.
+    /// The agent cannot start without these. pg_rewind and pg_waldump are optional.
     pub const NEEDED: [Tool; 5] = [Tool::Postgres, Tool::PgCtl, Tool::InitDb, Tool::PgControldata, Tool::PgBasebackup];
 
     pub fn name(self) -> &'static str {
@@ -53,7 +53,7 @@ impl Tools {
         self.bin_dir.join(self.file_name(tool))
     }
 
-    /// The directory as people should read it.
+    /// The directory, or `PATH`, for messages.
     pub fn location(&self) -> String {
         if self.bin_dir.as_os_str().is_empty() { "PATH".to_owned() } else { self.bin_dir.display().to_string() }
     }

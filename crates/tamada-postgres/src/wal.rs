@@ -1,5 +1,5 @@
-//! WAL segments as files: which wait to be archived, which one pg_rewind misses, and the commands that move them
-//! (postgres.md 18.3, ha-loop.md 23.7, 23.9).
+//! WAL segment files: listing them, their archive status, and the placeholders in `archive_command` and
+//! `restore_command`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -15,7 +15,7 @@ fn is_segment(name: &str) -> bool {
     name.len() == 24 && name.bytes().all(|b| b.is_ascii_digit() || (b'A'..=b'F').contains(&b))
 }
 
-/// The names of all that are here.
+/// The names of all segments in `pg_wal`.
 fn segments(data_dir: &Path) -> io::Result<BTreeSet<String>> {
     let entries = fs::read_dir(data_dir.join("pg_wal"))?.collect::<io::Result<Vec<_>>>()?;
     Ok(entries
@@ -29,12 +29,12 @@ fn timeline_of(segment: &str) -> Option<Timeline> {
     Timeline::new(u32::from_str_radix(&segment[..8], 16).ok()?)
 }
 
-/// Whether any WAL of that timeline is here.
+/// Whether `pg_wal` has a segment of that timeline.
 pub(crate) fn has_timeline(timeline: Timeline, data_dir: &Path) -> io::Result<bool> {
     Ok(segments(data_dir)?.iter().any(|name| timeline_of(name) == Some(timeline)))
 }
 
-/// Of which timelines the segment at that place is here, and where the first one after it begins that is not.
+/// For each timeline that has the segment at this position: the end of the unbroken run of segments that starts there.
 pub(crate) fn files_from(data_dir: &Path, place: SegmentPosition) -> io::Result<BTreeMap<Timeline, Lsn>> {
     let here = segments(data_dir)?;
     let timelines: BTreeSet<Timeline> = here.iter().filter_map(|name| timeline_of(name)).collect();
@@ -45,7 +45,7 @@ pub(crate) fn files_from(data_dir: &Path, place: SegmentPosition) -> io::Result<
     Ok(timelines.into_iter().filter_map(until).collect())
 }
 
-/// Segments with a `.ready` note and a file, in order.
+/// The segments that exist and have a `.ready` status file, in order.
 pub(crate) fn ready_segments(data_dir: &Path) -> Vec<String> {
     let wal = data_dir.join("pg_wal");
     let status_files = fs::read_dir(wal.join("archive_status")).into_iter().flatten().flatten();
@@ -62,7 +62,7 @@ pub(crate) fn mark_done(data_dir: &Path, segment: &str) -> io::Result<()> {
     fs::rename(status.join(format!("{segment}.ready")), status.join(format!("{segment}.done")))
 }
 
-/// Notes about archiving mean nothing to a server that runs alone.
+/// Removes the archive status files, which a single-user server has no use for.
 pub(crate) fn clear_archive_status(data_dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(data_dir.join("pg_wal/archive_status"))? {
         fs::remove_file(entry?.path())?;

@@ -1,9 +1,8 @@
-//! A small client of PostgreSQL's wire protocol: connect, ask, read text rows.
+//! A small client for PostgreSQL's wire protocol: connect, query, read rows as text.
 //!
-//! We ask PostgreSQL few and fixed questions, some of them in replication mode, which the usual driver does not speak.
-//! The simple query protocol answers both kinds in one round trip, without type lookups and without a task in the
-//! background, so one client serves everything. A client whose call failed for time,
-//! or was dropped half way, is out of step and must be dropped too.
+//! The agent sends a few fixed queries, some of them in replication mode, which `tokio-postgres` does not support. The
+//! simple query protocol serves both kinds in one round trip, without type lookups or a background task. After a call
+//! has timed out or its future was dropped, the client is out of sync with the server and must be dropped.
 
 mod authentication;
 pub(crate) mod defaults;
@@ -49,11 +48,11 @@ pub(crate) struct Target {
     pub options: String,
     /// Replication mode: IDENTIFY_SYSTEM and TIMELINE_HISTORY instead of SQL.
     pub replication: bool,
-    /// How long an answer may take; `None` where the caller has a limit of its own.
+    /// The timeout of each query; `None` if the caller enforces its own.
     pub timeout: Option<Duration>,
     /// An option that is missing here has libpq's default.
     pub ssl: SslOptions,
-    /// A server on this machine.
+    /// Whether this is the agent's own server.
     pub local: bool,
 }
 
@@ -81,7 +80,7 @@ impl Client {
         startup::connect(&defaults::apply(target).await?).await
     }
 
-    /// Runs one or several statements; one set of rows for each that returns any.
+    /// Runs one or several statements. Returns one result set for each statement that returns rows.
     pub async fn query(&mut self, sql: &str) -> Result<Vec<Rows>, PgError> {
         let timeout = self.timeout;
         let mut request = BytesMut::new();
@@ -124,7 +123,7 @@ impl Client {
                 }
                 Message::ErrorResponse(body) => server_failure = Some(server_error(&self.at, body.fields())),
                 Message::ReadyForQuery(_) => return server_failure.map_or(Ok(sets), Err),
-                // Notices, parameter changes, command tags: nothing we need.
+                // Notices, parameter changes and command tags are not needed.
                 _ => {}
             }
         }
@@ -166,7 +165,7 @@ fn unreachable(at: &str, why: impl ToString) -> PgError {
 
 /// "cannot_connect_now": starting up, shutting down, in recovery without hot standby.
 const CANNOT_CONNECT_NOW: &str = "57P03";
-/// The server ends our session: administrator's wish, crash of another backend.
+/// "admin_shutdown" and "crash_shutdown": the server has terminated the session.
 const SESSION_ENDED: [&str; 2] = ["57P01", "57P02"];
 
 fn server_error(at: &str, fields: ErrorFields<'_>) -> PgError {

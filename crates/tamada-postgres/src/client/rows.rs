@@ -1,4 +1,4 @@
-//! Rows as text, with readers for the few kinds of value we ask for.
+//! Result rows in text format, with typed accessors.
 
 use std::io;
 

@@ -1,4 +1,4 @@
-//! The byte stream under a connection: a socket in a directory, TCP, or TLS on top of it.
+//! The byte stream of a connection: a Unix socket, TCP, or TLS over TCP.
 
 use std::fmt;
 use std::io;
@@ -27,7 +27,7 @@ pub(crate) enum Host {
 }
 
 impl Host {
-    /// As libpq reads it: what begins with a slash is a socket's directory.
+    /// As in libpq, a host that starts with a slash is a socket directory.
     pub fn new(text: &str) -> Self {
         if text.starts_with('/') { Host::Socket(PathBuf::from(text)) } else { Host::Tcp(text.to_owned()) }
     }
@@ -129,7 +129,7 @@ fn check_peer(socket: &UnixStream, target: &Target) -> Result<(), PgError> {
     (actual == *required).then_some(()).ok_or_else(|| target.failed(problem()))
 }
 
-/// `localhost` is not worth a resolver's thread at each attempt while a server starts.
+/// Connects to `localhost` without DNS, which would take a resolver thread on every attempt while a server starts.
 async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
     if host != "localhost" {
         return TcpStream::connect((host, port)).await;

@@ -1,4 +1,4 @@
-//! Whether two spellings of a parameter's value mean the same (postgres.md 5.8.1).
+//! Compares parameter values by meaning, not by spelling: `128MB` equals `16384` blocks.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -87,7 +87,8 @@ fn both_equal<T: PartialEq>(a: Option<T>, b: Option<T>) -> bool {
     a.is_some() && a == b
 }
 
-/// `wal_buffers = -1` means a 32nd of shared_buffers, at least 8 blocks and at most one segment (5.8.3). In blocks.
+/// `wal_buffers = -1` means 1/32 of `shared_buffers`, at least 8 blocks and at most one segment. All values are in
+/// blocks.
 pub(crate) fn automatic_wal_buffers(shared_buffers: i64, segment_blocks: i64) -> i64 {
     (shared_buffers / 32).max(8).min(segment_blocks)
 }

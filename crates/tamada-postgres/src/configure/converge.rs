@@ -61,8 +61,8 @@ pub(crate) fn fingerprint(files: &[PathBuf]) -> u64 {
 }
 
 impl Postgres {
-    /// Takes a new configuration, at once; a running server is told if anything changed, or if `force` (SIGHUP) says so.
-    /// What fails is retried by later HA cycles.
+    /// Replaces the configuration at once. A running server is reloaded if anything changed, or with `force` (SIGHUP).
+    /// Later HA cycles retry whatever fails.
     pub fn reconfigure(&self, config: PostgresConfig, force: bool) -> impl Future<Output = ()> + Send + use<> {
         let changes_sync_names = manages_sync_names(&self.config()) != manages_sync_names(&config);
         self.replace_config(config);

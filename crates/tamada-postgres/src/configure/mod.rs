@@ -1,4 +1,4 @@
-//! What PostgreSQL is told: parameters, access lists, recovery configuration, and the files that hold them.
+//! PostgreSQL's configuration: parameters, `pg_hba.conf` and `pg_ident.conf`, recovery settings, and their files.
 
 pub(crate) mod access;
 pub(crate) mod compare;

@@ -1,5 +1,4 @@
-//! The parameters this node's server shall run with, from the configuration, the role and the version (postgres.md 5.1–
-//! 5.6).
+//! Computes the server's parameters from the configuration, the role and the PostgreSQL version.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +18,7 @@ use crate::{PgError, Postgres};
 
 pub(crate) type Parameters = BTreeMap<String, String>;
 
-/// The names of the role's overlay sections (5.1).
+/// The suffix of the role-specific configuration sections, as in `parameters_primary`.
 pub(crate) fn role_class(role: Role) -> &'static str {
     match role {
         Role::Primary | Role::Promoted => "primary",
@@ -105,8 +104,8 @@ impl Postgres {
 const FEEDBACK: &str = "hot_standby_feedback";
 
 impl Postgres {
-    /// Whether it has to be on for the sake of logical slots. A new agent goes on with what it finds: what the leader
-    /// removes in a moment without it does not come back.
+    /// Whether logical slots need `hot_standby_feedback`. A restarted agent keeps the value that is in the file:
+    /// catalog rows that the primary vacuums while feedback is off are gone for good.
     pub(crate) async fn needs_feedback(&self) -> bool {
         if let Some(decided) = self.shared().feedback {
             return decided;
@@ -118,12 +117,12 @@ impl Postgres {
 
 pub(crate) const SYNC_NAMES: &str = "synchronous_standby_names";
 
-/// Whom commits wait for is then the core's to say (16.1).
+/// In synchronous mode the core sets `synchronous_standby_names`.
 pub(crate) fn manages_sync_names(config: &PostgresConfig) -> bool {
     config.synchronous_mode != SynchronousMode::Off
 }
 
-/// The operator's parameters, without those that are not the operator's to set.
+/// The configured parameters, except those that the agent manages.
 fn configured(config: &PostgresConfig, role: Role, warnings: &mut Vec<String>) -> Parameters {
     fn by_lower_name<'a>((name, value): (&'a String, &'a Value)) -> (String, (&'a String, &'a Value)) {
         (name.to_ascii_lowercase(), (name, value))
@@ -169,7 +168,7 @@ fn make_absolute(config: &PostgresConfig, parameters: &mut Parameters) {
     }
 }
 
-/// Parameter, its line in pg_controldata.
+/// Each parameter with its label in the output of pg_controldata.
 const MINIMUMS: [(&str, &str); 5] = [
     ("max_connections", "max_connections setting"),
     ("max_prepared_transactions", "max_prepared_xacts setting"),
@@ -178,8 +177,8 @@ const MINIMUMS: [(&str, &str); 5] = [
     ("max_wal_senders", "max_wal_senders setting"),
 ];
 
-/// A standby must not run with less than its primary had when it wrote the WAL (5.6). Raises what is too low and says
-/// what therefore waits for a restart.
+/// Raises parameters to the values in `pg_control`: a standby must not run with less than the primary had when it wrote
+/// the WAL. Returns the raised ones, which are pending a restart.
 pub(crate) fn raise_to_minimums(parameters: &mut Parameters, control_data: &Control, major: PgMajor) -> PendingRestart {
     let mut pending = PendingRestart::new();
     for (name, key) in MINIMUMS {

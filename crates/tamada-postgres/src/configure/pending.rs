@@ -1,4 +1,4 @@
-//! Configuration that is wanted and not in force, with the reasons, for the log and the REST API.
+//! Configuration that is wanted but not in effect, with the reasons, for the log and the REST API.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! From whom a standby receives WAL, and in which parameters that is written (postgres.md 11.1–11.6).
+//! Builds a standby's recovery parameters for a given upstream.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use tamada_model::{Document, PgMajor, PostgresConfig, RemoteMember, Upstream};
 use crate::dsn::{self, Dsn};
 use crate::pgpass;
 
-/// A recovery parameter and the versions that know it; `till` is the first that does not.
+/// A recovery parameter and the major versions that have it.
 struct RecoveryParameter {
     name: &'static str,
     from: PgMajor,
@@ -38,10 +38,10 @@ const RECOVERY_PARAMETERS: [RecoveryParameter; 15] = [
     known("restore_command", 9),
 ];
 
-/// Written by operators of old versions; translated or meant for us.
+/// Names from before PostgreSQL 12, which the agent translates or interprets itself.
 const LEGACY_NAMES: [&str; 3] = ["trigger_file", "pause_at_recovery_target", "standby_mode"];
 
-/// Names that never stand among the ordinary parameters (postgres.md 5.10).
+/// Whether the name is a recovery parameter. These are never written among the ordinary parameters.
 pub(crate) fn is_recovery_parameter(name: &str) -> bool {
     LEGACY_NAMES.contains(&name) || RECOVERY_PARAMETERS.iter().any(|known| known.name == name)
 }
@@ -52,7 +52,7 @@ fn is_known(name: &str, major: PgMajor) -> bool {
         .any(|row| row.name == name && row.from <= major && row.removed_in.is_none_or(|removed_in| major < removed_in))
 }
 
-/// What must not stop or promote a standby, whatever an included file says.
+/// Set to empty on a standby, so that a recovery target in an included file cannot stop or promote it.
 const NO_TARGET: [&str; 5] =
     ["recovery_target", "recovery_target_lsn", "recovery_target_name", "recovery_target_time", "recovery_target_xid"];
 
@@ -69,11 +69,11 @@ pub(crate) enum Signal {
 pub(crate) struct Recovery {
     pub parameters: BTreeMap<String, String>,
     pub signal: Signal,
-    /// Lines the password file must have for the upstream.
+    /// The lines that the password file needs for the upstream.
     pub passwords: Vec<String>,
 }
 
-/// How `upstream` is followed.
+/// The recovery configuration of a standby that follows `upstream`.
 pub(crate) fn for_standby(config: &PostgresConfig, upstream: &Upstream, major: PgMajor) -> Recovery {
     let mut parameters = configured_parameters(config, major);
     parameters.retain(|name, _| {
@@ -83,7 +83,8 @@ pub(crate) fn for_standby(config: &PostgresConfig, upstream: &Upstream, major: P
     parameters.extend(NO_TARGET.map(|name| (name.to_owned(), String::new())));
     let mut passwords = Vec::new();
     match upstream {
-        // A standby leader that is parted from its source for a look would replay at once all that it holds back.
+        // A standby leader that is detached from its source for a divergence check keeps its apply delay. Otherwise it
+        // would replay all delayed WAL at once.
         Upstream::None => {
             if let Some(delay) = config.source_delay.clone() {
                 parameters.entry("recovery_min_apply_delay".into()).or_insert(delay);
@@ -101,7 +102,7 @@ pub(crate) fn for_standby(config: &PostgresConfig, upstream: &Upstream, major: P
     Recovery { parameters, signal: Signal::Standby, passwords }
 }
 
-/// The operator's own recovery configuration of a custom bootstrap (12.3).
+/// The recovery configuration that the operator gave for a custom bootstrap.
 pub(crate) fn to_target(config: &PostgresConfig, recovery_conf: &Document, major: PgMajor) -> Recovery {
     let standby = recovery_conf.get("standby_mode").and_then(boolean).unwrap_or(false);
     Recovery {
@@ -172,7 +173,7 @@ fn set_primary_conninfo(
     passwords
 }
 
-/// `recovery_conf`, and recovery parameters that stand among the ordinary ones (19.6).
+/// `recovery_conf`, merged with the recovery parameters found among the ordinary ones.
 fn configured_parameters(config: &PostgresConfig, major: PgMajor) -> BTreeMap<String, String> {
     let among_parameters = config.parameters.iter().filter(|(name, _)| is_recovery_parameter(name));
     let merged: Document =
@@ -180,7 +181,7 @@ fn configured_parameters(config: &PostgresConfig, major: PgMajor) -> BTreeMap<St
     translated(&merged, major)
 }
 
-/// Old names become new ones (11.5, 11.6); what the version does not know is left out.
+/// Translates legacy names, and omits parameters that this version does not have.
 fn translated(conf: &Document, major: PgMajor) -> BTreeMap<String, String> {
     let mut parameters = BTreeMap::new();
     for (name, value) in conf.iter().filter(|(_, value)| !value.is_null()) {

@@ -18,7 +18,7 @@ use crate::{PgError, Postgres};
 
 pub(crate) const CONF: &str = "postgresql.conf";
 
-/// What was written and reloaded, and what is still owed.
+/// What was written and reloaded, and what is still outstanding.
 #[derive(Default)]
 pub(crate) struct ReloadState {
     pub paused: bool,
@@ -133,11 +133,12 @@ impl Postgres {
         conf.map(|()| is_complete)
     }
 
-    /// 1. Commits are to wait for nobody. The disk is slow; we give up, and the thread that writes goes on.
-    /// 2. What the server shows is taken for what will be, and the key names b.
-    /// 3. The file is written. Somebody reloads the server: commits wait for nobody, and b may lead without them.
+    /// The writing thread holds the configuration lock until it ends, even after a timeout, and a failed write is
+    /// repeated.
     ///
-    /// Therefore such a thread counts as long as it lives, nobody else writes meanwhile, and then the file is written anew.
+    /// Otherwise a slow write could land late: the agent gives up on clearing `synchronous_standby_names`, the server
+    /// still shows b, and `/sync` names b. Then the write completes and a reload turns synchronous replication off, so
+    /// b could be promoted without the latest commits.
     async fn write_conf(
         &self,
         config_lock: &ConfigLock,

@@ -1,8 +1,8 @@
-//! Does the running standby follow whom it should, and can a reload put it right (postgres.md 11.7–11.9)?
+//! Checks whether the running standby follows the wanted upstream, and whether a reload is enough to correct it.
 //!
-//! This is asked in every pass, so the server is asked only when a file it was configured from, or the server itself,
-//! has changed since. Whom the WAL receiver really talks to, and through which slot, comes with every look and counts
-//! more than what is configured.
+//! This runs in every HA cycle, so the server is queried only after a configuration file or the postmaster has changed.
+//! The connection and slot that the WAL receiver actually uses come with every probe, and take precedence over the
+//! configuration.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -19,7 +19,7 @@ use crate::dsn::{DEFAULTS, Dsn};
 use crate::supervisor::conf_path;
 use crate::{PgError, Postgres};
 
-/// A recovery parameter in force.
+/// The current value of a recovery parameter in the running server.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct ActiveSetting {
     pub value: String,
@@ -30,7 +30,7 @@ pub(crate) struct ActiveSetting {
 
 pub(crate) type ActiveSettings = BTreeMap<String, ActiveSetting>;
 
-/// What the parameters in force depend on.
+/// The cached settings stay valid while these are unchanged.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct CacheKey {
     files: Vec<Option<SystemTime>>,
@@ -43,7 +43,7 @@ pub(crate) struct RecoveryCache {
     active_settings: ActiveSettings,
 }
 
-/// What may differ without our doing, if it was set in another file.
+/// Parameters that the agent leaves alone if it does not set them and another file does.
 const MAY_BE_SET_ELSEWHERE: [&str; 5] = [
     "archive_cleanup_command",
     "promote_trigger_file",
@@ -54,11 +54,12 @@ const MAY_BE_SET_ELSEWHERE: [&str; 5] = [
 
 const DELAY: &str = "recovery_min_apply_delay";
 
-/// Never compared (11.7.4).
+/// Never compared.
 const IGNORED: [&str; 2] = ["recovery_target_inclusive", "recovery_target_action"];
 
 impl Postgres {
-    /// How `upstream` is followed. An invalid delay would stop the server at start, so the previous one is kept.
+    /// The recovery configuration for `upstream`. An invalid delay would stop the server at start, so the previous one
+    /// is kept.
     pub(crate) fn wanted_recovery(&self, upstream: &Upstream) -> Recovery {
         let mut wanted = recovery::for_standby(&self.config(), upstream, self.major());
         let is_valid = |name: &str, value: &str| match name {
@@ -95,7 +96,8 @@ impl Postgres {
             return RecoveryMatch::Restart;
         }
         if self.state().is_starting() {
-            // One that was started without an upstream may wait for ever for WAL that it needs to be in one piece.
+            // A standby that was started without an upstream may wait forever for the WAL that it needs to become
+            // consistent.
             let config_lock =
                 self.files_quick(|config| Ok(lacks_primary_conninfo(&conf_path(config)))).await.unwrap_or(false);
             let needs_upstream = config_lock && wanted.parameters.contains_key("primary_conninfo");
@@ -105,7 +107,7 @@ impl Postgres {
         let receiver = self.shared().receiver.clone();
         let mut verdict = compare(&wanted.parameters, &active_settings, receiver.as_ref(), self.major());
         if verdict == RecoveryMatch::Same && !(passwords_match && self.shared().callback_called) {
-            // 11.7.7: the first time after adoption, one reload puts our files in place.
+            // One reload after adoption puts the agent's files in place.
             verdict = RecoveryMatch::Reload(current_upstream(
                 &wanted.parameters,
                 &active_settings,
@@ -116,8 +118,8 @@ impl Postgres {
         verdict
     }
 
-    /// From the cache, or anew if anything changed. `None` when the server cannot be asked now; then nothing is known
-    /// to be wrong, and a server that does not answer is not improved by a restart that we guess at.
+    /// Returns the cached settings, or queries them if anything changed. `None` if the server cannot be queried now:
+    /// the caller then assumes a match rather than restart on a guess.
     async fn active_settings(&self, times: Vec<Option<SystemTime>>) -> Option<ActiveSettings> {
         let key = CacheKey { files: times, postmaster: self.postmaster()?.pid };
         {
@@ -172,7 +174,7 @@ impl Postgres {
         Ok(rows.iter().map(active_settings).collect())
     }
 
-    /// Rewrites the recovery configuration and reloads (11.9).
+    /// Rewrites the recovery configuration and reloads the server.
     pub async fn change_upstream_by_reload(&self, upstream: &Upstream, role: Role) -> Result<(), PgError> {
         let changes = self.changes_role(role);
         let config_lock = self.lock_config().await?;
@@ -186,10 +188,10 @@ impl Postgres {
         self.signal_reload().await?;
         let mut shared = self.shared();
         shared.role = role;
-        // The one it is leaving now; the next look shows the new one.
+        // The receiver still shows the old upstream; the next probe shows the new one.
         shared.receiver = None;
         shared.slot_copies.proofs.start_over();
-        // From now on our files are in place, whether or not there is anybody to tell.
+        // The agent's files are in place from now on, whether or not a callback is configured.
         shared.callback_called = true;
         drop(shared);
         self.fire(if changes { Callback::OnRoleChange } else { Callback::OnReload }, role);
@@ -258,7 +260,7 @@ fn same_delay(wanted: &str, current: &str) -> bool {
     milliseconds(wanted) == milliseconds(current)
 }
 
-/// Every key we want must have the value we want; what else is there does not matter (11.7.6).
+/// Every wanted key must have the wanted value; other keys are ignored.
 fn same_upstream(wanted: &str, configured: &str, receiver: Option<&WalReceiver>, major: PgMajor) -> bool {
     if wanted.is_empty() || configured.is_empty() {
         return wanted.is_empty() == configured.is_empty();
@@ -268,7 +270,7 @@ fn same_upstream(wanted: &str, configured: &str, receiver: Option<&WalReceiver>,
         .filter(|receiver| !receiver.conninfo.is_empty())
         .and_then(|receiver| Dsn::parse(&receiver.conninfo))
         .unwrap_or_else(|| configured.clone());
-    // The receiver hides the first two, and replaces the last.
+    // The WAL receiver masks the passwords and replaces `dbname`.
     for key in ["password", "sslpassword", "dbname"] {
         current.remove(key);
         if let Some(value) = configured.get(key) {

@@ -1,7 +1,7 @@
-//! Which parameters PostgreSQL would accept, asked of PostgreSQL itself.
+//! Validates parameters with the installed `postgres` program.
 //!
-//! One wrong name or value keeps the server from starting, and the cluster's configuration reaches every member. Numbers
-//! are brought into the range that `postgres --describe-config` lists, as Patroni does. Then `postgres -C` reads the
+//! One wrong name or value keeps the server from starting, and the dynamic configuration reaches every member. Numbers
+//! are clamped to the range that `postgres --describe-config` lists, as Patroni does. Then `postgres -C` reads the
 //! parameters from a file in memory, so that the check uses the same parser and hooks as a start.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +20,7 @@ use super::{files, units};
 use crate::process::child;
 use crate::tools::{Tool, Tools};
 
-/// The program only reads its own tables; more means the disk with the programs hangs.
+/// The program only reads its own tables. If it takes longer, the disk that holds it hangs.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A line of `postgres --describe-config`.
@@ -34,7 +34,7 @@ struct Description {
 
 type Assignment = (String, String);
 
-/// What the installed programs told us; asked once.
+/// Validates parameters, and caches what the installed programs reported.
 #[derive(Default)]
 pub(crate) struct Validator {
     /// By lower-case name.
@@ -101,7 +101,7 @@ impl Validator {
         self.warned.into_inner().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The same mistake is found at every start and reload; saying it once is enough.
+    /// Logs each warning once, although the same mistake is found at every start and reload.
     pub fn warn(&self, warnings: Vec<String>) {
         let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
         for warning in warnings {
@@ -113,7 +113,7 @@ impl Validator {
     }
 }
 
-/// Why `name = 'value'` would be something else than one assignment in a configuration file.
+/// The reason why `name = 'value'` would not be a single assignment in a configuration file.
 fn syntax_error(name: &str, value: &str) -> Option<&'static str> {
     let is_letter = |c: char| c.is_ascii_alphabetic() || c == '_' || !c.is_ascii();
     let is_identifier =
@@ -184,7 +184,7 @@ async fn try_values(tools: &Tools, values: &[Assignment]) -> Option<Result<(), S
     let mut file = File::from(memfd_create("postgresql.conf", MemfdFlags::CLOEXEC).ok()?);
     file.write_all(text.as_bytes()).ok()?;
     let mut command = child::command(&tools.path(Tool::Postgres));
-    // Any directory will do: nothing is read from it but the file we name.
+    // Any data directory will do, because only the named file is read.
     command.args(["-C", "port", "-D", "/", "--config-file=/dev/stdin"]).stdin(file);
     command.args([
         "--lc_messages=C",
@@ -199,14 +199,14 @@ async fn try_values(tools: &Tools, values: &[Assignment]) -> Option<Result<(), S
     output.stderr.contains("contains errors").then(|| Err(error_message(&output.stderr)))
 }
 
-/// PostgreSQL's message, detail and hint, without the lines about the makeshift file.
+/// PostgreSQL's message, detail and hint, without the lines about the temporary file.
 fn error_message(stderr: &str) -> String {
     let messages = stderr.lines().filter_map(|line| Some(line.split_once(":  ")?.1));
     let relevant = messages.filter(|text| !text.starts_with("skipping missing") && !text.ends_with("contains errors"));
     relevant.map(|text| text.replace(" in file \"/dev/stdin\" line 1", "")).collect::<Vec<_>>().join("; ")
 }
 
-/// The value that would be in force after a restart, as `postgres -C` computes it from the files.
+/// The value that would be in effect after a restart, as `postgres -C` computes it from the files.
 pub(crate) async fn value_after_restart(
     tools: &Tools,
     data_dir: &std::path::Path,

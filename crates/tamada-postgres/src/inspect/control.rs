@@ -1,4 +1,4 @@
-//! pg_control: the data directory's own account of itself (postgres.md 6.1–6.3).
+//! Reads `pg_control` through pg_controldata.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -11,10 +11,10 @@ use crate::PgError;
 use crate::process::child;
 use crate::tools::{Tool, Tools};
 
-/// pg_controldata reads one small file; when that takes longer the disk hangs.
+/// pg_controldata reads one small file. If it takes longer, the disk hangs.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What pg_controldata said: the lines decisions use, and the identity.
+/// The parsed output of pg_controldata.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ControlData {
     pub system_id: Option<SystemId>,
@@ -40,7 +40,8 @@ pub(crate) async fn run_pg_controldata(
     Ok(parse(&output.stdout))
 }
 
-/// It warns, prints the nonsense it found and ends well: to standard output until release 16, to standard error since.
+/// On a checksum mismatch pg_controldata prints garbage and exits with 0. Its warning goes to stdout up to PostgreSQL
+/// 16, and to stderr in later versions.
 fn is_damaged(text: &str) -> bool {
     text.to_ascii_lowercase().contains("calculated crc checksum does not match")
 }
@@ -80,9 +81,9 @@ pub(crate) fn segment_size(control: &Control) -> Option<u64> {
     value(control, "Bytes per WAL segment")?.parse().ok().filter(|size: &u64| size.is_power_of_two())
 }
 
-/// The cluster state straight from the file: cheap enough to be watched while a server stops. Only a hint; what counts
-/// is pg_controldata, which checks the file. System identifier, two versions, then the state: that has been the
-/// beginning of the file in every release.
+/// Reads the cluster state directly from the file, which is cheap enough to poll during a shutdown. It is only a hint,
+/// because the checksum is not verified. In every release the file starts with the system identifier, two version
+/// numbers and the state.
 pub(crate) fn read_state(data_dir: &Path) -> io::Result<ControlState> {
     let mut head = [0; 20];
     File::open(data_dir.join("global/pg_control"))?.read_exact(&mut head)?;

@@ -1,4 +1,4 @@
-//! The data directory seen from outside: empty, present, half made.
+//! Classifies the data directory as empty, present or unreadable.
 
 use std::fs;
 use std::io;
@@ -9,10 +9,10 @@ use tamada_model::PgMajor;
 use crate::markers::{self, Marker};
 use crate::process::pid_file::{self, PidFile};
 
-/// What a reading of the files showed; made on a blocking thread.
+/// The result of a scan, which runs on a blocking thread.
 #[derive(Debug)]
 pub(crate) enum Files {
-    /// Nothing, or only what a copy that was cut short left behind.
+    /// The directory is empty, or holds only the remains of an interrupted copy.
     Empty,
     Unreadable(String),
     Present(Box<Contents>),
@@ -42,7 +42,7 @@ pub(crate) fn scan(data_dir: &Path, markers: &markers::Markers) -> Files {
     }
 }
 
-/// ha-loop.md 6.1: dot-files and `lost+found` are nothing, pg_control is always something.
+/// Hidden files and `lost+found` are ignored. A directory with `pg_control` is never empty.
 pub(crate) fn is_empty(data_dir: &Path) -> io::Result<bool> {
     if data_dir.join("global/pg_control").try_exists()? {
         return Ok(false);

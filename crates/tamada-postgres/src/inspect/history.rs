@@ -1,4 +1,4 @@
-//! Timeline history: which timelines led to this one, and where each was left (postgres.md 6.6).
+//! Reads timeline history files.
 
 use std::fs;
 use std::path::Path;
@@ -11,12 +11,12 @@ pub(crate) fn file_name(timeline: Timeline) -> String {
     format!("{:08X}.history", timeline.number())
 }
 
-/// By its name.
+/// The timeline in the name of a history file.
 pub(crate) fn timeline_of(file: &Path) -> Option<Timeline> {
     u32::from_str_radix(file.file_stem()?.to_str()?, 16).ok().and_then(Timeline::new)
 }
 
-/// Lines of exactly three fields separated by tabs: timeline, position, reason. Others are comments.
+/// An entry has exactly three tab-separated fields: timeline, position and reason. Other lines are comments.
 pub(crate) fn lines(text: &str) -> Vec<(u32, Lsn, String)> {
     text.lines()
         .filter_map(|line| {
@@ -27,8 +27,8 @@ pub(crate) fn lines(text: &str) -> Vec<(u32, Lsn, String)> {
         .collect()
 }
 
-/// The lines near the place where `local` was left, for the log: a history grows with every failover, and is shown
-/// with every look.
+/// The entries around the end of timeline `local`, for the log. The whole history grows with every failover and would
+/// be logged with every check.
 pub(crate) fn excerpt(text: &str, local: Timeline) -> String {
     let lines = lines(text);
     let left = lines.iter().position(|(timeline, _, _)| *timeline >= local.number()).unwrap_or(lines.len());
@@ -44,7 +44,7 @@ pub(crate) fn excerpt(text: &str, local: Timeline) -> String {
     shown.join("\n")
 }
 
-/// The parents of a timeline with the place where each was left.
+/// The ancestors of a timeline, each with the position at which it ended.
 pub(crate) fn parents(text: &str) -> Vec<(Timeline, Lsn)> {
     parents_in(&lines(text))
 }
@@ -66,14 +66,13 @@ pub(crate) fn read(data_dir: &Path, timeline: Timeline) -> Option<HistoryFile> {
     })
 }
 
-/// PostgreSQL looks for the files one after the other, and takes the last before a gap (findNewestTimeLine in its
-/// timeline.c).
+/// PostgreSQL tries consecutive timeline IDs and takes the last one before a gap (`findNewestTimeLine` in timeline.c).
 pub(crate) fn newest(data_dir: &Path, from: Timeline) -> Timeline {
     let exists = |timeline: &Timeline| data_dir.join("pg_wal").join(file_name(*timeline)).exists();
     std::iter::successors(Some(from), |timeline| Some(timeline.next()).filter(exists)).last().unwrap_or(from)
 }
 
-/// The newest one, if it is not of a timeline that a server with that end can come to, and what it does there.
+/// The newest history file and its effect on recovery, if a server whose WAL ends at `end` cannot reach that timeline.
 pub(crate) fn stale_file(data_dir: &Path, end: (Timeline, Lsn)) -> Option<(HistoryFile, StaleHistoryFile)> {
     let newest = Some(newest(data_dir, end.0)).filter(|newest| *newest > end.0)?;
     let file = read(data_dir, newest)?;
@@ -81,13 +80,14 @@ pub(crate) fn stale_file(data_dir: &Path, end: (Timeline, Lsn)) -> Option<(Histo
     if !contains_position(&parents, newest, end) {
         return Some((file, StaleHistoryFile::Blocks));
     }
-    // PostgreSQL compares numbers only. Ours may have begun elsewhere than the one of its number on the way to that.
+    // PostgreSQL compares only timeline IDs. The local timeline may have forked elsewhere than the one with the same ID
+    // in that history.
     let own = read(data_dir, end.0).map(|own| parents_in(&own.lines));
     own.is_some_and(|own| !parents.starts_with(&own)).then_some((file, StaleHistoryFile::Followed))
 }
 
-/// Whether that position lies on the way to the timeline with this history; its end belongs to it, its beginning, too
-/// (tliOfPointInHistory in PostgreSQL's timeline.c).
+/// Whether the position lies in the history of timeline `last`. Both ends of a timeline belong to it
+/// (`tliOfPointInHistory` in PostgreSQL's timeline.c).
 pub(crate) fn contains_position(history: &[(Timeline, Lsn)], last: Timeline, (timeline, lsn): (Timeline, Lsn)) -> bool {
     let at = history.iter().position(|(parent, _)| *parent == timeline).or((last == timeline).then_some(history.len()));
     at.is_some_and(|at| {
@@ -106,7 +106,7 @@ fn local_time(seconds: i64, micros: u32) -> String {
     };
     let offset = parts.tm_gmtoff / 60;
     let sign = if offset < 0 { '-' } else { '+' };
-    // Python's isoformat, which consumers of the history key know, leaves out a fraction of zero.
+    // Consumers of the `/history` key expect Python's `isoformat`, which omits a zero fraction.
     let fraction = if micros == 0 { String::new() } else { format!(".{micros:06}") };
     format!(
         "{:04}-{:02}-{:02}T{:02}:{:02}:{:02}{fraction}{sign}{:02}:{:02}",

@@ -1,5 +1,7 @@
-//! Has a standby come to the end of what it had when it was started? It lets clients in as soon as its data is consistent, and
-//! tells until then only how far it has replayed; what it had received, and confirmed, may be much more.
+//! Checks whether a standby has replayed all WAL that it had when it was started.
+//!
+//! A restarted standby accepts connections as soon as it is consistent, and reports only its replay position. It may
+//! have received and acknowledged much more than that.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,8 +12,8 @@ use super::wal_sample::SegmentPosition;
 use super::{control, waldump};
 use crate::{PgError, Postgres, wal};
 
-/// By what the startup process waits for: for WAL only when there is no more here. (The names are those of PostgreSQL's page on
-/// wait events; what is an interval since release 13 was `RecoveryWalAll` before.)
+/// The startup process waits for new WAL only after it has read all local WAL. `RecoveryWalAll` is the name that
+/// PostgreSQL used for that wait before version 13.
 pub(crate) fn from_wait_event(wait_event: &str) -> LocalWal {
     match wait_event {
         "RecoveryWalStream" | "RecoveryRetrieveRetryInterval" | "RecoveryWalAll" => LocalWal::Replayed,
@@ -20,15 +22,16 @@ pub(crate) fn from_wait_event(wait_event: &str) -> LocalWal {
     }
 }
 
-/// How far a standby had replayed, and since when.
+/// A standby's last replay position, and when it was first seen.
 #[derive(Default)]
 pub(crate) struct ReplayProgress(Option<(Lsn, Mono)>);
 
-/// A `restore_command` that takes longer than PostgreSQL's retry interval (5 s) is called again at once, and never waited after.
+/// A `restore_command` that takes longer than `wal_retrieve_retry_interval` (5 s) is called again at once, so the
+/// startup process is never seen waiting.
 const STALL_TIME: Duration = Duration::from_secs(10);
 
 impl ReplayProgress {
-    /// Whether a standby that seems to read does not get on.
+    /// Whether a standby that appears to be reading WAL makes no progress.
     pub fn is_stalled(&mut self, standby: &Standby, now: Mono) -> bool {
         let replayed = standby.replayed.unwrap_or_default();
         let since = self.0.filter(|(before, _)| *before == replayed).map_or(now, |(_, since)| since);
@@ -38,10 +41,10 @@ impl ReplayProgress {
 }
 
 impl Postgres {
-    /// 1. All hosts lose their power, and the archive, too. b has replayed all that it had, and asks the archive for more.
-    /// 2. PostgreSQL is never seen to wait for WAL: b seems to read its own for ever, and gives nobody a vote.
+    /// If replay has stalled, checks the WAL files for more records. If that check fails, more WAL is assumed to exist.
     ///
-    /// Therefore we look ourselves whether there is more, if it does not get on. If that look fails, there may be.
+    /// Without it, a standby that has replayed everything and hangs on an unreachable archive (after a site-wide power
+    /// failure, for example) would seem to be reading forever, and would never vote in the leader race.
     pub(crate) async fn check_local_wal(&self, standby: &mut Standby, now: Mono) {
         let is_stalled = self.shared().replay.is_stalled(standby, now);
         if is_stalled && self.is_end_of_wal(standby.replayed.unwrap_or_default()).await.unwrap_or(false) {
@@ -49,7 +52,7 @@ impl Postgres {
         }
     }
 
-    /// On whichever timeline.
+    /// Whether no timeline has a record after `end`.
     async fn is_end_of_wal(&self, end: Lsn) -> Result<bool, PgError> {
         for (timeline, until) in self.files_from(end).await? {
             if waldump::has_record_in(self.tools(), &self.data_dir(), timeline, end..until).await? {
@@ -59,7 +62,7 @@ impl Postgres {
         Ok(true)
     }
 
-    /// The first of these beyond which we have WAL that comes after what was `replayed`.
+    /// The first of `forks` at or after `replayed` that the local WAL extends past.
     pub(crate) async fn first_fork_with_wal_past_it(
         &self,
         replayed: (Timeline, Lsn),
@@ -73,7 +76,7 @@ impl Postgres {
         Ok(None)
     }
 
-    /// Whether a whole record of that timeline begins there in our files.
+    /// Whether the local files hold a complete record of that timeline from this position on.
     pub(crate) async fn has_wal_from(&self, timeline: Timeline, from: Lsn) -> Result<bool, PgError> {
         match self.files_from(from).await?.get(&timeline) {
             Some(until) => waldump::has_record_in(self.tools(), &self.data_dir(), timeline, from..*until).await,

@@ -1,4 +1,4 @@
-//! Looking without touching: the data directory, what pg_control says, what a running server answers.
+//! Read-only inspection of the data directory, `pg_control`, the WAL and a running server.
 
 pub(crate) mod control;
 pub(crate) mod data_dir;

@@ -1,4 +1,4 @@
-//! The monitoring query: one round trip that tells all a pass needs to know of a live server (postgres.md 3).
+//! The monitoring query: one round trip for everything that an HA cycle needs from a running server.
 
 use tamada_model::{
     Live, LocalWal, PgMajor, RecoveryStatus, Slot, Standby, SyncCommits, SyncNames, Synchronous, WalReceiver, WalSender,
@@ -8,7 +8,8 @@ use super::local_wal;
 use crate::PgError;
 use crate::client::{Client, Row, Rows};
 
-/// Everything but the standby's timeline, which needs a replication connection, and what only we know.
+/// The caller fills in the standby's timeline, which needs a replication connection, and the fields that only the agent
+/// knows.
 pub(crate) async fn query(client: &mut Client) -> Result<Live, PgError> {
     let version = client.version;
     let mut sets = client.query(&sql(version.major())).await?.into_iter();
@@ -26,7 +27,7 @@ pub(crate) async fn query(client: &mut Client) -> Result<Live, PgError> {
     })
 }
 
-/// The checkpointer reads its configuration whenever it is about to wait for one of these.
+/// The checkpointer reloads its configuration before each of these two wait events.
 fn synchronous(row: &Row) -> Synchronous {
     let wait_event = row.get(17).unwrap_or_default();
     Synchronous {
@@ -37,8 +38,9 @@ fn synchronous(row: &Row) -> Synchronous {
     }
 }
 
-/// Whether the server follows somebody may change between two function calls, so each asks again before it would fail. Whether
-/// it has replayed all that it had comes before how far that is.
+/// Recovery may end between two function calls, so each call that would then fail checks `pg_is_in_recovery()` itself.
+/// The startup process's wait event is read before the replay position, so that the position is final if the event
+/// shows the end of the local WAL.
 const STATE: &str = "\
 SELECT CASE WHEN pg_is_in_recovery() THEN 0
        ELSE ('x' || substr(pg_walfile_name(pg_current_wal_flush_lsn()), 1, 8))::bit(32)::int END,
@@ -60,7 +62,7 @@ const SENDERS: &str = "\
 SELECT pid, usename, application_name, client_addr, state, sync_state, sync_priority, write_lsn, flush_lsn, replay_lsn
   FROM pg_stat_replication;";
 
-/// A slot that PostgreSQL itself keeps in step with the primary is not ours to look after (15.7).
+/// Omits the slots that PostgreSQL's own slot synchronization manages.
 fn slots_sql(major: PgMajor) -> String {
     let (failover, synced) = match major >= PgMajor::of(17) {
         true => ("failover", " AND NOT (failover AND synced)"),
@@ -96,7 +98,8 @@ fn standby(row: &Row) -> Standby {
     }
 }
 
-/// Its timeline means something only once it has heard from its upstream, which on an idle one may take long.
+/// The receiver's timeline is valid only after the first message from the upstream, which may take long if that is
+/// idle.
 fn receiver(row: &Row) -> WalReceiver {
     let latest_end = row.lsn(14);
     WalReceiver {
@@ -140,7 +143,7 @@ fn slots_from(rows: &Rows) -> Vec<Slot> {
     rows.iter().map(slot).collect()
 }
 
-/// The slots alone, for whoever works on them.
+/// Queries only the slots.
 pub(crate) async fn slots(client: &mut Client) -> Result<Vec<Slot>, PgError> {
     let sets = client.query(&slots_sql(client.version.major())).await?;
     Ok(sets.first().map(slots_from).unwrap_or_default())

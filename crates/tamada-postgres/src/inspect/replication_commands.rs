@@ -1,5 +1,4 @@
-//! The two questions of the replication protocol: on which timeline is a server, and how did it get there (postgres.md
-//! 3.7, ha-loop.md 23.5).
+//! The replication protocol commands `IDENTIFY_SYSTEM` and `TIMELINE_HISTORY`.
 
 use tamada_model::{Lsn, SystemId, Timeline};
 

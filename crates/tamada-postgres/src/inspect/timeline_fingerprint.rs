@@ -1,10 +1,10 @@
-//! What a timeline began with.
+//! Timeline fingerprints: the checksum of a timeline's first WAL record.
 //!
-//! Two members may be promoted at the very same place, to timelines of the same number, and their history files say the
-//! same. But the first record that each writes has its own time in it, and with it another checksum.
+//! Two members may be promoted at the same position to the same timeline ID, with identical history files. Their first
+//! records still differ, because each contains a timestamp.
 //!
-//! One day PostgreSQL removes that WAL. Therefore what was read is kept in a file among the data: base backups and
-//! pg_rewind take it along, so that it is always about the data that it lies in.
+//! PostgreSQL eventually removes that WAL, so the fingerprints are saved in the data directory. Base backups and
+//! pg_rewind copy the file, so it always describes the data next to it.
 
 use std::fs::{self, File};
 use std::io::{Read as _, Seek as _, SeekFrom};
@@ -15,26 +15,26 @@ use tamada_model::{Lsn, PostgresConfig, Timeline, TimelineFingerprint};
 use super::{history, wal_sample};
 use crate::configure::files;
 
-/// One line for each timeline that led here: its number, and its first record's checksum. The oldest come first: a copy
-/// that was cut short is still true.
+/// One line for each timeline in the history: its ID and its fingerprint. The oldest come first, so that a truncated
+/// copy is still correct.
 const FILE: &str = "tamada.origins";
 
-/// XLOG_BLCKSZ, unless PostgreSQL was built otherwise; then nothing is found.
+/// `XLOG_BLCKSZ`. With a PostgreSQL built for another page size, no fingerprint is found.
 const PAGE: u64 = 8192;
-/// A page begins with its header; that of a segment's first page is longer.
+/// Each page starts with a header, which is longer on the first page of a segment.
 const PAGE_HEADER: u64 = 24;
 const SEGMENT_HEADER: u64 = 40;
-/// Length, transaction, place of the record before, kind, checksum.
+/// `XLogRecord`: length, transaction ID, previous record, type and checksum.
 const RECORD_HEADER: usize = 24;
 
-/// Of a timeline that the data came through. A copy may lack the history files of all but the latest.
+/// The fingerprint of a timeline in the local history. A clone may have only the newest history file.
 pub(crate) fn find(data_dir: &Path, timeline: Timeline, segment_size: u64) -> Option<TimelineFingerprint> {
     let fork = history::read(data_dir, timeline).and_then(|file| history::parents_in(&file.lines).pop());
     let first = fork.and_then(|(_, start)| read(data_dir, timeline, start, segment_size));
     first.or_else(|| read_saved(data_dir).into_iter().find(|known| known.timeline == timeline))
 }
 
-/// As [`known`], of the timeline that the server is on; from now on it is known without the WAL, too.
+/// Like [`find`], for the server's current timeline. Saves the result, so that it outlives the WAL.
 pub(crate) fn find_and_save(
     config: &PostgresConfig,
     timeline: Timeline,
@@ -47,7 +47,7 @@ pub(crate) fn find_and_save(
         let noted = before.iter().find(|known| known.timeline == timeline);
         read(data_dir, timeline, *start, segment_size).or(noted.copied())
     };
-    // Where it is not known, each look comes here: the others are not read then.
+    // Every probe gets here while the fingerprint is unknown, so the ancestors are read only after this succeeds.
     let own = known((timeline, parents.last()?))?;
     let ancestors = parents.iter().skip(1).map(|(parent, _)| *parent);
     let fingerprints: Vec<TimelineFingerprint> = ancestors.zip(&parents).filter_map(known).chain([own]).collect();
@@ -77,7 +77,7 @@ fn parse(line: &str) -> Option<TimelineFingerprint> {
     })
 }
 
-/// `None` where the record is not there, or lies across two pages.
+/// `None` if the record is missing, or its header spans two pages.
 fn read(data_dir: &Path, timeline: Timeline, start: Lsn, segment_size: u64) -> Option<TimelineFingerprint> {
     let offset = first_record(start, segment_size)?;
     let place = wal_sample::SegmentPosition::at(start, segment_size)?;
@@ -88,7 +88,7 @@ fn read(data_dir: &Path, timeline: Timeline, start: Lsn, segment_size: u64) -> O
     checksum(&header, start).map(|checksum| TimelineFingerprint { timeline, checksum })
 }
 
-/// Where in the segment the first record behind that place is.
+/// The offset in the segment of the first record at or after `start`.
 fn first_record(start: Lsn, segment_size: u64) -> Option<u64> {
     let at = start.bytes().next_multiple_of(8) % segment_size;
     let at = match (at, at % PAGE) {
@@ -99,7 +99,7 @@ fn first_record(start: Lsn, segment_size: u64) -> Option<u64> {
     (at % PAGE + RECORD_HEADER as u64 <= PAGE).then_some(at)
 }
 
-/// What is left from another use of the file points elsewhere.
+/// `None` for leftovers in a recycled segment, which have an implausible length or previous-record pointer.
 fn checksum(header: &[u8; RECORD_HEADER], start: Lsn) -> Option<u32> {
     let number = |from: usize| u32::from_ne_bytes(std::array::from_fn(|at| header[from + at]));
     let before = u64::from_ne_bytes(std::array::from_fn(|at| header[8 + at]));

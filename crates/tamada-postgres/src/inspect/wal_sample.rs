@@ -1,7 +1,7 @@
-//! The last WAL of ours, byte for byte.
+//! Locates positions in WAL segment files, and reads the last bytes before one.
 //!
-//! Two members may be promoted at the very same place; their history files then say the same, although each wrote WAL of
-//! its own from there on. What tells them apart is that WAL: the first record of a timeline has its time in it.
+//! Two members that are promoted at the same position write identical history files but different WAL. Comparing WAL
+//! bytes tells the timelines apart, because the first record of a timeline contains a timestamp.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -9,17 +9,17 @@ use std::path::{Path, PathBuf};
 
 use tamada_model::{Lsn, Timeline, WalBytes};
 
-/// Enough to hold several records, and little to send.
+/// Large enough for several records, small enough to fetch cheaply.
 const LENGTH: usize = 8 * 1024;
 
-/// A stretch of one WAL segment.
+/// A range of bytes from one WAL segment.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct WalSample {
     pub offset: usize,
     pub bytes: Vec<u8>,
 }
 
-/// The segment in which the last byte before `end` lies, and how much of it that is.
+/// A WAL segment, and the length of the part of it that lies before some position.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct SegmentPosition {
     number: u64,
@@ -34,12 +34,12 @@ impl SegmentPosition {
         Some(Self { number: last / segment_size, segment_size, length })
     }
 
-    /// Up to and with the byte at that place.
+    /// Up to and including the byte at that position.
     pub(crate) fn at(position: Lsn, segment_size: u64) -> Option<Self> {
         Self::before(position + WalBytes::new(1), segment_size)
     }
 
-    /// In this segment and in each that follows.
+    /// The same offset in this segment and in every later one.
     pub(crate) fn onwards(self) -> impl Iterator<Item = Self> {
         (self.number..).map(move |number| Self { number, ..self })
     }
@@ -58,7 +58,7 @@ pub(crate) fn path(data_dir: &Path, timeline: Timeline, position: SegmentPositio
     data_dir.join("pg_wal").join(position.file_name(timeline))
 }
 
-/// The last bytes at this place that are not zero: behind a forced switch a segment is empty to its end.
+/// The last bytes before the position, without trailing zeros: after a forced switch, the rest of a segment is zero.
 pub(crate) fn read(data_dir: &Path, timeline: Timeline, position: SegmentPosition) -> io::Result<WalSample> {
     let mut bytes = vec![0; position.length];
     File::open(path(data_dir, timeline, position))?.read_exact(&mut bytes)?;

@@ -1,5 +1,4 @@
-//! Two questions only pg_waldump can answer about the end of a stopped primary's WAL (postgres.md 6.5, ha-loop.md
-//! 23.5.6).
+//! Reads WAL records with pg_waldump.
 
 use std::ops::Range;
 use std::path::Path;
@@ -13,12 +12,12 @@ use crate::PgError;
 use crate::process::child::{self, Output};
 use crate::tools::{Tool, Tools};
 
-/// Reading one or two records; longer means a hanging disk.
+/// pg_waldump reads one or two records. If it takes longer, the disk hangs.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// `XLogLongPHD`, the header of a segment's first page.
 const SEGMENT_HEADER: u64 = 40;
-/// `XLogPageHeaderData`, that of the others.
+/// `XLogPageHeaderData`, the header of every other page.
 const PAGE_HEADER: u64 = 24;
 
 /// One line of pg_waldump's output.
@@ -32,7 +31,7 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    /// It may go on behind the header of the next page.
+    /// The record may continue after the header of the next page.
     pub(crate) fn end(&self, page: u64) -> Lsn {
         let fits = self.lsn.bytes() % page + self.length <= page;
         self.lsn + WalBytes::new(self.length + if fits { 0 } else { PAGE_HEADER })
@@ -59,16 +58,16 @@ async fn switch_before(tools: &Tools, data_dir: &Path, timeline: Timeline, check
     is_switch.then_some(previous.lsn)
 }
 
-/// The first record of a timeline that began there, if our WAL has the whole of it.
+/// The first record of a timeline that starts at `start`, if the local WAL has all of it.
 pub(crate) async fn first_record(tools: &Tools, data_dir: &Path, timeline: Timeline, start: Lsn) -> Option<Record> {
     let output = dump(tools, data_dir, timeline, start, 1).await.ok()?;
-    // A page that begins there begins with its header.
+    // At a page boundary the record follows the page header.
     let nearby = start.bytes()..=start.bytes() + SEGMENT_HEADER;
     output.stdout.lines().find_map(parse).filter(|record| nearby.contains(&record.lsn.bytes()))
 }
 
-/// Whether our WAL goes on at the beginning of `files`. Of what lies behind a gap pg_waldump tells nothing; if it were not told
-/// where the files end, it would wait five seconds for the rest of a record that was half received.
+/// Whether a complete record exists at the start of `files`. pg_waldump stops at a gap. It is given the end of the
+/// files, or it would wait five seconds for the rest of a partly received record.
 pub(crate) async fn has_record_in(
     tools: &Tools,
     data_dir: &Path,
@@ -86,8 +85,8 @@ async fn record(tools: &Tools, data_dir: &Path, timeline: Timeline, lsn: Lsn) ->
     output.stdout.lines().next().and_then(parse).filter(|record| record.lsn == lsn)
 }
 
-/// Where the shutdown checkpoint's record ends, which is where a successor's history may have left ours. The reader
-/// complains about the place after the last record and thereby names it.
+/// The end of the shutdown checkpoint record, which is where a successor's timeline may have forked. pg_waldump names
+/// that position in its error about the next record.
 pub(crate) async fn checkpoint_end(tools: &Tools, data_dir: &Path, timeline: Timeline, lsn: Lsn) -> Option<Lsn> {
     let output = dump(tools, data_dir, timeline, lsn, 2).await.ok()?;
     let records: Vec<Record> = output.stdout.lines().filter_map(parse).collect();
@@ -101,7 +100,7 @@ pub(crate) async fn checkpoint_end(tools: &Tools, data_dir: &Path, timeline: Tim
     end
 }
 
-/// `error in WAL record at A: invalid record length at B: …` → B, if A is ours.
+/// Extracts B from `error in WAL record at A: invalid record length at B: …`, if A is `lsn`.
 fn end_in(stderr: &str, lsn: Lsn) -> Option<Lsn> {
     stderr.lines().find_map(|line| {
         let (_, tail) = line.split_once("error in WAL record at ")?;
@@ -111,16 +110,17 @@ fn end_in(stderr: &str, lsn: Lsn) -> Option<Lsn> {
     })
 }
 
-/// How many transactions were committed from there to the end of our WAL; `None`: it could not be read in time.
+/// The number of transactions committed between `from` and the end of the local WAL; `None` if it cannot be read in
+/// time.
 pub(crate) async fn commits(tools: &Tools, data_dir: &Path, timeline: Timeline, from: Lsn) -> Option<u64> {
     let mut command = waldump_command(tools, data_dir, timeline, from);
     command.arg("--stats=record");
-    // It always complains about the place behind the last record.
+    // pg_waldump always fails at the end of the WAL, so its exit code is ignored.
     let output = child::output(command, TIMEOUT).await.ok()?;
     commits_in(&output.stdout)
 }
 
-/// `Transaction/COMMIT      3 ( 11.54)   102 …`; those of prepared transactions have a line of their own.
+/// Sums lines such as `Transaction/COMMIT 3 ( 11.54) 102 …`. Prepared transactions have a line of their own.
 fn commits_in(stats: &str) -> Option<u64> {
     stats.lines().find(|line| line.starts_with("Total"))?;
     let counted = |line: &str| {

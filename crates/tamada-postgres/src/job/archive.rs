@@ -1,4 +1,4 @@
-//! WAL that a stopped server has not archived itself (ha-loop.md 15.7, 23.9).
+//! Archives WAL that a stopped server has not archived itself.
 
 use std::path::Path;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::process::child;
 use crate::wal;
 
 impl Postgres {
-    /// Segments that were not archived yet would be lost by what follows.
+    /// Archives the segments marked `.ready`, which a rewind or a single-user recovery would lose.
     pub(super) async fn archive_ready(&self, handle: &JobHandle) {
         let Some(command) = self.archive_command().await else { return };
         let ready = self.files(|config| Ok(wal::ready_segments(&config.data_dir))).await.unwrap_or_default();
@@ -22,17 +22,17 @@ impl Postgres {
             if !self.archive(&command, &segment, handle.cancel.clone()).await {
                 return;
             }
-            // If the note cannot be changed, the segment is archived a second time, which archives must bear.
+            // If the status file cannot be renamed, the segment is archived twice, which an archive has to tolerate.
             let _ = self.files(move |config| Ok(wal::mark_done(&config.data_dir, &segment))).await;
         }
     }
 
-    /// 1. A cluster is demoted. The one that it is to follow has followed it from its archive alone.
-    /// 2. PostgreSQL archives whole segments, and its shutdown checkpoint is the first record of a new one.
-    /// 3. The other is promoted without that record, and the whole cluster has to be rewound for it.
+    /// Archives the segment with the shutdown checkpoint when a cluster is demoted to a standby cluster. Nothing more
+    /// is written to that segment on its timeline. The timeout is short, because the site has no standby leader
+    /// meanwhile.
     ///
-    /// Therefore that segment is archived as it is. Nothing more will be written to it on its timeline. But the site has no
-    /// standby leader meanwhile: an archive that hangs is not waited for.
+    /// PostgreSQL archives only full segments, and the shutdown checkpoint starts a new one. A site that follows
+    /// through the archive alone would be promoted without that record, and this whole cluster would need a rewind.
     pub(super) async fn archive_last_segment(&self, handle: &JobHandle) {
         self.refresh_control(Deadline::after(CONTROL_TIMEOUT)).await;
         let control = self.shared().control.clone().filter(|control| control.state == ControlState::ShutDown);
@@ -50,7 +50,7 @@ impl Postgres {
         command.filter(|line| !line.is_empty() && matches!(mode.as_deref(), Some("on" | "always")))
     }
 
-    /// Whether it is in the archive now.
+    /// Returns whether the segment was archived.
     async fn archive(&self, command: &str, segment: &str, cancel: CancelToken) -> bool {
         let path = Path::new("pg_wal").join(segment);
         let line = wal::expand(command, &path.to_string_lossy(), segment);
@@ -67,5 +67,5 @@ impl Postgres {
 
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// For one segment: as long as a leader may be away by default.
+/// The default `ttl`.
 const LAST_SEGMENT_TIMEOUT: Duration = Duration::from_secs(30);

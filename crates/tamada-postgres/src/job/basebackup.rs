@@ -1,4 +1,4 @@
-//! A copy by pg_basebackup (postgres.md 13.5).
+//! Creates a replica with pg_basebackup.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A new cluster: initdb or the operator's own method, then the first start (postgres.md 12.1–12.4).
+//! Bootstraps a new cluster: initdb or a custom method, then the first start.
 
 use std::path::{Path, PathBuf};
 
@@ -37,8 +37,8 @@ impl Postgres {
         self.start(start, handle).await.map(Into::into)
     }
 
-    /// Whoever asks to fill the directory believes it empty; if that is wrong, nothing may be lost by it.
-    /// A server whose directory was taken away from under it has nothing to lose either.
+    /// Verifies that the data directory is empty, so that a mistaken job destroys no data. A server that still runs
+    /// after its directory was removed is stopped.
     pub(super) async fn check_empty(&self, handle: &JobHandle) -> Result<(), PgError> {
         self.shared().copy_layout = None;
         let markers = self.0.markers.clone();
@@ -60,7 +60,7 @@ impl Postgres {
         self.files(|config| Ok(data_dir::recovery_configured(&config.data_dir))).await
     }
 
-    /// Runs what fills the directory, with a note beside it as long as it is not done.
+    /// Runs initdb, and returns the state for the first start.
     async fn initdb(&self, handle: &JobHandle) -> Result<State, PgError> {
         self.enter_state(State::InitDb, handle);
         let done = self.run_initdb(handle).await;
@@ -79,7 +79,7 @@ impl Postgres {
             return Err(PgError::Misconfigured(user.errors.join("; ")));
         }
         let mut command = child::command(&self.tools().path(Tool::InitDb));
-        // The locale of the new cluster is the operator's, not the one in which we read messages.
+        // The new cluster gets the operator's locale, not the C locale in which the agent reads messages.
         command.env_remove("LC_ALL").env_remove("LANG");
         for name in ["LC_ALL", "LANG"] {
             command.envs(std::env::var_os(name).map(|value| (name, value)));
@@ -109,7 +109,7 @@ impl Postgres {
         }
     }
 
-    /// The operator's method (12.3).
+    /// Runs the custom bootstrap method, and returns the state for the first start.
     async fn custom_bootstrap(&self, section: &Document, handle: &JobHandle) -> Result<State, PgError> {
         self.enter_state(State::CustomBootstrap, handle);
         let done = self.run_custom_bootstrap(section, handle).await;
@@ -148,7 +148,7 @@ impl Postgres {
         }
     }
 
-    /// Recovery to a target, what the method left, or none at all (12.3).
+    /// Writes the method's `recovery_conf`, keeps the recovery configuration that it left, or removes it.
     async fn configure_target(&self, section: &Document) -> Result<(), PgError> {
         if let Some(conf) = section.get("recovery_conf").and_then(Value::as_object) {
             let wanted = recovery::to_target(&self.config(), conf, self.major());
@@ -169,7 +169,8 @@ impl Postgres {
     }
 }
 
-/// 5.7: a recovery that ends by itself must not stop at a parameter that was raised meanwhile.
+/// A recovery that ends by itself runs without `hot_standby`, so that it does not stop at a parameter that the source
+/// raised.
 fn custom_bootstrap_options(section: &Document) -> CustomBootstrap {
     let keeps_recovery = section.get("keep_existing_recovery_conf").is_some_and(truthy);
     let conf = section.get("recovery_conf").and_then(Value::as_object);
@@ -179,7 +180,7 @@ fn custom_bootstrap_options(section: &Document) -> CustomBootstrap {
     CustomBootstrap { keeps_recovery, without_hot_standby: keeps_recovery || promotes }
 }
 
-/// 12.3: scope and directory, then every key that is not ours.
+/// `--scope` and `--datadir`, then an option for every key that the agent does not interpret.
 fn custom_args(config: &PostgresConfig, section: &Document) -> Vec<String> {
     let no_params = section.get("no_params").is_some_and(truthy);
     let standard = [format!("--scope={}", config.scope), format!("--datadir={}", config.data_dir.display())].map(Some);
@@ -191,7 +192,7 @@ fn custom_args(config: &PostgresConfig, section: &Document) -> Vec<String> {
     standard.into_iter().flatten().filter(|_| !no_params).chain(others).collect()
 }
 
-/// A password on its way to initdb; removed when dropped.
+/// A temporary file for initdb's `--pwfile`, removed when dropped.
 struct PasswordFile(PathBuf);
 
 impl PasswordFile {
@@ -215,6 +216,6 @@ impl Drop for PasswordFile {
 }
 
 fn remove_quietly(path: &Path) {
-    // It lies in a directory for temporary files, readable by us alone.
+    // A leftover is harmless: it is in the temporary directory, readable only by the agent's user.
     let _ = std::fs::remove_file(path);
 }

@@ -1,5 +1,4 @@
-//! A copy of the cluster for this member: the replica methods in order, then the start as a standby (postgres.md 13,
-//! ha-loop.md 7.6).
+//! Creates or reinitializes a replica: tries the replica methods in order, then starts the server as a standby.
 
 use std::path::PathBuf;
 
@@ -14,9 +13,9 @@ use crate::inspect::data_dir;
 use crate::pgpass;
 use crate::{PgError, Postgres};
 
-/// Where a copy comes from, as methods and programs want to hear it.
+/// The server to copy from, in the form that replica methods need.
 pub(super) struct Source {
-    /// Without password; empty when nobody needs to be running.
+    /// Has no password. Empty for a method that needs no running server.
     pub dsn: String,
     /// The file that holds the password, if there is one.
     pub passfile: Option<PathBuf>,
@@ -36,7 +35,7 @@ impl Postgres {
         self.start_copy(source, upstream, handle).await
     }
 
-    /// ha-loop.md 20.3
+    /// Replaces the data with a new copy.
     pub(super) async fn reinitialize(
         &self,
         source: &CloneSource,
@@ -73,17 +72,18 @@ impl Postgres {
         end
     }
 
-    /// What a former primary had that the cluster does not have: nobody can tell when its data is gone.
+    /// Measures the WAL that this member has and the cluster lacks, before the data is removed.
     async fn discarded_for(&self, source: &CloneSource) -> Option<Discarded> {
         let CloneSource::Member { member, .. } = source else { return None };
         let (history, _) = self.history_of(&Upstream::Member(member.clone())).await.ok()?;
         self.measure_discarded_wal(&history).await
     }
 
-    /// 1. a leads, and is lost with its disk; its keys are still there. An operator reinitializes b.
-    /// 2. b's data is removed, which was the last, and there is nothing to copy.
+    /// Checks that the source accepts a replication connection before any data is removed, unless a method can restore
+    /// from a backup. Patroni removes the data first.
     ///
-    /// Therefore the source has to let us in first, unless there is a backup to copy from. (The original removes the data.)
+    /// Otherwise, reinitializing the last replica while the keys of a destroyed leader are still in the DCS would
+    /// remove the only copy.
     async fn check_source_reachable(&self, source: &CloneSource, methods: &[String]) -> Result<(), PgError> {
         let CloneSource::Member { member, .. } = source else { return Ok(()) };
         if methods.iter().any(|method| self.works_without_leader(method)) {
@@ -115,7 +115,7 @@ impl Postgres {
         self.follow(upstream, role, None, handle).await
     }
 
-    /// In which order the ways to make a copy are tried (13.1).
+    /// The replica methods to try, in order.
     fn methods(&self, source: &CloneSource) -> Vec<String> {
         let config = self.config();
         let configured = match source {
@@ -139,7 +139,7 @@ impl Postgres {
         section.and_then(|section| section.get("no_leader")).is_some_and(tamada_model::document::truthy)
     }
 
-    /// The methods one after the other until one works (13.3).
+    /// Tries each method until one succeeds.
     async fn copy(&self, methods: &[String], source: &CloneSource, handle: &JobHandle) -> Result<(), PgError> {
         let server = self.source(source).await?;
         let mut last = PgError::Misconfigured("no replica method can be used".to_owned());
@@ -195,7 +195,7 @@ impl Postgres {
         }
     }
 
-    /// The server to copy from, as the methods are told of it (13.2).
+    /// Builds the connection string and the password file for the source.
     async fn source(&self, source: &CloneSource) -> Result<Source, PgError> {
         let config = self.config();
         let dsn = match source {
@@ -228,7 +228,7 @@ impl Postgres {
         dsn.text(self.0.program_version.major())
     }
 
-    /// What a copy brings along and must not keep, and what it lacks (13.6).
+    /// Restores the configuration files that the copy lacks, and removes a trigger file that it brought along.
     async fn after_copy(&self) -> Result<(), PgError> {
         self.files(|config| {
             files::restore_backups(config)?;

@@ -1,5 +1,5 @@
-//! A standby gets copies of the leader's logical slots (postgres.md 15.14). PostgreSQL reads them only when it starts, so
-//! this is a restart; everything that can be found out before it is.
+//! Copies the leader's logical slots to a standby. PostgreSQL reads slot files only at startup, so this needs a
+//! restart; all checks are made before it.
 
 use tamada_model::{JobEnd, LogicalSlot, State, UpstreamMember};
 
@@ -28,7 +28,7 @@ impl Postgres {
         slot_files::read(&mut self.connect_to(&from.host, from.port).await?, slots).await
     }
 
-    /// PostgreSQL starts whatever comes of it.
+    /// Failures are only logged, because the server must be started in any case.
     async fn install_copies(&self, copies: Vec<SlotFiles>) {
         let written = self.files(move |config| {
             let written = copies.iter().map(|copy| (copy.name.clone(), slot_files::install(&config.data_dir, copy)));

@@ -1,7 +1,7 @@
-//! Ending a crashed primary cleanly without letting anybody in (ha-loop.md 23.10).
+//! Brings a crashed primary to a clean shutdown without accepting connections.
 //!
-//! pg_rewind wants a target that was shut down. A single-user server replays the WAL and shuts down; it archives
-//! nothing meanwhile, because what it would archive may not belong to the cluster's history.
+//! pg_rewind needs a target that was shut down cleanly. A single-user server replays the WAL and shuts down. It
+//! archives nothing, because its WAL may not belong to the cluster's history.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ impl Postgres {
         let program = self.tools().file_name(Tool::Postgres).to_owned();
         let (options, stale_pid) = self
             .files(move |config| {
-                // Without the directory there is nothing to forget.
+                // A missing directory has nothing to clear.
                 let _ = wal::clear_archive_status(&config.data_dir);
                 files::remove_recovery(config)?;
                 let opts = std::fs::read_to_string(config.data_dir.join("postmaster.opts")).unwrap_or_default();
@@ -44,12 +44,12 @@ impl Postgres {
         tracing::info!(" stdout={}", output.stdout.trim());
         tracing::info!(" stderr={}", output.stderr.trim());
         self.shared().control = None;
-        // Only logged: what pg_control says afterwards is what counts.
+        // The exit code is only logged. The core decides by the state in `pg_control`.
         Ok(JobEnd::Done)
     }
 }
 
-/// What the server ran with, from `postmaster.opts`, sorted; archiving on, but doing nothing.
+/// The server's options from `postmaster.opts`, with an `archive_command` that always fails, so that no WAL is removed.
 fn single_user_options(opts: &str) -> BTreeMap<String, String> {
     let mut options: BTreeMap<String, String> = crate::shell_words::split(opts)
         .unwrap_or_default()

@@ -1,4 +1,4 @@
-//! A copy by the operator's own program (postgres.md 13.4).
+//! Creates a replica with a custom replica method.
 
 use serde_json::Value;
 use tamada_model::Document;

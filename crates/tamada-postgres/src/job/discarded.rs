@@ -1,5 +1,7 @@
-//! What a rewind takes back: WAL that was written here, and that nobody who led on has had. Clients may have been told
-//! that it is safe; after a failover without synchronous standbys this is where one learns what it was.
+//! Measures and reports the WAL that a rewind or reinitialize discards.
+//!
+//! That WAL was written here and never reached the new leader. After an asynchronous failover it may hold acknowledged
+//! commits, and this is the only record of the loss.
 
 use tamada_model::{Discarded, Lsn, Timeline};
 
@@ -9,12 +11,12 @@ use crate::clock::Deadline;
 use crate::inspect::waldump;
 
 impl Postgres {
-    /// Asked before the data is rewound or replaced. `history`: that of the server it then comes from. `None`:
-    /// nothing is taken back, or it cannot be told.
+    /// Call this before the data is rewound or replaced. `history` is that of the source server. `None` if nothing is
+    /// discarded, or the amount is unknown.
     pub(super) async fn measure_discarded_wal(&self, history: &[(Timeline, Lsn)]) -> Option<Discarded> {
         let (timeline, to) = self.end_of_data(Deadline::after(CONTROL_TIMEOUT)).await?;
         let left = history.iter().position(|(parent, _)| *parent == timeline)?;
-        // Another timeline of our number says nothing about ours.
+        // A different timeline with the same ID says nothing about the local one.
         if self.local_history(timeline).await? != history[..left] {
             return None;
         }

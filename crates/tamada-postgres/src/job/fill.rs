@@ -168,7 +168,7 @@ impl Postgres {
         .await
     }
 
-    /// Keeps the inner note alive while `run` writes.
+    /// Keeps the marker inside the data directory in place while `run` writes there.
     async fn with_inner_marker<T>(&self, run: impl Future<Output = T>) -> T {
         let (in_progress, ended) = oneshot::channel();
         let run = async {
@@ -179,7 +179,7 @@ impl Postgres {
         tokio::join!(run, self.keep_marking(ended)).0
     }
 
-    /// Ends with no note on its way: one that was written after the copy had been found complete would stay for ever.
+    /// Returns only when no marker write is in flight. One that landed after the copy was complete would stay forever.
     async fn keep_marking(&self, mut ended: oneshot::Receiver<Infallible>) {
         loop {
             tokio::select! {

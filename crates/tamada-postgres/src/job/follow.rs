@@ -1,4 +1,4 @@
-//! Following an upstream by starting or restarting (postgres.md 11.9), and whose callback that is (ha-loop.md 24.2).
+//! Starts or restarts the server as a standby of an upstream, and chooses the callback to run.
 
 use std::time::Duration;
 
@@ -41,7 +41,8 @@ impl Postgres {
         started.map(Into::into)
     }
 
-    /// 24.2: from primary to standby, or between the kinds of standby; only once anybody was told anything.
+    /// Whether this is a role change for `on_role_change`: from primary to standby, or between replica and standby
+    /// leader. It never is before the first callback event.
     pub(crate) fn changes_role(&self, to: Role) -> bool {
         let shared = self.shared();
         let from = shared.role;
@@ -54,7 +55,7 @@ impl Postgres {
             }
     }
 
-    /// Signal file, password file, and the parameters for the next postgresql.conf.
+    /// Writes the signal file and the password file, and keeps the parameters for the next `postgresql.conf`.
     pub(crate) async fn write_recovery(&self, upstream: &Upstream) -> Result<(), PgError> {
         let wanted = self.wanted_recovery(upstream);
         let written = wanted.clone();

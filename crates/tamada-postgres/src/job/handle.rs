@@ -1,4 +1,4 @@
-//! How whoever runs a job talks with it: what it shows meanwhile, and the wish that it should stop.
+//! The handle through which a job reports progress and is cancelled.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -6,13 +6,13 @@ use std::time::Duration;
 use tamada_model::{ShutdownPosition, State};
 use tokio::sync::{Notify, watch};
 
-/// What the next observation should show of a running job.
+/// The progress of a running job.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum JobProgress {
     Working(State),
-    /// No client backend is left: nobody can write any more (the watchdog's safepoint, ha-loop.md 25.6).
+    /// No client backend is left, so nothing can be written any more. The watchdog may be disarmed from here on.
     NoClients,
-    /// A `Stop` with `report_shutdown`: pg_control says "shut down", the postmaster still lives.
+    /// For a `Stop` with `report_shutdown`: `pg_control` says "shut down", although the postmaster is still running.
     ShutDown(ShutdownPosition),
 }
 
@@ -33,14 +33,11 @@ impl JobHandle {
     }
 }
 
-/// The wish that a job stops, and the point from which that is no longer possible (ha-loop.md 28.4).
+/// Cancels a job, and marks the point from which that is no longer possible.
 ///
-/// 1. The worker is about to do what cannot be undone: launch the postmaster, promote.
-/// 2. At the same moment somebody decides that it must not happen.
-/// 3. If both only set flags, each may believe to have been first.
-///
-/// Therefore one lock decides: either [`CancelToken::cancel`] comes first, or the job's commitment does, and each
-/// hears which.
+/// A job calls `commit` before a step that cannot be undone, such as launching the postmaster or promoting. One lock
+/// orders that call against [`CancelToken::cancel`], and both sides learn which came first. With separate flags each
+/// could believe that it had won.
 #[derive(Clone, Default, Debug)]
 pub struct CancelToken(Arc<Inner>);
 
@@ -60,7 +57,8 @@ struct CancelState {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Cancellation {
     InTime,
-    /// The postmaster was launched, or promotion was decided: what follows must deal with that. Waiting ends anyway.
+    /// The postmaster was launched or the promotion was started, and the caller must handle that. The job still stops
+    /// waiting.
     TooLate,
 }
 
@@ -79,14 +77,14 @@ impl CancelToken {
     pub async fn cancelled(&self) {
         let notified = self.0.cancelled.notified();
         tokio::pin!(notified);
-        // Registered before looking, so that a wish between looking and waiting is heard.
+        // Register before the check, so that a cancellation between the check and the wait is not missed.
         notified.as_mut().enable();
         if !self.is_cancelled() {
             notified.await;
         }
     }
 
-    /// For work that the job can do without: it is cancelled with the job, or when this time is over.
+    /// Runs optional work with a token that is cancelled with the job, or after `time`.
     pub(crate) async fn with_timeout<T, W: Future<Output = T>>(
         &self,
         time: Duration,
@@ -94,7 +92,7 @@ impl CancelToken {
     ) -> T {
         let child = Self::default();
         let expired = async {
-            // One as the other.
+            // A timeout and a cancellation have the same effect.
             let _ = tokio::time::timeout(time, self.cancelled()).await;
             child.cancel();
             std::future::pending().await
@@ -105,7 +103,7 @@ impl CancelToken {
         }
     }
 
-    /// The job's point of no return; `false` when somebody cancelled before.
+    /// Marks the job's point of no return. Returns `false` if the job was cancelled before.
     pub(crate) fn commit(&self) -> bool {
         let mut state = self.0.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.committed |= !state.cancelled;

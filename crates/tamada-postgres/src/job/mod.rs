@@ -1,5 +1,5 @@
-//! The long jobs: one file each. Every job may be cut in half at any point, by cancellation or by the end of the agent,
-//! and leaves something the next pass can go on from.
+//! The long-running jobs, one file each. A job may be interrupted at any point, by cancellation or by the agent's exit,
+//! and leaves a state from which a later HA cycle can continue.
 
 mod archive;
 mod basebackup;
@@ -30,7 +30,7 @@ use crate::supervisor::InProgress;
 use crate::{PgError, Postgres};
 use start::Started;
 
-/// What a job's own code returns; [`JobEnd`] is what the caller hears.
+/// A job's internal result, which [`Postgres::run`] turns into a [`JobEnd`].
 pub(crate) type Outcome = Result<JobEnd, PgError>;
 
 impl Postgres {
@@ -44,7 +44,7 @@ impl Postgres {
             Err(PgError::Cancelled) => JobEnd::Cancelled,
             Err(error) => {
                 let why = error.with_causes();
-                // The core says it to the operator; once is enough.
+                // The core logs the failure for the operator.
                 tracing::debug!("{text}: {why}");
                 JobEnd::Failed(why)
             }
@@ -75,7 +75,7 @@ impl Postgres {
         }
     }
 
-    /// Sets the state for everybody, and tells whoever watches the job.
+    /// Sets the member's state and reports it as the job's progress.
     pub(crate) fn enter_state(&self, state: State, handle: &JobHandle) {
         self.set_state(state);
         handle.report(JobProgress::Working(state));

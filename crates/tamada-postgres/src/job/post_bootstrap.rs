@@ -1,7 +1,7 @@
-//! The users a new cluster needs, and the operator's own script (postgres.md 12.5, 12.6).
+//! Creates the users of a new cluster and runs the `post_bootstrap` script.
 //!
-//! Passwords must not reach the server's log, so everything that logs statements is off for the session, and one DO
-//! block does all that mentions them.
+//! Passwords must not reach the server log, so statement logging is off for the session, and passwords appear only
+//! inside DO blocks.
 
 use std::collections::BTreeMap;
 
@@ -71,7 +71,7 @@ impl Postgres {
         Ok(())
     }
 
-    /// 12.5.2: told how to reach the server; its failure is the bootstrap's.
+    /// The script gets a connection string as its argument. If it fails, the bootstrap fails.
     async fn run_post_bootstrap_script(&self, config: &PostgresConfig, handle: &JobHandle) -> Result<(), PgError> {
         let Some(line) = &config.bootstrap.post_bootstrap else { return Ok(()) };
         let args = shell_words::split(line).unwrap_or_default();
@@ -100,7 +100,7 @@ impl Postgres {
         }
     }
 
-    /// After a custom bootstrap: the real access list and no recovery configuration (12.5.5).
+    /// Replaces the temporary `trust` rules with the real `pg_hba.conf`, and removes the recovery configuration.
     async fn finish_custom_bootstrap(&self, handle: &JobHandle) -> Result<(), PgError> {
         self.shared().custom_bootstrap = None;
         self.shared().recovery.clear();
@@ -130,7 +130,7 @@ impl Postgres {
         self.stop_and_start(start, handle).await.map(drop)
     }
 
-    /// Whether what runs differs from what is wanted in something only a restart can change: `hot_standby` was off.
+    /// Whether the server runs with another `hot_standby` than wanted, which only a restart can change.
     async fn needs_restart(&self, parameters: &BTreeMap<String, String>) -> bool {
         let result = async {
             let mut client = self.connect_locally("heartbeat", StatementTimeout::Short).await?;
@@ -141,7 +141,7 @@ impl Postgres {
     }
 }
 
-/// What pg_rewind needs when its user is no superuser.
+/// The functions that pg_rewind needs if its user is not a superuser.
 const REWIND_FUNCTIONS: [&str; 4] = [
     "pg_ls_dir(text, boolean, boolean)",
     "pg_stat_file(text, boolean)",
@@ -149,7 +149,7 @@ const REWIND_FUNCTIONS: [&str; 4] = [
     "pg_read_binary_file(text, bigint, bigint, boolean)",
 ];
 
-/// For this session: no statement reaches a log, and no standby is waited for.
+/// Keeps this session's statements out of all logs, and its commits from waiting for a standby.
 async fn disable_logging_and_sync_commit(client: &mut Client) -> Result<(), PgError> {
     let settings = [
         "log_statement TO none",
@@ -165,7 +165,7 @@ async fn disable_logging_and_sync_commit(client: &mut Client) -> Result<(), PgEr
     Ok(())
 }
 
-/// Creates the role or changes the one that is there (12.6).
+/// The statement that creates the role, or alters it if it exists.
 fn create_or_alter_role(name: &str, credentials: &Credentials, attributes: &str) -> String {
     let mut options = format!("WITH {attributes} LOGIN");
     if let Some(password) = credentials.password.as_ref().filter(|password| !password.is_empty()) {

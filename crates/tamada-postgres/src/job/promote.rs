@@ -1,4 +1,4 @@
-//! From standby to primary (ha-loop.md 13.6, postgres.md 10).
+//! Promotes a standby to primary.
 
 use std::time::Duration;
 
@@ -38,8 +38,8 @@ impl Postgres {
         Ok(self.await_primary(wait).await)
     }
 
-    /// A recovery that began anew has forgotten that it was to end. One that is ending takes no harm, and a server that
-    /// has ended it refuses.
+    /// Repeats the request, because a server that restarted its recovery has forgotten it. That is harmless during a
+    /// promotion, and a primary refuses it.
     async fn promote_again(&self, wait: Duration, handle: &JobHandle) -> Outcome {
         if !handle.cancel.commit() {
             return Ok(JobEnd::Cancelled);
@@ -50,7 +50,7 @@ impl Postgres {
         Ok(self.await_primary(wait).await)
     }
 
-    /// The operator's script has the last word (24.5).
+    /// Returns whether the `pre_promote` script allows the promotion.
     async fn run_pre_promote(&self, handle: &JobHandle) -> Result<bool, PgError> {
         let config = self.config();
         let Some(line) = &config.pre_promote else { return Ok(true) };
@@ -81,7 +81,7 @@ impl Postgres {
         Err(PgError::Exited { tool: "pg_ctl promote".to_owned(), code: output.code.to_string(), complaint })
     }
 
-    /// Recovery ends in PostgreSQL's own time; until then the role is `promoted`.
+    /// Waits for recovery to end. Until then the role is `promoted`.
     async fn await_primary(&self, wait: Duration) -> JobEnd {
         let deadline = Deadline::after(wait);
         let mut next_wake = Deadline::after(WAKE_INTERVAL);
@@ -103,13 +103,13 @@ impl Postgres {
         }
     }
 
-    /// 1. a crashes with WAL up to 900. b is promoted from 500, and its commits wait for a.
-    /// 2. a is back, and is pointed at b, by an agent of the original or by hand. b sends the rest of the segment in which it left
-    ///    their timeline, and a confirms what it has, before it sees that it cannot follow.
-    /// 3. b acknowledges its commits up to 900, and nobody else has them. (Seen with PostgreSQL 15, each 5 s.)
+    /// With synchronous replication, switches to a new WAL segment right after the promotion, so that a diverged
+    /// standby is refused. Commits written before the switch are not protected.
     ///
-    /// Therefore, where commits wait, they begin in the next segment: who has more than that is not let in. What was
-    /// written in the moment before is not protected by that.
+    /// Example, seen with PostgreSQL 15: a crashes with WAL up to 900, and b is promoted at 500 with a as synchronous
+    /// standby. Patroni or an operator makes a follow b. Every 5 s, b streams the rest of the segment that holds the
+    /// fork, and a reports 900 as flushed before it notices that it cannot follow. b then acknowledges commits up to
+    /// 900 that no standby has.
     pub(crate) async fn switch_promotion_segment(&self) {
         let Some(postmaster) = self.postmaster() else { return };
         if let Err(error) = self.query_on_heartbeat(postmaster.pid, SWITCH_PROMOTION_SEGMENT).await {
@@ -117,13 +117,12 @@ impl Postgres {
         }
     }
 
-    /// 1. a, a standby, is to lead. c, which has more, streams from it, confirms all that it has, and hangs.
-    /// 2. a is promoted, and c's walsender stays; it looks up that commits wait for c when the configuration is reloaded.
-    /// 3. What a writes now has positions that c has confirmed, on the timeline before: it is acknowledged, and only a has
-    ///    it.
+    /// Before any reload, terminates each walsender whose standby has flushed more than it was sent and more than
+    /// existed at the promotion. Such a standby cannot follow anyway. Patroni does not do this.
     ///
-    /// Therefore whoever has confirmed more than it was sent, and than there was at the promotion, is cut off before
-    /// anything is reloaded. It could not follow anyhow. (Seen with PostgreSQL 15; the original does not look after it.)
+    /// Example, seen with PostgreSQL 15: c is ahead of the standby a, streams from it, reports its flush position, and
+    /// hangs. a is promoted, and a reload makes c synchronous. The position that c reported on the old timeline now
+    /// acknowledges new commits that only a has.
     async fn terminate_diverged_walsenders(&self) {
         let Some(postmaster) = self.postmaster() else { return };
         if let Err(error) = self.query_on_heartbeat(postmaster.pid, TERMINATE_DIVERGED_WALSENDERS).await {
@@ -131,19 +130,18 @@ impl Postgres {
         }
     }
 
-    /// 1. The upstream ends; the startup process tries to stream once more.
-    /// 2. Our promotion wakes it. It notes the wish, but as long as it streams it goes on to "streaming failed".
-    /// 3. There it waits out `wal_retrieve_retry_interval`, 5 seconds by default, and was woken once already.
+    /// Sends SIGHUP to the startup process, which wakes it and has no other effect.
     ///
-    /// So whoever promotes within moments of the primary's end may wait for nothing. A SIGHUP to the startup process
-    /// alone wakes it again; it reads the same configuration once more and otherwise does not mind.
+    /// A promotion right after the primary's exit can otherwise take `wal_retrieve_retry_interval` (5 s by default):
+    /// the request wakes the startup process while it is still trying to stream, streaming then fails, and the process
+    /// sleeps without being woken again.
     async fn wake_startup(&self) {
         let Some(postmaster) = self.postmaster() else { return };
         let pid = postmaster.pid;
         let startup =
             self.0.disk.run(QUERY_TIMEOUT, move || table::children(pid).into_iter().find(|pid| is_startup(*pid)));
         if let Some(pid) = startup.await.ok().flatten().and_then(Pid::from_raw) {
-            // It may have ended meanwhile, which is what we are waiting for.
+            // The process may have exited meanwhile, which is the goal.
             let _ = kill_process(pid, Signal::HUP);
         }
     }
@@ -170,13 +168,14 @@ fn is_startup(pid: i32) -> bool {
     table::process_type(&table::title(pid)).is_some_and(|purpose| purpose.starts_with("startup"))
 }
 
-/// Only the one in which it was promoted, however often it is asked.
+/// Switches only away from the segment in which the promotion happened, so it is safe to repeat.
 const SWITCH_PROMOTION_SEGMENT: &str = "SELECT CASE WHEN current_setting('synchronous_standby_names') <> '' \
       AND pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_insert_lsn()) \
         = pg_catalog.pg_walfile_name(pg_catalog.pg_last_wal_replay_lsn()) \
      THEN pg_catalog.pg_switch_wal() END";
 
-/// What was replayed last stays what it was at the promotion. Whoever follows already has confirmed no more than we have.
+/// On a primary, `pg_last_wal_replay_lsn()` stays at the promotion point. A standby that really follows has flushed no
+/// more than the primary.
 const TERMINATE_DIVERGED_WALSENDERS: &str = "SELECT count(pg_catalog.pg_terminate_backend(pid)) FROM pg_catalog.pg_stat_replication \
      WHERE flush_lsn > pg_catalog.pg_last_wal_replay_lsn() \
        AND (flush_lsn > sent_lsn OR flush_lsn > pg_catalog.pg_current_wal_flush_lsn())";
@@ -184,6 +183,6 @@ const TERMINATE_DIVERGED_WALSENDERS: &str = "SELECT count(pg_catalog.pg_terminat
 /// pg_ctl writes a file and sends a signal.
 const PG_CTL_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// A promotion that is not held up takes some twenty milliseconds.
+/// An unhindered promotion takes about 20 ms.
 const WAKE_INTERVAL: Duration = Duration::from_millis(60);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);

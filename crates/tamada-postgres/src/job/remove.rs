@@ -1,4 +1,4 @@
-//! Moving a data directory aside, or removing it (postgres.md 1.8).
+//! Removes the data directory, or moves it aside after a failed bootstrap.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::configure::files;
 use crate::storage::Layout;
 
 impl Postgres {
-    /// ha-loop.md 7.9a: what a failed bootstrap left is kept for whoever wants to know why.
+    /// Keeps the files of a failed bootstrap for diagnosis.
     pub(super) async fn abandon_bootstrap(&self, handle: &JobHandle) -> Outcome {
         self.stop(&immediately(None), RunCallback::No, handle).await?;
         let (markers, major) = (self.0.markers.clone(), self.0.program_version.major());

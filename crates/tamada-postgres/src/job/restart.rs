@@ -1,4 +1,4 @@
-//! Stop and start again with the configuration as it is now (postgres.md 9.1).
+//! Restarts the server with the current configuration.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -27,7 +27,7 @@ impl Postgres {
         self.stop_work_and_start(start, std::future::ready(()), handle).await
     }
 
-    /// `work`: what needs a stopped server.
+    /// Runs `work` while the server is stopped.
     pub(super) async fn stop_work_and_start(
         &self,
         start: Start,
@@ -43,7 +43,7 @@ impl Postgres {
             purpose: "restart".to_owned(),
         };
         let role = match start.role {
-            // What ran as a primary starts as one; where it was left half promoted, it is one now.
+            // A server with a promotion in progress restarts as a primary.
             Role::Promoted => Role::Primary,
             other => other,
         };
@@ -64,11 +64,10 @@ impl Postgres {
         restarted
     }
 
-    /// 1. The archive hangs, or thousands of segments wait for it. The leader is restarted.
-    /// 2. PostgreSQL has ended its WAL, and ends itself when all of that is archived. Until then nobody can write, and the lock
-    ///    is kept.
+    /// Ends a shutdown that only waits for the archiver. The remaining segments are archived after the restart.
     ///
-    /// Therefore it is ended before. What is not archived yet will be when it runs again.
+    /// After its shutdown checkpoint, PostgreSQL exits only when all WAL is archived. With a hung archive or a large
+    /// backlog, the member would hold the leader lock all that time while no client can write.
     async fn abort_archiver_wait(&self) -> Infallible {
         self.await_shut_down().await;
         tokio::time::sleep(STANDBY_CATCH_UP_TIME).await;
@@ -82,5 +81,5 @@ impl Postgres {
     }
 }
 
-/// So long standbys have for the end of the WAL.
+/// The time that standbys get to receive the end of the WAL.
 const STANDBY_CATCH_UP_TIME: Duration = Duration::from_secs(5);

@@ -1,7 +1,7 @@
-//! pg_rewind: taking back what this member wrote and the cluster never had (ha-loop.md 23.6–23.9).
+//! Runs pg_rewind, which undoes changes that this member has and the cluster does not.
 //!
-//! It overwrites files in place. If the machine dies meanwhile, what is left is of two histories at once and must not
-//! be started; a note beside the directory says so until pg_rewind has ended well.
+//! pg_rewind overwrites files in place. After an interruption the directory mixes two histories and must not be
+//! started. A marker file next to it records that until pg_rewind has succeeded.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -27,19 +27,19 @@ use crate::tools::Tool;
 use crate::wal;
 use crate::{PgError, Postgres};
 
-/// The server whose history we take over.
+/// The server to rewind from.
 struct RewindSource {
     name: String,
     host: String,
     port: u16,
 }
 
-/// How the data to be rewound came to its end.
+/// How the server last stopped.
 enum LastShutdown {
     Clean,
-    /// In a crash, on a timeline of its own: pg_rewind may end it in single-user mode, which writes a checkpoint.
+    /// It crashed on its own timeline. pg_rewind may recover it in single-user mode, which writes a checkpoint.
     CrashedPrimary,
-    /// In a crash, on a timeline that is another's. Nothing may be written there.
+    /// It crashed on another server's timeline, to which nothing may be written.
     CrashedStandby,
 }
 
@@ -55,7 +55,7 @@ impl Postgres {
             return Ok(JobEnd::Deferred("there is no server with an address to rewind from".to_owned()));
         };
         if self.discover().await?.is_some() {
-            // Readers keep what runs as long as there is nobody to rewind from.
+            // Keep the server running for read-only clients until the source is usable.
             if let Err(why) = self.check_source(&from, upstream, trusted).await {
                 return Ok(JobEnd::Deferred(format!("{} cannot be rewound from: {why}", from.name)));
             }
@@ -141,13 +141,12 @@ impl Postgres {
         Ok((leader.history.ok_or("its timeline history could not be read")?, leader.timeline))
     }
 
-    /// 1. A standby on timeline 1 crashes just as it is stopped for a rewind. A checkpoint is written behind its WAL.
-    /// 2. pg_rewind fails, and the member is started as what it was. Its timeline 1 ends with a record that no other
-    ///    has. No history shows that, and nobody looks: there is only one timeline 1.
-    /// 3. Another leads from there. The two are mixed.
+    /// A crashed standby must not be recovered in single-user mode. PostgreSQL refuses that while `standby.signal`
+    /// exists, but not in a directory that was cloned or rewound and not started since.
     ///
-    /// PostgreSQL refuses such a run as long as `standby.signal` is there, but not in what was copied or rewound and not
-    /// started since.
+    /// The recovery would append a checkpoint to a timeline that this member does not own. If pg_rewind then fails and
+    /// the member starts again, its timeline 1 ends with a record that no other member has. No history file shows this
+    /// and timeline 1 is never compared, so it would later be mixed with another leader's WAL.
     async fn last_shutdown(&self) -> LastShutdown {
         self.refresh_control(Deadline::after(CONTROL_TIMEOUT)).await;
         let state = self.shared().control.as_ref().map(|control| control.state);
@@ -161,13 +160,10 @@ impl Postgres {
         }
     }
 
-    /// Writes down that the files are being changed; tells whether that was written there already, by one who was cut
-    /// short and has touched the files whatever we do.
+    /// Writes the markers of a rewind in progress. Returns whether they existed already, left by an interrupted rewind.
     ///
-    /// 1. A rewind from c is cut short: some blocks are c's.
-    /// 2. b leads, and our WAL parts from b's later than it did from c's. pg_rewind does not look at those blocks.
-    ///
-    /// Therefore what was cut short goes on only with a source that came the same way.
+    /// An interrupted rewind is resumed only from a source with the same history. It has left some blocks of the first
+    /// source, and pg_rewind would not examine those if the second source forks later.
     async fn write_rewind_markers(&self, lineage: &[String]) -> Result<bool, PgError> {
         let (markers, lineage) = (self.0.markers.clone(), lineage.to_vec());
         self.files(move |config| {
@@ -197,7 +193,7 @@ impl Postgres {
         .await
     }
 
-    /// 23.8: with a leader that is gone it may work next time; with a healthy one it never will.
+    /// If the source has become unreachable, a retry may succeed. With a healthy source it never will.
     async fn classify_failure(&self, from: &RewindSource, upstream: &Upstream) -> JobEnd {
         if self.check_source(from, upstream, true).await.is_err() {
             tracing::warn!("Failed to rewind because primary {} become unreachable", from.name);
@@ -207,7 +203,7 @@ impl Postgres {
         JobEnd::Failed(format!("pg_rewind from the healthy primary {} failed", from.name))
     }
 
-    /// The server must be a primary that has made its first checkpoint (23.6). The text says what is missing.
+    /// The source must be a primary that has run a checkpoint since its promotion.
     async fn check_source(&self, from: &RewindSource, upstream: &Upstream, trusted: bool) -> Result<(), String> {
         let inaccessible = |error: PgError| format!("not accessible or not healthy: {}", error.with_causes());
         let result = async {
@@ -227,8 +223,8 @@ impl Postgres {
             .map_err(inaccessible)?
     }
 
-    /// A primary that was just promoted shows its new timeline in pg_control only after a checkpoint; before, pg_rewind
-    /// would take the old one for true and do nothing.
+    /// `pg_control` of a newly promoted primary shows the new timeline only after a checkpoint. Before that, pg_rewind
+    /// would see the old timeline and do nothing.
     async fn ensure_checkpoint(&self, client: &mut crate::client::Client) -> Result<Result<(), String>, PgError> {
         let config = self.config();
         if rewind_credentials(&config).username == config.superuser.username {
@@ -243,9 +239,9 @@ impl Postgres {
         Ok(if checkpointed { Ok(()) } else { Err("leader has not run a checkpoint yet".to_owned()) })
     }
 
-    /// Runs it, as often as it can be helped with a missing WAL segment; tells whether it ended well.
+    /// Runs pg_rewind, again after each missing WAL segment that can be restored. Returns whether it succeeded.
     async fn run_rewind(&self, from: &RewindSource, lineage: &[String], handle: &JobHandle) -> Result<bool, PgError> {
-        // What was not begun leaves no note.
+        // A rewind that never starts must leave no marker.
         if handle.cancel.is_cancelled() {
             return Err(PgError::Cancelled);
         }
@@ -300,7 +296,7 @@ impl Postgres {
             })
             .await?;
         command.envs(has_password.then_some(("PGPASSFILE", &config.pgpass)));
-        // It may have to run a server by itself to end a crash cleanly.
+        // pg_rewind may run a single-user server for crash recovery.
         command.envs(stale_pid.map(|pid| ("PG_GRANDPARENT_PID", pid.to_string())));
         command.arg("-D").arg(&config.data_dir).args(["--source-server", &dsn]);
         if restores_itself {
@@ -316,7 +312,8 @@ impl Postgres {
         .await
     }
 
-    /// From 15 always, before only with the configuration inside the data directory.
+    /// Whether `--restore-target-wal` works: always from PostgreSQL 15, and before that only with the configuration
+    /// inside the data directory.
     fn can_restore_target_wal(&self) -> bool {
         let config = self.config();
         let major = self.major();
@@ -329,7 +326,7 @@ impl Postgres {
         (outside && self.major() >= PgMajor::of(15)).then(|| conf_path(&config))
     }
 
-    /// A segment that pg_rewind misses, brought back from the archive; tells whether that worked.
+    /// Restores a segment that pg_rewind needs from the archive. Returns whether that succeeded.
     async fn fetch(&self, restore_command: &str, segment: &str, handle: &JobHandle) -> Result<bool, PgError> {
         let path = Path::new("pg_wal").join(segment);
         let line = wal::expand(restore_command, &path.to_string_lossy(), segment);
@@ -349,7 +346,7 @@ impl Postgres {
         }
     }
 
-    /// What the files say a parameter will be, whether or not a server runs.
+    /// The value that the configuration files give a parameter, whether or not a server runs.
     pub(crate) async fn setting_after_restart(&self, name: &str) -> Option<String> {
         let config = self.config();
         let args = [format!("--config-file={}", conf_path(&config).display())];
@@ -357,7 +354,7 @@ impl Postgres {
     }
 }
 
-/// The timelines that led to the source, each with its beginning; the last one first.
+/// The source's timelines, each with its start position, newest first.
 fn lineage(history: &[(Timeline, Lsn)], timeline: Timeline) -> Vec<String> {
     let later = timeline_starts(history, timeline).map(|begun| format!("{} {}", begun.timeline, begun.from.1));
     let mut lineage: Vec<String> = std::iter::once(Timeline::FIRST.to_string()).chain(later).collect();
@@ -365,7 +362,7 @@ fn lineage(history: &[(Timeline, Lsn)], timeline: Timeline) -> Vec<String> {
     lineage
 }
 
-/// Connecting, asking, and a checkpoint that may have to write much.
+/// Covers the connection, the queries, and a checkpoint that may have much to write.
 const SOURCE_CHECK_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// pg_controldata reads one small file.

@@ -1,11 +1,11 @@
-//! History files of timelines that died young, and that stand in a standby's way.
+//! Sets aside history files of abandoned timelines, which would block a standby.
 //!
-//! 1. b is promoted to timeline 2, and dies at once. a was ahead of that, and has nothing of it but the history file.
-//! 2. c leads, on a timeline 2 as well. PostgreSQL does not fetch a file that is there, and a stays where timeline 1 ended.
-//! 3. a is restarted: "requested timeline 2 is not a child of this server's history".
+//! Example: b is promoted to timeline 2 and fails at once. a was ahead of the fork and received only the history file.
+//! Then c is promoted, also to timeline 2. PostgreSQL does not fetch a file that it already has, so a stays at the end
+//! of timeline 1, and after a restart fails with "requested timeline 2 is not a child of this server's history".
 //!
-//! Therefore such files are put aside while a server runs as a standby. Before a promotion they come back: their numbers are
-//! taken, and PostgreSQL counts on from them. Not those that it would follow by now.
+//! The files are restored before a promotion, so that PostgreSQL does not reuse their timeline IDs. A file that
+//! recovery would follow by then stays aside.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -23,16 +23,16 @@ use super::rewind::CONTROL_TIMEOUT;
 
 const ASIDE: &str = ".history.aside";
 
-/// A promotion does not wait for long to know where it is.
+/// How long a promotion waits to learn the local position.
 const POSITION_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Postgres {
-    /// Of a running standby, which then fetches the leader's within seconds.
+    /// For a running standby, which then fetches the leader's history file within seconds.
     pub async fn put_histories_aside(&self) -> Result<(), PgError> {
         self.put_aside_from(self.end_of_data(Deadline::after(CONTROL_TIMEOUT)).await).await
     }
 
-    /// What somebody's own bootstrap recovers, and up to where, is theirs to say.
+    /// Does nothing during a custom bootstrap, where the operator chooses the recovery target.
     pub(super) async fn put_histories_aside_for_start(&self) -> Result<(), PgError> {
         let end = {
             let shared = self.shared();
@@ -46,11 +46,11 @@ impl Postgres {
         self.put_aside_from(beyond.or(Some(end))).await
     }
 
-    /// 1. b has WAL up to 900, and the history file of a timeline that left at 500. It crashes; by pg_control it has come to 300.
-    /// 2. PostgreSQL heads for that timeline, finds none of its WAL, and replays its own in that place.
-    /// 3. It streams from whoever is on that timeline as if nothing were. (Found by the simulator, seed 52786408191285.)
+    /// A position just past the last fork that the local WAL extends beyond; `None` if there is no such fork.
     ///
-    /// Therefore what counts is how far its WAL goes. `None`: beyond no fork.
+    /// The end of the WAL counts, not `pg_control`. Example: b has WAL up to 900 and the history file of a timeline
+    /// that forked at 500, and crashes with 300 in `pg_control`. PostgreSQL targets that timeline, finds none of its
+    /// WAL, replays its own instead, and then streams from that timeline without an error.
     async fn beyond_last_fork(&self, end: (Timeline, Lsn)) -> Result<Option<(Timeline, Lsn)>, PgError> {
         let newest = self.files(move |config| Ok(history::newest(&config.data_dir, end.0))).await?;
         let mut forks = BTreeSet::new();
@@ -85,13 +85,13 @@ impl Postgres {
     }
 }
 
-/// PostgreSQL wants to find its last checkpoint before the fork, and what it has replayed not behind it.
+/// PostgreSQL requires its last checkpoint to lie before the fork, and its minimum recovery point not after it.
 fn end_for_start(control: &Control) -> Option<(Timeline, Lsn)> {
     let behind_checkpoint = Lsn::new(control.checkpoint.bytes() + 1);
     Some((control.timeline()?, control.min_recovery_end.max(behind_checkpoint)))
 }
 
-/// A restart for a file that comes back, or stays, would be followed by the next.
+/// Whether setting the file aside would last. If it would not, one restart would follow another.
 pub(crate) fn can_be_set_aside(data_dir: &Path, timeline: Timeline) -> io::Result<bool> {
     Ok(!has_wal(data_dir, timeline)? && !was_fetched_again(data_dir, timeline))
 }
@@ -110,7 +110,7 @@ fn put_aside(data_dir: &Path, end: (Timeline, Lsn)) -> io::Result<()> {
     Ok(())
 }
 
-/// Then more is wrong than a file.
+/// If WAL of the stale timeline exists, setting its history file aside is not enough.
 fn has_wal(data_dir: &Path, timeline: Timeline) -> io::Result<bool> {
     let found = wal::has_timeline(timeline, data_dir)?;
     if found {
@@ -140,13 +140,13 @@ fn aside(data_dir: &Path) -> io::Result<Vec<PathBuf>> {
     files.filter(|path| path.as_ref().map_or(true, is_aside)).collect()
 }
 
-/// 1. The file tells of a timeline 2 that was left at 0/9000. We have come to 0/8000 on another 2 since.
-/// 2. It is there when we are promoted. PostgreSQL sees that it goes on from here, and writes down that we came that way.
+/// Restores the file unless recovery would follow it. Reusing a timeline ID is the smaller risk.
 ///
-/// Therefore a number is rather used twice.
+/// Example: the file names a timeline 2 that ended at 0/9000, and this member has since reached 0/8000 on a different
+/// timeline 2. At promotion, PostgreSQL would accept the file and record that wrong history as its own.
 fn restore_history(aside: &Path, end: Option<(Timeline, Lsn)>) -> io::Result<()> {
     let file = aside.with_extension("");
-    // The leader's of that name may have been fetched meanwhile.
+    // The leader's file of that name may have been fetched meanwhile.
     if file.exists() {
         return fs::remove_file(aside);
     }
@@ -164,7 +164,7 @@ fn restore_history(aside: &Path, end: Option<(Timeline, Lsn)>) -> io::Result<()>
 mod tests {
     use super::*;
 
-    /// `pg_wal` with these files, each told with what is in it.
+    /// A data directory whose `pg_wal` holds these files, given as name and content.
     fn data_dir(name: &str, files: &[(&str, &str)]) -> PathBuf {
         let data_dir = std::env::temp_dir().join(format!("tamada-histories-{}-{name}", std::process::id()));
         fs::create_dir_all(data_dir.join("pg_wal")).unwrap();

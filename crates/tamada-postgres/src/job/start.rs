@@ -1,9 +1,9 @@
-//! Starting the server (postgres.md 7.3, 7.4).
+//! Starts the server.
 //!
-//! Nothing is written before we know that a start can succeed: a taken port, a directory of another version, or half a
-//! rewind end the job with a sentence and an untouched directory. Then the configuration is written, the shared memory
-//! of a dead predecessor is waited for, and the postmaster is launched. Its own pid file tells when it is ready, so no
-//! connection is attempted before, and its log stays clean.
+//! Nothing is written until the start is known to be possible: a port in use, a data directory of another version or an
+//! interrupted rewind fails the job first. Then the agent writes the configuration, waits until the previous server's
+//! shared memory is released, and launches the postmaster. Readiness is read from the pid file, so that no rejected
+//! connections clutter the server log.
 
 use std::collections::BTreeMap;
 use std::net::{TcpListener, ToSocketAddrs as _};
@@ -27,26 +27,26 @@ use crate::process::{orphans, table};
 use crate::tools::Tool;
 use crate::{PgError, Postgres};
 
-/// How a start ended that did not fail.
+/// The outcome of a start that did not fail.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Started {
     Ready,
-    /// The limit was reached; the server works on.
+    /// The timeout has passed, and the server is still starting.
     StillStarting,
 }
 
-/// What a start shall be.
+/// The options of a start.
 pub(crate) struct Start {
     pub role: Role,
     /// `None`: `pg_ctl_timeout`.
     pub timeout: Option<Duration>,
-    /// What to tell when the server is ready; `None`: what was already pending, or nothing.
+    /// The callback to run when the server is ready. `None` keeps the one that is already pending, if any.
     pub callback: Option<Callback>,
     pub state: State,
 }
 
 impl Postgres {
-    /// ha-loop.md 8.4: as it is, in the hope that it comes back as the primary it was.
+    /// Starts the server with its existing recovery configuration, so that a crashed primary comes back as a primary.
     pub(super) async fn start_primary(&self, timeout: Duration, handle: &JobHandle) -> Outcome {
         let limit = Some(timeout).filter(|timeout| !timeout.is_zero());
         let start =
@@ -97,7 +97,7 @@ impl Postgres {
         self.enter_state(start.state, handle);
     }
 
-    /// Whatever makes a start hopeless or harmful, found before anything is written.
+    /// Detects what would make a start fail or do harm, before anything is written.
     async fn check_startable(&self) -> Result<(), PgError> {
         let (markers, programs) = (self.0.markers.clone(), self.0.program_version.major());
         let major = self.files(move |config| {
@@ -125,11 +125,11 @@ impl Postgres {
         Ok(())
     }
 
-    /// Parameters, files and directories for the start.
+    /// Writes the configuration files and creates the directories. Returns the parameters for the command line.
     async fn prepare(&self, config: &Arc<PostgresConfig>, role: Role) -> Result<Parameters, PgError> {
         let _config_lock = self.lock_config().await?;
         if !role.is_primary() {
-            // 16.12: nobody commits here.
+            // A standby does not use synchronous replication.
             self.shared().sync_names = Some(SyncNames::off());
         }
         let mut parameters = self.wanted_parameters(config, role).await?;
@@ -225,7 +225,7 @@ impl Postgres {
         PgError::Misconfigured("PostgreSQL ended right after it was launched; its log says why".to_owned())
     }
 
-    /// Waits until the server accepts connections, or its pid file says it never will as things are.
+    /// Waits until the pid file says "ready", the postmaster exits, or the deadline passes.
     async fn await_ready(
         &self,
         postmaster: &Arc<Postmaster>,
@@ -276,7 +276,8 @@ impl Postgres {
         ended
     }
 
-    /// The server accepts connections: tell whoever wants to know, and keep copies of its configuration (7.4, 4.6).
+    /// Called when the server accepts connections: runs the pending callback and saves the configuration as known to
+    /// work.
     pub(crate) async fn on_started(&self) {
         let (pending, role) = {
             let mut shared = self.shared();
@@ -293,7 +294,7 @@ impl Postgres {
         }
     }
 
-    /// Not of the makeshift configuration of a custom bootstrap (4.6).
+    /// Skips the temporary configuration of a custom bootstrap.
     pub(super) async fn save_backups(&self) {
         if self.shared().custom_bootstrap.is_some() {
             return;
@@ -311,10 +312,10 @@ impl Postgres {
 const MINUTE: Duration = Duration::from_secs(60);
 /// A server with little to recover is ready within some tens of milliseconds.
 const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// One with much to recover does not notice us asking this often.
+/// This interval does not slow down a long recovery.
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Whether somebody else listens on our port. Only when every address is taken: PostgreSQL itself is content with one.
+/// Fails if another program listens on the port at every address. PostgreSQL starts if it can bind one of them.
 fn check_port(config: &PostgresConfig) -> Result<(), PgError> {
     let mut taken = 0;
     let mut addresses = 0;

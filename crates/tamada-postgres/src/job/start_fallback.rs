@@ -2,7 +2,7 @@
 //!
 //! The wanted configuration reaches every member, so a value that only fails at start would stop them all, one restart
 //! or crash at a time. PostgreSQL's message goes to its log, so the cause is found by trying: each changed value is
-//! taken back alone, then all together. The values taken back stay blocked until the next start or forced reload.
+//! reverted alone, then all together. The reverted values stay blocked until the next start or forced reload.
 
 use std::time::Duration;
 
@@ -68,7 +68,7 @@ impl Postgres {
         parameters.chain(hba.map(|(_, text)| Change::Hba(text))).collect()
     }
 
-    /// The address is never taken back: the member advertises the wanted one.
+    /// The listen address is never reverted, because the member advertises the wanted one.
     fn can_prevent_start(&self, name: &str) -> bool {
         let is_read_at_start = name.starts_with("ssl")
             || ["log_directory", "log_filename", "dynamic_library_path", "min_wal_size", "max_wal_size"]
@@ -104,7 +104,7 @@ fn is_failure(ended: &Result<Started, PgError>) -> bool {
     ended.as_ref().is_err_and(|error| !matches!(error, PgError::Cancelled))
 }
 
-/// What each attempt takes back. The first takes back nothing, so that a passing failure is not blamed on a value.
+/// What each attempt reverts. The first reverts nothing, so that a transient failure is not blamed on a value.
 fn attempts(changes: Vec<Change>) -> Vec<Vec<Change>> {
     if changes.is_empty() {
         return Vec::new();

@@ -1,7 +1,7 @@
-//! Stopping the server (postgres.md 8.3).
+//! Stops the server.
 //!
-//! Signals and the process's own end are all we rely on; the disk is asked only for the place where the WAL ends, and
-//! nobody waits for its answer once the server is gone.
+//! A stop relies only on signals and on the process's exit. The disk is read only to find the end of the WAL, and the
+//! stop does not wait for that read once the server has exited.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -19,11 +19,11 @@ use crate::process::{child, table};
 use crate::shell_words;
 use crate::{PgError, Postgres};
 
-/// Whether callbacks hear of this stop.
+/// Whether this stop runs the `on_stop` callback.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum RunCallback {
     Yes,
-    /// Part of a restart or of something bigger.
+    /// The stop is part of a restart or of a larger job.
     No,
 }
 
@@ -32,7 +32,7 @@ impl Postgres {
         self.stop(stop, RunCallback::Yes, handle).await.map(JobEnd::Stopped)
     }
 
-    /// Ends with the server gone; `Err` only if it is still there.
+    /// Fails only if the server is still running.
     pub(super) async fn stop(
         &self,
         stop: &Stop,
@@ -67,7 +67,7 @@ impl Postgres {
 
     fn after_stop(&self, callback: Option<Role>, handle: &JobHandle) {
         if let Some(role) = callback {
-            // Demoted early: its successor may already be at work.
+            // The role may have been set to `demoted` during the stop, when the leader lock was released early.
             let role = if self.role() == Role::Demoted { Role::Demoted } else { role };
             self.enter_state(State::Stopped, handle);
             self.fire(Callback::OnStop, role);
@@ -76,7 +76,7 @@ impl Postgres {
         }
     }
 
-    /// So that the shutdown has little left to write. Without limit by the server, and not worth failing for.
+    /// Leaves the shutdown less to write. A failure does not prevent the stop.
     async fn checkpoint_before_stop(&self, timeout: Option<Duration>, postmaster: &Postmaster) {
         let checkpoint = async {
             let mut client = self.connect_locally("heartbeat", StatementTimeout::Unlimited).await?;
@@ -100,7 +100,7 @@ impl Postgres {
         }
     }
 
-    /// The operator's script; whatever it says, we go on (ha-loop.md 24.5).
+    /// Runs the `before_stop` script. The stop continues whatever its result.
     async fn before_stop(&self, handle: &JobHandle) {
         let config = self.config();
         let Some(line) = &config.before_stop else { return };
@@ -130,7 +130,7 @@ impl Postgres {
             handle.report_no_clients_unless_shut_down();
             return Ok(());
         }
-        // Only with a limit do we come here.
+        // This point is reached only after a timeout.
         let again = stop.timeout.unwrap_or_default();
         if stop.mode == StopMode::Fast {
             tracing::warn!("Timeout during postmaster stop, aborting Postgres.");
@@ -143,7 +143,7 @@ impl Postgres {
         Ok(())
     }
 
-    /// Waits for the end, telling meanwhile when the last client is gone and when the WAL has ended.
+    /// Waits for the postmaster to exit, and reports meanwhile when the last client is gone and when the WAL has ended.
     async fn await_exit(
         &self,
         stop: &Stop,
@@ -165,10 +165,10 @@ impl Postgres {
         }
     }
 
-    /// Goes on until the server is gone.
+    /// Never returns; the caller drops it when the server has exited.
     async fn watch_shutdown(&self, stop: &Stop, postmaster: &Postmaster, handle: &JobHandle) -> Infallible {
         let pid = postmaster.pid;
-        // A process that waits for a hanging disk may not even tell its title; then we do not know, and look again.
+        // Reading the title of a process that waits for a hung disk can block too. Clients are then assumed to remain.
         while self.0.disk.polls.run(READ_TIMEOUT, move || has_clients(pid)).await.unwrap_or(true) {
             tokio::time::sleep(CLIENT_POLL_INTERVAL).await;
         }
@@ -180,7 +180,7 @@ impl Postgres {
         std::future::pending().await
     }
 
-    /// Until pg_control says "shut down": from then on no WAL will be written. A standby never says so.
+    /// Waits until `pg_control` says "shut down", after which no WAL is written. On a standby this never happens.
     pub(super) async fn await_shut_down(&self) -> ShutdownPosition {
         loop {
             let data_dir = self.data_dir();
@@ -194,7 +194,8 @@ impl Postgres {
         }
     }
 
-    /// What was told already, else what the files say now; nobody asks after a restart or an abort.
+    /// The position that was already reported, or else the one in the files. It is not needed after a restart or an
+    /// immediate stop.
     async fn position_after(&self, stop: &Stop, callback: RunCallback, handle: &JobHandle) -> Option<ShutdownPosition> {
         let progress = *handle.progress.borrow();
         match progress {
@@ -206,14 +207,14 @@ impl Postgres {
         }
     }
 
-    /// Where a cleanly stopped primary's WAL ends (postgres.md 6.5).
+    /// Where a cleanly stopped primary's WAL ends.
     async fn shutdown_position(&self) -> Option<ShutdownPosition> {
         self.refresh_control(Deadline::after(READ_TIMEOUT)).await;
         let control = self.shared().control.clone()?;
         waldump::shutdown_position(self.tools(), &self.data_dir(), &control).await
     }
 
-    /// The last resort; stopped first, so that nothing new is started meanwhile.
+    /// Kills the postmaster and its descendants. It is suspended first, so that it cannot fork meanwhile.
     pub(crate) async fn kill(&self, postmaster: &Postmaster) {
         tracing::warn!("Sending SIGKILL to Postmaster and its children");
         // A process that is gone needs no signal.
@@ -224,11 +225,10 @@ impl Postgres {
     }
 }
 
-/// How often we look whether clients are left, and whether the WAL has ended.
 const CLIENT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const CONTROL_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// How long a postmaster that is to quit at once may take before it is killed with its children: a frozen one would
-/// leave them writing for ever. Crash recovery follows in either case.
+/// How long an immediate shutdown may take before the postmaster and its children are killed. The backends of a frozen
+/// postmaster would keep writing forever. Crash recovery follows either way.
 const QUIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// pg_control is one small file.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
@@ -240,7 +240,7 @@ pub(super) fn send(postmaster: &Postmaster, signal: Signal) -> Result<(), PgErro
     })
 }
 
-/// Titles of the server's own processes (postgres.md 8.4); anything else serves a client.
+/// Process titles of the server's auxiliary processes. Any other process serves a client.
 const AUXILIARY: [&str; 17] = [
     "archiver",
     "startup",
@@ -275,7 +275,7 @@ fn is_client(title: &str) -> bool {
 }
 
 impl JobHandle {
-    /// A server that is gone has no clients; what the shutdown told must stay visible.
+    /// A server that has exited has no clients. A reported shutdown position must not be overwritten.
     fn report_no_clients_unless_shut_down(&self) {
         let progress = *self.progress.borrow();
         match progress {

@@ -1,8 +1,8 @@
-//! Programs we run and wait for: short questions with a deadline, and long work that can be cancelled.
+//! Runs child programs: short ones with a timeout, and long ones that can be cancelled.
 //!
-//! Long work (initdb, pg_basebackup, scripts) must not go on when the agent dies: its successor would start the same
-//! work in the same place. Every such program leads a process group, so that its helpers end with it, and asks the
-//! kernel to be killed when we are.
+//! A long program (initdb, pg_basebackup, a script) must not outlive the agent, or the next agent would start the same
+//! work in the same directory. So each one gets SIGKILL when the agent dies, and has a process group of its own,
+//! through which its children can be killed too.
 
 use std::ffi::OsStr;
 use std::path::Path;
@@ -16,10 +16,10 @@ use super::{secrets, table};
 use crate::PgError;
 use crate::job::CancelToken;
 
-/// How long a cancelled program may take to clean up (ha-loop.md 28.5).
+/// How long a cancelled program may take to clean up.
 const GRACE: Duration = Duration::from_secs(10);
 
-/// What a program said.
+/// A program's exit code and output.
 #[derive(Debug, Clone)]
 pub(crate) struct Output {
     /// The exit code, or minus the signal that ended it.
@@ -39,14 +39,14 @@ pub(crate) fn code(status: ExitStatus) -> i32 {
     status.code().unwrap_or_else(|| -status.signal().unwrap_or_default())
 }
 
-/// A program that speaks English and reads nothing.
+/// A command with the C locale and no standard input.
 pub(crate) fn command(program: &Path) -> Command {
     let mut command = Command::new(program);
     command.env("LANG", "C").env("LC_ALL", "C").stdin(Stdio::null()).kill_on_drop(true);
     command
 }
 
-/// Runs a short program and collects what it says; it is killed at the deadline.
+/// Runs a short program and collects its output. It is killed at the timeout.
 pub(crate) async fn output(mut command: Command, timeout: Duration) -> Result<Output, PgError> {
     secrets::hide_from(&mut command).stdout(Stdio::piped()).stderr(Stdio::piped());
     let name = name(&command);
@@ -65,12 +65,13 @@ fn name(command: &Command) -> String {
     command.as_std().get_program().to_string_lossy().into_owned()
 }
 
-/// Runs long work to its end or until cancelled; its output goes where ours goes. Tells the exit code.
+/// Runs a long program until it exits or is cancelled, and returns the exit code. It inherits the agent's stdout and
+/// stderr.
 pub(crate) async fn run(command: Command, cancel: &CancelToken) -> Result<i32, PgError> {
     run_reporting_group(command, cancel, |_| {}).await
 }
 
-/// As [`run`]; `started` hears of the process group before anything else happens.
+/// Like [`run`], and calls `started` with the process group right after the spawn.
 pub(crate) async fn run_reporting_group(
     mut command: Command,
     cancel: &CancelToken,
@@ -93,7 +94,7 @@ pub(crate) async fn run_reporting_group(
     }
 }
 
-/// As [`run_told`], with the output collected; for programs whose words we need (pg_rewind).
+/// Like [`run_reporting_group`], and collects the output.
 pub(crate) async fn run_collecting(
     mut command: Command,
     cancel: &CancelToken,
@@ -126,7 +127,7 @@ async fn read(stream: Option<impl tokio::io::AsyncRead + Unpin>) -> String {
     use tokio::io::AsyncReadExt as _;
     let mut bytes = Vec::new();
     if let Some(mut stream) = stream {
-        // What could be read before an error is all there is to show.
+        // After a read error, keep what was read so far.
         let _ = stream.read_to_end(&mut bytes).await;
     }
     String::from_utf8_lossy(&bytes).into_owned()
@@ -146,7 +147,7 @@ fn die_with_agent(command: &mut Command) {
 async fn terminate(child: &mut Child, group: Option<Pid>, tool: &str) {
     tracing::info!("Terminating {tool}");
     let Some(group) = group else { return };
-    // The group may have ended by itself.
+    // The group may have exited already.
     let _ = kill_process_group(group, Signal::TERM);
     if tokio::time::timeout(GRACE, child.wait()).await.is_err() {
         let descendants = table::descendants(group.as_raw_nonzero().get());
@@ -163,7 +164,7 @@ pub(crate) fn kill_all(pids: &[i32]) {
     }
 }
 
-/// Adds words to a command line; makes call sites read as a list.
+/// Appends arguments to an owned command.
 pub(crate) fn with_args<S: AsRef<OsStr>>(mut command: Command, args: impl IntoIterator<Item = S>) -> Command {
     command.args(args);
     command

@@ -1,8 +1,7 @@
-//! How the postmaster is started so that it outlives us.
+//! Launches the postmaster so that it outlives the agent.
 //!
-//! It must not be our child: an agent that is replaced or killed leaves PostgreSQL running, and whoever reaps processes
-//! afterwards is not us. So we fork twice, as daemons do: the intermediate process makes a session of its own, leaves
-//! the postmaster in it and is gone before we go on.
+//! The postmaster must not be the agent's child, because an agent that is replaced or killed leaves PostgreSQL running.
+//! So the agent forks twice, as daemons do: the intermediate process creates a session, forks the postmaster and exits.
 //!
 //! ```text
 //!   agent ──fork──▶ intermediate ── setsid ──fork──▶ postmaster (exec)
@@ -10,8 +9,9 @@
 //!     └──────────────────┘
 //! ```
 //!
-//! Forking a process that has threads allows only async-signal-safe calls until exec. `Command` does the first fork
-//! and the exec; our part in between is setsid, a raw clone, a write and `_exit`, nothing that allocates or locks.
+//! After forking a process with threads, only async-signal-safe calls are allowed until exec. `Command` does the first
+//! fork and the exec. The code in between uses setsid, a raw clone, write and `_exit`, none of which allocates or
+//! locks.
 
 use std::io::{self, PipeReader, Read as _};
 use std::os::fd::AsRawFd as _;
@@ -19,15 +19,15 @@ use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-/// What to run and with which words.
+/// The postmaster's command line.
 pub(crate) struct Launch {
     pub program: PathBuf,
     pub args: Vec<String>,
-    /// A stranger's process whose pid stands in `postmaster.pid`: PostgreSQL is told to take no notice of it.
+    /// An unrelated process with the pid that is in `postmaster.pid`, which PostgreSQL must ignore.
     pub ignore_pid: Option<i32>,
 }
 
-/// Starts it and tells its pid. Fails if the program cannot be executed.
+/// Starts the postmaster and returns its pid. Fails if the program cannot be executed.
 pub(crate) fn launch(launch: &Launch) -> io::Result<i32> {
     let (reader, writer) = io::pipe()?;
     let mut command = Command::new(&launch.program);
@@ -42,7 +42,7 @@ pub(crate) fn launch(launch: &Launch) -> io::Result<i32> {
     read_pid(reader)
 }
 
-/// postgres.md 1.7
+/// Removes the agent's own variables, and passes `PG_MALLOC_ARENA_MAX` on as `MALLOC_ARENA_MAX`.
 fn environment(command: &mut Command, ignore_pid: Option<i32>) {
     for (name, value) in std::env::vars_os() {
         let Some(text) = name.to_str() else { continue };
@@ -59,10 +59,11 @@ fn environment(command: &mut Command, ignore_pid: Option<i32>) {
     };
 }
 
-/// In the forked process: the parent of the two reports and vanishes, the child returns to be exec'ed.
+/// Runs in the intermediate process and forks again. The parent writes the pid and exits; the child returns and is
+/// exec'ed.
 fn detach(pipe: i32) -> io::Result<()> {
-    // SAFETY: plain system calls without memory shared with anybody; the raw clone is fork without the handlers that
-    // libraries may have registered for it.
+    // SAFETY: plain system calls that share no memory. The raw clone is a fork without the atfork handlers that
+    // libraries may have registered.
     unsafe {
         if libc::setsid() == -1 {
             return Err(io::Error::last_os_error());

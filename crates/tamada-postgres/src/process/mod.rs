@@ -1,5 +1,4 @@
-//! PostgreSQL as processes of this machine: who is the postmaster, who are its children, how it is launched so that it
-//! outlives us, and how programs are run that must not.
+//! Processes on this host: finding and launching the postmaster, and running child programs.
 
 pub(crate) mod child;
 pub(crate) mod launch;

@@ -1,11 +1,8 @@
-//! What a killed postmaster leaves behind.
+//! Ends the backends that a killed postmaster leaves behind.
 //!
-//! 1. The postmaster is killed; its backends notice, each at its next wait.
-//! 2. Until the last of them is gone they share its memory, and PostgreSQL rightly refuses to start beside them.
-//! 3. One that computes without waiting may hold out for minutes, and meanwhile nobody can write.
-//!
-//! Therefore we wait for them as long as they need to notice, then tell them what their postmaster would have told
-//! them, to quit at once, and in the end kill them. Crash recovery follows in any case, so nothing can be lost by it.
+//! PostgreSQL refuses to start while they are attached to its shared memory. A backend notices the postmaster's death
+//! only at its next wait, so a busy one can block the restart for minutes. The agent waits briefly, then sends SIGQUIT,
+//! then SIGKILL. Crash recovery follows in any case, so no data is lost.
 
 use std::time::Duration;
 
@@ -17,11 +14,12 @@ use crate::clock::now;
 
 /// Idle backends notice within milliseconds.
 const QUIT_AFTER: Duration = Duration::from_millis(150);
-/// Quitting at once takes a backend little longer than that.
+/// A backend needs only a little longer to exit after SIGQUIT.
 const KILL_AFTER_QUIT: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// `left`: the dead server's pid file, with its directory resolved. Returns when nobody uses the dead server's shared memory any more; `false` if that did not come about `within`.
+/// Waits until no process is attached to the dead server's shared memory. Returns `false` on timeout. The data
+/// directory in `old_pid_file` must be free of symbolic links.
 pub(crate) async fn wait_gone(old_pid_file: Option<PidFile>, timeout: Duration) -> bool {
     let Some(file) = old_pid_file else { return true };
     let Some(segment) = file.shared_memory else { return true };
@@ -59,7 +57,7 @@ fn escalate(sent: SignalSent, waited: Duration, file: &PidFile) -> SignalSent {
     }
 }
 
-/// Processes of this server that are left: they work in its data directory, and their postmaster is gone.
+/// Signals the PostgreSQL processes that run in this data directory and have lost their postmaster.
 fn signal_orphans(file: &PidFile, signal: Signal) {
     for stat in table::all().into_iter().filter(|stat| !stat.zombie) {
         let is_orphan = table::working_directory(stat.pid).is_some_and(|directory| directory == file.data_dir)
@@ -67,13 +65,13 @@ fn signal_orphans(file: &PidFile, signal: Signal) {
             && stat.parent != file.pid;
         if let Some(pid) = Pid::from_raw(stat.pid).filter(|_| is_orphan) {
             tracing::warn!("Process {} outlived its postmaster {}, sending it {signal:?}", stat.pid, file.pid);
-            // It may be gone by now, which is all we want.
+            // The process may have exited already.
             let _ = kill_process(pid, signal);
         }
     }
 }
 
-/// How many processes use the segment; none if it is gone or not ours to ask about.
+/// The number of processes attached to the segment; 0 if it is gone or belongs to another user.
 fn attached(segment: i32) -> u64 {
     // SAFETY: shmctl with IPC_STAT fills the structure we own and touches nothing else.
     unsafe {

@@ -1,4 +1,4 @@
-//! `postmaster.pid`: what a running server leaves in its data directory about itself.
+//! Parses `postmaster.pid`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,12 +17,12 @@ pub(crate) struct PidFile {
     pub started: Wall,
     pub port: Option<u16>,
     pub socket_dir: Option<PathBuf>,
-    /// System V shared memory segment, whose users must be gone before the next start.
+    /// The System V shared memory segment. No process may be attached to it at the next start.
     pub shared_memory: Option<i32>,
     pub status: Status,
 }
 
-/// What the server says about its readiness, in the file's last line.
+/// The server's status, from the last line of the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Status {
     Ready,
@@ -43,16 +43,15 @@ pub(crate) fn read(data_dir: &Path) -> Option<PidFile> {
 }
 
 impl PidFile {
-    /// With the data directory as the kernel names it: without links.
+    /// Resolves symbolic links in the data directory, so that it can be compared with paths in `/proc`.
     pub fn resolved(self) -> Self {
         let data_dir = fs::canonicalize(&self.data_dir).unwrap_or(self.data_dir);
         Self { data_dir, ..self }
     }
 }
 
-/// The process that a stale pid file names, if there is one of that number which is no server of ours: a stranger, or a
-/// dead postmaster that its parent has not collected yet. PostgreSQL takes either for a running server unless it is
-/// told not to (`PG_GRANDPARENT_PID`).
+/// The pid in a stale pid file, if it now belongs to an unrelated process or to a zombie postmaster. PostgreSQL
+/// mistakes either for a running server unless the pid is passed in `PG_GRANDPARENT_PID`.
 pub(crate) fn stale_pid(data_dir: &Path, program_name: &str) -> Option<i32> {
     let file = read(data_dir)?;
     let exists = table::stat(file.pid).is_some();

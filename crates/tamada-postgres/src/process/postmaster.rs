@@ -1,4 +1,4 @@
-//! The running postmaster, and how it is told from others.
+//! Identifies and tracks the running postmaster.
 
 use std::path::Path;
 use std::time::Duration;
@@ -20,7 +20,7 @@ pub(crate) struct Postmaster {
 }
 
 impl Postmaster {
-    /// `None` when no such process lives.
+    /// `None` if no such process is running.
     pub fn watch(pid: i32, started: Wall, port: Option<u16>) -> Option<Self> {
         ProcessHandle::open(pid).map(|process| Self { pid, started, port, process })
     }
@@ -34,7 +34,7 @@ impl Postmaster {
         self.process.exited().await;
     }
 
-    /// Whether it ended within the time.
+    /// Returns whether the process exited in time.
     pub async fn exited_within(&self, timeout: Duration) -> bool {
         tokio::time::timeout(timeout, self.exited()).await.is_ok()
     }
@@ -64,7 +64,7 @@ impl Postgres {
     }
 }
 
-/// Whether the process that `file` names is the postmaster of `data_dir` (postgres.md 7.2).
+/// Whether the process that `file` names is the postmaster of `data_dir`.
 pub(crate) fn is_postmaster(file: &PidFile, data_dir: &Path, program_name: &str) -> bool {
     let me = std::process::id() as i32;
     let Some(stat) = table::stat(file.pid).filter(|stat| !stat.zombie) else { return false };

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
-/// What `/proc/<pid>/stat` says and we use.
+/// The fields of `/proc/<pid>/stat` that the agent uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Stat {
     pub pid: i32,
@@ -12,7 +12,7 @@ pub(crate) struct Stat {
     pub group: i32,
     /// Ended, and not yet collected by its parent.
     pub zombie: bool,
-    /// Creation, in clock ticks since boot; with the pid it names a process for good.
+    /// The start time in clock ticks since boot. Together with the pid it identifies a process uniquely.
     pub start_ticks: u64,
 }
 
@@ -21,7 +21,7 @@ pub(crate) fn stat(pid: i32) -> Option<Stat> {
     parse(pid, &text)
 }
 
-/// The program's name stands in parentheses and may contain anything, so we count from the last one.
+/// The program name is in parentheses and may contain anything, so the fields are counted from the last `)`.
 fn parse(pid: i32, text: &str) -> Option<Stat> {
     let mut fields = text.rsplit_once(") ")?.1.split(' ');
     let zombie = matches!(fields.next()?, "Z" | "X");
@@ -37,9 +37,9 @@ pub(crate) fn all() -> Vec<Stat> {
     entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()).filter_map(stat).collect()
 }
 
-/// Direct children that still live.
+/// The direct children of a process.
 pub(crate) fn children(pid: i32) -> Vec<i32> {
-    // The kernel may keep the list for us; otherwise we look at everybody.
+    // Not every kernel provides this list. Without it, all processes are scanned.
     if let Ok(list) = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")) {
         return list.split_whitespace().filter_map(|child| child.parse().ok()).collect();
     }
@@ -64,7 +64,7 @@ pub(crate) fn title(pid: i32) -> String {
     String::from_utf8_lossy(&bytes).replace('\0', " ").trim().to_owned()
 }
 
-/// What a server's process says it is there for: `postgres: [cluster: ]purpose …`.
+/// The part of a PostgreSQL process title after the prefix `postgres: [cluster: ]`.
 pub(crate) fn process_type(title: &str) -> Option<&str> {
     let rest = title.strip_prefix("postgres: ")?;
     Some(rest.split_once(": ").map_or(rest, |(_, process_type)| process_type))
@@ -89,7 +89,7 @@ fn boot_time() -> Option<i64> {
     text.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()
 }
 
-/// Names this boot of the machine; pids from before it mean nothing.
+/// Identifies this boot of the machine. Pids from an earlier boot are meaningless.
 pub(crate) fn boot_id() -> &'static str {
     static BOOT: OnceLock<String> = OnceLock::new();
     BOOT.get_or_init(|| {

@@ -1,5 +1,5 @@
-//! A process held by a descriptor: its end wakes us at once, and a signal can never hit a stranger who got the same pid
-//! later.
+//! A process held through a pidfd. Its exit is noticed at once, and a signal cannot hit a later process with the same
+//! pid.
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
@@ -20,15 +20,14 @@ pub(crate) struct ProcessHandle {
 #[derive(Debug)]
 enum Watch {
     Fd(AsyncFd<OwnedFd>),
-    /// A kernel without pidfds (before 5.3): we have to look again and again.
+    /// Polls `/proc` on a kernel without pidfds (before 5.3). The value is the process's start time.
     Ticks(u64),
 }
 
-/// How often we look where the kernel cannot tell us.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl ProcessHandle {
-    /// `None` when no such process lives.
+    /// `None` if no such process is running.
     pub fn open(pid: i32) -> Option<Self> {
         let stat = table::stat(pid).filter(|stat| !stat.zombie)?;
         let watch = match pidfd_open(Pid::from_raw(pid)?, PidfdFlags::empty()) {
@@ -39,7 +38,7 @@ impl ProcessHandle {
             Err(_) => Watch::Ticks(stat.start_ticks),
         };
         let watched = Self { pid, watch };
-        // The pid may have changed hands between looking and opening.
+        // The pid may have been reused between reading `/proc` and opening the pidfd.
         let same = table::stat(pid).is_some_and(|now| now.start_ticks == stat.start_ticks);
         (same && watched.is_alive()).then_some(watched)
     }
@@ -69,7 +68,7 @@ impl ProcessHandle {
         }
     }
 
-    /// Tells whether the signal was sent; a process that is gone counts as told.
+    /// Sends a signal. A process that has already exited counts as success.
     pub fn signal(&self, signal: Signal) -> std::io::Result<()> {
         let sent = match &self.watch {
             Watch::Fd(fd) => pidfd_send_signal(fd.get_ref(), signal),

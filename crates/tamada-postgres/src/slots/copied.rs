@@ -1,16 +1,16 @@
-//! What is known of the logical slots that a standby has copied.
+//! The state of the logical slots that a standby has copied from the leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use tamada_core::slots::CopyProofs;
 
-/// Forgotten with the postmaster.
+/// Reset when the postmaster changes.
 #[derive(Default)]
 pub(crate) struct SlotCopies {
     pub proofs: CopyProofs,
-    /// The server says that it cannot go on from there.
+    /// Copies that the server cannot advance any more.
     unusable: BTreeSet<String>,
-    /// What the log has heard of a slot last.
+    /// The last warning about each slot.
     last_warnings: BTreeMap<String, String>,
 }
 
@@ -24,7 +24,7 @@ impl SlotCopies {
         self.unusable.contains(name)
     }
 
-    /// Whether the log should hear this about the slot: it has not just now.
+    /// Records the warning, and returns whether it differs from the previous one about this slot.
     pub fn is_new_warning(&mut self, slot: &str, text: &str) -> bool {
         self.last_warnings.insert(slot.to_owned(), text.to_owned()).is_none_or(|last_warnings| last_warnings != text)
     }

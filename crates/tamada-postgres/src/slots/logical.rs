@@ -1,7 +1,7 @@
-//! Permanent logical slots: made on a primary, moved on and watched on its standbys (postgres.md 15.12, 15.13).
+//! Permanent logical slots: creates them on a primary, and advances and verifies their copies on standbys.
 //!
-//! Making one waits for running transactions, and moving one on reads all WAL in between. So this is done in a round of
-//! its own, in sessions of its own, which nobody waits for and a promotion ends.
+//! Creating a slot waits for running transactions, and advancing one decodes all WAL in between. So this work runs in
+//! the background in separate sessions, and a promotion cancels it.
 
 use postgres_protocol::escape::escape_literal;
 use rustix::process::{Pid, Signal, kill_process};
@@ -16,15 +16,15 @@ use crate::{PgError, Postgres};
 /// "undefined_file": WAL is gone. "object_not_in_prerequisite_state": the slot was invalidated.
 const UNUSABLE_SLOT: [&str; 2] = ["58P01", "55000"];
 
-/// Both may wait for a transaction that nobody ends; the other slots have their turn then.
+/// Creating or advancing a slot may wait for a transaction that never ends. The timeout lets the other slots proceed.
 const LONG_TIMEOUT: &str = "SET statement_timeout = '10min'";
 
 /// 1 GB of WAL.
 const STEP: u64 = 1 << 30;
 
 impl Postgres {
-    /// One round of looking after the permanent logical slots. Returns whether the HA cycle has new work: a slot was
-    /// created and is to be published, or a slot was found that is to be copied.
+    /// One round of work on the permanent logical slots. Returns whether the HA cycle has new work: a created slot to
+    /// publish, or a slot to copy.
     pub async fn sync_logical_slots(&self, plan: &SlotPlan) -> Result<bool, PgError> {
         if plan.logical.is_empty() {
             self.shared().slot_copies.proofs.start_over();
@@ -114,14 +114,11 @@ impl Postgres {
         Ok(client)
     }
 
-    /// 1. A copy is far behind: decoding what is in between takes longer than a statement may.
-    /// 2. PostgreSQL remembers how far it has come only at the end. The next round begins where this one began.
-    /// 3. The copy never catches up, and keeps WAL until the disk is full.
-    ///
-    /// Therefore it goes in steps.
+    /// Advances in steps, because PostgreSQL saves the progress only at the end of a call. A slot that is too far
+    /// behind for one statement would otherwise never catch up, and would fill the disk.
     async fn advance_logical_slot(&self, slot: &LogicalSlot, at: Lsn, known: Lsn) -> Result<(), PgError> {
         let mut client = match self.long_session(&slot.database).await {
-            // The database may be closed for a while; the others have their turn.
+            // The database may refuse connections for a while. Continue with the other slots.
             Err(PgError::Refused { message, .. }) => {
                 self.warn_about_slot(
                     &slot.name,
@@ -158,16 +155,16 @@ impl Postgres {
         }
     }
 
-    /// A consumer is going to want its slot in a moment.
+    /// Cancels a running advance, because a consumer will need the slot right after the promotion.
     pub(crate) fn stop_advancing(&self) {
         let pid = self.shared().advancing_backend.take();
         if let Some(pid) = pid.and_then(Pid::from_raw) {
-            // It may have ended by itself.
+            // The backend may have exited already.
             let _ = kill_process(pid, Signal::INT);
         }
     }
 
-    /// Whether the copies have proven themselves, and whether others should be made.
+    /// Finds out which copies are safe to use after a failover, and which slots still have to be copied.
     async fn compare_with_leader(
         &self,
         plan: &SlotPlan,
@@ -208,8 +205,8 @@ impl Postgres {
         Ok(())
     }
 
-    /// A slot was switched to `failover = true`, and PostgreSQL wants to keep it in step itself (from release 17 on). It
-    /// refuses to while a copy of ours has that name.
+    /// Drops the agent's copy of a slot that now has `failover = true`. PostgreSQL 17 and later synchronize such a slot
+    /// themselves, but not while another one has its name.
     async fn drop_copy_for_native_sync(&self, copy: Option<&Slot>, client: &mut Client) -> Result<(), PgError> {
         match copy.filter(|copy| copy.logical && self.has_native_slot_sync()) {
             Some(copy) => super::drop_slot(client, &copy.name).await.map(drop),
@@ -224,14 +221,14 @@ impl Postgres {
             .is_some_and(|value| tamada_model::units::boolean(value) == Some(true))
     }
 
-    /// `None`: it is no primary, and has nothing to compare with.
+    /// `None` if the leader is not a primary, so that there is nothing to compare with.
     async fn slots_of(&self, leader: &UpstreamMember) -> Result<Option<Vec<Slot>>, PgError> {
         let mut client = self.connect_to(&leader.host, leader.port).await?;
         let is_primary = client.query_row("SELECT pg_is_in_recovery()").await?.get(0) == Some("f");
         Ok(if is_primary { Some(monitor::slots(&mut client).await?) } else { None })
     }
 
-    /// From which transaction on the leader spares the catalog for us.
+    /// The `catalog_xmin` of this member's physical slot on the leader, which shows that the feedback has arrived.
     async fn leader_catalog_xmin(
         &self,
         leaders: &[Slot],
@@ -261,8 +258,8 @@ impl Postgres {
         Ok(why_not.is_none() && slot.lsn.is_some())
     }
 
-    /// A copy costs a restart. One that could not be made or read here would cost it for nothing; one too many, or any
-    /// without `wal_level=logical`, and PostgreSQL would not start.
+    /// The reason not to copy the slot, if any. A copy costs a restart, which is wasted if the slot is unusable here.
+    /// With too many slots, or without `wal_level=logical`, PostgreSQL would not even start.
     async fn copy_obstacle(&self, slot: &LogicalSlot, theirs: &Slot) -> Result<Option<String>, PgError> {
         let is = super::kind(theirs);
         if is != super::logical_kind(&slot.database, &slot.plugin) {
@@ -282,7 +279,7 @@ impl Postgres {
         }))
     }
 
-    /// What keeps a server with these logical slots, beside those that it has, from starting.
+    /// The reason why the server would not start with these additional logical slots, if any.
     pub(crate) async fn start_obstacle(
         &self,
         more: impl IntoIterator<Item = String>,
@@ -306,8 +303,8 @@ impl Postgres {
 const LOST: &str = "A permanent logical replication slot has lost its WAL (max_slot_wal_keep_size?): its consumer has to begin \
                     anew. Drop the slot then, and it is made again";
 
-/// What the consumer of a slot that was just made should know. Where nobody was ever promoted, and no position is known,
-/// the slot is new.
+/// What the consumer of a newly created slot may miss. On timeline 1 and without a published position, the slot is
+/// simply new.
 fn gap_warning(begins: Lsn, timeline: Timeline, known: Option<Lsn>) -> Option<String> {
     match known {
         Some(known) => {
@@ -329,19 +326,19 @@ fn find<'a>(slots: &'a [Slot], name: &str) -> Option<&'a Slot> {
     slots.iter().find(|slot| slot.name == name)
 }
 
-/// Those whose consumer has come further than they have, as far as the last look tells; where they are, and where it is.
+/// The slots that were behind their consumer at the last probe, each with its own and the consumer's position.
 fn behind<'a>(plan: &'a SlotPlan, existing: &'a [Slot]) -> impl Iterator<Item = (&'a LogicalSlot, Lsn, Lsn)> {
     let positions = |slot: &'a LogicalSlot| Some((slot, find(existing, &slot.name)?.confirmed_flush_lsn?, slot.lsn?));
     plan.logical.iter().filter_map(positions).filter(|(_, at, known)| at < known)
 }
 
-/// Each is decoded well within `LONG`.
+/// Each step is decoded well within `LONG_TIMEOUT`.
 fn steps(at: Lsn, known: Lsn) -> impl Iterator<Item = Lsn> {
     let next = move |to: &Lsn| (*to < known).then(|| known.min(*to + WalBytes::new(STEP)));
     std::iter::successors(Some(at), next).skip(1)
 }
 
-/// Not further than we have replayed, and not while it is used.
+/// The statement that advances an inactive slot on a standby, at most to the replay position.
 fn advance(name: &str, to: Lsn) -> String {
     let to = format!("least('{to}'::pg_lsn, pg_last_wal_replay_lsn())");
     format!(

@@ -1,13 +1,8 @@
-//! A logical slot as files, taken from the leader and put into a stopped standby (postgres.md 15.14).
+//! Reads a logical slot's files from the leader and installs them in a stopped standby.
 //!
-//! `pg_replslot/<slot>/state` is the slot. Beside it there is, in `pg_logical/snapshots`, which transactions were running
-//! at the place where decoding begins.
-//!
-//! 1. A slot is copied without that, while a long transaction runs.
-//! 2. We are promoted. Decoding begins, and does not know what was running: it waits until all of that has ended.
-//! 3. What was committed meanwhile is never shown to the consumer.
-//!
-//! Therefore the two are copied together.
+//! `pg_replslot/<slot>/state` is copied together with the slot's snapshot in `pg_logical/snapshots`, which lists the
+//! transactions that were running at `restart_lsn`. Without the snapshot, decoding after a promotion would wait for
+//! those transactions to end, and the consumer would never see what was committed meanwhile.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
@@ -25,14 +20,14 @@ use crate::inspect::wal_sample::SegmentPosition;
 pub(crate) struct SlotFiles {
     pub name: String,
     state: Vec<u8>,
-    /// Its name and what is in it. `None`: decoding begins where the slot was made, and needs none.
+    /// The snapshot's file name and content. `None` if decoding starts where the slot was created, and needs none.
     snapshot: Option<(String, Vec<u8>)>,
 }
 
-/// From a primary. What does not fit the configuration is left out.
+/// Reads the slots from a primary. A slot that does not match the configuration is skipped.
 pub(crate) async fn read(client: &mut Client, slots: &[LogicalSlot]) -> Result<Vec<SlotFiles>, PgError> {
     let names: Vec<String> = slots.iter().map(|slot| escape_literal(&slot.name)).collect();
-    // Those PostgreSQL copies itself.
+    // PostgreSQL synchronizes failover slots itself.
     let ours = if client.version.major() >= PgMajor::of(17) { "NOT failover" } else { "true" };
     let sql = format!(
         "SELECT slot_name, database, plugin, encode(pg_read_binary_file('pg_replslot/' || slot_name || '/state'), 'hex') \
@@ -64,10 +59,8 @@ fn matches_configuration(row: &Row, slots: &[LogicalSlot]) -> bool {
     fits
 }
 
-/// 1. We have read the state of a slot. Its consumer goes on, and a checkpoint removes the snapshot that it needed.
-/// 2. We look for that, find none, and take the slot for one that needs none.
-///
-/// Therefore the slot has to be where it was, once both have been read.
+/// Fails if the slot has advanced since its state was read. A checkpoint may then have removed the snapshot, and the
+/// slot would be mistaken for one that needs none.
 async fn snapshot(client: &mut Client, slot: &str, restart_lsn: Lsn) -> Result<Option<(String, Vec<u8>)>, PgError> {
     let file = format!("{}.snap", restart_lsn.to_string().replace('/', "-"));
     let path = escape_literal(&format!("pg_logical/snapshots/{file}"));
@@ -85,15 +78,14 @@ fn bytes(hex: Option<&str>) -> Option<Vec<u8>> {
     digits.chunks(2).map(|pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok()).collect()
 }
 
-/// `restart_lsn` as the file has it; the server may have gone on in its memory. Four numbers, the name, four numbers, and
-/// then this, in each release.
+/// `restart_lsn` as saved in the state file; the value in the server's memory may be newer. In every release it follows
+/// four 32-bit fields, the name, and four more such fields.
 fn restart_lsn(state: &[u8]) -> Option<Lsn> {
     let lsn = state.get(96..104)?.try_into().ok().map(u64::from_ne_bytes)?;
     (lsn != 0).then(|| Lsn::new(lsn))
 }
 
-/// The server does not run. A copy is there as a whole or not at all: what ends in `.tmp` PostgreSQL removes when it
-/// starts.
+/// The server must be stopped. A slot is installed atomically: PostgreSQL removes `*.tmp` at startup.
 pub(crate) fn install(data_dir: &Path, copy: &SlotFiles) -> io::Result<()> {
     if let Some((name, content)) = &copy.snapshot {
         let snapshots = data_dir.join("pg_logical/snapshots");
@@ -117,8 +109,7 @@ pub(crate) fn install(data_dir: &Path, copy: &SlotFiles) -> io::Result<()> {
     sync(&slots)
 }
 
-/// All that PostgreSQL may count when it starts, also those that it keeps in step itself; and those of sessions, which it
-/// removes.
+/// Every slot that PostgreSQL may count at startup, including synchronized and temporary ones.
 pub(crate) fn names(data_dir: &Path) -> io::Result<BTreeSet<String>> {
     let files = fs::read_dir(data_dir.join("pg_replslot"))?;
     let names = files.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
@@ -135,7 +126,7 @@ fn sync(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
-/// Whether the segment with this place is here, on whatever timeline.
+/// Whether `pg_wal` has the segment with this position, on any timeline.
 pub(crate) fn has_wal(data_dir: &Path, place: Lsn, segment_size: Option<u64>) -> bool {
     let Some(wanted) = segment_size.and_then(|size| SegmentPosition::at(place, size)) else { return false };
     let wanted = wanted.file_name(Timeline::FIRST);

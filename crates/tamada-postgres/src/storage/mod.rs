@@ -22,7 +22,7 @@ pub(crate) use layout::Layout;
 
 /// Repairs what an agent that was killed during a copy or a rewind left behind. Runs once, when the agent starts.
 pub(crate) fn recover(config: &PostgresConfig, markers: &Markers) -> Result<(), PgError> {
-    // pg_basebackup's second process, for one, goes on streaming when the first is killed with its agent.
+    // For example, pg_basebackup's WAL streamer keeps running when its parent is killed with the agent.
     markers.kill_leftover_processes(Marker::Copy);
     markers.kill_leftover_processes(Marker::Rewind);
     let data_dir = &config.data_dir;

@@ -1,4 +1,4 @@
-//! An agent that is started beside data, or beside a running server.
+//! An agent that starts next to an existing data directory or a running server.
 
 use tamada_model::*;
 use tamada_postgres::ProbeOptions;
@@ -18,7 +18,7 @@ async fn running_primary_is_adopted_as_primary() {
     assert_eq!((facts.role, facts.state), (Role::Primary, State::Running));
     assert!(matches!(facts.process, Process::Running { pid: found, .. } if found as i32 == pid));
     assert!(!facts.callback_called && facts.pending_restart.is_empty(), "{facts:#?}");
-    // The end of a server that somebody else started is heard as well.
+    // The exit of a server that another process started is detected too.
     node.signal(libc::SIGKILL);
     tokio::time::timeout(TIMEOUT, successor.postmaster_exit()).await.unwrap();
     assert_eq!(successor.probe(probe_options()).await.process, Process::Absent);

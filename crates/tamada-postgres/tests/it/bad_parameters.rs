@@ -1,4 +1,4 @@
-//! Values mean what they mean to PostgreSQL, and a bad one affects nothing but itself.
+//! Parameter values are interpreted as PostgreSQL interprets them, and an invalid one affects no other.
 
 use serde_json::json;
 use tamada_model::*;

@@ -1,4 +1,4 @@
-//! A new cluster.
+//! Bootstrapping a new cluster.
 
 use serde_json::json;
 use tamada_model::*;
@@ -119,7 +119,7 @@ async fn custom_bootstrap_sets_passwords_and_restores_pg_hba() {
     assert!(Node::is_primary(&facts), "we come in with the new password: {facts:#?}");
 }
 
-/// Point-in-time recovery: the method restores, PostgreSQL recovers and promotes itself, then the cluster is made usable.
+/// Point-in-time recovery: the method restores, PostgreSQL recovers and promotes itself, then `post_bootstrap` runs.
 #[tokio::test]
 async fn a_backup_is_recovered_to_its_target() {
     let source = Node::primary("a").await;

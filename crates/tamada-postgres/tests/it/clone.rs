@@ -1,4 +1,4 @@
-//! Replicas: copying, following, and what is left of a copy that was cut short.
+//! Creating replicas, following an upstream, and interrupted clones.
 
 use std::time::{Duration, Instant};
 
@@ -34,7 +34,7 @@ async fn a_replica_streams_from_its_leader() {
 async fn recovery_match_recognizes_the_current_upstream() {
     let primary = Node::primary("a").await;
     let standby = Node::standby_of(&primary, "b").await;
-    // The first comparison after a start that told nobody asks for one reload; afterwards all is well.
+    // Until the first callback event, the comparison asks for one reload.
     standby.postgres.fire(tamada_postgres::Callback::OnStart, Role::Replica);
     assert_eq!(standby.postgres.recovery_match(&primary.upstream()).await, RecoveryMatch::Same);
     assert_eq!(
@@ -138,8 +138,7 @@ async fn a_copy_that_was_cancelled_leaves_nothing() {
     assert!(!node.config.data_dir.join("PG_VERSION").exists());
 }
 
-/// The agent is killed in the middle of a copy: its successor sees an empty directory and copies anew, while the old
-/// copy is not at work any more.
+/// The agent is killed during a clone. The next agent sees an empty directory and clones again.
 #[tokio::test]
 async fn interrupted_clone_counts_as_empty() {
     let primary = Node::primary("a").await;
@@ -151,8 +150,7 @@ async fn interrupted_clone_counts_as_empty() {
     let (postgres, job) = (node.postgres.clone(), clone_from(&primary));
     let running = tokio::spawn(async move { postgres.run(job, JobHandle::new(State::Stopped)).await });
     await_file(&node.config.data_dir.join("copy.underway")).await;
-    // What kill -9 does to us, as far as one process can show it: the job stops where it is. pg_basebackup is killed
-    // by the kernel then; here by the runtime.
+    // Simulates kill -9: the job stops where it is. Here the runtime kills pg_basebackup instead of the kernel.
     running.abort();
     assert!(running.await.unwrap_err().is_cancelled());
     assert!(node.config.data_dir.join("PG_VERSION").exists());
@@ -169,7 +167,7 @@ async fn interrupted_clone_counts_as_empty() {
     successor.until("it streams", Node::streams).await;
 }
 
-/// The same with a method that works on what was there: nobody can tell how much of it is changed by then.
+/// An interrupted `keep_data` method may have changed any part of the data.
 #[tokio::test]
 async fn interrupted_keep_data_method_counts_as_empty() {
     let primary = Node::primary("a").await;
@@ -190,14 +188,14 @@ async fn interrupted_keep_data_method_counts_as_empty() {
     assert_eq!(node.probe().await.data, DataDir::Empty);
 }
 
-/// Stands for the agent in the next test: clones slowly until it is killed. Does nothing unless that test asks for it.
+/// Plays the agent for the next test: clones slowly until it is killed. Does nothing when run on its own.
 #[tokio::test]
 async fn helper_an_agent_that_clones() {
     let Ok(asked) = std::env::var("TAMADA_TEST_CLONE") else { return };
     let mut words = asked.split_whitespace();
     let (dir, port) = (words.next().unwrap(), words.next().unwrap().parse().unwrap());
     let (mut config, own_dir) = crate::node::config("agent");
-    // It will be killed and cannot clean up; everything lies with the test that asked.
+    // This process is killed and cannot clean up, so it uses only the calling test's directory.
     std::fs::remove_dir_all(own_dir).unwrap();
     config.data_dir = dir.into();
     config.config_dir = dir.into();
@@ -212,7 +210,7 @@ async fn helper_an_agent_that_clones() {
     postgres.run(job, JobHandle::new(State::Stopped)).await;
 }
 
-/// The real thing: kill -9. The copy must not go on without its agent, or two would write into one directory.
+/// With a real kill -9. If the clone outlived its agent, two would write to one directory.
 #[tokio::test]
 async fn clone_does_not_outlive_a_killed_agent() {
     let primary = Node::primary("a").await;
@@ -227,7 +225,7 @@ async fn clone_does_not_outlive_a_killed_agent() {
     await_file(&node.config.data_dir.join("copy.underway")).await;
     agent.kill().unwrap();
     agent.wait().unwrap();
-    // Part of it may have outlived the agent; its successor sees to that.
+    // A child of pg_basebackup may have outlived the agent; the next agent kills it.
     let successor = node.restarted_agent().await;
     let sql = "SELECT count(*) FROM pg_stat_replication WHERE application_name LIKE '%basebackup'";
     let started = Instant::now();

@@ -1,4 +1,4 @@
-//! What reaches the running server, and what is kept from it.
+//! Which configuration reaches the running server, and which is rejected.
 
 use serde_json::json;
 use tamada_model::*;
@@ -77,7 +77,7 @@ async fn unix_sockets_work() {
     node.run(Job::Stop(fast_stop())).await;
 }
 
-/// PostgreSQL's `TimeZone`, and a line break as YAML leaves it.
+/// PostgreSQL spells the name `TimeZone`, and YAML's `|` leaves a trailing line break.
 #[tokio::test]
 async fn names_in_any_case_and_line_breaks_are_kept() {
     let node = Node::primary_with("a", |config, _| {

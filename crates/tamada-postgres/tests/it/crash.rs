@@ -1,4 +1,4 @@
-//! The postmaster dies.
+//! Recovery from a crash of the postmaster.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ async fn crash_is_detected_and_the_primary_restarts_quickly() {
     let node = Node::primary("a").await;
     node.sql("CREATE TABLE t AS SELECT generate_series(1, 10000) AS x").await;
     let waiting = node.connect().await;
-    // A backend that will not notice for a while by itself.
+    // A busy backend, which does not notice the postmaster's death for a long time.
     let busy = node.connect().await;
     let sql = "SELECT count(*) FROM (SELECT generate_series(1, 1000000000)) AS s";
     tokio::spawn(async move { busy.simple_query(sql).await });
@@ -70,7 +70,7 @@ async fn reused_pid_is_not_taken_for_the_postmaster() {
     let node = Node::primary("a").await;
     node.signal(libc::SIGKILL);
     node.postgres.postmaster_exit().await;
-    // After a reboot the number may belong to anybody.
+    // After a reboot, any process may have that pid.
     let mut unrelated = std::process::Command::new("/bin/sleep").arg("1000").spawn().unwrap();
     let left = node.read("postmaster.pid");
     let mut lines: Vec<&str> = left.lines().collect();

@@ -1,4 +1,4 @@
-//! One of the two sides of a comparison cannot be read; and a standby whose crash nobody has ended yet.
+//! Divergence checks in which one side cannot be read, and crashed or delayed standbys.
 
 use std::time::Instant;
 
@@ -33,7 +33,7 @@ async fn frozen_side_is_reported_as_unreadable() {
     loop {
         match divergence(&b, &a).await {
             Divergence::ReadError(ReadError::Leader(_)) => break,
-            // On a busy machine we may be late ourselves.
+            // On a busy machine the local side may time out too.
             other => assert!(matches!(other, Divergence::ReadError(_)) && started.elapsed() < TIMEOUT, "{other:?}"),
         }
     }
@@ -55,7 +55,7 @@ async fn missing_history_file_on_the_leader_is_reported() {
     assert!(matches!(&end, JobEnd::Deferred(why) if why.contains("history could not be read")), "{end:?}");
 }
 
-/// c was a's standby and has all that a wrote after b was promoted; it crashed.
+/// The new primary b, and c: a crashed standby with everything that a wrote after b's promotion.
 async fn crashed_standby() -> (Node, Node) {
     let a = Node::primary("a").await;
     let (b, c) = (Node::standby_of(&a, "b").await, Node::standby_of(&a, "c").await);
@@ -81,7 +81,7 @@ async fn a_standby_that_crashed_is_started_and_stopped_before_it_is_rewound() {
     let (b, c) = crashed_standby().await;
     let before = control_of(&c).await;
     assert_eq!(before.state, ControlState::InArchiveRecovery);
-    // As it was, and without what keeps PostgreSQL from a single-user run.
+    // First with the files that prevent a single-user run, then without them.
     for signal in ["standby.signal", "backup_label"] {
         let end = c.run(rewind_from(&b)).await;
         assert!(matches!(&end, JobEnd::Failed(why) if why.contains("crashed as a standby")), "{end:?}");
@@ -99,8 +99,8 @@ async fn a_standby_that_crashed_is_started_and_stopped_before_it_is_rewound() {
     assert_eq!(c.sql("SELECT count(*) FROM u").await.as_deref(), Some("1"));
 }
 
-/// pg_rewind had ended, and nobody was left to take the note away. In single-user mode it would be given a checkpoint of
-/// its own on the leader's timeline, and then be found to need no rewind.
+/// pg_rewind finished, but the agent died before it removed the marker. A single-user recovery would write a checkpoint
+/// on the leader's timeline, and the data would then seem to need no rewind.
 #[tokio::test]
 async fn finished_rewind_with_a_leftover_marker_is_not_recovered() {
     let (a, b) = diverged().await;
@@ -115,12 +115,12 @@ async fn finished_rewind_with_a_leftover_marker_is_not_recovered() {
     assert_eq!(control_of(&a).await.checkpoint, before.checkpoint);
 }
 
-/// b has crashed with more WAL than c was promoted from; by pg_control it has less.
+/// b has crashed with WAL past c's promotion point, although its `pg_control` shows less.
 async fn crashed_beyond_the_fork() -> (Node, Node) {
     let a = Node::primary("a").await;
     a.sql("CREATE TABLE t (i int); INSERT INTO t VALUES (1)").await;
     let b = Node::standby_of(&a, "b").await;
-    // How far its files have come is noted when some of them are written.
+    // The minimum recovery point advances only when data pages are written.
     b.sql("ALTER SYSTEM SET bgwriter_lru_maxpages = 0").await;
     b.sql("SELECT pg_reload_conf()").await;
     let c = Node::standby_of(&a, "c").await;
@@ -136,7 +136,7 @@ async fn crashed_beyond_the_fork() -> (Node, Node) {
     (b, c)
 }
 
-/// Else PostgreSQL would take its own WAL for that of c's timeline, and stream.
+/// Otherwise PostgreSQL would mistake its own WAL for that of c's timeline, and stream.
 #[tokio::test]
 async fn crashed_standby_ignores_a_timeline_that_forked_before_its_end() {
     let (b, c) = crashed_beyond_the_fork().await;
@@ -161,13 +161,14 @@ async fn crashed_standby_is_compared_after_replay() {
     assert!(found.leader_history.is_some_and(|history| found.local_lsn > history[0].1));
 }
 
-/// It receives everything, and replays no commit.
+/// A standby that receives all WAL but replays no commit.
 async fn delayed_standby_of(primary: &Node, name: &str) -> Node {
     let late = document(serde_json::json!({"recovery_min_apply_delay": "1h"}));
     Node::standby_with(primary, name, |config, _| config.recovery_conf = late).await
 }
 
-/// b has more than c and no more than d, and has replayed less than both. It is asked running, just started, and stopped.
+/// b has received more than c and no more than d, and has replayed less than both. It is compared while running, after
+/// a restart, and stopped.
 #[tokio::test]
 async fn delayed_standby_waits_only_if_it_has_wal_past_the_fork() {
     let a = Node::primary("a").await;
@@ -198,7 +199,7 @@ fn is_unreplayed(found: &Divergence) -> bool {
     matches!(found, Divergence::ReadError(ReadError::Local(why)) if why.contains("not replayed"))
 }
 
-/// b and c have the beginning of a record that goes on in a segment of which they have no file.
+/// b and c have the start of a record that continues in a segment which they lack.
 #[tokio::test]
 async fn partial_record_at_the_fork_is_ignored() {
     let a = Node::primary("a").await;

@@ -1,4 +1,4 @@
-//! Logical slots that PostgreSQL itself keeps in step on a standby, from release 17 on.
+//! Failover slots, which PostgreSQL 17 and later synchronize to a standby themselves.
 
 use std::path::{Path, PathBuf};
 
@@ -6,7 +6,7 @@ use tamada_model::*;
 
 use crate::node::{Node, TIMEOUT, clone_from};
 
-/// Its programs. `None`: there is no such release here.
+/// The `bin` directory of PostgreSQL 17, if it is installed.
 fn release_17() -> Option<PathBuf> {
     let place = std::env::var_os("TAMADA_TEST_PG17_BIN").map(PathBuf::from);
     if place.is_none() {
@@ -51,7 +51,7 @@ async fn failover_slots_are_left_to_postgresql() {
     let started = std::time::Instant::now();
     while !standby.slot_is("synced AND NOT temporary").await {
         assert!(started.elapsed() < TIMEOUT, "PostgreSQL has not copied it: {}", standby.log());
-        // It waits for the consumer to need nothing any more that the standby has not.
+        // The slot is synchronized only once its consumer needs nothing that the standby lacks.
         leader.sql("SELECT pg_log_standby_snapshot()").await;
         leader.sql("SELECT pg_replication_slot_advance('cdc', pg_current_wal_lsn())").await;
         tokio::time::sleep(std::time::Duration::from_millis(100)).await;
@@ -74,7 +74,7 @@ async fn failover_slots_are_left_to_postgresql() {
     assert!(standby.slot_is("synced").await, "it is neither dropped nor replaced");
     assert_eq!(standby.probe().await.copied_slots, Some(CopiedSlots::default()));
 
-    // With a fifth PostgreSQL would not start; and what it copies itself is not ours to copy.
+    // PostgreSQL would not start with a fifth slot, and the agent must not copy a failover slot.
     standby.sql("SELECT pg_create_physical_replication_slot('s' || n) FROM generate_series(1, 3) AS n").await;
     standby.probe().await;
     for name in ["more", "cdc"] {

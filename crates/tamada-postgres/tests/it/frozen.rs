@@ -1,4 +1,4 @@
-//! A server, or a disk, that does not answer: a look ends in time and says so.
+//! A probe of a hung server or disk ends in time and reports the timeout.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +7,7 @@ use tamada_postgres::ProbeOptions;
 
 use crate::node::{Node, TIMEOUT};
 
-/// What a busy machine may add to a deadline. Without one, these looks would never end.
+/// What a busy machine may add to a timeout. Without the timeout these probes would never end.
 const SLACK: Duration = Duration::from_secs(20);
 
 async fn probe_with_timeout(timeout: Duration, node: &Node) -> PostgresFacts {
@@ -29,7 +29,7 @@ async fn probe_of_a_frozen_server_times_out() {
     assert!(matches!(facts.probe, Probe::Failed { .. }), "{facts:#?}");
     assert!(facts.process.is_running());
     assert_eq!((facts.state, facts.role), (State::Running, Role::Primary));
-    // Again, without the connection that was kept.
+    // Again, now without the kept connection.
     assert!(matches!(probe_with_timeout(brief, &node).await.probe, Probe::Failed { .. }));
     processes.iter().for_each(|pid| signal(*pid, libc::SIGCONT));
     node.until("it answers again", Node::is_primary).await;
@@ -53,11 +53,11 @@ fn server_processes(node: &Node) -> Vec<i32> {
 }
 
 fn signal(pid: i32, signal: i32) {
-    // SAFETY: signals to the server we started.
+    // SAFETY: signals a server that this test started.
     unsafe { libc::kill(pid, signal) };
 }
 
-/// A pipe that nobody writes to is read for ever, as a file on a dead network volume.
+/// Reading a FIFO without a writer blocks forever, like a file on a dead network volume.
 #[tokio::test]
 async fn probe_of_a_hung_disk_times_out() {
     let node = Node::primary("a").await;
@@ -68,12 +68,12 @@ async fn probe_of_a_hung_disk_times_out() {
     let status = std::process::Command::new("mkfifo").arg(&file).status().unwrap();
     assert!(status.success());
     for _ in 0..2 {
-        // Half of it is spent on the disk, the rest is the server's.
+        // The disk uses half of the timeout, which leaves the rest for the server.
         let facts = probe_with_timeout(Duration::from_secs(8), &node).await;
         assert!(matches!(facts.data, DataDir::Unreadable(_)), "{facts:#?}");
         assert!(Node::is_primary(&facts), "the server itself is well");
     }
-    // Whoever still reads is let go, and sees the file again.
+    // Unblock the reader, then restore the file.
     std::fs::write(&file, version).unwrap();
     std::fs::remove_file(&file).unwrap();
     std::fs::write(&file, "15\n").unwrap();

@@ -1,5 +1,5 @@
-//! The jobs and looks against real PostgreSQL. The programs' directory comes from `TAMADA_TEST_PG_BIN`
-//! (default: Debian's PostgreSQL 15). Started as root, the whole test program becomes the user `postgres`.
+//! Tests of the jobs and probes against real PostgreSQL. `TAMADA_TEST_PG_BIN` names the directory of its programs
+//! (default: Debian's PostgreSQL 15). If started as root, the test program switches to the user `postgres`.
 
 mod node;
 

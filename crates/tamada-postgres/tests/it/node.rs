@@ -1,4 +1,4 @@
-//! A member's PostgreSQL in a directory of its own, as the tests want it.
+//! The test fixture: one member's PostgreSQL in a temporary directory.
 
 use std::path::{Path, PathBuf};
 use std::sync::Once;
@@ -10,7 +10,7 @@ use tamada_model::*;
 use tamada_postgres::{JobHandle, Postgres, ProbeOptions};
 use tamada_testing::free_port;
 
-/// Far beyond what anything here takes; a test that needs it has failed.
+/// Far longer than anything here takes. A test that reaches it has failed.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct Node {
@@ -26,7 +26,7 @@ pub fn document(value: Value) -> Document {
     }
 }
 
-/// PostgreSQL refuses to run as root, and so do we.
+/// PostgreSQL and the agent both refuse to run as root.
 pub fn become_postgres() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -186,7 +186,7 @@ impl Node {
         self.sql(&sql).await;
     }
 
-    /// As an agent that was killed and started anew sees it.
+    /// A new handle on the same data directory, as after a restart of the agent.
     pub async fn restarted_agent(&self) -> Postgres {
         let postgres = Postgres::open(self.config.clone()).await.unwrap();
         postgres.adopt().await;
@@ -198,7 +198,7 @@ impl Node {
         tokio::time::timeout(TIMEOUT, self.postgres.run(job, handle)).await.expect("the job ends in time")
     }
 
-    /// What a machine with time for us would have seen: where a look was left without an answer, the next one.
+    /// Probes, and retries if the server timed out on a busy machine.
     pub async fn probe(&self) -> PostgresFacts {
         let started = Instant::now();
         loop {
@@ -210,7 +210,7 @@ impl Node {
         }
     }
 
-    /// Looks until it is so.
+    /// Probes until the condition holds.
     pub async fn until(&self, what: &str, condition: impl Fn(&PostgresFacts) -> bool) -> PostgresFacts {
         let started = Instant::now();
         loop {
@@ -231,7 +231,7 @@ impl Node {
         self.until("it has all of that", |facts| facts.probe.live().is_some_and(has_it)).await;
     }
 
-    /// Waits until this standby has received what `other` has written; that position.
+    /// Waits until this standby has received what `other` has written, and returns that position.
     pub async fn receives_all_of(&self, other: &Node) -> Lsn {
         let end = other.probe().await.probe.live().expect("it runs").wal_position();
         let has_it = |live: &Live| live.wal_position() >= end;
@@ -239,7 +239,7 @@ impl Node {
         end
     }
 
-    /// From now on this standby follows nobody.
+    /// Removes this standby's upstream.
     pub async fn stop_streaming(&self) {
         self.postgres.change_upstream_by_reload(&Upstream::None, Role::Replica).await.unwrap();
         self.until("it streams no more", |facts| !Node::streams(facts)).await;
@@ -290,7 +290,7 @@ impl Node {
     }
 
     pub fn signal(&self, signal: i32) {
-        // SAFETY: a signal to the server we started.
+        // SAFETY: signals a server that this test started.
         assert_eq!(unsafe { libc::kill(self.pid(), signal) }, 0);
     }
 
@@ -338,7 +338,7 @@ impl Drop for Node {
     }
 }
 
-/// Stops the server we started and waits until it is gone.
+/// Stops the test's server and waits until it has exited.
 fn stop_server(pid: i32) {
     use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
     let Some(Ok(server)) = Pid::from_raw(pid).map(|pid| pidfd_open(pid, PidfdFlags::empty())) else { return };

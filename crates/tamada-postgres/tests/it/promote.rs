@@ -1,4 +1,4 @@
-//! From standby to primary.
+//! Promotion and callbacks.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ use crate::node::{Node, TIMEOUT, document, fast_stop};
 async fn a_standby_takes_over_on_a_new_timeline() {
     let primary = Node::primary("a").await;
     let standby = Node::standby_of(&primary, "b").await;
-    // Between two attempts to stream, recovery may sleep this long; nobody has that much time.
+    // Recovery may sleep this long between two attempts to stream. The promotion must not wait for that.
     standby.sql("ALTER SYSTEM SET wal_retrieve_retry_interval = '5min'").await;
     standby.sql("SELECT pg_reload_conf()").await;
     primary.run(Job::Stop(fast_stop())).await;
@@ -39,7 +39,7 @@ async fn cascading_standby_reports_its_new_timeline_without_a_leader() {
     c.until("it is on the new timeline", |facts| timeline(facts) == Some(Timeline::FIRST.next())).await;
 }
 
-/// a has more than b was promoted from, and confirms that when it asks b for WAL.
+/// a has WAL past b's promotion point, and reports it as flushed when it connects to b.
 #[tokio::test]
 async fn diverged_standby_acknowledges_no_commits() {
     let a = Node::primary("a").await;
@@ -70,7 +70,7 @@ async fn diverged_standby_acknowledges_no_commits() {
     commit.abort();
 }
 
-/// Until it streams again it tells only how far it has replayed.
+/// Until it streams again, it reports only its replay position.
 #[tokio::test]
 async fn restarted_standby_reports_unreplayed_wal() {
     let a = Node::primary("a").await;
@@ -96,7 +96,7 @@ async fn restarted_standby_reports_unreplayed_wal() {
     assert!(facts.probe.live().unwrap().wal_position() >= end, "{facts:#?}");
 }
 
-/// c has confirmed more than b has, within one segment of WAL, and hangs while b is promoted.
+/// c has reported more WAL than b has, within the same segment, and hangs while b is promoted.
 #[tokio::test]
 async fn walsender_of_a_diverged_standby_is_terminated() {
     let a = Node::primary("a").await;
@@ -116,7 +116,7 @@ async fn walsender_of_a_diverged_standby_is_terminated() {
     })
     .await;
     let receiver = c.sql("SELECT pid FROM pg_stat_wal_receiver").await.unwrap().parse().unwrap();
-    // SAFETY: signals to a process of the server we started.
+    // SAFETY: signals a process of a server that this test started.
     let signals = |signal| assert_eq!(unsafe { libc::kill(receiver, signal) }, 0);
     signals(libc::SIGSTOP);
     assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
@@ -200,7 +200,7 @@ async fn callbacks_run_on_every_change() {
     heard("on_stop primary batman").await;
 }
 
-/// What counts is the last word: a program that still announces the first change is killed with what it started.
+/// Only the latest event matters: the callback of an earlier one is killed with its children.
 #[tokio::test]
 async fn newer_event_kills_the_running_callback() {
     let node = Node::with("a", |config, dir| {

@@ -1,4 +1,4 @@
-//! A former primary that went its own way.
+//! Divergence checks and pg_rewind.
 
 use std::time::Instant;
 
@@ -7,7 +7,7 @@ use tamada_postgres::ProbeOptions;
 
 use crate::node::{Node, TIMEOUT, credentials, fast_stop};
 
-/// a was primary, b took over, and a wrote something that b never had.
+/// The former primary a, which has a commit that the new primary b never received, and b.
 pub async fn diverged() -> (Node, Node) {
     let a = Node::primary("a").await;
     let b = Node::standby_of(&a, "b").await;
@@ -21,7 +21,7 @@ pub async fn diverged() -> (Node, Node) {
     (a, b)
 }
 
-/// Asked again where a busy machine could not read one of the sides, as an agent does.
+/// Retries, as the agent does, if one side could not be read on a busy machine.
 pub async fn compared(node: &Node, leader: &Node) -> Comparison {
     let started = Instant::now();
     loop {
@@ -116,7 +116,7 @@ async fn history_is_read_from_a_standby_or_without_a_sql_login() {
     assert_eq!(comparison.leader_history.map(|history| history.len()), Some(1));
 }
 
-/// b has the history file of a timeline 2 that was begun too early, and is lost; c leads on another.
+/// b has the history file of an abandoned timeline 2 that forked early. c is the primary on a different timeline 2.
 async fn with_stale_history() -> (Node, Node) {
     let a = Node::primary("a").await;
     let b = Node::standby_of(&a, "b").await;
@@ -149,7 +149,7 @@ async fn stale_history_file_is_set_aside() {
     assert_eq!(compared(&b, &c).await.stale_history_file, None);
 }
 
-/// It tells of another timeline 2 than ours. By the numbers it fits.
+/// The stale file describes a different timeline 2, but its IDs and positions are plausible.
 #[tokio::test]
 async fn standby_that_followed_a_stale_history_restarts_without_it() {
     let a = Node::primary("a").await;
@@ -181,7 +181,7 @@ async fn promotion_skips_the_timeline_id_of_a_stale_history() {
     assert!(b.config.data_dir.join(THIRD).exists());
 }
 
-/// b and c were standbys of a; both were promoted without knowing of each other, c from an earlier place.
+/// b and c were standbys of a. Both were promoted to timeline 2, c at an earlier position.
 async fn colliding_timelines() -> (Node, Node) {
     let a = Node::primary("a").await;
     let b = Node::standby_of(&a, "b").await;
@@ -189,7 +189,7 @@ async fn colliding_timelines() -> (Node, Node) {
     let c = Node::standby_of(&a, "c").await;
     c.run(Job::Stop(fast_stop())).await;
     a.sql("INSERT INTO t VALUES ('of a')").await;
-    // The standbys that are there have all of it when it has stopped.
+    // After a clean shutdown, the connected standbys have all of a's WAL.
     a.run(Job::Stop(fast_stop())).await;
     for (node, row) in [(&b, "of b"), (&c, "of c")] {
         let alone = Job::StartStandby { upstream: Upstream::None, role: Role::Replica, timeout: None };
@@ -218,7 +218,7 @@ async fn timeline_id_collision_shows_in_histories_but_fools_pg_rewind() {
         let (ours, theirs) = (comparison.local_history.unwrap(), comparison.leader_history.unwrap());
         assert_eq!((ours.len(), theirs.len()), (1, 1));
         assert!(ours[0].0 == theirs[0].0 && ours[0].1 > theirs[0].1, "{ours:?} {theirs:?}");
-        // It sees equal numbers, calls that a success, and changes nothing.
+        // pg_rewind sees equal timeline IDs, reports success, and changes nothing.
         assert_eq!(b.run(rewind_from(&c)).await, JobEnd::Done);
     }
 }
@@ -263,7 +263,7 @@ async fn timelines_with_the_same_fork_differ_in_their_wal() {
         assert_eq!(node.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
         assert!(node.postgres.checkpoint_after_promote().await.unwrap());
     }
-    // It goes further than c does.
+    // b writes more than c.
     b.sql("CREATE TABLE t (x text)").await;
     b.run(Job::Stop(fast_stop())).await;
     let comparison = compared(&b, &c).await;
@@ -278,7 +278,7 @@ async fn timelines_with_the_same_fork_differ_in_their_wal() {
     assert!(comparison.local_timeline < comparison.leader_timeline, "{comparison:?}");
     assert_eq!(comparison.common_timeline, CommonTimeline::Other(Timeline::FIRST.next()));
 
-    // An ordinary one that went its own way from there.
+    // An ordinary divergence from the same timeline 2, without a collision.
     let d = Node::standby_of(&c, "d").await;
     assert_eq!(d.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
     c.sql("CREATE TABLE u (x text)").await;
@@ -292,7 +292,7 @@ fn saved_fingerprints(node: &Node) -> Option<String> {
     std::fs::read_to_string(node.config.data_dir.join("tamada.origins")).ok()
 }
 
-/// A standby's timeline is asked anew if it is not that one.
+/// Passing the timeline makes a standby query its own again if it differs.
 async fn fingerprint_on(node: &Node, timeline: Timeline) -> Option<TimelineFingerprint> {
     let facts = node.postgres.probe(ProbeOptions { leader_timeline: Some(timeline), timeout: TIMEOUT }).await;
     match facts.data {
@@ -322,7 +322,7 @@ async fn received_wal_of_another_timeline_is_detected() {
     assert_eq!(of_d, of_b, "it has the record of whom it follows");
     assert_eq!(d.postgres.timeline_fingerprint(second).await.unwrap(), of_b);
     assert_eq!(d.postgres.timeline_fingerprint(second.next()).await.unwrap(), None);
-    // No restart point: pg_control tells of the first timeline only.
+    // There was no restartpoint, so `pg_control` still shows timeline 1.
     d.signal(libc::SIGQUIT);
     d.until("it is gone", |facts| facts.process == Process::Absent).await;
     let DataDir::DataDirInfo(present) = d.probe().await.data else { panic!() };
@@ -334,7 +334,7 @@ async fn received_wal_of_another_timeline_is_detected() {
         assert_eq!((comparison.local_history, comparison.common_timeline), (comparison.leader_history, expected));
         assert_eq!(comparison.local_fingerprint, of_b);
     }
-    // The history came, and nothing else did.
+    // As if only the history file had arrived.
     for file in std::fs::read_dir(d.config.data_dir.join("pg_wal")).unwrap().map(Result::unwrap) {
         let name = file.file_name().into_string().unwrap();
         if name.starts_with("00000002") && !name.ends_with("history") {
@@ -354,7 +354,7 @@ async fn received_wal_of_another_timeline_is_detected() {
     assert_eq!(e.postgres.timeline_fingerprint(second).await.unwrap(), of_b);
 }
 
-/// What it lacks to be in one piece may be in the leader's WAL alone.
+/// The WAL that it needs to become consistent may exist only on the leader.
 #[tokio::test]
 async fn standby_starting_without_upstream_is_restarted_to_follow() {
     let a = Node::primary("a").await;
@@ -416,7 +416,7 @@ async fn rewind_that_fails_early_leaves_no_marker() {
     let (a, b) = diverged().await;
     a.run(Job::Stop(fast_stop())).await;
     let mut config = a.config.clone();
-    // It lets us look, but pg_rewind cannot begin.
+    // The checks of the source pass, but pg_rewind fails before it starts its work.
     config.rewind_options = serde_json::json!(["no-such-option"]);
     a.postgres.reconfigure(config, false).await;
     let end = a.run(Job::Rewind { from: b.upstream(), timeline: None, from_agent_can_be_trusted: true }).await;

@@ -1,4 +1,4 @@
-//! What is wrong from the beginning is said in one sentence, and nothing is touched.
+//! A setup error is reported with one clear message, and nothing is changed.
 
 use std::os::unix::fs::PermissionsExt as _;
 

@@ -1,4 +1,4 @@
-//! Slots: of members, and for consumers outside of the cluster.
+//! Replication slots for members and for external consumers.
 
 use serde_json::json;
 use tamada_model::*;
@@ -49,7 +49,7 @@ async fn member_on_another_history_gets_no_slot() {
     let plan = SlotPlan { wanted, ..SlotPlan::default() };
     node.postgres.sync_slots(&plan).await.unwrap();
     assert_eq!(names(&node).await, "ours");
-    // One that is there stays.
+    // An existing slot is kept.
     node.sql("SELECT pg_create_physical_replication_slot('unknown')").await;
     node.postgres.sync_slots(&plan).await.unwrap();
     assert_eq!(names(&node).await, "ours unknown");
@@ -67,7 +67,7 @@ async fn slots_of_members_streaming_elsewhere_advance() {
     assert!(now > before);
     node.postgres.sync_slots(&plan(Some(now))).await.unwrap();
     assert_eq!(Lsn::parse(&node.sql(at).await.unwrap()), Some(now));
-    // Further than there is WAL is no error, only no movement.
+    // A target past the end of the WAL is not an error.
     node.postgres.sync_slots(&plan(Some(Lsn::new(now.bytes() * 2)))).await.unwrap();
 }
 
@@ -88,7 +88,7 @@ async fn failed_creation_does_not_block_other_slots() {
     assert_eq!(Lsn::parse(&at.unwrap()), now);
 }
 
-/// For logical decoding, and with a standby that tells its leader often what it needs.
+/// Enables logical decoding, and frequent feedback from the standby.
 fn decoding(config: &mut PostgresConfig) {
     config.parameters.insert("wal_level".into(), "logical".into());
     config.parameters.insert("wal_receiver_status_interval".into(), "1s".into());
@@ -107,7 +107,7 @@ impl Node {
         tokio::time::timeout(TIMEOUT, round).await.expect("nothing holds up decoding").unwrap();
     }
 
-    /// The numbers that the consumer is shown, in order.
+    /// The inserted values that the consumer receives, in order.
     async fn consume(&self) -> Vec<i32> {
         let sql = "SELECT data FROM pg_logical_slot_get_changes('cdc', NULL, NULL) WHERE data LIKE 'table%'";
         let rows = self.connect_to("shop").await.simple_query(sql).await.unwrap();
@@ -181,7 +181,7 @@ async fn a_copied_logical_slot_misses_nothing_after_a_promotion() {
     assert_eq!(standby.run(copy).await, JobEnd::Done);
     standby.until("it streams again", Node::streams).await;
 
-    // Its consumer goes on, and the copy with it; the leader hears what it needs.
+    // The consumer advances, the copy follows it, and the leader receives the feedback.
     third.batch_execute("INSERT INTO t VALUES (4)").await.unwrap();
     assert_eq!(leader.consume().await, [4]);
     let consumed = leader.position_of("cdc").await;
@@ -198,7 +198,8 @@ async fn a_copied_logical_slot_misses_nothing_after_a_promotion() {
     assert_eq!(standby.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
     assert_eq!(standby.consume().await, [2, 5]);
 
-    // What it had its leader keep stays for its return; if it streams elsewhere, vacuum would wait for a leftover.
+    // The standby's `xmin` stays on the leader while the standby is absent, and is released once it streams from
+    // elsewhere.
     let plan = |user| SlotPlan { wanted: vec![wanted("b", user, None)], ..SlotPlan::default() };
     let leftover = |facts: &PostgresFacts| facts.probe.live().unwrap().slots.iter().any(|slot| slot.xmin.is_some());
     let left = |facts: &PostgresFacts| !facts.probe.live().unwrap().slots.iter().any(|slot| slot.active);

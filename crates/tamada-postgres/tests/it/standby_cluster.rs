@@ -1,4 +1,4 @@
-//! A server that follows one outside of its cluster, here from its archive alone; and how the two change places.
+//! A standby cluster that follows through the archive alone, and swaps roles with its source.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use tamada_model::*;
 
 use crate::node::{Node, fast_stop};
 
-/// Beside a host on which there is nobody.
+/// The node as a remote upstream, listed after a host on which nothing listens.
 fn remote(node: &Node) -> RemoteMember {
     let (host, port) = node.config.connect_address.clone();
     RemoteMember { host: Some(format!("127.0.0.2,{host}")), port: Some(port), ..RemoteMember::default() }
@@ -46,7 +46,7 @@ async fn sites_swap_roles_through_the_archive_without_a_rewind() {
     assert_eq!(facts.await.probe.live().unwrap().replication_state(), Some("in archive recovery"));
     assert_eq!(count(&second).await.as_deref(), Some("1"));
 
-    // What is in no whole segment yet goes there when the first is stopped.
+    // The last, partial segment is archived when the first site is demoted.
     first.sql("INSERT INTO t VALUES (2)").await;
     let stopped = first.run(Job::Stop(fast_stop())).await;
     let JobEnd::Stopped(Some(end)) = stopped else { panic!("{stopped:?}") };

@@ -1,4 +1,4 @@
-//! Stopping in its modes, and restarting.
+//! Shutdown modes, fencing and restarts.
 
 use std::time::Duration;
 
@@ -88,7 +88,7 @@ async fn fencing_does_not_block() {
     node.postgres.stop_now();
 }
 
-/// A frozen postmaster hears nothing, and its backends would go on committing.
+/// A frozen postmaster ignores SIGQUIT, and its backends would keep committing.
 #[tokio::test]
 async fn fencing_kills_a_frozen_postmaster() {
     let node = Node::primary("a").await;

@@ -1,4 +1,4 @@
-//! For whom commits wait.
+//! Changing `synchronous_standby_names`.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ fn only_b() -> SyncNames {
     SyncNames::new(SyncMethod::Priority, 1, [MemberName::new("b")].into())
 }
 
-/// A checkpoint that takes its time rests for minutes between its writes.
+/// A spread checkpoint sleeps between its writes for minutes in total.
 #[tokio::test]
 async fn checkpointer_applies_sync_names_during_a_slow_checkpoint() {
     let node = Node::primary_with("a", |config, _| {
@@ -46,7 +46,8 @@ fn sync_state(facts: &PostgresFacts) -> (SyncNames, PendingNames) {
     (synchronous.names.clone(), synchronous.pending)
 }
 
-/// The postmaster neither reloads nor takes new connections, which the change needs; the look has one.
+/// The frozen postmaster blocks the change, which needs a reload and a new connection. The probe uses its kept
+/// connection.
 #[tokio::test]
 async fn probe_reports_a_change_of_sync_names_in_progress() {
     let node = Node::primary_with("a", |config, _| config.synchronous_mode = SynchronousMode::On).await;

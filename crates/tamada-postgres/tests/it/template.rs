@@ -1,7 +1,7 @@
-//! A new cluster, made once by the real jobs and copied by every test, because initdb costs most of a test's time.
+//! A template cluster that the real jobs create once and every test copies, because initdb takes most of a test's time.
 //!
-//! Each test may be a process of its own, so the template lies where all find it. Nobody can say who is the last to
-//! need it: it stays, and is removed by a later build's tests.
+//! Each test may run in its own process, so the template lies in the temporary directory. No process knows whether it
+//! is the last user, so the tests of a later build remove it.
 
 use std::fs::{self, File};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -22,7 +22,7 @@ pub async fn copy_to(data_dir: &Path) {
     become_postgres();
     let place = std::env::temp_dir().join(format!("{NAME}{:x}", build()));
     fs::create_dir_all(&place).unwrap();
-    // One at a time: the first makes what the others copy. A lock on the directory ends with its process.
+    // The first process creates the template while the others wait. The lock is released when its process exits.
     let lock = File::open(&place).unwrap();
     lock.lock().unwrap();
     let template = place.join("data");
@@ -42,7 +42,7 @@ fn build() -> u64 {
     hasher.finish()
 }
 
-/// A stopped cluster of small segments, with its users, as the jobs leave it. Moved to its place when it is complete.
+/// Creates a stopped cluster with small WAL segments and its users, and moves it into place when it is complete.
 async fn make(template: &Path) {
     let node = Node::with("template", |config, _| {
         config.bootstrap.initdb =
@@ -58,7 +58,7 @@ fn remove_old_templates(ours: &Path) {
     let others = fs::read_dir(std::env::temp_dir()).into_iter().flatten().flatten();
     for other in others.filter(|other| other.file_name().to_string_lossy().starts_with(NAME)) {
         if other.path() != ours && is_old(&other.path()) {
-            // Another user's is not ours to remove.
+            // This fails for another user's template, which is fine.
             let _ = fs::remove_dir_all(other.path());
         }
     }

@@ -1,4 +1,4 @@
-//! Servers that insist on encryption, and clients that insist on certificates.
+//! Servers that require TLS, and clients that verify certificates.
 
 use std::path::{Path, PathBuf};
 
@@ -7,7 +7,7 @@ use tamada_model::*;
 
 use crate::node::Node;
 
-/// The self-signed kind that calls itself an authority, as many clusters have it.
+/// A self-signed certificate that is marked as a CA, as many clusters use.
 fn certificate(dir: &Path, name: &str, host: &str) -> (PathBuf, PathBuf) {
     use std::os::unix::fs::PermissionsExt as _;
     let key = KeyPair::generate().unwrap();
@@ -20,7 +20,7 @@ fn certificate(dir: &Path, name: &str, host: &str) -> (PathBuf, PathBuf) {
     (cert_file, key_file)
 }
 
-/// Only encrypted connections get in.
+/// A primary that accepts only TLS connections.
 async fn encrypted(host_in_certificate: &str) -> Node {
     Node::primary_with("a", |config, dir| {
         let (cert, key) = certificate(dir, "server", host_in_certificate);
@@ -42,7 +42,7 @@ fn require_tls(credentials: &mut Credentials, mode: &str, root: &Path) {
     credentials.options.insert("sslrootcert".into(), root.display().to_string());
 }
 
-/// Who asks `leader` with these credentials; the answer or the complaint.
+/// Runs a divergence check against `leader` with these TLS options.
 async fn compare_with(leader: &Node, mode: &str, root: &Path) -> Result<Comparison, String> {
     let client = Node::primary_with("b", |config, _| {
         require_tls(&mut config.superuser, mode, root);
@@ -56,7 +56,7 @@ async fn compare_with(leader: &Node, mode: &str, root: &Path) -> Result<Comparis
     }
 }
 
-/// Some builds of PostgreSQL cannot encrypt at all; there is nothing to test with them.
+/// Whether this PostgreSQL was built without TLS support.
 pub fn cannot_encrypt() -> bool {
     let postgres = std::process::Command::new(crate::node::bin_dir().join("postgres"))
         .args(["-C", "ssl", "-D", "/", "--config-file=/dev/null", "--ssl=on"])
