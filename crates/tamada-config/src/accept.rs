@@ -1,7 +1,7 @@
-//! What a member can work with.
+//! Checks that a value is usable for its parameter's kind.
 //!
-//! Looser than `--validate-config`: a port may be text, a password a number, `yes` a text that means true. What is
-//! refused here could only be guessed at.
+//! This is more lenient than `--validate-config`: a port may be a string, a password a number, and the string `yes`
+//! means true. Only values whose meaning would be a guess are refused.
 
 use serde_json::Value;
 use tamada_model::document::{boolean, scalar_text};
@@ -13,7 +13,7 @@ use crate::redact;
 use crate::rows::{Kind, Range};
 use crate::timing::MAX_SECONDS;
 
-/// `Err` says what is wrong and what would be right, without the value.
+/// The error says what is wrong and what is expected. It does not repeat the value, which may be a password.
 pub fn check_value(kind: Kind, value: &Value) -> Result<(), String> {
     match kind {
         Kind::Section | Kind::Map => require(value.is_object(), "is not a dictionary (`key: value` lines below it)"),
@@ -80,13 +80,13 @@ fn is_list_of_scalars(value: &Value) -> bool {
     value.as_array().is_some_and(|items| items.iter().all(is_scalar))
 }
 
-/// Texts and mappings; how many entries a mapping may have is for whoever builds the command line.
+/// A list of strings and mappings. The code that builds the command line checks the number of entries in each mapping.
 fn is_list_of_options(value: &Value) -> bool {
     let is_option = |item: &Value| is_scalar(item) || item.is_object();
     value.as_array().is_some_and(|items| items.iter().all(is_option))
 }
 
-/// Texts and one-entry mappings.
+/// A list of strings and one-entry mappings.
 fn is_list_of_fields(value: &Value) -> bool {
     let is_option = |item: &Value| is_scalar(item) || item.as_object().is_some_and(|map| map.len() == 1);
     value.as_array().is_some_and(|items| items.iter().all(is_option))

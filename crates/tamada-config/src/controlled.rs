@@ -1,7 +1,8 @@
-//! Parameters that all members must share: only the dynamic configuration may set them (configuration.md 5.1).
+//! PostgreSQL parameters that must be equal on all members, and that only the dynamic configuration may set.
 //!
-//! A standby with fewer connections than its primary refuses to start, a primary without `hot_standby` blinds its
-//! successor. Therefore each has a check and a default, and a value that fails the check is replaced, never passed on.
+//! For example, a standby refuses to start with a lower `max_connections` than its primary, and the agent cannot query
+//! a standby without `hot_standby`. Each parameter has a check and a default, and a value that fails the check is never
+//! passed to PostgreSQL.
 
 use serde_json::Value;
 use tamada_model::Document;
@@ -11,13 +12,13 @@ use tamada_model::units;
 /// One controlled parameter.
 pub struct Controlled {
     pub name: &'static str,
-    /// As text; `None`: the parameter appears only when set.
+    /// `None` if the parameter has no default.
     pub default: Option<&'static str>,
     check: Check,
 }
 
 enum Check {
-    /// Follows from `postgresql.listen` and `scope`; nobody may set it.
+    /// Derived from `postgresql.listen` or `scope`; it cannot be set directly.
     NotSettable,
     WalLevel,
     True,
@@ -48,7 +49,8 @@ pub const CONTROLLED: [Controlled; 15] = [
     controlled("wal_log_hints", Some("on"), Check::Bool),
 ];
 
-/// The defaults that are always set; how much WAL to keep is left to the version's rule (postgres.md 5.3).
+/// The defaults that apply to every PostgreSQL version. `wal_keep_size` and `wal_keep_segments` are left out, because
+/// the version decides which of them exists.
 pub fn defaults() -> Document {
     let set = CONTROLLED.iter().filter(|parameter| !parameter.name.starts_with("wal_keep_"));
     set.filter_map(|parameter| Some((parameter.name.to_owned(), parameter.default_value()?))).collect()
@@ -59,13 +61,13 @@ pub fn find(name: &str) -> Option<&'static Controlled> {
 }
 
 impl Controlled {
-    /// A number where it is one.
+    /// The default, as a JSON number if it is an integer.
     pub fn default_value(&self) -> Option<Value> {
         let text = self.default?;
         Some(text.parse::<i64>().map_or_else(|_| Value::from(text), Value::from))
     }
 
-    /// The value to use; `None` if it fails the check. Accepted integers lose their text form.
+    /// The value to use, or `None` if it fails the check. A string that holds an integer becomes a number.
     pub fn accept(&self, value: &Value) -> Option<Value> {
         let text = scalar_text(value);
         match self.check {

@@ -29,7 +29,7 @@ pub struct Resolved {
     pub warnings: Vec<String>,
 }
 
-/// The values in force, for a reader that knows nothing but `/config`.
+/// The values in force, computed from `/config` alone.
 pub fn in_force(stored: &Document) -> Document {
     resolve(stored, &Document::new()).in_force
 }

@@ -1,9 +1,8 @@
-//! The configuration in force: built-in defaults, overlaid by the dynamic one, overlaid by the local one
-//! (configuration.md 1.5).
+//! Merges the built-in defaults, the dynamic configuration and the local configuration, in rising precedence.
 //!
-//! Each layer has parts of its own. The dynamic one sets the timing and whatever all members must share; the local
-//! one knows this machine's addresses and files; in between either may say, and the local one wins. What stands on
-//! the wrong side is passed over, as the original does.
+//! Timeouts and whatever must be equal on all members are dynamic only. This host's addresses and paths are local only.
+//! Other `postgresql` keys may be in either, and the local value wins. A key in the wrong layer is ignored, as in
+//! Patroni.
 
 use std::collections::HashMap;
 
@@ -15,11 +14,11 @@ use crate::controlled;
 use crate::legacy;
 use crate::path::section;
 
-/// Keys of `postgresql` that only files may set.
+/// Keys of `postgresql` that only the local configuration may set.
 const LOCAL_ONLY: [&str; 7] =
     ["connect_address", "proxy_address", "listen", "config_dir", "data_dir", "pgpass", "authentication"];
 
-/// Root keys that files cannot override.
+/// Top-level keys that are not copied from the local configuration as they are.
 const DYNAMIC_ONLY: [&str; 5] = ["ttl", "loop_wait", "retry_timeout", "standby_cluster", "postgresql"];
 
 /// Merges the layers. `dynamic` has valid values only; refused parameters in it are named in the warnings.
@@ -58,7 +57,7 @@ struct Parameters {
     spellings: HashMap<String, String>,
 }
 
-/// Names of parameters are the same in any case; the last spelling stays.
+/// Parameter names are case-insensitive; the last spelling is kept.
 fn set_parameter(parameters: &mut Parameters, name: &str, value: Value) {
     let earlier = parameters.spellings.insert(name.to_ascii_lowercase(), name.to_owned());
     if let Some(other_spelling) = earlier.filter(|earlier| earlier != name) {

@@ -1,7 +1,7 @@
-//! Settings from environment variables (configuration.md 7).
+//! Settings from environment variables.
 //!
-//! They are read once, at the start. Recognised ones are to be taken out of the process environment afterwards, so
-//! that no child ever sees a password that was meant for us.
+//! The variables are read once, at startup. The caller then removes the recognized ones from the process environment,
+//! so that no child process inherits a password.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,19 +17,19 @@ use crate::probe;
 use crate::rows::{self, Env, Kind, Row};
 use crate::yaml::{self, Budget, Limit};
 
-/// The whole configuration as one document; then nothing else is read.
+/// Holds the whole configuration as YAML. The other variables are ignored when it is used.
 pub const CONFIGURATION: &str = "PATRONI_CONFIGURATION";
 
 const PREFIX: &str = "PATRONI_";
 
-/// Former names, used where the new name is not set.
+/// Pairs of old and new name. The old variable is read only if the new one is not set.
 const OLD_NAMES: [(&str, &str); 3] = [
     ("PATRONI_LOGLEVEL", "PATRONI_LOG_LEVEL"),
     ("PATRONI_LOGFORMAT", "PATRONI_LOG_FORMAT"),
     ("PATRONI_LOG_DATEFMT", "PATRONI_LOG_DATEFORMAT"),
 ];
 
-/// Suffixes that are understood after any section's name.
+/// Suffixes that are valid for any section, as in `PATRONI_<SECTION>_<SUFFIX>`.
 const GENERIC_SUFFIXES: &[(Syntax, &[&str])] = &[
     (Syntax::Integer, &["PORT"]),
     (Syntax::List, &["HOSTS", "PORTS", "CHECKS", "SERVICE_TAGS", "RETRIABLE_HTTP_CODES"]),
@@ -69,18 +69,18 @@ const GENERIC_SUFFIXES: &[(Syntax, &[&str])] = &[
     ),
 ];
 
-/// Variables of a process, or of a test.
+/// The environment variables that the configuration is read from.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Environment {
     variables: BTreeMap<String, String>,
 }
 
-/// What the variables or a file say, in the shape of a configuration file.
+/// The contents of a file or of the variables, as one document.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Settings {
     pub document: Document,
     pub locations: Locations,
-    /// Values that could not be read and are left out.
+    /// Warnings about values that were skipped.
     pub warnings: Vec<String>,
 }
 
@@ -93,7 +93,7 @@ impl Settings {
     }
 }
 
-/// The state of one pass over the variables.
+/// The result so far while the variables are read.
 #[derive(Default)]
 struct ParseState {
     settings: Settings,
@@ -107,7 +107,8 @@ impl Environment {
         Self { variables: variables.into_iter().collect() }
     }
 
-    /// Our part of the process environment, and the names to remove from it before anything is started.
+    /// Reads `PATRONI_*`, `HOME` and `PATH` from the process environment. Also returns the names that the caller must
+    /// remove from it before starting a child process.
     pub fn take_from_process() -> (Self, Vec<String>) {
         let ours = |name: &str| name.starts_with(PREFIX) || name == "HOME" || name == "PATH";
         let readable =
@@ -124,7 +125,7 @@ impl Environment {
         self.variables.get(name).map(String::as_str)
     }
 
-    /// Variables that are ours to read.
+    /// The names of the variables that set a configuration key.
     pub fn recognised(&self) -> Vec<String> {
         let known: BTreeSet<&str> = rows::all().filter_map(|row| row.env.name()).collect();
         let is_ours = |name: &str| {
@@ -218,7 +219,8 @@ impl Environment {
     }
 }
 
-/// Section, suffix and form of a variable such as `PATRONI_ETCD3_HOST`, unless a row of its own reads it.
+/// The section, suffix and syntax of a variable such as `PATRONI_ETCD3_HOST`. `None` if a row names the variable with
+/// `Env::Own`.
 fn generic_variable(name: &str) -> Option<(&str, &str, Syntax)> {
     let (section, suffix) = name.strip_prefix(PREFIX)?.split_once('_')?;
     let (syntax, _) = GENERIC_SUFFIXES.iter().find(|(_, suffixes)| suffixes.contains(&suffix))?;
@@ -232,7 +234,7 @@ fn has_row_of_its_own(name: &str) -> bool {
     })
 }
 
-/// How the text of a variable is read.
+/// How a variable's value is parsed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Syntax {
     Text,
@@ -241,7 +243,7 @@ enum Syntax {
     Bool,
     List,
     Map,
-    /// Text if it has a placeholder `%(word)`, else a list.
+    /// A string if it contains a placeholder `%(word)`, else a list.
     LogFormat,
 }
 
@@ -283,7 +285,7 @@ impl Syntax {
         }
     }
 
-    /// `None` if the text does not have this form.
+    /// `None` if the text does not have this syntax.
     fn read(self, text: &str, budget: &mut Budget) -> Result<Option<Value>, Limit> {
         Ok(match self {
             Syntax::Text => Some(Value::from(text)),
@@ -316,7 +318,7 @@ fn parse(text: &str, budget: &mut Budget) -> Result<Option<Value>, Limit> {
     }
 }
 
-/// `%(word)` occurs.
+/// Whether the text contains `%(word)`.
 fn has_placeholder(text: &str) -> bool {
     text.split("%(").skip(1).any(|tail| {
         let word = tail.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(tail.len());

@@ -1,7 +1,7 @@
-//! What is wrong with a configuration, and where.
+//! Configuration errors and their locations.
 //!
-//! A person corrects files, not programs, so every complaint says the place (file and line, or variable), the dotted
-//! path of the setting, and what to do; and all complaints come at once.
+//! Each error has a location (file and line, or environment variable), the dotted path of the key, and a message that
+//! says how to fix it. All errors are reported at once.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,7 +20,7 @@ pub enum Location {
         name: Arc<str>,
         line: Option<usize>,
     },
-    /// The dynamic configuration in the store, or its cached copy.
+    /// The dynamic configuration in the DCS, or its cached copy.
     Dynamic,
 }
 
@@ -36,10 +36,10 @@ impl fmt::Display for Location {
     }
 }
 
-/// Dotted path → where it was written.
+/// The location of each key, by dotted path.
 pub type Locations = BTreeMap<String, Location>;
 
-/// The place of the path, or of the closest section above it.
+/// The location of the key, or else of the closest section that contains it.
 pub fn location_of<'a>(locations: &'a Locations, path: &str) -> Option<&'a Location> {
     let mut path = path;
     loop {
@@ -50,10 +50,10 @@ pub fn location_of<'a>(locations: &'a Locations, path: &str) -> Option<&'a Locat
     }
 }
 
-/// One thing that must be corrected.
+/// One error in the configuration.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ValidationError {
-    /// Dotted; empty when the whole file is meant.
+    /// The dotted path of the key; empty for an error about the whole file.
     pub path: String,
     pub location: Option<Location>,
     pub problem: String,
@@ -71,14 +71,14 @@ impl fmt::Display for ValidationError {
     }
 }
 
-/// Why there is no local configuration at all.
+/// The local configuration could not be read or parsed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{}", format_errors(.errors))]
 pub struct LoadError {
     pub errors: Vec<ValidationError>,
 }
 
-/// One complaint a line.
+/// One error per line.
 pub fn format_errors(errors: &[ValidationError]) -> String {
     errors.iter().map(ValidationError::to_string).collect::<Vec<_>>().join("\n")
 }

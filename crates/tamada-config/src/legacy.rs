@@ -1,4 +1,4 @@
-//! Shapes of older configurations, rewritten to today's (configuration.md 9).
+//! Rewrites the keys of older Patroni versions to the current ones.
 
 use serde_json::Value;
 use tamada_model::Document;
@@ -24,7 +24,7 @@ pub fn rewrite(document: &mut Document) {
     rename_in(document, "bootstrap", "post_init", "post_bootstrap");
 }
 
-/// `zookeeper.exhibitor` became a section of its own.
+/// `zookeeper.exhibitor` is now the top-level section `exhibitor`.
 fn exhibitor(document: &mut Document) {
     let Some(Value::Object(zookeeper)) = document.get_mut("zookeeper") else { return };
     if let Some(exhibitor) = zookeeper.shift_remove("exhibitor") {
@@ -33,7 +33,7 @@ fn exhibitor(document: &mut Document) {
     }
 }
 
-/// Users stood directly in `postgresql`, and `pg_rewind` named the superuser and switched pg_rewind on.
+/// The users were once directly under `postgresql`, and `pg_rewind` both named the superuser and enabled pg_rewind.
 fn authentication(postgresql: &mut Document) {
     if !postgresql.contains_key("authentication") {
         if postgresql.contains_key("pg_rewind") {
@@ -56,7 +56,7 @@ fn rename_in(document: &mut Document, section: &str, old: &str, new: &str) {
     }
 }
 
-/// The new name wins if both are there and the new one holds something.
+/// If both keys are present, the new one wins unless it is empty.
 fn rename(section: &mut Document, old: &str, new: &str) {
     let Some(value) = section.shift_remove(old) else { return };
     if !section.get(new).is_some_and(tamada_model::document::truthy) {

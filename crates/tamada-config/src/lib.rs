@@ -1,8 +1,8 @@
-//! From files, environment and the store's dynamic configuration to checked settings.
+//! Reads and validates the configuration: files, environment variables and the dynamic configuration.
 //!
-//! `load` reads what one member was told, `check` turns it into types or into a list of all complaints with their
-//! places. Nothing else validates. This crate does not know the store, PostgreSQL or the agent; apart from reading
-//! the files it touches the machine only in `probe`, for `--validate-config`, and in `directory`.
+//! [`load`] reads a member's local configuration. [`check`] turns it into typed settings, or into a list of all errors
+//! with their locations. No other crate validates the configuration. Apart from reading and writing configuration
+//! files, only `probe` (for `--validate-config` and the sample) and `directory` access the host.
 
 mod accept;
 mod check;

@@ -1,5 +1,4 @@
-//! The local configuration: files and variables folded into one document that still knows where each value came from
-//! (configuration.md 1.1, 1.2).
+//! The local configuration: files and environment variables merged into one document, with the location of each value.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,10 +13,10 @@ use crate::yaml::{self, Budget};
 
 /// The limit on the number of files in a configuration directory.
 const MAX_FILES: usize = 1000;
-/// Repeated keys that are named per file.
+/// The limit on warnings about repeated keys in one file.
 const MAX_DUPLICATES: usize = 20;
 
-/// What one member was told, before it is checked.
+/// A member's local configuration, not yet validated.
 #[derive(Clone, PartialEq, Debug)]
 pub struct LocalConfig {
     document: Document,
@@ -25,7 +24,7 @@ pub struct LocalConfig {
     source: Source,
     environment: Environment,
     warnings: Vec<String>,
-    /// A file that was asked for and is not there.
+    /// The path that was given, if it does not exist.
     missing: Option<PathBuf>,
 }
 
@@ -36,12 +35,12 @@ pub enum Source {
     Path(PathBuf),
     /// `PATRONI_CONFIGURATION`.
     Variable,
-    /// Nothing but single variables.
+    /// Individual `PATRONI_*` variables only.
     Environment,
 }
 
-/// Finds the configuration: the path if it is there, else `PATRONI_CONFIGURATION`, else single variables.
-/// An empty result is not a failure here; `check` complains about it.
+/// Reads the path if it exists, else `PATRONI_CONFIGURATION`, else the individual variables. An empty configuration is
+/// not an error here; `check` reports it.
 pub fn load(path: Option<&Path>, environment: Environment) -> Result<LocalConfig, LoadError> {
     match path.filter(|path| !path.as_os_str().is_empty() && path.exists()) {
         Some(path) => from_path(path, environment),
@@ -69,21 +68,21 @@ impl LocalConfig {
         }
     }
 
-    /// Where a setting was written; for one inside a section, at least where the section is.
+    /// Where a key is set. For a missing key, the location of its section or file.
     pub fn location(&self, path: &str) -> Option<Location> {
-        // A section that only variables make has no place of its own.
+        // A section that exists only through variables has no location of its own.
         let below = format!("{path}.");
         let first_below = self.locations.range(below.clone()..).next().filter(|(key, _)| key.starts_with(&below));
         let location = self.locations.get(path).or(first_below.map(|(_, location)| location));
         location.or_else(|| location_of(&self.locations, path)).cloned().or_else(|| self.path().map(whole_file))
     }
 
-    /// The file that was asked for, if it is not there.
+    /// The path that was given, if it does not exist.
     pub fn missing(&self) -> Option<&Path> {
         self.missing.as_deref()
     }
 
-    /// What could not be read and was left out.
+    /// Warnings about values that were skipped.
     pub fn warnings(&self) -> &[String] {
         &self.warnings
     }
@@ -92,7 +91,8 @@ impl LocalConfig {
         &self.environment
     }
 
-    /// Reads the files again under the variables of the start; `None` if there are no files (configuration.md 1.1).
+    /// Reads the files again, with the variables that were read at startup. `None` if the configuration is not from
+    /// files.
     pub fn reload(&self) -> Option<Result<LocalConfig, LoadError>> {
         self.path().map(|path| from_path(path, self.environment.clone()))
     }
@@ -103,7 +103,7 @@ impl LocalConfig {
         yaml::dump_with(&Value::Object(self.document.clone()), how)
     }
 
-    /// Says the same, whatever the lines (configuration.md 1.4).
+    /// Whether both have the same keys and values. Locations are not compared.
     pub fn has_same_content(&self, other: &LocalConfig) -> bool {
         same_documents(&self.document, &other.document)
     }
@@ -198,7 +198,7 @@ fn read_file(file: &Path, budget: &mut Budget) -> Result<Settings, ValidationErr
         .ok_or_else(|| file_error(file, format!("invalid config file {}: it is empty", file.display())))
 }
 
-/// `None`: the text holds nothing.
+/// `None` if the document is empty.
 fn read_document(
     text: &str,
     location: &dyn Fn(usize) -> Location,

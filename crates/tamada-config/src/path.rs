@@ -1,4 +1,4 @@
-//! Reaching into documents by dotted path. A `null` counts as absent, as it does in the files.
+//! Access to a document's values by dotted path. `null` counts as absent.
 
 use std::path::PathBuf;
 
@@ -21,7 +21,7 @@ pub fn section<'d>(document: &'d Document, path: &str) -> Option<&'d Document> {
     at(document, path)?.as_object()
 }
 
-/// The mapping at the path, made if it is missing or something else.
+/// The mapping at the path. It is created if it is missing or is not a mapping.
 pub fn section_mut<'d>(document: &'d mut Document, path: &str) -> &'d mut Document {
     let mut here = document;
     for part in path.split('.') {
@@ -34,7 +34,7 @@ pub fn section_mut<'d>(document: &'d mut Document, path: &str) -> &'d mut Docume
     here
 }
 
-/// Puts the value at the path, making the sections above it.
+/// Sets the value at the path, and creates its parent sections.
 pub fn set(document: &mut Document, path: &str, value: Value) {
     match path.rsplit_once('.') {
         Some((above, key)) => section_mut(document, above).insert(key.to_owned(), value),
@@ -55,7 +55,7 @@ pub fn remove(document: &mut Document, path: &str) {
     }
 }
 
-/// Non-empty text of a scalar.
+/// A scalar as a string; `None` if it is empty.
 pub fn text(document: &Document, path: &str) -> Option<String> {
     let text = scalar_text(at(document, path).filter(|value| is_scalar(value))?);
     (!text.is_empty()).then_some(text)
@@ -69,7 +69,7 @@ pub fn file(document: &Document, path: &str) -> Option<PathBuf> {
     text(document, path).map(PathBuf::from)
 }
 
-/// The boolean helper; what it does not know counts by truthiness.
+/// The value as a boolean. A value that is not a known boolean word counts by Python's truthiness.
 pub fn flag(document: &Document, path: &str) -> bool {
     at(document, path).is_some_and(|value| boolean(value).unwrap_or_else(|| truthy(value)))
 }
@@ -78,7 +78,7 @@ pub fn integer(document: &Document, path: &str, unit: Option<&str>) -> Option<i6
     units::integer(&scalar_text(at(document, path)?), unit)
 }
 
-/// Texts of a list; anything else in it is skipped.
+/// The strings of a list, or the names in one string. Other list items are skipped.
 pub fn texts(document: &Document, path: &str) -> Option<Vec<String>> {
     match at(document, path)? {
         Value::Array(items) => Some(items.iter().filter_map(Value::as_str).map(str::to_owned).collect()),
@@ -95,7 +95,7 @@ pub fn file_lines(document: &Document, path: &str) -> Option<Vec<String>> {
     }
 }
 
-/// Words between commas and blanks.
+/// Splits at commas and white space.
 pub fn split_names(text: &str) -> Vec<String> {
     text.split([',', ' ', '\t', '\n']).filter(|name| !name.is_empty()).map(str::to_owned).collect()
 }

@@ -1,7 +1,7 @@
-//! What `--validate-config` and the sample ask this machine: ports, programs, the data directory, its own address.
+//! Inspects this host for `--validate-config` and the sample: ports, programs, the data directory and the host's
+//! address.
 //!
-//! The only file of this crate that touches more than the configuration files. Every question has a deadline; that of
-//! a name is the resolver's.
+//! Connections and commands have a timeout. Name lookups rely on the resolver's own.
 
 use std::fs;
 use std::io::Read;
@@ -17,17 +17,17 @@ use tamada_model::{PgMajor, PgVersion};
 
 use crate::address::hosts_and_port;
 
-/// A person waits for the answer; a host that does not answer in this time does not count as reachable.
+/// Short, because an operator waits for the result.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Whether a taken port is a problem (`-i` says no: the running member has it).
+/// Whether a port that is in use is an error. With `-i` it is not, because the running member uses it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ListenPorts {
     MustBeFree,
     MayBeTaken,
 }
 
-/// Asks about `host:port` or `host1,host2:port` that we are to listen on.
+/// Checks a listen address: `host:port`, or with `many` also `host1,host2:port`.
 pub fn listen(address: &str, many: bool, ports: ListenPorts) -> Result<(), String> {
     let (hosts, port) = split(address)?;
     let hosts: Vec<&str> = if many { hosts.split(',').map(str::trim).collect() } else { vec![&hosts] };
@@ -44,7 +44,7 @@ pub fn listen(address: &str, many: bool, ports: ListenPorts) -> Result<(), Strin
     }
 }
 
-/// Asks whether `host:port` answers.
+/// Checks that `host:port` accepts a connection.
 pub fn reachable(address: &str) -> Result<(), String> {
     let (host, port) = split(address)?;
     let answered = addresses(&host, port)?.iter().any(|address| accepts_connections(*address));
@@ -56,7 +56,7 @@ fn split(address: &str) -> Result<(String, u16), String> {
     hosts_and_port(address, Some(1)).filter(|_| !address.is_empty()).ok_or_else(wrong)
 }
 
-/// All addresses for `*` and for an empty host.
+/// `*` and an empty host mean all interfaces.
 fn addresses(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
     if host.is_empty() || host == "*" {
         return Ok(vec![(Ipv4Addr::UNSPECIFIED, port).into(), (Ipv6Addr::UNSPECIFIED, port).into()]);
@@ -72,7 +72,7 @@ fn accepts_connections(address: SocketAddr) -> bool {
 #[derive(Clone, Debug)]
 pub struct Programs {
     directories: Vec<PathBuf>,
-    /// As problem lines name the place.
+    /// The directory, or `$PATH`, for error messages.
     pub description: String,
 }
 
@@ -96,7 +96,7 @@ fn is_executable(file: &Path) -> bool {
     fs::metadata(file).is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0)
 }
 
-/// A directory of programs that is named but not there.
+/// Checks that `bin_dir` exists and is a directory.
 pub fn bin_dir(directory: &str) -> Result<(), String> {
     match fs::metadata(directory) {
         Err(_) => Err(format!("Directory '{directory}' does not exist.")),
@@ -105,7 +105,7 @@ pub fn bin_dir(directory: &str) -> Result<(), String> {
     }
 }
 
-/// The version that `postgres --version` tells.
+/// The version that `postgres --version` prints.
 pub fn postgres_version(postgres: &Path) -> Option<PgVersion> {
     let mut command = Command::new(postgres);
     // As for a running server: these variables may hold the agent's passwords.
@@ -117,7 +117,7 @@ pub fn postgres_version(postgres: &Path) -> Option<PgVersion> {
     PgVersion::parse(number)
 }
 
-/// What the command prints, if it ends in time.
+/// The command's standard output; `None` if it fails to start or times out.
 fn output_with_timeout(command: &mut Command) -> Option<String> {
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().ok()?;
     let mut stdout = child.stdout.take()?;
@@ -133,7 +133,7 @@ fn output_with_timeout(command: &mut Command) -> Option<String> {
     text.ok()?.ok()
 }
 
-/// Whether the data directory can be used: missing, empty, or a cluster of the installed version.
+/// Checks that the data directory is missing, is empty, or holds a cluster of the installed major version.
 pub fn data_dir(directory: &str, installed: impl FnOnce() -> Option<PgVersion>) -> Result<(), String> {
     let path = Path::new(directory);
     if directory.is_empty() {
@@ -162,7 +162,7 @@ pub fn data_dir(directory: &str, installed: impl FnOnce() -> Option<PgVersion>) 
     ))
 }
 
-/// Hidden files, `lost+found` and an empty `pg_wal` do not count, a control file always does.
+/// Hidden files, `lost+found` and an empty `pg_wal` are ignored. A directory with `global/pg_control` is never empty.
 fn is_empty(directory: &Path) -> bool {
     if directory.join("global").join("pg_control").is_file() {
         return false;
@@ -173,7 +173,7 @@ fn is_empty(directory: &Path) -> bool {
     !entries.filter_map(Result::ok).any(|entry| counts(&entry.file_name().to_string_lossy()))
 }
 
-/// The home directory of the user we run as, for services that are started without `HOME`.
+/// The current user's home directory from `/etc/passwd`, for services that are started without `HOME`.
 pub fn home() -> Option<String> {
     let user = fs::metadata("/proc/self").ok()?.uid().to_string();
     let users = fs::read_to_string("/etc/passwd").ok()?;

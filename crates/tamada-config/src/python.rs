@@ -1,9 +1,9 @@
-//! Values as the original prints them in problem lines: `['a', 1]`, `{'b': None}`, text bare.
+//! Formats values as Python's `str()` does, for messages that Patroni also prints: `['a', 1]`, `{'b': None}`.
 
 use serde_json::Value;
 use tamada_model::document::scalar_text;
 
-/// Text bare, containers with their parts quoted.
+/// A string is printed without quotes, unless it is inside a list or mapping.
 pub fn text(value: &Value) -> String {
     match value {
         Value::Array(_) | Value::Object(_) => quoted(value),
@@ -23,7 +23,7 @@ fn quoted(value: &Value) -> String {
     }
 }
 
-/// Single quotes, unless the text holds some and no double ones.
+/// Uses single quotes, unless the text contains a single quote and no double quote.
 fn quote(text: &str) -> String {
     let mark = if text.contains('\'') && !text.contains('"') { '"' } else { '\'' };
     let mut quoted = String::from(mark);

@@ -1,4 +1,4 @@
-//! `--generate-sample-config`: a file to begin with (configuration.md 8.1).
+//! `--generate-sample-config`: a configuration file for a new member.
 
 use std::io;
 use std::path::Path;
@@ -16,10 +16,11 @@ use crate::probe::{self, Programs};
 use crate::rows::DCS_SECTIONS;
 use crate::yaml::{DumpOptions, dump_with};
 
-/// What only a person can fill in.
+/// Marks a value that the operator must fill in.
 pub(crate) const PLACEHOLDER: &str = "#FIXME";
 
-/// The sample as text: this host's name and address, the installed PostgreSQL's habits, variables over all.
+/// The sample uses this host's name and address and suits the installed PostgreSQL version. Environment variables
+/// override its values.
 pub fn sample(environment: &Environment) -> String {
     let (host, address) = this_host();
     let mut document = template(&host, &address);
@@ -94,7 +95,7 @@ fn installed_major(document: &Document, environment: &Environment) -> Option<PgM
     probe::postgres_version(&programs.find(&postgres)?).map(PgVersion::major)
 }
 
-/// Without an installed PostgreSQL the sample is for a recent one.
+/// If no PostgreSQL is found, a recent version is assumed.
 fn fit_to_version(document: &mut Document, major: Option<PgMajor>) {
     let from = |first: PgMajor| major.is_none_or(|major| major >= first);
     let (authentication, wal_keep, wal_level) = (
@@ -122,7 +123,7 @@ fn fit_to_version(document: &mut Document, major: Option<PgMajor>) {
     parameters.insert("wal_level".to_owned(), Value::from(wal_level));
 }
 
-/// In the order of importance, with comments about `bootstrap`.
+/// Renders the sections in a fixed order, with comments on `bootstrap`.
 pub(crate) fn render(document: &Document) -> String {
     let mut lines = Vec::new();
     let before = ["scope", "namespace", "name", "log", "restapi", "ctl", "citus"].into_iter().chain(DCS_SECTIONS);

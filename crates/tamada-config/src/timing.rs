@@ -1,10 +1,9 @@
-//! `ttl`, `loop_wait` and `retry_timeout`: three numbers that must leave room for one another (configuration.md 1.6).
+//! Reads `ttl`, `loop_wait` and `retry_timeout`, and enforces `loop_wait + 2*retry_timeout <= ttl`.
 //!
-//! A leader of the original asks for its lock every `loop_wait`, and may spend `retry_timeout` on the store and once more
-//! on PostgreSQL before it gives up. If that is longer than the lock lives, it would be replaced while it is still
-//! trying. Hence `loop_wait + 2*retry_timeout <= ttl`. We shorten `loop_wait` first and `retry_timeout` only when that
-//! is not enough, with the original's arithmetic for whole seconds. Unlike the original we also take fractions and
-//! smaller values, down to what the store can keep.
+//! The rule is Patroni's: its leader renews the lock every `loop_wait`, and may spend `retry_timeout` on the DCS and
+//! again on PostgreSQL. If that takes longer than `ttl`, the lock expires while the leader is still retrying.
+//! `loop_wait` is shortened first, and `retry_timeout` only if that is not enough. Whole seconds give the same result
+//! as in Patroni. Unlike Patroni, Tamada also accepts fractions and smaller values, down to the minimum of the DCS.
 
 use std::fmt;
 use std::time::Duration;
@@ -15,7 +14,7 @@ use tamada_model::document::scalar_text;
 
 use crate::error::{Location, ValidationError};
 
-/// One of the three.
+/// One of the three settings.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Timer {
     Ttl,
@@ -24,7 +23,7 @@ pub enum Timer {
 }
 
 impl Timer {
-    /// The least that the store can keep, in seconds. etcd grants no lease below two.
+    /// The minimum in seconds for this DCS. etcd grants no lease shorter than 2 s.
     pub fn min(self, dcs: Option<&str>) -> f64 {
         match (self, dcs) {
             (Self::LoopWait, _) => 0.1,
@@ -36,7 +35,7 @@ impl Timer {
     }
 }
 
-/// The three numbers, in force.
+/// The values in force.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Timing {
     pub ttl: Duration,
@@ -47,7 +46,6 @@ pub struct Timing {
 /// Longer times would overflow the arithmetic on deadlines.
 pub const MAX_SECONDS: f64 = 1e9;
 
-/// What is used when nobody says.
 pub const DEFAULT: Timing =
     Timing { ttl: Duration::from_secs(30), loop_wait: Duration::from_secs(10), retry_timeout: Duration::from_secs(10) };
 
@@ -75,8 +73,8 @@ impl fmt::Display for Millis {
     }
 }
 
-/// Reads the three numbers of a dynamic configuration, corrects them to what the store can keep, and says what was
-/// corrected. A value that is not a number rejects the document.
+/// Reads the three settings from a dynamic configuration and adjusts them, with a warning for each adjustment. A value
+/// that is not a number is an error.
 pub fn timing(dynamic: &Document, dcs: Option<&str>) -> Result<(Timing, Vec<String>), Vec<ValidationError>> {
     let mut warnings = Vec::new();
     let mut errors = Vec::new();
@@ -129,7 +127,7 @@ fn fit_into_ttl(ttl: Millis, loop_wait: Millis, retry_timeout: Millis, warnings:
         return timing(loop_wait, retry_timeout);
     }
     let rule = format!("Violated the rule \"loop_wait + 2*retry_timeout <= ttl\", where ttl={ttl}");
-    // Whole numbers never go below one second; who asked for less, or has less than two, gets less.
+    // `loop_wait` is not shortened below 1 s, unless `ttl` is under 2 s.
     let shortest = loop_wait.min(Millis(1000)).min(Millis(ttl.0 / 2));
     if shortest.0 + 2 * retry_timeout.0 > ttl.0 {
         let shorter = half_of_rest(ttl, shortest);
@@ -143,7 +141,8 @@ fn fit_into_ttl(ttl: Millis, loop_wait: Millis, retry_timeout: Millis, warnings:
     timing(rest, retry_timeout)
 }
 
-/// Half of what `loop_wait` leaves: whole seconds stay whole, unless that would leave nothing.
+/// Half of `ttl - loop_wait`. If both are whole seconds, the result is rounded down to whole seconds, unless that gives
+/// 0.
 fn half_of_rest(ttl: Millis, loop_wait: Millis) -> Millis {
     let rest = ttl.0 - loop_wait.0;
     match rest / 2000 * 1000 {

@@ -24,7 +24,7 @@ pub struct Problem {
     pub is_fatal: bool,
 }
 
-/// All problems; empty: the configuration is good.
+/// Returns all problems found.
 pub fn validate(local: &LocalConfig, ports: ListenPorts) -> Vec<Problem> {
     let document = local.document();
     let bin_dir = text(document, "postgresql.bin_dir");
@@ -41,7 +41,7 @@ struct Validator<'d> {
     problems: Vec<Problem>,
 }
 
-/// Which rows are compared with which document, and what to put before their paths.
+/// The document being checked, its layer, and the prefix of its paths in messages.
 #[derive(Clone, Copy)]
 struct Walk<'w> {
     root: &'w Document,
@@ -72,7 +72,7 @@ impl Walk<'_> {
     }
 }
 
-/// `Wrong value` and the like stand behind this.
+/// Patroni's prefix for a failed check.
 fn failed(detail: impl AsRef<str>) -> String {
     format!("didn't pass validation: {}", detail.as_ref())
 }
@@ -112,7 +112,7 @@ impl Validator<'_> {
         }
     }
 
-    /// Told once for the group, at its first row.
+    /// Reports the group once, at its first row.
     fn too_many(&mut self, walk: &Walk<'_>, row: &Row) {
         let group = walk.present_in_group(row);
         if group.first() == Some(&row.key()) {
@@ -199,7 +199,7 @@ impl Validator<'_> {
         probe::data_dir(directory, installed).map_err(failed)
     }
 
-    /// The name of a program after `bin_name`.
+    /// The program's name after `postgresql.bin_name` is applied.
     fn program(&self, name: &str) -> String {
         text(self.document, &format!("postgresql.bin_name.{name}")).unwrap_or_else(|| name.to_owned())
     }
@@ -252,7 +252,7 @@ impl Validator<'_> {
         }
     }
 
-    /// Texts and mappings; neither: both alternatives are named.
+    /// An item must be a string or a mapping. As in Patroni, any other item gets one line for each alternative.
     fn options(&mut self, path: &str, value: &Value) {
         match value {
             Value::Object(_) => {}

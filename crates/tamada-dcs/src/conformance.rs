@@ -1,7 +1,8 @@
-//! What every store must do, as named checks over the port: run against real servers by this crate's tests, and
-//! against the model store by the simulator's, so that the model cannot be kinder than the world.
+//! The conformance suite: the behaviour that every implementation of [`Dcs`] must have.
 //!
-//! A check gets its own scope, so all of them may run at once on one server.
+//! This crate's tests run it against real servers, and the simulator's tests run it against the simulated DCS, so that
+//! the model guarantees no more than a real DCS does. Each check uses its own scope, so all can run concurrently on one
+//! server.
 
 mod keys;
 mod lock;
@@ -15,31 +16,30 @@ use tamada_model::{Cluster, DcsTimeouts, KeyVersion, Lsn, Member, MemberName, St
 
 use crate::{BoxFuture, Dcs, DcsError, Freshness, WriteResult};
 
-/// The world around the stores under test.
+/// The DCS under test, and its clock.
 pub trait Backend: Send + Sync {
-    /// A store object as a new process of this member would have it. Dropping it is the death of that process.
+    /// Opens a client, as a newly started agent would. Dropping the client is equivalent to a crash of that agent.
     fn open(&self, scope: &str, member: &str, ttl: Duration) -> Arc<dyn Dcs>;
-    /// The shortest ttl that the store can keep, in whole seconds.
+    /// The shortest ttl that the DCS supports.
     fn shortest_ttl(&self) -> Duration;
-    /// By how much a store may end a lease late.
+    /// How long after its ttl a lease may still exist.
     fn expiry_delay(&self) -> Duration;
-    /// Lets time pass.
     fn sleep(&self, time: Duration) -> BoxFuture<'_, ()>;
-    /// Time passed since some fixed instant.
+    /// The time since a fixed instant.
     fn now(&self) -> Duration;
-    /// Ends a session from outside, by the name under which members show it.
+    /// Revokes a lease, identified by the `session` of a member.
     fn end_session(&self, session: &str) -> BoxFuture<'_, ()>;
 }
 
-/// Of a member whose lock lasts for so long.
+/// The timeouts for a lock with this ttl.
 pub fn times(ttl: Duration) -> DcsTimeouts {
     DcsTimeouts { ttl, lock_ttl: ttl, retry_timeout: ttl / 3 }
 }
 
-/// How a check ended; the error is what was seen.
+/// The error describes what the check observed.
 pub type CheckResult = Result<(), String>;
 
-/// One promise of the port.
+/// One guarantee of [`Dcs`].
 #[derive(Clone, Copy)]
 pub struct Check {
     pub name: &'static str,
@@ -52,7 +52,7 @@ impl Check {
     }
 }
 
-/// Makes the list of checks from the functions that do them.
+/// Builds the list of checks from their function names.
 macro_rules! checks {
     ($($module:ident: $($name:ident)*;)*) => {
         &[$($(Check { name: stringify!($name), run: |scene| Box::pin($module::$name(scene)) }),*),*]
@@ -103,15 +103,15 @@ pub const CHECKS: &[Check] = checks! {
         an_expired_lock_is_notified;
 };
 
-/// One check's part of the store.
+/// The backend and the scope of one check.
 struct Fixture {
     backend: Arc<dyn Backend>,
     scope: &'static str,
 }
 
-/// Enough for any single operation on a living store, however busy the machine.
+/// Long enough for any single operation on a healthy DCS, even on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// A ttl for checks in which nothing shall expire.
+/// A ttl for checks in which no lease may expire.
 const LONG_TTL: Duration = Duration::from_secs(60);
 
 impl Fixture {
@@ -127,12 +127,12 @@ impl Fixture {
         self.backend.sleep(time).await;
     }
 
-    /// Lets as much time pass as a lease of the shortest ttl that was renewed just now may last.
+    /// Sleeps until a lease with the shortest ttl that was renewed just now has certainly expired.
     async fn wait_for_expiry(&self) {
         self.sleep(self.backend.shortest_ttl() + self.backend.expiry_delay()).await;
     }
 
-    /// Looks until it is so, which needs no more than the end of a lease of the shortest ttl.
+    /// Polls the cluster until the condition holds. Allows enough time for a lease with the shortest ttl to expire.
     async fn wait_until(
         &self,
         what: &str,

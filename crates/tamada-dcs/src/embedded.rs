@@ -1,29 +1,28 @@
-//! The embedded store: keys that the agents' own voters agree on.
+//! The DCS backend for the embedded store (`tamada-raft`).
 //!
-//! From the bottom up: [`ask`] puts one question, whichever voter answers it, [`lease`] keeps the one lease of this
-//! process, [`leader`] and [`writes`] say what the operations mean as transactions, [`watch`] rings the bell.
+//! `request` sends one request with retries, `lease` manages this process's lease, `leader` and `writes` express the
+//! operations as transactions, and `watch` produces change notifications.
 //!
-//! It is etcd's model, and the same operations cost less: one transaction renews the lease, makes sure that the lock is
-//! ours, and writes `status` along. A ttl may have a fraction.
+//! The data model is etcd's, with two differences: one transaction can renew the lease, check the lock and write
+//! `/status`, and a ttl may be fractional.
 //!
-//! # Writes that are carried out late
+//! # Delayed writes
 //!
-//! 1. a asks for the lock. The voter that heard it is cut off, with the request in its log; a gives up.
-//! 2. b takes the lock, leads, writes, and dies.
-//! 3. The voter is back, the request is carried out: the lock is free, so it is a's. And a has none of b's commits.
+//! A write can be applied after its sender has given up. For example, a tries to acquire the lock through a voter that
+//! is then partitioned with the request in its log. b acquires the lock, accepts commits and crashes. The voter
+//! returns, the request is applied, and a holds the lock without b's commits.
 //!
-//! A request cannot be called back. But it can be tied to something that we can end: a lease. Whatever writes the lock
-//! says `KeepAlive(lease)` first, which refuses the whole transaction when the lease is gone. So the lease is a ticket,
-//! and what becomes of each request that nobody answered is:
+//! A request cannot be cancelled, but its lease can be revoked. So every transaction that writes the lock starts with
+//! `KeepAlive(lease)`, which fails the whole transaction if the lease is gone.
 //!
-//! | Request | Carried out late, it … |
+//! | Request | If it is applied late |
 //! |---|---|
-//! | acquire, take, re-create | is refused: the lease that it names is not used again, and ended by our next write (see [`lease`]) or by its ttl |
-//! | take, over another's name | besides, only over the very key that we had seen |
-//! | renew | keeps a lease alive that is alive, and only while the lock is ours under it. It may bring an older `status` back, until the next renewal |
-//! | release | deletes only the reign that it was meant for, named by the revision in which it began |
-//! | compare and swap | is refused, if anybody was faster |
-//! | create `initialize`, write without comparing | happens. Nothing that we could compare would tell late from early |
+//! | acquire, take, re-create | It is refused: its lease is not used again, and is revoked by the next write (see `lease`) or expires. |
+//! | take, from another member | In addition, it overwrites only the revision of the key that was read. |
+//! | renew | It extends a live lease, and only while this member holds the lock under it. It may restore an older `/status` until the next renewal. |
+//! | release | It deletes the key only if that still has the creation revision that was read. |
+//! | compare-and-swap | It is refused if the key has changed. |
+//! | create `/initialize`, unconditional write | It is applied. No comparison could detect the delay. |
 
 mod backend;
 mod leader;

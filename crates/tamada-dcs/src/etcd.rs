@@ -1,8 +1,7 @@
-//! etcd v3 over gRPC (dcs-layout.md 9.2).
+//! The DCS backend for etcd v3, over gRPC.
 //!
-//! From the bottom up: [`rpc`] is one connection, [`client`] finds the node to ask and divides the time, [`lease`] keeps
-//! the one lease of this process, [`leader`] and [`writes`] say what the operations mean as transactions, [`watch`]
-//! rings the bell.
+//! [`rpc`] is one connection, [`client`] chooses the node and retries, `lease` manages this process's lease, `leader`
+//! and `writes` express the operations as transactions, and `watch` produces change notifications.
 
 mod attempts;
 mod backend;

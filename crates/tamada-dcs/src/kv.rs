@@ -1,7 +1,7 @@
-//! Stores that keep the cluster's keys as a tree with revisions and leases: what each must do, and how the port asks.
+//! Implements [`Dcs`] on any key-value backend that has revisions and leases.
 //!
-//! The port speaks of what a member wants (`set_sync`, `cancel_initialization`), a tree of what happens to a key. What
-//! lies between is the same for every tree, and is here: names, values, deadlines, and a line in the log for a failure.
+//! [`Dcs`] has operations such as `set_sync`; a backend has `put` and `delete`. This module holds what is the same for
+//! all backends: key names, serialization, deadlines, and logging of failures.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::clock::Deadline;
 use crate::notify::{ChangeNotifier, ChangeSender};
 use crate::{BoxFuture, Dcs, DcsError, Freshness, Renewal, WriteResult};
 
-/// The `leader` key, under our lease. What each means: see [`Store`].
+/// The operations on the leader lock. [`Dcs`] documents their meaning.
 pub trait LockOps {
     fn acquire(&self, deadline: Deadline) -> impl Future<Output = WriteResult> + Send;
     fn renew(&self, renewal: Renewal, deadline: Deadline) -> impl Future<Output = WriteResult> + Send;
@@ -26,14 +26,14 @@ pub trait LockOps {
     fn release(&self, last: Option<ShutdownPosition>, deadline: Deadline) -> impl Future<Output = WriteResult> + Send;
 }
 
-/// The other keys. Names are relative to the cluster's.
+/// The operations on all other keys. Key names are relative to the cluster's prefix.
 pub trait KeyOps {
     fn read(&self, freshness: Freshness, deadline: Deadline) -> impl Future<Output = Result<Cluster, DcsError>> + Send;
-    /// Our member key, under our lease; skipped when the store has exactly this.
+    /// Writes the member key under the lease, unless it already has this value.
     fn touch(&self, value: String, deadline: Deadline) -> impl Future<Output = WriteResult> + Send;
     fn delete_member(&self, deadline: Deadline) -> impl Future<Output = WriteResult> + Send;
     fn create(&self, key: &'static str, value: String, deadline: Deadline) -> impl Future<Output = WriteResult> + Send;
-    /// Over the value read under `judged`, or unconditionally.
+    /// Writes the key if it has `expected_version`. With `None`, the write is unconditional.
     fn put(
         &self,
         key: &'static str,
@@ -41,7 +41,7 @@ pub trait KeyOps {
         expected_version: Option<KeyVersion>,
         deadline: Deadline,
     ) -> impl Future<Output = WriteResult> + Send;
-    /// If it is as it was read under `judged`.
+    /// Deletes the key if it has `expected_version`.
     fn delete(
         &self,
         key: &'static str,
@@ -52,18 +52,18 @@ pub trait KeyOps {
 }
 
 pub trait WatchOps {
-    /// One watch, from its beginning to its end.
+    /// Runs one watch until it breaks.
     fn watch(&self, sender: &ChangeSender) -> impl Future<Output = ()> + Send;
 }
 
 pub trait KvBackend: LockOps + KeyOps + WatchOps + Send + Sync + 'static {
-    /// As the log calls the store.
+    /// The backend's name in log messages.
     const NAME: &'static str;
 
     fn set_times(&self, times: DcsTimeouts);
 }
 
-/// The port to a tree. Ends its background work when dropped.
+/// A [`Dcs`] on a key-value backend. Dropping it stops the watch.
 pub struct KvDcs<T: KvBackend> {
     backend: Arc<T>,
     notifier: OnceLock<ChangeNotifier>,
@@ -74,7 +74,7 @@ impl<T: KvBackend> KvDcs<T> {
         Self { backend: Arc::new(backend), notifier: OnceLock::new() }
     }
 
-    /// Runs a write and logs a failure under its name (log-lines.md 16).
+    /// Runs a write and logs a failure. `name` is the name of the operation in Patroni.
     fn write<'a>(
         &self,
         name: &'static str,
@@ -91,7 +91,7 @@ impl<T: KvBackend> KvDcs<T> {
         })
     }
 
-    /// Over the value read under `judged`; `None`: if there is none.
+    /// Writes the key if it has `expected_version`. With `None`, the key must be absent.
     async fn compare_and_swap(
         &self,
         key: &'static str,

@@ -1,5 +1,6 @@
-//! One port to the configuration store, and the stores behind it. Knows keys and leases; knows nothing about
-//! PostgreSQL, nor about who should lead.
+//! The [`Dcs`] interface and its backends: etcd v3 and the embedded store.
+//!
+//! This crate handles keys and leases. It knows nothing about PostgreSQL or about which member should be the leader.
 
 pub mod clock;
 #[cfg(feature = "conformance")]
@@ -20,9 +21,11 @@ pub use tamada_net::{dns, resolver};
 
 pub use port::{BoxFuture, Dcs, DcsError, Freshness, Renewal, WriteResult};
 
-/// The store of the configuration, from outside: who runs a voter of the embedded one opens
-/// [`embedded::Embedded`] with the voter's own client. Connects when it is first asked something; fails only for what an
-/// operator must change, such as an unreadable certificate.
+/// Opens a client for the configured DCS. It connects on first use, so this fails only for configuration errors such as
+/// an unreadable certificate.
+///
+/// For the embedded store the client is a remote one. A process that runs a voter opens [`embedded::Embedded`] with
+/// that voter's client instead.
 pub fn open(config: &DcsConfig, scope: DcsScope) -> Result<Arc<dyn Dcs>, DcsError> {
     match config {
         DcsConfig::Etcd3(config) => Ok(Arc::new(etcd::Etcd::open(config, scope)?)),

@@ -1,7 +1,7 @@
-//! What is ours in a store: our part of its keys, our name, and what we wrote there last.
+//! The state that all key-value backends keep for one member: the key prefix, the member's name, and its last writes.
 //!
-//! Shared by the stores whose keys are a tree with revisions and leases. The memory of our writes only spares writing
-//! the same again; every reading and every bell corrects it.
+//! The last writes are cached only to skip writing the same value again. Every read and every watch event corrects the
+//! cache.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -11,7 +11,7 @@ use tamada_wire::keys::{Entry, FAILSAFE, STATUS, member_key, status_json};
 
 use crate::Renewal;
 
-/// The cluster's part of the tree.
+/// The key prefix of one cluster.
 #[derive(Clone, Debug)]
 pub struct Keys {
     /// With trailing slash, so that `zabbix` does not include `zabbix2`.
@@ -31,7 +31,7 @@ impl Keys {
         std::str::from_utf8(key.strip_prefix(self.prefix.as_bytes())?).ok()
     }
 
-    /// All keys: from the prefix up to its successor, `…/` to `…0`.
+    /// The range of all keys with the prefix: from `…/` to `…0`, because `0` follows `/` in ASCII.
     pub fn whole_range(&self) -> (Vec<u8>, Vec<u8>) {
         let start = self.prefix.clone().into_bytes();
         let mut end = start.clone();
@@ -45,25 +45,25 @@ impl Keys {
 pub struct LocalState {
     pub keys: Keys,
     me: MemberName,
-    /// We hold the lock, as far as the last answer about it told. Says whose `status` changes ring the bell, and
-    /// whether a lock of ours under another lease is worth a line.
+    /// Whether this member held the lock at the last reply. The leader is not notified of changes to `/status`, and
+    /// does not warn when its lock is under an earlier lease.
     leading: AtomicBool,
     last_written: Mutex<LastWritten>,
 }
 
-/// What the store has from us, so that it need not be written again.
+/// The values that this member last wrote.
 #[derive(Default)]
 struct LastWritten {
-    /// Our member key as last written. Cleared when anybody shows us something else. Stale: a key that was deleted by
-    /// hand would come back late.
+    /// The member key. Cleared when a read or a watch event shows another value, so that a deleted key is written
+    /// again.
     member: Option<Published>,
-    /// `status` and `failsafe` as we last wrote them in this reign. Cleared when it ends and when a reading shows
-    /// something else. Stale: an old position would stand in the store for as long as ours does not change.
+    /// `/status` and `/failsafe`. Cleared when the lock is acquired or lost and when a read shows another value, so
+    /// that an overwritten key is corrected even while the LSN does not advance.
     status: Option<String>,
     failsafe: Option<String>,
 }
 
-/// Our member key, as we wrote it.
+/// The member key as it was last written.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Published {
     pub lease: i64,
@@ -71,7 +71,7 @@ pub struct Published {
     pub version: KeyVersion,
 }
 
-/// What a renewal has to write besides the lock.
+/// The changed keys that a renewal writes together with the lock.
 #[derive(Default, Debug)]
 pub struct PendingWrites {
     status: Option<String>,
@@ -83,7 +83,7 @@ impl PendingWrites {
         self.status.is_none() && self.failsafe.is_none()
     }
 
-    /// Keys relative to the cluster's, and their values.
+    /// The keys, relative to the cluster's prefix, and their values.
     pub fn values(&self) -> impl Iterator<Item = (&'static str, String)> {
         let status = self.status.clone().map(|value| (STATUS, value));
         let failsafe = self.failsafe.clone().map(|value| (FAILSAFE, value));
@@ -117,7 +117,7 @@ impl LocalState {
         self.leading.load(Ordering::Relaxed)
     }
 
-    /// What an answer told about the lock.
+    /// Records whether this member holds the lock.
     pub fn set_leading(&self, is_leader: bool) {
         let was_leader = self.leading.swap(is_leader, Ordering::Relaxed);
         if was_leader != is_leader {
@@ -127,19 +127,19 @@ impl LocalState {
         }
     }
 
-    /// Our member key, if the store has exactly this value under this lease.
+    /// The version of the member key, if it was last written with this value and lease.
     pub fn published(&self, lease: i64, value: &str) -> Option<KeyVersion> {
         let last_written = self.last_written();
         let same = last_written.member.as_ref().filter(|member| member.lease == lease && member.value == value)?;
         Some(same.version.clone())
     }
 
-    /// `None`: we do not know any more what the store has.
+    /// `None` makes the next touch write the key again.
     pub fn set_published(&self, member: Option<Published>) {
         self.last_written().member = member;
     }
 
-    /// The parts of the renewal that the store does not have yet.
+    /// The parts of the renewal that differ from what was last written.
     pub fn pending_writes(&self, renewal: &Renewal) -> PendingWrites {
         let last_written = self.last_written();
         let status = renewal.status.as_ref().map(status_json);
@@ -160,7 +160,7 @@ impl LocalState {
         }
     }
 
-    /// Somebody may have deleted or overwritten what we wrote: this is what the store has.
+    /// Forgets each cached value that differs from the `entries` of a read, because another client has changed the key.
     pub fn forget_overwritten(&self, entries: &[Entry<'_>]) {
         let find = |key: &str| entries.iter().find(|entry| entry.key == key);
         let has = |key, value: &String| find(key).is_some_and(|entry| entry.value == value.as_bytes());

@@ -1,7 +1,7 @@
-//! The bell: rings when a key changed that may concern a member, and whenever the watch had to begin anew.
+//! Change notifications: wake the agent when a relevant key changes, and whenever the watch is restarted.
 //!
-//! It carries no data, so nothing can be lost with it: whoever hears it reads. The rejected idea: following revisions
-//! into a cache, and a cache can be wrong.
+//! A notification carries no data; the receiver reads the cluster again. A missed watch event therefore cannot leave
+//! stale state behind, as it could with a cache that is built from the events.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::kv::KvBackend;
 use crate::local_state::LocalState;
 
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
-/// A store that is away costs one attempt in this time.
+/// While the DCS is unreachable, the watch is retried at about this interval.
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 
 pub struct ChangeNotifier {
@@ -24,7 +24,7 @@ pub struct ChangeNotifier {
 }
 
 impl ChangeNotifier {
-    /// Watches from now on, until the bell is dropped.
+    /// Starts a task that watches the cluster's keys until the notifier is dropped.
     pub fn start<T: KvBackend>(tree: Arc<T>) -> Self {
         let (sender, receiver) = watch::channel(0);
         let watcher = tokio::spawn(watch_forever(tree, ChangeSender(sender))).abort_handle();
@@ -47,14 +47,14 @@ async fn watch_forever<T: KvBackend>(tree: Arc<T>, sender: ChangeSender) {
     loop {
         let started = mono();
         tree.watch(&sender).await;
-        // One that lasted may begin anew at once; one that breaks again and again may not.
+        // Back off only if the watch keeps failing soon after it starts.
         pause = if mono().since(started) > LONGEST_PAUSE { FIRST_PAUSE } else { (pause * 2).min(LONGEST_PAUSE) };
         let jitter = pause.mul_f64(fastrand::f64() / 4.0);
         tokio::time::sleep(pause + jitter).await;
     }
 }
 
-/// What happened to a key.
+/// The kind of change to a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum KeyEvent {
     Created,
@@ -69,7 +69,7 @@ impl ChangeSender {
         self.0.send_modify(|count| *count = count.wrapping_add(1));
     }
 
-    /// Rings once if any of these concerns us.
+    /// Sends one notification if any of the events is relevant to this member.
     pub fn handle_events<'k>(&self, local: &LocalState, events: impl IntoIterator<Item = (&'k [u8], KeyEvent)>) {
         let mut is_relevant_change = false;
         for (key, event) in events {
@@ -86,13 +86,13 @@ fn is_relevant(local: &LocalState, key: &[u8], event: KeyEvent) -> bool {
     match local.keys.relative(key) {
         Some(LEADER | CONFIG | FAILOVER | SYNC | INITIALIZE) => true,
         Some(STATUS) => !local.is_leading(),
-        // Coming or going; what a member tells about itself in between is read at the next pass.
+        // Only a member that joins or leaves wakes the agent. Updates of a member key are read in the next HA cycle.
         Some(key) => key.starts_with(MEMBERS) && event != KeyEvent::Changed,
         None => false,
     }
 }
 
-/// Our member key was deleted, by hand or by the end of its lease: it must be written again.
+/// If this member's key was deleted, by an operator or by lease expiry, the next touch must write it again.
 fn forget_deleted_member_key(local: &LocalState, key: &[u8], event: KeyEvent) {
     if event == KeyEvent::Deleted && key == local.member_key() {
         local.set_published(None);

@@ -1,7 +1,8 @@
-//! The port: what the agent and its tools may ask of any configuration store (dcs-layout.md 8).
+//! The operations that the agent and `tamadactl` perform on any DCS.
 //!
-//! Each operation is one attempt with a deadline of its own; who asks decides about asking again. Losing is an answer
-//! ([`Written::Beaten`]), and so is "it may have happened" ([`Written::Unclear`]): only what is neither is an error.
+//! Each operation has its own timeout, and the caller decides whether to repeat it. A failed precondition
+//! ([`WriteResult::Conflict`]) and an unknown outcome ([`WriteResult::Indeterminate`]) are results of their own,
+//! distinct from an error.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -14,70 +15,71 @@ use tamada_model::{
 
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// How a write ended.
+/// The outcome of a write.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum WriteResult {
-    /// It is in the store under this stamp.
+    /// The write was applied, and the key has this version.
     Done(KeyVersion),
-    /// The store refused it: the precondition does not hold. Final.
+    /// The precondition did not hold, so nothing was written.
     Conflict,
-    /// Sent, but no clear answer came: it may or may not be in the store.
+    /// The request was sent, but its outcome is unknown: it may have been applied, or may still be.
     Indeterminate(String),
-    /// Certainly not done: the store could not be reached, or refused for a reason that says nothing about the key.
+    /// The write was not applied: the DCS was unreachable, or refused it for a reason other than the precondition.
     Failed(DcsError),
 }
 
-/// Why the store could not be used; sorted by what the caller does about it.
+/// Why the DCS could not be used, by what the caller does about it.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DcsError {
-    /// Nobody answered within the deadline, or only nodes that must not be believed. Try again.
+    /// No node responded within the timeout, or all responses were stale. A retry may succeed.
     #[error("{0}")]
     Unreachable(String),
-    /// The store answered and will not serve us: credentials, permissions, unsupported version. An operator must act.
+    /// The DCS refuses the request (credentials, permissions, unsupported version). An operator must fix the cause.
     #[error("{0}")]
     Refused(String),
 }
 
-/// Which conditions a reading must meet.
+/// The consistency of a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Freshness {
-    /// Ordered after every write acknowledged before we asked.
+    /// Reflects every write that was acknowledged before the read started.
     Linearizable,
-    /// May lag, never older than what this store object has already returned.
+    /// May lag, but is never older than what this client has already returned.
     Monotonic,
 }
 
-/// What the leader writes along when it renews its lock (ha-loop.md 9.5). `None` parts are left as they are.
+/// What the leader writes when it renews its lock. A key whose field is `None` is left unchanged.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Renewal {
     pub status: Option<Status>,
     pub failsafe: Option<Document>,
 }
 
-/// One cluster's keys in one store, as one member (or an operator's tool) sees them. Every call takes the time it may
-/// use in total, however many endpoints have to be tried.
+/// One member's, or `tamadactl`'s, access to one cluster's keys in the DCS. The timeout of a call covers all its
+/// attempts on all endpoints.
 pub trait Dcs: Send + Sync {
     fn read(&self, freshness: Freshness, timeout: Duration) -> BoxFuture<'_, Result<Cluster, DcsError>>;
 
-    /// Creates `leader` with our name if it does not exist, under our lease. Ours already, under this lease: done. Our
-    /// name under another lease (a namesake, or we before a restart): beaten; renewing takes that over.
+    /// Creates `/leader` with this member's name, under its lease. Also `Done` if the key already has this name and
+    /// lease. The same name under another lease (a duplicate name, or this member before a restart) is a `Conflict`; a
+    /// renewal takes such a key over.
     fn acquire_leader(&self, timeout: Duration) -> BoxFuture<'_, WriteResult>;
-    /// Renews our lease and makes sure `leader` is ours under it; re-creates it if it vanished, never overwrites another
-    /// holder. Then `status` and `failsafe`, if given and different from what was last written; their failure does not
-    /// change the answer.
+    /// Renews the lease and ensures that this member holds `/leader` under it. Re-creates a missing key, but never
+    /// overwrites another member's. Also writes `/status` and `/failsafe` if they have changed; a failure of those
+    /// writes does not change the result.
     fn renew_leader(&self, renewal: Renewal, timeout: Duration) -> BoxFuture<'_, WriteResult>;
-    /// Writes `leader` unconditionally: the end of a bootstrap (ha-loop.md 7.9).
+    /// Writes `/leader` unconditionally, at the end of a bootstrap.
     fn take_leader(&self, timeout: Duration) -> BoxFuture<'_, WriteResult>;
-    /// Writes `last` to `status` (keeping slots), then deletes `leader` if it is ours.
+    /// Writes `last` to `/status`, keeping the slots, and deletes `/leader` if this member holds it.
     fn release_leader(&self, last: Option<ShutdownPosition>, timeout: Duration) -> BoxFuture<'_, WriteResult>;
 
-    /// Our member key, under our lease. Skipped when the store already has exactly this under a living lease.
+    /// Writes the member key under the lease. The write is skipped if the key has this value and the lease is alive.
     fn touch_member(&self, record: &Member, timeout: Duration) -> BoxFuture<'_, WriteResult>;
     fn delete_member(&self, timeout: Duration) -> BoxFuture<'_, WriteResult>;
 
-    /// Creates `initialize` with an empty value if absent.
+    /// Creates `/initialize` with an empty value, if it is absent.
     fn begin_bootstrap(&self, timeout: Duration) -> BoxFuture<'_, WriteResult>;
-    /// The system identifier, over the value read under `judged`; `None`: if there is none.
+    /// Writes the system identifier if the key has `expected_version`. With `None`, the key must be absent.
     fn set_initialize(
         &self,
         id: SystemId,
@@ -86,7 +88,7 @@ pub trait Dcs: Send + Sync {
     ) -> BoxFuture<'_, WriteResult>;
     fn delete_initialize(&self, expected_version: &KeyVersion, timeout: Duration) -> BoxFuture<'_, WriteResult>;
 
-    /// Over the value read under `judged`; `None`: unconditionally.
+    /// Writes `/config` if it has `expected_version`. With `None`, the write is unconditional.
     fn set_config(
         &self,
         config: &Document,
@@ -100,8 +102,8 @@ pub trait Dcs: Send + Sync {
         expected_version: Option<&KeyVersion>,
         timeout: Duration,
     ) -> BoxFuture<'_, WriteResult>;
-    /// Over the value read under `judged`; `None`: if there is none. Never unconditionally: a first one that was held up
-    /// somewhere would say of a later leader's commits that nobody else needs them.
+    /// Writes `/sync` if it has `expected_version`. With `None`, the key must be absent. The write is never
+    /// unconditional: a delayed one could erase the synchronous standbys of a later leader.
     fn set_sync(
         &self,
         sync: &SyncState,
@@ -112,15 +114,18 @@ pub trait Dcs: Send + Sync {
     fn set_history(&self, history: &[HistoryEntry], timeout: Duration) -> BoxFuture<'_, WriteResult>;
     fn set_status(&self, status: &Status, timeout: Duration) -> BoxFuture<'_, WriteResult>;
 
-    /// Deletes the whole tree of this cluster (`tamadactl remove`).
+    /// Deletes all keys of this cluster (`tamadactl remove`).
     fn delete_cluster(&self, timeout: Duration) -> BoxFuture<'_, WriteResult>;
 
-    /// A bell that rings when something changed that may concern a member (dcs-layout.md 8.2: `leader`, `config`,
-    /// `failover`, `sync`, `initialize`, members coming or going; and `status` for those who do not lead), or when the
-    /// watch had to begin anew. It carries no data: whoever hears it reads. The first call begins the watch, and must be
-    /// made within the runtime; the watch ends with the store.
+    /// Notifies when `/leader`, `/config`, `/failover`, `/sync` or `/initialize` changes, when a member key is created
+    /// or deleted, when `/status` changes (except on the leader), and when the watch is restarted. The notification
+    /// carries no data; the receiver reads the cluster.
+    ///
+    /// The first call starts the watch and must be made inside a Tokio runtime. The watch ends when the client is
+    /// dropped.
     fn changed(&self) -> tokio::sync::watch::Receiver<u64>;
 
-    /// New time-outs after a change of the dynamic configuration; a new ttl means a new lease at the next renewal.
+    /// Applies new timeouts from the dynamic configuration. After a change of the ttl, the next renewal takes a new
+    /// lease.
     fn set_times(&self, times: DcsTimeouts);
 }

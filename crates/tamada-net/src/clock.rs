@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// When a call must be over.
+/// The instant by which an operation must finish.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Deadline(Instant);
 
@@ -21,7 +21,7 @@ impl Deadline {
         self.left().is_zero()
     }
 
-    /// The answer, unless the deadline passes first.
+    /// Awaits the future; `None` if the deadline passes first.
     pub async fn limit<T>(self, future: impl Future<Output = T>) -> Option<T> {
         tokio::time::timeout_at(self.0, future).await.ok()
     }

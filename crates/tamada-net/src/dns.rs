@@ -1,7 +1,7 @@
-//! SRV records, asked of the system's name servers.
+//! A minimal DNS client for SRV records.
 //!
-//! The system's resolver cannot be asked for them, and the full resolvers bring sixty crates along for what is one
-//! question over UDP, repeated over TCP if the answer is too long.
+//! `getaddrinfo` cannot query SRV records, and a full resolver library would add about sixty crates for one UDP query
+//! that is repeated over TCP if the response is truncated.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -14,20 +14,20 @@ use tokio::net::{TcpStream, UdpSocket};
 use crate::clock::Deadline;
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";
-/// resolv.conf(5) knows no more than three.
+/// The limit in resolv.conf(5).
 const MAX_SERVERS: usize = 3;
 const ROUNDS: usize = 2;
 const QUERY_TIMEOUT: Duration = Duration::from_millis(1000);
 const MAX_DATAGRAM: usize = 4096;
 
-/// Where to ask.
+/// The name servers to query.
 #[derive(Clone, Debug)]
 pub enum Dns {
     System,
     Servers(Vec<SocketAddr>),
 }
 
-/// A host that offers a service.
+/// The host and port of an SRV record.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SrvTarget {
     pub host: String,
@@ -35,7 +35,7 @@ pub struct SrvTarget {
 }
 
 impl Dns {
-    /// The offers under this name, the preferred first; none if there is no such name.
+    /// The targets of the name's SRV records, by priority and weight. Empty if the name does not exist.
     pub async fn srv(&self, name: &str, limit: Deadline) -> Result<Vec<SrvTarget>, String> {
         let question = build_query(name).map_err(|e| format!("{name}: {e}"))?;
         let servers = self.servers().await?;
@@ -93,7 +93,7 @@ async fn query_udp(server: SocketAddr, question: &[u8]) -> std::io::Result<Vec<u
     let mut answer = vec![0; MAX_DATAGRAM];
     loop {
         let length = socket.recv(&mut answer).await?;
-        // The first two bytes are the number of the question; what is not an answer to ours is ignored.
+        // The first two bytes are the query ID. Datagrams with another ID are ignored.
         if answer[..length].starts_with(&question[..2]) {
             answer.truncate(length);
             return Ok(answer);
@@ -111,7 +111,7 @@ async fn query_tcp(server: SocketAddr, question: &[u8]) -> std::io::Result<Vec<u
     Ok(answer)
 }
 
-/// `None`: it did not fit into a datagram.
+/// `None` if the response is truncated.
 fn parse_response(answer: &[u8]) -> Result<Option<Vec<SrvTarget>>, String> {
     let packet = Packet::parse(answer).map_err(|e| format!("not a DNS answer: {e}"))?;
     if packet.has_flags(PacketFlag::TRUNCATION) {

@@ -1,6 +1,6 @@
-//! Words for errors.
+//! Formats an error together with its causes.
 
-/// An error with its causes, in one line, each told once.
+/// The error and its sources on one line, without repeated text.
 pub fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();

@@ -1,7 +1,10 @@
 //! A small HTTP(S) client: one request, one connection, one deadline.
 //!
-//! Requests are rare and memory is scarce, so there is no pool. A request ends with a response of any status, or with
-//! an error that says whether the server may have acted on it.
+//! A request ends with a response of any status, or with an error that says whether the server may have acted on it.
+//!
+//! This uses hyper's connection API and not hyper-util's pooling client. With that client, a timeout drops the request
+//! without showing whether it was sent, and OpenSSL would need a connector that is longer than `connect` here. Requests
+//! are rare, so a pool would only cost memory.
 
 mod url;
 

@@ -1,7 +1,7 @@
-//! Addresses of host names, looked up without ever hanging on the resolver.
+//! Resolves host names with a cache, so that a slow DNS server never blocks a connection.
 //!
-//! The system's resolver blocks a thread for as long as it likes. So one look-up per name is under way at most, its
-//! result is kept, and while DNS is silent the addresses we know serve on.
+//! The system's resolver blocks a thread without a timeout. So at most one lookup per name is in flight, and the cached
+//! addresses are used while it hangs or fails.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -25,12 +25,12 @@ struct CacheEntry {
     /// `None`: the name must be resolved again.
     expires: Option<Deadline>,
     last_error: Option<String>,
-    /// Closed when the look-up under way has ended.
+    /// Closed when the lookup in flight has finished.
     in_flight: Option<watch::Receiver<()>>,
 }
 
 impl Resolver {
-    /// Connects to the first address of the host that answers; each has a share of the time.
+    /// Tries the host's addresses in turn, each with an equal share of the remaining time.
     pub async fn connect(&self, host: &str, port: u16, limit: Deadline) -> Result<TcpStream, String> {
         let addresses = self.addresses(host, limit).await?;
         let mut last_error = format!("host {host} has no address");
@@ -59,7 +59,7 @@ impl Resolver {
             }
             entry.in_flight.get_or_insert_with(|| self.look_up(host)).clone()
         };
-        // Half of the time, so that the other half is left for the addresses we know.
+        // Wait for half of the time only, so that the rest is left for connecting to the cached addresses.
         let half = Deadline::after(limit.left() / 2);
         let ended = half.limit(in_flight.changed()).await.is_some();
         let mut names = self.lock();
@@ -96,7 +96,7 @@ impl Resolver {
         }
     }
 
-    /// None of its addresses answered: they may have changed.
+    /// Forces a new lookup. Called when no address accepted a connection, because the addresses may have changed.
     fn invalidate(&self, host: &str) {
         if let Some(entry) = self.lock().get_mut(host) {
             entry.expires = None;

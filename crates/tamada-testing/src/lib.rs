@@ -1,4 +1,4 @@
-//! What the tests of several crates need, where the obvious way fails now and then.
+//! Test helpers that several crates share: certificates, and race-free ports and scripts.
 
 mod pki;
 mod ports;

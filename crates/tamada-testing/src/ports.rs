@@ -1,12 +1,11 @@
-//! Ports that are nobody else's until the test has ended.
+//! Reserves TCP ports for a test until its process exits.
 //!
-//! 1. A test binds port 0, reads which port the system gave it, closes the socket, and starts a server there.
-//! 2. Meanwhile the system gives the same port to another test, or to the near end of some connection.
-//! 3. The server cannot start; or it is stopped for a moment, and cannot come back.
+//! Binding port 0 and closing the socket is not enough: before the test's server binds the port, or while it is
+//! restarted, the kernel can give the port to another test or to an outgoing connection.
 //!
-//! So our ports lie outside the range from which the system gives, and whoever has one holds a name on which all tests
-//! of this machine agree. The name is that of an abstract socket: it needs neither a file nor rights, it ends with its
-//! process however that ends, and it is seen exactly where the port is, in the same network namespace.
+//! So the ports are taken from outside the ephemeral range, and each is reserved by binding an abstract Unix socket
+//! that is named after it. Such a socket needs no file and no privileges, is released however the process exits, and
+//! belongs to the same network namespace as the port.
 
 use std::net::{Ipv4Addr, TcpListener};
 use std::ops::RangeInclusive;
@@ -14,17 +13,17 @@ use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::{Mutex, PoisonError};
 
-/// A port on which nobody listens and which no other test gets before this process ends.
+/// Returns an unused port that no other test gets before this process exits.
 pub fn free_port() -> u16 {
     let ports = candidates(&ephemeral_range());
-    // Tests that run side by side begin to look at different places.
+    // Concurrent tests start their search at different offsets.
     let first = std::process::id() as usize * 16 % ports.len();
     let found = ports[first..].iter().chain(&ports[..first]).find(|port| reserve(**port));
     *found.expect("thousands of ports are not all in use")
 }
 
-/// Where services without privileges may listen, unless the system gives these ports away by itself. Where it gives all
-/// of them, at least no two tests get the same.
+/// The ports from 10000 up that are outside the ephemeral range. If that leaves too few, the range is included; tests
+/// still do not collide with each other.
 fn candidates(ephemeral: &RangeInclusive<u16>) -> Vec<u16> {
     let unprivileged = 10_000..=u16::MAX;
     let outside: Vec<u16> = unprivileged.clone().filter(|port| !ephemeral.contains(port)).collect();
@@ -34,14 +33,14 @@ fn candidates(ephemeral: &RangeInclusive<u16>) -> Vec<u16> {
 fn ephemeral_range() -> RangeInclusive<u16> {
     let text = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap_or_default();
     let mut bounds = text.split_whitespace().map_while(|bound| bound.parse().ok());
-    // As the kernel has it where nobody changed it.
+    // The kernel's default range.
     bounds.next().unwrap_or(32_768)..=bounds.next().unwrap_or(60_999)
 }
 
 fn reserve(port: u16) -> bool {
     static HELD: Mutex<Vec<UnixDatagram>> = Mutex::new(Vec::new());
     let Some(name) = hold(port) else { return false };
-    // Somebody may listen there who has never heard of us.
+    // A process that is not a test may be listening on the port.
     let is_free = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).is_ok();
     if is_free {
         HELD.lock().unwrap_or_else(PoisonError::into_inner).push(name);

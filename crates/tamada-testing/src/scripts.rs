@@ -1,11 +1,8 @@
-//! Scripts that can be executed at once.
+//! Writes scripts that can be executed at once, without "text file busy".
 //!
-//! 1. A test writes a script; for a moment it has the file open.
-//! 2. Another thread of the same program starts a process, which has a copy of every open file until it becomes what it
-//!    was started for.
-//! 3. The script is executed while the copy is still there: "text file busy", because somebody could write to it.
-//!
-//! So the script is written by a process of its own, whose files nobody inherits.
+//! If another thread forks while the script is open for writing, the child holds the descriptor until it calls exec,
+//! and executing the script fails meanwhile. So a separate process writes the script, and the test process never has it
+//! open.
 
 use std::io::Write as _;
 use std::path::Path;

@@ -1,7 +1,7 @@
-//! No dead cases: a text case that no test reads proves nothing, and nobody would notice.
+//! Checks that a test reads every text case of the core.
 //!
-//! A case is read if some Rust file of the core names it, or lists the whole folder (`read_dir` beside the word
-//! `cases`).
+//! A case counts as read if a Rust file of the core names it, or lists the whole directory (the file contains both
+//! `read_dir` and `cases`).
 
 use super::Violation;
 use super::tree::Tree;
@@ -20,7 +20,7 @@ pub fn check(tree: &Tree) -> Vec<Violation> {
         .collect()
 }
 
-/// As `cases/x.txt`, or as `"x.txt"`.
+/// Whether the text contains `cases/x.txt` or `"x.txt"`.
 fn names(text: &str, file: &str) -> bool {
     text.contains(&format!("cases/{file}")) || text.contains(&format!("\"{file}\""))
 }

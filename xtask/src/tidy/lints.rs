@@ -1,5 +1,5 @@
-//! The clippy files. Clippy reads only the nearest one, so the core's repeats the root's list and adds its own; and an
-//! entry without a reason would leave whoever trips over it guessing.
+//! Checks the `clippy.toml` files. Clippy reads only the nearest one, so the core's must repeat every entry of the
+//! root's. Every entry must have a reason, which clippy shows in its error.
 
 use super::Violation;
 use super::tree::Tree;

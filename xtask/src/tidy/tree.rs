@@ -1,4 +1,4 @@
-//! The files that the checks look at, read once.
+//! The files of the checkout, read once for all checks.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -7,11 +7,11 @@ use std::path::Path;
 
 use super::source::Source;
 
-/// Path from the root, with `/`, to text.
+/// The content of each file, by its path from the repository's root.
 pub struct Tree(BTreeMap<String, String>);
 
 const FOLDERS: [&str; 5] = ["crates", "xtask", "docs", "scripts", "fixtures"];
-/// A test's certificate or dump is nobody's business here.
+/// Other files, such as certificates and dumps, are not read.
 const KINDS: [&str; 5] = ["rs", "toml", "md", "txt", "sh"];
 
 impl Tree {
@@ -42,7 +42,7 @@ impl Tree {
         self.0.get(path).map(String::as_str)
     }
 
-    /// Whether there is a file of this path, or a folder that contains one.
+    /// Whether the path is a file, or a directory that contains one.
     pub fn has(&self, path: &str) -> bool {
         let folder = format!("{}/", path.trim_end_matches('/'));
         self.0.contains_key(path) || self.0.keys().any(|file| file.starts_with(&folder))

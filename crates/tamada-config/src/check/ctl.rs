@@ -1,4 +1,4 @@
-//! What the operator's tool needs: the store, the way to talk to members, and nothing else (ctl.md 1).
+//! The settings of `tamadactl`: how to reach the DCS and the members' REST API.
 
 use std::time::Duration;
 
@@ -14,10 +14,10 @@ use crate::timing;
 use super::restapi::basic_auth;
 use super::{dcs, required};
 
-/// The part of the configuration that the tool uses.
+/// The part of the configuration that `tamadactl` uses.
 #[derive(Clone, PartialEq, Debug)]
 pub struct CtlSettings {
-    /// The cluster that is meant when none is named.
+    /// The default cluster, for commands that name none.
     pub scope: Option<String>,
     pub namespace: String,
     pub dcs: DcsConfig,
@@ -28,7 +28,7 @@ pub struct CtlSettings {
 }
 
 impl CtlSettings {
-    /// What the store must know to look at one cluster.
+    /// The key prefix and timeouts for one cluster in the DCS.
     pub fn dcs_scope(&self, cluster: &str) -> DcsScope {
         DcsScope {
             base: dcs::base(&self.namespace, cluster),
@@ -38,8 +38,8 @@ impl CtlSettings {
     }
 }
 
-/// Checks only what the tool needs; `dcs_url` replaces the store of the configuration, and its namespace if the URL
-/// has one.
+/// Checks only the keys that `tamadactl` uses. `dcs_url` replaces the configured DCS, and also the namespace if the URL
+/// has a path.
 pub fn check_for_ctl(local: &LocalConfig, dcs_url: Option<&str>) -> Result<CtlSettings, Vec<ValidationError>> {
     let mut document = local.document().clone();
     crate::legacy::rewrite(&mut document);
@@ -73,7 +73,7 @@ fn is_used_by_ctl(path: &str) -> bool {
         || ["ctl.", "restapi.authentication.", "etcd3", "raft"].iter().any(|section| path.starts_with(section))
 }
 
-/// The `ctl` section; what it does not say comes from `restapi` (configuration.md 3.2).
+/// The `ctl` section. Credentials and the CA file default to those of `restapi`.
 pub fn ctl(document: &Document) -> CtlConfig {
     CtlConfig {
         authentication: basic_auth(document, "ctl").or_else(|| basic_auth(document, "restapi")),
@@ -87,11 +87,11 @@ pub fn ctl(document: &Document) -> CtlConfig {
     }
 }
 
-/// Stores that a URL can name, with their ports, in the order in which a port alone names one.
+/// The URL schemes and their default ports. A URL without a scheme gets the first scheme whose port matches.
 const SCHEMES: [(&str, u16); 5] =
     [("zookeeper", 2181), ("exhibitor", 8181), ("consul", 8500), ("etcd", 2379), ("etcd3", 2379)];
 
-/// `[scheme://][host][:port][/namespace]` as a piece of configuration (ctl.md 1.1).
+/// Converts `[scheme://][host][:port][/namespace]` into the equivalent configuration keys.
 pub fn dcs_from_url(url: &str) -> Result<Document, String> {
     let (scheme, rest) = match url.split_once("//") {
         Some((scheme, rest)) => (scheme.trim_end_matches(':').to_lowercase(), rest),

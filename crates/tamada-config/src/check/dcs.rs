@@ -1,4 +1,4 @@
-//! Which store is meant, and what every store must know (configuration.md 3.3).
+//! Selects the DCS, and builds the cluster's key prefix.
 
 use tamada_model::{DcsConfig, DcsScope, Document, MemberName, Settings};
 
@@ -7,7 +7,7 @@ use crate::rows::chosen_dcs;
 
 use super::{etcd3, raft};
 
-/// The first section that is present; `required` has refused those that are not built.
+/// The first DCS section that is present. `required` has already refused an unsupported one.
 pub fn dcs_config(effective: &Document) -> DcsConfig {
     match chosen_dcs(effective) {
         Some("raft") => DcsConfig::Raft(raft::raft(effective)),
@@ -15,7 +15,7 @@ pub fn dcs_config(effective: &Document) -> DcsConfig {
     }
 }
 
-/// What works, but is hardly meant.
+/// Warnings about settings that work but are probably mistakes.
 pub fn warnings(dcs: &DcsConfig, effective: &Document) -> Vec<String> {
     match dcs {
         DcsConfig::Etcd3(_) => Vec::new(),
@@ -35,7 +35,7 @@ pub fn namespace(document: &Document) -> String {
     text(document, "namespace").unwrap_or_else(|| "service".to_owned())
 }
 
-/// `/service/batman`: slashes are collapsed, none at the end.
+/// The key prefix, such as `/service/batman`, without repeated or trailing slashes.
 pub fn base(namespace: &str, scope: &str) -> String {
     let parts = [namespace, scope].into_iter().flat_map(|part| part.split('/')).filter(|part| !part.is_empty());
     parts.fold(String::new(), |path, part| path + "/" + part)

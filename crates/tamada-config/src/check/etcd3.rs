@@ -1,4 +1,4 @@
-//! The `etcd3` section (configuration.md 3.3).
+//! The `etcd3` section.
 
 use serde_json::Value;
 use tamada_model::document::scalar_text;
@@ -34,7 +34,8 @@ pub fn etcd3(effective: &Document) -> Etcd3Config {
     }
 }
 
-/// Where etcd is: `proxy`, else `url`, else `hosts`, else `host`; the SRV domain beside any but the first.
+/// The endpoints come from the first of `proxy`, `url`, `hosts` and `host` that is set. `srv` is used as well, unless
+/// `proxy` is set.
 pub fn endpoints(effective: &Document) -> Result<EtcdEndpoints, String> {
     if let Some(protocol) = text(effective, "etcd3.protocol")
         && !["http", "https"].contains(&protocol.to_lowercase().as_str())
@@ -73,7 +74,7 @@ struct Url {
     password: Option<Secret>,
 }
 
-/// `proxy`, or `url`.
+/// The parsed value of `proxy`, or else of `url`.
 fn url(effective: &Document) -> Option<Url> {
     Url::parse(&["etcd3.proxy", "etcd3.url"].iter().find_map(|key| text(effective, key))?)
 }
@@ -99,7 +100,7 @@ impl Url {
     }
 }
 
-/// `%40` → `@`
+/// Percent-decoding: `%40` becomes `@`.
 fn unescape(text: &str) -> String {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();

@@ -1,4 +1,4 @@
-//! The `log` section (configuration.md 2.2).
+//! The `log` section.
 
 use serde_json::Value;
 use tamada_model::document::scalar_text;
@@ -28,7 +28,7 @@ pub fn log(effective: &Document, warnings: &mut Vec<String>) -> LogConfig {
     }
 }
 
-/// The configured number if it fits its type, else what is used unset.
+/// The configured number if it fits into `N`, else the default.
 fn integer_or<N: TryFrom<i64>>(effective: &Document, path: &str, default: N) -> N {
     integer(effective, path, None).and_then(|number| N::try_from(number).ok()).unwrap_or(default)
 }
@@ -57,7 +57,7 @@ fn loggers(effective: &Document, warnings: &mut Vec<String>) -> std::collections
         .collect()
 }
 
-/// The pattern of a plain line, and the fields of a JSON one.
+/// Returns the format of a plain log line and the fields of a JSON log line.
 fn format(
     effective: &Document,
     json: bool,
@@ -77,7 +77,7 @@ fn format(
     }
 }
 
-/// `name`, or `{name: shown}`.
+/// An item is `name`, or `{name: name_in_output}`.
 fn field(item: &Value) -> Option<(String, String)> {
     match item {
         Value::Object(renamed) => renamed.iter().next().map(|(name, shown)| (name.clone(), scalar_text(shown))),

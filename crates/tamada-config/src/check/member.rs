@@ -1,4 +1,4 @@
-//! Who this member is and under which addresses it is known.
+//! This member's name, tags and published addresses.
 
 use tamada_model::document::scalar_text;
 use tamada_model::{Document, Me, MemberName, PostgresConfig, RestApiConfig, Tags};
@@ -55,7 +55,7 @@ pub fn name_warnings(name: &MemberName) -> Vec<String> {
     warnings
 }
 
-/// Tags that contradict each other (log-lines.md 15).
+/// Patroni's warnings about tags that contradict each other.
 pub fn tag_conflicts(local_member: &Me) -> Vec<String> {
     let line = |(flag, set, priority, number): (&str, bool, &str, i64)| {
         let set = local_member.tags.0.get(flag).map_or_else(|| set.to_string(), scalar_text);

@@ -1,8 +1,8 @@
-//! From what was told to what is used: checked settings, or every complaint at once.
+//! Turns the local and dynamic configuration into typed settings, or into a list of all errors.
 //!
-//! First each row looks at its value, then the rules that span several values, and only if nobody complains are the
-//! settings built; building never fails. What is wrong in the files stops a start. What is wrong in the dynamic
-//! configuration never does: an invalid value is skipped with a warning.
+//! Each value is first checked against its row, then against the rules that span several values. The settings are built
+//! only if there is no error, so building never fails. An error in the local configuration prevents a start. An invalid
+//! value in the dynamic configuration never does: it is skipped with a warning.
 
 mod authentication;
 mod ctl;
@@ -36,7 +36,7 @@ pub use required::RESERVED_NAME;
 pub use slots::permanent as permanent_slots;
 pub use voter::{VoterSettings, check_for_voter};
 
-/// Everything a member needs to know, in types.
+/// A member's complete, validated configuration.
 #[derive(Clone, PartialEq, Debug)]
 pub struct CheckedConfig {
     pub me: Me,
@@ -48,7 +48,7 @@ pub struct CheckedConfig {
     pub dcs: DcsConfig,
     pub dcs_scope: DcsScope,
     pub watchdog: WatchdogConfig,
-    /// What was corrected or passed over: lines for the log, as warnings.
+    /// Values that were adjusted or ignored, as lines for the log.
     pub warnings: Vec<String>,
     /// The first dynamic configuration of a new cluster: `bootstrap.dcs` as written.
     pub bootstrap_dcs: Document,
@@ -56,8 +56,8 @@ pub struct CheckedConfig {
     pub start_values: StartValues,
 }
 
-/// Checks the local configuration together with the dynamic one. Without a dynamic configuration `bootstrap.dcs`
-/// takes its place (configuration.md 1.7).
+/// Checks the local configuration together with the dynamic one. `bootstrap.dcs` is used when there is no dynamic
+/// configuration yet.
 pub fn check(local: &LocalConfig, dynamic: Option<&Document>) -> Result<CheckedConfig, Vec<ValidationError>> {
     check_with(local, dynamic, None)
 }

@@ -1,4 +1,4 @@
-//! How this member's PostgreSQL is run: the `postgresql` and `bootstrap` sections (configuration.md 2.3, 3.4–3.7).
+//! The `postgresql` and `bootstrap` sections.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -37,7 +37,7 @@ pub fn postgres(
             data_dir.display()
         ));
     }
-    // Whoever copies a member of a standby cluster does it in the way of that (postgres.md 13.1).
+    // In a standby cluster, `standby_cluster.create_replica_methods` applies to every member.
     let of_standby_cluster = settings.standby_cluster.as_ref().and_then(|remote| remote.create_replica_methods.clone());
     let create_replica_methods = of_standby_cluster
         .or_else(|| texts(effective, "postgresql.create_replica_methods"))
@@ -89,7 +89,7 @@ pub fn postgres(
     }
 }
 
-/// The host under which we reach our own PostgreSQL (postgres.md 2.1).
+/// The host name that the agent uses to connect to its own PostgreSQL.
 fn local_host(listen_addresses: &str) -> String {
     let mut hosts = listen_addresses.split(',').map(str::trim);
     let is_local = |host: &str| ["*", "localhost", "0.0.0.0", "127.0.0.1"].contains(&host.to_lowercase().as_str());
@@ -107,7 +107,7 @@ fn by_role<T>(of: impl Fn(&str) -> Option<T>) -> BTreeMap<String, T> {
     ROLES.iter().filter_map(|role| Some(((*role).to_owned(), of(role)?))).collect()
 }
 
-/// Overlays by role, without the parameters that all members must share in every role.
+/// The `parameters_<role>` sections, without the parameters that must be equal on all members.
 fn role_parameters(effective: &Document, warnings: &mut Vec<String>) -> BTreeMap<String, Document> {
     let mut overlays = by_role(|role| section(effective, &format!("postgresql.parameters_{role}")).cloned());
     for (role, parameters) in &mut overlays {
@@ -122,13 +122,13 @@ fn role_parameters(effective: &Document, warnings: &mut Vec<String>) -> BTreeMap
     overlays
 }
 
-/// A mapping of name to non-empty text.
+/// The entries of a mapping whose value is not empty.
 fn commands(effective: &Document, path: &str) -> BTreeMap<String, String> {
     let all = section(effective, path).into_iter().flatten();
     all.filter(|(_, value)| truthy(value)).map(|(name, value)| (name.clone(), scalar_text(value))).collect()
 }
 
-/// The settings of all custom methods that may be used.
+/// The sections of the custom replica methods among `names`.
 fn methods(effective: &Document, names: &[String]) -> BTreeMap<String, Document> {
     let custom = names.iter().filter(|method| *method != "basebackup");
     let settings_of =

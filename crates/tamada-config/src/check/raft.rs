@@ -1,8 +1,8 @@
-//! The `raft` section: the embedded store (configuration.md 3.3).
+//! The `raft` section, which configures the embedded store.
 //!
-//! The addresses only say where to begin: which voters there are is known to the store itself, and changed with
-//! `tamadactl store`. Each is brought into one form here, so that `DB1:2222` in one file and `db1:2222` in another are
-//! one voter.
+//! The addresses are only used for the first contact. The list of voters is kept in the embedded store itself and is
+//! changed with `tamadactl store`. Addresses are normalized, so that `DB1:2222` in one file and `db1:2222` in another
+//! name the same voter.
 
 use std::path::PathBuf;
 
@@ -14,7 +14,7 @@ use crate::address::{authority, hosts_and_port};
 use crate::directory::absolute;
 use crate::path::{at, file, secret, split_names, text};
 
-/// Addresses at which one can listen, but which nobody can call.
+/// Hosts that are valid for listening but not for connecting.
 const WILDCARD_HOSTS: [&str; 4] = ["", "*", "0.0.0.0", "::"];
 
 pub fn raft(effective: &Document) -> RaftConfig {
@@ -35,7 +35,7 @@ pub fn raft(effective: &Document) -> RaftConfig {
     }
 }
 
-/// What cannot be worked with: the path, and what to do.
+/// The errors in the section, each as a path and a message.
 pub fn problems(effective: &Document) -> Vec<(&'static str, String)> {
     let raft = raft(effective);
     let mut problems = Vec::new();
@@ -65,7 +65,7 @@ pub fn problems(effective: &Document) -> Vec<(&'static str, String)> {
     problems
 }
 
-/// What can be worked with, but is hardly meant.
+/// Warnings about settings that work but are probably mistakes.
 pub fn warnings(raft: &RaftConfig, effective: &Document) -> Vec<String> {
     let voters = raft.voters().len();
     let rules = [
@@ -96,7 +96,7 @@ pub fn warnings(raft: &RaftConfig, effective: &Document) -> Vec<String> {
     rules.into_iter().filter(|(applies, _)| *applies).map(|(_, warning)| warning).collect()
 }
 
-/// The others, each once; ourselves among them does no harm.
+/// The other voters' addresses, without duplicates and without `self_addr`.
 fn partners(effective: &Document) -> Vec<String> {
     let listed = match at(effective, "raft.partner_addrs") {
         Some(Value::Array(items)) => items.iter().map(scalar_text).collect(),
@@ -122,7 +122,7 @@ fn normalize_address(text: &str) -> Option<String> {
     Some(authority(&host.to_lowercase(), port))
 }
 
-/// No host is the same as `*`: all addresses of this one.
+/// An empty host means `*`: all interfaces.
 fn listen_address(effective: &Document, path: &str) -> Option<String> {
     let (host, port) = hosts_and_port(text(effective, path)?.trim(), None)?;
     Some(authority(if host.is_empty() { "*" } else { &host }, port))

@@ -1,4 +1,4 @@
-//! What a start cannot do without, and rules that span several values.
+//! Required keys, and rules that span several values.
 
 use tamada_model::Document;
 
@@ -10,15 +10,15 @@ use crate::rows::{self, SUPPORTED_DCS, chosen_dcs};
 
 use super::{etcd3, raft};
 
-/// The name that stands in `synchronous_standby_names` for "nobody yet".
+/// The placeholder in `synchronous_standby_names` while strict mode has no synchronous standby.
 pub const RESERVED_NAME: &str = "__patroni_strict_sync_replica_placeholder__";
 
-/// Values of the local configuration that cannot be worked with.
+/// An error for each invalid value in the local configuration.
 pub fn invalid_local_values(local: &LocalConfig) -> Vec<ValidationError> {
     invalid_values(local, local.document(), |_| true)
 }
 
-/// Of those that are looked at.
+/// An error for each invalid value whose path passes the filter.
 pub fn invalid_values(
     local: &LocalConfig,
     document: &Document,
@@ -32,7 +32,7 @@ pub fn invalid_values(
     .collect()
 }
 
-/// What is missing or does not go together.
+/// Errors for missing keys and for values that conflict.
 pub fn missing_or_conflicting(local: &LocalConfig, effective: &Document) -> Vec<ValidationError> {
     if local.document().is_empty() {
         return vec![empty(local)];
@@ -75,7 +75,7 @@ pub fn error_at(local: &LocalConfig, path: &str, problem: String) -> ValidationE
     ValidationError { path: path.to_owned(), location: local.location(path), problem }
 }
 
-/// User name and password come together.
+/// An `authentication` section must have both `username` and `password`.
 pub fn incomplete_credentials(local: &LocalConfig, effective: &Document) -> Vec<ValidationError> {
     let is_incomplete = |path: &&&str| {
         at(effective, path).is_some()
@@ -95,7 +95,7 @@ fn name_is_reserved(local: &LocalConfig, effective: &Document) -> Option<Validat
     reserved.then(|| error_at(local, "name", format!("Node 'name' can't be set to '{RESERVED_NAME}'")))
 }
 
-/// Which store is meant, whether we have it, and whether it says where it is.
+/// Checks that a DCS is configured, is supported, and has an address.
 pub fn dcs_errors(local: &LocalConfig, effective: &Document) -> Vec<ValidationError> {
     let problems = match chosen_dcs(effective) {
         None => return vec![no_dcs(local)],

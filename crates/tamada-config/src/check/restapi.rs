@@ -1,4 +1,4 @@
-//! The `restapi` section (configuration.md 3.1).
+//! The `restapi` section.
 
 use serde_json::Value;
 use tamada_model::document::{scalar_text, truthy};
@@ -37,7 +37,7 @@ pub fn restapi(effective: &Document) -> RestApiConfig {
 }
 
 /// The credentials of the section `restapi` or `ctl`: `authentication`, else the older `auth: user:password`.
-/// [`problems`] and `required::pairs` have refused incomplete ones.
+/// Incomplete credentials have been refused by [`problems`] and `required::incomplete_credentials`.
 pub fn basic_auth(effective: &Document, section: &str) -> Option<BasicAuth> {
     if let Some(username) = at(effective, &format!("{section}.authentication.username")).map(scalar_text) {
         let password = secret(effective, &format!("{section}.authentication.password")).unwrap_or_default();
@@ -67,7 +67,8 @@ pub fn problems(local: &LocalConfig, effective: &Document) -> Vec<ValidationErro
     ["restapi", "ctl"].into_iter().filter_map(problem).collect()
 }
 
-/// Settings of `restapi` and `ctl` that have no effect as they are combined, or that keep members apart.
+/// Warnings about `restapi` and `ctl` settings that have no effect in this combination, or that prevent members from
+/// reaching each other.
 pub fn warnings(effective: &Document) -> Vec<String> {
     let is_set = |path: &str| at(effective, path).is_some_and(truthy);
     let verifies = verify_client(effective) != VerifyClient::None;

@@ -1,4 +1,4 @@
-//! The settings that decisions depend on: mostly the dynamic configuration (configuration.md 4).
+//! The settings that the HA cycle's decisions depend on. Most come from the dynamic configuration.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::timing::Timing;
 
 use super::{slots, watchdog};
 
-/// `dynamic` is readable; what is missing has the default.
+/// `dynamic` must hold valid values only. Missing keys get their defaults.
 pub fn settings(dynamic: &Document, effective: &Document, timing: Timing, warnings: &mut Vec<String>) -> Settings {
     let default = Settings::default();
     let standby_cluster = standby_cluster(dynamic);
@@ -97,11 +97,11 @@ fn node_count(dynamic: &Document, strict: bool) -> u32 {
     count.clamp(i64::from(strict), i64::from(u32::MAX)) as u32
 }
 
-/// Active when it says where the other cluster is (configuration.md 4.2).
+/// The cluster is a standby cluster only if the section has `host`, `port` or `restore_command`.
 fn standby_cluster(dynamic: &Document) -> Option<RemoteMember> {
     let remote = section(dynamic, "standby_cluster")?;
     let port = remote.get("port").filter(|value| truthy(value)).and_then(port);
-    // A port alone is one of this host.
+    // A port without a host means localhost.
     let host = text(remote, "host").or_else(|| port.map(|_| "localhost".to_owned()));
     let restore_command = text(remote, "restore_command");
     if host.is_none() && restore_command.is_none() {

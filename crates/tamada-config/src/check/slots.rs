@@ -1,4 +1,4 @@
-//! Permanent and ignored replication slots (configuration.md 4.2, postgres.md 15.5, 15.7).
+//! Permanent and ignored replication slots.
 
 use std::collections::BTreeMap;
 
@@ -8,13 +8,13 @@ use tamada_model::{Document, PermanentSlot};
 
 use crate::path::text;
 
-/// The first non-empty of three names.
+/// The section has three names; the first one that is not empty is used.
 fn configured(dynamic: &Document) -> Option<&Document> {
     let names = ["permanent_replication_slots", "permanent_slots", "slots"];
     names.iter().find_map(|key| dynamic.get(*key).filter(|value| truthy(value)))?.as_object()
 }
 
-/// Entries that no slot could be made from are named in the adjustments.
+/// Invalid entries are skipped with a warning.
 pub fn permanent(dynamic: &Document, warnings: &mut Vec<String>) -> BTreeMap<String, PermanentSlot> {
     let Some(slots) = configured(dynamic) else { return BTreeMap::new() };
     let mut permanent = BTreeMap::new();
@@ -34,7 +34,8 @@ fn is_slot_name(name: &str) -> bool {
     (1..=63).contains(&name.len()) && name.bytes().all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'_'))
 }
 
-/// Logical when it says so or names database and plugin; physical when it says so or says nothing.
+/// A slot is logical if it has `database` and `plugin` and no other `type`. It is physical with `type: physical` or
+/// without a type. `None` if the entry is invalid.
 fn slot(value: &Value) -> Option<PermanentSlot> {
     let physical = |cluster_type| PermanentSlot::Physical { cluster_type };
     let settings = match value {
@@ -50,8 +51,8 @@ fn slot(value: &Value) -> Option<PermanentSlot> {
     }
 }
 
-/// Matchers of slots to leave alone. Among them those that somebody wanted to have and misspelled: whoever mistypes a
-/// plugin must not lose the place of its consumer.
+/// The patterns of `ignore_slots`, plus the name of each invalid entry in `slots`. Otherwise a typo in `plugin` would
+/// drop the slot and lose its consumer's position.
 pub fn ignored(dynamic: &Document) -> Vec<Document> {
     let matchers = dynamic.get("ignore_slots").and_then(Value::as_array).into_iter().flatten();
     let misspelled = configured(dynamic).into_iter().flatten().filter(|(_, value)| slot(value).is_none());

@@ -1,5 +1,5 @@
-//! What a voter without PostgreSQL needs: the `raft` section, the log, and nothing else. A member's whole file does as
-//! well.
+//! The settings of `tamada voter`: only the `raft` and `log` sections. Other sections are ignored, so a member's
+//! complete file works too.
 
 use serde_json::Value;
 use tamada_model::{LogConfig, RaftConfig, RaftVoter};
@@ -13,10 +13,10 @@ use super::{log, raft, required};
 #[derive(Clone, PartialEq, Debug)]
 pub struct VoterSettings {
     pub raft: RaftConfig,
-    /// `raft.voter`, which is certainly there.
+    /// The same as `raft.voter`, which is known to be set.
     pub voter: RaftVoter,
     pub log: LogConfig,
-    /// What was corrected or passed over: lines for the log, as warnings.
+    /// Values that were adjusted or ignored, as lines for the log.
     pub warnings: Vec<String>,
 }
 

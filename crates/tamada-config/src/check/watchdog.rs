@@ -1,4 +1,4 @@
-//! The `watchdog` section (configuration.md 2.5), and `guard`, its neighbour.
+//! The `watchdog` and `guard` sections.
 
 use tamada_model::document::scalar_text;
 use tamada_model::{Document, GuardMode, WatchdogConfig, WatchdogDriver, WatchdogMode};
@@ -21,7 +21,7 @@ pub fn watchdog(effective: &Document) -> WatchdogConfig {
     }
 }
 
-/// The guard has the same words, below `guard`.
+/// `guard.mode` takes the same values as `watchdog.mode`.
 pub fn guard_mode(effective: &Document) -> GuardMode {
     match mode(effective, "guard.mode") {
         Some(WatchdogMode::Off) => GuardMode::Off,

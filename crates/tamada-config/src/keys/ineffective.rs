@@ -1,4 +1,4 @@
-//! Keys that are spelt correctly and in the right place, but do not do what they say.
+//! Finds keys that are spelt correctly and are in the right section, but do not have the expected effect.
 
 use serde_json::Value;
 use tamada_model::Document;

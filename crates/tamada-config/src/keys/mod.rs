@@ -145,7 +145,7 @@ impl Search<'_> {
         match (row.kind, value) {
             (_, Value::Null) => {}
             _ if !self.belongs_here(row) => self.report(path, wrong_layer(row)),
-            // Generated files spell out defaults, and a default asks for nothing.
+            // Generated files spell out the defaults, which must not cause warnings.
             _ if row.takes_effect == TakesEffect::Never && scalar_text(value) == row.default => {}
             _ if row.takes_effect == TakesEffect::Never => self.report(path, "has no effect in Tamada, ignored"),
             _ if is_unsupported => self.report(path, "is not supported, ignored"),

@@ -1,4 +1,4 @@
-//! Sections of configuration stores (configuration.md 3.3).
+//! The parameters of the DCS sections.
 
 use super::{Kind, Range, Row, local};
 
@@ -115,7 +115,7 @@ pub(super) const ROWS: &[Row] = &[
     local("zookeeper", Kind::Section, "ZooKeeper. Not built yet.").one_of("store").restart(),
 ];
 
-/// A setting of the original's store that ours has no use for.
+/// A timeout of Patroni's Raft library. The embedded store does not use it.
 const fn ignored(path: &'static str, variable: &'static str) -> Row {
     let seconds = Kind::Real { min: 0.0, above: true };
     local(path, seconds, "Accepted and ignored: it paced the original's store, and ours paces itself.")

@@ -1,6 +1,6 @@
-//! The dynamic configuration: the same for all members, kept in the store (configuration.md 4).
+//! The parameters of the dynamic configuration, which is stored in the DCS and shared by all members.
 //!
-//! Paths are those of the document in the store. Files hold them below `bootstrap.dcs`.
+//! The paths are those in `/config`. In a configuration file they are under `bootstrap.dcs`.
 
 use super::{Kind, Range, Row, dynamic};
 use crate::timing::Timer;

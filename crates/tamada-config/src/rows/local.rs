@@ -1,4 +1,4 @@
-//! Parameters of one member, apart from the store and PostgreSQL (configuration.md 2, 3.1, 3.2).
+//! The local parameters, except for the DCS and `postgresql` sections.
 
 use super::{Case, Kind, Range, Row, local};
 

@@ -1,8 +1,8 @@
-//! Every parameter is one row: where it stands in the files, which variable sets it, what it may hold, what it is
-//! when nobody says, when a change takes effect, and one line of help.
+//! The table of configuration parameters. Each row has a path, an environment variable, a type, a default, when a
+//! change takes effect, and a help text.
 //!
-//! The environment mapping, the check at start, `--validate-config` and the reference page all come from these rows
-//! (style.md 29), so a parameter that is added here is known everywhere, and one that is not here is nowhere.
+//! The environment mapping, the validation at startup, `--validate-config` and `docs/reference/configuration.md` are
+//! all derived from these rows.
 
 mod dcs;
 mod dynamic;
@@ -32,57 +32,57 @@ pub struct Row {
 /// Which configuration may hold the parameter.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Layer {
-    /// The files and variables of one member.
+    /// One member's files and environment variables.
     Local,
-    /// The document in the store, the same for all members; in files only below `bootstrap.dcs`.
+    /// `/config` in the DCS. In a file, these keys are valid only under `bootstrap.dcs`.
     Dynamic,
     /// Both; the local value wins.
     Both,
 }
 
-/// What a parameter may hold. `check` accepts what can be made sense of; `--validate-config` is stricter and wants the
-/// type that the documentation names.
+/// A parameter's type. `check` accepts any value whose meaning is clear; `--validate-config` requires the documented
+/// YAML type.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Kind {
     /// A mapping whose keys have rows of their own.
     Section,
     Text,
-    /// Text that is never printed.
+    /// A string that is never printed.
     Secret,
-    /// Text, number or boolean, taken as text.
+    /// A string, number or boolean, used as a string.
     Scalar,
     Bool,
-    /// A boolean that no validator looks at.
+    /// A boolean whose type `--validate-config` does not check.
     Truthy,
     Integer(Range),
-    /// A real number not below this; or, if `above`, greater.
+    /// A real number that is at least `min`, or greater than `min` if `above` is set.
     Real {
         min: f64,
         above: bool,
     },
-    /// Seconds, with fractions, not below what the store in use can keep.
+    /// Seconds, possibly fractional. The minimum depends on the DCS.
     Seconds(Timer),
     Choice(&'static [&'static str], Case),
-    /// A list of texts.
+    /// A list of strings.
     Texts,
-    /// A list of names, or one text with commas or blanks between them.
+    /// A list of names, or one string with commas or spaces between them.
     Names,
-    /// Options of an external command: a list of texts and one-entry mappings, or a mapping.
+    /// Options of an external command: a list of strings and one-entry mappings, or a mapping.
     Options,
     Map,
     /// A list of mappings.
     Maps,
-    /// `host:port` that we listen on; with `many`, several hosts before the port, which may be left out.
+    /// A `host:port` to listen on. With `many`, several hosts may precede the port, and the port is optional.
     Listen {
         many: bool,
     },
-    /// `host:port` that others connect to; the port of PostgreSQL may be left out.
+    /// A `host:port` that other members connect to. `port` is the default port, if there is one.
     ConnectAddress {
         port: Option<u16>,
     },
-    /// `host:port` that we connect to.
+    /// A `host:port` that this member connects to.
     Peer,
-    /// Several of them: a list, or text with commas. Without a port of its own each has this one; `None`: each needs one.
+    /// A list of `host:port`, or one string with commas. `port` is the default port, if there is one.
     Peers {
         port: Option<u16>,
     },
@@ -93,7 +93,7 @@ pub enum Kind {
     WatchdogMode,
     SynchronousMode,
     FailsafeMode,
-    /// A tag that is read by truthiness, and one that is a priority; any value is accepted.
+    /// Tags accept any value: a boolean tag counts by truthiness, and an invalid priority counts as 1.
     TagBool,
     TagPriority,
     Anything,
@@ -111,9 +111,9 @@ impl Kind {
 pub struct Range {
     pub min: i64,
     pub max: i64,
-    /// The unit that a number without one has; `None`: units are not understood.
+    /// The unit of a number without a suffix. `None` if suffixes are not accepted.
     pub unit: Option<&'static str>,
-    /// The value must be a YAML integer, not text that reads as one.
+    /// `--validate-config` requires a YAML integer, not a string of digits.
     pub typed: bool,
     pub multiple_of: i64,
 }
@@ -153,9 +153,9 @@ pub enum Case {
 pub enum Env {
     None,
     Own(&'static str),
-    /// Read only when another variable has made the section (`PATRONI_ETCD3_USERNAME`).
+    /// Read only if another variable has created the section (`PATRONI_ETCD3_USERNAME`).
     IfSection(&'static str),
-    /// One of the suffixes that are understood for any section: `PATRONI_<SECTION>_<SUFFIX>`.
+    /// Read by the generic rule for `PATRONI_<SECTION>_<SUFFIX>`.
     Generic(&'static str),
 }
 
@@ -168,14 +168,14 @@ impl Env {
     }
 }
 
-/// Whether the validator misses the parameter when its section is there.
+/// Whether `--validate-config` expects the parameter when its section is present.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Requirement {
     Optional,
     Required,
-    /// At least one of the group.
+    /// At least one parameter of the named group must be set.
     OneOf(&'static str),
-    /// Not together with the other of the group.
+    /// At most one parameter of the named group may be set.
     AtMostOneOf(&'static str),
 }
 
@@ -184,11 +184,11 @@ pub enum Requirement {
 pub enum TakesEffect {
     /// At the next reload (local) or at once (dynamic).
     Reload,
-    /// When the agent starts again.
+    /// When the agent is restarted.
     Restart,
-    /// When PostgreSQL starts again.
+    /// When PostgreSQL is restarted.
     PostgresRestart,
-    /// Only while a new cluster is made.
+    /// Only when a new cluster is bootstrapped.
     Bootstrap,
     /// Patroni has the parameter and Tamada has no use for it; setting it gets a warning.
     Never,
@@ -206,7 +206,7 @@ impl fmt::Display for TakesEffect {
     }
 }
 
-/// A row to be refined; begins optional, without variable, applied on reload.
+/// A row that is optional, has no variable and takes effect on reload. The methods of [`Row`] change that.
 const fn row(layer: Layer, path: &'static str, kind: Kind, help: &'static str) -> Row {
     Row {
         path,
@@ -287,7 +287,7 @@ impl Row {
         self.path.rsplit_once('.').map_or("", |(section, _)| section)
     }
 
-    /// The path names one place, without a part that the user chooses.
+    /// Whether the path has no user-chosen part such as `<method>`.
     pub fn is_literal(&self) -> bool {
         !self.path.contains('<')
     }
@@ -316,14 +316,13 @@ pub fn all() -> impl Iterator<Item = &'static Row> {
         .flatten()
 }
 
-/// Sections that name a configuration store, in the order in which the first present one is chosen
-/// (configuration.md 3.3).
+/// The DCS sections. The first one that is present in the configuration is used.
 pub const DCS_SECTIONS: [&str; 7] = ["consul", "etcd", "etcd3", "exhibitor", "kubernetes", "raft", "zookeeper"];
 
-/// The store that a configuration chooses.
+/// The DCS that a configuration selects.
 pub fn chosen_dcs(document: &Document) -> Option<&'static str> {
     DCS_SECTIONS.into_iter().find(|dcs| document.contains_key(*dcs))
 }
 
-/// Those that are built.
+/// The DCS sections that Tamada implements.
 pub const SUPPORTED_DCS: [&str; 2] = ["etcd3", "raft"];

@@ -1,4 +1,4 @@
-//! The `postgresql` section (configuration.md 3.4–3.7).
+//! The parameters of the `postgresql` section.
 
 use super::{Kind, Range, Row, both, local};
 

@@ -1,16 +1,16 @@
-//! From a value to text, byte for byte as PyYAML's `safe_dump` writes it.
+//! Writes YAML byte for byte as PyYAML's `safe_dump` does.
 //!
-//! People compare what `show-config` prints with what they keep in version control, and `edit-config` shows the
-//! difference of two such texts: a single quote more would be a changed line. So the layout follows the original's
-//! emitter: block style, keys sorted, lists not indented below their key, quotes only where the text would read as
-//! something else, long text folded at spaces beyond the width.
+//! Operators compare the output of `show-config` with files in version control, and `edit-config` prints a diff, so one
+//! extra quote would show up as a changed line. The layout is therefore PyYAML's: block style, sorted keys, lists not
+//! indented under their key, quotes only where a plain scalar would have another type, and long scalars folded at
+//! spaces beyond the width.
 
 use serde_json::{Map, Value};
 use tamada_model::document::number_text;
 
 use super::scalar::{self, ScalarType};
 
-/// How to lay a value out.
+/// The layout of the output.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DumpOptions {
     /// Lines are folded at the first space beyond this column.
@@ -74,12 +74,12 @@ fn is_scalar(value: &Value) -> bool {
     }
 }
 
-/// Where a value stands.
+/// The position of a value in the document.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Context {
     Root,
     ListItem,
-    /// A value beside its key.
+    /// The value of a mapping entry.
     MapValue,
     /// A key on one line with its value.
     Key,
@@ -93,7 +93,7 @@ struct Emitter {
     column: usize,
     /// The last thing written was white space (or nothing).
     blank: bool,
-    /// Only indentation and list dashes stand on this line so far.
+    /// The current line has only indentation and list dashes so far.
     fresh: bool,
     indents: Vec<usize>,
     flow_level: usize,
@@ -220,7 +220,7 @@ impl Emitter {
         self.indents.last().copied().unwrap_or(0)
     }
 
-    /// Goes to a new line, unless we stand at its indentation already.
+    /// Starts a new line, unless the output is already at the indentation of an empty line.
     fn indent_line(&mut self) {
         let indent = self.indent();
         if !self.fresh || self.column > indent || (self.column == indent && !self.blank) {
@@ -254,7 +254,7 @@ impl Emitter {
         self.fresh = false;
     }
 
-    /// `-`: what follows may begin on the same line.
+    /// Writes `-`. The item may start on the same line.
     fn list_dash(&mut self) {
         self.explicit_mark("-");
     }
@@ -329,8 +329,8 @@ impl Emitter {
         self.indent_line();
     }
 
-    /// Folds with a backslash, at spaces and beside escapes. `unwritten` is where the characters that are still to be
-    /// written begin; right after an escape that is one beyond the present one.
+    /// Folds long lines with a backslash, at spaces and next to escapes. `unwritten` is the index of the first
+    /// character that is not written yet.
     fn double_quoted(&mut self, text: &str, on_one_line: bool) {
         self.mark("\"", Gap::Before);
         let chars: Vec<char> = text.chars().collect();
@@ -375,7 +375,7 @@ fn is_simple_key(key: &str) -> bool {
     !key.is_empty() && !key.chars().any(is_break) && key.chars().count() < LONGEST_KEY
 }
 
-/// A float needs a point to read back as one: `1.0e+16`.
+/// A YAML 1.1 float needs a decimal point: `1.0e+16`.
 fn number_of_yaml(number: &serde_json::Number) -> String {
     let text = number_text(number);
     match text.split_once('e') {
@@ -392,7 +392,7 @@ fn is_white(c: char) -> bool {
     matches!(c, '\0' | ' ' | '\t' | '\r') || is_break(c)
 }
 
-/// Runs of blanks, of line ends, and of everything else.
+/// Splits the text into runs of spaces, runs of line breaks, and runs of other characters.
 fn pieces(text: &str) -> Vec<&str> {
     let class = |c: char| if c == ' ' { 1 } else { u8::from(is_break(c)) * 2 };
     let mut pieces = Vec::new();
@@ -438,7 +438,7 @@ fn escape(c: char) -> Option<String> {
     Some(format!("\\{short}"))
 }
 
-/// In which styles a text can be written.
+/// The scalar styles that can represent a string.
 struct AllowedStyles {
     block_plain: bool,
     flow_plain: bool,
@@ -477,7 +477,7 @@ fn is_printable(c: char) -> bool {
         | '\u{10000}'..='\u{10fffe}')
 }
 
-/// Whether the text holds a mark that means something in block style, and in flow style.
+/// Whether the text contains an indicator character of block style, and one of flow style.
 fn indicators(text: &str, chars: &[char]) -> (bool, bool) {
     let mut block = text.starts_with("---") || text.starts_with("...");
     let mut flow = block;

@@ -1,6 +1,6 @@
-//! From text to a value, remembering on which line each part was written.
+//! Parses YAML into a value, and records the line of each key.
 //!
-//! No error quotes the input: any part of it may be a password.
+//! No error quotes the input, because any part of it may be a password.
 
 use std::collections::{BTreeMap, HashMap};
 use std::rc::Rc;
@@ -78,7 +78,8 @@ fn refuse_nul(text: &str) -> Result<(), YamlError> {
     Err(at.error("found a NUL byte: the file is damaged, or is UTF-16 without a byte order mark"))
 }
 
-/// libyaml decides what a text means. What it refuses is tried as YAML 1.2, which earlier releases of Tamada read.
+/// Parses with libyaml (YAML 1.1). After a syntax error the text is tried as YAML 1.2, which earlier releases of Tamada
+/// read.
 fn compose(text: &str, usage: &mut Usage) -> Result<Option<Rc<Node>>, YamlError> {
     let before = *usage;
     let error = match compose_yaml_1_1(text, usage) {

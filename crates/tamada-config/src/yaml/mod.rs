@@ -1,8 +1,8 @@
-//! YAML 1.1 as PyYAML's safe loader and dumper speak it.
+//! YAML 1.1, compatible with PyYAML's safe loader and dumper.
 //!
-//! Configuration files rely on that dialect: `on` is true, `0644` is an octal number, `<<` merges, the last of two
-//! equal keys wins. The parser libraries find the structure and leave the meaning of scalars to us. What JSON cannot
-//! hold (dates, endless floats, binary) becomes its text.
+//! Patroni's configuration files rely on that version: `on` is true, `0644` is an octal number, `<<` merges, and the
+//! last of two equal keys wins. The parser libraries only find the structure; this module resolves the scalars. Values
+//! that JSON cannot hold (dates, infinite floats, binary) become strings.
 
 mod dump;
 mod encoding;

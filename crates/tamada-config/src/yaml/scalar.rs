@@ -1,11 +1,11 @@
-//! What a plain scalar means in YAML 1.1.
+//! The type and value of a plain scalar in YAML 1.1.
 //!
-//! The loader asks to build the value; the dumper asks to know when text must be quoted so as not to become something
-//! else. Both must give the same answer, hence one table.
+//! The loader uses this to build values, and the dumper to decide whether a string needs quotes. They share the code
+//! because they must agree.
 
 use serde_json::{Number, Value};
 
-/// What a plain scalar reads as.
+/// The type of a plain scalar.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ScalarType {
     Null,
@@ -15,7 +15,7 @@ pub enum ScalarType {
     Timestamp,
     /// `<<`
     Merge,
-    /// `=`, the default value of a mapping: nobody uses it, but text must not look like it.
+    /// `=`, YAML 1.1's "value" key. It is read as a string, but the dumper must quote it.
     Default,
     Text,
 }
@@ -133,7 +133,7 @@ fn integer(text: &str) -> Option<Value> {
         }
         _ => match digits.parse() {
             Ok(number) => Some(number),
-            // More digits than any setting has: the text says as much as the number would.
+            // Too large for any setting, so it is kept as a string.
             Err(_) => return Some(Value::String(clean)),
         },
     }?;
@@ -153,7 +153,7 @@ fn float(text: &str) -> Option<Value> {
     Some(Number::from_f64(number).map_or_else(|| Value::String(number.to_string().to_lowercase()), Value::Number))
 }
 
-/// A date or an instant, kept as the original prints it.
+/// A date or a timestamp, printed as Python prints it.
 struct Timestamp<'a> {
     date: [u32; 3],
     time: Option<[u32; 3]>,

@@ -1,4 +1,4 @@
-//! The configuration of the availability bench: addresses on loopback, a short ttl.
+//! The configuration of the availability benchmark: loopback addresses and a short ttl.
 
 use std::time::Duration;
 

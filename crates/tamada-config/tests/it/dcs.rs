@@ -1,4 +1,4 @@
-//! Where the store is (configuration.md 3.3), and what the operator's tool takes from the same files (ctl.md 1).
+//! The `etcd3` section, the key prefix, and the settings of `tamadactl`.
 
 use tamada_config::{ValidationError, check_for_ctl};
 use tamada_model::{DcsConfig, Etcd3Config};

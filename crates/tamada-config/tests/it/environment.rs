@@ -1,11 +1,11 @@
-//! Variables and what they become (configuration.md 7).
+//! The mapping from environment variables to keys.
 
 use serde_json::{Value, json};
 use tamada_config::{load, rows};
 
 use crate::fixture::{TempDir, variables};
 
-/// The document that the variables alone make.
+/// The document and the warnings that these variables produce without a file.
 fn document_from(pairs: &[(&str, &str)]) -> (Value, Vec<String>) {
     let local = load(None, variables(pairs)).expect("variables only");
     (Value::Object(local.document().clone()), local.warnings().to_vec())

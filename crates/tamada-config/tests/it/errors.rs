@@ -1,4 +1,4 @@
-//! What a start refuses, and how it says so.
+//! Configurations that prevent a start, and their error messages.
 
 use tamada_config::{Environment, check, format_errors, load};
 

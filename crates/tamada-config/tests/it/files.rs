@@ -1,4 +1,4 @@
-//! Finding and folding files.
+//! Finding and merging configuration files.
 
 use tamada_config::{Environment, Source, load};
 

@@ -1,4 +1,4 @@
-//! A configuration in a temporary directory.
+//! Helpers that write a configuration to a temporary directory, load it and check it.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -7,7 +7,7 @@ use serde_json::Value;
 use tamada_config::{CheckedConfig, Environment, LocalConfig, ValidationError, check, format_errors, load};
 use tamada_model::Document;
 
-/// A directory that goes away with the test.
+/// A directory that is removed on drop.
 pub struct TempDir(PathBuf);
 
 impl TempDir {
@@ -36,7 +36,7 @@ impl TempDir {
         load(Some(&path), Environment::default()).expect("valid YAML")
     }
 
-    /// The text with the temporary directory as `…`, so that tests can compare it.
+    /// Removes the temporary directory from the paths in the text.
     pub fn strip_path(&self, text: &str) -> String {
         text.replace(&format!("{}/", self.0.display()), "")
     }
@@ -52,7 +52,7 @@ pub fn variables(pairs: &[(&str, &str)]) -> Environment {
     Environment::new(pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())))
 }
 
-/// The least that a member needs; tests add sections below.
+/// The required keys, except for `postgresql`.
 pub const MINIMAL: &str = "\
 name: a
 scope: batman
@@ -60,7 +60,7 @@ etcd3: {hosts: 'e1:2379,e2:2379'}
 restapi: {listen: '0.0.0.0:8008', connect_address: '10.0.0.1:8008'}
 ";
 
-/// `LEAST` with a `postgresql` section of these lines besides the required ones.
+/// `MINIMAL` plus a `postgresql` section with the required keys and these lines.
 pub fn with_postgresql(lines: &str) -> String {
     let lines: String = lines.lines().map(|line| format!("  {line}\n")).collect();
     format!(
@@ -69,7 +69,7 @@ pub fn with_postgresql(lines: &str) -> String {
     )
 }
 
-/// The least configuration with more sections.
+/// A minimal valid configuration plus these sections.
 pub fn with(sections: &str) -> String {
     with_postgresql("") + sections
 }
@@ -81,7 +81,7 @@ pub fn document(yaml: &str) -> Document {
     }
 }
 
-/// Checks a file that nobody complains about.
+/// Checks a file that must be valid.
 pub fn checked(text: &str) -> CheckedConfig {
     checked_with(text, None)
 }
@@ -96,7 +96,7 @@ pub fn dynamic(yaml: &str) -> CheckedConfig {
     checked_with(&with(""), Some(yaml))
 }
 
-/// Complaints about a file, one line each, the file named `patroni.yml`.
+/// The errors of an invalid file, which is named `patroni.yml` in them.
 pub fn errors_of(text: &str, dynamic: Option<&str>) -> Vec<String> {
     let dir = TempDir::new();
     let errors = check(&dir.load(text), dynamic.map(document).as_ref()).expect_err("somebody complains");

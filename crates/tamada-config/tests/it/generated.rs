@@ -1,4 +1,4 @@
-//! What is generated: the sample and the reference page.
+//! The generated sample and reference page.
 
 use tamada_config::{Environment, check, load, reference_markdown, rows, sample, write_sample, yaml};
 

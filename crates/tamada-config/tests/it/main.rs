@@ -1,4 +1,4 @@
-//! What a person writes, and what a member makes of it.
+//! Tests of loading and validating the configuration, through the crate's public interface.
 
 mod authentication;
 mod bench;

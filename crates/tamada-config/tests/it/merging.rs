@@ -1,4 +1,4 @@
-//! Which layer wins (configuration.md 1.5, 5.1, 9).
+//! The precedence of the local and the dynamic configuration.
 
 use serde_json::json;
 

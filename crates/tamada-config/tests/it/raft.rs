@@ -1,4 +1,4 @@
-//! The `raft` section: the embedded store (configuration.md 3.3).
+//! The `raft` section, which configures the embedded store.
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::fixture::{TempDir, checked, checked_with, errors_of, with};
 
 const THREE: &str = "self_addr: '10.0.0.1:2222', partner_addrs: ['10.0.0.2:2222', '10.0.0.3:2222']";
 
-/// A configuration with this instead of etcd.
+/// A configuration with this `raft` section instead of `etcd3`.
 fn with_raft(section: &str) -> String {
     with("").replace("etcd3: {hosts: 'e1:2379,e2:2379'}", &format!("raft: {{{section}}}"))
 }
@@ -157,7 +157,7 @@ fn a_voter_needs_its_own_section_only() {
     let checked = voter(&format!("{section}log: {{level: debug}}\n")).expect("enough for a voter");
     assert_eq!((checked.voter.self_addr.as_str(), checked.log.level), ("10.0.0.1:2222", LogLevel::Debug));
     assert_eq!(checked.warnings, Vec::<String>::new());
-    // A member's file, even one whose agent uses another store.
+    // A member's file works, even if that member uses another DCS.
     assert!(voter(&with(&section)).is_ok());
     let refused = |text: &str| format_errors(&voter(text).expect_err("not enough for a voter"));
     for too_little in ["scope: x", "raft: {partner_addrs: 'b:1'}"] {

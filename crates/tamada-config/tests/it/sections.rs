@@ -1,4 +1,4 @@
-//! The local sections in types (configuration.md 2, 3).
+//! The typed settings that each local section produces.
 
 use std::path::Path;
 

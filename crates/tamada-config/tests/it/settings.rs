@@ -1,4 +1,4 @@
-//! Settings of the dynamic configuration (configuration.md 4).
+//! The typed settings that the dynamic configuration produces.
 
 use std::time::Duration;
 

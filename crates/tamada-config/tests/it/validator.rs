@@ -1,4 +1,4 @@
-//! `--validate-config`: problem lines in the original's words (configuration.md 8).
+//! The problem lines of `--validate-config`, which are worded as in Patroni.
 
 use std::net::TcpListener;
 
@@ -7,7 +7,7 @@ use tamada_testing::write_script;
 
 use crate::fixture::TempDir;
 
-/// Programs that a bin directory must hold; each only tells a version.
+/// Creates a `bin_dir` whose programs only print a version.
 fn bin_dir(dir: &TempDir) -> String {
     let directory = dir.path().join("bin");
     std::fs::create_dir_all(&directory).expect("the scene is writable");
@@ -18,7 +18,7 @@ fn bin_dir(dir: &TempDir) -> String {
     directory.display().to_string()
 }
 
-/// Nobody listens there: it needs privileges, and the service of that number died out long ago.
+/// A privileged port of an obsolete service (tcpmux), on which no process listens.
 const CLOSED_PORT: u16 = 1;
 
 /// A configuration without problems.
@@ -33,7 +33,7 @@ fn good(dir: &TempDir) -> String {
     )
 }
 
-/// Problems of a text, with the scene's directory cut off.
+/// The problem lines for a file, without the temporary directory in their paths.
 fn problems(dir: &TempDir, text: &str) -> Vec<String> {
     let lines = validate(&dir.load(text), ListenPorts::MustBeFree);
     lines.iter().map(|problem| dir.strip_path(&problem.line)).collect()

@@ -1,9 +1,9 @@
-//! Reading and writing YAML against texts that PyYAML made: each case is its meaning, the input, `----`, the output.
+//! Compares the loader and dumper with PyYAML's output. Each case has a title line, the input, `----`, and the output.
 
 use serde_json::Value;
 use tamada_config::yaml::{DumpOptions, Layout, dump, dump_flow, dump_with, load, parse};
 
-/// Splits a golden file into (meaning, input, output).
+/// Splits a golden file into (title, input, output).
 fn cases(file: &str) -> Vec<(&str, &str, &str)> {
     file.split("\n====\n")
         .filter(|case| !case.trim().is_empty())
@@ -49,7 +49,7 @@ fn values_are_pyyamls() {
 #[test]
 fn what_is_written_reads_back() {
     for (meaning, value, _) in cases(include_str!("golden/dump.txt")) {
-        // YAML 1.2 takes U+0085 for a character, YAML 1.1 for a line end: the one text that does not come back.
+        // U+0085 is a line break in YAML 1.1 and a character in YAML 1.2, so it does not survive the round trip.
         if !value.contains("\\u0085") {
             assert_eq!(parse(&dump(&json(value))).expect("valid YAML"), json(value), "{meaning}");
         }

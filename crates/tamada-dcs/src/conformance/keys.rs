@@ -1,4 +1,4 @@
-//! The keys without a session.
+//! Conformance checks for reads and for the keys without a lease.
 
 use serde_json::json;
 use tamada_model::{

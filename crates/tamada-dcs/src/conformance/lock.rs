@@ -1,4 +1,4 @@
-//! The leader lock.
+//! Conformance checks for the leader lock.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub async fn of_many_at_once_only_one_acquires(fixture: Fixture) -> CheckResult 
     expect_eq("winners and losers", (won, lost), (1, 4))
 }
 
-/// A renewal may re-create the lock, so it runs in the same race.
+/// A renewal re-creates a missing lock, so it competes with acquisitions.
 pub async fn renewing_and_acquiring_at_once_have_one_winner(fixture: Fixture) -> CheckResult {
     let (a, b, c) = (fixture.open("a"), fixture.open("b"), fixture.open("c"));
     for round in 0..20 {
@@ -50,7 +50,7 @@ pub async fn acquiring_twice_succeeds(fixture: Fixture) -> CheckResult {
     expect_eq("stamp", done(a.acquire_leader(TIMEOUT).await)?, first)
 }
 
-/// Another process of the same name is another holder, until it takes over knowingly by renewing.
+/// A second process with the same member name can take the lock over only by renewing it.
 pub async fn another_process_with_the_same_name_does_not_acquire(fixture: Fixture) -> CheckResult {
     let (a, other) = (fixture.open("a"), fixture.open("a"));
     done(a.acquire_leader(TIMEOUT).await)?;
@@ -70,7 +70,7 @@ pub async fn renewing_keeps_the_lock_beyond_its_ttl(fixture: Fixture) -> CheckRe
     conflict(b.acquire_leader(TIMEOUT).await)
 }
 
-/// The holder counts from its question. This is the promise on which everything stands.
+/// The holder counts the ttl from the moment it sent the request. Fencing depends on this guarantee.
 pub async fn an_unrenewed_lock_expires_after_its_ttl_and_not_before(fixture: Fixture) -> CheckResult {
     let (a, b) = (fixture.open_with_short_ttl("a"), fixture.open("b"));
     done(a.touch_member(&member_record(1), TIMEOUT).await)?;
@@ -115,7 +115,7 @@ pub async fn renewing_recreates_a_lock_that_vanished(fixture: Fixture) -> CheckR
     expect_eq("stamp", read_cluster(&a).await?.leader.map(|leader| leader.version), Some(version))
 }
 
-/// Its old session ends; the key must not end with it.
+/// The lease of the previous process expires, and must not take the key with it.
 pub async fn a_restarted_holder_keeps_its_lock(fixture: Fixture) -> CheckResult {
     let before = fixture.open_with_short_ttl("a");
     done(before.acquire_leader(TIMEOUT).await)?;
@@ -176,7 +176,7 @@ pub async fn renewing_also_writes_status_and_failsafe(fixture: Fixture) -> Check
     expect("failsafe is left as it was", cluster.failsafe.is_some())
 }
 
-/// What we wrote in an earlier reign says nothing about what stands there now.
+/// Another leader may have overwritten `/status` meanwhile, so the cache of the last write must not suppress the write.
 pub async fn status_is_written_again_after_reacquiring(fixture: Fixture) -> CheckResult {
     let (a, b) = (fixture.open("a"), fixture.open("b"));
     for (dcs, position) in [(&a, 100), (&b, 200), (&a, 100)] {

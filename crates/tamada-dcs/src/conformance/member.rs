@@ -1,4 +1,4 @@
-//! Member keys.
+//! Conformance checks for member keys.
 
 use tamada_model::{Member, MemberName};
 
@@ -6,7 +6,7 @@ use super::{CheckResult, Fixture, TIMEOUT, done, expect, expect_eq, member_recor
 use crate::Dcs;
 use std::sync::Arc;
 
-/// The record of member a, without what the store adds.
+/// The record of member a, without the session that the DCS adds.
 async fn published(dcs: &Arc<dyn Dcs>) -> Result<Option<Member>, String> {
     let member = read_cluster(dcs).await?.members.remove(&MemberName::from("a"));
     Ok(member.map(|member| Member { session: None, ..(*member).clone() }))
@@ -42,7 +42,7 @@ pub async fn a_deleted_member_is_gone(fixture: Fixture) -> CheckResult {
     expect("member a is back", published(&b).await?.is_some())
 }
 
-/// The member learns of the loss at its next keep-alive, which a renewal or a touch after `loop_wait` brings.
+/// The client notices the lost lease at its next keepalive, which is sent with a renewal or a later touch.
 pub async fn a_member_key_survives_the_loss_of_its_session(fixture: Fixture) -> CheckResult {
     let a = fixture.open_with_short_ttl("a");
     done(a.touch_member(&member_record(1), TIMEOUT).await)?;

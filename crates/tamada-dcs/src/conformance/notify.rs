@@ -1,4 +1,4 @@
-//! The bell.
+//! Conformance checks for change notifications.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use super::{CheckResult, Fixture, TIMEOUT, done, member_record};
 use crate::{Dcs, Renewal};
 
 impl Fixture {
-    /// The bell of this store, after the ring with which its watch began.
+    /// Subscribes, and consumes the notification that is sent when the watch starts.
     async fn subscribe(&self, of: &Arc<dyn Dcs>) -> Result<Receiver<u64>, String> {
         let mut changes = of.changed();
         self.expect_change("at its beginning", &mut changes).await?;

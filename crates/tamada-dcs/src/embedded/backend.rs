@@ -1,4 +1,4 @@
-//! What one member needs of the embedded store: a client, one lease, and what it wrote last.
+//! The state of the embedded backend: its client, its lease, and the newest revision seen.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -10,22 +10,22 @@ use super::lease::Lease;
 use crate::kv::{KvBackend, KvDcs};
 use crate::local_state::LocalState;
 
-/// One cluster's keys in the embedded store, as one member sees them.
+/// One member's access to one cluster's keys in the embedded store.
 pub struct Embedded {
     pub(super) client: Client,
     pub(super) local: LocalState,
     pub(super) lease: Lease,
     times: Mutex<DcsTimeouts>,
-    /// The newest revision that we were told of. Stale: a reading that may lag could show less than the one before.
+    /// The newest revision in any reply. A monotonic read must not return an older one.
     newest: AtomicU64,
-    /// Up to where the watch has told us everything; 0: it has to begin anew. Stale: it tells some of it again.
+    /// The revision up to which the watch has delivered all events; 0 if it must start over.
     pub(super) watched: AtomicU64,
-    /// Notified when the revision goes back. A watch that waits for a later revision would stay silent until then.
+    /// Notified when the revision goes back. A watch that waits for a later revision would miss all changes until then.
     pub(super) rolled_back: tokio::sync::Notify,
 }
 
 impl Embedded {
-    /// Nothing is asked yet. The client may serve other stores as well.
+    /// Sends no request yet. The client may be shared with other backends.
     pub fn open(client: Client, scope: DcsScope) -> KvDcs<Self> {
         KvDcs::new(Self::new(client, scope))
     }
@@ -54,7 +54,7 @@ impl Embedded {
         self.newest.fetch_max(revision, Ordering::Relaxed);
     }
 
-    /// The majority has spoken, so what we were told before is no more.
+    /// Accepts a lower revision that a linearizable read returned, as after a restore.
     pub(super) fn reset_revision(&self, revision: Revision) {
         self.newest.store(revision, Ordering::Relaxed);
         self.rolled_back.notify_one();

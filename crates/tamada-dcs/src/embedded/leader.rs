@@ -1,7 +1,8 @@
-//! The lock: the `leader` key with our name in it, under our lease.
+//! The leader lock in the embedded store: the `leader` key, with the member's name as its value, under the member's
+//! lease.
 //!
-//! Its holder counts the ttl from the moment it asked. So every answer here that means "yours" is that of a transaction
-//! which also renewed the lease. Why each also names the lease, and what comes of it: see [`super`].
+//! The holder counts the ttl from the moment it sent the request. So `Done` is returned only for a transaction that
+//! also renewed the lease. The parent module explains how the lease protects against delayed writes.
 
 use tamada_model::ShutdownPosition;
 use tamada_raft::{KeyValue, Keys, LeaseId, Op, Refusal, Revision, Txn};
@@ -18,11 +19,11 @@ use crate::kv::LockOps;
 use crate::local_state::PendingWrites;
 use crate::{DcsError, Freshness, Renewal, WriteResult};
 
-/// How often we look again when others change the key between our look and our write.
+/// The limit on attempts when the key keeps changing between the read and the write.
 const MAX_ATTEMPTS: u32 = 5;
 
 impl LockOps for Embedded {
-    /// Create-only. Our own name under our own lease is an earlier success.
+    /// Creates the key. If it exists with this member's name and lease, an earlier attempt has succeeded.
     async fn acquire(&self, deadline: Deadline) -> WriteResult {
         let result = match self.lock_under_lease(|lease| self.acquire_txn(lease), deadline).await {
             Ok((_, response)) if response.reply.succeeded => done(&response),
@@ -38,7 +39,8 @@ impl LockOps for Embedded {
         self.record_ownership(result)
     }
 
-    /// One transaction: the lock is ours under our lease, the lease is renewed, and what is new is written.
+    /// One transaction checks that this member holds the lock under its lease, renews the lease, and writes `/status`
+    /// and `/failsafe` if they have changed.
     async fn renew(&self, renewal: Renewal, deadline: Deadline) -> WriteResult {
         let mut pending = self.local.pending_writes(&renewal);
         let result = match self.confirm(&mut pending, deadline).await {
@@ -61,15 +63,12 @@ impl LockOps for Embedded {
         self.record_ownership(result)
     }
 
-    /// `status` and the deletion in one transaction: whoever sees the key gone sees the last position. When the key is
-    /// gone already and nobody else leads, the position is still worth telling.
+    /// Writes `/status` and deletes the key in one transaction, so that a member that sees the lock free also sees the
+    /// final LSN. `/status` is also written if the key has already expired and there is no new leader.
     ///
-    /// 1. We ask to delete the key, get no answer, and give up. Somebody else deletes it.
-    /// 2. We lead again.
-    /// 3. The request is carried out: the key that names us is deleted under a running primary.
-    ///
-    /// Therefore only the key of this reign is deleted, named by the revision of its creation. And nothing that was
-    /// asked before may bring it back.
+    /// The key is deleted only if it still has the creation revision that was read. Otherwise a delayed release could
+    /// delete the lock after this member has acquired it again, under a running primary. Pending acquisitions are
+    /// cancelled first, so that none can re-create the key afterwards.
     async fn release(&self, last: Option<ShutdownPosition>, deadline: Deadline) -> WriteResult {
         self.local.set_leading(false);
         if let Err(error) = self.cancel_pending_lock_writes(deadline).await {
@@ -94,15 +93,15 @@ impl LockOps for Embedded {
     }
 }
 
-/// What a renewal found.
+/// The state of the lock, as a renewal found it.
 enum LockState {
     Ours(KeyValue),
     Other,
-    /// Our name under another lease, or nothing.
+    /// The key is missing, or has this member's name under another lease.
     NotUnderLease(Option<KeyValue>),
 }
 
-/// Whose lock may be overwritten.
+/// Which locks may be overwritten.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Overwrite {
     OwnOrFree,
@@ -112,7 +111,8 @@ enum Overwrite {
 impl Embedded {
     async fn confirm(&self, pending: &mut PendingWrites, deadline: Deadline) -> Result<LockState, RequestError> {
         match self.confirm_and_write(pending, deadline).await {
-            // Writing may be refused (the store is full); whether we lead is another question.
+            // A full store refuses the write of `/status`. That must not cost the leader its lock, so retry without the
+            // write.
             Err(RequestError::Refused(reason @ (Refusal::Full(_) | Refusal::TooLarge(_)), _))
                 if !pending.is_empty() =>
             {
@@ -140,7 +140,8 @@ impl Embedded {
         })
     }
 
-    /// Puts the key under our lease, over exactly what we saw there; if that has changed, what came is looked at anew.
+    /// Writes the key under this member's lease, if it is still as in `seen`. If it has changed, checks the new value
+    /// and retries.
     async fn move_lock_to_own_lease(
         &self,
         seen: Option<KeyValue>,
@@ -161,7 +162,7 @@ impl Embedded {
             }
             at = found(response.reply);
             match &at {
-                // An earlier try got through unheard.
+                // An earlier attempt was applied, and its reply was lost.
                 Some(kv) if response.maybe_applied_earlier && self.holds(kv, lease) => {
                     return WriteResult::Done(to_version(kv.modified));
                 }
@@ -193,7 +194,7 @@ impl Embedded {
         Ok(ReleaseState { at, status: status.map(|value| (put(self.local.keys.key(STATUS), value), seen)) })
     }
 
-    /// What an answer told about the lock.
+    /// Records whether this member holds the lock, if the result shows that.
     fn record_ownership(&self, result: WriteResult) -> WriteResult {
         match &result {
             WriteResult::Done(_) => self.local.set_leading(true),
@@ -222,12 +223,11 @@ impl Embedded {
         txn([is_at(key.clone(), seen)], write, [get(key)])
     }
 
-    /// Ends the reign that began then, if there is one, and tells the last position unless another one has begun.
+    /// Deletes the lock that was created at revision `since`, and writes the final LSN to `/status` unless there is a
+    /// newer lock.
     ///
-    /// 1. Our release is held up; the next one gets through. b leads, tells how far it has come, and is lost.
-    /// 2. The first one arrives. The lock is free, and `status` says again how far we had come.
-    ///
-    /// Therefore, where the lock is gone, `status` is written only over the one that we have read.
+    /// If the lock is gone, `/status` is written only if it is unchanged since it was read. Otherwise a delayed release
+    /// could overwrite the LSN that a later leader published before it was lost.
     pub(super) fn release_txn(&self, since: Option<Revision>, status: Option<(Op, Revision)>) -> Txn {
         let key = self.leader_key();
         let unchanged = status.iter().map(|(_, seen)| is_at(self.local.keys.key(STATUS), *seen));
@@ -260,15 +260,15 @@ impl Embedded {
     }
 }
 
-/// What a release has to end, and to tell.
+/// The lock's owner, and the write of `/status` for a release.
 struct ReleaseState {
     at: LockOwner,
-    /// With the revision of what it replaces.
+    /// The write, and the revision of the value that it replaces.
     status: Option<(Op, Revision)>,
 }
 
 enum LockOwner {
-    /// Since this revision.
+    /// With the key's creation revision.
     Ours(Revision),
     Other,
     Free,

@@ -1,12 +1,12 @@
-//! The one lease of this process, under which `leader` and our member key live.
+//! This process's lease in the embedded store. The leader key and the member key are attached to it.
 //!
-//! The store counts a lease from when it hears of a renewal, its holder from when it asked, so the store always ends it
-//! later. Transactions renew the lease themselves, along with what they are for; here is how it begins and ends.
+//! The holder counts the lease from when it sent a renewal, and the store from when it received it, so the lease always
+//! ends first for the holder. Transactions renew the lease themselves; this module grants and replaces it.
 //!
-//! A lease is also a ticket (see [`super`]): while it exists, a transaction that names it may still be carried out. When
-//! one that may write the lock was not answered, we *move*: to a new lease, with the keys that are ours under the old
-//! one, which is ended, all in one transaction. Whatever was done until then has come along, and what was not done will
-//! never be. The same way leads from one ttl to another.
+//! A transaction that names a lease can be applied for as long as the lease exists. So after a lock write that got no
+//! reply, one transaction grants a new lease, moves this member's keys to it and revokes the old one. If the write was
+//! applied, its key has moved; if not, it can no longer be applied. A change of the ttl replaces the lease in the same
+//! way.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -25,7 +25,7 @@ use crate::clock::{Deadline, mono};
 #[derive(Default)]
 pub struct Lease {
     held: Mutex<Option<Held>>,
-    /// Held while a lease begins or ends: the process has one.
+    /// Held while the lease is granted or replaced, so that the process never has two.
     changing: tokio::sync::Mutex<()>,
 }
 
@@ -33,7 +33,7 @@ pub struct Lease {
 struct Held {
     id: LeaseId,
     ttl: Duration,
-    /// When we asked for what was last confirmed.
+    /// When the last successful grant or renewal was sent.
     confirmed: Mono,
     pending: Pending,
 }
@@ -41,12 +41,12 @@ struct Held {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Pending {
     Nothing,
-    /// A transaction under it that may write the lock was not answered.
+    /// A transaction under this lease that may write the lock got no reply.
     LockWrite,
 }
 
 impl Lease {
-    /// It was confirmed at most this long ago.
+    /// Whether the lease was renewed within `age`.
     pub fn is_fresh(&self, id: LeaseId, age: Duration) -> bool {
         self.locked().is_some_and(|held| held.id == id && mono().since(held.confirmed) <= age)
     }
@@ -61,7 +61,7 @@ impl Lease {
         }
     }
 
-    /// The store does not know it any more.
+    /// Forgets a lease that no longer exists in the store.
     fn lost(&self, id: LeaseId) {
         self.locked().take_if(|held| held.id == id);
     }
@@ -82,7 +82,7 @@ impl Lease {
 }
 
 impl Embedded {
-    /// A lease of the present ttl under which nothing is in doubt: the one we have, or a new one.
+    /// Returns a lease with the current ttl and without a pending lock write. Replaces the lease if necessary.
     pub async fn ensure_lease(&self, deadline: Deadline) -> Result<LeaseId, RequestError> {
         let ttl = self.times().lock_ttl;
         let usable = |held: &Held| held.ttl == ttl && held.pending == Pending::Nothing;
@@ -99,7 +99,7 @@ impl Embedded {
         }
     }
 
-    /// Afterwards nothing that was sent before and not answered can write the lock.
+    /// After this, no earlier request that got no reply can write the lock.
     pub async fn cancel_pending_lock_writes(&self, deadline: Deadline) -> Result<(), RequestError> {
         match self.lease.has_pending_lock_write() {
             true => self.ensure_lease(deadline).await.map(drop),
@@ -107,7 +107,7 @@ impl Embedded {
         }
     }
 
-    /// To a new lease, with all that is ours under the old one.
+    /// Grants a new lease, moves this member's keys to it, and revokes the old lease.
     async fn move_from(&self, old: LeaseId, ttl: Duration, deadline: Deadline) -> Result<LeaseId, RequestError> {
         let (leader, member) = (self.local.keys.key(LEADER), self.local.member_key());
         let moves = |new| {
@@ -116,10 +116,10 @@ impl Embedded {
             let member = txn([is_under(old, member.clone())], [move_under(new, member.clone())], []);
             vec![Op::Txn(lock), Op::Txn(member), Op::Revoke(old)]
         };
-        // It has another lease and another stamp from now on.
+        // The move changes the member key's lease and version.
         self.local.set_published(None);
         match self.grant_lease(ttl, moves, deadline).await {
-            // It ended by itself, with all that was under it.
+            // The old lease has expired, and its keys with it.
             Err(RequestError::Refused(Refusal::LeaseNotFound, _)) => {
                 self.lease.lost(old);
                 self.grant_lease(ttl, |_| Vec::new(), deadline).await
@@ -128,8 +128,8 @@ impl Embedded {
         }
     }
 
-    /// Grants a lease, and does the rest along with it. Each try has a number of its own: a grant that is carried out
-    /// late leaves an empty lease behind, and does not bring back one that we have ended.
+    /// Grants a lease and applies `rest` in the same transaction. Each attempt uses a new lease ID, so that a delayed
+    /// grant creates an unused lease and cannot revive a revoked one.
     async fn grant_lease(
         &self,
         ttl: Duration,
@@ -154,7 +154,7 @@ impl Embedded {
         }
     }
 
-    /// Runs a transaction under our lease; when the store does not know the lease any more, once more under a new one.
+    /// Runs a transaction under the lease. If the lease has expired, retries once under a new one.
     pub async fn under_lease(
         &self,
         request: impl Fn(LeaseId) -> Txn,
@@ -171,7 +171,8 @@ impl Embedded {
         Ok((lease, response))
     }
 
-    /// The same for a transaction that may write the lock: once we have given it up, it must not be carried out.
+    /// Like [`Self::under_lease`], for a transaction that may write the lock. If an attempt got no reply, the lease is
+    /// marked for replacement, which cancels that attempt.
     pub async fn lock_under_lease(
         &self,
         request: impl Fn(LeaseId) -> Txn,

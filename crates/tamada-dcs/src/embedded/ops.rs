@@ -1,4 +1,4 @@
-//! Transactions over keys.
+//! Builders for the comparisons and operations of the embedded store's transactions.
 
 use bytes::Bytes;
 use tamada_model::KeyVersion;
@@ -24,7 +24,7 @@ pub fn put_under(lease: LeaseId, key: Vec<u8>, value: impl Into<Bytes>) -> Op {
     Op::Put(Put { key: key.into(), value, lease, previous: Previous::Omit })
 }
 
-/// The key as it is, under another lease.
+/// Attaches the key to another lease and keeps its value.
 pub fn move_under(lease: LeaseId, key: Vec<u8>) -> Op {
     Op::Put(Put { key: key.into(), value: Update::Keep, lease: Update::Set(lease), previous: Previous::Omit })
 }
@@ -37,12 +37,12 @@ pub fn is_absent(key: Vec<u8>) -> Compare {
     is_created_at(key, 0)
 }
 
-/// The key as it was written then; 0: absent.
+/// The key was last modified at this revision; 0 means that it is absent.
 pub fn is_at(key: Vec<u8>, revision: Revision) -> Compare {
     equal(key, Operand::Modified(revision))
 }
 
-/// The key that was created then, and not one that came after it.
+/// The key was created at this revision, so it has not been deleted and created again.
 pub fn is_created_at(key: Vec<u8>, revision: Revision) -> Compare {
     equal(key, Operand::Created(revision))
 }
@@ -67,7 +67,7 @@ pub fn txn(
     Txn { when: when.into(), then: then.into_iter().collect(), otherwise: otherwise.into_iter().collect() }
 }
 
-/// The key that the last operation found, if it was a look and there is one.
+/// The key that the transaction's last operation returned, if that was a read.
 pub fn found(reply: TxnReply) -> Option<KeyValue> {
     match reply.replies.into_iter().next_back()? {
         OpReply::Range(found) => found.kvs.into_iter().next(),
@@ -79,7 +79,7 @@ pub fn to_version(revision: Revision) -> KeyVersion {
     KeyVersion::new(revision.to_string())
 }
 
-/// The revision of a stamp that this store gave; one of another store never matches.
+/// A version that is not a number becomes a revision that never matches.
 pub fn revision(version: &KeyVersion) -> Revision {
     version.as_str().parse().unwrap_or(Revision::MAX)
 }

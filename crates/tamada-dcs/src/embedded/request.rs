@@ -1,8 +1,8 @@
-//! One question to the store, whichever voter answers it, under one deadline.
+//! Sends one request to the embedded store, with retries, under one deadline.
 //!
-//! A transaction whose answer does not come is asked again while there is time: each of ours is made so that the second
-//! time does no harm. What the caller learns in the end is not only the answer, but whether an earlier try may have been
-//! carried out unheard: only the caller knows what that means for its question.
+//! A transaction that gets no reply is sent again while time remains; every transaction of this backend is safe to
+//! repeat. The result says whether an earlier attempt may have been applied, because only the caller knows what that
+//! means for its operation.
 
 use std::time::Duration;
 
@@ -14,10 +14,10 @@ use super::ops::to_version;
 use crate::clock::Deadline;
 use crate::{DcsError, Freshness, WriteResult};
 
-/// Between two tries. An election takes a few of them.
+/// The pause between attempts. A Raft election lasts several of them.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// An answer, and whether the question may have been carried out before without our hearing of it.
+/// A reply, and whether an earlier attempt that got no reply may have been applied.
 #[derive(Debug)]
 pub struct Response {
     pub revision: Revision,
@@ -25,19 +25,19 @@ pub struct Response {
     pub maybe_applied_earlier: bool,
 }
 
-/// Why there is no answer.
+/// Why a request has no result.
 #[derive(Debug)]
 pub enum RequestError {
-    /// Certainly not done.
+    /// The request was not applied.
     Failed(DcsError),
-    /// At least one try was sent and not clearly answered.
+    /// At least one attempt was sent, and its outcome is unknown.
     Indeterminate(String),
-    /// The store did nothing, for this reason. The flag: an earlier try may have been carried out.
+    /// The store refused the last attempt. The flag is true if an earlier attempt may have been applied.
     Refused(Refusal, bool),
 }
 
 impl RequestError {
-    /// For what makes no difference, whether it was done or not.
+    /// For callers that do not care whether the request was applied.
     pub fn into_error(self) -> DcsError {
         match self {
             RequestError::Failed(error) => error,
@@ -51,7 +51,7 @@ pub fn done(response: &Response) -> WriteResult {
     WriteResult::Done(to_version(response.revision))
 }
 
-/// How a write without an answer ended.
+/// The result of a write that ended in an error.
 pub fn write_result(error: RequestError) -> WriteResult {
     match error {
         RequestError::Indeterminate(reason) => WriteResult::Indeterminate(reason),
@@ -61,7 +61,7 @@ pub fn write_result(error: RequestError) -> WriteResult {
     }
 }
 
-/// Whatever became of the lease, the write that needs it was not sent.
+/// For an error in a step that precedes a write: whatever happened in that step, the write was not sent.
 pub fn as_not_sent(error: RequestError) -> RequestError {
     RequestError::Failed(error.into_error())
 }
@@ -106,7 +106,7 @@ impl Embedded {
         }
     }
 
-    /// Several ranges as they were at one moment.
+    /// Reads several ranges at one revision.
     pub async fn read_ranges(
         &self,
         ranges: Vec<tamada_raft::Range>,
@@ -131,7 +131,7 @@ impl Embedded {
         reply.ranges.into_iter().collect::<Result<_, _>>().map_err(|reason| RequestError::Refused(reason, false))
     }
 
-    /// One range, as the majority has it.
+    /// A linearizable read of one range.
     pub async fn read_range(&self, range: tamada_raft::Range, deadline: Deadline) -> Result<RangeReply, RequestError> {
         let replies = self.read_ranges(vec![range], Freshness::Linearizable, deadline).await?;
         Ok(replies.into_iter().next().unwrap_or_default())

@@ -1,10 +1,10 @@
-//! The `raft` section in the store's own words.
+//! Converts the `raft` section into the configuration types of `tamada-raft`.
 
 use tamada_model::RaftConfig;
 use tamada_raft::VoterConfig;
 use tamada_raft::transport::{Password, Security, TlsFiles};
 
-/// What keeps strangers away.
+/// The password and TLS files that authenticate peers.
 pub fn security(config: &RaftConfig) -> Security {
     let files = &config.tls;
     let is_configured = files.cert.is_some() || files.ca.is_some();
@@ -15,7 +15,7 @@ pub fn security(config: &RaftConfig) -> Security {
     }
 }
 
-/// Our own voter, if we are to have one.
+/// The configuration of this member's voter; `None` without `raft.self_addr`.
 pub fn voter_config(config: &RaftConfig) -> Option<VoterConfig> {
     let voter = config.voter.clone()?;
     Some(VoterConfig {

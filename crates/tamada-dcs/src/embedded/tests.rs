@@ -1,4 +1,4 @@
-//! Writes that are carried out late, on a real voter: made when it is time, sent when it is not any more.
+//! Tests of delayed writes on a real voter: a transaction is built at one point and submitted later.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,7 +17,7 @@ use crate::kv::{KeyOps, KvBackend, LockOps};
 use crate::local_state::PendingWrites;
 use crate::{Renewal, WriteResult};
 
-/// Guards against hanging, and says nothing about how long anything should take.
+/// Only prevents a test from hanging.
 const LIMIT: Duration = Duration::from_secs(60);
 /// Longer than any test takes.
 const TTL: Duration = Duration::from_secs(300);
@@ -84,7 +84,7 @@ fn done(result: WriteResult) {
     assert!(matches!(result, WriteResult::Done(_)), "{result:?}");
 }
 
-/// What we do next, after a write that was not answered.
+/// Any write after a lock write without a reply replaces the lease.
 async fn write_member_key(member: &Embedded) {
     done(member.touch("{}".to_owned(), deadline()).await);
 }
@@ -161,7 +161,7 @@ async fn a_delayed_release_does_not_delete_a_newer_lock() {
     assert_eq!(fixture.key("status").await, status, "what was told since stands");
 }
 
-/// Nobody sees a member go and come, or the lock free.
+/// The keys are never absent, so other members see neither a free lock nor a member that leaves.
 #[tokio::test]
 async fn a_new_ttl_moves_the_keys_to_a_new_lease() {
     let fixture = Fixture::new();

@@ -1,7 +1,7 @@
-//! The watch that rings the bell.
+//! Watches the embedded store and sends change notifications.
 //!
-//! One that broke goes on where it was: what happened in between is told. Only where the store does not keep that any
-//! more it begins at "now", and rings once, as it does at its very beginning: whoever hears it reads.
+//! A broken watch resumes after the last revision that it delivered. If that revision has been compacted, the watch
+//! starts over and sends one notification, as it does when it first starts.
 
 use std::sync::atomic::Ordering;
 
@@ -25,7 +25,7 @@ impl WatchOps for Embedded {
 impl Embedded {
     async fn resume_watch(&self, sender: &ChangeSender) {
         let (delivered, seen) = (self.watched.load(Ordering::Relaxed), self.newest_revision());
-        // A voter that lags would tell as news what we were told before, so the beginning is not left to it.
+        // Name the start revision, because a lagging voter would replay changes that were already seen.
         let known = if delivered == 0 { seen } else { delivered };
         let from = (known != 0).then_some(known + 1);
         match self.client.watch(self.whole_tree(), from, self.times().retry_timeout).await {
@@ -48,7 +48,7 @@ impl Embedded {
         loop {
             match watch.next().await {
                 Ok(changes) => {
-                    // Whoever hears the bell reads, and must not be shown less than what it rang for.
+                    // The read that follows the notification must be at least as new as this change.
                     self.observe_revision(changes.revision);
                     self.watched.store(changes.revision, Ordering::Relaxed);
                     sender.handle_events(

@@ -1,4 +1,4 @@
-//! Reading, and the writes that need no lock.
+//! Reads from the embedded store, and writes of all keys except the leader lock.
 
 use tamada_model::{Cluster, KeyVersion};
 use tamada_raft::{KeyValue, Keys, Op, Range, Txn};
@@ -15,7 +15,7 @@ use crate::local_state::Published;
 use crate::{DcsError, Freshness, WriteResult};
 
 impl KeyOps for Embedded {
-    /// The whole tree in one range.
+    /// Reads all keys of the cluster in one range.
     async fn read(&self, freshness: Freshness, deadline: Deadline) -> Result<Cluster, DcsError> {
         let found = self.read_ranges(vec![Range::of(self.whole_tree())], freshness, deadline).await;
         let kvs = found.map_err(RequestError::into_error)?.pop().unwrap_or_default().kvs;
@@ -24,7 +24,6 @@ impl KeyOps for Embedded {
         Ok(parse_cluster(entries))
     }
 
-    /// Our own key, under our lease; skipped when the store has exactly this.
     async fn touch(&self, value: String, deadline: Deadline) -> WriteResult {
         let lease = match self.ensure_lease(deadline).await {
             Ok(lease) => lease,
@@ -64,8 +63,8 @@ impl KeyOps for Embedded {
         self.write(txn([], [delete(Keys::One(self.local.member_key().into()))], []), deadline).await
     }
 
-    /// Create-only. When an earlier try may have got through and the key has the value we wanted, it is not known
-    /// whose it is: two members write the same.
+    /// If an earlier attempt may have been applied and the key has the wanted value, the result is indeterminate:
+    /// another member would have written the same value.
     async fn create(&self, key: &'static str, value: String, deadline: Deadline) -> WriteResult {
         let path = self.local.keys.key(key);
         let request = txn([is_absent(path.clone())], [put(path.clone(), value.clone())], [get(path)]);
@@ -120,8 +119,8 @@ impl Embedded {
         }
     }
 
-    /// A compare-and-swap towards `wanted` (`None`: absence). If the comparison fails after a try of unknown fate and
-    /// the key is as we want it, that try was it.
+    /// A compare-and-swap to `wanted`, where `None` means deletion. If the comparison fails after an attempt without a
+    /// reply, and the key has the wanted value, that attempt counts as successful.
     async fn compare_and_swap(&self, request: Txn, wanted: Option<&str>, deadline: Deadline) -> WriteResult {
         match self.submit(request, deadline).await {
             Ok(response) if response.reply.succeeded => done(&response),

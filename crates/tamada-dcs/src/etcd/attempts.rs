@@ -1,15 +1,15 @@
-//! How one deadline is divided among the tries of a call.
+//! Divides a call's deadline among its attempts.
 //!
-//! With n nodes there are n + 1 shares: each node once, and one spare, which for a single node is the chance that only
-//! the connection was dead. A try that fails early leaves its time to the others. When all have failed we go on until
-//! the deadline, with pauses, since a store that restarts is back in a moment.
+//! With n nodes there are n + 1 shares: one for each node and a spare, so that even a single node is retried over a new
+//! connection. An attempt that fails early leaves its time to the others. After all nodes have failed, attempts
+//! continue with pauses until the deadline, because etcd may only be restarting.
 
 use std::time::Duration;
 
 use super::client::RequestError;
 use crate::clock::Deadline;
 
-/// dcs-layout.md 8.1
+/// The pause after the first round of failures. It doubles with each round.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
@@ -19,7 +19,7 @@ pub struct Attempts {
     done: usize,
     pause: Duration,
     maybe_done: bool,
-    /// The last complaint about each node, in the order of trying.
+    /// The most recent errors, at most as many as there are nodes.
     errors: Vec<String>,
 }
 
@@ -28,7 +28,7 @@ impl Attempts {
         Self { deadline, nodes: 1, done: 0, pause: FIRST_PAUSE, maybe_done: false, errors: Vec::new() }
     }
 
-    /// Until when the next try may take; `None` when there is no time for one.
+    /// The deadline of the next attempt; `None` if no time is left.
     pub fn next(&mut self, nodes: usize) -> Option<Deadline> {
         self.nodes = nodes.max(1);
         if self.deadline.has_passed() {
@@ -48,7 +48,7 @@ impl Attempts {
         self.errors.push(reason);
     }
 
-    /// Waits a little after every round of failures, so that an absent store costs no CPU.
+    /// Sleeps after each full round of failures, so that an unreachable etcd causes no busy loop.
     pub async fn pause(&mut self) {
         if self.done.is_multiple_of(self.nodes) {
             let jitter = Duration::from_millis(fastrand::u64(0..100));
@@ -61,14 +61,14 @@ impl Attempts {
         self.maybe_done
     }
 
-    /// No time left.
+    /// The error when the deadline has passed.
     pub fn end(self) -> RequestError {
         let reason =
             if self.errors.is_empty() { "no time left to ask etcd".to_owned() } else { self.errors.join("; ") };
         if self.maybe_done { RequestError::Indeterminate(reason) } else { RequestError::NotSent(reason) }
     }
 
-    /// A final answer, seen in the light of the tries before it.
+    /// Adds to the final error whether an earlier attempt may have been applied.
     pub fn after(self, last: RequestError) -> RequestError {
         match last {
             RequestError::Status(status, before) => RequestError::Status(status, before || self.maybe_done),

@@ -1,4 +1,4 @@
-//! What one member needs of etcd: a client, one lease, and what it wrote last.
+//! The state of the etcd backend: its client, its lease, and what it last wrote.
 
 use std::sync::{Arc, Mutex};
 
@@ -15,7 +15,7 @@ use crate::kv::{KvBackend, KvDcs};
 use crate::local_state::LocalState;
 use crate::tls;
 
-/// One cluster's keys in etcd, as one member sees them.
+/// One member's access to one cluster's keys in etcd.
 pub struct Etcd {
     pub(super) client: Arc<Client>,
     pub(super) local: LocalState,
@@ -26,7 +26,7 @@ pub struct Etcd {
 }
 
 impl Etcd {
-    /// Nothing is asked yet; only the certificate files must be readable.
+    /// Sends no request yet. Fails only if the TLS files cannot be loaded.
     pub fn open(config: &Etcd3Config, scope: DcsScope) -> Result<KvDcs<Self>, DcsError> {
         if config.https {
             TlsClient::load(&tls::options(config, HTTP2))

@@ -1,4 +1,4 @@
-//! What an error of etcd means for us: ask elsewhere, log in again, or accept it as the answer.
+//! Classifies etcd's errors by what the client does next: try another node, log in again, or return the error.
 
 use tonic::{Code, Status};
 
@@ -7,13 +7,13 @@ use super::rpc::is_unsent;
 /// What to do about a failed call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ErrorClass {
-    /// This node cannot serve us now; the request was not carried out.
+    /// The request was not applied. Another node may serve it.
     NotApplied,
-    /// No clear answer: it may have been carried out.
+    /// The request may have been applied.
     Indeterminate,
-    /// Our token is missing, old or unknown.
+    /// The token is missing, expired or unknown.
     NeedsLogin,
-    /// The store has answered: this is it.
+    /// etcd rejected the request, and a retry would not help.
     Final,
 }
 
@@ -42,12 +42,12 @@ pub fn classify(status: &Status) -> ErrorClass {
     }
 }
 
-/// The lease under which we wanted to write is gone; nothing was written.
+/// Whether a write failed because its lease does not exist.
 pub fn is_lease_lost(status: &Status) -> bool {
     status.message().contains("requested lease not found")
 }
 
-/// etcd's own words for the operator, and what to do about them where that is known.
+/// etcd's error message, with a hint if the fix is known.
 pub fn describe(status: &Status) -> String {
     let message = status.message().trim_start_matches("etcdserver: ");
     if message.contains("database space exceeded") {
@@ -56,12 +56,12 @@ pub fn describe(status: &Status) -> String {
     format!("etcd answered: {message}")
 }
 
-/// The server runs without users; a password is not needed.
+/// Whether authentication is disabled in etcd.
 pub fn is_auth_off(status: &Status) -> bool {
     status.message().contains("authentication is not enabled")
 }
 
-/// Said before anything was proposed to the raft group.
+/// Errors that etcd returns before it proposes the request to Raft.
 const NOT_APPLIED: [&str; 5] = [
     "etcdserver: no leader",
     "etcdserver: too many requests",
@@ -70,7 +70,7 @@ const NOT_APPLIED: [&str; 5] = [
     "not a primary lessor",
 ];
 
-/// dcs-layout.md 9.2, "Token".
+/// Errors that a new token can fix. Some have a status code that does not indicate authentication.
 const NEEDS_LOGIN: [&str; 4] =
     ["user name is empty", "permission denied", "invalid auth token", "revision of auth store is old"];
 

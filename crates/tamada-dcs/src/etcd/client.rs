@@ -1,10 +1,11 @@
-//! One question to the store, whichever node answers it, under one deadline.
+//! Sends one request to etcd, with retries on other nodes, under one deadline.
 //!
-//! A call is a row of tries. Each try has a share of the time that is left, so that a node which is dead, frozen or
-//! behind a black hole costs a part of the deadline and not all of it; after each failed try the next node is asked, or
-//! the same one over another connection. One that is only late is listened to meanwhile: it may just be slow.
-//! What the caller learns in the end is not only the answer but whether an earlier try may have been carried out
-//! unheard: only the caller knows what that means for its question.
+//! Each attempt gets a share of the remaining time, so that a dead, frozen or partitioned node cannot use up the
+//! deadline. After a failed attempt the next node is tried, or the same node over a new connection. An attempt that has
+//! timed out stays in flight meanwhile, because its node may only be slow.
+//!
+//! The result says whether an earlier attempt may have been applied, because only the caller knows what that means for
+//! its operation.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -29,32 +30,32 @@ use crate::clock::{Deadline, mono};
 use crate::dns::Dns;
 use crate::resolver::Resolver;
 
-/// A living node of ours answers a connection attempt within this, or is not worth waiting for.
+/// A healthy node accepts a connection well within this time.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const TIMED_OUT: &str = "no answer in time";
 const RESET: &str = "etcd was restored or replaced during the request";
-/// Who says nothing at all for so long is left, and whatever else waits for it asks elsewhere.
+/// A connection without any response for this long is closed, and all its requests move to another node.
 const UNRESPONSIVE_AFTER: Duration = Duration::from_millis(800);
-/// How often a call logs in anew before it believes the refusal.
+/// The number of new logins in one call before a refusal is final.
 const MAX_LOGINS: u32 = 2;
 
-/// An answer, and whether the question may have been carried out before without our hearing of it.
+/// A reply, and whether an earlier attempt that got no reply may have been applied.
 #[derive(Debug)]
 pub struct Response<A> {
     pub reply: A,
     pub maybe_applied_earlier: bool,
 }
 
-/// Why there is no answer.
+/// Why a request has no result.
 #[derive(Debug)]
 pub enum RequestError {
-    /// No try got as far as sending the request, or each was told that nothing was done.
+    /// The request was not applied: no attempt was sent, or etcd rejected each before proposing it.
     NotSent(String),
-    /// At least one try was sent and not clearly answered.
+    /// At least one attempt was sent, and its outcome is unknown.
     Indeterminate(String),
-    /// etcd answered with this error. The flag: an earlier try may have been carried out.
+    /// etcd returned this error. The flag is true if an earlier attempt may have been applied.
     Status(Box<Status>, bool),
-    /// etcd will not serve us until an operator acts.
+    /// etcd refuses this client until an operator fixes the cause.
     Refused(String),
 }
 
@@ -78,7 +79,7 @@ pub struct Client {
     pub(super) endpoints: Mutex<Endpoints>,
     pub(super) discovery: Mutex<DiscoveryState>,
     active: Mutex<Option<ActiveConnection>>,
-    /// Held while a connection is made: one is enough for everybody.
+    /// Held while connecting, so that concurrent calls share one new connection.
     connecting: tokio::sync::Mutex<()>,
     response_filter: Mutex<ResponseFilter>,
     /// A key that this member may read, for checking a node.
@@ -95,13 +96,13 @@ pub struct ActiveConnection {
     connection: Connection,
 }
 
-/// What one try has come to.
+/// The result of one attempt.
 enum Attempt<A> {
     Answered(A),
     Pending(InFlight<A>),
 }
 
-/// It was sent, and is not answered yet.
+/// A request that was sent and has no response yet.
 struct InFlight<A> {
     active: ActiveConnection,
     sent_at: Mono,
@@ -110,14 +111,14 @@ struct InFlight<A> {
     reply: Pin<Box<dyn Future<Output = Result<A, Status>> + Send>>,
 }
 
-/// How one try ended without a usable answer.
+/// Why an attempt failed, by what to do next.
 enum AttemptError {
-    /// Ask another node; the flag: the request may have been carried out.
+    /// Try another node. `maybe_done` is true if the request may have been applied.
     NextEndpoint {
         reason: String,
         maybe_done: bool,
     },
-    /// Ask again with a new token.
+    /// Log in again, then retry.
     NeedsLogin(String),
     Final(RequestError),
 }
@@ -157,7 +158,7 @@ impl Client {
         *locked(&self.times) = times;
     }
 
-    /// How far the store's history has come, as far as we were told.
+    /// The newest cluster ID, term and revision in etcd's responses.
     pub fn seen(&self) -> Seen {
         locked(&self.response_filter).seen()
     }
@@ -166,12 +167,12 @@ impl Client {
         locked(&self.response_filter).last_reset()
     }
 
-    /// A question whose answer is ordered by the majority.
+    /// Sends a linearizable request, which etcd answers only with a quorum.
     pub async fn call<C: Call>(&self, request: C, deadline: Deadline) -> Result<Response<C::Answer>, RequestError> {
         self.call_with(request, Consistency::Linearizable, deadline).await
     }
 
-    /// A question that the node may answer from what it knows itself.
+    /// Sends a request that a node may answer from its local state.
     pub async fn call_local<C: Call>(&self, request: C, deadline: Deadline) -> Result<C::Answer, RequestError> {
         self.call_with(request, Consistency::Serializable, deadline).await.map(|response| response.reply)
     }
@@ -223,7 +224,8 @@ impl Client {
         }
     }
 
-    /// Asks anew, unless the one that is late is answered meanwhile, which is gone from `late` then.
+    /// Makes a new attempt, and keeps waiting for the `pending` one meanwhile. If that is answered first, it is removed
+    /// from `pending` and its response is used.
     async fn attempt<C: Call>(
         &self,
         request: &C,
@@ -242,7 +244,8 @@ impl Client {
         }
     }
 
-    /// `slow`: not over this connection. A request of an earlier `epoch` is not sent: it was made for other data.
+    /// Sends the request over a connection other than `slow`. A request from an earlier `epoch` is not sent, because it
+    /// was built from the data before a restore.
     async fn send<C: Call>(
         &self,
         request: &C,
@@ -282,10 +285,8 @@ impl Client {
         }
     }
 
-    /// 1. A call has a tenth of a second, and the store's answers take two.
-    /// 2. It gives up, and cuts the connection on which the lock is just being renewed.
-    ///
-    /// Therefore only a connection is left over which nothing at all has come since.
+    /// Closes the connection only if no request on it has been answered since this one was sent. Otherwise a call with
+    /// a very short timeout could close a slow but working connection while the lock is being renewed over it.
     fn abandon_if_unresponsive<A>(&self, pending: Option<InFlight<A>>) {
         let is_unresponsive = |in_flight: &InFlight<A>| {
             !in_flight.active.connection.has_answered_since(in_flight.sent_at)
@@ -294,7 +295,7 @@ impl Client {
         self.abandon_pending(pending.filter(is_unresponsive));
     }
 
-    /// Whatever else waits on its connection asks elsewhere.
+    /// Closes the request's connection, so that other requests on it move to another node.
     fn abandon_pending<A>(&self, pending: Option<InFlight<A>>) {
         if let Some(in_flight) = pending {
             self.abandon(&in_flight.active, TIMED_OUT);
@@ -317,7 +318,7 @@ impl Client {
         }
     }
 
-    /// Opens a stream of answers, once; whoever reads it comes again when it ends.
+    /// Opens a response stream, without retries. The caller subscribes again when it ends.
     pub async fn subscribe<Q, A>(
         &self,
         path: &'static str,
@@ -341,7 +342,7 @@ impl Client {
         }
     }
 
-    /// A stream on this connection told of trouble: log in anew or leave the node, as for a call.
+    /// Handles an error on a stream like one on a call: logs in again, or moves to another node.
     pub fn stream_failed(&self, active: &ActiveConnection, status: Status) {
         match classify(&status) {
             ErrorClass::NeedsLogin => self.login.forget(None),
@@ -376,7 +377,8 @@ impl Client {
         }
     }
 
-    /// Leaves a node after a failure; the result names it and the reason.
+    /// Closes the connection after a failure and moves to the next node. Returns a message with the endpoint and the
+    /// reason.
     fn abandon(&self, active: &ActiveConnection, reason: &str) -> String {
         let mut in_use = locked(&self.active);
         if in_use.as_ref().is_some_and(|other| other.connection.is(&active.connection)) {
@@ -390,7 +392,7 @@ impl Client {
         format!("{}: {reason}", active.endpoint)
     }
 
-    /// The node whose turn it is, if it is another one.
+    /// Rotates to the next endpoint, and returns it if it differs from `from`.
     fn next_endpoint(&self, from: &Endpoint) -> Option<Endpoint> {
         locked(&self.discovery).members = None;
         let mut endpoints = locked(&self.endpoints);
@@ -407,7 +409,7 @@ impl Client {
         }
     }
 
-    /// The connection in use, unless it is `slow`, or a new one to the first node of the row.
+    /// The current connection, unless that is `slow`; else a new connection to the current endpoint.
     async fn connection(
         &self,
         slow: Option<&ActiveConnection>,
@@ -454,7 +456,8 @@ impl Client {
         Ok(active)
     }
 
-    /// Hears where a node stands before anything is written to it: a foreign or cut-off node would carry it out.
+    /// Checks a node's status before any write is sent to it, because a node of another cluster or with restored data
+    /// would apply the write.
     async fn check_endpoint(
         &self,
         endpoint: &Endpoint,
@@ -498,7 +501,7 @@ impl Client {
     }
 }
 
-/// The addresses that stand in the configuration.
+/// The endpoints that are listed in the configuration.
 pub(super) fn configured(config: &Etcd3Config) -> Vec<Endpoint> {
     let endpoint = |(host, port): &(String, u16)| Endpoint { https: config.https, host: host.clone(), port: *port };
     config.endpoints.hosts.iter().map(endpoint).collect()

@@ -1,4 +1,4 @@
-//! Nodes from SRV records (dcs-layout.md 9.1, "SRV").
+//! Finds etcd nodes through DNS SRV records.
 
 use serde_json::Value;
 use tamada_net::tls::TlsClient;
@@ -10,7 +10,7 @@ use crate::clock::Deadline;
 use crate::dns::{Dns, SrvTarget};
 use crate::resolver::Resolver;
 
-/// Service name, and whether it names peers: these are asked for the client addresses of their members.
+/// The SRV services, in the order in which they are tried. A peer address is queried for the members' client URLs.
 const SERVICES: [(&str, ServiceKind); 6] = [
     ("etcd-client-ssl", ServiceKind::Clients),
     ("etcd-client", ServiceKind::Clients),
@@ -19,7 +19,7 @@ const SERVICES: [(&str, ServiceKind); 6] = [
     ("etcd-server-ssl", ServiceKind::Peers),
     ("etcd-server", ServiceKind::Peers),
 ];
-/// A member list is small; a stranger's answer need not be.
+/// Bounds the memory that an unexpected server's response can take.
 const MAX_MEMBER_LIST_BYTES: u64 = 256 * 1024;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -28,11 +28,11 @@ enum ServiceKind {
     Peers,
 }
 
-/// How to look for nodes.
+/// The parameters of one SRV search.
 pub struct Search<'a> {
     pub dns: &'a Dns,
     pub names: &'a Resolver,
-    /// For peers that speak TLS.
+    /// For peer addresses that use TLS.
     pub tls: Option<&'a TlsClient>,
     pub limit: Deadline,
 }
@@ -78,7 +78,7 @@ impl Search<'_> {
         last_error
     }
 
-    /// `GET /members`. HTTP/1.0, so that the answer comes in one piece and ends with the connection.
+    /// Requests `GET /members` with HTTP/1.0, so that the response is not chunked and ends with the connection.
     async fn members(&self, peer: &Endpoint, limit: Deadline) -> Result<Vec<Endpoint>, String> {
         let tls = if peer.https { self.tls } else { None };
         let mut stream = connect_stream(peer, self.names, tls, limit).await?;

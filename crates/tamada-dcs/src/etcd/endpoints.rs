@@ -1,8 +1,8 @@
-//! Which etcd nodes there are, and which of them we talk to.
+//! The list of etcd endpoints, and which one is in use.
 //!
-//! We stay with the node that works. When it fails it goes to the end of the row and the next one is tried. The row is
-//! what the cluster itself tells (its members' client addresses), followed by the configured addresses, which are a
-//! way back in when the members advertise something we cannot reach.
+//! The client stays with an endpoint until it fails, then moves it to the end of the list. The list holds the client
+//! URLs from etcd's member list, followed by the configured endpoints, which still work if the members advertise
+//! unreachable addresses.
 
 use std::fmt;
 
@@ -38,7 +38,7 @@ impl fmt::Display for Endpoint {
     }
 }
 
-/// The row of nodes; the first is the one in use.
+/// The endpoints in the order in which they are tried; the first is in use.
 #[derive(Debug)]
 pub struct Endpoints {
     configured: Vec<Endpoint>,
@@ -74,21 +74,21 @@ impl Endpoints {
         self.configured.contains(endpoint)
     }
 
-    /// Moves on, unless somebody else already has.
+    /// Moves to the next endpoint, unless a concurrent call already has.
     pub fn failed(&mut self, endpoint: &Endpoint) {
         if self.current() == Some(endpoint) {
             self.rotation.rotate_left(1);
         }
     }
 
-    /// The addresses that stand in the configuration or in its SRV records, when these change.
+    /// Replaces the endpoints that come from the configuration or from SRV records.
     pub fn configure(&mut self, configured: Vec<Endpoint>) {
         self.configured = configured;
         let members = std::mem::take(&mut self.rotation);
         self.set_members(members);
     }
 
-    /// The cluster's own list. An empty one teaches nothing.
+    /// Applies etcd's member list. An empty list is ignored.
     pub fn set_members(&mut self, mut members: Vec<Endpoint>) {
         if members.is_empty() && !self.rotation.is_empty() {
             return;

@@ -1,8 +1,8 @@
-//! The lock: the `leader` key with our name in it, under our lease (dcs-layout.md 8, column etcd v3).
+//! The leader lock in etcd: the `leader` key, with the member's name as its value, under the member's lease.
 //!
-//! Its holder counts the ttl from the moment it asked. So every answer here that means "yours" comes after a grant or a
-//! keep-alive that was itself sent after the question: a key created under a lease that was refreshed nine seconds ago
-//! would end nine seconds before its holder expects.
+//! The holder counts the ttl from the start of the operation. So `Done` is returned only after a grant or keepalive
+//! that was sent during the operation. A key created under a lease that was renewed 9 s earlier would expire 9 s before
+//! its holder expects.
 
 use tamada_etcd::messages::{KeyValue, Operation, PutRequest};
 use tamada_model::ShutdownPosition;
@@ -35,19 +35,16 @@ impl LockOps for Etcd {
         self.locking(self.overwrite_lock(deadline), deadline).await
     }
 
-    /// `status` and the deletion in one transaction: whoever sees the key gone sees the last position. When the key is
-    /// gone already and nobody else leads, the position is still worth telling.
+    /// Writes `/status` and deletes the key in one transaction, so that a member that sees the lock free also sees the
+    /// final LSN. `/status` is also written if the key has already expired and there is no new leader.
     ///
-    /// 1. A node is frozen with our request in its socket; we give up on it and another node deletes the key.
-    /// 2. We lead again.
-    /// 3. The node wakes up and carries out what it finds: the key that names us is deleted under a running primary.
+    /// A frozen etcd node can apply this request long after the retry on another node has succeeded. Two conditions
+    /// make that harmless:
     ///
-    /// Therefore only the key of this reign is deleted, named by the revision of its creation.
-    ///
-    /// 1. The same, but b leads meanwhile, tells how far it has come, and is lost.
-    /// 2. The node wakes up. The key is gone, and `status` says again how far we had come.
-    ///
-    /// Therefore, where the key is gone, `status` is written only over the one that we have read.
+    /// * The key is deleted only if it still has the creation revision that was read. Otherwise the request could
+    ///   delete the lock after this member has acquired it again, under a running primary.
+    /// * If the key is gone, `/status` is written only if it is unchanged since it was read. Otherwise the request
+    ///   could overwrite the LSN that a later leader published before it was lost.
     async fn release(&self, last: Option<ShutdownPosition>, deadline: Deadline) -> WriteResult {
         self.local.set_leading(false);
         let key = self.local.keys.key(LEADER);
@@ -65,7 +62,7 @@ impl LockOps for Etcd {
         let unchanged = status.iter().map(|(_, seen)| is_at(self.local.keys.key(STATUS), *seen));
         let is_gone: Vec<_> = unchanged.chain([is_absent(key.clone())]).collect();
         let gone = txn(is_gone, write(), [get(key.clone())]);
-        // No key is created at a negative revision: without a reign there is nothing to delete.
+        // No key has a negative creation revision, so nothing is deleted if this member did not hold the lock.
         let is_own_lock =
             [is_created_at(key.clone(), created_at.unwrap_or(-1)), has_value(key.clone(), self.local.name())];
         let request = txn(is_own_lock, write().chain([delete(key)]), [Operation::Txn(gone)]);
@@ -83,7 +80,7 @@ impl LockOps for Etcd {
 }
 
 impl Etcd {
-    /// Create-only. A repeated try that finds our own name under our own lease has found its predecessor's success.
+    /// Creates the key. If it exists with this member's name and lease, an earlier attempt has succeeded.
     async fn create_lock(&self, deadline: Deadline) -> WriteResult {
         let key = self.local.keys.key(LEADER);
         let request = |lease| {
@@ -105,11 +102,12 @@ impl Etcd {
         }
     }
 
-    /// The lease is kept alive, and at the same time we look (by the majority) whether the key is ours under it, and with the
-    /// look write what is to be written along: usually one keep-alive and one read, which cost etcd no disk write.
+    /// Sends a keepalive and, concurrently, a linearizable check that this member holds the key under that lease.
+    /// Changes to `/status` and `/failsafe` are written with the check; without them, a renewal causes no disk write in
+    /// etcd.
     ///
-    /// Either may be carried out first. A lease that lives after the look has lived at the look; and an etcd that has elected a
-    /// leader after we asked grants it a whole ttl anew.
+    /// The order of the two does not matter: a lease that exists after the check also existed during it, and a new Raft
+    /// leader in etcd restarts the full ttl of every lease.
     async fn renew_lock(&self, renewal: Renewal, deadline: Deadline) -> WriteResult {
         let term = self.client.seen().raft_term;
         let mut pending = self.local.pending_writes(&renewal);
@@ -164,7 +162,8 @@ impl Etcd {
         }
     }
 
-    /// The second answer is about the lease that the first one is about.
+    /// Runs the keepalive and the check concurrently. If the lease was replaced meanwhile, the check is repeated for
+    /// the new lease.
     async fn renew_both(
         &self,
         pending: &mut PendingWrites,
@@ -195,7 +194,8 @@ impl Etcd {
             let request = txn(is_ours(&self.local.name(), key.clone(), lease), operations, [get(key.clone())]);
             match self.client.call(request, deadline).await {
                 Ok(response) => return Ok(self.lock_state(last_op(&response.reply), lease)),
-                // Writing may be refused (no space left); whether we lead is another question.
+                // A full etcd refuses the write of `/status`. That must not cost the leader its lock, so fall back to a
+                // read.
                 Err(RequestError::Status(status, _)) => {
                     warn!("could not write status: {}", describe(&status));
                     *pending = PendingWrites::default();
@@ -212,7 +212,7 @@ impl Etcd {
         match found {
             LastOp::Found(kv) if self.holds(&kv, lease) => LockState::Ours(kv),
             LastOp::Found(kv) if self.local.is_me(&kv.value) => {
-                // After a change of the ttl this is expected, after a restart it is worth a line.
+                // This is expected after a change of the ttl, and is logged only after a restart of the agent.
                 if !self.local.is_leading() {
                     warn!("I am the leader but not owner of the lease");
                 }
@@ -223,7 +223,7 @@ impl Etcd {
         }
     }
 
-    /// The key names us under another lease, or vanished: put it under ours, unless somebody was faster.
+    /// Writes the key under the current lease, if it is missing or has this member's name.
     async fn move_lock_to_own_lease(&self, pending: &PendingWrites, deadline: Deadline) -> WriteResult {
         let key = self.local.keys.key(LEADER);
         let request = |lease| {
@@ -245,11 +245,10 @@ impl Etcd {
         }
     }
 
-    /// 1. The node that leads etcd's raft group is frozen; another takes its place and counts our lease anew.
-    /// 2. It wakes up and answers our keep-alive before it hears of its successor.
-    /// 3. We count a whole ttl from our question; the store has counted since before.
+    /// Sends another keepalive if etcd's Raft term changed during the operation.
     ///
-    /// Therefore, when the term has changed since before the keep-alive, the lease is kept alive once more.
+    /// A Raft leader that was frozen can acknowledge a keepalive before it learns of its successor. The successor has
+    /// not seen that keepalive, and would expire the lease earlier than this member expects.
     async fn renew_if_term_changed(
         &self,
         result: WriteResult,
@@ -265,8 +264,8 @@ impl Etcd {
         }
     }
 
-    /// The write of `status` as it is, but with this position, and the revision of what it replaces; nothing if `status`
-    /// cannot be read.
+    /// The write that adds the final LSN to `/status`, and the revision of the value that it replaces. `None` if
+    /// `/status` cannot be read.
     async fn status_with(&self, last: ShutdownPosition, deadline: Deadline) -> Option<(Operation, i64)> {
         let reply = self.client.call(range(self.local.keys.key(STATUS)), deadline).await.ok()?.reply;
         let present = reply.kvs.first().map(|kv| (parse_status(&kv.value), kv.mod_revision));

@@ -1,10 +1,9 @@
-//! The one lease of this process, under which `leader` and our member key live.
+//! This process's lease in etcd. The leader key and the member key are attached to it.
 //!
-//! etcd counts a lease from when it hears the grant or the keep-alive, its holder from when it asked (architecture.md
-//! 4), so etcd always ends it later than the holder. The same must hold for the length: a ttl with a fraction is
-//! rounded *up* to etcd's whole seconds. Rounded down, etcd could give the lock away while its holder still counts on
-//! it; rounded up, the next leader waits a fraction of a second longer. For the same reason etcd's own minimum (about
-//! 2 s) does no harm: it grants more than we asked, and we count what we asked.
+//! The lease must always end first for its holder. The holder counts from when it sent the grant or keepalive, and etcd
+//! from when it received it. A fractional ttl is rounded *up* to etcd's whole seconds, which delays a failover by less
+//! than a second; rounding down would free the lock while its holder still relies on it. etcd's minimum ttl (about 2 s)
+//! is harmless for the same reason: the holder counts only the ttl that it requested.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -20,19 +19,19 @@ use crate::clock::{Deadline, mono};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LeaseId(pub i64);
 
-/// How sure we want to be that the lease lives.
+/// How recent the lease's last keepalive must be.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum KeptAlive {
-    /// It was confirmed after the caller asked: from then on it lasts a whole ttl.
+    /// Sent during this call, so the lease lasts a whole ttl from the call.
     Now,
-    /// It was confirmed at most this long ago.
+    /// Sent at most this long ago.
     Within(Duration),
 }
 
 #[derive(Default)]
 pub struct Lease {
     held: Mutex<Option<Held>>,
-    /// Held while a lease is granted: the process has one.
+    /// Held while a lease is granted, so that the process never has two.
     granting: tokio::sync::Mutex<()>,
 }
 
@@ -40,12 +39,12 @@ pub struct Lease {
 struct Held {
     id: LeaseId,
     requested_seconds: i64,
-    /// When we asked for what was last confirmed.
+    /// When the last successful grant or keepalive was sent.
     confirmed: Mono,
 }
 
 impl Lease {
-    /// A living lease of the present ttl: the one we have, or a new one.
+    /// Returns a live lease with the current ttl. Renews it or grants a new one if necessary.
     pub async fn ensure(
         &self,
         client: &Client,
@@ -64,12 +63,12 @@ impl Lease {
         }
     }
 
-    /// The one that we have, if it is of the present ttl. Whether it still lives is another question.
+    /// The current lease if it has the current ttl, without checking that it is still alive.
     pub fn known(&self, client: &Client) -> Option<LeaseId> {
         self.held(whole_seconds(client.times().lock_ttl)).map(|held| held.id)
     }
 
-    /// etcd does not know it any more.
+    /// Forgets a lease, so that it is not renewed again.
     pub fn lost(&self, id: LeaseId) {
         let mut held = locked(&self.held);
         if held.is_some_and(|held| held.id == id) {
@@ -77,12 +76,12 @@ impl Lease {
         }
     }
 
-    /// If it is of this length.
+    /// The current lease, if it was requested with this ttl.
     fn held(&self, seconds: i64) -> Option<Held> {
         locked(&self.held).filter(|held| held.requested_seconds == seconds)
     }
 
-    /// False: the lease is gone.
+    /// Returns false if the lease has expired.
     async fn keep_alive(&self, client: &Client, held: Held, deadline: Deadline) -> Result<bool, RequestError> {
         let sent_at = mono();
         let reply = client.call_local(LeaseKeepAliveRequest { id: held.id.0 }, deadline).await;
@@ -106,8 +105,8 @@ impl Lease {
         }
     }
 
-    /// Afterwards there is a lease of this length, be it granted for us or for somebody who asked at the same time.
-    /// A grant whose answer got lost leaves a lease without keys behind, which ends by itself.
+    /// Grants a lease, unless a concurrent call has just done so. A grant whose reply is lost leaves an unused lease,
+    /// which expires.
     async fn grant(&self, client: &Client, seconds: i64, deadline: Deadline) -> Result<(), RequestError> {
         let Some(_one_at_a_time) = deadline.limit(self.granting.lock()).await else {
             return Err(RequestError::NotSent("still waiting for a lease".to_owned()));

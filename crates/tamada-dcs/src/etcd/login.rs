@@ -1,4 +1,4 @@
-//! User and password, and the token that etcd gives for them (dcs-layout.md 9.2).
+//! Authentication with etcd: exchanges the user name and password for a token.
 
 use std::sync::Mutex;
 
@@ -13,7 +13,7 @@ pub struct Login {
     user: Option<String>,
     password: Option<Secret>,
     state: Mutex<State>,
-    /// Held while logging in: one token is enough for everybody.
+    /// Held while logging in, so that concurrent calls share one token.
     logging_in: tokio::sync::Mutex<()>,
 }
 
@@ -21,7 +21,7 @@ pub struct Login {
 enum State {
     LoggedOut,
     LoggedIn(Token),
-    /// etcd runs without users. Until it complains.
+    /// Authentication is disabled in etcd. This holds until etcd rejects a request.
     NotNeeded,
 }
 
@@ -30,7 +30,7 @@ impl Login {
         Self { user, password, state: Mutex::new(State::LoggedOut), logging_in: tokio::sync::Mutex::default() }
     }
 
-    /// What to send along; logs in if that was not done yet.
+    /// The token to send with a request. Logs in first if necessary.
     pub async fn token(&self, connection: &Connection) -> Result<Option<Token>, RequestError> {
         let Some(user) = &self.user else { return Ok(None) };
         if let Some(known) = self.known() {
@@ -55,7 +55,7 @@ impl Login {
         Ok(self.known().flatten())
     }
 
-    /// The token was not accepted; `None`: whatever it was. A newer one stays.
+    /// Discards a rejected token, unless it has already been replaced. `None` discards any token.
     pub fn forget(&self, used: Option<&Token>) {
         let mut state = locked(&self.state);
         let newer = match (&*state, used) {
@@ -67,7 +67,7 @@ impl Login {
         }
     }
 
-    /// What to tell the operator about a final refusal.
+    /// The error message for a final refusal.
     pub fn refusal(&self, reason: &str) -> String {
         let reason = reason.trim_start_matches("etcdserver: ");
         match &self.user {

@@ -1,4 +1,4 @@
-//! Transactions over keys.
+//! Builders for the comparisons and operations of etcd transactions.
 
 use tamada_etcd::messages::{
     Compare, CompareTarget, DeleteRangeRequest, Expected, KeyValue, Operation, Outcome, PutRequest, RangeRequest,
@@ -36,7 +36,7 @@ pub fn is_at(key: Vec<u8>, revision: i64) -> Compare {
     compare(key, CompareTarget::Mod, Expected::ModRevision(revision))
 }
 
-/// The key that was created then, and not one that came after it.
+/// The key was created at this revision, so it has not been deleted and created again.
 pub fn is_created_at(key: Vec<u8>, revision: i64) -> Compare {
     compare(key, CompareTarget::Create, Expected::CreateRevision(revision))
 }
@@ -66,7 +66,7 @@ pub fn txn(
     }
 }
 
-/// What the last operation of the branch that was taken did; nested transactions included.
+/// The result of the last operation that a transaction ran, including nested transactions.
 #[derive(Debug)]
 pub enum LastOp {
     Put,
@@ -89,7 +89,7 @@ pub fn to_version(revision: i64) -> KeyVersion {
     KeyVersion::new(revision.to_string())
 }
 
-/// The revision of a stamp that this store gave; one of another store never matches.
+/// A version that is not a number becomes a revision that never matches.
 pub fn revision(version: &KeyVersion) -> i64 {
     version.as_str().parse().unwrap_or(-1)
 }

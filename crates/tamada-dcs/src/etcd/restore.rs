@@ -64,7 +64,7 @@ impl Etcd {
         known.leader = leader;
     }
 
-    /// Succeeds when the leader key may be believed, which takes a request only after a reset.
+    /// Succeeds when the leader key can be trusted. Sends requests only after a reset.
     pub(super) async fn recover_lock(&self, deadline: Deadline) -> Result<(), RequestError> {
         while let Some(reset) = self.client.last_reset().filter(|reset| reset.epoch != locked(&self.known_lock).epoch) {
             let found = self.client.call(range(self.local.keys.key(LEADER)), deadline).await?.reply.kvs.pop();

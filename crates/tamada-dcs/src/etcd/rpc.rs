@@ -1,8 +1,8 @@
-//! One connection to one etcd node: TCP, TLS if wanted, HTTP/2, gRPC.
+//! One connection to one etcd node: TCP, optional TLS, HTTP/2 and gRPC.
 //!
-//! A ready-made gRPC channel reconnects and queues behind our back. For a lock service that is the wrong comfort: we
-//! must know whether a request can have reached the store, and we choose the next node ourselves. So a connection here
-//! is made once, is used until it fails, and is then thrown away whole, together with everything that waits on it.
+//! tonic's `Channel` is not used, because it reconnects and queues requests by itself. The client must know whether a
+//! request may have reached etcd, and must choose the next node. So a connection is used until it fails and is then
+//! dropped, and all its pending requests fail.
 
 use std::fmt;
 use std::future::Future;
@@ -34,9 +34,9 @@ use crate::clock::{Deadline, mono};
 use crate::error_chain::chain;
 use crate::resolver::Resolver;
 
-/// As TLS negotiates it.
+/// The ALPN protocol name.
 pub const HTTP2: &str = "h2";
-/// Enough for a few clusters' trees at once; the window is a promise to the peer, not memory we take.
+/// The HTTP/2 flow-control window, enough for several reads of a cluster. No memory is allocated for it in advance.
 const WINDOW_BYTES: u32 = 256 * 1024;
 const SEND_BUFFER_BYTES: usize = 64 * 1024;
 /// etcd closes connections that ping more often than every 5 s (`--grpc-keepalive-min-time`).
@@ -45,7 +45,7 @@ const PING_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a keepalive waits for the end of the previous one's stream, which takes one round trip.
 const STREAM_CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The token that etcd gave us for our password; never printed.
+/// An etcd authentication token. It has no `Debug`, so that it is never printed.
 #[derive(Clone)]
 pub struct Token(MetadataValue<Ascii>);
 
@@ -90,7 +90,8 @@ impl Connection {
         Ok(Self { closing: Arc::default(), sender, origin, tasks, answered: Arc::new(Mutex::new(mono())) })
     }
 
-    /// Sends `request` and waits for its one answer. Only what carries [`is_unsent`] is sure not to have arrived.
+    /// Sends a request and waits for its response. After an error the request may have arrived, unless [`is_unsent`] is
+    /// true.
     pub async fn call<C: Call>(&self, request: C, token: Option<&Token>) -> Result<C::Answer, Status> {
         let reply = if C::PATH == LeaseKeepAliveRequest::PATH {
             self.call_on_stream(request, token).await
@@ -126,12 +127,12 @@ impl Connection {
         response.ok_or_else(|| Status::unavailable("the stream ended without a response"))
     }
 
-    /// Any question.
+    /// Whether any call on this connection has completed since then.
     pub fn has_answered_since(&self, then: Mono) -> bool {
         *self.answered.lock().unwrap_or_else(PoisonError::into_inner) > then
     }
 
-    /// Opens a stream of answers to one request; it ends when the connection does.
+    /// Sends one request and returns its stream of responses.
     pub async fn subscribe<Q, A>(
         &self,
         path: &'static str,
@@ -142,7 +143,7 @@ impl Connection {
         Q: Message + 'static,
         A: Message + Default + Send + 'static,
     {
-        // Our side stays open: etcd ends a watch when it ends.
+        // The request stream stays open, because etcd cancels the watch when it ends.
         let requests = stream::iter([request]).chain(stream::pending());
         let request = with_metadata(requests, token);
         let codec = ProstCodec::<Q, A>::default();
@@ -159,7 +160,7 @@ impl Connection {
         Arc::ptr_eq(&self.tasks, &other.tasks)
     }
 
-    /// Cuts the connection; everything that waits on it fails at once.
+    /// Closes the connection. All its pending requests fail at once.
     pub fn close(&self) {
         self.tasks.end();
     }
@@ -169,11 +170,11 @@ impl Connection {
     }
 }
 
-/// Answers to one request, as long as this is kept.
+/// The responses to one request. Dropping this cancels the request.
 pub struct ResponseStream<A>(Streaming<A>);
 
 impl<A> ResponseStream<A> {
-    /// `None`: the other side ended it.
+    /// `None` if the server has ended the stream.
     pub async fn next(&mut self) -> Result<Option<A>, Status> {
         self.0.message().await
     }
@@ -191,7 +192,7 @@ pub fn is_unsent(status: &Status) -> bool {
     false
 }
 
-/// A byte stream to the endpoint.
+/// Opens a TCP connection to the endpoint, with TLS if `tls` is given.
 pub async fn connect_stream(
     endpoint: &Endpoint,
     names: &Resolver,
@@ -212,7 +213,7 @@ pub async fn connect_stream(
 fn with_metadata<T>(message: T, token: Option<&Token>) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     let metadata = request.metadata_mut();
-    // A node that has lost its majority shall say so at once instead of letting us wait.
+    // With this header, a node without a Raft leader returns an error at once instead of waiting for one.
     metadata.insert("hasleader", MetadataValue::from_static("true"));
     if let Some(Token(token)) = token {
         metadata.insert("token", token.clone());
@@ -229,7 +230,7 @@ fn settings(spawner: Spawner) -> http2::Builder<Spawner> {
         .max_send_buf_size(SEND_BUFFER_BYTES)
         .keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_TIMEOUT)
-        // etcd counts pings without a request under way as abuse; the watch is one.
+        // etcd closes connections that ping without an active request. The watch counts as one.
         .keep_alive_while_idle(false);
     builder
 }
@@ -250,7 +251,8 @@ impl Tasks {
     }
 }
 
-/// Gives HTTP/2 its tasks. Weak: the tasks hold it, and must not keep themselves alive.
+/// Spawns hyper's HTTP/2 tasks. The reference is weak, because the tasks hold the spawner and would otherwise never be
+/// dropped.
 #[derive(Clone)]
 struct Spawner(Weak<Tasks>);
 
@@ -265,7 +267,7 @@ where
     }
 }
 
-/// hyper's sender as the service that tonic speaks through; it tells apart what was not sent.
+/// Adapts hyper's sender to tonic, and marks the errors of requests that were never sent.
 struct Sender(http2::SendRequest<Body>);
 
 impl tower_service::Service<Request<Body>> for Sender {

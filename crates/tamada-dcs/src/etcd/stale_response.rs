@@ -1,11 +1,11 @@
-//! Which responses of etcd to believe.
+//! Rejects etcd responses that are stale or come from another cluster.
 //!
-//! A node that was cut off, restored from a snapshot or belongs to another cluster responds normally, but with other
-//! data. The client therefore remembers cluster ID, raft term and revision, and rejects a response that conflicts with
-//! them; the caller tries another node.
+//! A node that was partitioned, was restored from a snapshot or belongs to another cluster responds normally, but with
+//! other data. The client therefore remembers cluster ID, Raft term and revision, and rejects a response that conflicts
+//! with them; the caller tries another node.
 //!
 //! When the whole of etcd was restored, wiped or replaced, every node conflicts, and the client has to start over. It
-//! does so in two cases, both judged by linearizable responses only, because these prove a quorum:
+//! does so in two cases. Only linearizable responses count for either, because only they prove a quorum:
 //!
 //! * A majority of etcd's members serves the new data. The old cluster then has no quorum and renews no lease any more.
 //!   Leases that it granted may still run: `restore.rs` deals with them.
@@ -24,7 +24,7 @@ use tamada_model::Mono;
 /// one rebuilt node gets the chance to choose a healthy one.
 const CONFIRMATIONS: u32 = 3;
 
-/// How far the store's history had come, as far as we were told.
+/// The newest cluster ID, term and revision in the accepted responses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Seen {
     cluster_id: u64,
@@ -44,26 +44,26 @@ pub struct Reset {
     pub old_leases_end: Mono,
 }
 
-/// What the answer's revision says about the node.
+/// The consistency of a request, which determines whether its response may have an old revision.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Consistency {
-    /// Ordered by the majority: its revision cannot be older than one told before we asked.
+    /// The revision cannot be older than any that was seen before the request was sent.
     Linearizable,
-    /// The node's own view, which may lag by a moment.
+    /// The node answers from its local state, which may lag.
     Serializable,
 }
 
-/// Who vouches for the node.
+/// Where the endpoint's address comes from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EndpointSource {
     Configured,
     MemberList,
 }
 
-/// Under which conditions an answer came.
+/// What is needed to check one response.
 #[derive(Clone, Copy, Debug)]
 pub struct ResponseContext {
-    /// What was known when we asked. Answers to requests in flight at the same time may overtake one another.
+    /// The state when the request was sent. Responses to concurrent requests may arrive in any order.
     pub before: Seen,
     pub consistency: Consistency,
     pub source: EndpointSource,
@@ -76,7 +76,7 @@ pub struct ResponseContext {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Verdict {
     Accepted,
-    /// Believed from now on in place of all before; worth a warning.
+    /// Accepted, and it replaces all earlier state. The caller logs the reason as a warning.
     Reset(String),
     Rejected(String),
 }
@@ -120,7 +120,7 @@ impl ResponseFilter {
         if context.before.epoch != self.seen.epoch {
             return Verdict::Rejected("the request was sent before etcd was restored or replaced".to_owned());
         }
-        // Only the revision and the term may be overtaken; which cluster is ours is known at every moment.
+        // Revision and term are compared with those at send time, but the cluster ID always with the current one.
         let before = Seen { cluster_id: self.seen.cluster_id, ..context.before };
         match (contradiction(header, before, context.consistency), context.consistency) {
             (Some(reason), Consistency::Linearizable) => return self.conflicts(header, context, reason),
@@ -161,7 +161,7 @@ impl ResponseFilter {
     }
 }
 
-/// Zero in a header means "not told".
+/// How the header conflicts with `before`, if it does. A field that is 0 is not set.
 fn contradiction(header: &ResponseHeader, before: Seen, consistency: Consistency) -> Option<String> {
     if header.cluster_id != 0 && before.cluster_id != 0 && header.cluster_id != before.cluster_id {
         return Some(format!("it belongs to cluster {:x} and not to {:x}", header.cluster_id, before.cluster_id));

@@ -1,4 +1,4 @@
-//! Which nodes there are: from SRV records before connecting, and from the cluster itself once connected.
+//! Keeps the list of endpoints current: from SRV records before connecting, and from etcd's member list afterwards.
 
 use std::time::Duration;
 
@@ -13,21 +13,21 @@ use super::endpoints::Endpoint;
 use crate::clock::{Deadline, mono};
 use crate::tls;
 
-/// The member list is asked for anew after this many ttl (dcs-layout.md 9.1).
+/// The member list is refreshed after this many ttl periods.
 const MEMBERS_EVERY_TTLS: u32 = 10;
-/// SRV records are asked for again when a connection is needed, but not more often than this.
+/// SRV records are looked up again for a new connection, but at most at this interval.
 const SRV_EVERY: Duration = Duration::from_secs(60);
-/// As TLS negotiates it, for the member list of peers.
+/// The ALPN protocol name, for the member list of a peer address.
 const HTTP1: &str = "http/1.1";
 
-/// When we last asked for nodes.
+/// When the endpoints were last refreshed.
 #[derive(Default)]
 pub struct DiscoveryState {
-    /// The cluster. Cleared when a node fails, so that it is asked soon.
+    /// The last request for the member list. Cleared when a node fails, so that it is repeated soon.
     pub members: Option<Mono>,
-    /// The cluster is being asked right now.
+    /// A request for the member list is in flight.
     fetching_members: bool,
-    /// The SRV records, with success.
+    /// The last successful SRV lookup.
     srv: Option<Mono>,
 }
 
@@ -37,7 +37,8 @@ pub(super) async fn load_tls(tls: &Reloading<TlsClient>, share: Deadline) -> Res
 }
 
 impl Client {
-    /// Fills the row of nodes from SRV records, if these are configured. A failure is fatal only while no node is known.
+    /// Updates the endpoints from SRV records, if `srv` is configured. A failure is an error only if no endpoint is
+    /// known.
     pub(super) async fn find_nodes(&self, share: Deadline) -> Result<(), String> {
         let Some((domain, suffix)) = &self.config.endpoints.srv else { return Ok(()) };
         if locked(&self.discovery).srv.is_some_and(|at| mono().since(at) < SRV_EVERY) {
@@ -64,7 +65,7 @@ impl Client {
         }
     }
 
-    /// In the background: it must not take time from the call that made us connect.
+    /// Runs in the background, so that it takes no time from the current call's deadline.
     pub(super) fn refresh_members_if_due(&self) {
         let every = self.times().ttl * MEMBERS_EVERY_TTLS;
         let now = mono();

@@ -1,7 +1,7 @@
-//! The watch that rings the bell.
+//! Watches etcd and sends change notifications.
 //!
-//! One that broke (connection, compaction, new token, another node, no raft leader) simply begins at "now", and rings
-//! once: whoever hears it reads.
+//! A broken watch is not resumed, whatever the cause (lost connection, compaction, expired token, no Raft leader). The
+//! next one starts at the current revision and sends one notification, so that the agent reads what it missed.
 
 use tamada_etcd::messages::{
     WATCH_PATH, WatchCreateRequest, WatchEvent, WatchEventKind, WatchOrder, WatchRequest, WatchResponse,
@@ -68,7 +68,7 @@ async fn next(
     }
 }
 
-/// etcd ended the watch with a word about why: history compacted, token not accepted, no leader.
+/// etcd cancelled the watch because of compaction, a rejected token, or the lack of a Raft leader.
 fn handle_cancel(etcd: &Etcd, active: &ActiveConnection, reply: &WatchResponse) {
     debug!("watch cancelled: {} (compacted at {})", reply.cancel_reason, reply.compact_revision);
     if !reply.cancel_reason.is_empty() {

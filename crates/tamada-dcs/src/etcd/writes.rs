@@ -1,4 +1,4 @@
-//! Reading, and the writes that need no lock.
+//! Reads from etcd, and writes of all keys except the leader lock.
 
 use tamada_etcd::messages::{
     Call, Compare, DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, RangeResponse, ResponseHeader, TxnRequest,
@@ -18,7 +18,7 @@ use crate::local_state::Published;
 use crate::{DcsError, Freshness, WriteResult};
 
 impl KeyOps for Etcd {
-    /// The whole tree in one range.
+    /// Reads all keys of the cluster in one range.
     async fn read(&self, freshness: Freshness, deadline: Deadline) -> Result<Cluster, DcsError> {
         let kvs = loop {
             let epoch = self.client.seen().epoch;
@@ -33,7 +33,6 @@ impl KeyOps for Etcd {
         Ok(parse_cluster(entries))
     }
 
-    /// Our own key, under our lease; skipped when the store has exactly this.
     async fn touch(&self, value: String, deadline: Deadline) -> WriteResult {
         *locked(&self.member_record) = Some(value.clone());
         let kept_alive = KeptAlive::Within(self.client.times().member_renewal_interval());
@@ -70,8 +69,8 @@ impl KeyOps for Etcd {
         self.delete_key(self.local.member_key(), deadline).await
     }
 
-    /// Create-only. When an earlier try may have got through and the key has the value we wanted, it is not known
-    /// whose it is: two members write the same.
+    /// If an earlier attempt may have been applied and the key has the wanted value, the result is indeterminate:
+    /// another member would have written the same value.
     async fn create(&self, relative: &'static str, value: String, deadline: Deadline) -> WriteResult {
         let key = self.local.keys.key(relative);
         let request = txn([is_absent(key.clone())], [put(key.clone(), value.clone())], [get(key)]);
@@ -87,7 +86,6 @@ impl KeyOps for Etcd {
         }
     }
 
-    /// Over the value read under `judged`, or unconditionally.
     async fn put(
         &self,
         relative: &'static str,
@@ -134,7 +132,7 @@ impl Etcd {
         Ok(self.client.call(self.whole_tree(), deadline).await?.reply)
     }
 
-    /// What one node knows, unless it is behind what we know: then the majority is asked.
+    /// A serializable read, repeated as a linearizable one if the node lags behind the newest revision seen.
     async fn read_monotonic(&self, deadline: Deadline) -> Result<RangeResponse, RequestError> {
         let before = self.client.seen();
         let request = RangeRequest { serializable: true, ..self.whole_tree() };
@@ -161,7 +159,7 @@ impl Etcd {
         })
     }
 
-    /// Runs a write under our lease; when etcd does not know the lease any more, once more under a new one.
+    /// Runs a write under the lease. If the lease has expired, retries once under a new one.
     pub async fn under_lease<C: Call>(
         &self,
         kept_alive: KeptAlive,
@@ -185,8 +183,8 @@ impl Etcd {
         Ok((lease, response))
     }
 
-    /// A compare-and-swap towards `wanted` (`None`: absence). If the comparison fails after a try of unknown fate and
-    /// the key is as we want it, that try was it.
+    /// A compare-and-swap to `wanted`, where `None` means deletion. If the comparison fails after an attempt without a
+    /// reply, and the key has the wanted value, that attempt counts as successful.
     async fn compare_and_swap(&self, request: TxnRequest, wanted: Option<&str>, deadline: Deadline) -> WriteResult {
         match self.client.call(request, deadline).await {
             Ok(response) => match (last_op(&response.reply), wanted) {
@@ -215,7 +213,7 @@ impl Etcd {
     }
 }
 
-/// How a write without an answer ended.
+/// The result of a write that ended in an error.
 pub fn write_result(error: RequestError) -> WriteResult {
     match error {
         RequestError::Indeterminate(reason) => WriteResult::Indeterminate(reason),
@@ -234,7 +232,7 @@ pub fn revision_of(header: Option<&ResponseHeader>) -> i64 {
     header.map_or(0, |header| header.revision)
 }
 
-/// Whatever became of the lease, the write that needs it was not sent.
+/// For an error in a step that precedes a write: whatever happened in that step, the write was not sent.
 pub fn as_not_sent(error: RequestError) -> RequestError {
     match error {
         RequestError::Indeterminate(reason) => RequestError::NotSent(reason),
@@ -242,7 +240,7 @@ pub fn as_not_sent(error: RequestError) -> RequestError {
     }
 }
 
-/// The value of the leader key is ours under this lease.
+/// The comparisons that the key has this value and this lease.
 pub fn is_ours(compare_value: &[u8], key: Vec<u8>, lease: LeaseId) -> [Compare; 2] {
     [has_value(key.clone(), compare_value), super::ops::is_under(lease, key)]
 }

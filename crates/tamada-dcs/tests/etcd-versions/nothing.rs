@@ -1,1 +1,1 @@
-//! Nothing: the manifests beside this file are read, not built.
+//! An empty library. The manifests next to this file only exist to fetch etcd binaries, and are never built.

@@ -1,4 +1,4 @@
-//! What an administrator of etcd does with etcdctl, by the same connection code that the store uses.
+//! Administrative etcd requests, like those of `etcdctl`, sent over the backend's own connection type.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ pub async fn try_call<C: Call>(port: u16, request: C) -> Result<C::Answer, tonic
     opened.expect("the server accepts connections").call(request, None).await
 }
 
-/// Declares requests whose answers nobody reads.
+/// Declares requests of whose response only the header is decoded.
 macro_rules! orders {
     ($($name:ident $path:literal { $($(#[$tag:meta])* $field:ident: $kind:ty,)* })*) => {$(
         #[derive(Clone, PartialEq, Message)]

@@ -10,7 +10,7 @@ use crate::admin::{self, AddRole, AddUser, EnableAuth, GrantPermission, GrantRol
 use crate::server::{Server, ServerSpec, from_debian, newest};
 use crate::support::{TIMEOUT, done, expect_change, open_a, record};
 
-/// A server where user `patroni` may touch `/service/` and user `guest` nothing.
+/// Starts a server where user `patroni` may read and write `/service/`, and user `guest` has no permissions.
 async fn server_with_auth(binary: PathBuf) -> Server {
     let server = ServerSpec::new(binary).with(&["--auth-token-ttl", "1"]).start();
     server.wait_until_ready().await;
@@ -44,7 +44,7 @@ async fn logs_in_again(binary: PathBuf) {
     done(dcs.touch_member(&record(1), TIMEOUT).await);
     let mut changes = dcs.changed();
     expect_change(&mut changes).await;
-    // Tokens that nobody uses end after a second; etcd looks every second.
+    // An unused token expires after 1 s, and etcd checks for expiry once a second.
     tokio::time::sleep(Duration::from_millis(2500)).await;
     done(dcs.renew_leader(Renewal::default(), TIMEOUT).await);
     dcs.read(Freshness::Monotonic, TIMEOUT).await.expect("reading goes on");
@@ -80,7 +80,7 @@ async fn a_password_is_harmless_while_auth_is_off() {
     let server = Server::alone(newest()).await;
     let dcs = open_a(&as_user(&server, "patroni", "patroni-secret"), "auth");
     done(dcs.acquire_leader(TIMEOUT).await);
-    // From now on it is needed, and the next call finds out.
+    // Enable authentication; the next call must notice that and log in.
     let port = server.spec.port;
     for name in ["root", "patroni"] {
         admin::call(port, AddUser { name: name.into(), password: format!("{name}-secret") }).await;

@@ -1,8 +1,7 @@
-//! The conformance suite on voters of this process, on a machine that may stand still for a moment.
+//! Runs the conformance suite on in-process voters, and tolerates a machine that stalls.
 //!
-//! Then a lease of half a second ends under a holder that wants to renew it, and the voters elect another leader, which
-//! makes a write unclear. So what fails while the store was slow is checked again, with a longer lease, until the store
-//! was fast enough to tell.
+//! During a stall, a lease of 0.5 s can expire before its renewal, or a Raft election can make a write indeterminate.
+//! So a check that fails while writes were measurably slow is repeated with a longer ttl.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,10 +14,10 @@ use tamada_raft::{Client, Txn};
 use tokio::task::JoinHandle;
 
 const ROUNDS: u32 = 6;
-/// Two thirds of what the voters wait before they elect another leader.
+/// Two thirds of the voters' election timeout.
 const SLOW: Duration = Duration::from_millis(500);
 
-/// The bench of one round: other keys, and the first round's ttl doubled each time.
+/// The backend of one round. Each round has its own keys and twice the ttl of the previous one.
 struct Round<B> {
     bench: Arc<B>,
     number: u32,
@@ -50,7 +49,7 @@ impl<B: Backend> Backend for Round<B> {
     }
 }
 
-/// How long the slowest of many small writes took: how long a renewal that is asked for in time may come late.
+/// Measures the highest latency of many small writes, which bounds the delay of a renewal.
 struct LatencyProbe {
     millis: Arc<AtomicU64>,
     measuring: JoinHandle<()>,
@@ -83,7 +82,7 @@ impl Drop for LatencyProbe {
     }
 }
 
-/// `client`: a way to the voters behind the bench.
+/// `client` connects to the same voters as the backend, and is used to measure their latency.
 pub async fn conforms<B: Backend + 'static>(bench: Arc<B>, client: Client) {
     let mut checks = CHECKS.to_vec();
     for number in 0..ROUNDS {

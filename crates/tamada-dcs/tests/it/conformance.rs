@@ -21,12 +21,13 @@ impl Backend for Etcd {
         open(&self.server.config(), scope, member, ttl)
     }
 
-    /// etcd can keep two seconds; on a busy machine as much may pass between two of our calls.
+    /// etcd supports 2 s, but on a busy machine that much time can pass between two calls.
     fn shortest_ttl(&self) -> Duration {
         Duration::from_secs(4)
     }
 
-    /// etcd looks for expired leases twice a second and revokes them through its log; the machine may be busy.
+    /// etcd checks for expired leases twice a second and revokes them through Raft; the rest is slack for a busy
+    /// machine.
     fn expiry_delay(&self) -> Duration {
         Duration::from_secs(3)
     }

@@ -1,5 +1,5 @@
-//! The conformance suite on the embedded store: through a voter of this process, through the one that leads the
-//! consensus, and from far away.
+//! The conformance suite on the embedded store: through a Raft follower, through the Raft leader, and through a remote
+//! client.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,12 +21,12 @@ impl Backend for EmbeddedBackend {
         Arc::new(Embedded::open(self.0.clone(), scope(name, member, ttl)))
     }
 
-    /// As short as can be configured.
+    /// The minimum of `ttl`.
     fn shortest_ttl(&self) -> Duration {
         Duration::from_millis(500)
     }
 
-    /// The leader judges at once, and its word has to come through the log.
+    /// The Raft leader notices the expiry at once, but must commit it to the log.
     fn expiry_delay(&self) -> Duration {
         Duration::from_millis(500)
     }

@@ -1,5 +1,5 @@
-//! etcd's protocol as the embedded store speaks it: three voters, each with an endpoint and a password, and our own
-//! etcd adapter as their client.
+//! Tests the embedded store's etcd endpoint with the etcd backend as its client: three voters, each with an endpoint
+//! and a password.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -42,7 +42,7 @@ impl ThreeEndpoints {
         Self { endpoints, ports, voters, opened: AtomicUsize::new(0) }
     }
 
-    /// Each time another endpoint comes first, as if the clients were on three hosts.
+    /// Each call puts another endpoint first, as if the clients were on three hosts.
     fn config(&self) -> Etcd3Config {
         self.config_from(self.opened.fetch_add(1, Ordering::Relaxed) % self.ports.len())
     }
@@ -53,7 +53,7 @@ impl ThreeEndpoints {
         Etcd3Config { username: Some("patroni".into()), password: Some(Secret::new(PASSWORD)), ..config(&ports) }
     }
 
-    /// The voter with its endpoint.
+    /// Stops a voter and its endpoint.
     async fn stop(&mut self, index: usize) {
         self.endpoints[index] = None;
         self.voters.stop(index).await;
@@ -65,7 +65,7 @@ impl Backend for ThreeEndpoints {
         open(&self.config(), scope, member, ttl)
     }
 
-    /// As with etcd: our client renews in the same rhythm, on the same busy machine.
+    /// The same as for a real etcd, because the client and the machine are the same.
     fn shortest_ttl(&self) -> Duration {
         Duration::from_secs(4)
     }
@@ -120,7 +120,7 @@ async fn keeps_the_lock(mut three: ThreeEndpoints, first: usize, lost: usize) {
     expect_change(&mut changes).await;
     three.stop(lost).await;
     done(dcs.renew_leader(Renewal::default(), LONG_TIMEOUT).await);
-    // The bell is there again as well, and tells of others.
+    // The watch has been restarted too, and reports other members' changes.
     changes.mark_unchanged();
     let other = open(&three.config_from((lost + 1) % 3), "lost", "b", Duration::from_secs(30));
     done(other.touch_member(&record(2), LONG_TIMEOUT).await);

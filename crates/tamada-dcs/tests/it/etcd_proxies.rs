@@ -31,7 +31,7 @@ async fn the_lock_works_through(kind: &str, binary: PathBuf) {
         command.arg(format!("--advertise-client-url=127.0.0.1:{port}"));
     }
     let _proxy = Process(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("etcd runs"));
-    // The members must not find their way around the proxy.
+    // Disable discovery, so that the clients cannot bypass the proxy.
     let through = tamada_model::Etcd3Config { fixed_endpoints: true, ..config(&[port]) };
     wait_until_serving(through.clone()).await;
 

@@ -1,4 +1,5 @@
-//! Writes whose answer is lost: what happened is said as far as it can be known, and never guessed.
+//! Writes whose reply is lost: the result is `Done` or `Conflict` only if that is certain, and otherwise
+//! `Indeterminate`.
 
 use std::time::Duration;
 
@@ -11,10 +12,10 @@ use crate::support::{TIMEOUT, done, fixed, open, open_a, record};
 use std::sync::Arc;
 
 const BRIEF: Duration = Duration::from_secs(2);
-/// Half of it is spent on an answer that will not come, the other half on a second try.
+/// The first half is spent waiting for the lost reply, and the second half on the retry.
 const TWO_ATTEMPTS: Duration = Duration::from_secs(10);
 
-/// A store behind a proxy, with a living lease, and one that sees what is really there.
+/// A client behind a proxy, with a live lease, and a client with a direct connection.
 struct Fixture {
     _server: Server,
     proxy: Proxy,
@@ -86,7 +87,7 @@ async fn a_swap_whose_reply_was_lost_is_done() {
     assert_eq!(config.map(|read| (read.value, read.version)), Some((document.into(), version)));
 }
 
-/// The value is the same whoever writes it: nobody can say whose it is.
+/// Every member writes the same value, so the writer cannot be identified.
 #[tokio::test]
 async fn a_bootstrap_whose_reply_was_lost_is_indeterminate() {
     let fixture = new_fixture().await;

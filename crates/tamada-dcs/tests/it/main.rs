@@ -1,4 +1,4 @@
-//! The stores against real servers: the conformance suite on every version of etcd, then its troubles one by one.
+//! Tests of the DCS backends against real servers: the conformance suite, and individual failure modes.
 
 mod admin;
 mod auth;

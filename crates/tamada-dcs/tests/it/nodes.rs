@@ -1,4 +1,4 @@
-//! Three etcd nodes, of which some move, die, freeze or leave.
+//! A three-node etcd cluster with leader changes and with killed, frozen and removed nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ async fn three_nodes() -> Vec<Server> {
         plan.name = format!("n{n}");
     }
     let cluster = plans.iter().map(ServerSpec::peer).collect::<Vec<_>>().join(",");
-    // Otherwise etcd lets no member go during the first five seconds.
+    // Without this flag, etcd refuses to remove a member in the first five seconds.
     let at_once = ["--strict-reconfig-check=false"];
     let start = |plan: ServerSpec| ServerSpec { cluster: Some(cluster.clone()), ..plan.with(&at_once) }.start();
     let nodes: Vec<_> = plans.into_iter().map(start).collect();
@@ -29,7 +29,7 @@ async fn three_nodes() -> Vec<Server> {
     nodes
 }
 
-/// The place of the raft leader among the nodes, as this node knows it, with its id and another's.
+/// Asks node `via` for the Raft leader. Returns the leader's index and ID, and the ID of another member.
 async fn raft_leader(nodes: &[Server], via: usize) -> (usize, u64, u64) {
     let port = nodes[via].spec.port;
     let leader = admin::call(port, StatusRequest {}).await.leader;
@@ -52,7 +52,7 @@ async fn renews(dcs: &Arc<dyn Dcs>) {
 #[tokio::test]
 async fn a_leader_keeps_its_lock_while_raft_leaders_move_and_nodes_die() {
     let mut nodes = three_nodes().await;
-    // Only the first is configured; the others must be found out.
+    // Only the first node is configured; the client must discover the others.
     let dcs = open_a(&config(&[nodes[0].spec.port]), "moving");
     done(dcs.acquire_leader(TIMEOUT).await);
     let mut changes = dcs.changed();
@@ -88,19 +88,19 @@ async fn the_client_moves_away_from_a_removed_node() {
     let id = id_of(&nodes, 1, 0).await;
     admin::call(nodes[1].spec.port, RemoveMember { id }).await;
     renews(&dcs).await;
-    // The watch begins anew on another node.
+    // The watch restarts on another node.
     expect_change(&mut changes).await;
     renews(&dcs).await;
 }
 
-/// A node that slept through fifty writes may answer with what it knows; that is older than what we know.
+/// A node that was frozen during fifty writes may serve its old state, which the client must not return.
 #[tokio::test]
 async fn a_read_from_a_lagging_node_does_not_go_back() {
     let nodes = three_nodes().await;
     let dcs = open_a(&fixed(&[nodes[0].spec.port, nodes[2].spec.port]), "slept");
-    // Writes through a store of their own: one that was tried on the frozen node would be carried out when it wakes.
+    // The writer never uses the frozen node, which would apply a write late when it is thawed.
     let writer = open_a(&fixed(&[nodes[0].spec.port]), "slept");
-    // A follower sleeps: a sleeping raft leader would, on waking, pass on the write that was forwarded to it before.
+    // The frozen node must be a follower. A thawed Raft leader would apply a write that was forwarded to it earlier.
     let (leader, _, _) = raft_leader(&nodes, 0).await;
     if leader != 0 {
         let to = id_of(&nodes, 0, 0).await;

@@ -1,4 +1,4 @@
-//! A TCP proxy that can go silent: what a firewall, a dead switch or a lost answer look like from the client.
+//! A TCP proxy that drops or delays traffic, to simulate a firewall, a dead switch or a lost reply.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, AtomicUsize, Ordering};
@@ -15,17 +15,17 @@ use tokio::task::JoinSet;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Mode {
     Open,
-    /// Nothing passes, and nobody is told.
+    /// Drops all data, and keeps the connection open.
     BlackHole,
-    /// Everything arrives, after so long.
+    /// Delays all data by this time.
     Delay(Duration),
-    /// After a request that contains these bytes has passed, nothing comes back on its connection.
+    /// Forwards a request that contains this text, then drops all replies on its connection.
     DropReplyTo(&'static str),
 }
 
 struct Shared {
     target: AtomicU16,
-    /// For the connections that exist; for those to come.
+    /// The mode of existing connections, and that of future ones.
     present: Mutex<Mode>,
     future: Mutex<Mode>,
     accepted: AtomicUsize,
@@ -52,18 +52,18 @@ impl Proxy {
         Self { port, shared, _tasks: tasks }
     }
 
-    /// From now on, for all connections.
+    /// Sets the mode for existing and future connections.
     pub fn set(&self, mode: Mode) {
         *lock(&self.shared.future) = mode.clone();
         *lock(&self.shared.present) = mode;
     }
 
-    /// For the connections that exist now.
+    /// Future connections keep their mode.
     pub fn set_for_existing(&self, mode: Mode) {
         *lock(&self.shared.present) = mode;
     }
 
-    /// Where new connections lead.
+    /// Sets the port that future connections are forwarded to.
     pub fn set_target(&self, target: u16) {
         self.shared.target.store(target, Ordering::Relaxed);
     }
@@ -84,7 +84,7 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>) {
         let target = shared.target.load(Ordering::Relaxed);
         let Ok(server) = TcpStream::connect(("127.0.0.1", target)).await else { continue };
         let future = lock(&shared.future).clone();
-        // The newest connection is the one to which `present` applies from now on.
+        // From now on, `present` is the mode of the new connection.
         *lock(&shared.present) = future;
         let connection = Arc::new(Connection {
             shared: shared.clone(),
@@ -104,7 +104,7 @@ enum Direction {
     Down,
 }
 
-/// Once silent, a connection stays silent: bytes were lost.
+/// A connection that has dropped data keeps dropping it, because the stream would be corrupt.
 struct Connection {
     shared: Arc<Shared>,
     drops_requests: Mutex<bool>,
@@ -136,7 +136,7 @@ async fn pump(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, connection: Arc<C
     while let Ok(length @ 1..) = from.read(&mut buffer).await {
         let bytes = &buffer[..length];
         let mode = lock(&connection.shared.present).clone();
-        // What was there already has waited with the bytes before it.
+        // Data that was already buffered has been delayed together with the previous chunk.
         if let Mode::Delay(by) = mode
             && mono().since(passed) > Duration::from_millis(5)
         {

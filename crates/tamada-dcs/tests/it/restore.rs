@@ -12,7 +12,7 @@ use crate::proxy::Proxy;
 use crate::server::{Server, from_debian, newest};
 use crate::support::{LONG_TIMEOUT, TIMEOUT, done, expect_change, fixed, open, record};
 
-/// Longer than any test, so that nothing is explained by an expired lease.
+/// Longer than any test, so that no lease expires.
 const LONG: Duration = Duration::from_secs(600);
 
 async fn leader(dcs: &Arc<dyn Dcs>) -> Result<Option<String>, DcsError> {
@@ -73,7 +73,7 @@ async fn the_leader_keeps_the_lock_when_etcd_is_wiped() {
     assert_eq!(leader(&b).await, Ok(Some("a".to_owned())));
 
     server.restore().await;
-    // The request that discovers the wipe must not be carried out either.
+    // The request that discovers the wipe must not be applied either.
     assert!(matches!(b.acquire_leader(TIMEOUT).await, WriteResult::Failed(_) | WriteResult::Indeterminate(_)));
     assert_locked_out(&b).await;
     assert_eq!(leader(&a).await, Ok(Some("a".to_owned())));

@@ -1,4 +1,4 @@
-//! An etcd without space: who leads keeps leading, and what cannot be written is told with its remedy.
+//! When etcd is out of space, the leader keeps its lock, and failed writes say how to fix etcd.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Nodes from SRV records: a name server of our own, and a real etcd behind its records.
+//! SRV discovery, with a mock name server and a real etcd.
 
 use std::net::SocketAddr;
 
@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use crate::server::{Server, newest};
 use crate::support::LONG_TIMEOUT;
 
-/// A name server that knows one record; gone when its task is.
+/// Starts a name server with one SRV record. It stops when the returned set is dropped.
 async fn name_server(name: &'static str, port: u16) -> (SocketAddr, JoinSet<()>) {
     let socket = UdpSocket::bind("127.0.0.1:0").await.expect("loopback has ports");
     let address = socket.local_addr().expect("it is bound");

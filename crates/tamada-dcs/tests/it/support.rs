@@ -1,4 +1,4 @@
-//! What all tests need: stores, and waiting for what must come.
+//! Helpers that open clients and wait for notifications.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use tokio::sync::watch::Receiver;
 
 /// Longer than anything may take on a busy machine.
 pub const LONG_TIMEOUT: Duration = Duration::from_secs(60);
-/// Longer than one operation on a living store may take there.
+/// Longer than one operation on a healthy DCS takes on a busy machine.
 pub const TIMEOUT: Duration = Duration::from_secs(20);
 /// What a busy machine may add to a deadline.
 pub const SLACK: Duration = Duration::from_secs(20);
@@ -20,7 +20,7 @@ pub fn config(ports: &[u16]) -> Etcd3Config {
     Etcd3Config { endpoints: EtcdEndpoints { srv: None, hosts }, ..Etcd3Config::default() }
 }
 
-/// Talks to the given ports only.
+/// A configuration that uses the given ports only, without discovery.
 pub fn fixed(ports: &[u16]) -> Etcd3Config {
     Etcd3Config { fixed_endpoints: true, ..config(ports) }
 }
@@ -34,7 +34,7 @@ pub fn scope(scope: &str, member: &str, ttl: Duration) -> DcsScope {
     DcsScope { base: format!("/service/{scope}"), name: MemberName::from(member), timeouts: times(ttl) }
 }
 
-/// A store of member `a` under a ttl in which nothing expires.
+/// Opens a client for member `a`, with a ttl that outlasts the test.
 pub fn open_a(config: &Etcd3Config, scope: &str) -> Arc<dyn Dcs> {
     open(config, scope, "a", Duration::from_secs(30))
 }
@@ -56,7 +56,7 @@ pub fn record(position: u64) -> Member {
     }
 }
 
-/// Waits for the bell, and quiets it.
+/// Waits for a change notification and consumes it.
 pub async fn expect_change(changes: &mut Receiver<u64>) {
     tokio::time::timeout(LONG_TIMEOUT, changes.changed()).await.expect("the bell rings").expect("the bell is there");
 }

@@ -1,4 +1,4 @@
-//! Servers and connections that say nothing: each call ends within its deadline, and a silent node costs its share.
+//! Unresponsive servers and connections: each call ends by its deadline, and a node uses only its share of it.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ async fn calls_to_a_frozen_server_end_at_their_deadline() {
     let started = mono();
     assert!(matches!(dcs.read(Freshness::Linearizable, BRIEF).await, Err(DcsError::Unreachable(_))));
     assert!(mono().since(started) < BRIEF + SLACK, "took {:?}", mono().since(started));
-    // By now there is no connection: nothing can have been written.
+    // The connection has been closed by now, so the request is known not to be sent.
     let failed = dcs.delete_member(BRIEF).await;
     assert!(matches!(failed, WriteResult::Failed(DcsError::Unreachable(_))), "{failed:?}");
 
@@ -57,7 +57,7 @@ async fn a_connection_in_a_black_hole_is_replaced_within_the_deadline() {
     done(dcs.renew_leader(Renewal::default(), Duration::from_secs(10)).await);
 }
 
-/// Each answer takes longer than half of the time that the call has, and so would a new connection.
+/// Each response takes more than half of the call's timeout, and so would a new connection.
 #[tokio::test]
 async fn a_slow_server_keeps_its_connection() {
     let server = Server::alone(newest()).await;
@@ -66,7 +66,7 @@ async fn a_slow_server_keeps_its_connection() {
     done(dcs.touch_member(&record(1), TIMEOUT).await);
     proxy.set(Mode::Delay(BRIEF));
     for timeout in [BRIEF * 3, BRIEF / 10] {
-        // Who gives up earlier does not take the connection away from the other.
+        // The call with the shorter timeout must not close the connection that the other call uses.
         let read = dcs.read(Freshness::Linearizable, BRIEF * 3);
         let (read, _) = tokio::join!(read, dcs.read(Freshness::Linearizable, timeout));
         read.expect("it answers within two thirds of that");
@@ -107,7 +107,7 @@ async fn an_idle_connection_in_a_black_hole_is_noticed_by_its_pings() {
     let mut changes = listener.changed();
     expect_change(&mut changes).await;
     proxy.set_for_existing(Mode::BlackHole);
-    // Nobody asks anything; the watch finds out by itself and begins anew.
+    // No request is sent: the HTTP/2 pings detect the dead connection, and the watch restarts.
     expect_change(&mut changes).await;
     done(open_a(&server.config(), "idle").touch_member(&record(1), TIMEOUT).await);
     expect_change(&mut changes).await;

@@ -1,4 +1,4 @@
-//! TLS: who is believed, and who we are.
+//! TLS to etcd: verification of the server, and client certificates.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -33,7 +33,7 @@ impl Certificates {
         fs::write(self.file(&format!("{name}.key")), key.serialize_pem()).expect("a file");
     }
 
-    /// A certificate that is its own authority.
+    /// Creates a self-signed certificate.
     fn self_signed(&self, name: &str, params: CertificateParams) -> (Certificate, KeyPair) {
         let key = KeyPair::generate().expect("a key");
         let certificate = params.self_signed(&key).expect("a certificate");
@@ -85,7 +85,7 @@ fn own_authority() -> CertificateParams {
     params
 }
 
-/// Waits for this complaint: before the server listens, another is heard.
+/// Retries until a read fails with this message. The error is a different one until the server listens.
 async fn refused(config: &Etcd3Config, expected: &str) {
     let started = mono();
     loop {

@@ -1,4 +1,4 @@
-//! Voters of the embedded store, in this process: each with a thread, a port and a folder of its own, gone when dropped.
+//! Runs voters of the embedded store in this process, each with its own thread, port and directory.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,7 +8,7 @@ use tamada_raft::transport::{Password, Security};
 use tamada_raft::{Client, Outcome, StoreStatus, Submitted, Txn, Voter, VoterConfig};
 use tamada_testing::free_port;
 
-/// Guards against hanging, and says nothing about how long anything should take.
+/// Only prevents a test from hanging.
 pub const LIMIT: Duration = Duration::from_secs(60);
 
 pub struct Voters {
@@ -41,7 +41,7 @@ pub fn security() -> Security {
 }
 
 impl Voters {
-    /// Three, founded and with a leader.
+    /// Starts three voters and waits until they have formed a cluster with a Raft leader.
     pub async fn three() -> Self {
         let folder = Folder::new();
         let addresses: Vec<String> = (0..3).map(|_| format!("127.0.0.1:{}", free_port())).collect();
@@ -70,7 +70,7 @@ impl Voters {
         self.each[index].as_ref().expect("it runs").client()
     }
 
-    /// The one that leads the consensus.
+    /// The index of the Raft leader.
     pub async fn leader(&self) -> usize {
         let status = until(&self.client(0), |status| status.leader.is_some()).await;
         let leader = self.addresses.iter().position(|address| Some(address) == status.leader.as_ref());

@@ -1,4 +1,4 @@
-//! The bell through restarts and compaction, what an absent store costs, and a store whose history was replaced.
+//! The etcd watch across restarts and compaction, its backoff, and an endpoint that changes to another cluster.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ async fn the_watch_survives_compaction_and_a_restart() {
 
     server.kill();
     server.start_again();
-    // It begins anew by itself, and hears what comes then.
+    // The watch restarts by itself and reports later changes.
     expect_change(&mut changes).await;
     done(writer.set_config(&Document::new(), None, LONG_TIMEOUT).await);
     expect_change(&mut changes).await;
@@ -34,7 +34,7 @@ async fn the_watch_survives_compaction_and_a_restart() {
 
 #[tokio::test]
 async fn reconnects_to_a_dead_etcd_back_off() {
-    // The proxy accepts and hangs up, since nobody listens behind it.
+    // The proxy accepts each connection and closes it, because its target port is closed.
     let proxy = Proxy::to(tamada_testing::free_port()).await;
     let dcs = open_a(&fixed(&[proxy.port]), "absent");
     let _bell = dcs.changed();
@@ -63,7 +63,7 @@ async fn a_dropped_client_stops_watching() {
 async fn another_cluster_is_accepted_only_after_a_ttl() {
     let (known, other) = (Server::alone(newest()).await, Server::alone(newest()).await);
     let proxy = Proxy::to(known.spec.port).await;
-    // Long beside what a busy machine may add to the first reading.
+    // Much longer than the first read can take, even on a busy machine.
     let ttl = Duration::from_secs(15);
     // The second node is down, so no majority shows the new data.
     let dcs = open(&fixed(&[proxy.port, tamada_testing::free_port()]), "history", "a", ttl);
@@ -78,7 +78,7 @@ async fn another_cluster_is_accepted_only_after_a_ttl() {
         Err(DcsError::Unreachable(reason)) => assert!(reason.contains("belongs to cluster"), "{reason}"),
         reply => panic!("{reply:?}"),
     }
-    // A node that is not believed is not written to either.
+    // No write was sent to the rejected node.
     assert!(elsewhere.read(Freshness::Linearizable, TIMEOUT).await.expect("it answers").leader.is_none());
 
     let cluster = dcs.read(Freshness::Linearizable, LONG_TIMEOUT).await.expect("it is the truth now");

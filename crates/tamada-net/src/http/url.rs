@@ -1,17 +1,17 @@
-//! Where a URL points to.
+//! Parses `http` and `https` URLs.
 
 use hyper::Uri;
 
 use crate::address::unbracket;
 
-/// A URL taken apart.
+/// The parts of a URL.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Address {
     pub https: bool,
     /// Without the brackets of IPv6.
     pub host: String,
     pub port: u16,
-    /// As the `Host` header says it.
+    /// The value of the `Host` header.
     pub authority: String,
     pub path_and_query: String,
 }
