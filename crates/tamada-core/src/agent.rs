@@ -1,14 +1,15 @@
-//! The member's brain: events in, effects out, nothing else touched.
+//! The agent's event loop: it takes events in and returns effects, and performs no I/O itself.
 //!
 //! ```text
-//!          Wake                Observed               Gathered                Wrote / Commanded
-//! Resting ──────► Observing ────────────► deciding ◄──────────► Gathering
-//!    ▲                ▲                      │ Plan
-//!    │                └──── look again ──────┤
-//!    └───────── Tell, Touch ◄──────── Acting ┘
+//!         Wake               Observed              Gathered
+//! Idle ──────► Observing ────────────► deciding ◄──────────► Gathering
+//!  ▲               ▲                      │ Plan
+//!  │               └─── observe again ────┤
+//!  └── PublishReport, PublishMember ◄── Acting   (WriteDone, CommandDone)
 //! ```
 //!
-//! One pass at a time. What happens meanwhile only sets `again`; what must not wait (fencing) does not need a pass.
+//! One HA cycle runs at a time. An event that arrives meanwhile only requests the next cycle. Fencing cannot wait, so
+//! it happens outside the cycle.
 
 mod arm;
 mod event;
@@ -55,13 +56,12 @@ enum Stage {
     PublishingMember,
 }
 
-/// What is being done about our member record.
+/// The state of the write of this member's key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum MemberWrite {
     Idle,
-    /// To the store.
     InFlight,
-    /// The same, and there is news since, which waits: two at once could overtake each other.
+    /// The record has changed since the write was sent. The next write waits, because two at once could be reordered.
     InFlightOutdated,
 }
 
@@ -69,7 +69,7 @@ enum MemberWrite {
 struct Acting {
     actions: VecDeque<Action>,
     housekeeping: VecDeque<Action>,
-    /// The one in flight, and when it was asked for.
+    /// When the action in flight was started.
     sent_at: Mono,
     in_flight: Option<InFlight>,
     then: Then,
@@ -81,14 +81,14 @@ enum InFlight {
     Command,
 }
 
-/// An operator's request that waits to be served.
+/// An operator's request that has not been served yet.
 #[derive(Debug)]
 struct PendingRequest {
     id: RequestId,
     request: Request,
-    /// The world was looked at since it came.
+    /// The DCS and PostgreSQL have been observed since the request arrived.
     observed: bool,
-    /// What ran was cancelled for it: it is next.
+    /// The running job was cancelled for this request, so it is served next.
     urgent: bool,
 }
 
@@ -98,41 +98,40 @@ pub struct Agent {
     state: AgentState,
     stage: Stage,
     observed: Option<Box<Observation>>,
-    /// When the cluster was last read, on both clocks.
+    /// The last successful read of the DCS.
     last_read: Option<LastRead>,
     running: Option<RunningJob>,
     next_job: JobId,
     pending: VecDeque<PendingRequest>,
-    /// A pass is to follow at once.
+    /// The next HA cycle starts at once.
     cycle_requested: bool,
-    /// Something ended since we began to look: the look shows a world that is no more.
+    /// A job ended, or PostgreSQL was fenced, after the current observation began, so that observation is out of date.
     observation_stale: bool,
-    /// At the store, before the lock is taken.
     recheck: Recheck,
-    /// A promotion, a start as primary or a primary's restart ended, and no look has shown yet how.
+    /// A promotion, a start as primary or a primary's restart has ended, and PostgreSQL has not been probed since.
     promotion_unobserved: bool,
     last_cycle: Option<Now>,
-    /// Not before then, after a failure: the same thing would only fail again.
+    /// After a failure, no cycle starts before this instant.
     not_before: Option<Mono>,
-    /// Long actions that failed in a row, and store writes.
+    /// Consecutive failures of jobs, and of DCS writes.
     failed_jobs: u32,
     failed_writes: u32,
-    /// We have left; whatever still comes in is not for us.
+    /// The agent has emitted [`Effect::Exit`] and starts no more cycles.
     exited: bool,
-    /// The last decision's reason, for whoever asks why.
+    /// The reason for the last decision.
     reason: Option<Reason>,
-    /// It was another one than before.
+    /// The last decision was logged: it differed from the one before, or was due to be repeated.
     status_changed: bool,
     status_message: String,
     log_filter: LogFilter,
     fenced_lease: Option<Mono>,
-    /// What the guard was told last.
+    /// The last command sent to the guard.
     armed: Option<Arm>,
-    /// The ttl that what a predecessor told it was cut down to.
+    /// The TTL to which the previous agent process's guard deadline was limited.
     inherited_ttl: Option<Duration>,
-    /// Until when, by what we told last, we hold the lock.
+    /// The end of the lease in the last published report.
     published_lease_end: Option<Mono>,
-    /// Rewinds that failed in a row.
+    /// Consecutive failures of `pg_rewind`.
     failed_rewinds: u32,
     member_write: MemberWrite,
     dcs_unreachable_since: Option<Mono>,
@@ -142,7 +141,7 @@ impl Agent {
     pub fn new(setup: Setup) -> Self {
         Self {
             setup,
-            // Our predecessor may have written the key `sync` with its last breath.
+            // The previous agent process may have sent a write of `/sync` just before it ended.
             state: AgentState { sync_key_indeterminate: true, ..AgentState::default() },
             stage: Stage::Idle,
             observed: None,
@@ -181,7 +180,7 @@ impl Agent {
         &self.setup.settings
     }
 
-    /// Takes an event in; what is to be done about it comes back, in order.
+    /// Handles one event and returns the effects to carry out, in order.
     pub fn handle(&mut self, event: Event, now: Now) -> Vec<Effect> {
         let mut effects = Vec::new();
         self.fence_if_late(now, &mut effects);
@@ -231,23 +230,14 @@ impl Agent {
         effects
     }
 
-    /// 1. a holds a lease of 30 s. An operator makes it 20.
-    /// 2. a writes its member key, and with it the store begins a lease of 20 s. a is killed.
-    /// 3. The guard waits for the end of the 30; b leads from the end of the 20 on.
+    /// Applies a new configuration, with three precautions.
     ///
-    /// Therefore a shorter ttl is believed from when we hear of it.
-    ///
-    /// 1. The cluster is paused; a, the leader, does not reach the store for longer than its lease.
-    /// 2. It is resumed; a hears of that with the first reading after the outage, in which the lock is free.
-    /// 3. a remembers a lease that has ended, and stops the primary that it could have led on with.
-    ///
-    /// Therefore the end of a pause forgets a lease that ended in it.
-    ///
-    /// 1. Commits wait for b. The mode is switched off, and on again before we look at PostgreSQL.
-    /// 2. It shows that commits wait for b. Some have not, and perhaps the next ones do not yet.
-    ///
-    /// Therefore what is known of who has everything is forgotten while the mode is off. (With a restart in between: found by
-    /// the simulator, seed 39592167011998.)
+    /// - A shorter `ttl` limits the current lease at once. The next write of the member key starts a DCS lease of the
+    ///   new length, so another member could take over before the old lease ends.
+    /// - The end of a pause drops a lease that ran out during the pause. Otherwise a leader that lost the DCS while
+    ///   paused would fence a primary whose lock it could simply take again.
+    /// - The record of which standbys have every commit is dropped while synchronous mode is off. The mode may be
+    ///   switched on again before the next probe, which would not reveal the commits that did not wait.
     fn reconfigure(&mut self, setup: Setup, now: Now) {
         let ttl = setup.settings.lock_ttl();
         let resumed = self.setup.settings.pause && !setup.settings.pause;
@@ -274,7 +264,7 @@ impl Agent {
         }
     }
 
-    /// Begins a pass if one is wanted and none is under way; serves waiting requests between passes.
+    /// Serves pending requests between cycles, and starts a cycle if one is due.
     fn advance(&mut self, now: Now, effects: &mut Vec<Effect>) {
         if !self.may_start_cycle(now) || self.exited {
             return;
@@ -291,13 +281,13 @@ impl Agent {
     }
 
     pub(super) fn may_start_cycle(&self, now: Now) -> bool {
-        // What the store hears last of one that leaves is that it is gone.
+        // At shutdown, wait for the member key's write, so that it cannot arrive after the key's deletion.
         let member_key_settled = !self.state.shutting_down || self.member_write == MemberWrite::Idle;
         member_key_settled && (self.is_idle() || self.renewal_due_while_publishing(now))
     }
 
-    /// Where the store answers after a second, a lease of five does not last until our record is there as well: when it is due,
-    /// the next pass begins beside that.
+    /// A lease renewal does not wait for the write of the member key. With a DCS latency of 1 s, a lease of 5 s would
+    /// otherwise run out.
     fn renewal_due_while_publishing(&self, now: Now) -> bool {
         let is_due = |lease: HeldLease| now.mono >= lease.renew_at();
         matches!(self.stage, Stage::PublishingMember) && self.state.lease.is_some_and(is_due)
@@ -344,7 +334,7 @@ impl Agent {
                 let last = self.last_read.as_ref().map(|last| last.requested_at);
                 let was_long_ago = last.is_none_or(|last| now.mono.since(last) >= self.setup.settings.lock_ttl());
                 if was_long_ago {
-                    // Somebody may have had the lock in between.
+                    // Another member may have held the lock in between.
                     self.state.request_at_loss = None;
                 }
                 self.last_read = Some(LastRead { cluster: fact.clone(), requested_at: sent_at, received_at: now.wall });
@@ -356,7 +346,7 @@ impl Agent {
             }
             Err(reason) => {
                 let since = *self.dcs_unreachable_since.get_or_insert(sent_at);
-                // What was waited for before says nothing about who is there when the store is back.
+                // The time spent waiting for other members before the outage does not count after it.
                 self.state.race_opened = None;
                 DcsRead::Unreachable { since, error: reason }
             }
@@ -387,11 +377,10 @@ impl Agent {
         self.decide_and_act(now, effects);
     }
 
-    /// 1. A look finds PostgreSQL down; the job that starts it is at work.
-    /// 2. The job ends well, and we hear of that first.
-    /// 3. Then the look arrives: PostgreSQL is down and no job runs. We give the key away for a failed start.
+    /// Decides and carries out the decision, unless the observation is out of date; then it observes again.
     ///
-    /// Therefore a look that was overtaken by the end of a job is thrown away, whenever that is noticed.
+    /// For example, a probe finds PostgreSQL down while the start job runs, and the job's success arrives before the
+    /// probe's result. Deciding on that result would release the lock for a start that did not fail.
     fn decide_and_act(&mut self, now: Now, effects: &mut Vec<Effect>) {
         let observation_stale = self.observation_stale && !is_planted(Plant::OvertakenLookCounts);
         if observation_stale || self.view_is_stale(now) {
@@ -405,7 +394,7 @@ impl Agent {
         let Some(mut observed) = self.observed.take() else {
             return;
         };
-        // What the job told while facts were gathered counts.
+        // Include the progress that the job reported while facts were gathered.
         observed.job = self.job_view();
         let step = decide(&self.view(&observed, now));
         match step {
@@ -426,10 +415,9 @@ impl Agent {
         }
     }
 
-    // 1. a reads the store, and is frozen for two leases. Meanwhile b leads, writes, and dies; the key is free again.
-    // 2. a wakes and goes on with its old view, in which the key was its own.
-    // 3. It takes the free key back, and leads on without b's commits.
-    // A reading takes `retry_timeout` at the most; a view that is older was made before a gap.
+    // A read of the DCS takes at most `retry_timeout`, so an older view means that this process was suspended.
+    // Meanwhile another member may have led and died; acting on the old view would retake the free lock without that
+    // member's commits.
     fn view_is_stale(&self, now: Now) -> bool {
         if is_planted(Plant::OldViewReused) || is_planted(Plant::PromotionUnchecked) {
             return false;
@@ -445,13 +433,14 @@ impl Agent {
         for update in &plan.updates {
             self.state.apply(update, now);
         }
-        // A little less than `loop_wait`, so that a heartbeat that comes somewhat early is heard.
+        // Slightly less than `loop_wait`, so that a cycle that comes a little early still logs its status.
         let interval = self.setup.settings.loop_wait * 4 / 5;
         let changed =
             self.log_filter.admits_status(&decision.reason, plan.status_message.as_deref(), now.mono, interval);
         effects
             .extend(plan.notes.into_iter().filter(|note| self.log_filter.admits_note(note, changed)).map(Effect::Log));
-        // A first write that fails makes the sentence untrue; it is then spoken by whatever is decided next.
+        // If the plan starts with a DCS write, the status message is true only once that write succeeds, and is logged
+        // then.
         let awaits_write = plan.actions.first().is_some_and(|act| match act {
             Action::Dcs(_) => true,
             Action::Command(_) | Action::Start(_) | Action::Cancel | Action::Fence | Action::Exit(_) => false,
@@ -474,7 +463,7 @@ impl Agent {
         self.run_actions(now, effects);
     }
 
-    /// Does acts until one has to be awaited, or none is left.
+    /// Runs actions until one must be awaited or none is left.
     fn run_actions(&mut self, now: Now, effects: &mut Vec<Effect>) {
         loop {
             let Stage::Acting(acting) = &mut self.stage else {
@@ -543,7 +532,7 @@ impl Agent {
         }
     }
 
-    /// The end of a pass: look again, or tell the world and rest.
+    /// Ends the cycle: publishes the report and, unless another cycle follows at once, the member key.
     fn finish_cycle(&mut self, now: Now, effects: &mut Vec<Effect>) {
         let Stage::Acting(acting) = std::mem::take(&mut self.stage) else {
             return;
@@ -554,7 +543,7 @@ impl Agent {
         self.publish_report(now, effects);
         let dcs_unreachable = self.cluster().is_none();
         let join_aborted = self.state.join_aborted;
-        // A pass that is followed by another at once leaves the record to that one: nobody waits for a store write
+        // If another cycle follows at once, that one writes the member key. This keeps a DCS write out of the time
         // between winning the lock and promoting.
         if dcs_unreachable || join_aborted || acting.then == Then::ObserveAgain {
             return;
@@ -577,7 +566,7 @@ impl Agent {
     }
 }
 
-/// 12.3: what the original says when the winner of the race clears or reduces the request.
+/// Patroni's log lines for when the winner of the leader race clears or updates the `/failover` key.
 fn log_before_write(write: &DcsWrite, essential: bool) -> Option<Note> {
     match write {
         DcsWrite::ClearFailover(_) if essential => {

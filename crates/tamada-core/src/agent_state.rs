@@ -1,5 +1,5 @@
-//! What survives a pass. Each field says who sets it, who clears it, and what breaks if it is stale. Changes come as
-//! [`Mark`]s inside a decision, so that a decision can be printed and tested with everything it does.
+//! The state that the agent keeps between HA cycles. A decision changes it only through [`StateUpdate`]s, so that a
+//! decision can be printed and tested with all its consequences.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -162,41 +162,41 @@ pub struct AgentState {
     pub retained_slots: std::collections::BTreeMap<String, Mono>,
 }
 
-/// Whether our standby has had everything that a leader had published.
+/// Whether this standby has reached a position that a leader published.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum CaughtUp {
-    /// This agent has not seen it stream.
+    /// This agent process has not seen it streaming.
     #[default]
     Unknown,
-    /// Not since it was copied from a member.
+    /// Not since it was cloned from a member.
     NotSinceCloned,
-    /// Not since it was restored from a backup: it may have confirmed commits before that it lacks now.
+    /// Not since it was restored from a backup. It may lack commits that it confirmed before.
     NotSinceRestored,
     Yes,
 }
 
-/// Where our bootstrap stands (7.9).
+/// The stage of this member's bootstrap.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Bootstrap {
     /// initdb or the custom method, then the first start.
     Creating,
-    /// The data could not be made, or PostgreSQL would not start.
+    /// The data directory could not be created, or PostgreSQL did not start.
     Failed,
-    /// post_bootstrap is done; keys are to be written.
+    /// `post_bootstrap` is done; the DCS keys remain to be written.
     Prepared,
 }
 
-/// A way out of leadership (15.1), or out of the process (21).
+/// A demotion or shutdown in progress.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Demotion {
     pub mode: DemotionMode,
-    /// The key was given up, when.
+    /// When the lock was released.
     pub released_at: Option<Mono>,
-    /// Until when a successor that has all our WAL is waited for before the key goes back to work here.
+    /// How long to wait for a standby to receive all WAL before the switchover is abandoned.
     pub successor_until: Option<Mono>,
-    /// PostgreSQL has stopped; where its WAL ends if that is known.
+    /// PostgreSQL has stopped. The inner value is the end of its WAL, if known.
     pub stopped: Option<Option<ShutdownPosition>>,
-    /// The stop ended without PostgreSQL being gone.
+    /// The stop job ended, but PostgreSQL is still running.
     pub failed: bool,
 }
 
@@ -208,17 +208,17 @@ impl Demotion {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DemotionMode {
-    /// The store is unreachable.
+    /// The DCS is unreachable.
     Offline,
     /// A switchover or manual failover.
     Graceful,
-    /// The cluster is to follow a server outside of it; the lock stays.
+    /// The cluster becomes a standby cluster; this member keeps the lock.
     StandbyCluster,
-    /// Start or crash recovery takes too long; the key is given to somebody else.
+    /// The start or crash recovery takes too long; the lock is released.
     Immediate,
-    /// The lock is lost already.
+    /// The lock is already lost.
     ImmediateNoLock,
-    /// The agent ends.
+    /// The agent is shutting down.
     Shutdown,
 }
 
@@ -243,30 +243,29 @@ impl DemotionMode {
     }
 }
 
-/// What becomes of a PostgreSQL that we stopped.
+/// How PostgreSQL is started again after the agent has stopped it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum RestartAs {
-    /// It was not us who stopped it, or it is back.
+    /// The agent did not stop it, or it is running again.
     #[default]
     Unspecified,
     Standby,
-    /// Nobody could take over, and the lock never left us: as the primary it was.
+    /// As a primary: no standby could take over, and the lock was never released.
     Leader,
 }
 
-/// What is known about our data having left the leader's history (23).
+/// What is known about divergence from the leader's history.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Rewind {
     #[default]
     Unchecked,
-    /// To be found out.
     CheckNeeded,
     Needed,
     NotNeeded,
     Done,
     Failed,
-    /// Of no use: a leader, or the cluster's history, has another timeline of a number of ours. Only a new copy helps, or a
-    /// leader whom the data fits.
+    /// A timeline in the local history has the same ID as a different one of the leader or of `/history`. The member
+    /// must be reinitialized, unless a leader with a matching history appears.
     Impossible,
 }
 
@@ -278,7 +277,7 @@ impl Rewind {
         }
     }
 
-    /// Found not to be the last leader's, and beyond rewinding: where its WAL ends says nothing.
+    /// The data has diverged and cannot be rewound, so its WAL position is not comparable with other members'.
     pub fn needs_reinitialize(self) -> bool {
         match self {
             Rewind::Impossible | Rewind::Failed => true,
@@ -292,43 +291,41 @@ pub enum CheckpointAfterPromote {
     /// Not known to have happened since this instance became primary.
     #[default]
     Missing,
-    /// Asked for; the answer is awaited.
     Requested,
     Done,
 }
 
-/// One change of memory that a decision makes.
+/// A change that a decision makes to the [`AgentState`].
 #[derive(Clone, PartialEq, Debug)]
 pub enum StateUpdate {
-    /// Something happened that may have taken us off the leader's history (23.2).
+    /// The local data may have diverged from the leader's history.
     SuspectDivergence,
     Rewind(Rewind),
-    /// Our bootstrap is over.
+    /// This member's bootstrap is complete.
     ClusterInitialized,
     RequestingLock(HeldLease),
     PotentialLoss(Option<PotentialLoss>),
     Demoting(DemotionMode),
     AwaitSuccessor(Duration),
     Demoted,
-    /// The step-down is given up.
     DemotionAborted,
     Recovering,
     StartOutcomeHandled,
     CrashRecoveryTried,
     StartTimeout(Option<Duration>),
-    /// What belongs to the time as a standby is forgotten, and peers have a checkpoint to wait for.
+    /// Resets the standby's state. Peers must now wait for a checkpoint before they rewind from this member.
     Promoting,
     HistoryVerified((Timeline, Lsn)),
     CheckpointRequested,
     CheckpointDone,
     RaceOpened,
     PromotionRefused,
-    /// The lock that we did not get can only be ours.
+    /// Retry the lock after an attempt that failed or was indeterminate.
     AcquireAgain,
     RaceSettled,
     PreparingSyncReplication,
     JoinAborted,
-    /// We go with exit status 1, and PostgreSQL goes with us.
+    /// Stop PostgreSQL and exit with status 1.
     ExitWithFailure,
     DropScheduledRestart,
     SyncNamesRequested(SyncNames),
@@ -336,7 +333,8 @@ pub enum StateUpdate {
 }
 
 impl AgentState {
-    /// The key was given away on our way out: nothing more will be written, whatever PostgreSQL is still busy with.
+    /// Whether the lock was released during the current demotion. PostgreSQL accepts no more writes then, even if it
+    /// still runs.
     pub fn has_released(&self) -> bool {
         self.demotion.as_ref().is_some_and(|demotion| demotion.released_at.is_some())
     }
@@ -344,7 +342,7 @@ impl AgentState {
     pub fn apply(&mut self, update: &StateUpdate, now: Now) {
         match update {
             StateUpdate::SuspectDivergence => {
-                // What is known is not forgotten for a suspicion.
+                // A suspicion does not override a known divergence.
                 if !matches!(self.rewind, Rewind::Needed | Rewind::Impossible) {
                     self.rewind = Rewind::CheckNeeded;
                 }
@@ -358,7 +356,7 @@ impl AgentState {
                 if matches!(mode, DemotionMode::Offline | DemotionMode::ImmediateNoLock) {
                     self.abandoned_lease = self.lease.map(|lease| lease.requested_at);
                 }
-                // What was started before is stopped now, and not lost.
+                // This stop is deliberate, so it is neither a failed start nor a crash.
                 self.recovering = false;
                 self.crashed = false;
                 self.won_race = false;
@@ -423,18 +421,15 @@ impl AgentState {
         self.lease.filter(|lease| now < lease.ends_at())
     }
 
-    /// Until when PostgreSQL may be writable without another word from the store.
+    /// The lease that limits how long PostgreSQL may be writable.
     ///
-    /// 1. b has made a new cluster, asks for its lock, and is killed. The store gives it the lock.
-    /// 2. a copies b's data, and takes the lock when it has run out.
-    /// 3. b's PostgreSQL, which nobody guards yet, takes writes, and so does a's.
-    ///
-    /// Therefore what was asked for counts as if we had it. (Found by the simulator, seed 18692397721395.)
+    /// During a bootstrap, a lock that was only requested counts too. The request may succeed after the agent is
+    /// killed; another member could then clone the data and take over next to an unguarded primary.
     pub fn write_lease(&self) -> Option<HeldLease> {
         self.lease.or(self.lock_asked_for.filter(|_| self.bootstrap.is_some()))
     }
 
-    /// Our right to lead is the members', not the store's.
+    /// Whether the current lease was granted by the other members in failsafe mode.
     pub fn leads_by_failsafe(&self, now: Mono) -> bool {
         self.valid_lease(now).is_some_and(|lease| lease.by != Grantor::Dcs)
     }

@@ -1,5 +1,5 @@
-//! A decision is a value with its reason: it can be printed, compared, stored in a test and argued about. What is done
-//! follows from it without further choices (`plan.rs`); what the operator reads follows from it too (`phrase.rs`).
+//! A decision and its reason, as plain values that can be printed, compared and tested. The actions ([`crate::Plan`])
+//! and the log messages both follow from it without further choices.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::fencing::FencingDevice;
 use crate::synchronous;
 use crate::view::PeerQuery;
 
-/// What a look at the view yields: more questions, or a decision.
+/// The result of evaluating a view: a decision, or the facts that are still needed for one.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Step {
     /// Gather these and decide again.
@@ -35,26 +35,26 @@ impl Step {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Fact {
     Peers(BTreeSet<PeerQuery>),
-    /// How the running recovery configuration compares with following this upstream.
+    /// How the active recovery configuration differs from the one for this upstream.
     RecoveryMatch(Upstream),
-    /// Whether our data left this server's history.
+    /// Whether the local data has diverged from this server's history.
     Divergence(CompareWith, Upstream),
     /// The local history file of this timeline.
     HistoryFile(Timeline),
-    /// What a timeline that our data came through began with.
+    /// The fingerprint of a timeline in the local history.
     TimelineFingerprint(Timeline),
-    /// Whether all others let us lead on without the store.
+    /// The other members' responses to `POST /failsafe`.
     Failsafe(Box<FailsafeQuery>),
 }
 
-/// What the server is to us whose history ours is compared with.
+/// The role of the server that a divergence check compares with.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum CompareWith {
-    /// The leader; for the leader of a standby cluster its source.
+    /// The leader or, on a standby leader, the source.
     Leader,
-    /// A standby cluster's source, for whom its leader cannot tell.
+    /// A standby cluster's source, when a comparison with the standby leader is inconclusive.
     Source,
-    /// The member that ours cascades from.
+    /// The member that this one cascades from.
     CascadeUpstream,
 }
 
@@ -91,7 +91,7 @@ pub struct Decision {
     pub reason: Reason,
     pub housekeeping: Vec<Housekeeping>,
     pub updates: Vec<StateUpdate>,
-    /// What the log should say besides the sentence.
+    /// Log lines in addition to the status message.
     pub notes: Vec<Note>,
 }
 
@@ -149,33 +149,33 @@ impl From<Decision> for Step {
     }
 }
 
-/// What to do: at most one change that matters to leadership per pass.
+/// What to do. A cycle makes at most one change that affects leadership.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Verdict {
     Stay,
-    /// Renew our lock, then decide again with the outcome.
+    /// Renew the lock, then decide again with the outcome.
     Renew,
-    /// Take the free lock, then look again.
+    /// Take the free lock, then start a new cycle.
     Acquire,
-    /// There is no other way to say "promote" than with a lease in hand.
+    /// Promotion requires a lease, so the variant carries one.
     Promote(HeldLease),
-    /// Stop PostgreSQL and stop being leader, in this mode.
+    /// Stop PostgreSQL and give up leadership.
     Demote(DemotionMode),
-    /// Give the key back, with the last position if PostgreSQL stopped cleanly.
+    /// Release the lock, and publish the final position if PostgreSQL stopped cleanly.
     Release(Option<ShutdownPosition>),
-    /// Create `initialize`, then make the cluster.
+    /// Create `/initialize`, then bootstrap the cluster.
     BeginBootstrap,
     /// Write the keys of the new cluster and take its lock.
     FinishBootstrap(SystemId),
     AbandonBootstrap,
-    /// Take the empty `initialize` of a bootstrap away that nobody goes on with.
+    /// Delete the empty `/initialize` key of an abandoned bootstrap.
     ClearInitialize,
-    /// Write our system identifier: the existing data becomes the cluster (6.5).
+    /// Write the local system identifier to `/initialize`: the cluster adopts the existing data.
     ClaimInitialize(SystemId),
     Run(Job),
-    /// Cancel the running job, then step down.
+    /// Cancel the running job, then demote.
     CancelAndDemote(DemotionMode),
-    /// Follow this upstream by reloading (11.9).
+    /// Switch to this upstream with a reload.
     Repoint {
         upstream: Upstream,
         role: Role,
@@ -183,7 +183,7 @@ pub enum Verdict {
     Exit(Exit),
 }
 
-/// Why the process ends.
+/// How the process exits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Exit {
     Requested,
@@ -191,14 +191,14 @@ pub enum Exit {
     Failure,
 }
 
-/// Smaller things to do along with a verdict. None of them decides who leads.
+/// Minor tasks that accompany a verdict. None of them affects leadership.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Housekeeping {
     ClearFailover(KeyVersion),
     WriteHistory(Vec<HistoryEntry>),
-    /// Write the system identifier over a missing or invalid one (5 step 5).
+    /// Replace a missing or invalid `/initialize` key with the system identifier.
     RepairInitialize(SystemId),
-    /// Write `/config` from what we know (5 step 6).
+    /// Restore a missing `/config` key from the configuration in force.
     RepairConfig(Document),
     SetRole(Role),
     FireRoleChange(Role),
@@ -215,7 +215,7 @@ pub enum Housekeeping {
     SetSyncNames(SyncNames),
 }
 
-/// A line for the log beside the pass's sentence.
+/// A log line in addition to the cycle's status message.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Note {
     pub level: NoteLevel,
@@ -248,23 +248,24 @@ impl Note {
     }
 }
 
-/// Why. One variant per thing an operator may have to understand; the numbers that were compared are inside.
+/// Why a decision was made. There is one variant per case that an operator may need to understand, with the values that
+/// were compared.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Reason {
-    // leading
+    // This member holds the lock.
     LeaderWithLock,
     AcquiredAsPrimary,
     PromotingAfterRace,
     PromotingWithLock,
-    /// The lock names us, and we were not elected for it (`failsafe_mode: quorum`).
+    /// The lock names this member, which was not elected for it (`failsafe_mode: quorum`).
     LockWithoutElection,
     LeaseDue,
-    // Just promoted: others compare themselves with what was published by somebody else.
+    // Just promoted: `/status` still shows the former leader's position.
     PositionUnpublished,
     /// The leader's WAL position or slots differ from `/status`.
     StatusChanged,
     PromotionUnderWay,
-    // Synchronous replication, before the promotion.
+    // Synchronous replication is set up before the promotion.
     PreparingSyncReplication,
     // The monitoring query fails on a standby that is to be promoted, or on a new cluster.
     PostgresUnresponsive {
@@ -277,7 +278,7 @@ pub enum Reason {
     NotPrimaryWhilePaused,
     WaitingForOwnPromotion,
     PrePromoteRefused,
-    // A guard, or a watchdog, is required.
+    // A required guard or watchdog is not ready yet.
     WaitingFor(FencingDevice),
     FencingUnavailable {
         by: FencingDevice,
@@ -291,11 +292,11 @@ pub enum Reason {
         kind: FailoverKind,
         to: Option<MemberName>,
     },
-    // following
+    // Another member holds the lock.
     Following {
         leader: MemberName,
     },
-    // `unfit`: why we do not lead, where nobody does.
+    // `ineligible` says why this member does not take a free lock.
     PausedWithoutUpstream {
         ineligible: Option<Ineligible>,
     },
@@ -309,7 +310,7 @@ pub enum Reason {
         leader: MemberName,
         was_primary: bool,
     },
-    // First to nobody: what is compared with the leader has to stand still.
+    // Replication is stopped first, so that the local WAL does not change during the divergence check.
     DetachingFromUpstream {
         leader: MemberName,
     },
@@ -326,41 +327,42 @@ pub enum Reason {
         leader: MemberName,
         reason: String,
     },
-    // The same, and it is not pointed at the leader before that is known.
+    // Divergence is unknown, and the standby does not follow the leader until it is known.
     NotYetFollowing {
         leader: MemberName,
         reason: String,
     },
-    // Its history left ours before the end of our data.
+    // The leader's timeline forked before the end of the local WAL.
     AheadOfLeadersFork {
         leader: MemberName,
     },
-    // We left its history for this timeline, whose number it has not come to.
+    // The local timeline forked from the leader's history, and has a higher ID than the leader's.
     TimelineAheadOfLeader {
         leader: MemberName,
         timeline: Timeline,
     },
-    // Behind us and the leader are two timelines of this number, and what is here may not be replaced.
+    // This member and the leader have different timelines with the same ID, and the data may not be replaced
+    // automatically.
     TimelineIdCollision {
         leader: MemberName,
         timeline: Timeline,
     },
-    // A pg_rewind began here and never ended.
+    // A `pg_rewind` was started and did not finish.
     RewindInterrupted(RewindResumes),
     WaitingForLeadersCheckpoint {
         leader: MemberName,
     },
-    // They are missing or broken here; this needs a restart.
+    // Logical slots are missing or broken here; copying them needs a restart.
     CopyingSlots {
         leader: MemberName,
         slots: Vec<String>,
     },
-    // It runs as a standby all the same, and waits for WAL that it cannot use (23.8).
+    // PostgreSQL runs as a standby anyway, but cannot apply the leader's WAL.
     RewindFailed {
         leader: MemberName,
     },
     InStandbyCluster(InStandbyCluster),
-    // leaderless
+    // No member holds the lock.
     LockIsFree,
     NotAllowedToPromote {
         was_primary: bool,
@@ -373,7 +375,7 @@ pub enum Reason {
         seconds: u64,
     },
     LockNotObtained,
-    // store
+    // The DCS is unreachable.
     DcsUnreachable {
         reason: String,
     },
@@ -384,7 +386,7 @@ pub enum Reason {
     DcsUnreachableLeaseEnding {
         reason: String,
     },
-    // Failsafe mode: all others have agreed.
+    // Failsafe mode: all other members have acknowledged.
     LeadingByFailsafe {
         reason: String,
     },
@@ -392,7 +394,7 @@ pub enum Reason {
         reason: String,
     },
     DcsUnreachableRestartingReadOnly,
-    // no data, identity
+    // The data directory is empty, or belongs to another cluster.
     InitializeWon,
     InitializeLost,
     CloneFrom {
@@ -418,14 +420,14 @@ pub enum Reason {
     ForeignSystemIdWhilePausedLeader,
     ReplicaInUninitializedCluster,
     ClaimingInitialize,
-    // bootstrap
+    // This member bootstraps the cluster.
     RecoveryAfterBootstrap,
     RunningPostBootstrap,
     BootstrapDone,
     ClusterInitialized,
     BootstrapFailed,
     BootstrapAbandoned,
-    // down
+    // PostgreSQL is not running.
     FailingOverAfterCrash,
     StartingPrimaryAfterFailure,
     StartingAsSecondary,
@@ -438,7 +440,7 @@ pub enum Reason {
     NotRunningWhilePaused {
         had_lock: bool,
     },
-    // busy and starting
+    // A job is running, or PostgreSQL is starting.
     ActionInProgress {
         action: String,
     },
@@ -456,12 +458,12 @@ pub enum Reason {
     StartTimedOutButAlone,
     StartTimedOut,
     LostLockWhileStarting,
-    // stepping down
+    // Demotion and shutdown.
     Stopping {
         mode: DemotionMode,
     },
     ReleasingKey,
-    // The WAL has ended, the postmaster lives on (archiving), and nobody has all of it yet.
+    // The shutdown checkpoint is written, the postmaster is still archiving, and no standby has all WAL yet.
     ShutDownButKept {
         action: String,
         needed: Lsn,
@@ -480,58 +482,58 @@ pub enum Reason {
     RestartInitiated,
 }
 
-/// Why, where the cluster follows a source outside of it.
+/// The reasons that are specific to a standby cluster.
 #[derive(Clone, PartialEq, Debug)]
 pub enum InStandbyCluster {
     LeaderWithLock { source: MemberName },
     NewLeader { source: MemberName, won_race: bool },
     LeaderMayHaveDiverged { source: MemberName, reason: String },
     Following { leader: MemberName },
-    // There may be none.
+    // A standby cluster must not have a primary.
     Primary { has_lock: bool },
     Bootstrapping { source: MemberName },
     StartingAsLeader { source: MemberName },
-    // Nobody leads: WAL comes from outside meanwhile.
+    // Without a leader, WAL comes directly from the source.
     StartingFromSource { source: MemberName },
 }
 
-/// When a rewind that was cut short goes on.
+/// When an interrupted rewind is retried.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RewindResumes {
     OnceThereIsALeader,
-    /// It does not call itself primary yet, or has no address.
+    /// The leader is not a primary yet, or has published no address.
     OnceLeaderIsPrimary {
         leader: MemberName,
     },
-    /// It is not known where the leader is.
+    /// The leader's position could not be read.
     OnceLeaderIsReachable {
         leader: MemberName,
         reason: String,
     },
-    /// It failed, or would find nothing to do.
+    /// The retry failed, or would find nothing to do.
     Never,
 }
 
-/// What an empty member waits for.
+/// What a member without data waits for.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Missing {
     Leader,
     /// The leader's address.
     Address,
     EndOfBootstrap,
-    /// There is none yet, and we may not make one.
+    /// No cluster exists yet, and this member may not bootstrap one.
     Cluster,
-    /// The store does not say which cluster this is, but there is one.
+    /// `/initialize` is missing, but another member has data.
     Identity {
         known_to: MemberName,
     },
-    /// The same; nobody is there who had its data, but its last leader's position is.
+    /// `/initialize` is missing, but `/status` has a former leader's position.
     IdentityOfPublished {
         position: Lsn,
     },
 }
 
-/// Why this member is not the one to lead (12.5 and following), with the numbers compared.
+/// Why this member may not take the lock, with the values that were compared.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Ineligible {
     PrePromoteFailedRecently {
@@ -543,27 +545,27 @@ pub enum Ineligible {
         mine: Option<Timeline>,
         cluster: Timeline,
     },
-    /// Another was elected since this primary led.
+    /// Another member was elected after this primary lost the lock.
     SupersededBy {
         member: MemberName,
     },
-    // Of the same number, and another.
+    // The local timeline has the cluster's ID, but forked at another LSN.
     TimelineForkDiffers {
         mine: Timeline,
         began: Lsn,
         clusters: Lsn,
     },
-    // Begun at the same place, by another.
+    // The local timeline has the cluster's ID and fork point, but stems from another promotion.
     TimelineFingerprintDiffers {
         mine: Timeline,
     },
-    // Of a later one, which did not come from the cluster's.
+    // The local timeline has a higher ID, but does not descend from the cluster's.
     TimelineNotFromCluster {
         mine: Timeline,
         cluster: Timeline,
         left: Lsn,
     },
-    // Ours came from the cluster's, before the leader wrote what it told last.
+    // The local timeline forked from the cluster's before the leader's last published position.
     ForkedBeforeLeadersPosition {
         mine: Timeline,
         cluster: Timeline,
@@ -575,20 +577,20 @@ pub enum Ineligible {
     CandidateIsAnother {
         candidate: MemberName,
     },
-    // `unheard` may lead on without the store, and did not know that we may take the lock.
+    // `/failsafe` does not list this member, so `unreachable` may still be a primary without its acknowledgement.
     NotInFailsafe {
         unreachable: MemberName,
     },
-    /// It has promised that to a leader without the store, which we may not hear.
+    /// A peer has acknowledged a primary in failsafe mode, which this member may be unable to reach.
     PeerAckedFailsafe {
         member: MemberName,
     },
-    // A predecessor of this agent may have let a primary lead on; `unheard` may be it.
+    // The previous agent process may have acknowledged a primary in failsafe mode, possibly `unreachable`.
     MayHaveAckedFailsafe {
         unreachable: MemberName,
         seconds_left: u64,
     },
-    // `None`: it is just starting.
+    // `reason` is `None` while the guard or watchdog is starting.
     FencingUnavailable {
         by: FencingDevice,
         reason: Option<String>,
@@ -606,7 +608,7 @@ pub enum Ineligible {
     OthersMayBeBack {
         seconds_left: u64,
     },
-    // Found to be on another timeline of the leader's number; leads only if an operator names it.
+    // The local data has diverged beyond a rewind. The member leads only if an operator names it.
     NeedsReinitialize,
     OutrankedByTimeline {
         member: MemberName,
@@ -623,13 +625,13 @@ pub enum Ineligible {
         theirs: i64,
         mine: i64,
     },
-    // Commits did not wait for it.
+    // This member is not a synchronous standby.
     NotSynchronous {
         standbys: Vec<MemberName>,
     },
-    // Our data is a new copy, and may lack what was acknowledged.
+    // The data was cloned or restored, and may lack acknowledged commits.
     NotCaughtUpSinceClone,
-    // So many members of the quorum are not ahead of it, itself aside; so many more may be.
+    // `votes` counts the other quorum members that are not ahead of this one.
     QuorumNotReached {
         votes: usize,
         needed: usize,

@@ -1,11 +1,11 @@
-//! What a person asking "why?" should read: what was compared, and what comes next. It stands in the report beside the
-//! sentence, whose words are the original's.
+//! The `Why:` line for each reason: what was compared, and what happens next. It is logged and reported next to the
+//! status message, whose wording is Patroni's.
 
 use tamada_model::{FailoverKind, Lsn, MemberName, Probe, Timeline, Upstream};
 
 use crate::decision::{InStandbyCluster, Ineligible, Missing, Reason, RewindResumes};
 
-/// The reason in words for whoever has the database down.
+/// Explains `reason` to an operator.
 pub fn explanation(reason: &Reason) -> String {
     // tidy: a table, one row per variant
     match reason {
@@ -319,7 +319,7 @@ fn missing(what: &Missing) -> String {
     text.to_owned()
 }
 
-/// Why this member does not lead.
+/// Explains why this member may not take the lock.
 fn ineligibility(because: &Ineligible) -> String {
     match because {
         Ineligible::PrePromoteFailedRecently { seconds_left } => {
@@ -418,8 +418,8 @@ fn not_synchronous(standbys: &[MemberName]) -> String {
 const NOT_CAUGHT_UP: &str = "our data was made anew, and has not caught up with a leader since: commits that waited for this \
                          member may be missing. A manual failover to it would accept that";
 
-/// `who` has more. It may need votes that it never gets, because it lacks something that only we have. (Found by the
-/// simulator, seed 1107311753008.)
+/// `member` has more WAL, but may never get enough votes if it lacks commits that only this member has. The hint covers
+/// that case.
 fn waiting_for(member: &MemberName) -> String {
     format!(
         "waiting for {member} to lead. If it never does, a manual failover to this member is possible, and loses what only {member} \

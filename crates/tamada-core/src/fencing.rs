@@ -1,10 +1,8 @@
-//! Whether this member may lead, as far as what watches over it goes: the guard, which is another process, and the
-//! kernel's watchdog. Both are told by the core until when PostgreSQL may be writable (`agent/arm.rs`); here it hears
-//! whether anybody is listening.
+//! Whether the guard (a separate process) and the kernel watchdog are ready enough for this member to lead.
 //!
-//! Only where one is `required` it matters (ha-loop.md 13.1, 25.7): who has none does not run for leader, and a leader
-//! that loses it gives up. The original stops PostgreSQL at once then; but PostgreSQL and we are well, so the lock goes to
-//! a standby that has everything, and nothing is lost.
+//! This matters only in mode `required`: a member without the device stays out of the leader race, and a leader that
+//! loses it demotes. Patroni stops PostgreSQL immediately in that case. Tamada does a clean switchover instead, because
+//! PostgreSQL and the agent are healthy, so no commit is lost.
 
 use std::fmt;
 
@@ -12,28 +10,28 @@ use tamada_model::GuardMode;
 
 use crate::View;
 
-/// What the program around us tells of the guard.
+/// The guard's state, as the driver reports it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum GuardState {
-    /// One is being started, in the place of one that is gone perhaps; or none is wanted.
+    /// A guard is being started or restarted, or none is configured.
     #[default]
     Starting,
-    /// It runs, and has identified the postmaster with this pid.
+    /// The guard runs, and has identified the postmaster with this pid.
     Ready { postmaster: Option<u32> },
-    /// There is none, and why.
+    /// The guard could not be started, for this reason.
     Failed(String),
 }
 
-/// What it tells of the kernel's watchdog.
+/// The kernel watchdog's state, as the driver reports it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum WatchdogState {
-    /// Nothing depends on it.
+    /// `watchdog.mode` is not `required`.
     #[default]
     NotRequired,
-    /// It will be started when the core says that PostgreSQL may become writable.
+    /// It is activated when PostgreSQL may become writable.
     Inactive,
     Running,
-    /// It cannot be used, and why.
+    /// It cannot be used, for this reason.
     Failed(String),
 }
 
@@ -52,11 +50,11 @@ impl fmt::Display for FencingDevice {
     }
 }
 
-/// What that means for leading.
+/// Whether the required fencing devices are available.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fencing<'v> {
     Sufficient,
-    /// The guard will be told in a moment; what runs goes on meanwhile.
+    /// The guard is starting; a running primary is left alone meanwhile.
     Pending,
     Missing(FencingDevice, &'v str),
 }
@@ -74,7 +72,7 @@ pub fn fencing_status<'v>(view: &View<'v>) -> Fencing<'v> {
     }
 }
 
-/// Who must be on duty before PostgreSQL is promoted, and is not yet.
+/// The device that must become active before PostgreSQL may be promoted.
 pub fn pending_device(view: &View<'_>) -> Option<FencingDevice> {
     if view.settings.pause {
         return None;

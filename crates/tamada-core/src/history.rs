@@ -1,29 +1,24 @@
-//! The `history` key: which promotions the cluster has seen (ha-loop.md 22). It is a safety device: a primary whose
-//! timeline is behind it may not take the lock back.
+//! Maintains the `/history` key, the list of the cluster's promotions. Safety depends on it: a primary whose timeline
+//! is behind the key may not take the lock again.
 
 use tamada_model::{Cluster, HistoryEntry, HistoryFile, Lsn, MemberName, PotentialLoss, Timeline};
 
 use crate::plant::{Plant, is_planted};
 
-/// What is wrong with the key, seen by a primary on `timeline`.
+/// The update that the primary must make to the key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum HistoryUpdate {
     Nothing,
-    /// First timeline, but old entries exist: write `[]`.
+    /// The primary is on timeline 1, but the key has entries: write `[]`.
     Clear,
     /// Rewrite from this local history file.
     RewriteFrom(Timeline),
 }
 
-/// Whose name stands beside our timeline matters: a member that nobody had heard of may have been promoted to the same
-/// number before us, and written it down. So may we ourselves.
+/// The last entry is accepted only if it names this member and was `verified` against the local history file.
 ///
-/// 1. a is promoted to timeline 3, and writes that down. It is lost, and its data copied anew from b, which is on 2.
-/// 2. a is promoted to a timeline 3 again, from another place.
-///
-/// Therefore an entry of ours is believed only once it `is_told` that it is about this promotion: our own file says the same.
-/// (Found by the simulator, seeds 8796093054010 and 17599686432677.) Its number says less: one that was begun by somebody
-/// who died may have been left out.
+/// The timeline ID alone proves nothing. An unknown member may have been promoted to the same ID earlier, or this
+/// member itself before it was cloned again. IDs may also be skipped, if the member that began one has died.
 pub fn update_needed(cluster: &Cluster, timeline: Timeline, me: &MemberName, verified: bool) -> HistoryUpdate {
     if is_planted(Plant::HistoryNotWritten) {
         return HistoryUpdate::Nothing;
@@ -45,19 +40,19 @@ pub fn update_needed(cluster: &Cluster, timeline: Timeline, me: &MemberName, ver
     }
 }
 
-/// If the key tells of `timeline`, it says that it began there.
+/// The LSN at which `timeline` began, assuming that the key's last entry is about it.
 pub fn recorded_start(cluster: &Cluster, timeline: Timeline) -> Option<(Timeline, Lsn)> {
     entries_in_dcs(cluster).last().map(|last| (timeline, last.lsn))
 }
 
-/// The last promotion that the key tells of is the one that `file` tells of.
+/// Whether the key and `file` end with the same promotion.
 pub fn matches_file(cluster: &Cluster, file: &HistoryFile) -> bool {
     let told = entries_in_dcs(cluster).last().map(|entry| (entry.timeline, entry.lsn));
     told == file.lines.last().map(|(timeline, lsn, _)| (*timeline, *lsn))
 }
 
-/// The lines of the local file; the last with the file's time, our name, and what that promotion may have lost; older ones
-/// with what the key already knew.
+/// The entries of the local history file. The last one gets the file's time, this member's name and the potential data
+/// loss; older ones keep the details that the key already has.
 pub fn rewritten(
     cluster: &Cluster,
     file: &HistoryFile,
@@ -66,7 +61,7 @@ pub fn rewritten(
     potential_loss: Option<&PotentialLoss>,
 ) -> Vec<HistoryEntry> {
     let mut entries = merge_with_file(Some(file), cluster);
-    // Who is promoted again under the same lock has told it already.
+    // After a second promotion under the same lock, the loss is already recorded.
     let potential_loss = potential_loss.map(|potential_loss| format!("{MAY_HAVE_LOST}{potential_loss}"));
     let potential_loss = potential_loss.filter(|told| !entries.iter().any(|entry| entry.reason.ends_with(told)));
     if let Some(last) = entries.last_mut() {
@@ -79,14 +74,10 @@ pub fn rewritten(
     latest(entries, keep)
 }
 
-/// What the leader of a standby cluster has to write; `None`: nothing. `file`: that of its timeline, which the first has
-/// not.
+/// The entries that a standby leader must write, if they differ from the key. `file` is `None` on timeline 1.
 ///
-/// 1. A cluster went on to timeline 2, and is demoted. It is rewound to its source's history, which is on timeline 1.
-/// 2. It is promoted again, and its leader lost. By the key timeline 1 was left long ago: what everybody has since does
-///    not count, and nobody may lead.
-///
-/// Therefore the key follows the source as the data does.
+/// The key follows the source's history, like the data. If a cluster on timeline 2 is demoted and rewound to the
+/// source's timeline 1, an unchanged key would make every member ineligible after the next promotion.
 pub fn for_standby_cluster(cluster: &Cluster, file: Option<&HistoryFile>, keep: usize) -> Option<Vec<HistoryEntry>> {
     let entries = latest(merge_with_file(file, cluster), keep);
     let places = |entries: &[HistoryEntry]| entries.iter().map(|entry| (entry.timeline, entry.lsn)).collect::<Vec<_>>();
@@ -121,17 +112,18 @@ fn merge_with_file(file: Option<&HistoryFile>, cluster: &Cluster) -> Vec<History
         .collect()
 }
 
-/// Behind the reason of a promotion: what it has cost, and, as long as nobody knows that, what it may have.
+/// Suffixes of an entry's reason: the promotion's actual data loss or, until that is known, its potential loss.
 const NOTHING: &str = "; lost nothing";
 const LOST: &str = "; lost ";
 const MAY_HAVE_LOST: &str = "; may have lost ";
 
-/// The reason alone.
+/// The reason without its suffix.
 fn cause(reason: &str) -> &str {
     reason.split(LOST).next().and_then(|reason| reason.split(MAY_HAVE_LOST).next()).unwrap_or_default()
 }
 
-/// What members that came back had to give up, noted beside the promotion in which it was lost; `None`: nothing new.
+/// Adds the WAL that rewound members have discarded to the entry of the promotion that lost it. `None` if nothing
+/// changes.
 pub fn with_losses(cluster: &Cluster) -> Option<Vec<HistoryEntry>> {
     let mut entries = cluster.history.as_ref()?.value.clone();
     let mut changed = false;
@@ -139,7 +131,7 @@ pub fn with_losses(cluster: &Cluster) -> Option<Vec<HistoryEntry>> {
         let Some(discarded) = &member.discarded else { continue };
         let promotion = (discarded.timeline.number(), discarded.from);
         let Some(entry) = entries.iter_mut().find(|entry| (entry.timeline, entry.lsn) == promotion) else { continue };
-        // A replica that was ahead lost some of what the old primary did.
+        // A replica that was ahead discards only part of what the former primary does, so the largest loss is kept.
         let cost = match discarded.transactions {
             Some(0) if entry.reason.contains(&format!("{MAY_HAVE_LOST}what {name} wrote ")) => NOTHING.to_owned(),
             Some(0) => continue,

@@ -1,50 +1,47 @@
-//! The right to lead, and when it ends.
+//! The lease: the right to run a primary, and its deadlines.
 //!
 //! ```text
-//! asked_at                                          give_up_at  fence_at   ends_at
+//! requested_at                                       demote_at     fence_at  ends_at
 //!    │─────────────────── renew every third ─────────────│─ stop fast ─│─ kill ─│
 //! ```
 //!
-//! 1. a asks to keep the key; the store hears it at once, the answer is four seconds late.
-//! 2. a counts its lease from the answer, the store from the question.
-//! 3. For four seconds a still believes in a lease that b may already hold.
+//! The lease is counted from the moment the request was sent, not from the response. The DCS starts counting when the
+//! request arrives, so the local lease always ends first. An indeterminate renewal extends nothing.
 //!
-//! Therefore a lease begins when we ask, whatever time the answer takes, and an unclear answer extends nothing.
-//!
-//! Usually the store grants it. While the store is away, the other members may (`failsafe.rs`).
+//! The DCS normally grants the lease. In failsafe mode the other members grant it while the DCS is unreachable.
 
 use std::time::Duration;
 
 use tamada_model::Mono;
 
-/// Proof that we may lead, and from when it counts.
+/// A lease that this member holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HeldLease {
     pub requested_at: Mono,
     pub ttl: Duration,
     pub by: Grantor,
-    /// How long the answer took.
+    /// How long the response took.
     pub latency: Duration,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Grantor {
-    /// The lock is ours.
+    /// This member holds the leader lock.
     Dcs,
-    /// Nobody takes the lock: all who could have promised that.
+    /// Failsafe mode: every member that could take the lock has agreed not to.
     Members,
-    /// Nobody can be elected for it: so many voters have promised to vote for nobody.
+    /// Quorum failsafe mode: so many members withhold their votes that no candidate can be elected.
     Voters,
 }
 
-/// How a lease stands at an instant.
+/// The state of a lease at an instant.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LeaseState {
-    /// Runs, and was renewed lately.
+    /// Valid, and recently renewed.
     Held,
-    /// Runs, and it is time to renew it.
+    /// Valid, and due for renewal.
     Due,
-    /// Runs, but no renewal has succeeded for so long that PostgreSQL must be stopped now to be down in time.
+    /// Valid, but so close to its end that PostgreSQL must be stopped now.
     Ending,
     Expired,
 }
@@ -58,38 +55,41 @@ impl HeldLease {
         self.requested_at + self.ttl
     }
 
-    /// The same, but at its end not later than a lease of `ttl` that were asked for now.
+    /// This lease, shortened to end at most `ttl` from now.
     pub fn at_most(self, ttl: Duration, now: Mono) -> Self {
         Self { ttl: self.ttl.min(now.since(self.requested_at) + ttl), ..self }
     }
 
-    /// When the next renewal should be asked for: a good third of the ttl after the last. With the defaults the lock lasts 29 s,
-    /// and a third of that would wake us just before the pass that comes after 10. A slow store is asked earlier, as it has to
-    /// be read before that: else one late answer would be enough to give up.
+    /// When to renew: after 35% of the TTL. With the defaults the lock lasts 29 s, and exactly a third would wake the
+    /// agent just before its regular cycle at 10 s.
+    ///
+    /// A slow DCS is renewed earlier, because a read precedes the renewal, and one late response must not cause a
+    /// demotion.
     pub fn renew_at(&self) -> Mono {
         self.requested_at + (self.ttl * 7 / 20).saturating_sub(self.latency * 2)
     }
 
-    /// When to stop hoping and begin a fast shutdown: a quarter before the end. PostgreSQL sends its clients away at once, and
-    /// has the rest for its checkpoint. The original gives up when one call has failed for `retry_timeout`, however much is left.
+    /// When to begin a fast shutdown if no renewal has succeeded: a quarter of the TTL before the end. PostgreSQL
+    /// disconnects its clients at once and uses the rest for its checkpoint. Patroni instead demotes once a call has
+    /// failed for `retry_timeout`, however much of the lease is left.
     pub fn demote_at(&self) -> Mono {
         self.requested_at + self.ttl * 3 / 4
     }
 
-    /// So long a last question to the others may take when it is time to stop: a quarter of what is left for that.
+    /// The timeout of a final failsafe request at the demotion deadline: a quarter of the time until fencing.
     pub fn last_failsafe_timeout(&self, now: Mono) -> Duration {
         now.until(self.fence_at()) / 4
     }
 
-    /// When a PostgreSQL that is still up must be killed: late enough for a fast shutdown to have its chance, early
-    /// enough for SIGQUIT to do its work before the end.
+    /// When to send SIGQUIT if PostgreSQL is still running: late enough for a fast shutdown to finish, and early enough
+    /// for the backends to exit before the lease ends.
     pub fn fence_at(&self) -> Mono {
         self.requested_at + (self.ttl - fence_margin(self.ttl))
     }
 
     pub fn state(&self, now: Mono) -> LeaseState {
-        // A pass that comes before the renewal is due renews too: better than waking again for it alone, and the store may be
-        // away for longer.
+        // A cycle shortly before the renewal is due renews too. This saves a wake-up and leaves more time for a DCS
+        // outage.
         let early = self.ttl / 8;
         if now >= self.ends_at() {
             LeaseState::Expired

@@ -1,5 +1,5 @@
-//! From a decision to what is done to the world. Acts happen one after the other; a store write that does not succeed
-//! ends the plan, so that nothing is done on a right we did not get.
+//! Translates a decision into actions. Actions run in order, and a DCS write that does not succeed ends the plan, so
+//! that no action relies on a lock or key that was not obtained.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,11 +21,11 @@ use crate::upstream::leads_standby_cluster;
 use crate::view::{JobView, View};
 use crate::{slots, synchronous};
 
-/// A write to the store, as the port knows it.
+/// A write to the DCS.
 #[derive(Clone, PartialEq, Debug)]
 pub enum DcsWrite {
     Acquire,
-    /// `failsafe`: who may take the lock when it is free, with their `api_url`s.
+    /// `failsafe`: the members that may take the lock when it is free, with their `api_url`s.
     Renew {
         status: Option<Status>,
         failsafe: Option<BTreeMap<MemberName, String>>,
@@ -55,7 +55,7 @@ pub enum DcsWrite {
 }
 
 impl DcsWrite {
-    /// To have it, or to keep it: done, it makes us the leader from when we asked.
+    /// Whether the write acquires or renews the lock. If it succeeds, the lease counts from when it was sent.
     pub fn requests_lock(&self) -> bool {
         match self {
             DcsWrite::Acquire | DcsWrite::Renew { .. } | DcsWrite::Take => true,
@@ -73,19 +73,19 @@ impl DcsWrite {
     }
 }
 
-/// How a write ended, sorted by what may be concluded.
+/// The result of a DCS write.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum WriteOutcome {
     Done,
-    /// The store refused it for good.
+    /// The write's precondition did not hold.
     Conflict,
-    /// It may or may not have happened.
+    /// The write may or may not have been applied.
     Indeterminate(String),
-    /// It certainly did not happen; nothing is known about the key.
+    /// The write was certainly not applied; nothing is known about the key.
     Failed(String),
 }
 
-/// Something short that is done to PostgreSQL and awaited.
+/// A short operation on PostgreSQL that the cycle waits for.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Command {
     Repoint {
@@ -96,12 +96,12 @@ pub enum Command {
     FireRoleChange(Role),
     FireOnStart,
     ResumeReplay,
-    /// History files that keep a standby from the leader's timeline.
+    /// Move aside the history files that keep a standby from reaching the leader's timeline.
     MoveHistoryFilesAside,
     SyncSlots(Arc<SlotPlan>),
-    /// For whom commits are to wait. Ends when the server says so itself, or does not for long.
+    /// Set `synchronous_standby_names`. Ends when the server shows the new value, or after a timeout.
     SetSyncNames(SyncNames),
-    /// Begins; its end comes as an event of its own.
+    /// Only starts the checkpoint; its end arrives as a separate event.
     CheckpointAfterPromote,
 }
 
@@ -111,16 +111,16 @@ pub enum Action {
     Command(Command),
     Start(Job),
     Cancel,
-    /// SIGQUIT to the postmaster, at once.
+    /// Send SIGQUIT to the postmaster at once.
     Fence,
     Exit(Exit),
 }
 
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Plan {
-    /// Each needs the one before to have succeeded.
+    /// Each action runs only if the previous one succeeded.
     pub actions: Vec<Action>,
-    /// Done afterwards whatever happened; their failure is tried again in a later pass.
+    /// These run after the actions, whatever their outcome. A later cycle retries a failed one.
     pub housekeeping: Vec<Action>,
     pub updates: Vec<StateUpdate>,
     pub notes: Vec<Note>,
@@ -135,7 +135,7 @@ pub enum Then {
     Wait,
     /// Decide once more on the same view, with the outcome of the renewal.
     DecideAgain,
-    /// The world has changed through us: look at once.
+    /// The plan changed the DCS or PostgreSQL: start a new cycle at once.
     ObserveAgain,
 }
 
@@ -150,7 +150,7 @@ pub fn plan(decision: &Decision, view: &View<'_>) -> Plan {
     };
     match &decision.verdict {
         Verdict::Demote(mode) => demote(&mut plan, *mode),
-        // Said again in every pass until the job has ended.
+        // This verdict is repeated in every cycle until the job has ended.
         Verdict::CancelAndDemote(mode) if current_demotion(view) == Some(*mode) => {}
         Verdict::CancelAndDemote(mode) => demote(&mut plan, *mode),
         Verdict::Stay
@@ -167,7 +167,7 @@ pub fn plan(decision: &Decision, view: &View<'_>) -> Plan {
         | Verdict::Repoint { .. }
         | Verdict::Exit(_) => {}
     }
-    // 23.2: nothing is suspected that could not be acted on.
+    // A divergence check is pointless if the member may neither rewind nor be cloned again.
     plan.updates.retain(|update| *update != StateUpdate::SuspectDivergence || rewind_allowed(view));
     plan
 }
@@ -194,7 +194,7 @@ fn then(decision: &Decision) -> Then {
         | Verdict::ClaimInitialize(_) => Then::ObserveAgain,
         Verdict::Stay if ends_a_stage(&decision.reason) || decision.housekeeping.iter().any(needs_immediate_cycle) => Then::ObserveAgain,
         Verdict::Stay
-        // Whether the reload took is seen in the next pass; at once, a reload that does not take would never let us rest.
+        // The next regular cycle checks the reload. An immediate one would loop if the reload has no effect.
         | Verdict::Repoint { .. }
         | Verdict::Promote(_)
         | Verdict::Demote(_)
@@ -206,8 +206,8 @@ fn then(decision: &Decision) -> Then {
     }
 }
 
-/// The next step of synchronous replication follows from what this one has brought about; and a new role is to stand in
-/// our record, where others wait for it.
+/// Each step of synchronous replication depends on the result of the previous one, and other members wait for a new
+/// role to appear in the member key.
 pub(crate) fn needs_immediate_cycle(task: &Housekeeping) -> bool {
     match task {
         Housekeeping::SetSync { .. }
@@ -227,7 +227,7 @@ pub(crate) fn needs_immediate_cycle(task: &Housekeeping) -> bool {
     }
 }
 
-/// Nothing was done but to find that something is over; what comes next is decided in a pass of its own.
+/// Whether the decision only noted that a stage has ended, so that the next cycle has work to do.
 fn ends_a_stage(reason: &Reason) -> bool {
     matches!(
         reason,
@@ -238,12 +238,11 @@ fn ends_a_stage(reason: &Reason) -> bool {
     )
 }
 
-/// 1. b makes the cluster. What it writes to `initialize` is held up in the store.
-/// 2. b gives up. a removes the key, begins anew, and leads.
-/// 3. b's write arrives, and names data that nobody has any more: a stops, and so does whoever comes after it.
+/// `/initialize` is written and deleted only at the version that was read. A member that abandons its bootstrap first
+/// deletes the key that it created, however long it was disconnected.
 ///
-/// Therefore the key is written, and removed, only as we have seen it; and whoever gives up removes the one that it has created
-/// before anything else, however long it was away. (Found by the simulator, seed 18701538656333, and by a reader.)
+/// Otherwise its delayed write could arrive after another member has bootstrapped, and name a system identifier that no
+/// member has. Every member would then stop.
 fn set_initialize(view: &View<'_>, id: SystemId) -> Action {
     Action::Dcs(DcsWrite::SetInitialize { id, expected_version: initialize_version(view) })
 }
@@ -256,7 +255,7 @@ fn initialize_version(view: &View<'_>) -> Option<KeyVersion> {
     view.cluster()?.initialize.as_ref().map(|key| key.version.clone())
 }
 
-/// The key that our unfinished bootstrap created. Once it is filled in, the cluster is made.
+/// The version of the empty key that this member's unfinished bootstrap created.
 fn our_initialize(view: &View<'_>) -> Option<KeyVersion> {
     let is_bootstrapping = view.cluster()?.is_bootstrapping();
     initialize_version(view).filter(|seen| is_bootstrapping && Some(seen) == view.state.our_initialize.as_ref())
@@ -268,7 +267,7 @@ fn actions(verdict: &Verdict, view: &View<'_>) -> Vec<Action> {
         Verdict::Renew => vec![Action::Dcs(DcsWrite::Renew { status: status(view), failsafe: failsafe(view) })],
         Verdict::Acquire => acquire(view),
         Verdict::Promote(lease) => {
-            // At both ends of the promise: whoever decided had a running lease; it must still run.
+            // The decision required a valid lease; assert it again where the promotion starts.
             let unchecked = is_planted(Plant::PromotionUnchecked);
             assert!(unchecked || view.now.mono < lease.ends_at(), "promoting without a running lease");
             let wait = view.settings.loop_wait.max(Duration::from_secs(1));
@@ -283,7 +282,7 @@ fn actions(verdict: &Verdict, view: &View<'_>) -> Vec<Action> {
         Verdict::FinishBootstrap(id) => finish_bootstrap(view, *id),
         Verdict::ClearInitialize => initialize_version(view).map(delete_initialize).into_iter().collect(),
         Verdict::AbandonBootstrap => {
-            // Another may begin as soon as the key is gone.
+            // Another member may bootstrap as soon as the key is deleted.
             let fence = view.is_running().then_some(Action::Fence);
             let key = our_initialize(view).map(delete_initialize);
             fence.into_iter().chain(key).chain([Action::Start(Job::AbandonBootstrap)]).collect()
@@ -298,7 +297,7 @@ fn actions(verdict: &Verdict, view: &View<'_>) -> Vec<Action> {
     }
 }
 
-/// Only an idle leader's position is worth telling (9.5): renewals during long actions leave `/status` alone.
+/// Only an idle leader publishes its position: a renewal during a job leaves `/status` unchanged.
 fn status(view: &View<'_>) -> Option<Status> {
     let cluster = view.cluster()?;
     match &view.observed.job {
@@ -307,8 +306,8 @@ fn status(view: &View<'_>) -> Option<Status> {
     }
 }
 
-/// With every renewal, also during long actions (9.5); the store writes it if it has changed. Emptied when the mode is off:
-/// as long as it names somebody, others hold that we may be let on without the store.
+/// The `/failsafe` key accompanies every renewal, also during jobs, and is written if it has changed. It is emptied
+/// when the mode is off, because while it lists members, they assume that this leader may continue without the DCS.
 fn failsafe(view: &View<'_>) -> Option<BTreeMap<MemberName, String>> {
     let is_named = |members: &&BTreeMap<MemberName, String>| !members.is_empty();
     match view.settings.failsafe_mode.is_on() {
@@ -317,7 +316,7 @@ fn failsafe(view: &View<'_>) -> Option<BTreeMap<MemberName, String>> {
     }
 }
 
-/// 12.3: whoever wins clears the request; in pause its candidate stays named until it is primary.
+/// The winner clears the `/failover` key. In pause, the candidate stays in it until it is a primary.
 fn acquire(view: &View<'_>) -> Vec<Action> {
     let mut actions = vec![Action::Dcs(DcsWrite::Acquire)];
     let request = view.cluster().and_then(|cluster| cluster.failover.as_ref());
@@ -333,7 +332,7 @@ fn acquire(view: &View<'_>) -> Vec<Action> {
     actions
 }
 
-/// 7.1: a standby cluster begins as a copy of its source.
+/// A standby cluster is bootstrapped by cloning its source.
 fn bootstrap(view: &View<'_>) -> Job {
     let copy = |source: &RemoteMember| Job::Clone {
         source: CloneSource::Remote(source.clone().into()),
@@ -356,7 +355,8 @@ fn finish_bootstrap(view: &View<'_>, id: SystemId) -> Vec<Action> {
     actions.into_iter().chain(view.is_running().then_some(Action::Command(callback))).collect()
 }
 
-/// A stop is never cancelled, only made harder; any other action is, and PostgreSQL stopped when it has ended.
+/// A stop job is never cancelled, only escalated. Any other job is cancelled, and PostgreSQL is stopped after it has
+/// ended.
 fn cancel(mode: DemotionMode, view: &View<'_>) -> Vec<Action> {
     let stopping = match &view.observed.job {
         JobView::Running { job: Job::Stop(_), .. } => true,
@@ -375,7 +375,7 @@ fn cancel(mode: DemotionMode, view: &View<'_>) -> Vec<Action> {
     }
 }
 
-/// The stop that fits a mode (15.1).
+/// How to stop PostgreSQL for this kind of demotion.
 fn stop(mode: DemotionMode, view: &View<'_>) -> Stop {
     let (stop_mode, checkpoint, purpose) = match mode {
         DemotionMode::Graceful => (StopMode::Fast, CheckpointFirst::Yes, requested_by(view)),

@@ -1,4 +1,5 @@
-//! One report per pass feeds REST, metrics and the member key, so that they never contradict each other.
+//! Builds the report and the member record from the same state, so that REST, the metrics and the member key never
+//! contradict each other.
 
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use crate::lease::Grantor;
 use crate::view::{JobView, Observation};
 use crate::{explain, failsafe};
 
-/// The cluster as the store last told it; what we show while it is silent.
+/// The last successful read of the DCS. It is shown while the DCS is unreachable.
 #[derive(Clone, Debug)]
 pub struct LastRead {
     pub cluster: Arc<Cluster>,
@@ -74,16 +75,17 @@ pub fn report(inputs: &ReportInputs<'_>) -> Report {
     }
 }
 
-/// We lead without the store, or let another one do so.
+/// Until when this member leads in failsafe mode, or has acknowledged a primary that does.
 fn failsafe_active_until(state: &AgentState) -> Option<Mono> {
     let own = state.lease.filter(|lease| lease.by != Grantor::Dcs).map(|lease| lease.ends_at());
     own.max(state.promise.as_ref().map(|promise| promise.until))
 }
 
-/// 1. a leads on because b lets it. The mode is switched off; b's agent begins anew, and remembers nothing.
-/// 2. b reads the configuration, holds that nobody leads without the store, and votes for c.
+/// Until when the previous agent process may be bound by a failsafe acknowledgement.
 ///
-/// Therefore the key `sync` says whether promises bind; and as long as nobody here has read it, they may.
+/// `/sync` decides whether acknowledgements are binding, and until it has been read they may be. The configuration
+/// cannot decide that: if the mode was switched off and the agent restarted, it would vote against a primary that it
+/// had acknowledged.
 fn failsafe_unknown_until(inputs: &ReportInputs<'_>) -> Option<Mono> {
     let settings = &inputs.setup.settings;
     let binds = inputs.last_read.is_none_or(|reading| failsafe::is_quorum_failsafe(&reading.cluster));
@@ -98,7 +100,8 @@ fn system_id(seen: &Observation) -> Option<tamada_model::SystemId> {
     }
 }
 
-/// Members of the original know no guard, but they know whom a required watchdog keeps from leading.
+/// A failed required guard is reported as `watchdog_failed` too, because that is the field that Patroni members
+/// understand.
 fn required_fencing_failed(inputs: &ReportInputs<'_>) -> bool {
     let watchdog_failed = match inputs.state.watchdog {
         WatchdogState::Failed(_) => true,
@@ -129,8 +132,8 @@ fn action(job: &JobView) -> Option<String> {
     }
 }
 
-/// The state to show: a job's own, `crashed` when PostgreSQL vanished under our eyes (ha-loop.md 4.7), else what the
-/// last job left behind. In pause the operator manages PostgreSQL, so a server that is down is `stopped`.
+/// The state to show: the running job's, `crashed` if PostgreSQL exited unexpectedly, otherwise what the last job left.
+/// In pause the operator manages PostgreSQL, so a server that is down is `stopped`.
 pub fn shown_state(memory: &AgentState, seen: Option<&Observation>, job: &JobView, pause: bool) -> State {
     if let JobView::Running { state: Some(state), .. } = job {
         return *state;
@@ -152,7 +155,7 @@ pub fn shown_state(memory: &AgentState, seen: Option<&Observation>, job: &JobVie
     }
 }
 
-/// Our record in the store (ha-loop.md 4.1).
+/// The content of this member's key.
 pub fn member(setup: &Setup, state: &AgentState, seen: &Observation, job: &JobView) -> Member {
     let me = &setup.me;
     let facts = &seen.postgres;
@@ -180,7 +183,7 @@ pub fn member(setup: &Setup, state: &AgentState, seen: &Observation, job: &JobVi
     record
 }
 
-/// Peers do not rewind from a leader whose checkpoint after promotion is missing (23.11).
+/// Peers do not rewind from a leader until it has completed a checkpoint after its promotion.
 fn checkpoint(state: &AgentState, role: Role) -> Option<bool> {
     let leads = state.lease.is_some() && role.is_primary();
     (leads && state.checkpoint != CheckpointAfterPromote::Done).then_some(false)
@@ -211,14 +214,11 @@ fn add_wal(record: &mut Member, seen: &Observation) {
     };
 }
 
-/// For others to compare before they let us stream. Where we do, the leader has; but in a standby cluster anybody may be
-/// given another history.
+/// The fingerprint that an upstream checks before it lets this member stream. A primary or a streaming standby needs
+/// none, except in a standby cluster, where the source may give any member a different history.
 ///
-/// 1. A standby cluster leads itself for a while, on timeline 2. b receives that, and replays late: it tells timeline 1.
-/// 2. The cluster is demoted, and a, its leader, rewound to its source's timeline 1, and later given a timeline 2 of theirs.
-/// 3. a lets b in, and b mixes the two.
-///
-/// Therefore what has been received counts, too. (Found by the simulator, seed 18699297988605.)
+/// WAL that is received but not replayed counts. A delayed standby may hold a timeline 2 from before the cluster was
+/// demoted, and would mix it with the source's timeline 2.
 fn published_fingerprint(state: &AgentState, facts: &PostgresFacts) -> Option<TimelineFingerprint> {
     let settled = |live: &Live| live.is_primary() || live.is_streaming();
     if !state.was_standby_cluster && facts.probe.live().is_none_or(settled) {
@@ -232,10 +232,8 @@ fn known(lsn: Lsn) -> Option<Lsn> {
     Some(lsn).filter(|lsn| !lsn.is_zero())
 }
 
-/// 1. b's data was found to be of no use ([`Rewind::is_beyond_help`]); its WAL has the highest position of all.
-/// 2. The leader is lost. b may not lead, and c lets b go first.
-///
-/// Therefore such a member tells everybody that it may not lead, as it would by its tag.
+/// A member that must be reinitialized publishes `nofailover`. Its diverged WAL may have the highest position, and the
+/// other candidates would wait for it forever.
 fn effective_tags(setup: &Setup, state: &AgentState) -> Tags {
     let mut tags = setup.me.tags.published();
     if state.rewind.needs_reinitialize() && !setup.me.tags.nofailover() {

@@ -1,5 +1,5 @@
-//! What operators ask of a member directly: restarts and reinitialization (ha-loop.md 19, 20). Requests that only change
-//! the store (switchover, configuration) do not come through here; they are written and then seen like anybody else's.
+//! Decides on restart and reinitialize requests. Requests that only write to the DCS (switchover, configuration) do not
+//! come here: the agent sees them in its next read.
 
 use tamada_model::{
     CloneSource, Cluster, Job, JobEnd, Member, Reinitialize, Reply, Request, RestartConditions, ScheduledRestart,
@@ -14,15 +14,14 @@ use crate::{Note, upstream};
 pub enum Response {
     Reply(Reply),
     Note(Reply, Note),
-    /// The scheduled restart is this from now on.
     SetScheduledRestart(Option<ScheduledRestart>),
     Restart(Job),
     Reinitialize(Job),
-    /// Cancel what runs, then ask again.
+    /// Cancel the running job, then serve the request again.
     CancelFirst,
 }
 
-/// `busy`: the text of the running long action.
+/// `busy`: the name of the running job.
 pub fn serve(view: &View<'_>, request: &Request, busy: Option<&str>) -> Response {
     let busy = busy.or(unfinished_operation(view));
     match request {
@@ -54,7 +53,7 @@ pub fn serve(view: &View<'_>, request: &Request, busy: Option<&str>) -> Response
     }
 }
 
-/// What is under way although no job runs: PostgreSQL must not be started or replaced in its middle.
+/// An operation that is in progress although no job runs. PostgreSQL must not be started or replaced during it.
 fn unfinished_operation(view: &View<'_>) -> Option<&'static str> {
     if view.state.shutting_down {
         Some("shutdown")
@@ -86,22 +85,18 @@ fn restart(view: &View<'_>, conditions: &RestartConditions, busy: Option<&str>) 
     Response::Restart(job(view, conditions))
 }
 
-/// A restart starts PostgreSQL as it was configured last. Where it does not run, that may be as a primary whose lock is
-/// long another's. In pause that is the operator's wish.
+/// A stopped PostgreSQL restarts with its last configuration, possibly as a primary whose lock another member now
+/// holds. That is allowed only in pause.
 ///
-/// 1. Two restarts of the leader are asked for; it is back from the first and dies.
-/// 2. It gives the lock back, and another member takes it.
-/// 3. The second restart finds the lock in what was read before that, and makes a second primary.
-///
-/// Therefore the lease counts, too, and whether we have begun to give the lock back.
+/// The lock in the last read is not enough, because this member may have released it since. The lease must be valid
+/// too, with no release in flight.
 fn would_become_a_primary(view: &View<'_>) -> bool {
     let is_standby = view.present().is_some_and(|present| present.recovery_configured);
     let leads = view.has_lock() && view.state.valid_lease(view.now.mono).is_some() && !view.state.release_indeterminate;
     !view.is_running() && !is_standby && !leads && !view.settings.pause
 }
 
-/// As it was configured last, it would ask whom it followed before, and may mix two histories. (Found by the simulator, seed
-/// 17592186258743.)
+/// With its last configuration, diverged data would stream from its old upstream and might mix two histories.
 fn is_kept_down(view: &View<'_>) -> bool {
     !view.is_running() && view.state.rewind == Rewind::Impossible && !view.settings.pause
 }
@@ -134,10 +129,8 @@ fn reinitialize(view: &View<'_>, options: Reinitialize, busy: Option<&str>) -> R
     }
 }
 
-/// 1. a leads, and stops for a switchover. Its disk loses everything.
-/// 2. An operator reinitializes b: the data is removed, and there is nothing to copy.
-///
-/// Therefore nothing is removed while the source does not run. (The original removes it.)
+/// Data is not removed while the clone source is down, because the source may never come back. Patroni removes it
+/// regardless.
 fn source_is_running(cluster: &Cluster, source: &CloneSource) -> bool {
     match source {
         CloneSource::Member { member, .. } => cluster.member(&member.name).is_some_and(Member::is_running),
@@ -152,7 +145,7 @@ fn source(view: &View<'_>, cluster: &Cluster, options: Reinitialize) -> Option<C
     upstream::clone_source(view, cluster)
 }
 
-/// What whoever asked for a restart hears when it has ended (19.3).
+/// The reply to a restart request whose job has ended.
 pub fn restart_reply(end: &JobEnd) -> Reply {
     match end {
         JobEnd::Done => Reply::text(200, "restarted successfully"),

@@ -1,4 +1,4 @@
-//! Restarts: whether the conditions of a request hold, and when a scheduled one is due (ha-loop.md 19).
+//! Restarts: whether the conditions of a request hold, and when a scheduled restart is due.
 
 use std::time::Duration;
 
@@ -39,10 +39,9 @@ enum Planned {
     Restart(Duration, Note),
 }
 
-/// The planned restart as part of a pass.
+/// What the scheduled restart contributes to this cycle.
 pub enum ScheduledRestartStep {
     Restart(Box<Decision>),
-    /// Nothing is to be done but to remember and to log.
     NoRestart(Vec<StateUpdate>, Vec<Note>),
 }
 

@@ -1,5 +1,5 @@
-//! When a scheduled action is due (ha-loop.md 14.2). The original sleeps inside its loop until the instant; here the
-//! agent wakes for it.
+//! Whether a scheduled switchover or restart is due. Patroni sleeps inside its loop until the scheduled time; Tamada
+//! sets a timer.
 
 use std::time::Duration;
 
@@ -9,12 +9,10 @@ use crate::Note;
 
 #[derive(Clone, PartialEq, Debug)]
 pub enum Due {
-    /// Not scheduled.
     Unscheduled,
-    /// Its time has come.
     Now(Note),
     Later(Note),
-    /// Too late, or unreadable: to be deleted.
+    /// Long past, or unparsable: to be deleted.
     Stale(Note),
 }
 
@@ -36,7 +34,7 @@ pub fn due(schedule: Option<&Schedule>, what: &str, now: Wall, loop_wait: Durati
     }
 }
 
-/// As the original prints times that come from PostgreSQL: `2026-07-23 12:26:40+00:00`.
+/// Formats a time as Patroni prints those from PostgreSQL: `1970-01-01 12:26:40+00:00`.
 pub fn format_timestamp(at: Wall) -> String {
     let (day, of_day) = (at.seconds().div_euclid(86_400), at.seconds().rem_euclid(86_400));
     // Days are counted from 0000-03-01, so that a leap day ends its year; 719468 lie before 1970.

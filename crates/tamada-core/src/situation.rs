@@ -1,5 +1,5 @@
-//! What can happen to a member: exactly one of these at a time. A situation carries what is true in it, so that the
-//! decision inside has nothing left to check.
+//! Classifies a view into exactly one situation. Each variant carries the facts that hold in it, so that its decision
+//! need not check them again.
 
 use std::sync::Arc;
 
@@ -11,27 +11,26 @@ use crate::view::{DcsRead, JobView, View};
 
 #[derive(Clone, Debug)]
 pub enum Situation<'v> {
-    /// We are to go: the operating system asked, or a start was refused.
+    /// The agent is exiting, on a signal or because it refuses to join the cluster.
     ShuttingDown {
         cluster: Option<&'v Arc<Cluster>>,
         busy: Option<ActiveJob<'v>>,
     },
-    /// The store cannot be read.
     DcsUnreachable {
         error: &'v str,
         busy: Option<ActiveJob<'v>>,
     },
-    /// A long action runs.
+    /// A job is running.
     Busy {
         cluster: &'v Arc<Cluster>,
         active: ActiveJob<'v>,
     },
-    /// We stopped PostgreSQL to step down; the key, or its successor, is still to be dealt with.
+    /// PostgreSQL was stopped for a demotion; releasing the lock or waiting for a successor remains.
     Demoting {
         cluster: &'v Arc<Cluster>,
         demotion: &'v Demotion,
     },
-    /// We won the initialize race, and the cluster is not finished.
+    /// This member created `/initialize`, and has not finished the bootstrap.
     Bootstrapping {
         cluster: &'v Arc<Cluster>,
         stage: Bootstrap,
@@ -40,7 +39,7 @@ pub enum Situation<'v> {
         cluster: &'v Arc<Cluster>,
         unreadable: Option<&'v str>,
     },
-    /// The data's identity is unknown, or another cluster's.
+    /// The system identifier is unknown, or belongs to another cluster.
     SystemIdMismatch {
         identity: Identity,
     },
@@ -53,11 +52,11 @@ pub enum Situation<'v> {
     Starting {
         cluster: &'v Arc<Cluster>,
     },
-    /// The lock names us.
+    /// This member holds the lock.
     Leading {
         cluster: &'v Arc<Cluster>,
     },
-    /// The lock names another.
+    /// Another member holds the lock.
     Following {
         cluster: &'v Arc<Cluster>,
     },
@@ -66,7 +65,7 @@ pub enum Situation<'v> {
     },
 }
 
-/// The long action at work.
+/// The running job.
 #[derive(Clone, Copy, Debug)]
 pub struct ActiveJob<'v> {
     pub job: &'v Job,
@@ -76,7 +75,7 @@ pub struct ActiveJob<'v> {
 }
 
 impl ActiveJob<'_> {
-    /// Or leaves PostgreSQL one.
+    /// Whether PostgreSQL may be a primary after this job, which includes the restart of a primary.
     pub fn makes_primary(&self, view: &View<'_>) -> bool {
         let restarts = matches!(self.job, Job::Restart { .. });
         self.job.makes_primary() || (restarts && view.role().is_primary())
@@ -110,7 +109,7 @@ pub fn situation<'v>(view: &View<'v>) -> Situation<'v> {
     idle_situation(view, cluster)
 }
 
-/// No long action, nothing half done: what the data and PostgreSQL are, then who leads.
+/// With no job or operation in progress, classifies by the data directory, then by PostgreSQL, then by the lock.
 fn idle_situation<'v>(view: &View<'v>, cluster: &'v Arc<Cluster>) -> Situation<'v> {
     let present = match &view.observed.postgres.data {
         DataDir::Empty => return Situation::NoData { cluster, unreadable: None },
@@ -143,8 +142,8 @@ fn active_job<'v>(view: &View<'v>) -> Option<ActiveJob<'v>> {
     }
 }
 
-/// An identifier that could not be read keeps PostgreSQL from being started. One that runs is led and followed by its
-/// lock all the same: left to itself, it might go on as a primary beside another.
+/// An unreadable system identifier prevents a start. A PostgreSQL that already runs is still managed according to the
+/// lock, because left alone it might remain a second primary.
 fn identity(view: &View<'_>, present: &DataDirInfo, cluster: &Cluster) -> Option<Identity> {
     match (present.system_id, cluster.system_id()) {
         (None, _) if view.is_running() => None,

@@ -1,10 +1,10 @@
-//! One pass, one sentence: the original's words, which operators and its acceptance suite know by heart (log-lines.md
-//! 2–6). Our own words beside it, with the numbers compared and the next step, are in `explain.rs`.
+//! The status message that each HA cycle logs. The wording is Patroni's, because operators and Patroni's acceptance
+//! tests search for it. The `Why:` line that follows it comes from `explain.rs`.
 
 use crate::decision::{InStandbyCluster, Reason};
 use crate::fencing::FencingDevice;
 
-/// The pass's sentence; `None` for steps within a pass that the original does not speak of.
+/// The status message for `reason`; `None` for intermediate steps that Patroni does not log.
 pub fn status_message(reason: &Reason, me: &str) -> Option<String> {
     // tidy: a table, one row per variant
     let text = match reason {

@@ -1,4 +1,4 @@
-//! Whom a standby follows, and whom an empty member clones from (ha-loop.md 11.2, 7.4).
+//! Chooses the upstream that a standby follows, and the source that an empty member clones.
 
 use tamada_model::{
     CloneSource, Cluster, Member, MemberName, PgMajor, RemoteMember, Role, Tags, Timeline, TimelineFingerprint,
@@ -8,8 +8,8 @@ use tamada_model::{
 use crate::View;
 use crate::divergence::{leader_fingerprint, timelines_collide};
 
-/// The upstream wanted now. [`Upstream::Nobody`] when nobody leads, or the leader has no address. With tag `nostream`, an
-/// archive at the most.
+/// The upstream to follow now. [`Upstream::None`] if there is no leader, or it has no address. A member with the tag
+/// `nostream` uses at most an archive.
 pub fn wanted(view: &View<'_>, cluster: &Cluster) -> Upstream {
     if view.me.tags.nostream() {
         return archive(view);
@@ -22,11 +22,8 @@ pub fn wanted(view: &View<'_>, cluster: &Cluster) -> Upstream {
     name.and_then(|name| member(cluster, name)).map_or(Upstream::None, Upstream::Member)
 }
 
-/// 1. a leads, and c is being copied from it. By its tag c is to follow b.
-/// 2. a is cut off, and b leads on from before. c is complete, follows b, and mixes what it has with b's.
-///
-/// Therefore a copy follows the leader of when it was begun. Whether it fits elsewhere is found out when it runs. (Found by the
-/// simulator, seeds 35194152175167 and 43990245148091.)
+/// A new clone first follows the member that was the leader when cloning began, ignoring `replicatefrom`. Its usual
+/// upstream may have been promoted meanwhile; a divergence check finds that out once it runs.
 pub fn after_clone(view: &View<'_>, cluster: &Cluster) -> Upstream {
     match wanted(view, cluster) {
         Upstream::Member(_) => leader(view, cluster).map_or(Upstream::None, Upstream::Member),
@@ -34,7 +31,7 @@ pub fn after_clone(view: &View<'_>, cluster: &Cluster) -> Upstream {
     }
 }
 
-/// A member, as far as it matters for whom it follows.
+/// The properties of a member that determine its upstream.
 pub struct Follower<'a> {
     pub name: &'a MemberName,
     pub tags: &'a Tags,
@@ -52,13 +49,11 @@ impl<'a> Follower<'a> {
         Self { name, tags: &member.tags, timeline: member.timeline, fingerprint: member.fingerprint }
     }
 
-    /// Whom it follows instead of the leader, by tag `replicatefrom`.
+    /// The member to follow instead of the leader, according to the tag `replicatefrom`.
     ///
-    /// 1. c follows b. b was promoted by hand while a led, or has slept through an election, and has a timeline 2 of its own.
-    /// 2. a leads on another 2, and b waits for a rewind or a copy. c asks b again, streams, and mixes the two.
-    ///
-    /// Therefore c follows the leader as long as b does not run, has not come as far as c, or tells that it has left the
-    /// leader's history, or c's. (The original leaves c without WAL meanwhile.)
+    /// The tag is ignored while that member is not running, is behind this one, or has diverged from the leader or from
+    /// this one. It may have its own timeline with the ID of the leader's, and streaming from it would mix the two.
+    /// Patroni leaves the standby without WAL in these cases.
     pub fn cascade_upstream(&self, cluster: &Cluster) -> Option<MemberName> {
         let name = self.tags.replicatefrom().filter(|name| name != self.name)?;
         let member = cluster.member(&name)?;
@@ -67,9 +62,9 @@ impl<'a> Follower<'a> {
             .then_some(name)
     }
 
-    /// As far as the store tells, this replica goes the leader's way, and has not fallen behind us.
+    /// Whether, according to the DCS, `member` is a replica on the leader's history and not behind this one.
     fn is_safe_upstream(&self, member: &Member, leader: &Member, cluster: &Cluster) -> bool {
-        // Who streams is on its way to the leader's timeline, or was there before its record tells.
+        // A streaming member will reach the leader's timeline, or has reached it since it wrote its key.
         let keeps_up =
             member.is_streaming() || (self.timeline <= member.timeline && member.timeline <= leader.timeline);
         let is_ours = ![leader_fingerprint(cluster), self.fingerprint]
@@ -79,7 +74,7 @@ impl<'a> Follower<'a> {
     }
 }
 
-/// What is left of a standby cluster's source for whoever may not stream, or has nobody yet to be compared with.
+/// The archive of a standby cluster's source, for a member that may not stream or has not been checked for divergence.
 pub fn archive(view: &View<'_>) -> Upstream {
     let source = view.settings.standby_cluster.as_ref().filter(|source| source.restore_command.is_some());
     let archive =
@@ -87,19 +82,20 @@ pub fn archive(view: &View<'_>) -> Upstream {
     archive.map_or(Upstream::None, |archive| Upstream::Remote(archive.into()))
 }
 
-/// The server outside of a standby cluster that this member is to follow itself: as its leader, or because there is none.
+/// The standby cluster's source, if this member follows it directly: as the standby leader, or while there is no
+/// leader.
 pub fn source<'v>(view: &View<'v>, cluster: &Cluster) -> Option<&'v RemoteMember> {
     let alone = cluster.is_unlocked() && !view.settings.pause;
     let leads = cluster.leader_name() == Some(&view.me.name);
     view.settings.standby_cluster.as_ref().filter(|_| leads || alone)
 }
 
-/// From release 13 on a reload is enough to point it elsewhere (postgres.md 11.9).
+/// Since PostgreSQL 13, changing the upstream needs only a reload.
 pub fn changes_by_reload(view: &View<'_>) -> bool {
     view.present().and_then(|present| present.major).is_none_or(|major| major >= PgMajor::of(13))
 }
 
-/// What a standby here is called.
+/// The role of a standby on this member.
 pub fn role(view: &View<'_>) -> Role {
     match leads_standby_cluster(view) {
         true => Role::StandbyLeader,
@@ -111,7 +107,7 @@ pub fn leads_standby_cluster(view: &View<'_>) -> bool {
     view.settings.standby_cluster.is_some() && view.has_lock()
 }
 
-/// The leader itself, as rewinding needs it; `None` when it is us, or has no address.
+/// The leader as a rewind source; `None` if it is this member, or has no address.
 pub fn leader(view: &View<'_>, cluster: &Cluster) -> Option<UpstreamMember> {
     cluster.leader_name().filter(|name| **name != view.me.name).and_then(|name| member(cluster, name))
 }
@@ -121,13 +117,10 @@ fn member(cluster: &Cluster, name: &MemberName) -> Option<UpstreamMember> {
     Some(UpstreamMember { name: name.clone(), host, port })
 }
 
-/// A running replica that offers itself by tag `clonefrom`, else the leader. Among several the choice falls by our own
-/// name, so that members cloning at once spread over the sources without chance in the core.
+/// A running replica with the tag `clonefrom`, otherwise the leader. A hash of this member's name picks among several,
+/// which spreads concurrent clones without randomness.
 ///
-/// 1. b offers itself. Its data has left the leader's history; it runs alone, and waits for a copy.
-/// 2. c is copied anew, from b, and has what is of no use either.
-///
-/// Therefore only who goes the leader's way is copied.
+/// A replica that may have diverged from the leader is skipped, because its clone would be unusable too.
 pub fn clone_source(view: &View<'_>, cluster: &Cluster) -> Option<CloneSource> {
     if cluster.is_unlocked() {
         return None;

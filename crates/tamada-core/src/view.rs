@@ -1,5 +1,5 @@
-//! What a decision may look at: the world as observed in this pass, our settings, what we remember, and the time.
-//! Made once per pass, never mended; what a decision lacks it asks for ([`crate::Step::Ask`]).
+//! The input of a decision: this cycle's observation, the settings, the agent's state and the time. A decision requests
+//! any further fact with [`crate::Step::Gather`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,10 +15,10 @@ use crate::AgentState;
 use crate::decision::CompareWith;
 use crate::failsafe::FailsafeAcks;
 
-/// Something that was looked at, or could not be. Not seeing is a fact too.
+/// The result of reading the DCS.
 #[derive(Clone, PartialEq, Debug)]
 pub enum DcsRead<T> {
-    /// `at`: when we began to look.
+    /// `at`: when the read was sent.
     Fresh {
         at: Mono,
         fact: T,
@@ -29,7 +29,7 @@ pub enum DcsRead<T> {
     },
 }
 
-/// The world in this pass.
+/// Everything that was observed in this cycle.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Observation {
     pub cluster: DcsRead<Arc<Cluster>>,
@@ -38,21 +38,21 @@ pub struct Observation {
     pub gathered: Gathered,
 }
 
-/// The long action, as this pass sees it.
+/// The running job, as seen by this cycle.
 #[derive(Clone, PartialEq, Debug)]
 pub enum JobView {
     Idle,
     Running {
         job: Job,
         since: Mono,
-        /// What the job says PostgreSQL is doing.
+        /// PostgreSQL's state according to the job.
         state: Option<State>,
-        /// A stop reported that pg_control says "shut down" although the postmaster still lives.
+        /// A stop job found "shut down" in pg_control while the postmaster is still running.
         shut_down: Option<ShutdownPosition>,
     },
 }
 
-/// Facts gathered on request. `None`: not asked in this pass.
+/// Facts gathered on request. `None`: not requested in this cycle.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Gathered {
     pub peers: Option<BTreeMap<MemberName, PeerResponse>>,
@@ -60,15 +60,15 @@ pub struct Gathered {
     pub divergence: BTreeMap<CompareWith, Divergence>,
     /// The inner `None`: there is no such file.
     pub history_file: Option<Option<HistoryFile>>,
-    /// The inner `None`: its first record is not here.
+    /// The inner `None`: the timeline's first record is not in the local WAL.
     pub fingerprint: Option<Option<TimelineFingerprint>>,
-    /// What the others said to our leading on without the store.
+    /// The other members' responses to `POST /failsafe`.
     pub failsafe_acks: Option<Box<FailsafeAcks>>,
-    /// How our renewal in this pass ended.
+    /// The result of this cycle's lock renewal.
     pub renewal: Option<crate::WriteOutcome>,
 }
 
-/// One member to be asked for its status, and how long an answer is worth waiting for.
+/// A request for one member's status.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct PeerQuery {
     pub name: MemberName,
@@ -88,7 +88,7 @@ pub struct View<'a> {
 }
 
 impl<'a> View<'a> {
-    /// The cluster as read in this pass; `None` while the store is dark.
+    /// The cluster as read in this cycle; `None` while the DCS is unreachable.
     pub fn cluster(&self) -> Option<&'a Arc<Cluster>> {
         match &self.observed.cluster {
             DcsRead::Fresh { fact, .. } => Some(fact),
@@ -96,7 +96,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// What was found in this pass about our data beside that server's.
+    /// The result of this cycle's divergence check against that server.
     pub fn divergence(&self, with: CompareWith) -> Option<&'a Divergence> {
         self.observed.gathered.divergence.get(&with)
     }
@@ -117,8 +117,8 @@ impl<'a> View<'a> {
         self.postgres().process.is_running()
     }
 
-    /// Whether PostgreSQL is writable, as far as can be known: by its own word, else by process and role (postgres.md
-    /// 3.4), so that a slow primary is not demoted for a monitoring failure.
+    /// Whether PostgreSQL is a primary according to the monitoring query or, if that failed, to its process and role. A
+    /// slow primary is therefore not demoted for a monitoring failure.
     pub fn is_primary(&self) -> bool {
         match &self.postgres().probe {
             Probe::Live(live) => live.is_primary(),
@@ -128,8 +128,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// PostgreSQL was told to promote itself and has not done so yet. It will, whatever becomes of our lock: only its end
-    /// takes the wish back.
+    /// PostgreSQL was told to promote and has not finished. Only stopping it cancels the promotion.
     pub fn is_promoting(&self) -> bool {
         self.is_running() && !self.is_primary() && self.role() == Role::Promoted
     }
@@ -142,12 +141,12 @@ impl<'a> View<'a> {
         self.present().and_then(|present| present.system_id)
     }
 
-    /// Which timelines led to ours.
+    /// The ancestors of the local timeline, each with its switch point.
     pub fn history(&self) -> &'a [(Timeline, Lsn)] {
         self.present().map(|present| present.history.as_slice()).unwrap_or_default()
     }
 
-    /// With what our timeline began.
+    /// The fingerprint of the local timeline.
     pub fn fingerprint(&self) -> Option<TimelineFingerprint> {
         self.present().and_then(|present| present.fingerprint)
     }
@@ -156,7 +155,8 @@ impl<'a> View<'a> {
         self.live().map(Live::wal_position).filter(|lsn| !lsn.is_zero())
     }
 
-    /// Our own timeline: a primary's current one, a standby's by IDENTIFY_SYSTEM, else its receiver's.
+    /// The local timeline: a primary's current one; for a standby, that of `IDENTIFY_SYSTEM` or else of its WAL
+    /// receiver.
     pub fn timeline(&self) -> Option<Timeline> {
         let live = self.live()?;
         match &live.recovery {
@@ -171,7 +171,7 @@ impl<'a> View<'a> {
         self.cluster().and_then(|cluster| cluster.leader_name()) == Some(&self.me.name)
     }
 
-    /// A pg_rewind was cut short here: the files may be a mixture.
+    /// A `pg_rewind` was interrupted, so the data directory may be inconsistent.
     pub fn has_unfinished_rewind(&self) -> bool {
         self.present().is_some_and(|present| present.unfinished_rewind)
     }

@@ -1,12 +1,12 @@
-//! The cluster as the store told it, nothing added (dcs-layout.md 1).
+//! The cluster's keys as read from the DCS.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::{Document, Lsn, Member, MemberName, ShutdownPosition, SystemId, Timeline, Wall};
 
-/// The version of one key as its store counts it (etcd: `mod_revision`). Compared for equality only; what overwrites a
-/// key carries the stamp under which it was judged.
+/// The version of a key in the DCS (in etcd, `mod_revision`). It is compared for equality only: a conditional write
+/// carries the version that was read.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct KeyVersion(Box<str>);
 
@@ -20,24 +20,24 @@ impl KeyVersion {
     }
 }
 
-/// A key's value with the stamp under which it was read.
+/// A key's value with the version at which it was read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Versioned<T> {
     pub version: KeyVersion,
     pub value: T,
 }
 
-/// All keys of one cluster, read at one moment. Malformed values have become "absent" or "empty" (dcs-layout.md 1).
+/// All keys of one cluster, read at one moment. A malformed value counts as absent or empty.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Cluster {
-    /// `None`: nobody has begun a bootstrap.
+    /// `None`: no member has begun a bootstrap.
     pub initialize: Option<Versioned<Initialize>>,
     /// The dynamic configuration; `None` when absent, unparsable or not an object.
     pub config: Option<Versioned<Arc<Document>>>,
-    /// Who holds the lock; `None` when the key is absent or empty.
+    /// The holder of the leader lock; `None` when the key is absent or empty.
     pub leader: Option<Versioned<MemberName>>,
     pub members: Members,
-    /// A request with at least one of its two names.
+    /// A request that names a leader, a candidate or both.
     pub failover: Option<Versioned<FailoverRequest>>,
     pub sync: Option<Versioned<SyncState>>,
     pub status: Status,
@@ -46,12 +46,11 @@ pub struct Cluster {
     pub failsafe: Option<BTreeMap<MemberName, String>>,
 }
 
-/// What each member tells about itself. Records are large and change one at a time, while readings are kept, compared
-/// and picked from: so a copy of the map shares them.
+/// The member keys. Records are large and change one at a time, so copies of the map share them.
 pub type Members = BTreeMap<MemberName, Arc<Member>>;
 
 impl Cluster {
-    /// Whose data it is; `None` while the cluster is not made, and when the key is malformed.
+    /// The cluster's system identifier; `None` before the bootstrap has finished, and when the key is malformed.
     pub fn system_id(&self) -> Option<SystemId> {
         match self.initialize.as_ref()?.value {
             Initialize::Done(id) => Some(id),
@@ -59,7 +58,7 @@ impl Cluster {
         }
     }
 
-    /// Somebody has begun a bootstrap, and has not ended it.
+    /// A member has begun a bootstrap and not finished it.
     pub fn is_bootstrapping(&self) -> bool {
         self.initialize.as_ref().is_some_and(|key| key.value == Initialize::InProgress)
     }
@@ -81,8 +80,8 @@ impl Cluster {
         self.leader_name().and_then(|name| self.member(name))
     }
 
-    /// ha-loop.md 1.6: the last history entry's timeline + 1; 1 for an empty history; unknown without one. At least: a
-    /// promotion may leave out numbers.
+    /// The last history entry's timeline + 1; 1 for an empty history; unknown without the key. This is a lower bound,
+    /// because a promotion may skip IDs.
     pub fn timeline(&self) -> Option<Timeline> {
         match self.history.as_ref()?.value.last() {
             None => Some(Timeline::FIRST),
@@ -94,14 +93,14 @@ impl Cluster {
 /// The `initialize` key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Initialize {
-    /// Empty value: somebody is bootstrapping right now.
+    /// The value is empty: a member is bootstrapping.
     InProgress,
     Done(SystemId),
     /// Neither empty nor a system identifier; the leader repairs it.
     Invalid(String),
 }
 
-/// The `failover` key: with `leader` a switchover, without it a manual failover (ha-loop.md 1.4).
+/// The `failover` key: a switchover if it has `leader`, otherwise a manual failover.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct FailoverRequest {
     pub leader: Option<MemberName>,
@@ -122,7 +121,7 @@ pub enum FailoverKind {
 }
 
 impl FailoverKind {
-    /// As it begins a log line: `switchover`, `manual failover`.
+    /// For the start of a log line: `switchover`, `manual failover`.
     pub fn full_name(self) -> &'static str {
         match self {
             FailoverKind::Switchover => "switchover",
@@ -130,7 +129,7 @@ impl FailoverKind {
         }
     }
 
-    /// The bare word of log lines and REST answers: `switchover`, `failover`.
+    /// For other log lines and REST responses: `switchover`, `failover`.
     pub fn short_name(self) -> &'static str {
         match self {
             FailoverKind::Switchover => "switchover",
@@ -139,51 +138,50 @@ impl FailoverKind {
     }
 }
 
-/// When something shall happen: the text as given, and the instant if it could be read.
+/// A scheduled time: the text as given, and the instant if it could be parsed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Schedule {
     pub text: String,
     pub at: Option<Wall>,
 }
 
-/// The `sync` key: of whom one has each commit that was acknowledged.
+/// The `sync` key: the members among which every acknowledged commit can be found.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct SyncState {
     /// The primary that last managed the key; `None` = synchronous replication is not active.
     pub leader: Option<MemberName>,
     pub quorum: u32,
     pub standbys: Vec<MemberName>,
-    /// Its leader may go on without the store if enough of these let it; whoever does gives no vote meanwhile
-    /// (`failsafe_mode: quorum`).
+    /// With `failsafe_mode: quorum`: the leader may continue without the DCS if enough standbys acknowledge it, and
+    /// those do not vote meanwhile.
     pub binds_voters: bool,
-    /// Where commits are acknowledged, by quorum; the original does not tell.
+    /// The timeline on which quorum commits are acknowledged. Patroni does not write it.
     pub leader_timeline: Option<LeaderTimeline>,
 }
 
-/// On which way a cluster is led.
+/// The leader's timeline, as recorded in the `sync` key.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct LeaderTimeline {
     pub timeline: Timeline,
-    /// The leader is about to be promoted: it goes on to a later timeline, from there or from further. `None`: it acknowledges
-    /// commits on this one.
+    /// The leader is about to be promoted to a later timeline, at or after this LSN. `None`: it acknowledges commits on
+    /// `timeline`.
     pub promoted_from: Option<Lsn>,
 }
 
 impl SyncState {
-    /// Whether `name` is a synchronous standby. Case does not matter (ha-loop.md 1.5); nobody is one while the key has
-    /// no leader.
+    /// Whether `name` is a synchronous standby, ignoring case. A key without a leader lists no member.
     pub fn lists(&self, name: &MemberName) -> bool {
         let wanted = name.as_str().to_lowercase();
         self.leader.is_some() && self.standbys.iter().any(|standby| standby.as_str().to_lowercase() == wanted)
     }
 
-    /// It is synchronous, or led last: it may have everything that was acknowledged.
+    /// Whether `name` is a synchronous standby or the key's leader, and so may have every acknowledged commit.
     pub fn includes(&self, name: &MemberName) -> bool {
         self.lists(name) || self.leader.as_ref() == Some(name)
     }
 
-    /// Whoever is listed needs votes to lead. After a change of the mode from `quorum` to `on` it takes the leader a moment to
-    /// make the key follow.
+    /// Whether a listed member needs votes to become the leader. This can differ from the configuration for a moment
+    /// after the mode changes from `quorum` to `on`.
     pub fn needs_votes(&self) -> bool {
         self.quorum > 0 || self.binds_voters
     }
@@ -196,24 +194,24 @@ pub struct Status {
     pub optime: Lsn,
     pub slots: BTreeMap<String, Lsn>,
     pub retain_slots: Vec<String>,
-    /// On which that position is. Neither the original nor a standby leader tells.
+    /// The timeline of `optime`. Neither Patroni nor a standby leader writes it.
     pub timeline: Option<Timeline>,
-    /// Of that timeline; of the one before, if a leader stops before it has told.
+    /// The fingerprint of that timeline, or of the previous one if the leader stopped before publishing it.
     pub fingerprint: Option<TimelineFingerprint>,
-    /// Its leader has stopped there, and wrote nothing after that. The original does not tell.
+    /// The leader shut down at `optime` and wrote nothing after it. Patroni does not write this field.
     pub ended: bool,
 }
 
 impl Status {
-    /// What a leader tells that has stopped: its last position, and of the slots what it told before.
+    /// The status that a leader publishes after a clean stop: its final position, with the slots unchanged.
     #[must_use]
     pub fn ended(self, last: ShutdownPosition) -> Self {
         Self { optime: last.publish, timeline: Some(last.timeline), ended: true, ..self }
     }
 }
 
-/// The checksum of a timeline's first record. The time of the promotion is in it: it tells timelines of one number apart
-/// that began at one place.
+/// The checksum of a timeline's first record. That record contains the time of the promotion, so the checksum
+/// distinguishes timelines with the same ID and the same fork point.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TimelineFingerprint {
     pub timeline: Timeline,
@@ -223,7 +221,7 @@ pub struct TimelineFingerprint {
 /// One promotion, or one line of a timeline history file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HistoryEntry {
-    /// The timeline that was left.
+    /// The parent timeline, which ends at `lsn`.
     pub timeline: u32,
     pub lsn: Lsn,
     pub reason: String,

@@ -1,12 +1,12 @@
-//! Operations on opaque JSON documents such as the dynamic configuration (configuration.md 1.4).
+//! Operations on schemaless JSON documents, such as the dynamic configuration.
 
 use serde_json::{Map, Value};
 
-/// An object: the dynamic configuration, tags, and other documents whose keys are not ours to know.
+/// A JSON object with arbitrary keys, such as the dynamic configuration or the tags.
 pub type Document = Map<String, Value>;
 
-/// Merges `patch` into `target`; tells whether anything changed. `null` removes; objects recurse; a scalar replaces
-/// only if its text differs, so `10` over `"10"` keeps the old type.
+/// Merges `patch_with` into `target` and returns whether anything changed. `null` removes a key, and objects are merged
+/// recursively. A scalar is replaced only if its text differs, so `10` over `"10"` keeps the old type.
 pub fn patch(target: &mut Document, patch_with: &Document) -> bool {
     let mut changed = false;
     for (key, new) in patch_with {
@@ -30,7 +30,7 @@ pub fn patch(target: &mut Document, patch_with: &Document) -> bool {
     changed
 }
 
-/// Same keys, same values by their text; objects recursively.
+/// Compares scalars by their text, and objects recursively.
 pub fn same(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Object(a), Value::Object(b)) => {
@@ -40,8 +40,7 @@ pub fn same(a: &Value, b: &Value) -> bool {
     }
 }
 
-/// A value as the original prints it in files and compares it: `True`, `None`, `10`, text without quotes
-/// (configuration.md 1.3).
+/// A value as Patroni writes it to files and compares it: `True`, `None`, `10`, text without quotes.
 pub fn scalar_text(value: &Value) -> String {
     match value {
         Value::Null => "None".to_owned(),
@@ -53,8 +52,8 @@ pub fn scalar_text(value: &Value) -> String {
     }
 }
 
-/// A number as the original prints it: floats in their shortest form, `1e-05` and `1e+16` with two digits of exponent
-/// and outside 1e-4 … 1e16 only.
+/// A number as Patroni prints it. Floats take their shortest form, with a two-digit exponent (`1e-05`, `1e+16`) only
+/// outside 1e-4 … 1e16.
 pub fn number_text(number: &serde_json::Number) -> String {
     let value = match number.as_f64() {
         Some(value) if number.is_f64() => value,
@@ -74,7 +73,7 @@ pub fn number_text(number: &serde_json::Number) -> String {
     if text.contains('.') { text } else { format!("{text}.0") }
 }
 
-/// The original's boolean helper: `on/true/yes/1`, `off/false/no/0` in any case; anything else is not a boolean.
+/// A boolean as Patroni parses it: `on/true/yes/1` or `off/false/no/0`, in any case.
 pub fn boolean(value: &Value) -> Option<bool> {
     match scalar_text(value).to_lowercase().as_str() {
         "on" | "true" | "yes" | "1" => Some(true),
@@ -83,7 +82,7 @@ pub fn boolean(value: &Value) -> Option<bool> {
     }
 }
 
-/// What a dynamic language calls true: not null, false, 0, or empty.
+/// Python's truthiness: anything but null, false, 0 and empty values.
 pub fn truthy(value: &Value) -> bool {
     match value {
         Value::Null => false,

@@ -1,29 +1,31 @@
-//! Failsafe mode: a primary that cannot reach the store asks all other members whether it may go on (rest-api.md 10).
+//! The messages of `POST /failsafe`, by which a primary that cannot reach the DCS asks the other members whether it may
+//! continue.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::{Lsn, MemberName};
 
-/// What the primary tells of itself when it asks.
+/// The body of the primary's request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FailsafeRequest {
     pub name: MemberName,
     pub conn_url: String,
     pub api_url: String,
-    /// Where its slots are, its own name among them; `None`: it cannot tell.
+    /// The positions of its slots, including one under its own name; `None` if unknown.
     pub slots: Option<BTreeMap<String, Lsn>>,
-    /// For how long whoever agrees must not lead. The original does not tell; then our own ttl counts.
+    /// How long a member that accepts must not become the leader. Patroni does not send it; the receiver then uses its
+    /// own `ttl`.
     pub ttl: Option<Duration>,
 }
 
-/// What a member says to it.
+/// A member's response.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum FailsafeResponse {
-    /// `position`: the WAL that it has, if it tells.
+    /// `position`: the member's WAL position, if it sent one.
     Accepted { position: Option<Lsn> },
-    /// Or no answer at all, which is the same.
+    /// Also stands for a missing response.
     Refused { reason: String },
-    /// It leads itself, or knows who has the lock.
+    /// The member is a leader itself, or knows that another member holds the lock.
     Contested { reason: String },
 }

@@ -1,17 +1,17 @@
-//! Long work on PostgreSQL: what is to be done. How, is `tamada-postgres`; when, is `tamada-core`.
+//! Jobs: long-running operations on PostgreSQL. `tamada-core` decides when they run, and `tamada-postgres` implements
+//! them.
 
 use std::time::Duration;
 
 use crate::{LogicalSlot, Lsn, MemberName, Role, Timeline};
 
-/// Whom a standby receives WAL from.
+/// The server from which a standby receives WAL.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Upstream {
-    /// Nobody: no `primary_conninfo`; archive and local WAL only.
+    /// No `primary_conninfo`: archive and local WAL only.
     None,
     Member(UpstreamMember),
-    /// A server outside the cluster (standby cluster; ha-loop.md 29.2). Boxed: jobs and what follows from them are moved
-    /// often, and few clusters have one.
+    /// A standby cluster's source. Boxed, because jobs and plans are moved often and few clusters have one.
     Remote(Box<RemoteMember>),
 }
 
@@ -25,7 +25,7 @@ pub struct UpstreamMember {
 /// The server that a standby cluster follows, or the archive of one.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RemoteMember {
-    /// Several, separated by commas: whichever is primary. `None`: only its archive is known.
+    /// With several hosts, separated by commas, the primary among them is used. `None`: there is only an archive.
     pub host: Option<String>,
     pub port: Option<u16>,
     pub primary_slot_name: Option<String>,
@@ -36,16 +36,16 @@ pub struct RemoteMember {
 }
 
 impl RemoteMember {
-    /// What it is called beside members.
+    /// The name to use where a member's name is expected.
     pub fn name(&self) -> MemberName {
         MemberName::new(format!("remote_member:{}", self.host.as_deref().unwrap_or("archive")))
     }
 }
 
-/// Where a copy of the data comes from.
+/// The source of a clone.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CloneSource {
-    /// `leader`: for the text only ("from leader 'x'" or "from replica 'x'").
+    /// `is_leader` only selects the log text: "from leader 'x'" or "from replica 'x'".
     Member {
         member: UpstreamMember,
         is_leader: bool,
@@ -55,39 +55,38 @@ pub enum CloneSource {
     WithoutLeader,
 }
 
-/// One long action. At most one runs at a time (ha-loop.md 28.1).
+/// A long-running operation. At most one runs at a time.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Job {
-    /// initdb or the custom method, then start (postgres.md 12). Ends when PostgreSQL accepts connections.
+    /// Run initdb or the custom method, then start. Ends when PostgreSQL accepts connections.
     Bootstrap,
-    /// Users, `post_bootstrap` script (postgres.md 12.5).
+    /// Create the users and run the `post_bootstrap` script.
     PostBootstrap,
-    /// The replica methods in order, then start following (ha-loop.md 7.6).
+    /// Try the replica methods in order, then start as a standby.
     Clone { source: CloneSource, then_follow: Upstream },
-    /// Stop, choose the source anew, clone (20.3). `only_basebackup`: `from_leader` was asked for.
+    /// Stop, remove the data, clone. `only_basebackup`: the request had `from_leader`.
     Reinitialize { source: CloneSource, then_follow: Upstream, only_basebackup: bool },
-    /// Start a crashed primary as it is, without recovery configuration (8.4).
+    /// Start a crashed primary as it is, without recovery configuration.
     StartPrimary { timeout: Duration },
-    /// Start as a standby of `upstream` with `role` (8.11); if running, stop and start.
+    /// Start as a standby of `upstream` with `role`; a running server is stopped first.
     StartStandby { upstream: Upstream, role: Role, timeout: Option<Duration> },
-    /// Change the upstream of a running standby with a restart (11.9).
+    /// Change the upstream of a running standby with a restart.
     ChangeUpstream { upstream: Upstream, role: Role },
-    /// Stop and start (19).
+    /// Stop and start.
     Restart { timeout: Option<Duration> },
-    /// Stop, put the leader's logical slots in place, start (postgres.md 15.14).
+    /// Stop, copy the leader's logical slots, start.
     CopySlots { from: UpstreamMember, slots: Vec<LogicalSlot> },
-    /// pre_promote, promote, wait for the end of recovery (13.6).
+    /// Run `pre_promote`, promote, and wait for the end of recovery.
     Promote { wait: Duration },
-    /// The single-user run that ends a crashed primary cleanly (23.10).
+    /// Run crash recovery in single-user mode, which leaves a crashed primary cleanly shut down.
     CrashRecovery,
-    /// pg_rewind from a member or remote server (23.6, 23.7), unless that one has left the timeline that ours was compared
-    /// with.
+    /// Run `pg_rewind`, unless the source has left `timeline`, on which it was during the divergence check.
     Rewind { from: Upstream, timeline: Option<Timeline>, from_agent_can_be_trusted: bool },
-    /// Stop; the rest of a demotion is decided when it is seen to have stopped (15).
+    /// Stop. Later cycles decide on the rest of a demotion.
     Stop(Stop),
-    /// Stop immediately and rename the data directory aside: a failed bootstrap (7.9).
+    /// After a failed bootstrap: stop immediately and rename the data directory.
     AbandonBootstrap,
-    /// Remove the data directory after a failed rewind, where the operator allowed it (23.8).
+    /// Remove the data directory after a failed rewind, if the configuration allows that.
     RemoveData,
 }
 
@@ -96,7 +95,7 @@ impl Job {
         self.ends_with() == EndsWith::NoServer
     }
 
-    /// Whatever PostgreSQL was before, it may be writable when this has ended.
+    /// Whether PostgreSQL may be writable after this job, whatever it was before.
     pub fn makes_primary(&self) -> bool {
         self.ends_with() == EndsWith::Primary
     }
@@ -120,7 +119,7 @@ impl Job {
         }
     }
 
-    /// The action's text in log lines and REST answers (ha-loop.md 28.1).
+    /// The job's name in log lines and REST responses.
     pub fn text(&self) -> String {
         match self {
             Job::Bootstrap => "bootstrap".into(),
@@ -148,7 +147,7 @@ impl Job {
     }
 }
 
-/// What an action is for, where that matters to a lease.
+/// What a job leaves behind, as far as the lease is concerned.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum EndsWith {
     Primary,
@@ -156,16 +155,16 @@ enum EndsWith {
     Other,
 }
 
-/// How to stop PostgreSQL (postgres.md 8).
+/// How to stop PostgreSQL.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Stop {
     pub mode: StopMode,
     pub checkpoint: CheckpointFirst,
-    /// After this long: the next harder mode. `None`: wait as long as it takes.
+    /// After this time, escalate to the next shutdown mode. `None`: wait indefinitely.
     pub timeout: Option<Duration>,
-    /// Pause after pg_control says "shut down" while the postmaster still lives (archiving): report it.
+    /// Report progress when pg_control says "shut down" while the postmaster is still archiving.
     pub report_shutdown: bool,
-    /// The action's text, e.g. `switchover: demote`.
+    /// The job's name, such as `switchover: demote`.
     pub purpose: String,
 }
 
@@ -187,15 +186,15 @@ pub enum JobEnd {
     Done,
     /// PostgreSQL was started but does not accept connections yet.
     StillStarting,
-    /// A stop ended; a former primary's shutdown positions, when pg_control told them (postgres.md 6.5).
+    /// A stop has ended. Carries a former primary's final position, if pg_control has it.
     Stopped(Option<ShutdownPosition>),
-    /// The pre_promote script said no (13.2).
+    /// The `pre_promote` script failed.
     PrePromoteRefused,
     Cancelled,
-    /// Nothing was changed because something outside is not ready (the leader has not made its checkpoint, cannot be
-    /// verified); ask again in a later pass. One sentence.
+    /// Nothing was changed, because a precondition does not hold yet (such as the leader's checkpoint). A later cycle
+    /// retries. Carries a message for the log.
     Deferred(String),
-    /// One sentence that says what failed.
+    /// Carries the error message.
     Failed(String),
 }
 
@@ -205,7 +204,7 @@ pub struct ShutdownPosition {
     pub timeline: Timeline,
     /// The shutdown checkpoint record: what a successor must have.
     pub checkpoint: Lsn,
-    /// The WAL-switch record just before it if there is one, else the checkpoint: what is published as the last
-    /// position, so that replicas which replayed all but the checkpoint do not look lagging.
+    /// The position to publish: the WAL switch record just before the checkpoint if there is one, otherwise the
+    /// checkpoint. Replicas that have replayed everything but the checkpoint then show no lag.
     pub publish: Lsn,
 }

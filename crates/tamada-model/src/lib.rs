@@ -1,5 +1,5 @@
-//! The words of the field as types: names, positions, the cluster as the store tells it, what PostgreSQL said,
-//! the checked settings. Data only: no I/O, no clock, no wire format (those are in `tamada-wire`), no decisions.
+//! The data types that all crates share: names, WAL positions, the DCS keys, facts about PostgreSQL and validated
+//! settings. This crate has no I/O, no clock and no wire formats (those are in `tamada-wire`).
 
 pub mod cluster;
 pub mod document;

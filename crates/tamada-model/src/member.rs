@@ -1,4 +1,4 @@
-//! Members: what each one tells about itself in its key, its role, state and tags.
+//! The content of a member key: addresses, role, state and tags.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ pub struct Member {
     pub conn_url: Option<String>,
     pub api_url: Option<String>,
     pub proxy_url: Option<String>,
-    /// The text as published; peers may run other versions with states of their own.
+    /// Kept as text, because other versions may publish other states.
     pub state: Option<String>,
     pub role: Option<Role>,
     pub version: Option<String>,
@@ -28,18 +28,19 @@ pub struct Member {
     pub timeline: Option<Timeline>,
     pub scheduled_restart: Option<ScheduledRestart>,
     pub pause: bool,
-    /// It runs with `failsafe_mode: quorum`, and keeps its promises when it is asked for its vote.
+    /// The member runs with `failsafe_mode: quorum`, and withholds its vote while it has acknowledged a primary.
     pub binds_its_vote: bool,
-    /// What it lost in a failover. (Members of the original pass over it.)
+    /// The WAL that it lost in a failover. Patroni ignores this field.
     pub discarded: Option<Discarded>,
-    /// With what its timeline began, as long as that may not be its leader's. (Members of the original pass over it.)
+    /// Its timeline's fingerprint, published while that timeline may differ from the leader's. Patroni ignores this
+    /// field.
     pub fingerprint: Option<TimelineFingerprint>,
-    /// The store's session or lease that keeps the key alive, where the store has one.
+    /// The DCS session or lease that keeps the key alive, if the DCS has one.
     pub session: Option<String>,
 }
 
 impl Member {
-    /// It receives WAL from another server, by its own word.
+    /// Whether the member reports that it is streaming.
     pub fn is_streaming(&self) -> bool {
         self.replication_state.as_deref() == Some("streaming")
     }
@@ -80,7 +81,7 @@ pub fn host_and_port(url: &str) -> Option<(String, u16)> {
     Some((host.to_owned(), port.map_or(Some(5432), |port| port.parse().ok())?))
 }
 
-/// What a member is to the cluster (ha-loop.md 4.5).
+/// A member's role in the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Role {
     Primary,
@@ -88,7 +89,7 @@ pub enum Role {
     StandbyLeader,
     /// `pg_ctl promote` was issued; PostgreSQL is not writable yet.
     Promoted,
-    /// Was leader; stopped or stopping.
+    /// The former leader, stopped or stopping.
     Demoted,
     /// No data.
     Uninitialized,
@@ -128,7 +129,7 @@ impl Role {
     }
 }
 
-/// What PostgreSQL on a member is doing (rest-api.md 2.1). Texts and numbers are stable API.
+/// The state of a member's PostgreSQL. The texts and numbers are part of the REST API.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum State {
     InitDb,
@@ -213,7 +214,8 @@ impl State {
         Self::ALL.iter().position(|state| *state == self).unwrap_or_default() as u8
     }
 
-    /// It was started, and has not answered yet. One that is being restarted belongs to the job that does so.
+    /// PostgreSQL was started and does not accept connections yet. `Restarting` is excluded, because the restart job
+    /// handles it.
     pub fn is_starting(self) -> bool {
         match self {
             State::Starting | State::BootstrapStarting => true,
@@ -234,7 +236,7 @@ impl State {
     }
 }
 
-/// A member's tags. Custom ones are opaque; the known ones are read through the methods (ha-loop.md 26).
+/// A member's tags. Custom tags are opaque; the known ones are read through the methods.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Tags(pub Document);
 
@@ -263,10 +265,11 @@ impl Tags {
         self.excluded("nofailover", "failover_priority")
     }
 
-    /// The value of `nofailover` that a member publishes because of its data, and not because its operator wants it.
+    /// The value of `nofailover` that a member publishes when its data has diverged, as opposed to a configured tag.
     pub const NEEDS_REINITIALIZE: &str = "needs a new copy";
 
-    /// Whether an operator may choose it. When nobody leads, whatever its data is: that loses what only others have.
+    /// Whether an operator may name this member as the candidate. Without a leader, even diverged data may be chosen,
+    /// which loses the commits that only other members have.
     pub fn may_be_named(&self, leaderless: bool) -> bool {
         let needs_copy = || self.0.get("nofailover").is_some_and(|value| value == Self::NEEDS_REINITIALIZE);
         !self.nofailover() || leaderless && needs_copy()
@@ -304,7 +307,7 @@ impl Tags {
         }
     }
 
-    /// What is published (26.2): custom tags as given, booleans only if truthy, except those whose priority twin is
+    /// The tags to publish: custom tags as given, and booleans only if they are true or the matching priority is
     /// configured.
     pub fn published(&self) -> Document {
         let keep = |key: &str, value: &Value| match key {
@@ -316,7 +319,7 @@ impl Tags {
         self.0.iter().filter(|(key, value)| keep(key, value)).map(|(k, v)| (k.clone(), v.clone())).collect()
     }
 
-    /// Pairs that contradict each other (26.4): (boolean key, its value, priority key, its value).
+    /// Pairs that contradict each other: (boolean key, its value, priority key, its value).
     pub fn contradictions(&self) -> Vec<(&'static str, bool, &'static str, i64)> {
         [("nofailover", "failover_priority"), ("nosync", "sync_priority")]
             .into_iter()
@@ -341,18 +344,18 @@ pub struct ChangedValue {
     pub new: String,
 }
 
-/// A restart to be done later, with its conditions (ha-loop.md 19).
+/// A scheduled restart and its conditions.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ScheduledRestart {
     pub schedule: Schedule,
     pub conditions: RestartConditions,
-    /// `YYYY-MM-DD HH:MM:SS.ffffff+00:00`; a restart in between cancels the plan.
+    /// The postmaster's start time when the restart was scheduled. Any restart in between cancels the scheduled one.
     pub postmaster_start_time: Option<Wall>,
 }
 
 pub use crate::cluster::Schedule;
 
-/// What must hold for a restart to be done (19.1).
+/// The conditions under which a requested restart happens.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RestartConditions {
     pub role: Option<Role>,

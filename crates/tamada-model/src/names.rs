@@ -1,4 +1,4 @@
-//! Names that must not be mistaken for one another.
+//! Newtypes for member names, system identifiers and secrets.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -17,7 +17,7 @@ impl MemberName {
         &self.0
     }
 
-    /// Whether a connection that calls itself `application_name` is this member's. PostgreSQL does not mind case there.
+    /// Whether a connection with this `application_name` belongs to this member. Like PostgreSQL, this ignores case.
     pub fn is_application(&self, application_name: &str) -> bool {
         self.application_name().eq_ignore_ascii_case(application_name)
     }
@@ -39,13 +39,13 @@ impl MemberName {
         format!("{prefix}-{:016x}", self.0.bytes().fold(0xcbf2_9ce4_8422_2325, step))
     }
 
-    /// It can be its slot's name as it is.
+    /// Whether the name is a valid slot name as it is.
     pub fn is_slot_name(&self) -> bool {
         self.0.len() <= 63 && self.0.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_'))
     }
 
-    /// The replication slot that this member uses on its upstream (postgres.md 15.1): lower case, `-` and `.` become
-    /// `_`, anything else outside `[a-z0-9_]` becomes `u` and its code point, cut to 63 characters.
+    /// The replication slot that this member uses on its upstream: lower case, `-` and `.` become `_`, anything else
+    /// outside `[a-z0-9_]` becomes `u` and its code point, cut to 63 characters.
     pub fn slot_name(&self) -> String {
         if self.is_slot_name() {
             return self.0.as_ref().to_owned();
@@ -81,12 +81,12 @@ impl From<&str> for MemberName {
     }
 }
 
-/// PostgreSQL's database system identifier: what makes two data directories copies of one another.
+/// PostgreSQL's database system identifier, which all members of a cluster share.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct SystemId(u64);
 
 impl SystemId {
-    /// `None` unless the text has at least ten characters, all digits (ha-loop.md 5.2).
+    /// `None` unless the text has at least ten characters, all digits.
     pub fn parse(text: &str) -> Option<Self> {
         if text.len() < 10 || !text.bytes().all(|b| b.is_ascii_digit()) {
             return None;

@@ -1,4 +1,4 @@
-//! Places in the write-ahead log.
+//! Positions in the write-ahead log: LSNs and timelines.
 
 use std::fmt;
 use std::num::NonZeroU32;
@@ -83,14 +83,14 @@ impl fmt::Display for WalBytes {
     }
 }
 
-/// A timeline: grows by one with every promotion. There is no timeline 0; not knowing it is `Option::None`.
+/// A timeline ID, which grows with every promotion. There is no timeline 0; an unknown timeline is `None`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Timeline(NonZeroU32);
 
 impl Timeline {
     pub const FIRST: Timeline = Timeline(NonZeroU32::MIN);
 
-    /// `None` for 0, which PostgreSQL and the store use for "unknown".
+    /// `None` for 0, which PostgreSQL and the DCS keys use for "unknown".
     pub fn new(number: u32) -> Option<Self> {
         NonZeroU32::new(number).map(Self)
     }

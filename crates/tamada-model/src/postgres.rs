@@ -1,4 +1,4 @@
-//! What is known about the managed PostgreSQL: facts with the time they were true, never guesses.
+//! Observed facts about the managed PostgreSQL and its peers.
 
 use std::fmt;
 
@@ -9,43 +9,43 @@ use crate::{
     Timeline, TimelineFingerprint, Wall,
 };
 
-/// Everything the sampler learnt in one look.
+/// The result of one probe of PostgreSQL.
 #[derive(Clone, PartialEq, Debug)]
 pub struct PostgresFacts {
     pub observed_at: Mono,
     pub data: DataDir,
     pub process: Process,
     pub probe: Probe,
-    /// What the last job or command left behind; `crashed` is never written here but inferred (ha-loop.md 4.7).
+    /// The state that the last job or command left. `crashed` never appears here; the core infers it.
     pub state: State,
-    /// What this instance is, as far as the supervisor brought it there (ha-loop.md 4.5, 4.6).
+    /// The role that the agent last gave this instance, or found it in.
     pub role: Role,
     pub pending_restart: PendingRestart,
     pub pending_configuration: crate::PendingConfiguration,
-    /// Whether any start, stop, restart or role change was done by this agent, or its instance was adopted and
-    /// announced (ha-loop.md 3, "callback called").
+    /// Whether this agent process has started, stopped or restarted PostgreSQL, changed its role, or run `on_start` for
+    /// an adopted instance.
     pub callback_called: bool,
-    /// `pg_rewind` is switched on, present, and the cluster has checksums or `wal_log_hints` (ha-loop.md 23.1).
+    /// `pg_rewind` is enabled and installed, and the cluster has checksums or `wal_log_hints`.
     pub can_rewind: bool,
-    /// What the last rewind took back; `None`: nothing, or not known.
+    /// The WAL that the last rewind discarded; `None` if there was none, or it is unknown.
     pub discarded: Option<Discarded>,
-    /// Of a standby that is to have permanent logical slots. `None`: not known yet since it was started.
+    /// Only for a standby with permanent logical slots. `None`: not checked since it was started.
     pub copied_slots: Option<CopiedSlots>,
 }
 
-/// What a failover may have lost, as the new leader knows it: whatever was written after `from`.
+/// The potential data loss of a failover: whatever the former leader wrote after `from`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PotentialLoss {
-    /// Who had led; `None`: we have not seen it.
+    /// The former leader; `None` if this member never saw it.
     pub leader: Option<MemberName>,
-    /// Where the new one leads on.
+    /// The LSN at which the new leader is promoted.
     pub from: Lsn,
-    /// The end of the WAL, as the last leader told it last. It may have gone on.
+    /// The former leader's last published position. It may have written more.
     pub last_reported: Lsn,
 }
 
 impl PotentialLoss {
-    /// What the last leader had told of.
+    /// The amount of WAL that is known to be lost.
     pub fn known_bytes(&self) -> u64 {
         (self.last_reported - self.from).bytes()
     }
@@ -64,14 +64,14 @@ impl fmt::Display for PotentialLoss {
     }
 }
 
-/// WAL that was written here, and that nobody who led on has had.
+/// Local WAL that the new leader never received, and that a rewind discarded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Discarded {
     pub timeline: Timeline,
     /// Where the cluster left that timeline.
     pub from: Lsn,
     pub to: Lsn,
-    /// The commits in it; `None`: not counted.
+    /// The number of commits in it; `None` if they were not counted.
     pub transactions: Option<u64>,
 }
 
@@ -87,7 +87,8 @@ impl fmt::Display for Discarded {
 }
 
 impl PostgresFacts {
-    /// By its own word, else by what it was started as: for whoever has not taken charge of it, and knows no role.
+    /// Judges by the monitoring query or, if that failed, by the recovery configuration. For callers that do not manage
+    /// the instance and so do not know its role.
     pub fn may_be_writable(&self) -> bool {
         let standby = match &self.data {
             DataDir::DataDirInfo(present) => present.recovery_configured,
@@ -105,7 +106,7 @@ impl PostgresFacts {
 pub enum DataDir {
     /// Absent, or nothing in it but dot-files and `lost+found`.
     Empty,
-    /// Could not be looked at: the operating system's words.
+    /// Could not be read; carries the operating system's error.
     Unreadable(String),
     DataDirInfo(Box<DataDirInfo>),
 }
@@ -125,34 +126,34 @@ pub struct DataDirInfo {
     pub major: Option<PgMajor>,
     /// From pg_control; `None` if it could not be read.
     pub system_id: Option<SystemId>,
-    /// pg_controldata; refreshed whenever no postmaster runs, and when asked for.
+    /// The output of `pg_controldata`; refreshed whenever no postmaster runs, and on request.
     pub control: Option<Control>,
     pub backup_label: bool,
     /// `standby.signal`, `recovery.signal` or (before 12) `recovery.conf` exists.
     pub recovery_configured: bool,
-    /// A pg_rewind began here and never ended (agent or machine died): the files may be a mixture. Rewind again or
-    /// clone; the start jobs refuse to run PostgreSQL on it.
+    /// A `pg_rewind` was interrupted, so the files may be inconsistent. The start jobs refuse to run PostgreSQL until
+    /// the data is rewound again or cloned.
     pub unfinished_rewind: bool,
-    /// The newest timeline whose history file lies in `pg_wal`, as PostgreSQL counts: without a gap from the one that
-    /// pg_control names. A standby goes on to it, even if it has replayed nothing of it yet. `None`: not known.
+    /// The newest timeline with a history file in `pg_wal`, counting as PostgreSQL does: without gaps from the timeline
+    /// in pg_control. A standby switches to it even before it has replayed any of it. `None`: unknown.
     pub newest_timeline: Option<Timeline>,
-    /// The timelines that led to the one on which a running server is, and where each was left; oldest first. Empty: not
-    /// known, or it is the first one.
+    /// The ancestors of a running server's timeline with their switch points, oldest first. Empty if unknown, or on
+    /// timeline 1.
     pub history: Vec<(Timeline, Lsn)>,
-    /// Of the timeline on which a running server is. `None`: not known, or the first one.
+    /// The fingerprint of a running server's timeline. `None` if unknown, or on timeline 1.
     pub fingerprint: Option<TimelineFingerprint>,
-    /// Of a later one, of which a running standby has WAL that it has not replayed yet.
+    /// The fingerprint of a later timeline, whose WAL a running standby has received but not replayed.
     pub received_fingerprint: Option<TimelineFingerprint>,
 }
 
 impl Control {
-    /// The timeline that the data is on, as far as it is written down.
+    /// The latest timeline that pg_control records.
     pub fn timeline(&self) -> Option<Timeline> {
         self.checkpoint_timeline.max(self.min_recovery_end_timeline)
     }
 }
 
-/// The lines of pg_controldata that decisions use (postgres.md 6.2).
+/// The fields of `pg_controldata` that decisions use.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Control {
     pub state: ControlState,
@@ -193,7 +194,7 @@ impl ControlState {
         }
     }
 
-    /// A former primary that did not end cleanly (ha-loop.md 8.6).
+    /// A former primary that was not shut down cleanly.
     pub fn is_dirty_primary(self) -> bool {
         match self {
             ControlState::InProduction | ControlState::ShuttingDown | ControlState::InCrashRecovery => true,
@@ -210,7 +211,7 @@ impl ControlState {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Process {
     Absent,
-    /// `started`: what `postmaster.pid` says, whole seconds.
+    /// `started`: the start time in `postmaster.pid`, in whole seconds.
     Running {
         pid: u32,
         started: Wall,
@@ -226,14 +227,14 @@ impl Process {
     }
 }
 
-/// What PostgreSQL says when asked.
+/// The result of querying PostgreSQL.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Probe {
-    /// Not asked: no postmaster, or a job is at work on it.
+    /// No postmaster is running, or a job is working on it.
     Skipped,
-    /// Alive but rejects connections: starting up, or shutting down.
+    /// PostgreSQL rejects connections, because it is starting up or shutting down.
     Rejecting,
-    /// Alive but did not answer in time, or the query failed.
+    /// The postmaster is running, but the query timed out or failed.
     Failed {
         error: String,
     },
@@ -249,7 +250,7 @@ impl Probe {
     }
 }
 
-/// The monitoring query's answer (postgres.md 3).
+/// The result of the monitoring query.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Live {
     pub server_version: PgVersion,
@@ -277,8 +278,8 @@ impl Live {
         }
     }
 
-    /// The position that is published and compared in the race: a primary's flush position, a standby's largest of
-    /// received, written and replayed (ha-loop.md 1.7).
+    /// The position that is published and compared in the leader race: a primary's flush position, or the highest of a
+    /// standby's received, written and replayed positions.
     pub fn wal_position(&self) -> Lsn {
         match &self.recovery {
             RecoveryStatus::Primary { flushed, .. } => *flushed,
@@ -288,7 +289,7 @@ impl Live {
         }
     }
 
-    /// postgres.md 3.5
+    /// The `replication_state` of the member key.
     pub fn replication_state(&self) -> Option<&'static str> {
         let standby = self.standby()?;
         if standby.receiver.as_ref().is_some_and(|receiver| receiver.status == "streaming") {
@@ -324,20 +325,20 @@ pub struct Standby {
     pub replayed_at: Option<Wall>,
     pub replay_paused: bool,
     pub local_wal: LocalWal,
-    /// The WAL receiver, if there is one; its timeline is told only with a latest end position (postgres.md 3.1).
+    /// The WAL receiver, if there is one. Its timeline is set only once it has a `latest_end_lsn`.
     pub receiver: Option<WalReceiver>,
-    /// By IDENTIFY_SYSTEM on a local replication connection (postgres.md 3.7); cached while it fits the leader's.
+    /// From `IDENTIFY_SYSTEM` on a local replication connection; cached while it equals the leader's.
     pub timeline: Option<Timeline>,
 }
 
-/// Whether a standby has come to the end of what it had when it was started. Until then it has more than it says: it lets
-/// clients in as soon as its data is consistent, and tells what it has received only when it streams again.
+/// Whether a standby has replayed the WAL that it had at startup. Until then it under-reports its position: it accepts
+/// connections as soon as it is consistent, and reports received WAL only once it streams again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum LocalWal {
     #[default]
     Replayed,
     Replaying,
-    /// By `recovery_min_apply_delay`, or a pause.
+    /// By `recovery_min_apply_delay`, or because replay is paused.
     Delayed,
 }
 
@@ -365,7 +366,7 @@ pub struct WalSender {
     pub replayed: Option<Lsn>,
 }
 
-/// One replication slot (postgres.md 15.9).
+/// One row of `pg_replication_slots`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Slot {
     pub name: String,
@@ -378,32 +379,31 @@ pub struct Slot {
     pub database: Option<String>,
     pub plugin: Option<String>,
     pub wal_status: Option<String>,
-    /// PostgreSQL itself keeps it in step on standbys (from release 17 on), and this is not such a copy.
+    /// A failover slot, which PostgreSQL 17 and later synchronize to standbys. False for the synchronized copy.
     pub failover: bool,
 }
 
 impl Slot {
-    /// WAL that it needs is gone, and PostgreSQL keeps nothing for it any more.
+    /// The slot is invalidated: WAL that it needs has been removed.
     pub fn is_lost(&self) -> bool {
         self.wal_status.as_deref() == Some("lost")
     }
 }
 
-/// The raw material of the question "has this data directory left the leader's history?" (ha-loop.md 23.5). The
-/// verdict is the core's.
+/// The facts for a divergence check. The core draws the conclusion.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Divergence {
     ReadError(ReadError),
     Compared(Box<Comparison>),
 }
 
-/// Whose side of the comparison could not be read, and why. Looking again may help with either; what else may be done
-/// depends on whose it is.
+/// The side of a divergence check that could not be read. A retry may help with either; the other remedies differ.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ReadError {
-    /// It is gone, or about to come, or cut off. When it is back it may be on any history: nothing follows from that.
+    /// The leader is down, starting or unreachable. It may come back with any history, so nothing can be concluded.
     Leader(String),
-    /// A crash, a server that does not answer, or a rewind that was cut short left it like that. The leader was not asked.
+    /// The local data is unreadable after a crash or an interrupted rewind, or its server does not respond. The leader
+    /// was not queried.
     Local(String),
 }
 
@@ -422,73 +422,76 @@ pub struct Comparison {
     pub local_lsn: Lsn,
     /// A standby, or stopped as one.
     pub in_recovery: bool,
-    /// Where our server would go on to by itself: as [`Present::newest_timeline`], if its history goes through our
-    /// position.
+    /// The timeline that the local server would switch to: [`DataDirInfo::newest_timeline`], if its history includes
+    /// the local position.
     pub newest_timeline: Timeline,
-    /// The history of that timeline: (parent timeline, switchpoint), oldest first. `None`: its file is not here.
+    /// The history of that timeline: (parent timeline, switch point), oldest first. `None`: the file is missing.
     pub local_history: Option<Vec<(Timeline, Lsn)>>,
     pub leader_timeline: Timeline,
     /// The history of the leader's timeline. `None`: not obtained.
     pub leader_history: Option<Vec<(Timeline, Lsn)>>,
-    /// Why the leader cannot be taken for a primary: it is in recovery, or did not answer that question. Its timeline may
-    /// change any moment. `None`: it is one.
+    /// Why the leader does not count as a primary: it is in recovery, or did not answer that query. Its timeline may
+    /// change at any moment. `None`: it is a primary.
     pub leader_unready: Option<String>,
-    /// The leader is unready and on no later timeline, and our WAL, replayed or not, goes on where its own ends.
+    /// The leader is not a primary yet and is on no later timeline, and the local WAL, replayed or not, extends past
+    /// the leader's.
     pub ahead_of_leader: bool,
-    /// A history file of another timeline is here that had the number of the leader's, or a later one: PostgreSQL looks at
-    /// the newest only, and never gets to the leader's timeline.
+    /// `pg_wal` has the history file of an unrelated timeline whose ID is at least the leader's. PostgreSQL only
+    /// considers the newest file, and so never reaches the leader's timeline.
     pub stale_history_file: Option<StaleHistoryFile>,
     pub common_timeline: CommonTimeline,
-    /// Of `newest_timeline`. `None`: its first record is not here, or it is the cluster's first timeline.
+    /// The fingerprint of `newest_timeline`. `None` if its first record is not in the local WAL, or on timeline 1.
     pub local_fingerprint: Option<TimelineFingerprint>,
     /// For a cleanly stopped former primary: the end of its shutdown checkpoint record; `None` when unknown.
     pub shutdown_checkpoint_end: Option<Lsn>,
 }
 
-/// What such a file does to a standby.
+/// The effect of a stale timeline history file on a standby.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum StaleHistoryFile {
-    /// The file tells that ours was left before our position. PostgreSQL sees that, and goes on as soon as the file is gone.
+    /// The file's switch point is before the local position. PostgreSQL rejects that timeline, and continues once the
+    /// file is removed.
     Blocks,
-    /// By the numbers the file leads on from our position. PostgreSQL has taken it for its way, and must be started without
-    /// it.
+    /// The file appears to continue from the local position. PostgreSQL has made it its recovery target, and must be
+    /// restarted without the file.
     Followed,
 }
 
-/// A timeline, and where it left which other.
+/// A timeline with its parent and switch point.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TimelineStart {
     pub timeline: Timeline,
     pub from: (Timeline, Lsn),
 }
 
-/// The timelines of a history, (parent timeline, switchpoint), that ends with `last`, oldest first: all of them but the
-/// very first, which began with the cluster.
+/// The start of every timeline but the first in `history`, oldest first. `history` holds (parent timeline, switch
+/// point) and leads to `last`.
 pub fn timeline_starts(history: &[(Timeline, Lsn)], last: Timeline) -> impl Iterator<Item = TimelineStart> {
     let timelines = history.iter().skip(1).map(|(timeline, _)| *timeline).chain(std::iter::once(last));
     history.iter().zip(timelines).map(|(from, timeline)| TimelineStart { timeline, from: *from })
 }
 
-/// The last timeline on which we and the leader were, as the histories tell it: the same bytes here and there? Two
-/// timelines that left the same one at the same place have one history, and nothing else tells them apart.
+/// Whether the last timeline that both histories share has the same WAL here and on the leader. Two timelines that
+/// forked at the same LSN have identical history files, so only their WAL distinguishes them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CommonTimeline {
     Same,
-    /// There are two of this number.
+    /// Two different timelines have this ID.
     Other(Timeline),
-    /// Of no interest, or not to be had here or there.
+    /// Not needed, or one side no longer has the WAL.
     Unknown,
 }
 
-/// A peer's answer to `GET /patroni`, as far as the race cares (ha-loop.md 12.9).
+/// A peer's response to `GET /patroni`, reduced to what the leader race needs.
 #[derive(Clone, PartialEq, Debug)]
 pub enum PeerResponse {
     Unreachable {
         error: String,
     },
-    /// Its PostgreSQL is on its way: where its WAL ends will be known soon.
+    /// Its PostgreSQL is starting, so its position will be known soon.
     Starting,
-    /// Its agent lives, and does not tell where PostgreSQL is. As good as silent, but for who must be known not to lead.
+    /// Its agent responds, but reports no WAL position. This counts as unreachable, except as evidence that the peer is
+    /// not a primary.
     WithoutWal {
         error: String,
         role: Option<Role>,
@@ -503,18 +506,18 @@ pub struct PeerStatus {
     pub position: Lsn,
     /// What a standby has replayed.
     pub replayed: Lsn,
-    /// It was started lately, and has more than it says. The original does not tell.
+    /// It was started recently and has more WAL than it reports. Patroni does not send this.
     pub replays_local_wal: bool,
     pub timeline: Option<Timeline>,
-    /// The last of those that led to it, and where each was left; oldest first. The original does not tell.
+    /// The most recent ancestors of its timeline with their switch points, oldest first. Patroni does not send this.
     pub history: Vec<(Timeline, Lsn)>,
-    /// Of that timeline. `None`: it does not know, or does not tell (the original never does).
+    /// The fingerprint of its timeline, if it knows it. Patroni does not send this.
     pub fingerprint: Option<TimelineFingerprint>,
     pub tags: crate::Tags,
     pub watchdog_failed: bool,
-    /// It leads without the store, or lets another one do so.
+    /// It leads in failsafe mode, or has acknowledged a primary that does.
     pub failsafe_active: bool,
-    /// It may have let another one do so before it was started.
+    /// Its previous agent process may have acknowledged such a primary.
     pub failsafe_unknown: bool,
     /// It may have confirmed commits before it was restored from a backup, and lack them now.
     pub restored: bool,
@@ -523,25 +526,25 @@ pub struct PeerStatus {
 }
 
 impl PeerStatus {
-    /// Without the store.
+    /// Whether the peer may be bound to a primary in failsafe mode.
     pub fn may_have_acked_failsafe(&self) -> bool {
         self.failsafe_active || self.failsafe_unknown
     }
 }
 
-/// How the running recovery configuration compares with the wanted one (postgres.md 11.7).
+/// How the active recovery configuration differs from the wanted one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RecoveryMatch {
     Same,
-    /// A reload puts it right.
+    /// A reload applies the difference.
     Reload(ConfiguredUpstream),
     Restart,
 }
 
-/// Whom the recovery configuration in force asks for WAL.
+/// The upstream in the active recovery configuration.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ConfiguredUpstream {
-    /// As it should; something else is to be put right.
+    /// The upstream is correct; another parameter differs.
     Wanted,
     Another,
     None,

@@ -1,24 +1,24 @@
-//! What a member tells about itself after each pass: the one source for REST, metrics and the member key, so that they
-//! never contradict each other.
+//! The report that a member publishes after each HA cycle. REST and the metrics are served from it, so they never
+//! contradict each other.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::{Cluster, Mono, PostgresFacts, Probe, Process, Role, ScheduledRestart, State, SystemId, Tags, Wall};
 
-/// Published after every pass and read without asking anybody (rest-api.md 2).
+/// A snapshot of the member's state. Readers need neither PostgreSQL nor the DCS.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Report {
     pub name: crate::MemberName,
     pub scope: String,
-    /// The state to show: the facts', with `crashed` inferred and jobs' own states.
+    /// The state to show: the probed one, a job's own, or an inferred `crashed`.
     pub state: State,
-    /// The role to show when PostgreSQL cannot be asked.
+    /// The role to show when PostgreSQL cannot be queried.
     pub role: Role,
     pub postgres: Option<Arc<PostgresFacts>>,
-    /// The cluster as last read; `None` before the first reading.
+    /// The cluster as last read; `None` before the first read.
     pub cluster: Option<Arc<Cluster>>,
-    /// When that reading was asked for, on both clocks.
+    /// When that read was sent.
     pub cluster_seen_at: Option<Mono>,
     pub dcs_last_seen: Wall,
     /// The instant until which this member may call itself leader; `None` without the lock.
@@ -30,12 +30,13 @@ pub struct Report {
     pub is_synchronous_mode: bool,
     pub is_quorum_mode: bool,
     pub failsafe_mode: bool,
-    /// Of the failover by which this member came to lead.
+    /// The potential data loss of the failover that made this member the leader.
     pub potential_loss: Option<crate::PotentialLoss>,
     pub failsafe_active_until: Option<Mono>,
-    /// Until then our agent's predecessor may have let another lead on. `None`: that binds nobody's vote.
+    /// Until when the previous agent process may be bound by a failsafe acknowledgement. `None`: acknowledgements do
+    /// not restrict votes.
     pub failsafe_unknown_until: Option<Mono>,
-    /// Our data comes from a backup, and has not caught up with a leader since.
+    /// The data was restored from a backup, and has not caught up with a leader since.
     pub restored: bool,
     pub maximum_lag_on_failover: u64,
     /// Effective tags: configured ones after filtering.
@@ -43,27 +44,27 @@ pub struct Report {
     pub system_id: Option<SystemId>,
     pub scheduled_restart: Option<ScheduledRestart>,
     pub watchdog_failed: bool,
-    /// `None`: none is wanted.
+    /// `None`: the guard is switched off.
     pub guard: Option<GuardStatus>,
-    /// The text of the running long action.
+    /// The name of the running job.
     pub action: Option<String>,
-    /// When the next pass is due at the latest; `/liveness` measures against it.
+    /// When the next cycle is due at the latest; `/liveness` checks it.
     pub next_cycle: Mono,
-    /// The last pass's sentence and its reason, for people.
+    /// The last cycle's status message.
     pub status_message: String,
     pub explanation: String,
 }
 
-/// How the guard stands, for people and monitoring.
+/// The guard's status in REST responses and metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum GuardStatus {
-    /// The first, or one in the place of another that is gone. It will soon be there, or have failed.
+    /// It is being started or restarted.
     Starting,
     /// It has identified the running postmaster, and stops it when the lease ends.
     Armed,
-    /// It is there, and there is nothing to stop.
+    /// It is running, and PostgreSQL is not writable.
     Disarmed,
-    /// There is none, although one is wanted.
+    /// It is configured, but could not be started.
     Failed,
 }
 
@@ -110,7 +111,7 @@ impl Report {
         }
     }
 
-    /// Whether this member's own lease runs at `now` (rest-api.md 3.1 "locked").
+    /// Whether this member's own lease is valid at `now`.
     pub fn is_locked(&self, now: Mono) -> bool {
         self.lease_until.is_some_and(|until| now < until)
     }

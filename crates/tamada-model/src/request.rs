@@ -1,14 +1,14 @@
-//! What operators ask an agent for, and what it answers.
+//! REST requests that the agent handles, and its replies.
 
 use serde_json::Value;
 
 use crate::{Document, FailoverRequest, FailsafeRequest, Lsn, RestartConditions, Schedule};
 
-/// A request that needs the agent (health checks do not: they read the [`crate::Report`]). Syntax was checked by
-/// whoever received it.
+/// A request that needs the agent; health checks read the [`crate::Report`] instead. The REST server has already
+/// checked its syntax.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Request {
-    /// Write the `failover` key (rest-api.md 8, after the checks there).
+    /// Write the `failover` key.
     SetFailover(FailoverRequest),
     /// `DELETE /switchover`
     ClearFailover,
@@ -18,9 +18,9 @@ pub enum Request {
     ScheduleRestart(RestartConditions, Schedule),
     CancelScheduledRestart,
     Reinitialize(Reinitialize),
-    /// As SIGHUP.
+    /// Equivalent to SIGHUP.
     Reload,
-    /// Not an operator's: a primary without the store asks whether it may go on.
+    /// Sent by a primary that cannot reach the DCS.
     Failsafe(FailsafeRequest),
 }
 
@@ -30,7 +30,7 @@ pub struct Reinitialize {
     pub from_leader: bool,
 }
 
-/// Status code and body of the answer.
+/// The status code and body of a response.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Reply {
     pub status: u16,
@@ -43,9 +43,9 @@ pub struct Reply {
 pub enum ReplyBody {
     Text(String),
     Json(Value),
-    /// `Accepted`, and our WAL position in the header `lsn`.
+    /// `Accepted`, with this member's WAL position in the header `lsn`.
     Accepted(Option<Lsn>),
-    /// The default error page of the status (rest-api.md 1, "[E]").
+    /// The default HTML error page for the status code.
     Page,
 }
 

@@ -1,5 +1,5 @@
-//! Checked settings. `tamada-config` makes them from files, environment and the store's `/config`; nobody else
-//! validates.
+//! Validated settings. `tamada-config` builds them from files, the environment and the `/config` key; no other crate
+//! validates them.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::{Document, MemberName, RemoteMember, Secret, Tags, WalBytes};
 
-/// Who we are; fixed for the life of the process, except tags and addresses, which follow a reload.
+/// This member's identity. Tags and addresses follow a reload; the rest is fixed for the life of the process.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Me {
     pub name: MemberName,
@@ -17,13 +17,13 @@ pub struct Me {
     pub conn_url: String,
     pub api_url: String,
     pub proxy_url: Option<String>,
-    /// The configuration has a `bootstrap` section: we may create a cluster (ha-loop.md 7.1).
+    /// The configuration has a `bootstrap` section, so this member may create a cluster.
     pub may_bootstrap: bool,
-    /// A replica method works without a running member (7.1 row 5).
+    /// A configured replica method works without a running member.
     pub has_leaderless_method: bool,
 }
 
-/// The settings that decisions depend on (ha-loop.md 1.8), from the dynamic configuration and the local one.
+/// The settings that decisions depend on, from the dynamic and the local configuration.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Settings {
     /// How long a cluster may be without a primary when a host is lost. The lock lasts up to a second less.
@@ -50,21 +50,19 @@ pub struct Settings {
     pub use_pg_rewind: bool,
     pub remove_data_directory_on_rewind_failure: bool,
     pub remove_data_directory_on_diverged_timelines: bool,
-    /// Permanent slots by name, and matchers of slots to leave alone (postgres.md 15.5, 15.7).
+    /// Permanent slots by name.
     pub permanent_slots: BTreeMap<String, PermanentSlot>,
     pub ignore_slots: Vec<Document>,
-    /// Of this member alone: whether it may lead without a guard.
+    /// A local setting: whether this member may lead without a guard.
     pub guard: GuardMode,
 }
 
 impl Settings {
-    /// How long the leader's lock lasts without a renewal.
+    /// How long the leader lock lasts without a renewal.
     ///
-    /// 1. The primary's host is lost just after a renewal. Nobody else can lead before the lock has run out.
-    /// 2. Then the store has to notice, which takes etcd up to half a second, the members race, and the winner is promoted.
-    ///
-    /// Therefore a second of `ttl` is kept for that; but a lock is not shortened below four seconds, as it has to outlive an
-    /// election among the store's own nodes.
+    /// This is one second less than `ttl`, so that a failover fits into `ttl`: etcd needs up to 0.5 s to notice the
+    /// expiry, and the leader race and the promotion follow. The lock is not shortened below 4 s, because it must
+    /// outlast an election within the DCS.
     pub fn lock_ttl(&self) -> Duration {
         self.ttl.saturating_sub(Duration::from_secs(1)).max(self.ttl.min(Duration::from_secs(4)))
     }
@@ -110,25 +108,25 @@ impl Default for Settings {
     }
 }
 
-/// Whether a second process is to stop PostgreSQL when its lease ends and the agent is not there.
+/// Whether a second process stops PostgreSQL when the lease ends and the agent is dead or frozen.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum GuardMode {
     Off,
-    /// Where there can be one.
+    /// Use a guard if one can be started.
     #[default]
     Automatic,
-    /// Who has none does not lead.
+    /// A member without a guard does not become the leader.
     Required,
 }
 
-/// Whether a primary goes on while the store is away, and who has to let it.
+/// Whether a primary continues while the DCS is unreachable, and which members must acknowledge that.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum FailsafeMode {
     #[default]
     Off,
     /// All other members.
     All,
-    /// Where commits wait for a quorum, so many that the others can elect nobody; else all.
+    /// With quorum commit, enough members that the rest cannot elect a leader; otherwise all.
     Quorum,
 }
 
@@ -152,8 +150,8 @@ pub enum PermanentSlot {
     Logical { database: String, plugin: String },
 }
 
-/// How this member's PostgreSQL is run: the `postgresql` and `bootstrap` sections, local over dynamic
-/// (configuration.md 3.4–3.7, 2.3).
+/// How this member's PostgreSQL is run: the `postgresql` and `bootstrap` sections, with local values overriding dynamic
+/// ones.
 #[derive(Clone, PartialEq, Debug)]
 pub struct PostgresConfig {
     pub name: MemberName,
@@ -168,7 +166,7 @@ pub struct PostgresConfig {
     pub custom_conf: Option<PathBuf>,
     /// Empty: search `PATH`.
     pub bin_dir: PathBuf,
-    /// Tool → replaced name.
+    /// The `bin_name` section: tool → executable name.
     pub bin_names: BTreeMap<String, String>,
     pub pgpass: PathBuf,
     pub database: String,
@@ -180,8 +178,8 @@ pub struct PostgresConfig {
     pub use_unix_socket_repl: bool,
     pub use_slots: bool,
     pub use_pg_rewind: bool,
-    /// Wanted parameters: dynamic overlaid by local, controlled ones only from the dynamic configuration
-    /// (postgres.md 5.1, 5.2); values as configured.
+    /// The wanted parameters, as configured. Local values override dynamic ones, except for parameters that must be
+    /// equal on all members.
     pub parameters: Document,
     /// Overlays by role class: `primary`, `replica`, `standby_leader`.
     pub role_parameters: BTreeMap<String, Document>,
@@ -190,9 +188,9 @@ pub struct PostgresConfig {
     pub pg_ident: Option<Vec<String>>,
     pub role_pg_ident: BTreeMap<String, Vec<String>>,
     pub recovery_conf: Document,
-    /// `restore_command` and `archive_cleanup_command` of a standby cluster, for whoever follows one of its members.
+    /// A standby cluster's `restore_command` and `archive_cleanup_command`, for members that follow another member.
     pub source_archive: BTreeMap<String, String>,
-    /// `recovery_min_apply_delay` of a standby cluster, for whoever follows nobody just now.
+    /// A standby cluster's `recovery_min_apply_delay`, for a member that currently has no upstream.
     pub source_delay: Option<String>,
     pub create_replica_methods: Vec<String>,
     /// Sections of custom replica methods, by name.
@@ -218,11 +216,11 @@ pub struct BootstrapConfig {
     pub initdb: serde_json::Value,
     pub pg_hba: Vec<String>,
     pub post_bootstrap: Option<String>,
-    /// The unsupported `users` key is present: log an error line (postgres.md 12.5).
+    /// The unsupported `users` key is present, which is logged as an error.
     pub has_users: bool,
 }
 
-/// One of `authentication.superuser|replication|rewind`, reduced to the allowed keys (postgres.md 14.1).
+/// One of `authentication.superuser|replication|rewind`, reduced to the allowed keys.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Credentials {
     pub username: Option<String>,
@@ -238,7 +236,7 @@ pub struct RestApiConfig {
     pub listen: (String, u16),
     pub connect_address: (String, u16),
     pub authentication: Option<BasicAuth>,
-    /// As configured: networks, addresses or host names. Empty: everybody.
+    /// As configured: networks, addresses or host names. Empty: all clients are allowed.
     pub allowlist: Vec<String>,
     pub allowlist_include_members: bool,
     pub http_extra_headers: Vec<(String, String)>,
@@ -282,7 +280,7 @@ pub enum VerifyClient {
     Required,
 }
 
-/// The `ctl` section: how our own HTTP client talks to members' REST APIs.
+/// The `ctl` section: how the HTTP client connects to members' REST APIs.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct CtlConfig {
     /// `ctl.authentication`, else `restapi.authentication`.
@@ -341,7 +339,7 @@ pub enum LogLevel {
     Critical,
 }
 
-/// Which store holds the cluster's keys, and how to reach it (configuration.md 3.3).
+/// Which DCS holds the cluster's keys, and how to reach it.
 #[derive(Clone, PartialEq, Debug)]
 pub enum DcsConfig {
     Etcd3(Etcd3Config),
@@ -349,7 +347,7 @@ pub enum DcsConfig {
 }
 
 impl DcsConfig {
-    /// As the log calls it.
+    /// The name for log lines.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Etcd3(_) => "etcd",
@@ -372,7 +370,7 @@ pub struct Etcd3Config {
     pub key_password: Option<Secret>,
 }
 
-/// Where to find etcd, in the order of precedence of configuration.md 3.3.
+/// Where to find etcd, in order of precedence.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct EtcdEndpoints {
     /// Domain and optional suffix of the SRV records; tried first.
@@ -384,20 +382,20 @@ pub struct EtcdEndpoints {
 /// The `raft` section: the embedded store. Addresses are `host:port`, with brackets around IPv6.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct RaftConfig {
-    /// Our own voter; `None`: we only ask the others.
+    /// The local voter; `None` if this member is only a client of the others.
     pub voter: Option<RaftVoter>,
     /// The other voters, each once.
     pub partners: Vec<String>,
     pub password: Option<Secret>,
     pub tls: TlsFiles,
-    /// Where etcd's protocol is spoken, `*` for all addresses of this host; `None`: nowhere.
+    /// The address of the etcd-compatible endpoint, with `*` for all interfaces; `None` disables it.
     pub etcd_addr: Option<String>,
 }
 
-/// A voter of the embedded store, and where it keeps what it must not forget.
+/// A voter of the embedded store.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RaftVoter {
-    /// Where the others reach it.
+    /// The address that the other voters connect to.
     pub self_addr: String,
     /// Where it listens, if that differs; `*` for all addresses of this host.
     pub bind_addr: Option<String>,
@@ -405,13 +403,13 @@ pub struct RaftVoter {
 }
 
 impl RaftConfig {
-    /// Every voter that the configuration names, our own first.
+    /// Every configured voter, the local one first.
     pub fn voters(&self) -> Vec<String> {
         self.voter.iter().map(|voter| &voter.self_addr).chain(&self.partners).cloned().collect()
     }
 }
 
-/// What every store needs to know besides its own section.
+/// The settings that every DCS backend needs in addition to its own section.
 #[derive(Clone, PartialEq, Debug)]
 pub struct DcsScope {
     /// `/service/batman` – without trailing slash.
@@ -420,33 +418,33 @@ pub struct DcsScope {
     pub timeouts: DcsTimeouts,
 }
 
-/// The times that a store goes by; they follow the dynamic configuration.
+/// The timeouts of a DCS backend; they follow the dynamic configuration.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DcsTimeouts {
-    /// How long anybody's lock lasts at the most, also that of a member of the original.
+    /// The longest time that any member's lock lasts, including a Patroni member's.
     pub ttl: Duration,
-    /// How long ours lasts, and our member key.
+    /// How long this member's lock and member key last.
     pub lock_ttl: Duration,
     pub retry_timeout: Duration,
 }
 
 impl DcsTimeouts {
-    /// How old the last renewal may be for a member key that does not change.
+    /// How often an unchanged member key's lease is renewed.
     ///
-    /// A third of its time is often enough for that, and a leader renews that often anyway. More renewals would only lengthen
-    /// an outage: the lock of a lost host lasts from the last of them. Just under the third, so that a pass that comes a moment
-    /// early does not leave the lease for two rounds.
+    /// A third of the TTL is enough, and the leader renews that often anyway. More renewals would only lengthen an
+    /// outage, because a lost host's lock lasts from its last renewal. The value is just under a third, so that a cycle
+    /// that comes slightly early still renews.
     pub fn member_renewal_interval(&self) -> Duration {
         self.lock_ttl * 4 / 15
     }
 }
 
-/// The `watchdog` section (configuration.md 2.5).
+/// The `watchdog` section.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WatchdogConfig {
     pub mode: WatchdogMode,
     pub device: PathBuf,
-    /// Seconds by which the watchdog's timeout is shorter than ttl; `None`: as many as can be.
+    /// Seconds by which the watchdog's timeout is shorter than `ttl`; `None`: the largest possible margin.
     pub safety_margin_seconds: Option<u32>,
     pub driver: WatchdogDriver,
 }

@@ -1,22 +1,22 @@
-//! Replication slots that a server is to have (postgres.md 15): the core says which, `tamada-postgres` makes them.
+//! The replication slots that a server should have. The core plans them, and `tamada-postgres` applies the plan.
 
 use crate::{Document, Lsn, Timeline, TimelineFingerprint, UpstreamMember};
 
-/// What is to become of the slots of our server. Nothing that it lists is dropped.
+/// The wanted slots of the local server. A listed slot is never dropped.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct SlotPlan {
-    /// Physical ones: of members, and permanent ones.
+    /// Physical slots: those of members, and permanent ones.
     pub wanted: Vec<WantedSlot>,
-    /// Permanent logical ones.
+    /// Permanent logical slots.
     pub logical: Vec<LogicalSlot>,
     pub place: SlotPlace,
-    /// Somebody leads, or the cluster follows another: what is left of a time as primary here is of no use.
+    /// The cluster has a leader, or is a standby cluster, so slots left over from a time as primary are obsolete.
     pub has_leader: bool,
-    /// Do not drop what we do not know (paused).
+    /// Do not drop unlisted slots (in pause).
     pub keep_unknown: bool,
-    /// Matchers of slots that are not ours (15.7).
+    /// The `ignore_slots` matchers.
     pub ignore: Vec<Document>,
-    /// `hot_standby_feedback` has to be on, so that the leader keeps the catalog that logical slots here need (3.8).
+    /// `hot_standby_feedback` must be on, so that the leader keeps the catalog rows that the local logical slots need.
     pub feedback: bool,
 }
 
@@ -24,27 +24,28 @@ pub struct SlotPlan {
 pub struct WantedSlot {
     pub name: String,
     pub consumer: SlotConsumer,
-    /// How far it may be advanced where nobody streams.
+    /// The LSN to which the slot may be advanced while it is inactive.
     pub lsn: Option<Lsn>,
     pub history: ConsumerHistory,
 }
 
-/// By what history. PostgreSQL knows timelines by their numbers: it would let somebody stream who came through another one
-/// of the same number, and mix the two. Without a slot nobody streams.
+/// The history of a slot's consumer. PostgreSQL compares only timeline IDs, and would let a standby stream that has a
+/// different timeline with the same ID. Withholding the slot prevents that.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum ConsumerHistory {
-    /// By ours; or it looks for itself before it is pointed here.
+    /// The consumer shares the local history, or checks for divergence itself before it connects.
     #[default]
     Compatible,
-    /// The slot is made only if our data came through the same timeline.
+    /// The slot is created only if the local history includes this timeline.
     Fingerprint(TimelineFingerprint),
-    /// The slot is not made; one that is there stays.
+    /// The slot is not created, but an existing one is kept.
     Unknown,
 }
 
 impl ConsumerHistory {
-    /// Whether the slot may be made where this is known of our data: with what that timeline began, and how far we have
-    /// come. Whoever is on a timeline that we have not come to waits: ours of that number may be another.
+    /// Whether the slot may be created. `ours` returns the local fingerprint of a timeline, and `latest` is the local
+    /// timeline. A consumer on a later timeline must wait, because the local timeline with that ID may turn out to be a
+    /// different one.
     pub fn is_compatible(
         self,
         ours: impl FnOnce(Timeline) -> Option<TimelineFingerprint>,
@@ -61,14 +62,15 @@ impl ConsumerHistory {
     }
 }
 
-/// Where the one is for whom WAL is kept.
+/// Where a slot's consumer streams from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SlotConsumer {
-    /// Streams from here, and moves the slot on; or is expected to, and may stream from elsewhere because it cannot reach us.
+    /// From this server, which advances the slot. Also a consumer that should, but streams from elsewhere because it
+    /// cannot connect.
     Here,
-    /// Streams from another server, and may come here one day. Until then the slot is moved on for it.
+    /// From another server. The agent advances the slot, so that the consumer can switch to this server later.
     Elsewhere,
-    /// Has not been seen for a while. What it needs is not known: the slot stays as it is.
+    /// The consumer has no member key. Its position is unknown, so the slot is left unchanged.
     Absent,
 }
 
@@ -77,7 +79,8 @@ pub struct LogicalSlot {
     pub name: String,
     pub database: String,
     pub plugin: String,
-    /// How far its consumer has come, as the leader told. `None`: the leader has not told of it, or its history is not ours.
+    /// The consumer's position as published by the leader. `None` if the leader has published none, or has a different
+    /// history.
     pub lsn: Option<Lsn>,
 }
 
@@ -87,18 +90,19 @@ pub enum SlotPlace {
     #[default]
     Primary,
     Standby {
-        /// `None`: nobody else leads, or has no address.
+        /// `None`: no other member is the leader, or the leader has no address.
         leader: Option<UpstreamMember>,
-        /// The leader's slot through which it hears what we need: ours, or that of the member we cascade from.
+        /// The slot on the leader that carries this standby's feedback: its own, or that of the member it cascades
+        /// from.
         feedback_slot: Option<String>,
     },
 }
 
-/// How it stands with the permanent logical slots of a standby.
+/// The state of a standby's permanent logical slots.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct CopiedSlots {
-    /// Missing or broken here; the leader has them, and they would be of use.
+    /// Missing or broken here, and ready to be copied from the leader.
     pub to_copy: Vec<String>,
-    /// Here, but the catalog that they need may be gone already (15.15).
+    /// Copied, but the catalog rows that they need may already have been removed.
     pub unverified: Vec<String>,
 }

@@ -1,12 +1,11 @@
-//! `synchronous_standby_names`: whom a commit waits for (PostgreSQL manual, 20.6.2; postgres.md 16.2, 16.10).
+//! Parses and formats `synchronous_standby_names`, and describes a primary's synchronous replication settings.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
 use crate::{Lsn, MemberName, PgMajor, WalSender};
 
-/// The parameter as it is read and written. Without names but with a count, commits wait for somebody who does not exist
-/// yet.
+/// The value of `synchronous_standby_names`. A count without names blocks all commits until a standby is listed.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct SyncNames {
     pub method: SyncMethod,
@@ -16,16 +15,17 @@ pub struct SyncNames {
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub enum SyncMethod {
-    /// Commits wait for nobody.
+    /// Commits do not wait.
     #[default]
     Off,
-    /// For the first so many of the list that are connected.
+    /// `FIRST`: commits wait for the first `count` connected standbys in the list.
     Priority,
-    /// For so many of the list, whoever they are.
+    /// `ANY`: commits wait for any `count` standbys in the list.
     Quorum,
 }
 
-/// Stands in the list where commits shall wait and nobody is there to be waited for. The original's word: it reads ours.
+/// The name that is listed when commits must wait but no standby is available. It is Patroni's, so that Patroni
+/// recognizes it.
 const PLACEHOLDER: &str = "__patroni_strict_sync_replica_placeholder__";
 
 impl SyncNames {
@@ -33,7 +33,7 @@ impl SyncNames {
         Self::default()
     }
 
-    /// With a count and no names, all commits wait. Without a count, none.
+    /// A count of 0 means off. A positive count without names blocks all commits.
     pub fn new(method: SyncMethod, count: usize, names: BTreeSet<MemberName>) -> Self {
         let count = u32::try_from(count).unwrap_or(u32::MAX);
         match count {
@@ -42,17 +42,18 @@ impl SyncNames {
         }
     }
 
-    /// Each commit waits for everybody who is named.
+    /// Whether each commit waits for every listed standby.
     pub fn waits_for_all(&self) -> bool {
         self.count as usize >= self.names.len()
     }
 
-    /// What cannot be read waits for nobody, as far as we can tell.
+    /// An unparsable value counts as off.
     pub fn parse(text: &str) -> Self {
         parse(text).unwrap_or_default()
     }
 
-    /// As the parameter's value. Before 9.6 a list has one synchronous standby, before 10 no quorum.
+    /// The parameter's value for this major version. PostgreSQL has supported several synchronous standbys since 9.6,
+    /// and `ANY` since 10.
     pub fn text(&self, major: PgMajor) -> String {
         let nobody = BTreeSet::from([MemberName::new(PLACEHOLDER)]);
         let names = if self.names.is_empty() { &nobody } else { &self.names };
@@ -68,7 +69,7 @@ impl SyncNames {
         }
     }
 
-    /// Whether commits wait for anybody at all.
+    /// Whether commits wait for standbys.
     pub fn holds_commits(&self) -> bool {
         self.method != SyncMethod::Off
     }
@@ -88,15 +89,15 @@ fn quoted(name: &str) -> String {
     if plain && !word { name.to_owned() } else { format!("\"{}\"", name.replace('"', "\"\"")) }
 }
 
-/// How commits wait, as a running primary says.
+/// The synchronous replication settings of a running primary.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Synchronous {
     pub names: SyncNames,
     pub commits: SyncCommits,
-    /// The checkpointer, which tells all sessions whether there is anybody to wait for, was not busy with anything else
+    /// The checkpointer was idle, so it has told all sessions whether synchronous standbys are defined
     /// (`SyncRepUpdateSyncStandbysDefined`).
     pub checkpointer_idle: bool,
-    /// A change of `names` that the server has not heard of.
+    /// A change of `names` that the server has not loaded yet.
     pub pending: PendingNames,
 }
 
@@ -104,17 +105,17 @@ pub struct Synchronous {
 pub enum PendingNames {
     #[default]
     Nothing,
-    /// Somebody is about to write others.
+    /// The agent is about to write a new value.
     BeingWritten,
-    /// Others may stand in the file. Whoever has it read next brings them into force.
+    /// The file may contain another value, which the next reload would apply.
     NotReloaded,
 }
 
-/// What a commit waits for at each standby: `synchronous_commit` (PostgreSQL manual, 20.5.1).
+/// What a commit waits for on each standby, according to `synchronous_commit`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum SyncCommits {
     Written,
-    /// Also where sessions are not to wait by default: those that do wait for this.
+    /// Also used for `off` and `local`, for sessions that override those and do wait.
     #[default]
     Flushed,
     Replayed,
@@ -131,12 +132,12 @@ impl SyncCommits {
 }
 
 impl Synchronous {
-    /// `names` may be others any moment.
+    /// Whether `names` may change at any moment.
     pub fn may_change(&self) -> bool {
         self.pending != PendingNames::Nothing
     }
 
-    /// How far commits may be acknowledged on this standby's word.
+    /// The LSN up to which this standby's confirmations release commits.
     pub fn confirmed_by(&self, sender: &WalSender) -> Option<Lsn> {
         match self.commits {
             SyncCommits::Written => sender.written,
@@ -209,7 +210,7 @@ fn tokens(text: &str) -> Option<Vec<Token>> {
     Some(tokens)
 }
 
-/// What follows an opening quote, up to the closing one; two of them are one.
+/// Reads a quoted name after its opening quote. A doubled quote stands for one.
 fn quotation(chars: &mut std::iter::Peekable<std::str::Chars<'_>>) -> Option<String> {
     let mut text = String::new();
     loop {

@@ -1,4 +1,4 @@
-//! Two clocks, two types. [`Mono`] counts leases and timeouts and never steps; [`Wall`] is what a calendar shows.
+//! Two clocks with a type each: [`Mono`] for leases and timeouts, which never jumps, and [`Wall`] for calendar time.
 //! There is no conversion between them.
 
 use std::fmt;

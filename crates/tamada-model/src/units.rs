@@ -1,6 +1,6 @@
-//! Numbers with units, read as PostgreSQL reads them: `16MB`, `0x10`, `1.5min` (configuration.md 1.3).
+//! Parses numbers with units as PostgreSQL does: `16MB`, `0x10`, `1.5min`.
 //!
-//! A number alone is taken as it is. A unit needs to know what to convert to: without a base unit `1MB` says nothing.
+//! A number without a unit is taken as it is. A number with a unit can be parsed only if the parameter has a base unit.
 
 const MEMORY: Table = &[
     ("TB", 1024.0 * 1024.0 * 1024.0 * 1024.0),

@@ -40,7 +40,7 @@ impl fmt::Display for PgVersion {
     }
 }
 
-/// The major version of a data directory: 15 is 150000, 9.6 is 90600 (postgres.md, "major").
+/// The major version of a data directory: 15 is 150000, 9.6 is 90600.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct PgMajor(u32);
 
@@ -74,13 +74,13 @@ impl fmt::Display for PgMajor {
     }
 }
 
-/// The version of an agent as its member key tells it; compared part by part.
+/// The `version` field of a member key; compared part by part.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct AgentVersion(Vec<u32>);
 
 impl AgentVersion {
-    /// What we publish. Peers derive features from it, so it names the version of Patroni whose behaviour we keep
-    /// (dcs-layout.md 12: at least 4.1.4), not our own release.
+    /// The version to publish. Peers derive features from it, so it is the Patroni version that Tamada is compatible
+    /// with, not Tamada's own release.
     pub const COMPATIBLE: &'static str = "4.1.4";
 
     pub fn parse(text: &str) -> Option<Self> {

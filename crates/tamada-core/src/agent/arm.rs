@@ -1,12 +1,10 @@
-//! What the guard and the watchdog are told: until when PostgreSQL may be writable without us saying so again.
+//! Arms and disarms the guard and the watchdog: they get the deadline until which PostgreSQL may be writable.
 //!
-//! 1. a leads and is frozen, or killed. Its PostgreSQL goes on.
-//! 2. Its lease ends; b takes the lock and is promoted.
-//! 3. Both take writes, until somebody notices.
+//! If the leader's agent is frozen or killed, its PostgreSQL keeps accepting writes after another member has taken the
+//! lock. The guard is a second process that knows the deadline and stops PostgreSQL unless the deadline is extended.
 //!
-//! Therefore a second process knows the end of the lease, and stops PostgreSQL if nobody has moved it on by then. It is
-//! told before PostgreSQL can become writable, and let go only when PostgreSQL cannot be writable any more: losing the
-//! lease, or dying, lets nobody go.
+//! The guard is armed before PostgreSQL can become writable, and disarmed only when PostgreSQL cannot be writable any
+//! more. Neither a lost lease nor the agent's death disarms it.
 
 use tamada_model::{Mono, Now};
 
@@ -16,22 +14,20 @@ use crate::fencing::FencingDevice;
 use crate::lease::HeldLease;
 use crate::plant::{Plant, is_planted};
 
-/// What the guard is to believe from now on.
+/// A command for the guard. It replaces the previous one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Arm {
-    /// Stop PostgreSQL at `fence_at` unless told otherwise; at `ends_at` at the latest nothing of it may be left.
+    /// Stop PostgreSQL at `fence_at` unless a new command arrives. None of its processes may be left at `ends_at`.
     Until { fence_at: Mono, ends_at: Mono },
-    /// There is nothing to stop, or nobody wants it stopped (pause).
+    /// PostgreSQL is not writable, or the cluster is paused.
     Off,
 }
 
 impl Agent {
-    /// 1. a renews a lease of 30 s, and is killed. An operator makes the ttl 2 s.
-    /// 2. a is started again, asks to keep the lock, and with that the store begins a lease of 2 s. a is frozen before it
-    ///    has the answer.
-    /// 3. The guard waits for the end of the 30, as a's predecessor said; b leads from the end of the 2 on.
+    /// Limits the guard deadline inherited from the previous agent process to one TTL from now.
     ///
-    /// Therefore that is believed for no longer than a ttl. (Found by the simulator, seed 7030241957.)
+    /// That deadline may stem from a longer `ttl`. If this process renews the lock with the shorter one and freezes
+    /// before the response, another member could take over long before the guard acts.
     pub(super) fn limit_inherited_deadline(&mut self, now: Now, effects: &mut Vec<Effect>) {
         let ttl = self.setup.settings.lock_ttl();
         if self.armed.is_none() && self.inherited_ttl != Some(ttl) {
@@ -40,7 +36,7 @@ impl Agent {
         }
     }
 
-    /// Tells the guard what has changed: an end that moves, before anything else is done; that it may rest, after.
+    /// Sends the guard a changed command: a new deadline before all other effects, disarming after them.
     pub(super) fn arm(&mut self, effects: &mut Vec<Effect>) {
         let wanted = self.wanted_arm();
         let Some(arm) = wanted.filter(|_| wanted != self.armed) else {
@@ -53,25 +49,23 @@ impl Agent {
         }
     }
 
-    /// `None`: as it was, even if a predecessor of ours said so.
+    /// `None` keeps the current command, even one from the previous agent process.
     fn wanted_arm(&self) -> Option<Arm> {
         if self.setup.settings.pause || is_planted(Plant::NoGivingUp) {
             return Some(Arm::Off);
         }
-        // 1. The store is silent; we stop PostgreSQL before the lease ends, and start it again as a standby.
-        // 2. The lease, which nobody has taken from us, ends.
-        // 3. A guard that goes by the lease alone stops the standby, again and again.
-        // Therefore it rests whenever nothing can be written, and is woken together with what is to become primary.
+        // Disarm whenever PostgreSQL cannot be writable, even with a lease. After a demotion during a DCS outage the
+        // lease still runs out, and an armed guard would keep stopping the standby.
         let may_be_writable = match is_planted(Plant::GuardToldLate) {
             true => self.was_writable(),
             false => self.may_be_writable(),
         };
-        // 1. Our predecessor had PostgreSQL begin a promotion, and was killed.
-        // 2. We are started, see a standby, and let the guard go; then we are frozen.
-        // 3. The standby is a primary, and nobody watches it.
-        // Or the host sleeps until that lease has ended, and we wake a moment before the guard.
-        // Therefore what a predecessor armed is let go only when PostgreSQL does not run: the guard may stop a standby once.
-        // A watchdog that is required must run before the promotion begins, and until then.
+        // A deadline from the previous agent process is lifted only when PostgreSQL is not running: what looks like a
+        // standby may be in the middle of a promotion that that process began. The price is that the guard may stop a
+        // standby once.
+        //
+        // A required watchdog must already run when the promotion begins, so it is armed while the promotion is
+        // prepared.
         let is_about_to_promote = match &self.reason {
             Some(Reason::WaitingFor(watcher)) => *watcher == FencingDevice::Watchdog,
             reason => *reason == Some(Reason::PreparingSyncReplication),

@@ -1,4 +1,4 @@
-//! What goes into the agent and what comes out.
+//! The agent's inputs ([`Event`]) and outputs ([`Effect`]).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use super::Arm;
 pub type JobId = u64;
 pub type RequestId = u64;
 
-/// What an agent is born with, and gets anew when the configuration changes.
+/// The agent's configuration, given at start and again after every change.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Setup {
     pub me: Me,
@@ -29,25 +29,25 @@ pub struct Setup {
     pub dynamic: Document,
 }
 
-/// Something happened.
+/// An input to the agent.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Event {
-    /// A bell rang: look.
+    /// Something may have changed: run an HA cycle.
     Wake,
-    /// The instant of [`Agent::next_wake`] has come.
+    /// The instant returned by [`super::Agent::next_wake`] has come.
     Tick,
     Observed {
-        /// When the reading of the store began.
+        /// When the read of the DCS was sent.
         asked_at: Mono,
         cluster: Result<Arc<Cluster>, String>,
         postgres: Arc<PostgresFacts>,
     },
     Gathered(Box<Gathered>),
-    /// The store write in flight ended.
+    /// The DCS write in flight has ended.
     WriteDone(WriteOutcome),
-    /// The command in flight ended.
+    /// The command in flight has ended.
     CommandDone,
-    /// The member record was written, or could not be.
+    /// The write of the member key has ended, successfully or not.
     MemberPublished,
     JobProgress {
         id: JobId,
@@ -62,45 +62,45 @@ pub enum Event {
     Checkpointed(bool),
     Request(RequestId, Request),
     Setup(Box<Setup>),
-    /// The guard is there, or there is none.
+    /// The guard's state has changed.
     Guard(GuardState),
-    /// How the kernel's watchdog stands.
+    /// The kernel watchdog's state has changed.
     Watchdog(WatchdogState),
     Shutdown,
 }
 
-/// Something to be done, in this order.
+/// An output of the agent. The driver carries out effects in the order in which they are returned.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Effect {
-    /// Read the cluster and look at PostgreSQL; answered by [`Event::Observed`].
+    /// Read the DCS and probe PostgreSQL; answered by [`Event::Observed`].
     Observe {
         timeout: Duration,
         leader_timeline: Option<Timeline>,
     },
     /// Answered by [`Event::Gathered`].
     Gather(BTreeSet<Fact>),
-    /// Answered by [`Event::Wrote`].
+    /// Answered by [`Event::WriteDone`].
     Dcs {
         write: DcsWrite,
         timeout: Duration,
     },
-    /// Answered by [`Event::Commanded`].
+    /// Answered by [`Event::CommandDone`].
     Command(Command),
     /// Answered by [`Event::JobEnded`].
     Start(JobId, Job),
     Cancel(JobId),
-    /// SIGQUIT to the postmaster at once, whatever else goes on.
+    /// Send SIGQUIT to the postmaster at once, even while a job runs.
     Fence,
-    /// Tell the guard and the watchdog, at once and before what follows.
+    /// Pass this to the guard and the watchdog before carrying out any later effect.
     Guard(Arm),
-    /// What a predecessor told the guard stays in force, but no longer than this lease.
+    /// Keep the guard deadline of the previous agent process, but no longer than this lease.
     GuardAtMost(HeldLease),
     Reply(RequestId, Reply),
     Log(Note),
-    /// The pass's sentence.
+    /// Log the HA cycle's status message.
     LogStatus(String),
     PublishReport(Arc<Report>),
-    /// Write the member record; answered by [`Event::Touched`].
+    /// Write the member key; answered by [`Event::MemberPublished`].
     PublishMember {
         record: Box<Member>,
         timeout: Duration,

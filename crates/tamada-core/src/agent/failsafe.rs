@@ -1,4 +1,5 @@
-//! Failsafe mode from both sides: what we promise to a primary without the store, and what the others promise us.
+//! Failsafe mode in the event loop: answers a primary's `POST /failsafe`, and processes the responses to this member's
+//! own.
 
 use std::sync::Arc;
 
@@ -10,13 +11,10 @@ use crate::failsafe::{FailsafeAcks, FailsafeGrant, all_support_quorum_failsafe};
 use crate::plant::{Plant, is_planted};
 
 impl Agent {
-    /// 17.7. Answered at once, whatever we are about: whoever asks may have little time left.
+    /// Answers `POST /failsafe` at once, even during a cycle, because the primary's lease may be about to end.
     ///
-    /// 1. The lock is free. b has asked the store for it, and the answer is on its way.
-    /// 2. a asks whether it may lead on; b agrees, as it does not lead.
-    /// 3. The answer comes: the lock is b's, and there are two primaries.
-    ///
-    /// Therefore who has asked for the lock leads already, as far as a is concerned.
+    /// A member whose request for the lock is in flight refuses, like a leader. If it accepted and then got the lock,
+    /// there would be two primaries.
     pub(super) fn on_failsafe_request(
         &mut self,
         id: RequestId,
@@ -28,7 +26,7 @@ impl Agent {
         let reply = if !settings.failsafe_mode.is_on() {
             Reply::page(502)
         } else if self.observed.is_none() {
-            // Just begun: it may be a primary that we are to look after.
+            // The agent has just started and has not probed PostgreSQL, which may be a primary.
             Reply::page(503)
         } else if self.may_be_leader(now) {
             Reply::text(500, "Running as a leader")
@@ -40,7 +38,7 @@ impl Agent {
             let mut grant = FailsafeGrant::new(claim, settings.ttl, now.mono);
             grant.until = before.map_or(grant.until, |before| grant.until.max(before.until));
             self.state.promise = Some(grant);
-            // What is being decided on was seen before.
+            // A decision in progress rests on a view without this acknowledgement.
             self.observation_stale |= self.is_gathering();
             self.publish_report(now, effects);
             Reply::accepted(self.state.wal)
@@ -48,11 +46,10 @@ impl Agent {
         effects.push(Effect::Reply(id, reply));
     }
 
-    /// 1. a leads on without the store. Somebody makes d the leader by hand, or d never knew of a.
-    /// 2. We follow d, and go on to let a lead: two primaries for as long as a does not see the store.
+    /// The other member that was seen holding the lock since this member last acknowledged `claimant`.
     ///
-    /// Therefore a is refused if the lock has been seen to be another's since we last agreed. What we read before that is
-    /// no reason: a may have taken over since.
+    /// The request is refused then: after a manual failover, further acknowledgements would keep two primaries running.
+    /// A read from before the last acknowledgement does not count, because `claimant` may have taken over since.
     fn other_lock_holder(&self, claimant: &MemberName) -> Option<MemberName> {
         let (_, acked_at) = self.state.let_lead.as_ref().filter(|(who, _)| who == claimant)?;
         let reading = self.last_read.as_ref().filter(|reading| reading.requested_at > *acked_at)?;
@@ -78,13 +75,11 @@ impl Agent {
         }
     }
 
-    /// 17.8: whom we have let lead on holds the lock, as far as we are concerned, if nobody else does.
+    /// Shows the primary that this member has acknowledged as the lock holder, unless another member holds the lock.
     ///
-    /// 1. b asks for the free lock, and no answer comes. It agrees that a leads on.
-    /// 2. The request is carried out after all: the lock names b.
-    /// 3. b finds itself the leader, and is promoted beside a.
-    ///
-    /// Therefore a lock that names us is none either. It runs out, or a, seeing it, stops.
+    /// A lock in this member's own name is overridden too. An earlier request for it may have been applied after the
+    /// acknowledgement, and promoting on it would create a second primary. That lock expires, or the primary sees it
+    /// and demotes.
     pub(super) fn apply_failsafe_grant(&mut self, cluster: Arc<Cluster>, asked_at: Mono, now: Now) -> Arc<Cluster> {
         if is_planted(Plant::PromiseBroken) {
             return cluster;
@@ -98,7 +93,7 @@ impl Agent {
         }
     }
 
-    /// And until when a promise that our predecessor may have given binds us.
+    /// Also records until when an acknowledgement by the previous agent process may be binding.
     pub(super) fn update_failsafe_members(&mut self, cluster: &Cluster, was_unread: bool, now: Now) {
         let ttl = self.setup.settings.ttl;
         self.state.promised_before_us.get_or_insert(now.mono + ttl);
@@ -107,7 +102,7 @@ impl Agent {
         self.state.voters.learn_key(sync, &self.setup.me.name);
     }
 
-    /// Prolongs what runs, and nothing else: by then somebody else may have what has ended.
+    /// Acknowledgements extend a valid lease only. After its end, another member may have taken the lock.
     pub(super) fn on_failsafe_acks(&mut self, acks: &FailsafeAcks, now: Now) {
         let Some(lease) = self.state.lease.filter(|lease| now.mono < lease.fence_at()) else { return };
         self.state.voters.learn(acks, lease, now.mono);

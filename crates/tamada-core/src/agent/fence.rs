@@ -1,4 +1,4 @@
-//! The last line of defence that this process has: a PostgreSQL that may be writable must not outlive the lease.
+//! Fencing by the agent itself: a PostgreSQL that may be writable must not outlive the lease.
 
 use tamada_model::{Job, Now, Probe, Role};
 
@@ -8,7 +8,7 @@ use crate::decision::Note;
 use crate::plant::{Plant, is_planted};
 
 impl Agent {
-    /// The last line of defence that this process has: PostgreSQL still writable and the lease about to end.
+    /// Stops PostgreSQL immediately if it may still be writable and the lease is about to end.
     pub(super) fn fence_if_late(&mut self, now: Now, effects: &mut Vec<Effect>) {
         let Some(lease) = self.state.write_lease() else {
             return;
@@ -27,7 +27,7 @@ impl Agent {
             "The lease ends and could not be renewed in time: stopping PostgreSQL immediately",
         )));
         effects.push(Effect::Fence);
-        // One that was about to start it must not do so a moment later.
+        // The running job might start PostgreSQL again.
         if self.running.as_ref().is_some_and(|running| !running.job.is_stop()) {
             self.cancel(effects);
         }
@@ -39,17 +39,17 @@ impl Agent {
         job_makes_primary || self.promotion_unobserved || self.was_writable()
     }
 
-    /// When we last looked at it.
+    /// Whether PostgreSQL was writable at the last probe.
     pub(super) fn was_writable(&self) -> bool {
         let running = self.observed.as_ref().filter(|seen| seen.postgres.process.is_running());
         running.is_some_and(|seen| match &seen.postgres.probe {
-            // A standby that was told to promote itself will be a primary without asking again.
+            // A standby that was told to promote becomes a primary without any further step.
             Probe::Live(live) => live.is_primary() || seen.postgres.role == Role::Promoted,
             Probe::Skipped | Probe::Rejecting | Probe::Failed { .. } => seen.postgres.role.is_primary(),
         })
     }
 
-    /// Or leaves it one.
+    /// Whether PostgreSQL may be a primary after this job, which includes the restart of a primary.
     pub(super) fn makes_primary(&self, job: &Job) -> bool {
         let role = self.observed.as_ref().map(|seen| seen.postgres.role);
         job.makes_primary() || (matches!(job, Job::Restart { .. }) && role.is_some_and(Role::is_primary))

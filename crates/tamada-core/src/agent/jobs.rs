@@ -1,4 +1,4 @@
-//! The long action: begun, heard of, told to stop, ended. At most one runs at a time.
+//! Starts, tracks and cancels jobs. At most one job runs at a time.
 
 use tamada_model::{CloneSource, Job, JobEnd, Mono, Now, ShutdownPosition, State};
 
@@ -16,9 +16,9 @@ pub struct RunningJob {
     pub since: Mono,
     pub state: Option<State>,
     pub shut_down: Option<ShutdownPosition>,
-    /// Whoever asked for it by REST and waits for the outcome.
+    /// The REST request that waits for the outcome.
     pub requested_by: Option<RequestId>,
-    /// It was told to stop; once is enough.
+    /// [`Effect::Cancel`] has been emitted for it.
     pub cancelled: bool,
 }
 
@@ -94,7 +94,7 @@ impl Agent {
     }
 }
 
-/// From nothing, or as a copy of one outside.
+/// Whether the job bootstraps the cluster, with initdb or by cloning a standby cluster's source.
 fn creates_cluster(job: &Job) -> bool {
     matches!(job, Job::Bootstrap | Job::Clone { source: CloneSource::Remote(_), .. })
 }

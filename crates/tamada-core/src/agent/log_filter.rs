@@ -1,5 +1,5 @@
-//! What the log has heard lately. The original says one sentence in each loop, and monitoring counts on that (log-lines.md
-//! 1.5); we look much more often while something is in motion, which is no news each time.
+//! Suppresses repeated log lines. Patroni logs one status message per `loop_wait`, and monitoring relies on that.
+//! Tamada runs cycles much more often during a transition, and does not log each of them.
 
 use std::time::Duration;
 
@@ -9,14 +9,14 @@ use crate::decision::{Note, Reason};
 
 #[derive(Debug, Default)]
 pub struct LogFilter {
-    /// The last pass that had a sentence, and the last step in between that had none.
+    /// The last decision that had a status message, and the last one that had none.
     last_message: Option<(Reason, String, Mono)>,
     last_without_message: Option<(Reason, Mono)>,
     notes: Vec<Note>,
 }
 
 impl LogFilter {
-    /// Whether this pass says something else than the one before, or the same so much later.
+    /// Whether to log this decision: it differs from the previous one, or `interval` has passed.
     pub fn admits_status(&mut self, reason: &Reason, message: Option<&str>, now: Mono, interval: Duration) -> bool {
         let recent = |at: &Mono| now.since(*at) < interval;
         let repeats = match message {
@@ -36,7 +36,7 @@ impl LogFilter {
         !repeats
     }
 
-    /// Whether to log a note beside it.
+    /// Whether to log a note that accompanies the status message.
     pub fn admits_note(&mut self, note: &Note, status_changed: bool) -> bool {
         let known = self.notes.contains(note);
         if !known {
@@ -46,7 +46,7 @@ impl LogFilter {
     }
 }
 
-/// Only the seconds differ.
+/// Whether the two reasons differ only in a countdown.
 fn counts_down(last: &Reason, now: &Reason) -> bool {
     match (last, now) {
         (Reason::StillStarting { .. }, Reason::StillStarting { .. })

@@ -1,4 +1,4 @@
-//! What this member tells about itself, and what it must take back.
+//! Publishes this member's report and member record.
 
 use std::sync::Arc;
 
@@ -13,12 +13,10 @@ impl Agent {
         effects.push(Effect::PublishReport(Arc::new(self.report(now))));
     }
 
-    /// 1. a holds a lease of 30 s, and has told so: `/primary` answers 200 until its end.
-    /// 2. An operator makes the ttl 5. a reads that, and renews the lock with it; the store is slow.
-    /// 3. The pass goes on, or is begun anew with a fresh look. Before it ends, the five seconds are over, and b leads;
-    ///    a is still asked for `/primary`, and sends clients to itself.
+    /// Publishes at once, not at the end of the cycle, when the lease is lost or ends sooner than last published.
     ///
-    /// Therefore a lease that ends sooner than we told, or is lost, is told of at once, not at the end of the pass.
+    /// `/primary` returns 200 until the published end. After `ttl` was lowered, a slow cycle could otherwise keep
+    /// attracting clients although another member is already the leader.
     pub(super) fn publish_shortened_lease(&mut self, now: Now, effects: &mut Vec<Effect>) {
         let ends = self.state.lease.map(|lease| lease.ends_at());
         let overstated = self
@@ -29,7 +27,7 @@ impl Agent {
         }
     }
 
-    /// What this member tells about itself.
+    /// The current report for the REST API and the metrics.
     pub fn report(&self, now: Now) -> Report {
         report::report(&report::ReportInputs {
             setup: &self.setup,
@@ -49,7 +47,7 @@ impl Agent {
         Some(report::member(&self.setup, &self.state, seen, &self.job_view()))
     }
 
-    /// What is left to tell when the process goes: the record with the stopped state (21.5).
+    /// The member record to write when the agent exits.
     pub fn final_member_record(&self) -> Option<Member> {
         self.member_record()
     }

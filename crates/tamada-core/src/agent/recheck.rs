@@ -1,12 +1,10 @@
-//! Who has waited for answers looks at the store again before taking the lock.
+//! A candidate that had to wait for its peers' responses reads the DCS again before it takes the lock.
 //!
-//! 1. The lock is free. a asks b and c, who stand still, and waits for two seconds.
-//! 2. Meanwhile b wakes, takes the lock, is promoted, writes, and is shut down: what it published is in the store.
-//! 3. a has no answer and a view from before all that. It takes the lock, which is free again, and leads without what b
-//!    wrote, although it knows how far b came if it only looks.
+//! While the candidate waits for a frozen peer, that peer may wake up, be promoted, accept writes and shut down. The
+//! lock is then free again, and only a new read shows the position that the peer published.
 //!
-//! Therefore the store is read once more when answers have taken a while. They still hold if nobody has led meanwhile:
-//! whoever leads publishes where it is.
+//! The responses stay valid if no member has led in between, which is visible because every leader publishes its
+//! position.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,16 +17,16 @@ use crate::decision::{Decision, Verdict};
 use crate::plant::{Plant, is_planted};
 use crate::view::{DcsRead, Gathered, Observation};
 
-/// Nobody takes the lock, is promoted, and is gone again in less.
+/// No member can take the lock, be promoted and release the lock again in less time.
 const RECHECK_AFTER: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Default)]
 pub(super) enum Recheck {
     #[default]
     NotYet,
-    /// The store is being read again; this is what was seen and heard before.
+    /// The DCS is being read again. Holds the earlier read and the peers' responses.
     Reading(Arc<Cluster>, BTreeMap<MemberName, PeerResponse>),
-    /// It showed the same.
+    /// The second read showed that no member has led in between.
     Confirmed,
 }
 
@@ -49,7 +47,7 @@ impl Agent {
         }
     }
 
-    /// What is known already in a new pass: the answers to the last one, if that was only to be looked at again.
+    /// The facts with which a new cycle starts: the previous responses if a recheck confirmed them, otherwise none.
     pub(super) fn reusable_responses(&mut self, cluster: &DcsRead<Arc<Cluster>>) -> Gathered {
         match (std::mem::take(&mut self.recheck), cluster) {
             (Recheck::Reading(before, peers), DcsRead::Fresh { fact, .. }) if no_leader_in_between(&before, fact) => {

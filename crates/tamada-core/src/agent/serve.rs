@@ -1,5 +1,5 @@
-//! Requests of operators, served between passes, and never on a view older than the request: data is not removed for a
-//! copy from a leader that may be gone.
+//! Serves operators' requests between cycles. A request is never served on a view older than itself: a reinitialize
+//! must not remove data on the strength of a leader that is gone.
 
 use tamada_model::{Job, Now, Reply};
 
@@ -8,12 +8,10 @@ use crate::agent_state::{Rewind, StateUpdate};
 use crate::requests;
 
 impl Agent {
-    /// 1. A restart is asked for while a rewind is under way.
-    /// 2. The rewind ends; what was seen last is the standby that ran before it.
-    /// 3. We restart "it": what the rewind left has no standby.signal, and starts as a second primary on the leader's
-    ///    timeline.
+    /// Nothing is served on an observation from before the end of a job.
     ///
-    /// Therefore nothing is served on a look that the end of a job has overtaken.
+    /// After a rewind, for example, that observation still shows the old standby. A restart would start the rewound
+    /// data, which has no `standby.signal`, as a second primary.
     pub(super) fn serve_requests(&mut self, now: Now, effects: &mut Vec<Effect>) {
         if self.observation_stale {
             return;
@@ -57,7 +55,8 @@ impl Agent {
         }
     }
 
-    /// A request for which something was cancelled goes before what we would begin ourselves. Whether it began.
+    /// Serves a request that cancelled a job before the agent starts a job of its own. Returns whether a job was
+    /// started.
     pub(super) fn serve_urgent(&mut self, now: Now, effects: &mut Vec<Effect>) -> bool {
         let idle = self.running.is_none();
         let Some(pending) = self.pending.front_mut().filter(|pending| idle && pending.urgent) else {
@@ -68,7 +67,7 @@ impl Agent {
         self.running.is_some()
     }
 
-    /// Begins the restart that was asked for; it is answered when that ends (19.2).
+    /// Starts the requested restart. The reply is sent when the job ends.
     fn restart(&mut self, id: super::RequestId, job: Job, now: Now, effects: &mut Vec<Effect>) {
         if let Job::Restart { timeout } = &job {
             self.state.apply(&StateUpdate::StartTimeout(*timeout), now);

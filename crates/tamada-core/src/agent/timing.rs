@@ -1,4 +1,4 @@
-//! When the agent looks again: at the lease's instants, soon while something moves, later after a failure.
+//! When the next HA cycle runs: at the lease's deadlines, sooner during a transition, later after a failure.
 
 use std::time::Duration;
 
@@ -9,14 +9,14 @@ use crate::decision::Reason;
 use crate::synchronous::PREPARE_TIMEOUT;
 
 impl Agent {
-    /// When to be woken at the latest if nothing happens until then.
+    /// The latest instant at which the driver must send [`super::Event::Tick`].
     pub fn next_wake(&self, now: Now) -> Mono {
         if self.exited {
             return now.mono + Duration::from_secs(60);
         }
         let fence = self.state.write_lease().map(|lease| lease.fence_at()).filter(|at| *at > now.mono);
         let cycle = match (self.may_start_cycle(now), self.not_before) {
-            // What is under way ends by an event; our member record may take longer than the lease can wait.
+            // The current cycle ends with an event, but writing the member key must not delay the renewal.
             (false, _) => {
                 let due = self.state.lease.map(|lease| lease.renew_at()).filter(|due| *due > now.mono);
                 due.unwrap_or(now.mono + Duration::from_secs(60))
@@ -40,7 +40,7 @@ impl Agent {
             let due = Some(at + crate::decide::SUCCESSOR_TIMEOUT).filter(|due| *due > last);
             wake = due.map_or(wake, |due| wake.min(due));
         }
-        // Whom we let lead on may not do so any more.
+        // This member's failsafe acknowledgement expires.
         let grant = self.state.promise.as_ref().map(|grant| grant.until).filter(|until| *until > last);
         wake = grant.map_or(wake, |until| wake.min(until));
         if let Some(at) = self.next_schedule(last_wall) {
@@ -49,7 +49,7 @@ impl Agent {
         wake
     }
 
-    /// How soon the next pass comes if nothing is heard: `loop_wait`, or less while something is in motion.
+    /// The time between cycles if no event arrives: `loop_wait`, or less during a transition.
     pub(super) fn cycle_interval(&self) -> Duration {
         let loop_wait = self.setup.settings.loop_wait;
         let interval = match &self.reason {
@@ -59,7 +59,7 @@ impl Agent {
                 Reason::WaitingForSuccessorsWal { .. }
                 | Reason::NotHealthiest { reason: crate::Ineligible::BehindPublishedPosition { .. }, .. },
             ) => Duration::from_millis(50),
-            // A reload takes that long; one that does not take is tried again later.
+            // A reload normally takes effect within this time. If it does not, the slower interval below applies.
             Some(Reason::DetachingFromUpstream { .. }) if self.status_changed => Duration::from_millis(100),
             Some(
                 Reason::StillStarting { .. }
@@ -113,7 +113,7 @@ impl Agent {
         both.is_some_and(|(since, last)| last.mono.since(since) >= PREPARE_TIMEOUT)
     }
 
-    /// The first scheduled instant that the last pass has not seen come.
+    /// The earliest scheduled switchover or restart that was still in the future during the last cycle.
     fn next_schedule(&self, last_cycle: Wall) -> Option<Wall> {
         if self.setup.settings.pause {
             return None;
@@ -124,8 +124,8 @@ impl Agent {
         [switchover, restart].into_iter().flatten().filter(|at| *at > last_cycle).min()
     }
 
-    /// At most `wish`, and with a PostgreSQL that may be writable never past the moment at which a leader would have to give
-    /// up. In failsafe mode half of the time is left for asking the others.
+    /// The timeout for a DCS call: at most `limit`, and not past the demotion deadline while PostgreSQL may be
+    /// writable. In failsafe mode, half of the remaining time is reserved for contacting the other members.
     pub(super) fn timeout(&self, now: Now, limit: Duration) -> Duration {
         let least = Duration::from_millis(100);
         match self.state.write_lease() {
@@ -138,12 +138,13 @@ impl Agent {
         }
     }
 
-    /// A failure is not repeated at once, whatever rings. What costs others something (a copy, a rewind) is tried again
-    /// after a second, then two, four, up to `loop_wait`; anything else after a second. A failure that is not repeated
-    /// but ends something (the bootstrap, our holding the lock) is acted on at once.
+    /// Delays the next cycle after a failed job, whatever events arrive.
+    ///
+    /// Jobs that load another server (clone, rewind) back off exponentially from 1 s to `loop_wait`; other jobs wait 1
+    /// s. There is no delay if the failure ends the bootstrap or leads to releasing the lock.
     pub(super) fn back_off_after_job(&mut self, job: &Job, now: Now) {
         let again_after = match job {
-            // Somebody else may try.
+            // The bootstrap is abandoned, so that another member can try.
             Job::Clone { source: CloneSource::Remote(_), .. } => return,
             Job::Clone { .. } | Job::Reinitialize { .. } | Job::Rewind { .. } => 2u32.pow(self.failed_jobs.min(6)),
             Job::Bootstrap | Job::PostBootstrap | Job::AbandonBootstrap => return,
@@ -168,14 +169,14 @@ impl Agent {
         self.delay_next_cycle(Duration::from_secs(1), now);
     }
 
-    /// No pass for so long, but never beyond the renewal of the lease.
+    /// The delay never extends past the next renewal of the lease.
     fn delay_next_cycle(&mut self, pause: Duration, now: Now) {
         let until = now.mono + pause.min(self.setup.settings.loop_wait);
         let renewal = self.state.lease.map(|lease| lease.renew_at()).filter(|due| *due > now.mono);
         self.not_before = Some(renewal.map_or(until, |due| until.min(due)));
     }
 
-    /// A store that does not write is asked again after 300 ms, then more and more slowly, at last each second.
+    /// After a failed DCS write, waits 300 ms, then 600 ms, then 1 s.
     pub(super) fn back_off_after_write(&mut self, now: Now) {
         let pause = Duration::from_millis(300) * 2u32.pow(self.failed_writes.min(2));
         self.failed_writes += 1;

@@ -1,4 +1,4 @@
-//! What readings, answers of the store and ends of jobs change in memory, before anything is decided on them.
+//! Updates the agent's state from DCS reads, probes, write results and ended jobs, before the next decision.
 
 use std::sync::Arc;
 
@@ -19,7 +19,6 @@ use crate::view::DcsRead;
 use crate::{slots, status_message};
 
 impl Agent {
-    /// 9.2: what a fresh reading of the store changes in memory before anything is decided.
     pub(super) fn update_from_cluster(&mut self, cluster: &Arc<Cluster>, now: Now) {
         let me = &self.setup.me.name;
         let by_failsafe = cluster.is_unlocked() && self.state.leads_by_failsafe(now.mono) || saves_refusal(&self.setup);
@@ -62,7 +61,7 @@ impl Agent {
     pub(super) fn update_from_postgres(&mut self, postgres: &PostgresFacts, now: Now) {
         match postgres.probe.live().is_some_and(Live::is_primary) {
             true => self.state.release_indeterminate = false,
-            // Whatever comes after that is another promotion, also one by hand.
+            // The next time PostgreSQL is a primary, that is a new promotion, possibly a manual one.
             false => self.state.history_verified = None,
         }
         let runs = postgres.process.is_running();
@@ -92,7 +91,8 @@ impl Agent {
         }
         if !runs {
             self.state.sync_names_asked = None;
-            // It may begin with another parameter, and have this one again before we look.
+            // PostgreSQL may start with another `synchronous_standby_names`, and be back at this one before the next
+            // probe.
             self.state.sync_proof = Proof::default();
         }
         if postgres.copied_slots.as_ref().is_some_and(|slots| *slots == CopiedSlots::default()) {
@@ -106,7 +106,7 @@ impl Agent {
             self.state.wal = Some(live.wal_position());
             let told = self.cluster().map(|cluster| cluster.status.optime);
             let has_all = live.is_streaming() && told.is_some_and(|told| live.wal_position() >= told);
-            // What a leader has is all that there is.
+            // The leader has all WAL by definition.
             if has_all || live.is_primary() && self.state.valid_lease(now.mono).is_some() {
                 self.state.caught_up = CaughtUp::Yes;
             }
@@ -118,7 +118,8 @@ impl Agent {
         }
     }
 
-    /// While we make the cluster: whether others still see us at it, and which key `initialize` is ours.
+    /// During this member's bootstrap, tracks whether others can still see it, and the version of its `/initialize`
+    /// key.
     fn track_bootstrap(&mut self, cluster: &Cluster, now: Mono) {
         let state = &mut self.state;
         let Some(seen) = state.seen_making.filter(|_| state.bootstrap.is_some()) else { return };
@@ -131,7 +132,6 @@ impl Agent {
         }
     }
 
-    /// What an answer of the store, or its absence, changes in memory.
     pub(super) fn update_from_write(
         &mut self,
         write: &DcsWrite,
@@ -169,7 +169,7 @@ impl Agent {
                 self.status_message = lost.unwrap_or_default();
                 effects.push(Effect::LogStatus(self.status_message.clone()));
             }
-            // What is there next is another's, who has only begun. (Found by the simulator, seed 17592186060608.)
+            // A new `/initialize` key would belong to another bootstrap, whose timeout starts afresh.
             DcsWrite::DeleteInitialize(_) => self.state.forsaken_since = None,
             DcsWrite::SetInitialize { .. }
             | DcsWrite::SetConfig(_)
@@ -216,14 +216,15 @@ impl Agent {
         self.state.lost_race = *outcome == WriteOutcome::Conflict;
         match outcome {
             WriteOutcome::Done => {
-                // What may be under way ends an earlier reign only.
+                // A release that is still in flight can only affect the earlier lock.
                 self.state.release_indeterminate = false;
                 self.begin_leading(now);
                 self.state.voters.forget();
             }
             WriteOutcome::Conflict => {
                 effects.push(Effect::Log(Note::info("Could not take out TTL lock")));
-                // The first time the winner is worth an immediate look. If we then see none, readings are behind.
+                // After the first conflict, read again at once to find the winner. A second one means that reads are
+                // stale.
                 if lost_before {
                     self.back_off_after_write(now);
                 }
@@ -249,7 +250,8 @@ impl Agent {
     ) {
         match outcome {
             WriteOutcome::Done => {
-                // Restarted within the ttl, or without an answer when we took it, we found the key ours.
+                // The lock names this member without a known lease: the agent was restarted, or the response to its
+                // acquire was lost.
                 if self.state.lease.is_none() {
                     self.begin_leading(now);
                     self.state.won_race = false;
@@ -262,7 +264,7 @@ impl Agent {
                 self.state.lease = Some(HeldLease::from_dcs(now.mono, self.setup.settings.lock_ttl()));
             }
             WriteOutcome::Conflict => self.state.lease = None,
-            // Extends nothing; what we hold runs on to its own end.
+            // The lease is not extended, but stays valid until its end.
             WriteOutcome::Indeterminate(_) | WriteOutcome::Failed(_) => {}
         }
         if let Some(seen) = &mut self.observed {
@@ -270,17 +272,11 @@ impl Agent {
         }
     }
 
-    /// 1. We stopped PostgreSQL and give the key back; the store does not answer.
-    /// 2. We act as if it had: nobody gives the key back any more.
-    /// 3. The others wait for it to run out, a whole ttl, with nobody writable.
+    /// The lease is kept until the DCS confirms the release, so that the next cycle retries it. Otherwise the other
+    /// members would wait a whole TTL without a primary.
     ///
-    /// Therefore the lease stays ours until the store has spoken: whatever wanted the key gone wants it in the next pass,
-    /// too.
-    ///
-    /// 1. PostgreSQL cannot be started, and the key is given back; the store is slow. An operator asks for a restart.
-    /// 2. PostgreSQL is started as the primary it was. The key is gone meanwhile, and another leads.
-    ///
-    /// Therefore no primary is made until then. (Found by the simulator, seed 8805193902331.)
+    /// While the outcome is indeterminate, PostgreSQL is not started as a primary, even on an operator's request: the
+    /// release may have been applied, and another member may be the leader.
     fn update_from_release(&mut self, outcome: &WriteOutcome, now: Now, effects: &mut Vec<Effect>) {
         self.state.release_indeterminate = matches!(outcome, WriteOutcome::Indeterminate(_));
         match outcome {
@@ -302,10 +298,11 @@ impl Agent {
         effects.extend(message.map(Effect::LogStatus));
     }
 
-    /// After taking the lock, or finding it ours. Absent members' slots are kept for their full time again (9.7).
+    /// Called after taking the lock, or finding that it names this member. The retention time of absent members' slots
+    /// starts afresh.
     fn begin_leading(&mut self, now: Now) {
         self.state.preparing_since = None;
-        // Who led before may have sent a write of it that has not arrived yet.
+        // The former leader may have sent a write of `/sync` that has not arrived yet.
         self.state.sync_key_indeterminate = true;
         let names = self.cluster().map(|cluster| cluster.status.retain_slots.clone()).unwrap_or_default();
         self.state.retained_slots = names.into_iter().map(|name| (name, now.mono)).collect();
@@ -335,7 +332,7 @@ impl Agent {
     }
 
     pub(super) fn update_from_job_end(&mut self, job: &Job, end: &JobEnd, effects: &mut Vec<Effect>) {
-        // It may have been a start, which writes the file anew.
+        // The job may have started PostgreSQL, which rewrites the configuration file.
         self.state.sync_names_asked = None;
         if let Job::CopySlots { slots, .. } = job {
             self.state.copied_slot_names.extend(slots.iter().map(|slot| slot.name.clone()));
@@ -357,7 +354,7 @@ impl Agent {
             Job::Stop(_) => {
                 let Some(step_down) = &mut self.state.demotion else { return };
                 step_down.failed = true;
-                // It will be stopped again, but without a lease not a moment may pass until then.
+                // The stop will be retried, but without a lease PostgreSQL must not run until then.
                 if self.state.lease.is_none() && !self.setup.settings.pause && !matches!(end, JobEnd::Stopped(_)) {
                     effects.push(Effect::Fence);
                 }
@@ -385,12 +382,12 @@ impl Agent {
                 self.update_from_rewind(end);
             }
             Job::CrashRecovery => {}
-            // 7.7: there are no users to be made.
+            // A standby cluster skips `post_bootstrap`: its users come from the source.
             Job::Clone { source: CloneSource::Remote(_), .. } if self.state.bootstrap.is_some() => {
                 let ok = matches!(end, JobEnd::Done | JobEnd::StillStarting);
                 self.state.bootstrap = Some(if ok { Bootstrap::Prepared } else { Bootstrap::Failed });
             }
-            // Nothing was removed.
+            // The data directory was not removed.
             Job::Reinitialize { .. } if matches!(end, JobEnd::Deferred(_)) => {}
             Job::Clone { source, .. } | Job::Reinitialize { source, .. } => {
                 self.state.rewind = Rewind::Unchecked;
@@ -400,7 +397,7 @@ impl Agent {
                 };
             }
             Job::RemoveData => self.state.rewind = Rewind::Unchecked,
-            // Nothing was stopped.
+            // PostgreSQL was not stopped.
             Job::CopySlots { .. } if matches!(end, JobEnd::Deferred(_)) => {
                 self.state.was_running = true;
                 self.state.slot_copies = self.state.slot_copies.map(CopyBackoff::one_less);
@@ -430,19 +427,17 @@ fn sync_write_warning(outcome: &WriteOutcome) -> Option<Note> {
     }
 }
 
-/// What keeps a rewind from succeeding is often over a moment later (its source was being restarted); so many times it
-/// is tried again before an operator has to look.
+/// How often `pg_rewind` is tried before an operator must step in. Failures are often transient, such as a restart of
+/// the source.
 const MAX_REWIND_ATTEMPTS: u32 = 3;
 
 impl Agent {
-    /// 1. b is rewound from a, and that ends well. Before b is started, c takes the lock and leads another history.
-    /// 2. b's data has left c's history. For a rewind from c it would look as if it had changed nothing, and b waited for
-    ///    a copy.
+    /// Checks for divergence again if the leader changed, or was promoted again, since the last rewind.
     ///
-    /// Therefore a rewind counts beside the leader from whom it was, and not once that one was promoted again: others may have
-    /// led in between. (Found by the simulator, seed 4407897510574.)
+    /// Otherwise a divergence from the new history would look like a rewind that had no effect, and the member would
+    /// wait to be reinitialized.
     fn invalidate_outdated_rewind(&mut self, cluster: &Cluster) {
-        // Of a standby cluster everybody is rewound from its source.
+        // In a standby cluster every member is rewound from the source.
         let source = self.setup.settings.standby_cluster.as_ref().map(|source| source.name());
         let from_another = cluster
             .leader_name()
