@@ -1,4 +1,4 @@
-//! Many seeds, one after the other, on as many threads as there is room for.
+//! Runs many seeds on several threads and sums up the results.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -13,16 +13,16 @@ use crate::world::{Outcome, World};
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct Campaign {
-    /// The first number; see [`swarm::in_turn`].
+    /// The first run number; [`swarm::seed_for`] maps it to a seed.
     pub first: u64,
-    /// `None`: as many as there is time for.
+    /// `None`: no limit on the number of seeds.
     pub seeds: Option<u64>,
-    /// `None`: until the seeds are through, or for ever.
+    /// `None`: no time limit.
     pub time: Option<Duration>,
     pub threads: usize,
 }
 
-/// What a campaign has seen.
+/// The totals over all runs of a campaign.
 #[derive(Clone, Debug, Default)]
 pub struct Totals {
     pub seeds: u64,
@@ -31,22 +31,22 @@ pub struct Totals {
     pub acknowledged: u64,
     pub lost: u64,
     pub promotions: u64,
-    /// Runs in which an operator had to help.
+    /// Runs in which the simulated operator had to intervene.
     pub needed_operator: u64,
     pub failures: Vec<(u64, Violation)>,
 }
 
-/// A line is printed after so many seeds.
+/// A progress line is printed after this many seeds.
 const PROGRESS_EVERY: u64 = 10_000;
-/// More failures than this tell nothing new.
+/// A thread stops the campaign after this many failures.
 const MAX_FAILURES: usize = 400;
 
-/// One seed of the swarm, without its diary.
+/// Runs one seed without a trace.
 pub fn run(seed: u64, mutation: Mutation) -> Outcome {
     World::new(swarm::script(seed), mutation, Trace::Off).run()
 }
 
-/// What the seed says to the planted fault, and only to that: without it, it has nothing to say.
+/// The violation that the mutant causes with this seed. `None` also if the seed fails without the mutant.
 pub fn detects(seed: u64, mutant: &Mutant) -> Option<Violation> {
     run(seed, mutant.mutation()).violation.filter(|_| run(seed, Mutation::none()).violation.is_none())
 }

@@ -1,4 +1,4 @@
-//! The one real clock here: how long a campaign has been going on. It decides when to stop, and nothing else.
+//! The simulator's only real clock. It measures how long a campaign has run, and never affects a simulation.
 
 use std::time::{Duration, Instant};
 

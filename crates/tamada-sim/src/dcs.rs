@@ -1,11 +1,11 @@
-//! A model of the configuration store, and of a member's side of it.
+//! A model of the DCS and of a member's DCS client.
 //!
-//! The store is one register machine with etcd's semantics: transactions over keys, revisions, leases. It knows nothing
-//! of networks: a [`Request`] that is handed to it late, or twice, is carried out late, or twice, and what becomes of it
-//! then is decided by what it says, as in the real stores. A [`Client`] composes requests and reads answers, step by
-//! step as `tamada-dcs` does for the embedded store; why each request says what it says is told there.
+//! The DCS is a single state machine with etcd's transactions, revisions and leases. It has no network of its own: a
+//! [`Request`] that is delivered late or twice is applied late or twice, and only its comparisons protect it, as in a
+//! real DCS. A [`Client`] builds requests and interprets responses in the same steps as `tamada-dcs` uses for the
+//! embedded store, where the reasons for each request are documented.
 //!
-//! It must not be kinder than the world: both together pass the conformance suite that real stores pass.
+//! The model must not be more forgiving than reality, so it passes the same conformance suite as the real backends.
 
 mod changes;
 mod client;
@@ -47,14 +47,14 @@ pub struct DcsModel {
     entries: BTreeMap<Key, Entry>,
     leases: BTreeMap<LeaseId, Lease>,
     revision: Revision,
-    /// Whom `leader` names, and under which lease.
+    /// The member named in `leader`, and the key's lease.
     holder: Option<(MemberName, LeaseId)>,
     view: View,
     changes: Changes,
     mutation: Mutation,
 }
 
-/// A key's value and what the store knows about it.
+/// A key's value, revisions and lease.
 type Entry = Found;
 
 #[derive(Clone, Copy, Debug)]
@@ -63,7 +63,7 @@ struct Lease {
     end: Moment,
 }
 
-/// All that a backup of the store holds.
+/// A backup of the DCS.
 #[derive(Clone, Debug)]
 pub struct Snapshot {
     entries: BTreeMap<Key, Entry>,
@@ -71,19 +71,19 @@ pub struct Snapshot {
     revision: Revision,
 }
 
-/// What one message from the store carries.
+/// One message from the DCS.
 #[derive(Clone, Debug)]
 pub enum Response {
     Cluster {
         cluster: Arc<Cluster>,
         revision: Revision,
-        /// When the keys that the asker writes were written; `None`: a voter that lags cannot tell.
+        /// The revisions of the keys that the reader writes. `None` in the response of a lagging voter.
         ours: Option<WrittenAt>,
     },
     Written(Outcome),
 }
 
-/// Revisions of the keys that a member writes again and again; 0: not there.
+/// The revisions of the keys that a member writes repeatedly. 0 means that the key does not exist.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct WrittenAt {
     member: Revision,
@@ -103,8 +103,8 @@ impl DcsModel {
         }
     }
 
-    /// The same by a voter that is behind. It lags in what it shows, and only as far as the asker will not notice that
-    /// time went back; writes go through the one that leads.
+    /// Handles a request on a lagging voter. Reads may be stale, but never older than what the client has already seen.
+    /// Writes go through the Raft leader.
     pub fn handle_lagging(&mut self, request: &Request, lag: Duration, now: Moment) -> Response {
         match &request.message().payload {
             Payload::Read { at_least, .. } => match self.view.at(now - lag, *at_least) {
@@ -115,8 +115,8 @@ impl DcsModel {
         }
     }
 
-    /// Takes away what ran out. Until it is called nothing does: a store may be late with it, and whoever renews in the
-    /// meantime has gained by it.
+    /// Removes expired leases. Nothing expires until this is called: a DCS may be late, and a renewal in the meantime
+    /// succeeds.
     pub fn expire(&mut self, now: Moment) {
         let ended = |(id, lease): (&LeaseId, &Lease)| (lease.end <= now).then_some(*id);
         let ended: Vec<LeaseId> = self.leases.iter().filter_map(ended).collect();
@@ -129,19 +129,19 @@ impl DcsModel {
         self.leases.values().map(|lease| lease.end).min()
     }
 
-    /// The store elected a leader of its own, which does not know what was left of each lease: all begin anew.
+    /// The DCS elects a new Raft leader, which restarts all leases with their full TTL.
     pub fn new_leader(&mut self, now: Moment) {
         for lease in self.leases.values_mut() {
             lease.end = now + lease.ttl;
         }
     }
 
-    /// What changed since this was asked last.
+    /// The changes since the last call.
     pub fn take_changes(&mut self) -> Changes {
         std::mem::take(&mut self.changes)
     }
 
-    /// As a reader sees the keys. Costs something only after a change.
+    /// The keys as a reader sees them. They are parsed again only after a change.
     pub fn cluster(&mut self) -> Arc<Cluster> {
         self.view.newest(&self.entries, self.revision)
     }
@@ -150,7 +150,7 @@ impl DcsModel {
         self.revision
     }
 
-    /// The truth: who holds the lock, and until when if it is not renewed.
+    /// The true holder of the lock, and when it expires unless it is renewed.
     pub fn leader(&self) -> Option<(&MemberName, Moment)> {
         let (name, lease) = self.holder.as_ref()?;
         let end = self.leases.get(lease).map_or(Moment::END, |lease| lease.end);
@@ -164,7 +164,7 @@ impl DcsModel {
     }
 }
 
-/// Operators, and what can befall a store.
+/// Direct access for operators and faults.
 impl DcsModel {
     pub fn put_raw(&mut self, key: &str, value: &str, now: Moment) {
         let put = Op::Put { key: Key::made(key), value: value.into(), lease: 0 };
@@ -175,24 +175,24 @@ impl DcsModel {
         self.execute(&Txn::unconditional([Op::Delete(Key::made(key))]), now);
     }
 
-    /// The text of a key.
+    /// The value of a key.
     pub fn raw(&self, key: &str) -> Option<&str> {
         self.entries.get(key).map(|entry| &*entry.value)
     }
 
-    /// As a reader sees a key's version.
+    /// The version of a key, as a reader sees it.
     pub fn version(&self, key: &str) -> Option<KeyVersion> {
         self.entries.get(key).map(|entry| txn::version(entry.modified))
     }
 
-    /// Ends a lease by hand, by the name under which members show it.
+    /// Revokes a lease, given as the session that a member key shows.
     pub fn end_session(&mut self, session: &str, now: Moment) {
         if let Ok(lease) = session.parse() {
             self.execute(&Txn::unconditional([Op::Revoke(lease)]), now);
         }
     }
 
-    /// Somebody founded it anew: it is empty, and counts from the beginning.
+    /// Empties the DCS and resets its revision, as a newly created cluster would.
     pub fn wipe(&mut self, now: Moment) {
         self.restore(&DcsModel::default().snapshot(), now);
     }
@@ -201,7 +201,7 @@ impl DcsModel {
         Snapshot { entries: self.entries.clone(), leases: self.leases.clone(), revision: self.revision }
     }
 
-    /// The store as it was, revisions included. Its leases begin anew.
+    /// Restores a backup, including its revisions. All leases restart with their full TTL.
     pub fn restore(&mut self, snapshot: &Snapshot, now: Moment) {
         let Snapshot { entries, leases, revision } = snapshot.clone();
         let before = std::mem::replace(&mut self.entries, entries);

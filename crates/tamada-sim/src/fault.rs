@@ -1,4 +1,4 @@
-//! What can go wrong in the world, as values: drawn by a swarm, written down by a scenario, taken away by shrinking.
+//! Faults as values. The swarm generates them, scenarios list them, and shrinking removes them.
 
 use std::time::Duration;
 
@@ -8,66 +8,66 @@ use crate::Host;
 use crate::net::{Endpoint, Rule, Traffic};
 use crate::script::Synchronous;
 
-/// One thing that goes wrong, and is over after a while.
+/// A fault with its start and duration.
 #[derive(Clone, PartialEq, Debug)]
 pub struct PlannedFault {
     pub at: Duration,
     pub trigger: Trigger,
-    /// Faults of an instant ignore it.
+    /// Instantaneous faults ignore this.
     pub duration: Duration,
     pub fault: Fault,
 }
 
 impl PlannedFault {
-    /// At its time, whatever else happens.
+    /// A fault that starts at a fixed time.
     pub fn at_time(at: Duration, duration: Duration, fault: Fault) -> Self {
         Self { at, trigger: Trigger::AtTime, duration, fault }
     }
 }
 
-/// Most moments are as good as any other; some are a thousandth of a second long, and no clock would ever meet them.
+/// When a fault starts. Some race windows are a millisecond wide, and a random start time would never hit them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Trigger {
-    /// At its time.
+    /// At its planned time.
     AtTime,
-    /// From its time on it waits for this, and begins so much later.
+    /// This long after the first occurrence of the cue that follows the planned time.
     After(Cue, Duration),
 }
 
-/// What somebody does.
+/// An action of a member that can trigger a fault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Cue {
-    /// Its agent is up and has read the store for the first time.
+    /// The agent has started and read the DCS for the first time.
     Starts(Host),
-    /// Its agent asks the store how things are.
+    /// The agent sends a read to the DCS.
     ReadsDcs(Host),
-    /// The store names it.
+    /// The `leader` key now names the member.
     WinsLock(Host),
     Promotes(Host),
     Stops(Host),
-    /// It begins another long action: a start, a rewind, a copy.
+    /// The agent starts any other job, such as a start, a rewind or a clone.
     StartsJob(Host),
 }
 
 #[derive(Clone, PartialEq, Debug)]
 pub enum Fault {
-    // agents and guards
-    /// SIGSTOP to the agent, its PostgreSQL and guard go on; SIGCONT when it is over.
+    // Agents and guards
+    /// SIGSTOP to the agent until the fault ends. PostgreSQL and the guard keep running.
     FreezeAgent(Host),
-    /// kill -9; started again when it is over.
+    /// SIGKILL to the agent. It is restarted when the fault ends.
     KillAgent(Host),
-    /// As at an upgrade or a shutdown: SIGTERM; started again when it is over.
+    /// SIGTERM to the agent, as in an upgrade. It is restarted when the fault ends.
     StopAgent(Host),
-    /// kill -9 of the guard.
+    /// SIGKILL to the guard.
     KillGuard(Host),
-    // hosts
-    /// The host sleeps, with everything on it; its clock runs on.
+    // Hosts
+    /// The host is suspended with all its processes. Its clock keeps running.
     Suspend(Host),
-    /// Everything on the host is gone until it is over.
+    /// The host loses power until the fault ends.
     PowerOff(Host),
-    /// Everything in the world loses its power, and comes back host by host.
+    /// All hosts and the DCS lose power, and come back one by one.
     Blackout,
-    /// The calendar is set forward or back, in microseconds, and stays so.
+    /// The wall clock is stepped permanently by this many microseconds.
     StepWallClock(Host, i64),
     // PostgreSQL
     KillPostgres(Host),
@@ -83,18 +83,18 @@ pub enum Fault {
     RewindsFail(Host),
     LoseWal(Host),
     LoseData(Host),
-    // the network
+    // The network
     Net(Rule),
-    // the store
+    // The DCS
     DcsDown,
     DcsSlow(Duration),
-    /// Requests are carried out, but nobody hears.
+    /// The DCS applies requests, but its replies are lost.
     DcsDropsReplies,
     DcsElection,
     DeleteKey(DeletedKey),
-    // the other site
+    // The remote site
     RemoteSiteFault(RemoteSiteFault),
-    // operators
+    // Operators
     Operator(Operation),
 }
 
@@ -110,18 +110,18 @@ pub enum DeletedKey {
     Member(Host),
 }
 
-/// What becomes of the site that the cluster follows, or that follows it.
+/// A fault at the remote site, which the cluster follows or which follows the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RemoteSiteFault {
-    /// Its server crashes, and is started again.
+    /// Its server crashes and is restarted.
     Crash,
-    /// Until it is over.
+    /// It loses power until the fault ends.
     PowerOff,
-    /// A failover: another server there leads on, which lacks so many of the last records. None: a switchover.
+    /// Another server there is promoted, without the last `lacks` WAL records. With 0 this is a switchover.
     Failover { lacks: usize },
-    /// It is promoted.
+    /// The remote site becomes the primary site.
     Promote,
-    /// It is demoted, and follows the cluster from now on.
+    /// The remote site is demoted and follows the cluster.
     Demote,
 }
 
@@ -190,7 +190,7 @@ impl Fault {
         }
     }
 
-    /// There has to be another site for it.
+    /// Whether the fault can only occur in a script with a remote site.
     pub fn needs_remote_site(&self) -> bool {
         matches!(
             self,
@@ -198,7 +198,7 @@ impl Fault {
         )
     }
 
-    /// Whose processes it concerns; nobody can do anything to processes on a host that sleeps or is off.
+    /// The host whose processes the fault acts on. Such a fault is skipped while that host is suspended or off.
     pub fn target_host(&self) -> Option<Host> {
         match self {
             Fault::FreezeAgent(host)
@@ -247,7 +247,7 @@ impl Fault {
     }
 }
 
-/// Whom a fault keeps from asking the others, from answering, or from what it has.
+/// The members that a fault can keep from querying their peers, from replying, or from reading their own data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AffectedHosts {
     These([Option<Host>; 2]),
@@ -277,7 +277,7 @@ impl AffectedHosts {
     }
 }
 
-/// What operators do at bad moments.
+/// An operator's action.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Operation {
     Switchover {
@@ -288,27 +288,27 @@ pub enum Operation {
     },
     Restart(Host),
     Reinitialize(Host),
-    /// Resumed when it is over.
+    /// The cluster is resumed when the fault ends.
     Pause,
-    /// From now on it leads itself.
+    /// Removes `standby_cluster` from the configuration.
     PromoteCluster,
-    /// From now on it follows the other site.
+    /// Makes the cluster a standby cluster of the remote site.
     DemoteCluster,
-    /// As it was when it is over.
+    /// Changes the timeouts until the fault ends.
     SetTtl {
         ttl: u64,
         loop_wait: u64,
         retry_timeout: u64,
     },
-    /// Commits wait for others, or for more of them, or for nobody; as it was when it is over.
+    /// Changes the synchronous replication settings until the fault ends.
     SetSynchronous(Synchronous),
-    /// As it was when it is over.
+    /// Changes `failsafe_mode` until the fault ends.
     Failsafe(FailsafeMode),
     Tag {
         host: Host,
         nofailover: Switch,
     },
-    /// `pg_ctl promote`, `pg_ctl stop`, `pg_ctl start`, behind the agent's back.
+    /// `pg_ctl promote`, bypassing the agent. The next variant is the same with `pg_ctl stop`.
     PgCtlPromote(Host),
     PgCtlStop(Host),
 }

@@ -1,7 +1,6 @@
-//! What must hold whatever goes wrong, one promise per file, each with the sentence that it defends.
+//! The invariants that must hold under any faults, one per file.
 //!
-//! They look at the world from outside and know what no member knows: everybody's data, the store's own clock, what
-//! clients were told. The numbers are those of failure-scenarios.md 5.
+//! The checks see what no member can see: the data of all members, the DCS's own clock, and what clients were told.
 
 mod backup;
 mod best_candidate;
@@ -33,7 +32,7 @@ use crate::postgres::{Decoded, PgEvent, Received};
 use crate::script::Script;
 use crate::world::World;
 
-/// A broken promise.
+/// A violated invariant.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
     pub invariant: &'static str,
@@ -52,7 +51,7 @@ impl fmt::Display for Violation {
     }
 }
 
-/// All promises, watched over one run.
+/// The state of all invariants during one run.
 #[derive(Debug, Default)]
 pub struct Invariants {
     one_primary: one_primary::OnePrimary,
@@ -71,9 +70,9 @@ pub struct Invariants {
     nofailover_kept: nofailover_kept::NofailoverKept,
     history_complete: history_complete::HistoryComplete,
     one_job: one_job::OneJob,
-    /// The first that was broken.
+    /// The first violation.
     pub violation: Option<Violation>,
-    /// Everything is over, and the cluster is whole.
+    /// The faults are over and the cluster is healthy, so the run may end.
     pub recovered: bool,
 }
 
@@ -99,7 +98,6 @@ impl Invariants {
         }
     }
 
-    /// PostgreSQL did something.
     pub fn on_pg_event(&mut self, event: &PgEvent, world: &World) {
         self.recovery.on_pg_event(event, world);
         self.nofailover_kept.on_pg_event(event, world);
@@ -112,7 +110,6 @@ impl Invariants {
         self.record(results);
     }
 
-    /// A member's agent begins a long action.
     pub fn on_job_start(&mut self, host: Host, job: &Job, world: &World) {
         self.no_loss.on_job_start(host, job);
         self.data_kept.on_job_start(host, job);
@@ -125,7 +122,7 @@ impl Invariants {
         self.record(results);
     }
 
-    /// A member has published a report.
+    /// A member has published a status report.
     pub fn on_report(&mut self, host: Host, world: &World) {
         self.record([self.lease_kept.on_report(host, world)]);
     }
@@ -149,33 +146,33 @@ impl Invariants {
         self.best_candidate.on_fault_end(number, fault, world);
     }
 
-    /// A member gave the lock away.
+    /// A member has released the leader lock.
     pub fn on_lock_released(&mut self, host: Host, world: &World) {
         let results = [self.no_loss.on_lock_released(host, world)];
         self.record(results);
     }
 
-    /// A member's agent is asked to end.
+    /// A member's agent was asked to shut down.
     pub fn on_agent_shutdown(&mut self, host: Host) {
         self.no_loss.on_agent_shutdown(host);
     }
 
-    /// A member's agent has ended, by itself or not.
+    /// A member's agent has exited or was killed.
     pub fn on_agent_exit(&mut self, host: Host) {
         self.no_loss.on_agent_exit(host);
     }
 
-    /// A consumer reads through its logical slot.
+    /// The consumer has read changes from its logical slot.
     pub fn on_decoded(&mut self, host: Host, decoded: &Decoded, world: &World) {
         self.record([self.consumer.on_decoded(host, decoded, world)]);
     }
 
-    /// Somebody takes the WAL through a physical slot.
+    /// The backup tool has received WAL through its physical slot.
     pub fn on_backup(&mut self, host: Host, received: Received) {
         self.record([self.backup.received(host, received)]);
     }
 
-    /// Once a second.
+    /// Called once per simulated second.
     pub fn check(&mut self, world: &World) {
         let results = [
             self.one_primary.check(world),
@@ -190,19 +187,20 @@ impl Invariants {
             && self.backup.check(world).is_ok();
     }
 
-    /// An operator agreed that this member's data may go.
+    /// An operator has allowed this member's data to be removed.
     pub fn allow_data_removal(&mut self, host: Host) {
         self.data_kept.allow_data_removal(host);
     }
 
-    /// An operator promotes or demotes the cluster: what was acknowledged until now may be given up for what the other site
-    /// has.
+    /// An operator promotes or demotes the whole cluster. Writes acknowledged so far may be discarded in favour of the
+    /// remote site's WAL.
     pub fn on_site_role_change(&mut self, world: &World) {
         self.no_loss.on_site_role_change(world);
         self.best_candidate.operator_intervened(world);
     }
 
-    /// An operator took the lock away, or made a primary by hand: for a while, what follows is theirs.
+    /// An operator has deleted a DCS key, promoted a member manually or ended a pause. Some invariants are suspended
+    /// for a while.
     pub fn operator_intervened(&mut self, world: &World) {
         self.one_primary.operator_intervened(world);
         self.no_loss.operator_intervened();
@@ -211,7 +209,7 @@ impl Invariants {
         self.best_candidate.operator_intervened(world);
     }
 
-    /// Its agent will stop it, if there is one: until then it is theirs.
+    /// An operator has run `pg_ctl promote`. The member is exempt until its agent, if it has one, has demoted it.
     pub fn on_manual_promotion(&mut self, host: Host, world: &World) {
         self.operator_intervened(world);
         self.one_primary.on_manual_promotion(host);

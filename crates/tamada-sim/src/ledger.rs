@@ -1,4 +1,4 @@
-//! What clients were told: each write, and what may be believed about it.
+//! A record of every client write and its outcome.
 
 use crate::wal::Point;
 use crate::{Host, Moment};
@@ -14,21 +14,21 @@ pub struct Write {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum WriteStatus {
-    /// On its way, or never answered.
+    /// In flight, or never answered.
     Pending,
-    /// PostgreSQL said yes, here, to a client that may or may not have heard it.
+    /// PostgreSQL acknowledged the commit. The reply may not have reached the client.
     Acknowledged {
         host: Host,
         at: Moment,
-        /// Where its commit ends in the WAL.
+        /// The end of the commit record in the WAL.
         end: Point,
-        /// Standbys were waited for.
+        /// The commit waited for synchronous standbys.
         synchronous: bool,
     },
     Refused,
 }
 
-/// One that was acknowledged.
+/// An acknowledged write.
 #[derive(Clone, Copy, Debug)]
 pub struct Acknowledged {
     pub id: WriteId,
@@ -37,11 +37,11 @@ pub struct Acknowledged {
     pub synchronous: bool,
 }
 
-/// All of them, by number.
+/// All writes, indexed by ID.
 #[derive(Debug, Default)]
 pub struct Ledger {
     writes: Vec<Write>,
-    /// Acknowledged, and left behind by a promotion, within what was promised.
+    /// Acknowledged writes that a promotion discarded without violating an invariant.
     lost: u64,
     pub promotions: u64,
     acknowledged: u64,

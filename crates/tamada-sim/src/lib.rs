@@ -1,13 +1,14 @@
-//! The world in one thread: members that run the shipped decision core, and models of everything around them.
+//! A deterministic, single-threaded simulator: each member runs the real `tamada-core`, and everything around it is a
+//! model.
 //!
-//! Nothing here has a clock, a thread or chance of its own. A run is made by its seed, and made again by it.
+//! A simulation uses no real clock, thread or randomness. The seed determines a run and reproduces it.
 //!
 //! ```text
 //! swarm, scenario ──► Script ──► World ──► Outcome
 //!                                  │
-//!      members: Agent, guard ──────┤ queue: what is due, in order
-//!      fleet: PostgreSQL, WAL ─────┤
-//!      store: keys, leases ────────┤ promises: looked at from outside, after each happening
+//!      members: Agent, guard ──────┤ queue: pending events, in time order
+//!      pg: PostgreSQL, WAL ────────┤
+//!      dcs: keys, leases ──────────┤ invariants: checked after each event
 //!      network, clients, operators ┘
 //! ```
 
@@ -37,7 +38,7 @@ pub use rng::Rng;
 pub use script::Script;
 pub use time::{Clock, Moment};
 
-/// A member's place in the world: its host, agent, PostgreSQL and guard. The one after the last member is at another site.
+/// Identifies a member: its host, agent, PostgreSQL and guard. The index after the last member is the remote site.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Host(pub usize);
 

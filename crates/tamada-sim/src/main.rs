@@ -1,10 +1,10 @@
-//! `tamada-sim`: years of failures in minutes, and any of them again from its seed.
+//! The `tamada-sim` program: simulates clusters under random faults, and replays any run from its seed.
 
 use std::process::ExitCode;
 
 mod command;
 
-/// A run is little more than short-lived values: with the system's allocator it takes a sixth longer.
+/// A run allocates many short-lived values. With the system allocator it takes a sixth longer.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -1,4 +1,4 @@
-//! One member: its agent, and what a process remembers around the agent.
+//! One simulated member: its agent, and the state that the driver keeps around the agent.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,44 +13,44 @@ use crate::{Clock, Host, Moment};
 pub struct Member {
     pub host: Host,
     pub clock: Clock,
-    /// As its file says; the store's configuration is laid over it.
+    /// The local configuration, with `/config` from the DCS applied on top.
     pub setup: Setup,
     pub process: AgentProcess,
-    /// Counts the lives of the agent: what belongs to an earlier one is not for this.
+    /// Changes whenever the agent starts or exits, so that events for an earlier process are dropped.
     pub epoch: u32,
     pub dcs: Client,
     pub pending_requests: BTreeMap<u64, PendingRequest>,
     pub next_request_id: u64,
-    /// The version of `/config` that is in force.
+    /// The version of `/config` that the agent has applied.
     pub config: Option<KeyVersion>,
-    /// What its REST thread answers from.
+    /// The report from which the REST API answers.
     pub report: Option<Arc<Report>>,
-    /// Whoever stops or kills it does not want it to be started again yet, by so many faults.
+    /// The number of active faults that keep the agent from being restarted.
     pub held_down: u32,
     pub agent_state: RunState,
     pub host_state: RunState,
-    /// What would have been heard meanwhile, in order.
+    /// Events that arrived while the agent or host was frozen, in order.
     pub deferred: Vec<SimEvent>,
-    /// When the agent wants to be woken; a tick that was planned before is none.
+    /// The agent's next timer. Any other tick in the queue is outdated.
     pub tick: Option<Moment>,
     pub guard: Guard,
-    /// The kernel's, while it counts.
+    /// The kernel watchdog, while it is armed.
     pub watchdog: Option<Watchdog>,
-    /// When it woke from being suspended: what had been under way then ends in the next instants.
+    /// When the host last resumed from suspend. Work that was in progress completes right after that.
     pub resumed_at: Option<Moment>,
-    /// Since when each renewal that succeeded counts, in true time: the latest, and the ttl asked for. The store's, or by
-    /// consent of all others.
+    /// When the last successful renewal was sent, in true time, and its TTL. The DCS granted it, or the other members
+    /// did in failsafe mode.
     pub renewed: Option<(Moment, std::time::Duration)>,
-    /// What it has just said to one that wants to lead on without the store.
+    /// The agent's last REST reply, kept for `POST /failsafe`.
     pub failsafe_reply: Option<Reply>,
-    /// Passes, for those who watch that nobody spins.
+    /// The number of HA cycles, to detect busy loops.
     pub cycles: u64,
 }
 
-/// The agent's process.
+/// The state of the agent's process.
 pub enum AgentProcess {
     Dead,
-    /// Started, and waiting for the store; stops a primary that it finds if that takes too long.
+    /// Started and waiting for the DCS. If that takes too long, the agent stops a primary that it finds running.
     Starting(Starting),
     Up(Box<Agent>),
 }
@@ -61,16 +61,16 @@ pub struct Starting {
     pub stopping: bool,
 }
 
-/// Whether something is carried on, or stands still with all that reaches it waiting.
+/// The state of an agent or a host. Events for a frozen one are deferred.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RunState {
     Running,
     Frozen,
-    /// A host without power.
+    /// The host has no power.
     Off,
 }
 
-/// A request to the store that has no answer yet.
+/// A DCS request that has no response yet.
 pub struct PendingRequest {
     pub request: Request,
     pub sent_at: Moment,
@@ -79,11 +79,11 @@ pub struct PendingRequest {
 }
 
 pub enum RequestKind {
-    /// The agent was started and reads for the first time.
+    /// The first read after the agent's start.
     InitialRead,
     Observe {
         asked_at: Mono,
-        /// A PostgreSQL that has not answered by then is told as silent.
+        /// If PostgreSQL has not replied by then, it is reported as unresponsive.
         until: Mono,
         facts: PendingProbe,
     },
@@ -93,28 +93,28 @@ pub enum RequestKind {
     Touch,
 }
 
-/// PostgreSQL is looked at before or after the store's answer: nothing orders the two.
+/// The agent probes PostgreSQL concurrently with its DCS read, so the probe may see the state before or after the read.
 pub enum PendingProbe {
     Early(Arc<PostgresFacts>),
     Late { leader_timeline: Option<tamada_model::Timeline> },
 }
 
-/// The second process, which outlives the agent.
+/// The guard process, which outlives the agent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Guard {
     pub arm: Arm,
     pub alive: bool,
-    /// It was let go because of a pause, and nobody has looked after the member since the pause ended.
+    /// The guard was disarmed for a pause, and no agent has rearmed it since.
     pub disarmed_for_pause: bool,
-    /// Counts changes: an alarm that was set before one is none.
+    /// Counts changes, so that timers set before a change are ignored.
     pub version: u32,
 }
 
-/// What the agent is to hear, unless it is another by then.
+/// An event for an agent. It is dropped if the agent has been restarted in the meantime.
 #[derive(Debug)]
 pub struct AgentEvent {
     pub epoch: u32,
-    /// It is large, and much waits in the queue.
+    /// Boxed, because events are large and the queue holds many.
     pub event: Box<Event>,
 }
 
@@ -137,7 +137,7 @@ impl Member {
         }
     }
 
-    /// The agent's process is there and not stopped.
+    /// Whether the agent's process exists and is not frozen.
     pub fn is_responsive(&self) -> bool {
         let alive = match self.process {
             AgentProcess::Dead => false,
@@ -146,7 +146,7 @@ impl Member {
         alive && self.agent_state == RunState::Running && self.host_state == RunState::Running
     }
 
-    /// Whether `/primary` would be answered with 200, were it asked now.
+    /// Whether `GET /primary` would return 200 now.
     pub fn reports_primary(&self, at: Moment) -> bool {
         let up = self.agent().is_some() && self.is_responsive();
         up && self.report.as_ref().is_some_and(|report| report.is_locked(self.clock.mono(at)))
@@ -163,5 +163,5 @@ impl Member {
     }
 }
 
-/// Jobs that nobody's agent asked for: the stop of a primary that a waking agent finds.
+/// The ID of the job with which a starting agent stops a primary that its predecessor left running.
 pub const ORPHAN: JobId = 0;

@@ -1,10 +1,10 @@
-//! What lies between the places of the world: messages arrive, late, twice or never, each direction by itself.
+//! The network model. Each direction of each link can delay, duplicate or drop messages.
 
 use std::time::Duration;
 
 use crate::{Host, Rng};
 
-/// Where a message comes from or goes to.
+/// The sender or receiver of a message.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Endpoint {
     Host(Host),
@@ -12,7 +12,7 @@ pub enum Endpoint {
     Clients,
 }
 
-/// What kind of traffic: a firewall may know the difference.
+/// The kind of traffic. A firewall may block one kind and pass another.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Traffic {
     Rest,
@@ -20,19 +20,19 @@ pub enum Traffic {
     Dcs,
 }
 
-/// What is wrong with a direction, for as long as it is wrong.
+/// A fault on one direction of a link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LinkFault {
     Cut,
-    /// Each message takes this much longer, at the most; so they overtake each other.
+    /// Each message is delayed by a random time up to this, which also reorders messages.
     Slow(Duration),
-    /// So many of a hundred are lost.
+    /// This percentage of messages is dropped.
     Lossy(u64),
-    /// So many of a hundred arrive a second time, up to a minute later.
+    /// This percentage of messages arrives a second time, up to a minute later.
     Duplicated(u64),
 }
 
-/// `None`: any.
+/// A fault and the messages that it applies to. `None` matches anything.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Rule {
     pub from: Option<Endpoint>,
@@ -49,7 +49,7 @@ impl Rule {
     }
 }
 
-/// What becomes of one message.
+/// What happens to one message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Delivery {
     Lost,
@@ -60,11 +60,11 @@ pub enum Delivery {
 #[derive(Clone, Debug)]
 pub struct Network {
     rng: Rng,
-    /// By the number of the fault that made them.
+    /// Each rule with the index of the fault that added it.
     rules: Vec<(usize, Rule)>,
 }
 
-/// A healthy message takes so long.
+/// The range of latencies without faults.
 const NORMAL_LATENCY: (Duration, Duration) = (Duration::from_micros(100), Duration::from_micros(1500));
 const MAX_DUPLICATE_DELAY: Duration = Duration::from_secs(60);
 
@@ -105,7 +105,7 @@ impl Network {
         }
     }
 
-    /// There and back; `None` if either way is lost.
+    /// `None` if the request or the reply is lost.
     pub fn round_trip(&mut self, from: Endpoint, to: Endpoint, traffic: Traffic) -> Option<Duration> {
         let there = self.one_way(from, to, traffic)?;
         Some(there + self.one_way(to, from, traffic)?)

@@ -1,14 +1,13 @@
-//! A model of PostgreSQL: all servers of all hosts, what lies on their disks, and what flows between them.
+//! A model of PostgreSQL: the servers on all hosts, their data directories, and replication between them.
 //!
-//! It claims what matters to whoever decides by it: what survives which death, what a standby may stream and what it is
-//! refused, when a commit is acknowledged, in which order a server stops, and what a job that is cut leaves behind. WAL
-//! is a position in the one tree of [`Wal`], never a copy. What the agent hears is what `tamada-postgres` would have
-//! told it, no more.
+//! It models what the agent's decisions depend on: what survives each kind of crash, when a standby may stream, when a
+//! commit is acknowledged, the order of a shutdown, and what an interrupted job leaves behind. A member's WAL is a
+//! position in the shared tree of [`Wal`], never a copy. The agent learns only what `tamada-postgres` would report.
 //!
 //! ```text
-//! world ── begin, command, write, faults ──► Fleet ── agenda: what happens when
-//!   ▲                                          │
-//!   └──────────── news ◄───────────────────────┴── happen(step)
+//! World ── begin, command, write, faults ──► PgModel ── scheduled steps
+//!   ▲                                           │
+//!   └──────────── PgEvent ◄─────────────────────┴── run_step(step)
 //! ```
 
 mod archive;
@@ -40,18 +39,18 @@ pub use commit::SyncNames;
 pub use logical::Decoded;
 pub use recycle::Received;
 
-/// Counts servers on a host.
+/// Numbers the successive servers on a host.
 pub(crate) type Incarnation = u32;
-/// Counts a host's connections to upstreams.
+/// Numbers a host's successive replication connections.
 pub(crate) type ConnectionId = u32;
 
-/// Who can reach whom, and how long it takes now. `None`: nothing gets through, or that host has no power. A connection
-/// lives through that for a while.
+/// The current latency between two hosts. `None`: the link is cut or a host has no power. A TCP connection survives
+/// that for a while.
 pub trait Net {
     fn delay(&mut self, from: Host, to: Host) -> Option<Duration>;
 }
 
-/// How the servers of a world are configured.
+/// The configuration of all simulated servers.
 #[derive(Clone, Debug)]
 pub struct PgConfig {
     pub use_slots: bool,
@@ -60,17 +59,17 @@ pub struct PgConfig {
     pub replication_timeout: Duration,
     /// `wal_retrieve_retry_interval`
     pub retry_interval: Duration,
-    /// pg_rewind connects as superuser, who may make the source's checkpoint himself.
+    /// pg_rewind connects as a superuser, so the agent can run a checkpoint on the source itself.
     pub rewind_may_checkpoint: bool,
-    /// It is at another site: between that and here no slots are used.
+    /// The host at the remote site. Replication to and from it uses no slots.
     pub remote_site: Option<Host>,
-    /// These get their WAL from the archive.
+    /// These hosts get their WAL from the archive only.
     pub nostream_hosts: Vec<Host>,
-    /// Somebody needs the catalog as it was; else nobody asks whether vacuum comes by.
+    /// There is a logical replication consumer. Vacuum is simulated only in that case.
     pub has_consumer: bool,
-    /// Checkpoints come by, and remove WAL that nobody needs.
+    /// Periodic checkpoints remove WAL that is no longer needed.
     pub recycles_wal: bool,
-    /// Some commands go on when the agent waits for them no longer: clients storm the server, or its disk is slow.
+    /// Some commands complete after the agent has stopped waiting, as under heavy load or with a slow disk.
     pub commands_may_be_late: bool,
     pub mutation: Mutation,
 }
@@ -93,7 +92,7 @@ impl Default for PgConfig {
     }
 }
 
-/// Something the world should know.
+/// An event that the PostgreSQL model reports to the simulator.
 #[derive(Clone, PartialEq, Debug)]
 pub enum PgEvent {
     JobEnded {
@@ -114,24 +113,24 @@ pub enum PgEvent {
         host: Host,
         done: bool,
     },
-    /// The client was told that it is committed.
+    /// A commit was acknowledged to the client.
     Acked {
         write: WriteId,
         host: Host,
         at: Point,
     },
-    /// The client was told something else. `certain`: it is nowhere in the WAL.
+    /// The client got an error. `certain`: the write is not in the WAL.
     Failed {
         write: WriteId,
         certain: bool,
     },
-    /// A data directory is gone, with all it had.
+    /// A data directory was removed.
     Removed {
         host: Host,
         by: Remover,
         had: Point,
     },
-    /// pg_rewind took back what was behind the fork.
+    /// pg_rewind discarded the WAL past the fork point.
     Rewound {
         host: Host,
         from: Point,
@@ -141,24 +140,24 @@ pub enum PgEvent {
         host: Host,
         branch: BranchId,
     },
-    /// A primary accepts connections: bootstrapped, started, or after a crash.
+    /// A primary accepts connections, after a bootstrap, start, promotion or crash recovery.
     Writable {
         host: Host,
     },
-    /// A standby was let in by an upstream of its own timeline that is not of its history.
+    /// A standby took WAL from an upstream with the same timeline ID but a different history.
     MixedHistories {
         host: Host,
         upstream: Host,
     },
-    /// A logical slot was not there, and begins anew.
+    /// A missing logical slot was created at the current position.
     LogicalSlotMade {
         host: Host,
     },
-    /// A physical slot was not there, and keeps WAL from here on.
+    /// A missing physical slot was created, and retains WAL from now on.
     PhysicalSlotMade {
         host: Host,
     },
-    /// For whoever reads what happened.
+    /// A line for the trace.
     TraceMessage {
         host: Host,
         message: String,
@@ -166,7 +165,7 @@ pub enum PgEvent {
 }
 
 impl PgEvent {
-    /// Where it happened. `None`: at whoever the client had asked.
+    /// `None` for a failed write, which does not record its host.
     pub fn host(&self) -> Option<Host> {
         match self {
             PgEvent::JobEnded { host, .. }
@@ -193,11 +192,11 @@ pub enum Remover {
     Reinitialize,
     AbandonBootstrap,
     RemoveData,
-    /// Somebody, by hand.
+    /// An operator, with `rm -rf`.
     Manual,
 }
 
-/// Something that will happen; out of date if what it was meant for is no more.
+/// A scheduled step. It is ignored if its server, connection or job no longer exists.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Step {
     host: Host,
@@ -206,63 +205,63 @@ pub struct Step {
 
 #[derive(Clone, Copy, PartialEq, Debug, Eq)]
 enum StepKind {
-    /// A server has read its WAL again.
+    /// The server has finished its startup recovery.
     Ready(Incarnation),
-    /// A server that could not start ends.
+    /// The server fails to start and exits.
     StartFails(Incarnation),
     Promoted(Incarnation),
-    /// The checkpoint that follows a promotion by itself.
+    /// The checkpoint that PostgreSQL runs by itself after a promotion.
     Checkpoint(Incarnation),
-    /// The one that the agent asked for.
+    /// A checkpoint that the agent requested.
     CheckpointAsked(Incarnation),
-    /// The plan for the slots is followed at last.
+    /// A delayed slot plan is applied.
     ApplySlotPlan,
-    /// What the agent wants commits to wait for is written at last.
+    /// A delayed write of `synchronous_standby_names` completes.
     SyncNamesWritten,
-    /// Somebody has the server read its configuration.
+    /// An unrelated reload makes the server read that setting.
     SyncNamesRead,
-    /// The checkpointer has heard whether commits wait for anybody.
+    /// The checkpointer processes a reload of `synchronous_standby_names`.
     SyncNames(u32),
-    /// A fast shutdown's last checkpoint is written.
+    /// A fast shutdown has written its shutdown checkpoint.
     ShutDown(Incarnation),
-    /// The walsenders have waited long enough.
+    /// The walsenders stop waiting for their standbys during a shutdown.
     WalSenderTimeout(Incarnation),
     Archived(Incarnation),
-    /// All processes are gone.
+    /// All server processes have exited.
     Exited(Incarnation),
-    /// The supervisor looks whether SIGQUIT was heard, and kills if not.
+    /// SIGKILL, if the server has not exited after SIGQUIT.
     Kill(Incarnation),
     Replay(Incarnation),
     Acknowledge(Incarnation, WriteId),
     Vacuum(Incarnation),
     Recycle(Incarnation),
-    /// The standby of this step tries to connect.
+    /// The standby tries to connect to its upstream.
     Connect(ConnectionId),
     Accept(ConnectionId, Host),
     Arrive(ConnectionId, Point),
     Confirm(ConnectionId, tamada_model::Lsn),
-    /// What did not get through is sent again.
+    /// TCP retransmits.
     Resend(ConnectionId),
-    /// Both sides would hear of each other now.
+    /// Both ends of the connection exchange keepalives.
     Keepalive(ConnectionId),
-    /// The upstream's server closed the connection.
+    /// The upstream server has closed the connection.
     Closed(ConnectionId),
     Lost(ConnectionId),
-    /// The job's present work is done.
+    /// The job's current activity completes.
     Work(JobId, u32),
-    /// The job has waited long enough.
+    /// The job's wait times out.
     Deadline(JobId, u32),
     DiskResumes,
 }
 
-/// All PostgreSQLs.
+/// The PostgreSQL servers of all hosts.
 #[derive(Debug)]
 pub struct PgModel {
     wal: Wal,
     nodes: Vec<Node>,
     archive: archive::Archive,
     rng: Rng,
-    /// For what takes the agent's hands long.
+    /// A separate generator for the delays of the agent's commands.
     delay_rng: Rng,
     config: PgConfig,
     now: Moment,
@@ -291,23 +290,24 @@ impl PgModel {
         &self.wal
     }
 
-    /// What is flushed on this host, whatever runs there. `None`: no database.
+    /// The end of the flushed WAL on this host, whether or not a server runs. `None`: there is no database.
     pub fn data(&self, host: Host) -> Option<Point> {
         self.node(host).point()
     }
 
-    /// There is a database, and no mixture of two.
+    /// Whether there is a database without an unfinished rewind.
     pub fn has_intact_data(&self, host: Host) -> bool {
         self.node(host).files().is_some_and(|files| files.unfinished_rewind.is_none())
     }
 
-    /// What a primary here would serve, or a standby would show.
+    /// The position that queries on this server see.
     pub fn visible_position(&self, host: Host) -> Option<Point> {
         let node = self.node(host);
         node.replayed(&self.wal).or_else(|| node.server.as_ref().and_then(|_| node.point()))
     }
 
-    /// A standby that answers, and tells of all that it has: its timeline is the one that it has replayed.
+    /// Whether this is a responsive standby that reports its true end of WAL, and has replayed up to its latest
+    /// timeline.
     pub fn reports_all_wal(&self, host: Host) -> bool {
         let node = self.node(host);
         let Some((end, replayed)) = node.point().zip(node.replayed(&self.wal)) else { return false };
@@ -316,38 +316,38 @@ impl PgModel {
         node.is_responsive() && tells_timeline && received.max(Some(replayed.1)) == Some(end.1)
     }
 
-    /// A client could write here now.
+    /// Whether a client could write here now.
     pub fn is_writable(&self, host: Host) -> bool {
         self.node(host).is_writable()
     }
 
-    /// It would take writes, if it does not just stand still, or begin anew.
+    /// Whether a primary runs here. It may be frozen or in crash recovery.
     pub fn is_primary(&self, host: Host) -> bool {
         let is_ending = |server: &node::Server| server.phase.is_ending();
         self.node(host).server.as_ref().is_some_and(|server| !is_ending(server) && server.recovery.is_none())
     }
 
-    /// There is a postmaster, whatever it does.
+    /// Whether a postmaster exists, in any state.
     pub fn is_running(&self, host: Host) -> bool {
         self.node(host).server.is_some()
     }
 
-    /// What the agent has made of it, and told everybody.
+    /// The role that the agent has recorded and publishes.
     pub fn role(&self, host: Host) -> Role {
         self.node(host).supervisor.role
     }
 
-    /// What it has goes as soon as its PostgreSQL is down.
+    /// Whether a running job is about to replace this data with a base backup.
     pub fn is_being_reinitialized(&self, host: Host) -> bool {
         self.node(host).work.as_ref().is_some_and(job::RunningJob::copies)
     }
 
-    /// A new cluster that is not ready yet, whether or not somebody still makes it.
+    /// Whether the data comes from a bootstrap that has not finished, even if its job no longer runs.
     pub fn is_bootstrapping(&self, host: Host) -> bool {
         self.node(host).files().is_some_and(|files| files.is_new)
     }
 
-    /// The WAL that its timeline began with is gone, and nobody had looked.
+    /// Whether the first record of the current timeline was removed before the agent saved its fingerprint.
     pub fn lacks_timeline_fingerprint(&self, host: Host) -> bool {
         let timeline = self.node(host).point().map(|(branch, _)| self.wal.timeline(branch));
         timeline.is_none_or(|timeline| self.fingerprint_of(host, timeline).is_none())
@@ -357,17 +357,15 @@ impl PgModel {
         !self.node(host).faults.off
     }
 
-    /// Whom it is configured to stream from.
+    /// The host named in `primary_conninfo`.
     pub fn upstream(&self, host: Host) -> Option<Host> {
         self.node(host).files()?.upstream
     }
 
-    /// What lies here starts as a standby.
     pub fn has_standby_signal(&self, host: Host) -> bool {
         self.node(host).files().is_some_and(|files| files.standby_signal)
     }
 
-    /// A long action of the agent is not through yet.
     pub fn has_running_job(&self, host: Host) -> bool {
         self.node(host).work.is_some()
     }
@@ -376,7 +374,7 @@ impl PgModel {
         self.node(host).files().map(|files| files.system_id)
     }
 
-    /// What is now due later.
+    /// The steps scheduled since the last call.
     pub fn take_scheduled(&mut self) -> impl Iterator<Item = (Moment, Host, Step)> + '_ {
         self.scheduled.drain(..)
     }
@@ -385,7 +383,7 @@ impl PgModel {
         std::mem::take(&mut self.events)
     }
 
-    /// A job of the agent begins.
+    /// Starts one of the agent's jobs.
     pub fn begin(&mut self, host: Host, id: JobId, job: &Job, now: Moment, _net: &mut dyn Net) {
         self.now = now;
         self.begin_job(host, id, job);
@@ -396,7 +394,7 @@ impl PgModel {
         self.cancel_job(host, id);
     }
 
-    /// SIGQUIT to the postmaster, and SIGKILL to whatever is left a moment later.
+    /// Sends SIGQUIT to the postmaster, and SIGKILL to the remaining processes a moment later.
     pub fn fence(&mut self, host: Host, now: Moment) {
         self.now = now;
         self.quit(host);
@@ -404,7 +402,7 @@ impl PgModel {
         self.schedule_in(host, Duration::from_millis(100), StepKind::Kill(incarnation));
     }
 
-    /// A short command of the agent. It is awaited: whoever calls this tells the agent that it ended.
+    /// Runs one of the agent's short commands. The caller notifies the agent of its completion.
     pub fn command(&mut self, host: Host, command: &Command, now: Moment, net: &mut dyn Net) {
         self.now = now;
         match command {
@@ -426,7 +424,7 @@ impl PgModel {
         }
     }
 
-    /// How long a command goes on by itself.
+    /// How long a command keeps running after the agent has stopped waiting. Usually `None`.
     fn command_delay(&mut self) -> Option<Duration> {
         let is_late = self.delay_rng.ratio(1, 32) && self.config.commands_may_be_late;
         is_late.then(|| self.delay_rng.between(Duration::ZERO, Duration::from_secs(8)))
@@ -438,13 +436,13 @@ impl PgModel {
         self.sync_logical_slots(host, &plan, net);
     }
 
-    /// A client's transaction. `true`: it is being executed, and how it ended comes as news.
+    /// Starts a client transaction. If this returns `true`, the result follows as a [`PgEvent`].
     pub fn write(&mut self, host: Host, id: WriteId, now: Moment, net: &mut dyn Net) -> bool {
         self.now = now;
         self.execute(host, id, net)
     }
 
-    /// What was due is done now, if it still is to be.
+    /// Runs a scheduled step, unless it is outdated.
     pub fn run_step(&mut self, step: Step, now: Moment, net: &mut dyn Net) {
         self.now = now;
         if let Some(stalled) = self.blocked_by(step) {
@@ -505,11 +503,11 @@ impl PgModel {
         node.incarnation == incarnation && node.server.is_some()
     }
 
-    /// The host whose standing still holds up this step.
+    /// The frozen or hung host that this step has to wait for, if any.
     fn blocked_by(&self, step: Step) -> Option<Host> {
         let node = self.node(step.host);
         let actor = match step.kind {
-            // The network and the agent go on; what the agent runs waits for the disk as well.
+            // The network and the agent keep running. The agent's jobs do wait for a hung disk.
             StepKind::Keepalive(_)
             | StepKind::WalSenderTimeout(_)
             | StepKind::Closed(_)
@@ -554,7 +552,7 @@ impl PgModel {
         (0..self.nodes.len()).map(Host)
     }
 
-    /// Whom an address leads to: members' hosts are called like them.
+    /// Resolves an upstream's address. Host names equal member names.
     fn host_of(&self, upstream: &Upstream) -> Option<Host> {
         let name = match upstream {
             Upstream::None => return None,
@@ -572,13 +570,13 @@ impl PgModel {
         self.scheduled.push((moment, host, Step { host, kind }));
     }
 
-    /// How long something takes here, in milliseconds.
+    /// A random duration in this range of milliseconds, multiplied by the host's slowdown.
     fn duration_of(&mut self, host: Host, least: u64, most: u64) -> Duration {
         let span = self.rng.between(Duration::from_millis(least), Duration::from_millis(most));
         span * self.node(host).faults.slow
     }
 
-    /// After so many milliseconds, if the same server still runs then.
+    /// Schedules a step after a random number of milliseconds. It runs only if the same server is still up.
     fn schedule_for_server(&mut self, host: Host, least: u64, most: u64, kind: fn(Incarnation) -> StepKind) {
         let (incarnation, after) = (self.node(host).incarnation, self.duration_of(host, least, most));
         self.schedule_in(host, after, kind(incarnation));
@@ -592,7 +590,7 @@ impl PgModel {
         self.events.push(PgEvent::TraceMessage { host, message: message.into() });
     }
 
-    /// What a calendar shows that is right.
+    /// The time on a correct wall clock.
     fn wall_at(moment: Moment) -> tamada_model::Wall {
         Clock::default().now(moment).wall
     }

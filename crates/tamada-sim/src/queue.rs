@@ -1,20 +1,19 @@
-//! What is due, in order. At one moment, what was put in first comes out first: there is no other order in the world.
+//! The event queue. Events are ordered by time, then by insertion, and nothing else orders events in a simulation.
 
 use crate::Moment;
 
-/// Entries are moved about all the time; so they are small, and what is due lies still beside them.
+/// Entries are moved often, so they are small and the events themselves stay in `slots`.
 #[derive(Debug)]
 pub struct Queue<T> {
-    /// What is next is at the end, and most of what is put in belongs near it: with the few hundred that there are, no
-    /// heap is faster.
+    /// Sorted with the next entry last. Most insertions are near the end, and with a few hundred entries this beats a
+    /// heap.
     order: Vec<Entry>,
     slots: Vec<Option<T>>,
     free: Vec<u32>,
     sequence: u32,
 }
 
-/// Its moment, then the number under which it was put in, which no other has, then its place: in one number, because
-/// nothing is done more often than to compare two of them.
+/// Time, unique sequence number and slot, packed into one integer, because comparing entries is the hottest operation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct Entry(u128);
 

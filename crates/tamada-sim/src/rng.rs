@@ -1,8 +1,8 @@
-//! Chance from a seed: the only source of it in a simulated world.
+//! The seeded random number generator: the simulator's only source of randomness.
 
 use std::time::Duration;
 
-/// SplitMix64. Small, quick, and the same everywhere for ever, which is all that is asked of it.
+/// SplitMix64. It is small and fast, and gives the same sequence on every platform and in every version.
 #[derive(Clone, Debug)]
 pub struct Rng(u64);
 
@@ -11,7 +11,8 @@ impl Rng {
         Self(seed)
     }
 
-    /// One of its own for a part of the world: what other parts draw does not change what this one gets.
+    /// Derives an independent generator for one component, so that draws in other components do not change its
+    /// sequence.
     pub fn fork(&mut self, part: u64) -> Self {
         Self(self.next_u64() ^ part.wrapping_mul(0xd134_2543_de82_ef95))
     }
@@ -24,12 +25,12 @@ impl Rng {
         z ^ (z >> 31)
     }
 
-    /// 0 to `most` - 1; 0 for nothing to choose from.
+    /// A number in `0..max`, or 0 if `max` is 0.
     pub fn below(&mut self, max: u64) -> u64 {
         ((u128::from(self.next_u64()) * u128::from(max)) >> 64) as u64
     }
 
-    /// True in `times` of `of` cases.
+    /// True with probability `times / of`.
     pub fn ratio(&mut self, times: u64, of: u64) -> bool {
         self.below(of) < times
     }

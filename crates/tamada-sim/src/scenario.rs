@@ -1,7 +1,7 @@
-//! The scenarios of failure-scenarios.md 4 by their numbers, each as scripts with a sentence.
+//! Fixed failure scenarios, each run with several timeouts and seeds.
 //!
-//! The first member is the first leader. Where a number is missing, what it needs is not in the world yet, or is about
-//! real processes alone (`docs/safety.md` has the list).
+//! The first member starts as the leader. `tamada-sim scenarios NUMBER` selects scenarios by number. The numbers have
+//! gaps, because some scenarios need real processes or features that are not modelled.
 
 mod data;
 mod dcs;
@@ -26,7 +26,7 @@ use crate::world::World;
 pub struct Scenario {
     pub number: u32,
     pub description: &'static str,
-    /// What goes wrong; times are told in leases.
+    /// Builds the faults. Times are given in multiples of `ttl`.
     pub faults: fn(Planner) -> Vec<PlannedFault>,
 }
 
@@ -34,7 +34,7 @@ pub fn all() -> impl Iterator<Item = &'static Scenario> {
     [leases::ALL, processes::ALL, network::ALL, dcs::ALL, data::ALL, sites::ALL, operators::ALL].into_iter().flatten()
 }
 
-/// Under these times, with these seeds, the last of them in failsafe mode.
+/// Each scenario runs with each of these timeouts, with `SEEDS` seeds, and with `FAILSAFE_SEEDS` more in failsafe mode.
 const TIMES: [Timeouts; 3] = [Timeouts::DEFAULT, Timeouts::FAST, Timeouts::FASTEST];
 const SEEDS: u64 = 5;
 const FAILSAFE_SEEDS: u64 = 2;
@@ -62,7 +62,7 @@ pub fn scripts(scenario: &Scenario) -> impl Iterator<Item = Script> {
     })
 }
 
-/// The first promise that a variant breaks, and which.
+/// The first variant that violates an invariant, and the violation.
 pub fn run(scenario: &Scenario) -> Option<(Script, Violation)> {
     scripts(scenario).find_map(|script| {
         let violation = World::new(script.clone(), Mutation::none(), Trace::Off).run().violation;
@@ -70,23 +70,23 @@ pub fn run(scenario: &Scenario) -> Option<(Script, Violation)> {
     })
 }
 
-/// Writes faults down.
+/// Schedules a scenario's faults in multiples of `ttl`.
 #[derive(Clone, Copy)]
 pub struct Planner {
     ttl: f64,
 }
 
-/// By then everybody is there and follows.
+/// By then all members are up and follow the leader.
 const START_SECONDS: f64 = 45.0;
 
 impl Planner {
-    /// So many leases after the beginning, for so many leases.
+    /// A fault that starts `leases` TTLs after the start and lasts for `duration` TTLs.
     fn at(self, leases: f64, duration: f64, fault: Fault) -> PlannedFault {
         let at = Duration::from_secs_f64(START_SECONDS + leases * self.ttl);
         PlannedFault::at_time(at, Duration::from_secs_f64(duration * self.ttl), fault)
     }
 
-    /// The same once after the other, with time to heal between.
+    /// Schedules the faults one after the other, with time to recover in between.
     fn each(self, faults: impl IntoIterator<Item = (f64, Fault)>) -> Vec<PlannedFault> {
         let mut at = 0.0;
         let rest = 4.0 + 40.0 / self.ttl;

@@ -1,5 +1,4 @@
-//! A run, written down: the settings, what goes wrong and when, and how long it takes. The same script and the same
-//! seed are the same run.
+//! The input of a run: the settings, the faults and the time limits. The same script always gives the same run.
 
 use std::time::Duration;
 
@@ -17,33 +16,32 @@ pub struct Script {
     pub maximum_lag: u64,
     pub check_timeline: bool,
     pub synchronous: Synchronous,
-    /// Whom a primary without the store asks whether it may go on.
     pub failsafe: FailsafeMode,
     pub nofailover: Vec<Host>,
-    /// What else members have as tags.
+    /// The members' other tags.
     pub tags: Vec<(Host, Tag)>,
-    /// In bytes; -1: any.
+    /// In bytes; -1 means no limit.
     pub maximum_lag_on_syncnode: i64,
-    /// Somebody is shown all changes through a permanent logical slot.
+    /// A consumer reads all changes through a permanent logical slot.
     pub has_consumer: bool,
-    /// A backup tool takes all WAL through a permanent physical slot, and servers keep no more than they must.
+    /// A backup tool streams WAL through a permanent physical slot, and servers keep no more WAL than they must.
     pub has_backup: bool,
-    /// There is a server at another site, which the cluster follows at first.
+    /// The cluster starts as a standby cluster of a server at a remote site.
     pub has_remote_site: bool,
-    /// Each member requires a watchdog of its kernel, and has one.
+    /// Every member requires a kernel watchdog, and has one.
     pub has_watchdog: bool,
-    /// How often clients write, on average.
+    /// The average interval between a client's writes.
     pub writes_every: Duration,
-    /// How far clocks run wrong, in millionths, at the most.
+    /// The maximum clock drift, in parts per million.
     pub drift: u64,
-    /// Everything is well again from here on: what was begun by then has ended.
+    /// All faults end by this time.
     pub faults_end: Duration,
-    /// How long the cluster may take to be whole afterwards.
+    /// How long the cluster may take to become healthy after that.
     pub recovery_timeout: Duration,
     pub faults: Vec<PlannedFault>,
 }
 
-/// Whom commits wait for.
+/// The synchronous replication settings.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Synchronous {
     Off,
@@ -51,7 +49,7 @@ pub enum Synchronous {
     Quorum { strict: bool, count: u32 },
 }
 
-/// A member's tag, beside `nofailover`, which comes and goes.
+/// A tag other than `nofailover`. These tags do not change during a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Tag {
     Nosync,
@@ -60,15 +58,15 @@ pub enum Tag {
     Nostream,
 }
 
-/// How the members are started when the world begins.
+/// The order in which the agents start.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum StartOrder {
     Together,
-    /// So that it is the first leader, for scripts that need to know.
+    /// The first member starts early, so that it is the first leader.
     FirstAlone,
 }
 
-/// As in the dynamic configuration, in seconds.
+/// The timeouts of the dynamic configuration, in seconds.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Timeouts {
     pub ttl: f64,
@@ -83,18 +81,18 @@ impl Timeouts {
 }
 
 impl Script {
-    /// That key is deleted some time, by an operator or a store that was restored.
+    /// Whether a fault deletes this key, as an operator or a restore of the DCS might.
     pub fn deletes_key(&self, key: DeletedKey) -> bool {
         self.faults.iter().any(|planned| planned.fault == Fault::DeleteKey(key))
     }
 
-    /// Whether a leader may go on without the store at any time.
+    /// Whether failsafe mode is on at any time in the run.
     pub fn has_failsafe(&self) -> bool {
         let switches = |planned: &PlannedFault| matches!(planned.fault, Fault::Operator(Operation::Failsafe(_)));
         self.failsafe.is_on() || self.faults.iter().any(switches)
     }
 
-    /// Operators make commits wait for nobody, for a while, or delete the key that says who may lead next.
+    /// Whether synchronous mode is switched off or on during the run, or `/sync` is deleted.
     pub fn may_disable_sync(&self) -> bool {
         let switches = |planned: &PlannedFault| match planned.fault {
             Fault::Operator(Operation::SetSynchronous(other)) => [other, self.synchronous].contains(&Synchronous::Off),
@@ -103,7 +101,7 @@ impl Script {
         self.deletes_key(DeletedKey::Sync) || self.faults.iter().any(switches)
     }
 
-    /// It has the tag `nofailover` some time, or its WAL is removed: slots may be of no use there.
+    /// Whether the member is ever tagged `nofailover` or loses WAL. Its slots may then fail to retain WAL.
     pub fn may_not_retain_wal(&self, host: Host) -> bool {
         let deletes_key = |planned: &PlannedFault| match planned.fault {
             Fault::Operator(Operation::Tag { host: target, .. }) | Fault::LoseWal(target) => target == host,
@@ -112,17 +110,17 @@ impl Script {
         self.nofailover.contains(&host) || self.faults.iter().any(deletes_key)
     }
 
-    /// Who gets its WAL from the archive alone.
+    /// The members that get their WAL from the archive only.
     pub fn nostream_hosts(&self) -> Vec<Host> {
         self.tags.iter().filter(|(_, tag)| *tag == Tag::Nostream).map(|(host, _)| *host).collect()
     }
 
-    /// The server at the other site, if there is one: the place after the last member's.
+    /// The server at the remote site, if any. Its index follows the last member's.
     pub fn remote_site(&self) -> Option<Host> {
         self.has_remote_site.then_some(Host(self.members))
     }
 
-    /// Three healthy members; scenarios say what else.
+    /// Three healthy members. Scenarios and tests override what they need.
     pub fn without_faults(seed: u64, times: Timeouts) -> Self {
         Self {
             seed,
@@ -149,7 +147,7 @@ impl Script {
     }
 }
 
-/// I6: a few leases for whoever is thought to lead, then starts, rewinds and copies, each with its failures before.
+/// Allows a few TTLs for locks to expire, plus time for starts, rewinds and clones, including failed attempts.
 pub fn recovery_timeout(times: Timeouts) -> Duration {
     Duration::from_secs_f64(times.ttl * 4.0 + times.loop_wait * 4.0 + 180.0)
 }

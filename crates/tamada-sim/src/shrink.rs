@@ -1,4 +1,4 @@
-//! From a run that breaks a promise to the least that still breaks it: fewer faults first, then less time.
+//! Reduces a failing script to a minimal one: first fewer faults, then shorter ones.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use crate::script::Script;
 use crate::trace::Trace;
 use crate::world::World;
 
-/// The smallest script found, and what it breaks. `None`: nothing is broken to begin with.
+/// The smallest failing script found, and its violation. `None` if the original script does not fail.
 pub fn shrink(script: Script, mutation: Mutation) -> Option<(Script, Violation)> {
     let mut smallest = (script.clone(), violation_of(&script, mutation)?);
     loop {
@@ -21,7 +21,7 @@ pub fn shrink(script: Script, mutation: Mutation) -> Option<(Script, Violation)>
     }
 }
 
-/// The same promise must be broken: another fault of ours found on the way is another matter.
+/// Keeps the script only if it violates the same invariant. Another violation may be a different bug.
 fn try_script(smallest: &mut (Script, Violation), script: Script, mutation: Mutation) -> bool {
     match violation_of(&script, mutation) {
         Some(violation) if violation.invariant == smallest.1.invariant => {
@@ -36,7 +36,7 @@ fn violation_of(script: &Script, mutation: Mutation) -> Option<Violation> {
     World::new(script.clone(), mutation, Trace::Off).run().violation
 }
 
-/// Leaves out halves, quarters, and so on to single faults.
+/// Removes halves of the faults, then quarters, and so on down to single faults.
 fn remove_faults(smallest: &mut (Script, Violation), mutation: Mutation) {
     let mut size = smallest.0.faults.len().div_ceil(2);
     while size > 0 {

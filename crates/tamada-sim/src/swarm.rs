@@ -1,7 +1,7 @@
-//! Scripts drawn from a seed: some kinds of faults, each now and then, one upon the other.
+//! Swarm testing: generates a random script from a seed.
 //!
-//! A run in which everything goes wrong all the time shows little, because nothing is ever reached that could be lost.
-//! Therefore a seed first chooses a few kinds and how often they come, and leaves the others out.
+//! A run in which everything fails all the time finds little, because the cluster never reaches a state with something
+//! to lose. So each seed picks a few kinds of faults and their rate, and leaves the other kinds out.
 
 mod rare;
 mod sites;
@@ -15,7 +15,7 @@ use crate::net::{Endpoint, LinkFault, Rule, Traffic};
 use crate::script::{Script, StartOrder, Synchronous, Timeouts, recovery_timeout};
 use crate::{Host, Rng};
 
-/// What a run has more of than others.
+/// A family of faults that a seed can enable.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Kind {
     Agents,
@@ -30,15 +30,15 @@ enum Kind {
     Manual,
     Keys,
     Clocks,
-    /// Something at the very moment at which somebody does something.
+    /// A fault that starts at the moment of a member's action.
     Triggered,
-    /// A leader's agent begins anew, and stands still when it has hardly begun.
+    /// An agent restarts and fails again right after its start.
     Restarts,
-    /// The standbys have not all the same when the leader is lost.
+    /// The standbys have different positions when the leader fails.
     LaggingStandby,
-    /// A member is lost while the store is, too.
+    /// A member fails while the DCS is unreachable.
     DcsUnreachable,
-    /// An agent is lost together with its guard.
+    /// An agent fails together with its guard.
     Unguarded,
 }
 
@@ -109,7 +109,7 @@ pub fn script(seed: u64) -> Script {
         script.faults.extend(generator.planned(at, kind));
     }
     if script.has_remote_site {
-        // While nobody leads who would write it again, members may disagree whether the cluster follows another.
+        // If `/config` is deleted and no leader rewrites it, members may disagree on whether this is a standby cluster.
         script.faults.retain(|planned| planned.fault != Fault::DeleteKey(DeletedKey::Config));
         script.faults.extend(sites::faults(seed, &script));
     }
@@ -118,17 +118,17 @@ pub fn script(seed: u64) -> Script {
         rare::add(seed, &mut script);
     }
     script.faults.retain(|planned| planned.at < faults_end);
-    // What somebody promotes by hand nobody warns of.
+    // No agent warns the consumer about a manual promotion.
     let manual = |planned: &PlannedFault| matches!(planned.fault, Fault::Operator(Operation::PgCtlPromote(_)));
     script.faults.retain(|planned| !script.has_consumer || !manual(planned));
-    // A timeline that is lost with its data would have to be forgotten by an operator.
+    // With `check_timeline`, an operator would have to remove a timeline from `/history` after its data is lost.
     let loses_data = |planned: &PlannedFault| matches!(planned.fault, Fault::LoseData(_));
     script.check_timeline &= !script.faults.iter().any(loses_data);
     script
 }
 
-/// The seed for a number: all kinds of clusters take turns, and in every second one commits wait for standbys. A number
-/// that is of a kind already is its own seed.
+/// Maps a run number to a seed whose high bits select the kind of cluster. The kinds alternate, and about half use
+/// synchronous replication. A number that already has high bits is its own seed.
 pub fn seed_for(number: u64) -> u64 {
     if number >> 40 != 0 {
         return number;
@@ -147,7 +147,7 @@ pub fn seed_for(number: u64) -> u64 {
     }
 }
 
-/// Seeds with bit 40 are of clusters whose commits wait for standbys. Drawn apart, so that the others are what they were.
+/// Bit 40 of the seed enables synchronous replication. A separate generator leaves the rest of the script unchanged.
 fn synchronous(seed: u64, members: usize) -> Synchronous {
     let mut rng = Rng::new(seed ^ 0x0073_796e_6300);
     if seed >> 40 & 1 == 0 && !by_quorum(seed) {
@@ -165,8 +165,8 @@ fn random_sync_mode(rng: &mut Rng, members: usize, by_quorum: bool) -> Synchrono
     }
 }
 
-/// In a third of these clusters operators change for whom commits wait, now and then or just as somebody is promoted.
-/// Drawn apart, too.
+/// In a third of the synchronous clusters, operators change the synchronous settings, at random times or at the moment
+/// of a member's action. This also uses a separate generator.
 fn sync_mode_changes(seed: u64, script: &Script) -> Vec<PlannedFault> {
     let mut generator =
         Generator { rng: Rng::new(seed ^ 0x7761_6974_7300), members: script.members, ttl: script.settings.ttl };
@@ -183,13 +183,12 @@ fn sync_mode_changes(seed: u64, script: &Script) -> Vec<PlannedFault> {
     (0..=generator.rng.below(6)).map(|_| planned(&mut generator)).collect()
 }
 
-/// Seeds with bit 42 are of clusters in which a quorum is enough for failsafe mode. The store, the network and hosts are
-/// among what fails.
+/// Bit 42 of the seed enables `failsafe_mode: quorum`, and adds DCS, network and host faults.
 fn by_quorum(seed: u64) -> bool {
     seed >> 42 & 1 == 1
 }
 
-/// On in one cluster of eight, and for all seeds with bit 41. Drawn apart, too.
+/// Failsafe mode is on with bit 41 of the seed, and for one in eight other seeds.
 fn failsafe(seed: u64) -> FailsafeMode {
     match seed >> 41 & 1 {
         _ if by_quorum(seed) => FailsafeMode::Quorum,
@@ -215,7 +214,7 @@ impl Generator {
         Host(self.rng.below(self.members as u64) as usize)
     }
 
-    /// A blink, about a lease, or much more.
+    /// A duration from a small fraction of the TTL to several TTLs.
     fn duration(&mut self) -> Duration {
         let leases = *self.rng.pick(&[0.02, 0.1, 0.5, 0.9, 1.0, 1.1, 2.0, 5.0]);
         self.rng.between(Duration::ZERO, Duration::from_secs_f64(self.ttl * leases * 2.0))
@@ -261,7 +260,7 @@ impl Generator {
         vec![PlannedFault::at_time(at, duration, fault)]
     }
 
-    /// A standby hears no more of one that may be the leader, and then that one is gone.
+    /// Partitions a standby from a member that may be the leader, and then powers that member off.
     fn lagging_standby(&mut self, at: Duration, host: Host) -> Vec<PlannedFault> {
         let leader = Host((host.0 + 1 + self.rng.below(self.members as u64 - 1) as usize) % self.members);
         let [from, to] = [leader, host].map(|host| Some(Endpoint::Host(host)));
@@ -274,8 +273,8 @@ impl Generator {
         ]
     }
 
-    /// Nobody reaches the store, or only one that may be the leader does not; and another member is lost, to all or to that
-    /// one.
+    /// Makes the DCS unreachable, for all members or for one that may be the leader. Then another member fails, or is
+    /// partitioned from that one.
     fn dcs_unreachable(&mut self, at: Duration, host: Host) -> Vec<PlannedFault> {
         let leader = Host((host.0 + 1 + self.rng.below(self.members as u64 - 1) as usize) % self.members);
         let cut = |from, to| Fault::Net(Rule { from: Some(from), to: Some(to), traffic: None, fault: LinkFault::Cut });
@@ -297,7 +296,7 @@ impl Generator {
         vec![PlannedFault::at_time(at, duration, outage), PlannedFault::at_time(at + later, duration, lost)]
     }
 
-    /// The agent is killed or stands still; whichever goes first, the other goes a moment later.
+    /// Kills the guard and kills or freezes the agent, in either order, a moment apart.
     fn unguarded(&mut self, at: Duration, host: Host) -> Vec<PlannedFault> {
         let (duration, later) = (self.duration(), self.rng.between(Duration::ZERO, Duration::from_millis(30)));
         let agent = self.one_of([Fault::KillAgent(host), Fault::FreezeAgent(host)]);
@@ -323,7 +322,7 @@ impl Generator {
         Trigger::After(cue, self.short_delay())
     }
 
-    /// At once, while the answer is on its way, or when the next thing is at work.
+    /// A delay after a cue: none, about a network round trip, or long enough for the next action to begin.
     fn short_delay(&mut self) -> Duration {
         let most = *self.rng.pick(&[0, 3, 30, 30, 300]);
         self.rng.between(Duration::ZERO, Duration::from_millis(most))

@@ -1,4 +1,4 @@
-//! Time as it really passes in the simulated world, and the clocks on its hosts, which may be wrong about it.
+//! True simulated time, and the hosts' clocks, which drift from it.
 
 use std::fmt;
 use std::ops::{Add, Sub};
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tamada_model::{Mono, Now, Wall};
 
-/// Since the beginning of the world, in nanoseconds. No agent ever sees it.
+/// True time: nanoseconds since the start of the run. No agent ever sees it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Moment(u64);
 
@@ -25,7 +25,7 @@ impl Moment {
         self.0
     }
 
-    /// Zero if `earlier` lies ahead.
+    /// Zero if `earlier` is in fact later.
     pub fn since(self, earlier: Moment) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
@@ -61,19 +61,19 @@ impl fmt::Debug for Moment {
     }
 }
 
-/// The clocks of one host. `CLOCK_BOOTTIME` began at some instant and runs a little fast or slow; the calendar is that,
-/// plus whatever somebody last set it to.
+/// The clocks of one host. `CLOCK_BOOTTIME` has an arbitrary start and drifts. The wall clock drifts with it, and has
+/// an offset.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Clock {
-    /// What it showed when the world began.
+    /// `CLOCK_BOOTTIME` at the start of the run.
     pub booted: Duration,
-    /// How much too fast it runs, in millionths.
+    /// How much too fast the clocks run, in parts per million.
     pub drift: i64,
-    /// How far the calendar is off, in microseconds.
+    /// The wall clock's offset, in microseconds.
     pub wall_error: i64,
 }
 
-/// 2026-07-23 12:00:00 UTC: the world begins.
+/// The wall-clock time at the start of every run, in microseconds since the Unix epoch.
 const START_MICROS: i64 = 1_784_808_000_000_000;
 const MILLION: u64 = 1_000_000;
 
@@ -93,7 +93,7 @@ impl Clock {
         Now { mono: Mono::new(self.booted + Duration::from_nanos(ran)), wall }
     }
 
-    /// When this host's clock will show `mono`: the first moment at which it shows no less.
+    /// The first moment at which this host's clock shows at least `mono`.
     pub fn moment(&self, mono: Mono) -> Moment {
         let shown = nanos(mono.since_boot().saturating_sub(self.booted));
         let pace = MILLION.saturating_add_signed(self.drift);

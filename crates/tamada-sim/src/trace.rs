@@ -1,8 +1,8 @@
-//! Who knew, decided and did what, and when: readable, and the same bytes for the same run.
+//! The trace of a run: what each member saw, decided and did. The same seed gives the same bytes.
 
 use crate::{Host, Moment};
 
-/// Written only when somebody is going to read it.
+/// Lines are formatted only when the trace is on.
 #[derive(Debug)]
 pub enum Trace {
     Off,

@@ -1,13 +1,13 @@
-//! The truth about WAL: what was ever written anywhere, as a tree of branches.
+//! All WAL that any server has ever written, as a tree of branches.
 //!
 //! ```text
-//! branch 0   tl 1 ────────────┬──────────►  written on by a primary that did not know
-//! branch 1   tl 2             ├──────►      promoted by one member
-//! branch 2   tl 2             └──────────►  promoted by another, who did not know of it either
+//! branch 0   tl 1 ────────────┬──────────►  the old primary kept writing
+//! branch 1   tl 2             ├──────►      one member was promoted
+//! branch 2   tl 2             └──────────►  another member was promoted independently
 //! ```
 //!
-//! What a member has is a [`Point`] in this tree: everything on the way from the root to there. PostgreSQL itself knows
-//! only numbers of timelines, which two branches may share. Nothing is ever copied, removed or changed here.
+//! A member's WAL is a [`Point`] in this tree, which stands for the path from the root to that point. PostgreSQL itself
+//! knows only timeline IDs, and two branches may share one. The tree is append-only.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ use crate::{Moment, Rng};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct BranchId(pub usize);
 
-/// Everything from the root up to here.
+/// A position in the tree, which stands for all WAL from the root up to it.
 pub type Point = (BranchId, Lsn);
 
 pub type WriteId = u64;
@@ -38,16 +38,15 @@ pub struct Record {
     pub kind: RecordKind,
 }
 
-/// What a record says.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RecordKind {
     Write(WriteId),
-    /// The last word of a server that stops, and the first after a crash.
+    /// Written at a clean shutdown and at the end of crash recovery.
     ShutdownCheckpoint,
     OnlineCheckpoint,
     /// The first record of a timeline.
     EndOfRecovery,
-    /// Catalog rows are gone that only transactions before this one needed.
+    /// Removes the catalog rows that only transactions older than this one need.
     Vacuum(u32),
 }
 
@@ -68,11 +67,11 @@ impl RecordKind {
     }
 }
 
-/// What a checkpoint record takes.
+/// The size of a checkpoint record.
 pub const CHECKPOINT: u64 = 0x78;
 const SEGMENT: u64 = 16 << 20;
 
-/// Where the segment begins that holds `lsn`: streaming always starts there.
+/// The start of the segment that contains `lsn`. Streaming always begins there.
 pub fn segment_start(lsn: Lsn) -> Lsn {
     Lsn::new(lsn.bytes() / SEGMENT * SEGMENT)
 }
@@ -101,13 +100,13 @@ impl Wal {
         self.branch(id).timeline
     }
 
-    /// What initdb makes.
+    /// Starts a new tree, as initdb does.
     pub fn root(&mut self, now: Moment) -> Point {
         let end = Lsn::new(0x150_0000 + 8 * self.rng.below(0x8000));
         self.add(Branch { timeline: Timeline::FIRST, parent: None, records: Vec::new(), end, created_at: now })
     }
 
-    /// A promotion at `from`. Whoever else did the same there is on another branch.
+    /// Starts a new branch at `from`. Each promotion gets its own branch, even at the same point.
     pub fn promote(&mut self, from: Point, timeline: Timeline, now: Moment) -> Point {
         let from = self.canonical(from);
         let branch = Branch { timeline, parent: Some(from), records: Vec::new(), end: from.1, created_at: now };
@@ -120,8 +119,8 @@ impl Wal {
         (BranchId(self.branches.len() - 1), end)
     }
 
-    /// Writes behind `at`. Where somebody else already went on from there, PostgreSQL notices nothing, but it is a
-    /// history of its own, under the same number.
+    /// Appends a record after `at`. If another server has already written there, this starts a new branch with the same
+    /// timeline ID, which PostgreSQL does not notice.
     pub fn append(&mut self, at: Point, kind: RecordKind, now: Moment) -> Point {
         let (id, end) = if self.branch(at.0).end == at.1 {
             at
@@ -139,7 +138,7 @@ impl Wal {
         (id, end)
     }
 
-    /// So many records earlier, and still on the same branch.
+    /// The point that many records earlier, but not before the first record of the branch.
     pub fn before(&self, point: Point, records: usize) -> Point {
         let (branch, end) = self.canonical(point);
         let records_here = self.branch(branch).records.partition_point(|record| record.end <= end);
@@ -147,7 +146,7 @@ impl Wal {
         (branch, last.map_or(end, |record| record.end.min(end)))
     }
 
-    /// Whether clients wrote anything on the way to `to` behind `from`.
+    /// Whether the path to `to` contains a client write after `from`.
     pub fn has_writes(&self, from: Lsn, to: Point) -> bool {
         let is_write = |record: &Record, limit: Lsn| match record.kind {
             RecordKind::Write(_) => from < record.end && record.end <= limit,
@@ -160,7 +159,7 @@ impl Wal {
         path.any(|(branch, limit)| self.branch(branch).records.iter().any(|record| is_write(record, limit)))
     }
 
-    /// From which transaction on the catalog is there as it was.
+    /// The oldest transaction whose catalog rows still exist at `to`.
     pub fn vacuumed(&self, to: Point) -> u32 {
         let removed = |record: &Record| match record.kind {
             RecordKind::Vacuum(before) => Some(before),
@@ -176,7 +175,7 @@ impl Wal {
         self.path(to).filter_map(last).max().unwrap_or(0)
     }
 
-    /// Where a write ended; `None` if it never got into any WAL.
+    /// The end of a write's record. `None` if it never reached any WAL.
     pub fn find(&self, write: WriteId) -> Option<Point> {
         self.writes.get(&write).copied()
     }
@@ -185,24 +184,24 @@ impl Wal {
         self.find(write).is_some_and(|written| self.is_ancestor(written, point))
     }
 
-    /// Somebody who has seen all up to each of these sees all up to here.
+    /// Adds `to` to the positions that a client has read up to.
     pub fn add_seen(&self, seen: &mut Vec<Point>, to: Point) {
         seen.retain(|before| !self.is_ancestor(*before, to));
         seen.push(to);
     }
 
-    /// How far somebody who has seen all up to each of these has come on the way to `end`.
+    /// How much of the path to `end` a client has read, given the positions that it has read up to.
     pub fn seen_up_to<'a>(&self, seen: impl IntoIterator<Item = &'a Point>, end: Point) -> Option<Lsn> {
         seen.into_iter().map(|seen| self.fork(*seen, end).1).max()
     }
 
-    /// Whether all that led to `a` also led to `b`.
+    /// Whether `a` lies on the path to `b`.
     pub fn is_ancestor(&self, a: Point, b: Point) -> bool {
         let a = self.canonical(a);
         self.limit(a.0, b).is_some_and(|limit| a.1 <= limit)
     }
 
-    /// The last point that both have come through. Two clusters have none but their beginnings.
+    /// The last common point of two paths. For two different clusters that is LSN 0.
     pub fn fork(&self, a: Point, b: Point) -> Point {
         let mut at = a;
         loop {
@@ -216,17 +215,17 @@ impl Wal {
         }
     }
 
-    /// How far `branch` is part of what led to `to`.
+    /// The last position of `branch` on the path to `to`.
     pub fn limit(&self, branch: BranchId, to: Point) -> Option<Lsn> {
         self.path(to).find(|(id, _)| *id == branch).map(|(_, limit)| limit)
     }
 
-    /// The part of the way to `to` that was on a timeline of this number.
+    /// The last point with this timeline ID on the path to `to`.
     pub fn on_timeline(&self, timeline: Timeline, to: Point) -> Option<Point> {
         self.path(to).find(|(id, _)| self.timeline(*id) == timeline)
     }
 
-    /// The branch that began the timeline on which that is, if its first record is on the way there.
+    /// The branch that started the timeline of `at`, if its first record is on the path to `at`.
     pub fn begun_by(&self, at: Point) -> Option<BranchId> {
         let (branch, end) = self.canonical(at);
         let timeline = self.timeline(branch);
@@ -236,8 +235,8 @@ impl Wal {
         (record.end <= end).then_some(first)
     }
 
-    /// Where two ways part as their history files tell it: by numbers, and by where each timeline began. The branch is
-    /// that of `ours`.
+    /// The fork point of two paths according to their history files, which hold only timeline IDs and switch points.
+    /// The result is on the branch of `ours`.
     pub fn last_common_by_history(&self, ours: Point, remote: Point) -> Option<Point> {
         let mut at = ours;
         loop {
@@ -250,14 +249,15 @@ impl Wal {
         }
     }
 
-    /// Where this one's timeline began: who went on from where somebody else already had is on a branch of its own.
+    /// The first branch of this branch's timeline. A timeline has several branches if two servers wrote at the same
+    /// position.
     pub fn first_of_timeline(&self, branch: BranchId) -> BranchId {
         let parent = |branch: &BranchId| self.branch(*branch).parent.map(|(parent, _)| parent);
         let same = |branch: &BranchId| parent(branch).filter(|parent| self.timeline(*parent) == self.timeline(*branch));
         std::iter::successors(Some(branch), same).last().unwrap_or(branch)
     }
 
-    /// Whether both have been on timelines of one number that were two.
+    /// Whether the two paths contain different branches with the same timeline ID.
     pub fn have_id_collision(&self, a: Point, b: Point) -> bool {
         let is_other = |(branch, _): Point| {
             let same_id = self.on_timeline(self.timeline(branch), b);
@@ -266,14 +266,14 @@ impl Wal {
         self.path(a).any(is_other)
     }
 
-    /// Branch after branch towards the root, each with the last position of it that counts.
+    /// The branches from `to` back to the root, each with its last position on that path.
     pub fn path(&self, to: Point) -> impl Iterator<Item = Point> + '_ {
         std::iter::successors(Some(self.canonical(to)), |(id, _)| self.branch(*id).parent)
     }
 
-    /// The same place on the way to `theirs`, if `own` has nothing but a promotion that was made there, too, at the very
-    /// same point. The two records differ in their time of day alone, and a standby that goes on from one to the other
-    /// loses and mixes nothing.
+    /// The equivalent of `own` on the other path, if both were promoted at the same point and `own` has only the
+    /// end-of-recovery record. The two records differ only in their timestamps, so a standby can switch between them
+    /// without losing or mixing WAL.
     pub fn identical_promotion(&self, own: Point, remote: Point) -> Option<Point> {
         let (mine, end) = self.canonical(own);
         let (identical_promotion, _) = self.on_timeline(self.timeline(mine), remote)?;
@@ -292,7 +292,7 @@ impl Wal {
         .then_some((identical_promotion, end))
     }
 
-    /// Where the last checkpoint on the way to there begins, and on which timeline.
+    /// The start and timeline of the last checkpoint on the path to `to`.
     pub fn last_checkpoint(&self, to: Point) -> Option<(Lsn, Timeline)> {
         self.path(to).find_map(|(branch, limit)| {
             let records = self.branch(branch).records.iter().rev();
@@ -302,7 +302,7 @@ impl Wal {
         })
     }
 
-    /// The branch on which the last byte before the position was written.
+    /// The same position, on the branch that holds the last byte before it.
     pub fn canonical(&self, point: Point) -> Point {
         let mut at = point;
         while let Some(parent) = self.branch(at.0).parent.filter(|(_, fork)| at.1 <= *fork) {
@@ -311,7 +311,7 @@ impl Wal {
         at
     }
 
-    /// What a history file of this branch's timeline says: each parent, and where it was left.
+    /// The content of this branch's history file: each parent timeline and its switch point.
     pub fn history(&self, branch: BranchId) -> Vec<(Timeline, Lsn)> {
         let mut lines: Vec<(Timeline, Lsn)> = Vec::new();
         let mut at = branch;

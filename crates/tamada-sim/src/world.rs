@@ -1,4 +1,4 @@
-//! The world: what is due happens, one thing after the other, until the script has come to its end.
+//! The simulation's event loop: it runs events in time order until the script ends.
 
 mod agents;
 pub(crate) mod backup;
@@ -60,15 +60,15 @@ pub struct World {
     pub(crate) remote_site: remote_site::RemoteSite,
     pub(crate) operator: rescue::Operator,
     pub(crate) leadership: leadership::Leadership,
-    /// Until when it may take to be whole.
+    /// The time by which the cluster must have recovered.
     deadline: Moment,
-    /// Not here while it looks at the world.
+    /// Taken out during a check, so that the invariants can borrow the `World`.
     invariants: Option<Box<Invariants>>,
     events: u64,
     fingerprint: Fingerprint,
 }
 
-/// Something that happens at its moment.
+/// An event in the queue.
 #[derive(Debug)]
 pub enum SimEvent {
     Tick {
@@ -98,7 +98,7 @@ pub enum SimEvent {
         host: Host,
         epoch: u32,
     },
-    /// SIGHUP: its file has changed.
+    /// SIGHUP after a change of the agent's configuration file.
     Reload {
         host: Host,
         epoch: u32,
@@ -109,7 +109,7 @@ pub enum SimEvent {
         version: u32,
         action: GuardAction,
     },
-    /// Unless it has been told since.
+    /// The watchdog expires, unless it was fed in the meantime.
     Watchdog {
         host: Host,
         at: Moment,
@@ -118,7 +118,7 @@ pub enum SimEvent {
     Client(usize, ClientEvent),
     Consume,
     BackUp,
-    /// Its time has come; it may still wait for its cue.
+    /// A fault's planned time has come. It may still wait for its cue.
     Fault(usize),
     FaultStart(usize),
     FaultEnd(usize),
@@ -130,28 +130,28 @@ pub enum SimEvent {
 pub enum GuardAction {
     Fence,
     Kill,
-    /// The instant has passed, and nobody has moved it on.
+    /// The deadline has passed without a renewal, and the guard checks for new servers.
     Recheck,
-    /// The agent has noticed that its guard is gone, and has started another.
+    /// The agent notices that its guard has died, and starts a new one.
     Respawn,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ClientEvent {
     Write,
-    /// No answer so far: whether it was written nobody can say.
+    /// No reply has come, so the outcome of the write is unknown.
     Timeout(u64),
     Reply(u64),
 }
 
-/// Parts of the world that come back one by one after a blackout.
+/// A component that comes back after a blackout or a watchdog reset.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Resume {
     Host(Host),
     Dcs,
 }
 
-/// How the store is, by how many faults say so.
+/// The active DCS faults. The counters count overlapping faults.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct DcsFaults {
     pub down: u32,
@@ -159,11 +159,11 @@ pub struct DcsFaults {
     pub slow: Duration,
 }
 
-/// How a run ended.
+/// The result of a run.
 #[derive(Debug)]
 pub struct Outcome {
     pub violation: Option<Violation>,
-    /// Until when it went.
+    /// The simulated time that the run covered.
     pub simulated: Duration,
     pub events: u64,
     /// A hash of the agents' actions, without their log messages.
@@ -171,12 +171,12 @@ pub struct Outcome {
     pub acknowledged: u64,
     pub lost: u64,
     pub promotions: u64,
-    /// How often an operator had to help.
+    /// How often the simulated operator had to intervene.
     pub operator_actions: u64,
     pub trace: Trace,
 }
 
-/// More happenings at one moment of time than any world has: somebody spins.
+/// More events than this at one instant mean an endless loop.
 const MAX_EVENTS_PER_INSTANT: u64 = 100_000;
 
 impl World {
@@ -228,7 +228,7 @@ impl World {
         world
     }
 
-    /// Members are there and started one after the other; clients knock; the faults are in the calendar.
+    /// Creates the members, and schedules their starts, the clients and the faults.
     fn schedule_start(&mut self) {
         for index in 0..self.script.members {
             let host = Host(index);
@@ -261,7 +261,8 @@ impl World {
         agents::new_member(host, clock, tags, &self.script)
     }
 
-    /// To the end of the script, longer if an operator had to help, or to the first broken promise.
+    /// Runs until the cluster has recovered, the deadline passes or an invariant is violated. Each intervention of the
+    /// operator extends the deadline.
     pub fn run(mut self) -> Outcome {
         self.mutation.sow();
         let mut violation = None;
@@ -313,7 +314,7 @@ impl World {
     }
 
     fn dispatch(&mut self, event: SimEvent) {
-        // What reaches somebody who stands still waits; what reaches one without power is gone.
+        // Events for a frozen process are deferred, and events for a host without power are dropped.
         match self.recipient(&event) {
             Some((_, RunState::Running)) | None => {}
             Some((host, RunState::Frozen)) => return self.members[host.0].deferred.push(event),
@@ -346,7 +347,8 @@ impl World {
         }
     }
 
-    /// Which host hears of it, and whether whoever it is for runs there. `None`: it happens on no host of ours.
+    /// The host that the event is for, and the state of the process that handles it. `None` if no member's state
+    /// affects it.
     fn recipient(&self, event: &SimEvent) -> Option<(Host, RunState)> {
         let (host, agents) = match event {
             SimEvent::Tick { host, .. }
@@ -356,7 +358,7 @@ impl World {
             | SimEvent::StartAgent { host, .. }
             | SimEvent::Reload { host, .. } => (*host, true),
             SimEvent::Postgres(host, _) | SimEvent::Guard { host, .. } => (*host, false),
-            // A host that stands still is what it is for.
+            // The watchdog must fire on a frozen host too.
             SimEvent::Watchdog { .. }
             | SimEvent::DcsRequest { .. }
             | SimEvent::LeaseExpiry
@@ -376,7 +378,7 @@ impl World {
         }
     }
 
-    /// What the happening has set in motion: PostgreSQL's next steps and news, and what the promises say to it.
+    /// Queues the steps that the PostgreSQL model has scheduled, and handles its events.
     fn drain_postgres(&mut self) {
         for (at, host, step) in self.pg.take_scheduled() {
             self.queue.put(at, SimEvent::Postgres(host, step));
@@ -402,7 +404,7 @@ impl World {
         }
     }
 
-    /// Once a second somebody looks at everything, whether or not anything happens.
+    /// Checks the invariants and runs the periodic tasks.
     fn every_second(&mut self) {
         self.with_invariants(|invariants, world| invariants.check(world));
         self.intervene_if_needed();
@@ -411,7 +413,7 @@ impl World {
         self.queue.put(self.now + Duration::from_secs(1), SimEvent::Check);
     }
 
-    /// Every ten seconds primaries archive, and standbys look for more.
+    /// Every ten seconds, primaries archive their WAL and `nostream` standbys restore it.
     fn run_archive(&mut self) {
         let is_due = self.now.since(Moment::default()).as_secs().is_multiple_of(10);
         if !is_due || !self.hosts().any(|host| self.pg.restores(host)) {
@@ -438,46 +440,47 @@ impl World {
         self.hosts().find(|host| host.name() == name)
     }
 
-    /// Who has the lock, whatever members believe.
+    /// The true holder of the lock, whatever the members believe.
     pub fn lock_holder(&self) -> Option<Host> {
         self.dcs.leader().and_then(|(name, _)| self.host(name.as_str()))
     }
 
-    // --- what the promises ask
+    // Queries for the invariants.
 
     pub fn is_paused(&self) -> bool {
         self.members.iter().any(|member| member.setup.settings.pause)
     }
 
-    /// It has slept, and what was under way then ends in these instants, before its guard, first thing, stops it: that
-    /// needs the processor, and the postmaster has to hear the signal.
+    /// Whether the host has just resumed from suspend. Work in progress can complete before the guard gets the CPU and
+    /// the postmaster handles its signal.
     pub fn just_resumed(&self, host: Host) -> bool {
         self.members[host.0].resumed_at.is_some_and(|at| self.now.since(at) < Duration::from_millis(50))
     }
 
-    /// In pause nobody is stopped, and no guard is armed; nor is it when the agent is lost before it hears of the end.
+    /// In pause no primary is stopped and no guard is armed. That continues if the agent dies before it reads that the
+    /// pause has ended.
     pub fn is_unfenced_for_pause(&self, host: Host) -> bool {
         self.sees_pause(host) || self.members[host.0].guard.disarmed_for_pause
     }
 
-    /// What the member holds to be the case.
+    /// Whether the member's own configuration says that the cluster is paused.
     pub fn sees_pause(&self, host: Host) -> bool {
         self.members[host.0].setup.settings.pause
     }
 
-    /// The position that a leader published last.
+    /// The position that a leader last published in `/status`.
     pub fn published(&self) -> tamada_model::Lsn {
         let text = self.dcs.raw(keys::STATUS).unwrap_or_default();
         keys::parse_status(text.as_bytes()).optime
     }
 
-    /// How much waits to happen.
+    /// The number of queued and deferred events and of pending DCS requests.
     pub fn pending_events(&self) -> usize {
         self.queue.len()
             + self.members.iter().map(|member| member.deferred.len() + member.pending_requests.len()).sum::<usize>()
     }
 
-    /// It streams, or gets its WAL from the archive, and has nothing that the leader has not.
+    /// Whether the member streams or restores WAL, and has not diverged from the leader.
     pub fn follows(&self, host: Host, leader: Host) -> bool {
         let facts = self.pg.facts(host, self.members[host.0].now(self.now), None);
         let Some((here, there)) = self.pg.data(host).zip(self.pg.data(leader)) else { return false };
@@ -486,7 +489,7 @@ impl World {
         facts.probe.live().is_some_and(is_fed) && self.pg.wal().is_ancestor(here, there)
     }
 
-    /// From the oldest position that a slot holds to the end of what is there.
+    /// The bytes from the oldest slot's `restart_lsn` to the end of the WAL.
     pub fn retained_wal(&self, host: Host) -> u64 {
         let facts = self.pg.facts(host, self.members[host.0].now(self.now), None);
         let Some((live, (_, end))) = facts.probe.live().zip(self.pg.data(host)) else {
@@ -496,24 +499,24 @@ impl World {
         oldest.map_or(0, |oldest| end.bytes().saturating_sub(oldest.bytes()))
     }
 
-    /// The `sync` key, where commits are to wait for standbys and somebody has begun with it.
+    /// The `/sync` key, if it names a leader.
     pub fn sync_key(&self) -> Option<SyncState> {
         let sync = self.dcs.raw(keys::SYNC).map(|text| keys::parse_sync(text.as_bytes()));
         sync.filter(|sync| sync.leader.is_some())
     }
 
-    /// By the configuration as it is now.
+    /// Whether `/config` currently enables synchronous mode.
     pub fn is_synchronous(&self) -> bool {
         let config = self.dcs.raw(keys::CONFIG).and_then(|text| serde_json::from_str::<Document>(text).ok());
         config.is_some_and(|config| agents::settings(&config).synchronous_mode != SynchronousMode::Off)
     }
 
-    /// What is in force in the cluster is in force there.
+    /// Whether the member has applied the current `/config`.
     pub fn has_newest_config(&self, host: Host) -> bool {
         self.members[host.0].config == self.dcs.version(keys::CONFIG)
     }
 
-    /// Its word counts in a race: commits may have waited for it.
+    /// Whether the member's position counts in a leader race. In synchronous mode it must be listed in `/sync`.
     pub fn counts_in_race(&self, host: Host) -> bool {
         self.sync_key().is_none_or(|sync| sync.lists(&host.name().into()))
     }
@@ -529,7 +532,7 @@ fn panic_message(panicked: std::thread::Result<()>) -> String {
 
 #[cfg(test)]
 impl World {
-    /// So much time, whatever the promises say to what happens in it.
+    /// Advances the simulation by `time`, and ignores violations.
     pub(crate) fn advance(&mut self, time: Duration) {
         let until = self.now + time;
         while let Some((at, event)) = self.queue.next() {
@@ -546,7 +549,7 @@ impl World {
 }
 
 thread_local! {
-    /// What panics on this thread now is caught.
+    /// Whether a panic on this thread is currently caught.
     static CAUGHT: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -557,7 +560,8 @@ fn catch_panic(action: impl FnOnce()) -> std::thread::Result<()> {
     done
 }
 
-/// Failed assertions of the simulated are told as what they are; their backtraces would fill pages.
+/// Suppresses the output of panics in simulated code. They are reported as violations, and their backtraces would fill
+/// pages.
 pub fn silence_simulated_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -570,7 +574,7 @@ pub fn silence_simulated_panics() {
     });
 }
 
-/// How PostgreSQLs reach each other.
+/// The network as the PostgreSQL model sees it.
 struct PgNetwork<'a> {
     net: &'a mut Network,
     members: &'a [Member],
@@ -578,7 +582,7 @@ struct PgNetwork<'a> {
 
 impl Net for PgNetwork<'_> {
     fn delay(&mut self, from: Host, to: Host) -> Option<Duration> {
-        // Of the other site its PostgreSQL tells.
+        // The remote site is not a member. The PostgreSQL model tracks its power state.
         let on = |host: Host| self.members.get(host.0).is_none_or(|member| member.host_state == RunState::Running);
         if !on(from) || !on(to) {
             return None;

@@ -1,4 +1,4 @@
-//! What the bell is rung for.
+//! Which keys have changed, for change notifications.
 
 use tamada_wire::keys::{CONFIG, FAILOVER, FAILSAFE, HISTORY, INITIALIZE, LEADER, MEMBERS, STATUS, SYNC};
 
@@ -12,9 +12,9 @@ pub enum Changed {
     Failover,
     Sync,
     Initialize,
-    /// A member came or went.
+    /// A member key was created or deleted.
     Members,
-    /// What a member tells about itself.
+    /// A member key was updated.
     Member,
     Status,
     Failsafe,
@@ -22,7 +22,6 @@ pub enum Changed {
     Other,
 }
 
-/// What happened to a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum KeyChange {
     Created,
@@ -42,7 +41,7 @@ impl Changes {
         self.0 & bit(changed) != 0
     }
 
-    /// Whether the bell rings for a member. One that leads is not told of `status`, which it writes itself.
+    /// Whether a member is notified of these changes. The leader is not notified of `status`, which it writes itself.
     pub fn should_notify(self, is_leader: bool) -> bool {
         use Changed::{Config, Failover, Initialize, Leader, Members, Status, Sync};
         let all = [Leader, Config, Failover, Sync, Initialize, Members].into_iter().map(bit).sum::<u16>();

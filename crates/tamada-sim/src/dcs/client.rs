@@ -1,7 +1,7 @@
-//! One member's side of the store, or an operator's: what it asks, and what it makes of the answers.
+//! The DCS client of a member or an operator: it builds requests and interprets responses.
 //!
-//! A write may need more than one message: a lease first, a look before. So whoever carries the messages is handed the
-//! next one ([`Heard::Next`]) until there is an outcome. When no answer comes, it tells ([`Client::unanswered`]).
+//! A write may take several messages, for example to grant a lease first. The caller sends each one
+//! ([`NextStep::Send`]) until there is a result, and reports a missing response with [`Client::on_timeout`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,12 +16,12 @@ use super::own_keys::OwnKeys;
 use super::request::{Attempt, EarlierAttempt, LeasedOp, Message, Payload, Renews, Request, Step};
 use super::txn::{Key, LeaseId, Op, Outcome, Refusal, Reply, Revision};
 
-/// What an answer means.
+/// What follows from a response.
 #[derive(Clone, Debug)]
 pub enum NextStep {
     Cluster(Arc<Cluster>),
     Written(WriteOutcome),
-    /// There is more to ask.
+    /// The operation needs another message.
     Send(Request),
 }
 
@@ -29,46 +29,48 @@ pub enum NextStep {
 pub struct Client {
     pub(super) own_keys: OwnKeys,
     pub(super) lease: MemberLease,
-    /// The newest revision that we were told of. Stale: a reading that may lag could show less than the one before.
+    /// The newest revision that the client has seen. It keeps a read from a lagging voter from going back in time.
     seen: Revision,
     /// See [`Client::done_at`].
     done_at: Revision,
 }
 
-/// An answer to a write.
+/// The reply to a write, with its context.
 #[derive(Clone, Copy)]
 pub(super) struct WriteReply<'a> {
     pub reply: &'a Reply,
-    /// After the write.
+    /// The revision after the write.
     pub revision: Revision,
     pub sent_at: Mono,
     pub earlier_attempt: EarlierAttempt,
     pub now: Mono,
 }
 
-/// Asking.
+/// Building requests.
 impl Client {
-    /// A new process of this member. No other client has this `id`, not even an earlier one of the same name.
+    /// A client for a new process of this member. `id` must differ from that of every other client, including earlier
+    /// ones of the same member.
     pub fn new(name: MemberName, ttl: Duration, id: u64) -> Self {
         Self { own_keys: OwnKeys::new(&name), lease: MemberLease::new(ttl, id), seen: 0, done_at: 0 }
     }
 
-    /// Somebody without a lease, who asks for nothing that needs one.
+    /// A client without a lease. It must not make requests that need one.
     pub fn operator(id: u64) -> Self {
         Self::new(MemberName::new(""), Duration::ZERO, id)
     }
 
-    /// Holds from the next renewal or touch on.
+    /// Takes effect at the next renewal or touch.
     pub fn set_ttl(&mut self, ttl: Duration) {
         self.lease.ttl = ttl;
     }
 
-    /// As far as the last answer about the lock told. See [`super::Changes::concern`].
+    /// Whether the last response about the lock showed that this member holds it. See
+    /// [`super::Changes::should_notify`].
     pub fn is_leading(&self) -> bool {
         self.own_keys.is_leading()
     }
 
-    /// The revision under which what was last done stands in the store.
+    /// The revision of the last successful write.
     pub fn done_at(&self) -> Revision {
         self.done_at
     }
@@ -107,13 +109,13 @@ impl Client {
         }
     }
 
-    /// The lock, and what is new of these. `None` parts are left as they are.
+    /// Renews the lock, and writes `status` and `failsafe` if they are given and have changed.
     pub fn renew(&mut self, status: Option<&Status>, failsafe: Option<&Document>, now: Mono) -> Request {
         let updates = self.own_keys.updates(status, failsafe);
         self.under_lease(LeasedOp::Renew(updates), Attempt::First, now)
     }
 
-    /// Our member key. `None`: the store has exactly this, under a lease that was renewed not long ago.
+    /// Writes the member key. `None`: the DCS already has this value, under a recently renewed lease.
     pub fn touch(&mut self, record: &Arc<Member>, now: Mono) -> Option<Request> {
         let fresh = self.lease.fresh(now);
         if let Some(at) = fresh.and_then(|lease| self.own_keys.published(lease, record)) {
@@ -131,7 +133,7 @@ impl Client {
         Request::unconditional(Op::Delete(self.own_keys.member_key.clone()), now)
     }
 
-    /// An empty one clears the key.
+    /// An empty request clears the key.
     pub fn set_failover(
         &mut self,
         wanted: &FailoverRequest,
@@ -141,7 +143,7 @@ impl Client {
         self.put(FAILOVER, &keys::failover_json(wanted), expected_version, now)
     }
 
-    /// Over the value read under `judged`, or unconditionally.
+    /// Writes a key if it still has the expected version, or unconditionally with `None`.
     pub fn put(&mut self, key: &'static str, value: &str, expected_version: Option<&KeyVersion>, now: Mono) -> Request {
         let (key, value) = (Key::Known(key), Arc::<str>::from(value));
         let put = Op::Put { key: key.clone(), value: value.clone(), lease: 0 };
@@ -151,7 +153,7 @@ impl Client {
         }
     }
 
-    /// Over the value read under `judged`; `None`: if there is none.
+    /// Writes a key if it still has the expected version. With `None` the key must not exist.
     fn compare_and_swap(
         &mut self,
         key: &'static str,
@@ -165,21 +167,21 @@ impl Client {
         }
     }
 
-    /// If it is as it was read under `judged`.
+    /// Deletes a key if it still has the expected version.
     pub fn delete(&mut self, key: &'static str, expected_version: &KeyVersion, now: Mono) -> Request {
         Request::swap(Key::Known(key), Op::Delete(Key::Known(key)), None, expected_version, now)
     }
 
-    /// Everything of this cluster.
+    /// Deletes all keys of the cluster.
     pub fn delete_cluster(&mut self, now: Mono) -> Request {
         self.own_keys.publish(None);
         Request::unconditional(Op::DeleteAll, now)
     }
 }
 
-/// Hearing.
+/// Handling responses.
 impl Client {
-    /// Of each request at most once. An answer that comes after [`Client::unanswered`] is for nobody.
+    /// Call this at most once per request, and not after [`Client::on_timeout`].
     pub fn on_response(&mut self, request: &Request, response: Response, now: Mono) -> NextStep {
         let Message { payload, step, earlier_attempt, sent_at } = request.message();
         match response {
@@ -188,7 +190,7 @@ impl Client {
                     Payload::Read { at_least, .. } => revision < *at_least,
                     Payload::Write(_) => false,
                 };
-                // The store was restored: what we were told before is no more.
+                // A lower revision means that the DCS was restored from a backup.
                 self.seen = if went_back { revision } else { self.seen.max(revision) };
                 if let Some(written) = own_keys {
                     self.own_keys.compare(written);
@@ -214,7 +216,7 @@ impl Client {
         }
     }
 
-    /// It was sent, and no answer came in time.
+    /// The request was sent, but no response came in time.
     pub fn on_timeout(&mut self, request: &Request) -> WriteOutcome {
         let why = "the store did not answer".to_owned();
         match &request.message().step {
@@ -229,7 +231,7 @@ impl Client {
         WriteOutcome::Indeterminate(why)
     }
 
-    /// There was no way to send it.
+    /// The request could not be sent.
     pub fn on_send_failure(&mut self, request: &Request) -> WriteOutcome {
         match request.message().earlier_attempt {
             EarlierAttempt::Nothing => WriteOutcome::Failed("the store cannot be reached".to_owned()),
@@ -272,9 +274,9 @@ impl Client {
         match &refused.step {
             Step::BeginLease { lease, ttl, from, then, attempt } => {
                 match why {
-                    // Its number is ours alone, so an earlier try was carried out.
+                    // Only this client uses that lease ID, so an earlier attempt was applied.
                     Refusal::LeaseExists => self.granted(*lease, *ttl, *from, refused.sent_at),
-                    // The old one ended by itself, with all that was under it.
+                    // The old lease has expired, with all its keys.
                     Refusal::LeaseNotFound => from.iter().for_each(|old| self.lease.lost(*old)),
                 }
                 NextStep::Send(self.under_lease(then.clone(), *attempt, now))

@@ -1,4 +1,4 @@
-//! What a key is called.
+//! The name of a DCS key.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -6,7 +6,8 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
-/// Relative to the cluster's base path: `leader`, `members/a`. Messages are full of them: a copy costs next to nothing.
+/// A name relative to the cluster's base path, such as `leader` or `members/a`. It is cheap to clone, because every
+/// message carries several.
 #[derive(Clone)]
 pub enum Key {
     Known(&'static str),

@@ -1,8 +1,8 @@
-//! The one lease of a member: how it begins, ends, and is moved from.
+//! A member's single lease: how it is granted, lost and replaced.
 //!
-//! When a request that may write the lock was not answered, the member *moves*: to a new lease, with the keys that are
-//! its own under the old one, which is ended, all in one transaction. Whatever was done until then has come along, and
-//! what was not done will never be. The same way leads from one ttl to another.
+//! If a request that may write the lock gets no response, the member replaces its lease. One transaction grants a new
+//! lease, moves the member's keys to it and revokes the old one. If the request was applied before that, its key is
+//! moved too; otherwise it can never be applied. A change of `ttl` uses the same transaction.
 
 use std::time::Duration;
 
@@ -18,8 +18,8 @@ use super::txn::{Compare, Key, LeaseId, Op, Txn};
 pub(super) struct MemberLease {
     pub ttl: Duration,
     held: Option<Held>,
-    /// Each grant has a number of its own: one that is carried out late leaves an empty lease behind, and does not bring
-    /// back one that we have ended.
+    /// Each grant uses a new ID. A grant that is applied late then leaves only an empty lease, and cannot revive a
+    /// revoked one.
     next: LeaseId,
 }
 
@@ -27,7 +27,7 @@ pub(super) struct MemberLease {
 struct Held {
     id: LeaseId,
     ttl: Duration,
-    /// When we asked for what was last confirmed.
+    /// When the last confirmed grant or renewal was sent.
     confirmed: Mono,
     state: LeaseState,
 }
@@ -35,12 +35,12 @@ struct Held {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum LeaseState {
     Usable,
-    /// A transaction under it that may write the lock was not answered.
+    /// A transaction under this lease that may write the lock got no response.
     Indeterminate,
 }
 
 impl MemberLease {
-    /// `member`: no other has this number.
+    /// `member` must be unique among all clients.
     pub fn new(ttl: Duration, member: u64) -> Self {
         Self { ttl, held: None, next: (member << 32) + 1 }
     }
@@ -54,14 +54,14 @@ impl MemberLease {
         self.held.map(|held| held.id)
     }
 
-    /// The one of the present ttl under which nothing is in doubt.
+    /// The lease, if it has the current TTL and no indeterminate request.
     pub fn usable(&self) -> Option<LeaseId> {
         let usable = |held: &Held| held.ttl == self.ttl && held.state == LeaseState::Usable;
         self.held.filter(usable).map(|held| held.id)
     }
 
-    /// It is usable, and was confirmed not long ago. A third of the ttl is often enough for a member key; see
-    /// `tamada-dcs`, which asks for the same.
+    /// The lease, if it is usable and was confirmed recently. Renewing a member key every third of the TTL is enough;
+    /// `tamada-dcs` uses the same rule.
     pub fn fresh(&self, now: Mono) -> Option<LeaseId> {
         let confirmed = self.held?.confirmed;
         self.usable().filter(|_| now.since(confirmed) <= self.ttl * 4 / 15)
@@ -77,7 +77,7 @@ impl MemberLease {
         }
     }
 
-    /// The store does not know it any more.
+    /// The DCS no longer has this lease.
     pub fn lost(&mut self, id: LeaseId) {
         self.held.take_if(|held| held.id == id);
     }
@@ -94,7 +94,7 @@ impl MemberLease {
 }
 
 impl Client {
-    /// Under the lease we have, or after a message that begins one.
+    /// Builds the request under the current lease, or a request that first grants one.
     pub(super) fn under_lease(&mut self, op: LeasedOp, attempt: Attempt, now: Mono) -> Request {
         let Some(lease) = self.lease.usable() else { return self.begin_lease(op, attempt, now) };
         let txn = match &op {
@@ -107,7 +107,7 @@ impl Client {
         Request::write(txn, Step::Leased { lease, op, attempt }, now)
     }
 
-    /// In the place of the one we have, if there is one.
+    /// Grants a lease, which replaces the current one if there is any.
     fn begin_lease(&mut self, then: LeasedOp, attempt: Attempt, now: Mono) -> Request {
         let (lease, ttl, from) = (self.lease.new_id(), self.lease.ttl, self.lease.id());
         let mut ops = vec![Op::Grant { lease, ttl }];
@@ -120,7 +120,7 @@ impl Client {
         Request::write(Txn::unconditional(ops), Step::BeginLease { lease, ttl, from, then, attempt }, now)
     }
 
-    /// Two may have been asked for at once. The first is kept then, and the other left to run out.
+    /// Two grants may be in flight at once. The client keeps the first lease and lets the other expire.
     pub(super) fn granted(&mut self, lease: LeaseId, ttl: Duration, from: Option<LeaseId>, sent_at: Mono) {
         if self.lease.id().is_none_or(|held| Some(held) == from) {
             self.lease.granted(lease, ttl, sent_at);

@@ -1,7 +1,7 @@
-//! The lock: the `leader` key with our name in it, under our lease.
+//! The leader lock: the `leader` key with the member's name, under the member's lease.
 //!
-//! Its holder counts the ttl from the moment it asked, so every answer here that means "yours" is that of a transaction
-//! which also renewed the lease.
+//! The holder counts the TTL from the moment it sent the request. So every transaction that confirms the lock also
+//! renews the lease.
 
 use tamada_core::WriteOutcome;
 use tamada_model::{Mono, ShutdownPosition};
@@ -12,25 +12,25 @@ use super::own_keys::{Leading, Updates};
 use super::request::{Attempt, EarlierAttempt, LeasedOp, Request, Step};
 use super::txn::{Compare, Found, Key, LeaseId, Op, Revision, Txn, is_absent};
 
-/// How often we look again when others change the key between our look and our write.
+/// How often the client retries if the key changes between its read and its write.
 const MAX_ATTEMPTS: u32 = 5;
 const KEY: Key = Key::Known(LEADER);
 
-/// Whose lock may be overwritten.
+/// Whose lock a request may overwrite.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Overwrite {
     OwnOrAbsent,
     Any,
 }
 
-/// What is asked.
+/// Building requests.
 impl Client {
     pub(super) fn take(&mut self, now: Mono) -> Request {
         let op = LeasedOp::Seize { seen: 0, whose: Overwrite::Any, updates: Updates::default(), tries: MAX_ATTEMPTS };
         self.under_lease(op, Attempt::First, now)
     }
 
-    /// Nothing that was asked before may bring the key back, so a lease in doubt is ended first.
+    /// Replaces an indeterminate lease first, so that no earlier request can recreate the key after the release.
     pub(super) fn release(&mut self, last: Option<ShutdownPosition>, now: Mono) -> Request {
         self.own_keys.set_leading(Leading::No);
         match self.lease.is_indeterminate() {
@@ -72,8 +72,8 @@ impl Client {
     }
 }
 
-/// Ends the reign that began then, if there is one, and tells the last position unless another one has begun.
-/// Where the lock is gone, only over the `status` that was read.
+/// Deletes the lock if it is the one created at `since`, and publishes the final position unless a new lock exists. If
+/// the lock is already gone, `status` is written only if it has not changed since it was read.
 pub(super) fn release_txn(since: Option<Revision>, status: Option<(Op, Revision)>) -> Txn {
     let unchanged = status.iter().map(|(_, seen)| Compare::ModifiedAt(Key::Known(STATUS), *seen));
     let when = unchanged.chain([is_absent(KEY)]).collect();
@@ -89,9 +89,9 @@ pub(super) fn release_txn(since: Option<Revision>, status: Option<(Op, Revision)
     }
 }
 
-/// What is heard.
+/// Handling responses.
 impl Client {
-    /// Our own name under our own lease is an earlier success.
+    /// The member's own name under its own lease means that an earlier attempt succeeded.
     pub(super) fn acquired(&mut self, lease: LeaseId, response: WriteReply<'_>) -> NextStep {
         self.mark_if_indeterminate(response.earlier_attempt);
         match response.reply.found() {
@@ -113,7 +113,7 @@ impl Client {
         }
     }
 
-    /// If the key has changed since we looked, what came is looked at anew.
+    /// If the key has changed since it was read, the client decides again from the new value.
     pub(super) fn seized(
         &mut self,
         lease: LeaseId,
@@ -129,7 +129,7 @@ impl Client {
             return heard;
         }
         match response.reply.found() {
-            // An earlier try got through unheard.
+            // An earlier attempt succeeded, but its response was lost.
             Some(found)
                 if response.earlier_attempt == EarlierAttempt::MaybeDone && self.own_keys.holds(found, lease) =>
             {
@@ -189,7 +189,7 @@ impl Client {
         NextStep::conflict()
     }
 
-    /// A try that nobody answered may still be under way. Once we have given it up, it must not be carried out.
+    /// An unanswered attempt may still be in flight. Marking the lease makes sure that it is never applied later.
     fn mark_if_indeterminate(&mut self, earlier_attempt: EarlierAttempt) {
         match earlier_attempt {
             EarlierAttempt::MaybeDone => self.lease.mark_indeterminate(),
@@ -198,7 +198,7 @@ impl Client {
     }
 }
 
-/// The last position, beside what `status` tells already.
+/// Adds the shutdown position to the current `status`.
 fn final_status_op(last: ShutdownPosition, status: Option<&Found>) -> Op {
     let present = status.map(|found| parse_status(found.value.as_bytes())).unwrap_or_default();
     let value = status_json(&present.ended(last)).into();

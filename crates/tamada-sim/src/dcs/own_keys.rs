@@ -1,6 +1,6 @@
-//! What is ours in the store: our name, and what we wrote there last.
+//! The member's name, and a cache of what it last wrote to the DCS.
 //!
-//! The memory of our writes only spares writing the same again; every reading corrects it.
+//! The cache only avoids writing the same value again. Every read corrects it.
 
 use std::sync::Arc;
 
@@ -15,12 +15,12 @@ use super::txn::{Found, Key, LeaseId, Op, Revision};
 pub(super) struct OwnKeys {
     pub name: Arc<str>,
     pub member_key: Key,
-    /// We hold the lock, as far as the last answer about it told.
+    /// Whether the last response about the lock showed that this member holds it.
     leading: Leading,
-    /// Cleared when a reading shows something else. Stale: a key that was deleted by hand would come back late.
+    /// Cleared when a read shows another revision. Otherwise a manually deleted key would be restored late.
     member: Option<Published>,
-    /// As we last wrote them in this reign; cleared when it ends and when a reading shows something else. Stale: an old
-    /// position would stand in the store for as long as ours does not change.
+    /// The values last written during this lock tenure. Cleared when the tenure ends or a read shows another revision.
+    /// Otherwise an old position would stay in the DCS until the member's own position changes.
     status: Option<(Arc<Status>, Revision)>,
     failsafe: Option<(Arc<Document>, Revision)>,
 }
@@ -31,7 +31,7 @@ pub(super) enum Leading {
     No,
 }
 
-/// Our member key, as we wrote it.
+/// The member key as it was last written.
 #[derive(Clone, Debug)]
 pub(super) struct Published {
     pub lease: LeaseId,
@@ -39,7 +39,7 @@ pub(super) struct Published {
     pub at: Revision,
 }
 
-/// What a renewal has to write besides the lock.
+/// The keys that a renewal writes along with the lock.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Updates {
     status: Option<(Arc<Status>, Arc<str>)>,
@@ -78,7 +78,7 @@ impl OwnKeys {
         self.leading == Leading::Yes
     }
 
-    /// What an answer told about the lock.
+    /// Records what a response showed about the lock.
     pub fn set_leading(&mut self, leading: Leading) {
         if self.leading != leading {
             self.leading = leading;
@@ -87,18 +87,18 @@ impl OwnKeys {
         }
     }
 
-    /// When we wrote exactly this under this lease, if the store has it still.
+    /// The revision at which this record was written under this lease, if the DCS still has it.
     pub fn published(&self, lease: LeaseId, record: &Member) -> Option<Revision> {
         let same = |ours: &&Published| ours.lease == lease && *ours.record == *record;
         self.member.as_ref().filter(same).map(|ours| ours.at)
     }
 
-    /// `None`: we do not know any more what the store has.
+    /// `None`: the value in the DCS is unknown.
     pub fn publish(&mut self, member: Option<Published>) {
         self.member = member;
     }
 
-    /// What the store does not have yet.
+    /// The values that differ from what the DCS has.
     pub fn updates(&self, status: Option<&Status>, failsafe: Option<&Document>) -> Updates {
         let known = |status: &&Status| self.status.as_ref().is_some_and(|(known, _)| **known == **status);
         let status = status.filter(|status| !known(status));
@@ -120,7 +120,7 @@ impl OwnKeys {
         }
     }
 
-    /// Somebody may have deleted or overwritten what we wrote.
+    /// Drops cached values whose keys have been deleted or overwritten.
     pub fn compare(&mut self, written: WrittenAt) {
         self.member.take_if(|ours| ours.at != written.member);
         self.status.take_if(|(_, at)| *at != written.status);

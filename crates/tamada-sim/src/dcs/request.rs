@@ -1,4 +1,4 @@
-//! What a member asks the store: one message, as the store reads it and as the member does when the answer comes.
+//! A request to the DCS: the payload that the DCS reads, and the context that the client needs for the response.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use super::lock::Overwrite;
 use super::own_keys::Updates;
 use super::txn::{Compare, Key, LeaseId, Op, Revision, Txn, is_absent, revision};
 
-/// What one message to the store carries.
+/// One message to the DCS.
 #[derive(Clone, Debug)]
 pub struct Request(Arc<Message>);
 
@@ -21,18 +21,18 @@ pub(super) struct Message {
     pub earlier_attempt: EarlierAttempt,
 }
 
-/// What the store reads.
+/// The part that the DCS reads.
 #[derive(Clone, Debug)]
 pub(super) enum Payload {
     Read { at_least: Revision, member: Key },
     Write(Txn),
 }
 
-/// What the member reads: where in an operation it stands.
+/// The part that the client reads: which step of an operation this request is.
 #[derive(Clone, Debug)]
 pub(super) enum Step {
     Read,
-    /// A lease, for what comes then. `from`: the one that it takes the place of.
+    /// Grants a lease for the operation in `then`. `from` is the lease that it replaces.
     BeginLease {
         lease: LeaseId,
         ttl: Duration,
@@ -45,7 +45,7 @@ pub(super) enum Step {
         op: LeasedOp,
         attempt: Attempt,
     },
-    /// Before a release: what there is to end.
+    /// Reads the lock before releasing it.
     ReadBeforeRelease {
         last: Option<ShutdownPosition>,
     },
@@ -55,20 +55,20 @@ pub(super) enum Step {
     Create {
         value: Arc<str>,
     },
-    /// A compare-and-swap; `None`: towards absence.
+    /// A compare-and-swap. `None` deletes the key.
     Swap {
         wanted: Option<Arc<str>>,
     },
-    /// What is done whatever stands there.
+    /// An unconditional write.
     Write,
 }
 
-/// What needs a lease.
+/// An operation that needs a lease.
 #[derive(Clone, Debug)]
 pub(super) enum LeasedOp {
     Acquire,
     Renew(Updates),
-    /// Puts the lock under our lease, over exactly what we saw there.
+    /// Puts the lock under this member's lease, if the key still has the revision `seen`.
     Seize {
         seen: Revision,
         whose: Overwrite,
@@ -85,22 +85,22 @@ pub(super) enum LeasedOp {
     },
 }
 
-/// What a touch renews along with the key.
+/// Whether a touch also renews the lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Renews {
     Lease,
-    /// The lease was renewed not long ago.
+    /// The lease was renewed recently.
     Nothing,
 }
 
-/// When the store does not know the lease any more, it is done once more under a new one.
+/// If the DCS no longer has the lease, the operation is tried once more under a new one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Attempt {
     First,
     Second,
 }
 
-/// Whether an earlier try may have been carried out without our hearing of it.
+/// Whether an earlier attempt may have been applied without a response.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum EarlierAttempt {
     Nothing,
@@ -108,12 +108,12 @@ pub(super) enum EarlierAttempt {
 }
 
 impl Request {
-    /// The same once more, because nobody answered: a member that has time left asks again.
+    /// The same request again, after a timeout.
     pub fn retry(&self) -> Request {
         Request(Arc::new(Message { earlier_attempt: EarlierAttempt::MaybeDone, ..(*self.0).clone() }))
     }
 
-    /// In a word or two, for a trace.
+    /// A short name for the trace.
     pub fn name(&self) -> &'static str {
         match &self.0.step {
             Step::Read => "read",
@@ -146,12 +146,11 @@ impl Request {
         Self::new(Payload::Write(txn), step, sent_at)
     }
 
-    /// Without a condition.
     pub(super) fn unconditional(op: Op, sent_at: Mono) -> Self {
         Self::write(Txn::unconditional([op]), Step::Write, sent_at)
     }
 
-    /// If the key does not exist.
+    /// Writes the key if it does not exist.
     pub(super) fn create(key: Key, value: &str, sent_at: Mono) -> Self {
         let value = Arc::<str>::from(value);
         let put = Op::Put { key: key.clone(), value: value.clone(), lease: 0 };
@@ -159,7 +158,8 @@ impl Request {
         Self::write(txn, Step::Create { value }, sent_at)
     }
 
-    /// If the key is as it was judged. `wanted`: the value that `op` gives it, if it is not to be absent.
+    /// Applies `op` if the key has the expected version. `wanted` is the key's value afterwards, or `None` for a
+    /// delete.
     pub(super) fn swap(
         key: Key,
         op: Op,

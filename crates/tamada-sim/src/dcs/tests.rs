@@ -1,4 +1,4 @@
-//! The store and its clients: first what late writes come to, made when it is time and handed in when it is not any more.
+//! Tests of the DCS model and its client, mostly with requests that are delivered late.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::{Moment, Rng};
 const TTL: Duration = Duration::from_secs(30);
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A store, and the time, which is the same for everybody.
+/// A DCS and a clock that all clients share.
 struct Fixture {
     dcs: DcsModel,
     now: Moment,
@@ -33,7 +33,6 @@ impl Fixture {
         Client::new(MemberName::new(name), TTL, self.members)
     }
 
-    /// The time that everybody's clock shows.
     fn mono(&self) -> Mono {
         Mono::new(self.now.since(Moment::default()))
     }
@@ -47,7 +46,7 @@ impl Fixture {
         client.write(write, self.mono())
     }
 
-    /// Carries messages until there is an outcome.
+    /// Exchanges messages until the operation has a result.
     fn complete(&mut self, client: &mut Client, mut request: Request) -> WriteOutcome {
         loop {
             let response = self.dcs.handle(&request, self.now);
@@ -268,7 +267,7 @@ fn writes_without_a_version_apply_however_late() {
     assert_eq!((fixture.dcs.raw(INITIALIZE), fixture.dcs.raw(HISTORY)), (Some(""), Some("[]")));
 }
 
-/// Nobody sees a member go and come, or the lock free.
+/// No reader sees the member key or the lock disappear.
 #[test]
 fn ttl_change_moves_the_keys_to_a_new_lease() {
     let mut fixture = Fixture::new();
@@ -423,7 +422,7 @@ fn own_status_and_member_updates_do_not_notify() {
     assert!(changes.should_notify(false) && !changes.should_notify(true));
 }
 
-/// Some texts that are right, and some that are not.
+/// Valid and invalid values.
 const TEXTS: [&str; 6] = ["", "a", "{}", "7277694203142172922", r#"{"leader":"a","member":"b"}"#, r#"{"optime":5}"#];
 const KEYS: [&str; 10] = [
     LEADER,

@@ -1,4 +1,4 @@
-//! Carrying out a transaction: all of it or nothing.
+//! Executes a transaction atomically.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use super::{DcsModel, Entry, Lease};
 use crate::Moment;
 use crate::mutant::ModelMutant;
 
-/// When something is done: at this moment, and if it changes any key, under this revision.
+/// The time of an operation, and the revision that it gets if it changes a key.
 #[derive(Clone, Copy)]
 pub(super) struct At {
     pub revision: Revision,
@@ -42,7 +42,7 @@ impl DcsModel {
         txn.when.iter().all(|compare| self.compare(compare))
     }
 
-    /// What keys have to say against a write. The only place where the store judges one.
+    /// Evaluates one comparison of a transaction.
     fn compare(&self, compare: &Compare) -> bool {
         let entry = |key: &Key| self.entries.get(key);
         match compare {
@@ -56,7 +56,8 @@ impl DcsModel {
         }
     }
 
-    /// What leases have to say. Nobody asks of inner transactions: they name leases that are granted beside them.
+    /// Checks the leases that the operations name. Nested transactions are skipped, because they name leases that the
+    /// outer one grants.
     fn refusal(&self, ops: &[Op]) -> Option<Refusal> {
         let exists = |lease: &LeaseId| *lease == 0 || self.leases.contains_key(lease);
         let refused = |op: &Op| match op {
@@ -110,7 +111,7 @@ impl DcsModel {
         }
     }
 
-    /// Ends the lease, with all that is under it.
+    /// Revokes the lease and deletes its keys.
     pub(super) fn end(&mut self, lease: LeaseId, at: At) {
         self.leases.remove(&lease);
         let is_under = |(key, entry): (&Key, &Entry)| (entry.lease == lease).then(|| key.clone());
@@ -118,7 +119,6 @@ impl DcsModel {
         keys.iter().for_each(|key| self.delete(key, at));
     }
 
-    /// A key changed.
     pub(super) fn record_change(&mut self, key: &Key, change: KeyChange, at: At) {
         self.revision = at.revision;
         self.changes.add(key, change);

@@ -1,4 +1,4 @@
-//! What a message to the store may ask, in etcd's terms: comparisons, then these operations, otherwise those.
+//! DCS transactions, in etcd's terms.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,12 +7,12 @@ use tamada_model::KeyVersion;
 
 pub use super::key::Key;
 
-/// The number of the last change, over all keys.
+/// The number of the last change to any key.
 pub type Revision = u64;
-/// 0: none.
+/// 0 means no lease.
 pub type LeaseId = u64;
 
-/// "If these comparisons hold, then these operations, otherwise those." All of it or nothing.
+/// If all comparisons in `when` hold, the DCS applies `then`, and otherwise `otherwise`, atomically.
 #[derive(Clone, Debug, Default)]
 pub struct Txn {
     pub when: Vec<Compare>,
@@ -20,7 +20,7 @@ pub struct Txn {
     pub otherwise: Vec<Op>,
 }
 
-/// A key that does not exist was created and modified at 0, is under lease 0, and has no value.
+/// For a key that does not exist, both revisions and the lease are 0, and no value matches.
 #[derive(Clone, Debug)]
 pub enum Compare {
     CreatedAt(Key, Revision),
@@ -37,7 +37,7 @@ pub enum Op {
         value: Arc<str>,
         lease: LeaseId,
     },
-    /// The key as it is, under another lease.
+    /// Attaches the key to another lease and keeps its value.
     Move {
         key: Key,
         lease: LeaseId,
@@ -53,39 +53,39 @@ pub enum Op {
     Revoke(LeaseId),
 }
 
-/// Why nothing of a transaction was done.
+/// Why a transaction was rejected as a whole.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Refusal {
     LeaseNotFound,
     LeaseExists,
 }
 
-/// How a transaction ended.
+/// The result of a transaction.
 #[derive(Clone, Debug)]
 pub struct Outcome {
-    /// After it.
+    /// The revision after the transaction.
     pub revision: Revision,
     pub result: Result<Reply, Refusal>,
 }
 
 #[derive(Clone, Debug, Default)]
 pub struct Reply {
-    /// The comparisons held.
+    /// All comparisons held.
     pub succeeded: bool,
-    /// The lease lasts its whole length from when this was done.
+    /// The transaction renewed the lease for its full TTL.
     pub renewed: bool,
-    /// What the looks found, in their order.
+    /// The results of the `Get` operations, in order.
     pub gets: Vec<Option<Found>>,
 }
 
 impl Reply {
-    /// What the only look found, if there was one.
+    /// The result of the first `Get`, if the key exists.
     pub fn found(&self) -> Option<&Found> {
         self.gets.first()?.as_ref()
     }
 }
 
-/// A key as it was found.
+/// A key's value and metadata.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Found {
     pub value: Arc<str>,
@@ -95,7 +95,6 @@ pub struct Found {
 }
 
 impl Txn {
-    /// Without a condition.
     pub fn unconditional(then: impl Into<Vec<Op>>) -> Self {
         Self { then: then.into(), ..Self::default() }
     }
@@ -109,7 +108,7 @@ pub fn version(revision: Revision) -> KeyVersion {
     KeyVersion::new(revision.to_string())
 }
 
-/// The revision of a stamp that this store gave; any other never matches.
+/// The revision in a version that this model issued. Any other version never matches.
 pub fn revision(version: &KeyVersion) -> Revision {
     version.as_str().parse().unwrap_or(Revision::MAX)
 }

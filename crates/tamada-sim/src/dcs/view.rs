@@ -1,4 +1,4 @@
-//! The keys as a reader sees them: read anew where something was written, and nowhere else.
+//! The parsed cluster that readers see. Only keys that have changed are parsed again.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -12,20 +12,20 @@ use super::Entry;
 use super::txn::{Key, Revision, version};
 use crate::Moment;
 
-/// How many outdated readings are kept for voters that lag.
+/// How many old views are kept for lagging voters.
 const MAX_OLD_VIEWS: usize = 16;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct View {
     cluster: Arc<Cluster>,
     revision: Revision,
-    /// What was written since, and when the first of it was.
+    /// The keys written since the view was updated, and (next field) when the first of them was.
     stale: BTreeSet<Key>,
     stale_since: Moment,
     past: VecDeque<OldView>,
 }
 
-/// A reading that is outdated.
+/// An outdated view.
 #[derive(Clone, Debug)]
 struct OldView {
     cluster: Arc<Cluster>,
@@ -34,7 +34,7 @@ struct OldView {
 }
 
 impl View {
-    /// Without a past.
+    /// Parses all keys, and keeps no old views.
     pub fn all(entries: &BTreeMap<Key, Entry>, revision: Revision) -> Self {
         let cluster = keys::parse_cluster(entries.iter().map(|(key, entry)| wire(key, entry)));
         Self { cluster: Arc::new(cluster), revision, ..Self::default() }
@@ -47,7 +47,7 @@ impl View {
         self.stale.insert(key.clone());
     }
 
-    /// As the keys are now.
+    /// The current view.
     pub fn newest(&mut self, entries: &BTreeMap<Key, Entry>, revision: Revision) -> Arc<Cluster> {
         if !self.stale.is_empty() {
             self.keep_past();
@@ -60,7 +60,8 @@ impl View {
         self.cluster.clone()
     }
 
-    /// As somebody was shown the keys at `then`, or soon after it, but not before a revision. `None`: as they are now.
+    /// The view that was current at `then` or soon after, with at least the given revision. `None`: use the current
+    /// view.
     pub fn at(&self, then: Moment, at_least: Revision) -> Option<(Revision, Arc<Cluster>)> {
         let last = (!self.stale.is_empty()).then(|| self.outdated());
         let is_prefix = |past: &&OldView| past.until > then && past.revision >= at_least;
@@ -79,7 +80,7 @@ impl View {
     }
 }
 
-/// One key, read alone by the wire's reader, takes its place in the cluster.
+/// Parses one key with `tamada-wire` and updates its part of the cluster.
 fn update_key(cluster: &mut Cluster, key: &str, entries: &BTreeMap<Key, Entry>) {
     let read = || keys::parse_cluster(entries.get_key_value(key).map(|(key, entry)| wire(key, entry)));
     match key {
@@ -102,7 +103,7 @@ fn update_key(cluster: &mut Cluster, key: &str, entries: &BTreeMap<Key, Entry>) 
     }
 }
 
-/// The same without a cluster around it: members write more often than all others.
+/// A faster path for member keys, which are written most often.
 fn update_member(cluster: &mut Cluster, name: MemberName, entry: Option<&Entry>) {
     match entry {
         Some(entry) => {

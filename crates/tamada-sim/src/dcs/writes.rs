@@ -1,4 +1,4 @@
-//! The writes that need no lock: what is asked under the lease, and what the answers mean.
+//! Writes that need no leader lock: the member key, creates and compare-and-swaps.
 
 use std::sync::Arc;
 
@@ -30,8 +30,8 @@ impl Client {
         self.done(at)
     }
 
-    /// When an earlier try may have got through and the key has the value we wanted, it is not known whose it is: two
-    /// members write the same.
+    /// If an earlier attempt may have succeeded and the key has the wanted value, the result is indeterminate: another
+    /// member writes the same value.
     pub(super) fn created(&mut self, value: &Arc<str>, response: WriteReply<'_>) -> NextStep {
         match (response.reply.found(), response.earlier_attempt) {
             (None, _) if response.reply.succeeded => self.done(response.revision),
@@ -43,7 +43,7 @@ impl Client {
         }
     }
 
-    /// If the comparison fails after a try of unknown fate and the key is as we want it, that try was it.
+    /// If the comparison fails after an unanswered attempt and the key has the wanted value, that attempt succeeded.
     pub(super) fn swapped(&mut self, wanted: Option<&Arc<str>>, response: WriteReply<'_>) -> NextStep {
         if response.reply.succeeded {
             return self.done(response.revision);

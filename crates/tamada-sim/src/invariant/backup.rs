@@ -1,5 +1,5 @@
-//! Whoever takes the WAL through a permanent physical slot finds all of it at the next leader; and replicas do not keep it for
-//! ever.
+//! Invariant: a client of a permanent physical slot finds all the WAL that it needs on the next leader, and replicas
+//! advance their copies of the slot.
 
 use tamada_model::Lsn;
 
@@ -11,7 +11,7 @@ use crate::world::backup::SLOT;
 
 #[derive(Debug, Default)]
 pub struct Backup {
-    /// Where a leader's slot was when we looked first.
+    /// The leader, and the position of its slot at the first check.
     target: Option<(Host, Lsn)>,
 }
 
@@ -25,7 +25,7 @@ impl Backup {
         Err(Violation::new("a backup misses nothing", detail))
     }
 
-    /// While all is well: the others' slots come to where the leader's was.
+    /// In a healthy cluster, the replicas' slots must reach the position that the leader's slot had.
     pub fn check(&mut self, world: &World) -> CheckResult {
         if !world.script.has_backup {
             return Ok(());

@@ -1,6 +1,7 @@
-//! I2: a failover takes the one who has most. Nothing is lost that a member in good order had: one that nothing had
-//! disturbed for a while, that had its place in the store, and that could be asked. Where commits wait for standbys, these
-//! alone are asked.
+//! Invariant: a failover picks the member with the most WAL.
+//!
+//! The winner is compared with every member that was reachable, had a member key, and had not been affected by a fault
+//! for a while. In synchronous mode only the members listed in `/sync` count.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -12,17 +13,16 @@ use crate::wal::Point;
 use crate::world::World;
 use crate::{Host, Moment};
 
-/// Longer than everything between a question to the others and the store's answer to whoever takes the lock.
+/// Longer than the time from a candidate's query to its peers until the DCS grants it the lock.
 const QUIET_PERIOD: Duration = Duration::from_secs(6);
 
 #[derive(Debug, Default)]
 pub struct BestCandidate {
-    /// Faults that last.
     active_faults: BTreeMap<usize, AffectedHosts>,
     quiet_since: BTreeMap<Host, Moment>,
-    /// What each had at the looks since it has been well.
+    /// Each member's WAL position at the recent checks, as long as it has been healthy.
     healthy_positions: BTreeMap<Host, VecDeque<(Moment, Point)>>,
-    /// Who leads next is somebody's wish.
+    /// Until then an operator's request may determine the next leader.
     requested_until: Option<Moment>,
     held: bool,
 }
@@ -68,7 +68,7 @@ impl BestCandidate {
         }
     }
 
-    /// What it has had for so long that whoever asked must have heard of it.
+    /// The position that the member has had for so long that every candidate must have seen it.
     fn settled_position(&self, host: Host, world: &World) -> Option<Point> {
         let (at, point) = self.healthy_positions.get(&host)?.front()?;
         (world.now.since(*at) >= QUIET_PERIOD).then_some(*point)
@@ -87,10 +87,10 @@ impl BestCandidate {
     }
 
     fn check_new_holder(&self, holder: Host, world: &World) -> CheckResult {
-        // A request stands until somebody can read it, however long that takes.
+        // A failover request stays in force until a member can read it, however long that takes.
         let recently = self.requested_until.is_some_and(|until| world.now < until);
         let requested = recently || world.is_requested_candidate(holder) || world.is_paused();
-        // What it lacks, the source has.
+        // In a standby cluster the source still has any WAL that the new leader lacks.
         let follows = world.current_source().is_some();
         if requested || follows || world.pg.is_writable(holder) || !self.is_undisturbed(holder, world) {
             return Ok(());
@@ -114,8 +114,8 @@ impl BestCandidate {
     }
 }
 
-/// It answers whoever asks, its agent by itself and its PostgreSQL with all that it has, and may be asked: who has the tag
-/// is not.
+/// Whether the member's vote counts: its agent replies, its PostgreSQL reports all its WAL, it has a member key, and it
+/// is not tagged `nofailover`.
 fn is_healthy(host: Host, world: &World) -> bool {
     let member = &world.members[host.0];
     let answers = member.agent().is_some() && member.is_responsive();
@@ -123,8 +123,8 @@ fn is_healthy(host: Host, world: &World) -> bool {
     answers && !world.is_tagged(host) && world.pg.reports_all_wal(host) && has_member_key()
 }
 
-/// What it had more than others was given up when another history was led on, here or by whom the cluster follows: its data
-/// is of no use, whether it knows that or not.
+/// Whether this WAL has diverged from the history of the last leader, or of the standby cluster's source. Such WAL is
+/// of no use, whether or not its member knows that.
 fn is_on_abandoned_branch(point: Point, world: &World) -> bool {
     let wal = world.pg.wal();
     world.current_history().is_some_and(|current| !wal.is_ancestor(point, current) && !wal.is_ancestor(current, point))
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
     use crate::member::RunState;
 
-    /// `a` is gone; `c` has all that it wrote, `b` has not.
+    /// `a` is down. `c` has all of its WAL, and `b` does not.
     fn without_a() -> (BestCandidate, World) {
         let mut world = with_b_behind();
         world.with_pg(|pg, now, _| pg.kill_postmaster(A, now));

@@ -1,4 +1,4 @@
-//! I7: nothing grows without bound, and nobody spins.
+//! Invariant: no queue or WAL retention grows without bound, and no agent busy-loops.
 
 use super::{CheckResult, Violation};
 use crate::world::World;
@@ -9,12 +9,12 @@ pub struct Bounded {
     checks: u64,
 }
 
-/// Over so many seconds passes are counted.
+/// HA cycles are counted over windows of this length.
 const WINDOW_SECONDS: u64 = 30;
-/// A pass each 50 ms is the most that anything in motion asks for, and bells and jobs ring besides.
+/// An agent that waits for a change runs at most one cycle per 50 ms. DCS notifications and jobs add more.
 const MAX_CYCLES: u64 = WINDOW_SECONDS * 40;
 const MAX_PENDING: usize = 20_000;
-/// WAL that is kept for others: more than a run writes would mean that a slot points nowhere.
+/// More than a run ever writes, so a slot that retains this much has an invalid position.
 const MAX_RETAINED_WAL: u64 = 1 << 30;
 
 impl Bounded {

@@ -1,5 +1,5 @@
-//! I2: in asynchronous mode a failover loses no more than was promised: `maximum_lag_on_failover`, and what the old
-//! primary wrote after it published its position for the last time.
+//! Invariant: an asynchronous failover loses at most `maximum_lag_on_failover`, plus what the former primary wrote
+//! after it last published its position.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,14 +16,15 @@ use crate::{Host, Moment};
 #[derive(Debug, Default)]
 pub struct BoundedLoss {
     exempt_until: Option<Moment>,
-    /// Somebody told these to promote themselves.
+    /// Members on which an operator has run `pg_ctl promote`.
     promoted_manually: BTreeSet<Host>,
-    /// What they have begun, and whoever led at an operator's wish. Whoever leads on from there, however much later, has what the operator chose.
+    /// Branches started by a manual promotion or a manual failover. Every later promotion from such a branch is exempt
+    /// too, because the operator chose that data.
     operator_chosen: BTreeSet<BranchId>,
 }
 
 impl BoundedLoss {
-    /// An operator may take somebody who is further behind.
+    /// An operator may pick a member that lags further.
     pub fn operator_intervened(&mut self, world: &World) {
         self.exempt_until =
             Some(world.now + super::one_primary::intervention_grace_period(world) + Duration::from_secs(60));
@@ -33,8 +34,9 @@ impl BoundedLoss {
         self.promoted_manually.insert(host);
     }
 
-    /// Where the new leader's WAL parted from the old one's. On another timeline it may have come further than that; who
-    /// does not want timelines to be checked in a race, or cannot know of the last one, has only the numbers.
+    /// Where the new leader's WAL forked from the former leader's. On another timeline the new leader may have a higher
+    /// LSN than that. Without `check_timeline`, or if `/history` does not show the last timeline, an agent can compare
+    /// only LSNs, and so does this check.
     fn fork_point(&self, branch: BranchId, fork: Lsn, published: Lsn, world: &World) -> Lsn {
         let history = world.dcs.raw(HISTORY).unwrap_or_default();
         let last = parse_history(history.as_bytes()).unwrap_or_default().pop().map_or(0, |entry| entry.timeline);
@@ -68,14 +70,15 @@ impl BoundedLoss {
         let requested = world.won_by_manual_failover(host);
         self.operator_chosen.extend(requested.then_some(branch));
         let operator_intervened = self.exempt_until.is_some_and(|until| world.now < until);
-        // Where commits wait for standbys, what was acknowledged counts instead.
+        // In synchronous mode the stricter invariant on acknowledged commits applies instead.
         let synchronous = world.sync_key().is_some();
         let operator_chosen = world
             .pg
             .wal()
             .path((branch, world.pg.wal().branch(branch).end))
             .any(|(branch, _)| self.operator_chosen.contains(&branch));
-        // What a standby leader published is another cluster's. Where both sites lead at once, it may have gone on there.
+        // A standby leader publishes another cluster's position. If both sites have a primary, that position may be on
+        // the remote branch.
         let is_remote_wal =
             world.script.has_remote_site && world.published_branch().is_none() || world.forked_from_remote(branch);
         let exempt = requested
@@ -87,7 +90,7 @@ impl BoundedLoss {
         if exempt || published <= allowed {
             return Ok(());
         }
-        // Two promotions at one place differ by their first record alone.
+        // Two promotions at the same point differ only in their first record, so no client write is lost.
         let wrote = |published_branch| world.pg.wal().has_writes(fork, (published_branch, published));
         if world.published_branch().is_some_and(|published_branch| !wrote(published_branch)) {
             return Ok(());
@@ -105,7 +108,7 @@ mod tests {
     use super::super::fixtures::{A, B, C, promote, with_b_behind};
     use super::*;
 
-    /// `a` has published where it is, and then another is promoted.
+    /// `a` publishes its position, and then `to` is promoted.
     fn after_a_failover(to: Host, maximum_lag: u64) -> (World, PgEvent) {
         let mut world = with_b_behind();
         world.script.maximum_lag = maximum_lag;
@@ -137,7 +140,7 @@ mod tests {
             let write = world.ledger.begin(0, world.now);
             assert!(world.with_pg(|pg, now, net| pg.write(B, write, now, net)));
             world.advance(Duration::from_millis(50));
-            // By its number alone, this is behind `c`.
+            // By LSN alone, this position is behind `c`.
             let (_, optime) = world.pg.data(B).expect("it leads");
             let status = status_json(&Status { optime, ..Status::default() });
             world.dcs.put_raw(STATUS, &status, world.now);

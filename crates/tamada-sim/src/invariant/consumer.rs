@@ -1,4 +1,5 @@
-//! A consumer of a permanent logical slot misses nothing in a failover, unless the log said that it may.
+//! Invariant: the consumer of a permanent logical slot misses no change in a failover, unless the log warned that it
+//! may.
 
 use super::{CheckResult, Violation};
 use crate::Host;
@@ -16,7 +17,7 @@ impl Consumer {
             return violation(format!("{} decodes from {} with a catalog that has holes", host.name(), decoded.from));
         }
         let wal = world.pg.wal();
-        // Who was promoted beside another may lead again after that one if nobody asks for the timeline.
+        // Without `check_timeline`, a member on a colliding timeline ID may become the leader again.
         let is_colliding_timeline =
             |seen: &Point| !world.script.check_timeline && wal.have_id_collision(*seen, decoded.to);
         let seen = world.consumer.seen.iter().filter(|seen| !is_colliding_timeline(seen));

@@ -1,4 +1,4 @@
-//! I5: a data directory is never removed unless another member has everything that is in it, or an operator agreed.
+//! Invariant: a data directory is removed only if another member has all its WAL, or an operator allowed it.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ impl DataKept {
         self.allowed.insert(host);
     }
 
-    /// What an operator agreed to is done once.
+    /// The operator's permission ends when the member becomes a primary.
     pub fn on_job_start(&mut self, host: Host, job: &Job) {
         match job {
             Job::Promote { .. } | Job::StartPrimary { .. } => drop(self.allowed.remove(&host)),
@@ -38,7 +38,7 @@ impl DataKept {
             .filter(|other| other != host)
             .filter_map(|other| world.pg.data(other))
             .any(|point| wal.is_ancestor(*had, point));
-        // What a bootstrap made that came to nothing is put aside, not removed.
+        // The data of a failed bootstrap is renamed, not removed.
         let aside = *by == Remover::AbandonBootstrap;
         if elsewhere || aside || *by == Remover::Manual || self.allowed.contains(host) {
             return Ok(());
@@ -69,7 +69,7 @@ mod tests {
     #[test]
     fn removing_the_only_copy_violates_unless_done_manually() {
         let mut world = with_b_behind();
-        // Then nobody but `a` has its last writes.
+        // After this, only `a` has its latest writes.
         world.with_pg(|pg, now, _| pg.wipe_data(Host(2), now));
         world.advance(Duration::from_secs(1));
         for by in [Remover::Clone, Remover::Reinitialize, Remover::RemoveData] {

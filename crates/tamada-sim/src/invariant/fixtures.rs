@@ -1,4 +1,4 @@
-//! Worlds made by hand for the promises' own tests: begun well, and then changed as no script could.
+//! Fixtures for the invariants' own tests: healthy clusters, modified in ways that no script can.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ pub(super) const A: Host = Host(0);
 pub(super) const B: Host = Host(1);
 pub(super) const C: Host = Host(2);
 
-/// `a` leads, `b` and `c` follow, clients write.
+/// `a` is the leader, `b` and `c` follow it, and clients write.
 pub(super) fn healthy() -> World {
     let mut world = World::new(Script::without_faults(1, Timeouts::FAST), Mutation::none(), Trace::Off);
     world.advance(Duration::from_secs(60));
@@ -22,7 +22,7 @@ pub(super) fn healthy() -> World {
     world
 }
 
-/// The same with nobody to look after it: agents and guards stand still, PostgreSQL goes on.
+/// A healthy cluster with frozen agents and no guards. PostgreSQL keeps running.
 pub(super) fn unattended() -> World {
     let mut world = healthy();
     for member in &mut world.members {
@@ -32,7 +32,7 @@ pub(super) fn unattended() -> World {
     world
 }
 
-/// `b` has not heard from `a` for a while, in which clients were told that they had written.
+/// `b` has been partitioned from `a` for a while, during which commits were acknowledged.
 pub(super) fn with_b_behind() -> World {
     let mut world = unattended();
     let (from, to) = (Some(Endpoint::Host(A)), Some(Endpoint::Host(B)));
@@ -43,7 +43,7 @@ pub(super) fn with_b_behind() -> World {
     world
 }
 
-/// An operator makes it a primary, whatever its agent thinks of it.
+/// Runs `pg_ctl promote`, bypassing the agent, and waits until the member is writable.
 pub(super) fn promote(world: &mut World, host: Host) {
     world.with_pg(|pg, now, _| pg.promote_manually(host, now));
     for _ in 0..1000 {

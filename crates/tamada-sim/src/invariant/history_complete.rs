@@ -1,4 +1,4 @@
-//! The `history` key is whole: at the end its last entry is the promotion that the leader's timeline began with.
+//! Invariant: at the end of a run, the last entry of `/history` is the promotion that started the leader's timeline.
 
 use tamada_wire::keys;
 
@@ -19,7 +19,7 @@ impl HistoryComplete {
         let stored = keys::parse_history(text.as_bytes()).unwrap_or_default().pop();
         let stored = stored.map(|entry| (entry.timeline, entry.lsn));
         let expected = world.pg.wal().history(branch).pop().map(|(left, lsn)| (left.number(), lsn));
-        // Whoever follows another cluster only corrects what would mislead.
+        // A standby leader only corrects wrong entries, so the key may be empty.
         let is_empty = stored.is_none() && world.current_source().is_some();
         match stored == expected || is_empty {
             true => Ok(()),

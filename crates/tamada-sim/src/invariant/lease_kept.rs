@@ -1,8 +1,7 @@
-//! I3: no member answers `/primary` with 200, or promotes its PostgreSQL, outside its lease, counted from when the
-//! renewal was sent.
+//! Invariant: no member answers `/primary` with 200, or promotes its PostgreSQL, outside its lease.
 //!
-//! Looked at from both sides: by true time since the sending, and by the store, which must not have given the lock to
-//! somebody else while a primary still shows itself as the leader.
+//! This is checked in two ways. In true time, the lease counts from the moment the renewal was sent. In the DCS, no
+//! other member may hold the lock while a writable primary still reports itself as the leader.
 
 use std::time::Duration;
 
@@ -57,7 +56,7 @@ impl LeaseKept {
             return violation(format!("{} says that it leads, and asked for the lock {since:?} ago", host.name()));
         }
         let operator_intervened = self.exempt_until.is_some_and(|until| world.now < until);
-        // In pause nobody is stopped, and its clock may run slow.
+        // In pause no primary is stopped, and the member's clock may run slow.
         let ended = member.renewed.is_some_and(|(sent, ttl)| world.now.since(sent) >= ttl);
         let exempt =
             operator_intervened || (ended && world.is_unfenced_for_pause(host)) || holder_is_idle_for_failsafe(world);
@@ -70,7 +69,8 @@ impl LeaseKept {
     }
 }
 
-/// A late request has won the lock for somebody who has let another lead on meanwhile: it makes no use of it.
+/// In failsafe mode a delayed request can win the lock for a member that has since acknowledged the old primary. That
+/// member does not use the lock.
 fn holder_is_idle_for_failsafe(world: &World) -> bool {
     let holder = world.lock_holder();
     world.script.has_failsafe() && holder.is_some_and(|holder| !world.pg.is_writable(holder))
@@ -81,7 +81,7 @@ fn lease_is_valid(host: Host, world: &World) -> bool {
     renewed.is_some_and(|(sent, ttl)| world.now.since(sent) <= ttl + drift_allowance(ttl, world))
 }
 
-/// A clock may run slow by as much as the script says.
+/// How much longer the lease lasts on the slowest clock that the script allows.
 fn drift_allowance(ttl: Duration, world: &World) -> Duration {
     ttl.mul_f64(world.script.drift as f64 * 1e-6) + Duration::from_millis(1)
 }

@@ -1,8 +1,8 @@
-//! I1: what was acknowledged is not lost, where that is promised: by a switchover, and in synchronous and quorum mode.
+//! Invariant: a switchover loses no acknowledged commit, and neither does a failover in synchronous or quorum mode.
 //!
-//! A switchover: the old leader stopped cleanly, waited for a successor that has everything, and gave the lock away.
-//! Synchronous: the commit waited for a standby of the `sync` key, and only one of those may lead next, unless an operator
-//! wants another.
+//! In a switchover the former leader stops cleanly, waits for a successor that has all its WAL, and then releases the
+//! lock. In synchronous mode the commit waited for a standby listed in `/sync`, and only such a standby may be
+//! promoted, unless an operator names another member.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,35 +20,37 @@ use crate::wal::{CHECKPOINT, Point, WriteId};
 use crate::world::World;
 use crate::{Host, Moment};
 
-/// Whoever proved to have everything has so long to take the lock. If it is gone by then, it is a failover like any other.
+/// How long a caught-up successor has to take the lock. If it fails within that time, what follows is an ordinary
+/// failover.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
 pub struct NoLoss {
-    /// It stops for a switchover.
+    /// The leader that is stopping for a switchover.
     stopping: Option<Host>,
-    /// Where its WAL ended when it gave the lock away, and when that was.
+    /// The former leader, the end of its WAL, and when it released the lock.
     handed_over: Option<(Host, Point, Moment)>,
-    /// Somebody took it then.
+    /// A member has taken the lock since that release.
     taken: bool,
-    /// When somebody's data was lost last, who may just have proved to have everything.
+    /// When a data directory was last removed. It may have belonged to the successor, which had just caught up.
     removed: Option<Moment>,
-    /// Somebody told these to promote themselves.
+    /// Members on which an operator has run `pg_ctl promote`.
     promoted_manually: BTreeSet<Host>,
-    /// They did, without the lock, and nothing has taken back since what they wrote. By number they may have more than the
-    /// successor that a switchover waited for (safety.md, "What is known to remain").
+    /// Members that were promoted manually without the lock, and not rewound since. By LSN they may appear to be ahead
+    /// of the successor that a switchover waited for. This is a known limitation.
     unlocked_primaries: BTreeSet<Host>,
-    /// Somebody told these to promote themselves, and they have not written the `sync` key since. Nobody says for whom their
-    /// commits wait.
+    /// Manually promoted members that have not written `/sync` since. The key does not describe what their commits wait
+    /// for.
     sync_key_pending: BTreeSet<Host>,
-    /// What such a one has acknowledged; and whoever leads a cluster that is to follow another, and has not heard of that.
+    /// Writes without a guarantee: those acknowledged by a member in `sync_key_pending`, by a primary that has not yet
+    /// read that its cluster was demoted, or while synchronous mode was off.
     exempt_writes: BTreeSet<WriteId>,
-    /// All that was before such a one took the lock, or before somebody was promoted at an operator's wish: it discards what it
-    /// lacks.
+    /// Writes before this one have no guarantee either. A manually promoted member or the candidate of a manual
+    /// failover has taken the lock since, and may lack them.
     exempt_before: WriteId,
-    /// Operators may end the promise: they switch the mode off, or delete the key that says who may lead next.
+    /// The script lets operators end the guarantee, by turning synchronous mode off or deleting `/sync`.
     sync_may_be_disabled: bool,
-    /// When the promise was last seen not to be in force.
+    /// When the guarantee was last seen to be off.
     lapsed: Option<Moment>,
 }
 
@@ -57,7 +59,7 @@ impl NoLoss {
         Self { sync_may_be_disabled: script.may_disable_sync(), ..Self::default() }
     }
 
-    /// Commits are promised to survive: by the configuration, and by a key that keeps others from leading.
+    /// The guarantee needs both synchronous mode and a `/sync` key that restricts the candidates.
     fn is_in_force(&self, world: &World) -> bool {
         !self.sync_may_be_disabled || world.is_synchronous() && world.sync_key().is_some()
     }
@@ -66,7 +68,7 @@ impl NoLoss {
         match job {
             Job::Stop(stop) if stop.purpose.starts_with("switchover") => self.stopping = Some(host),
             Job::Promote { .. } | Job::StartPrimary { .. } if self.stopping == Some(host) => self.forget_switchover(),
-            // It has given up the switchover, and kept its lock.
+            // The leader has abandoned the switchover and kept the lock.
             Job::StartStandby { .. } if self.stopping == Some(host) => self.stopping = None,
             _ => {}
         }
@@ -77,20 +79,20 @@ impl NoLoss {
         self.handed_over = None;
     }
 
-    /// It is to be shut down: it goes whether or not anybody has everything.
+    /// An agent that shuts down releases the lock whether or not a successor has caught up.
     pub fn on_agent_shutdown(&mut self, host: Host) {
         if self.stopping == Some(host) {
             self.forget_switchover();
         }
     }
 
-    /// Its agent is gone before it gave the lock away. The next one knows of no switchover: it begins anew, or, in pause,
-    /// leaves a PostgreSQL that is down to the others, as after any crash.
+    /// The agent exited before it released the lock. The next agent knows nothing of the switchover: it starts over or,
+    /// in pause, treats the stopped PostgreSQL as crashed.
     pub fn on_agent_exit(&mut self, host: Host) {
         self.stopping.take_if(|stopping| *stopping == host);
     }
 
-    /// What an operator takes away is no longer the agents' to keep.
+    /// The guarantee of a switchover ends when an operator interferes.
     pub fn operator_intervened(&mut self) {
         self.forget_switchover();
     }
@@ -100,21 +102,21 @@ impl NoLoss {
         self.exempt_before = next_write(world);
     }
 
-    /// It may take its time: whoever is handed the lock meanwhile is somebody else.
+    /// The promotion may take a while. A switchover during that time has another successor.
     pub fn on_manual_promotion(&mut self, host: Host) {
         self.promoted_manually.insert(host);
         self.sync_key_pending.insert(host);
     }
 
-    /// The request is gone, and the lock is not: the switchover was given up. Whatever makes it give the lock away now (a
-    /// disk that hangs), that is a failover like any other.
+    /// If the request is deleted while the leader still holds the lock, the switchover was abandoned. A later release,
+    /// for example because of a hung disk, starts an ordinary failover.
     pub fn dcs_changed(&mut self, changes: &Changes, world: &World) {
         let discards = |host: &Host| self.sync_key_pending.contains(host) || world.won_by_manual_failover(*host);
         let is_discarded = world.hosts().filter(|host| holds_lock(*host, world)).any(|host| discards(&host));
         if !self.is_in_force(world) {
             self.lapsed = Some(world.now);
         }
-        // Whoever takes the lock may have read that nobody has to have everything.
+        // The member that takes the lock may have read the DCS while the guarantee was off.
         let one_cycle = Duration::from_secs_f64(world.script.settings.retry_timeout) + HANDOVER_TIMEOUT;
         let has_lapsed = self.lapsed.is_some_and(|at| world.now.since(at) < one_cycle);
         if is_discarded || changes.has(Changed::Leader) && has_lapsed {
@@ -123,11 +125,12 @@ impl NoLoss {
         if changes.has(Changed::Sync) {
             let key = world.dcs.raw(keys::SYNC).map(|text| keys::parse_sync(text.as_bytes()));
             let leader = key.and_then(|key| key.leader);
-            // Whoever takes the lock writes the key once as it was, and that may name such a one.
+            // A new leader first rewrites the key unchanged, and the key may name the manually promoted member. So that
+            // member must also hold the lock.
             let settled = |host: Host| leader.as_ref().is_some_and(|leader| leader.as_str() == host.name());
             self.sync_key_pending.retain(|host| !settled(*host) || !holds_lock(*host, world));
         }
-        // Whoever took it has lost it again: what follows is a failover like any other.
+        // The successor has lost the lock again, so what follows is an ordinary failover.
         if changes.has(Changed::Leader) {
             match world.dcs.leader() {
                 Some(_) => self.taken = true,
@@ -139,22 +142,22 @@ impl NoLoss {
         if changes.has(Changed::Failover) {
             match request.map(|request| request.kind()) {
                 None => drop(self.stopping.take_if(|host| holds_lock(*host, world))),
-                // An operator has changed their mind: whoever was to take the lock is not waited for.
+                // An operator has replaced the switchover with a manual failover.
                 Some(FailoverKind::ManualFailover) => self.handed_over = None,
                 Some(_) => {}
             }
         }
     }
 
-    /// It gave the lock away, and did not just lose it. In a switchover somebody has to have everything then, but for the
-    /// shutdown checkpoint.
+    /// The leader released the lock; it did not expire. In a switchover, another member must now have all its WAL,
+    /// except for the shutdown checkpoint.
     pub fn on_lock_released(&mut self, host: Host, world: &World) -> CheckResult {
         let stopped = self.stopping.take() == Some(host) && !world.pg.is_writable(host);
-        // A standby leader has written nothing.
+        // A standby leader has no writes of its own.
         let stopped = stopped && world.current_source().is_none();
         self.handed_over = world.pg.data(host).filter(|_| stopped).map(|point| (host, point, world.now));
         self.taken = false;
-        // Not if an operator has changed their mind meanwhile, and accepts what that loses.
+        // An operator who has requested a manual failover in the meantime accepts the loss.
         let text = world.dcs.raw(keys::FAILOVER).unwrap_or_default();
         let accepted = keys::parse_failover(text.as_bytes()).is_some_and(|request| request.leader.is_none());
         let Some((_, (branch, end), _)) = self.handed_over.filter(|_| !accepted) else { return Ok(()) };
@@ -190,7 +193,7 @@ impl NoLoss {
             self.unlocked_primaries.insert(*host);
             return Ok(());
         }
-        // It was about to be promoted, and slept: nobody will lead from here.
+        // The host was suspended during the promotion. Its guard stops it before it can become the leader.
         if world.just_resumed(*host) {
             return Ok(());
         }
@@ -199,7 +202,8 @@ impl NoLoss {
         let is_wanted = world.won_by_manual_failover(*host) || self.unlocked_primaries.remove(host);
         let counts = |from: Host, at: Moment| from != *host && world.now.since(at) < HANDOVER_TIMEOUT && !is_wanted;
         let handed_over = self.handed_over.take().filter(|(from, _, at)| counts(*from, *at));
-        // Members that have no data begin a cluster if nothing tells of one, whatever those have who cannot be seen.
+        // If neither `/initialize` nor `/status` exists, members without data bootstrap a new cluster, whatever
+        // unreachable members have.
         let cluster_keys_deleted =
             [DeletedKey::Initialize, DeletedKey::Status].into_iter().all(|key| world.script.deletes_key(key));
         let root = |at| wal.path(at).last().map(|(branch, _)| branch);
@@ -209,7 +213,7 @@ impl NoLoss {
             waited && !self.exempt_writes.contains(&write.id)
                 || handed_over.is_some_and(|(_, end, _)| wal.is_ancestor(write.end, end))
         };
-        // Older ones were looked for when those were promoted who have them.
+        // Older writes were checked at earlier promotions.
         let mut lost = world.ledger.newest().take(500).filter(|write| !wal.is_ancestor(write.end, here));
         match lost.find(|write| guaranteed(write) && !rebootstrapped(write)) {
             None => Ok(()),
@@ -264,7 +268,7 @@ mod tests {
         world.advance(Duration::from_secs(10));
     }
 
-    /// And gives the lock away.
+    /// `a` has stopped for a switchover and released the lock.
     fn handed_over(invariant: &mut NoLoss, world: &mut World) {
         stopped(invariant, world);
         assert_eq!(invariant.on_lock_released(A, world), Ok(()), "c has everything");

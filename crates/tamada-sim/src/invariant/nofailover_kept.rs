@@ -1,5 +1,5 @@
-//! `nofailover` is kept: a member with the tag never takes the lock over from another, unless an operator has made it a
-//! primary by hand.
+//! Invariant: a member tagged `nofailover` never takes the lock over from another member, unless an operator has
+//! promoted it manually.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,10 +13,10 @@ use crate::{Host, Moment};
 
 #[derive(Debug, Default)]
 pub struct NofailoverKept {
-    /// Who had the lock last.
+    /// The last holder of the lock.
     last: Option<Host>,
     primaries: BTreeSet<Host>,
-    /// When a primary was lost: its agent may have looked at it just before, and asked the store since.
+    /// When each primary went down. Its agent may have probed it just before, and requested the lock since.
     lost: BTreeMap<Host, Moment>,
 }
 
@@ -54,7 +54,7 @@ impl NofailoverKept {
         let Some(holder) = world.lock_holder() else { return Ok(()) };
         let last = self.last.replace(holder);
         let from_another = last.is_some_and(|last| last != holder);
-        // One that was made a primary behind its agent's back keeps what it is.
+        // A member that was promoted manually stays a primary.
         let promoted_manually = self.was_primary(holder, world);
         if !from_another || promoted_manually || !has_the_tag(holder, world) {
             return Ok(());
@@ -62,16 +62,16 @@ impl NofailoverKept {
         Err(Violation::new("nofailover is kept", format!("{} has the tag, and takes the lock", holder.name())))
     }
 
-    /// When its agent looked last: a question to the store is given up after `retry_timeout`.
+    /// Whether the member was a primary at its agent's last probe. A DCS request times out after `retry_timeout`.
     fn was_primary(&self, host: Host, world: &World) -> bool {
         let one_cycle = Duration::from_secs_f64(world.script.settings.retry_timeout);
         let lost = self.lost.get(&host).is_some_and(|lost| world.now.since(*lost) <= one_cycle);
-        // It may be on its way out.
+        // The primary may be shutting down.
         lost || self.primaries.contains(&host) || world.pg.is_primary(host)
     }
 }
 
-/// All the time: whoever is given the tag may be in the middle of a race.
+/// Whether the member has the tag for the whole run. A member that gets the tag later may already be in a leader race.
 fn has_the_tag(host: Host, world: &World) -> bool {
     let changes_it = |fault: &Fault| match fault {
         Fault::Operator(Operation::Tag { host: other, .. }) => *other == host,
@@ -87,7 +87,7 @@ mod tests {
     use super::*;
     use crate::fault::{PlannedFault, Switch};
 
-    /// The lock was a's, and is now b's, who has the tag.
+    /// Moves the lock from `a` to `b`, which has the tag.
     fn moves_to_b(world: &mut World, invariant: &mut NofailoverKept) -> CheckResult {
         world.script.nofailover = vec![B];
         for holder in ["a", "b"] {

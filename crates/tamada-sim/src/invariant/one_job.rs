@@ -1,4 +1,4 @@
-//! One long action at a time: nothing is begun on a member's PostgreSQL while something else is at work on it.
+//! Invariant: an agent starts no job while another job is running on its PostgreSQL.
 
 use tamada_model::Job;
 

@@ -1,9 +1,12 @@
-//! I1: at most one member acknowledges writes at a time.
+//! Invariant: at most one member acknowledges writes at a time, and no standby mixes WAL of two histories.
 //!
-//! "Writable" is asked of PostgreSQL itself, not of what agents believe. Four exceptions, all outside what an agent can
-//! do: a ttl that is made shorter while who leads without the store cannot read that; an operator who promotes or unlocks
-//! by hand; who is paused, or was and has lost the agent that would hear of the end; and the instants after a suspended
-//! host woke, in which what was under way on it ends before its guard, first thing, stops it.
+//! The check asks the PostgreSQL model whether a member is writable, not the agents. It exempts four cases that no
+//! agent can prevent:
+//!
+//! - `ttl` is lowered while a primary in failsafe mode cannot read the DCS.
+//! - An operator promotes a member manually or deletes the lock.
+//! - The member is paused, or its agent died before it read that the pause had ended.
+//! - A suspended host has just resumed, and work in progress completes before the guard stops PostgreSQL.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,10 +21,10 @@ use crate::{Host, Moment};
 #[derive(Debug, Default)]
 pub struct OnePrimary {
     exempt_until: Option<Moment>,
-    /// Promoted behind their agents' backs, and still writable.
+    /// Members that were promoted with `pg_ctl promote` and are still writable.
     promoted_manually: BTreeSet<Host>,
     had_manual_promotion: bool,
-    /// Who was given another history, and when.
+    /// When each member was last rewound.
     rewound: BTreeMap<Host, Moment>,
 }
 
@@ -31,19 +34,20 @@ impl OnePrimary {
             PgEvent::Acked { host, .. } | PgEvent::Promoted { host, .. } | PgEvent::Writable { host } => {
                 self.check_only_primary(*host, world)
             }
-            // Who is promoted by hand takes a number that another may take as well.
+            // A manual promotion can pick a timeline ID that another member picks too.
             PgEvent::MixedHistories { .. } if self.had_manual_promotion => Ok(()),
-            // It goes on asking whom it was pointed at, and that one may have become another's meanwhile.
+            // The standby keeps connecting to its configured upstream, which may have moved to another history since.
             PgEvent::MixedHistories { host, .. } if has_stale_view(*host, world) => Ok(()),
-            // Its agent has to look first.
+            // The agent has not had time to probe yet.
             PgEvent::MixedHistories { host, .. } if world.just_resumed(*host) => Ok(()),
-            // A standby leader goes by what the others told of their data a loop ago.
+            // A standby leader relies on what the other members published one `loop_wait` ago.
             PgEvent::MixedHistories { upstream, .. }
                 if world.script.has_remote_site && self.was_just_rewound(*upstream, world) =>
             {
                 Ok(())
             }
-            // Behind one that was rewound, nobody sees how it came there (safety.md).
+            // Known limitation: without a timeline fingerprint, an agent cannot tell which history a rewound upstream
+            // has.
             PgEvent::MixedHistories { host, .. }
                 if world.script.has_remote_site && world.pg.lacks_timeline_fingerprint(*host) =>
             {
@@ -89,7 +93,8 @@ impl OnePrimary {
             .try_for_each(|host| self.check_only_primary(host, world))
     }
 
-    /// For as long as a lease that they may have broken could have run, and whoever they promoted needs to be stopped.
+    /// The exemption lasts until a lease that the operator broke would have expired, and a manually promoted member has
+    /// been stopped.
     pub fn operator_intervened(&mut self, world: &World) {
         self.exempt_until = Some(world.now + intervention_grace_period(world));
     }
@@ -97,7 +102,7 @@ impl OnePrimary {
     fn check_only_primary(&self, host: Host, world: &World) -> CheckResult {
         let operator_intervened =
             !self.promoted_manually.is_empty() || self.exempt_until.is_some_and(|until| world.now < until);
-        // Who makes a cluster leads none yet: what is there is put aside if another was quicker.
+        // A bootstrapping member is not a leader yet. Its data is moved aside if another member bootstraps first.
         let exempt = |host: Host| {
             world.just_resumed(host) || world.is_unfenced_for_pause(host) || world.pg.is_bootstrapping(host)
         };
@@ -121,20 +126,19 @@ pub fn intervention_grace_period(world: &World) -> Duration {
     Duration::from_secs_f64(2.0 * times.ttl.max(5.0) + times.loop_wait + 10.0)
 }
 
-/// One leads on without the store by consent, and cannot know that the ttl was made shorter since. Whoever consented, and
-/// was started anew, keeps its promise for the shorter one only (safety.md, "Failsafe mode").
+/// A primary in failsafe mode cannot read that `ttl` was lowered. A member that acknowledged it and was then restarted
+/// waits only for the shorter `ttl`. This is a known limitation.
 fn use_different_ttls(one: Host, other: Host, world: &World) -> bool {
     let ttl = |host: Host| world.members[host.0].setup.settings.lock_ttl();
     world.script.has_failsafe() && ttl(one) != ttl(other)
 }
 
-/// Its agent is gone, stands still, or has not been able to read the store since somebody else was elected, or for longer
-/// than a lease.
+/// Whether the agent is down or frozen, or has not read the DCS since the last election or for longer than `ttl`.
 fn has_stale_view(host: Host, world: &World) -> bool {
     let member = &world.members[host.0];
     let seen = member.report.as_ref().and_then(|report| report.cluster_seen_at);
     let lease = Duration::from_secs_f64(world.script.settings.ttl);
-    // Or its PostgreSQL has not answered it since.
+    // The view is also stale if the agent's last probe of PostgreSQL failed.
     let facts = member.report.as_ref().and_then(|report| report.postgres.as_ref());
     let is_unresponsive = |facts: &PostgresFacts| {
         matches!(facts.probe, Probe::Failed { .. }) || matches!(facts.data, DataDir::Unreadable(_))

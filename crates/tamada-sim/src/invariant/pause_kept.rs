@@ -1,5 +1,5 @@
-//! Pause is kept: as long as a member knows of it, it promotes nobody, unless an operator asked for that one, now or when
-//! it took the lock.
+//! Invariant: a member that has read that the cluster is paused does not promote, unless an operator has requested that
+//! member, now or when it took the lock.
 
 use tamada_model::{Job, Role};
 
@@ -12,7 +12,7 @@ pub struct PauseKept;
 
 impl PauseKept {
     pub fn on_job_start(&self, host: Host, job: &Job, world: &World) -> CheckResult {
-        // What was begun before is carried through.
+        // A promotion that has already begun is completed.
         let begun = world.pg.role(host) == Role::Promoted;
         if !is_promotion(job) || begun || !world.sees_pause(host) || world.is_requested_candidate(host) {
             return Ok(());

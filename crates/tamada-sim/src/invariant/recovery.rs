@@ -1,4 +1,5 @@
-//! I6: once everything works again, writes are acknowledged within the promised time, and the members follow.
+//! Invariant: within a bounded time after the last fault, writes are acknowledged again and all members follow the
+//! leader.
 
 use std::time::Duration;
 
@@ -11,12 +12,12 @@ use crate::{Host, Moment};
 #[derive(Debug, Default)]
 pub struct Recovery {
     faults_end: Duration,
-    /// When a write was acknowledged for the last time.
+    /// When the last write was acknowledged.
     acknowledged: Option<Moment>,
     healthy_since: Option<Moment>,
 }
 
-/// So long it must have been whole to count as such: everybody has had a regular look at it, twice.
+/// How long the cluster must stay healthy to count as recovered: every member runs two regular HA cycles in that time.
 fn stable_period(world: &World) -> Duration {
     Duration::from_secs_f64((2.0 * world.script.settings.loop_wait).max(3.0))
 }
@@ -32,7 +33,7 @@ impl Recovery {
         }
     }
 
-    /// True when the run may end: it is whole, and has been for a while.
+    /// True if the run may end, because the cluster has been healthy for long enough.
     pub fn check(&mut self, world: &World) -> bool {
         let over = Moment::new(self.faults_end);
         if world.now < over || unhealthy_reason(world).is_some() {
@@ -43,7 +44,7 @@ impl Recovery {
         self.is_written_since(since, world) && world.now.since(since) >= stable_period(world)
     }
 
-    /// Where the cluster follows another, it was compared with what is written there.
+    /// A standby cluster takes no writes. Its members were compared with the source's WAL instead.
     fn is_written_since(&self, since: Moment, world: &World) -> bool {
         self.acknowledged.is_some_and(|at| at >= since) || world.current_source().is_some()
     }
@@ -61,7 +62,7 @@ impl Recovery {
     }
 }
 
-/// In words; `None`: the cluster is whole.
+/// `None` if the cluster is healthy.
 fn unhealthy_reason(world: &World) -> Option<String> {
     let Some((leader, _)) = world.dcs.leader() else {
         return Some("nobody has the lock".into());
@@ -77,7 +78,7 @@ fn unhealthy_reason(world: &World) -> Option<String> {
     Some(format!("{} does not follow {}", diverged.name(), leader.name()))
 }
 
-/// In a standby cluster: its leader follows the source, and all others follow it.
+/// The standby leader must follow the source, and all other members the standby leader.
 fn standby_cluster_unhealthy_reason(source: Host, leader: Host, world: &World) -> Option<String> {
     if world.pg.is_primary(leader) {
         return Some(format!("{} is a primary, and the cluster follows another", leader.name()));

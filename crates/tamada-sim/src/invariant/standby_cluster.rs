@@ -1,4 +1,4 @@
-//! A standby cluster leads nothing: as long as a member knows that its cluster follows another, it makes no primary.
+//! Invariant: a member that knows that it belongs to a standby cluster never creates a primary.
 
 use tamada_model::{Job, Role};
 
@@ -12,7 +12,7 @@ pub struct StandbyCluster;
 impl StandbyCluster {
     pub fn on_job_start(&self, host: Host, job: &Job, world: &World) -> CheckResult {
         let makes_primary = job.makes_primary() || matches!(job, Job::Bootstrap);
-        // What was begun before is carried through.
+        // A promotion that has already begun is completed.
         let begun = world.pg.role(host) == Role::Promoted;
         if !makes_primary || begun || world.members[host.0].setup.settings.standby_cluster.is_none() {
             return Ok(());

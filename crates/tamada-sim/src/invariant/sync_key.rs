@@ -1,5 +1,5 @@
-//! I4: whoever may lead next by the `sync` key has everything that is acknowledged: of those who can elect it, one has to
-//! confirm each commit.
+//! Invariant: any member that `/sync` allows to be promoted has every acknowledged commit. For that, every set of
+//! members that can elect a leader must include one that confirmed the commit.
 
 use std::collections::BTreeSet;
 
@@ -14,11 +14,12 @@ use crate::world::World;
 
 #[derive(Debug, Default)]
 pub struct SyncKey {
-    /// Somebody told these to promote themselves, and their commits do not yet wait as the key says.
+    /// Manually promoted members whose `synchronous_standby_names` does not match the key yet.
     promoted_manually: BTreeSet<Host>,
-    /// These led while commits were to wait for nobody, and have not written the key since: it is of the time before.
+    /// Members that were the leader while synchronous mode was off and have not written the key since, so that it is
+    /// outdated.
     stale_key_leaders: BTreeSet<Host>,
-    /// Operators may make commits wait for nobody.
+    /// The script lets operators turn synchronous mode off.
     sync_may_be_disabled: bool,
 }
 
@@ -27,7 +28,7 @@ impl SyncKey {
         Self { sync_may_be_disabled: script.may_disable_sync(), ..Self::default() }
     }
 
-    /// Commits of such a primary wait for nobody before its agent has seen to it.
+    /// Commits on such a primary are asynchronous until its agent has set `synchronous_standby_names`.
     pub fn on_manual_promotion(&mut self, host: Host) {
         self.promoted_manually.insert(host);
     }
@@ -35,7 +36,7 @@ impl SyncKey {
     pub fn dcs_changed(&mut self, changes: &Changes, world: &World) -> CheckResult {
         if self.sync_may_be_disabled && !world.is_synchronous() {
             let holder = world.lock_holder();
-            // Also without the lock, where the others let it.
+            // This includes a primary that runs without the lock in failsafe mode.
             self.stale_key_leaders
                 .extend(world.hosts().filter(|host| holder == Some(*host) || world.pg.is_writable(*host)));
         }
@@ -54,13 +55,14 @@ impl SyncKey {
         if overlap(host, &parameter, &key) {
             if leader.as_str() == host.name() {
                 self.promoted_manually.remove(&host);
-                // Once it has heard that commits are to wait again.
+                // The exemption ends once the leader has read that synchronous mode is on again.
                 let is_aware = world.is_synchronous() && world.has_newest_config(host);
                 self.stale_key_leaders.retain(|other| *other != host || !is_aware);
             }
             return Ok(());
         }
-        // In pause an operator may want a primary that was left running to lead: the key is another's until it gets to it.
+        // In pause, a manual failover may give the lock to a primary that was left running. The key names the former
+        // leader until the new one rewrites it.
         let is_wanted = world.won_by_manual_failover(host) && leader.as_str() != host.name();
         if self.promoted_manually.contains(&host) || self.stale_key_leaders.contains(&host) || is_wanted {
             return Ok(());
@@ -70,7 +72,7 @@ impl SyncKey {
     }
 }
 
-/// Those who acknowledge a commit, and those who elect, are too many to be different ones.
+/// Whether every commit quorum must intersect every election quorum.
 fn overlap(host: Host, parameter: &SyncNames, key: &SyncState) -> bool {
     let primary = MemberName::new(host.name());
     let together: BTreeSet<&MemberName> =

@@ -1,25 +1,24 @@
-//! The WAL archive: what primaries have put there (`archive_command`), and what a standby that may not stream gets from it
-//! (`restore_command`).
+//! The WAL archive: primaries fill it with `archive_command`, and `nostream` standbys read it with `restore_command`.
 
 use super::{Net, PgModel};
 use crate::Host;
 use crate::Moment;
 use crate::wal::Point;
 
-/// How far each timeline has been archived, one per number: a file of that name is not overwritten.
+/// How far each timeline is archived. There is one entry per timeline ID, because archived files are not overwritten.
 ///
-/// A standby gets what goes on from its own data. PostgreSQL would go by the files' names alone, and might mix two histories
-/// of one number; here the operator sees to it that there is one.
+/// A standby restores only WAL that continues its own. Real PostgreSQL goes by file names alone and could mix two
+/// histories with the same ID; the model assumes that the operator prevents that.
 #[derive(Debug, Default)]
 pub(super) struct Archive {
     ends: Vec<Point>,
-    /// The same a round ago: whoever looks for more has all that by now.
+    /// `ends` as of the previous round. Every restoring standby has had time to fetch that much.
     previous_ends: Vec<Point>,
 }
 
 impl PgModel {
-    /// `archive_timeout` has passed: what a primary has written goes to the archive. Where another timeline of that number is
-    /// in the way, an operator removes it for the one that `leads`.
+    /// Archives a primary's WAL, as after `archive_timeout`. If another timeline with the same ID is in the archive,
+    /// the operator replaces it with the leader's.
     pub fn archive(&mut self, host: Host, is_leader: bool) {
         let Some(end) = self.node(host).point().filter(|_| self.is_writable(host)) else { return };
         let number = |point: Point| self.wal.timeline(point.0);
@@ -36,7 +35,8 @@ impl PgModel {
         self.archive.previous_ends = self.archive.ends.clone();
     }
 
-    /// It has what was in the archive of the history that is led on `there`.
+    /// Whether the host has restored everything that the previous round archived of the history that leads to
+    /// `leader_end`.
     pub fn has_restored(&self, host: Host, leader_end: Point) -> bool {
         let is_in_history = |archived: &&Point| self.wal.is_ancestor(**archived, leader_end);
         let own = self.node(host).point();
@@ -47,7 +47,7 @@ impl PgModel {
             .all(|archived| own.is_some_and(|own| self.wal.is_ancestor(*archived, own)))
     }
 
-    /// A standby asks the archive for more, on the newest timeline that goes on from what it has.
+    /// A standby restores WAL from the newest archived timeline that continues its own.
     pub fn restore(&mut self, host: Host, now: Moment, net: &mut dyn Net) {
         self.now = now;
         let node = self.node(host);
@@ -65,7 +65,7 @@ impl PgModel {
         }
     }
 
-    /// It gets its WAL from the archive, which forgets nothing.
+    /// Whether the host gets its WAL from the archive, which never removes any.
     pub fn restores(&self, host: Host) -> bool {
         self.config.nostream_hosts.contains(&host)
     }

@@ -1,4 +1,5 @@
-//! Clients' transactions: flushed here at once, acknowledged when those who were asked for have flushed them too.
+//! Client transactions. A commit is flushed locally at once, and acknowledged when the required standbys have flushed
+//! it too.
 
 use std::time::Duration;
 
@@ -13,9 +14,9 @@ use crate::wal::{RecordKind, WriteId};
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SyncNames {
     Nobody,
-    /// The first so many of the list that are connected.
+    /// `FIRST n (...)`
     First(usize, Vec<Host>),
-    /// So many of the list, whoever they are.
+    /// `ANY n (...)`
     Any(usize, Vec<Host>),
 }
 
@@ -39,7 +40,7 @@ impl SyncNames {
         tamada_model::SyncNames::new(way, count, hosts.iter().map(|host| MemberName::new(host.name())).collect())
     }
 
-    /// What `pg_stat_replication.sync_state` shows, and the priority.
+    /// The `sync_state` and `sync_priority` columns of `pg_stat_replication`.
     pub(crate) fn state_of(&self, standby: Host, connected: &[Host]) -> (&'static str, i32) {
         let place = |names: &[Host]| names.iter().position(|name| *name == standby);
         match self {
@@ -55,7 +56,7 @@ impl SyncNames {
 }
 
 impl PgModel {
-    /// The list in force on this host; whoever waits is judged by it at once.
+    /// Sets `synchronous_standby_names` immediately, also for commits that are already waiting.
     pub fn set_sync_names(&mut self, host: Host, names: SyncNames, now: crate::Moment) {
         self.now = now;
         let node = self.node_mut(host);
@@ -64,8 +65,8 @@ impl PgModel {
         self.reloaded(host);
     }
 
-    /// In a synchronous mode the agent decides for whom commits wait; else they wait for nobody. A new agent goes on with
-    /// what it finds.
+    /// In a synchronous mode the agent manages `synchronous_standby_names`, and otherwise clears it. A new agent keeps
+    /// the value that it finds.
     pub fn manage_sync_names(&mut self, host: Host, manages: bool, now: crate::Moment) {
         self.now = now;
         let before = self.node_mut(host).supervisor.manages_sync_names.replace(manages);
@@ -94,15 +95,16 @@ impl PgModel {
         self.write_sync_names(host, reloads);
     }
 
-    /// Unless `is_told`, the agent gives up half-way: the file is written, and whoever has it read next brings it into force.
+    /// If `reloads` is false, the agent times out after writing the file, and the value takes effect at the next
+    /// reload.
     fn write_sync_names(&mut self, host: Host, reloads: bool) {
         let node = self.node_mut(host);
-        // Else that agent is gone.
+        // The queue is empty if the agent has exited in the meantime.
         let Some(given) = node.supervisor.sync_names_writers.pop_front() else { return };
         let before = node.supervisor.sync_names.clone();
         node.supervisor.sync_names = given.or_else(|| before.clone());
         node.supervisor.conf_is_indeterminate = !reloads;
-        // A new agent brings into force what it finds.
+        // A new agent reloads the value that it finds in the file.
         let wanted = node.supervisor.wanted_sync_names().or_else(|| node.sync_unread.clone());
         let wanted = wanted.filter(|wanted| *wanted != node.sync || node.sync_unread.is_some());
         let Some(names) = wanted.filter(|_| node.server.is_some()) else { return };
@@ -121,8 +123,8 @@ impl PgModel {
         }
     }
 
-    /// The file is written and the server told. Whoever sends WAL goes by it at once; the checkpointer, which tells sessions
-    /// whether there is anybody to wait for, may be busy for long.
+    /// Reloads the configuration. Walsenders use the new value at once. The checkpointer, which tells backends whether
+    /// to wait at all, may be busy for seconds.
     fn reload_sync_names(&mut self, host: Host, names: SyncNames) {
         let now = self.now;
         let becomes_busy = self.rng.ratio(1, 8) && self.node(host).checkpointer_busy_until <= now;
@@ -160,7 +162,7 @@ impl PgModel {
         self.release_waiters(host);
     }
 
-    /// Whom commits wait for.
+    /// The standbys that commits currently wait for.
     pub fn sync_names(&self, host: Host) -> &SyncNames {
         let node = self.node(host);
         if node.commits_wait { &node.sync } else { &SyncNames::Nobody }
@@ -198,7 +200,7 @@ impl PgModel {
         self.learn_timeline(host, end.0);
     }
 
-    /// All but the standbys' part of a commit is over.
+    /// The local part of a commit is complete.
     pub(super) fn flushed_locally(&mut self, host: Host, write: WriteId) {
         let Some(server) = &mut self.node_mut(host).server else { return };
         for pending in server.pending.iter_mut().filter(|pending| pending.write == write) {
@@ -207,7 +209,7 @@ impl PgModel {
         self.release_waiters(host);
     }
 
-    /// Tells those clients whose commits need to wait no longer.
+    /// Acknowledges the commits that no longer have to wait.
     pub(super) fn release_waiters(&mut self, host: Host) {
         let node = self.node(host);
         if node.faults.is_stalled() || node.server.as_ref().is_none_or(|server| server.pending.is_empty()) {
@@ -223,7 +225,7 @@ impl PgModel {
         }
     }
 
-    /// Up to where enough standbys have confirmed; `None` when nobody is waited for.
+    /// The position that enough standbys have confirmed. `None` if commits are asynchronous.
     fn synced(&self, host: Host) -> Option<Lsn> {
         if !self.node(host).commits_wait {
             return None;
@@ -231,7 +233,7 @@ impl PgModel {
         let counts = |name: &Host| self.sender(host, *name).filter(|link| link.may_be_synchronous);
         let confirmed = |name: &Host| counts(name).map(|link| link.confirmed.unwrap_or_default());
         match &self.node(host).sync {
-            // Nobody confirms anything, and the sessions have not been told yet.
+            // The setting is empty, but the checkpointer has not told the backends yet. They keep waiting.
             SyncNames::Nobody => Some(Lsn::default()),
             SyncNames::First(count, names) => {
                 let first: Vec<Lsn> = names.iter().filter_map(confirmed).take(*count).collect();
@@ -251,12 +253,12 @@ impl PgModel {
         self.node(standby).connection().filter(|link| link.upstream == host && link.incarnation == incarnation)
     }
 
-    /// Those who stream from here.
+    /// The standbys that stream from this host.
     pub(super) fn standbys(&self, host: Host) -> impl Iterator<Item = Host> + '_ {
         self.hosts().filter(move |standby| self.sender(host, *standby).is_some())
     }
 
-    /// Clients are cut off; what they were waiting for may have happened.
+    /// Disconnects the waiting clients. Their commits may or may not survive.
     pub(super) fn fail_pending(&mut self, host: Host) {
         let Some(server) = &mut self.node_mut(host).server else { return };
         for pending in std::mem::take(&mut server.pending) {

@@ -1,4 +1,4 @@
-//! What a look would show, in the words of `tamada-postgres`: no more than it could know, and as late as it would.
+//! The results of probing a server, with the same limits and staleness as in `tamada-postgres`.
 
 use std::cmp::Ordering;
 
@@ -18,17 +18,17 @@ use crate::wal::{BranchId, Point};
 const VERSION: u32 = 150_008;
 const MAJOR: PgMajor = PgMajor::of(15);
 
-/// Our own position, as the divergence check finds it.
+/// The local position, as the divergence check determines it.
 pub(super) struct Local {
     pub timeline: Timeline,
     pub lsn: Lsn,
     in_recovery: bool,
-    /// Up to here our WAL on this timeline is certainly in its files.
+    /// The local WAL of this timeline is certainly on disk up to here.
     written: Lsn,
 }
 
 impl PgModel {
-    /// A look of the agent's own, which writes down what the timelines began with.
+    /// The agent's own probe, which also saves the timeline fingerprints.
     pub fn probe(&mut self, host: Host, at: Now, leader_timeline: Option<Timeline>) -> PostgresFacts {
         let facts = self.facts(host, at, leader_timeline);
         if let Some(live) = facts.probe.live() {
@@ -93,18 +93,19 @@ impl PgModel {
         }))
     }
 
-    /// Of the first timeline nothing is written down.
+    /// Timeline 1 has no history file.
     fn history_branch(&self, files: &Files, timeline: Timeline) -> Option<BranchId> {
         let (branch, _) = self.wal.on_timeline(timeline, files.end).filter(|_| timeline != Timeline::FIRST)?;
         Some(branch)
     }
 
-    /// Of a timeline that its data came through.
+    /// The fingerprint of a timeline in this host's history.
     pub fn fingerprint_of(&self, host: Host, timeline: Timeline) -> Option<TimelineFingerprint> {
         self.fingerprint_in(self.node(host).files()?, timeline)
     }
 
-    /// A branch stands for the record that it began with; where that was removed, there is what the agent wrote down.
+    /// The branch ID stands in for the checksum of the timeline's first record. If that record was removed, only a
+    /// fingerprint that the agent saved earlier is available.
     fn fingerprint_in(&self, files: &Files, timeline: Timeline) -> Option<TimelineFingerprint> {
         let at = self.wal.on_timeline(timeline, files.end).filter(|_| timeline != Timeline::FIRST)?;
         let branch = self.wal.begun_by(at)?;
@@ -115,7 +116,7 @@ impl PgModel {
         }
     }
 
-    /// pg_controldata is run when no postmaster runs, and when nothing is known.
+    /// The agent runs pg_controldata only if no postmaster runs or it has no cached result.
     fn known_control(&self, node: &Node) -> Option<Control> {
         let fresh = node.files().map(|files| files.control);
         match &node.server {
@@ -198,7 +199,7 @@ impl PgModel {
         }
     }
 
-    /// Asked on a replication connection, unless the cached one is the leader's.
+    /// The agent queries the timeline over a replication connection, unless the cached value equals the leader's.
     fn standby_timeline(&self, node: &Node, leader: Option<Timeline>) -> Option<Timeline> {
         let cache = &node.supervisor.timeline;
         if cache.get().is_none() || cache.get() != leader || node.connection().is_none() {
@@ -244,7 +245,7 @@ impl PgModel {
         connected.iter().filter_map(row).collect()
     }
 
-    /// How the recovery configuration in force compares with the wanted one.
+    /// Compares the current recovery configuration with the wanted one.
     pub fn recovery_match(&self, host: Host, upstream: &Upstream) -> RecoveryMatch {
         let node = self.node(host);
         let Some(files) = node.files().filter(|files| files.standby_signal) else { return RecoveryMatch::Restart };
@@ -263,7 +264,7 @@ impl PgModel {
         }
     }
 
-    /// The raw material of the question whether this data has left the leader's history.
+    /// The inputs for the core's divergence check.
     pub fn divergence(&self, host: Host, leader: &Upstream, net: &mut dyn Net) -> Divergence {
         match self.compare_with(host, leader, net) {
             Ok(comparison) => Divergence::Compared(Box::new(comparison)),
@@ -271,7 +272,7 @@ impl PgModel {
         }
     }
 
-    /// Our own side first: without it the leader is not asked.
+    /// Reads the local position first. If that fails, the leader is not queried.
     fn compare_with(&self, host: Host, leader: &Upstream, net: &mut dyn Net) -> Result<Comparison, ReadError> {
         let ours = |why: &str| ReadError::Local(why.to_owned());
         let leaders = |why: &str| ReadError::Leader(why.to_owned());
@@ -322,7 +323,7 @@ impl PgModel {
         })
     }
 
-    /// The first of that history beyond which a standby has WAL, and has not replayed it yet.
+    /// The first fork point in `history` past which the standby has WAL that it has not replayed yet.
     pub(super) fn unreplayed_fork(
         &self,
         files: &Files,
@@ -335,7 +336,8 @@ impl PgModel {
         })
     }
 
-    /// Its newest history file is of a timeline that left ours before the end of our data, or another than ours.
+    /// Whether the newest history file belongs to a timeline that forked before the end of the local data, or that has
+    /// different ancestors.
     pub(super) fn misled_by_newest(&self, files: &Files, local: &Local) -> Option<StaleHistoryFile> {
         let (newest, history) = (self.wal.timeline(files.newest), self.wal.history(files.newest));
         if newest <= local.timeline {
@@ -348,12 +350,13 @@ impl PgModel {
         (!history.starts_with(&self.wal.history(own))).then_some(StaleHistoryFile::Followed)
     }
 
-    /// Which timeline of that number.
+    /// The local branch with this timeline ID.
     fn on_disk(&self, files: &Files, timeline: Timeline) -> BranchId {
         self.wal.on_timeline(timeline, files.end).map_or(files.end.0, |(branch, _)| branch)
     }
 
-    /// The newest timeline whose history goes through our position. PostgreSQL ignores others, and so do we.
+    /// The newest timeline whose history contains the local position. PostgreSQL ignores other timelines, and so does
+    /// the agent.
     pub(super) fn recovery_target(&self, files: &Files, timeline: Timeline, lsn: Lsn) -> BranchId {
         let newest = self.wal.timeline(files.newest);
         let (history, own) = (self.wal.history(files.newest), self.on_disk(files, timeline));
@@ -361,8 +364,8 @@ impl PgModel {
         if is_ours { files.newest } else { own }
     }
 
-    /// Whether the last timeline that both were on, as the histories tell it, is the same; and, if we may only have
-    /// received that one, the last that we have replayed.
+    /// Compares the WAL of the last timeline that both history files share. If that timeline may have been received but
+    /// not replayed, the last replayed timeline is compared too.
     fn last_wal(&self, files: &Files, local: &Local, leader: Point, kept_from: Lsn) -> CommonTimeline {
         let newest = self.recovery_target(files, local.timeline, local.lsn);
         let newest = (newest, self.wal.branch(newest).end);
@@ -383,7 +386,7 @@ impl PgModel {
         found
     }
 
-    /// Of a timeline that we have replayed, the end of our WAL tells it; of one that we may only have received, its first
+    /// A replayed timeline is identified by the end of the local WAL, and one that was only received by its first
     /// record.
     fn wal_of(
         &self,
@@ -463,8 +466,8 @@ impl PgModel {
     }
 }
 
-/// A standby tells the one that it was last asked for, while that is the leader's. What it has gone on to meanwhile is
-/// not what its origin is of.
+/// A standby reports its cached timeline as long as that equals the leader's. The fingerprint must belong to that
+/// timeline, not to a newer one.
 fn reported_timeline(answers: &Probe) -> Option<Timeline> {
     match &answers.live()?.recovery {
         RecoveryStatus::Primary { timeline, .. } => Some(*timeline),
@@ -472,7 +475,7 @@ fn reported_timeline(answers: &Probe) -> Option<Timeline> {
     }
 }
 
-/// By numbers, as tliOfPointInHistory does it.
+/// Compares timeline IDs and LSNs only, like PostgreSQL's `tliOfPointInHistory`.
 fn history_contains(history: &[(Timeline, Lsn)], newest: Timeline, timeline: Timeline, lsn: Lsn) -> bool {
     let mut begun = Lsn::ZERO;
     for (parent, left) in history {

@@ -1,4 +1,4 @@
-//! What the world does to PostgreSQL: deaths, stalls, disks, and people with commands of their own.
+//! Faults in the PostgreSQL model: crashes, stalls, disk failures and manual commands.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ impl PgModel {
         }
     }
 
-    /// A backend dies of a signal; the postmaster begins anew by itself.
+    /// A backend is killed by a signal, and the postmaster starts crash recovery.
     pub fn crash_backend(&mut self, host: Host, now: Moment) {
         self.now = now;
         if !self.node(host).faults.is_stalled() {
@@ -25,7 +25,7 @@ impl PgModel {
         }
     }
 
-    /// The host is gone, with its agent. What was flushed lies on its disk; nobody is told anything.
+    /// The host loses power. Flushed WAL survives, and peers are not notified.
     pub fn power_off(&mut self, host: Host, now: Moment) {
         self.now = now;
         let faults = &mut self.node_mut(host).faults;
@@ -38,7 +38,7 @@ impl PgModel {
         self.node_mut(host).supervisor = Supervisor::new();
     }
 
-    /// The host is back; nothing runs there yet.
+    /// The host is up again, with no server running yet.
     pub fn power_on(&mut self, host: Host, now: Moment) {
         self.now = now;
         self.node_mut(host).faults.off = false;
@@ -55,7 +55,7 @@ impl PgModel {
         self.resume(host);
     }
 
-    /// The disk answers nobody until then. Processes that wait for it cannot even be killed.
+    /// The disk hangs until then. Processes that wait for it cannot be killed.
     pub fn hang(&mut self, host: Host, until: Moment) {
         self.node_mut(host).faults.hung = true;
         self.schedule_at(until, host, StepKind::DiskResumes);
@@ -66,7 +66,7 @@ impl PgModel {
         self.resume(host);
     }
 
-    /// What was due meanwhile is due now; what was signalled meanwhile is heard first.
+    /// Continues after a stall: handles pending signals first, then the postponed steps.
     fn resume(&mut self, host: Host) {
         if self.node(host).faults.is_stalled() || self.node(host).faults.off {
             return;
@@ -87,7 +87,7 @@ impl PgModel {
         }
     }
 
-    /// Everything takes so many times as long.
+    /// Makes every operation take `factor` times as long.
     pub fn slow(&mut self, host: Host, factor: u32, now: Moment) {
         self.now = now;
         let before = std::mem::replace(&mut self.node_mut(host).faults.slow, factor.max(1));
@@ -103,7 +103,7 @@ impl PgModel {
         self.node_mut(host).faults.disk_full = full;
     }
 
-    /// The next so many starts fail.
+    /// Makes the next `times` starts fail.
     pub fn starts_fail(&mut self, host: Host, times: u32) {
         self.node_mut(host).faults.starts_fail = times;
     }
@@ -116,7 +116,7 @@ impl PgModel {
         self.node_mut(host).faults.rewinds_fail = times;
     }
 
-    /// How long a fast stop works on its last checkpoint; `None`: as usual, and one that runs is soon done.
+    /// Sets how long the shutdown checkpoint takes. `None` restores the default, and a running one then finishes soon.
     pub fn set_shutdown_time(&mut self, host: Host, span: Option<Duration>, now: Moment) {
         self.now = now;
         self.node_mut(host).faults.stop_takes = span;
@@ -132,7 +132,7 @@ impl PgModel {
         self.catch_up(host);
     }
 
-    /// `pg_wal_replay_pause()`, or its opposite.
+    /// `pg_wal_replay_pause()` or `pg_wal_replay_resume()`.
     pub fn pause_replay(&mut self, host: Host, paused: bool, now: Moment) {
         self.now = now;
         if let Some(recovery) = self.node_mut(host).recovery_mut() {
@@ -141,7 +141,7 @@ impl PgModel {
         self.catch_up(host);
     }
 
-    /// All WAL is gone that a crash would not need: nobody behind it can stream from here or be rewound.
+    /// Removes all WAL before the last checkpoint. A member that needs it can neither stream from here nor be rewound.
     pub fn lose_wal(&mut self, host: Host) {
         if let Some(files) = self.node_mut(host).files_mut() {
             files.wal_from = files.control.checkpoint;
@@ -163,7 +163,7 @@ impl PgModel {
         }
     }
 
-    /// All that was wrong with this host's PostgreSQL is over.
+    /// Ends all faults of this host's PostgreSQL.
     pub fn heal(&mut self, host: Host, now: Moment) {
         self.archiver_hangs(host, false, now);
         let faults = &mut self.node_mut(host).faults;
@@ -173,7 +173,7 @@ impl PgModel {
         self.resume(host);
     }
 
-    /// Another server takes this one's place, a standby that lacks so many of the last records. Its timeline it has heard of.
+    /// Replaces this server with a standby that lacks the last `lacks` records but has the timeline's history file.
     pub fn replace_with_standby(&mut self, host: Host, lacks: usize, now: Moment) {
         self.now = now;
         if self.node(host).server.is_some() {
@@ -191,16 +191,16 @@ impl PgModel {
         }
     }
 
-    // By hand.
+    // Manual commands.
 
-    /// `pg_ctl promote` by a person.
+    /// An operator runs `pg_ctl promote`.
     pub fn promote_manually(&mut self, host: Host, now: Moment) {
         self.now = now;
         let refused = self.pg_ctl_promote(host).err();
         self.trace(host, refused.unwrap_or("promoted by hand"));
     }
 
-    /// `pg_ctl start` by a person.
+    /// An operator runs `pg_ctl start`.
     pub fn start_manually(&mut self, host: Host, now: Moment) {
         self.now = now;
         let node = self.node(host);
@@ -210,7 +210,7 @@ impl PgModel {
         }
     }
 
-    /// `pg_ctl stop` by a person.
+    /// An operator runs `pg_ctl stop`.
     pub fn stop_manually(&mut self, host: Host, mode: StopMode, now: Moment) {
         self.now = now;
         match mode {
@@ -220,7 +220,7 @@ impl PgModel {
         self.settle(host);
     }
 
-    /// `rm -rf`: the server does not live long without its files.
+    /// An operator runs `rm -rf` on the data directory, which also brings the server down.
     pub fn wipe_data(&mut self, host: Host, now: Moment) {
         self.now = now;
         self.remove(host, Remover::Manual, Data::None);
@@ -229,7 +229,7 @@ impl PgModel {
         }
     }
 
-    /// Empties the data directory, or leaves in it what is told as nothing.
+    /// Removes the data. What remains is reported as an empty directory.
     pub(super) fn remove(&mut self, host: Host, by: Remover, remains: Data) {
         if let Some(had) = self.node(host).point() {
             self.emit(PgEvent::Removed { host, by, had });
@@ -240,9 +240,9 @@ impl PgModel {
         node.supervisor.forget_data();
     }
 
-    // The agent itself.
+    // The agent.
 
-    /// The agent ends without a word: what it ran is cut, the server lives on.
+    /// The agent exits abruptly. Its job is interrupted, and the server keeps running.
     pub fn agent_dies(&mut self, host: Host, now: Moment) {
         self.now = now;
         self.drop_job(host);

@@ -1,7 +1,6 @@
-//! The agent's long jobs, as `tamada-postgres` does them: the same order, the same ends, the same halves left behind
-//! when they are cut.
+//! The agent's jobs, with the same steps, results and leftovers after an interruption as in `tamada-postgres`.
 //!
-//! A job is a row of tasks. Each does its part at once, or works for a while, or waits to hear something of the server.
+//! A job is a list of tasks. A task completes at once, takes some time, or waits for an event from the server.
 
 mod copy;
 mod copy_slots;
@@ -28,23 +27,22 @@ use crate::{Host, Moment};
 
 pub(crate) use start::Start;
 
-/// A job at work.
 #[derive(Debug)]
 pub(crate) struct RunningJob {
     pub id: JobId,
     pub activity: Activity,
     remaining: VecDeque<Task>,
-    /// Counts what it did, so that a step meant for something else is out of date.
+    /// Counts the job's activities, so that steps scheduled for an earlier one are ignored.
     tick: u32,
-    /// When what it works on is done, as things are.
+    /// When the current activity completes at the host's current speed.
     done_at: Option<Moment>,
     cancelled: bool,
-    /// How it ends if nothing goes wrong.
+    /// The job's result if nothing fails.
     end: JobEnd,
-    /// What fails now is a restart.
+    /// A failure from now on is reported as a failed restart.
     restarting: bool,
     is_stop: bool,
-    /// What the shutdown told.
+    /// The shutdown position, once the job has reported it.
     shutdown_position: Option<ShutdownPosition>,
 }
 
@@ -67,9 +65,9 @@ pub(crate) enum Task {
     FireRoleChange,
     InitDb,
     PostBootstrap,
-    /// The directory has to be empty.
+    /// Fails unless the data directory is empty.
     CheckEmpty,
-    /// Nothing is removed for a copy of one that lets nobody in.
+    /// Checks that the source accepts connections before any data is removed.
     FindSource(Host),
     Copy {
         from: Option<Host>,
@@ -93,11 +91,11 @@ pub(crate) enum Task {
     PutSlots(Vec<Slot>),
 }
 
-/// What a job is at just now.
+/// What a job is currently doing.
 #[derive(Clone, Debug)]
 pub(crate) enum Activity {
     Nothing,
-    // It works, and is done after a while.
+    // These activities complete after some time.
     Checkpointing(Stop, Callbacks),
     Launching(Start),
     Initializing,
@@ -114,7 +112,7 @@ pub(crate) enum Activity {
         by: Remover,
         attempt: u8,
     },
-    /// Before it copies again.
+    /// The delay before the second attempt to clone.
     WaitingToRetry {
         from: Host,
         by: Remover,
@@ -138,7 +136,7 @@ pub(crate) enum Activity {
         from: Host,
         incarnation: Incarnation,
     },
-    // It waits for the server.
+    // These activities wait for the server.
     Stopping {
         stop: Stop,
         callbacks: Callbacks,
@@ -148,14 +146,14 @@ pub(crate) enum Activity {
     Promoting,
 }
 
-/// Whether callbacks hear of a stop.
+/// Whether a stop runs the `on_stop` callback.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Callbacks {
     Fire,
     Skip,
 }
 
-/// What a server lets be known.
+/// A change in the server's state that a job may be waiting for.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ServerEvent {
     Ready,
@@ -256,7 +254,7 @@ impl PgModel {
         }
     }
 
-    /// Goes on with the next task, until one has to wait or none is left.
+    /// Runs tasks until one has to wait or none is left.
     fn advance(&mut self, host: Host) {
         while let Some(work) = &mut self.node_mut(host).work {
             work.activity = Activity::Nothing;
@@ -300,7 +298,7 @@ impl PgModel {
         }
     }
 
-    /// These are done before what was to come next.
+    /// Inserts tasks before the remaining ones.
     fn push_front(&mut self, host: Host, tasks: impl DoubleEndedIterator<Item = Task>) {
         if let Some(work) = &mut self.node_mut(host).work {
             tasks.rev().for_each(|task| work.remaining.push_front(task));
@@ -319,7 +317,7 @@ impl PgModel {
         Progress::Waits
     }
 
-    /// What a slow host has begun goes on at the new pace.
+    /// Rescales the remaining time of the current activity when the host's slowdown changes.
     pub(super) fn change_pace(&mut self, host: Host, before: u32, after: u32) {
         let now = self.now;
         let Some(work) = &mut self.node_mut(host).work else { return };
@@ -331,7 +329,7 @@ impl PgModel {
         self.schedule_in(host, left, kind);
     }
 
-    /// With `None` it waits for ever.
+    /// With `None` there is no timeout.
     fn waits_for(&mut self, host: Host, activity: Activity, limit: Option<Duration>) -> Progress {
         if let Some(work) = &mut self.node_mut(host).work {
             work.tick += 1;
@@ -444,7 +442,7 @@ impl PgModel {
         }
     }
 
-    /// Whoever copies or rewinds from this server loses the connection, and does not go on as if nothing were.
+    /// Disconnects the clones and rewinds that read from this server, so that they fail.
     pub(super) fn disconnect_readers(&mut self, host: Host) {
         if self.node(host).faults.off {
             return;
@@ -477,18 +475,18 @@ impl PgModel {
         }
     }
 
-    /// A wish that the job stops. What cannot be undone is not.
+    /// Asks the job to stop. Activities that cannot be undone continue.
     pub(super) fn cancel_job(&mut self, host: Host, id: JobId) {
         let Some(work) = self.node_mut(host).work.as_mut().filter(|work| work.id == id) else { return };
         work.cancelled = true;
         match work.activity {
-            // The postmaster was launched: it works on, and the looks tell how that ends.
+            // The postmaster keeps starting, and later probes show the result.
             Activity::Starting => self.finish_restart(host, JobEnd::Cancelled),
             Activity::Connecting { .. } | Activity::Copying { .. } | Activity::WaitingToRetry { .. } => {
                 self.copy_failed(host, JobEnd::Cancelled);
             }
             Activity::Initializing => self.initdb_failed(host, JobEnd::Cancelled),
-            // The note beside the directory stays.
+            // The marker of an unfinished rewind stays.
             Activity::Comparing { .. } | Activity::Rewinding { .. } | Activity::SingleUserRecovery => {
                 self.finish(host, JobEnd::Cancelled);
             }
@@ -504,7 +502,7 @@ impl PgModel {
         }
     }
 
-    /// The agent is gone, and with it whoever would have gone on.
+    /// Drops the job, because its agent has exited.
     pub(super) fn drop_job(&mut self, host: Host) {
         self.node_mut(host).work = None;
     }
@@ -531,7 +529,7 @@ impl PgModel {
         Progress::Waits
     }
 
-    /// A restart that does not get through shows so.
+    /// Ends the job. An unfinished restart leaves the state `restart failed`.
     fn finish_restart(&mut self, host: Host, end: JobEnd) {
         if self.node(host).work.as_ref().is_some_and(|work| work.restarting) {
             self.set_state(host, State::RestartFailed);
@@ -539,7 +537,7 @@ impl PgModel {
         self.finish(host, end);
     }
 
-    /// Sets the state for everybody, and tells whoever watches the job.
+    /// Sets the member's state and reports it as job progress.
     fn set_state(&mut self, host: Host, state: State) {
         self.node_mut(host).supervisor.state = state;
         self.report_progress(host, Some(state), None);
@@ -551,7 +549,7 @@ impl PgModel {
         }
     }
 
-    /// A server that somebody could ask, and that would be heard.
+    /// Whether `server` accepts connections and the network works in both directions.
     pub(super) fn is_reachable(&self, host: Host, server: Host, net: &mut dyn Net) -> bool {
         self.node(server).is_responsive() && net.delay(host, server).is_some() && net.delay(server, host).is_some()
     }

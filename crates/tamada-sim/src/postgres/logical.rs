@@ -1,7 +1,7 @@
-//! Logical slots, and the catalog that decoding needs as it was.
+//! Logical slots, and the old catalog rows that decoding needs.
 //!
-//! Vacuum removes the rows of the system catalog that nobody needs any more: no slot here, and no standby, as far as it has
-//! told by `hot_standby_feedback`. Standbys replay that, whatever they need themselves.
+//! Vacuum removes catalog rows unless a local slot needs them or a standby has asked for them through
+//! `hot_standby_feedback`. Standbys replay the removal even if they still need the rows.
 
 use std::time::Duration;
 
@@ -15,35 +15,35 @@ use crate::wal::{Point, RecordKind};
 /// `wal_receiver_status_interval`
 const FEEDBACK_EVERY: Duration = Duration::from_secs(10);
 
-/// What a consumer was shown in one go.
+/// The changes that a consumer received in one read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Decoded {
-    /// Changes from here on.
+    /// The position of the first change.
     pub from: Lsn,
     pub to: Point,
-    /// Decoded with a catalog that has holes.
+    /// Vacuum had removed catalog rows that the decoding needed.
     pub catalog_rows_missing: bool,
 }
 
-/// Transactions are numbered along the WAL.
+/// The model derives transaction IDs from LSNs.
 fn transaction_at(lsn: Lsn) -> u32 {
     (lsn.bytes() / 8) as u32
 }
 
-/// Decoding begins where the consumer was one step before.
+/// `restart_lsn` and `catalog_xmin` lag one step behind the confirmed position.
 fn advance_slot(slot: &mut Slot, to: Lsn) {
     slot.restart_lsn = slot.confirmed_flush_lsn;
     slot.catalog_xmin = slot.catalog_xmin.max(slot.confirmed_flush_lsn.map(transaction_at));
     slot.confirmed_flush_lsn = Some(to);
 }
 
-/// Whoever streams has what it needs, whatever was removed.
+/// An active slot counts even if it is marked as lost.
 fn oldest_catalog_xmin(files: &Files) -> Option<u32> {
     files.slots.values().filter(|slot| slot.active || !slot.is_lost()).filter_map(|slot| slot.catalog_xmin).min()
 }
 
 impl PgModel {
-    /// Autovacuum comes by, now and then.
+    /// Schedules the next autovacuum.
     pub(super) fn vacuum_later(&mut self, host: Host) {
         if self.config.has_consumer {
             self.schedule_for_server(host, 1_000, 20_000, StepKind::Vacuum);
@@ -62,7 +62,7 @@ impl PgModel {
         self.vacuum_later(host);
     }
 
-    /// The upstream hears what is needed here.
+    /// Sends `hot_standby_feedback` to the upstream.
     pub(super) fn feed_back(&mut self, standby: Host, connection: ConnectionId) {
         let (now, reported) = (self.now, self.node(standby).files().and_then(oldest_catalog_xmin));
         let reported = reported.filter(|_| self.node(standby).feedback);
@@ -74,13 +74,13 @@ impl PgModel {
         let upstream = link.upstream;
         let slot = self.node_mut(upstream).files_mut().and_then(|files| files.slots.get_mut(standby.name()));
         if let Some(slot) = slot {
-            // It never goes back, but to nothing.
+            // `catalog_xmin` only moves forward, or is cleared.
             slot.catalog_xmin =
                 reported.map(|reported| slot.catalog_xmin.map_or(reported, |before| before.max(reported)));
         }
     }
 
-    /// One round of looking after the permanent logical slots.
+    /// Runs one round of maintenance of the permanent logical slots.
     pub(super) fn sync_logical_slots(&mut self, host: Host, plan: &SlotPlan, net: &mut dyn Net) {
         if !self.node(host).is_responsive() {
             return;
@@ -169,12 +169,12 @@ impl PgModel {
         self.node_mut(host).supervisor.copies = copies;
     }
 
-    /// A primary that can be asked for its slots.
+    /// Whether `leader` is a reachable primary.
     pub(super) fn can_query_slots(&self, host: Host, leader: Host, net: &mut dyn Net) -> bool {
         self.is_reachable(host, leader, net) && self.node(leader).is_writable()
     }
 
-    /// A consumer reads all there is. `None`: it cannot go on from this slot, or there is none.
+    /// The consumer reads all available changes. `None`: the slot is missing or unusable.
     pub fn decode(&mut self, host: Host, name: &str) -> Option<Decoded> {
         if !self.node(host).is_writable() {
             return None;
@@ -188,7 +188,7 @@ impl PgModel {
         Some(Decoded { from, to, catalog_rows_missing })
     }
 
-    /// An operator has the consumer begin anew.
+    /// An operator drops the slot to resynchronize the consumer.
     pub fn drop_slot(&mut self, host: Host, name: &str) {
         if let Some(files) = self.node_mut(host).files_mut() {
             files.slots.remove(name);

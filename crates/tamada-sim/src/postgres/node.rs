@@ -1,4 +1,4 @@
-//! One host's PostgreSQL: what lies on its disk, what runs, and what the agent's supervisor remembers of it.
+//! One host's PostgreSQL: its data directory, its processes, and the state that the agent's supervisor keeps.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
@@ -21,20 +21,19 @@ pub(crate) struct Node {
     pub supervisor: Supervisor,
     pub work: Option<RunningJob>,
     pub faults: Faults,
-    /// Whom commits wait for, if they wait.
+    /// The `synchronous_standby_names` that the server has loaded.
     pub sync: SyncNames,
-    /// Whom else the file names: the server has not been told.
+    /// A different value in the configuration file that the server has not reloaded yet.
     pub sync_unread: Option<SyncNames>,
-    /// Sessions know that there is somebody to wait for.
+    /// The checkpointer has told the backends that commits must wait.
     pub commits_wait: bool,
-    /// Counts the times that the checkpointer, which tells them, was to read its configuration, and those that it did.
+    /// How many reloads the checkpointer was sent, and (next field) how many it has processed.
     pub sync_reloads: u32,
     pub sync_reloads_done: u32,
-    /// Until when it syncs files, and hears nothing.
+    /// Until then the checkpointer is syncing files and processes no reload.
     pub checkpointer_busy_until: Moment,
-    /// Counts servers, and the times that one began anew: what was meant for an earlier one is out of date.
+    /// Changes at each start, exit and crash restart, so that steps for an earlier server are ignored.
     pub incarnation: Incarnation,
-    /// Counts connections to an upstream.
     pub connection_count: ConnectionId,
     /// `hot_standby_feedback`
     pub feedback: bool,
@@ -44,38 +43,37 @@ pub(crate) struct Node {
 #[derive(Debug)]
 pub(crate) enum Data {
     None,
-    /// The rest of a copy, or of an initdb: told as empty.
+    /// The remains of an interrupted clone or initdb. The agent reports them as an empty directory.
     Partial,
     Files(Box<Files>),
 }
 
-/// A data directory with a database in it.
+/// A data directory that contains a database.
 #[derive(Clone, Debug)]
 pub(crate) struct Files {
     pub system_id: SystemId,
-    /// All that is flushed here.
+    /// The end of the flushed WAL.
     pub end: Point,
     pub control: Control,
-    /// `standby.signal`
     pub standby_signal: bool,
     /// `primary_conninfo`
     pub upstream: Option<Host>,
     pub backup_label: bool,
-    /// From whom.
+    /// The source branch of an interrupted pg_rewind.
     pub unfinished_rewind: Option<BranchId>,
     pub slots: BTreeMap<String, Slot>,
-    /// The newest timeline whose history file lies here: a standby goes on to it, and a promotion begins the next one.
+    /// The newest timeline with a history file here. A standby recovers towards it, and a promotion uses the next ID.
     pub newest: BranchId,
-    /// Numbers up to here are taken, also by timelines whose history file is put aside.
+    /// Includes timelines whose history files the agent has moved aside.
     pub highest_timeline_used: Timeline,
-    /// Older WAL is gone.
+    /// Older WAL has been removed.
     pub wal_from: Lsn,
-    /// What that was when this copy was made, and when its last slot was.
+    /// `wal_from` when this data was cloned, and (next field) when its last slot was created.
     pub wal_from_when_copied: Lsn,
     pub wal_from_when_slot_made: Lsn,
-    /// initdb has made it, and nobody has been let in yet.
+    /// initdb has created the data, and the bootstrap has not finished.
     pub is_new: bool,
-    /// What the agent has written down of the timelines that led here.
+    /// The timeline fingerprints that the agent has saved.
     pub fingerprints: BTreeMap<Timeline, TimelineFingerprint>,
 }
 
@@ -83,17 +81,17 @@ pub(crate) struct Files {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Control {
     pub state: ControlState,
-    /// Where the last checkpoint's record begins.
+    /// The start of the last checkpoint record.
     pub checkpoint: Lsn,
     pub checkpoint_timeline: Timeline,
-    /// Where the record ends, if it was the last word of a primary.
+    /// The end of that record, if it is a primary's shutdown checkpoint.
     pub checkpoint_end: Option<Lsn>,
-    /// A standby's data is in one piece only from here on.
+    /// The minimum recovery point: a standby's data is consistent only from here on.
     pub min_recovery: Option<(Timeline, Lsn)>,
 }
 
 impl Control {
-    /// A primary is the only one that ends like this; a single-user run does as well.
+    /// Whether the server was shut down cleanly.
     pub fn is_clean(&self) -> bool {
         match self.state {
             ControlState::ShutDown | ControlState::ShutDownInRecovery => true,
@@ -114,38 +112,38 @@ pub(crate) struct Server {
     pub launched: Moment,
     pub phase: Phase,
     pub recovery: Option<Recovery>,
-    /// Commits whose clients wait.
+    /// Commits that have not been acknowledged yet.
     pub pending: VecDeque<Pending>,
-    /// Walsenders to standbys that are gone without a word.
+    /// Walsenders whose standbys vanished without closing the connection, and when they time out.
     pub stale_walsenders: BTreeMap<Host, Moment>,
     /// SIGKILL was sent while the disk hung.
     pub kill_pending: bool,
-    /// It heard SIGINT or SIGQUIT while it was stopped by somebody.
+    /// A signal that arrived while the server was frozen or hung.
     pub pending_signal: Option<Signal>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Signal {
-    /// A fast shutdown.
+    /// Fast shutdown.
     Int,
-    /// An immediate one.
+    /// Immediate shutdown.
     Quit,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Phase {
-    /// Reads its WAL again; nobody may connect yet.
+    /// In startup recovery, and rejecting connections.
     Starting,
     Running,
-    /// A standby on its way to be a primary: still answers as a standby.
+    /// Being promoted. It still reports itself as a standby.
     Promoting,
-    /// Clients are gone; the last checkpoint is being written.
+    /// Clients are disconnected, and the shutdown checkpoint is being written.
     ShuttingDown,
-    /// pg_control says "shut down"; the standbys are being sent the rest.
+    /// pg_control says "shut down", and the walsenders are sending the remaining WAL.
     Sending,
     /// Only the archiver and the postmaster are left.
     Archiving,
-    /// SIGQUIT was heard.
+    /// The server has received SIGQUIT.
     Quitting,
 }
 
@@ -165,59 +163,59 @@ impl Phase {
     }
 }
 
-/// What a standby does beside answering.
+/// The recovery state of a standby.
 #[derive(Debug)]
 pub(crate) struct Recovery {
     pub replayed: Lsn,
     pub replayed_at: Option<Moment>,
-    /// It has not come to the end of what it had when it was started, and asks nobody for more.
+    /// The standby is still replaying the WAL that it had at startup, and does not stream yet.
     pub replaying_local_wal: bool,
-    /// It takes what it has for WAL of that timeline.
+    /// The standby treats its WAL as belonging to this timeline, although it does not.
     pub wrong_timeline: Option<BranchId>,
-    /// A step that replays is under way.
+    /// A replay step is scheduled.
     pub replaying: bool,
     pub paused: bool,
-    /// What the WAL receiver told last; lives longer than it does.
+    /// The last position that the WAL receiver reported. It outlives the receiver.
     pub received: Option<Lsn>,
     pub receiving: Receiving,
-    /// `pg_ctl promote` was heard.
+    /// `pg_ctl promote` has been run.
     pub promote: bool,
     /// When it last tried to connect.
     pub tried: Option<Moment>,
-    /// Why the last attempt was refused, so that it is said once.
+    /// Why the last attempt was refused, so that the trace shows the reason only once.
     pub refused: Option<&'static str>,
 }
 
 #[derive(Debug)]
 pub(crate) enum Receiving {
-    /// No upstream configured, or none wanted any more.
+    /// The standby has no upstream, or does not stream at the moment.
     Off,
-    /// The next attempt is due; it carries the serial.
+    /// A connection attempt with this ID is scheduled.
     Waiting(ConnectionId),
     Streaming(Connection),
 }
 
-/// A connection from a standby to its upstream, seen from both sides.
+/// A replication connection, with the state of both ends.
 #[derive(Debug)]
 pub(crate) struct Connection {
     pub id: ConnectionId,
     pub upstream: Host,
-    /// The upstream's server to which it was made.
+    /// The upstream server that accepted the connection.
     pub incarnation: Incarnation,
-    /// When what is on its way arrives.
+    /// When the WAL in flight arrives.
     pub in_flight: Option<Moment>,
-    /// Nothing gets through; how long the next attempt waits.
+    /// The current retransmission delay, while the link is cut.
     pub stalled: Option<Duration>,
-    /// When both sides last heard of each other.
+    /// When the two ends last exchanged a message.
     pub last_contact: Moment,
-    /// What the standby told to have flushed.
+    /// The flush position that the standby has reported.
     pub confirmed: Option<Lsn>,
-    /// The walsender has looked up its place in `synchronous_standby_names`. While its server is a standby itself it finds
-    /// none; it looks again when the configuration is reloaded.
+    /// The walsender has looked up its priority in `synchronous_standby_names`. On a standby it gets none, and it looks
+    /// again only at a reload.
     pub may_be_synchronous: bool,
-    /// What the upstream told to have.
+    /// The end of WAL that the upstream has reported.
     pub latest_end: Lsn,
-    /// When the upstream last heard what the standby needs of the catalog.
+    /// When the upstream last received `hot_standby_feedback`.
     pub fed_back: Option<Moment>,
 }
 
@@ -225,36 +223,36 @@ pub(crate) struct Connection {
 pub(crate) struct Pending {
     pub write: WriteId,
     pub at: Point,
-    /// The client has waited long enough for its local part; only standbys are missing.
+    /// The commit is flushed locally, and waits only for standbys.
     pub local: bool,
 }
 
-/// What `tamada-postgres` remembers between two looks. Gone with the agent.
+/// The state that `tamada-postgres` keeps between probes. It is lost when the agent exits.
 #[derive(Clone, Debug)]
 pub(crate) struct Supervisor {
     pub role: Role,
     pub state: State,
     pub callback_called: bool,
     pub bootstrapping: bool,
-    /// What to tell when a server that starts is ready.
+    /// A callback is due when the starting server becomes ready.
     pub pending_callback: bool,
-    /// The last account of pg_control; renewed whenever no postmaster runs.
+    /// The cached pg_controldata output. It is re-read whenever no postmaster runs.
     pub control: Option<Control>,
-    /// A standby's timeline as last asked; asked anew only if it does not fit the leader's.
+    /// The cached timeline of a standby. It is re-read only if it differs from the leader's.
     pub timeline: Cell<Option<Timeline>>,
-    /// By a healthy leader, one after the other.
+    /// Consecutive failed rewinds from a healthy leader.
     pub failed_rewinds: u32,
-    /// Whether the agent decides for whom commits wait. `None`: it has not read its configuration yet.
+    /// Whether the agent manages `synchronous_standby_names`. `None`: it has not read its configuration yet.
     pub manages_sync_names: Option<bool>,
-    /// What it has decided.
+    /// The value that the agent wants.
     pub sync_names: Option<SyncNames>,
-    /// The last plan for the slots, as long as it has not been followed.
+    /// The latest slot plan, until it is applied.
     pub slot_plan: Option<Arc<SlotPlan>>,
-    /// What is still to be written, one after the other. `None`: what is wanted by then.
+    /// Queued writes of `synchronous_standby_names`. `None` writes whatever value is wanted at that time.
     pub sync_names_writers: VecDeque<Option<SyncNames>>,
-    /// The last write has failed, or there was none: whatever the file says, it is to be written again.
+    /// The last write failed or there was none, so the file must be rewritten whatever it contains.
     pub conf_is_indeterminate: bool,
-    /// What is known of its copies of logical slots. Gone with the postmaster, too.
+    /// What the agent has verified about its copies of logical slots. A restart of the postmaster resets it.
     pub copies: CopyProofs,
 }
 
@@ -278,12 +276,12 @@ impl Supervisor {
         }
     }
 
-    /// Somebody is told, or would be if there were a callback.
+    /// Records that a callback ran, or would have run if one were configured.
     pub fn fire_callback(&mut self) {
         self.callback_called |= !self.bootstrapping;
     }
 
-    /// What the file is to say; `None`: as it is. Who has no synchronous mode waits for nobody.
+    /// The value that the file should have; `None` leaves it unchanged. Without synchronous mode it is empty.
     pub fn wanted_sync_names(&self) -> Option<SyncNames> {
         match self.manages_sync_names {
             Some(false) => Some(SyncNames::Nobody),
@@ -298,14 +296,14 @@ impl Supervisor {
     }
 }
 
-/// What is wrong with this host's PostgreSQL at the moment.
+/// The active faults of this host's PostgreSQL.
 #[derive(Debug)]
 pub(crate) struct Faults {
     /// SIGSTOP to all of its processes.
     pub frozen: bool,
-    /// The disk answers nobody.
+    /// The disk does not respond.
     pub hung: bool,
-    /// What was due meanwhile.
+    /// The steps that came due during the stall.
     pub postponed: Vec<Step>,
     pub off: bool,
     pub slow: u32,
@@ -375,7 +373,7 @@ impl Node {
         }
     }
 
-    /// All that is flushed here, whatever runs.
+    /// The end of the flushed WAL, whether or not a server runs.
     pub fn point(&self) -> Option<Point> {
         self.files().map(|files| files.end)
     }
@@ -395,7 +393,7 @@ impl Node {
         }
     }
 
-    /// The connection that a step was meant for, if it still is the one.
+    /// The connection with this ID, if it is still the current one.
     pub fn connection_mut(&mut self, id: ConnectionId) -> Option<&mut Connection> {
         match &mut self.recovery_mut()?.receiving {
             Receiving::Off | Receiving::Waiting(_) => None,
@@ -403,17 +401,17 @@ impl Node {
         }
     }
 
-    /// Somebody can connect, and is answered.
+    /// Whether the server accepts connections and answers queries.
     pub fn is_responsive(&self) -> bool {
         !self.faults.is_stalled() && self.server.as_ref().is_some_and(|server| server.phase.takes_connections())
     }
 
-    /// It takes writes: no standby, not stopping, not hanging.
+    /// Whether the server is a responsive primary.
     pub fn is_writable(&self) -> bool {
         self.is_responsive() && self.server.as_ref().is_some_and(|server| server.recovery.is_none())
     }
 
-    /// How far a standby has come, as a point with the timeline it shows.
+    /// A standby's replay position, on the branch that it belongs to.
     pub fn replayed(&self, wal: &Wal) -> Option<Point> {
         let (branch, _) = self.point()?;
         Some(wal.canonical((branch, self.recovery()?.replayed)))

@@ -1,6 +1,6 @@
-//! What checkpoints remove of the WAL, and who still needs it.
+//! WAL removal at checkpoints, and physical slots that prevent it.
 //!
-//! Servers here keep no more than they must: each record goes as if it were a segment of its own.
+//! Servers keep the minimum: the model removes WAL record by record, as if each were its own segment.
 
 use tamada_model::{ControlState, Lsn};
 
@@ -9,24 +9,24 @@ use super::{Net, PgModel, StepKind};
 use crate::Host;
 use crate::wal::{Point, segment_start};
 
-/// All WAL that somebody got through a slot in one go.
+/// The WAL that a client received through a physical slot in one read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Received {
-    /// What he had, or as much of it as this history has.
+    /// The end of the client's WAL, limited to this server's history.
     pub from: Lsn,
     pub to: Point,
-    /// There is none before this.
+    /// The server's oldest WAL.
     pub wal_from: Lsn,
 }
 
-/// Whoever restarts after a crash needs all since the last checkpoint, and slots need what they are for.
+/// Crash recovery needs the WAL since the last checkpoint, and each slot the WAL since its `restart_lsn`.
 fn needed_from(files: &Files) -> Lsn {
     let slots = files.slots.values().filter(|slot| !slot.is_lost()).filter_map(|slot| slot.restart_lsn);
     slots.chain([files.control.checkpoint]).min().unwrap_or_default()
 }
 
 impl PgModel {
-    /// `checkpoint_timeout`
+    /// Schedules the next checkpoint, as `checkpoint_timeout` does.
     pub(super) fn recycle_later(&mut self, host: Host) {
         if self.config.recycles_wal {
             self.schedule_for_server(host, 3_000, 30_000, StepKind::Recycle);
@@ -38,14 +38,14 @@ impl PgModel {
             Some(replayed) => self.restartpoint(host, replayed, ControlState::InArchiveRecovery),
             None => self.checkpoint_online(host, net),
         }
-        // Before `checkpoint_timeout` has passed for the first time, the agent has made a new copy's slots.
+        // The model assumes that the agent creates a new clone's slots before its first timed checkpoint.
         if let Some(files) = self.node_mut(host).files_mut().filter(|files| !files.slots.is_empty()) {
             files.wal_from = files.wal_from.max(needed_from(files));
         }
         self.recycle_later(host);
     }
 
-    /// Where the WAL of a new copy begins.
+    /// Where the WAL of a new clone begins.
     pub(super) fn copied_from(&self, source: &Files) -> Lsn {
         match self.config.recycles_wal {
             true => source.control.checkpoint,
@@ -53,12 +53,12 @@ impl PgModel {
         }
     }
 
-    /// This copy was made too late to have what follows all that somebody `has`, or is another database.
+    /// Whether this host was cloned after the position that a client `has`, or belongs to another cluster.
     pub fn was_copied_too_late_for(&self, host: Host, has: &[Point]) -> bool {
         self.begins_too_late_for(host, has, |files| files.wal_from_when_copied)
     }
 
-    /// It has kept WAL only from later on, since its last slot was made.
+    /// Whether the WAL that a client needs was already gone when this host's last slot was created.
     pub fn kept_too_late_for(&self, host: Host, has: &[Point]) -> bool {
         self.begins_too_late_for(host, has, |files| files.wal_from_when_slot_made)
     }
@@ -69,12 +69,12 @@ impl PgModel {
         needed.is_some_and(|(needed, begins)| needed.is_zero() || needed < begins)
     }
 
-    /// Where a slot is, however it came there.
+    /// The slot's `restart_lsn`.
     pub fn slot_position(&self, host: Host, name: &str) -> Option<Lsn> {
         self.node(host).files()?.slots.get(name)?.restart_lsn
     }
 
-    /// Somebody takes what follows all that he `has` through a physical slot. `None`: there is none that he can use.
+    /// A client reads the WAL after what it `has` through a physical slot. `None`: there is no usable slot.
     pub fn stream_out(&mut self, host: Host, name: &str, has: &[Point]) -> Option<Received> {
         if !self.node(host).is_writable() {
             return None;

@@ -1,4 +1,4 @@
-//! A server's life: launched, ready, promoted, crashed, stopped in PostgreSQL's order, gone.
+//! The life cycle of a server: start, promotion, crash and shutdown, in PostgreSQL's order.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::wal::{BranchId, CHECKPOINT, RecordKind};
 pub(super) type Refused = &'static str;
 
 impl PgModel {
-    /// Launches a postmaster on what lies there; it becomes what the files say.
+    /// Launches a postmaster. The data directory determines whether it is a primary or a standby.
     pub(super) fn launch(&mut self, host: Host) {
         let wrong_timeline = self.drop_wal_of_other_timelines(host);
         let fails = self.start_will_fail(host);
@@ -35,13 +35,13 @@ impl PgModel {
             (false, false) => ControlState::StartingUp,
         };
         if signal {
-            // Written before anything is replayed: from now on this is a standby's data, whatever it was.
+            // PostgreSQL writes this before it replays anything. From now on the data is a standby's.
             let checkpoint = (files.control.checkpoint_timeline, files.control.checkpoint);
             files.control.min_recovery.get_or_insert(checkpoint);
         }
         files.slots.values_mut().for_each(|slot| slot.active = false);
         let recovery = signal.then(|| Recovery { wrong_timeline, ..Recovery::new(files) });
-        // All processes begin with what is in the file; where nobody commits, the agent has written nobody.
+        // All processes start with the value in the file. On a standby the agent has cleared it.
         if signal {
             node.supervisor.sync_names = Some(SyncNames::Nobody);
         }
@@ -68,9 +68,9 @@ impl PgModel {
         );
     }
 
-    /// A standby reads the WAL of the timelines that lead to the newest one it has heard of. What lies beside them counts no
-    /// more, if the archive has what belongs there. Else PostgreSQL reads what there is, and takes it for that: answers for
-    /// which timeline.
+    /// A standby reads the WAL of the timelines that lead to its newest history file. Its WAL on other branches is
+    /// dropped if the archive has the right WAL. Otherwise PostgreSQL takes that WAL for the target timeline's, and
+    /// this function returns that timeline.
     fn drop_wal_of_other_timelines(&mut self, host: Host) -> Option<BranchId> {
         let files = self.node(host).files().filter(|files| files.standby_signal)?;
         let control = &files.control;
@@ -93,14 +93,14 @@ impl PgModel {
         fails
     }
 
-    /// Longer after a crash, and longest after one with much WAL.
+    /// A start takes longer after a crash.
     pub(super) fn startup_time(&mut self, host: Host, dirty: bool) -> Duration {
         let clean = self.duration_of(host, 200, 2000);
         let again = if dirty { self.duration_of(host, 50, 1500) } else { Duration::ZERO };
         clean + again
     }
 
-    /// It has read its WAL, and lets people in.
+    /// The server has finished its startup recovery and accepts connections.
     pub(super) fn ready(&mut self, host: Host, net: &mut dyn Net) {
         let Some(server) = &mut self.node_mut(host).server else { return };
         if server.phase != Phase::Starting {
@@ -145,7 +145,7 @@ impl PgModel {
         self.send_to_standbys(host, net);
     }
 
-    /// Writes a checkpoint's record behind everything, and pg_control.
+    /// Appends a checkpoint record and updates pg_control.
     fn write_checkpoint(&mut self, host: Host, kind: RecordKind, state: ControlState) {
         let Some(at) = self.node(host).point() else { return };
         let end = self.wal.append(at, kind, self.now);
@@ -173,7 +173,7 @@ impl PgModel {
         self.send_to_standbys(host, net);
     }
 
-    /// Whether pg_control shows the timeline that is written on. Until then nobody can be rewound from here.
+    /// Whether pg_control shows the current timeline. Until it does, pg_rewind cannot use this server as its source.
     pub(super) fn has_checkpoint(&self, host: Host) -> bool {
         self.node(host).files().is_some_and(|files| {
             files.control.checkpoint_timeline == self.wal.timeline(files.end.0) && self.node(host).is_writable()
@@ -194,7 +194,7 @@ impl PgModel {
 
     // Promotion.
 
-    /// `pg_ctl promote`. It is heard by whoever is still in recovery.
+    /// `pg_ctl promote`, which any server in recovery accepts.
     pub(super) fn pg_ctl_promote(&mut self, host: Host) -> Result<(), Refused> {
         let Some(server) = &mut self.node_mut(host).server else { return Err("pg_ctl: PID file does not exist") };
         let Some(recovery) = &mut server.recovery else {
@@ -207,7 +207,7 @@ impl PgModel {
         Ok(())
     }
 
-    /// Receiving ends; what was received is replayed first.
+    /// Stops the WAL receiver. The received WAL is replayed before the promotion completes.
     pub(super) fn begin_promotion(&mut self, host: Host) {
         self.disconnect(host);
         let node = self.node_mut(host);
@@ -247,15 +247,16 @@ impl PgModel {
         self.emit(PgEvent::Writable { host });
         self.schedule_for_server(host, 1000, 30_000, StepKind::Checkpoint);
         self.vacuum_later(host);
-        // Whoever cascades from here hears that the timeline has ended, and asks for the next one.
+        // Cascading standbys are disconnected at the end of the timeline, and reconnect for the next one.
         self.close_standbys(host);
         self.send_to_standbys(host, net);
         self.on_server_event(host, ServerEvent::Writable);
     }
 
-    // Stopping.
+    // Shutdown.
 
-    /// SIGINT: clients first, then the checkpoint, then the standbys, then the archive.
+    /// SIGINT: disconnects clients, writes the shutdown checkpoint, sends the remaining WAL, and archives it, in this
+    /// order.
     pub(super) fn stop_fast(&mut self, host: Host) {
         let stalled = self.node(host).faults.is_stalled();
         let incarnation = self.node(host).incarnation;
@@ -282,7 +283,7 @@ impl PgModel {
         }
     }
 
-    /// SIGQUIT: everything ends as it is.
+    /// SIGQUIT: all processes exit without a checkpoint.
     pub(super) fn quit(&mut self, host: Host) {
         let stalled = self.node(host).faults.is_stalled();
         let Some(server) = &mut self.node_mut(host).server else { return };
@@ -299,7 +300,7 @@ impl PgModel {
         self.schedule_for_server(host, 2, 20, StepKind::Exited);
     }
 
-    /// SIGKILL to all of it: at once, unless the disk holds them.
+    /// SIGKILL to all processes. It takes effect at once, unless they wait for a hung disk.
     pub(super) fn kill(&mut self, host: Host) {
         if self.node(host).faults.hung {
             if let Some(server) = &mut self.node_mut(host).server {
@@ -310,7 +311,7 @@ impl PgModel {
         self.die(host);
     }
 
-    /// The last checkpoint is written: pg_control says so from now on, and nothing will be added to the WAL.
+    /// Writes the shutdown checkpoint. From now on pg_control says "shut down", and no more WAL is written.
     pub(super) fn shut_down(&mut self, host: Host, net: &mut dyn Net) {
         let node = self.node(host);
         if node.server.as_ref().is_none_or(|server| server.phase != Phase::ShuttingDown) {
@@ -337,7 +338,7 @@ impl PgModel {
         self.check_sent(host);
     }
 
-    /// A standby cannot write a checkpoint of its own; it notes how far its files have come.
+    /// A standby cannot write a checkpoint. It records its replay position in pg_control instead.
     pub(super) fn restartpoint(&mut self, host: Host, replayed: Lsn, state: ControlState) {
         let Some((branch, _)) = self.node(host).point() else { return };
         let at = self.wal.canonical((branch, replayed));
@@ -352,7 +353,7 @@ impl PgModel {
         }
     }
 
-    /// Where a cleanly stopped primary's WAL ends.
+    /// The end of a cleanly stopped primary's WAL.
     pub(super) fn shutdown_position(&self, host: Host) -> Option<ShutdownPosition> {
         let control = &self.node(host).files()?.control;
         let (timeline, checkpoint) = (control.checkpoint_timeline, control.checkpoint);
@@ -360,7 +361,7 @@ impl PgModel {
         (control.state == ControlState::ShutDown).then_some(position)
     }
 
-    /// The walsenders leave when their standbys have confirmed everything.
+    /// The walsenders exit once their standbys have confirmed all WAL.
     pub(super) fn check_sent(&mut self, host: Host) {
         let node = self.node(host);
         let Some(server) = &node.server else { return };
@@ -400,7 +401,7 @@ impl PgModel {
         }
     }
 
-    /// The postmaster is gone, with everything that was only in memory.
+    /// The postmaster exits, and all state in memory is lost.
     pub(super) fn die(&mut self, host: Host) {
         self.clean_up_after_exit(host);
         if !self.node(host).faults.off {
@@ -410,7 +411,7 @@ impl PgModel {
         self.settle(host);
     }
 
-    /// What dying does to everybody else.
+    /// Closes the connections of clients, standbys and jobs.
     fn clean_up_after_exit(&mut self, host: Host) {
         self.fail_pending(host);
         self.disconnect(host);
@@ -423,7 +424,7 @@ impl PgModel {
         node.supervisor.timeline.set(None);
     }
 
-    /// How far a standby's files had come is noted only now and then; afterwards it may be anything up to the truth.
+    /// PostgreSQL updates the minimum recovery point lazily, so after a crash it may be behind the replay position.
     fn maybe_update_min_recovery(&mut self, host: Host) {
         let Some(replayed) = self.node(host).recovery().map(|recovery| recovery.replayed) else { return };
         let dirty = self.node(host).files().is_some_and(|files| !files.control.is_clean());
@@ -432,11 +433,11 @@ impl PgModel {
         }
     }
 
-    /// A backend died of a signal: the postmaster ends all others and begins anew by itself.
+    /// A backend was killed by a signal. The postmaster stops all other backends and runs crash recovery.
     pub(super) fn crash(&mut self, host: Host) {
         let Some(server) = &self.node(host).server else { return };
         if server.phase == Phase::Starting {
-            // It gives up when recovery itself fails.
+            // The postmaster exits if the startup process fails.
             return self.die(host);
         }
         if server.phase.is_ending() {
@@ -462,7 +463,8 @@ impl PgModel {
         self.settle(host);
     }
 
-    /// A single-user run: ends a crash cleanly, lets nobody in. Whatever it was before, it ends like a primary.
+    /// Crash recovery in single-user mode. It leaves the data as a cleanly stopped primary's, even if it was a
+    /// standby's.
     pub(super) fn run_single_user(&mut self, host: Host) {
         if let Some(files) = self.node_mut(host).files_mut() {
             files.standby_signal = false;
@@ -475,7 +477,7 @@ impl PgModel {
 }
 
 impl Recovery {
-    /// It lets people in as soon as its data is consistent, and goes on from there.
+    /// A standby accepts connections as soon as its data is consistent, and keeps replaying from there.
     fn new(files: &Files) -> Self {
         let end = files.end.1;
         let consistent = files.control.min_recovery.map_or(end, |(_, consistent)| consistent.min(end));
@@ -495,5 +497,5 @@ impl Recovery {
     }
 }
 
-/// However far behind, a promotion replays no longer than this.
+/// The longest that a promotion spends on replay, whatever the lag.
 const MAX_PROMOTION_REPLAY: Duration = Duration::from_secs(60);

@@ -1,7 +1,7 @@
-//! Streaming: a standby connects to its upstream, is let in or refused, and gets what the upstream has flushed.
+//! Streaming replication: a standby connects to its upstream, is accepted or refused, and receives the flushed WAL.
 //!
-//! PostgreSQL compares numbers only: timelines, and where they were left. Whether the histories behind them are the same
-//! it cannot see, and neither does a standby that is let in by mistake.
+//! PostgreSQL compares only timeline IDs and fork points. Neither side can tell that two timelines with the same ID
+//! have different histories.
 
 use std::time::Duration;
 
@@ -12,38 +12,39 @@ use super::{ConnectionId, Incarnation, Net, PgEvent, PgModel, StepKind};
 use crate::Host;
 use crate::wal::{BranchId, Point, segment_start};
 
-/// How an upstream answers a standby.
+/// How an upstream responds to a standby's connection.
 enum Admission {
     Accepted,
     Refused(&'static str),
-    /// Let in, though it has another history.
+    /// Accepted, although the standby has a different history.
     AcceptedWrongHistory,
-    /// It gets the rest of the segment in which its timeline was left. Before it sees that it has more, it confirms that.
+    /// The standby is past the fork point but in the same segment. It is accepted, and confirms its own position before
+    /// it notices the divergence.
     AcceptedUntilSegmentEnd(&'static str),
 }
 
-/// Said of a standby that is broken from then on, until it is pointed elsewhere.
+/// A standby with this error stays broken until its upstream is changed.
 const WRONG_HISTORY: &str = "it streamed another history under the number of its own";
 
 const PAST_FORK: &str = "the upstream's timeline was left before its own position";
 
-/// How long a standby that has to ask anew is still heard.
+/// How long the upstream still receives confirmations from a standby that has to reconnect.
 const DISCONNECT_DELAY: Duration = Duration::from_millis(10);
 
-/// Servers are counted from 1.
+/// Incarnations are numbered from 1.
 const NO_SERVER: Incarnation = 0;
 
-/// TCP tries again after this, then after twice as long, and so on.
+/// TCP retransmits after this delay, which doubles each time.
 const FIRST_RESEND: Duration = Duration::from_millis(200);
 const LAST_RESEND: Duration = Duration::from_secs(2);
 
-/// It has all that there is up to its dead end.
+/// Whether the standby has all WAL up to this point.
 fn has_reached(own: &Files, (_, end): Point) -> bool {
     own.end.1 >= end
 }
 
 impl PgModel {
-    /// From now on it tries to stream; first after a moment, or when its interval has passed.
+    /// Schedules a connection attempt shortly after `pause`.
     pub(super) fn schedule_connect(&mut self, host: Host, pause: Duration) {
         let moment = self.duration_of(host, 2, 20);
         let node = self.node_mut(host);
@@ -58,7 +59,7 @@ impl PgModel {
         }
     }
 
-    /// A failed attempt is followed by the next one an interval after it began.
+    /// The next attempt comes one `wal_retrieve_retry_interval` after the start of the previous one.
     fn schedule_reconnect(&mut self, host: Host) {
         let retry = self.config.retry_interval;
         let tried = self.node(host).recovery().and_then(|recovery| recovery.tried);
@@ -142,8 +143,7 @@ impl PgModel {
         }
     }
 
-    /// The history files of the upstream's timelines are fetched, whether or not they help; not those whose names are
-    /// here already.
+    /// The standby fetches the upstream's history files, useful or not, except those whose names it already has.
     fn learn_timelines(&mut self, host: Host, upstream: Host) {
         if !self.node(upstream).is_responsive() {
             return;
@@ -157,7 +157,7 @@ impl PgModel {
         let timeline = self.wal.timeline(branch);
         let is_new = self.node(host).files().is_some_and(|files| {
             let known = self.wal.timeline(files.newest);
-            // Files that say the same are the same.
+            // Two history files with the same content are interchangeable.
             known < timeline || known == timeline && self.wal.history(files.newest) == self.wal.history(branch)
         });
         if let Some(files) = self.node_mut(host).files_mut().filter(|_| is_new) {
@@ -197,8 +197,8 @@ impl PgModel {
         self.compare(own.end, remote)
     }
 
-    /// PostgreSQL looks at its newest history file only, and fetches none that is there. If that is of a timeline which the
-    /// upstream has not come through, the end of its own is as far as it gets.
+    /// PostgreSQL uses only its newest history file, and never fetches one that it already has. If that file's timeline
+    /// is not in the upstream's history, the standby stops at the end of its own timeline.
     fn dead_end(&self, own: &Files, remote: Point) -> Option<Point> {
         let [timeline, newest, latest] = [own.end.0, own.newest, remote.0].map(|branch| self.wal.timeline(branch));
         let there = self.wal.on_timeline(newest, remote).map(|(branch, _)| self.wal.history(branch));
@@ -206,8 +206,8 @@ impl PgModel {
         self.wal.on_timeline(timeline, remote).filter(|_| hides)
     }
 
-    /// Whatever any agent does short of a new copy: the WAL it needs is gone, or it knows a later timeline and stays with
-    /// that, or it has begun to mix two histories.
+    /// Whether only reinitializing can make this standby stream: the WAL that it needs is gone, it targets a later
+    /// timeline, or it has mixed two histories.
     pub fn never_streams(&self, host: Host, upstream: Host) -> bool {
         let mixes = self.node(host).recovery().is_some_and(|recovery| recovery.refused == Some(WRONG_HISTORY));
         let (Some(own), Some(remote)) = (self.node(host).files(), self.node(upstream).files()) else { return false };
@@ -215,8 +215,7 @@ impl PgModel {
         mixes || is_starved || self.wal.timeline(own.newest) > self.wal.timeline(remote.end.0)
     }
 
-    /// It has a history file of another timeline of a number that was passed on the way `there`, and its next start would go
-    /// on to that one.
+    /// Whether the host's next start would target a timeline whose ID collides with one in the history of `there`.
     pub fn targets_other_timeline(&self, host: Host, there: Point) -> bool {
         let Some(own) = self.node(host).files() else { return false };
         let Ok(local) = self.local_position(host) else { return false };
@@ -225,7 +224,7 @@ impl PgModel {
         same_id.is_some_and(|(branch, _)| self.wal.history(branch) != self.wal.history(recovery_target))
     }
 
-    /// By numbers, as PostgreSQL does it.
+    /// Compares timeline IDs and LSNs only, as PostgreSQL does.
     fn compare(&self, own: Point, remote: Point) -> Admission {
         let timeline = self.wal.timeline(own.0);
         if self.wal.timeline(remote.0) < timeline {
@@ -283,7 +282,7 @@ impl PgModel {
         }
     }
 
-    /// What is new here goes to all who stream from here.
+    /// Sends new WAL to all standbys of this host.
     pub(super) fn send_to_standbys(&mut self, host: Host, net: &mut dyn Net) {
         for standby in self.hosts() {
             if self.sender(host, standby).is_some() {
@@ -292,7 +291,7 @@ impl PgModel {
         }
     }
 
-    /// Sends a standby all that its upstream has, unless something is on its way already.
+    /// Sends a standby all of its upstream's WAL, unless some is already in flight.
     fn send(&mut self, standby: Host, net: &mut dyn Net) {
         let Some(link) = self.node(standby).connection() else { return };
         if link.in_flight.is_some() || link.stalled.is_some() {
@@ -306,7 +305,7 @@ impl PgModel {
             return;
         }
         if !self.wal.is_ancestor(from, to) || gets_no_further {
-            // The upstream went another way; the standby has to ask anew, and hears so.
+            // The upstream has forked from the standby's history, and ends the stream.
             return self.schedule_in(standby, DISCONNECT_DELAY, StepKind::Lost(connection));
         }
         match net.delay(upstream, standby) {
@@ -328,7 +327,7 @@ impl PgModel {
         self.schedule_in(standby, again, StepKind::Resend(connection));
     }
 
-    /// Whatever did not get through, in both directions.
+    /// Retransmits in both directions.
     pub(super) fn resend(&mut self, standby: Host, connection: ConnectionId, net: &mut dyn Net) {
         let Some(link) = self.node(standby).connection().filter(|link| link.id == connection) else { return };
         let (upstream, gone) = (link.upstream, self.node(link.upstream).incarnation != link.incarnation);
@@ -345,7 +344,7 @@ impl PgModel {
         }
     }
 
-    /// WAL reaches a standby, which flushes it and says so.
+    /// WAL reaches a standby, which flushes and confirms it.
     pub(super) fn arrive(&mut self, standby: Host, connection: ConnectionId, to: Point, net: &mut dyn Net) {
         if self.node(standby).faults.disk_full {
             return self.die(standby);
@@ -355,7 +354,7 @@ impl PgModel {
         let Some(link) = self.node_mut(standby).connection_mut(connection) else { return };
         link.in_flight = None;
         link.latest_end = to.1;
-        // What is written since a promotion comes only to who has asked anew.
+        // WAL written after a promotion only reaches a standby that has reconnected, so its walsender has a priority.
         link.may_be_synchronous |= writable;
         self.flushed(standby, to);
         if let Some(recovery) = self.node_mut(standby).recovery_mut() {
@@ -367,7 +366,7 @@ impl PgModel {
         self.send(standby, net);
     }
 
-    /// Tells the upstream what is flushed here.
+    /// Reports the flush position to the upstream.
     fn report(&mut self, standby: Host, net: &mut dyn Net) {
         let Some((link, (_, flushed))) = self.node(standby).connection().zip(self.node(standby).point()) else {
             return;
@@ -400,7 +399,7 @@ impl PgModel {
         self.check_sent(upstream);
     }
 
-    /// Both sides ask whether the other is still there, and give up when they have heard nothing for too long.
+    /// Both ends exchange keepalives, and close the connection after the replication timeout.
     pub(super) fn keepalive(&mut self, standby: Host, connection: ConnectionId, net: &mut dyn Net) {
         let Some(link) = self.node(standby).connection().filter(|link| link.id == connection) else { return };
         let (upstream, gone) = (link.upstream, self.node(link.upstream).incarnation != link.incarnation);
@@ -423,7 +422,7 @@ impl PgModel {
         }
     }
 
-    /// The upstream's server is gone, or has done with this timeline: its host says so, if it can still be heard.
+    /// The upstream server has exited or ended the timeline. The standby learns that if the network works.
     pub(super) fn closed(&mut self, standby: Host, connection: ConnectionId, net: &mut dyn Net) {
         let Some(link) = self.node(standby).connection().filter(|link| link.id == connection) else { return };
         match net.delay(link.upstream, standby) {
@@ -431,13 +430,13 @@ impl PgModel {
                 let behind_all = link.in_flight.map_or(self.now, |moment| moment + Duration::from_nanos(1));
                 self.schedule_at(behind_all.max(self.now + delay), standby, StepKind::Lost(connection));
             }
-            // Otherwise it is found out when something else is sent again.
+            // Otherwise a retransmission finds out later.
             None if link.stalled.is_none() => self.stall(standby, connection),
             None => {}
         }
     }
 
-    /// The standby's side of a connection ends.
+    /// The standby notices that the connection is gone.
     pub(super) fn lost(&mut self, standby: Host, connection: ConnectionId) {
         if self.node(standby).connection().is_some_and(|link| link.id == connection) {
             self.disconnect(standby);
@@ -445,7 +444,7 @@ impl PgModel {
         }
     }
 
-    /// The WAL receiver ends. The upstream hears it, unless the host is gone with it.
+    /// The WAL receiver exits. The upstream notices at once, unless the standby's host has lost power.
     pub(super) fn disconnect(&mut self, standby: Host) {
         let Some(link) = self.node(standby).connection() else {
             if let Some(recovery) = self.node_mut(standby).recovery_mut() {
@@ -470,8 +469,8 @@ impl PgModel {
         self.check_sent(upstream);
     }
 
-    /// The agent ends the walsenders of those who confirm what was not sent to them: since the promotion that is another
-    /// history.
+    /// After a promotion the agent terminates the walsenders of standbys that confirm WAL which this server never sent.
+    /// That WAL belongs to another history.
     pub(super) fn terminate_diverged_walsenders(&mut self, host: Host) {
         let Some(end) = self.node(host).point() else { return };
         for standby in self.hosts() {
@@ -487,7 +486,7 @@ impl PgModel {
         }
     }
 
-    /// Everybody who streams from here is told that it is over.
+    /// Closes the connections of all standbys of this host.
     pub(super) fn close_standbys(&mut self, host: Host) {
         for standby in self.hosts() {
             let Some(connection) = self.sender(host, standby).map(|link| link.id) else { continue };
@@ -499,7 +498,7 @@ impl PgModel {
 
     // Replay.
 
-    /// Replay follows what is flushed, at once or with the lag it has.
+    /// Replays the flushed WAL, at once or after the host's replay lag.
     pub(super) fn catch_up(&mut self, host: Host) {
         let node = self.node_mut(host);
         let (incarnation, lag, end) = (node.incarnation, node.faults.replay_lag, node.point().map(|(_, end)| end));
@@ -546,10 +545,10 @@ impl PgModel {
         }
     }
 
-    // What the agent changes.
+    // Changes made by the agent.
 
-    /// What is known of timelines by their history files only. Whoever runs, and has gone by one, does so until it is started
-    /// again.
+    /// Moves aside history files of timelines for which there is no WAL here. A running server that already targets
+    /// such a timeline keeps it until its restart.
     pub(super) fn move_history_files_aside(&mut self, host: Host) {
         let Some((local, files)) = self.local_position(host).ok().zip(self.node(host).files()) else { return };
         let newest = self.wal.timeline(files.newest);
@@ -565,7 +564,7 @@ impl PgModel {
         }
     }
 
-    /// The recovery configuration is rewritten and reloaded.
+    /// Rewrites and reloads the recovery configuration.
     pub(super) fn repoint(&mut self, host: Host, upstream: &Upstream, role: Role) {
         self.write_recovery(host, upstream);
         let node = self.node_mut(host);
@@ -593,7 +592,7 @@ impl PgModel {
         wanted.history.is_compatible(|timeline| self.fingerprint_of(host, timeline), latest)
     }
 
-    /// Makes the slots as planned, as far as the server does it.
+    /// Creates, advances and drops physical slots according to the plan.
     pub(super) fn sync_slots(&mut self, host: Host, plan: &tamada_model::SlotPlan) {
         if !self.node(host).is_responsive() {
             return;
@@ -604,13 +603,13 @@ impl PgModel {
         let Some(files) = self.node_mut(host).files_mut() else { return };
         let (end, oldest) = (files.end.1, files.wal_from);
         let reached = replayed.unwrap_or(end);
-        // A standby's plan is of no use to who was promoted meanwhile.
+        // A plan made for a standby must not advance slots after a promotion.
         let is_late = plan.place != SlotPlace::Primary && replayed.is_none();
         let wanted = |name: &String, slot: &Slot| match slot.logical {
             true => plan.logical.iter().any(|wanted| wanted.name == *name),
             false => plan.wanted.iter().any(|wanted| wanted.name == *name),
         };
-        // On a primary its consumer is to fail, not to miss something.
+        // A lost logical slot stays on a primary, so that its consumer fails instead of skipping changes.
         let stays = |slot: &Slot| !slot.is_lost() || (slot.logical && plan.place == SlotPlace::Primary);
         let of_use = |name: &String, slot: &Slot| plan.keep_unknown || (wanted(name, slot) && stays(slot));
         files.slots.retain(|name, slot| of_use(name, slot) || slot.active);
@@ -630,7 +629,7 @@ impl PgModel {
             let known = wanted.lsn.filter(|_| is_known).map(|known| known.min(reached));
             slot.restart_lsn = slot.restart_lsn.max(known);
             if wanted.consumer == SlotConsumer::Elsewhere && !slot.active {
-                // Vacuum would wait for that.
+                // A leftover `catalog_xmin` would hold back vacuum.
                 slot.catalog_xmin = None;
             }
         }

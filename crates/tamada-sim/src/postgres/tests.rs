@@ -1,4 +1,4 @@
-//! What the model claims of PostgreSQL, rule by rule.
+//! Tests of the PostgreSQL model, and their fixture.
 
 mod chaos;
 mod commits;
@@ -27,7 +27,7 @@ const B: Host = Host(1);
 const C: Host = Host(2);
 const HOSTS: [Host; 3] = [A, B, C];
 
-/// Everybody reaches everybody within a millisecond, but for what is cut.
+/// A network with 1 ms of latency, and the set of links that are cut.
 #[derive(Default)]
 struct TestNet(BTreeSet<(Host, Host)>);
 
@@ -38,7 +38,7 @@ impl Net for TestNet {
     }
 }
 
-/// Three hosts and a little world around them.
+/// Three hosts, with an event queue to drive them.
 struct Fixture {
     pg: PgModel,
     net: TestNet,
@@ -98,7 +98,7 @@ impl Fixture {
         self.events.extend(self.pg.take_events());
     }
 
-    /// The next thing happens, if it does until then.
+    /// Runs the next step, if it is due by `until`.
     fn step(&mut self, run_until: Moment) -> bool {
         self.collect();
         let Some((&(moment, number), _)) = self.queue.first_key_value() else { return false };
@@ -122,7 +122,7 @@ impl Fixture {
         self.now = run_until;
     }
 
-    /// Until it is so; everything here is over within ten minutes.
+    /// Runs until the condition holds, for at most ten simulated minutes.
     fn run_until(&mut self, condition: impl Fn(&Fixture) -> bool) {
         let limit = self.now + Duration::from_secs(600);
         while !condition(self) {
@@ -166,7 +166,7 @@ impl Fixture {
         self.command(host, Command::Repoint { upstream: member(upstream), role: Role::Replica });
     }
 
-    /// A client writes; tells what it wrote.
+    /// Starts a client write and returns its ID.
     fn write(&mut self, host: Host) -> WriteId {
         self.writes += 1;
         assert!(self.pg.write(host, self.writes, self.now, &mut self.net), "{host:?} takes no writes");

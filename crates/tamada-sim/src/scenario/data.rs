@@ -1,4 +1,4 @@
-//! 25–33: replication, data, disks.
+//! Scenarios with replication, data and disk faults.
 
 use super::{LEADER, SECOND, Scenario, THIRD};
 use crate::fault::{Fault, Operation};

@@ -1,4 +1,4 @@
-//! 20–24: the configuration store.
+//! Scenarios with DCS faults.
 
 use std::time::Duration;
 

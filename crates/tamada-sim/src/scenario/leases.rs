@@ -1,4 +1,4 @@
-//! 1–7: leases, clocks, freezes.
+//! Scenarios with leases, clocks and frozen processes.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! 14–19: the network.
+//! Scenarios with network faults.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ fn everywhere(fault: LinkFault, traffic: Option<Traffic>) -> Fault {
     Fault::Net(Rule { from: None, to: None, traffic, fault })
 }
 
-/// Each direction for itself.
+/// Cuts each direction of each link in turn.
 fn each_way(planner: Planner, pairs: &[(Endpoint, Endpoint)]) -> Vec<PlannedFault> {
     planner.each(pairs.iter().flat_map(|(a, b)| [(3.0, cut(*a, *b, None)), (3.0, cut(*b, *a, None))]))
 }

@@ -1,4 +1,4 @@
-//! 35–42: operators, flapping, lights out.
+//! Scenarios with operator actions, repeated crashes and blackouts.
 
 use super::{LEADER, SECOND, Scenario, THIRD};
 use crate::fault::{Fault, Operation, Switch};

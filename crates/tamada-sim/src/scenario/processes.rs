@@ -1,4 +1,4 @@
-//! 8–13: processes that die, hang and come back at the wrong moment.
+//! Scenarios in which processes crash, hang and restart.
 
 use super::{LEADER, SECOND, Scenario, THIRD};
 use crate::fault::{Fault, Operation};

@@ -1,4 +1,4 @@
-//! 29: a cluster that follows another one.
+//! Scenarios with a standby cluster.
 
 use super::{LEADER, Scenario, THIRD};
 use crate::fault::{Fault, Operation, RemoteSiteFault};

@@ -1,5 +1,5 @@
-//! What few clusters have, and here half of the members: tags, and a bound for whoever is synchronous. And what operators
-//! do to the modes: each is switched off and on, and the keys that say who may lead next are deleted.
+//! Less common features: member tags, `maximum_lag_on_syncnode`, switching synchronous and failsafe mode, and deleting
+//! `/sync` and `/failsafe`.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::fault::{DeletedKey, Fault, Operation, PlannedFault, Trigger};
 use crate::script::{Script, Synchronous, Tag};
 use crate::{Host, Rng};
 
-/// For seeds with bit 45. Drawn apart, so that all else is what it was.
+/// Applies to seeds with bit 45. A separate generator leaves the rest of the script unchanged.
 pub fn add(seed: u64, script: &mut Script) {
     let mut rng = Rng::new(seed ^ 0x7261_7265);
     let hosts = (0..script.members).map(Host);
@@ -21,9 +21,9 @@ pub fn add(seed: u64, script: &mut Script) {
         let faults = (0..=generator.rng.below(5)).map(|_| mode_change(&mut generator, script)).collect::<Vec<_>>();
         script.faults.extend(faults);
     }
-    // With nobody who may be waited for, commits would wait for ever.
+    // In strict mode, commits would wait for ever if all standbys were `nosync`.
     let is_strict = may_be_strict(script.synchronous, &script.faults);
-    // Who does not stream has no logical slots, and no archive of another site.
+    // A `nostream` member has no logical slots, and no access to the remote site's archive.
     let needs_streams = is_strict || script.has_consumer || script.has_remote_site;
     script.tags.retain(|(_, tag)| match tag {
         Tag::Nosync => !is_strict,
@@ -41,7 +41,7 @@ fn may_be_strict(synchronous: Synchronous, faults: &[PlannedFault]) -> bool {
     is_strict(synchronous) || faults.iter().any(waits)
 }
 
-/// Whom a member replicates from has an earlier name, so that nobody replicates in a circle.
+/// `replicatefrom` always names an earlier member, so that there are no cycles.
 fn tag(rng: &mut Rng, host: Host) -> Option<Tag> {
     match rng.below(8) {
         0 => Some(Tag::Nosync),

@@ -1,4 +1,4 @@
-//! What goes wrong between two sites, and what operators do about it, at good moments and at bad ones.
+//! Faults between two sites, and operators' promotions and demotions of the cluster.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use crate::net::{Endpoint, LinkFault, Rule};
 use crate::script::Script;
 use crate::{Host, Rng};
 
-/// For seeds with bit 44, beside all that befalls the cluster itself.
+/// Applies to seeds with bit 44, in addition to the faults inside the cluster.
 pub fn faults(seed: u64, script: &Script) -> Vec<PlannedFault> {
     let mut rng = Rng::new(seed ^ 0x0073_6974_6573);
     let mut at = Duration::from_secs(20);
@@ -31,7 +31,7 @@ fn episode(rng: &mut Rng, at: Duration, script: &Script) -> Vec<PlannedFault> {
         0 | 1 => vec![elsewhere(at, RemoteSiteFault::Failover { lacks: rng.below(4) as usize })],
         2 => vec![elsewhere(at, RemoteSiteFault::Crash)],
         3 => cut(rng, script).into_iter().map(|fault| then(at, fault)).collect(),
-        // The other site is lost; this one leads, and may be demoted when the other is back.
+        // The remote site is lost and the cluster is promoted. One of the two is demoted later.
         4 | 5 => {
             let lost = match rng.ratio(1, 2) {
                 true => vec![Fault::RemoteSiteFault(RemoteSiteFault::PowerOff)],
@@ -44,13 +44,13 @@ fn episode(rng: &mut Rng, at: Duration, script: &Script) -> Vec<PlannedFault> {
             let lost = lost.into_iter().map(|fault| then(at, fault));
             lost.chain([promote(at + delay / 2), back]).collect()
         }
-        // They change places, in the order of the manual.
+        // A planned switchover between the sites, in the order that the manual gives.
         6 => vec![elsewhere(at, RemoteSiteFault::Demote), promote(at + gap)],
         _ => vec![demote(at), elsewhere(at + gap, RemoteSiteFault::Promote)],
     }
 }
 
-/// The line between the sites, in one direction or both; to one member or all.
+/// Cuts the remote site off from one member or all, in one direction or both.
 fn cut(rng: &mut Rng, script: &Script) -> Vec<Fault> {
     let there = Some(Endpoint::Host(Host(script.members)));
     let here = Some(Endpoint::Host(Host(rng.below(script.members as u64) as usize))).filter(|_| rng.ratio(1, 3));

@@ -1,4 +1,4 @@
-//! The agents' processes: started, woken, asked to end, killed; and what becomes of each effect.
+//! The simulated driver: starts and stops agents, delivers their events and executes their effects.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,11 +17,11 @@ use crate::member::{AgentEvent, AgentProcess, Guard, Member, ORPHAN, PendingProb
 use crate::script::{Script, Synchronous};
 use crate::{Clock, Host, Moment};
 
-/// As in the program: a PostgreSQL that has not answered by then is told as silent.
+/// As in the real driver, PostgreSQL counts as unresponsive after this time.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a command to a running PostgreSQL takes.
 const COMMAND_LATENCY: (Duration, Duration) = (Duration::from_micros(300), Duration::from_millis(5));
-/// systemd starts a failed agent again.
+/// systemd restarts a failed agent after this delay.
 const RESTART_DELAY: Duration = Duration::from_secs(5);
 
 pub(super) fn new_member(host: Host, clock: Clock, tags: Tags, script: &Script) -> Member {
@@ -110,8 +110,8 @@ pub(super) fn synchronous(synchronous: Synchronous) -> Vec<(&'static str, Value)
     ]
 }
 
-/// What the store's `/config` means. The checks of `tamada-config` are not simulated: whoever changes it here does it
-/// well.
+/// Parses `/config`. The validation in `tamada-config` is not simulated, because simulated operators write only valid
+/// values.
 pub(super) fn settings(dynamic: &Document) -> Settings {
     let seconds = |key: &str, default_seconds: f64| {
         Duration::from_secs_f64(dynamic.get(key).and_then(Value::as_f64).unwrap_or(default_seconds))
@@ -160,7 +160,7 @@ fn permanent_slot(slot: &Value) -> PermanentSlot {
 }
 
 impl World {
-    // --- processes
+    // Processes.
 
     pub(super) fn start_agent(&mut self, host: Host, epoch: u32) {
         let member = &mut self.members[host.0];
@@ -172,13 +172,13 @@ impl World {
             return;
         }
         self.trace.record(self.now, Some(host), || "the agent is started".into());
-        // Its predecessor may have asked for something with its last breath, which is not answered to this one.
+        // A new epoch keeps responses to the previous agent's last requests from reaching this one.
         member.epoch += 1;
         let since = member.clock.mono(self.now);
         member.process = AgentProcess::Starting(Starting { since, stopping: false });
         let id = u64::from(member.epoch) * 16 + host.0 as u64 + 1;
         member.dcs = Client::new(host.name().into(), member.setup.settings.lock_ttl(), id);
-        // The guard runs on, or is started with the agent.
+        // The guard is still running, or starts with the agent.
         member.guard.alive = true;
         self.send_initial_read(host);
     }
@@ -192,7 +192,7 @@ impl World {
         self.send(host, request, RequestKind::InitialRead, timeout);
     }
 
-    /// As `orphan.rs` in the program: a primary that a predecessor left is stopped before a lease has passed.
+    /// Like the real driver, stops a primary that the previous agent left running before its lease can expire.
     pub(super) fn on_initial_read_failed(&mut self, host: Host) {
         let now = self.now;
         let member = &mut self.members[host.0];
@@ -270,7 +270,7 @@ impl World {
         self.queue.put(self.now + again, SimEvent::StartAgent { host, epoch });
     }
 
-    // --- events
+    // Events.
 
     pub(super) fn tick(&mut self, host: Host, epoch: u32, at: Moment) {
         let member = &mut self.members[host.0];
@@ -334,7 +334,7 @@ impl World {
         }
         member.setup.dynamic = (*config.value).clone();
         let paused = std::mem::replace(&mut member.setup.settings, settings(&config.value)).pause;
-        // What was left running in pause is only now anybody's business again.
+        // A primary that was left running during the pause can only be demoted from now on.
         if paused && !member.setup.settings.pause {
             self.with_invariants(|invariants, world| invariants.operator_intervened(world));
         }
@@ -349,7 +349,7 @@ impl World {
         self.pg.manage_sync_names(host, mode != SynchronousMode::Off, self.now);
     }
 
-    /// What is in force then, not when the signal was sent: to one that stands still it comes late.
+    /// Applies the configuration that is current when the signal is handled. A frozen agent handles it late.
     pub(super) fn reload(&mut self, host: Host, epoch: u32) {
         if self.members[host.0].epoch == epoch {
             self.set_up(host);
@@ -368,7 +368,7 @@ impl World {
         };
         let wake = agent.next_wake(now);
         let at = member.clock.moment(wake).max(self.now);
-        // One that comes early does no harm, and plans anew.
+        // An early tick is harmless, and schedules the next one.
         if member.tick.is_none_or(|planned| at < planned) {
             member.tick = Some(at);
             let epoch = member.epoch;
@@ -376,7 +376,7 @@ impl World {
         }
     }
 
-    // --- effects
+    // Effects.
 
     fn execute(&mut self, host: Host, effect: Effect) {
         self.fingerprint.add(self.now, host, &effect);
@@ -475,7 +475,7 @@ impl Member {
         }
     }
 
-    /// The instants count from when the agent was started.
+    /// The lease of a primary that the previous agent left running, counted from this agent's start.
     fn orphans_lease(&self) -> HeldLease {
         HeldLease::from_dcs(Mono::default(), self.setup.settings.lock_ttl())
     }

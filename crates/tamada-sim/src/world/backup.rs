@@ -1,4 +1,4 @@
-//! A backup tool outside that takes all WAL through a permanent physical slot, from whoever leads.
+//! An external backup tool that streams all WAL from the current leader through a permanent physical slot.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ pub const SLOT: &str = "backup";
 
 #[derive(Debug, Default)]
 pub struct Backup {
-    /// Everything up to each of these.
+    /// The tool has all WAL up to each of these positions.
     received: Vec<Point>,
 }
 
@@ -35,8 +35,8 @@ impl World {
         }
     }
 
-    /// Whoever takes writes may have been copied when the backup was behind already, or may have begun to keep WAL for it only
-    /// then, after it had the tag `nofailover` or lost its WAL. Then the operator begins the backup anew.
+    /// The operator takes a new backup if the primary cannot have the WAL that the tool needs. That is so if it was
+    /// cloned when the backup already lagged, or started retaining WAL late, after a `nofailover` tag or a loss of WAL.
     pub(super) fn restart_backup_if_needed(&mut self, host: Host) {
         let received = &self.backup.received;
         if received.is_empty() {

@@ -1,5 +1,5 @@
-//! Clients that write and remember what they were told: one at each member whatever it is, and some that look for the
-//! primary as a multi-host connection does.
+//! Clients that write and record the results: one pinned to each member, and one that searches for the primary as a
+//! multi-host connection string does.
 
 use std::time::Duration;
 
@@ -14,9 +14,9 @@ use tamada_core::Event;
 
 #[derive(Clone, Debug)]
 pub struct Client {
-    /// `None`: whoever takes writes.
+    /// `None`: the client uses any writable member.
     pinned_to: Option<Host>,
-    /// Where it was served last.
+    /// The member that served it last.
     at: Host,
     waits_for: Option<u64>,
 }
@@ -34,7 +34,7 @@ impl World {
     }
 
     fn next_write(&mut self, number: usize) {
-        // Those who stay write a little here and there, to find a primary where none should be.
+        // Pinned clients write less often. Their purpose is to detect a second primary.
         let every = match self.clients[number].pinned_to {
             Some(_) => self.script.writes_every * 4,
             None => self.script.writes_every,
@@ -74,7 +74,7 @@ impl World {
         }
     }
 
-    /// Who takes a write from this client, as far as the network lets it try.
+    /// The first writable member that this client can reach.
     fn find_writable_host(&mut self, number: usize) -> Option<Host> {
         let client = self.clients[number].clone();
         let tries: Vec<Host> = match client.pinned_to {
@@ -89,13 +89,13 @@ impl World {
         reached && self.members[host.0].host_state == RunState::Running
     }
 
-    /// Whoever has the lock, as a router finds it.
+    /// The lock holder, if clients can reach it.
     pub(super) fn leader_for_clients(&mut self) -> Option<Host> {
         let host = self.lock_holder()?;
         self.clients_reach(host).then_some(host)
     }
 
-    /// PostgreSQL's news, for whoever waits for them.
+    /// Passes an event of the PostgreSQL model to the agent or client that waits for it.
     pub(super) fn deliver_pg_event(&mut self, event: PgEvent) {
         match event {
             PgEvent::JobEnded { host, id, end } => self.job_ended(host, id, end),
@@ -135,7 +135,7 @@ impl World {
         }
     }
 
-    /// What the branch that was left had been acknowledged on it, and this one lacks.
+    /// Counts the acknowledged writes on the parent branch that the new branch lacks.
     fn count_lost(&mut self, branch: BranchId) {
         let wal = self.pg.wal();
         let Some(from) = wal.branch(branch).parent else {
@@ -156,7 +156,7 @@ impl World {
     }
 
     fn acknowledged(&mut self, write: u64, host: Host, end: Point) {
-        // What a primary without the lock acknowledges (in pause it may run on) is promised by nobody.
+        // A primary without the lock may keep running in pause. Its commits have no guarantee.
         let leads = self.lock_holder() == Some(host);
         let synchronous = leads && *self.pg.sync_names(host) != SyncNames::Nobody;
         self.ledger.settle(write, WriteStatus::Acknowledged { host, at: self.now, end, synchronous });

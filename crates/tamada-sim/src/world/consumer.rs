@@ -1,4 +1,5 @@
-//! Somebody outside who is shown each change through a permanent logical slot, and relies on the slot to know where it was.
+//! An external consumer that reads all changes through a permanent logical slot, and relies on the slot for its
+//! position.
 
 use std::time::Duration;
 
@@ -12,9 +13,11 @@ pub const SLOT: &str = "cdc";
 
 #[derive(Debug, Default)]
 pub struct Consumer {
-    /// Everything up to each of these. Nothing: it has just copied everything, and goes on from the slot as it is.
+    /// The consumer has all changes up to each of these positions. Empty: it has just resynchronized, and starts
+    /// wherever the slot is.
     pub seen: Vec<Point>,
-    /// Somebody said before a promotion that its slot may be of no use. What others copy from it is not better.
+    /// An agent warned before a promotion that its copy of the slot may be unsafe. Copies made from that one are unsafe
+    /// too.
     slot_reported_unsafe: bool,
 }
 
@@ -46,13 +49,13 @@ impl World {
         self.pg.wal().add_seen(&mut self.consumer.seen, decoded.to);
     }
 
-    /// The log says so, and whoever is shown its changes copies everything anew.
+    /// The agent logs that it created the slot, so the consumer resynchronizes.
     pub(super) fn slot_made(&mut self, host: Host) {
         self.trace.record(self.now, Some(host), || "the logical slot is made, and begins here".into());
         self.consumer.seen.clear();
     }
 
-    /// An agent's log, as far as the consumer's operator reads it.
+    /// The consumer's operator watches the agents' logs for this warning.
     pub(super) fn on_agent_log(&mut self, text: &str) {
         self.consumer.slot_reported_unsafe |= text.starts_with("Logical replication slots that might be unsafe");
     }

@@ -1,4 +1,4 @@
-//! Messages between members and the store: there and back, late, twice, or never.
+//! Carries requests and responses between members and the DCS, with delays, duplicates and losses.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,10 +13,10 @@ use crate::fault::Cue;
 use crate::member::{AgentProcess, PendingProbe, PendingRequest, RequestKind, RunState};
 use crate::net::{Delivery, Endpoint, Traffic};
 
-/// A watch whose word was lost is missed, and begun anew.
+/// If a change notification is lost, the watch reconnects after this time.
 const WATCH_RECONNECT: Duration = Duration::from_secs(5);
 
-/// No ask has this number.
+/// The ID of a duplicated request. No pending request has it.
 const DUPLICATE_REQUEST: u64 = 0;
 
 impl World {
@@ -42,10 +42,10 @@ impl World {
         self.post(host, PendingRequest { request, sent_at: now, deadline, kind });
     }
 
-    /// One message, of one or more that the asking takes.
+    /// Sends one message of an operation that may take several.
     fn post(&mut self, host: Host, pending: PendingRequest) {
         let (now, request) = (self.now, pending.request.clone());
-        // Who stood still between two messages may be late already.
+        // An agent that was frozen between two messages may already be past the deadline.
         let deadline = pending.deadline.max(now);
         let delivery = self.net.send(Endpoint::Host(host), Endpoint::Dcs, Traffic::Dcs);
         let member = &mut self.members[host.0];
@@ -54,7 +54,7 @@ impl World {
         let slow = self.dcs_faults.slow;
         let arrives = |delay: Duration, request: Request, world: &mut World| {
             let at = now + delay + world.rng.between(Duration::ZERO, slow);
-            // Who has given up by then is not told again that nobody answered.
+            // If a second timeout is queued for this request later, it is ignored.
             if at > deadline {
                 world.queue.put(deadline, SimEvent::DcsTimeout { host, epoch, request_id });
             }
@@ -65,7 +65,7 @@ impl World {
             Delivery::After(delay) => arrives(delay, request, self),
             Delivery::Duplicated(first, second) => {
                 arrives(first, request.clone(), self);
-                // Its answer is for nobody: who asked once hears once.
+                // The client gets no response to the duplicate.
                 let again = SimEvent::DcsRequest { from: host, epoch, request_id: DUPLICATE_REQUEST, request };
                 self.queue.put(now + second, again);
             }
@@ -83,8 +83,8 @@ impl World {
             return self.queue.put(deadline.max(self.now), timeout_event);
         }
         let had_leader = self.dcs.leader().is_some();
-        // Who asks for a free lock gets it, and no store can tell that the question was answered once, a minute ago. TCP
-        // does not repeat what was answered (seed 1106572331668).
+        // Duplicates are dropped while the lock is free. No DCS could tell a duplicated acquire from a new one, and TCP
+        // never repeats a request that was answered.
         if request_id == DUPLICATE_REQUEST && !had_leader {
             return;
         }
@@ -130,7 +130,7 @@ impl World {
         }
     }
 
-    /// The deadline has come, and no answer.
+    /// The deadline has passed without a response.
     pub(super) fn on_dcs_timeout(&mut self, host: Host, epoch: u32, request_id: u64) {
         let member = &mut self.members[host.0];
         let Some(PendingRequest { request, kind, .. }) =
@@ -175,7 +175,7 @@ impl World {
         }
     }
 
-    // --- the store's own time
+    // Lease expiry and change notifications.
 
     pub(super) fn expire_leases(&mut self) {
         self.next_lease_expiry = None;
@@ -183,7 +183,7 @@ impl World {
         self.dcs_changed();
     }
 
-    /// Whoever it concerns hears a bell; whoever watches the promises sees it.
+    /// Notifies the agents and the invariants of changes in the DCS, and schedules the next lease expiry.
     pub(crate) fn dcs_changed(&mut self) {
         if let Some(next) = self.dcs.next_expiry()
             && self.next_lease_expiry.is_none_or(|event| next < event)

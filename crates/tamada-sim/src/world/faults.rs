@@ -1,4 +1,4 @@
-//! Faults begin, last, and are over.
+//! Starts and ends the script's faults.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ impl World {
         }
     }
 
-    /// Something is done that faults may have waited for. Each comes once.
+    /// Starts the faults that wait for this cue. Each fault starts only once.
     pub(super) fn cue(&mut self, given: Cue) {
         if self.awaiting_cue.is_empty() {
             return;
@@ -33,7 +33,7 @@ impl World {
     }
 
     pub(super) fn fault_begins(&mut self, number: usize) {
-        // Its cue came too late: by now everything is to be well.
+        // The cue came after the end of the fault period.
         if self.now >= Moment::new(self.script.faults_end) {
             return;
         }
@@ -115,7 +115,7 @@ impl World {
                     self.queue.put(self.now + after, SimEvent::Resume(part));
                 }
             }
-            // On a host that sleeps it stands still with all the rest.
+            // On a suspended host PostgreSQL stays frozen.
             Fault::FreezePostgres(host) if self.members[host.0].host_state == RunState::Frozen => {}
             Fault::FreezePostgres(host) => self.with_pg(|pg, now, _| pg.thaw(host, now)),
             Fault::SlowHost(host, _) => self.pg.slow(host, 1, self.now),
@@ -158,14 +158,14 @@ impl World {
         }
     }
 
-    /// That an agent and its guard go together is beyond both, and needs the kernel's watchdog.
-    ///
-    /// Nobody deletes the cluster's identity while nobody leads who would write it anew: that takes an operator to mend.
+    /// Skips faults that no agent could survive. An agent and its guard fail together only if there is a kernel
+    /// watchdog. `/initialize` is not deleted while there is no leader to rewrite it, because only an operator could
+    /// repair that.
     fn can_happen(&self, fault: &Fault) -> bool {
         if *fault == Fault::DeleteKey(DeletedKey::Initialize) && self.dcs.leader().is_none() {
             return false;
         }
-        // Who leads on without the store goes by that key, and nobody who can read the store would know it.
+        // A primary in quorum failsafe mode relies on `/sync`, and the other members would no longer know its content.
         if *fault == Fault::DeleteKey(DeletedKey::Sync) && self.has_failsafe_by_quorum() {
             return false;
         }
@@ -196,7 +196,7 @@ impl World {
         }
     }
 
-    /// Only where somebody else has everything, whole, and may lead: what the last copy loses nobody can bring back.
+    /// Wipes the data only if another eligible member has all of it intact. Nothing could recover the last copy.
     fn lose_data(&mut self, host: Host) {
         let has_all = |other: Host| {
             let points = self.pg.data(host).zip(self.pg.data(other));
@@ -219,7 +219,7 @@ impl World {
         }
     }
 
-    /// What waited is heard now, in the order in which it came.
+    /// Delivers the deferred events in their original order.
     pub(super) fn thaw(&mut self, host: Host) {
         for event in std::mem::take(&mut self.members[host.0].deferred) {
             self.queue.put(self.now, event);
@@ -236,7 +236,7 @@ impl World {
         member.host_state = RunState::Off;
         member.agent_state = RunState::Running;
         member.deferred.clear();
-        // tmpfs is gone with it.
+        // The guard's state is on tmpfs, and is lost with the power.
         member.guard.arm = tamada_core::Arm::Off;
         member.guard.version += 1;
         member.watchdog = None;
@@ -257,7 +257,7 @@ impl World {
         }
     }
 
-    /// If it has not gone yet, it is started when it goes.
+    /// If the agent has not exited yet, it is restarted when it does.
     fn start_again(&mut self, host: Host) {
         let epoch = self.members[host.0].epoch;
         self.queue.put(self.now, SimEvent::StartAgent { host, epoch });

@@ -1,4 +1,4 @@
-//! What an agent asks for when a decision needs it: its peers, and its own PostgreSQL more closely.
+//! Gathers the extra facts that a decision asks for, from peers and from the local PostgreSQL.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,10 +13,10 @@ use crate::Host;
 use crate::member::{AgentProcess, RunState};
 use crate::net::{Endpoint, Traffic};
 
-/// A look at files and settings.
+/// The time to read local files or settings.
 const LOCAL_LATENCY: (Duration, Duration) = (Duration::from_micros(200), Duration::from_millis(20));
 
-/// Operators' requests have other numbers.
+/// Operators' requests use other IDs.
 const FAILSAFE_REQUEST_ID: RequestId = 0;
 
 impl World {
@@ -55,7 +55,7 @@ impl World {
         self.rng.between(LOCAL_LATENCY.0, LOCAL_LATENCY.1)
     }
 
-    /// All at once; whoever is silent costs its patience.
+    /// Queries all peers concurrently. An unreachable peer costs the full timeout.
     fn ask_peers(&mut self, host: Host, questions: &BTreeSet<PeerQuery>, asked: &mut Gathered) -> Duration {
         let mut delay = Duration::ZERO;
         let answers = asked.peers.get_or_insert_default();
@@ -79,7 +79,7 @@ impl World {
         };
         let member = &self.members[peer.0];
         match (&member.process, member.host_state) {
-            // Nobody listens: refused at once.
+            // No agent is listening, so the connection is refused at once.
             (AgentProcess::Dead | AgentProcess::Starting(_), RunState::Running) => {
                 (trip, PeerResponse::Unreachable { error: "connection refused".into() })
             }
@@ -93,7 +93,7 @@ impl World {
         }
     }
 
-    /// `POST /failsafe` to all others at once.
+    /// Sends `POST /failsafe` to all other members concurrently.
     fn request_failsafe_acks(&mut self, host: Host, question: &FailsafeQuery, asked: &mut Gathered) -> Duration {
         let mut delay = Duration::ZERO;
         let mut answers = BTreeMap::new();
@@ -108,7 +108,7 @@ impl World {
         delay
     }
 
-    /// Who hears it agrees, also if its answer is lost.
+    /// A peer that receives the request is bound by it, even if its reply is lost.
     fn request_failsafe_ack(
         &mut self,
         host: Host,
@@ -137,7 +137,7 @@ impl World {
         }
     }
 
-    /// `GET /patroni` of a peer, as bytes on the wire, and read by our own reader.
+    /// A peer's `GET /patroni`, serialized and parsed with `tamada-wire`.
     fn status_of(&self, peer: Host) -> Option<PeerResponse> {
         let member = &self.members[peer.0];
         let now = member.now(self.now);

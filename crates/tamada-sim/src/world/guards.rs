@@ -1,4 +1,4 @@
-//! The guards: each knows an instant, and stops PostgreSQL if nobody has moved it on by then.
+//! The guard model: each guard has a deadline, and stops PostgreSQL unless the agent extends it in time.
 
 use std::time::Duration;
 
@@ -9,9 +9,9 @@ use crate::Host;
 use crate::member::{AgentProcess, RunState};
 use crate::mutant::ModelMutant;
 
-/// How soon a living agent has another guard.
+/// How soon a running agent replaces a dead guard.
 const RESPAWN_DELAY: Duration = Duration::from_millis(30);
-/// An instant that passed stays in force: what is started later, by a job of an agent that stands still, is stopped too.
+/// An expired deadline stays in force, so the guard also stops a server that a frozen agent's job starts later.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 impl World {
@@ -30,7 +30,7 @@ impl World {
         }
     }
 
-    /// What a predecessor of the agent said counts no longer than `lease`.
+    /// Limits a deadline that the previous agent set to `lease`.
     pub(super) fn bound_guard(&mut self, host: Host, lease: HeldLease) {
         match self.members[host.0].guard.arm {
             Arm::Until { fence_at, .. } if fence_at > lease.fence_at() => {
@@ -71,7 +71,7 @@ impl World {
                     member.guard.alive = true;
                     self.schedule_guard(host);
                 } else if !member.guard.alive {
-                    // Whoever is started or thawed sees it first thing.
+                    // The agent notices as soon as it starts or resumes.
                     self.queue.put(self.now + RESPAWN_DELAY, SimEvent::Guard { host, version, action });
                 }
             }
@@ -93,7 +93,7 @@ impl World {
         }
     }
 
-    /// As long as there is an agent that might start something.
+    /// Keeps checking as long as an agent exists that might start a server.
     fn recheck(&mut self, host: Host, version: u32) {
         match self.members[host.0].process {
             AgentProcess::Dead => {}

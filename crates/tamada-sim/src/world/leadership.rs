@@ -1,4 +1,5 @@
-//! Who led last: on what WAL, and at whose wish. No key of the store tells that, and several promises ask.
+//! Tracks the last leader, its WAL branch, and whether an operator requested it. Several invariants need this, and no
+//! DCS key records it.
 
 use std::time::Duration;
 
@@ -14,15 +15,15 @@ use crate::{Host, Moment};
 #[derive(Debug, Default)]
 pub(crate) struct Leadership {
     holder: Option<Host>,
-    /// When it took the lock that another had, or nobody.
+    /// When the holder took the lock.
     since: Moment,
-    /// What the lock's holder wrote on last.
+    /// The branch on which a lock holder last wrote.
     leader_branch: Option<BranchId>,
-    /// The same when a position was published last.
+    /// `leader_branch` at the time when a position was last published.
     published_branch: Option<BranchId>,
-    /// Whom requests have named, and how.
+    /// The candidates of all failover and switchover requests so far.
     nominations: Vec<Nomination>,
-    /// How it was named who took the lock last.
+    /// The requests that named the last holder when it took the lock.
     holder_nominations: Vec<Nomination>,
 }
 
@@ -30,12 +31,12 @@ pub(crate) struct Leadership {
 struct Nomination {
     host: Host,
     how: FailoverKind,
-    /// When the request was gone, or another.
+    /// When the request was deleted or replaced.
     until: Option<Moment>,
 }
 
 impl World {
-    /// Before anybody else hears that the store has changed.
+    /// Must run before agents and invariants are notified of the change.
     pub(super) fn track_leadership(&mut self, changes: &Changes) {
         if changes.has(Changed::Failover) {
             self.request_changed();
@@ -47,12 +48,12 @@ impl World {
             self.leadership.published_branch = self.leadership.leader_branch;
         }
         if self.current_source().is_some() {
-            // Whatever led here before, it is the other cluster's WAL that counts.
+            // In a standby cluster the source's WAL counts, not a former leader's.
             (self.leadership.leader_branch, self.leadership.published_branch) = (None, None);
         }
     }
 
-    /// After the promises have compared it with who led before.
+    /// Must run after the invariants have compared the event with the former leader's branch.
     pub(super) fn track_leader_branch(&mut self, event: &PgEvent) {
         match event {
             PgEvent::Writable { host } if self.leadership.holder == Some(*host) => self.record_leader_branch(*host),
@@ -99,7 +100,7 @@ impl World {
         }
     }
 
-    /// As its agent knows it: what it asks of the store it gives up after `retry_timeout`.
+    /// The requests for this member that its agent may still believe in. A DCS request times out after `retry_timeout`.
     fn nominations_of(&self, host: Host) -> impl Iterator<Item = Nomination> {
         let one_cycle = Duration::from_secs_f64(self.script.settings.retry_timeout);
         let counts =
@@ -107,36 +108,35 @@ impl World {
         self.leadership.nominations.iter().filter(counts).filter(move |nominations| nominations.host == host).copied()
     }
 
-    // --- what the promises ask
+    // Queries for the invariants.
 
-    /// What the lock's holder wrote on last.
+    /// The branch on which a lock holder last wrote.
     pub(crate) fn leader_branch(&self) -> Option<BranchId> {
         self.leadership.leader_branch
     }
 
-    /// When whoever leads, or led last, was elected.
+    /// When the current or last leader took the lock.
     pub(crate) fn elected_at(&self) -> Moment {
         self.leadership.since
     }
 
-    /// Where the position is that was published last.
+    /// The branch of the position that was last published.
     pub(crate) fn published_branch(&self) -> Option<BranchId> {
         self.leadership.published_branch
     }
 
-    /// An operator wants this member to lead, or wanted it when it took the lock.
+    /// Whether an operator requests this member as the leader, or did so when it took the lock.
     pub(crate) fn is_requested_candidate(&self, host: Host) -> bool {
         self.nominations_of(host).next().is_some() || self.holder_nominations_of(host).next().is_some()
     }
 
-    /// An operator wants somebody else than this member to lead.
+    /// Whether a switchover away from this member is requested.
     pub(crate) fn is_switched_away(&self, host: Host) -> bool {
         let request = self.dcs.raw(keys::FAILOVER).and_then(|text| keys::parse_failover(text.as_bytes()));
         request.and_then(|request| request.leader).is_some_and(|leader| leader.as_str() == host.name())
     }
 
-    /// It took the lock because an operator wanted it to lead whatever that loses. (In pause, who has taken it for a
-    /// switchover says the same of itself afterwards.)
+    /// Whether the member took the lock in a manual failover, which accepts data loss.
     pub(crate) fn won_by_manual_failover(&self, host: Host) -> bool {
         self.holder_nominations_of(host).any(|nominations| nominations.how == FailoverKind::ManualFailover)
     }
@@ -148,7 +148,7 @@ impl World {
 
 #[cfg(test)]
 impl World {
-    /// As if it had taken the lock just now.
+    /// Writes the `leader` key as if the member had just taken the lock.
     pub(crate) fn give_lock_to(&mut self, host: Host) {
         self.dcs.put_raw(keys::LEADER, host.name(), self.now);
         self.dcs_changed();
@@ -171,7 +171,7 @@ mod tests {
     const A: Host = Host(0);
     const B: Host = Host(1);
 
-    /// `a` has led, and nobody does anything from now on.
+    /// `a` was the leader. The lock is now free and all agents are frozen.
     fn without_agents() -> World {
         let mut world = World::new(Script::without_faults(1, Timeouts::FAST), Mutation::none(), Trace::Off);
         world.advance(Duration::from_secs(60));

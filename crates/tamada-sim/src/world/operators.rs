@@ -1,4 +1,4 @@
-//! Operators and what they write and ask for.
+//! Operators' actions: DCS writes, REST requests and manual commands.
 
 use std::time::Duration;
 
@@ -18,15 +18,16 @@ impl World {
         let leader = self.dcs.cluster().leader_name().cloned();
         match operation {
             Operation::Switchover { to } => {
-                // Without a leader there is nothing to switch over from, and tools refuse.
+                // The tools refuse a switchover if there is no leader.
                 if let Some(leader) = leader {
                     let candidate = to.map(|host| host.name().into());
                     self.request_failover(FailoverRequest { leader: Some(leader), candidate, scheduled_at: None });
                 }
             }
-            // Whoever insists on one that may not lead has a cluster that does not heal.
+            // A failover to a member tagged `nofailover` would leave the cluster without a leader.
             Operation::Failover { to } if self.is_tagged(to) => {}
-            // Whom the member that they name may not hear; `docs/safety.md` asks them to look.
+            // The candidate might not reach the primary that runs in failsafe mode. The manual tells operators to check
+            // for one first.
             Operation::Failover { .. } if self.has_primary_without_lock() => {}
             Operation::Failover { to } => self.request_failover(FailoverRequest {
                 leader: None,
@@ -102,7 +103,7 @@ impl World {
 
     pub(super) fn patch_config(&mut self, changes: &[(&str, Value)]) {
         let config = self.dcs.cluster().config.clone();
-        // Somebody has deleted it: written anew, as it was first.
+        // If the key was deleted, the operator starts from the initial configuration.
         let mut value =
             config.map_or_else(|| super::agents::initial_config(&self.script), |config| (*config.value).clone());
         value.extend(changes.iter().map(|(key, value)| ((*key).to_owned(), value.clone())));
@@ -131,7 +132,7 @@ impl World {
         Tags(others.chain(nofailover).collect())
     }
 
-    /// It has the tag `nofailover`, as long as no operator changes that for a while.
+    /// Whether the script tags the member `nofailover`. Temporary changes by operators are ignored.
     pub(crate) fn is_tagged(&self, host: Host) -> bool {
         self.script.nofailover.contains(&host)
     }

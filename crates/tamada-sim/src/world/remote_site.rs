@@ -1,8 +1,7 @@
-//! The other site: one server that no agent of ours looks after. The cluster follows it, or it follows the cluster.
+//! The remote site: one server without a Tamada agent. The cluster follows it, or it follows the cluster.
 //!
-//! Whoever does look after it starts it again when it is down, promotes and demotes it, and copies anew what cannot
-//! follow, all within a second or two. When nothing goes wrong any more, one of the two sites leads: the cluster, unless
-//! its configuration says that it follows.
+//! Its operator restarts, promotes, demotes and re-clones it as needed, within a second or two. After the faults have
+//! ended, exactly one site has a primary: the cluster, unless it is configured as a standby cluster.
 
 use serde_json::{Value, json};
 use tamada_core::JobId;
@@ -18,7 +17,7 @@ use crate::script::Script;
 use crate::wal::{BranchId, Point, WriteId};
 use crate::{Host, Moment};
 
-/// What is written there has numbers from here on: nobody here has promised anything about it.
+/// Writes at the remote site are numbered from here. No invariant covers them.
 const FIRST_WRITE: WriteId = 1 << 40;
 
 #[derive(Debug)]
@@ -26,9 +25,9 @@ pub struct RemoteSite {
     is_primary: bool,
     jobs: JobId,
     writes: WriteId,
-    /// All that it had when somebody looked last.
+    /// The end of its WAL at the last check.
     had: Option<Point>,
-    /// What was begun there.
+    /// The branches that its promotions started.
     branches: Vec<BranchId>,
 }
 
@@ -38,7 +37,7 @@ impl RemoteSite {
     }
 }
 
-/// `standby_cluster`, as it is configured here.
+/// The value of `standby_cluster` that points to the remote site.
 pub(super) fn source(script: &Script) -> Value {
     json!({"host": Host(script.members).name(), "port": 5432})
 }
@@ -77,7 +76,7 @@ impl World {
         }
     }
 
-    /// Once a second.
+    /// Called once per simulated second.
     pub(super) fn manage_remote_site(&mut self) {
         let Some(site) = self.script.remote_site() else { return };
         self.remote_site.had = self.pg.data(site);
@@ -102,7 +101,7 @@ impl World {
         let (runs, is_primary) = (self.pg.is_running(site), self.pg.is_primary(site));
         let leader = self.lock_holder();
         match (self.remote_site.is_primary, self.pg.data(site)) {
-            // Where everything is lost, everything begins anew.
+            // If no site has data, the remote site bootstraps a new cluster.
             (true, None) if self.hosts().all(|host| !self.pg.has_intact_data(host)) => Some(Job::Bootstrap),
             (true, Some(_)) if !runs && self.pg.has_standby_signal(site) => {
                 Some(Job::StartStandby { upstream: Upstream::None, role: Role::Replica, timeout: None })
@@ -119,7 +118,7 @@ impl World {
         let member = UpstreamMember { name: leader.name().into(), host: leader.name().to_owned(), port: 5432 };
         let upstream = Upstream::Member(member.clone());
         let points = self.pg.data(site).zip(self.pg.data(leader));
-        // Who has more waits for the others; nobody throws that away.
+        // If the remote site is ahead, it waits for the cluster instead of discarding its WAL.
         let wal = self.pg.wal();
         let has_more = points.is_some_and(|(here, there)| wal.is_ancestor(there, here));
         let is_prefix = points.is_some_and(|(here, there)| wal.is_ancestor(here, there));
@@ -155,12 +154,12 @@ impl World {
         }
     }
 
-    // --- what the promises ask
+    // Queries for the invariants.
 
-    /// The server that the cluster follows, if that is how it is configured now.
+    /// The server that the cluster follows, if it is currently a standby cluster.
     pub(crate) fn current_source(&self) -> Option<Host> {
         let site = self.script.remote_site()?;
-        // Whoever leads will write again what was lost.
+        // If `/config` was deleted, the leader will rewrite it from its own settings.
         let follows = match self.dcs.raw(tamada_wire::keys::CONFIG) {
             Some(config) => config.contains(r#""standby_cluster""#),
             None => self.members.iter().any(|member| member.setup.settings.standby_cluster.is_some()),
@@ -168,13 +167,13 @@ impl World {
         follows.then_some(site)
     }
 
-    /// It was promoted from what the other site had begun.
+    /// Whether this branch forked from one that the remote site started.
     pub(crate) fn forked_from_remote(&self, branch: BranchId) -> bool {
         let parent = self.pg.wal().branch(branch).parent;
         parent.is_some_and(|(parent, _)| self.remote_site.branches.contains(&parent))
     }
 
-    /// It has what the source had a second ago, and nothing beside that.
+    /// Whether the member has what the source had a second ago, and has not diverged from it.
     pub(crate) fn has_all_of(&self, host: Host, source: Host) -> bool {
         let wal = self.pg.wal();
         let here = self.pg.data(host);
@@ -205,7 +204,7 @@ mod tests {
     use crate::script::Timeouts;
     use crate::trace::Trace;
 
-    /// `a` leads the standby cluster, and all follow the other site.
+    /// A standby cluster with `a` as its leader, caught up with the remote site.
     fn following() -> (World, Host) {
         let script = Script {
             has_remote_site: true,

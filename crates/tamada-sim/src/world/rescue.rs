@@ -1,9 +1,9 @@
-//! The operator who is called when the faults are over and the cluster cannot be whole by itself.
+//! The simulated operator, who intervenes after the faults have ended if the cluster cannot recover by itself.
 //!
-//! Some things no agent may decide: to lose more than the settings allow, to lead in spite of a tag, to throw away data
-//! that cannot be rewound. A person may. So that nothing else hides behind this, the person comes only if it is true, by
-//! what everybody really has, and if a member says what is wanted; does the least that helps; and then the cluster has
-//! to heal within its bound like any other.
+//! No agent may decide to lose more than the settings allow, to ignore `nofailover`, or to discard data that cannot be
+//! rewound. An operator may. To keep this from hiding bugs, the operator acts only if the impasse is real according to
+//! the members' actual data, and a member reports it. The operator does the minimum, and then the cluster must recover
+//! within the usual time limit.
 
 use std::time::Duration;
 
@@ -16,40 +16,39 @@ use crate::script::Synchronous;
 use crate::wal::Point;
 use crate::{Host, Moment};
 
-/// What keeps the cluster from being whole, and no agent may mend.
+/// A state that keeps the cluster from recovering and that no agent may resolve.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Impasse {
-    /// Everybody who may lead is too far behind, and this one, who has the most, may not: it has the tag.
+    /// All eligible members lag too far, and this member, which has the most WAL, is tagged `nofailover`.
     Tagged(Host),
-    /// Everybody who may lead is further behind than the settings allow; this one least.
+    /// All eligible members lag more than the settings allow. This one lags least.
     Behind(Host),
-    /// The cluster's identity is gone from the store, and everybody with data is a standby whose agent has forgotten it;
-    /// this one has the most.
+    /// `/initialize` is gone, and all members with data are standbys whose agents no longer know its value. This one
+    /// has the most WAL.
     NoInitializeKey(Host),
-    /// The end of the pause got lost with the configuration.
+    /// The end of the pause was lost when `/config` was deleted.
     StillPaused,
-    /// Nobody else has any data, and this one's was not the last leader's.
+    /// Only this member has data, and it was not the last leader.
     OnlyCopy(Host),
-    /// Somebody leads another cluster: identity and all were gone from the store, and a new one was made.
+    /// The DCS lost the cluster's keys and a new cluster was bootstrapped. This member still has the old one's data.
     SystemIdMismatch(Host),
-    /// Somebody leads whom this one will never follow with the data that it has.
+    /// This member can never follow the leader with its current data.
     NeedsReinit(Host),
-    /// Of two sites only the other one has data that is of use.
+    /// Only the remote site has usable data.
     NoUsableData,
 }
 
-/// Who looks, and what they have seen.
+/// What the operator has observed and done.
 #[derive(Debug, Default)]
 pub(crate) struct Operator {
     observed: Option<(Impasse, Moment)>,
-    /// How often help was needed.
     pub actions: u64,
-    /// For a switchover at the site that is followed.
+    /// The operator has already requested a switchover at the remote site.
     requested_remote_switchover: bool,
 }
 
 impl World {
-    /// Once a second; helps when everything is to be well.
+    /// Called once per simulated second.
     pub(super) fn intervene_if_needed(&mut self) {
         if self.now < Moment::new(self.script.faults_end) {
             return;
@@ -75,7 +74,7 @@ impl World {
             None => self.leaderless_impasse(),
             Some((leader, _)) => {
                 let leader = self.host(leader.as_str())?;
-                // In a standby cluster its leader comes first: the others will be copied from it.
+                // In a standby cluster the leader is checked first, because the other members will be cloned from it.
                 let source = self.current_source().unwrap_or(leader);
                 let others = self.hosts().filter(|host| *host != leader && self.pg.data(*host).is_some());
                 let mut to_check = Some(leader).filter(|leader| *leader != source).into_iter().chain(others);
@@ -95,7 +94,7 @@ impl World {
         if self.script.has_remote_site && self.hosts().all(|host| self.has_no_usable_data(host)) {
             return Some(Impasse::NoUsableData);
         }
-        // What is left of a cluster that was made anew is nobody's.
+        // Data with another system ID than `/initialize` does not count.
         let named = self.dcs.raw(INITIALIZE).filter(|name| !name.is_empty());
         let is_ours =
             |host: &Host| named.is_none_or(|name| self.pg.system_id(*host).is_none_or(|id| id.to_string() == name));
@@ -104,7 +103,8 @@ impl World {
             (!self.is_on_colliding_timeline(*host), self.is_within_lag(*host), self.timeline_and_end(*host))
         };
         let best = with_data.iter().copied().max_by_key(rank)?;
-        // Without it their agents refuse to run. Where they run, whoever leads names it.
+        // Without `/initialize`, the agents of standbys refuse to start. If they are running, the next leader rewrites
+        // the key.
         let an_agent_is_down = self.members.iter().any(|member| member.agent().is_none());
         let lacks_initialize_key = named.is_none() && an_agent_is_down;
         if lacks_initialize_key && !with_data.iter().any(|host| self.will_write_initialize_key(*host)) {
@@ -119,14 +119,14 @@ impl World {
         Some(if self.is_tagged(best) { Impasse::Tagged(best) } else { Impasse::Behind(best) })
     }
 
-    /// Its data is a mixture, or was found to be of no use; or it has none. In a standby cluster nothing is lost with one that
-    /// may not lead: the source has everything.
+    /// Whether the member has no data, an unfinished rewind, or data that it reports as unusable. In a standby cluster
+    /// a `nofailover` member counts too, because the source has all its data.
     fn has_no_usable_data(&self, host: Host) -> bool {
         let is_dispensable = self.is_tagged(host) && self.current_source().is_some();
         !self.pg.has_intact_data(host) || is_dispensable || self.reports(host, "reinitialize this member")
     }
 
-    /// A leader that had not read it yet has written back what it knew.
+    /// A leader that had not read the end of the pause has written its own, paused configuration back.
     fn is_still_paused(&self) -> bool {
         self.is_paused() && self.script.deletes_key(DeletedKey::Config)
     }
@@ -139,16 +139,17 @@ impl World {
         is_eligible && self.is_electable(host) && !self.waits_for_elector(host) && !self.is_outranked(host)
     }
 
-    /// Commits waited for it, and it was copied anew since, and not completely.
+    /// Whether the member was a synchronous standby, was re-cloned since, and has not caught up.
     fn is_incomplete_reclone(&self, host: Host) -> bool {
         let lacks_some = self.timeline_and_end(host).is_none_or(|(_, end)| end < self.published());
         self.reports(host, "our data was made anew") && lacks_some
     }
 
-    /// Somebody is on the timeline that the last leader told of, and it is not. If that one may not lead, nobody may.
+    /// Whether another member is on a newer timeline that the last leader published. If that member is ineligible, no
+    /// member can lead.
     fn is_outranked(&self, host: Host) -> bool {
         let status = parse_status(self.dcs.raw(STATUS).unwrap_or_default().as_bytes());
-        // The leader of a standby cluster tells it only by what it began with.
+        // A standby leader publishes its timeline only as part of the fingerprint.
         let reported = status.timeline.or(status.fingerprint.map(|origin| origin.timeline)).map(Timeline::number);
         let number = |host: Host| self.timeline_and_end(host).map(|(number, _)| number);
         let is_newer =
@@ -156,7 +157,7 @@ impl World {
         self.hosts().any(is_newer)
     }
 
-    /// It is not among those whom a leader without the store would ask, and one of them cannot answer.
+    /// Whether the member is missing from `/failsafe`, and a member listed there cannot answer.
     fn waits_for_elector(&self, host: Host) -> bool {
         let names = |text: &str, host: Host| text.contains(&format!("{:?}:", host.name()));
         let text = self.dcs.raw(FAILSAFE).filter(|text| !names(text, host));
@@ -164,19 +165,21 @@ impl World {
         text.is_some_and(|text| self.hosts().any(|other| names(text, other) && is_unresponsive(&other)))
     }
 
-    /// Where commits wait for standbys: it is one, or as many of these are left as it takes to know that it lacks nothing.
+    /// In synchronous mode the member must be a synchronous standby, or enough of them must be left to prove that it
+    /// has every commit.
     fn is_electable(&self, host: Host) -> bool {
         let Some(sync) = self.sync_key() else { return true };
         let includes = |host: &Host| sync.includes(&MemberName::new(host.name()));
         match self.script.synchronous {
-            // Whom a quorum may have let lead on goes by the key, whatever the mode is now; so do all where nobody can read it.
+            // The key still applies if a quorum may have acknowledged a primary in failsafe mode, or if no member can
+            // read the mode.
             Synchronous::Off if !sync.binds_voters && self.dcs.raw(CONFIG).is_some() => true,
-            // The mode may have been another one.
+            // The key may have been written in another mode.
             Synchronous::Off | Synchronous::On { .. } if !sync.needs_votes() => includes(&host),
             Synchronous::Off | Synchronous::On { .. } | Synchronous::Quorum { .. } => {
                 let own = self.timeline_and_end(host);
                 let has_less = |(remote, end)| own.is_some_and(|(mine, ours)| remote <= mine && end <= ours);
-                // Between two timelines of one number nobody can tell who has more.
+                // Positions on two timelines with the same ID cannot be compared.
                 let is_comparable = |other: Host| {
                     let both = self.pg.data(host).zip(self.pg.data(other));
                     both.is_some_and(|(own, remote)| !self.pg.wal().have_id_collision(own, remote))
@@ -191,7 +194,7 @@ impl World {
                 let others = || self.hosts().filter(|other| *other != host && includes(other));
                 let votes =
                     others().filter(|other| not_ahead(other) && self.members[other.0].agent().is_some()).count();
-                // Who led needs no votes, unless somebody is ahead of it.
+                // The former leader needs no votes, unless another member is ahead of it.
                 let led = sync.leader.as_ref().is_some_and(|leader| leader.as_str() == host.name());
                 let led = led && others().all(|other| !self.pg.has_intact_data(other) || not_ahead(&other));
                 led || votes >= sync.quorum as usize + usize::from(!includes(&host))
@@ -199,8 +202,8 @@ impl World {
         }
     }
 
-    /// Its agent has read the cluster's identity before, and writes it down as soon as it leads; or at once, if the data is
-    /// a primary's or does not run.
+    /// Whether the agent knows the system ID and will write `/initialize`: once it leads, or at once if its server is a
+    /// primary or is down.
     fn will_write_initialize_key(&self, host: Host) -> bool {
         let is_standby = self.pg.is_running(host) && !self.pg.is_primary(host);
         self.members[host.0].agent().is_some() && (self.may_lead(host) || !is_standby)
@@ -211,7 +214,8 @@ impl World {
         Some((self.pg.wal().timeline(branch).number(), end))
     }
 
-    /// What was published, but for the lag that is allowed, and on the last leader's timeline if that is to be checked.
+    /// Whether the member is within `maximum_lag_on_failover` of the published position and, with `check_timeline`, on
+    /// the last leader's timeline.
     fn is_within_lag(&self, host: Host) -> bool {
         let Some((branch, end)) = self.pg.data(host) else { return false };
         if self.current_source().is_some() {
@@ -220,11 +224,11 @@ impl World {
         let (wal, published) = (self.pg.wal(), self.published());
         let history = parse_history(self.dcs.raw(HISTORY).unwrap_or_default().as_bytes()).unwrap_or_default();
         let last = history.last().map_or(1, |entry| entry.timeline + 1);
-        // The key may be of a time before the cluster followed another.
+        // `/history` may date from before the cluster became a standby cluster.
         let own = wal.timeline(branch).number();
         let left = history.iter().find(|entry| entry.timeline == own);
         let end = left.map_or(end, |entry| end.min(entry.lsn));
-        // Who led last may not have come to publish.
+        // The last leader may have failed before it published a position.
         let shared = self.published_branch().map_or(end, |on| wal.fork((on, published), (branch, end)).1);
         let on_it = self.leader_branch().is_none_or(|leader_branch| wal.limit(leader_branch, (branch, end)).is_some());
         let reaches = published <= Lsn::new(shared.bytes().saturating_add(self.script.maximum_lag));
@@ -232,14 +236,13 @@ impl World {
         reaches && (is_in_time || !self.script.check_timeline)
     }
 
-    /// It has found that another member was promoted to a timeline of a number that it came through, and there was one, which
-    /// in a switchover is looked at whatever the settings say; or that it has left the last leader's history, and could not
-    /// be rewound.
+    /// Whether the member rightly reports that it cannot lead. Either its history has a timeline ID collision, which a
+    /// switchover checks whatever the settings are, or it has diverged from the last leader and could not be rewound.
     fn is_diverged_and_says_so(&self, host: Host) -> bool {
         let wal = self.pg.wal();
         let Some(own) = self.pg.data(host) else { return false };
         let has_id_collision = wal.path(own).any(|(branch, _)| self.has_duplicate_id(wal.timeline(branch)));
-        // Of what a standby leader found, nothing is left once the cluster is promoted.
+        // After the cluster is promoted, there is no record of the history that the standby leader compared with.
         let has_diverged = self.current_history().map_or(self.script.has_remote_site, |led| !wal.is_ancestor(own, led));
         let refuses = self.reports(host, "leading would discard a promotion");
         let is_left_alone =
@@ -253,13 +256,14 @@ impl World {
         self.pg.wal().branches().iter().filter(|branch| branch.timeline == timeline).nth(1).is_some()
     }
 
-    /// It has been on another timeline of a number that the last leader, or whom the cluster follows, was on.
+    /// Whether the member's history has a timeline ID collision with the last leader or the standby cluster's source.
     fn is_on_colliding_timeline(&self, host: Host) -> bool {
         let both = self.pg.data(host).zip(self.current_history());
         both.is_some_and(|(own, leaders)| self.pg.wal().have_id_collision(own, leaders))
     }
 
-    /// What whoever leads next should go on from: what the cluster follows has, or what was led on.
+    /// The history that the next leader should continue: the source's in a standby cluster, and otherwise the last
+    /// leader's.
     pub(crate) fn current_history(&self) -> Option<Point> {
         let source = self.current_source().and_then(|source| self.pg.data(source));
         source.or_else(|| {
@@ -271,33 +275,35 @@ impl World {
         self.members[host.0].report.as_ref().is_some_and(|report| report.explanation.contains(phrase))
     }
 
-    /// It has left the leader's history or is about to, and no rewind helps; or it lacks WAL that the leader has no more, or
-    /// is a mixture.
+    /// The impasse of a replica that has diverged or is about to and cannot be rewound, needs WAL that the leader has
+    /// removed, or has an unfinished rewind.
     fn replica_impasse(&self, host: Host, leader: Host) -> Option<Impasse> {
         if self.pg.system_id(host) != self.pg.system_id(leader) {
             return Some(Impasse::SystemIdMismatch(host));
         }
         let (here, there) = self.pg.data(host).zip(self.pg.data(leader))?;
-        // From the source a replica was rewound beside its leader, and knows better how that went.
+        // A replica in a standby cluster may have been rewound from the source, not its leader. Only its own report
+        // shows the result.
         let has_failed = self.script.has_remote_site && self.reports(host, "pg_rewind failed");
         let will_be_rewound = self.pg.will_be_rewound(host, leader) && !has_failed;
         let diverged = !self.pg.wal().is_ancestor(here, there) && !will_be_rewound;
         let never = self.pg.never_streams(host, leader) || self.pg.targets_other_timeline(host, there);
-        // What could tell whether it fits is gone.
+        // The WAL that would show whether the member has diverged is gone.
         let has_id_collision = || self.pg.wal().branches().iter().any(|branch| self.has_duplicate_id(branch.timeline));
         let is_unverifiable = self.reports(host, "what would show it is gone there") && has_id_collision();
         let needs_copy = diverged || !self.pg.has_intact_data(host) || never || is_unverifiable;
         needs_copy.then_some(Impasse::NeedsReinit(host))
     }
 
-    /// By the member whom it is about, or, where that is PostgreSQL's alone to know, by its log.
+    /// Whether the affected member reports the impasse. What only PostgreSQL can know counts as reported in its log.
     fn is_reported(&self, impasse: Impasse) -> bool {
         let reports = |host, phrase| self.reports(host, phrase);
         match impasse {
             Impasse::StillPaused => {
                 self.members.iter().any(|member| member.report.as_ref().is_some_and(|reported| reported.pause))
             }
-            // They refuse to run, and say so in their logs. Who has the most need not be among them: it may have a tag.
+            // The agents that refuse to start log the reason. The member with the most WAL may not be one of them,
+            // because of a tag.
             Impasse::NoInitializeKey(_) => self.hosts().any(|host| self.members[host.0].agent().is_none()),
             Impasse::SystemIdMismatch(host) => {
                 self.members[host.0].agent().is_none() || reports(host, "another database")
@@ -327,7 +333,7 @@ impl World {
         }
     }
 
-    /// What each member says about itself.
+    /// Adds each member's own explanation to the trace.
     pub(super) fn trace_reasons(&mut self) {
         for member in &self.members {
             let reason = member.report.as_ref().map_or("nobody", |report| &report.explanation);
@@ -368,8 +374,8 @@ impl World {
         leads && self.current_source().is_some()
     }
 
-    /// As `standby-cluster.md` has it: a switchover at the other site shows where the histories parted. If that does not
-    /// help, the cluster is made anew.
+    /// As the manual advises, first request a switchover at the remote site, which reveals the fork point. If that does
+    /// not help, recreate the cluster.
     fn help_standby_leader(&mut self) {
         match std::mem::replace(&mut self.operator.requested_remote_switchover, true) {
             false => self.remote_site_fault(RemoteSiteFault::Failover { lacks: 0 }),
@@ -377,7 +383,7 @@ impl World {
         }
     }
 
-    /// Nothing is left but how it is configured.
+    /// Removes all data and keys except the configuration.
     fn recreate_cluster(&mut self) {
         for host in self.hosts() {
             self.with_pg(|pg, now, _| pg.wipe_data(host, now));
@@ -388,12 +394,12 @@ impl World {
         self.dcs_changed();
     }
 
-    /// Somebody to lead, with and without a tag, and a copy for everybody else, twice if the first one failed.
+    /// Enough for a failover with and without removing a tag, and for reinitializing every member twice.
     fn max_actions(&self) -> u64 {
         2 + 2 * self.script.members as u64
     }
 
-    /// Whatever the agents can do they have begun by then, and most of it is done.
+    /// By then the agents have started all that they can do, and finished most of it.
     fn reaction_time(&self) -> Duration {
         let times = self.script.settings;
         Duration::from_secs_f64(2.0 * (times.ttl + times.loop_wait) + 30.0)
@@ -413,7 +419,7 @@ mod tests {
     const B: Host = Host(1);
     const C: Host = Host(2);
 
-    /// `a` leads, `b` and `c` follow, and the faults are over.
+    /// `a` is the leader, `b` and `c` follow it, and the fault period is over.
     fn healthy() -> World {
         let script = Script { faults_end: Duration::from_secs(30), ..Script::without_faults(1, Timeouts::FAST) };
         let mut world = World::new(script, Mutation::none(), Trace::Off);
@@ -423,7 +429,7 @@ mod tests {
     }
 
     impl World {
-        /// PostgreSQL alone goes on.
+        /// Freezes the agents and kills the guards. PostgreSQL keeps running.
         fn freeze_agents(&mut self) {
             for member in &mut self.members {
                 member.agent_state = RunState::Frozen;

@@ -1,5 +1,5 @@
-//! The kernel's watchdogs, where the script has them: each resets its host when it has had no sign of life for too long. This
-//! is for an agent and a guard that are gone together.
+//! The kernel watchdog model. A watchdog resets its host if it is not fed in time, which covers the failure of an agent
+//! together with its guard.
 
 use std::time::Duration;
 
@@ -9,11 +9,11 @@ use super::{Resume, SimEvent, World};
 use crate::mutant::ModelMutant;
 use crate::{Host, Moment};
 
-/// A device that counts.
+/// An armed watchdog device.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Watchdog {
     resets_at: Moment,
-    /// By which of the agent's lives; no other can stop it.
+    /// The epoch of the agent that opened the device. No other agent can disarm it.
     opened_in: u32,
 }
 
@@ -21,7 +21,7 @@ const STATE_DELAY: Duration = Duration::from_millis(1);
 const BOOT_TIME: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(30));
 
 impl World {
-    /// What the program does with each order to the guard.
+    /// Updates the watchdog along with the guard, as the real driver does.
     pub(super) fn update_watchdog(&mut self, host: Host, arm: Arm) {
         if !self.script.has_watchdog {
             return;
@@ -37,7 +37,8 @@ impl World {
                 if ends_at <= self.now {
                     return;
                 }
-                // It counts whole seconds, not beyond the lease, and not less than a leader needs to give up.
+                // The device counts whole seconds, so it fires at some time between the fence deadline and the end of
+                // the lease.
                 let earliest = fence_at.max(self.now);
                 let resets_at = earliest + self.rng.between(Duration::ZERO, ends_at.since(earliest));
                 member.watchdog = Some(Watchdog { resets_at, opened_in: member.epoch });

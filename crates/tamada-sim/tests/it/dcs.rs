@@ -1,6 +1,6 @@
-//! The conformance suite, which real stores pass, on the model store.
+//! Runs the conformance suite of the real DCS backends on the DCS model.
 //!
-//! Time is tokio's, and stands still while anybody has something to do: nothing here depends on the machine.
+//! The tests use tokio's paused clock, so they do not depend on the machine's speed.
 
 mod member;
 
@@ -19,17 +19,17 @@ use tokio::time::Instant;
 
 use member::Member;
 
-/// How messages reach the store.
+/// How requests reach the DCS.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Delivery {
     Once,
-    /// And then once more, before the first is answered.
+    /// Each request arrives again before the first response is delivered.
     Twice,
-    /// The first answer is lost, and the member asks again.
+    /// The first response is lost, and the client retries.
     AnswerLost,
 }
 
-/// One store for each cluster. All are looked after until the test ends.
+/// One DCS per scope. Each keeps expiring leases until the test ends.
 struct Model {
     delivery: Delivery,
     worlds: Mutex<BTreeMap<String, Arc<World>>>,
@@ -37,7 +37,7 @@ struct Model {
     begun: Instant,
 }
 
-/// One cluster's store, and who listens to its bell.
+/// One scope's DCS, and the members that watch it.
 struct World {
     dcs: Mutex<tamada_sim::dcs::DcsModel>,
     rng: Mutex<Rng>,
@@ -56,7 +56,7 @@ impl World {
         Mono::new(self.begun.elapsed())
     }
 
-    /// One way through the network.
+    /// Waits for a one-way network delay.
     async fn travel(&self) {
         let (least, most) = (Duration::from_micros(100), Duration::from_millis(3));
         let time = locked(&self.rng).between(least, most);
@@ -81,7 +81,7 @@ impl World {
         }
     }
 
-    /// Ends leases a little late, as stores do.
+    /// Expires leases slightly late, as a real DCS does.
     async fn keep_leases(self: Arc<Self>) {
         loop {
             let next = locked(&self.dcs).next_expiry();
@@ -183,8 +183,8 @@ async fn dcs_model_conforms() {
     conforms(Model::new(Delivery::Once), &[]).await;
 }
 
-/// Except where a test goes on from the stamp of a write without a condition: done twice, it has another stamp. So it
-/// is in real stores.
+/// Skips the checks that use the version of an unconditional write. A write that is applied twice gets a second
+/// version, in a real DCS too.
 #[tokio::test(start_paused = true)]
 async fn dcs_model_conforms_with_duplicated_requests() {
     let uses_write_version = [
@@ -196,8 +196,9 @@ async fn dcs_model_conforms_with_duplicated_requests() {
     conforms(Model::new(Delivery::Twice), &uses_write_version).await;
 }
 
-/// Except where `initialize` or `sync` is created, of which it cannot be known whose it is then, and where the stamp of the
-/// lock matters: after an acquisition in doubt it is moved to another lease. So it is in the embedded store.
+/// Skips the checks that create `initialize` or `sync`, because a retry cannot tell which client created the key. Also
+/// skips those that compare the lock's version, which changes when the lease is replaced after an indeterminate
+/// acquire. The embedded store behaves the same way.
 #[tokio::test(start_paused = true)]
 async fn dcs_model_conforms_with_lost_replies() {
     let creates_a_key = [

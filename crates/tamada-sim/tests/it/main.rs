@@ -1,4 +1,4 @@
-//! Tests of the simulated world from outside.
+//! Integration tests of the simulator.
 
 mod dcs;
 mod partitions;
@@ -7,7 +7,7 @@ mod seeds;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// All of them, on all processors, and what each came to if that is worth telling.
+/// Checks all items on all CPUs, and returns the failure messages.
 fn check_in_parallel<T: Sync>(items: &[T], check: impl Fn(&T) -> Option<String> + Sync) -> Vec<String> {
     let next = AtomicUsize::new(0);
     let failures = Mutex::new(Vec::new());

@@ -1,5 +1,5 @@
-//! Three members and the store, with every line between them cut or not, each direction by itself: 4096 worlds, in which a
-//! primary may go on without the store by a quorum of those for whom its commits wait.
+//! Tries all 4096 combinations of cut links between three members and the DCS, each direction separately, with quorum
+//! commit and `failsafe_mode: quorum`.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::check_in_parallel;
 
 const ENDPOINTS: [Endpoint; 4] =
     [Endpoint::Host(Host(0)), Endpoint::Host(Host(1)), Endpoint::Host(Host(2)), Endpoint::Dcs];
-/// By then everybody is there, and two standbys are synchronous.
+/// By then all members are up and both standbys are synchronous.
 const BEGIN: Duration = Duration::from_secs(45);
 const LEASES: f64 = 3.0;
 
@@ -27,7 +27,7 @@ fn links() -> Vec<Link> {
     ENDPOINTS.into_iter().flat_map(from).collect()
 }
 
-/// `mask`: a bit for each line that is cut.
+/// `mask` has one bit for each link that is cut.
 fn cut(mask: u32) -> Vec<Link> {
     links().into_iter().enumerate().filter(|(bit, _)| mask >> bit & 1 == 1).map(|(_, link)| link).collect()
 }
@@ -70,7 +70,7 @@ fn partitions_detect_an_unelected_leader() {
     assert!((0..1 << links().len()).any(finds));
 }
 
-/// Whatever becomes of the third.
+/// The links of the third member do not matter.
 #[test]
 fn primary_that_reaches_one_voter_survives_a_dcs_outage() {
     let [leader, voter, _, dcs] = ENDPOINTS;

@@ -1,4 +1,4 @@
-//! The proof itself: fixed seeds violate nothing, planted faults are found, and the same seed is the same run.
+//! The fixed seeds and scenarios violate no invariant, mutants are detected, and runs are reproducible.
 
 use std::time::Duration;
 
@@ -69,7 +69,7 @@ fn the_fingerprint_changes_with_the_actions_and_not_with_tracing() {
     assert_ne!(fingerprint(1, Trace::Off), fingerprint(2, Trace::Off));
 }
 
-/// Scenario 20, for those who are there: for ten leases nobody can read the store.
+/// The DCS is down for ten TTLs while all members stay up.
 #[test]
 fn failsafe_mode_keeps_the_primary_through_a_dcs_outage() {
     silence_simulated_panics();
@@ -87,7 +87,7 @@ fn failsafe_mode_keeps_the_primary_through_a_dcs_outage() {
     }
 }
 
-/// Reading, renewing and telling take their time each.
+/// Every read, renewal and member key update is delayed.
 #[test]
 fn slow_dcs_causes_no_failover() {
     silence_simulated_panics();

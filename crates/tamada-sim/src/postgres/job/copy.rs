@@ -1,4 +1,4 @@
-//! A copy of another server's data: what was here is removed first, whether or not the copy then succeeds.
+//! Cloning another server. The existing data is removed first, whether or not the clone succeeds.
 
 use std::time::Duration;
 
@@ -94,7 +94,7 @@ impl PgModel {
         self.copy_failed(host, JobEnd::Failed(why.to_owned()))
     }
 
-    /// What there is of it is removed.
+    /// Removes the partial copy and ends the job.
     pub(super) fn copy_failed(&mut self, host: Host, end: JobEnd) -> Progress {
         self.set_state(host, State::Stopped);
         self.remove(host, Remover::Clone, Data::None);

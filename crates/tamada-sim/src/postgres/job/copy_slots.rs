@@ -1,4 +1,4 @@
-//! A standby copies logical slots from the leader, and is restarted for it.
+//! Copying logical slots from the leader, which needs a restart of the standby.
 
 use tamada_model::{JobEnd, LogicalSlot, Role, Slot};
 
@@ -32,7 +32,7 @@ impl PgModel {
             return Progress::Next;
         }
         let progress = self.stop_and_start(host, Start { role: Role::Replica, limit: None, callback: true });
-        // Between the two.
+        // Between the stop and the start.
         if let Some(work) = &mut self.node_mut(host).work {
             work.remaining.insert(1, Task::PutSlots(copies));
         }

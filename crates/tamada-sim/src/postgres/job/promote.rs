@@ -1,4 +1,4 @@
-//! From standby to primary.
+//! Promoting a standby.
 
 use std::time::Duration;
 

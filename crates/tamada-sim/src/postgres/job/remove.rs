@@ -1,4 +1,4 @@
-//! Emptying the data directory, and making sure that it is empty.
+//! Removing the data directory, and checking that it is empty.
 
 use tamada_model::{Role, State};
 

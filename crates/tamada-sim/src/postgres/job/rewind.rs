@@ -1,7 +1,7 @@
-//! pg_rewind, and the single-user run that ends a crash cleanly.
+//! pg_rewind, and crash recovery in single-user mode.
 //!
-//! pg_rewind changes files in place. A note beside the directory says so from before the first change until it has
-//! ended well; only a failure that certainly touched nothing takes the note back.
+//! pg_rewind changes files in place. The agent writes a marker file next to the data directory before it starts, and
+//! removes it after success, or after a failure that certainly changed nothing.
 
 use tamada_model::{CheckpointFirst, ControlState, JobEnd, State, Stop, StopMode, Timeline};
 
@@ -12,25 +12,25 @@ use crate::postgres::node::{Control, Data, Files};
 use crate::postgres::{Incarnation, Net, PgEvent, PgModel, Remover};
 use crate::wal::BranchId;
 
-/// After so many an agent leaves it to an operator.
+/// After this many failures the agent leaves the member to an operator.
 const ATTEMPTS: u32 = 3;
 
-/// What pg_rewind finds when it has compared the histories.
+/// What pg_rewind concludes from the two histories.
 enum Compared {
     NothingToDo,
-    /// Both are what they are; the files can be made equal.
+    /// pg_rewind finds the true fork point, and can rewind.
     Forked,
-    /// By their numbers they parted later than they did.
+    /// The timeline IDs suggest a later fork point than the true one.
     WrongForkPoint,
     Impossible(&'static str),
 }
 
-/// How the data to be rewound came to its end.
+/// How the target server last stopped.
 enum Ended {
     Cleanly,
-    /// In a crash. pg_rewind ends it cleanly itself, in single-user mode.
+    /// It crashed as a primary. pg_rewind first recovers it in single-user mode.
     AsPrimary,
-    /// In a crash. Single-user mode would write on a timeline that is another's: the agent refuses.
+    /// It crashed as a standby. Single-user mode would write on another member's timeline, so the agent refuses.
     AsStandby,
 }
 
@@ -66,7 +66,7 @@ impl PgModel {
         Progress::Waits
     }
 
-    /// The source must be a primary that has made its first checkpoint.
+    /// The source must be a primary that has run a checkpoint since its promotion.
     fn check_source(&mut self, host: Host, from: Host, trusted: bool, net: &mut dyn Net) -> Result<(), &'static str> {
         if !self.is_reachable(host, from, net) {
             return Err("not accessible or not healthy: it does not answer");
@@ -108,7 +108,7 @@ impl PgModel {
         }
         let interrupted_from = files.unfinished_rewind;
         if interrupted_from.is_some_and(|before| self.wal.limit(before, source).is_none()) {
-            // What was copied from that one, this one would not copy again.
+            // This rewind would not overwrite the blocks that the interrupted one copied.
             return self.fails(host, "an earlier pg_rewind was cut short, and was from another history");
         }
         if let Some(files) = self.node_mut(host).files_mut() {
@@ -165,8 +165,8 @@ impl PgModel {
         }
     }
 
-    /// Whether the agent will try, and the files will be equal then. On two timelines of one number no agent does: only
-    /// while pg_control is behind would pg_rewind see that they are two.
+    /// Whether the agent will try a rewind that succeeds. It never tries between two timelines with the same ID,
+    /// because pg_rewind tells them apart only while pg_control is out of date.
     pub fn will_be_rewound(&self, host: Host, from: Host) -> bool {
         let number = |host| self.node(host).point().map(|(branch, _)| self.wal.timeline(branch));
         match self.compare_histories(host, from) {
@@ -188,7 +188,7 @@ impl PgModel {
         self.work_for(host, delay, Activity::Rewinding { from, incarnation })
     }
 
-    /// As pg_rewind does it: it sees timelines in pg_control and in history files, nothing else.
+    /// Like pg_rewind, uses only the timelines in pg_control and in the history files.
     fn compare_histories(&self, host: Host, from: Host) -> Compared {
         let (Some(target), Some(source)) = (self.node(host).files(), self.node(from).files()) else {
             return Compared::Impossible("there is nothing to compare");
@@ -197,7 +197,7 @@ impl PgModel {
             return Compared::Impossible("source and target clusters are from different systems");
         }
         if target.control.checkpoint_timeline == source.control.checkpoint_timeline {
-            // "Source and target cluster are on the same timeline", or so they seem.
+            // pg_rewind reports "source and target cluster are on the same timeline", even if they have diverged.
             return Compared::NothingToDo;
         }
         let fork = self.wal.fork(target.end, source.end);
@@ -213,7 +213,7 @@ impl PgModel {
         }
     }
 
-    /// It failed before it wrote anything, so that the files are as good as before.
+    /// pg_rewind failed before it wrote anything, so the data is intact.
     fn fail_before_writing(
         &mut self,
         host: Host,
@@ -227,7 +227,7 @@ impl PgModel {
         self.not_rewound(host, from, net)
     }
 
-    /// With a leader that is gone it may work next time; with a healthy one it never will.
+    /// A failure is retried if the leader became unreachable, and counted as an attempt if the leader is healthy.
     fn not_rewound(&mut self, host: Host, from: Host, net: &mut dyn Net) -> Progress {
         if self.check_source(host, from, true, net).is_err() {
             return self.postpone(host, format!("primary {} became unreachable during pg_rewind", from.name()));
@@ -267,7 +267,7 @@ impl PgModel {
         self.rewind_done(host)
     }
 
-    /// If it was needed nevertheless, the agent sees that, and does not try again.
+    /// pg_rewind did nothing. If the data has diverged all the same, the agent notices and does not retry.
     fn nothing_done(&mut self, host: Host, from: Host) -> Progress {
         let progress = self.rewind_done(host);
         let both = self.node(host).point().zip(self.node(from).point());
@@ -287,7 +287,7 @@ impl PgModel {
         Progress::Next
     }
 
-    // Alone.
+    // Single-user recovery.
 
     pub(super) fn begin_single_user_recovery(&mut self, host: Host) -> Progress {
         if self.node(host).server.is_some() {
@@ -306,7 +306,7 @@ impl PgModel {
         self.work_for(host, delay, Activity::SingleUserRecovery)
     }
 
-    /// Only logged how it went: what pg_control says afterwards is what counts.
+    /// The agent ignores the exit status and reads pg_control afterwards.
     pub(super) fn finish_single_user_recovery(&mut self, host: Host) -> Progress {
         let faults = &self.node(host).faults;
         if !faults.disk_full && self.node(host).files().is_some() {

@@ -1,4 +1,4 @@
-//! What the supervisor concludes without a job: when an agent begins, and when a server went on by itself.
+//! State changes outside of jobs: when an agent starts, and when the server changes state by itself.
 
 use tamada_model::{Role, State};
 
@@ -6,7 +6,7 @@ use crate::postgres::PgModel;
 use crate::{Host, Moment};
 
 impl PgModel {
-    /// The agent takes charge of what is there when it begins.
+    /// A starting agent adopts the existing data directory and server.
     pub fn adopt(&mut self, host: Host, now: Moment) {
         self.now = now;
         let node = self.node_mut(host);
@@ -28,7 +28,7 @@ impl PgModel {
         };
     }
 
-    /// What a look finds out when no job is at work: a start-up that was left to itself has ended, either way.
+    /// Updates the state while no job runs, for example after an unattended startup has succeeded or failed.
     pub(in crate::postgres) fn settle(&mut self, host: Host) {
         let node = self.node(host);
         if node.work.is_some() {

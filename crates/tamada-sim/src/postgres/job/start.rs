@@ -1,4 +1,4 @@
-//! Starting the server, following an upstream by a start or restart, and the first start of all.
+//! Starting and restarting the server, changing its upstream, and bootstrapping.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,12 +15,12 @@ use crate::wal::CHECKPOINT;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// What a start shall be.
+/// The parameters of a start.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Start {
     pub role: Role,
     pub limit: Option<Duration>,
-    /// Somebody is told when the server is ready.
+    /// Whether to run the callback once the server is ready.
     pub callback: bool,
 }
 
@@ -70,7 +70,7 @@ impl PgModel {
             return Progress::Waits;
         }
         let Some(control) = self.node(host).files().map(|files| files.control) else {
-            // Somebody has removed the data meanwhile.
+            // The data was removed in the meantime.
             self.start_failed(host, "PostgreSQL ended right after it was launched");
             return Progress::Waits;
         };
@@ -94,7 +94,7 @@ impl PgModel {
             report_shutdown: false,
             purpose: "restart".to_owned(),
         };
-        // What ran as a primary starts as one.
+        // A promoted server restarts as a primary.
         let role = if start.role == Role::Promoted { Role::Primary } else { start.role };
         self.push_front(host, [Task::Stop(stop, Callbacks::Skip), Task::Start(Start { role, ..start })].into_iter());
         Progress::Next
@@ -123,7 +123,7 @@ impl PgModel {
             }
     }
 
-    // A new cluster.
+    // Bootstrap.
 
     pub(super) fn initdb(&mut self, host: Host) -> Progress {
         let node = self.node_mut(host);
@@ -150,7 +150,7 @@ impl PgModel {
         }
         let end = self.wal.root(self.now);
         let number = 7_600_000_000_000_000_000 + self.rng.below(1 << 40);
-        // Digits, and more than ten of them.
+        // This cannot fail: the number has more than ten digits.
         let Some(system_id) = SystemId::parse(&number.to_string()) else { return Progress::Next };
         let node = self.node_mut(host);
         node.supervisor.forget_data();

@@ -1,4 +1,4 @@
-//! Stopping the server, harder and harder.
+//! Stopping the server, escalating from fast to immediate to SIGKILL.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use super::{Activity, Callbacks, Progress};
 use crate::Host;
 use crate::postgres::PgModel;
 
-/// How long a postmaster that is to quit at once may take before it is killed.
+/// How long an immediate shutdown may take before the postmaster is killed.
 const QUIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl PgModel {
@@ -43,7 +43,7 @@ impl PgModel {
         Progress::Waits
     }
 
-    /// It has not ended in time.
+    /// The stop has timed out.
     pub(super) fn escalate_stop(&mut self, host: Host, stop: Stop, callbacks: Callbacks, quit: bool) {
         if quit {
             return self.kill(host);
@@ -53,7 +53,7 @@ impl PgModel {
         self.quit(host);
     }
 
-    /// pg_control says "shut down", the postmaster still lives.
+    /// pg_control says "shut down", although the postmaster is still running.
     pub(super) fn report_shutdown(&mut self, host: Host, stop: &Stop, position: ShutdownPosition) {
         if !stop.report_shutdown || stop.mode == StopMode::Immediate {
             return;
@@ -64,7 +64,7 @@ impl PgModel {
         self.report_progress(host, None, Some(position));
     }
 
-    /// The server is gone; `ran`: it was there when we came.
+    /// The server has exited. `ran`: it was running when the job began.
     pub(super) fn stopped(&mut self, host: Host, stop: &Stop, callbacks: Callbacks, ran: bool) {
         let reported = self.node(host).work.as_ref().and_then(|work| work.shutdown_position);
         let asked = stop.mode == StopMode::Fast && callbacks == Callbacks::Fire;

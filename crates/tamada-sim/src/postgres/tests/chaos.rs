@@ -1,9 +1,9 @@
-//! Whatever is done to the servers in whatever order: the model keeps its own rules, and comes to rest.
+//! Under random actions the model stays consistent, and all its jobs end.
 
 use super::*;
 use crate::postgres::SyncNames;
 
-/// Something happens to one host, without any sense.
+/// Applies a random fault or command to a random host.
 fn random_action(fixture: &mut Fixture, rng: &mut Rng) {
     let (host, other) = (*rng.pick(&HOSTS), *rng.pick(&HOSTS));
     let now = fixture.now;
@@ -42,7 +42,7 @@ fn random_action(fixture: &mut Fixture, rng: &mut Rng) {
     }
 }
 
-/// A job that may make sense there, or not.
+/// Starts a random job, whether or not it makes sense on this host.
 fn start_random_job(fixture: &mut Fixture, host: Host, rng: &mut Rng) {
     if fixture.pg.node(host).work.is_some() {
         return;

@@ -1,4 +1,4 @@
-//! When a client is told that its transaction is committed.
+//! When a commit is acknowledged.
 
 use super::*;
 use crate::postgres::SyncNames;

@@ -1,4 +1,4 @@
-//! What survives which death, and what a stop does before it is one.
+//! What survives each kind of crash, and the steps of a shutdown.
 
 use super::*;
 use tamada_model::{ControlState, DataDir, Process};

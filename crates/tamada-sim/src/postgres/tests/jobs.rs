@@ -1,4 +1,4 @@
-//! How the agent's jobs end, and what they leave behind when they are cut.
+//! How the agent's jobs end, and what they leave behind when they are interrupted.
 
 use super::*;
 use tamada_model::{DataDir, State};

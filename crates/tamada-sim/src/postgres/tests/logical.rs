@@ -1,4 +1,4 @@
-//! Logical slots, their copies, and what vacuum leaves of the catalog.
+//! Logical slots, their copies on standbys, and catalog vacuum.
 
 use super::*;
 use tamada_model::{LogicalSlot, SlotPlace};
@@ -6,7 +6,7 @@ use tamada_model::{LogicalSlot, SlotPlace};
 const SLOT: &str = "cdc";
 
 impl Fixture {
-    /// With a logical slot on `a`, and vacuum that comes by.
+    /// A cluster with a logical slot and autovacuum on `a`.
     fn with_logical_slot(seed: u64) -> Self {
         let mut fixture = Self::cluster(seed);
         fixture.pg.config.has_consumer = true;

@@ -1,4 +1,4 @@
-//! What a look shows.
+//! What probes report.
 
 use super::*;
 use tamada_model::{ConfiguredUpstream, DataDir, Divergence, ReadError, RecoveryMatch, RecoveryStatus, State};

@@ -1,9 +1,9 @@
-//! pg_rewind: what it takes back, when it does nothing, and what a cut one leaves.
+//! pg_rewind: what it discards, when it does nothing, and what an interrupted run leaves behind.
 
 use super::*;
 use tamada_model::DataDir;
 
-/// `a` has a write that nobody else has, and is stopped; `b` leads, and has made its checkpoint.
+/// `a` has crashed with an unreplicated write. `b` was promoted and has run its checkpoint.
 fn diverged(seed: u64) -> (Fixture, WriteId) {
     let mut fixture = Fixture::cluster(seed);
     fixture.isolate(A);
@@ -102,7 +102,7 @@ fn rewind_before_the_source_checkpoint_does_nothing() {
     let began = fixture.now;
     assert_eq!(fixture.run_job(A, rewind_from(B)), JobEnd::Done);
     if fixture.pg.has_checkpoint(B) {
-        // It was quick with the one that it makes by itself.
+        // The automatic checkpoint after the promotion came first.
         return assert!(fixture.now.since(began) > Duration::from_millis(500));
     }
     assert!(fixture.holds(A, write));
@@ -120,7 +120,7 @@ fn single_user_recovery_ends_in_a_clean_shutdown() {
     assert!(fixture.holds(A, write));
 }
 
-/// Where it crashed is on a's timeline: a checkpoint there would make it another.
+/// The standby is on the timeline of `a`. A checkpoint in single-user mode would fork that timeline.
 #[test]
 fn crashed_standby_cannot_be_rewound() {
     let (mut fixture, _) = diverged(9);

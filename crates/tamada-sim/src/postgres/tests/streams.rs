@@ -1,8 +1,8 @@
-//! Who may stream from whom, and what it gets.
+//! When a standby can stream from an upstream, and what it receives.
 
 use super::*;
 
-/// `a` was cut off with a write that nobody has; `b` leads on a timeline of its own.
+/// `a` was isolated and has an unreplicated write. `b` was promoted to a new timeline.
 fn split(seed: u64) -> (Fixture, WriteId) {
     let mut fixture = Fixture::cluster(seed);
     fixture.isolate(A);
@@ -13,7 +13,7 @@ fn split(seed: u64) -> (Fixture, WriteId) {
     (fixture, write)
 }
 
-/// `a` does not reach `b`, and has written what only `c` has received.
+/// `a` cannot reach `b`, and has a write that only `c` has received.
 fn with_b_behind(seed: u64) -> (Fixture, WriteId) {
     let mut fixture = Fixture::cluster(seed);
     fixture.net.0.insert((A, B));
@@ -40,7 +40,7 @@ fn a_standby_follows_to_the_next_timeline_if_it_was_not_ahead() {
     assert_eq!(fixture.timeline(C), Timeline::FIRST.next());
 }
 
-/// As with PostgreSQL, it is connected for a moment at each try, which is why no agent points it there.
+/// As in PostgreSQL, each attempt stays connected for a moment. That is why agents never configure such an upstream.
 #[test]
 fn standby_past_the_fork_connects_but_receives_nothing() {
     let (mut fixture, write) = with_b_behind(3);
@@ -58,7 +58,7 @@ fn standby_past_the_fork_connects_but_receives_nothing() {
     assert!(was_accepted && !fixture.streams(C));
 }
 
-/// One of the same name is not fetched.
+/// PostgreSQL does not fetch a history file whose name it already has.
 #[test]
 fn conflicting_history_file_blocks_streaming() {
     let (mut fixture, write) = with_b_behind(15);

@@ -1,4 +1,4 @@
-//! The port of the real stores, over a client of the model store.
+//! Implements the DCS trait of `tamada-dcs` on top of a client of the DCS model.
 
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -15,7 +15,7 @@ use tokio::sync::watch;
 
 use super::{Delivery, World, locked};
 
-/// How far a voter lags where it may.
+/// The lag of reads that may be stale.
 const READ_LAG: Duration = Duration::from_millis(20);
 
 pub struct Member {
@@ -24,7 +24,7 @@ pub struct Member {
     notifier: OnceLock<watch::Sender<u64>>,
 }
 
-/// What asking came to.
+/// The result of an operation.
 enum Ended {
     Cluster(Arc<Cluster>),
     Written(WriteResult),
@@ -45,7 +45,7 @@ impl Member {
         }
     }
 
-    /// Carries messages there and back until there is an outcome.
+    /// Exchanges messages until the operation has a result.
     async fn send(&self, mut request: Request, freshness: Freshness) -> Ended {
         loop {
             let (asked, answer) = self.deliver(request, freshness).await;
@@ -58,7 +58,7 @@ impl Member {
         }
     }
 
-    /// What was asked in the end, and the answer to it.
+    /// Returns the request as it was last sent, and its response.
     async fn deliver(&self, request: Request, freshness: Freshness) -> (Request, tamada_sim::dcs::Response) {
         let world = &self.world;
         let handle = |request: &Request| {
@@ -211,7 +211,7 @@ impl Dcs for Member {
         self.write(Client::delete_cluster)
     }
 
-    /// Rings once at its beginning.
+    /// The receiver is notified once at the start.
     fn changed(&self) -> watch::Receiver<u64> {
         let mut begun = None;
         let notifier = self.notifier.get_or_init(|| {
