@@ -1,4 +1,4 @@
-//! The counter between the REST thread and the agent: reports lie there for reading, requests are handed in.
+//! Connects the REST thread to the agent: it reads the published report, and sends requests over channels.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -11,14 +11,14 @@ use tokio::sync::{mpsc, oneshot, watch};
 use crate::clock;
 use crate::gather::ProbeRequest;
 
-/// A request and where its answer goes.
+/// A request and the channel for its reply.
 pub type PendingRequest = (Request, oneshot::Sender<Reply>);
 
 #[derive(Clone)]
 pub struct ChannelHandle {
     pub reports: watch::Receiver<Arc<Report>>,
     pub requests: mpsc::Sender<PendingRequest>,
-    /// Wishes for a fresh look at PostgreSQL; answered when the report has it.
+    /// Requests for a new probe of PostgreSQL. Each completes when the report contains the result.
     pub probes: mpsc::Sender<ProbeRequest>,
     pub client: Client,
 }

@@ -1,5 +1,5 @@
-//! The configuration in force: the local one as last read, the dynamic one as last accepted, and what both make
-//! together (configuration.md 1, 6).
+//! The agent's effective configuration: the local file as last read, merged with the dynamic configuration as last
+//! accepted.
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ pub struct Configuration {
     dynamic: Document,
     /// `/config` with its record of last valid values brought up to date, if the DCS lacks that.
     to_store: Option<Versioned<Document>>,
-    /// The store's `/config` that was judged last; another one is looked at anew.
+    /// The version of `/config` that was checked last, so that each version is checked once.
     checked_version: Option<KeyVersion>,
     checked: CheckedConfig,
 }
@@ -37,7 +37,7 @@ pub enum ConfigError {
     Tls(#[from] tamada_api::tls::UnusableTls),
 }
 
-/// What a new configuration means for those who use it.
+/// Whether a reload changed the effective configuration.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Change {
     Unchanged,
@@ -45,8 +45,8 @@ pub enum Change {
 }
 
 impl Configuration {
-    /// Reads the file and environment; until the store has been read, `bootstrap.dcs` or the cached dynamic
-    /// configuration takes its place.
+    /// Reads the file and the environment. Until the DCS has been read, the cached dynamic configuration or
+    /// `bootstrap.dcs` stands in for `/config`.
     pub fn load(path: Option<&Path>) -> Result<Self, ConfigError> {
         let (environment, _) = Environment::take_from_process();
         let local = tamada_config::load(path, environment)?;
@@ -76,7 +76,7 @@ impl Configuration {
         Setup { me: self.checked.me.clone(), settings: self.checked.settings.clone(), dynamic: self.dynamic.clone() }
     }
 
-    /// Takes over the store's `/config` if it is another than before.
+    /// Applies `/config` if its version has changed.
     pub fn update_from_dcs(&mut self, config: &Versioned<Arc<Document>>) -> Change {
         if self.checked_version.as_ref() == Some(&config.version) || config.value.is_empty() {
             return Change::Unchanged;
@@ -117,7 +117,7 @@ impl Configuration {
         }
     }
 
-    /// Reads the files again (SIGHUP, `POST /reload`). A file that cannot be used changes nothing.
+    /// Reads the files again (SIGHUP, `POST /reload`). An invalid file changes nothing.
     pub fn reload(&mut self) -> Change {
         self.reload_keeping(|_, start_values| start_values.clone())
     }
@@ -201,7 +201,7 @@ pub fn read_cache(data_dir: &Path) -> Option<Document> {
     serde_json::from_str(&text).ok().filter(|document: &Document| !document.is_empty())
 }
 
-/// Replaces the cache file at once or not at all; only where there is a data directory.
+/// Replaces the cache file atomically. Does nothing while the data directory has no `PG_VERSION`.
 fn write_cache(file: &Path, text: &str) -> std::io::Result<()> {
     use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
     let Some(directory) = file.parent() else {

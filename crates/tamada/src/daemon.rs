@@ -1,5 +1,6 @@
-//! From a configuration file to a running agent: parse, check, build, run, drain (ha-loop.md 2.1). Nothing is touched
-//! before everything that can be checked was checked.
+//! Starts the agent: loads and checks the configuration, builds the components, and runs the main loop.
+//!
+//! Nothing on the host is changed until every check has passed.
 
 use std::fmt::Display;
 use std::path::PathBuf;
@@ -28,9 +29,9 @@ use crate::unsupervised::{self, StartupExit};
 use crate::watchdog::Watchdog;
 use crate::{clock, data_dir_lock, execute, gather, init, log};
 
-/// How long a member of our name may take to show that it lives (2.2).
+/// How long the agent waits for a response from a running member that has the same name.
 const DUPLICATE_NAME_TIMEOUT: Duration = Duration::from_secs(3);
-/// Events and requests that may wait for the agent; more would mean that it hangs.
+/// How many events or requests may be queued for the agent. A longer queue would mean that the agent hangs.
 const CHANNEL_CAPACITY: usize = 64;
 
 pub fn run(path: Option<PathBuf>) -> ExitCode {
@@ -45,7 +46,7 @@ pub fn run(path: Option<PathBuf>) -> ExitCode {
     }
 }
 
-/// For an error that comes before the configured log exists.
+/// Reports an error that occurs before the configured logger exists.
 fn fail(error: impl Display, data_dirs: Vec<PathBuf>) -> ExitCode {
     eprintln!("{error}");
     runtime::run_with_log(&LogConfig::default(), |_| async {
@@ -58,7 +59,7 @@ async fn start(mut configuration: Configuration, log: log::Handle) -> Result<Exi
     let mut signals = Signals::new().map_err(FatalError::new)?;
     configuration.log_adjustments();
     let data_dir = configuration.checked().postgres.data_dir.clone();
-    // Comes first, because only the agent that holds the claim may stop a primary that it finds.
+    // Comes first, because only the agent that holds this lock may stop a primary that it finds.
     let _lock = data_dir_lock::acquire(&data_dir).map_err(FatalError::new)?;
     let prepared = prepare(&mut configuration, &log, &mut signals).await;
     let paused = configuration.checked().settings.pause;
@@ -77,7 +78,7 @@ async fn start(mut configuration: Configuration, log: log::Handle) -> Result<Exi
         }
     };
     let result = driver.drive(signals).await;
-    // Not before the agent: until it has left, it may need the store.
+    // The voter stops after the agent, which needs the DCS until it has shut down.
     if let Some(embedded) = embedded {
         embedded.stop().await;
     }
@@ -109,7 +110,7 @@ async fn prepare(
     let client = Client::for_agent(&checked.ctl);
     refuse_duplicate_name(&cluster, configuration, &client).await?;
     dcs.store.set_times(checked.settings.dcs_timeouts());
-    // The last thing that can fail, before the first that touches anything.
+    // This is the last step that can fail. The steps after it change files.
     let listener = Listener::bind(&checked.restapi).map_err(FatalError::new)?;
     if checked.settings.pause != was_paused {
         // A later agent that cannot read the DCS learns from the cache whether it may stop a primary.
@@ -182,7 +183,7 @@ fn obsolete_before(cluster: &Cluster, checked: &CheckedConfig) -> Mono {
     }
 }
 
-/// A thread and a runtime of its own: a flood of health checks can slow itself down, but not the lease.
+/// The REST API gets its own thread and runtime, so that a flood of health checks cannot delay the lease renewal.
 fn serve_rest(
     listener: Listener,
     config: watch::Receiver<Arc<RestApiConfig>>,
@@ -197,7 +198,7 @@ fn serve_rest(
     Ok(())
 }
 
-/// 2.2: any HTTP answer from the address under our name means that another agent uses it.
+/// Any HTTP response from the `api_url` in this member's key means that another agent runs under the same name.
 async fn refuse_duplicate_name(
     cluster: &Cluster,
     configuration: &Configuration,

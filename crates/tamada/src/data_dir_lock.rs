@@ -1,9 +1,11 @@
-//! One agent for one data directory. Two that share one, say a configuration copied with another name and other ports,
-//! stop, start and rewind each other's PostgreSQL.
+//! A lock that allows one agent per data directory.
 //!
-//! The claim is a name in Linux's abstract socket space: it leaves no file, needs no writable place beside the data
-//! directory, outlives its removal by a reinitialization, and ends with the process however that ends. It is seen by
-//! agents in the same network namespace; containers that share a volume are not kept apart by it.
+//! Two agents that share a directory, for example after a configuration was copied with another name and other ports,
+//! would stop, start and rewind each other's PostgreSQL.
+//!
+//! The lock is a name in Linux's abstract socket namespace. It needs no file, survives the removal of the directory by
+//! a reinitialization, and is released however the process exits. It only excludes agents in the same network
+//! namespace, so it does not separate containers that share a volume.
 
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
@@ -13,10 +15,10 @@ use std::path::{Path, PathBuf};
 
 use crate::real_path::{existing_ancestors, resolve};
 
-/// A socket's name holds 107 bytes, of which the path may take this many.
+/// A socket name holds 107 bytes, of which the path may take this many.
 const MAX_PATH: usize = 48;
 
-/// Holds the data directory as long as it lives.
+/// Holds the lock until it is dropped.
 pub struct DataDirLock {
     _names: Vec<UnixListener>,
 }
@@ -28,7 +30,7 @@ pub struct DataDirLock {
 )]
 pub struct AlreadyLocked(PathBuf);
 
-/// Only a taken name refuses; an operating system that does not know such names does not.
+/// Fails only if another agent holds the lock. On a system without abstract sockets, the agent runs without the lock.
 pub fn acquire(data_dir: &Path) -> Result<DataDirLock, AlreadyLocked> {
     let bind = |name| UnixListener::bind_addr(&SocketAddr::from_abstract_name(name)?);
     match names(data_dir).into_iter().map(bind).collect::<std::io::Result<_>>() {
@@ -41,14 +43,15 @@ pub fn acquire(data_dir: &Path) -> Result<DataDirLock, AlreadyLocked> {
     }
 }
 
-/// Whether some agent has claimed the directory. Unlike [`claim`], this cannot get in the way of an agent that is starting.
+/// Whether an agent holds the lock. Unlike [`acquire`], this cannot obstruct an agent that is starting.
 pub fn is_held(data_dir: &Path) -> bool {
     let (sockets, names) = (std::fs::read("/proc/net/unix").unwrap_or_default(), names(data_dir));
     sockets.split(|byte| *byte == b'\n').any(|line| names.iter().any(|name| line.ends_with(name)))
 }
 
-/// By the place on the disk, whatever links lead to it. The directory and its parents may be created later, so there is
-/// one name for each existing ancestor on the same file system: two agents then have at least one name in common.
+/// The socket names, derived from device and inode so that symbolic links do not matter. The directory and its parents
+/// may be created later, so there is one name for each existing ancestor on the same file system: two agents then have
+/// at least one name in common.
 fn names(data_dir: &Path) -> Vec<Vec<u8>> {
     let real = resolve(data_dir);
     let mut device = None;
@@ -92,7 +95,7 @@ mod tests {
         fs::remove_dir(base.join("data")).unwrap();
         assert!(acquire(&base.join("data")).is_err());
         drop(held);
-        // Another test may be starting a process, which for a moment has a copy of what we held.
+        // Another test may be forking a child, which holds a copy of the socket until it calls exec.
         while acquire(&base.join("data")).is_err() {
             std::thread::yield_now();
         }

@@ -1,20 +1,14 @@
-//! The store that the configuration names. The embedded one also runs here: our voter, and the address at which it
-//! answers etcd's protocol.
+//! Opens the configured DCS. For the embedded store, this also starts the local voter and the etcd endpoint.
 //!
-//! What becomes of an agent whose voter ends because its disk failed? PostgreSQL may well be on another disk, and in good
-//! health; and a store that lost one voter of three works on. So the agent goes on too, and asks the other voters (its
-//! client does so by itself); only if there are none, or too few, is the store gone for it, and then it does what it
-//! does without a store. The rejected idea is to end the agent: that stops a primary, and on the next start the voter
-//! fails again.
+//! If the local voter fails, for example because of its disk, the agent keeps running and uses the other voters.
+//! PostgreSQL may be healthy on another disk, and the store works as long as it has a majority. Exiting would stop a
+//! primary, and the voter would fail again at the next start.
 //!
-//! A voter that fails at *start* is treated alike. To refuse the start would be wrong:
+//! The same holds for a voter that fails at startup. Otherwise an agent that was killed and has a damaged store file
+//! would exit again and again, and never stop its old primary after another member was promoted.
 //!
-//! 1. The agent of a primary is killed, and its file of the store is damaged; PostgreSQL runs on.
-//! 2. The service manager starts the agent, which cannot start its voter, and ends; again and again.
-//! 3. The lease ends, and another member is promoted. Nobody stops the old primary, and clients still write there.
-//!
-//! Only without partners the agent ends, and stops its primary first: who joined later (`store add`) may be missing in
-//! our file, and have the majority that promotes another member.
+//! Only an agent without `raft.partner_addrs` exits. It stops its primary first, because voters that were added with
+//! `store add` may have a majority and promote another member.
 
 use std::sync::Arc;
 
@@ -25,26 +19,26 @@ use tamada_model::{DcsConfig, DcsScope, RaftConfig};
 use tamada_raft::{Client, Voter};
 use tokio::sync::{oneshot, watch};
 
-/// The store, and what must live as long as we use it.
+/// The DCS client, and what must stay alive while it is used.
 pub struct OpenDcs {
     pub store: Arc<dyn Dcs>,
     pub embedded: Option<EmbeddedNode>,
 }
 
-/// What this process does for the embedded store.
+/// This process's share of the embedded store.
 pub struct EmbeddedNode {
     client: Client,
     voter: Option<Voter>,
     endpoint: Option<Endpoint>,
 }
 
-/// Etcd's protocol on a thread and a runtime of its own: a flood of its clients can slow itself down, but not the lease.
+/// The etcd endpoint. It has its own thread and runtime, so that a flood of etcd clients cannot delay the lease
+/// renewal.
 struct Endpoint {
-    /// Ends it when dropped.
+    /// Dropping this stops the endpoint.
     _stop: oneshot::Sender<()>,
 }
 
-/// The error is a sentence for the operator.
 pub async fn open(config: &DcsConfig, scope: DcsScope) -> Result<OpenDcs, String> {
     match config {
         DcsConfig::Etcd3(_) => {
@@ -74,7 +68,8 @@ impl EmbeddedNode {
         Ok(Self { client, voter, endpoint })
     }
 
-    /// As [`Part::begin`]; but what fails here is left out, if the partners can do without.
+    /// Like [`EmbeddedNode::start`], but continues without the endpoint or the voter if that fails and there are
+    /// partners.
     async fn start_or_use_partners(raft: &RaftConfig) -> Result<Self, String> {
         let reason = match Self::start(raft).await {
             Ok(embedded) => return Ok(embedded),
@@ -93,7 +88,7 @@ impl EmbeddedNode {
         Ok(Self { client: Client::remote(raft.partners.clone(), security(raft)), voter: None, endpoint: None })
     }
 
-    /// Returns why our voter ended, once it has done so by itself.
+    /// Resolves with the reason when the local voter fails.
     pub async fn failure(&self) -> String {
         match &self.voter {
             Some(voter) => failure(voter.ended()).await,
@@ -110,7 +105,7 @@ impl EmbeddedNode {
         });
     }
 
-    /// Leaves nothing unwritten behind.
+    /// Stops the endpoint and the voter, and waits for pending writes to the disk.
     pub async fn stop(self) {
         drop(self.endpoint);
         if let Some(voter) = self.voter {
@@ -122,12 +117,12 @@ impl EmbeddedNode {
 async fn failure(mut ended: watch::Receiver<Option<String>>) -> String {
     match ended.wait_for(Option::is_some).await.map(|reason| reason.clone()) {
         Ok(Some(reason)) => reason,
-        // It was stopped.
+        // The voter was stopped on request.
         Ok(None) | Err(_) => std::future::pending().await,
     }
 }
 
-/// It reads its disk and binds its address before it returns.
+/// The voter has read its disk and bound its address when this returns.
 async fn start_voter(raft: &RaftConfig) -> Result<Option<Voter>, String> {
     let Some(config) = voter_config(raft) else { return Ok(None) };
     let started = tokio::task::spawn_blocking(move || Voter::start(config)).await;
@@ -162,8 +157,8 @@ impl Endpoint {
     }
 }
 
-/// Where clients on other hosts find it: at the address where it listens, or, if that is every address of this host, at
-/// the host under which the other voters know us.
+/// The endpoint's address for clients on other hosts: the listen address, or for a wildcard the host of
+/// `raft.self_addr`.
 fn advertised(raft: &RaftConfig, address: &str) -> Option<String> {
     let (host, Some(port)) = tamada_net::address::split(address) else { return None };
     if !["*", "0.0.0.0", "[::]"].contains(&host) {

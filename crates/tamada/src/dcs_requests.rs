@@ -1,5 +1,5 @@
-//! Operators' writes to the store: the configuration and the failover request (rest-api.md 6, 8). They need no decision;
-//! the agent sees them like anybody else's.
+//! REST requests that only write to the DCS: changes of `/config` and `/failover`. The core sees the result in its next
+//! HA cycle, like a write by any other client.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use tamada_config::dynamic::{Resolved, review_change};
 use tamada_dcs::{Dcs, Freshness, WriteResult};
 use tamada_model::{Document, FailoverRequest, Reply, Request, Versioned, document};
 
-/// `None`: this is for the agent. `dcs` is the name of the DCS in use.
+/// `None` for a request that the core has to handle. `dcs` is the name of the DCS in use.
 pub async fn write(store: &dyn Dcs, dcs: &str, request: &Request, timeout: Duration) -> Option<Reply> {
     Some(match request {
         Request::SetFailover(request) => set_failover(store, request, timeout).await,
@@ -76,7 +76,7 @@ async fn put_config(store: &dyn Dcs, dcs: &str, config: &Document, timeout: Dura
     let Resolved { to_store, warnings, .. } = review_change(&before, config, dcs);
     let wanted = Value::Object(to_store.clone());
     let same = current.as_ref().is_some_and(|current| document::same(&Value::Object(current.value.clone()), &wanted));
-    // Over what was read and nothing else: a write that a node of the store carries out late must not undo newer ones.
+    // Compare-and-swap, so that a write that the DCS applies late cannot undo a newer one.
     let expected_version = current.map(|current| current.version);
     if !same && !is_done(&store.set_config(&to_store, expected_version.as_ref(), timeout).await) {
         return Reply::page(502);

@@ -1,7 +1,7 @@
-//! Waiting for the first read of the DCS when the agent starts.
+//! Waits for the first read of the DCS when the agent starts.
 //!
-//! The wait has no limit. Meanwhile SIGTERM ends it, SIGHUP reloads the configuration and reconnects, and a primary that
-//! an earlier agent left running is stopped before its lease can have ended (`orphan.rs`).
+//! The wait has no timeout. Meanwhile SIGTERM ends it, SIGHUP reloads the configuration and reconnects, and a primary
+//! that an earlier agent left running is stopped before its lease can have ended (`orphaned_primary.rs`).
 
 use std::time::Duration;
 
@@ -78,7 +78,7 @@ impl<'a> DcsWait<'a> {
         !self.checked().settings.pause && unsupervised::patroni_of(&self.checked().postgres.data_dir).is_none()
     }
 
-    /// Until a running primary has to be stopped.
+    /// The time until a running primary has to be stopped.
     fn time_left(&self) -> Duration {
         clock::now().mono.until(self.lease.demote_at())
     }

@@ -1,4 +1,5 @@
-//! How a pass runs in production: events go to the agent, its effects to the hands, until it says leave.
+//! The agent's main loop: passes events to the core, and the core's effects to the executor, until the core asks to
+//! exit.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -31,7 +32,7 @@ enum Wakeup {
     Event(Event),
     Request(PendingRequest),
     Signal(Signal),
-    /// A part of us ended that may not.
+    /// The core or one of the executor's tasks panicked.
     Panicked,
 }
 
@@ -45,7 +46,7 @@ impl Driver {
         loop {
             let wake = self.agent.next_wake(clock::now());
             let wakeup = tokio::select! {
-                // The order matters only when several are ready: what was done goes before what is to be done.
+                // If several are ready, the results of earlier work are handled before new work.
                 biased;
                 () = self.executor.panicked.notified() => Wakeup::Panicked,
                 Some(event) = self.events.recv() => Wakeup::Event(event),
@@ -101,7 +102,7 @@ impl Driver {
         self.handle(event)
     }
 
-    /// An agent that is wrong about itself cannot be trusted with a primary.
+    /// After a panic the agent's state cannot be trusted, so it must not leave a primary running.
     fn abort_after_panic(&self) -> io::Error {
         if self.executor.postgres.role().is_primary() && !self.executor.paused {
             tracing::error!("stopping PostgreSQL immediately: nobody would stop it when the lease ends");
@@ -111,7 +112,7 @@ impl Driver {
     }
 
     fn handle(&mut self, event: Event) -> Option<Exit> {
-        // After a panic the agent is not asked again.
+        // After a panic the core is not called again.
         let Ok(effects) = catch_unwind(AssertUnwindSafe(|| self.agent.handle(event, clock::now()))) else {
             self.executor.panicked.notify_one();
             return None;
@@ -123,7 +124,7 @@ impl Driver {
         exit
     }
 
-    /// A freshly read cluster brings its configuration along; we go by it before anything is decided.
+    /// Applies the dynamic configuration of a cluster that was just read, before the core decides anything.
     fn update_from_cluster(&mut self, cluster: &Cluster) -> Option<Exit> {
         self.executor.leader = cluster.leader_name().cloned();
         self.executor.postgres.record_members(cluster);
@@ -150,7 +151,7 @@ impl Driver {
         let exit = match change {
             Change::Changed => self.apply(Force::Yes),
             Change::Unchanged => {
-                // A rotated log file is opened anew, and PostgreSQL's files are written anew, all the same.
+                // Even without a change, the log file is reopened and PostgreSQL's configuration files are rewritten.
                 self.apply_log(&self.configuration.checked().log);
                 let checked = self.configuration.checked();
                 self.executor.watchdog.configure(&checked.watchdog, &checked.settings);
@@ -162,7 +163,7 @@ impl Driver {
         exit
     }
 
-    /// Hands the configuration in force to everybody who uses it (configuration.md 6).
+    /// Passes the effective configuration to every component.
     fn apply(&mut self, force: Force) -> Option<Exit> {
         let checked = self.configuration.checked();
         let settings = &checked.settings;
@@ -221,7 +222,7 @@ impl Driver {
                 let dcs = self.configuration.checked().dcs.name();
                 tokio::spawn(async move {
                     if let Some(reply) = dcs_requests::write(&*store, dcs, &request, timeout).await {
-                        // Whoever asked may have gone; the write counts all the same.
+                        // The client may have disconnected; the write stands.
                         let _ = reply_to.send(reply);
                     }
                     let _ = events.send(Event::Wake).await;
@@ -231,7 +232,7 @@ impl Driver {
         }
     }
 
-    /// The postmaster's end is heard at once, whoever started it.
+    /// Starts an HA cycle as soon as the postmaster exits, even if this agent did not start it.
     fn watch_postmaster(&self) {
         let (postgres, events) = (self.executor.postgres.clone(), self.executor.events.clone());
         let reports = self.executor.reports.clone();
@@ -248,7 +249,7 @@ impl Driver {
         });
     }
 
-    /// So is the end of a synchronous standby's connection: commits may wait for it.
+    /// Starts an HA cycle as soon as a synchronous standby disconnects, because commits may be blocked on it.
     fn watch_synchronous_standbys(&self) {
         let (postgres, events) = (self.executor.postgres.clone(), self.executor.events.clone());
         tokio::spawn(async move {
@@ -261,7 +262,7 @@ impl Driver {
         });
     }
 
-    /// The record shows how PostgreSQL was left (21.5); its key then runs out with our lease.
+    /// Writes PostgreSQL's final state to the member key, which then expires with this member's lease.
     async fn publish_final_state(&self) {
         init::notify_stopping();
         let Some(record) = self.agent.final_member_record() else {

@@ -1,4 +1,5 @@
-//! The agent's hands: each effect becomes a task of its own whose end comes back as an event. Nothing here decides.
+//! Executes the core's effects. Each runs as a task whose result returns to the core as an event. Nothing is decided
+//! here.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use crate::guard::GuardController;
 use crate::watchdog::Watchdog;
 use crate::{clock, gather};
 
-/// How long a pass waits until commits are known to wait for others.
+/// How long an HA cycle waits for a change of `synchronous_standby_names` to take effect.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub struct Executor {
@@ -25,30 +26,30 @@ pub struct Executor {
     pub postgres: Postgres,
     pub client: Client,
     pub events: mpsc::Sender<Event>,
-    /// Told when a task ends in a panic: its event will never come, and the agent would wait for it for ever.
+    /// Notified when a task panics. Its event will never arrive, and the core would wait forever.
     pub panicked: Arc<Notify>,
     pub reports: watch::Sender<Arc<Report>>,
     pub guard: GuardController,
     pub watchdog: Watchdog,
     pub running: BTreeMap<JobId, (String, CancelToken)>,
     pub replies: BTreeMap<RequestId, oneshot::Sender<Reply>>,
-    /// Who led when the store was last read; for the log's `Lock owner` line.
+    /// The leader at the last read of the DCS, for the `Lock owner` log line.
     pub leader: Option<MemberName>,
     pub dcs_is_readable: bool,
     /// Whether shutdown has been requested.
     pub shutdown: watch::Sender<bool>,
     pub paused: bool,
     pub loop_wait: Duration,
-    /// The explanation told last.
+    /// The explanation that was logged last.
     pub last_explanation: String,
-    /// The last sentence and when it was said.
+    /// The status message that was logged last, and when.
     pub last_status: Option<(String, Mono)>,
-    /// The slots wanted last; worked on beside the passes.
+    /// The latest slot plan. Background tasks apply it concurrently with the HA cycles.
     pub slots: watch::Sender<Option<Arc<SlotPlan>>>,
 }
 
 impl Executor {
-    /// `Some`: the process is to end.
+    /// Returns `Some` if the process is to exit.
     pub fn execute(&mut self, effect: Effect) -> Option<Exit> {
         match effect {
             Effect::Observe { timeout, leader_timeline } => {
@@ -76,7 +77,7 @@ impl Executor {
             Effect::GuardAtMost(lease) => self.guard.bound_predecessor(lease),
             Effect::Reply(id, reply) => {
                 if let Some(reply_to) = self.replies.remove(&id) {
-                    // Whoever asked may have gone meanwhile.
+                    // The client may have disconnected.
                     let _ = reply_to.send(reply);
                 }
             }
@@ -90,7 +91,7 @@ impl Executor {
             Effect::PublishMember { record, timeout } => {
                 let dcs = self.dcs.clone();
                 self.spawn(async move {
-                    // A record that could not be written is written by the next pass.
+                    // A failed write is repeated in the next HA cycle.
                     let _ = dcs.touch_member(&record, timeout).await;
                     Event::MemberPublished
                 });
@@ -104,8 +105,8 @@ impl Executor {
         tokio::spawn(send_result(self.events.clone(), self.panicked.clone(), work));
     }
 
-    /// One line per `loop_wait` in quiet times, as monitoring counts on (log-lines.md 1.5): passes are more frequent
-    /// here than the original's cycles, and one that has nothing new to say does not say it again.
+    /// Logs an unchanged status message once per `loop_wait`, which log monitoring relies on. HA cycles run more often
+    /// than in Patroni, because events start them too.
     fn log_status(&mut self, status: &str) {
         let now = clock::now().mono;
         let quiet = self.loop_wait.mul_f64(0.9);
@@ -121,7 +122,8 @@ impl Executor {
         tracing::info!("{pause}{status}");
     }
 
-    /// The numbers behind a sentence, and what comes next: once, when they are new, and not for a healthy heartbeat.
+    /// Logs the explanation of a status message when it changes, except for the `no action` messages of a healthy
+    /// member.
     fn explain(&mut self, report: &Report) {
         let news = report.explanation != self.last_explanation && report.explanation != report.status_message;
         if news && !report.status_message.starts_with("no action") {
@@ -142,7 +144,7 @@ impl Executor {
     fn follow_progress(&self, id: JobId, mut progress: watch::Receiver<JobProgress>, ends_postgres: bool) {
         let (events, watchdog) = (self.events.clone(), self.watchdog.clone());
         tokio::spawn(async move {
-            // Ends when the job drops its side.
+            // Ends when the job drops its sender.
             while progress.changed().await.is_ok() {
                 let progress = *progress.borrow_and_update();
                 if ends_postgres && !matches!(progress, JobProgress::Working(_)) {
@@ -218,11 +220,14 @@ impl Executor {
         }
     }
 
-    /// 1. Clients storm a primary whose standby is lost. Setting for whom commits wait takes as long as the storm.
-    /// 2. The pass waits for that, and the lease is not renewed. The primary is stopped, although nothing is wrong with it.
+    /// Waits for `work` for at most [`COMMAND_TIMEOUT`]. After that it continues in the background, and a later HA
+    /// cycle sees the result.
     ///
-    /// Therefore what takes longer goes on by itself, and the next pass sees how far it is. Not what a job may undo, or be undone
-    /// by: a standby that is pointed somewhere while it is promoted would be a standby after its next start.
+    /// On an overloaded primary, setting `synchronous_standby_names` can take so long that a waiting HA cycle would
+    /// miss the lease renewal, and a healthy primary would be stopped.
+    ///
+    /// Do not use this for work that conflicts with a job: a standby that is configured to follow an upstream while it
+    /// is being promoted would come up as a standby after its next restart.
     fn spawn_with_timeout(&self, work: impl Future<Output = ()> + Send + 'static) {
         self.spawn(async move {
             let ended = tokio::time::timeout(COMMAND_TIMEOUT, tokio::spawn(work)).await;
@@ -241,7 +246,7 @@ impl Executor {
     }
 }
 
-/// Does the work and tells its event, or that there will be none.
+/// Runs `work` and sends its event. If `work` panics, notifies `panicked`.
 async fn send_result(events: mpsc::Sender<Event>, panicked: Arc<Notify>, work: impl Future<Output = Event>) {
     let notifier = PanicNotifier(panicked);
     let event = work.await;
@@ -262,22 +267,22 @@ impl Drop for PanicNotifier {
 
 type Plans = watch::Receiver<Option<Arc<SlotPlan>>>;
 
-/// Makes the slots what was wanted last, one round after the other: a slow server must not hold up anything that
-/// matters, and no plan is forgotten, for a standby may already wait for its slot.
+/// Applies the latest slot plan, one round at a time. This runs outside the HA cycle, so that a slow server does not
+/// delay it. The latest plan is never dropped, because a standby may already be waiting for its slot.
 pub async fn maintain_slots(postgres: Postgres, mut plans: Plans, events: mpsc::Sender<Event>) {
     while let Some(plan) = next_plan(&mut plans).await {
         end_slot_round(postgres.sync_slots(&plan).await, &events).await;
     }
 }
 
-/// The same for logical ones, which take long: physical slots do not wait for them.
+/// The same for logical slots. They take long, so they have their own task and do not delay physical slots.
 pub async fn maintain_logical_slots(postgres: Postgres, mut plans: Plans, events: mpsc::Sender<Event>) {
     while let Some(plan) = next_plan(&mut plans).await {
         end_slot_round(postgres.sync_logical_slots(&plan).await, &events).await;
     }
 }
 
-/// `None`: the agent ends.
+/// `None` if the agent is exiting.
 async fn next_plan(plans: &mut Plans) -> Option<Arc<SlotPlan>> {
     plans.changed().await.ok()?;
     plans.borrow_and_update().clone()
@@ -289,7 +294,8 @@ async fn end_slot_round(created: Result<bool, PgError>, events: &mpsc::Sender<Ev
         // The receiver is gone only when the process is about to end.
         Ok(true) => drop(events.send(Event::Wake).await),
         Ok(false) => {}
-        // Ours or the leader's is being stopped or started, which others tell; the next plan comes soon.
+        // The local server or the leader is stopping or starting, which is logged elsewhere. The next plan follows
+        // soon.
         Err(error @ (PgError::Unreachable { .. } | PgError::Rejecting { .. })) => {
             tracing::debug!("slots are left for now: {}", error.with_causes());
         }
@@ -297,7 +303,7 @@ async fn end_slot_round(created: Result<bool, PgError>, events: &mpsc::Sender<Ev
     }
 }
 
-/// What a job shows before it says anything itself.
+/// The state that the member reports until the job reports its own progress.
 fn initial_state(job: &Job, current: State) -> State {
     match job {
         Job::Bootstrap => State::InitDb,

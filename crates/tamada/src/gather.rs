@@ -1,5 +1,5 @@
-//! Looking at the world on the agent's behalf: the store, PostgreSQL, the peers. Each look has a deadline; what could
-//! not be seen in time is told as such.
+//! Gathers facts for the core from the DCS, PostgreSQL and the other members. Every query has a timeout, and a timeout
+//! is reported as a fact.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,12 +14,13 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::clock;
 
-/// No look at PostgreSQL takes longer: what has not answered by then is told as silent.
+/// A server that has not responded within this time is reported as unreachable.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// A leader that was lost a moment ago does not answer. A standby that waits for it misses the race; what it wanted to
-/// know it asks again in a later pass.
+/// For the divergence check against the leader. A leader that has just failed does not respond, and a standby that
+/// waited for it would miss the leader race. The check is repeated in a later HA cycle.
 const DIVERGENCE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Whoever cascades from one that does not answer has the leader, and looks with every pass: it must not hold that up.
+/// For the divergence check against a cascading upstream. It runs in every HA cycle, so an unreachable upstream must
+/// not delay the cycle; the standby can follow the leader instead.
 const CASCADE_UPSTREAM_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// During shutdown, how long a read of the DCS may take. The read is needed only to release the leader lock.
@@ -34,7 +35,7 @@ pub async fn shutdown_timeout(mut shutdown: watch::Receiver<bool>, dcs_was_reada
     tokio::time::sleep(if dcs_was_readable { READ_AT_SHUTDOWN } else { REREAD_AT_SHUTDOWN }).await;
 }
 
-/// `cancelled` ends the read of the DCS before `within` has passed.
+/// `cancelled` ends the read of the DCS before the timeout.
 pub async fn observe(
     dcs: &dyn Dcs,
     postgres: &Postgres,
@@ -54,15 +55,16 @@ pub async fn observe(
     Event::Observed { asked_at, cluster: cluster.map(Arc::new), postgres: Arc::new(facts) }
 }
 
-/// For a fresh look at PostgreSQL; answered when the report has it.
+/// A request for a new probe of PostgreSQL. `done` is signalled when the report contains the result.
 pub struct ProbeRequest {
-    /// `None`: who asks sees nobody lead, whatever we saw last, and a standby's timeline is asked anew.
+    /// `None` if the requester sees no leader, whatever this member saw last. A standby's timeline is then queried
+    /// again.
     pub leader_timeline: Option<Timeline>,
     pub done: oneshot::Sender<()>,
 }
 
-/// Looks at PostgreSQL whenever somebody is about to judge by its position, and puts the answer into the report. Wishes
-/// that came while a look was under way are served by the next one together.
+/// Probes PostgreSQL when another member needs its current WAL position, and publishes the result in the report.
+/// Requests that arrive during a probe share the next one.
 pub async fn probe_on_demand(
     postgres: Postgres,
     mut requests: mpsc::Receiver<ProbeRequest>,
@@ -74,7 +76,7 @@ pub async fn probe_on_demand(
         let facts = Arc::new(postgres.probe(ProbeOptions { leader_timeline, timeout: PROBE_TIMEOUT }).await);
         reports.send_modify(|report| Arc::make_mut(report).update_postgres(facts));
         for request in waiting.drain(..) {
-            // Whoever asked may have stopped waiting.
+            // The requester may have timed out.
             let _ = request.done.send(());
         }
     }
@@ -107,7 +109,8 @@ pub async fn gather(facts: BTreeSet<Fact>, postgres: &Postgres, client: &Client)
     Event::Gathered(Box::new(gathered))
 }
 
-/// All at once, each for as long as its answer is worth. Who has not answered by then is silent.
+/// Queries all members concurrently, each with its own timeout. A member that does not respond is reported as
+/// unreachable.
 async fn query_peers(client: &Client, queries: &BTreeSet<PeerQuery>) -> BTreeMap<MemberName, PeerResponse> {
     let mut by_timeout: BTreeMap<Duration, Vec<(MemberName, String)>> = BTreeMap::new();
     for query in queries {

@@ -1,5 +1,4 @@
-//! What has to happen before and around the agent: standing in as a container's first process, a small memory, and
-//! words with the service manager.
+//! Process setup: running as PID 1 in a container, tuning the allocator, and notifying systemd.
 
 mod clock;
 mod memory;

@@ -1,5 +1,5 @@
-//! One binary, several names: `tamada` with subcommands, `tamadactl` and `patronictl` for the operator's commands,
-//! `patroni` for the agent and `patroni_raft_controller` for a voter with the original's command lines.
+//! The entry point. The name under which the binary is called selects the program: `tamada` and `patroni` (the agent,
+//! with subcommands), `tamadactl` and `patronictl`, or `patroni_raft_controller` (a voter).
 
 mod agent_handle;
 mod clock;
@@ -65,7 +65,7 @@ fn dispatch(mut arguments: Vec<OsString>, name: &str) -> ExitCode {
             arguments.remove(0);
             start(Program::Voter, arguments, name)
         }
-        // Started by the agent, and for nobody else.
+        // Internal: only the agent starts a guard.
         Some("guard") => {
             arguments.remove(0);
             guard::run(arguments)

@@ -1,12 +1,10 @@
-//! A primary that our predecessor left running, while the store cannot be read.
+//! Stops a primary that an earlier agent left running, if the new agent cannot read the DCS.
 //!
-//! 1. The agent of a primary is killed and started again; PostgreSQL runs on.
-//! 2. The store cannot be reached from here. The predecessor's lease ends, and another member is promoted.
-//! 3. We wait for the store, and clients still write here.
+//! The earlier agent's lease will end, and another member may be promoted. The primary is therefore stopped before a
+//! full lease has passed since this agent began to wait, as a leader that cannot renew would do.
 //!
-//! Therefore it is stopped before a whole lease has passed since we began to wait, as a leader would stop it that cannot
-//! renew. How much of the lease was left we do not know; the predecessor's guard does, and comes first. Without one, two
-//! may be writable until then.
+//! This agent does not know how much of the old lease was left. The earlier agent's guard does, and acts first. Without
+//! a guard, two primaries may be writable in the meantime.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -16,15 +14,16 @@ use tamada_postgres::{JobHandle, Postgres, ProbeOptions};
 
 use crate::clock;
 
-/// Longer than a healthy server needs to answer, short enough to be done within the lease.
+/// Longer than a healthy server needs to respond, and short enough to finish within the lease.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Whether there is one.
+/// Whether a server is running that may be writable.
 pub async fn is_running(postgres: &Postgres) -> bool {
     postgres.probe(ProbeOptions { leader_timeline: None, timeout: PROBE_TIMEOUT }).await.may_be_writable()
 }
 
-/// Kindly first; but at `fence_at` it is killed, whatever an operator's script is still doing.
+/// Requests a fast shutdown. At `fence_at` the server is stopped immediately, even if an operator's script is still
+/// running.
 pub async fn stop(postgres: &Postgres, fence_at: Mono) {
     if !is_running(postgres).await {
         return;
@@ -39,7 +38,7 @@ pub async fn stop(postgres: &Postgres, fence_at: Mono) {
         report_shutdown: false,
         purpose: "demotion".into(),
     };
-    // What is still there afterwards is seen, and stopped again, in the next round.
+    // If the server survives, the caller's next round stops it again.
     let mut stopped = pin!(postgres.run(Job::Stop(stop), JobHandle::new(State::Stopping)));
     if tokio::time::timeout(left, &mut stopped).await.is_err() {
         postgres.stop_now();

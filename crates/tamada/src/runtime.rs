@@ -1,5 +1,5 @@
-//! The frame of a program that runs until it is told to stop: its log, its runtime, and the exit code that service
-//! managers go by.
+//! Runs a long-lived program (the agent or a voter): sets up logging and the async runtime, and determines the exit
+//! code.
 
 use std::process::ExitCode;
 
@@ -8,7 +8,7 @@ use tamada_model::LogConfig;
 
 use crate::log;
 
-/// Why the program could not start, or cannot go on. One sentence that says what to do.
+/// Why the program could not start or cannot continue. The text is for the operator.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct FatalError(pub String);
@@ -19,7 +19,7 @@ impl FatalError {
     }
 }
 
-/// Lives on a runtime of this thread. What was logged is written before this returns, unless nobody takes it.
+/// Installs the logger, and runs `main` on a single-threaded runtime. Flushes the log before it returns.
 pub fn run_with_log<F>(log: &LogConfig, main: impl FnOnce(log::Handle) -> F) -> ExitCode
 where
     F: Future<Output = Result<Exit, FatalError>>,
@@ -33,7 +33,7 @@ where
     }
 }
 
-/// The same with a log that is installed already.
+/// Like [`run_with_log`], with a logger that is already installed.
 pub fn run(log: &log::Handle, main: impl Future<Output = Result<Exit, FatalError>>) -> ExitCode {
     let result = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -56,7 +56,7 @@ pub fn run(log: &log::Handle, main: impl Future<Output = Result<Exit, FatalError
     };
     match log.drain() {
         log::Drained::Completely => code,
-        // The log's destination hangs (configuration.md 8).
+        // The log destination hangs. Patroni exits with 5 in that case.
         log::Drained::Stuck(_) => ExitCode::from(5),
     }
 }

@@ -1,4 +1,4 @@
-//! What service managers and operators say to us by signal (configuration.md 6, 8).
+//! The signals that stop the agent (SIGTERM, SIGINT) and reload its configuration (SIGHUP).
 
 use std::io;
 

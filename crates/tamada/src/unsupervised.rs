@@ -1,7 +1,7 @@
-//! A primary that is running when the agent exits before its first HA cycle.
+//! Handles a primary that is running when the agent exits before its first HA cycle.
 //!
 //! No agent renews that primary's leader lock, so another member will be promoted. The primary is stopped, unless it is
-//! fenced otherwise or is not this agent's to stop. In either case the log says what became of it.
+//! fenced otherwise or is not this agent's to stop. The outcome is logged in either case.
 
 mod data_dirs;
 
@@ -14,7 +14,7 @@ use tamada_postgres::RunningPrimary;
 use crate::{configuration, data_dir_lock, guard, real_path};
 pub use data_dirs::{of_this_agent as configured_data_dirs, patroni_of};
 
-/// A few small files are read; a file system that takes longer hangs.
+/// Only a few small files are read, so a file system that takes longer is considered hung.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -38,7 +38,7 @@ enum Exemption {
     NotConfigured,
 }
 
-/// For an agent that holds the claim on `data_dir`.
+/// For an agent that holds the lock on `data_dir`.
 pub async fn secure_primary(data_dir: &Path, paused: bool, exit: StartupExit) {
     secure(data_dir, paused.then_some(Exemption::Paused), exit).await;
 }
@@ -51,7 +51,7 @@ pub async fn secure_without_configuration(data_dirs: Vec<PathBuf>) {
         }
     }
     for data_dir in data_dirs {
-        // If the claim is taken, a running agent supervises the directory.
+        // If the lock is taken, a running agent supervises the directory.
         if let Ok(_claim) = data_dir_lock::acquire(&data_dir) {
             let paused = configuration::read_cache(&data_dir).and_then(|dynamic| boolean(dynamic.get("pause")?));
             secure_primary(&data_dir, paused == Some(true), StartupExit::Failure).await;

@@ -1,5 +1,5 @@
 //! `tamada voter`: a voter of the embedded store without PostgreSQL. Two members and such a witness survive the loss of
-//! any one of them; two members alone do not.
+//! any one of the three; two members alone do not.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -12,7 +12,7 @@ use crate::runtime::{self, FatalError};
 use crate::signals::{Signal, Signals};
 use crate::{init, log};
 
-/// What it was told, and what that means.
+/// The voter's configuration, as read and as validated.
 struct VoterConfig {
     local: LocalConfig,
     checked: VoterSettings,
@@ -64,7 +64,7 @@ impl VoterConfig {
         Ok(Self { local, checked })
     }
 
-    /// The log is all that can change under a voter that runs. A file that cannot be used changes nothing.
+    /// Only the log settings can change while the voter runs. An invalid file changes nothing.
     fn reload(&mut self, log: &log::Handle) {
         init::notify_reloading();
         let read = self.local.reload().unwrap_or_else(|| Ok(self.local.clone()));
@@ -80,7 +80,7 @@ impl VoterConfig {
         if new.checked.raft != self.checked.raft {
             tracing::warn!("what changed in the section `raft` is in force when this voter is started again");
         }
-        // A rotated log file is opened anew, changed or not.
+        // The log file is reopened even if nothing has changed, for logrotate.
         if let Err(error) = log.apply(&new.checked.log) {
             tracing::error!("the log configuration could not be applied: {error}");
         }

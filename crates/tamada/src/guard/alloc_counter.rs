@@ -1,4 +1,4 @@
-//! Counts what the present thread allocates, for tests of what must not.
+//! Counts the current thread's allocations, for tests of code that must not allocate.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -16,17 +16,17 @@ pub fn allocations() -> u64 {
     COUNT.get()
 }
 
-// SAFETY: everything is left to the system's allocator.
+// SAFETY: every call is forwarded to the system allocator.
 unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        // A thread that ends has no count any more, and needs none.
+        // The counter of an exiting thread is already destroyed.
         let _ = COUNT.try_with(|count| count.set(count.get() + 1));
-        // SAFETY: as promised to us.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
-        // SAFETY: as promised to us.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         unsafe { System.dealloc(at, layout) }
     }
 }

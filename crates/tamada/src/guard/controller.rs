@@ -1,7 +1,7 @@
-//! The agent's side: what the guard is to believe.
+//! The agent's interface to the guard: turns the core's deadlines into commands in shared memory.
 //!
-//! Writing an order is a few stores and a signal; nobody waits. That there is a guard who reads it is the work of a task
-//! beside (`keep.rs`).
+//! Sending a command takes a few stores and a signal, and never blocks. A separate task keeps the guard process running
+//! (`supervisor.rs`).
 
 use std::ffi::OsString;
 use std::io;
@@ -30,16 +30,16 @@ pub struct GuardController {
     data_dir: PathBuf,
     /// An earlier agent's deadline from before this instant is not taken over.
     obsolete_before: Mono,
-    /// What the configuration calls PostgreSQL's program; empty if nothing.
+    /// The name from `postgresql.bin_name.postgres`; empty if it is not set.
     program: OsString,
     events: mpsc::Sender<Event>,
     mode: GuardMode,
-    /// What the core said last. Until it has said anything, what a predecessor said is in force.
+    /// The core's last command. Until the first one, the previous agent's deadline is in force.
     last_arm: Option<Arm>,
     session: Option<Session>,
 }
 
-/// The page, and the task that keeps a guard for it.
+/// The shared memory and its supervisor task. Exists while the guard is switched on.
 struct Session {
     writer: CommandWriter,
     task: AbortHandle,
@@ -51,7 +51,7 @@ struct CommandWriter {
     channel: watch::Sender<Channel>,
 }
 
-/// Whose will an order is.
+/// Where a command's deadline comes from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Source {
     Core,
@@ -79,7 +79,7 @@ impl GuardController {
         }
     }
 
-    /// In force at once; a guard that is not wanted any more goes.
+    /// Starts or stops the guard as the mode requires.
     pub fn set_mode(&mut self, mode: GuardMode) {
         self.mode = mode;
         match (mode, &self.session) {
@@ -89,7 +89,7 @@ impl GuardController {
         }
     }
 
-    /// In force when this returns, for a guard that reads its page now or later.
+    /// The command is in shared memory when this returns, for the current guard and any later one.
     pub fn publish(&mut self, arm: Arm) {
         let first = self.last_arm.replace(arm).is_none();
         match (self.mode, &self.session) {
@@ -110,7 +110,7 @@ impl GuardController {
         PreviousGuard::find(&real_path::resolve(&self.data_dir), postmaster)
     }
 
-    /// What a predecessor said stays in force, but no longer than `lease`.
+    /// Shortens the previous agent's deadline to that of `lease`, if it is later.
     pub fn bound_predecessor(&mut self, lease: HeldLease) {
         if let Some(session) = self.session.as_ref().filter(|_| self.last_arm.is_none()) {
             session.writer.shorten(lease);
@@ -121,7 +121,7 @@ impl GuardController {
         match Session::start(self) {
             Ok(session) => self.session = Some(session),
             Err(reason) => {
-                // Not tried again before the configuration changes: what is wrong there does not mend itself.
+                // Such an error is permanent, so this is retried only when the configuration changes.
                 let (reason, events) = (format!("its page cannot be used: {reason}"), self.events.clone());
                 tracing::error!("{}", no_guard_message(&reason));
                 tokio::spawn(async move { events.send(Event::Guard(GuardState::Failed(reason))).await });
@@ -129,7 +129,8 @@ impl GuardController {
         }
     }
 
-    /// Not before the core has spoken: a predecessor's guard may be all that stands between two primaries.
+    /// Waits for the core's first command, because until then the previous agent's guard may be all that prevents two
+    /// primaries.
     fn switch_off(&mut self) {
         if let Some(session) = self.session.take_if(|_| self.last_arm.is_some()) {
             session.task.abort();
@@ -139,7 +140,6 @@ impl GuardController {
     }
 }
 
-/// For the log.
 pub fn no_guard_message(reason: &str) -> String {
     format!("There is no guard, and PostgreSQL would outlive its lease if the agent failed: {reason}")
 }
@@ -186,7 +186,7 @@ impl Session {
             Some(arm) => (Source::Core, action_for(arm)),
             None => (Source::Predecessor, inherited(left, controller.obsolete_before)),
         };
-        // Until ours is in office, whoever is there hears us too.
+        // The previous guard receives the commands until the new one is active.
         let guard = shm.active_guard().and_then(ProcessHandle::open).map(Arc::new);
         let data_dir = real_path::resolve(&controller.data_dir);
         let channel = watch::Sender::new(Channel { guard, data_dir, ..Channel::default() });
@@ -203,7 +203,7 @@ impl Session {
             reported: None,
         };
         let writer = CommandWriter { shm, me: Process::current(), channel };
-        // A guard that begins finds an order, and who gave it.
+        // A starting guard must find a command, which also identifies its agent.
         writer.send(action, source);
         let task = tokio::spawn(async { tokio::join!(track, supervisor.run()) });
         Ok(Self { writer, task: task.abort_handle() })

@@ -1,15 +1,16 @@
-//! What a guard does all day: sleep until the instant that its page names, read the page again, and stop PostgreSQL if
-//! nobody has moved the instant on.
+//! The guard's main loop: sleeps until the deadline in shared memory, reads it again, and stops PostgreSQL unless the
+//! agent has extended it.
 //!
 //! ```text
 //!  fence_at            half way          ends_at
 //!     │── SIGQUIT, wait ───│── SIGKILL to all ──│
 //! ```
 //!
-//! PostgreSQL that is told to quit at once is gone within milliseconds. If the postmaster is frozen, or the instant was
-//! slept through (the whole machine was), there is no time to be polite. Crash recovery follows in either case.
+//! After SIGQUIT (immediate shutdown) PostgreSQL normally exits within milliseconds. SIGKILL covers a frozen
+//! postmaster, and is sent at once if the machine was suspended past the half-way point. Crash recovery follows in
+//! either case.
 //!
-//! Nothing here allocates, and nothing touches a disk.
+//! Nothing here allocates or touches a disk.
 
 use std::io::Write;
 use std::os::fd::OwnedFd;
@@ -28,10 +29,10 @@ use super::shm::{Ack, Action, Command, SharedMemory};
 use super::shm_file;
 use crate::clock;
 
-/// An instant that passed without a new word stays in force: what is started later, perhaps by an agent that was frozen
-/// while it did so, is stopped too.
+/// An expired deadline stays in force until the next command, so the guard keeps scanning. This also stops a server
+/// that is started late, for example by an agent that was frozen while starting it.
 const RESCAN_INTERVAL: Duration = Duration::from_millis(250);
-/// Between the first two rounds of killing; what does not die at once waits for a disk.
+/// The pause after the first round of SIGKILL. A process that survives it is blocked on a disk.
 const FIRST_KILL_INTERVAL: Duration = Duration::from_millis(5);
 
 pub struct Fencer {
@@ -39,21 +40,21 @@ pub struct Fencer {
     pub me: Process,
     pub processes: PostgresProcesses,
     pub timer: OwnedFd,
-    /// A signal says that there is a new order.
+    /// A signalfd that becomes readable when there is a new command.
     pub wake: OwnedFd,
-    /// The page's file, and under which name it is removed.
+    /// The shared-memory file, which the guard removes when it exits.
     pub file: std::fs::File,
     pub path: PathBuf,
     pub data_dir: PathBuf,
     pub agent: AgentProcess,
 }
 
-/// Whoever gave the last order.
+/// The agent that wrote the last command.
 #[derive(Default)]
 pub struct AgentProcess {
     process: Option<Process>,
     handle: Option<ProcessHandle>,
-    /// As it was looked at last.
+    /// Whether it had exited at the last check.
     gone: bool,
 }
 
@@ -69,24 +70,24 @@ impl AgentProcess {
     }
 }
 
-/// What comes after an order was obeyed.
+/// What the guard does after it has applied a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Next {
     Wait,
-    /// Nobody needs this guard any more.
+    /// The guard is no longer needed.
     Exit,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum FenceResult {
-    /// Nothing of PostgreSQL is left: all processes were looked at.
+    /// A complete scan found no PostgreSQL process.
     Done,
-    /// There is a new order.
+    /// A newer command arrived.
     Superseded,
 }
 
 impl Fencer {
-    /// Goes by the order in force; then the page may say that this guard is in office.
+    /// Applies the current command. Only after that may this guard be recorded as active.
     pub fn take_over(&mut self) -> Option<Command> {
         let command = self.shm.command()?;
         self.agent.follow(command.agent);
@@ -98,7 +99,7 @@ impl Fencer {
     pub fn run(mut self, mut command: Command) {
         while self.apply(&command) == Next::Wait {
             self.wait();
-            // If neither record is whole, the last that was is in force.
+            // If both records are torn, the last intact command stays in force.
             command = self.shm.command().unwrap_or(command);
         }
         shm_file::remove_unless_used(&self.file, &self.path);
@@ -168,11 +169,11 @@ impl Fencer {
         self.shm.write_ack(Ack { received: command.number, fenced: command.number });
     }
 
-    /// To whoever reads what the agent wrote there; only if that takes no time.
+    /// Writes to the standard error inherited from the agent, but only if that would not block.
     fn log_fenced(&self) {
         let mut line = [0; 512];
         let mut rest = &mut line[..];
-        // What is too long is cut.
+        // A line that is too long is truncated.
         let _ = rest.write_all(b"tamada guard: the lease ended and nobody had renewed it: stopped PostgreSQL in ");
         let _ = rest.write_all(self.data_dir.as_os_str().as_encoded_bytes());
         let _ = rest.write_all(b"\n");
@@ -196,19 +197,19 @@ impl Fencer {
             tv_sec: at.as_secs().try_into().unwrap_or(i64::MAX),
             tv_nsec: at.subsec_nanos().into(),
         };
-        // Refused only for a descriptor that is no timer.
+        // Fails only for a descriptor that is not a timer.
         let _ =
             timerfd_settime(&self.timer, TimerfdTimerFlags::ABSTIME, &Itimerspec { it_interval: nothing, it_value });
     }
 
-    /// Until the alarm, a new order, or the end of the agent.
+    /// Blocks until the timer expires, a new command arrives, or the agent exits.
     fn wait(&self) {
         let mut fds = [
             PollFd::new(&self.timer, PollFlags::IN),
             PollFd::new(&self.wake, PollFlags::IN),
             PollFd::new(&self.timer, PollFlags::empty()),
         ];
-        // One whose end is known would always be ready. One that has ended since is heard.
+        // The pidfd of an agent that is known to have exited is always readable, so it is left out.
         let mut timeout = None;
         match self.agent.handle.as_ref().filter(|_| !self.agent.gone).map(ProcessHandle::pidfd) {
             Some(Some(pidfd)) => fds[2] = PollFd::from_borrowed_fd(pidfd, PollFlags::IN),
@@ -217,7 +218,7 @@ impl Fencer {
         }
         let _ = poll(&mut fds, timeout.as_ref());
         let mut buffer = [0; 256];
-        // Neither blocks.
+        // Both descriptors are non-blocking.
         let _ = rustix::io::read(&self.timer, &mut buffer[..]);
         let _ = rustix::io::read(&self.wake, &mut buffer[..]);
     }
@@ -275,7 +276,7 @@ mod tests {
                 data_dir: data_dir.clone(),
             };
             let (server, agent) = (sleeper(&program, &data_dir), sleeper("/bin/sleep".as_ref(), &base));
-            // Between fork and exec it is still us.
+            // Until exec, a child still runs the test binary.
             while fencer.processes.count() == 0 {
                 std::thread::yield_now();
             }
@@ -335,7 +336,7 @@ mod tests {
         let past = Mono::new(Duration::from_millis(1));
         let command =
             Command { number: 1, action: Action::Fence { at: past, ends_at: past }, agent: process(&fixture.agent) };
-        // Nothing but another order ends its trying.
+        // Only a newer command ends the retries.
         fixture.fencer.shm.write_command(&Command { number: 2, ..command });
         fixture.fencer.processes.break_proc_dir();
         fixture.agent.kill().unwrap();

@@ -1,4 +1,4 @@
-//! Locking what is resident, for who may not lock everything.
+//! Locks the guard's resident pages in memory, for users whose `RLIMIT_MEMLOCK` is too small for `mlockall`.
 
 use std::fs::File;
 use std::io;
@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 
 use rustix::io::Errno;
 
-/// Every page of ours that is in memory now stays there.
+/// Locks every page of this process that is resident now.
 pub fn lock_resident() -> Result<(), Errno> {
     let maps = std::fs::read_to_string("/proc/self/maps").map_err(raw)?;
     let pages = File::open("/proc/self/pagemap").map_err(raw)?;
@@ -18,11 +18,11 @@ fn raw(error: io::Error) -> Errno {
     error.raw_os_error().map_or(Errno::IO, Errno::from_raw_os_error)
 }
 
-/// `55d0c0a00000-55d0c0a21000 r-xp 00000000 fe:00 1234 /usr/bin/tamada`
+/// Parses a line of `/proc/self/maps`: `55d0c0a00000-55d0c0a21000 r-xp 00000000 fe:00 1234 /usr/bin/tamada`.
 fn addresses(line: &str) -> Option<Range<usize>> {
     let (range, rest) = line.split_once(' ')?;
     let (from, to) = range.split_once('-')?;
-    // What nobody may read is a hole; the kernel's own pages are never gone.
+    // Unreadable mappings are only placeholders, and the kernel's own pages are never evicted.
     let is_lockable =
         rest.starts_with('r') && !rest.ends_with(']') || rest.ends_with("[stack]") || rest.ends_with("[heap]");
     is_lockable.then_some(usize::from_str_radix(from, 16).ok()?..usize::from_str_radix(to, 16).ok()?)

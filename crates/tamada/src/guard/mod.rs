@@ -1,18 +1,15 @@
-//! The guard: a second, small process that stops PostgreSQL when its lease ends and the agent is not there to do it.
+//! The guard: a small second process that stops PostgreSQL when the leader's lease ends and the agent has failed to.
 //!
-//! 1. a leads and is frozen, or killed. Its PostgreSQL goes on.
-//! 2. Its lease ends; b takes the lock and is promoted.
-//! 3. Both take writes, until somebody notices.
+//! Without it, the primary of a frozen or killed agent keeps accepting writes after another member has been promoted.
 //!
 //! ```text
-//!  agent ──── keeper ──orders──▶ page (a file in memory) ◀──reads── guard ──SIGQUIT, SIGKILL──▶ PostgreSQL
-//!                 ▲                     │
-//!                 └──────answers────────┘
+//!  agent ──commands──▶ shared memory ◀──reads── guard ──SIGQUIT, SIGKILL──▶ PostgreSQL
+//!    ▲                       │
+//!    └───acknowledgements────┘
 //! ```
 //!
-//! The guard knows a data directory, its postmaster and an instant, and decides nothing. It cannot be stopped by what
-//! stops the agent: it has no connections, allocates nothing, touches no disk, and is no child of the agent.
-//! See `docs/decisions/0006-guard.md`.
+//! The guard knows a data directory, its postmaster and a deadline, and decides nothing. Whatever stalls the agent must
+//! not stall the guard, so it has no connections, allocates nothing, touches no disk, and is not a child of the agent.
 
 mod controller;
 mod fencer;

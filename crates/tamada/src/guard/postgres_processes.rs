@@ -1,17 +1,17 @@
-//! The processes of one PostgreSQL: the postmaster that the agent named, its children, and everything that works in the
-//! data directory and is PostgreSQL.
+//! Finds and signals the processes of one PostgreSQL server: the postmaster that the agent named, its children, and
+//! every PostgreSQL process whose working directory is the data directory.
 //!
-//! The pid covers a directory that was renamed, and a program that hides its working directory (`setcap`). The pid
-//! alone is not enough:
+//! The pid covers a renamed directory, and a program that hides its working directory (`setcap`). The working directory
+//! covers the cases in which the pid is not enough:
 //!
-//! 1. The agent starts a postmaster, and is killed before it has told its id.
-//! 2. Or the postmaster is killed: its backends live on, each a group of its own, and go on committing.
-//! 3. Or it is frozen, and the agent starts to recover what it takes for dead.
+//! - The agent was killed after it started a postmaster, but before it published the pid.
+//! - The postmaster was killed. Its backends, each in its own process group, keep committing.
+//! - The postmaster is frozen, and the agent takes it for dead and starts crash recovery.
 //!
-//! What works in the directory can be asked of the kernel at the very moment, without a disk that may hang, and without
-//! an id that may be old. Every server process has changed into the data directory and stays there.
+//! Every server process keeps the data directory as its working directory. The kernel reports that at the moment of
+//! fencing, with no access to a disk that may hang.
 //!
-//! Nothing here allocates after [`Servers::new`].
+//! Nothing here allocates after [`PostgresProcesses::new`].
 
 use std::ffi::OsStr;
 use std::io;
@@ -37,25 +37,25 @@ struct Matcher {
     postmaster: Option<Process>,
     data_dir: Box<[u8]>,
     program: Box<[u8]>,
-    /// Ours. A container on the same host may call another directory by the same name. `None`: the kernel knows no
-    /// namespaces, so there is one.
+    /// The guard's PID namespace. A container on the same host may use the same path for another directory. `None` if
+    /// the kernel has no namespaces.
     namespace: Option<Box<[u8]>>,
 }
 
-/// Who is told.
+/// Which processes get a signal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Targets {
-    /// Those without a parent among them; they tell their children.
+    /// Those whose parent is not a server process. They stop their own children.
     Postmasters,
     All,
 }
 
-/// Whom a signal was meant for, and whom it has reached.
+/// How many processes were found, and how many of them were signalled.
 #[derive(Debug)]
 pub struct SignalResult {
     pub found: u32,
     pub signalled: u32,
-    /// One of them, to be waited for.
+    /// One of the signalled processes, to wait for.
     pub first: Option<ProcessHandle>,
     coverage: Coverage,
 }
@@ -70,20 +70,20 @@ enum Coverage {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Remaining {
     Nothing,
-    /// Somebody was there, or may be where we could not look.
+    /// A process was found, or the scan was incomplete.
     Possibly,
 }
 
-/// What has become of a signal to one process.
+/// The result of signalling one process.
 enum Delivery {
     Sent(Option<ProcessHandle>),
-    /// It is there and cannot be told.
+    /// The process exists, but the signal could not be sent.
     Failed,
     Gone,
 }
 
 impl SignalResult {
-    /// Whom nobody found because nobody could look may be there; so may whoever was found and not reached.
+    /// PostgreSQL counts as stopped only after a complete scan that found no process.
     pub fn remaining(&self) -> Remaining {
         match (self.coverage, self.found) {
             (Coverage::Complete, 0) => Remaining::Nothing,
@@ -93,7 +93,7 @@ impl SignalResult {
 }
 
 impl PostgresProcesses {
-    /// `data_dir` without links, `program` as the agent calls its postgres.
+    /// `data_dir` must be free of symbolic links. `program` is the configured name of the `postgres` binary.
     pub fn new(data_dir: &Path, program: &OsStr) -> io::Result<Self> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         Ok(Self {
@@ -116,7 +116,7 @@ impl PostgresProcesses {
         })
     }
 
-    /// How many there are.
+    /// The number of server processes.
     pub fn count(&mut self) -> u32 {
         let mut count = 0;
         self.for_each(Targets::All, |_, _| count += 1);
@@ -176,7 +176,7 @@ impl PostgresProcesses {
         Coverage::Complete
     }
 
-    /// From now on it cannot read what processes there are.
+    /// Makes every later scan fail.
     #[cfg(test)]
     pub fn break_proc_dir(&mut self) {
         self.proc_dir = open("/dev/null", OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty()).expect("it is everywhere");
@@ -189,8 +189,9 @@ fn own_namespace() -> Option<Box<[u8]>> {
 }
 
 impl Matcher {
-    /// The number may have changed hands before it was held, so we look again. If it cannot be held, for want of
-    /// descriptors or memory, the number must do: better the smallest chance of an error than a primary that goes on.
+    /// Checks the process again, because the pid may have been reused before the handle was opened. If no handle could
+    /// be opened, for lack of descriptors or memory, the signal goes to the bare pid: that small risk is better than a
+    /// primary that keeps running.
     fn signal_if_server(&self, process: Pid, handle: Option<ProcessHandle>, signal: Signal) -> Delivery {
         if !self.is_server(process.as_raw_nonzero().get()) {
             return Delivery::Gone;
@@ -205,7 +206,7 @@ impl Matcher {
         }
     }
 
-    /// One that has ended works nowhere, even if its parent has not collected it yet.
+    /// A zombie has no working directory, so it does not count.
     fn is_server(&self, pid: i32) -> bool {
         (self.works_in_data_dir(pid) && self.is_postgres(pid) && self.is_in_our_namespace(pid))
             || self.is_postmaster_or_child(pid)
@@ -222,7 +223,7 @@ impl Matcher {
         with_link(pid, "cwd", |directory| directory == &*self.data_dir)
     }
 
-    /// What the agent starts shares its namespace, in a container too.
+    /// Processes that the agent starts share its namespace, also in a container.
     fn is_in_our_namespace(&self, pid: i32) -> bool {
         match &self.namespace {
             Some(ours) => with_link(pid, "ns/pid", |namespace| namespace == &**ours),
@@ -230,8 +231,7 @@ impl Matcher {
         }
     }
 
-    /// By the name of its program, as a package or the configuration calls it. An operator's shell in the data directory
-    /// is none of ours.
+    /// Matches the name of the executable, so that an operator's shell in the data directory is left alone.
     fn is_postgres(&self, pid: i32) -> bool {
         with_link(pid, "exe", |path| {
             let name = path.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
@@ -241,8 +241,8 @@ impl Matcher {
     }
 }
 
-/// Where the link points, without what the kernel adds when that is gone: a program that an upgrade has replaced, or a
-/// directory that somebody removed.
+/// Checks the target of the link `/proc/PID/what`, without the ` (deleted)` that the kernel appends after an upgrade
+/// has replaced the binary or the directory was removed.
 fn with_link(pid: i32, what: &str, check: impl FnOnce(&[u8]) -> bool) -> bool {
     let mut target = [MaybeUninit::<u8>::uninit(); 4096];
     match readlinkat_raw(CWD, ProcPath::new(pid, what).as_c_str(), &mut target[..]) {
@@ -259,7 +259,7 @@ mod tests {
     use super::*;
     use crate::guard::alloc_counter;
 
-    /// A program of this name that works there and waits.
+    /// Starts a sleeping process with this executable name and working directory.
     fn worker(base: &Path, name: &str, directory: &Path) -> Child {
         let program = base.join(name);
         let copied = Command::new("cp").arg("/bin/sleep").arg(&program).status();
@@ -279,7 +279,7 @@ mod tests {
         let mut renamed = worker(&base, "our_pg", &data);
 
         let mut postgres = PostgresProcesses::new(&data, OsStr::new("our_pg")).unwrap();
-        // Between fork and exec it is still us.
+        // Until exec, a child still runs the test binary.
         while postgres.count() < 2 {
             std::thread::yield_now();
         }
@@ -308,7 +308,7 @@ mod tests {
         std::fs::remove_dir_all(&base).unwrap();
     }
 
-    /// A data directory of its own, and beside it the programs.
+    /// Creates a directory for the executables, and a data directory inside it.
     fn directories(name: &str) -> (std::path::PathBuf, std::path::PathBuf) {
         let base = std::env::temp_dir().join(format!("tamada-servers-{name}-{}", std::process::id()));
         std::fs::create_dir_all(base.join("data")).unwrap();

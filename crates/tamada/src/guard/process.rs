@@ -1,12 +1,11 @@
-//! A process of this machine, named so that no other can be taken for it. Only [`boot`] and [`command_lines`]
-//! allocate.
+//! Identifies processes through `/proc`. Only [`boot_id`] and [`command_lines`] allocate.
 
 use std::ffi::{CStr, OsStr, OsString};
 use std::fs;
 use std::io::{Read, Write};
 use std::os::unix::ffi::OsStrExt;
 
-/// Numbers are given again; together with the start they are not.
+/// A pid can be reused; the pair of pid and start time is unique.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Process {
     pub pid: i32,
@@ -14,7 +13,7 @@ pub struct Process {
     pub started: u64,
 }
 
-/// What the kernel says about one.
+/// Fields of `/proc/PID/stat`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Stat {
     pub parent: i32,
@@ -52,13 +51,13 @@ pub fn command_lines() -> impl Iterator<Item = (Process, Vec<OsString>)> {
     })
 }
 
-/// The name of something that `/proc` says about a process.
+/// A path `/proc/PID/NAME`, built without allocating.
 pub struct ProcPath([u8; 48]);
 
 impl ProcPath {
     pub fn new(pid: i32, what: &str) -> Self {
         let mut bytes = [0; 48];
-        // Longer than the longest number and the longest of our words together.
+        // The buffer fits the longest pid with the longest name in use.
         let _ = write!(&mut bytes[..47], "/proc/{pid}/{what}");
         Self(bytes)
     }
@@ -77,7 +76,7 @@ pub fn stat(pid: i32) -> Option<Stat> {
     parse(std::str::from_utf8(&text[..length]).ok()?)
 }
 
-/// The program's name stands in parentheses and may contain anything, so we count from the last one.
+/// The command name is in parentheses and may contain any character, so fields are counted from the last `)`.
 fn parse(text: &str) -> Option<Stat> {
     let mut fields = text.rsplit_once(") ")?.1.split(' ');
     let zombie = matches!(fields.next()?, "Z" | "X");
@@ -86,7 +85,7 @@ fn parse(text: &str) -> Option<Stat> {
     Some(Stat { parent, started, zombie })
 }
 
-/// This boot of the machine, as a number. Zero if it cannot be told.
+/// The kernel's boot ID, folded into a number. Zero if it cannot be read.
 pub fn boot_id() -> u64 {
     let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     text.trim()

@@ -1,11 +1,12 @@
-//! The guard as a process: `tamada guard FILE DATA_DIR POSTGRES`, with the page's file as its standard input.
+//! The start of the guard process: `tamada guard FILE DATA_DIR POSTGRES`, with the shared-memory file as standard
+//! input.
 //!
-//! It must not end with the agent, so it forks: the parent is gone at once, the child has a session of its own. On its
-//! standard output it says who it is, and then that it is in office, or why it cannot be. Then it closes it; whoever
-//! started it waits for that.
+//! The guard must outlive the agent, so it forks: the parent exits at once, and the child gets its own session. On
+//! standard output the child prints its pid and start time, and then `ready` or an error. It then closes standard
+//! output, which the agent waits for.
 //!
-//! The one who was in office before it, if any, was on duty until then; now it is ended. If it was frozen, or at work
-//! on PostgreSQL, the new one knows all that it knew.
+//! The previous guard stays active until the new one is ready, and is then killed. This is safe even if it was frozen
+//! or fencing, because all its state is in the shared memory.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -25,10 +26,10 @@ use super::process::{Process, boot_id};
 use super::process_handle::ProcessHandle;
 use super::shm::SharedMemory;
 
-/// Says that there is a new order.
+/// Tells the guard that there is a new command.
 const WAKE_SIGNAL: Signal = Signal::USR1;
 
-/// The words after `tamada guard`.
+/// `arguments` are those after `tamada guard`.
 pub fn run(arguments: Vec<OsString>) -> ExitCode {
     let Ok([path, data_dir, program]) = <[OsString; 3]>::try_from(arguments) else {
         eprintln!("tamada guard is started by the agent");
@@ -56,7 +57,7 @@ fn serve(path: PathBuf, data_dir: PathBuf, program: OsString) -> ExitCode {
         let previous = fencer.shm.active_guard();
         fencer.shm.set_active_guard(fencer.me);
         if let Some(previous) = previous.and_then(ProcessHandle::open) {
-            // It may have gone by itself.
+            // It may have exited already.
             let _ = previous.signal(Signal::KILL);
         }
         report(format_args!("ready {protections}"));
@@ -72,14 +73,14 @@ fn serve(path: PathBuf, data_dir: PathBuf, program: OsString) -> ExitCode {
     }
 }
 
-/// To the agent, if it is still there: a guard that is in office needs nobody to hear it.
+/// Prints a line for the agent. Errors are ignored, because the guard must run even if the agent has died.
 fn report(line: std::fmt::Arguments<'_>) {
     let _ = writeln!(io::stdout(), "{line}");
 }
 
 fn close_output() {
     if let Ok(null) = File::options().write(true).open("/dev/null") {
-        // Otherwise the agent waits longer than it need.
+        // If this fails, the agent waits until its timeout.
         let _ = rustix::stdio::dup2_stdout(&null);
     }
 }
@@ -88,13 +89,13 @@ fn prepare(me: Process, path: PathBuf, data_dir: PathBuf, program: OsString) -> 
     rustix::process::setsid()?;
     std::env::set_current_dir("/")?;
     close_inherited_fds();
-    // SAFETY: a name with a zero at its end; the kernel copies it.
+    // SAFETY: the name is NUL-terminated, and the kernel copies it.
     unsafe { libc::prctl(libc::PR_SET_NAME, c"tamada-guard".as_ptr()) };
     let wake = wake_signalfd()?;
     let file = File::from(rustix::io::fcntl_dupfd_cloexec(rustix::stdio::stdin(), 3)?);
     let shm = SharedMemory::map(&file, boot_id())?;
     let mut processes = PostgresProcesses::new(&data_dir, &program)?;
-    // A rehearsal: what it will need once is in memory then, and stays there.
+    // A dry run of the scan makes its code and buffers resident, so that they are locked in memory.
     processes.count();
     let timer = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?;
     Ok(Fencer { shm, me, processes, timer, wake, file, path, data_dir, agent: AgentProcess::default() })
@@ -110,9 +111,9 @@ fn close_inherited_fds() {
     }
 }
 
-/// No signal ends this process or interrupts it; one can be read.
+/// Blocks all signals, so that none kills or interrupts the guard, and returns a signalfd for the wake signal.
 fn wake_signalfd() -> io::Result<OwnedFd> {
-    // SAFETY: both sets are filled before they are used, and the descriptor is ours when there is one.
+    // SAFETY: both sets are initialized before use, and a descriptor that `signalfd` returns has no other owner.
     unsafe {
         let mut all = std::mem::zeroed();
         libc::sigfillset(&mut all);
@@ -127,11 +128,11 @@ fn wake_signalfd() -> io::Result<OwnedFd> {
     }
 }
 
-/// Whoever may lock everything does so, page by page as it is touched. Others may lock some megabytes: then it is what has
-/// been touched so far, which is all that the guard will need; it has rehearsed.
+/// Locks all pages as they are touched. If `RLIMIT_MEMLOCK` is too small for that, locks the pages that are resident
+/// now; after the dry run these are all that the guard needs.
 fn lock_memory() -> &'static str {
     let limit = getrlimit(Resource::Memlock);
-    // Whoever may not raise it so far keeps the one he has.
+    // If this fails, the current limit applies.
     let _ = setrlimit(Resource::Memlock, Rlimit { current: limit.maximum, ..limit });
     let all = MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT;
     match mlockall(all).or_else(|_| mlock::lock_resident()) {
@@ -142,7 +143,7 @@ fn lock_memory() -> &'static str {
 
 fn raise_priority() -> &'static str {
     let first = libc::sched_param { sched_priority: 1 };
-    // SAFETY: reads the structure; 0 is this process.
+    // SAFETY: the kernel only reads the structure; pid 0 is this process.
     if unsafe { libc::sched_setscheduler(0, libc::SCHED_RR, &first) } == 0 {
         return "real-time priority";
     }
@@ -159,8 +160,8 @@ fn disable_oom_killer() -> &'static str {
     }
 }
 
-/// For the agent: rings at whoever holds the office.
+/// Called by the agent after it has written a command.
 pub fn wake_guard(guard: &ProcessHandle) {
-    // One that is gone is noticed by the task that supervises it.
+    // The supervisor notices if the guard has exited.
     let _ = guard.signal(WAKE_SIGNAL);
 }

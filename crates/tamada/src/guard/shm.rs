@@ -1,18 +1,18 @@
-//! The page that agent and guard share: what the agent orders, and what the guard answers.
+//! The shared memory in which the agent writes commands and the guard acknowledges them.
 //!
 //! ```text
-//! word 0  magic, version         the same in every version, so that each can tell who is in office under another
-//!      2  office                 which guard obeys this page
-//!      8  order, even numbers    ┐ written in turn, so that while one is being written
-//!     16  order, odd numbers     ┘ the one before it is whole
-//!     24  answer                 the last order that was heard, and the last that was carried out
-//!     32  postmaster             the one that the agent supervises       ┐ optional: a guard or agent that does not
-//!     40  identification         whether the guard can signal it         ┘ know these records works without them
+//! word 0  magic, version    at this place in every format version
+//!      2  active guard      the guard that reads this memory
+//!      8  even commands     ┐ written alternately, so that the previous command
+//!     16  odd commands      ┘ is intact while the next one is being written
+//!     24  acknowledgement   the last command received, and the last one that led to fencing
+//!     32  postmaster        the process that the agent supervises  ┐ optional: an older guard or
+//!     40  identification    whether the guard can signal it        ┘ agent works without these
 //! ```
 //!
-//! Either side may be killed between two stores. Each record therefore ends with a checksum over its other words: one
-//! that is not whole does not count, and then the one before it is in force. Both sides only load and store; nobody
-//! ever waits for the other.
+//! Either process may be killed in the middle of a write. Each record therefore ends with a checksum. A torn record is
+//! ignored, which leaves the previous command in force. Both sides only load and store words; neither waits for the
+//! other.
 
 use std::fs::File;
 use std::io;
@@ -25,7 +25,7 @@ use tamada_model::Mono;
 use super::process::Process;
 
 const MAGIC: u64 = u64::from_le_bytes(*b"tamada-g");
-/// Changes when an existing record changes, from the order on. An optional record may be added without that.
+/// Changes when the layout of an existing record changes. An optional record may be added without a new version.
 pub const VERSION: u64 = 1;
 pub const BYTES: usize = WORDS * 8;
 const WORDS: usize = 512;
@@ -38,34 +38,34 @@ const ACK: usize = 24;
 const POSTMASTER: usize = 32;
 const IDENTIFICATION: usize = 40;
 
-/// What a guard is to do.
+/// What a command tells the guard to do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Action {
     Disarm,
-    /// Stop PostgreSQL at `at`; at `ends_at` at the latest nothing of it may be left.
+    /// Stop PostgreSQL at `at`. By `ends_at`, none of its processes may remain.
     Fence {
         at: Mono,
         ends_at: Mono,
     },
-    /// End, although the agent lives: no guard is wanted.
+    /// Exit although the agent is running, because the guard was switched off.
     Exit,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Command {
-    /// Each is one higher than the one before.
+    /// One higher than that of the previous command.
     pub number: u64,
     pub action: Action,
-    /// Who gave it.
+    /// The agent that wrote the command.
     pub agent: Process,
 }
 
-/// What a guard tells about itself.
+/// The guard's acknowledgement.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Ack {
-    /// The last order it goes by.
+    /// The number of the last command that the guard received.
     pub received: u64,
-    /// The last order for which it stopped PostgreSQL.
+    /// The number of the last command for which the guard stopped PostgreSQL.
     pub fenced: u64,
 }
 
@@ -80,24 +80,24 @@ pub struct Identification {
 #[derive(Clone, Copy, Debug)]
 pub struct SharedMemory {
     page: &'static Page,
-    /// This boot of the machine: on a disk a page survives it, and means nothing afterwards.
+    /// The boot ID. A file on disk survives a reboot, after which its records must be ignored.
     boot: u64,
 }
 
-/// Whose page it is.
+/// The format of the mapped file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Format {
     Current,
-    /// Fresh, or never a page.
+    /// The file is new, or has no valid header.
     Blank,
     OtherVersion(u64),
 }
 
 impl SharedMemory {
-    /// The file is at least [`BYTES`] long. The page stays mapped as long as the process lives.
+    /// The file must be at least [`BYTES`] long. The mapping lasts until the process exits.
     pub fn map(file: &File, boot: u64) -> io::Result<Self> {
-        // SAFETY: a fresh mapping that nobody unmaps; atomics may be shared with another process, and any content is
-        // a valid one.
+        // SAFETY: the mapping is new and is never unmapped. Atomics may be shared between processes, and every bit
+        // pattern is valid.
         let page = unsafe {
             let protection = ProtFlags::READ | ProtFlags::WRITE;
             let start = mmap(std::ptr::null_mut(), BYTES, protection, MapFlags::SHARED, file, 0)?;
@@ -114,7 +114,7 @@ impl SharedMemory {
         }
     }
 
-    /// Makes a blank page ours.
+    /// Writes the header of the current format.
     pub fn initialize(&self) {
         self.initialize_as(VERSION);
     }
@@ -124,7 +124,7 @@ impl SharedMemory {
         self.page[0].store(MAGIC, Ordering::Release);
     }
 
-    /// The order in force. `None`: nobody has ordered anything since the machine was started.
+    /// The command in force. `None` if no agent has written one since the machine booted.
     pub fn command(&self) -> Option<Command> {
         COMMANDS.into_iter().filter_map(|at| self.command_at(at)).max_by_key(|command| command.number)
     }
@@ -141,7 +141,7 @@ impl SharedMemory {
         (boot == self.boot).then_some(Command { number, action, agent })
     }
 
-    /// Over the older of the two: whoever reads meanwhile finds the newer one.
+    /// Overwrites the older of the two commands, so that a concurrent reader finds the newer one intact.
     pub fn write_command(&self, command: &Command) {
         let (kind, fence_at, ends_at) = match command.action {
             Action::Disarm => (0, Mono::default(), Mono::default()),
@@ -153,7 +153,7 @@ impl SharedMemory {
         self.write(COMMANDS[(command.number % 2) as usize], words);
     }
 
-    /// Who obeys this page, if that can be read.
+    /// The guard that reads this memory, if its record is intact.
     pub fn active_guard(&self) -> Option<Process> {
         self.process_at(ACTIVE_GUARD)
     }
@@ -186,7 +186,7 @@ impl SharedMemory {
         self.write(IDENTIFICATION, [postmaster.pid as u64, postmaster.started, can_signal.into(), self.boot]);
     }
 
-    /// Of the guard in office, which has just begun if there is none.
+    /// The active guard's acknowledgement; zeros if it has written none.
     pub fn ack(&self) -> Ack {
         match self.read(ACK) {
             Some([received, fenced, boot]) if boot == self.boot => Ack { received, fenced },
@@ -202,7 +202,7 @@ impl SharedMemory {
         self.page[at].load(Ordering::Acquire)
     }
 
-    /// `None`: it was cut short, or is being written now.
+    /// `None` if the record is torn or is being written.
     fn read<const N: usize>(&self, at: usize) -> Option<[u64; N]> {
         let words = std::array::from_fn(|i| self.page[at + i].load(Ordering::Acquire));
         (self.word(at + N) == checksum(at, &words)).then_some(words)
@@ -213,16 +213,16 @@ impl SharedMemory {
             word.store(value, Ordering::Release);
         }
         self.page[at + N].store(checksum(at, &words), Ordering::Release);
-        // Whoever is told to look does not look at the page of before.
+        // The record must be visible before the reader is woken.
         fence(Ordering::SeqCst);
     }
 }
 
-/// Of the place as well, so that no record is taken for another.
+/// Includes the offset, so that one record cannot be mistaken for another.
 fn checksum(at: usize, words: &[u64]) -> u64 {
     let mut sum = crc32fast::Hasher::new_with_initial(at as u32);
     words.iter().for_each(|word| sum.update(&word.to_le_bytes()));
-    // So that a page of zeros has no valid record whatever the sum of zeros is.
+    // The extra bit ensures that zeroed memory is never a valid record.
     u64::from(sum.finalize()) | 1 << 32
 }
 
@@ -236,7 +236,7 @@ fn instant(nanos: u64) -> Mono {
 
 #[cfg(test)]
 impl SharedMemory {
-    /// On a page that nobody shares.
+    /// Uses private memory.
     pub fn for_test() -> Self {
         let shm = SharedMemory { page: blank_page(), boot: 7 };
         shm.initialize();
@@ -299,7 +299,7 @@ mod tests {
             whole.write_command(&command(3));
             torn.write_command(&command(1));
             torn.write_command(&command(2));
-            // The first words of the third are there.
+            // Only the first words of the third command have been written.
             for at in COMMANDS[1]..COMMANDS[1] + cut {
                 torn.page[at].store(whole.page[at].load(Ordering::Relaxed), Ordering::Relaxed);
             }

@@ -1,5 +1,7 @@
-//! Where the page lies: one file per data directory, on a file system in memory, so that no disk that hangs can stop the
-//! guard from reading it. Agent, guard and the next agent must find the same file, whatever their environment says.
+//! The file behind the guard's shared memory: one per data directory, on an in-memory file system so that a hanging
+//! disk cannot stall the guard.
+//!
+//! The agent, the guard and the next agent must find the same file, so its path does not depend on the environment.
 
 use std::fs::{self, File};
 use std::hash::Hasher;
@@ -16,7 +18,7 @@ use crate::real_path::{existing_ancestors, resolve};
 
 const PREFIX: &str = "tamada-guard-";
 
-/// The first that can be used. The last is a disk on most systems, and better than nothing.
+/// The first usable directory is taken. `/tmp` is on a disk on most systems, and is the last resort.
 const DIRECTORIES: [&str; 3] = ["/dev/shm", "/run/postgresql", "/tmp"];
 
 pub struct ShmFile {
@@ -31,7 +33,7 @@ pub enum Medium {
     Disk,
 }
 
-/// Opens the file, and makes it if need be. Held open, it is not removed.
+/// Opens or creates the file. An exiting guard does not remove it while it is open.
 pub fn open(data_dir: &Path) -> io::Result<ShmFile> {
     let mut failure = io::Error::other("there is no folder for it");
     for directory in DIRECTORIES.map(Path::new).into_iter().filter(|directory| directory.is_dir()) {
@@ -65,8 +67,8 @@ fn options() -> fs::OpenOptions {
     options
 }
 
-/// Whoever removes the file locks it against everybody before (see [`remove_unless_used`]), so one that we hold locked and
-/// that still has a name keeps it.
+/// A guard takes an exclusive lock before it removes the file (see [`remove_unless_used`]). A file that is still linked
+/// after the shared lock was taken therefore stays linked.
 fn open_at(path: &Path) -> io::Result<File> {
     for _ in 0..100 {
         let file = options().create(true).truncate(false).mode(0o600).open(path)?;
@@ -76,13 +78,13 @@ fn open_at(path: &Path) -> io::Result<File> {
         if locked.is_ok() && file.metadata()?.nlink() == 1 {
             return Ok(file);
         }
-        // It is about to be gone.
+        // An exiting guard is about to remove the file.
         let _ = poll(&mut [], Some(&Timespec { tv_sec: 0, tv_nsec: 10_000_000 }));
     }
     Err(io::Error::other("somebody else holds it"))
 }
 
-/// Writing to a page for which there is no memory ends the process; so it is asked for before, and may be refused.
+/// Allocates the file's space in advance, because a write to a mapped page on a full tmpfs raises SIGBUS.
 fn allocate(file: &File) -> io::Result<()> {
     let size = shm::BYTES as u64;
     match fallocate(file, FallocateFlags::empty(), 0, size) {
@@ -91,7 +93,7 @@ fn allocate(file: &File) -> io::Result<()> {
     }
 }
 
-/// In a folder where everybody may write, somebody may have been there before us.
+/// In a world-writable directory, another user may have created the file first.
 fn check_owner(file: &File) -> io::Result<()> {
     let metadata = file.metadata()?;
     let me = rustix::process::geteuid().as_raw();
@@ -105,12 +107,12 @@ fn check_owner(file: &File) -> io::Result<()> {
 fn medium(file: &File) -> io::Result<Medium> {
     const TMPFS: u64 = 0x0102_1994;
     const RAMFS: u64 = 0x8584_58f6;
-    // The kernel's numbers have 32 bits; how wide and signed the field is differs.
+    // The magic numbers have 32 bits; the width and sign of the field vary by architecture.
     let kind = fstatfs(file)?.f_type as u64 & 0xffff_ffff;
     Ok(if kind == TMPFS || kind == RAMFS { Medium::Memory } else { Medium::Disk })
 }
 
-/// For a guard that goes: the next agent may just have opened the file, and must then find it where it is.
+/// For an exiting guard. The file stays if the next agent has already opened it.
 pub fn remove_unless_used(file: &File, path: &Path) {
     if flock(file, FlockOperation::NonBlockingLockExclusive).is_ok() {
         remove_if_linked(file, path);
@@ -125,7 +127,8 @@ pub fn remove_if_linked(file: &File, path: &Path) {
     }
 }
 
-/// By the place on the disk, whatever links lead to it: the nearest existing ancestor, and the path below that.
+/// Derived from the device and inode of the nearest existing ancestor and the path below it, so that symbolic links do
+/// not matter.
 fn name(data_dir: &Path, version: u64) -> String {
     let real = resolve(data_dir);
     let nearest = existing_ancestors(&real).next();
@@ -135,7 +138,8 @@ fn name(data_dir: &Path, version: u64) -> String {
     format!("{PREFIX}{device:x}-{inode:x}-{:016x}.v{version}", sum.finish())
 }
 
-/// FNV-1a: the standard library's may differ from one release to the next, and two of them must agree here.
+/// FNV-1a. The standard library's hash may change between Rust releases, and all Tamada versions must compute the same
+/// name.
 struct Fnv(u64);
 
 impl Default for Fnv {

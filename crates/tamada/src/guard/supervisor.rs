@@ -1,7 +1,7 @@
-//! The task that sees to it that there is a guard.
+//! The agent's task that starts the guard process and keeps it running.
 //!
-//! Each agent brings a guard of its own binary; the one that it finds, its predecessor's, goes when the new one is in
-//! office. A guard that ends, or does not take notice of an order within a second, is replaced.
+//! Each agent starts a guard from its own binary. The previous agent's guard is terminated once the new one is active.
+//! A guard that exits, or does not acknowledge a command within a second, is replaced.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -23,23 +23,23 @@ use super::run::wake_guard;
 use super::shm::{Ack, Action, SharedMemory};
 use super::shm_file::ShmFile;
 
-/// To start a guard takes milliseconds.
+/// A guard normally starts within milliseconds.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
-/// To take notice of an order, too; but the machine may be busy.
+/// A guard normally acknowledges within milliseconds, but the machine may be busy.
 const ACK_TIMEOUT: Duration = Duration::from_secs(1);
-/// The first wait for a reply; each further wait is twice as long.
+/// The first wait for an acknowledgement; each further wait is twice as long.
 const FIRST_POLL: Duration = Duration::from_millis(4);
-/// Between two attempts to start one.
+/// The delay between two attempts to start a guard.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 
-/// What the task and whoever writes orders tell each other.
+/// The state that the supervisor shares with the writer of commands.
 #[derive(Clone, Debug, Default)]
 pub struct Channel {
-    /// The last order that was written.
+    /// The number of the last command written.
     pub number: u64,
-    /// The core has spoken; before, what a predecessor left is in force.
+    /// The core has sent a command. Until then, the previous agent's deadline is in force.
     pub has_core_command: bool,
-    /// At whom to ring.
+    /// The guard to wake after a command is written.
     pub guard: Option<Arc<ProcessHandle>>,
     /// The running postmaster, which the guard has to identify.
     pub postmaster: Option<Process>,
@@ -54,15 +54,15 @@ pub struct Supervisor {
     pub channel: watch::Sender<Channel>,
     pub events: mpsc::Sender<Event>,
     pub previous: Vec<PreviousGuard>,
-    /// The last order for which PostgreSQL was stopped, as far as the log knows.
+    /// The last command for which fencing was logged.
     pub fenced: u64,
-    /// As the log knows it, too.
+    /// Whether the guard was last logged as armed.
     pub armed: bool,
-    /// What the core was told last.
+    /// The state that was last reported to the core.
     pub reported: Option<GuardState>,
 }
 
-/// One in office.
+/// The active guard.
 struct Guard {
     process: Arc<ProcessHandle>,
     data_dir: PathBuf,
@@ -70,7 +70,7 @@ struct Guard {
 
 impl Supervisor {
     pub async fn run(mut self) {
-        // One that was switched off is not there any more, either.
+        // The core may still have the state of a guard that was switched off.
         self.report_state(GuardState::Starting).await;
         loop {
             match self.start().await {
@@ -99,7 +99,7 @@ impl Supervisor {
         let _ = self.events.send(Event::Guard(state)).await;
     }
 
-    /// Until it has to be replaced.
+    /// Returns when the guard has to be replaced.
     async fn monitor(&mut self, guard: &Guard) {
         tokio::select! {
             () = guard.process.exited() => tracing::error!("The guard has ended: starting another"),
@@ -107,7 +107,7 @@ impl Supervisor {
         }
     }
 
-    /// Follows the guard's replies. Returns when one is missing, or when the data directory has moved.
+    /// Follows the guard's acknowledgements. Returns when one is missing, or when the data directory has moved.
     async fn supervise(&mut self, guard: &Guard) {
         let mut updates = self.channel.subscribe();
         loop {
@@ -124,7 +124,7 @@ impl Supervisor {
                 self.terminate_previous();
             }
             self.report_state(state).await;
-            // The other end is our own.
+            // Cannot fail, because `self` holds the sender.
             let _ = updates.changed().await;
         }
     }
@@ -167,7 +167,7 @@ impl Supervisor {
         }
     }
 
-    /// What has become of it since, for the log.
+    /// Logs when the guard has fenced PostgreSQL, or has been armed or disarmed.
     fn log_changes(&mut self, ack: Ack, state: &GuardState) {
         if ack.fenced != self.fenced {
             self.fenced = ack.fenced;
@@ -186,7 +186,7 @@ impl Supervisor {
         }
     }
 
-    /// Returns when it is in office. One that was there before it has been ended.
+    /// Returns when the new guard is active and the one before it has been killed.
     async fn start(&self) -> Result<Guard, String> {
         let text = |error: std::io::Error| format!("it cannot be started: {error}");
         let data_dir = self.channel.borrow().data_dir.clone();
@@ -194,10 +194,10 @@ impl Supervisor {
         let mut output_text = Vec::new();
         let reading = async {
             if let Some(output) = &mut starting.stdout {
-                // What was said before an error is judged below.
+                // After a read error, the output so far is evaluated below.
                 let _ = output.read_to_end(&mut output_text).await;
             }
-            // It has forked, and ends at once.
+            // The process has forked the guard, and exits at once.
             let _ = starting.wait().await;
         };
         let in_time = tokio::time::timeout(START_TIMEOUT, reading).await.is_ok();
@@ -209,7 +209,7 @@ impl Supervisor {
                 Ok(Guard { process: self.register(process, identity, protections), data_dir })
             }
             (Some(process), None) if !in_time => {
-                // It might come to itself at any time.
+                // It could otherwise become active at any later time.
                 let _ = process.signal(Signal::KILL);
                 Err(format!("it was not ready within {START_TIMEOUT:?}"))
             }
@@ -218,7 +218,7 @@ impl Supervisor {
     }
 
     fn command(&self, data_dir: &Path) -> std::io::Result<Command> {
-        // This very binary, also if its file was replaced meanwhile.
+        // The running binary, even if its file has been replaced since.
         let mut command = Command::new("/proc/self/exe");
         command.arg0("tamada").arg("guard").arg(&self.shm_file.path).arg(data_dir).arg(&self.program);
         command.env_clear().stdin(Stdio::from(self.shm_file.file.try_clone()?)).stdout(Stdio::piped());
@@ -234,17 +234,17 @@ impl Supervisor {
         let mut before = None;
         self.channel.send_modify(|channel| before = channel.guard.replace(handle.clone()));
         if let Some(before) = before {
-            // It ended the one that it found in office. That may have been another than ours: one that took the office,
-            // and was not ready in time.
+            // The new guard has killed the one recorded as active. That may have been a different one: a guard that
+            // became active but did not report in time.
             let _ = before.signal(Signal::KILL);
         }
-        // What was ordered while it began.
+        // A command may have been written while the guard was starting.
         wake_guard(&handle);
         handle
     }
 }
 
-/// `4711 987654`
+/// Parses a pid and a start time: `4711 987654`.
 fn parse_identity(identity: &str) -> Option<Process> {
     let (pid, started) = identity.split_once(' ')?;
     Some(Process { pid: pid.parse().ok()?, started: started.parse().ok()? })

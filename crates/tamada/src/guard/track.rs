@@ -1,4 +1,4 @@
-//! Keeps the guard informed of the running postmaster, and of where `data_dir` leads now.
+//! Keeps the guard informed of the running postmaster, and of the directory that `data_dir` currently resolves to.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use super::shm::SharedMemory;
 use super::supervisor::Channel;
 use crate::real_path;
 
-/// A file system that takes longer to resolve one path hangs.
+/// A file system that takes longer to resolve one path is considered hung.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Never returns. `data_dir` is the configured path, with its symbolic links.

@@ -1,14 +1,13 @@
-//! A small resident set.
+//! Tunes glibc's allocator for a small resident set.
 //!
-//! glibc gives each thread an arena of its own, and learns from every large buffer that is freed to keep the next one.
-//! Both pay off for programs that allocate all day. The agent has a handful of threads that mostly wait, on a host whose
-//! memory belongs to PostgreSQL.
+//! By default glibc creates an arena per thread, and raises its thresholds whenever a large buffer is freed. Both help
+//! programs that allocate heavily. The agent has a few mostly idle threads, on a host whose memory PostgreSQL needs.
 
-/// To be called first, before any thread exists: arenas that are there stay.
+/// Must be called before any thread is started, because existing arenas are never freed.
 #[cfg(target_env = "gnu")]
 pub fn tune_allocator() {
     const KIB: i32 = 1024;
-    /// Set by hand, these no longer grow by themselves.
+    /// Setting the thresholds also stops glibc from raising them.
     const TUNING: [(i32, i32); 4] = [
         (libc::M_ARENA_MAX, 1),
         (libc::M_MMAP_THRESHOLD, 128 * KIB),
@@ -16,11 +15,11 @@ pub fn tune_allocator() {
         (libc::M_TOP_PAD, 32 * KIB),
     ];
     for (what, value) in TUNING {
-        // SAFETY: takes two numbers; only this thread exists. A refusal (0) leaves the default, which works as well.
+        // SAFETY: takes two integers, and only this thread exists. If the call fails, the default applies.
         unsafe { libc::mallopt(what, value) };
     }
 }
 
-/// Other C libraries are small by themselves.
+/// Other C libraries need no tuning.
 #[cfg(not(target_env = "gnu"))]
 pub fn slim_memory() {}

@@ -1,7 +1,6 @@
-//! Words with the service manager (configuration.md 6): a datagram to the socket named in `NOTIFY_SOCKET`.
+//! Notifies systemd (`sd_notify`): one datagram to the socket named in `NOTIFY_SOCKET`, if that variable is set.
 //!
-//! Without such a variable nobody listens. If the message can not be sent there is nothing better to do than to say so:
-//! the manager has its own timeouts.
+//! A failure is only logged, because the service manager has its own timeouts.
 
 use std::ffi::OsStr;
 use std::io;
@@ -37,7 +36,7 @@ fn notify(state: &str) {
     }
 }
 
-/// Never waits: a full socket is an error.
+/// Never blocks: a full socket is an error.
 fn send(socket: &OsStr, state: &str) -> io::Result<()> {
     let sender = UnixDatagram::unbound()?;
     sender.set_nonblocking(true)?;

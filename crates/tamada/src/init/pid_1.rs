@@ -1,24 +1,23 @@
-//! The first process of a container (configuration.md 8).
+//! Running as PID 1 in a container.
 //!
-//! The kernel hands every orphan to process 1 and expects it to collect what they leave; and it does not deliver to
-//! process 1 any signal that it has no handler for. An agent is no good at either. So when we are started as process 1
-//! we fork: the child is the agent, and the parent does nothing but collect, pass signals on, and end as the agent ends.
+//! PID 1 must reap orphaned processes, and receives only the signals that it handles. When Tamada is PID 1 it therefore
+//! forks: the child runs the agent, and the parent reaps, forwards signals, and exits with the agent's status.
 //!
-//! The signals are blocked from before the fork and waited for one by one. Thus none is lost, however early it comes,
-//! and no code ever runs inside a signal handler.
+//! The signals are blocked before the fork and received with `sigwait`, so none is lost and no code runs in a signal
+//! handler.
 
 use std::io;
 use std::process::ExitCode;
 
 use rustix::process::{WaitOptions, WaitStatus, wait};
 
-/// Whoever stops or reloads a container means the agent.
+/// The signals that are forwarded to the agent.
 const FORWARDED: [i32; 7] =
     [libc::SIGHUP, libc::SIGQUIT, libc::SIGUSR1, libc::SIGUSR2, libc::SIGINT, libc::SIGABRT, libc::SIGTERM];
 
-/// `None`: go on as the agent. Otherwise the agent has run in a child, and this is how it ended.
+/// Returns `None` in the process that is to run the agent. In PID 1, returns the agent's exit code after it has exited.
 ///
-/// To be called before any thread or runtime exists: only the calling thread survives a fork.
+/// Must be called before any thread or runtime exists, because only the calling thread survives a fork.
 pub fn as_pid_1() -> Option<ExitCode> {
     if std::process::id() == 1 { fork_agent().map(ExitCode::from) } else { None }
 }
@@ -47,7 +46,7 @@ fn supervise(agent: libc::pid_t, signals: &Signals) -> u8 {
                     return end;
                 }
             }
-            // SAFETY: takes two numbers. The agent is not yet collected, so its id is still its own.
+            // SAFETY: takes two integers. The agent has not been reaped, so its pid cannot have been reused.
             signal => unsafe {
                 libc::kill(agent, signal);
             },
@@ -55,7 +54,8 @@ fn supervise(agent: libc::pid_t, signals: &Signals) -> u8 {
     }
 }
 
-/// Collects whoever has ended; the agent's status if it was among them. Several ends may come as one signal.
+/// Reaps all exited children, because one SIGCHLD may stand for several. Returns the agent's exit code if it was among
+/// them.
 fn reap(agent: libc::pid_t) -> Option<u8> {
     loop {
         match wait(WaitOptions::NOHANG) {
@@ -66,7 +66,7 @@ fn reap(agent: libc::pid_t) -> Option<u8> {
     }
 }
 
-/// As a shell would tell it: 128 and the signal's number for one that was killed.
+/// Follows the shell's convention: 128 plus the signal number for a killed process.
 fn exit_code(status: WaitStatus) -> u8 {
     let code = match (status.exit_status(), status.terminating_signal()) {
         (Some(code), _) => code,
@@ -76,7 +76,7 @@ fn exit_code(status: WaitStatus) -> u8 {
     u8::try_from(code).unwrap_or(1)
 }
 
-/// What process 1 listens to, and what was blocked before it began to.
+/// The signals that PID 1 waits for, and the signal mask from before.
 struct Signals {
     handled: libc::sigset_t,
     before: libc::sigset_t,
@@ -84,7 +84,7 @@ struct Signals {
 
 impl Signals {
     fn block() -> Self {
-        // SAFETY: both sets are initialised by `sigemptyset` before anybody reads them; the numbers are valid signals.
+        // SAFETY: `sigemptyset` initializes both sets before they are read, and the signal numbers are valid.
         unsafe {
             let mut handled = std::mem::zeroed();
             let mut before = std::mem::zeroed();
@@ -99,7 +99,7 @@ impl Signals {
     }
 
     fn unblock(&self) {
-        // SAFETY: `before` was filled in when we blocked.
+        // SAFETY: `block` has initialized `before`.
         unsafe { libc::pthread_sigmask(libc::SIG_SETMASK, &self.before, std::ptr::null_mut()) };
     }
 
@@ -111,8 +111,8 @@ impl Signals {
     }
 }
 
-/// A test must not fork: it has threads. So each scene runs in a process of its own, which is this test program again
-/// with only the test `stage`. As a subreaper it gets orphans as process 1 would.
+/// A test has threads and must not fork. Each case therefore runs in a new process: this test binary, with only the
+/// test `stage`. As a subreaper, it inherits orphans as PID 1 would.
 #[cfg(test)]
 mod tests {
     use std::io::{BufRead, BufReader, Lines};
@@ -124,7 +124,7 @@ mod tests {
     const CASE: &str = "TAMADA_PID_1_SCENE";
     /// The test harness writes to the same output.
     const PREFIX: &str = "the agent says ";
-    /// After so many seconds a scene that hangs is ended, and its test fails.
+    /// The seconds after which a hanging case is killed.
     const LIMIT: u32 = 30;
 
     struct Fixture {
@@ -158,7 +158,7 @@ mod tests {
 
         fn send(&self, signal: i32) {
             let pid = i32::try_from(self.process.id()).expect("a process id");
-            // SAFETY: takes two numbers; the process is ours and not yet collected.
+            // SAFETY: takes two integers; the child has not been reaped.
             assert_eq!(unsafe { libc::kill(pid, signal) }, 0);
         }
 
@@ -187,11 +187,11 @@ mod tests {
         });
     }
 
-    /// Returns when nobody has the orphan's id any more: a process that was not collected keeps it.
+    /// Returns when the orphan has been reaped. Until then its pid still exists.
     fn leave_an_orphan() -> i32 {
         let shell = Command::new("sh").args(["-c", "true & echo $!"]).output().expect("there is a shell");
         let orphan: i32 = String::from_utf8_lossy(&shell.stdout).trim().parse().expect("a process id");
-        // SAFETY: takes two numbers; 0 only asks.
+        // SAFETY: takes two integers; signal 0 only checks that the process exists.
         while unsafe { libc::kill(orphan, 0) } == 0 {
             std::thread::yield_now();
         }

@@ -1,4 +1,4 @@
-//! The end that `tracing` talks to: is this place heard, and what did it say.
+//! The `tracing` subscriber: filters events by level, and queues them as records.
 
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -34,7 +34,7 @@ impl Collector {
     }
 }
 
-/// Spans are not ours: nobody enters one, so their methods are never called.
+/// Spans are never enabled, so their methods are never called.
 impl Subscriber for Collector {
     fn register_callsite(&self, metadata: &'static Metadata<'static>) -> Interest {
         if self.is_enabled(metadata) { Interest::always() } else { Interest::never() }

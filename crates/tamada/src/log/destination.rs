@@ -1,7 +1,8 @@
-//! Where lines go: standard error, or `patroni.log` in `log.dir`, which is put aside when it has grown: `patroni.log.1`
-//! is the youngest of the old ones, and as many as configured are kept.
+//! Writes log lines to standard error, or to `patroni.log` in `log.dir` with size-based rotation. `patroni.log.1` is
+//! the newest rotated file.
 //!
-//! A line that the file does not take goes to standard error: on a full disk the log is wanted most.
+//! A line that cannot be written to the file goes to standard error, because the log matters most when the disk is
+//! full.
 
 use std::ffi::OsString;
 use std::fs::{File, OpenOptions, Permissions};
@@ -15,7 +16,7 @@ use super::LogError;
 
 const FILE_NAME: &str = "patroni.log";
 
-/// Where lines are to go.
+/// The configured destination.
 pub enum Target {
     StandardError,
     File(FileTarget),
@@ -24,7 +25,7 @@ pub enum Target {
 pub struct FileTarget {
     path: PathBuf,
     mode: Option<u32>,
-    /// Nothing is put aside if either is 0.
+    /// The file is not rotated if this or `backups` is 0.
     size_max: u64,
     backups: u32,
 }
@@ -52,7 +53,7 @@ impl Target {
     }
 }
 
-/// Where lines do go.
+/// An open destination.
 pub enum Destination {
     StandardError,
     File(LogFile),
@@ -69,14 +70,14 @@ impl Destination {
         }
     }
 
-    /// In one piece, so that lines of several processes do not mix.
+    /// Uses one write per line, so that the lines of several processes do not interleave.
     pub fn write(&mut self, line: &str) {
         let written = match self {
             Self::StandardError => Err(()),
             Self::File(file) => file.write(line).map_err(drop),
         };
         if written.is_err() {
-            // If nobody takes it there, nobody is left to tell.
+            // There is nowhere left to report a failure.
             let _ = io::stderr().write_all(line.as_bytes());
         }
     }
@@ -100,7 +101,7 @@ impl LogFile {
 
     fn write(&mut self, line: &str) -> io::Result<()> {
         if self.is_full_with(line) {
-            // A directory that does not let us: the file goes on growing.
+            // If rotation fails, the file keeps growing.
             let _ = self.rotate();
         }
         self.file.write_all(line.as_bytes())?;
@@ -108,13 +109,13 @@ impl LogFile {
         Ok(())
     }
 
-    /// An empty file takes a line of any length.
+    /// An empty file accepts a line of any length.
     fn is_full_with(&self, line: &str) -> bool {
         let FileTarget { size_max, backups, .. } = self.target;
         size_max > 0 && backups > 0 && self.size > 0 && self.size + line.len() as u64 >= size_max
     }
 
-    /// If an earlier attempt came to nothing after the file had been moved, only the new one is missing.
+    /// If an earlier attempt failed after renaming the file, this only creates the new one.
     fn rotate(&mut self) -> io::Result<()> {
         let path = &self.target.path;
         if path.exists() {

@@ -1,8 +1,8 @@
-//! A healthy member writes one line per cycle (log-lines.md 1.3 to 1.5).
+//! Reduces the log of a healthy member to one line per HA cycle, as Patroni does.
 //!
-//! Each cycle says who holds the lock and then what came of it. As long as nothing came of it, the first adds nothing to
-//! the second. So it is held back until the same thread says its next line: if that is a heartbeat, it is dropped,
-//! otherwise it is written in front of it. At level DEBUG, and any but INFO, everything is written.
+//! Each cycle logs `Lock owner: …` and then a status message. At level INFO the first line is held back until the same
+//! thread logs again. It is dropped if the next line is a heartbeat (`no action. …`), and written before that line
+//! otherwise. At other levels every line is written.
 
 use tamada_model::{LogConfig, LogLevel};
 
@@ -10,9 +10,9 @@ use super::record::Record;
 
 pub struct HeartbeatFilter {
     rule: Rule,
-    /// `Lock owner: …`, waiting for what comes next.
+    /// The `Lock owner: …` line that is held back.
     held: Option<Record>,
-    /// The last heartbeat and who said it; forgotten as soon as that thread says anything else.
+    /// The last heartbeat and its thread. Cleared when that thread logs anything else.
     last: Option<(i32, String)>,
 }
 
@@ -20,7 +20,7 @@ pub struct HeartbeatFilter {
 pub enum Rule {
     WriteAll,
     HoldLockOwner,
-    /// And write a heartbeat only if it differs from the line before it.
+    /// Also drops a heartbeat that repeats the previous line.
     HoldUnchanged,
 }
 
@@ -43,7 +43,7 @@ impl HeartbeatFilter {
         self.rule = rule;
     }
 
-    /// What is to be written now, in this order.
+    /// Returns the records to write now, in order.
     pub fn filter(&mut self, record: Record) -> [Option<Record>; 2] {
         if self.rule == Rule::WriteAll {
             return [self.flush(), Some(record)];
@@ -59,7 +59,7 @@ impl HeartbeatFilter {
         [held, Some(record)]
     }
 
-    /// What is held back, because nothing will follow it.
+    /// Releases the line that is held back.
     pub fn flush(&mut self) -> Option<Record> {
         self.held.take()
     }
@@ -85,7 +85,7 @@ mod tests {
     const HEARTBEAT: &str = "no action. I am (a), the leader with the lock";
     const PAUSED: &str = "PAUSE: no action. I am (a), the leader with the lock";
 
-    /// What remains of lines said on one thread; a leading `@` marks those of another.
+    /// The lines that pass the filter. A leading `@` marks a line from a second thread.
     fn written(rule: Rule, lines: &[&str]) -> Vec<String> {
         let mut heartbeats = HeartbeatFilter::new(rule);
         let mut written = Vec::new();

@@ -1,5 +1,5 @@
-//! One JSON object per line: the configured fields in their order, then the static ones, then whatever else a record
-//! carries.
+//! The JSON log format, one object per line: the configured fields in order, then the static fields, then the event's
+//! own fields.
 
 use serde_json::{Number, Value};
 use tamada_model::{Document, LogConfig, Wall};
@@ -7,7 +7,7 @@ use tamada_model::{Document, LogConfig, Wall};
 use super::record::{Attribute, AttributeValue, Record};
 use super::time_format::TimeFormat;
 
-/// Those of the default pattern.
+/// The attributes of the default plain format.
 const DEFAULT_FIELDS: [&str; 3] = ["asctime", "levelname", "message"];
 
 pub struct Fields {
@@ -16,7 +16,7 @@ pub struct Fields {
 }
 
 struct Field {
-    /// `None` for a name that records do not have; it is `null`, as in the original.
+    /// `None` for an unknown attribute, which is written as `null`, as in Patroni.
     attribute: Option<Attribute>,
     key: String,
 }
@@ -36,7 +36,7 @@ impl Fields {
         let mut object = Document::new();
         for field in &self.fields {
             let value = match field.attribute {
-                // Here the fields have keys of their own.
+                // The event's fields get their own keys, so they are not appended to the message.
                 Some(Attribute::Message) => Value::String(record.message.clone()),
                 Some(attribute) => json(record.attribute_value(attribute, || calendar.text(record.at), started)),
                 None => Value::Null,

@@ -1,4 +1,4 @@
-//! How a line reads: plain by a pattern, or JSON.
+//! Formats a record as a plain or a JSON line.
 
 use jiff::tz::TimeZone;
 use tamada_model::{LogConfig, Wall};
@@ -9,7 +9,7 @@ use super::record::Record;
 use super::time_format::{TimeFormat, local_zone};
 use crate::clock;
 
-/// What stays the same for the life of the process.
+/// Values that are fixed for the life of the process.
 #[derive(Clone)]
 pub struct ProcessInfo {
     zone: TimeZone,
@@ -17,7 +17,7 @@ pub struct ProcessInfo {
 }
 
 impl ProcessInfo {
-    /// Reads the zone of the host from its files.
+    /// Reads the host's time zone from its files.
     pub fn read() -> Self {
         Self { zone: local_zone(), started: clock::now().wall }
     }
@@ -42,7 +42,7 @@ impl Layout {
         Ok(Self { form, time_format, started: process.started })
     }
 
-    /// Appends the line, with its end.
+    /// Appends the line and a newline.
     pub fn write(&self, record: &Record, line: &mut String) {
         match &self.form {
             Form::Plain(pattern) => pattern.fill(record, &self.time_format, self.started, line),

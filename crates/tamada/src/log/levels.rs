@@ -1,12 +1,11 @@
-//! Who may say how much: the level of the log, and the levels of single parts of the program (`log.loggers`).
+//! Level filtering: `log.level`, and the levels of single modules (`log.loggers`).
 //!
-//! Whether a place in the program is heard depends on the place alone. So it is asked once, remembered by `tracing`,
-//! and asked again when the configuration changes; a silent `debug!` costs one load.
+//! Whether a call site is enabled depends only on its target and level. `tracing` caches the result until the
+//! configuration changes, so a disabled `debug!` costs one load.
 //!
-//! Libraries are heard from WARNING on, whatever the level of the log, unless a logger is named for them: at DEBUG they
-//! tell every frame that they send, and what was in it. The consensus library is heard only when it is named: to it every
-//! peer that is silent for a moment is an error, several times a second; what an operator should know of that, our own
-//! store tells.
+//! Unless `log.loggers` names them, libraries log only from WARNING up, because at DEBUG they log every frame with its
+//! content. openraft logs nothing unless it is named: it reports a briefly unreachable peer as an error several times a
+//! second, and the embedded store logs what an operator needs to know about that.
 
 use std::borrow::Cow;
 
@@ -16,7 +15,7 @@ use tracing::{Level, Metadata};
 
 use super::loggers;
 
-/// Heard only if a logger is named for it.
+/// Logs only if `log.loggers` names it.
 const RAFT_LIBRARY: &str = "openraft";
 
 /// The field that makes an error critical.
@@ -28,7 +27,7 @@ pub struct Levels {
 }
 
 struct Rule {
-    /// A logger's name as ours are called: `tamada_postgres.job`.
+    /// A module path as a logger name: `tamada_postgres.job`.
     part: String,
     level: LogLevel,
 }
@@ -43,7 +42,7 @@ impl Levels {
             };
             rules.extend(parts.into_iter().map(|part| Rule { part, level: *level }));
         }
-        // The nearest name decides.
+        // The longest matching name decides.
         rules.sort_by_key(|rule| std::cmp::Reverse(rule.part.len()));
         Self { root: config.level, rules }
     }
@@ -52,7 +51,7 @@ impl Levels {
         severity(metadata).is_some_and(|level| level >= self.level_for(metadata.target()))
     }
 
-    /// What nobody is heard beyond.
+    /// The most verbose level of any logger.
     pub fn most_verbose(&self) -> LevelFilter {
         let least = self.rules.iter().map(|rule| rule.level).chain([self.root]).min().unwrap_or(self.root);
         match least {
@@ -76,12 +75,12 @@ impl Levels {
     }
 }
 
-/// A target as loggers are named: `tamada_postgres::job` is `tamada_postgres.job`.
+/// Converts a target to a logger name: `tamada_postgres::job` becomes `tamada_postgres.job`.
 pub fn logger_name(target: &str) -> Cow<'_, str> {
     if target.contains("::") { target.replace("::", ".").into() } else { target.into() }
 }
 
-/// The level of an event; spans and traces have none.
+/// The level of an event. `None` for spans and for TRACE.
 pub fn severity(metadata: &Metadata<'_>) -> Option<LogLevel> {
     if !metadata.is_event() {
         return None;
@@ -96,7 +95,7 @@ pub fn severity(metadata: &Metadata<'_>) -> Option<LogLevel> {
     }
 }
 
-/// The part itself and what is inside it; `tamada` is the whole program, `tamada_postgres` included.
+/// Whether `name` is `part` or a module inside it. `tamada` covers all of Tamada's crates, such as `tamada_postgres`.
 fn covers(part: &str, name: &str) -> bool {
     match name.strip_prefix(part) {
         Some(rest) => rest.is_empty() || rest.starts_with('.') || (part == loggers::PROGRAM && rest.starts_with('_')),

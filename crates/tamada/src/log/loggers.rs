@@ -1,10 +1,8 @@
-//! Which parts of this program do what a logger of the original is named after.
-//!
-//! `log.loggers` in existing configurations speaks of `patroni.…`; the nearest parts of ours take the level.
+//! Maps Patroni's logger names to Tamada's modules, so that `log.loggers` in existing configurations keeps working.
 
 use tamada_model::LogConfig;
 
-/// Our crates' names begin with it.
+/// The prefix of all of Tamada's crate names.
 pub const PROGRAM: &str = "tamada";
 
 const PATRONI: &str = "patroni";
@@ -21,7 +19,7 @@ const NAMES: &[(&str, &[&str])] = &[
     ("patroni.dcs.raft", &["tamada_raft", "tamada_dcs.embedded"]),
     ("patroni.ha", &["tamada_core", "tamada.drive", "tamada.execute", "tamada.gather"]),
     ("patroni.log", &["tamada.log"]),
-    // The original's manual gives this one as its example.
+    // Patroni's manual uses this name in its example.
     ("patroni.postmaster", &["tamada_postgres.process"]),
     ("patroni.postgresql", &["tamada_postgres"]),
     (
@@ -46,12 +44,12 @@ const NAMES: &[(&str, &[&str])] = &[
     ("patroni.request", &["tamada_api.client"]),
 ];
 
-/// Our parts for a logger of the original; `None` for a name that is none of its own, or that has no counterpart.
+/// The modules for one of Patroni's loggers. `None` if the name is unknown or has no counterpart.
 pub fn modules_for(logger: &str) -> Option<&'static [&'static str]> {
     NAMES.iter().find(|(name, _)| *name == logger).map(|(_, parts)| *parts)
 }
 
-/// A level for a part that we do not have changes nothing; better said than wondered about.
+/// Logs each `patroni.*` logger whose level has no effect.
 pub fn log_unknown(config: &LogConfig) {
     let is_patroni = |name: &&String| name.split('.').next() == Some(PATRONI);
     for name in config.loggers.keys().filter(is_patroni).filter(|name| modules_for(name).is_none()) {

@@ -1,19 +1,14 @@
-//! The log: lines as operators of the original know them, to standard error or to a file that rotates
-//! (configuration.md 2.2, log-lines.md 1).
+//! Logging in Patroni's formats, to standard error or to a rotated file.
 //!
-//! Think of a letter box and a clerk. Whoever logs drops a slip with what was said, when and where, and goes on at
-//! once; one thread takes slip after slip, puts it into the configured words and writes it. A full disk or a reader that
-//! has stopped reading thus holds up the clerk and nobody else. The box holds so many slips and no more; what does not
-//! fit is counted, and the count is written as soon as the clerk moves again.
+//! Logging never blocks the caller: records go into a bounded queue, and one thread formats and writes them. A full
+//! disk or a stalled reader blocks only that thread. Records that do not fit into the queue are counted, and the count
+//! is logged later.
 //!
 //! ```text
-//! info!(…) ── Collector ──► Queue ──► Writer: Heartbeats ──► Layout ──► Destination
-//!             who may say    bounded          what need not    how it       where it
-//!             how much                        be said          reads        goes
+//! info!(…) ──► Collector ──► Queue ──► Writer: HeartbeatFilter ──► Layout ──► Destination
 //! ```
 //!
-//! The level CRITICAL, which `tracing` does not have, is an error with a field of that name:
-//! `tracing::error!(critical = true, "…")`.
+//! `tracing` has no level CRITICAL. It is written as an error with a field: `tracing::error!(critical = true, "…")`.
 
 mod collector;
 mod destination;
@@ -42,12 +37,12 @@ use pattern::PatternError;
 use queue::{Backlog, Queue};
 use writer::{Setup, Writer};
 
-/// How long the end of the process waits for the last lines. They are few; a writer that takes longer is stuck.
+/// How long an exiting process waits for the last lines to be written.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// Formatting is shallow; and a stack costs only what is touched of it.
+/// Formatting needs little stack, and only touched pages cost memory.
 const WRITER_STACK: usize = 128 * 1024;
 
-/// Why the log can not be as configured.
+/// Why the log configuration cannot be applied.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
     #[error("log.format: {0}")]
@@ -64,11 +59,11 @@ pub enum LogError {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Drained {
     Completely,
-    /// Whatever takes the lines does not take them. The original then exits with 5.
+    /// The destination does not accept the lines. Patroni exits with 5 in that case.
     Stuck(Backlog),
 }
 
-/// The log of this process, to be changed and to be closed.
+/// Reconfigures and flushes the logger of this process.
 #[derive(Clone)]
 pub struct Handle {
     collector: Collector,
@@ -76,7 +71,7 @@ pub struct Handle {
     process: ProcessInfo,
 }
 
-/// Makes this the log of the process. Once; later changes go through the [`Handle`].
+/// Installs the logger of this process. Call it once; later changes go through the [`Handle`].
 pub fn install(config: &LogConfig) -> Result<Handle, LogError> {
     let (collector, handle) = start(config)?;
     tracing::subscriber::set_global_default(collector).map_err(|_| LogError::Installed)?;
@@ -101,8 +96,8 @@ fn start(config: &LogConfig) -> Result<(Collector, Handle), LogError> {
 }
 
 impl Handle {
-    /// Takes over a changed configuration. Never waits: the file is opened by the writer, and if that fails, the log
-    /// stays where it is and says so.
+    /// Applies a new configuration without blocking. The writer thread opens the file; if that fails, it logs the error
+    /// and keeps the old destination.
     pub fn apply(&self, config: &LogConfig) -> Result<(), LogError> {
         self.queue.reconfigure(Setup::new(config, &self.process)?, config.max_queue_size);
         self.collector.set_levels(config);
@@ -110,12 +105,12 @@ impl Handle {
         Ok(())
     }
 
-    /// Waits until everything said so far is written, but not for long.
+    /// Waits briefly until all queued records are written.
     pub fn drain(&self) -> Drained {
         if self.queue.drain(DRAIN_TIMEOUT) { Drained::Completely } else { Drained::Stuck(self.backlog()) }
     }
 
-    /// How many lines wait, and how many did not fit (rest-api.md: `logger_queue_size`, `logger_records_lost`).
+    /// The numbers of queued and of lost records.
     pub fn backlog(&self) -> Backlog {
         self.queue.backlog()
     }

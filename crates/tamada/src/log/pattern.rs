@@ -1,7 +1,6 @@
-//! `%(asctime)s %(levelname)-8s %(message)s`: the pattern of a plain line, read once, filled in for each record.
+//! The plain log format, such as `%(asctime)s %(levelname)-8s %(message)s`: parsed once, and filled in for each record.
 //!
-//! What the original's formatter would only stumble over when it writes its first line is an error here, before
-//! anything begins.
+//! An invalid format is an error at startup. Patroni fails only when it writes its first line.
 
 use tamada_model::Wall;
 use tamada_model::document::number_text;
@@ -9,7 +8,7 @@ use tamada_model::document::number_text;
 use super::record::{Attribute, AttributeValue, Record};
 use super::time_format::TimeFormat;
 
-/// A width or precision beyond this is a slip of the keyboard.
+/// A larger width or precision is taken for a typo.
 const WIDTH_MAX: usize = 1000;
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -76,7 +75,7 @@ fn push_literal(pieces: &mut Vec<Piece>, text: &str) {
     }
 }
 
-/// `(name)-8s` and what follows it.
+/// Parses `(name)-8s`, and returns the text after it.
 fn attribute(begun: &str) -> Result<(Piece, &str), PatternError> {
     let malformed = || PatternError::Malformed(format!("%{}", begun.chars().take(20).collect::<String>()));
     let (name, rest) = begun.strip_prefix('(').and_then(|named| named.split_once(')')).ok_or_else(malformed)?;
@@ -88,13 +87,13 @@ fn attribute(begun: &str) -> Result<(Piece, &str), PatternError> {
     }
 }
 
-/// How a value is written, as in printf.
+/// A printf conversion.
 #[derive(Clone, PartialEq, Debug)]
 struct Conversion {
     kind: Kind,
     left: bool,
     zeros: bool,
-    /// What stands where a negative number has its `-`.
+    /// The sign of a number that is not negative.
     plus: &'static str,
     width: usize,
     precision: Option<usize>,
@@ -109,7 +108,7 @@ enum Kind {
 }
 
 impl Kind {
-    /// The letter, if it goes with numbers only.
+    /// The conversion's letter, if it applies only to numbers.
     fn needs_number(self) -> Option<char> {
         match self {
             Self::Text | Self::Quoted => None,
@@ -149,13 +148,13 @@ impl Conversion {
             (Kind::Integer, AttributeValue::Integer(number)) => {
                 self.write_number(*number < 0, &self.digits(*number), line)
             }
-            // The fraction is cut off, as the original does.
+            // The fraction is truncated, as in Python.
             (Kind::Integer, AttributeValue::Float(number)) => {
                 self.write_number(*number < 0.0, &self.digits(number.trunc() as i64), line);
             }
             (Kind::Fixed, AttributeValue::Integer(number)) => self.write_fixed(*number as f64, line),
             (Kind::Fixed, AttributeValue::Float(number)) => self.write_fixed(*number, line),
-            // A text was refused with these when the pattern was read.
+            // `Pattern::parse` has rejected numeric conversions of text attributes.
             (Kind::Integer | Kind::Fixed, AttributeValue::Text(_) | AttributeValue::Nothing) | (Kind::Text, _) => {
                 self.write_text(&plain(value), line);
             }
@@ -195,7 +194,7 @@ impl Conversion {
             Some((end, _)) => &text[..end],
             None => text,
         };
-        // Most have no width; then nothing needs to be counted.
+        // Without a width, the characters need not be counted.
         let missing = if self.width == 0 { 0 } else { self.width.saturating_sub(text.chars().count()) };
         let (before, after) = if self.left { (0, missing) } else { (missing, 0) };
         line.extend(std::iter::repeat_n(' ', before));
@@ -208,7 +207,7 @@ fn split_while(text: &str, belongs: impl Fn(char) -> bool) -> (&str, &str) {
     text.split_at(text.find(|c| !belongs(c)).unwrap_or(text.len()))
 }
 
-/// Digits as a number, none as 0.
+/// Parses leading digits; no digits count as 0.
 fn number(text: &str) -> Option<(usize, &str)> {
     let (digits, rest) = split_while(text, |c| c.is_ascii_digit());
     let number = if digits.is_empty() { 0 } else { digits.parse().ok()? };

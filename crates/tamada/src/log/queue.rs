@@ -1,4 +1,4 @@
-//! The letter box between those who log and the one who writes. Bounded; nobody who logs ever waits.
+//! The bounded queue between the threads that log and the writer thread. Pushing never waits for the writer.
 
 use std::collections::VecDeque;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
@@ -10,9 +10,9 @@ use super::record::Record;
 use super::writer::Setup;
 use crate::clock;
 
-/// In the original 0 means without bound. Everything here has one: this is about as much as a day says.
+/// The limit for `max_queue_size: 0`, which in Patroni means unbounded. This is about a day of records.
 const UNBOUNDED: usize = 100_000;
-/// Room that is kept when the queue is empty; a burst's is given back.
+/// The capacity that an empty queue shrinks to after a burst.
 const IDLE_CAPACITY: usize = 32;
 
 pub struct Queue {
@@ -24,13 +24,13 @@ pub struct Queue {
 struct State {
     records: VecDeque<Record>,
     limit: usize,
-    /// Records that did not fit since that was last written to the log.
+    /// The records that were dropped since the last report of a loss.
     lost: u64,
-    /// A changed configuration on its way to the writer; a newer one replaces it.
+    /// A new configuration for the writer. A newer one replaces it.
     setup: Option<Setup>,
-    /// Somebody wants everything to be written, also what is held back.
+    /// A flush was requested, which includes the line that the heartbeat filter holds back.
     closing: bool,
-    /// The writer has something in its hands.
+    /// The writer is processing an item.
     busy: bool,
 }
 
@@ -84,7 +84,7 @@ impl Queue {
         self.work_available.notify_one();
     }
 
-    /// For the writer: waits until there is something to do.
+    /// For the writer: blocks until there is work.
     pub fn next(&self) -> Work {
         let mut state = self.lock();
         loop {
@@ -114,7 +114,7 @@ impl Queue {
         Backlog { waiting: state.records.len(), lost: state.lost }
     }
 
-    /// Nothing in here panics half way, so what a poisoned lock guards is whole.
+    /// No critical section can panic half way, so the state behind a poisoned lock is consistent.
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -135,7 +135,7 @@ impl State {
         self.setup.is_some() || !self.records.is_empty() || self.lost > 0 || self.closing
     }
 
-    /// log-lines.md 15.
+    /// The text is Patroni's.
     fn report_lost(&mut self) -> Option<Record> {
         let lost = std::mem::take(&mut self.lost);
         let text = || format!("QueueHandler has lost {lost} log records");

@@ -1,6 +1,6 @@
-//! One slip of paper: what was said, when, by whom, and the attributes by which a format may ask for it.
+//! A log record, and the attributes that a log format can refer to.
 //!
-//! Attributes have the names of the original's log records, because formats in existing configurations use them.
+//! The attributes have the names of Python's `LogRecord`, because the formats in existing configurations use them.
 
 use std::borrow::Cow;
 use std::fmt::{self, Write};
@@ -19,11 +19,11 @@ pub struct Record {
     pub location: Location,
     pub thread: ThreadInfo,
     pub message: String,
-    /// What was given beside the message.
+    /// The event's fields other than the message.
     pub fields: Vec<(&'static str, Value)>,
 }
 
-/// Where in the program it was said.
+/// The source location of the event.
 #[derive(Clone, Copy)]
 pub struct Location {
     pub target: &'static str,
@@ -47,13 +47,13 @@ pub struct ThreadInfo {
 
 impl ThreadInfo {
     fn current() -> Self {
-        // SAFETY: takes nothing and cannot fail.
+        // SAFETY: takes no arguments and cannot fail.
         Self { number: unsafe { libc::gettid() }, handle: std::thread::current() }
     }
 }
 
 impl Record {
-    /// `None` for what has no level in the original: traces.
+    /// `None` for TRACE, a level that Patroni does not have.
     pub fn of(event: &Event<'_>, at: Wall) -> Option<Self> {
         let level = levels::severity(event.metadata())?;
         let mut collected = EventFields::default();
@@ -69,13 +69,13 @@ impl Record {
         })
     }
 
-    /// Said by the log itself.
+    /// A record of the logger itself.
     pub fn internal(level: LogLevel, message: String, at: Wall) -> Self {
         let location = Location { target: module_path!(), module: Some(module_path!()), file: None, line: None };
         Self { at, level, location, thread: ThreadInfo::current(), message, fields: Vec::new() }
     }
 
-    /// The message with the fields behind it, ` name=value` each.
+    /// The message, followed by ` name=value` for each field.
     pub fn text(&self) -> Cow<'_, str> {
         let mut text = Cow::Borrowed(self.message.as_str());
         for (name, value) in &self.fields {
@@ -92,7 +92,7 @@ impl Record {
     }
 }
 
-/// Collects what an event carries.
+/// Collects an event's message and fields.
 #[derive(Default)]
 struct EventFields {
     message: String,
@@ -103,7 +103,7 @@ impl EventFields {
     fn put(&mut self, field: &Field, value: Value) {
         match (field.name(), value) {
             ("message", Value::String(text)) => self.message = text,
-            // Says the level, which is known from the event's place already.
+            // This field only marks the level.
             (levels::CRITICAL, _) => {}
             (name, value) => self.fields.push((name, value)),
         }
@@ -113,7 +113,7 @@ impl EventFields {
 impl Visit for EventFields {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         let mut text = String::new();
-        // Fails only if the value's own formatting does; what it wrote until then is better than nothing.
+        // Fails only if the value's `Debug` does; the partial text is kept.
         let _ = write!(text, "{value:?}");
         self.put(field, Value::String(text));
     }
@@ -138,7 +138,7 @@ impl Visit for EventFields {
         self.put(field, value.into());
     }
 
-    /// The whole chain: nobody after us can walk it.
+    /// Includes the error's sources, which are not available later.
     fn record_error(&mut self, field: &Field, value: &(dyn std::error::Error + 'static)) {
         let mut text = value.to_string();
         let mut source = value.source();
@@ -150,7 +150,7 @@ impl Visit for EventFields {
     }
 }
 
-/// What a format may ask for.
+/// An attribute that a log format can refer to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Attribute {
     Name,
@@ -227,7 +227,6 @@ impl Attribute {
     }
 }
 
-/// What an attribute of a record is.
 #[derive(PartialEq, Debug)]
 pub enum AttributeValue<'r> {
     Text(Cow<'r, str>),
@@ -237,7 +236,7 @@ pub enum AttributeValue<'r> {
 }
 
 impl Record {
-    /// All but the formatted time, which is not the record's to know; `started` is when logging began.
+    /// `asctime` formats the timestamp on demand. `started` is when logging began.
     pub fn attribute_value(
         &self,
         attribute: Attribute,
@@ -253,7 +252,7 @@ impl Record {
             Attribute::FileName => AttributeValue::Text(last_part(file, "/").into()),
             Attribute::Module => AttributeValue::Text(last_part(self.location.module.unwrap_or_default(), "::").into()),
             Attribute::Line => AttributeValue::Integer(self.location.line.unwrap_or(0).into()),
-            // Not known: an event tells its module and line, but not its function.
+            // `tracing` does not record the function's name.
             Attribute::Function => AttributeValue::Text("".into()),
             Attribute::Created => AttributeValue::Float(self.at.micros() as f64 / 1e6),
             Attribute::AscTime => AttributeValue::Text(asctime().into()),

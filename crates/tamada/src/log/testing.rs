@@ -1,4 +1,4 @@
-//! Records, times and places for the tests of this module.
+//! Records and temporary directories for the logging tests.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -30,7 +30,7 @@ pub fn record_on_thread(thread: i32, message: &str) -> Record {
     }
 }
 
-/// A warning of 2026-07-24 12:12:29.012345 UTC.
+/// A warning at 2026-07-24 12:12:29.012345 UTC.
 pub fn record() -> Record {
     record_with("disk is full")
 }
@@ -39,7 +39,7 @@ pub fn time_format() -> TimeFormat {
     TimeFormat::new(TimeZone::UTC, None)
 }
 
-/// An empty folder that goes when the test ends.
+/// An empty directory that is removed on drop.
 pub struct TempDir(PathBuf);
 
 impl TempDir {
@@ -70,7 +70,7 @@ impl TempDir {
 
 impl Drop for TempDir {
     fn drop(&mut self) {
-        // What remains in the temporary directory does no harm.
+        // A leftover in the temporary directory does no harm.
         let _ = std::fs::remove_dir_all(&self.0);
     }
 }

@@ -1,4 +1,4 @@
-//! From the macro to the file.
+//! End-to-end tests of logging, from the macro to the file.
 
 use std::ffi::CString;
 use std::fs::{File, OpenOptions};
@@ -156,7 +156,7 @@ fn the_first_configuration_must_be_usable() {
     assert!(refusal(&LogConfig { format: "%(message)q".into(), ..config_for(&dir) }).contains("%(message)q"));
 }
 
-/// Instead of a file there is a pipe, full to the brim, that nobody reads.
+/// The log file is a full pipe that is not read.
 #[test]
 fn logging_never_blocks() {
     const LOGGED: usize = 1000;
@@ -167,7 +167,7 @@ fn logging_never_blocks() {
     let (collector, handle) = start(&config).expect("a pipe can be opened");
     tracing::subscriber::with_default(collector, || (0..LOGGED).for_each(|_| info!("said")));
     let lost = handle.backlog().lost;
-    // The writer may have taken one into its hands.
+    // The writer may have taken one record from the queue.
     assert!((LOGGED - WAIT - 1..=LOGGED - WAIT).contains(&(lost as usize)), "{lost}");
     assert!(matches!(handle.drain(), Drained::Stuck(Backlog { lost: still, .. }) if still == lost));
 
@@ -181,11 +181,12 @@ fn logging_never_blocks() {
 
 const FILLER: &str = "filler";
 
-/// The end that is read. Opened for both, so that it neither waits for a writer nor ends without one.
+/// Returns the reading end. It is opened for reading and writing, so that opening does not block and reading sees no
+/// EOF.
 fn full_pipe(dir: &TempDir) -> File {
     let path = dir.path().join("patroni.log");
     let name = CString::new(path.as_os_str().as_bytes()).expect("no zeros in it");
-    // SAFETY: a string that ends with zero, and a number.
+    // SAFETY: takes a NUL-terminated string and an integer.
     assert_eq!(unsafe { libc::mkfifo(name.as_ptr(), 0o600) }, 0);
     let reader = OpenOptions::new().read(true).write(true).open(&path).expect("we made it");
     let filling = OpenOptions::new().write(true).custom_flags(libc::O_NONBLOCK).open(path).expect("it is read");

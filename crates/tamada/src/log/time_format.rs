@@ -1,4 +1,4 @@
-//! Times as an operator reads them: local, `2026-07-24 12:12:29,123`, or by the pattern in `log.dateformat`.
+//! Formats log timestamps in local time: `2026-07-24 12:12:29,123`, or as `log.dateformat` specifies.
 
 use std::path::Path;
 
@@ -41,16 +41,16 @@ impl TimeFormat {
     }
 }
 
-/// As in C: English names, and a letter that means nothing stands for itself.
+/// Follows C's `strftime`: English names, and an unknown conversion is copied unchanged.
 fn by_pattern(pattern: &str, at: ZonedDateTime) -> String {
     let as_in_c = Config::new().custom(PosixCustom::new()).lenient(true);
     BrokenDownTime::from(&at).to_string_with_config(&as_in_c, pattern).unwrap_or_else(|_| at.to_string())
 }
 
-/// The zone of this host, to be asked for once: it means reading files.
+/// The host's time zone. This reads files, so call it once.
 ///
-/// Containers often say `TZ=Europe/Berlin`. The library looks such a name up in an index of all zones, which we do
-/// without because it would stay in memory; the one file is easily found by its name.
+/// Containers often set `TZ=Europe/Berlin`. jiff's zone database is not compiled in, because its index would stay in
+/// memory; the zone's file is read directly.
 pub fn local_zone() -> TimeZone {
     let named = || std::env::var("TZ").ok().and_then(|name| zone_named(Path::new(ZONES), &name));
     TimeZone::try_system().ok().or_else(named).unwrap_or(TimeZone::UTC)

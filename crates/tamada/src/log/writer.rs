@@ -1,4 +1,4 @@
-//! The clerk: one thread that takes record after record, and alone knows how lines look and where they go.
+//! The writer thread: takes records from the queue, formats them and writes them.
 
 use std::sync::Arc;
 
@@ -12,10 +12,10 @@ use super::queue::{Queue, Work};
 use super::record::Record;
 use crate::clock;
 
-/// Longer lines are rare; their room is given back.
+/// The capacity that the line buffer shrinks to after a long line.
 const LINE_CAPACITY: usize = 4096;
 
-/// The writer's part of the configuration, checked.
+/// The writer's part of the configuration, validated.
 pub struct Setup {
     layout: Layout,
     rule: Rule,
@@ -59,7 +59,7 @@ impl Writer {
         }
     }
 
-    /// The file is opened anew in any case: an operator may have moved it away.
+    /// Always reopens the file, because logrotate may have moved it.
     fn reconfigure(&mut self, setup: Setup) {
         self.layout = setup.layout;
         self.heartbeats.set_rule(setup.rule);

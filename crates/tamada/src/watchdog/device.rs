@@ -1,5 +1,5 @@
-//! The kernel's watchdog device (<https://docs.kernel.org/watchdog/watchdog-api.html>), and a named pipe that is spoken
-//! to in its place, for tests (log-lines.md 18.5).
+//! The kernel's watchdog device (<https://docs.kernel.org/watchdog/watchdog-api.html>), and the named pipe that
+//! replaces it with `driver: testing`.
 
 use std::fmt;
 use std::fs::{File, OpenOptions};
@@ -10,8 +10,7 @@ use std::path::{Path, PathBuf};
 use rustix::ioctl::{self, Getter, Updater, opcode};
 use tamada_model::{WatchdogConfig, WatchdogDriver};
 
-/// What the device is told: that all is well; and that it may stop counting, which it believes only right before it is
-/// closed.
+/// Any write resets the timer. `MAGIC_CHARACTER` disarms the device if it is the last write before the close.
 const KEEPALIVE: &[u8] = b"1";
 const MAGIC_CHARACTER: &[u8] = b"V";
 
@@ -30,7 +29,7 @@ struct WatchdogInfo {
     identity: [u8; 32],
 }
 
-/// Counts from when it is opened; what happens at zero is the kernel's business.
+/// The timer starts when the device is opened. When it expires, the host is reset.
 pub struct Device {
     file: File,
     path: PathBuf,
@@ -60,12 +59,12 @@ impl Disarm {
 
 enum Kind {
     Linux(WatchdogInfo),
-    /// With the seconds it was told last.
+    /// Holds the timeout that was set last, in seconds.
     Pipe(u32),
 }
 
 impl Device {
-    /// Whether there is one that may be opened. Opening it would start it.
+    /// Checks that the device is writable without opening it, which would start the timer.
     pub fn check_access(config: &WatchdogConfig) -> Result<(), String> {
         rustix::fs::access(&config.device, rustix::fs::Access::WRITE_OK)
             .map_err(|error| describe(&config.device, error.into()))
@@ -74,7 +73,7 @@ impl Device {
     pub fn open(config: &WatchdogConfig) -> Result<Self, String> {
         let path = config.device.clone();
         let opened = || {
-            // A pipe that nobody reads would hold us up.
+            // Opening a pipe without a reader would block.
             let file = OpenOptions::new().write(true).custom_flags(libc::O_NONBLOCK).open(&path)?;
             let (kind, disarm) = match config.driver {
                 WatchdogDriver::Testing => (Kind::Pipe(0), Disarm::MagicClose),
@@ -105,7 +104,7 @@ impl Device {
         self.disarm != Disarm::Never
     }
 
-    /// In seconds; it may take another one that it likes better.
+    /// The driver may round the timeout.
     pub fn set_timeout(&mut self, seconds: u32) -> io::Result<()> {
         match &mut self.kind {
             Kind::Linux(_) => {
@@ -143,16 +142,15 @@ impl Device {
 }
 
 fn support(file: &File) -> io::Result<WatchdogInfo> {
-    // SAFETY: the kernel fills the structure, whose layout is its own; every pattern of bits is a value of it.
+    // SAFETY: the structure has the kernel's layout, and every bit pattern is valid.
     Ok(unsafe { ioctl::ioctl(file, Getter::<GET_SUPPORT, WatchdogInfo>::new()) }?)
 }
 
-/// What the device can do the kernel may forbid (`nowayout`). It says so here only, if it was built to
-/// (`CONFIG_WATCHDOG_SYSFS`).
+/// Whether the driver forbids disarming (`nowayout`). Only sysfs shows that, and only with `CONFIG_WATCHDOG_SYSFS`.
 fn is_nowayout(file: &File) -> io::Result<bool> {
     let device = file.metadata()?.rdev();
     let entry = match (rustix::fs::major(device), rustix::fs::minor(device)) {
-        // `/dev/watchdog`, which is the first one by its old name.
+        // `/dev/watchdog`, the legacy name of the first device.
         (10, 130) => "/sys/class/watchdog/watchdog0".to_owned(),
         (major, minor) => format!("/sys/dev/char/{major}:{minor}"),
     };

@@ -1,15 +1,16 @@
-//! The kernel's watchdog: reboots the host when we do not say in time that all is well (ha-loop.md 25).
+//! Drives the kernel's watchdog, which resets the host if the leader misses its keepalives.
 //!
-//! 1. a leads, and its host stands still for longer than the lease: a hypervisor, a disk, a bug in the kernel.
-//! 2. b takes the lock and is promoted. a's host goes on, with a's PostgreSQL and our guard.
-//! 3. Until the guard has been given its turn, both take writes; if the kernel never gives it one, for ever.
+//! This covers a host that stalls for longer than the lease, because of its hypervisor, a disk or a kernel bug. When it
+//! resumes, its primary accepts writes until the guard is scheduled, which may be never.
 //!
-//! The watchdog is told what the guard is told, by the core: until when PostgreSQL may be writable. Each confirmed renewal
-//! moves that on, and is a sign of life for the device.
+//! The core gives the watchdog the same deadline as the guard: until when PostgreSQL may be writable. Each confirmed
+//! renewal extends the deadline and sends a keepalive.
 //!
-//! Two things are unlike the original. The device never counts beyond the lease's end: where less of the lease is left
-//! than its timeout, because the store took long to answer, it is given less. And it never runs out before the leader has
-//! given up by itself: a store that is away must not reboot a host that is well.
+//! Two rules differ from Patroni:
+//!
+//! - The timer never runs beyond the end of the lease. If the DCS responded slowly and less of the lease is left than
+//!   the timeout, the timeout is shortened.
+//! - The timer never expires before the leader has demoted itself, so that a DCS outage does not reset a healthy host.
 
 mod device;
 
@@ -26,8 +27,8 @@ use device::{Device, Disarm};
 
 const UNSUPPORTED: &str = "Watchdog not supported";
 
-/// Clones are the same watchdog. It has a thread of its own: a device may take its time, or hang, and the lease is renewed
-/// meanwhile.
+/// A handle to the watchdog thread; clones share it. The device has its own thread so that a slow or hanging driver
+/// cannot delay the lease renewal.
 #[derive(Clone)]
 pub struct Watchdog(Sender<Command>);
 
@@ -45,25 +46,25 @@ struct Worker {
     config: WatchdogConfig,
     times: Times,
     running: Option<Running>,
-    /// Why it could not be started, which is not tried again before the configuration changes.
+    /// Why the device could not be started. The start is retried only when the configuration changes.
     unusable: Option<String>,
-    /// PostgreSQL is being stopped and has no clients any more: nothing will be written, however long that takes.
+    /// PostgreSQL is shutting down and has no clients left, so nothing can be committed however long that takes.
     has_no_clients: bool,
-    /// When there is to be another sign of life within the same lease.
+    /// When to send an extra keepalive within the same lease.
     next_keepalive: Option<Mono>,
-    /// What the core was told last.
+    /// The state that was last reported to the core.
     reported: WatchdogState,
 }
 
 struct Running {
     device: Device,
-    /// Seconds, as the device has told last.
+    /// The timeout that the device reported last, in seconds.
     timeout: u32,
-    /// Of the configuration it was told for.
+    /// The configured timeout at the time it was last set.
     wanted: u32,
-    /// Of the lease for which it was kept alive last.
+    /// The end of the lease that the last keepalive was sent for.
     ends_at: Mono,
-    /// What is wrong with it since then.
+    /// The error since that keepalive, if any.
     failure: Option<String>,
 }
 
@@ -74,10 +75,11 @@ struct Times {
     loop_wait: Duration,
 }
 
-/// How long a process that ends waits for the device to be stopped.
+/// How long an exiting agent waits for the device to be disarmed.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long it takes a leader to hear that the store still does not answer, and PostgreSQL to send its clients away.
+/// The time that a leader needs to notice that its last DCS request has failed, plus the time that PostgreSQL needs to
+/// disconnect its clients.
 const DISCONNECT_TIME: Duration = Duration::from_millis(600);
 
 impl Times {
@@ -85,8 +87,8 @@ impl Times {
         Self { ttl: settings.ttl, lock_ttl: settings.lock_ttl(), loop_wait: settings.loop_wait }
     }
 
-    /// 25.2, in whole seconds, as the device counts; but not less than until the leader gives up. The time that it then
-    /// needs to disconnect its clients is covered by one more keepalive within the same lease.
+    /// `ttl` minus the safety margin, in whole seconds, but at least the time until the leader demotes itself. The time
+    /// that it then needs to disconnect its clients is covered by one more keepalive within the same lease.
     fn timeout(&self, margin: Option<u32>) -> u32 {
         let ttl = u32::try_from(self.ttl.as_secs()).unwrap_or(u32::MAX);
         margin.map_or(0, |margin| ttl.saturating_sub(margin)).clamp(self.min_timeout(), self.max_timeout())
@@ -97,13 +99,13 @@ impl Times {
         (gives_up_at.since_boot().as_secs_f64().ceil() as u32).min(self.max_timeout())
     }
 
-    /// An answer takes its time, and the lease has begun before it.
+    /// Less than the lock's TTL, because the lease starts before the DCS responds.
     fn max_timeout(&self) -> u32 {
         (self.lock_ttl.as_secs_f64().ceil() as u32).saturating_sub(1)
     }
 
-    /// How long PostgreSQL is written to from when a lease was asked for that is not renewed: at the latest until it
-    /// is killed, shortly before the lease ends.
+    /// How long PostgreSQL stays writable after the request for a lease that is then not renewed: at most until it is
+    /// fenced, shortly before the lease ends.
     fn writable_for(&self) -> Duration {
         let lease = HeldLease::from_dcs(Mono::default(), self.lock_ttl);
         let gives_up_at = lease.demote_at();
@@ -111,20 +113,20 @@ impl Times {
         stopped_at.min(lease.fence_at()).since_boot()
     }
 
-    /// Whole seconds that count from now may be over before the leader has given up; so may be those of a device that cannot
-    /// count for as long as it should. Then there is another sign of life: late enough for that, if it can be, and early
-    /// enough to be over before the lease is.
+    /// The delay until an extra keepalive, if one is needed. A timeout in whole seconds, or one that the device limits,
+    /// may expire before the leader has demoted itself. The extra keepalive comes late enough to cover the demotion if
+    /// possible, and early enough that the timer still expires before the lease ends.
     fn next_keepalive_in(&self, timeout: u32, now: Mono, ends_at: Mono) -> Option<Duration> {
         let timeout = Duration::from_secs(timeout.into());
         let early = (now + timeout).until(ends_at - self.lock_ttl + self.writable_for());
         let late = (now + timeout).until(ends_at).saturating_sub(Duration::from_millis(50));
-        // Zero where the device does not tell how long it counts.
+        // The timeout is zero if the device does not report it.
         (!early.is_zero() && !timeout.is_zero()).then(|| late.min((early + late) / 2).min(timeout / 2))
     }
 }
 
 impl Watchdog {
-    /// Whether one that is required could be started is told before this returns.
+    /// With `mode: required`, reports to the core whether the device is usable before it returns.
     pub fn start(events: mpsc::Sender<Event>, config: &WatchdogConfig, settings: &Settings) -> io::Result<Self> {
         let mut worker = Worker {
             events,
@@ -143,38 +145,38 @@ impl Watchdog {
         Ok(Self(commands))
     }
 
-    /// The thread lives as long as there is anybody to give orders.
+    /// The thread runs for as long as a handle exists.
     fn send(&self, send: Command) {
         let _ = self.0.send(send);
     }
 
-    /// One that is not wanted any more is stopped at once; everything else is in force with the next sign of life (25.8).
+    /// `mode: off` disarms the device at once. Other changes apply with the next keepalive.
     pub fn configure(&self, config: &WatchdogConfig, settings: &Settings) {
         self.send(Command::Configure(Box::new(config.clone()), Times::of(settings)));
     }
 
-    /// A new promise of how long PostgreSQL may be writable, or that it is not.
+    /// Sets until when PostgreSQL may be writable, or that it is not writable.
     pub fn publish(&self, arm: Arm) {
         self.send(Command::Publish(arm));
     }
 
-    /// Before each pass: whether one that is required could be started.
+    /// Called before each HA cycle: reports whether a required device is usable.
     pub fn probe(&self) {
         self.send(Command::Probe);
     }
 
-    /// 25.6: from here on the end of PostgreSQL may take as long as it likes.
+    /// Disarms the device: PostgreSQL has no clients left, so its shutdown may take any time.
     pub fn no_clients(&self) {
         self.send(Command::NoClients);
     }
 
-    /// Whatever ran, ran to its end: PostgreSQL may have clients again.
+    /// A job has ended, so PostgreSQL may have clients again.
     pub fn job_ended(&self) {
         self.send(Command::JobEnded);
     }
 
-    /// Waits until all orders are carried out, as long as that is worth it. One that was to be stopped, and is not when the
-    /// process ends, resets the host.
+    /// Waits, with a timeout, until all commands have been executed. A device that is still armed when the process
+    /// exits resets the host.
     pub fn flush(&self) {
         let (done, is_done) = channel();
         self.send(Command::Flush(done));
@@ -185,7 +187,7 @@ impl Watchdog {
 }
 
 impl Worker {
-    /// Until nobody is left who could give orders.
+    /// Returns when all handles have been dropped.
     fn run(&mut self, commands: &Receiver<Command>) {
         loop {
             let command = match self.next_keepalive {
@@ -211,7 +213,7 @@ impl Worker {
             }
             Command::JobEnded => self.has_no_clients = false,
             Command::Flush(done) => {
-                // Whoever asked may have given up.
+                // The caller may have timed out.
                 let _ = done.send(());
             }
         }
@@ -259,7 +261,7 @@ impl Worker {
         self.config.mode == WatchdogMode::Required
     }
 
-    /// What every start needs (25.2, 25.7).
+    /// Checks that the device is writable and that `ttl` allows a timeout of at least a second.
     fn check_usable(&self) -> Result<(), String> {
         Device::check_access(&self.config)?;
         match self.wanted() {
@@ -271,7 +273,7 @@ impl Worker {
         }
     }
 
-    /// Opens the device, from which on it counts, and gives it its timeout (25.3).
+    /// Opens the device, which starts its timer, and sets the timeout.
     fn start(&mut self) -> Result<(), String> {
         let opened = self
             .check_usable()
@@ -282,7 +284,7 @@ impl Worker {
         let set =
             running.set(running.wanted).map_err(|error| self.log_not_started(format!("{}: {error}", running.device)));
         let checked = set.and_then(|()| self.check_timeout(&running));
-        // One that cannot be stopped counts from when it was opened: it is kept alive, whatever is thought of it.
+        // A device that cannot be disarmed is running now, so it must be kept alive even if its timeout is unsafe.
         if checked.is_ok() || !running.device.can_be_stopped() {
             self.running = Some(running);
         } else {
@@ -291,7 +293,7 @@ impl Worker {
         checked
     }
 
-    /// Whether the timeout that the device took is one to lead with.
+    /// Checks that the timeout which the device accepted is safe for a leader.
     fn check_timeout(&self, running: &Running) -> Result<(), String> {
         let Running { device, timeout, wanted, .. } = running;
         let loop_wait = self.times.loop_wait.as_secs_f64();
@@ -328,7 +330,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Said aloud where somebody counts on it, or could have it for the asking.
+    /// Warns if the watchdog is required, or if only a short `ttl` prevents its use.
     fn log_not_started(&self, reason: String) -> String {
         match self.config.mode {
             _ if reason.starts_with(UNSUPPORTED) => tracing::warn!("{reason}"),
@@ -338,7 +340,7 @@ impl Worker {
         reason
     }
 
-    /// 25.4, for each confirmed renewal. Who comes late gives the device less time.
+    /// Called for each confirmed renewal. The timeout is shortened to what is left of the lease.
     fn keep_alive(&mut self, ends_at: Mono) {
         let (wanted, loop_wait, is_required) = (self.wanted(), self.times.loop_wait.as_secs_f64(), self.is_required());
         let Some(running) = &mut self.running else { return };
@@ -384,7 +386,7 @@ impl Worker {
         }
     }
 
-    /// The core hears of what is required only, and only when it changes.
+    /// Reports changes of the state to the core. Only a required watchdog has a state that matters to it.
     fn report_state(&mut self) {
         let state = match (self.config.mode, &self.unusable, &self.running) {
             (WatchdogMode::Off | WatchdogMode::Automatic, _, _) => WatchdogState::NotRequired,
@@ -398,7 +400,7 @@ impl Worker {
                 Err(reason) => WatchdogState::Failed(reason),
             },
         };
-        // With no room now, it is told before the next pass.
+        // If the channel is full, the state is reported before the next HA cycle.
         if state != self.reported && self.events.try_send(Event::Watchdog(state.clone())).is_ok() {
             self.reported = state;
         }
@@ -407,7 +409,7 @@ impl Worker {
 
 impl Running {
     fn send_keepalive(&mut self) {
-        // What is left of the last sign of life has to do: this one would last longer than the lease.
+        // Skipped if the timer would then run beyond the end of the lease. The previous keepalive still applies.
         let left = clock::now().mono.until(self.ends_at);
         if self.device.can_set_timeout() && Duration::from_secs(self.timeout.into()) > left {
             return;
@@ -418,7 +420,7 @@ impl Running {
         }
     }
 
-    /// A device that has a timeout of its own keeps it.
+    /// A device with a fixed timeout keeps it.
     fn set(&mut self, seconds: u32) -> io::Result<()> {
         if self.device.can_set_timeout() {
             self.device.set_timeout(seconds)?;
@@ -435,7 +437,7 @@ fn timeout_too_long(timeout: u32, wanted: u32) -> String {
     )
 }
 
-/// 25.5: what cannot be stopped is given all the time that it can have.
+/// Disarms the device. One that cannot be disarmed gets a last keepalive.
 fn close(mut device: Device) {
     let closed = if device.can_be_stopped() { device.stop() } else { device.keep_alive() };
     if let Err(error) = closed {
@@ -447,7 +449,8 @@ fn close(mut device: Device) {
 mod tests {
     use super::*;
 
-    /// With all signs of life within one lease, which neither leave a gap nor come without a pause.
+    /// When the timer expires after all keepalives of one lease. Also checks that they come in time, and not in a busy
+    /// loop.
     fn expires_at(times: Times, timeout: u32, mut sent_at: Mono, ends_at: Mono) -> Mono {
         let counts = Duration::from_secs(timeout.into());
         while let Some(pause) = times.next_keepalive_in(timeout, sent_at, ends_at) {

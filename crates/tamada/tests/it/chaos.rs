@@ -1,11 +1,11 @@
-//! Whole clusters under faults: real agents, real PostgreSQL, a real store; killed, frozen, cut off and filled up while
-//! clients write.
+//! Chaos tests: real agents, PostgreSQL and DCS are killed, frozen, partitioned and run out of disk while clients
+//! write.
 //!
-//! A test plays some rounds in a [`world`]; each is a row of the [`table`] that `make chaos` prints. [`client`]s write all
-//! along and keep a [`record`], and after each round it is [`judge`]d: what was acknowledged is there (as far as that was
-//! promised), nothing is there that should not be, and no two members acknowledged at one time.
+//! A test runs rounds in a [`harness`]; each round is a row of the [`table`] that `make chaos` prints. The [`client`]s
+//! log every write in a [`record`]. After each round the [`checker`] verifies that acknowledged rows exist (within the
+//! allowed loss), that no other rows appeared, and that no two members acknowledged writes at the same time.
 //!
-//! The numbers are those of the list of scenarios in `docs/chaos.md`. `make test` plays a part of them, see [`stage`].
+//! The number in a test's name selects it: `make chaos SCENARIO=14`. `make test` runs a subset, see [`scenario`].
 
 mod agents;
 mod bad_network;

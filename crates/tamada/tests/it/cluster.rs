@@ -1,5 +1,7 @@
-//! A small town for tests: some members with real PostgreSQL, and a store in which they settle who leads; all on
-//! loopback or each on a machine of its own, all below one temporary directory, all gone when the test ends.
+//! A cluster for tests: members with real PostgreSQL, and a DCS.
+//!
+//! The members run on the loopback interface or on separate machines. All files are in one temporary directory, and
+//! everything is removed when the test ends.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -22,25 +24,25 @@ use crate::processes::{children, is_gone, processes_in};
 use crate::testbed::Testbed;
 use crate::testbed::machine::Machine;
 
-/// Generous: a busy machine must not fail a test. Every wait ends as soon as what it waits for is there.
+/// The timeout of every wait. It is generous, so that a busy machine does not fail a test.
 pub const LIMIT: Duration = Duration::from_secs(120);
 
-/// How long to wait for an answer that can be asked for again.
+/// For a request that the caller can retry.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub struct TestCluster {
     pub base: PathBuf,
     pub dcs: TestDcs,
     pub members: Vec<Member>,
-    /// The members' places in their order, then the store's, then that of everybody else.
+    /// The hosts, in order: one per member, one for the DCS, and one for clients.
     pub testbed: Testbed,
-    /// What the section `standby_cluster` says: whom the cluster is to follow from its beginning.
+    /// The content of the `standby_cluster` section at bootstrap.
     source: Option<String>,
     timing: Timing,
     user: User,
 }
 
-/// The three numbers by which a member gives up, in seconds.
+/// In seconds.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
     pub ttl: u32,
@@ -48,9 +50,9 @@ pub struct Timing {
     pub retry_timeout: u32,
 }
 
-/// A leader may be held up for ten seconds before it gives up its lock.
+/// A leader may stall for ten seconds before it demotes itself.
 const DEFAULT_TIMING: Timing = Timing { ttl: 15, loop_wait: 1, retry_timeout: 5 };
-/// For three.
+/// A leader may stall for three seconds.
 pub const SHORT_TTL: Timing = Timing { ttl: 5, loop_wait: 1, retry_timeout: 2 };
 
 pub struct Member {
@@ -101,7 +103,7 @@ pub fn clock() -> Instant {
     Instant::now()
 }
 
-/// Looks again every 20 ms until it is so.
+/// Polls every 20 ms until `check` returns a value. Panics after [`LIMIT`].
 pub fn wait<T>(what: &str, check: impl FnMut() -> Option<T>) -> T {
     poll_for(LIMIT, check).unwrap_or_else(|| panic!("waited {LIMIT:?} in vain: {what}"))
 }
@@ -119,24 +121,25 @@ fn poll_for<T>(limit: Duration, mut check: impl FnMut() -> Option<T>) -> Option<
 }
 
 impl TestCluster {
-    /// Starts what runs beside the members, and prepares `count` of them, a, b, c …; none runs yet.
+    /// Starts etcd or the witnesses, and configures `count` members named a, b, c … without starting them.
     pub fn new(kind: DcsKind, count: usize) -> Self {
         Self::on(Testbed::loopback(), kind, count, DEFAULT_TIMING)
     }
 
-    /// Where leases end soon.
+    /// The same with leases that expire quickly.
     pub fn with_short_ttl(kind: DcsKind, count: usize) -> Self {
         Self::on(Testbed::loopback(), kind, count, SHORT_TTL)
     }
 
-    /// The ground has two places more than there are members.
+    /// The testbed must have two more hosts than there are members.
     pub fn on(testbed: Testbed, kind: DcsKind, count: usize, timing: Timing) -> Self {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let (process, number) = (std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
         let base = std::env::temp_dir().join(format!("tamada-town-{process}-{number}"));
         let _ = fs::remove_dir_all(&base);
         fs::create_dir_all(&base).expect("a temporary directory");
-        // By a process of its own: what we have open for writing nobody can execute, and who we start inherits it.
+        // Copied by `cp`: a child forked by another test could inherit a descriptor open for writing, and exec would
+        // fail with ETXTBSY.
         let copied = Command::new("cp").arg(env!("CARGO_BIN_EXE_tamada")).arg(base.join("tamada")).status();
         assert!(copied.expect("cp belongs to every system").success(), "the binary was built");
         let user = user();
@@ -158,24 +161,24 @@ impl TestCluster {
         cluster
     }
 
-    /// Before anybody is started.
+    /// Must be called before any member is started.
     pub fn set_timing(&mut self, timing: Timing) {
         self.timing = timing;
         self.write_configurations("");
     }
 
-    /// As a copy of whatever is on that port of this host.
+    /// Makes this a standby cluster of the server on this local port.
     pub fn following(mut self, port: u16) -> Self {
         self.set_source(port);
         self
     }
 
-    /// Once it is made anew.
+    /// Takes effect at the next bootstrap.
     pub fn set_source(&mut self, port: u16) {
         self.set_source_with(format!("host: 127.0.0.1, port: {port}"), "");
     }
 
-    /// `extra`: lines for the end of the files.
+    /// `extra` is appended to the configuration files.
     pub fn set_source_with(&mut self, source: String, extra: &str) {
         self.source = Some(source);
         self.write_configurations(extra);
@@ -198,7 +201,7 @@ impl TestCluster {
         (0..self.members.len()).for_each(|index| self.write_configuration(index, extra));
     }
 
-    /// `extra`: lines for the end of the file.
+    /// `extra` is appended to the file.
     pub fn write_configuration(&self, index: usize, extra: &str) {
         let member = &self.members[index];
         let (base, name, rest, postgres) = (self.base.display(), &member.name, member.rest, member.postgres);
@@ -249,7 +252,7 @@ impl TestCluster {
         self.start_program(index, &self.base.join("tamada"), &[]);
     }
 
-    /// Another copy of the binary, or one that starts it with what follows.
+    /// Starts the agent through another copy of the binary, or through a wrapper with these arguments.
     pub fn start_program(&mut self, index: usize, program: &Path, arguments: &[&OsStr]) {
         let log = self.log_file(&self.members[index].name);
         let mut command = self.command(program);
@@ -264,7 +267,7 @@ impl TestCluster {
         }
     }
 
-    /// Ends the agent as its operator would; answers its exit status.
+    /// Sends SIGTERM to the agent, and returns its exit code.
     pub fn stop(&mut self, index: usize) -> Option<i32> {
         let mut agent = self.members[index].agent.take()?;
         signal(agent.id(), rustix::process::Signal::TERM);
@@ -295,7 +298,7 @@ impl TestCluster {
         }
     }
 
-    /// As if the host lost its power: agent and every postgres process at once.
+    /// Simulates a power failure: kills the agent and all PostgreSQL processes.
     pub fn kill_host(&mut self, index: usize) {
         let agent = self.members[index].agent_pid();
         if let Some(agent) = agent {
@@ -305,7 +308,7 @@ impl TestCluster {
         self.kill_agent(index);
     }
 
-    /// The member's data will be on a disk of its own, of this size.
+    /// Puts the member's data directory on a tmpfs of this size.
     pub fn small_disk(&self, index: usize, bytes: u64) {
         let (disk, user) = (self.data_dir(index), self.user);
         fs::create_dir(&disk).expect("the directory is ours");
@@ -316,7 +319,7 @@ impl TestCluster {
         });
     }
 
-    /// The server at work there; a file that a killed one left may name a stranger by now.
+    /// The pid of the running postmaster. The pid in a stale `postmaster.pid` may have been reused, so it is verified.
     pub fn postmaster(&self, index: usize) -> Option<u32> {
         let data_dir = self.data_dir(index);
         self.testbed.machine(index).run(move || {
@@ -326,13 +329,13 @@ impl TestCluster {
         })
     }
 
-    /// The process that receives WAL there.
+    /// The pid of the WAL receiver.
     pub fn wal_receiver(&self, index: usize) -> u32 {
         let pid = "select pid from pg_stat_wal_receiver where status = 'streaming'";
         wait("it receives", || self.sql(index, pid).ok()?.parse().ok())
     }
 
-    /// With all its processes.
+    /// Kills the postmaster and its children.
     pub fn kill_postgres(&self, index: usize) {
         let Some(postmaster) = self.postmaster(index) else {
             return;
@@ -342,14 +345,14 @@ impl TestCluster {
         }
     }
 
-    /// One that serves a client.
+    /// Kills a backend that serves a writing client.
     pub fn kill_a_backend(&self, index: usize) {
         let query = "select pid from pg_stat_activity where backend_type = 'client backend' and query like 'insert %'";
         let backend = wait("a client is served", || self.sql(index, query).ok()?.lines().next()?.parse().ok());
         signal(backend, rustix::process::Signal::KILL);
     }
 
-    /// At once, but in order: a server that is killed leaves its shared memory to the machine.
+    /// Tries an immediate shutdown first, because a killed server leaks its shared memory.
     fn stop_postgres(&self, index: usize) {
         let Some(postmaster) = self.postmaster(index) else { return };
         signal(postmaster, rustix::process::Signal::QUIT);
@@ -357,14 +360,15 @@ impl TestCluster {
         self.kill_postgres(index);
     }
 
-    /// Whatever a test has frozen, and whoever has lost his parent. Those come first who would start others, or stop them.
+    /// Stops all processes, frozen and orphaned ones included. Agents and guards come first, because they start and
+    /// stop others.
     fn stop_everything(&mut self) {
         use rustix::process::Signal;
         (0..self.members.len()).for_each(|index| self.kill_agent(index));
         for process in processes_in(&self.base).iter().filter(|process| process.runs_test_binary) {
             let shm_file = process.shm_file();
             process.signal(Signal::KILL);
-            // Whoever took its place may have removed it.
+            // A newer guard may have removed it.
             let _ = shm_file.map(fs::remove_file);
         }
         processes_in(&self.base).iter().for_each(|process| process.signal(Signal::CONT));
@@ -385,14 +389,14 @@ impl TestCluster {
         self.http(index, format!("POST {path}"), body, LIMIT)
     }
 
-    /// Changes the dynamic configuration, asking this member.
+    /// Changes the dynamic configuration through this member's REST API.
     pub fn configure(&self, index: usize, settings: &Value) {
         let answer = self.http(index, "PATCH /config".to_owned(), &settings.to_string(), LIMIT);
         let (code, body) = answer.expect("it answers");
         assert_eq!(code, 200, "{body}");
     }
 
-    /// The same with settings for which this member has to be restarted.
+    /// The same for settings that need a restart of this member.
     pub fn configure_and_restart(&self, index: usize, settings: &Value) {
         self.configure(index, settings);
         wait("a restart is pending", || self.status(index)?["pending_restart"].as_bool().filter(|due| *due));
@@ -400,7 +404,7 @@ impl TestCluster {
         assert_eq!(code, 200, "{body}");
     }
 
-    /// Who is, by what balancers are told.
+    /// The members whose health check at `path` returns 200.
     pub fn listed(&self, path: &str) -> impl Iterator<Item = usize> {
         (0..self.members.len()).filter(move |index| self.get(*index, path).is_some_and(|(code, _)| code == 200))
     }
@@ -415,7 +419,7 @@ impl TestCluster {
         SocketAddr::new(host, self.members[index].rest)
     }
 
-    /// Asks to hand the lead over, without waiting for the answer.
+    /// Requests a switchover without waiting for the response.
     pub fn start_switchover(&self, from: usize, to: usize) -> mpsc::Receiver<Option<(u16, String)>> {
         let name = |index: usize| &self.members[index].name;
         let body = format!("{{\"leader\":\"{}\",\"candidate\":\"{}\"}}", name(from), name(to));
@@ -427,7 +431,7 @@ impl TestCluster {
         receiver
     }
 
-    /// The place of the store, if it has one of its own.
+    /// The host of etcd or the witnesses.
     pub fn dcs_host(&self) -> usize {
         self.members.len()
     }
@@ -436,7 +440,7 @@ impl TestCluster {
         self.members.len() + 1
     }
 
-    /// Where clients and operators are.
+    /// The machine on which clients and `tamadactl` run.
     pub fn client_machine(&self) -> &Machine {
         self.testbed.machine(self.client_host())
     }
@@ -449,7 +453,7 @@ impl TestCluster {
         self.listed("/primary").next()
     }
 
-    /// Waits until one member leads as a writable primary and `others` replicas stream.
+    /// Waits for a primary and `others` streaming replicas, and returns the primary.
     pub fn wait_for_cluster(&self, others: usize) -> usize {
         wait("one primary and its replicas", || {
             let leader = self.leader()?;
@@ -462,7 +466,7 @@ impl TestCluster {
         })
     }
 
-    /// Each member has read who is to be asked when the store is away.
+    /// Waits until every member has read the failsafe topology.
     pub fn wait_for_failsafe_mode(&self) {
         for index in 0..self.members.len() {
             wait("everybody knows whom to ask", || {
@@ -482,12 +486,12 @@ impl TestCluster {
         if out.status.success() { Ok(text(out.stdout)) } else { Err(text(out.stderr)) }
     }
 
-    /// The operator's command line with this member's configuration.
+    /// Runs `tamadactl` with this member's configuration, and returns its output and exit code.
     pub fn ctl(&self, index: usize, arguments: &[&str]) -> (String, Option<i32>) {
         self.ctl_with(&self.config(index), arguments, "")
     }
 
-    /// With any configuration, and what is typed when it asks.
+    /// The same with any configuration file. `typed` is the standard input.
     pub fn ctl_with(&self, config: &Path, arguments: &[&str], typed: &str) -> (String, Option<i32>) {
         let answers = self.base.join("typed");
         fs::write(&answers, typed).expect("the directory is ours");

@@ -27,7 +27,7 @@ fn stored_config(cluster: &TestCluster) -> Option<Value> {
     serde_json::from_str(&cluster.get(0, "/config")?.1).ok()
 }
 
-/// Writes `/config` as a tool that knows nothing of Tamada would.
+/// Writes `/config` directly, as a third-party tool would.
 fn write_to_dcs(cluster: &TestCluster, config: &Value) {
     let local = tamada_config::load(Some(&cluster.config(0)), Default::default()).unwrap();
     let checked = tamada_config::check(&local, None).unwrap();

@@ -1,4 +1,4 @@
-//! Where the members of a town settle who leads: one real etcd beside them, or voters of their own.
+//! The DCS of a test cluster: a real etcd, or the embedded store.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -15,7 +15,7 @@ use crate::testbed::Testbed;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DcsKind {
     Etcd,
-    /// A voter in each member, and so many besides that have no PostgreSQL.
+    /// A voter in each member, plus this many voters without PostgreSQL.
     Embedded {
         witnesses: usize,
     },
@@ -48,7 +48,7 @@ impl TestDcs {
                 Self::Etcd(Etcd { process: None, host, port, peer_port })
             }
             DcsKind::Embedded { witnesses } => Self::Embedded(Voters {
-                // The witnesses have the store's place.
+                // The witnesses run on the DCS host.
                 hosts: (0..=members).map(|host| testbed.address(host)).collect(),
                 ports: (0..members + witnesses).map(|_| free_port()).collect(),
                 witnesses: (0..witnesses).map(|_| None).collect(),
@@ -59,7 +59,7 @@ impl TestDcs {
     pub fn kill(&mut self) {
         for process in self.processes() {
             if let Some(mut process) = process.take() {
-                // Already gone is as good as killed.
+                // It may have exited already.
                 let _ = process.kill();
                 let _ = process.wait();
             }
@@ -73,7 +73,7 @@ impl TestDcs {
         }
     }
 
-    /// What a member's configuration says about it; `at` is the place of its voter, `None` for a tool on another host.
+    /// The DCS section of a configuration file. `index` is that of the local voter; `None` for a client without one.
     pub fn section(&self, base: &Path, index: Option<usize>) -> String {
         match self {
             Self::Etcd(etcd) => format!("etcd3: {{hosts: '{}:{}'}}", etcd.host, etcd.port),
@@ -134,7 +134,7 @@ impl TestCluster {
         }
     }
 
-    /// What runs beside the members.
+    /// Starts etcd or the witnesses.
     pub fn start_dcs(&mut self) {
         match &self.dcs {
             TestDcs::Etcd(_) => self.start_etcd(),
@@ -162,7 +162,7 @@ impl TestCluster {
         });
     }
 
-    /// `tamada voter`, with a file that says nothing of PostgreSQL.
+    /// Starts `tamada voter` with a configuration that has no `postgresql` section.
     pub fn start_witness(&mut self, witness: usize) {
         let file = self.witness_config(witness);
         let mut command = self.command(&self.base.join("tamada"));
@@ -183,7 +183,7 @@ impl TestCluster {
         fs::read_to_string(self.base.join(format!("witness-{witness}.log"))).unwrap_or_default()
     }
 
-    /// One more, which nobody knows of; it does not run yet.
+    /// Adds a witness that is not yet running or known to the Raft cluster.
     pub fn new_witness(&mut self) -> usize {
         let voters = self.voters_mut();
         voters.ports.push(free_port());
@@ -191,7 +191,7 @@ impl TestCluster {
         voters.witnesses.len() - 1
     }
 
-    /// The disk of the voter at this place is a new one.
+    /// Removes this voter's data directory.
     pub fn lose_store_of(&self, index: usize) {
         fs::remove_dir_all(self.base.join(format!("store-{index}"))).expect("it had one");
     }
@@ -209,7 +209,7 @@ impl TestCluster {
         wait("the witness ends", || process.try_wait().expect("it is our child")).code()
     }
 
-    /// Ends it as its operator would; answers its exit status.
+    /// Sends SIGTERM, and returns the exit code.
     pub fn stop_witness(&mut self, witness: usize) -> Option<i32> {
         let process = self.voters().witnesses[witness].as_ref().expect("it runs").id();
         signal(process, Signal::TERM);
@@ -223,7 +223,7 @@ impl TestCluster {
         }
     }
 
-    /// For this member there is no store any more, until it is thawed: etcd says nothing, or the other voters do not.
+    /// Makes the DCS unreachable for this member, by freezing etcd or the other voters.
     pub fn freeze_dcs_for(&self, member: usize) {
         self.signal_dcs_of(member, Signal::STOP);
     }
@@ -242,7 +242,7 @@ impl TestCluster {
         }
     }
 
-    /// The configuration of a tool on another host: where the store is, and nothing else.
+    /// Writes a configuration for `tamadactl` on another host, with only the DCS addresses.
     pub fn remote_ctl_config(&self) -> PathBuf {
         let file = self.base.join("tool.yml");
         let text = format!("scope: town\n{}\n", self.dcs.section(&self.base, None));
@@ -250,12 +250,12 @@ impl TestCluster {
         file
     }
 
-    /// `store …` from another host: what it says, and its exit code.
+    /// Runs `tamadactl store …` from another host, and returns its output and exit code.
     pub fn store_command(&self, arguments: &[&str]) -> (String, Option<i32>) {
         self.ctl_with(&self.remote_ctl_config(), &[&["store"], arguments].concat(), "")
     }
 
-    /// Every node as `ADDRESS ROLE`; `None`: no majority.
+    /// The address and role of every node. `None` if there is no majority.
     pub fn nodes(&self) -> Option<Vec<(String, String)>> {
         let (output, code) = self.store_command(&["status", "-f", "tsv"]);
         let row = |line: &str| {
@@ -265,7 +265,7 @@ impl TestCluster {
         (code == Some(0)).then(|| output.lines().skip(1).filter_map(row).collect())
     }
 
-    /// Waits until the store has these nodes, by place, with a leader among the voters.
+    /// Waits until the Raft cluster has a leader and exactly these voters and learners.
     pub fn wait_for_nodes(&self, voters: &[usize], learners: &[usize]) {
         let addresses = |indexes: &[usize]| -> BTreeSet<String> {
             indexes.iter().map(|index| self.voters().address(*index)).collect()
@@ -280,7 +280,7 @@ impl TestCluster {
         });
     }
 
-    /// Whose voter leads the store.
+    /// The index of the Raft leader.
     pub fn raft_leader(&self) -> Option<usize> {
         let (leader, _) = self.nodes()?.into_iter().find(|(_, role)| role == "Leader")?;
         (0..self.voters().ports.len()).find(|index| self.voters().address(*index) == leader)

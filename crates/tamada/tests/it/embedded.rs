@@ -1,4 +1,4 @@
-//! Clusters that need no store besides: what is particular to voters inside the agents.
+//! Clusters on the embedded store, with a voter inside each agent.
 
 use std::fs;
 use std::net::TcpListener;
@@ -29,14 +29,14 @@ fn the_host_with_both_leaders_is_lost_and_comes_back() {
     cluster.wait_for_nodes(&[0, 1, 2], &[]);
 }
 
-/// What nobody else had would be lost with the host.
+/// A row that has not been replicated would be lost with the host.
 fn wait_for_rows(cluster: &TestCluster, members: &[usize]) {
     for index in members {
         wait("everybody has the row", || (cluster.sql(*index, "select count(*) from t").ok()? == "1").then_some(()));
     }
 }
 
-/// Moves PostgreSQL's leader to where the store's leader is.
+/// Switches the primary over to the host of the Raft leader. Returns that host once both are there.
 fn colocate_leaders(cluster: &TestCluster) -> Option<usize> {
     let (leader, store_leader) = (cluster.leader()?, cluster.raft_leader()?);
     if leader == store_leader {
@@ -47,7 +47,7 @@ fn colocate_leaders(cluster: &TestCluster) -> Option<usize> {
     None
 }
 
-/// Its agent is gone and its PostgreSQL runs on, so somebody has to be there for it: without its own voter then.
+/// The primary outlives its agent, so the new agent must supervise it even without a local voter.
 #[test]
 fn an_agent_with_a_damaged_store_file_uses_the_other_voters() {
     let mut cluster = TestCluster::new(DcsKind::Embedded { witnesses: 0 }, 3);
@@ -65,7 +65,7 @@ fn an_agent_with_a_damaged_store_file_uses_the_other_voters() {
     assert_eq!((0..3).filter(writable).count(), 1);
 }
 
-/// Nobody is asked instead of its own voter, but others may vote that its file does not name.
+/// The agent has no partner to use, but voters that its file does not list may promote another member.
 #[test]
 fn a_primary_whose_only_known_voter_is_damaged_is_stopped_unless_paused() {
     let mut cluster = TestCluster::new(DcsKind::Embedded { witnesses: 0 }, 1);
@@ -119,7 +119,7 @@ fn a_primary_whose_new_agent_the_store_refuses_is_stopped_unless_paused() {
     wait("the other member leads", || cluster.leader().filter(|index| *index == other));
 }
 
-/// Without a voter of its own, and with a password that nobody knows.
+/// Removes the local voter from the configuration, and sets a wrong password.
 fn with_wrong_password(config: &str) -> String {
     let (head, rest) = config.split_once(", self_addr: ").expect("it has a voter");
     let (_, rest) = rest.split_once(", password: word").expect("it has a password");

@@ -1,4 +1,4 @@
-//! What happens on a good day: a cluster is made, steered, restarted and shut down.
+//! Routine operation: bootstrap, switchover, restart, reinitialization, pause and shutdown.
 
 use crate::cluster::{TestCluster, wait};
 
@@ -21,7 +21,7 @@ fn bootstrap_switchover_restart_reinit_and_pause(mut cluster: TestCluster) {
     assert_eq!(cluster.sql(candidate, "insert into t values (2) returning n").as_deref(), Ok("2"));
     wait("the old primary follows", || (cluster.sql(leader, "select count(*) from t").ok()? == "2").then_some(()));
 
-    // The members tell the store with their next pass; that both stream is then in the table.
+    // The table shows both replicas as streaming after their next HA cycle.
     wait("the table shows a leader and two streaming replicas", || {
         let (table, code) = cluster.ctl(0, &["list"]);
         assert_eq!(code, Some(0), "{table}");
@@ -47,18 +47,18 @@ fn bootstrap_switchover_restart_reinit_and_pause(mut cluster: TestCluster) {
 }
 
 fn members_stopped_and_started_in_any_order_converge(mut cluster: TestCluster) {
-    // One that is stopped just after its promotion leaves a timeline that nobody has heard of, and whose number another
-    // takes: it can only be copied anew, which needs this leave (docs/decisions/0007-timelines-of-one-number.md).
+    // A member that is stopped just after its promotion leaves an unpublished timeline, whose ID the next primary
+    // reuses. That member can only be reinitialized, which this setting allows.
     (0..3).for_each(|index| cluster.write_configuration(index, "  remove_data_directory_on_diverged_timelines: true"));
     cluster.start_all();
     let leader = cluster.wait_for_cluster(2);
     cluster.sql(leader, "create table t (n int); insert into t values (1)").expect("the primary is writable");
-    // The leader first: another takes over, then they go too.
+    // The leader stops first, so that another member takes over before it is stopped too.
     assert_eq!(cluster.stop(leader), Some(0));
     for index in 0..3 {
         cluster.stop(index);
     }
-    // And back, the one that stopped first at the front.
+    // The former leader starts first.
     cluster.start(leader);
     for index in (0..3).filter(|index| *index != leader) {
         cluster.start(index);

@@ -1,4 +1,4 @@
-//! Failsafe mode: the store is away for longer than a lease.
+//! Failsafe mode: the DCS is unreachable for longer than a lease.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use serde_json::json;
 use crate::cluster::{TestCluster, clock, wait};
 use crate::dcs::DcsKind;
 
-/// All members are there, and know that they are the ones to be asked.
+/// A cluster in which every member has read the failsafe topology.
 fn in_failsafe_mode() -> (TestCluster, usize) {
     let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 3);
     cluster.start_all();
@@ -41,7 +41,7 @@ fn the_primary_survives_a_dcs_outage_if_all_members_acknowledge() {
     }
     assert!((0..3).all(|index| is_active(&cluster, index)), "everybody tells that it is so");
 
-    // While everybody finds its way back, and takes its keys again.
+    // Writes continue while the members reconnect and recreate their keys.
     cluster.start_dcs();
     let back = clock();
     while is_active(&cluster, leader) || back.elapsed() < Duration::from_secs(2) {

@@ -1,8 +1,9 @@
-//! The embedded store under faults: real voters, killed, frozen, cut off and filled up, while clients use them.
+//! The embedded store under faults: real voters are killed, frozen, partitioned and run out of disk while clients use
+//! them.
 //!
-//! A test is a scene (`killed`, `cut`, `full`, `wrong`, `soak`): some [`voters`], each on a [`machine`](crate::ground) and maybe in a
-//! network of its own; a [`workload`] of clients; and what happens to the voters meanwhile. In the end all is well
-//! again, and what the clients were told is judged: by [`linear`], by [`revisions`], and by whether a lease ended early.
+//! Each test starts [`voters`] on a [testbed](crate::testbed), runs a [`workload`], and injects faults. After all
+//! faults are healed, the clients' history is checked for [`linearizability`], against the watched [`revisions`], and
+//! for leases that expired early.
 
 mod client;
 mod full_disk;

@@ -1,4 +1,4 @@
-//! The guard: whatever becomes of the agent, its PostgreSQL is not writable beyond the lease.
+//! The guard: whatever happens to the agent, its PostgreSQL is not writable after the lease has ended.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -36,7 +36,7 @@ pub fn wait_for_guard_state(cluster: &TestCluster, at: usize, state: &str) {
     wait("the status page says how the guard stands", || (cluster.status(at)?["guard"] == state).then_some(()));
 }
 
-/// The guards at work for this data directory.
+/// The running guards of this member's data directory.
 fn guards(cluster: &TestCluster, at: usize) -> Vec<u32> {
     let data_dir = cluster.data_dir(at).canonicalize().expect("it was made");
     let is_guard = |pid: &u32| {
@@ -55,18 +55,18 @@ pub fn wait_for_guard(cluster: &TestCluster, at: usize, besides: Option<u32>) ->
     })
 }
 
-/// The page that a guard reads.
+/// The guard's shared-memory file.
 pub fn shm_file_of(guard: u32) -> PathBuf {
     fs::read_link(format!("/proc/{guard}/fd/0")).expect("it is its standard input")
 }
 
-/// Nobody can tell any more who goes by this page.
+/// Erases the record of the active guard, so that the next guard cannot find it.
 fn clear_active_guard(shm_file: &Path) {
     let shm_file = fs::File::options().write(true).open(shm_file).expect("it is ours");
     shm_file.write_all_at(&[0; 4 * 8], 2 * 8).expect("it is longer");
 }
 
-/// What it says there, also after it has lost its name: two records of which the one with the higher number counts.
+/// The action of the newer of the two command records. Reads an open file, which may have been unlinked.
 fn last_command(shm_file: &fs::File) -> &'static str {
     let mut bytes = [0; 4096];
     shm_file.read_exact_at(&mut bytes, 0).expect("a page is as long");
@@ -78,8 +78,8 @@ fn last_command(shm_file: &fs::File) -> &'static str {
     }
 }
 
-/// Clients at each member that write as fast as they are let, and then `what`. When the last write at the old one was
-/// acknowledged, and the first at the new one.
+/// Runs `what` while clients write to both members. Returns the times of the old primary's last acknowledgement and of
+/// the new primary's first.
 fn writes_during(cluster: &TestCluster, old: usize, new: usize, what: impl FnOnce()) -> (Instant, Instant) {
     let (begun, done) = (AtomicBool::new(false), AtomicBool::new(false));
     let acknowledged = |at: usize| {
@@ -176,7 +176,7 @@ fn an_agent_restarted_within_the_lease_finds_its_primary_running_and_takes_the_g
     assert!(is_gone(guard));
     assert_eq!(cluster.wait_for_cluster(1), leader);
     wait_for_guard_state(&cluster, leader, "armed");
-    // Longer than the lease that was left, and three renewals.
+    // This takes longer than the rest of the old lease, and includes three renewals.
     let log = cluster.log(leader).len();
     wait("some heartbeats", || {
         (cluster.log(leader)[log..].matches("the leader with the lock").count() > 6).then_some(())
@@ -225,7 +225,7 @@ fn a_member_without_its_required_guard_gives_up_the_lock() {
     use std::os::unix::fs::PermissionsExt;
     let (cluster, old, new) = pair_with(DcsKind::Etcd, "guard: {mode: required}");
     cluster.sql(old, "insert into t values (1)").expect("the primary is writable");
-    // No other process can be started from the binary; those that run go on.
+    // No new guard can be started from the binary, while running processes continue.
     fs::set_permissions(cluster.base.join("tamada"), fs::Permissions::from_mode(0o600)).expect("it is ours");
     signal(wait_for_guard(&cluster, old, None), Signal::KILL);
     assert_eq!(wait("the other member leads", || cluster.leader().filter(|at| *at == new)), new);
@@ -343,7 +343,7 @@ fn it_is_switched_off_and_on_again_without_a_restart() {
     assert_eq!(cluster.leader(), Some(leader));
 }
 
-/// As a container's first process the agent is two: one that only collects what ends, and the agent itself.
+/// As PID 1, Tamada runs as two processes: one that reaps orphans, and the agent.
 #[test]
 fn the_guard_works_in_a_container() {
     let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 2);
@@ -374,7 +374,7 @@ fn the_guard_works_in_a_container() {
     signal(agent, Signal::CONT);
     assert_eq!(cluster.wait_for_cluster(1), 1);
 
-    // With its first process the whole container goes, and nobody is left to clean up.
+    // Killing PID 1 kills the whole container, so the guard cannot remove its file.
     let shm_file = shm_file_of(wait_for_guard(&cluster, 0, None));
     cluster.kill_agent(0);
     wait("the guard is gone", || guards(&cluster, 0).is_empty().then_some(()));

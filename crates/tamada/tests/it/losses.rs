@@ -1,4 +1,4 @@
-//! What is lost comes back: a primary, its host, an agent, the store.
+//! Recovery after the loss of a primary, its host, an agent or the DCS.
 
 use rustix::process::Signal;
 
@@ -19,14 +19,15 @@ fn a_lost_primary_is_replaced_and_rejoins_by_itself(mut cluster: TestCluster) {
     let first = cluster.wait_for_cluster(2);
     cluster.sql(first, "create table t (n int); insert into t values (1)").expect("the primary is writable");
 
-    // The postmaster alone: the same member goes on.
+    // After the loss of only the postmaster, the same member remains the leader.
     let before = cluster.postmaster(first).expect("it runs");
     cluster.kill_postgres(first);
     wait("the postmaster is a new one", || cluster.postmaster(first).filter(|pid| *pid != before));
     wait("it is writable again", || cluster.sql(first, "insert into t values (2)").ok());
     assert_eq!(cluster.wait_for_cluster(2), first);
 
-    // The whole host: another member leads. What nobody else had would be lost with it.
+    // After the loss of the host, another member is promoted. Rows that were not replicated would be lost, so wait for
+    // them.
     for index in 0..3 {
         wait("everybody has everything", || (cluster.sql(index, "select count(*) from t").ok()? == "2").then_some(()));
     }
@@ -34,7 +35,7 @@ fn a_lost_primary_is_replaced_and_rejoins_by_itself(mut cluster: TestCluster) {
     let second = wait("another member leads", || cluster.leader().filter(|index| *index != first));
     wait("it is writable", || cluster.sql(second, "insert into t values (3)").ok());
 
-    // The host is back: it rejoins without help.
+    // The former primary rejoins without an operator.
     cluster.start(first);
     assert_eq!(cluster.wait_for_cluster(2), second);
     assert_eq!(cluster.sql(second, "select count(*) from t").as_deref(), Ok("3"));
@@ -112,7 +113,7 @@ fn data_loss_is_reported_when_the_former_primary_rejoins() {
     wait("the standby has it", || cluster.sql(second, "select count(*) from t").ok());
     let receiver = cluster.wal_receiver(second);
 
-    // It receives nothing any more, and what waits for it goes with it.
+    // The frozen WAL receiver stores nothing more, and the data in its socket is lost when it is killed.
     signal(receiver, Signal::STOP);
     for n in 0..3 {
         cluster.sql(first, &format!("insert into t values ({n})")).expect("the primary is writable");

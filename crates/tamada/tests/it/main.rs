@@ -1,6 +1,6 @@
-//! Whole clusters: the real binary, real PostgreSQL, a real store, processes killed with -9.
+//! End-to-end tests with the real binary, real PostgreSQL and a real DCS.
 
-/// The same scenes over each store, with so many members.
+/// Defines each test once for etcd and once for the embedded store, with this number of members.
 macro_rules! over_each_store {
     ($($test:ident: $members:literal,)*) => {
         mod over_etcd {

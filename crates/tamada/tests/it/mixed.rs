@@ -1,4 +1,4 @@
-//! Members of the original and ours in one cluster, as while it is moved node by node.
+//! Patroni and Tamada members in one cluster, as during a member-by-member migration.
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
@@ -11,16 +11,16 @@ use crate::cluster::{TestCluster, Timing, clock, wait};
 use crate::dcs::DcsKind;
 use crate::testbed::Testbed;
 
-/// The least that the original takes.
+/// The smallest values that Patroni accepts.
 const TIMING: Timing = Timing { ttl: 20, loop_wait: 1, retry_timeout: 3 };
 
-/// It reads the same configuration. Its command line has no `run`.
+/// Patroni reads the same configuration file, but has no `run` subcommand.
 fn start_patroni(cluster: &mut TestCluster, index: usize, packages: &OsStr) {
     let arguments = ["-c", "PYTHONPATH=$0 exec python3 -m patroni \"$2\""].map(OsStr::new);
     cluster.start_program(index, Path::new("/bin/sh"), &[arguments[0], arguments[1], packages]);
 }
 
-/// Whoever leads asks the others, and not one write fails.
+/// In failsafe mode, the leader survives a DCS outage without a failed write.
 fn survives_a_dcs_outage(cluster: &mut TestCluster, leader: usize) {
     cluster.wait_for_failsafe_mode();
     let postmaster = cluster.postmaster(leader);
@@ -30,7 +30,7 @@ fn survives_a_dcs_outage(cluster: &mut TestCluster, leader: usize) {
         cluster.sql(leader, "insert into t values (1)").expect("not one write fails");
     }
     cluster.start_dcs();
-    // The original keeps its promise for a whole ttl, and cannot be switched over to before that.
+    // A Patroni member stays in failsafe mode for a whole ttl, and refuses a switchover until then.
     let is_over = |index| cluster.status(index).is_some_and(|status| status["failsafe_mode_is_active"] != true);
     wait("the store is there again", || (0..3).all(is_over).then_some(()));
     assert_eq!(cluster.wait_for_cluster(2), leader);
@@ -48,7 +48,7 @@ fn packages() -> Option<OsString> {
     packages
 }
 
-/// Two of ours, of which the first leads, and one of the original.
+/// Two Tamada members, of which the first is the leader, and one Patroni member.
 fn mixed_cluster(packages: &OsStr) -> TestCluster {
     let mut cluster = TestCluster::on(Testbed::loopback(), DcsKind::Etcd, 3, TIMING);
     cluster.start(TAMADA);
@@ -85,7 +85,7 @@ fn failsafe_and_failover_work_between_patroni_and_tamada() {
     wait("the original follows", || (cluster.sql(PATRONI, "select max(n) from t").ok()? == "2").then_some(()));
 }
 
-/// Each kind reads the key `sync` as the other has written it, and is elected by it.
+/// Each implementation reads the `/sync` key that the other wrote, and is elected according to it.
 fn synchronous_failover_between_both(mode: &Value, listed_at: &str) {
     let Some(packages) = packages() else { return };
     let mut cluster = mixed_cluster(&packages);

@@ -1,4 +1,4 @@
-//! Processes of this machine, as a test looks at them from outside.
+//! Finds, inspects and signals this host's processes through `/proc`.
 
 use std::fs;
 use std::os::fd::OwnedFd;
@@ -14,11 +14,11 @@ pub fn all() -> impl Iterator<Item = u32> {
 
 pub fn signal(pid: u32, signal: Signal) {
     let pid = i32::try_from(pid).ok().and_then(Pid::from_raw);
-    // It may have ended already.
+    // It may have exited already.
     let _ = pid.map(|pid| kill_process(pid, signal));
 }
 
-/// What is left of one that has ended, for its parent, is nothing.
+/// A zombie counts as gone.
 pub fn is_gone(pid: u32) -> bool {
     stat(pid).is_none_or(|stat| stat.starts_with('Z'))
 }
@@ -28,24 +28,24 @@ pub fn children(parent: u32) -> Vec<u32> {
     all().filter(|pid| stat(*pid).is_some_and(|stat| stat.split(' ').nth(1) == Some(&parent))).collect()
 }
 
-/// From the state on: before it stands a name that may contain anything.
+/// The fields after the command name, which may contain any character.
 fn stat(pid: u32) -> Option<String> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     stat.rsplit_once(") ").map(|(_, fields)| fields.to_owned())
 }
 
-/// One at work in a test's own directory: nobody else's can be.
+/// A process that runs in a test's own directory, and so belongs to that test.
 pub struct TestProcess {
     pid: u32,
-    /// Stands for this very process, also when its number is given again.
+    /// Refers to this process even if its pid is reused.
     pidfd: OwnedFd,
-    /// Its program lies there, too.
+    /// Its executable is in that directory too.
     pub runs_test_binary: bool,
 }
 
 impl TestProcess {
     pub fn signal(&self, signal: Signal) {
-        // It may have ended already.
+        // It may have exited already.
         let _ = pidfd_send_signal(&self.pidfd, signal);
     }
 
@@ -53,21 +53,21 @@ impl TestProcess {
         poll(&mut [PollFd::new(&self.pidfd, PollFlags::IN)], Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
     }
 
-    /// What a guard reads: the file outlives the one that could not remove it.
+    /// A guard's shared-memory file, which a killed guard leaves behind.
     pub fn shm_file(&self) -> Option<PathBuf> {
         let shm_file = fs::read_link(format!("/proc/{}/fd/0", self.pid)).ok()?;
         shm_file.file_name()?.to_str()?.starts_with("tamada-guard-").then_some(shm_file)
     }
 }
 
-/// Whose program, or whose working directory, lies there.
+/// The processes whose executable or working directory is inside `home`.
 pub fn processes_in(home: &Path) -> Vec<TestProcess> {
-    // As the links in /proc spell it.
+    // The links in /proc are canonical.
     let home = home.canonicalize().unwrap_or_else(|_| home.to_owned());
     let is_inside =
         |pid: u32, what: &str| fs::read_link(format!("/proc/{pid}/{what}")).is_ok_and(|place| place.starts_with(&home));
     let open = |pid: u32| {
-        // Held before it is looked at.
+        // The pidfd is opened before the checks, in case the pid is reused.
         let pidfd = pidfd_open(Pid::from_raw(i32::try_from(pid).ok()?)?, PidfdFlags::empty()).ok()?;
         let runs_test_binary = is_inside(pid, "exe");
         (runs_test_binary || is_inside(pid, "cwd")).then_some(TestProcess { pid, pidfd, runs_test_binary })

@@ -1,4 +1,4 @@
-//! When things are wrong at start: one clear sentence, and nothing is touched.
+//! Starts that the agent refuses: it reports the reason and changes nothing.
 
 use std::fs;
 
@@ -31,7 +31,7 @@ fn data_of_another_cluster_is_left_alone() {
     change_scope(&cluster, 1);
     cluster.start(1);
     cluster.wait_for_cluster(0);
-    // The first comes to the second's cluster with data of its own.
+    // The first member joins the second one's cluster with a data directory of another system ID.
     let control = cluster.base.join("pg-a/global/pg_control");
     let before = fs::read(&control).unwrap();
     change_scope(&cluster, 0);

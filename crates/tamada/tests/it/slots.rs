@@ -1,4 +1,4 @@
-//! Slots that outlive their leader: of consumers outside of the cluster, and of members that cascade. And a member without.
+//! Replication slots across failovers, cascading replication, and a member that does not stream.
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -7,7 +7,7 @@ use crate::cluster::{TestCluster, wait};
 use crate::dcs::DcsKind;
 use crate::processes::signal;
 
-/// What the consumer is shown: the numbers inserted since it was here last.
+/// The numbers that were inserted since the last call, read from the logical slot.
 fn consume(cluster: &TestCluster, index: usize) -> Result<Vec<u32>, String> {
     let changes = "select data from pg_logical_slot_get_changes('cdc', null, null) where data like 'table%'";
     let number = |line: &str| line.rsplit(':').next()?.parse().ok();
@@ -19,7 +19,7 @@ fn has_slot(cluster: &TestCluster, index: usize) -> Option<()> {
     (slot.ok()? == "test_decoding").then_some(())
 }
 
-/// The first member runs, and has a slot for the consumer.
+/// Starts the first member, with a permanent logical slot.
 fn with_consumer(parameters: &Value) -> TestCluster {
     let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 2);
     cluster.start(0);
@@ -48,7 +48,7 @@ fn a_logical_consumer_misses_nothing_in_a_failover() {
 
     cluster.kill_host(0);
     wait("the standby leads", || cluster.sql(1, "insert into t values (4)").ok());
-    // What it has seen lately it may see again.
+    // After a failover, the consumer may see recent changes again.
     let seen = consume(&cluster, 1).expect("the slot can be used");
     assert!(seen.ends_with(&[3, 4]), "{seen:?}");
 
@@ -57,7 +57,8 @@ fn a_logical_consumer_misses_nothing_in_a_failover() {
     wait("the old primary has the slot, too", || has_slot(&cluster, 0));
 }
 
-/// Somebody has taken more of the old leader's WAL than the new one has, and needs what that one writes from its beginning on.
+/// A backup tool has read more of the old leader's WAL than the new leader has. It needs the new timeline from its
+/// start.
 #[test]
 fn a_new_leader_keeps_wal_for_a_slot_that_was_ahead() {
     let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 2);

@@ -1,4 +1,4 @@
-//! Two clusters, of which one follows the other: made from it, led by another of its members, promoted, demoted again.
+//! Standby clusters: bootstrap from the source, switchover, failover, promotion and demotion.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ fn standby_leader(cluster: &TestCluster) -> Option<usize> {
     cluster.listed("/standby_leader").next()
 }
 
-/// One member follows the other cluster, and so many others follow it.
+/// Waits for a standby leader and `others` streaming replicas.
 fn wait_for_standby_cluster(cluster: &TestCluster, others: usize) -> usize {
     wait("a standby leader and its replicas", || {
         let leader = standby_leader(cluster)?;
@@ -31,7 +31,7 @@ fn wait_for_rows(cluster: &TestCluster, index: usize, rows: &str) {
     });
 }
 
-/// For the other site.
+/// Adds the slot that the standby cluster uses.
 fn add_slot(source: &TestCluster, leader: usize) {
     source.configure(leader, &json!({"slots": {"site_2": {"type": "physical", "cluster_type": "primary"}}}));
     wait_for_slot(source, leader, "not active");
@@ -42,7 +42,7 @@ fn wait_for_slot(source: &TestCluster, index: usize, state: &str) {
     wait(&format!("the slot is {state}"), || (source.sql(index, &sql).ok()? == "1").then_some(()));
 }
 
-/// A cluster to be followed.
+/// Starts a source cluster with one row.
 fn with_a_row(mut cluster: TestCluster) -> TestCluster {
     cluster.start_all();
     let leader = cluster.wait_for_cluster(0);
@@ -85,7 +85,7 @@ fn a_cluster_follows_another_until_it_is_promoted_and_does_so_again() {
     cluster.sql(second, "insert into t values (3)").expect("it is writable");
     source.sql(0, "insert into t values (4)").expect("so is the source");
 
-    // What it wrote itself is not the source's.
+    // The row that only the promoted cluster had is discarded.
     let output = ctl(&cluster, &["demote-cluster", "--host", "127.0.0.1", "--port", &port.to_string(), "--force"]);
     assert!(output.contains("cluster is successfully demoted"), "{output}");
     wait_for_standby_cluster(&cluster, 1);
@@ -116,7 +116,7 @@ fn a_diverged_site_is_refused_until_it_is_reinitialized() {
     south.start_all();
     wait_for_standby_cluster(&south, 0);
 
-    // The north is gone; the south is promoted to timeline 2. The north is back, and on a timeline 2 of its own.
+    // North fails, and south is promoted to timeline 2. North then returns on a different timeline 2.
     north.kill_host(0);
     ctl(&south, &["promote-cluster", "--force"]);
     south.sql(0, "insert into t values (2)").expect("the new primary is writable");
@@ -178,7 +178,7 @@ fn of_several_hosts_the_primary_is_followed_also_after_a_failover() {
     wait_for_slot(&source, first, "active");
 }
 
-/// Copies as an operator's own tool would, and leaves a mark.
+/// A custom replica method that leaves a marker file.
 const OWN_TOOL: &str = r#"
 for word; do
     case "$word" in --datadir=*) data=${word#*=};; --connstring=*) from=${word#*=};; esac
@@ -210,7 +210,7 @@ fn a_standby_cluster_uses_a_custom_method_a_slot_and_an_apply_delay() {
     assert!(begun.elapsed() >= Duration::from_secs(3), "it was applied after {:?}", begun.elapsed());
 }
 
-/// On its way to another host it follows nobody for a moment.
+/// While its source changes, the standby leader has no upstream for a moment.
 #[test]
 fn a_delayed_standby_leader_keeps_its_delay_when_its_source_moves() {
     let source = with_a_row(TestCluster::new(DcsKind::Etcd, 1));
@@ -226,7 +226,7 @@ fn a_delayed_standby_leader_keeps_its_delay_when_its_source_moves() {
     cluster.configure(0, &json!({"standby_cluster": {"host": "localhost"}}));
     wait("it has let go", || cluster.sql(0, "show primary_conninfo").ok().filter(|to| !to.contains("127.0.0.1")));
     assert_eq!(cluster.sql(0, "show recovery_min_apply_delay").as_deref(), Ok("1h"));
-    // While it holds a commit back, PostgreSQL keeps the stream that it has.
+    // While it delays a commit, PostgreSQL keeps its current connection.
     source.sql(0, "select pg_terminate_backend(pid) from pg_stat_replication").expect("it answers");
     wait("it is pointed there", || cluster.sql(0, "show primary_conninfo").ok().filter(|to| to.contains("localhost")));
     assert_eq!(cluster.sql(0, "select count(*) from t").as_deref(), Ok("1"));

@@ -1,4 +1,4 @@
-//! An agent that does not get as far as its first HA cycle: what becomes of a running primary, and of signals.
+//! An agent that does not reach its first HA cycle: what happens to a running primary, and to signals.
 
 use std::fs;
 use std::net::TcpListener;

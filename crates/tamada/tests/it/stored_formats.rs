@@ -1,4 +1,4 @@
-//! What the first release stored opens whole in this build. The files are described in `fixtures/README.md`.
+//! This build reads everything that the first release stored. The files are described in `fixtures/README.md`.
 
 use std::fs;
 use std::path::{Path, PathBuf};

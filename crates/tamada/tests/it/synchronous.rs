@@ -1,4 +1,4 @@
-//! Commits that wait for standbys: whom, since when, and who may lead without losing any.
+//! Synchronous replication: the choice of standbys, and failovers that lose no commit.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ fn names_in_force(cluster: &TestCluster, index: usize) -> Option<String> {
     cluster.sql(index, "select current_setting('synchronous_standby_names')").ok()
 }
 
-/// The only one that commits wait for, once there is one.
+/// Waits for exactly one synchronous standby, and returns it.
 fn wait_for_sync_standby(cluster: &TestCluster) -> usize {
     wait("one standby is synchronous", || match cluster.listed("/sync").collect::<Vec<_>>()[..] {
         [only] => Some(only),
@@ -32,7 +32,7 @@ fn wait_for_sync_standby(cluster: &TestCluster) -> usize {
 }
 
 fn a_lost_synchronous_standby_blocks_commits_only_briefly(mut cluster: TestCluster) {
-    // Nobody looks for 14 s at the least unless something happens.
+    // With these settings, at least 14 s pass between HA cycles unless an event starts one.
     cluster.set_timing(Timing { ttl: 120, loop_wait: 30, retry_timeout: 5 });
     cluster.start_all();
     let leader = cluster.wait_for_cluster(2);
@@ -56,7 +56,7 @@ fn the_synchronous_standby_is_promoted_with_every_commit(mut cluster: TestCluste
     assert_ne!(next, leader);
     cluster.sql(leader, "create table t (n int); insert into t values (1)").expect("commits are acknowledged");
 
-    // Nobody else may lead, and it has everything.
+    // Only the synchronous standby may be promoted, and it has every commit.
     cluster.kill_host(leader);
     wait("the synchronous standby leads", || cluster.leader().filter(|index| *index == next));
     wait("it is writable", || cluster.sql(next, "insert into t values (2)").ok());
@@ -96,7 +96,7 @@ fn synchronous_standby_names_survives_restarts() {
     wait("the standby votes", || cluster.listed("/quorum").eq([other]).then_some(()));
     let names = names_in_force(&cluster, leader);
 
-    // Its standby is gone, and so is the agent: whatever runs goes on to wait for it.
+    // With the standby gone and the agent restarted, commits must still wait for that standby.
     cluster.kill_host(other);
     cluster.kill_agent(leader);
     cluster.start(leader);

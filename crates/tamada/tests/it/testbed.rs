@@ -1,5 +1,5 @@
-//! The ground on which a test's processes stand: this machine and its loopback, or [machines](machine) of their own
-//! with a [network] between them, in which any can be cut off from any other.
+//! The hosts on which a test's processes run: this host's loopback interface, or separate [machines](machine) on a
+//! [network] that can be partitioned.
 
 pub mod cable;
 pub mod machine;
@@ -10,12 +10,12 @@ use cable::{Cable, Impairment};
 use machine::Machine;
 
 pub struct Testbed {
-    /// One for everybody; or one for each place.
+    /// One shared machine, or one for each host.
     machines: Vec<Machine>,
     hub: Option<Machine>,
-    /// One for each place, if they are of the kind that has weather.
+    /// One for each host, if the network supports impairments.
     cables: Vec<Cable>,
-    /// Whether each place has an address of its own, although all are on this machine.
+    /// Whether each host has its own loopback address.
     has_own_addresses: bool,
 }
 
@@ -24,19 +24,19 @@ impl Testbed {
         Self { machines: vec![Machine::shared()], hub: None, cables: Vec::new(), has_own_addresses: false }
     }
 
-    /// The same with an address for each place, so that several can have one port.
+    /// Gives each host its own loopback address, so that several can use the same port.
     pub fn loopback_addresses() -> Self {
         Self { has_own_addresses: true, ..Self::loopback() }
     }
 
-    /// A machine for each of so many places. Whoever calls has found out that it may, see [`scene`].
+    /// A separate machine for each host. The caller must have checked that this is permitted, see [`namespaces`].
     pub fn separate_machines(hosts: usize) -> Self {
         let machines = machines(hosts);
         let hub = network::connect(&machines.iter().collect::<Vec<_>>());
         Self { machines, hub: Some(hub), cables: Vec::new(), has_own_addresses: false }
     }
 
-    /// The same with [weather](cable), where the system has what that is made of.
+    /// The same with [impairments](cable). Fails if the system has no TAP devices.
     pub fn with_impairments(hosts: usize) -> std::io::Result<Self> {
         let machines = machines(hosts);
         let (hub, cables) = network::connect_with_impairments(&machines.iter().collect::<Vec<_>>())?;
@@ -62,13 +62,13 @@ impl Testbed {
         }
     }
 
-    /// Nothing that is sent from the one place to the other arrives.
+    /// Drops all packets from one host to another.
     pub fn cut(&self, from: usize, to: usize) {
         assert!(self.hub.is_some(), "there is nothing to cut on one machine");
         network::cut(&self.machines[from], to);
     }
 
-    /// On the cable of this place.
+    /// Impairs this host's link.
     pub fn impair(&self, host: usize, impair: Impairment) {
         self.cables[host].impair(impair);
     }

@@ -52,7 +52,7 @@ fn rolling_upgrade(dcs: DcsKind) {
         assert_lists_all(&harness.cluster, &old_binary);
         assert_lists_all(&harness.cluster, &harness.cluster.base.join("tamada"));
 
-        // Each version hands over to the other one, and an old replica follows a new leader.
+        // Each version switches over to the other one, and an old replica follows a new leader.
         for leader in [first, old_leader] {
             harness.switch_over_to(leader);
             harness.wait_for_writes();

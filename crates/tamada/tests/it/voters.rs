@@ -1,4 +1,4 @@
-//! The store alone: voters without PostgreSQL, and what their operator does with them.
+//! The embedded store without PostgreSQL: `tamada voter` and the `tamadactl store` commands.
 
 use std::fs;
 use std::net::TcpListener;
@@ -26,7 +26,7 @@ fn status_lists_the_nodes_while_any_of_them_responds() {
     });
 
     cluster.kill_witness(0);
-    // It may have led.
+    // It may have been the leader.
     let output = wait("the others have a leader", || {
         let (output, code) = cluster.store_command(&["status"]);
         (code == Some(0)).then_some(output)
@@ -98,12 +98,12 @@ fn nodes_are_added_promoted_and_removed() {
     assert_eq!(code, Some(0), "{output}");
     cluster.wait_for_nodes(&[1, 2, fourth], &[]);
 
-    // The one that was removed does not come back by itself.
+    // A removed node does not rejoin by itself.
     cluster.start_witness(0);
     wait("it is told so", || cluster.witness_log(0).contains("store add").then_some(()));
     cluster.wait_for_nodes(&[1, 2, fourth], &[]);
 
-    // Without the majority that is left, nothing could be decided any more.
+    // This removal would leave no running majority.
     cluster.kill_witness(1);
     let second = cluster.voters().address(2);
     let (output, code) = cluster.store_command(&["remove", "--force", &second]);
@@ -120,7 +120,7 @@ fn the_last_node_recovers_after_the_majority_is_lost() {
     assert_eq!(code, Some(1), "{output}");
     assert!(output.contains("the majority is not lost"), "{output}");
 
-    // Who is refused has heard somebody.
+    // A rejected password shows that a node is running, so recovery is refused.
     let text = fs::read_to_string(cluster.witness_config(0)).expect("it was written");
     let wrong_config = cluster.base.join("stranger.yml");
     fs::write(&wrong_config, text.replace("password: word", "password: another")).expect("the directory is ours");
@@ -128,7 +128,7 @@ fn the_last_node_recovers_after_the_majority_is_lost() {
     assert_eq!(code, Some(1), "{output}");
     assert!(output.contains("password differs. That does not show that the majority is gone"), "{output}");
 
-    // And so has, perhaps, who cannot show the papers that it was told to show.
+    // It is also refused if the client cannot load its TLS files, because the nodes may be running.
     fs::write(&wrong_config, text.replace("password: word", "password: word, cacert: nowhere.pem, cert: nowhere.pem"))
         .expect("it is ours");
     let (output, code) = cluster.ctl_with(&wrong_config, &["store", "recover"], "town\nYes I am aware\n");

@@ -1,4 +1,4 @@
-//! The watchdog, on a named pipe in the place of the kernel's device (log-lines.md 18.5), and on a kernel's own.
+//! The watchdog, tested with a named pipe in place of the device, and with a real kernel's softdog.
 
 use std::fs::File;
 use std::io::{ErrorKind, Read};
@@ -14,7 +14,7 @@ use crate::chaos::scenario::is_full_run;
 use crate::cluster::{TestCluster, clock, pg_bin, signal, wait};
 use crate::dcs::DcsKind;
 
-/// What the device hears.
+/// Receives what the agent writes to the device.
 struct Pipe(File);
 
 impl Pipe {
@@ -22,12 +22,12 @@ impl Pipe {
         let path = cluster.base.join("watchdog");
         rustix::fs::mknodat(CWD, &path, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).expect("a free name");
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o666)).expect("it is ours");
-        // Its own writer as well, so that it does not end with the agent.
+        // Opened for writing too, so that there is no EOF when the agent exits.
         let nonblocking = rustix::fs::OFlags::NONBLOCK.bits().cast_signed();
         Self(File::options().read(true).write(true).custom_flags(nonblocking).open(path).expect("it was made"))
     }
 
-    /// Since the last time.
+    /// The bytes written since the last call.
     fn received(&mut self) -> String {
         let mut bytes = [0; 4096];
         match self.0.read(&mut bytes) {
@@ -54,7 +54,7 @@ fn watchdog(mode: &str, cluster: &TestCluster, device: &str) -> String {
     format!("watchdog: {{mode: {mode}, driver: testing, device: '{device}', safety_margin: -1}}")
 }
 
-/// One member, which is about to lead.
+/// One member, which is about to become the leader.
 fn with_a_pipe(mode: &str) -> (TestCluster, Pipe) {
     let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 1);
     let pipe = Pipe::new(&cluster);
@@ -63,7 +63,7 @@ fn with_a_pipe(mode: &str) -> (TestCluster, Pipe) {
     (cluster, pipe)
 }
 
-/// Nothing but signs of life. One that comes late gives the device less time.
+/// Timeout changes are allowed too, because a late keepalive shortens the timeout.
 fn only_keepalives(received: &str) -> bool {
     let mut rests = received.lines().map(|line| line.trim_start_matches('1'));
     rests.all(|rest| rest.is_empty() || rest.starts_with("Ctimeout="))
@@ -72,12 +72,12 @@ fn only_keepalives(received: &str) -> bool {
 #[test]
 fn a_leader_keeps_it_alive_until_nothing_can_be_written() {
     let (mut cluster, mut pipe) = with_a_pipe("required");
-    // The leader gives up after 3 s of its lease of 4, and may be written to until 3.8 s.
+    // The leader demotes itself after 3 s of its 4 s lease, and may be writable until 3.8 s.
     let started = pipe.wait_for("it is started when the lock is asked for", "1");
     assert!(started.strip_prefix("Ctimeout=3\n").is_some_and(only_keepalives), "{started}");
     cluster.wait_for_cluster(0);
     pipe.wait_for("each renewal is a sign of life", "11");
-    // 3 s would be over before that. Renewals come with each pass, a second apart.
+    // A 3 s timeout would expire before that, so extra keepalives come between the renewals, which are a second apart.
     let mut last = clock();
     wait("there is another one within the same lease", || {
         let received = !pipe.received().is_empty();
@@ -90,7 +90,7 @@ fn a_leader_keeps_it_alive_until_nothing_can_be_written() {
     let ended = pipe.wait_for("a pause stops it", "V");
     assert!(ended.strip_suffix('V').is_some_and(only_keepalives), "{ended}");
     cluster.ctl(0, &["resume", "--wait"]);
-    // With what is left of the lease, which is not quite new.
+    // The timeout fits what is left of the current lease.
     assert!(pipe.wait_for("the end of the pause starts it", "1").starts_with("Ctimeout=3\n"));
 
     cluster.freeze_agent(0);
@@ -160,9 +160,9 @@ fn a_member_without_its_required_watchdog_is_not_promoted() {
     pipe.wait_for("with its watchdog", "11");
 }
 
-/// The first process of a machine that shares our files: an agent leads and ends, and leads again; then everything
-/// freezes. Each step leaves a file. `insmod` is not on every system, Perl is; and this kernel never stops a watchdog
-/// unless it is asked to.
+/// The init script of a User-mode Linux machine that shares this host's files. An agent becomes leader and exits; a
+/// second one becomes leader, and then all processes are frozen. Each step leaves a file. Perl loads the module because
+/// `insmod` is not always installed, and `nowayout=0` is needed because this kernel defaults to 1.
 const MACHINE: &str = r#"#!/bin/sh
 export PATH=/usr/sbin:/usr/bin:/sbin:/bin
 cd "${0%/*}" && mount -t proc proc /proc && ip link set lo up

@@ -1,4 +1,5 @@
-//! Agents that are killed or frozen while their PostgreSQL runs on: the guard stops it before somebody else leads.
+//! Agents that are killed or frozen while their primary keeps running. The guard must stop it before another member is
+//! promoted.
 
 use super::harness::{ASYNC_LOSS, Harness};
 use super::scenario::{EMBEDDED, Needs, is_full_run, run_scenario};
@@ -34,7 +35,7 @@ fn scenario_01_the_agent_of_the_primary_is_frozen() {
     });
 }
 
-/// In parts of the ttl.
+/// `times` are multiples of the ttl.
 fn frozen_for(harness: &mut Harness, times: &[f64]) {
     for time in times {
         harness.round(&format!("agent of the primary frozen for {time} ttl"), ASYNC_LOSS, |harness, leader| {

@@ -1,4 +1,4 @@
-//! Networks that are slow, lossy, or both.
+//! Networks that delay or drop packets.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use crate::cluster::SHORT_TTL;
 use crate::dcs::DcsKind;
 use crate::testbed::cable::Impairment;
 
-/// In parts of the ttl.
+/// In ttls.
 const LONG: f64 = 3.0;
 
 #[test]

@@ -1,14 +1,13 @@
-//! The judgement over a round: what the clients were told, against what is in the members' tables in the end.
+//! Checks a round: compares the outcomes that the clients saw with the final contents of the members' tables.
 //!
-//! | Word | A row that |
+//! | Violation | A row that |
 //! |---|---|
-//! | lost | was acknowledged and is not there |
-//! | phantom | is there, though nobody asked for it, or the server said that it would not be |
-//! | double | is there twice, or was acknowledged twice |
+//! | lost | was acknowledged and does not exist |
+//! | phantom | exists, although it was never sent or its insert was refused |
+//! | duplicate | exists twice, or was acknowledged twice |
 //!
-//! And *two at once*: two members that acknowledge rows at one time. Each acknowledgement names the timeline on which it
-//! was written. Two members never write on one timeline; and once a row was acknowledged on a later timeline, no row that
-//! is asked for after that may be acknowledged on an earlier one.
+//! Split brain is detected by the timeline in each acknowledgement. Two members must never write on the same timeline.
+//! Once a row was acknowledged on a later timeline, no row sent after that may be acknowledged on an earlier one.
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -16,11 +15,11 @@ use std::time::Duration;
 
 use super::record::{Outcome, Write, Writer};
 
-/// What may be lost.
+/// The data loss that a round allows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Loss {
     Nothing,
-    /// What asynchronous replication promises when a primary is lost: this much WAL of each timeline.
+    /// The bound for asynchronous replication: this many bytes of WAL per timeline.
     AtMost(u64),
 }
 
@@ -30,12 +29,12 @@ pub struct Tally {
     pub unknown: usize,
     pub refused: usize,
     pub lost: Vec<u64>,
-    /// The longest piece of WAL that went with them.
+    /// The longest range of WAL that was lost on one timeline.
     pub lost_bytes: u64,
 }
 
-/// `tables`: the rows that each member has, as often as it has them, in any order. Counted is what was asked for `since`;
-/// everything is judged.
+/// `tables` holds each member's rows, with duplicates, in any order. All writes are checked; the tally counts those
+/// sent after `since`.
 pub fn check(writes: &[Write], since: Duration, tables: &[Vec<u64>], allowed: Loss) -> Result<Tally, String> {
     let table = identical_tables(tables)?;
     no_duplicates(writes, &table)?;
@@ -109,7 +108,7 @@ fn no_phantoms(writes: &[Write], rows: &BTreeSet<u64>) -> Result<(), String> {
 }
 
 fn no_split_brain(writes: &[Write]) -> Result<(), String> {
-    // When each timeline was first known to be writable, and on which member it is.
+    // For each timeline, the time of its first acknowledgement and the member that wrote on it.
     let mut timelines: BTreeMap<u32, (Duration, usize)> = BTreeMap::new();
     for (write, at, by) in acknowledged(writes) {
         let (first, member) = timelines.entry(by.timeline).or_insert((at, by.member));
@@ -132,7 +131,7 @@ fn no_split_brain(writes: &[Write]) -> Result<(), String> {
     Ok(())
 }
 
-/// From the last row that was kept of a timeline to the last one that was not.
+/// Measures from the last surviving row of a timeline to its last lost row.
 fn longest_loss(writes: &[Write], lost: &[(u64, Writer)]) -> u64 {
     let mut pieces: BTreeMap<u32, (u64, u64)> = BTreeMap::new();
     for (_, by) in lost {
@@ -148,7 +147,7 @@ fn longest_loss(writes: &[Write], lost: &[(u64, Writer)]) -> u64 {
     pieces.iter().map(|(timeline, (from, to))| to - kept_before(*timeline, *from)).max().unwrap_or(0)
 }
 
-/// The longest time between two acknowledgements that follow each other.
+/// The longest time between two consecutive acknowledgements.
 pub fn longest_gap<'a>(writes: impl Iterator<Item = &'a Write>) -> Duration {
     let mut instants: Vec<Duration> = writes.filter_map(Write::acknowledged).map(|(at, _)| at).collect();
     instants.sort_unstable();
@@ -163,7 +162,7 @@ mod tests {
         Duration::from_millis(ms)
     }
 
-    /// Asked for at this millisecond, acknowledged one later; the WAL grows by 100 bytes a millisecond.
+    /// A write that is sent at this millisecond and acknowledged one later. The WAL grows by 100 bytes per millisecond.
     fn ok(row: u64, asked: u64, member: usize, timeline: u32) -> Write {
         let by = Writer { member, timeline, lsn: asked * 100 };
         Write { row, sent_at: ms(asked), outcome: Outcome::Acknowledged { at: ms(asked + 1), by } }
@@ -173,7 +172,7 @@ mod tests {
         Write { row, sent_at: ms(0), outcome: end }
     }
 
-    /// Three members that have the same.
+    /// Checks three members with identical tables.
     fn found(writes: &[Write], rows: &[u64], allowed: Loss) -> Result<Tally, String> {
         check(writes, Duration::ZERO, &vec![rows.to_vec(); 3], allowed)
     }

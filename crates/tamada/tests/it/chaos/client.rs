@@ -1,7 +1,7 @@
-//! One client of the cluster: it writes row after row, and takes down what it was told of each.
+//! A client that inserts rows continuously and records the outcome of each.
 //!
-//! Some know one member only, so that a member which should not write any more is asked to all along. Others know all,
-//! and want whoever is writable, as an application does.
+//! Some clients are pinned to one member, so that a former primary keeps receiving writes. Others connect to whichever
+//! member is writable, as an application does.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,12 +14,12 @@ use tokio_postgres::{Config, Error, NoTls, SimpleQueryMessage, SimpleQueryRow};
 
 use super::record::{Record, Writer};
 
-/// For one address.
+/// Per address.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Between two rows; after a refusal; after a failure.
+/// The pauses between two rows, after a refused write, and after a failed connection.
 const PAUSES: [Duration; 3] = [Duration::from_millis(5), Duration::from_millis(50), Duration::from_millis(100)];
-/// Rows of one client are below those of the next.
+/// Each client has its own range of row numbers.
 const ROWS_EACH: u64 = 1_000_000;
 
 pub struct Client {
@@ -73,7 +73,7 @@ impl Client {
                     (Outcome::Refused, Target::AnyPrimary) | (Outcome::Unknown, _) => break,
                 }
             }
-            // Not at once: a server that refuses everything would be kept busy with nothing else.
+            // Pause, so that reconnects do not overload a server that refuses every write.
             sleep(refusal).await;
         }
     }
@@ -91,7 +91,7 @@ impl Client {
         for (host, port) in wanted {
             config.host(host).port(*port);
         }
-        // The timeout above is for the connection alone: whoever is frozen takes it, and says nothing.
+        // `connect_timeout` covers only TCP. A frozen server accepts the connection and never responds.
         let (client, connection) = timeout(CONNECT_TIMEOUT * 4, config.connect(NoTls)).await.ok()?.ok()?;
         let task = tokio::spawn(async move {
             let _ = connection.await;
@@ -103,7 +103,7 @@ impl Client {
         self.next_row += 1;
         let row = self.next_row;
         let pending = self.record.begin_write(row);
-        // One message there, and the answer only after the commit.
+        // One round trip, so that the response arrives only after the commit.
         let insert = format!(
             "insert into chaos (row) values ({row}) returning host(inet_server_addr()), inet_server_port(), \
              pg_walfile_name(pg_current_wal_insert_lsn()), pg_current_wal_insert_lsn() - '0/0'"
@@ -137,7 +137,7 @@ impl Client {
     }
 }
 
-/// An error of the statement: it is undone. What ends the session (FATAL) may have been said after the commit.
+/// ERROR means that the statement was rolled back. FATAL may have been sent after the commit.
 fn is_refusal(error: &Error) -> bool {
     error.as_db_error().and_then(|error| error.parsed_severity()) == Some(Severity::Error)
 }

@@ -1,4 +1,4 @@
-//! Disks that are full.
+//! A primary whose disk is full.
 
 use super::harness::ASYNC_LOSS;
 use super::scenario::{EMBEDDED, Needs, ScenarioContext, is_full_run, run_scenario};
@@ -7,7 +7,7 @@ use crate::dcs::DcsKind;
 
 /// Enough for a small cluster and the WAL of a test.
 const DISK_BYTES: u64 = 512 << 20;
-/// The member whose disk it is.
+/// The member with the small disk.
 const SMALL: usize = 0;
 
 #[test]

@@ -1,7 +1,7 @@
-//! A cluster at work, and what can be done to it.
+//! A cluster under write load, and the faults that can be injected into it.
 //!
-//! What happens is played in *rounds*: all is well; clients write; something is done; it is undone; all must be well
-//! again, within a time that is told; and what the clients were told is judged. Each round is a row of the table.
+//! A round starts clients on a healthy cluster, injects a fault, heals it, waits for the cluster to recover, and checks
+//! the clients' writes. Each round is a row of the result table.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,10 +19,10 @@ use crate::dcs::{DcsKind, TestDcs};
 use crate::testbed::Testbed;
 
 pub const MEMBERS: usize = 3;
-/// So many rows show that writes go on.
+/// This many acknowledged rows show that the cluster accepts writes.
 const MIN_ROWS: usize = 20;
-/// So long after the last fault writes must be acknowledged again, at the latest. In a busy machine's time: the table
-/// tells how long it was.
+/// Writes must resume within this time after a fault is healed. The limit allows for a busy machine; the table shows
+/// the actual time.
 const RECOVERY_LIMIT: Duration = Duration::from_secs(60);
 /// `maximum_lag_on_failover`, and as much again for what was written since the leader published its position.
 pub const ASYNC_LOSS: Loss = Loss::AtMost(2 << 20);
@@ -41,13 +41,13 @@ impl Harness {
         Self { cluster, record: Arc::new(Record::new()), number, frozen: BTreeSet::new(), clients: 0 }
     }
 
-    /// All members at once.
+    /// Starts all members at once.
     pub fn start(&mut self) {
         self.cluster.start_all();
         self.prepare();
     }
 
-    /// Makes the table, as soon as all is well.
+    /// Waits for a healthy cluster, and creates the table.
     pub fn prepare(&mut self) {
         let leader = self.cluster.wait_for_cluster(MEMBERS - 1);
         wait("the table is made", || {
@@ -69,12 +69,12 @@ impl Harness {
         }
     }
 
-    /// Everybody but this one.
+    /// All members except one.
     pub fn others(&self, except: usize) -> Vec<usize> {
         self.all().filter(|index| *index != except).collect()
     }
 
-    /// Plays this, and judges it. `play` is told who leads.
+    /// Runs and checks one round. `inject` receives the index of the leader.
     pub fn round(&mut self, what: &str, allowed: Loss, inject: impl FnOnce(&mut Self, usize)) {
         let leader = self.cluster.wait_for_cluster(MEMBERS - 1);
         let (begun, clients) = (self.record.now(), self.start_clients());
@@ -90,7 +90,7 @@ impl Harness {
         self.record.accept_loss(&tally.lost);
     }
 
-    /// One for each member, and two for whoever is writable.
+    /// Starts one client pinned to each member, and two that connect to whichever is writable.
     fn start_clients(&mut self) -> Vec<JoinHandle<()>> {
         self.record.open();
         let members: Vec<(String, u16)> = self
@@ -106,7 +106,7 @@ impl Harness {
         clients.collect()
     }
 
-    /// Each comes to its end.
+    /// Stops the clients and waits for them.
     fn stop_clients(&self, clients: Vec<JoinHandle<()>>) {
         self.record.close();
         for client in clients {
@@ -115,13 +115,13 @@ impl Harness {
         }
     }
 
-    /// Waits until rows are acknowledged that were asked for from now on.
+    /// Waits until rows that are sent from now on are acknowledged.
     pub fn wait_for_writes(&self) {
         let since = self.record.now();
         wait("rows are acknowledged", || (self.record.acknowledged_since(since) >= MIN_ROWS).then_some(()));
     }
 
-    /// How long it took.
+    /// The time from `healed` to the first acknowledgement.
     fn resumed_since(&self, healed: Duration) -> Duration {
         self.wait_for_writes();
         let first = self.record.first_acknowledged_since(healed).expect("some are");
@@ -130,17 +130,17 @@ impl Harness {
         took
     }
 
-    /// The time that a fault lasts.
+    /// Lets the fault last for this long.
     pub fn hold_for(&self, time: Duration) {
         self.cluster.client_machine().block_on(async move { tokio::time::sleep(time).await });
     }
 
-    /// In parts of the ttl.
+    /// The same in multiples of the ttl.
     pub fn hold_for_ttls(&self, ttls: f64) {
         self.hold_for(self.cluster.ttl().mul_f64(ttls));
     }
 
-    /// Undoes everything, and answers when that was.
+    /// Heals all faults, and returns the time at which that was done.
     fn heal(&mut self) -> Duration {
         self.cluster.testbed.heal_network();
         self.thaw_all();
@@ -172,19 +172,19 @@ impl Harness {
         }
     }
 
-    /// Waits until somebody acknowledges who did not lead before.
+    /// Waits until another member than `except` acknowledges a write.
     pub fn wait_for_other_writer(&self, except: usize) -> usize {
         wait("another member acknowledges", || self.record.last_writer().filter(|member| *member != except))
     }
 
-    /// Nothing arrives, one way.
+    /// Drops all packets in one direction.
     pub fn cut(&self, from: &[usize], to: &[usize]) {
         for (from, to) in from.iter().flat_map(|from| to.iter().map(move |to| (*from, *to))) {
             self.cluster.testbed.cut(from, to);
         }
     }
 
-    /// Nothing arrives, neither way.
+    /// Drops all packets in both directions.
     pub fn partition(&self, these: &[usize], those: &[usize]) {
         self.cut(these, those);
         self.cut(those, these);

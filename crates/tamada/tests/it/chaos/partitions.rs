@@ -1,4 +1,4 @@
-//! Networks that are cut, in each place and each direction.
+//! Network partitions between the members, the DCS and the clients, in each direction.
 
 use super::checker::Loss;
 use super::harness::{ASYNC_LOSS, Harness};
@@ -6,12 +6,12 @@ use super::scenario::{EMBEDDED, Needs, is_full_run, run_scenario};
 use crate::cluster::SHORT_TTL;
 use crate::dcs::DcsKind;
 
-/// Long enough for a lease to run out and for another to be taken.
+/// In ttls: long enough for a lease to expire and for another member to take the lock.
 const LONG: f64 = 3.0;
-/// The most of a lease that may pass without anybody giving up.
+/// In ttls: short enough that the leader does not demote itself.
 const SHORT: f64 = 0.3;
 
-/// Two places in the network, as lists of numbers.
+/// The two sides of a partition, as host indexes.
 struct Ends {
     these: Vec<usize>,
     those: Vec<usize>,
@@ -81,7 +81,7 @@ fn from_all_hosts(harness: &mut Harness) {
     );
 }
 
-/// Their voters are with them.
+/// Each member's voter is cut off with it.
 fn from_the_other_members(harness: &mut Harness) {
     for direction in [Direction::Outgoing, Direction::Incoming] {
         harness.round(&direction.between("the primary", "the other members"), ASYNC_LOSS, |harness, leader| {
@@ -104,7 +104,7 @@ fn from_the_dcs(harness: &mut Harness) {
     }
 }
 
-/// The primary keeps its lock, and everything that is written on it.
+/// The primary keeps its lock, so no write is lost.
 fn from_the_replicas(harness: &mut Harness) {
     for direction in Direction::EACH {
         harness.round(&direction.between("the primary", "the replicas"), Loss::Nothing, |harness, leader| {
@@ -169,7 +169,7 @@ fn scenario_20_the_store_is_away() {
     });
 }
 
-/// In parts of the ttl. Nobody can be made leader meanwhile.
+/// `time` is in ttls. No member can take the lock meanwhile.
 fn dcs_unreachable_for(harness: &mut Harness, time: f64) {
     harness.round(&format!("nobody hears the store for {time} ttl"), Loss::Nothing, |harness, _| {
         let store = harness.cluster.dcs_host();
@@ -183,7 +183,7 @@ fn dcs_outage_with_other_faults(harness: &mut Harness) {
         harness.cluster.dcs.kill();
         harness.hold_for_ttls(LONG);
     });
-    // Whoever finds the store first, when it is back, may be the one that died, and hears nothing of the others yet.
+    // After the outage, the restarted replica may reach the DCS first, before it can reach the other members.
     harness.round(
         &format!("the store is away for {LONG} ttl, and a replica's host dies meanwhile"),
         ASYNC_LOSS,

@@ -1,4 +1,4 @@
-//! Processes that die.
+//! Killed processes: a backend, the postmaster, or the whole cluster at once.
 
 use rustix::process::Signal;
 
@@ -59,7 +59,7 @@ fn in_any_order(context: &ScenarioContext) {
         harness.cluster.start_all();
         harness.hold_for_ttls(2.0);
     });
-    // The others have what they have heard, and cannot know what they have not.
+    // The replicas cannot know what they have not received, so the asynchronous loss bound applies.
     harness.round("everything killed, the primary comes back when another leads", ASYNC_LOSS, |harness, leader| {
         harness.kill_everything();
         harness.cluster.start_dcs();
@@ -69,7 +69,7 @@ fn in_any_order(context: &ScenarioContext) {
 }
 
 impl Harness {
-    /// As in a blackout: the agents are stopped first, so that none sees another go.
+    /// Simulates a power failure. The agents are frozen first, so that none sees another one die.
     fn kill_everything(&mut self) {
         for index in self.all() {
             self.freeze_agent(index);

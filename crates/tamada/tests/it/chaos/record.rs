@@ -1,13 +1,13 @@
-//! What the clients asked for, and what they were told.
+//! The record of the clients' writes and their outcomes.
 //!
-//! Every row has a number of its own and is asked for once, so that whoever finds it knows which write it comes from.
-//! All instants are of one clock that never steps, counted from the beginning of the record.
+//! Each row number is written once, so it identifies its write. All times are monotonic, and count from the creation of
+//! the record.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Who acknowledged a row, and where in the WAL the server was when it wrote it.
+/// The member that acknowledged a row, and its WAL position at the insert.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Writer {
     pub member: usize,
@@ -21,9 +21,9 @@ pub enum Outcome {
         at: Duration,
         by: Writer,
     },
-    /// It may have happened, or may happen at any time later, or never.
+    /// The write may have committed, may commit later, or may never commit.
     Unknown,
-    /// The server said that it did not and will not happen.
+    /// The server reported that the write was rolled back.
     Refused,
 }
 
@@ -35,7 +35,7 @@ pub struct Write {
 }
 
 impl Write {
-    /// When it was acknowledged, and by whom.
+    /// When and by which member the write was acknowledged.
     pub fn acknowledged(&self) -> Option<(Duration, Writer)> {
         match self.outcome {
             Outcome::Acknowledged { at, by } => Some((at, by)),
@@ -50,7 +50,7 @@ pub struct Record {
     writes: Mutex<Vec<Write>>,
 }
 
-/// The place of a write in the record.
+/// The index of a write in the record.
 pub struct PendingWrite(usize);
 
 impl Record {
@@ -62,7 +62,7 @@ impl Record {
         self.start.elapsed()
     }
 
-    /// To be called before anything is sent: as long as nothing else is known, the end is unknown.
+    /// Must be called before the write is sent. Its outcome is unknown until it is updated.
     pub fn begin_write(&self, row: u64) -> PendingWrite {
         let sent_at = self.now();
         let mut writes = self.lock();
@@ -79,7 +79,7 @@ impl Record {
         self.lock()[*index].outcome = Outcome::Refused;
     }
 
-    /// How many writes are acknowledged that were asked for since.
+    /// The number of acknowledged writes that were sent after `since`.
     pub fn acknowledged_since(&self, since: Duration) -> usize {
         let writes = self.lock();
         writes.iter().filter(|write| write.sent_at >= since && write.acknowledged().is_some()).count()
@@ -91,13 +91,13 @@ impl Record {
         asked_since.filter_map(|write| write.acknowledged().map(|(at, _)| at)).min()
     }
 
-    /// Who acknowledged the last row.
+    /// The member that sent the last acknowledgement.
     pub fn last_writer(&self) -> Option<usize> {
         let writes = self.lock();
         writes.iter().filter_map(Write::acknowledged).max_by_key(|(at, _)| *at).map(|(_, by)| by.member)
     }
 
-    /// These are lost, and that was told: from now on nobody expects them.
+    /// Marks rows as lost and reported, so that later rounds do not expect them.
     pub fn accept_loss(&self, lost: &[u64]) {
         let mut writes = self.lock();
         writes.iter_mut().filter(|write| lost.contains(&write.row)).for_each(|write| write.outcome = Outcome::Unknown);
@@ -107,7 +107,7 @@ impl Record {
         self.is_over.store(false, Ordering::Relaxed);
     }
 
-    /// No client asks for more.
+    /// Tells the clients to stop.
     pub fn close(&self) {
         self.is_over.store(true, Ordering::Relaxed);
     }

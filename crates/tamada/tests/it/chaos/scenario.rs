@@ -1,4 +1,4 @@
-//! Where a scenario is played, and how much of it.
+//! Sets up a chaos scenario: chooses the network that it runs on, and how much of it runs.
 
 use super::harness::{Harness, MEMBERS};
 use crate::cluster::Timing;
@@ -7,14 +7,14 @@ use crate::testbed::Testbed;
 use crate::testbed::namespaces::{Machines, with_machines_if_possible};
 
 pub const EMBEDDED: DcsKind = DcsKind::Embedded { witnesses: 0 };
-/// For what should happen without any lease running out, on the slowest of machines.
+/// For rounds in which no lease may expire, even on a slow machine.
 pub const STEADY: Timing = Timing { ttl: 20, loop_wait: 1, retry_timeout: 5 };
 
-/// What a scenario cannot do without.
+/// What a scenario requires of the host.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Needs {
     Processes,
-    /// Or disks: what only machines of their own have.
+    /// A network namespace and mounts for each member.
     Machines,
 }
 
@@ -23,7 +23,7 @@ pub struct ScenarioContext {
     machines: Machines,
 }
 
-/// Plays a scenario; `test` is the full name of the test that does.
+/// Runs a scenario, or skips it if the host lacks what it needs.
 pub fn run_scenario(test: &str, number: u32, needs: Needs, body: impl FnOnce(&ScenarioContext)) {
     with_machines_if_possible(test, |machines| match (needs, machines) {
         (Needs::Machines, Machines::Shared) => {
@@ -34,14 +34,14 @@ pub fn run_scenario(test: &str, number: u32, needs: Needs, body: impl FnOnce(&Sc
 }
 
 impl ScenarioContext {
-    /// A cluster that has been started, and is whole.
+    /// A cluster that has been started and is healthy.
     pub fn cluster(&self, store: DcsKind, timing: Timing) -> Harness {
         let mut harness = self.harness(store, timing);
         harness.start();
         harness
     }
 
-    /// Where cables have weather. `None`: not on this system.
+    /// The same on a network that can delay and drop packets. `None` if the host has no TAP devices.
     pub fn cluster_with_impairments(&self, store: DcsKind, timing: Timing) -> Option<Harness> {
         match Testbed::with_impairments(MEMBERS + 2) {
             Ok(testbed) => {
@@ -69,7 +69,7 @@ impl ScenarioContext {
     }
 }
 
-/// Whether to play everything, as `make chaos` does, or only what belongs to `make test`.
+/// True under `make chaos`, which runs all rounds. `make test` runs a subset.
 pub fn is_full_run() -> bool {
     std::env::var_os("TAMADA_CHAOS").is_some()
 }

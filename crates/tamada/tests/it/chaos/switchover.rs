@@ -1,4 +1,4 @@
-//! Planned changes of leader, under load and under faults: nothing may be lost.
+//! Switchovers under load and under faults. No acknowledged write may be lost.
 
 use super::checker::Loss;
 use super::harness::Harness;

@@ -1,4 +1,4 @@
-//! Commits that wait for standbys: nothing that was acknowledged is lost, whatever happens to one member.
+//! Synchronous replication: the failure of any one member loses no acknowledged write.
 
 use serde_json::json;
 
@@ -31,7 +31,7 @@ impl Harness {
         self.cluster.configure(leader, &json!({"synchronous_mode": mode}));
     }
 
-    /// Whoever could lead next.
+    /// Returns a synchronous standby.
     fn wait_for_synchronous(&self) -> usize {
         let listed = |path| self.cluster.listed(path).next();
         wait("commits wait for a standby", || listed("/sync").or_else(|| listed("/quorum")))
@@ -50,7 +50,7 @@ fn primary_is_lost(harness: &mut Harness, standbys: &str) {
     );
 }
 
-/// It cannot write down that it goes on alone, and acknowledges nothing more.
+/// The primary cannot remove its standbys from `/sync`, so it acknowledges no more commits.
 fn primary_is_cut_off(harness: &mut Harness, standbys: &str) {
     harness.wait_for_synchronous();
     harness.round(

@@ -1,4 +1,4 @@
-//! The table of what was done: how long nothing was acknowledged, and what was lost.
+//! The result table: for each round, how long writes were interrupted and what was lost.
 
 use std::fmt;
 use std::fs::File;
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::checker::Tally;
 
-/// The file to which rows are added; `make chaos` prints it in the end.
+/// The variable that names the file to which rows are appended. `make chaos` prints that file at the end.
 const FILE: &str = "TAMADA_CHAOS_TABLE";
 
 pub struct Row<'a> {

@@ -1,4 +1,4 @@
-//! One client of the store, who does what the dice say and writes down how it ended.
+//! A client of the embedded store that sends random operations and records their outcomes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use super::history::{Entry, Op, Record, Request, Response};
 
 pub const KEYS: usize = 5;
 pub const PREFIX: &[u8] = b"key/";
-/// Values of one client are below those of the next.
+/// Each client has its own range of values.
 const VALUES_EACH: u64 = 1_000_000;
 
 pub struct Worker {
@@ -23,7 +23,7 @@ pub struct Worker {
     record: Arc<Record>,
     rng: Rng,
     written: u64,
-    /// When each key was modified last, as far as we know.
+    /// The last modification revision of each key that this client has seen.
     modified: [Revision; KEYS],
     newest: Revision,
 }
@@ -34,12 +34,12 @@ impl Worker {
         Self { number, store, record, rng, written: 0, modified: [0; KEYS], newest: 0 }
     }
 
-    /// One operation after the other.
+    /// Sends operations one at a time until the record is closed.
     pub async fn work(mut self) {
         while !self.record.is_over() {
             let key = self.rng.usize(..KEYS);
             let request = self.choose(key);
-            // Some give up so early that they often do not hear how it ended.
+            // Some timeouts are so short that the outcome is often indeterminate.
             let timeout = if self.rng.u8(..) < 32 { Duration::from_millis(50) } else { Duration::from_secs(3) };
             let is_done = self.perform(key, request, timeout).await;
             let pause = if is_done { self.rng.u64(2..8) } else { 30 };
@@ -78,7 +78,7 @@ impl Worker {
         op.is_done()
     }
 
-    /// Until it is done. Each attempt is an operation of its own.
+    /// Each attempt is recorded as a separate operation.
     pub async fn retry_until_done(&mut self, key: usize, mut request: impl FnMut(&mut Self) -> Request) {
         loop {
             let request = request(self);
@@ -88,7 +88,7 @@ impl Worker {
         }
     }
 
-    /// The newest revision that we were told.
+    /// The newest revision that this client has seen.
     pub fn newest(&self) -> Revision {
         self.newest
     }
@@ -132,7 +132,7 @@ fn entry(kv: &KeyValue) -> Entry {
     Entry { value: value(&kv.value), modified: kv.modified }
 }
 
-/// Each tells what was there before, so that nothing happens unseen.
+/// Every transaction returns the previous value, so that the checker sees each change.
 fn transaction(key: usize, request: Request) -> Txn {
     let put = |value: u64| {
         let value = Update::Set(value.to_string().into());

@@ -1,4 +1,4 @@
-//! Disks that are full, and have room again.
+//! Voters whose disks fill up and are freed again.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::cluster::wait;
 use crate::testbed::namespaces::with_machines;
 
 const MIN_WRITES: usize = 50;
-/// Of each voter. Enough for what a test writes, and soon filled up.
+/// Per voter: enough for what a test writes, and quick to fill.
 const DISK_BYTES: u64 = 64 << 20;
 const FULL: &str = "the disk of the store is full";
 
@@ -82,12 +82,12 @@ fn make_room(voters: &Voters, index: usize) {
     voters.machine(index).make_room(&voters.home(index));
 }
 
-/// Fills the log, until it is aborted: a voter has room within its file, and must come to need more.
+/// Grows the Raft log until the task is aborted. A voter has free space inside its file, which must be used up first.
 fn start_log_filler(voters: &Voters) -> tokio::task::JoinHandle<()> {
     voters.outside.start(fill_raft_log(voters.client(0)))
 }
 
-/// Nothing comes of it: the keys, and what is kept of their history, stay as they are.
+/// The transaction's condition is false, so the keys and their history do not change.
 async fn fill_raft_log(store: Client) {
     let key = Bytes::from_static(b"no such key");
     let exists = Compare { keys: Keys::One(key.clone()), is: Is::Greater, to: Operand::Version(0) };

@@ -1,7 +1,7 @@
-//! What the clients of a test did, and what they were told.
+//! The history of a test: the clients' requests and the responses.
 //!
-//! Every value is written once in a test, so that whoever reads it knows which write it comes from. All instants are of
-//! one clock that never steps, counted from the beginning of the test.
+//! Each value is written once, so it identifies its write. All times are monotonic, and count from the start of the
+//! test.
 
 use std::fmt;
 use std::sync::Mutex;
@@ -10,21 +10,20 @@ use std::time::{Duration, Instant};
 
 use tamada_raft::Revision;
 
-/// What a key held: a value, and the revision at which it got it.
+/// A key's value and its modification revision.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Entry {
     pub value: u64,
     pub modified: Revision,
 }
 
-/// What a client asked for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Request {
     Get,
-    /// A get that may lag, but not behind this revision.
+    /// A read that may be stale, but not older than this revision.
     GetStale(Revision),
     Put(u64),
-    /// A put, if the key was modified last at this revision (0: if there is no such key).
+    /// A put on condition that the key has this modification revision (0: the key does not exist).
     Swap {
         expected: Revision,
         value: u64,
@@ -32,14 +31,13 @@ pub enum Request {
     Delete,
 }
 
-/// What the client was told.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Response {
-    /// What the key held before, what it holds now, and the store's revision after that.
+    /// The key's content before and after the operation, and the store's revision after it.
     Done { before: Option<Entry>, after: Option<Entry>, revision: Revision },
-    /// It may have happened, or may happen at any time later, or never.
+    /// The operation may have been applied, may be applied later, or may never be.
     Indeterminate,
-    /// It has not happened, and never will.
+    /// The operation was not applied, and never will be.
     Failed,
 }
 
@@ -69,7 +67,7 @@ impl Op {
         }
     }
 
-    /// It certainly changed something.
+    /// Whether the operation certainly changed the key.
     pub fn changed(&self) -> bool {
         match self.response {
             Response::Done { before, after, .. } => before != after,
@@ -85,7 +83,7 @@ impl Op {
     }
 }
 
-/// The operations of all clients, as they end.
+/// The operations of all clients, in the order in which they completed.
 pub struct Record {
     start: Instant,
     ops: Mutex<Vec<Op>>,
@@ -105,7 +103,7 @@ impl Record {
         self.ops.lock().expect("nobody panics with it").push(op);
     }
 
-    /// Nobody shall begin anything more.
+    /// Tells the clients to stop.
     pub fn close(&self) {
         self.over.store(true, Ordering::Relaxed);
     }
@@ -118,7 +116,7 @@ impl Record {
         self.ops.lock().expect("nobody panics with it").clone()
     }
 
-    /// How many writes were acknowledged that had been asked for at this instant or later.
+    /// The number of acknowledged writes that were sent at or after `since`.
     pub fn acknowledged_since(&self, since: Duration) -> usize {
         let ops = self.ops.lock().expect("nobody panics with it");
         ops.iter().rev().filter(|op| op.sent_at >= since && op.is_acknowledged_write()).count()

@@ -6,7 +6,7 @@ use super::voters::Voters;
 use super::workload::Workload;
 use crate::cluster::wait;
 
-/// So many writes show that the store is at work again.
+/// This many acknowledged writes show that the store is available.
 const MIN_WRITES: usize = 50;
 
 #[test]
@@ -19,7 +19,7 @@ fn five_voters_are_killed_in_turn_two_at_once() {
     killed_in_turn("killed5", 5, 2);
 }
 
-/// As many at once as the store can do without.
+/// Kills `at_once` voters at a time, which leaves a majority.
 fn killed_in_turn(name: &str, count: usize, at_once: usize) {
     let mut voters = Voters::on_loopback(name, count);
     voters.start_all();
@@ -65,7 +65,7 @@ fn a_frozen_leader_is_replaced_and_serves_no_stale_reads() {
     eprintln!("{}", work.check(&voters));
 }
 
-/// For a moment: nobody is elected in its place, and its leases must not end for that.
+/// The pauses are too short for an election, and must not expire any lease.
 #[test]
 fn a_leader_is_frozen_for_a_moment_again_and_again() {
     let mut voters = Voters::on_loopback("moment", 3);

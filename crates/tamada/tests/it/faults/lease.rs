@@ -1,7 +1,7 @@
-//! One who holds leases, one after the other, and one who looks whether they are there.
+//! Checks leases: one client holds them one after the other, and another observes when each disappears.
 //!
-//! A lease may end early in nobody's eyes: as long as the holder may believe in it, counting from when he asked for what
-//! was granted to him, nobody may find that it is gone. And a lease that is not renewed any more must end.
+//! A lease must not be seen to end before its TTL has passed since the holder sent the last confirmed renewal. A lease
+//! that is no longer renewed must end.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -18,7 +18,7 @@ use super::history::Record;
 const TTL: Duration = Duration::from_millis(1500);
 const RENEW_EVERY: Duration = Duration::from_millis(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
-/// After so many renewals the holder falls silent, and waits until the lease is seen to be gone.
+/// After this many renewals the holder stops renewing, and waits until the lease is observed to be gone.
 const RENEWALS: usize = 8;
 const PREFIX: &[u8] = b"lease/";
 
@@ -28,16 +28,16 @@ pub struct Leases {
     tenures: Arc<Mutex<BTreeMap<LeaseId, Tenure>>>,
 }
 
-/// What is known of one lease. The instants are those of the record.
+/// What is known about one lease. The times are those of the record.
 #[derive(Clone, Copy, Debug)]
 struct Tenure {
-    /// Until when the holder may believe in it.
+    /// Until when the holder may rely on the lease.
     until: Duration,
-    /// When somebody knew that it is gone.
+    /// When a client first saw that the lease was gone.
     gone: Option<Duration>,
 }
 
-/// How an attempt to keep a lease ended.
+/// The outcome of a grant or a renewal.
 enum Renewal {
     Confirmed,
     Indeterminate,
@@ -73,7 +73,7 @@ impl Leases {
         }
     }
 
-    /// Whether it is ours now.
+    /// Returns whether the grant or renewal was confirmed.
     async fn keep(&self, store: &Client, id: LeaseId, how: Vec<Op>) -> bool {
         let asked = self.record.now();
         let txn = Txn { then: how, ..Txn::default() };
@@ -99,7 +99,7 @@ impl Leases {
         }
     }
 
-    /// Until nobody holds leases any more, and all are gone.
+    /// Polls until the holder has stopped and all leases are gone.
     pub async fn observe(self, store: Client) {
         while !self.record.is_over() || self.tenures().values().any(|tenure| tenure.gone.is_none()) {
             let held: Vec<LeaseId> = self.tenures().keys().copied().collect();
@@ -116,7 +116,7 @@ impl Leases {
         }
     }
 
-    /// How many there were.
+    /// Checks that no lease ended early, and returns the number of leases.
     pub fn check(&self) -> Result<usize, String> {
         let tenures = self.tenures();
         let early = tenures.iter().find(|(_, tenure)| tenure.gone.is_some_and(|gone| gone < tenure.until));

@@ -1,19 +1,17 @@
-//! Whether a history of one key can be explained: is there an order of its operations in which each one saw exactly what
-//! those before it had left, and in which whatever had ended before another began comes first? (Herlihy and Wing call
-//! such a history linearizable.)
+//! Checks that the history of one key is linearizable (Herlihy and Wing): its operations have an order that respects
+//! real time, in which each one sees the result of those before it.
 //!
-//! The search is that of Wing and Gong: take any operation that may come next, see whether it fits what the key holds
-//! now, go on from there; if nothing fits, go back. As Lowe has it, a point that was reached before (the same operations
-//! taken, the same left in the key) is not searched again. Keys are independent of one another, so each is searched alone.
+//! The search is Wing and Gong's backtracking: take any operation that may come next and whose precondition holds. With
+//! Lowe's memoization, a state that was reached before (the same operations taken, the same content) is not searched
+//! again. Keys are independent, so each is checked alone. Revisions are only compared for equality here; `revisions`
+//! checks their order.
 //!
-//! It believes nothing of the store's revisions except that two different ones are different; `revisions` does the rest.
+//! Indeterminate writes are handled as follows:
 //!
-//! What becomes of writes whose outcome is unclear:
-//!
-//! 1. If anybody ever saw the value, it was written, and before that one's answer.
-//! 2. If nobody did, it can be left out. Whatever came directly after it, if we know its outcome, saw the value; so
-//!    nothing did but another unclear one, of which nothing is known to fit or not to fit.
-//! 3. An unclear deletion leaves no trace of its own. It may be anywhere after it was asked for, or nowhere.
+//! 1. If any client saw the value, the write was applied before that client's response.
+//! 2. If none did, the write can be left out. A completed operation directly after it would have seen the value, so
+//!    only another indeterminate write can have followed it.
+//! 3. An indeterminate deletion leaves no value behind. It may be placed anywhere after it was sent, or nowhere.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,8 +20,7 @@ use tamada_raft::Revision;
 
 use super::history::{Entry, Op, Request, Response};
 
-/// The key's operations need not be sorted; those on other keys must not be among them. The error tells how far an
-/// explanation came.
+/// `ops` must all be on one key, in any order. The error describes how far the search came.
 pub fn check(ops: &[Op]) -> Result<(), String> {
     let (certain, deletions) = steps(ops)?;
     let mut reached = BTreeSet::new();
@@ -45,11 +42,11 @@ pub fn check(ops: &[Op]) -> Result<(), String> {
     Err(furthest.describe(&certain))
 }
 
-/// An operation that took place, as the search sees it.
+/// An operation that was certainly applied.
 #[derive(Clone, Copy)]
 struct Step<'o> {
     op: &'o Op,
-    /// Its place in the order is before this, and after it was asked for.
+    /// The operation took effect between its request and this time.
     ended: Duration,
     precondition: Precondition,
     left: Option<Entry>,
@@ -77,8 +74,8 @@ fn modified(held: Option<Entry>) -> Revision {
     held.map_or(0, |entry| entry.modified)
 }
 
-/// The operations that certainly took place, by the time they were asked for; and when deletions were asked for of which
-/// that is not known.
+/// Returns the operations that were certainly applied, sorted by request time, and the request times of the
+/// indeterminate deletions.
 fn steps(ops: &[Op]) -> Result<(Vec<Step<'_>>, Vec<Duration>), String> {
     let seen = first_seen(ops)?;
     let mut certain = Vec::new();
@@ -105,7 +102,7 @@ fn steps(ops: &[Op]) -> Result<(Vec<Step<'_>>, Vec<Duration>), String> {
     Ok((certain, deletions))
 }
 
-/// Whether the operation does what it is for.
+/// Whether the response is possible for this request at all.
 fn is_consistent(request: Request, saw: Option<Entry>, left: Option<Entry>) -> bool {
     match request {
         Request::Get | Request::GetStale(_) => left == saw,
@@ -116,7 +113,7 @@ fn is_consistent(request: Request, saw: Option<Entry>, left: Option<Entry>) -> b
     }
 }
 
-/// The first answer in which a value was seen, and with which revision.
+/// The first response that contained a value.
 struct FirstSeen {
     entry: Entry,
     by: Duration,
@@ -146,12 +143,12 @@ fn first_seen(ops: &[Op]) -> Result<BTreeMap<u64, FirstSeen>, String> {
     Ok(seen)
 }
 
-/// How far an explanation has come: which operations are taken, and what the key then holds.
+/// A state of the search: the operations that have been taken, and the key's content after them.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 struct Point {
-    /// All certain steps before this one are taken,
+    /// All certain steps before this index have been taken.
     from: usize,
-    /// and these of those after it.
+    /// The later steps that have been taken.
     beyond: BTreeSet<usize>,
     deletions: BTreeSet<usize>,
     held: Option<Entry>,
@@ -162,7 +159,7 @@ impl Point {
         self.from + self.beyond.len()
     }
 
-    /// All points that are one operation further. The most promising, what was asked for first, is the last.
+    /// The states that are one operation further. The earliest request is the most promising, and comes last.
     fn next(&self, certain: &[Step<'_>], deletions: &[Duration]) -> Vec<Self> {
         let (candidates, until) = self.candidates(certain);
         let mut next = Vec::new();
@@ -175,7 +172,7 @@ impl Point {
         next
     }
 
-    /// The steps not taken that began before any of them ended, and that end.
+    /// The remaining steps that began before any of them ended, and the time of that first end.
     fn candidates(&self, certain: &[Step<'_>]) -> (Vec<usize>, Duration) {
         let mut until = Duration::MAX;
         let mut candidates = Vec::new();
@@ -225,7 +222,7 @@ impl Point {
 mod tests {
     use super::*;
 
-    /// A history in words, one operation a line: when it was asked for, when it ended, what, and with which outcome.
+    /// Parses a history with one operation per line: start time, end time, request, outcome.
     ///
     /// ```text
     /// 1 4 put 7 saw - at 2        3 9 get saw 7@2        5 6 swap 2 8 saw 7@2 at 3
@@ -389,7 +386,7 @@ mod tests {
         rejected("1 2 put 7 saw - at 2\n 3 4 delete failed\n 5 6 get saw -");
     }
 
-    /// Ten clients whose operations all overlap, written down in the worst order: the search must end.
+    /// The search must finish for ten clients whose operations all overlap, listed in the worst order.
     #[test]
     fn many_at_the_same_time() {
         let mut lines: Vec<String> = (0..2000)

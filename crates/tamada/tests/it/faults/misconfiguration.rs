@@ -1,4 +1,4 @@
-//! What an operator gets wrong, and the sentence that tells him.
+//! Mistakes in the configuration of voters, and the messages that report them.
 
 use std::fs;
 use std::net::TcpListener;
@@ -12,7 +12,7 @@ use super::voters::{Setup, Voters};
 #[test]
 fn two_voters_with_one_address() {
     let mut voters = Voters::on_loopback("twins", 3);
-    // Before there is a store, nobody founds one. All three know of the mistake.
+    // With the mistake present from the start, the Raft cluster is not bootstrapped.
     let second = voters.setup(1);
     voters.configure(2, &Setup { own: second.own, partners: vec![voters.address(0).to_owned()], ..voters.setup(2) });
     voters.all().for_each(|index| voters.start(index));
@@ -23,7 +23,7 @@ fn two_voters_with_one_address() {
     voters.start(2);
     voters.wait_for_healthy();
 
-    // Later, the second of the name is turned away.
+    // In a running cluster, the second node with the address is rejected.
     voters.kill(2);
     voters.lose_disk(2);
     let first = voters.setup(0);

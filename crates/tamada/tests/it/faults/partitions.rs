@@ -1,4 +1,4 @@
-//! Voters that do not hear each other.
+//! Network partitions between voters.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use crate::testbed::namespaces::with_machines;
 
 const MIN_WRITES: usize = 50;
 
-/// Three voters at work, each on a machine of its own; what happens to them; and the judgement.
+/// Starts `count` voters on separate machines under a workload, injects the faults, heals them, and checks the history.
 fn run_with_workload(test: &str, count: usize, seed: u64, inject: impl FnOnce(&mut Voters, &Workload)) {
     with_machines(&format!("faults::cut::{test}"), || {
         let mut voters = Voters::on_separate_machines(test, count);
@@ -44,7 +44,7 @@ fn one_way_is_cut_in_each_direction() {
     });
 }
 
-/// Its clients still reach it, and must not be told anything that is not true any more.
+/// The old leader's clients still reach it, and must not get stale reads.
 #[test]
 fn the_leader_is_cut_off_from_the_others_but_not_from_its_clients() {
     run_with_workload("the_leader_is_cut_off_from_the_others_but_not_from_its_clients", 3, 13, |voters, work| {
@@ -75,7 +75,7 @@ fn the_leader_is_cut_off_from_everybody() {
     });
 }
 
-/// What the leader sends does not arrive, but it hears everything.
+/// The leader still receives messages.
 #[test]
 fn messages_from_the_leader_are_dropped() {
     run_with_workload("the_leader_loses_its_voice", 3, 15, |voters, work| {
@@ -85,7 +85,7 @@ fn messages_from_the_leader_are_dropped() {
     });
 }
 
-/// It hears nothing, but what it sends arrives.
+/// The leader's own messages still arrive.
 #[test]
 fn messages_to_the_leader_are_dropped() {
     run_with_workload("the_leader_goes_deaf", 3, 20, |voters, work| {
@@ -95,7 +95,7 @@ fn messages_to_the_leader_are_dropped() {
     });
 }
 
-/// The leader hears only one other, and can decide nothing. That one hears all, and must not wait for such a leader.
+/// The leader reaches only one other voter, and so has no majority. That voter reaches all, and must start an election.
 #[test]
 fn the_only_voter_that_reaches_all_others_becomes_leader() {
     run_with_workload("only_one_of_five_hears_all_and_somebody_else_leads", 5, 21, |voters, work| {
@@ -117,7 +117,7 @@ fn five_are_partitioned_into_two_and_three() {
             let leader = voters.wait_for_healthy();
             let mut order: Vec<usize> = voters.all().collect();
             fastrand::Rng::with_seed(seed).shuffle(&mut order);
-            // The leader is with the smaller part first.
+            // In the first round, the leader is in the minority.
             order.sort_by_key(|index| (*index == leader) != (seed == 0));
             voters.partition(&order[..2], &order[2..]);
             work.wait_for_writes(MIN_WRITES);
@@ -126,7 +126,7 @@ fn five_are_partitioned_into_two_and_three() {
     });
 }
 
-/// Each hears two others at most, and no three hear each other.
+/// Each voter reaches two others, and no three voters all reach each other.
 #[test]
 fn five_reach_only_their_neighbours_in_a_ring() {
     run_with_workload("five_hear_only_their_neighbours_in_a_ring", 5, 17, |voters, work| {
@@ -152,7 +152,7 @@ fn the_network_comes_and_goes() {
     });
 }
 
-/// The two halves of a store of which nobody is more: neither writes.
+/// All three voters are isolated from each other.
 #[test]
 fn no_write_succeeds_without_a_majority() {
     run_with_workload("nobody_writes_without_a_majority", 3, 19, |voters, work| {

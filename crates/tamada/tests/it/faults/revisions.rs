@@ -1,9 +1,8 @@
-//! Whether what the clients were told agrees with what the watchers saw, revision by revision.
+//! Checks the clients' responses against the watch events, revision by revision.
 //!
-//! `linear` looks for any order that would explain a history. The store claims a certain one: that of its revisions, over
-//! all keys. The watchers have seen it. So each change must be one that somebody asked
-//! for, each acknowledged one must be where the store said, each reading must be what the changes up to its revision
-//! amount to, and the revisions must be in the order of time.
+//! `linearizability` accepts any valid order. The store claims a specific one, that of its revisions, and the watchers
+//! have seen it. So every change must have been requested, every acknowledged write must be at its reported revision,
+//! every read must match the changes up to its revision, and revisions must respect real time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +11,7 @@ use tamada_raft::Revision;
 
 use super::history::{Entry, Op, Request, Response};
 
-/// A change of one key, as the watchers saw it; `None`: deleted.
+/// A change of one key. A `value` of `None` is a deletion.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct WatchEvent {
     pub revision: Revision,
@@ -20,7 +19,7 @@ pub struct WatchEvent {
     pub value: Option<u64>,
 }
 
-/// All complaints are about the first thing that is wrong.
+/// Returns the first violation.
 pub fn check(ops: &[Op], seen: &[WatchEvent]) -> Result<(), String> {
     each_change_was_requested(ops, seen)?;
     let history = KeyHistory::new(seen);
@@ -60,10 +59,10 @@ fn may_have_done(op: &Op, at: Revision) -> bool {
     }
 }
 
-/// Deletions carry no value by which one could tell whose they are.
+/// Matches deletions to requests by revision and count, because they have no value that identifies them.
 struct Deletions {
     done: BTreeMap<Revision, usize>,
-    /// How many of each key may have happened.
+    /// The number of indeterminate deletions of each key.
     indeterminate: BTreeMap<usize, usize>,
 }
 
@@ -135,7 +134,7 @@ fn check_answer(
     Ok(())
 }
 
-/// Whatever was asked for after something had ended has its revision or a later one; a change has a later one.
+/// An operation that starts after another has ended must have at least its revision; a change must have a higher one.
 fn revisions_follow_time(ops: &[Op]) -> Result<(), String> {
     let mut by_end: Vec<(Duration, Revision, &Op)> = Vec::new();
     let mut by_start = by_end.clone();

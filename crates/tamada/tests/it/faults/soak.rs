@@ -1,11 +1,11 @@
-//! Faults as the dice fall, one upon the other, for as long as one likes:
+//! Random, overlapping faults, for a configurable time:
 //!
 //! ```text
-//! TAMADA_SOAK=600 cargo test -p tamada --test it soak -- --nocapture      for ten minutes
-//! TAMADA_SEED=… cargo test -p tamada --test it soak -- --nocapture        one round again
+//! TAMADA_SOAK=600 cargo test -p tamada --test it soak -- --nocapture      run for ten minutes
+//! TAMADA_SEED=… cargo test -p tamada --test it soak -- --nocapture        repeat one round
 //! ```
 //!
-//! The same seed makes the same faults at the same distances; what they hit in the voters differs from run to run.
+//! A seed fixes the faults and the pauses between them. The state in which they hit the voters differs from run to run.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -16,12 +16,12 @@ use super::voters::Voters;
 use super::workload::{Tally, Workload};
 use crate::testbed::namespaces::with_machines;
 
-/// How many faults make a round.
+/// The number of faults in a round.
 const FAULTS: usize = 40;
-/// The round that everybody plays, and its faults.
+/// The seed and the number of faults when neither variable is set.
 const DEFAULT_ROUND: (u64, usize) = (1, 12);
 
-/// Numbers are places in an order of the voters that begins with the leader of the moment.
+/// The numbers index the voters in an order that starts with the current leader.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Fault {
     Kill(usize),
@@ -31,11 +31,10 @@ enum Fault {
         from: usize,
         to: usize,
     },
-    /// The first is alone with so many others.
+    /// Partitions the leader and this many others from the rest.
     Partition {
         others: usize,
     },
-    /// From all clients.
     HideFromClients(usize),
     LoseDisk(usize),
     Start,
@@ -126,7 +125,7 @@ impl Fixture {
         }
     }
 
-    /// The leader first, if one is known.
+    /// The voters, with the leader first if one is known.
     fn order(&self) -> Vec<usize> {
         let awake = self.voters.running().into_iter().filter(|index| !self.frozen.contains(index));
         let leader = awake.filter_map(|index| self.voters.leader_of(index)).next();
@@ -147,8 +146,8 @@ impl Fixture {
         }
     }
 
-    /// What was acknowledged is on a majority of disks. Before one of them is lost, all must have everything, or the
-    /// store could rightly lose a write.
+    /// An acknowledged write is only on a majority of the disks. All voters must have caught up before a disk is lost,
+    /// or the store could legitimately lose a write.
     fn lose_disk(&mut self, rank: usize) {
         self.heal();
         self.voters.wait_for_healthy();

@@ -1,4 +1,4 @@
-//! Some voters, as processes, and what can be done to them.
+//! A group of voter processes, and the faults that can be injected into them.
 
 use std::fs;
 use std::io::Write as _;
@@ -16,23 +16,23 @@ use crate::testbed::machine::Machine;
 use crate::testbed::network;
 
 pub const PASSWORD: &str = "correct horse battery staple";
-/// For one question to one voter, which is asked again if it cannot answer.
+/// For one request to one voter. The caller retries after a timeout.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub struct Voters {
     base: PathBuf,
     machines: Vec<Machine>,
-    /// Where all clients are.
+    /// The machine on which all clients run.
     pub outside: Machine,
-    /// Voters on machines of their own hear each other through it.
+    /// The bridge that connects voters on separate machines.
     _hub: Option<Machine>,
     addresses: Vec<String>,
     processes: Vec<Option<Child>>,
-    /// One for each voter, which asks only that one.
+    /// One client pinned to each voter.
     clients: Vec<Client>,
 }
 
-/// The section `raft` of one voter.
+/// The `raft` section of one voter's configuration.
 pub struct Setup {
     pub own: String,
     pub listens_at: String,
@@ -41,13 +41,13 @@ pub struct Setup {
 }
 
 impl Voters {
-    /// Configured, not started. All on this machine.
+    /// Configures the voters on this host's loopback interface, without starting them.
     pub fn on_loopback(name: &str, count: usize) -> Self {
         let addresses = (0..count).map(|_| format!("127.0.0.1:{}", free_port())).collect();
         Self::new(name, (0..count).map(|_| Machine::shared()).collect(), Machine::shared(), None, addresses)
     }
 
-    /// Configured, not started. Each on a machine of its own.
+    /// Configures the voters in separate network namespaces, without starting them.
     pub fn on_separate_machines(name: &str, count: usize) -> Self {
         let apart = || Machine::isolated().expect("whoever calls has found out that it may");
         let machines: Vec<Machine> = (0..count).map(|_| apart()).collect();
@@ -86,7 +86,7 @@ impl Voters {
         self.all().filter(|other| *other != index).map(|other| self.addresses[other].clone()).collect()
     }
 
-    /// Where everything of a voter is.
+    /// The directory that holds all files of a voter.
     pub fn home(&self, index: usize) -> PathBuf {
         self.base.join(format!("voter{index}"))
     }
@@ -95,7 +95,7 @@ impl Voters {
         self.home(index).join("data")
     }
 
-    /// As a voter is set up unless a test wants otherwise.
+    /// A voter's default configuration.
     pub fn setup(&self, index: usize) -> Setup {
         let own = self.addresses[index].clone();
         Setup { listens_at: own.clone(), own, partners: self.partners(index), password: PASSWORD }
@@ -120,7 +120,7 @@ impl Voters {
         fs::read_to_string(self.log_file(index)).unwrap_or_default()
     }
 
-    /// Waits until a line of the voter's log has all these parts, and answers the line.
+    /// Waits for a line in the voter's log that contains all these parts, and returns it.
     pub fn wait_for_line(&self, index: usize, parts: &[&str]) -> String {
         wait(&format!("the log of {} says {parts:?}", self.addresses[index]), || {
             let log = self.log(index);
@@ -133,7 +133,7 @@ impl Voters {
         self.base.join(format!("voter{index}.log"))
     }
 
-    /// Into the voter's log, where the reader of a failed test looks.
+    /// Writes a marker into the voter's log, to help with diagnosing a failed test.
     fn note(&self, index: usize, what: &str) {
         let log = fs::File::options().create(true).append(true).open(self.log_file(index));
         writeln!(log.expect("the directory is ours"), "--- {what}").expect("it is open");
@@ -154,7 +154,7 @@ impl Voters {
         self.wait_for_healthy()
     }
 
-    /// With kill -9.
+    /// Sends SIGKILL.
     pub fn kill(&mut self, index: usize) {
         if let Some(mut process) = self.processes[index].take() {
             self.note(index, "kill");
@@ -163,7 +163,7 @@ impl Voters {
         }
     }
 
-    /// As its operator would.
+    /// Sends SIGTERM, and returns the exit code.
     pub fn stop(&mut self, index: usize) -> Option<i32> {
         self.signal(index, Signal::TERM);
         self.wait_for_exit(index)
@@ -187,13 +187,13 @@ impl Voters {
         signal(self.processes[index].as_ref().expect("it runs").id(), which);
     }
 
-    /// Nothing that the voter sends to the other arrives.
+    /// Drops all packets from one voter to another.
     pub fn cut(&self, from: usize, to: usize) {
         self.note(from, &format!("cut off from {to}"));
         network::cut(&self.machines[from], to);
     }
 
-    /// No voter of these hears one of those.
+    /// Drops all packets between the two groups.
     pub fn partition(&self, these: &[usize], those: &[usize]) {
         for (a, b) in these.iter().flat_map(|a| those.iter().map(move |b| (*a, *b))) {
             self.cut(a, b);
@@ -201,7 +201,7 @@ impl Voters {
         }
     }
 
-    /// A voter and all clients do not hear each other.
+    /// Drops all packets between a voter and the clients.
     pub fn hide_from_clients(&self, index: usize) {
         let outside = self.all().len();
         self.cut(index, outside);
@@ -224,14 +224,14 @@ impl Voters {
         &self.machines[index]
     }
 
-    /// Any voter that answers, beginning with the one after this.
+    /// A client that tries all voters, starting with `first`.
     pub fn client(&self, first: usize) -> Client {
         let count = self.addresses.len();
         let addresses = (0..count).map(|step| self.addresses[(first + step) % count].clone());
         Client::remote(addresses.collect(), security())
     }
 
-    /// This voter and no other.
+    /// A client that is pinned to this voter.
     pub fn client_of(&self, index: usize) -> Client {
         self.clients[index].clone()
     }
@@ -241,19 +241,19 @@ impl Voters {
         self.outside.block_on(async move { client.status(REQUEST_TIMEOUT).await.ok() })
     }
 
-    /// Of one that runs.
+    /// The voter must be running.
     pub fn wait_for_status(&self, index: usize) -> StoreStatus {
         wait("it answers", || self.status(index))
     }
 
-    /// Whom this voter follows, if it hears a majority.
+    /// The leader that this voter follows, if it is in contact with a majority.
     pub fn leader_of(&self, index: usize) -> Option<usize> {
         let status = self.status(index).filter(|status| status.quorum)?;
         let leader = status.leader?;
         self.all().find(|index| self.addresses[*index] == leader)
     }
 
-    /// Waits until one of these leads all of them, and answers which.
+    /// Waits until all these voters follow one of them, and returns that leader.
     pub fn wait_for_leader(&self, among: &[usize]) -> usize {
         wait(&format!("one of {among:?} leads them"), || {
             let leader = self.leader_of(*among.first()?)?;
@@ -262,7 +262,7 @@ impl Voters {
         })
     }
 
-    /// Waits until all run, follow one leader, vote and have all that it has, and answers who leads.
+    /// Waits until all nodes are voters, follow one leader and have caught up. Returns the leader.
     pub fn wait_for_healthy(&self) -> usize {
         let all: Vec<usize> = self.all().collect();
         let leader = self.wait_for_leader(&all);
@@ -275,7 +275,7 @@ impl Voters {
         leader
     }
 
-    /// Waits until all voters have the same, and not without this revision.
+    /// Waits until all voters have the same contents, at this revision or later.
     pub fn wait_for_agreement(&self, at_least: Revision) {
         wait("all voters have the same", || {
             let contents: Vec<ReadReply> = self.all().map(|index| self.contents(index, at_least)).collect();
@@ -283,7 +283,7 @@ impl Voters {
         });
     }
 
-    /// Everything that this voter has, which must not be older than this revision.
+    /// All keys of this voter, at this revision or later.
     fn contents(&self, index: usize, at_least: Revision) -> ReadReply {
         wait("the voter tells what it has", || {
             let (client, all) = (self.client_of(index), Range::of(Keys::From(Default::default())));
@@ -293,7 +293,7 @@ impl Voters {
         })
     }
 
-    /// The voter came to have nothing: as after the loss of its disk.
+    /// Removes the voter's data directory.
     pub fn lose_disk(&self, index: usize) {
         self.note(index, "lose the disk");
         assert!(self.processes[index].is_none(), "a running voter holds its files open");
@@ -301,7 +301,7 @@ impl Voters {
     }
 }
 
-/// Whether a voter is a member as the leader knows it, and up to date.
+/// Whether the leader lists this node as a voter, and the node has caught up.
 fn is_current_voter(own: &StoreStatus, leaders: &StoreStatus) -> bool {
     let is_own = |member: &&MemberStatus| member.node == own.node && member.address == own.address;
     leaders.members.iter().find(is_own).is_some_and(|member| member.voter) && own.revision >= leaders.revision

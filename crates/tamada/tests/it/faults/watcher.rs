@@ -1,8 +1,8 @@
-//! Those who watch all keys, and go on where they were when the watch is lost.
+//! Watchers of all keys, which resume at their last revision when a watch is lost.
 //!
-//! The store keeps a bounded history. Whoever was cut off for too long has missed something, and is told so. Therefore
-//! each voter has a watcher, and together they must have seen everything; and each must have seen all that the others
-//! have, from where it began or had to begin anew.
+//! The store keeps a bounded history, so a watcher that was cut off for too long gets a compaction error and has to
+//! skip ahead. Each voter therefore has a watcher. Together they must have seen every change, and each must have seen
+//! all changes from the revision at which it started or restarted.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -16,7 +16,7 @@ use super::revisions::WatchEvent;
 #[derive(Clone, Default)]
 pub struct Watcher(Arc<Mutex<Vec<Segment>>>);
 
-/// What was seen from a revision on without a gap, if the store keeps its word.
+/// The events of one watcher from a revision on, which must have no gap.
 #[derive(Clone, Debug)]
 struct Segment {
     from: Revision,
@@ -76,7 +76,7 @@ impl Segment {
     }
 }
 
-/// All that was seen, by revision.
+/// Merges the events of all watchers, ordered by revision.
 pub fn seen_by_all(watchers: &[Watcher]) -> Result<Vec<WatchEvent>, String> {
     let segments = |watcher: &Watcher| watcher.0.lock().expect("nobody panics with it").clone();
     merge(&watchers.iter().flat_map(segments).collect::<Vec<_>>())

@@ -1,7 +1,7 @@
-//! Clients of all kinds at once, and the judgement over what they saw.
+//! Runs all kinds of clients concurrently, and checks their history.
 //!
-//! Each voter has a client that asks nobody else, so that one which is cut off is asked too; others ask whoever answers.
-//! Each voter has one who watches. One holds leases, and one looks whether they are there.
+//! Each voter has a pinned client, so that a partitioned voter gets requests too, and a watcher. Further clients use
+//! any voter. One client holds leases, and another observes them.
 
 use std::fmt;
 use std::sync::Arc;
@@ -21,19 +21,19 @@ use crate::cluster::wait;
 const UNPINNED_CLIENTS: usize = 3;
 
 pub struct Workload {
-    /// What the dice of all clients begin with.
+    /// Seeds the RNGs of all clients.
     seed: u64,
     record: Arc<Record>,
     watchers: Vec<Watcher>,
     leases: Leases,
     workers: usize,
-    /// Those that end by themselves when the record is closed.
+    /// The tasks that end when the record is closed.
     tasks: Vec<JoinHandle<()>>,
-    /// Those that have to be stopped.
+    /// The tasks that have to be aborted.
     watching: Vec<JoinHandle<()>>,
 }
 
-/// How much a history proves.
+/// The size of a checked history.
 #[derive(Clone, Copy, Default)]
 pub struct Tally {
     pub done: usize,
@@ -74,20 +74,20 @@ impl Workload {
         Worker::new(self.workers, store, self.record.clone(), self.seed)
     }
 
-    /// Waits until so many writes are acknowledged that were asked for from now on.
+    /// Waits until this many writes that are sent from now on are acknowledged.
     pub fn wait_for_writes(&self, writes: usize) {
         let since = self.record.now();
         wait("writes are acknowledged", || (self.record.acknowledged_since(since) >= writes).then_some(()));
     }
 
-    /// So many writes are acknowledged that were asked for in this time.
+    /// Waits for `time`, and returns the number of writes that were sent and acknowledged meanwhile.
     pub fn acknowledged_in(&self, time: Duration) -> usize {
         let since = self.record.now();
         wait("time passes", || (self.record.now() > since + time).then_some(()));
         self.record.acknowledged_since(since)
     }
 
-    /// All voters run and hear each other again: everything is brought to an end and judged.
+    /// Stops the clients and checks the history. All voters must be running and connected.
     pub fn check(mut self, voters: &Voters) -> Tally {
         voters.wait_for_healthy();
         self.record.close();
@@ -103,7 +103,7 @@ impl Workload {
         self.verdict().unwrap_or_else(|why| panic!("seed {}: {why}", self.seed))
     }
 
-    /// Writes and reads every key once more, and answers the revision of the last write.
+    /// Writes and reads every key once more, and returns the revision of the last write.
     fn final_round(&mut self, voters: &Voters) -> u64 {
         let mut worker = self.worker(voters.client(0));
         voters.outside.block_on(async move {

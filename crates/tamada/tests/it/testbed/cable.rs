@@ -1,8 +1,6 @@
-//! A cable that is made of software, so that there can be bad weather on the way: what is sent comes late, in another
-//! order, or not at all.
+//! A network link in user space that can delay, reorder and drop frames.
 //!
-//! Each end is a network device whose frames we are given and whose frames we write (`tun(4)`). The kernel's own means
-//! (`netem`) would be less work, but many kernels are built without them.
+//! Each end is a TAP device (`tun(4)`). `netem` would be simpler, but many kernels are built without it.
 
 use std::ffi::c_short;
 use std::fs::File;
@@ -17,15 +15,15 @@ use tokio::io::unix::AsyncFd;
 
 use super::machine::Machine;
 
-/// As long as a frame can be on a network like ours, and its head.
+/// Larger than an Ethernet frame with its header.
 const FRAME: usize = 2048;
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Impairment {
     pub delay: Duration,
-    /// Each frame is later than the delay by anything up to this; one may overtake another.
+    /// A random extra delay of up to this much, which reorders frames.
     pub jitter: Duration,
-    /// The part of all frames that is lost, from 0 to 1.
+    /// The fraction of frames that is dropped, from 0 to 1.
     pub loss: f64,
 }
 
@@ -40,7 +38,7 @@ pub struct Cable {
 type End = Arc<AsyncFd<File>>;
 
 impl Cable {
-    /// A device of this name on each of the machines. It lives as long as the second one.
+    /// Creates a device on each of the two machines. The link lasts as long as the second machine.
     pub fn between(one: &Machine, its_name: &str, other: &Machine, others_name: &str) -> io::Result<Self> {
         let impairment = Arc::new(Mutex::new(Impairment::NONE));
         let (near, far) = (device(one, its_name)?, device(other, others_name)?);
@@ -52,19 +50,19 @@ impl Cable {
         Ok(Self { impairment })
     }
 
-    /// From now on, in both directions.
+    /// Applies from now on, in both directions.
     pub fn impair(&self, impair: Impairment) {
         *self.impairment.lock().unwrap_or_else(PoisonError::into_inner) = impair;
     }
 }
 
 fn end(device: File) -> End {
-    // SAFETY: a file has one descriptor as long as it lives.
+    // SAFETY: a `File` keeps its descriptor for as long as it lives.
     let registered = unsafe { AsyncFd::register(device) };
     Arc::new(registered.expect("a device can be waited for"))
 }
 
-/// Until the machine ends.
+/// Runs until the machine is dropped.
 async fn forward(from: End, to: End, impairment: &Mutex<Impairment>) {
     let mut rng = Rng::new();
     let mut frame = [0; FRAME];
@@ -75,7 +73,7 @@ async fn forward(from: End, to: End, impairment: &Mutex<Impairment>) {
                 let now = *impairment.lock().unwrap_or_else(PoisonError::into_inner);
                 deliver(frame[..length].to_vec(), to.clone(), now, &mut rng);
             }
-            // Nothing was there after all; or the device is still down.
+            // The wakeup was spurious, or the device is still down.
             Err(_) | Ok(Err(_)) => tokio::time::sleep(Duration::from_millis(1)).await,
         }
     }
@@ -86,7 +84,7 @@ fn deliver(frame: Vec<u8>, to: End, impairment: Impairment, rng: &mut Rng) {
         return;
     }
     let delay = impairment.delay + impairment.jitter.mul_f64(rng.f64());
-    // A device that takes no more loses it, as a real one would.
+    // A full device drops the frame, as a real one would.
     if delay.is_zero() {
         let _ = to.get_ref().write(&frame);
         return;
@@ -103,13 +101,13 @@ fn device(machine: &Machine, name: &str) -> io::Result<File> {
         let device = File::options().read(true).write(true).custom_flags(libc::O_NONBLOCK).open("/dev/net/tun")?;
         let mut request = Request { name: [0; libc::IFNAMSIZ], flags: FRAMES, _rest: [0; 22] };
         request.name[..name.len()].copy_from_slice(name.as_bytes());
-        // SAFETY: the kernel reads and writes one `struct ifreq`, which is as long as ours.
+        // SAFETY: the kernel reads and writes one `struct ifreq`, which has the size of `Request`.
         let made = unsafe { libc::ioctl(device.as_raw_fd(), libc::TUNSETIFF, &raw mut request) };
         if made == 0 { Ok(device) } else { Err(io::Error::last_os_error()) }
     })
 }
 
-/// `struct ifreq`, as far as it is used here.
+/// The used part of `struct ifreq`.
 #[repr(C)]
 struct Request {
     name: [u8; libc::IFNAMSIZ],
@@ -117,5 +115,5 @@ struct Request {
     _rest: [u8; 22],
 }
 
-/// Whole frames, and nothing before them.
+/// Ethernet frames without a packet-information header.
 const FRAMES: c_short = (libc::IFF_TAP | libc::IFF_NO_PI) as c_short;

@@ -1,8 +1,7 @@
-//! A machine of a test: a thread with a network and disks of its own.
+//! A simulated machine: a thread with its own network and mount namespaces, which the processes that it starts inherit.
 //!
-//! Linux gives every thread its own network and its own mounts, if the thread asks. The processes that it starts get the
-//! same. None of this has a name that could clash with another test's, nobody else on the system sees it, and it is gone
-//! when the thread is, however the test ends; so are the processes.
+//! The namespaces have no names, so they cannot clash with those of another test. They disappear with the thread,
+//! however the test ends, and so do the processes.
 
 use std::fs::File;
 use std::future::Future;
@@ -19,28 +18,27 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-/// What fills a disk.
+/// The name of the file that fills a disk.
 const BALLAST: &str = "ballast";
 
 pub struct Machine {
     thread: Option<std::thread::JoinHandle<()>>,
     thread_id: i32,
-    /// Of the thread.
+    /// The runtime on the machine's thread.
     runtime: Handle,
     end: Option<oneshot::Sender<()>>,
 }
 
 impl Machine {
-    /// One with the network and the disks that the test has.
+    /// A machine that shares the test's network and mounts.
     pub fn shared() -> Self {
         Self::prepared(|| Ok(())).expect("nothing is asked of the system but a thread")
     }
 
-    /// One with a network in which there is nothing but itself, and disks that nobody else sees from now on. Needs the
-    /// rights of root, if only in a user namespace.
+    /// A machine with an empty network and private mounts. Needs root, at least in a user namespace.
     pub fn isolated() -> io::Result<Self> {
         Self::prepared(|| {
-            // SAFETY: the thread is new. It has no file descriptors of its own, and shares none of what is parted here.
+            // SAFETY: the file descriptor table is not unshared, and the new thread uses nothing that is.
             unsafe { unshare_unsafe(UnshareFlags::NEWNET | UnshareFlags::NEWNS | UnshareFlags::FS)? };
             mount_change("/", MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)?;
             ip("link set lo up");
@@ -54,7 +52,7 @@ impl Machine {
         let body = move || match prepare().and_then(|()| Builder::new_current_thread().enable_all().build()) {
             Ok(runtime) => {
                 let _ = sender.send(Ok((runtime.handle().clone(), gettid())));
-                // Nothing is ever sent: it ends when the sender is dropped.
+                // Nothing is ever sent; this returns when the sender is dropped.
                 let _ = runtime.block_on(ended);
                 runtime.shutdown_background();
             }
@@ -65,7 +63,7 @@ impl Machine {
         Ok(Self { thread: Some(thread), thread_id: thread_id.as_raw_nonzero().get(), runtime, end: Some(end) })
     }
 
-    /// By this number the system knows the machine's network.
+    /// `ip link … netns` identifies the machine's network by this ID.
     pub fn thread_id(&self) -> i32 {
         self.thread_id
     }
@@ -74,9 +72,9 @@ impl Machine {
         self.block_on(async move { what() })
     }
 
-    /// Like [`run`](Self::run), for what takes its time: whatever else was started here goes on meanwhile.
+    /// Like [`run`](Self::run), but does not block the machine's other tasks.
     pub fn run_blocking<T: Send + 'static>(&self, what: impl FnOnce() -> T + Send + 'static) -> T {
-        // Begun by the machine's own thread, so that the one which does it has the same network and disks.
+        // Spawned from the machine's thread, so that the blocking thread inherits its namespaces.
         self.block_on(async { tokio::task::spawn_blocking(what).await.expect("it does not panic") })
     }
 
@@ -88,12 +86,12 @@ impl Machine {
         receiver.recv().expect("it does not panic")
     }
 
-    /// Goes on with the test meanwhile.
+    /// Spawns a task on the machine, without waiting for it.
     pub fn start(&self, what: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
         self.runtime.spawn(what)
     }
 
-    /// The process is killed when the machine ends.
+    /// The process is killed when the machine is dropped.
     pub fn spawn(&self, mut command: Command) -> io::Result<Child> {
         let kill_with_us = || Ok(set_parent_process_death_signal(Some(Signal::KILL))?);
         // SAFETY: between fork and exec, this makes one system call.
@@ -106,7 +104,7 @@ impl Machine {
         self.run(move || ip(&commands));
     }
 
-    /// Puts an empty disk of this size in the directory's place.
+    /// Mounts an empty tmpfs of this size over the directory.
     pub fn mount(&self, at: &Path, bytes: u64) {
         let at = at.to_owned();
         self.run(move || {
@@ -130,7 +128,7 @@ impl Machine {
         });
     }
 
-    /// A rewind may have made it already: pg_rewind removes what the other side has not.
+    /// Frees the disk. The file may be gone already, because pg_rewind removes files that its source lacks.
     pub fn make_room(&self, disk: &Path) {
         let ballast = disk.join(BALLAST);
         self.run(move || match std::fs::remove_file(ballast) {
@@ -144,13 +142,13 @@ impl Drop for Machine {
     fn drop(&mut self) {
         drop(self.end.take());
         if let Some(thread) = self.thread.take() {
-            // A panic was told where it happened.
+            // A panic on the thread has already been printed.
             let _ = thread.join();
         }
     }
 }
 
-/// Commands of ip(8), one a line, without `ip`, in the network of the thread that calls.
+/// Runs ip(8) commands, one per line, in the calling thread's network namespace.
 fn ip(commands: &str) {
     let mut ip = Command::new("ip").args(["-batch", "-"]).stdin(Stdio::piped()).spawn().expect("ip is installed");
     ip.stdin.take().expect("piped").write_all(commands.as_bytes()).expect("ip reads it");

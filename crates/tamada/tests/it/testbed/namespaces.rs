@@ -1,16 +1,16 @@
-//! Where a test may make machines with networks of their own: as root; or in a user namespace, which most systems grant
-//! everybody.
+//! Gets the permission to create network namespaces: as root, or in a user namespace, which most systems allow for
+//! every user.
 
 use std::process::Command;
 
 use super::machine::Machine;
 
 const IN_NAMESPACE: &str = "TAMADA_TEST_IN_A_USER_NAMESPACE";
-/// Who we are stays the same, so that PostgreSQL, which refuses root, can be started there.
+/// The user ID stays the same, because PostgreSQL refuses to run as root.
 const NAMESPACE: [&str; 3] = ["--user", "--map-current-user", "--keep-caps"];
 
-/// Runs the scene here, if we may; else the whole test once more, by its full name, in a user namespace. Where even that
-/// is forbidden the test says so and proves nothing.
+/// Runs `body` if this process may create namespaces. Otherwise runs the current test again in a user namespace. If
+/// that is forbidden too, the test is skipped with a message.
 pub fn with_machines(test: &str, body: impl FnOnce()) {
     let Err(error) = Machine::isolated() else { return body() };
     if user_namespaces_allowed() {
@@ -20,19 +20,19 @@ pub fn with_machines(test: &str, body: impl FnOnce()) {
     }
 }
 
-/// What a scene with whole clusters may have.
+/// Whether the members of a cluster get separate machines.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Machines {
     Separate,
     Shared,
 }
 
-/// As [`with_machines`], for a scene that can do with one machine.
+/// Like [`with_machines`], for a test that can also run on one shared machine.
 pub fn with_machines_if_possible(test: &str, body: impl FnOnce(Machines)) {
     if Machine::isolated().is_ok() {
         body(Machines::Separate);
     } else if rustix::process::getuid().is_root() || !user_namespaces_allowed() {
-        // Root of a user namespace cannot become the user as whom PostgreSQL runs.
+        // Root of a user namespace cannot switch to the user that PostgreSQL runs as.
         body(Machines::Shared);
     } else {
         rerun_in_user_namespace(test);

@@ -1,16 +1,15 @@
-//! A network between machines, in which any of them can be cut off from any other.
+//! A network between machines, in which any direction between any two can be cut.
 //!
-//! All are connected to one bridge, on a machine of its own. They do not ask who has which address: each is told. To cut
-//! the way from one machine to another, the first is told a wrong one, and what it sends reaches nobody. It notices no
-//! more than with a cable that was pulled out far away: nothing is refused, nothing comes back.
+//! All machines are connected to one bridge and have static ARP entries. To cut a direction, the sender gets a wrong
+//! MAC address for the receiver. Its packets are then dropped silently, without a reset or an ICMP error.
 
 use std::io;
 
 use super::cable::Cable;
 use super::machine::Machine;
 
-/// Gives these machines the addresses that [`address`] says, in this order. They hear each other as long as the hub is
-/// there that is returned.
+/// Connects the machines, and gives them the addresses of [`address`] in order. The network lasts as long as the
+/// returned hub.
 pub fn connect(machines: &[&Machine]) -> Machine {
     let hub = new_hub();
     for (index, machine) in machines.iter().enumerate() {
@@ -21,7 +20,7 @@ pub fn connect(machines: &[&Machine]) -> Machine {
     hub
 }
 
-/// The same with cables on whose weather one has a say. Not every system has what they are made of.
+/// The same with links that can be impaired. Fails if the system has no TAP devices.
 pub fn connect_with_impairments(machines: &[&Machine]) -> io::Result<(Machine, Vec<Cable>)> {
     let hub = new_hub();
     let mut cables = Vec::new();
@@ -41,7 +40,7 @@ fn new_hub() -> Machine {
 
 fn plug_in(hub: &Machine, machine: &Machine, index: usize, count: usize) {
     machine.ip(format!("address add {}/24 dev net\n link set net up", address(index)));
-    // Last: a bridge takes its time to notice that the far end of a cable is alive, unless it was from the beginning.
+    // This comes last, because a bridge is slow to notice a link whose far end comes up later.
     hub.ip(format!("link set to{index} master bridge up"));
     for other in (0..count).filter(|other| *other != index) {
         heal(machine, other);
@@ -52,7 +51,7 @@ pub fn address(index: usize) -> String {
     format!("10.0.0.{}", index + 1)
 }
 
-/// From now on nothing that the machine sends to the other one arrives.
+/// Drops all packets from the machine to another one.
 pub fn cut(machine: &Machine, to: usize) {
     set_neighbour(machine, to, &format!("02:00:00:00:ff:{to:02x}"));
 }
@@ -82,7 +81,7 @@ mod tests {
     use super::*;
     use crate::cluster::LIMIT;
 
-    /// Whether a connection can be made within this time, and a byte comes back.
+    /// Whether a connection echoes a byte within the timeout.
     fn is_answered(from: &Machine, to: usize, within: Duration) -> bool {
         let echo = async move {
             let mut stream = TcpStream::connect((address(to), 7)).await?;
