@@ -1,26 +1,25 @@
-//! Has our data left the leader's history? (ha-loop.md 23.5)
+//! Determines whether the local data has diverged from the leader's timeline history.
 //!
 //! ```text
-//! leader   tl 4 ──────────────┬ S                 we: tl 4 up to L
+//! leader   tl 4 ──────────────┬ S                 local: tl 4 up to L
 //!          tl 5               └────────────►
 //! ```
 //!
-//! Following is possible exactly if everything we have was also in the leader's past: L lies before the fork S. A standby
-//! has only what it received; a former primary also wrote a shutdown checkpoint of its own, which is harmless only when
-//! the fork lies right behind it.
+//! A member can follow the leader only if all its WAL is in the leader's history: L is not past the switch point S. A
+//! former primary has also written a shutdown checkpoint, which is harmless only if it ends exactly at S.
 //!
-//! The number of a timeline does not say which timeline it is:
+//! A timeline ID does not identify a timeline:
 //!
 //! ```text
 //! a   tl 1 ───────┬ 0/5000
 //! b   tl 1 ────┬  └── tl 2          1. a is promoted, writes, and stops.
-//!      0/4000  └───── tl 2          2. b has not heard of that timeline, is promoted, and takes the same number.
+//!      0/4000  └───── tl 2          2. b has not seen that timeline, is promoted, and picks the same ID.
 //! ```
 //!
-//! PostgreSQL compares numbers: a would stream from b, and end with WAL of both in one file. pg_rewind finds the fork by
-//! the histories, but not when both are on timelines of one number: it says that there is nothing to do. Therefore we
-//! compare where each timeline began; and where two began at the same place, the WAL that was written there. A leader
-//! keeps that for a while only; with what its timeline began is told in the store for as long as it leads.
+//! PostgreSQL compares only IDs, so a would stream from b and mix both histories in one WAL file. pg_rewind reports
+//! that there is nothing to do when both servers are on the same ID. This module therefore compares the switch points
+//! too, and where those are equal, the first WAL record of the timeline. The leader eventually recycles that WAL, so it
+//! publishes the record's checksum in the DCS as the timeline fingerprint.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -35,34 +34,35 @@ use crate::agent_state::Rewind;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum DivergenceResult {
     NotDiverged,
-    /// PostgreSQL refuses to follow; pg_rewind helps.
+    /// PostgreSQL refuses to follow, and pg_rewind can repair that.
     Diverged,
-    /// Behind us and the leader are two timelines of this number: PostgreSQL would not notice; pg_rewind helps.
+    /// The two histories contain different timelines with this ID. PostgreSQL would not notice, but pg_rewind can
+    /// repair it.
     DivergedWithCollision(Timeline),
-    /// Two timelines of this number, and neither would notice: the leader and we are on timelines of one number, or the
-    /// two began at the same place.
+    /// A collision on this timeline ID that pg_rewind would miss too: both servers are on the same ID now, or the two
+    /// timelines have the same switch point.
     BeyondRewind(Timeline),
-    /// The leader is no primary yet, as far as is known.
+    /// The leader is not known to be a primary yet, or its history is unavailable.
     Undetermined {
         reason: String,
         meanwhile: Meanwhile,
     },
 }
 
-/// What may be done with data of which is not known yet whether it fits.
+/// What a standby may do while the result is undetermined.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Meanwhile {
-    /// Nothing in the two histories speaks against it.
+    /// The two histories are compatible so far.
     Follow,
-    /// It may not notice.
+    /// PostgreSQL might mix two histories without noticing.
     DoNotFollow,
 }
 
-/// The leader of a standby cluster is no primary, and its source may follow another as well. What they have is the history
-/// all the same, as far as they have come. Only a source that is no primary cannot be rewound from.
+/// Like [`classify`], but also uses the published fingerprint, earlier findings, and the rules for standby clusters.
 ///
-/// Whoever is on a later timeline than such a leader knows no more than with any other: it may be about to begin one of
-/// the same number, if the cluster is promoted.
+/// A standby leader and its source may both be in recovery. Their history is still valid as far as it goes, but a
+/// source in recovery cannot be rewound from. For a member on a later timeline than the standby leader the result stays
+/// undetermined, because promoting the cluster could create the same timeline ID.
 pub fn classify_in_cluster(view: &View<'_>, facts: &Comparison) -> DivergenceResult {
     let facts = with_published(view, facts);
     if let Some(timeline) = lost_evidence(view, &facts) {
@@ -90,13 +90,10 @@ pub fn classify_in_cluster(view: &View<'_>, facts: &Comparison) -> DivergenceRes
     }
 }
 
-/// 1. b leads on a timeline 2; c has WAL of another 2, which began at the same place, and waits for a new copy.
-/// 2. b removes its WAL of that time, and nothing is left there that could be compared.
-/// 3. By the histories c fits: it is pointed at b, and mixes the two.
-///
-/// Therefore what was published of the leader's timeline counts, too. (Found by the simulator, seed 7040095149.)
+/// Uses the published fingerprint when the leader has recycled the WAL to compare. Otherwise a colliding timeline with
+/// the same switch point would pass as matching.
 fn with_published<'f>(view: &View<'_>, facts: &'f Comparison) -> Cow<'f, Comparison> {
-    // Until its record tells the timeline, what is published may be its predecessor's.
+    // Until the leader's member key shows this timeline, the fingerprint may be the former leader's.
     let member_timeline = |cluster: &Cluster| cluster.leader_member().and_then(|leader| leader.timeline);
     let is_current = |cluster: &&Arc<Cluster>| member_timeline(cluster) == Some(facts.leader_timeline);
     let published = view.cluster().filter(is_current).and_then(|cluster| cluster.status.fingerprint);
@@ -108,12 +105,8 @@ fn with_published<'f>(view: &View<'_>, facts: &'f Comparison) -> Cow<'f, Compari
     }
 }
 
-/// 1. c crashed on a timeline 4, and is compared with a, which leads on another 4 that began at the same place.
-/// 2. a removes its WAL of that time, before c runs and can tell where its own ends.
-/// 3. By the histories c fits: it is pointed at a, and mixes the two.
-///
-/// Therefore what was found by the WAL is not forgotten because there is none left. (Found by the simulator, seed
-/// 7100439477.)
+/// A collision that was found by comparing WAL stays in effect after the leader has recycled that WAL, although the
+/// history files alone then match.
 fn lost_evidence(view: &View<'_>, facts: &Comparison) -> Option<Timeline> {
     let is_all_known = facts.common_timeline != CommonTimeline::Unknown || find_collision(facts) != Collision::Unknown;
     if view.state.rewind != Rewind::Impossible || is_all_known {
@@ -125,19 +118,19 @@ fn lost_evidence(view: &View<'_>, facts: &Comparison) -> Option<Timeline> {
     shared.last().map(|our| our.timeline)
 }
 
-/// With what the timeline began on which the cluster is led, as far as the store tells.
+/// The fingerprint of the leader's timeline, from its member key or from `/status`.
 pub fn leader_fingerprint(cluster: &Cluster) -> Option<TimelineFingerprint> {
     cluster.leader_member().and_then(|leader| leader.fingerprint).or(cluster.status.fingerprint)
 }
 
-/// Whether the last promotion that the key `history` tells of is one in our own history; `None`: not known here or there.
+/// Whether the last promotion in `/history` is also in the local history; `None` if either is unknown.
 pub fn shares_last_promotion(view: &View<'_>, cluster: &Cluster) -> Option<bool> {
     let last = cluster.history.as_ref()?.value.last()?;
     let ours = Some(view.history()).filter(|ours| !ours.is_empty())?;
     Some(ours.iter().any(|(parent, left)| (parent.number(), *left) == (last.timeline, last.lsn)))
 }
 
-/// Two timelines of one number that began with different records.
+/// The two timelines have the same ID but different first records.
 pub fn timelines_collide(one: Option<TimelineFingerprint>, other: Option<TimelineFingerprint>) -> bool {
     one.zip(other).is_some_and(|(one, other)| one.timeline == other.timeline && one != other)
 }
@@ -152,7 +145,7 @@ pub fn classify(facts: &Comparison) -> DivergenceResult {
     }
     let ours = facts.local_timeline;
     match (facts.common_timeline, collision) {
-        // Where they began, the histories do not show it, which misleads pg_rewind, too.
+        // The history files do not show this collision, so pg_rewind misses it too.
         (CommonTimeline::Other(number), _) if number <= ours => DivergenceResult::BeyondRewind(number),
         (CommonTimeline::Other(number), _) => not_replayed(facts, number),
         (CommonTimeline::Same | CommonTimeline::Unknown, Collision::SameId(number)) if number > ours => {
@@ -170,8 +163,8 @@ pub fn classify(facts: &Comparison) -> DivergenceResult {
     }
 }
 
-/// What was received of the other timeline would be replayed by the next start. pg_rewind does not look at it, and
-/// replaces it together with everything else if it finds something to do. (Found by the simulator, seed 1108711731128.)
+/// WAL of a colliding timeline was received but not replayed yet. pg_rewind ignores that WAL, and replaces it only if
+/// the replayed WAL has diverged too.
 fn not_replayed(facts: &Comparison, number: Timeline) -> DivergenceResult {
     let replayed = Comparison { newest_timeline: facts.local_timeline, ..facts.clone() };
     match by_timeline_ids(&replayed) {
@@ -183,23 +176,23 @@ fn not_replayed(facts: &Comparison, number: Timeline) -> DivergenceResult {
     }
 }
 
-/// A leader behind our timeline may be about to begin one of the same number.
+/// A leader on an earlier timeline may be about to create one with the same ID as the local one.
 fn before_leader_promotion(facts: &Comparison, collision: Collision) -> Meanwhile {
     match (collision, facts.common_timeline) {
         (Collision::SameId(_), _) | (_, CommonTimeline::Other(_)) => Meanwhile::DoNotFollow,
         (Collision::Unknown, _) if facts.newest_timeline > facts.leader_timeline => Meanwhile::DoNotFollow,
-        // It may be one already, and not let us ask.
+        // The leader may already be a primary that cannot be queried.
         (Collision::Unknown, _) if by_timeline_ids(facts) == DivergenceResult::Diverged => Meanwhile::DoNotFollow,
         (Collision::Unknown, CommonTimeline::Same | CommonTimeline::Unknown) => Meanwhile::Follow,
     }
 }
 
-/// What the histories say besides what the numbers do.
+/// Whether the two history files show a timeline ID collision.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Collision {
-    /// This number was begun at two places.
+    /// This timeline ID has two different switch points.
     SameId(Timeline),
-    /// No such thing is known.
+    /// They show none, or a file is missing.
     Unknown,
 }
 
@@ -219,9 +212,10 @@ fn by_timeline_ids(facts: &Comparison) -> DivergenceResult {
     use std::cmp::Ordering::{Equal, Greater, Less};
     match (facts.local_timeline.cmp(&facts.leader_timeline), &facts.leader_history) {
         (Greater, _) => DivergenceResult::Diverged,
-        // PostgreSQL will go on to the newest timeline that it knows to come from here, and stream from nobody behind that.
+        // PostgreSQL targets the newest timeline that it has a history file for, and does not stream from a server on
+        // an earlier one.
         _ if facts.newest_timeline > facts.leader_timeline => DivergenceResult::Diverged,
-        // By their numbers alone two may look like one, and nobody knows where ours was left.
+        // Without the leader's history file, neither a collision nor the switch point can be determined.
         (Equal | Less, None) if facts.leader_timeline != Timeline::FIRST => DivergenceResult::Undetermined {
             reason: no_history(facts.leader_timeline),
             meanwhile: Meanwhile::DoNotFollow,
@@ -231,7 +225,7 @@ fn by_timeline_ids(facts: &Comparison) -> DivergenceResult {
     }
 }
 
-/// PostgreSQL needs that file there as much as we do: no standby gets to the timeline without it.
+/// PostgreSQL needs this file too: no standby can switch to the timeline without it.
 fn no_history(timeline: Timeline) -> String {
     let file = format!("{:08X}.history", timeline.number());
     format!("the leader does not show the history of its timeline {timeline}: is {file} in its pg_wal?")

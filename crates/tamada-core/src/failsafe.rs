@@ -1,14 +1,14 @@
-//! Leading on while the store is away, by consent of everybody who could take the lock (ha-loop.md 17).
+//! Failsafe mode: a primary keeps running while the DCS is unreachable, if every member that could take the lock
+//! acknowledges it.
 //!
-//! 1. a leads. The store is gone for all, and a's lease runs out. Nobody else can lead either: there is no lock to take.
-//! 2. a stops its primary, and for as long as the store is away nobody can write.
+//! The leader cannot tell whether the DCS is down for all members or only for itself, so it asks them with `POST
+//! /failsafe`. A member that acknowledges does not take the lock for one TTL. If all do, the leader's lease is extended
+//! by the lock's TTL. The leader counts from before it sent the request and each member from when it received it, so
+//! the leader's lease always ends first.
 //!
-//! Or only a cannot reach the store, and b is about to take the lock. a cannot know which it is. Therefore it asks: whoever
-//! agrees takes no lock for a ttl, and if all who may take it have agreed, a leads on for a lock's time. It counts from
-//! before it asked, they from when they heard it: theirs always ends later, whatever time the messages take.
-//!
-//! Who may take the lock is in the store's key `/failsafe`, which only the leader writes. Who joins while the leader is
-//! away is not in it, and has to wait (17.11). `docs/safety.md` has the whole argument.
+//! The `/failsafe` key lists the members that may take the lock, and only the leader writes it. A member that joins
+//! while the leader cannot reach the DCS is not listed, and has to wait. `docs/design/failsafe.md` has the safety
+//! argument.
 
 mod voters;
 
@@ -31,17 +31,17 @@ use crate::situation::ActiveJob;
 use crate::switchover::predates_lock_loss;
 use crate::{HeldLease, View, race, slots};
 
-/// Whom a leader without the store asks, what, and for how long an answer is worth waiting for.
+/// One round of `POST /failsafe`: the request, its recipients, and the timeout.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FailsafeQuery {
     pub claim: FailsafeRequest,
-    /// With their `api_url`s.
+    /// The `api_url` of each recipient.
     pub members: BTreeMap<MemberName, String>,
     pub timeout: Duration,
     pub asked_at: Mono,
 }
 
-/// What came of it.
+/// The responses to one round.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FailsafeAcks {
     pub query: FailsafeQuery,
@@ -49,7 +49,7 @@ pub struct FailsafeAcks {
 }
 
 impl FailsafeAcks {
-    /// Who does not agree, or says nothing.
+    /// The first member that refused or did not respond, and why.
     pub fn refusal(&self) -> Option<(&MemberName, &str)> {
         self.query.members.keys().find_map(|name| match self.answers.get(name) {
             Some(FailsafeResponse::Accepted { .. }) => None,
@@ -60,7 +60,7 @@ impl FailsafeAcks {
         })
     }
 
-    /// 17.4: for as long as a lock lasts, from when we asked.
+    /// The extended lease, if all members acknowledged. It lasts for the lock's TTL from when the request was sent.
     pub fn lease(&self) -> Option<HeldLease> {
         let ttl = self.query.claim.ttl?;
         let lease = HeldLease { by: Grantor::Members, ..HeldLease::from_dcs(self.query.asked_at, ttl) };
@@ -68,28 +68,27 @@ impl FailsafeAcks {
     }
 }
 
-/// Everybody who may take the lock when it is free, as the leader knows them.
+/// The members that may take a free lock, as known to the leader.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct FailsafeMembers {
     known: BTreeMap<MemberName, FailsafeMember>,
-    /// The key was there when the store was last read, and named us: nobody else takes the lock than who is in it.
+    /// At the last DCS read `/failsafe` listed this member, so only listed members take the lock.
     in_force: bool,
 }
 
 #[derive(Clone, PartialEq, Debug)]
 struct FailsafeMember {
     api_url: String,
-    /// When its member key was last there, or could not be looked for.
+    /// When its member key was last seen, or the DCS was last unreachable.
     seen: Mono,
 }
 
 impl FailsafeMembers {
-    /// 1. The store is away, longer than a lease; all member keys run out. It is back; a takes its lock, finds nobody, and
-    ///    writes that only a may lead.
-    /// 2. a is lost. b and c are back, and may not lead.
+    /// A member whose key has expired stays in `/failsafe` for one TTL of DCS availability. It is still asked for
+    /// another TTL, during which an earlier write that lists it may arrive.
     ///
-    /// Therefore whose key is missing stays in for a ttl in which the store could be read; and is asked for another one, in
-    /// which what we wrote before may still arrive. (The original drops it at once.)
+    /// Patroni drops it at once. After a long DCS outage all member keys have expired, so the leader would list only
+    /// itself, and no member could replace it if it then failed.
     pub fn learn(&mut self, cluster: &Cluster, me: &MemberName, ttl: Duration, was_unread: bool, now: Mono) {
         if was_unread {
             self.known.values_mut().for_each(|entry| entry.seen = now);
@@ -113,7 +112,7 @@ impl FailsafeMembers {
         self.known.retain(|name, entry| now.since(entry.seen) < long || is_in_key(name));
     }
 
-    /// What belongs into the key (9.5).
+    /// The value that `/failsafe` should have.
     pub fn to_write(&self, view: &View<'_>) -> BTreeMap<MemberName, String> {
         let there = |entry: &FailsafeMember| view.now.mono.since(entry.seen) < view.settings.ttl;
         let there = self.known.iter().filter(|(_, entry)| there(entry));
@@ -128,8 +127,8 @@ impl FailsafeMembers {
     }
 }
 
-/// To be asked by a primary whose right to lead is due and that cannot renew it at the store. Only a right that runs can
-/// be prolonged: what was refused (17.6), or has ended, may be another's by now.
+/// The request to send when the primary's lease is due and cannot be renewed in the DCS. Only a valid lease can be
+/// extended: after a refused renewal or an expiry, another member may hold the lock.
 pub fn query(view: &View<'_>, busy: Option<&ActiveJob<'_>>) -> Option<Fact> {
     let lease = view.state.lease?;
     let is_demoting = view.state.demotion.is_some() || view.state.shutting_down || view.state.bootstrap.is_some();
@@ -151,8 +150,8 @@ pub fn query(view: &View<'_>, busy: Option<&ActiveJob<'_>>) -> Option<Fact> {
     Some(Fact::Failsafe(Box::new(FailsafeQuery { claim, members, timeout, asked_at: view.now.mono })))
 }
 
-/// Half of the time that is left, so that who was missed can be asked once more; the original waits for two seconds,
-/// whatever the lease. When it is time to stop, one short question may still save the primary.
+/// Half of the remaining time, which leaves room for a retry; Patroni always waits two seconds. When it is time to
+/// demote, one last short attempt is made.
 fn query_timeout(view: &View<'_>, lease: HeldLease) -> Option<Duration> {
     let timeout = match lease.state(view.now.mono) {
         LeaseState::Held | LeaseState::Expired => return None,
@@ -162,32 +161,31 @@ fn query_timeout(view: &View<'_>, lease: HeldLease) -> Option<Duration> {
     Some(timeout.min(Duration::from_secs(2))).filter(|timeout| *timeout >= MIN_QUERY_TIMEOUT)
 }
 
-/// Members near by answer within a few milliseconds.
+/// Members on a local network respond within a few milliseconds.
 const MIN_QUERY_TIMEOUT: Duration = Duration::from_millis(20);
 
-/// What we have promised to a primary without the store.
+/// This member's commitment to a failsafe leader not to take the lock.
 #[derive(Clone, PartialEq, Debug)]
 pub struct FailsafeGrant {
     pub to: FailsafeRequest,
     pub given_at: Mono,
     pub until: Mono,
-    /// What the leader had published when the store was last read after that, and whether that was news.
+    /// `/status` at the last DCS read since the grant, and whether it has changed once already.
     pub published: Option<(Status, bool)>,
 }
 
 impl FailsafeGrant {
     pub fn new(to: FailsafeRequest, own_ttl: Duration, now: Mono) -> Self {
-        // Whose ttl was changed while the other could not hear of it?
+        // The TTL may have been changed while one side could not read the DCS, so the longer one applies.
         let ttl = to.ttl.map_or(own_ttl, |ttl| ttl.max(own_ttl));
         Self { to, given_at: now, until: now + ttl, published: None }
     }
 
-    /// 1. The store is back, and a has its lock again. Ten seconds later a switchover to b is asked for.
-    /// 2. b is still bound by what it has promised, and nobody writes.
+    /// Returns `true` when the grant can end early because the leader has reached the DCS again. Otherwise the grant
+    /// would block a switchover for up to a TTL after the outage.
     ///
-    /// Therefore the promise ends, which is what `true` says, when a is seen to have reached the store since: from then on the
-    /// lock speaks for itself. Only its holder publishes anything. The first news may have been held up since before the outage; for the second, a
-    /// renewal was answered after it, and the store counts a whole ttl from there.
+    /// Only the lock holder writes `/status`. The first change may be a write that was delayed since before the outage.
+    /// A second change proves that a renewal succeeded after it, and the lock is valid for a full TTL from then.
     pub fn learn_published(&mut self, cluster: &Cluster, asked_at: Mono) -> bool {
         if asked_at <= self.given_at {
             return false;
@@ -198,7 +196,7 @@ impl FailsafeGrant {
         changed_before && has_changed
     }
 
-    /// 17.8, 17.9: the cluster as if it had the lock. Its member key may have run out with the lock.
+    /// The cluster as if the failsafe leader held the lock. Its member key may have expired along with the lock.
     pub fn as_leader_of(&self, cluster: &Cluster, before: Option<&Cluster>) -> Cluster {
         let name = &self.to.name;
         let known = cluster.member(name).or_else(|| before.and_then(|before| before.member(name)));
@@ -216,7 +214,7 @@ impl FailsafeGrant {
         sync_leader.members.insert(name.clone(), Arc::new(leader));
         if let Some(slots) = &self.to.slots {
             sync_leader.status.slots.clone_from(slots);
-            // It tells of now; the store may show a time before its promotion.
+            // The request's positions are current, while the timeline in the DCS may predate the leader's promotion.
             sync_leader.status.timeline = None;
             set_cascading_positions(&mut sync_leader, |name| slots.get(&name.slot_name()).copied());
         }
@@ -224,7 +222,7 @@ impl FailsafeGrant {
     }
 }
 
-/// The cluster as it was, with what the others have told since of their WAL: for keeping the slots of those who cascade.
+/// The last known cluster, updated with the WAL positions in the acks, so that the slots of cascading replicas advance.
 pub fn with_acked_positions(cluster: &Cluster, acks: &FailsafeAcks) -> Cluster {
     let mut cluster = cluster.clone();
     set_cascading_positions(&mut cluster, |name| match acks.answers.get(name) {
@@ -243,13 +241,10 @@ fn set_cascading_positions(cluster: &mut Cluster, position: impl Fn(&MemberName)
     }
 }
 
-/// Somebody may lead without the store, and whoever wants to lead, named or not, has to hear more.
+/// Keeps this member out of the leader race while a failsafe leader may exist.
 ///
-/// 1. b leads on without the store; c lets it, and a has joined since. An operator has asked for a switchover from b to c.
-/// 2. c may not lead. a takes its place, and leaves b aside, as one does with the old leader of a switchover.
-///
-/// Therefore a request changes nothing in this, unless it is a manual failover to us, made while nobody had the lock. (Found
-/// by the simulator, seeds 7007160749 and 9700172609.)
+/// The only override is a manual failover to this member that was requested after the lock expired. A switchover
+/// request is none: it makes candidates ignore the former leader, which may still be running on a failsafe lease.
 pub fn check_failsafe_leader(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> {
     let request = cluster.failover.as_ref().map(|request| &request.value);
     let named = request.filter(|request| request.candidate.as_ref() == Some(&view.me.name));
@@ -259,11 +254,8 @@ pub fn check_failsafe_leader(view: &View<'_>, cluster: &Cluster) -> Option<Candi
         .or_else(|| named.and_then(|_| check_named_candidate(view, cluster)))
 }
 
-/// 1. a leads on without the store; b has let it (17.7). b's agent is killed, and started again.
-/// 2. b reads the store: nobody has the lock. It remembers nothing.
-/// 3. It takes the lock, and there are two primaries.
-///
-/// Therefore a new agent takes no lock for a ttl, unless everybody who may lead is heard, and does not.
+/// A newly started agent does not take the lock for one TTL, unless every member in `/failsafe` responds and none is a
+/// primary. The previous agent process may have acknowledged a failsafe request.
 fn check_earlier_grant(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> {
     let seconds_left = earlier_grant_time_left(view, cluster)?.as_secs_f64().ceil() as u64;
     unless_all(does_not_lead, view, cluster, |unconfirmed| Ineligible::MayHaveAckedFailsafe {
@@ -272,13 +264,10 @@ fn check_earlier_grant(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> 
     })
 }
 
-/// 17.11: who joined, or came back, while the leader could not write that down was not asked whether it may lead on.
+/// A member that is not in `/failsafe` was never asked by a failsafe leader. It may take the lock only if every listed
+/// member responds and none is a primary.
 ///
-/// 1. b is cut off from the store for longer than a ttl, and a takes it out of the key.
-/// 2. b is back; a loses its disk before it can write b's name.
-/// 3. Nobody may lead.
-///
-/// Therefore b may, if everybody in the key is heard, and does not lead. (In the original it may not.)
+/// Patroni never allows it, and has no leader if the leader fails just before listing a returning member.
 fn check_unlisted(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> {
     let is_missing = is_unlisted(view, cluster, &view.me.name);
     is_missing
@@ -290,10 +279,9 @@ fn check_unlisted(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> {
         .flatten()
 }
 
-/// The same for whom an operator names in a manual failover. Then silence is no obstacle: whoever is silent may be why
-/// somebody is named. But one that is heard to lead, or to be let on by another, goes on leading (found by the simulator,
-/// seed 2199023297179). That other need not be in the key: a leader also asks whom it has not come to write there (seed
-/// 1109362520456).
+/// The check for the candidate of a manual failover. An unreachable member is no obstacle, since it may be the reason
+/// for the request. A member that responds as a primary is one, and so is a member that reports an active failsafe
+/// grant. The latter need not be in `/failsafe`: a leader also asks members that it has not listed yet.
 fn check_named_candidate(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> {
     if !is_unlisted(view, cluster, &view.me.name) && !is_quorum_failsafe(cluster) {
         return None;
@@ -307,7 +295,7 @@ fn check_named_candidate(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy
     })
 }
 
-/// The key does not name it: whoever leads without the store did not ask it.
+/// `/failsafe` does not list the member, so a failsafe leader may not have asked it.
 pub fn is_unlisted(view: &View<'_>, cluster: &Cluster, name: &MemberName) -> bool {
     let is_missing = |members: &BTreeMap<_, _>| !members.is_empty() && !members.contains_key(name);
     view.settings.failsafe_mode.is_on() && cluster.failsafe.as_ref().is_some_and(is_missing)
@@ -329,7 +317,7 @@ fn unless_all(
     Some(Candidacy::ineligible(ineligible(unconfirmed.clone())))
 }
 
-/// Whoever could lead on by consent of the voters is heard, and does not.
+/// The leader named in `/sync` has responded, is not a primary, and has no failsafe grant active.
 pub fn former_leader_is_inactive(answers: &BTreeMap<MemberName, PeerResponse>, cluster: &Cluster) -> bool {
     let sync_leader = cluster.sync.as_ref().and_then(|sync| sync.value.leader.as_ref());
     let answer = sync_leader.and_then(|leader| answers.get(leader));
@@ -337,34 +325,25 @@ pub fn former_leader_is_inactive(answers: &BTreeMap<MemberName, PeerResponse>, c
     does_not_lead(answer) && !is_active
 }
 
-/// 1. b leads on without the store, because a lets it. The mode is switched off, and b cannot read that.
-/// 2. a's agent begins anew, and remembers nothing. By the configuration nobody leads without the store: it takes the lock.
-///
-/// Therefore who has just begun goes by the key as well, as long as the leader has not emptied it; for a ttl only, because the
-/// original never does. (Found by the simulator, seed 36293627821008.)
+/// A new agent respects a non-empty `/failsafe` even if the mode is off, because a failsafe leader cannot read that it
+/// was switched off. This lasts only one TTL, because Patroni never empties the key.
 fn has_failsafe_key(cluster: &Cluster) -> bool {
     cluster.failsafe.as_ref().is_some_and(|members| !members.is_empty())
 }
 
-/// Everybody who is there keeps its promises when it is asked for its vote.
+/// Every member withholds its vote in the leader race while it has a failsafe grant.
 pub fn all_support_quorum_failsafe(cluster: &Cluster) -> bool {
     cluster.members.values().all(|member| member.binds_its_vote)
 }
 
-/// Whoever lets another lead without the store gives no vote, whatever the configuration says.
+/// `/sync` says that a member with a failsafe grant does not vote. This holds whatever the configuration says.
 pub fn is_quorum_failsafe(cluster: &Cluster) -> bool {
     cluster.sync.as_ref().is_some_and(|sync| sync.value.binds_voters)
 }
 
-/// 1. b was elected, and asked for the lock; the request is held up. a takes its lock back, and loses the store again.
-/// 2. c lets a lead on. a's lock runs out, and then the request arrives: the lock names b.
-///
-/// Therefore b leads only if it has just been elected, where votes may be bound.
-///
-/// 1. b asks for the free lock. A node of etcd freezes with the request; by another one a was first.
-/// 2. a leads, writes, and is lost. The node wakes and carries out what it finds: the lock names b, which may lack all that.
-///
-/// Therefore b leads only if it has just been elected, also where another has led since it asked.
+/// The lock names this member, but may stem from a delayed request instead of a race just won. A DCS node can apply a
+/// write long after it was sent. The member is then not promoted if another one has been the leader since, whose
+/// commits it may lack, or if another one may still hold a quorum failsafe lease.
 pub fn is_unelected(view: &View<'_>, cluster: &Cluster) -> bool {
     let sync_leader = cluster.sync.as_ref().and_then(|sync| sync.value.leader.as_ref());
     let may_be_late = view.state.another_has_led || is_quorum_failsafe(cluster) && sync_leader != Some(&view.me.name);
@@ -388,25 +367,25 @@ fn does_not_lead(answer: Option<&PeerResponse>) -> bool {
     }
 }
 
-/// One of those whom the key names may lead on without the store: the mode is on, or was a moment ago.
+/// A member in `/failsafe` may hold a failsafe lease: the mode is on, or was on within the last TTL.
 pub fn failsafe_may_be_active(view: &View<'_>, cluster: &Cluster) -> bool {
     view.settings.failsafe_mode.is_on() || earlier_grant_time_left(view, cluster).is_some()
 }
 
-/// How long a promise of our predecessor may still run.
+/// How long a grant made by the previous agent process may still be valid.
 fn earlier_grant_time_left(view: &View<'_>, cluster: &Cluster) -> Option<Duration> {
     let left = view.now.mono.until(view.state.promised_before_us?);
     let matters = view.settings.failsafe_mode.is_on() || has_failsafe_key(cluster) || is_quorum_failsafe(cluster);
     Some(left).filter(|left| matters && !left.is_zero() && !is_planted(Plant::PromiseBroken))
 }
 
-/// Its answer decides whether we may lead at all.
+/// This member cannot become the leader without a response from `name`.
 pub fn must_respond(view: &View<'_>, cluster: &Cluster, name: &MemberName) -> bool {
     let matters = earlier_grant_time_left(view, cluster).is_some() || is_unlisted(view, cluster, &view.me.name);
     matters && failsafe_members(view, cluster).any(|entry| entry == name)
 }
 
-/// Everybody else who may take the lock.
+/// The other members in `/failsafe`.
 fn failsafe_members<'v>(view: &View<'v>, cluster: &'v Cluster) -> impl Iterator<Item = &'v MemberName> + use<'v> {
     let me = &view.me.name;
     cluster.failsafe.iter().flat_map(BTreeMap::keys).filter(move |name| *name != me)

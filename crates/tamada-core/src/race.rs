@@ -1,8 +1,7 @@
-//! Who may run for leader (ha-loop.md 12.5–12.13).
+//! The leader race: whether this member may take the free lock.
 //!
-//! Think of runners who can see each other's bibs but not the clock: each decides alone whether to start, and two may
-//! start at once. That is fine, because the key can be taken only once. We only have to make sure that nobody starts who
-//! would lose commits.
+//! Each member decides on its own, and several may find themselves eligible. That is safe, because only one can create
+//! the lock. These rules only have to exclude every member whose promotion would lose commits.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +22,7 @@ use crate::synchronous::election::sync_voters;
 use crate::view::PeerQuery;
 use crate::{View, failsafe, switchover, synchronous};
 
-/// May this member take the free lock?
+/// Whether this member may take the free lock.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Candidacy {
     Ask(Fact),
@@ -37,7 +36,7 @@ impl Candidacy {
     }
 }
 
-/// The rows of 12.5, in order.
+/// Applies the eligibility checks in order.
 pub fn candidacy(view: &View<'_>, cluster: &Cluster) -> Candidacy {
     if let Some(seconds_left) = pre_promote_backoff(view) {
         return Candidacy::Ineligible(
@@ -72,7 +71,7 @@ pub fn candidacy(view: &View<'_>, cluster: &Cluster) -> Candidacy {
     standby(view, cluster)
 }
 
-/// The row of the watchdog, which is required or not; a primary does not take its lock again without it either.
+/// A member without its required guard or watchdog is ineligible, even a primary that wants its lock back.
 fn check_fencing(view: &View<'_>) -> Option<Candidacy> {
     let (by, reason) = match fencing_status(view) {
         _ if view.settings.pause => return None,
@@ -88,21 +87,18 @@ fn check_fencing(view: &View<'_>) -> Option<Candidacy> {
     Some(Candidacy::Ineligible(Ineligible::FencingUnavailable { by, reason }, vec![Note::warning(warning)]))
 }
 
-/// Seconds until we may lead again after pre_promote refused (13.2).
+/// Seconds until this member may race again after its pre_promote script failed.
 pub fn pre_promote_backoff(view: &View<'_>) -> Option<u64> {
     let until = view.state.promotion_refused? + view.settings.ttl;
     let left = view.now.mono.until(until);
     (!left.is_zero()).then_some(left.as_secs())
 }
 
-/// A running primary whose lock is free takes it back on the evidence of its timeline alone, without asking anybody
-/// (12.6): the history key keeps an old primary, frozen while another was promoted, from discarding that promotion.
+/// A running primary retakes its free lock without querying the other members, if its timeline is still the cluster's.
+/// `/history` keeps a primary that was suspended during a failover from discarding that promotion.
 ///
-/// 1. c leads; its agent is stopped in pause, and leaves PostgreSQL running. The pause ends, and a is promoted.
-/// 2. There is another pause. c's agent is back, and lets its primary run. Somebody stops a's PostgreSQL.
-/// 3. c takes the lock, and a and b are rewound to c: what a acknowledged is gone.
-///
-/// Therefore a pause changes nothing in this. (In the original a paused primary needs the cluster's identity only.)
+/// The same checks apply in pause, where Patroni checks only the system ID. An old primary that was left running could
+/// otherwise take the lock in a later pause, and the members with newer commits would be rewound.
 fn running_primary(view: &View<'_>, cluster: &Cluster) -> Candidacy {
     if view.settings.pause && !system_id_matches(view, cluster) {
         return Candidacy::ineligible(Ineligible::ForeignSystemId);
@@ -110,16 +106,14 @@ fn running_primary(view: &View<'_>, cluster: &Cluster) -> Candidacy {
     if let Some(who) = later_leader(view, cluster) {
         return Candidacy::ineligible(Ineligible::SupersededBy { member: who.clone() });
     }
-    // 1. b is promoted to timeline 2, and its host sleeps at once. c is promoted to a timeline 2 as well, leads for long, and
-    //    is lost.
-    // 2. b wakes, and finds the lock free, and its timeline to be the cluster's.
-    // Therefore the timeline's first record counts as well. (Found by the simulator, seed 8796093082629.) Not as long as our
-    // lease runs: nobody can have led since, and we may not have come to publish ours.
+    // Compare fingerprints too: while this host was suspended right after its promotion, another member may have been
+    // promoted to the same timeline ID. Skip that while the lease is valid, since no other member can have been the
+    // leader and the local fingerprint may not be published yet.
     let may_be_old = view.state.valid_lease(view.now.mono).is_none() && view.settings.standby_cluster.is_none();
     if let Some(candidacy) = check_fingerprint(view, cluster).filter(|_| may_be_old) {
         return candidacy;
     }
-    // A primary that does not answer now was on this timeline at least; timelines only grow.
+    // If the primary does not respond, the timeline of its last checkpoint is a lower bound.
     let checkpointed = view.present().and_then(|present| present.control.as_ref()?.checkpoint_timeline);
     match (view.timeline().or(checkpointed), cluster_timeline(cluster)) {
         (Some(mine), Some(last)) if mine < last && !is_planted(Plant::RaceIgnoresTimeline) => Candidacy::Ineligible(
@@ -131,19 +125,16 @@ fn running_primary(view: &View<'_>, cluster: &Cluster) -> Candidacy {
     }
 }
 
-/// The last timeline that is known to have been the cluster's. The `history` key tells of the one before, and a promotion may
-/// leave a number out: then the leader's position, published with its timeline, tells of more.
+/// The cluster's latest known timeline. `/history` only names the parent timeline, and a promotion can skip an ID, so
+/// the timeline in `/status` counts too.
 pub fn cluster_timeline(cluster: &Cluster) -> Option<Timeline> {
     let published = cluster.status.timeline.or(cluster.status.fingerprint.map(|origin| origin.timeline));
     cluster.timeline().max(published)
 }
 
-/// 1. c leads; its agent is killed in pause, and leaves PostgreSQL running. a is elected, and promoted to timeline 3.
-/// 2. The store is lost before a has written that into the key `history`; and then a is lost, with commits that waited.
-/// 3. The store is back, and c's agent. c is on the cluster's timeline, and takes the lock.
-///
-/// Therefore, where commits wait for standbys, the key `sync` has to name a primary that takes its lock again; unless it
-/// was promoted since, by hand, and nobody can lead on without the store by consent of a quorum.
+/// In synchronous mode a primary retakes the lock only if `/sync` names it as the leader. Another member may have been
+/// promoted, acknowledged commits and failed before it could update `/history`. The exception is a primary that was
+/// manually promoted to a newer timeline, unless a quorum failsafe lease may exist.
 fn later_leader<'c>(view: &View<'_>, cluster: &'c Cluster) -> Option<&'c MemberName> {
     sync_voters(view, cluster)?;
     let sync = &cluster.sync.as_ref()?.value;
@@ -192,13 +183,9 @@ fn standby(view: &View<'_>, cluster: &Cluster) -> Candidacy {
     health_check(view, cluster, None)
 }
 
-/// 1. The store is away, longer than a lease; all member keys run out. b's host is lost, and is back before the store.
-/// 2. The store is back. a and c, who have everything, have not noticed yet; b reads first. It has never seen a leader,
-///    finds nobody to ask, and takes the lock.
-/// 3. What b lacks is gone, although two living members had it.
-///
-/// Therefore a new agent that knows of others only by their slots gives them a moment to show themselves. One that has
-/// seen a leader knows whom to ask.
+/// An agent that has never seen a leader waits briefly for members that it knows only from the slots in `/status`. All
+/// member keys expire during a long DCS outage, and the first member to reconnect would otherwise find no peers and win
+/// with less WAL than they have.
 fn waits_for_others(view: &View<'_>, cluster: &Cluster) -> Option<u64> {
     let has_seen_leader = view.state.cluster_with_leader.as_ref().is_some_and(|before| before.leader_name().is_some());
     let is_there = |slot: &String| cluster.members.keys().any(|name| name.slot_name() == *slot);
@@ -208,45 +195,42 @@ fn waits_for_others(view: &View<'_>, cluster: &Cluster) -> Option<u64> {
     grace_seconds_left(view).filter(|_| missing && !has_seen_leader)
 }
 
-/// Seconds until nobody is waited for any more.
+/// Seconds left to wait for other members to return.
 fn grace_seconds_left(view: &View<'_>) -> Option<u64> {
     let opened = view.state.race_opened.unwrap_or(view.now.mono);
     let left = view.now.mono.until(opened + view.settings.loop_wait.min(REJOIN_GRACE));
     (!left.is_zero()).then(|| left.as_secs_f64().ceil() as u64)
 }
 
-/// Connections to a store that was away are tried again within that time, or within a loop if that is less.
+/// Members reconnect to the DCS within this time, or within `loop_wait` if that is shorter.
 const REJOIN_GRACE: Duration = Duration::from_secs(5);
 
-/// 1. a wrote on timeline 1 beyond where b was promoted from it. b leads on timeline 2, publishes, and is lost.
-/// 2. a, which nobody has rewound yet, has more than was published, by number, and nothing of what b wrote.
-///
-/// Therefore a position counts up to where the cluster left its timeline. That of a standby cluster is its source's, of
-/// which the key `history` does not tell.
+/// Caps a position at the point where the cluster left that timeline. WAL past that point has diverged: it makes the
+/// LSN high without containing any of the later leader's commits. A standby cluster is exempt, because `/history` does
+/// not describe its source.
 pub fn effective_position(view: &View<'_>, cluster: &Cluster, timeline: Option<Timeline>, position: Lsn) -> Lsn {
     let left = timeline.and_then(|timeline| switch_point(cluster, timeline));
     left.filter(|_| view.settings.standby_cluster.is_none()).map_or(position, |left| position.min(left))
 }
 
-/// Where the cluster went on to another timeline, as the key `history` tells it.
+/// Where the cluster switched away from `timeline`, according to `/history`.
 fn switch_point(cluster: &Cluster, timeline: Timeline) -> Option<Lsn> {
     let known = &cluster.history.as_ref()?.value;
     known.iter().find(|entry| entry.timeline == timeline.number()).map(|entry| entry.lsn)
 }
 
-/// Our own; `None`: PostgreSQL does not tell.
+/// This member's effective position; `None` if PostgreSQL cannot be queried.
 pub fn own_effective_position(view: &View<'_>, cluster: &Cluster) -> Option<Lsn> {
     view.live().map(|live| effective_position(view, cluster, view.timeline(), live.wal_position()))
 }
 
-/// 1. b is promoted to timeline 2, and dies at once. a leads on, on timeline 1, writes, publishes, and is lost.
-/// 2. b is back. By number it has nearly all that was published, and nothing of what a wrote.
+/// If the cluster never reached the local timeline, lag is measured from where that timeline forked. A member that was
+/// promoted and crashed at once may have a high LSN and none of the commits that the leader made afterwards.
 ///
-/// Therefore, if the cluster never came to our timeline, we have of it what was there when ours began. (Found by the simulator,
-/// seed 8000304785.) The original publishes positions without their timeline: there, whoever has all that by number may be
-/// who told it.
+/// Patroni publishes positions without a timeline. A member that has reached such a position may have published it
+/// itself, and passes.
 fn check_forked_timeline(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> {
-    // Of the first timeline nothing is written down.
+    // `/history` is empty on the first timeline.
     let cluster_tl = cluster_timeline(cluster).unwrap_or(Timeline::FIRST);
     let mine = view.timeline().filter(|mine| *mine > cluster_tl)?;
     let leader = cluster.status.optime;
@@ -261,19 +245,15 @@ fn check_forked_timeline(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy
 
 const LAG_EXCEEDED: &str = "My wal position exceeds maximum replication lag";
 
-/// 12.8: not too far behind what the leader last told.
+/// Checks the lag behind the leader's last published position against `maximum_lag_on_failover`.
 ///
-/// 1. Commits wait for b. A client loads a table on a, in one transaction; a publishes where its WAL ends.
-/// 2. a is lost. b lacks megabytes of a transaction that never was committed, and may not lead. (So in the original.)
+/// The limit does not apply in a standby cluster, whose source has all WAL. Unlike in Patroni, it does not apply in
+/// synchronous mode either: an electable member has every acknowledged commit, even if it lacks megabytes of an
+/// uncommitted transaction.
 ///
-/// Therefore the limit counts where commits waited for nobody: else whoever may be elected has all that was acknowledged.
-/// Nor does it in a standby cluster: whatever its leader lacks, the source has.
-///
-/// 1. Commits wait for b. The hosts of a and b are lost; b is back with an empty disk, and restores a backup.
-/// 2. By the key `sync` it has everything, and leads.
-///
-/// Therefore it counts for whom its agent has not seen stream; a copy of a member leads only if it lacks nothing that was
-/// published, and what was restored from a backup neither leads nor votes, before it has caught up with a leader.
+/// That does not hold for a member that lost its disk and is still in `/sync`. So the limit does apply until the agent
+/// has seen PostgreSQL stream. A fresh clone must have reached the published position, and data restored from a backup
+/// is neither elected nor votes until it has caught up with a leader.
 pub fn check_lag(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> {
     if view.settings.standby_cluster.is_some() {
         return None;
@@ -307,13 +287,13 @@ pub fn check_lag(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> {
     None
 }
 
-/// In a standby cluster the keys tell of the time when it led itself, if of anything; its timelines are its source's.
+/// A standby cluster follows its source's timelines, which the DCS keys do not describe.
 fn checks_timeline(view: &View<'_>) -> bool {
     let is_primary_cluster = view.settings.standby_cluster.is_none();
     view.settings.check_timeline && is_primary_cluster && !is_planted(Plant::RaceIgnoresTimeline)
 }
 
-/// 12.8: on the cluster's timeline, if that is to be checked.
+/// With `check_timeline`, a member on an earlier timeline than the cluster is ineligible.
 fn check_timeline_behind(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> {
     if !checks_timeline(view) {
         return None;
@@ -331,19 +311,12 @@ fn check_timeline_behind(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy
     }
 }
 
-/// 1. b is promoted to timeline 3 and dies; a has followed it. c has not heard of that, is promoted, and takes the same
-///    number; `history` tells of c's.
-/// 2. c is lost before a was compared with it. a is on timeline 3, and its number says that it has everything.
+/// Excludes a member whose timeline only shares its ID with the cluster's. The local history file must have the switch
+/// point in `/history`, and the timeline must have the published fingerprint. The check runs with `check_timeline`, and
+/// always in synchronous mode and in a switchover, which must not lose commits.
 ///
-/// Therefore the number alone does not do: our own history file must tell the same beginning as the `history` key, and
-/// the timeline's first record be the one that was published. Where commits wait for standbys, and in a switchover, that is
-/// looked at in any case: whoever came another way lacks some.
-///
-/// 1. c is promoted to timeline 3, and lost. b leads, from timeline 2 to a 4, and commits wait for c, which is copied anew.
-/// 2. b's agent has come to name it in the key `sync`, which comes before a promotion, and no further. All hosts go down.
-/// 3. b is back. Its timeline does not come from the cluster's, and nobody else may lead.
-///
-/// Therefore not of whom that key says that it led last. (Found by the simulator, seed 9903205506148.)
+/// It is skipped for the member that `/sync` names as leader: that member may have crashed before it updated
+/// `/history`, and may be the only electable one.
 pub fn check_timeline_collision(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> {
     let electorate = sync_voters(view, cluster);
     let is_checked = checks_timeline(view) || electorate.is_some() || switchover::is_planned(view, cluster);
@@ -353,7 +326,7 @@ pub fn check_timeline_collision(view: &View<'_>, cluster: &Cluster) -> Option<Ca
     check_switch_point(view, cluster).or_else(|| check_fingerprint(view, cluster))
 }
 
-/// Who led last may not have come to write the key.
+/// The former leader is exempt, because it may have failed before it updated `/history`.
 fn check_switch_point(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> {
     let led = view.state.cluster_with_leader.as_ref().and_then(|before| before.leader_name()) == Some(&view.me.name);
     if led || shares_last_promotion(view, cluster)? {
@@ -389,7 +362,8 @@ fn check_fingerprint(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> {
     Some(Candidacy::Ineligible(Ineligible::TimelineFingerprintDiffers { mine }, vec![note]))
 }
 
-/// Asks everybody else (12.7–12.10). `besides`: somebody not to be asked (the old leader of a switchover).
+/// Queries the other members and compares this member with them. `excluded` is not queried: the former leader in a
+/// switchover.
 pub fn health_check(view: &View<'_>, cluster: &Cluster, excluded: Option<&MemberName>) -> Candidacy {
     let Some(position) = view.live().map(Live::wal_position) else {
         return Candidacy::ineligible(Ineligible::PositionUnknown);
@@ -424,10 +398,9 @@ pub fn health_check(view: &View<'_>, cluster: &Cluster, excluded: Option<&Member
             Some(PeerResponse::Answered(status)) => match vote(view, cluster, name, status, mine, &mut notes) {
                 Vote::Veto(ineligible) => return Candidacy::Ineligible(ineligible, notes),
                 Vote::Ahead => peer_is_ahead = true,
-                // 1. All hosts lose their power. b had confirmed what c lacks; it is back, and still replays.
-                // 2. c, which is there as well, asks b, and hears less than it has itself.
-                // 3. c leads without what b had confirmed. (So in the original.)
-                // Therefore whoever has more than it says gives no vote, and counts like one that is starting.
+                // A standby that is still replaying local WAL after a restart under-reports its position, so it does
+                // not vote and is treated as starting. Patroni takes the report at face value, and after a power loss
+                // on all hosts can elect a member that lacks confirmed commits.
                 Vote::NotAhead if status.replays_local_wal && !is_planted(Plant::ReplayTakenForEnd) => {
                     notes.push(Note::info(format!("{name} still replays what it had, and has more than it says")));
                     peer_is_starting |= former_leader(view, cluster) != Some(name);
@@ -442,14 +415,13 @@ pub fn health_check(view: &View<'_>, cluster: &Cluster, excluded: Option<&Member
                 Vote::NotAhead | Vote::None => {}
             },
             Some(PeerResponse::Starting) => peer_is_starting |= former_leader(view, cluster) != Some(name),
-            // Unreachable members never block (12.12); nor does one we could not ask. They do not vote either.
+            // An unreachable member neither blocks the race nor votes.
             Some(PeerResponse::Unreachable { .. } | PeerResponse::WithoutWal { .. }) | None => {}
         }
     }
-    // 1. All hosts lose their power, and come back. PostgreSQL starts on each; b's is up first.
-    // 2. The others, who have more, cannot tell yet how much. b leads without it.
-    // Therefore whoever is starting is given a moment. Not who led: where that one is slow, others are to take over. Where
-    // commits wait for standbys, these have them all; in a switchover, whoever has come so far does.
+    // Wait briefly for members that are starting: after a power loss on all hosts they may have more WAL than the first
+    // one up. Do not wait for the former leader, whose slow start is a reason to fail over. There is no need to wait in
+    // synchronous mode or in a switchover, where an eligible member has all commits.
     let may_lack = electorate.is_none() && excluded.is_none();
     if let Some(seconds_left) = grace_seconds_left(view).filter(|_| peer_is_starting && may_lack) {
         return Candidacy::Ineligible(Ineligible::OthersMayBeBack { seconds_left }, notes);
@@ -460,48 +432,45 @@ pub fn health_check(view: &View<'_>, cluster: &Cluster, excluded: Option<&Member
     }
 }
 
-/// Everybody who may have a say: members of the last cluster with a leader, overlaid by who was seen since, and by the
-/// present ones; not ourselves, not `nofailover` ones (12.7).
+/// The members to query: those of the last cluster that had a leader, those seen since, and the current ones, except
+/// this member and those tagged `nofailover`.
 ///
-/// 1. a's key has run out; it can read the store again, and writes the key anew. b stands still, and has missed that.
-/// 2. The leader is lost. b finds a's key, asks a, and lets it go first: it has more.
-/// 3. a has lost the store again, its key runs out, and b forgets what a said: it takes the lock.
-///
-/// Therefore whoever was seen since the leader was lost is asked as long as nobody leads. (The original forgets it.)
+/// A member seen during the race is queried until there is a leader, even if its key expires. Patroni forgets it, and
+/// may then promote a member that had just deferred to it for having more WAL.
 pub fn members_to_ask(view: &View<'_>, cluster: &Cluster, excluded: Option<&MemberName>) -> Members {
     let mut members = view.state.cluster_with_leader.as_ref().map(|old| old.members.clone()).unwrap_or_default();
     members.extend(view.state.seen_leaderless.clone());
-    // Among them may be a primary without the store, whose key has run out.
+    // `/failsafe` may list a primary on a failsafe lease whose member key has expired.
     let electors = cluster.failsafe.as_ref().filter(|_| failsafe::failsafe_may_be_active(view, cluster));
     for (name, api_url) in electors.into_iter().flatten() {
         let known_by_name = || Arc::new(Member { api_url: Some(api_url.clone()), ..Member::default() });
         members.entry(name.clone()).or_insert_with(known_by_name);
     }
     members.extend(cluster.members.clone());
-    // Where commits wait for standbys, only these and who led them may have what nobody else has.
+    // In synchronous mode only the members in `/sync` can have acknowledged commits that others lack.
     let electorate = sync_voters(view, cluster);
     let votes = electorate.is_some_and(|voters| voters.is_quorum());
-    // It may lead on without the store, whatever its tags say now.
+    // A member in `/failsafe` may be a failsafe leader, whatever its tags are now.
     let may_be_failsafe_leader = |name: &MemberName| electors.is_some_and(|known| known.contains_key(name));
-    // Nobody has asked us whether they may be let on: we ask them, whoever was to be waited for. (Found by the simulator, seed
-    // 39582425601216: the key `sync` was of a leader before.)
+    // A failsafe leader has not asked an unlisted member, so that member queries all listed ones. `/sync` is no guide
+    // here, since it may be from an earlier leader.
     let is_unlisted = failsafe::is_unlisted(view, cluster, &view.me.name);
-    // Named, we may lead past a silent leader; anybody may know that it leads on.
+    // A requested candidate may ignore an unreachable leader, so it asks every member whether that leader is still
+    // active.
     let asks_all = is_unlisted && is_named(view, cluster);
     members.retain(|name, member| {
         let is_relevant =
             electorate.is_none_or(|voters| voters.includes(name)) || is_unlisted && may_be_failsafe_leader(name);
         let may_lead = !member.tags.nofailover() || votes || may_be_failsafe_leader(name);
-        // Whoever is switched away from votes like anybody else.
+        // Under quorum commit the former leader of a switchover votes like any other member.
         let is_excluded = Some(name) == excluded && !votes;
         *name != view.me.name && !is_excluded && member.api_url.is_some() && (is_relevant && may_lead || asks_all)
     });
     members
 }
 
-/// How long to wait for each: everybody in the store deserves the full time, for its answer may be a veto that saves
-/// commits. A member whose key has run out is dead to the store as well; waiting long for it would only prolong the
-/// outage, and it is asked only in case it still runs as primary.
+/// The queries, each with its timeout. A member in the DCS gets the full timeout, because its veto may save commits. A
+/// member whose key has expired is probably down, and is queried briefly in case it still runs as a primary.
 pub fn peer_queries(view: &View<'_>, cluster: &Cluster, members: &Members) -> BTreeSet<PeerQuery> {
     let full = peer_timeout(view.settings.ttl);
     let brief = Duration::from_millis(100);
@@ -518,25 +487,23 @@ pub fn peer_queries(view: &View<'_>, cluster: &Cluster, members: &Members) -> BT
         .collect()
 }
 
-/// Answers that do not count (12.10): not allowed to lead by its own word, or without a usable watchdog.
+/// The peer reports `nofailover` or an unusable watchdog, so it cannot veto.
 pub fn cannot_be_promoted(status: &PeerStatus) -> bool {
     status.tags.nofailover() || status.watchdog_failed
 }
 
-/// How far somebody has come.
+/// A WAL position with its timeline.
 #[derive(Clone, Copy, Debug)]
 struct WalPoint {
     timeline: Option<Timeline>,
     position: Lsn,
 }
 
-/// 1. By quorum, commits are confirmed by e. c leads, and is lost. Somebody promotes b by hand, which lacks the last ones, to
-///    timeline 2, and d follows b.
-/// 2. b stops. By number d has more than e. It takes e's answer for a vote, and leads without those commits.
+/// Under quorum commit, caps a position at the point where its history left the timeline on which commits were
+/// acknowledged, unless it may have followed a leader elected since. Returns `None` if that point is unknown.
 ///
-/// Therefore, where the key `sync` tells on which timeline commits were acknowledged, whoever is on a later one counts up to
-/// where it left that history, unless it may have followed who was elected since. `None`: nobody knows where that was. (Found
-/// by the simulator, seed 39592269023638.)
+/// Otherwise a standby that followed a manually promoted member could look ahead of the voter that has the last
+/// commits, count its vote, and be elected without them.
 fn acknowledged_point(
     view: &View<'_>,
     cluster: &Cluster,
@@ -545,7 +512,7 @@ fn acknowledged_point(
 ) -> Option<WalPoint> {
     let by_votes = sync_voters(view, cluster).is_some_and(|voters| voters.is_quorum());
     let course = cluster.sync.as_ref().and_then(|sync| sync.value.leader_timeline).filter(|_| by_votes);
-    // An agent of the original that leads in our name leaves there what we told.
+    // A Patroni leader leaves the timeline in `/sync` unchanged, so it may be outdated.
     let is_past = |course: &LeaderTimeline| {
         point.timeline > Some(course.timeline) && cluster_timeline(cluster) <= Some(course.timeline)
     };
@@ -560,30 +527,28 @@ fn peer_point(view: &View<'_>, cluster: &Cluster, status: &PeerStatus) -> Option
     acknowledged_point(view, cluster, point, &status.history)
 }
 
-/// Where data with that history left the timeline, or the last one before it: it need not have come through that very one.
+/// Where this history left `timeline`, or its last timeline before that one.
 fn fork_point(history: &[(Timeline, Lsn)], timeline: Timeline) -> Option<WalPoint> {
     let (parent, left) = history.iter().rfind(|(parent, _)| *parent <= timeline)?;
     Some(WalPoint { timeline: Some(*parent), position: *left })
 }
 
-/// Who has been in the cluster's present longer.
+/// Which of two members is on the more current timeline.
 enum ByTimeline {
     Theirs {
         theirs: Timeline,
         mine: Timeline,
     },
-    /// What it has more than we was left behind by a promotion that we have seen.
+    /// Any extra WAL that the peer has is on an abandoned timeline.
     Mine,
     Neither,
 }
 
-/// 1. a leads on timeline 2 and is lost; b is promoted to 3, a little behind. a comes back as a standby.
-/// 2. b is lost, too, and comes back. Nobody leads.
-/// 3. a has more WAL, on a timeline that was left: b lets it go first, and a may not lead, or leads without what b wrote.
+/// Compares timelines before positions; Patroni compares only LSNs. A former leader with more WAL on an abandoned
+/// timeline would otherwise block the race, or win it without its successor's commits.
 ///
-/// Therefore positions are compared on one timeline only (the original compares numbers). A timeline that neither the
-/// `history` key nor the published origin knows is nobody's advantage: somebody promoted by hand, or led too shortly to write
-/// it. But what went on where the key tells of a promotion is left behind, whatever came after that.
+/// A timeline that is in neither `/history` nor `/status` gives no advantage: it comes from a manual promotion, or from
+/// a leader that failed before publishing it. WAL past a switch point in `/history` is abandoned in any case.
 fn compare_timelines(cluster: &Cluster, their: WalPoint, own: WalPoint) -> ByTimeline {
     if is_planted(Plant::RaceIgnoresTimeline) {
         return ByTimeline::Neither;
@@ -592,12 +557,12 @@ fn compare_timelines(cluster: &Cluster, their: WalPoint, own: WalPoint) -> ByTim
         return ByTimeline::Neither;
     };
     let cluster_tl = cluster_timeline(cluster);
-    // It counts no further than it was left; of one that was left nobody knows where, nothing counts.
+    // A position counts only up to its timeline's switch point, and not at all if that point is unknown.
     let is_abandoned = |timeline, position, others| {
         let is_superseded = |left| position > left && others >= left;
         cluster_tl > Some(timeline) && switch_point(cluster, timeline).is_none_or(is_superseded)
     };
-    // Both sides must judge alike, or each lets the other go first, for ever.
+    // The comparison must be symmetric, or two members defer to each other forever.
     match theirs.cmp(&mine) {
         Ordering::Greater if cluster_tl >= Some(theirs) => ByTimeline::Theirs { theirs, mine },
         Ordering::Greater if is_abandoned(mine, own.position, their.position) => ByTimeline::Theirs { theirs, mine },
@@ -607,11 +572,8 @@ fn compare_timelines(cluster: &Cluster, their: WalPoint, own: WalPoint) -> ByTim
     }
 }
 
-/// 1. `check_timeline` is on; the cluster came to timeline 4. Nobody leads.
-/// 2. a, on timeline 2, has more WAL than c, on 4. It may not lead, and c lets it go first.
-/// 3. Nobody leads for ever.
-///
-/// Therefore whoever is kept from leading by its timeline has no say. (It has in the original.) Nor has a twin.
+/// A peer that is ineligible because of its timeline, or a timeline ID collision, cannot veto. In Patroni it can: with
+/// `check_timeline`, a member with more WAL on an old timeline blocks the race forever.
 fn peer_timeline_objection(view: &View<'_>, cluster: &Cluster, who: &MemberName, status: &PeerStatus) -> Option<Note> {
     let is_primary_cluster = view.settings.standby_cluster.is_none();
     let is_checked = checks_timeline(view) || is_primary_cluster && switchover::is_planned(view, cluster);
@@ -623,10 +585,10 @@ fn peer_timeline_objection(view: &View<'_>, cluster: &Cluster, who: &MemberName,
     Some(Note::info(format!("Timeline {theirs} of {who} is behind last known cluster timeline {last}")))
 }
 
-/// What a peer's answer means for us (12.10).
+/// What a peer's response means for this member's candidacy.
 enum Vote {
     Veto(Ineligible),
-    /// It has more, which stops nobody: it led, or has no other say than its vote.
+    /// The peer may have more WAL, so it does not vote for this member, but it cannot veto either.
     Ahead,
     NotAhead,
     None,
@@ -644,11 +606,11 @@ fn vote(
         return Vote::None;
     }
     let electorate = sync_voters(view, cluster);
-    // It was asked whether it leads, and cannot be elected itself.
+    // A member outside `/sync` is queried only in case it is a primary.
     if status.in_recovery && electorate.is_some_and(|voters| !voters.includes(who)) {
         return Vote::None;
     }
-    // What it has says nothing about what it had confirmed, and it does not lead itself.
+    // Data restored from a backup may lack what the member had confirmed, so its position proves nothing.
     if status.in_recovery && electorate.is_some() && status.restored {
         notes.push(Note::info(format!("No vote from {who}: it was restored from a backup")));
         return Vote::None;
@@ -670,7 +632,7 @@ fn vote(
             .push(Note::info(format!("No vote from {who}: it does not tell where it left the last leader's timeline")));
         return Vote::None;
     };
-    // Of positions on two timelines of one number nobody can say which is more: no vote, and no veto.
+    // Positions on colliding timelines are not comparable: no vote and no veto.
     if by_votes && collides_with_local(view, status) {
         return Vote::None;
     }
@@ -687,7 +649,7 @@ fn vote(
         notes.push(Note::info("Ignoring the former leader being ahead of us"));
         return Vote::Ahead;
     }
-    // Whoever has the votes lacks nothing; what goes on on a timeline that was left is no reason to wait for ever.
+    // A candidate with enough votes has all commits, so extra WAL on an abandoned timeline must not block it.
     if has_more && theirs.timeline < mine.timeline && by_votes {
         return Vote::Ahead;
     }
@@ -704,18 +666,15 @@ fn vote(
     let outranked = || outranked_by_priority(view, cluster, who, status, notes);
     match may_outrank.then(outranked).flatten() {
         Some(ineligible) => Vote::Veto(ineligible),
-        // Where it has less by number, on a timeline that we have not seen, it may have what we lack.
+        // A peer on a later timeline may have commits that this member lacks, even at a lower LSN.
         None if theirs.timeline > mine.timeline => Vote::Ahead,
         None => Vote::NotAhead,
     }
 }
 
-/// 1. Nobody leads a standby cluster, or it has just been promoted; its members stream from the source, where much is written.
-/// 2. a looks at its own position, and then asks b, which has received more meanwhile. So it is with b when it asks a.
-/// 3. Nobody takes the lock, or it goes round.
-///
-/// Therefore who streams from there, too, is about to have as much, as long as the difference is one that the settings allow.
-/// Nor does a leader go for less that does not stream just now.
+/// How far a peer may be ahead without vetoing. Members that stream from a busy source each see the others ahead,
+/// because they read their own position first, and none would take the lock. They therefore tolerate
+/// `maximum_lag_on_failover`, as does a standby leader that is briefly not streaming.
 fn lag_tolerance(view: &View<'_>) -> WalBytes {
     let follows = view.settings.standby_cluster.is_some();
     let streams = view.live().is_some_and(Live::is_streaming) && (follows || view.role() == Role::StandbyLeader);
@@ -723,11 +682,8 @@ fn lag_tolerance(view: &View<'_>) -> WalBytes {
     if streams || leads { view.settings.maximum_lag_on_failover } else { WalBytes::new(0) }
 }
 
-/// 1. Commits wait for c, which has the tag `nofailover`: there is nobody else. By quorum its vote is needed.
-/// 2. The leader is lost. c has no say in who leads, and nobody is elected.
-///
-/// Therefore who may not lead votes all the same where members elect by number. It stops nobody: whoever is elected
-/// without it lacks nothing. (In the original it is asked, and its answer ignored.)
+/// Under quorum commit a peer that cannot be promoted still votes, but cannot veto. Patroni ignores its response, and
+/// elects no leader if a `nofailover` member's vote is needed.
 fn vote_of_ineligible(
     view: &View<'_>,
     cluster: &Cluster,
@@ -748,20 +704,13 @@ fn vote_of_ineligible(
     }
 }
 
-/// On a timeline that was left, by its own word.
+/// The vote of a peer that reports an abandoned timeline.
 ///
-/// 1. c is promoted to timeline 2, and commits wait for b. b has received them, and replays slowly: it tells timeline 1.
-/// 2. c is lost. a, which lacks them, is on timeline 2, and takes that for b's vote.
+/// The peer votes only if its LSN is not ahead, or if it has replayed past the switch point. A slow standby reports the
+/// old timeline although it has received and confirmed commits on the new one.
 ///
-/// Therefore it votes only for who has as much by number, or if it has replayed what was left behind. (Found by the
-/// simulator, seed 1099713640546.)
-///
-/// 1. c has followed e to timeline 3. While commits wait for nobody, a is promoted from 1 to a timeline 2 of its own.
-/// 2. They wait again, and d confirms some. d takes over, comes to timeline 4, and is lost; nobody has rewound c.
-/// 3. By number c's timeline lies between a's and the cluster's, and c takes that for a's vote.
-///
-/// Therefore it gives none to who is neither in the key `sync` nor on the cluster's timeline: nothing shows that such a
-/// member came the cluster's way. (Seed 36293744128856.)
+/// It does not vote for a candidate that is neither in `/sync` nor on the cluster's timeline. A timeline ID between the
+/// peer's and the cluster's does not prove that the candidate shares the cluster's history.
 fn vote_from_older_timeline(
     view: &View<'_>,
     cluster: &Cluster,
@@ -811,10 +760,10 @@ fn former_leader<'a>(view: &'a View<'_>, cluster: &'a Cluster) -> Option<&'a Mem
     view.state.cluster_with_leader.as_ref().and_then(|old| old.leader_name())
 }
 
-/// Seconds until we may race, while WAL still arrives or the lock was lost only just now (12.1).
+/// Seconds until this standby may race, under `primary_race_backoff`. Standbys wait for one loop after the lock is
+/// lost, and for the whole backoff while WAL still arrives.
 ///
-/// It is the others who hold back, in favour of a primary that still writes. That primary itself takes its lock again
-/// at once: every moment without it is one in which it must not be writable.
+/// The primary itself does not wait, because it must not be writable without the lock.
 pub fn backoff(view: &View<'_>, cluster: &Cluster) -> Option<u64> {
     let backoff = view.settings.primary_race_backoff;
     let named = cluster.failover.as_ref().is_some_and(|request| request.value.candidate.is_some());
@@ -825,24 +774,24 @@ pub fn backoff(view: &View<'_>, cluster: &Cluster) -> Option<u64> {
     }
     let opened = view.state.race_opened.unwrap_or(view.now.mono);
     let left = view.now.mono.until(opened + backoff);
-    // A loop is waited out whatever the WAL does, also where that is longer than the backoff itself.
+    // One `loop_wait` always passes, even if it is longer than the backoff.
     let settling = view.now.mono.until(opened + view.settings.loop_wait);
     let moved = view.live().is_some_and(|live| live.is_streaming() && live.wal_position() > previous);
     let wait = if moved { left.max(settling) } else { settling };
     (!wait.is_zero()).then(|| left.max(wait).as_secs_f64().ceil() as u64)
 }
 
-/// Its timeline has the number of the one that was published, and began with another record.
+/// The peer's timeline has the cluster's ID but another fingerprint.
 pub fn collides_with_cluster(cluster: &Cluster, status: &PeerStatus) -> bool {
     timelines_collide(cluster.status.fingerprint, status.fingerprint)
 }
 
-/// The same, beside our own.
+/// The peer's timeline has the local ID but another fingerprint.
 fn collides_with_local(view: &View<'_>, status: &PeerStatus) -> bool {
     timelines_collide(view.fingerprint(), status.fingerprint)
 }
 
-/// A peer's timeline fits (14.12).
+/// Whether a peer on this timeline passes `check_timeline`.
 pub fn passes_check_timeline(view: &View<'_>, cluster: &Cluster, theirs: Option<Timeline>) -> bool {
     let checks = view.settings.check_timeline && view.settings.standby_cluster.is_none();
     !checks || cluster.timeline().is_none_or(|last| theirs.is_some_and(|theirs| theirs >= last))

@@ -1,5 +1,5 @@
-//! Which replication slots this member should have for the others (postgres.md 15.1–15.4). Those that the operator
-//! wants to have at all times are in `slots/permanent.rs`, what the leader tells about them in `slots/publish.rs`.
+//! Plans the replication slots that this member keeps for other members. Permanent slots are in `slots/permanent.rs`,
+//! and the positions that the leader publishes in `slots/publish.rs`.
 
 mod permanent;
 mod proof;
@@ -24,7 +24,7 @@ use publish::may_advance_to;
 pub use publish::{is_status_due, positions, slots_of_present, status};
 pub use when_to_copy::{CopyBackoff, copy, unproven};
 
-/// `None`: `/config` is missing, or there is nothing to do because slots are switched off.
+/// `None` if `/config` is missing, or if slots are disabled and none exist.
 pub fn plan(view: &View<'_>, cluster: &Cluster) -> Option<Arc<SlotPlan>> {
     let live = view.live().filter(|_| cluster.config.is_some())?;
     let mut plan = SlotPlan {
@@ -35,7 +35,7 @@ pub fn plan(view: &View<'_>, cluster: &Cluster) -> Option<Arc<SlotPlan>> {
         ..SlotPlan::default()
     };
     if !view.settings.use_slots {
-        // What was left behind would keep WAL for ever.
+        // Drop leftover slots, which would retain WAL forever.
         return (!live.slots.is_empty()).then(|| Arc::new(plan));
     }
     let mut wanted = of_members(view, cluster);
@@ -65,7 +65,8 @@ fn of_members(view: &View<'_>, cluster: &Cluster) -> BTreeMap<String, WantedSlot
         };
         let slot = name.slot_name();
         let published = may_advance_to(view, cluster, &slot);
-        // An old leader does not tell of members; of those that cascade it does not know.
+        // A Patroni leader before 4.0 does not publish member slots, and no leader knows the position of a cascading
+        // replica.
         let uses_member_key = leader_is_old || member.tags.replicatefrom().is_some();
         let lsn = if uses_member_key { published.max(member.xlog_location) } else { published };
         wanted.insert(
@@ -85,13 +86,11 @@ fn of_members(view: &View<'_>, cluster: &Cluster) -> BTreeMap<String, WantedSlot
     wanted
 }
 
-/// 1. A standby cluster was promoted, and so was its source, both to a timeline 2. It is demoted again.
-/// 2. a, its leader, is rewound to the source's history, and starts.
-/// 3. c still runs on the old timeline 2. It asks a again, as PostgreSQL does by itself; a shows a timeline 2, and c mixes
-///    the two.
+/// The history that a member must have to get its slot. A member that reports another fingerprint gets none, which
+/// keeps PostgreSQL from reconnecting by itself and mixing two timelines with the same ID.
 ///
-/// Therefore nobody is let in who tells that it came another way. Where our own history may have changed, silence does not
-/// do either; and whoever still shows as streaming has not told anything since it streamed from here.
+/// In a cluster that is or was a standby cluster, the local history may have been rewound, so a member must report its
+/// timeline first. A member key that still says "streaming" predates that rewind and does not count.
 fn required_history(view: &View<'_>, cluster: &Cluster, member: Option<&Member>) -> ConsumerHistory {
     let reports_timeline =
         |member: &Member| member.timeline.is_some() && !(member.is_streaming() && leads(view, cluster));
@@ -105,7 +104,8 @@ fn required_history(view: &View<'_>, cluster: &Cluster, member: Option<&Member>)
     }
 }
 
-/// What the leader tells to keep; and what we as leader are going to tell with our next renewal.
+/// The slots of absent members to retain: those in `/status`, and those that this member will publish with its next
+/// renewal as the leader.
 fn kept_for_absent<'a>(view: &View<'a>, cluster: &'a Cluster) -> impl Iterator<Item = &'a String> {
     let keeps = retains_member_slots(view) && !view.me.tags.nofailover();
     let own = view.me.name.slot_name();
@@ -119,13 +119,13 @@ fn others<'a>(view: &View<'a>, cluster: &'a Cluster) -> impl Iterator<Item = (&'
     members.filter(move |(name, member)| **name != me.name && !member.tags.nostream())
 }
 
-/// Also while the store is away: then the cluster is as it was when we led.
+/// Also true during a DCS outage, when `cluster` is the last known state.
 fn leads(view: &View<'_>, cluster: &Cluster) -> bool {
     cluster.leader_name() == Some(&view.me.name)
 }
 
-/// On a leader: everybody who does not cascade from somebody else; and where slots are not kept for everybody, who gets
-/// nothing, and may come to us because it cannot reach the other. On a replica: those that cascade from us.
+/// Members tagged to replicate from this one stream from it. On the leader, so do all members that do not cascade.
+/// Without slot retention that includes a cascading member that is not streaming, since it may fall back to the leader.
 fn streams_from_us(view: &View<'_>, cluster: &Cluster, name: &MemberName, member: &Member) -> bool {
     let is_upstream = member.tags.replicatefrom().as_ref() == Some(&view.me.name);
     if leads(view, cluster) {
@@ -138,23 +138,23 @@ fn streams_from_us(view: &View<'_>, cluster: &Cluster, name: &MemberName, member
     }
 }
 
-/// We stream, and are on the leader's timeline.
+/// PostgreSQL is streaming, and is on the leader's timeline.
 fn streams_on_leader_timeline(view: &View<'_>, cluster: &Cluster) -> bool {
     let leaders = cluster.leader_member().and_then(|leader| leader.timeline);
     view.live().is_some_and(Live::is_streaming) && leaders.is_none_or(|leaders| Some(leaders) == view.timeline())
 }
 
-/// What the leader tells of its WAL is true of ours, too: we stream, or have come to its timeline another way, and are not in
-/// doubt.
+/// The leader's positions are valid locally: PostgreSQL streams, or is on the leader's timeline with no divergence
+/// suspected.
 fn is_on_leaders_history(view: &View<'_>, cluster: &Cluster) -> bool {
     let leaders = cluster.leader_member().and_then(|leader| leader.timeline);
     let is_same = leaders.is_some() && leaders == view.timeline() && view.state.rewind == Rewind::Unchecked;
     is_same || streams_on_leader_timeline(view, cluster)
 }
 
-/// Slots can be moved on where nobody streams.
+/// `pg_replication_slot_advance` exists since PostgreSQL 11.
 fn can_advance_slots(view: &View<'_>) -> bool {
-    // A file that could not be read for once makes no old server.
+    // A version that could not be read does not count as old.
     view.present().and_then(|present| present.major).is_none_or(|major| major >= PgMajor::of(11))
 }
 
@@ -162,7 +162,8 @@ fn retains_member_slots(view: &View<'_>) -> bool {
     can_advance_slots(view) && !view.settings.member_slots_ttl.is_zero()
 }
 
-/// With retention a slot is kept ready on every node that may lead; a nofailover node keeps only its cascade's.
+/// With retention, every possible leader keeps a slot for each member. A `nofailover` member keeps slots only for its
+/// cascading replicas.
 fn keeps_for_others(view: &View<'_>, member: &Member) -> bool {
     retains_member_slots(view)
         && (!view.me.tags.nofailover() || member.tags.replicatefrom().as_ref() == Some(&view.me.name))

@@ -1,5 +1,5 @@
-//! Requests to move the leader: what the leader makes of them, what the others do once the lock is free, and whether
-//! anybody could take over at all (ha-loop.md 14).
+//! Switchover and manual failover requests: how the leader handles them, how they affect the leader race, and which
+//! members could take over.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,15 +17,15 @@ use crate::synchronous::election::sync_voters;
 use crate::upstream::leads_standby_cluster;
 use crate::{View, failsafe};
 
-/// What the leader does about the request in this pass (14.5).
+/// What the leader does about the request in this cycle.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Handling {
-    /// No request, or not ours to act on.
+    /// There is no request, or it does not apply in pause.
     Nothing,
     /// Not yet due.
     Wait(Note),
     Ask(Fact),
-    /// It cannot or need not be done: delete it.
+    /// The request is impossible or unnecessary, and is deleted.
     Drop(Housekeeping, Vec<Note>),
     Demote {
         kind: FailoverKind,
@@ -34,11 +34,8 @@ pub enum Handling {
     },
 }
 
-/// 1. a leads; its host restarts, and it has the lock still. Its PostgreSQL begins as a standby, to be promoted.
-/// 2. A switchover is asked for. a compares nobody with what it has written, for it is no primary, and gives the lock away.
-/// 3. c leads without the last commits.
-///
-/// Therefore a switchover waits for the promotion. (Found by the simulator, seed 7032075353.)
+/// A switchover waits until the lock holder has been promoted. After a reboot the holder starts in recovery, and has no
+/// shutdown checkpoint to compare a successor with, so releasing the lock could lose the last commits.
 pub fn on_leader(view: &View<'_>, cluster: &Cluster) -> Handling {
     let Some(request) = &cluster.failover else {
         return Handling::Nothing;
@@ -86,14 +83,8 @@ pub fn on_leader(view: &View<'_>, cluster: &Cluster) -> Handling {
     }
 }
 
-/// The request that a step-down under way serves.
-///
-/// 1. A switchover to b is scheduled for tonight. a, which requires a guard, loses its own, and steps down now.
-/// 2. It has a guard again before b has all its WAL, and gives up what looks like a switchover to b.
-/// 3. The request is cleared, and tonight nothing happens.
-///
-/// Therefore a request for later has no say in what happens now. One whose time has passed meanwhile has: stopping takes
-/// time.
+/// The request that applies now. A request scheduled for later is ignored, or an unrelated demotion that is abandoned
+/// would delete it. An overdue request still applies, because stopping PostgreSQL takes time.
 pub fn request_for_now<'c>(view: &View<'_>, cluster: &'c Cluster) -> Option<&'c Versioned<FailoverRequest>> {
     cluster.failover.as_ref().filter(|request| {
         let kind = request.value.kind();
@@ -109,7 +100,7 @@ fn drop_request(request: &Versioned<FailoverRequest>, mut notes: Vec<Note>) -> H
     Handling::Drop(Housekeeping::ClearFailover(request.version.clone()), notes)
 }
 
-/// Why the request makes no sense for us, as a log line.
+/// The log line that explains why the request is invalid for this leader.
 fn objection(view: &View<'_>, request: &FailoverRequest) -> Option<Note> {
     let (act, bare) = (request.kind().full_name(), request.kind().short_name());
     let me = &view.me.name;
@@ -135,8 +126,8 @@ fn title_case(act: &str) -> String {
         .join(" ")
 }
 
-/// A switchover is asked for now: nothing is to be lost by it. The keys of a standby cluster tell of the time when it led
-/// itself.
+/// A switchover is due, so no commit may be lost. Always false in a standby cluster, whose DCS keys do not describe its
+/// current WAL.
 pub fn is_planned(view: &View<'_>, cluster: &Cluster) -> bool {
     let request = request_for_now(view, cluster).filter(|_| view.settings.standby_cluster.is_none());
     request.is_some_and(|request| request.value.leader.is_some())
@@ -146,21 +137,16 @@ fn is_switchover(cluster: &Cluster) -> bool {
     cluster.failover.as_ref().is_some_and(|request| request.value.leader.is_some())
 }
 
-/// What a request says about our candidacy when nobody leads (14.8).
+/// How a request affects this member's candidacy while there is no leader.
 #[derive(Clone, PartialEq, Debug)]
 pub enum RequestEffect {
-    /// As if there were no request.
+    /// The race proceeds as if there were no request.
     Ignored,
     Candidacy(Candidacy),
 }
 
-/// A switchover loses nothing, in pause neither: 12.5 row 8.
-///
-/// 1. By quorum, commits wait for c and d, which have the tag `nofailover`. A switchover is asked for, and the leader lost.
-/// 2. It goes to a synchronous member only, and a is none. Nobody leads for ever.
-///
-/// Therefore, where no such member may lead, the votes decide, as after any failure. (Found by the simulator, seed
-/// 9903205025084.)
+/// In synchronous mode a switchover goes only to a member in `/sync`, also in pause. If all of those are tagged
+/// `nofailover`, the quorum vote decides as after a failure; otherwise the cluster would stay without a leader.
 pub fn without_leader(view: &View<'_>, cluster: &Cluster, request: &FailoverRequest) -> RequestEffect {
     let me = &view.me.name;
     let electorate = sync_voters(view, cluster).filter(|_| request.leader.is_some());
@@ -179,25 +165,16 @@ pub fn without_leader(view: &View<'_>, cluster: &Cluster, request: &FailoverRequ
     }
 }
 
-/// How long the last WAL may be on its way: a receiver that waits for a host that died would wait for a minute.
+/// How long to wait for the last WAL to arrive. A WAL receiver would wait a minute for a dead host.
 const LAST_WAL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The operator named us: no comparison with others (14.8 a).
+/// This member is the requested candidate, and is normally not compared with the others. A manual failover accepts data
+/// loss.
 ///
-/// 1. A switchover from a to b is asked for. b has everything, and a lets the lock go; or a is lost before.
-/// 2. At that moment the operator makes it a switchover to c, which lacks a little.
-/// 3. c finds itself named, compares itself with nobody, and leads: a planned change has lost what b has.
-///
-/// Therefore who lacks in a switchover what the old leader published last is a candidate like any other, and bound by
-/// `maximum_lag_on_failover`. So is a voter where commits wait for a quorum, and who was restored from a backup where they wait
-/// for anybody: what was published says nothing about the commits since. (Not so in the original.) A manual failover is not:
-/// who asks for that knows why.
-///
-/// 1. a is on a timeline 4 of its own, and has not been copied anew. b leads, on a timeline 4 as well.
-/// 2. A switchover from b to a is asked for, and b is lost before it can refuse.
-/// 3. By its number a has all that was published.
-///
-/// Therefore it is looked at how its timeline began, too. (Found by the simulator, seed 7031304225.)
+/// Unlike in Patroni, a switchover is checked further, because the request can be changed, or the leader can fail,
+/// after the leader has checked the candidate. The candidate enters the normal race if it lacks the last published
+/// position. So it does under quorum commit, and in synchronous mode after a restore from a backup, where that position
+/// says nothing about later commits. Its timeline is also checked for an ID collision.
 fn named_candidate(view: &View<'_>, cluster: &Cluster, request: &FailoverRequest) -> Candidacy {
     let mine = view.live().map(Live::wal_position).unwrap_or_default();
     if failsafe::is_quorum_failsafe(cluster) && predates_lock_loss(view, cluster) {
@@ -219,28 +196,28 @@ fn named_candidate(view: &View<'_>, cluster: &Cluster, request: &FailoverRequest
     }
 }
 
-/// 1. A manual failover to b is asked for. Before a, which leads, can read that, it loses the store and b.
-/// 2. c lets a lead on. b finds itself named, hears nobody, and leads, too.
-///
-/// Therefore, where a leader may go on without the store, a request that may have been made while somebody led is no leave
-/// to lead past whom we do not hear. One that we saw come while nobody had the lock is: whoever makes it has looked.
+/// The request may have been made while there was still a leader. Such a request does not override the failsafe check:
+/// that leader may have lost the DCS before reading it, and may still run on a failsafe lease. A request made after the
+/// lock expired is a deliberate override.
 pub fn predates_lock_loss(view: &View<'_>, cluster: &Cluster) -> bool {
     let request = cluster.failover.as_ref().map(|request| &request.version);
     view.state.request_at_loss.as_ref().is_some_and(|first| first.as_ref() == request)
 }
 
-/// What the leader told last, on the timeline that it was on: positions say nothing across timelines.
+/// The position has reached the published one on the same timeline. Positions on different timelines are not
+/// comparable.
 fn has_published(cluster: &Cluster, timeline: Option<Timeline>, position: Lsn) -> bool {
     race::cluster_timeline(cluster).is_none_or(|last| timeline == Some(last)) && position >= cluster.status.optime
 }
 
-/// Of what the leader told last, or of the timeline that it was on. Its last promotion may not be known yet.
+/// This member is behind the published position or the cluster's timeline. The last promotion may not be in `/history`
+/// yet.
 fn lacks_published(view: &View<'_>, cluster: &Cluster) -> bool {
     let mine = race::own_effective_position(view, cluster).unwrap_or_default();
     mine < cluster.status.optime || view.timeline() < cluster.timeline()
 }
 
-/// We lack what the leader published last, and it is not long ago that the lock became free.
+/// This member lacks the published position, and the lock was released so recently that the WAL may still arrive.
 fn behind_published(view: &View<'_>, cluster: &Cluster) -> Option<Ineligible> {
     let published = cluster.status.optime;
     let mine = race::own_effective_position(view, cluster).unwrap_or_default();
@@ -269,7 +246,7 @@ fn another_candidate(
             })),
         };
     }
-    // 14.8 c: also where whoever was named cannot lead.
+    // The `/sync` rule also applies when the requested candidate cannot take over.
     let excluded = sync_voters(view, cluster).and_then(|voters| voters.excludes(&view.me.name, false));
     if let Some(ineligible) = excluded {
         return RequestEffect::Candidacy(Candidacy::ineligible(ineligible));
@@ -302,18 +279,11 @@ fn with_notes(mut first: Vec<Note>, candidacy: Candidacy) -> Candidacy {
     }
 }
 
-/// 1. A manual failover to b is asked for. b is lost before it hears of it; everybody else is far behind.
-/// 2. a takes b's request for leave to lead, however much that loses.
+/// The race when the request has no usable candidate. Unlike in Patroni, `maximum_lag_on_failover` still applies: a
+/// request for another member does not permit data loss on this one.
 ///
-/// Therefore who was not named is bound by `maximum_lag_on_failover`, too. (Not so in the original.)
-///
-/// 14.8 f, g: the old leader lets the others go first; they compare without it. If none of them could, it is a candidate
-/// like any other, for it may never have led:
-///
-/// 1. A manual failover to c is asked for. c, which has little, takes the lock, and is cut off before it is promoted.
-/// 2. A switchover from c is asked for: c has the lock. It runs out, and nobody can read the store for a while.
-/// 3. c is back first, the old leader of a switchover without a successor. It leads, without what was published. (So in
-///    the original.)
+/// The former leader of a switchover defers to the others. If none can take over, it enters the normal race with all
+/// its checks, because it may have held the lock without ever being promoted, and be far behind.
 fn without_candidate(view: &View<'_>, cluster: &Cluster, request: &FailoverRequest) -> Candidacy {
     if request.leader.as_ref() == Some(&view.me.name) {
         let wanted = SuccessorQuery {
@@ -329,25 +299,25 @@ fn without_candidate(view: &View<'_>, cluster: &Cluster, request: &FailoverReque
             Successors::No(notes) => with_notes(notes, as_after_a_failure(view, cluster, None)),
         };
     }
-    // The old leader gave the lock away because somebody has all its WAL. If that one is slow to answer us, it is slow to
-    // veto, too: who has less lets it go first.
+    // The former leader released the lock because some member has all its WAL. That member may be too slow to veto, so
+    // a member with less WAL waits.
     match behind_published(view, cluster) {
         Some(behind) if request.leader.is_some() => Candidacy::ineligible(behind),
         Some(_) | None => {
-            // Nobody leads past the old leader who lacks what that one has.
+            // The former leader is left out of the comparison only if this member has its published position.
             let excluded = request.leader.as_ref().filter(|_| !lacks_published(view, cluster));
             as_after_a_failure(view, cluster, excluded)
         }
     }
 }
 
-/// What a member needs to lead while we, who led, are there: we are asked by whoever lacks what was published; and where a
-/// quorum decides, for our vote, by all. Who finds us ahead does not lead.
+/// The WAL that a successor needs in order to win while this former leader is reachable. A member that lacks the
+/// published position queries the former leader, as does every member under quorum commit, and loses if it is behind.
 fn wal_required_of_successor(view: &View<'_>, cluster: &Cluster) -> Option<WalEnd> {
     let own = view.live().map(Live::wal_position)?;
     let by_votes = sync_voters(view, cluster).is_some_and(|voters| voters.is_quorum());
     let published = cluster.status.optime;
-    // Beyond what was published there is the rest of the shutdown checkpoint, which nobody needs.
+    // The rest of the shutdown checkpoint record follows the published position, and no successor needs it.
     let ended = (published..=published + WalBytes::new(MAX_SHUTDOWN_RECORD)).contains(&own);
     Some(WalEnd { timeline: view.timeline(), lsn: if ended && !by_votes { published } else { own } })
 }
@@ -365,7 +335,7 @@ enum Health {
 fn ask_one(view: &View<'_>, cluster: &Cluster, name: &MemberName, member: &Arc<Member>) -> Health {
     let act = cluster.failover.as_ref().map_or("failover", |request| request.value.kind().full_name());
     let Some(answers) = &view.observed.gathered.peers else {
-        // Everybody is asked at once, so that a second round is not needed if this one turns out to be unfit.
+        // Query all members at once, so that no second round is needed if the candidate is ineligible.
         let mut members = race::members_to_ask(view, cluster, None);
         members.extend(Some((name.clone(), member.clone())).filter(|(_, member)| member.api_url.is_some()));
         return match race::peer_queries(view, cluster, &members) {
@@ -392,7 +362,7 @@ fn ask_one(view: &View<'_>, cluster: &Cluster, name: &MemberName, member: &Arc<M
     }
 }
 
-/// By a switchover it leads like any other only (see [`named_candidate`]); nobody waits for it then.
+/// A lagging switchover candidate enters the normal race (see [`named_candidate`]), so the others do not wait for it.
 fn lags(view: &View<'_>, cluster: &Cluster, status: &PeerStatus) -> bool {
     let switchover = is_switchover(cluster);
     let position = race::effective_position(view, cluster, status.timeline, status.position);
@@ -400,23 +370,15 @@ fn lags(view: &View<'_>, cluster: &Cluster, status: &PeerStatus) -> bool {
     switchover && (lacks || cluster.status.optime - position > view.settings.maximum_lag_on_failover)
 }
 
-/// 1. A switchover from a to b is asked for; b is synchronous. a stops; b is no more when it hears of that.
-/// 2. b may not lead. a lets it go first, for it is named and well.
-/// 3. Nobody leads.
-///
-/// Therefore nobody waits for a candidate for whom commits do not wait. (The original does.)
+/// The others do not wait for a switchover candidate that is not in `/sync`, since it cannot be elected. Patroni waits,
+/// and stays without a leader.
 fn is_excluded(view: &View<'_>, cluster: &Cluster, name: &MemberName) -> bool {
     let switchover = is_switchover(cluster);
     switchover && sync_voters(view, cluster).is_some_and(|voters| voters.excludes(name, true).is_some())
 }
 
-/// 1. A switchover to c is asked for, where a quorum decides; a stops. Then b is given what c does not get any more, or
-///    two who would have voted for c lose their data.
-/// 2. c is not elected. b, which could be, lets it go first.
-/// 3. Nobody leads.
-///
-/// Therefore nobody waits longer for a candidate that needs votes than what it lacks may take to arrive. (The second was
-/// found by the simulator, seed 1106511710116.) The same goes for one that has to hear everybody in the key `/failsafe`.
+/// The candidate needs quorum votes, or a response from every member in `/failsafe`, and may never get them. The others
+/// wait for it only for `LAST_WAL_TIMEOUT`, or the cluster could stay without a leader.
 fn needs_votes(view: &View<'_>, cluster: &Cluster, name: &MemberName) -> bool {
     let by_votes = sync_voters(view, cluster).is_some_and(|voters| voters.is_quorum());
     let must_reach_all = failsafe::is_unlisted(view, cluster, name);
@@ -438,7 +400,7 @@ fn limitation(status: &PeerStatus) -> Option<&'static str> {
     }
 }
 
-/// Could anybody take over (14.12)?
+/// Whether any member could take over.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Successors {
     Ask(Fact),
@@ -446,7 +408,7 @@ pub enum Successors {
     No(Vec<Note>),
 }
 
-/// How many could, and what kept the others from it.
+/// How many members could take over, and why the others cannot.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Found {
     pub successors: usize,
@@ -456,12 +418,12 @@ pub struct Found {
 #[derive(Clone, Copy, Debug)]
 pub struct SuccessorQuery<'a> {
     pub candidate: Option<&'a MemberName>,
-    /// What the successor must have; `None`: the usual lag limit applies.
+    /// The WAL that a successor must have; `None`: `maximum_lag_on_failover` applies.
     pub must_have: Option<WalEnd>,
     pub kind: FailoverKind,
 }
 
-/// Where the WAL of a leader ends that has stopped.
+/// The end of a stopped leader's WAL.
 #[derive(Clone, Copy, Debug)]
 pub struct WalEnd {
     pub timeline: Option<Timeline>,
@@ -498,15 +460,15 @@ pub fn find_successors(view: &View<'_>, cluster: &Cluster, wanted: SuccessorQuer
     if successors > 0 { Successors::Yes(Found { successors, notes }) } else { Successors::No(notes) }
 }
 
-/// Too few are left for one of them to be elected (14.12).
+/// Too few members are left to reach the quorum.
 fn quorum_missed(view: &View<'_>, cluster: &Cluster, wanted: SuccessorQuery<'_>, successors: usize) -> Option<Note> {
     let voters = sync_voters(view, cluster).filter(|voters| voters.is_quorum() && wanted.candidate.is_none())?;
     (successors <= voters.quorum())
         .then(|| Note::info(format!("Quorum requirement {} can not be reached", voters.quorum())))
 }
 
-/// Everybody who might, or the one that was named (14.4). Where commits wait for standbys, a switchover goes to one of
-/// these; a manual failover to whomever.
+/// The possible successors, or only the requested one. In synchronous mode a switchover is limited to the members in
+/// `/sync`, but a manual failover is not.
 fn candidates(view: &View<'_>, cluster: &Cluster, named: Option<&MemberName>) -> Members {
     let mut members = cluster.members.clone();
     let failover =
@@ -524,33 +486,29 @@ fn candidates(view: &View<'_>, cluster: &Cluster, named: Option<&MemberName>) ->
     members
 }
 
-/// What a successor is measured against. A primary knows its own position; the published one may be a third of the ttl
-/// old, and a candidate that stopped receiving since then would look fit.
+/// The position against which a successor's lag is measured. A primary uses its current position, since the published
+/// one is older and would hide a candidate that has stopped receiving.
 fn leaders_position(view: &View<'_>, cluster: &Cluster) -> Lsn {
     let own = view.live().filter(|live| live.is_primary()).map(Live::wal_position);
     cluster.status.optime.max(own.unwrap_or_default())
 }
 
-/// From the beginning of the shutdown checkpoint, WAL does not go on for longer than this: it is one record of some 120
-/// bytes, and a page may begin in it. Who has more has it from another timeline.
+/// An upper bound on the WAL from the start of the shutdown checkpoint: one record of about 120 bytes, and possibly a
+/// page header. A member with more WAL has it from another timeline.
 const MAX_SHUTDOWN_RECORD: u64 = 512;
 
-/// 1. Somebody promotes a by hand; its agent stops it, and starts it again as a standby, on timeline 2. It has not found
-///    out yet that it cannot follow.
-/// 2. c, on timeline 1, stops for a switchover. a has a little more than c by number, and nothing of what c wrote last.
-/// 3. c takes a for a successor that has everything, and gives it the lock.
+/// A successor of a stopped leader must be on the same timeline and must not have more WAL than the leader. A member
+/// that was promoted manually, or that diverged on an earlier timeline, can have a higher LSN and none of the last
+/// commits.
 ///
-/// Therefore nobody succeeds a leader that has stopped with more WAL than it has, or from another timeline, be it one of
-/// the same number; from an earlier one neither: it may have got far on that by itself. A standby looks at its own anew
-/// when it hears of the leader's; until then, a switchover right after a promotion is given up rather than handed over to
-/// it.
+/// A standby reports a new timeline with a short delay, so a switchover right after a promotion may be abandoned.
 fn has_other_wal(cluster: &Cluster, status: &PeerStatus, must_have: Option<WalEnd>) -> bool {
     let elsewhere = |end: WalEnd| status.timeline.zip(end.timeline).is_some_and(|(theirs, ours)| theirs != ours);
     let has_more = |end: WalEnd| status.position > end.lsn + WalBytes::new(MAX_SHUTDOWN_RECORD);
     race::collides_with_cluster(cluster, status) || must_have.is_some_and(|end| elsewhere(end) || has_more(end))
 }
 
-/// `None`: it can lead. Else the log line, with `<x>` for its name.
+/// `None` if the peer can take over; otherwise the log line, with `<x>` in place of its name.
 fn why_ineligible(
     view: &View<'_>,
     cluster: &Cluster,

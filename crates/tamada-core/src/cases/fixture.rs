@@ -1,4 +1,4 @@
-//! One scene: the world in words, decided once.
+//! The input of a text case: a cluster, the local PostgreSQL and the agent's state, on which one decision is made.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ pub struct Fixture {
     pub dcs_error: Option<String>,
     pub facts: PostgresFacts,
     pub answers: BTreeMap<MemberName, PeerResponse>,
-    /// Members that were there when somebody led.
+    /// The members that existed while the cluster last had a leader.
     pub former: Members,
     pub former_leader: Option<MemberName>,
     pub recovery: Option<RecoveryMatch>,
@@ -37,11 +37,11 @@ pub struct Fixture {
     pub renewal: Option<WriteOutcome>,
     pub memory: AgentState,
     pub job: JobView,
-    /// When our lease was asked for; `None`: we hold none.
+    /// When this member's lease was requested; `None` if it holds none.
     pub lease: Option<Mono>,
 }
 
-/// 2026-07-23 12:26:40 UTC, an hour and a half after boot.
+/// The time at which every case starts: 12:26:40 UTC, an hour and a half after boot.
 pub fn start_time() -> Now {
     Now { mono: Mono::new(Duration::from_secs(5400)), wall: Wall::from_micros(1_784_809_600_000_000) }
 }
@@ -93,7 +93,7 @@ pub fn versioned<T>(value: T) -> Versioned<T> {
 }
 
 impl Fixture {
-    /// Takes in one line of the world.
+    /// Applies one input line.
     pub fn apply(&mut self, line: &str) {
         let (key, tokens) = line.split_once(':').unwrap_or((line, ""));
         let mut tokens = Tokens::new(tokens);
@@ -258,10 +258,10 @@ impl Fixture {
         };
     }
 
-    /// The core's answer, or what it asks for that the scene does not tell.
+    /// Returns the decision, or the facts that the core asks for and the fixture does not define.
     pub fn run(mut self) -> Vec<String> {
         self.memory.was_standby_cluster |= self.settings.standby_cluster.is_some();
-        // A leader has compared the key with its file long ago.
+        // A primary is assumed to have verified `/history` against its history file already.
         if let Some(RecoveryStatus::Primary { timeline, .. }) = self.facts.probe.live().map(|live| &live.recovery) {
             self.memory.history_verified =
                 self.memory.history_verified.or(history::recorded_start(&self.cluster, *timeline));
@@ -271,7 +271,7 @@ impl Fixture {
         let request = || self.cluster.failover.as_ref().map(|request| request.version.clone());
         self.memory.request_at_loss.get_or_insert_with(request);
         self.memory.electors.learn(&self.cluster, &self.me.name, self.settings.ttl, false, self.now.mono);
-        // The parameter is no news.
+        // Two probes put the current `synchronous_standby_names` in force.
         for _ in 0..2 {
             self.facts.probe.live().into_iter().for_each(|live| self.memory.sync_proof.observe(live));
         }
@@ -281,7 +281,7 @@ impl Fixture {
         };
         let postgres = Arc::new(self.postgres());
         let mut seen = Observation { cluster, postgres, job: self.job.clone(), gathered: Gathered::default() };
-        // Facts, then the renewal, then facts again: more rounds than that would never end.
+        // A decision needs at most facts, a renewal, and facts again. More rounds mean an endless loop.
         for _ in 0..8 {
             let view = View {
                 me: &self.me,
@@ -296,7 +296,8 @@ impl Fixture {
                     Ok(()) => {}
                     Err(unanswered) => return unanswered,
                 },
-                // A case shows the decision that follows the write of `/status`; `stories/status.txt` shows the write.
+                // A case shows the decision that follows the write of `/status`; `scenarios/status.txt` shows the
+                // write.
                 Step::Decided(decision) if decision.reason == Reason::StatusChanged => {
                     seen.gathered.renewal = Some(WriteOutcome::Done);
                 }
@@ -309,7 +310,7 @@ impl Fixture {
         vec!["asks for ever".to_owned()]
     }
 
-    /// The history of our timeline is in its file.
+    /// The local PostgreSQL's facts, with the timeline history taken from the fixture's history file.
     pub fn postgres(&self) -> PostgresFacts {
         let mut facts = self.facts.clone();
         if let (DataDir::DataDirInfo(present), Some(Some(file))) = (&mut facts.data, &self.history_file) {
@@ -339,7 +340,7 @@ impl Fixture {
         asked.renewal = Some(outcome);
     }
 
-    /// `Err`: the questions to which the scene has no answer, as text.
+    /// `Err` lists the requested facts that the fixture does not define.
     pub fn answer(&self, facts: &std::collections::BTreeSet<Fact>, asked: &mut Gathered) -> Result<(), Vec<String>> {
         let mut unanswered = Vec::new();
         for fact in facts {
@@ -363,7 +364,7 @@ impl Fixture {
             Fact::RecoveryMatch(upstream) => {
                 let found = self.recovery.map(|found| match (found, upstream) {
                     (RecoveryMatch::Reload(ConfiguredUpstream::None), Upstream::None) => RecoveryMatch::Same,
-                    // What fits somebody does not fit nobody.
+                    // A configuration that matches some upstream does not also match "no upstream".
                     (RecoveryMatch::Same, Upstream::None) if asked.recovery_match.is_some() => {
                         RecoveryMatch::Reload(ConfiguredUpstream::Another)
                     }
@@ -395,7 +396,7 @@ impl Fixture {
 }
 
 impl Fixture {
-    /// Whoever answers at all, and does not lead.
+    /// A peer acknowledges a failsafe request if it is reachable and is not a primary.
     fn failsafe_reply(&self, name: &MemberName) -> FailsafeResponse {
         let reason = match self.answers.get(name) {
             Some(PeerResponse::Answered(status)) if status.in_recovery => {
@@ -412,7 +413,7 @@ impl Fixture {
     }
 }
 
-/// `2026-07-23T12:27:10+00:00` for half a minute after the beginning.
+/// A schedule relative to `now`, with its timestamp text.
 pub fn schedule_at(now: Now, seconds: i64) -> Schedule {
     let at = Wall::from_micros(now.wall.micros() + seconds * 1_000_000);
     let of_day = at.seconds().rem_euclid(86_400);

@@ -1,11 +1,11 @@
-//! Scenes in words a DBA reads, and what the core makes of them.
+//! Runs the text cases: an input, a `----` line, and the expected output.
 //!
-//! A file of `cases/` holds scenes for one section of the specification: the world before the `----`, the decision after
-//! it. A file of `cases/stories/` drives the whole agent: its first block sets the world up, each further block begins
-//! with `then` and goes on from there; what the agent does stands after the `----`. Blocks are separated by an empty
-//! line; a block of comments alone belongs to the reader. `story/chance.rs` makes stories up.
+//! Each file in `cases/` covers one topic. Its cases describe a cluster and expect the decision of one HA cycle. The
+//! files in `cases/scenarios/` drive the whole agent: a first block sets up the cluster, and each following block
+//! starts with `then` and continues from there. Blocks are separated by an empty line, and lines that start with `#`
+//! are comments. `scenario/random.rs` generates random scenarios.
 //!
-//! `TAMADA_REWRITE_CASES=1 cargo test -p tamada-core cases` writes the answers anew; the diff is then read.
+//! `TAMADA_REWRITE_CASES=1 cargo test -p tamada-core cases` rewrites the expected output. Review the diff.
 
 pub mod fixture;
 pub mod parse;
@@ -61,7 +61,7 @@ impl Block {
         self.0.lines().any(|line| line == SEPARATOR)
     }
 
-    /// The lines above the bar, without comments.
+    /// The lines above the separator, without comments.
     fn input(&self) -> Vec<&str> {
         self.0.lines().take_while(|line| *line != SEPARATOR).filter(|line| !line.starts_with('#')).collect()
     }
@@ -77,7 +77,7 @@ fn update_mode() -> bool {
     std::env::var_os("TAMADA_REWRITE_CASES").is_some()
 }
 
-/// Answers the questions of every file of a folder, and compares the answers with those in the file.
+/// Runs the cases of every file in a folder, and compares their output with the expected output.
 fn check(folder: &str, answer: impl Fn(&[&Block]) -> Vec<Block>) {
     let update_mode = update_mode();
     let mut differences = String::new();

@@ -1,5 +1,5 @@
-//! The lines of a scene that are neither store nor PostgreSQL: settings, what we remember, the running job, the answers
-//! to rarer questions.
+//! Parses the input lines of a text case that describe neither a member nor the leader lock: settings, agent state, the
+//! running job, and the results of on-demand queries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -146,7 +146,7 @@ pub fn sync(tokens: &mut Tokens<'_>) -> Option<Versioned<SyncState>> {
     Some(Versioned { version: KeyVersion::new("5"), value: sync })
 }
 
-/// `none`, or who may lead: `a, b, c`.
+/// `none`, or the members in `/failsafe`: `a, b, c`.
 pub fn failsafe(tokens: &mut Tokens<'_>) -> Option<BTreeMap<MemberName, String>> {
     if tokens.eat("none") {
         return None;
@@ -160,7 +160,7 @@ pub fn failsafe(tokens: &mut Tokens<'_>) -> Option<BTreeMap<MemberName, String>>
     Some(members)
 }
 
-/// `a`, or `a for 60 s`: it asks whether it may lead on without the store.
+/// `a`, or `a for 60 s`: the sender of a `POST /failsafe`, and its TTL.
 pub fn failsafe_request(tokens: &mut Tokens<'_>) -> FailsafeRequest {
     let name = tokens.member();
     FailsafeRequest {
@@ -172,7 +172,7 @@ pub fn failsafe_request(tokens: &mut Tokens<'_>) -> FailsafeRequest {
     }
 }
 
-/// What our PostgreSQL says.
+/// The result of the monitoring query on the local PostgreSQL.
 pub fn live(facts: &mut PostgresFacts) -> &mut Live {
     match &mut facts.probe {
         Probe::Live(live) => live,
@@ -180,7 +180,8 @@ pub fn live(facts: &mut PostgresFacts) -> &mut Live {
     }
 }
 
-/// `wait for ANY 1 (b,c)`, the parameter of our PostgreSQL; `checkpointer busy`; `about to change`; `others unread`.
+/// The state of `synchronous_standby_names`: `ANY 1 (b,c)`, `checkpointer busy`, `about to change`, `change not
+/// reloaded`.
 pub fn sync_parameter(tokens: &mut Tokens<'_>, facts: &mut PostgresFacts) {
     let synchronous = &mut live(facts).synchronous;
     synchronous.checkpointer_idle = !tokens.eat("checkpointer busy");
@@ -194,7 +195,7 @@ pub fn sync_parameter(tokens: &mut Tokens<'_>, facts: &mut PostgresFacts) {
     }
 }
 
-/// `quorum at 0/5000`: somebody streams from us, and is synchronous in this way or not.
+/// `quorum at 0/5000`: a row of `pg_stat_replication`, with its `sync_state`.
 pub fn sender(name: &str, tokens: &mut Tokens<'_>, facts: &mut PostgresFacts) {
     let sync_state = tokens.word().to_owned();
     let state = if tokens.eat("catches up") { "catchup" } else { "streaming" };
@@ -212,7 +213,7 @@ pub fn sender(name: &str, tokens: &mut Tokens<'_>, facts: &mut PostgresFacts) {
     live(facts).replication.push(sender);
 }
 
-/// `ready`, or why there is none.
+/// `ready`, `starting`, or the error that keeps the guard from running.
 pub fn guard(tokens: &mut Tokens<'_>) -> GuardState {
     match tokens.rest() {
         "ready" => GuardState::Ready { postmaster: None },
@@ -221,7 +222,7 @@ pub fn guard(tokens: &mut Tokens<'_>) -> GuardState {
     }
 }
 
-/// `resting`, `running`, or why it cannot be used.
+/// `inactive`, `running`, or the error that makes the watchdog unusable.
 pub fn watchdog(tokens: &mut Tokens<'_>) -> WatchdogState {
     match tokens.rest() {
         "resting" => WatchdogState::Inactive,
@@ -277,11 +278,15 @@ pub fn schedule(tokens: &mut Tokens<'_>, now: Now) -> Schedule {
     schedule_at(now, if ahead { seconds } else { -seconds })
 }
 
-/// `standby tl 4 at 0/5000, leader tl 5, history 4 at 0/4000`; `primary … checkpoint ends 0/5060`; with our own history
-/// `… at 0/5000, our history 3 at 0/3000, leader …`, and with WAL of timeline 5 that was received and not replayed
-/// `… at 0/5000, received tl 5, …`; `… leader in recovery tl 4 …`; `… misled` by a history file, `for good` if it is not
-/// restarted; with what our timeline began with `… origin tl 2 a1`; or `leader cannot be asked: no answer`, and of our own side
-/// `ours cannot be read: no such file`
+/// The result of comparing the local timeline history with the leader's.
+///
+/// - A standby: `standby tl 4 at 0/5000, leader tl 5, history 4 at 0/4000`
+/// - A former primary: `primary … checkpoint ends 0/5060`
+/// - With the local history: `… at 0/5000, local history 3 at 0/3000, leader …`
+/// - With WAL that was received but not replayed: `… at 0/5000, received tl 5, …`
+/// - A leader that is not promoted yet: `… leader in recovery tl 4 …`
+/// - With the local timeline's fingerprint: `… fingerprint tl 2 a1`
+/// - Errors: `leader cannot be queried: no answer`, `local data cannot be read: no such file`
 pub fn divergence(tokens: &mut Tokens<'_>) -> Divergence {
     if tokens.eat("leader cannot be asked:") {
         return Divergence::ReadError(ReadError::Leader(tokens.rest().to_owned()));
@@ -320,7 +325,7 @@ pub fn divergence(tokens: &mut Tokens<'_>) -> Divergence {
     }))
 }
 
-/// `misled`, `misled for good`
+/// `stale history file`, or `stale history file followed` if only a restart helps.
 fn misled(tokens: &mut Tokens<'_>) -> Option<StaleHistoryFile> {
     let kind = |tokens: &mut Tokens<'_>| {
         if tokens.eat("for good") { StaleHistoryFile::Followed } else { StaleHistoryFile::Blocks }

@@ -1,4 +1,5 @@
-//! Words for a PostgreSQL: ours as the sampler sees it, and another member's as store and REST tell it.
+//! Parses the description of a PostgreSQL instance in a text case: the local one as a probe sees it, or a peer as its
+//! member key and REST API show it.
 
 use tamada_model::{
     ChangedValue, Control, ControlState, CopiedSlots, DataDir, DataDirInfo, Discarded, Live, Lsn, Me, Member,
@@ -17,12 +18,12 @@ pub fn other_system_id() -> SystemId {
     SystemId::parse("7999999999999999999").expect("it has ten digits")
 }
 
-/// When our postmaster was started, unless the words say otherwise.
+/// The default start time of the local postmaster.
 pub fn started() -> Wall {
     Wall::from_micros(1_784_800_000_000_000)
 }
 
-/// What the words say about our PostgreSQL, gathered before it is put together.
+/// The parsed description of the local PostgreSQL, from which `PostgresFacts` is built.
 struct LocalPostgres {
     answers: Condition,
     role: Option<Role>,
@@ -71,7 +72,7 @@ struct Extra {
     slots: Vec<Slot>,
 }
 
-/// Our PostgreSQL and our tags.
+/// Parses the local PostgreSQL and this member's tags.
 pub fn local_postgres(tokens: &mut Tokens<'_>, me: &mut Me) -> PostgresFacts {
     let mut ours = LocalPostgres {
         answers: Condition::Down,
@@ -351,11 +352,11 @@ impl LocalPostgres {
     }
 }
 
-/// Another member: its record in the store, and what it answers.
+/// Another member: its member key, and its REST response.
 pub struct Peer {
     pub record: Member,
     pub answer: PeerResponse,
-    /// Its key ran out.
+    /// Its member key has expired.
     pub gone: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Decisions and effects in words.
+//! Renders decisions and effects as the output lines of a text case.
 
 use tamada_model::{
     CheckpointFirst, CloneSource, ConsumerHistory, Job, LeaderTimeline, Member, MemberName, SlotConsumer, SlotPlace,
@@ -206,7 +206,7 @@ fn slots(plan: &SlotPlan) -> String {
     let unknown = if plan.keep_unknown { ", unknown ones stay" } else { "" };
     let ignored = plan.ignore.iter().filter_map(|slot| slot.get("name")?.as_str());
     let ignored: String = ignored.map(|name| format!(", {name} is not ours")).collect();
-    // What is left of a time as primary goes when somebody else leads (15.10).
+    // Slots left over from a time as primary are dropped once another member is the leader.
     let kept = if plan.place == SlotPlace::Primary || plan.has_leader { "" } else { ", a primary's stay" };
     format!("[{}]{unknown}{ignored}{kept}{}", each.join(", "), logical_slots(plan))
 }

@@ -1,7 +1,7 @@
-//! A story: the whole agent driven through what happens, with the store and the hands played by the scene.
+//! A scenario drives the whole agent through a sequence of events, with the fixture in place of the DCS and PostgreSQL.
 //!
-//! Store writes and commands are carried out at once and answered; jobs end when the story says so. A write fails while
-//! the store is dark, and ends as `writes:` says otherwise.
+//! DCS writes and commands complete at once; a job ends when the scenario says so. A write fails while the DCS is
+//! unreachable, and otherwise ends as the `writes:` line says.
 
 mod random;
 
@@ -20,7 +20,7 @@ use crate::plan::{Command, DcsWrite, WriteOutcome};
 use crate::view::Gathered;
 use crate::{Agent, Arm, Effect, Event, JobId, Setup};
 
-/// More passes than this without time going by, and we would never rest.
+/// More HA cycles than this without time passing count as a busy loop.
 const MAX_CYCLES: usize = 40;
 
 pub struct Scenario {
@@ -28,27 +28,27 @@ pub struct Scenario {
     agent: Option<Agent>,
     job: Option<JobId>,
     running_job: Option<Job>,
-    /// Nobody tells what becomes of a killed PostgreSQL: it is down.
+    /// In a random scenario no input line follows a fence, so PostgreSQL goes down by itself.
     is_random: bool,
     cancelling: bool,
     exited: bool,
     requests: u64,
-    /// How writes end while the store is not dark; `None`: as the store's content says.
+    /// The result of writes while the DCS is reachable; `None`: it depends on the DCS content.
     writes: Option<WriteOutcome>,
-    /// A repointing by reload does nothing.
+    /// Changing the upstream by a reload has no effect.
     reload_is_lost: bool,
-    /// Looks take their time: what was seen is handed over only when the story says so.
+    /// Probe results that are delivered only when the scenario says so.
     delayed_probes: Option<VecDeque<Event>>,
-    /// The same for answers to what a decision asks for.
+    /// The same for the facts that a decision asks for.
     delayed_answers: Option<VecDeque<Event>>,
     output: Vec<String>,
     record: String,
     slots: String,
     /// The guard is armed.
     guarded: bool,
-    /// That the guard is armed and let go is told, too.
+    /// Whether arming and disarming the guard appear in the output.
     shows_guard_commands: bool,
-    /// What our reports say of the lock, once that is told.
+    /// The lease end in the last published report, if reports appear in the output.
     reports: Option<Option<Mono>>,
 }
 
@@ -77,7 +77,7 @@ impl Scenario {
     }
 
     pub fn begin(&mut self, lines: &[&str]) -> Vec<String> {
-        // Nobody is there yet to hear of it.
+        // There is no agent yet to receive the events.
         lines.iter().for_each(|line| drop(self.event(line)));
         self.agent = Some(Agent::new(self.setup()));
         self.deliver(Event::Wake);
@@ -92,7 +92,7 @@ impl Scenario {
         }
     }
 
-    /// `then` begins something that happens; `and` lines belong to it.
+    /// Continues the scenario. A `then` line starts a group of simultaneous events, and `and` lines add to it.
     pub fn resume(&mut self, lines: &[&str]) -> Vec<String> {
         let mut group: Vec<&str> = Vec::new();
         for line in lines {
@@ -109,7 +109,7 @@ impl Scenario {
         std::mem::take(&mut self.output)
     }
 
-    /// The world changes first, then whatever the agent hears of it.
+    /// Applies all changes to the fixture first, then delivers the events.
     fn apply_group(&mut self, group: &[&str]) {
         if group.is_empty() {
             return;
@@ -126,7 +126,7 @@ impl Scenario {
         }
     }
 
-    /// What the agent hears because of this line; `None` where only the world changes.
+    /// The event that this line causes; `None` if it only changes the fixture.
     fn event(&mut self, line: &str) -> Option<Event> {
         let (key, tokens) = line.split_once(": ").unwrap_or((line, ""));
         let mut tokens = Tokens::new(tokens);
@@ -243,7 +243,7 @@ impl Scenario {
         self.agent.as_mut().expect("the story has begun")
     }
 
-    /// Time goes by; the agent is woken whenever it wanted to be.
+    /// Advances the clock, and wakes the agent at each time that it asked for.
     fn advance_time(&mut self, time: Duration) {
         let until = self.fixture.now.mono + time;
         let mut repeated = Repeated::default();
@@ -270,7 +270,7 @@ impl Scenario {
         self.fixture.now.mono = mono;
     }
 
-    /// Hands the event over and plays the world's part until the agent rests.
+    /// Delivers the event and executes the resulting effects until the agent is idle.
     fn deliver(&mut self, event: Event) {
         let mut events = VecDeque::from([event]);
         for _ in 0..MAX_CYCLES * 10 {
@@ -390,7 +390,7 @@ impl Scenario {
         self.guarded = armed;
     }
 
-    /// PostgreSQL's WAL has ended; only its archiving is waited for.
+    /// The lock may be released once the shutdown checkpoint is written, while PostgreSQL is still archiving.
     fn has_released_lock(&mut self) -> bool {
         self.agent().state().has_released()
     }
@@ -434,7 +434,7 @@ impl Scenario {
         self.emit(text);
     }
 
-    /// What the store makes of a write.
+    /// Applies a write to the fixture's DCS.
     fn write(&mut self, write: &DcsWrite) -> WriteOutcome {
         if let Some(reason) = &self.fixture.dcs_error {
             return WriteOutcome::Failed(reason.clone());
@@ -497,7 +497,7 @@ impl Scenario {
     }
 }
 
-/// What happens again and again while time passes is told once, and how often.
+/// Collapses output that repeats while time passes into one copy and a count.
 #[derive(Default)]
 struct Repeated {
     lines: Vec<String>,

@@ -1,4 +1,4 @@
-//! A line of words, eaten from the left: `standby tl 4 at 0/5000 priority 1`.
+//! Consumes an input line from left to right: `standby tl 4 at 0/5000 priority 1`.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ impl<'t> Tokens<'t> {
         Self { line: text, rest: text.trim() }
     }
 
-    /// Whether the next words are these; they are then eaten. Commas between words are for the reader.
+    /// Consumes `phrase` if it comes next. Commas between words are ignored.
     pub fn eat(&mut self, phrase: &str) -> bool {
         let Some(rest) = self.rest.strip_prefix(phrase) else {
             return false;

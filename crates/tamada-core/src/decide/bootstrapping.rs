@@ -1,5 +1,5 @@
-//! We are making a new cluster (ha-loop.md 7.8–7.10). Until its keys are written nobody else may begin; if anything
-//! fails, the key goes back so that another member can try.
+//! This member is bootstrapping a new cluster. Its empty `initialize` key keeps the others from doing the same. On any
+//! failure it deletes the key, so that another member can try.
 
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>, stage: Bootstrap) -> Step
             }
             Probe::Skipped | Probe::Rejecting | Probe::Live(_) => Decision::stay(Reason::RecoveryAfterBootstrap).into(),
         },
-        // It may have been stopped while the store was away. Whoever has the lock starts it.
+        // PostgreSQL may have been stopped while the DCS was unreachable. It is started again once the lock is taken.
         Bootstrap::Prepared => match view.system_id() {
             Some(_) if let Some(upkeep) = synchronous::before_first_commits(view) => upkeep.before_leading().into(),
             Some(id) => Decision::new(Verdict::FinishBootstrap(id), Reason::BootstrapDone)
@@ -43,25 +43,22 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>, stage: Bootstrap) -> Step
     }
 }
 
-/// An operator removed our key, and another member made the cluster meanwhile, or may be about to. Ours holds nothing yet;
-/// theirs may.
+/// Another member has bootstrapped the cluster or may be about to, because this member's `initialize` key was removed.
+/// The local database is still empty, while the other may hold data.
 fn is_superseded(view: &View<'_>, cluster: &Cluster) -> bool {
     let other_system_id = cluster.system_id().filter(|id| Some(*id) != view.system_id());
     let other_leader = cluster.leader_name().filter(|leader| **leader != view.me.name);
     other_system_id.is_some() || other_leader.is_some() || view.state.out_of_sight
 }
 
-/// 1. a copies the other site's data, to make a standby cluster, and loses the store.
-/// 2. d begins anew with a copy of its own, and makes the cluster.
-/// 3. a is back, sees its own database's identity in `initialize`, and takes that for what it wrote: it removes the key.
+/// The cluster already has this member's system ID. The member then ends its bootstrap and competes for the lock like
+/// any other.
 ///
-/// Therefore a goes on as a member: its data is what d has. (Found by the simulator, seed 18701099719389.)
+/// The lock is requested as part of the bootstrap only once. If the reply was lost, another member may have cloned this
+/// one and been the leader since, and a second request would make outdated data the leader.
 ///
-/// 1. a has written the keys, and asks for the lock. It gets it, and does not hear that.
-/// 2. b copies a's data, and leads when the lock has run out; then b stops.
-/// 3. a is back, sees that nobody leads, and takes the lock once more, for its old data.
-///
-/// Therefore a asks for it once only. After that the lock is had like any other.
+/// In a standby cluster all members have the source's system ID, so the ID in `initialize` may have been written by
+/// another member. Abandoning the bootstrap would then delete that member's key.
 fn is_already_initialized(view: &View<'_>, cluster: &Cluster) -> bool {
     let id = cluster.system_id();
     let lock_was_requested = view.state.lock_asked_for.is_some();

@@ -1,5 +1,5 @@
-//! A long action runs (ha-loop.md 16.1–16.5). The lock is kept meanwhile; what must not go on without the lock is
-//! stopped.
+//! A job is running. The leader keeps renewing its lock meanwhile, and a job that needs the lock is cancelled when the
+//! lock is lost.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,27 +35,26 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>, work: ActiveJob<'_>) -> S
     with_lock(view, cluster, work)
 }
 
-/// 1. The store is away, and a leads on by consent. Its PostgreSQL is restarted.
-/// 2. The store is back; the lock has run out. a is busy, and cannot take it before the restart is over.
-/// 3. A restart without the lock is broken off.
-///
-/// Therefore the consent counts until the lock can be taken, and is asked for again.
+/// The lock has expired, but this member still holds a failsafe lease. It keeps extending that lease until it can take
+/// the lock again. Otherwise a restart that began during a DCS outage would be cancelled when the DCS returns, because
+/// a busy member cannot acquire the lock.
 pub fn holds_failsafe_lease(view: &View<'_>, cluster: &Cluster) -> bool {
     cluster.is_unlocked() && view.state.leads_by_failsafe(view.now.mono)
 }
 
 pub const LOCK_IS_FREE: &str = "the lock has run out, and is taken again in a moment";
 
-/// What stands between us and acting as the lock's holder.
+/// Why the lock holder cannot act as the leader yet.
 pub enum Renewal {
     Ask(Step),
-    /// The store says the lock is not ours.
+    /// The DCS says that the lock is not this member's.
     Lost,
-    /// It cannot be told, and too little of the lease is left to act on it.
+    /// The renewal failed, or its result is unknown.
     Indeterminate(String),
 }
 
-/// `None`: our lease runs and needs no renewal now. The three outcomes of a renewal are never merged (9.3).
+/// Returns `None` if the lease is valid and needs no renewal now. A renewal that succeeded, one that was refused and
+/// one with an unknown result are always handled separately.
 pub fn renew(view: &View<'_>) -> Option<Renewal> {
     if is_planted(Plant::PromotionUnchecked) && !view.is_primary() && view.state.lease.is_some() {
         return None;
@@ -131,9 +130,8 @@ fn without_lock(view: &View<'_>, cluster: &Cluster, work: ActiveJob<'_>) -> Step
     }
 }
 
-/// A stop is under way. The key is kept while PostgreSQL may still need it, and given away as soon as pg_control says
-/// "shut down" and a successor proves that it has the shutdown checkpoint (15.3): a slow archiver does not prolong the
-/// outage then.
+/// PostgreSQL is being stopped. The lock is released as soon as pg_control says "shut down" and a standby has the
+/// shutdown checkpoint, so that a slow archiver does not prolong the outage. Until then the lock is renewed.
 pub fn stopping(view: &View<'_>, cluster: Option<&Arc<Cluster>>, work: Option<ActiveJob<'_>>) -> Step {
     let action = work.map(|work| work.job.text()).unwrap_or_default();
     let (Some(cluster), Some(demotion)) = (cluster, &view.state.demotion) else {
@@ -170,10 +168,11 @@ pub fn stopping(view: &View<'_>, cluster: Option<&Arc<Cluster>>, work: Option<Ac
     }
 }
 
-/// How long a gentle stop may take that began without any lease, because the store is away.
+/// How long a fast shutdown may take when it began without a lease because the DCS is unreachable.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// The lock is gone while a gentle stop still runs and PostgreSQL may still be writable: stop at once.
+/// Switches to an immediate shutdown if the lock is gone while a fast shutdown is running and PostgreSQL may still be
+/// writable.
 pub fn escalate_stop(view: &View<'_>, work: Option<ActiveJob<'_>>) -> Option<Step> {
     let work = work.filter(|work| is_fast_stop_in_progress(work))?;
     let demotion = view.state.demotion.as_ref()?;
@@ -192,7 +191,7 @@ pub fn escalate_stop(view: &View<'_>, work: Option<ActiveJob<'_>>) -> Option<Ste
     })
 }
 
-/// A fast stop whose WAL has not ended yet.
+/// A fast shutdown that has not written its shutdown checkpoint yet.
 fn is_fast_stop_in_progress(work: &ActiveJob<'_>) -> bool {
     match work.job {
         Job::Stop(stop) => stop.mode == StopMode::Fast && work.shut_down.is_none(),

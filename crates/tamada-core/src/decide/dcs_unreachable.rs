@@ -1,6 +1,6 @@
-//! The store cannot be read (ha-loop.md 17). A standby waits. A primary keeps its writes for as long as its lease still
-//! leaves the time to stop, then stops: somebody else may lead from the lease's end on. In failsafe mode it asks all
-//! others first, who may prolong it.
+//! The DCS is unreachable. A standby waits. A primary accepts writes while its lease leaves enough time to stop, and
+//! then stops, because another member may be promoted when the lease ends. In failsafe mode the other members can
+//! extend the lease.
 
 use std::time::Duration;
 
@@ -52,16 +52,14 @@ pub fn decide(view: &View<'_>, reason: &str, busy: Option<ActiveJob<'_>>) -> Ste
     }
 }
 
-/// 1. In pause, and without the store, an operator restarts b: it comes back as a primary, and is noted as a standby.
-/// 2. It is restarted once more; meanwhile the pause ends, and c leads.
-/// 3. b's agent takes that for the restart of a standby, and lets it end.
-///
-/// Therefore what runs is noted here, too. (Found by the simulator, seed 4407896662318.)
+/// Records that PostgreSQL runs as a primary, even without the DCS. An operator may have restarted a standby as a
+/// primary during a pause. With the old role on record, a later restart would pass for that of a standby and could
+/// complete after another member has become the leader.
 fn record_primary_role(view: &View<'_>) -> Option<Housekeeping> {
     (view.is_primary() && !view.role().is_primary()).then_some(Housekeeping::SetRole(Role::Primary))
 }
 
-/// Whom a leader has to thank for having to stop.
+/// Appends the member that refused the failsafe request, if any, to the DCS error.
 fn with_refusal(view: &View<'_>, reason: &str) -> String {
     match refusal(view) {
         Some((who, why)) => format!("{reason}; {who} does not let us lead on: {why}"),
@@ -73,15 +71,15 @@ fn refusal<'v>(view: &View<'v>) -> Option<(&'v MemberName, &'v str)> {
     view.observed.gathered.failsafe_acks.as_deref().and_then(FailsafeAcks::refusal)
 }
 
-/// By whom, if they were not asked in this pass, or have agreed.
+/// Who granted the current failsafe lease; `None` if there is none, or this cycle's request did not extend it.
 fn failsafe_grantor(view: &View<'_>) -> Option<Grantor> {
     let lease = view.state.valid_lease(view.now.mono).filter(|lease| lease.by != Grantor::Dcs)?;
     let acks = view.observed.gathered.failsafe_acks.as_ref();
     acks.is_none_or(|acks| acks.query.asked_at == lease.requested_at).then_some(lease.by)
 }
 
-/// 17.4, 17.10: WAL is not kept for ever although nobody publishes how far the others are. The leader hears it with their
-/// consent, the others from the leader's claim.
+/// Advances slots although `/status` is not updated, so that WAL does not pile up. The leader learns the positions from
+/// the failsafe acks, and the other members from the failsafe request.
 fn slots_from_acks(view: &View<'_>) -> Option<Housekeeping> {
     let (acks, before) = (view.observed.gathered.failsafe_acks.as_ref()?, view.state.cluster_with_leader.as_ref()?);
     sync_slots(view, &failsafe::with_acked_positions(before, acks))
@@ -96,7 +94,7 @@ fn sync_slots(view: &View<'_>, cluster: &Cluster) -> Option<Housekeeping> {
     slots::plan(view, cluster).map(Housekeeping::SyncSlots)
 }
 
-/// How long a primary may still hope; `None` when it must stop.
+/// How much longer the primary may wait for the DCS; `None` if it must stop now.
 pub fn time_until_demotion(view: &View<'_>) -> Option<Duration> {
     if is_planted(Plant::NoGivingUp) {
         return Some(Duration::from_secs(1));
@@ -117,8 +115,8 @@ pub fn demote(reason: &str) -> Step {
     .into()
 }
 
-/// While our bootstrap is unfinished nobody else may lead (7.5), until the others may begin anew. What is prepared is kept:
-/// the lock is all it needs.
+/// A bootstrapping member may run a primary without the DCS until the others may take over its `initialize` key. Then
+/// it stops PostgreSQL but keeps the data, which only needs the lock.
 fn during_bootstrap(view: &View<'_>, reason: &str, unreachable: Reason) -> Step {
     if view.is_running() && view.is_primary() && !may_continue_bootstrap(view) {
         return demote(reason);
@@ -133,7 +131,7 @@ fn may_continue_bootstrap(view: &View<'_>) -> bool {
     }
 }
 
-/// A long action goes on; but a primary must not outlive the lease.
+/// A running job continues, unless it would leave a primary running past the lease.
 fn during_job(view: &View<'_>, because: &str, work: ActiveJob<'_>) -> Step {
     let without_lease = work.makes_primary(view) && !view.settings.pause && time_until_demotion(view).is_none();
     if without_lease || (*work.job == Job::PostBootstrap && !may_continue_bootstrap(view)) {
@@ -146,8 +144,8 @@ fn during_job(view: &View<'_>, because: &str, work: ActiveJob<'_>) -> Step {
     Decision::stay(Reason::DcsUnreachable { reason: because.to_owned() }).into()
 }
 
-/// We stopped it to step down, and the store is away: readers get their data back before it returns (15.1 offline).
-/// While the lock may still be ours to give away, a step-down that gives it away waits for the store instead.
+/// After a demotion, restarts PostgreSQL as a standby without waiting for the DCS, so that clients can read. A demotion
+/// that still has to release a valid lock waits for the DCS instead.
 fn while_down(view: &View<'_>, unreachable: Reason) -> Step {
     let can_start = view.state.restart_as != RestartAs::Unspecified
         && view.present().is_some_and(|present| present.system_id.is_some());

@@ -1,5 +1,5 @@
-//! PostgreSQL was stopped for a step-down (ha-loop.md 15.4–15.9). What is left: give the key away, and leave the others
-//! a moment to take it before we come back as a standby.
+//! PostgreSQL has been stopped for a demotion. This member releases the lock, and gives the others a moment to take it
+//! before restarting as a standby.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,9 +15,9 @@ use crate::view::View;
 
 use super::busy::{Renewal, renew};
 
-/// How long we wait for a successor after giving the key away (15.6).
+/// How long the former leader waits for a successor after releasing the lock.
 pub const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a standby may take to show that it has the last of our WAL. Writes wait meanwhile.
+/// How long a standby may take to receive the last WAL. The cluster accepts no writes meanwhile.
 const WAL_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>, demotion: &Demotion) -> Step {
@@ -36,10 +36,9 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>, demotion: &Demotion) -> S
     end(view)
 }
 
-/// The key is given to a successor that has everything we acknowledged. PostgreSQL itself waits for connected standbys
-/// before it exits, so this normally costs one question. If nobody proves to have our last position, a switchover that
-/// was asked for is not worth losing commits: we lead on (the original gives the key away all the same, 15.10). The lock
-/// was kept all the while, so PostgreSQL comes back as the primary it was.
+/// Releases the lock once a successor has all WAL. PostgreSQL waits for connected standbys before it exits, so one
+/// query is usually enough. If no standby has all WAL, the switchover is abandoned and PostgreSQL restarts as the
+/// primary, still under the lock. Patroni releases the lock anyway and loses commits.
 fn hand_over(view: &View<'_>, cluster: &Cluster, demotion: &Demotion) -> Step {
     match renew(view) {
         Some(Renewal::Ask(step)) => return step,
@@ -50,8 +49,8 @@ fn hand_over(view: &View<'_>, cluster: &Cluster, demotion: &Demotion) -> Step {
     let position = demotion.stopped.flatten();
     let request = request_for_now(view, cluster);
     let release = |notes| release(view, position, notes);
-    // Whatever a standby leader has, others get from where it had it; not if the cluster leads itself by now. It comes back
-    // with the lock then, and gives that to whoever has more.
+    // The other members can get a standby leader's WAL from the source. If the cluster has been promoted meanwhile,
+    // this member restarts with the lock, and releases it to any member with more WAL.
     if view.role() == Role::StandbyLeader && view.settings.standby_cluster.is_some() {
         return release(Vec::new());
     }
@@ -64,7 +63,7 @@ fn hand_over(view: &View<'_>, cluster: &Cluster, demotion: &Demotion) -> Step {
     let candidate = request.and_then(|request| request.value.candidate.as_ref());
     let wanted = SuccessorQuery { candidate, must_have: Some(position.into()), kind: FailoverKind::Switchover };
     let within_timeout = demotion.successor_until.is_none_or(|until| view.now.mono < until);
-    // A standby may yet receive the rest; and a guard that is just starting may let us lead on.
+    // A standby may still receive the rest, and a guard that is starting may allow this member to stay the leader.
     let keeps_waiting = within_timeout || fencing_status(view) == Fencing::Pending;
     match find_successors(view, cluster, wanted) {
         Successors::Ask(fact) => Step::gather(fact),
@@ -76,18 +75,15 @@ fn hand_over(view: &View<'_>, cluster: &Cluster, demotion: &Demotion) -> Step {
                 .notes(notes)
                 .into()
         }
-        // Nobody has everything, and we may not lead on.
+        // No standby has all WAL, but this member may not be the leader without its required fencing.
         Successors::No(notes) if fencing_status(view) != Fencing::Sufficient => release(notes),
         Successors::No(notes) => abandon(Some(position.checkpoint), request, notes),
     }
 }
 
-/// 1. A switchover to b was asked for; our PostgreSQL dies while it stops (a full disk, a kill).
-/// 2. Nobody knows where its WAL ends. The named candidate is not compared with anybody.
-/// 3. b leads without what we acknowledged last.
-///
-/// Therefore only a clean stop is handed over. A manual failover to another is another matter: whoever asks for that wants
-/// it in any case, as long as that one can lead. One to ourselves, which came while we stopped, does not.
+/// A switchover is abandoned after an unclean shutdown, because the end of the WAL is unknown and the candidate could
+/// lack the last commits. A manual failover to another member accepts that loss, and proceeds if the candidate is
+/// eligible.
 fn after_unclean_stop(view: &View<'_>, cluster: &Cluster, request: &Versioned<FailoverRequest>) -> Step {
     let (kind, candidate) = (request.value.kind(), request.value.candidate.as_ref());
     if kind == FailoverKind::Switchover || candidate == Some(&view.me.name) {
@@ -123,7 +119,7 @@ fn end(view: &View<'_>) -> Step {
         .into()
 }
 
-/// The stop failed, or PostgreSQL came back: stop it again, harder if it must not run.
+/// The stop failed, or PostgreSQL is running again. Stops it again, immediately if the lock is lost.
 fn not_stopped(view: &View<'_>, demotion: &Demotion) -> Step {
     let mode = match demotion.mode {
         DemotionMode::Graceful | DemotionMode::StandbyCluster | DemotionMode::Immediate | DemotionMode::Shutdown

@@ -1,5 +1,5 @@
-//! PostgreSQL does not run (ha-loop.md 8). Who holds the lock decides how it comes back: a crashed leader restarts as it
-//! was, anybody else as a standby, after a look whether its data still fits.
+//! PostgreSQL is not running. The lock holder restarts it as the primary; any other member checks for divergence and
+//! starts it as a standby.
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>, present: &DataDirInfo) ->
         if view.has_lock() || !view.state.rewind.is_pending() {
             return start_failed(view);
         }
-        // A rewind is about to change what a start would find: the outcome of the last one says nothing (5 step 10).
+        // A rewind is about to change the data, so the failure of the last start does not count.
         return ignoring_last_start(as_standby(view, cluster, present));
     }
     if let Some(step) = super::leaderless::claim_initialize(view, cluster) {
@@ -39,12 +39,12 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>, present: &DataDirInfo) ->
     if view.has_lock() { renew_then_start(view, cluster, present) } else { as_standby(view, cluster, present) }
 }
 
-/// The store names us: keep it so before anything is started on it.
+/// The lock names this member. Renews it before starting anything.
 fn renew_then_start(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Step {
     match renew(view) {
         Some(Renewal::Ask(step)) => step,
         Some(Renewal::Indeterminate(reason)) => Decision::stay(Reason::DcsUnreachable { reason }).into(),
-        // Another's now: come back as its standby.
+        // The lock is lost: start as a standby.
         Some(Renewal::Lost) => as_standby(view, cluster, present),
         None => with_lock(view, cluster, present),
     }
@@ -60,9 +60,9 @@ fn ignoring_last_start(step: Step) -> Step {
     }
 }
 
-/// 18: a stopped PostgreSQL stays down, except after a switchover: we stopped that one, and it is to follow (14.10), or
-/// to lead on if the switchover was given up. So does the leader of a standby cluster that was rewound: nobody else may take
-/// the lock in pause, and without a leader nothing comes from the source.
+/// In pause a stopped PostgreSQL stays down, with two exceptions. After a switchover the agent restarts what it
+/// stopped: as a standby, or as the primary if the switchover was abandoned. A standby leader also restarts after a
+/// rewind, because no other member may take the lock in pause and the cluster would receive no WAL.
 fn paused(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Step {
     let comes_back = view.state.restart_as;
     let rewind = view.state.rewind;
@@ -82,7 +82,7 @@ fn not_running() -> Step {
     Decision::stay(Reason::NotRunningWhilePaused { had_lock: false }).into()
 }
 
-/// 8.12: what we started is not there. With the lock the judgement stands until the key is given back.
+/// PostgreSQL was started and is not running. The lock holder remembers the failure until it has released the lock.
 fn start_failed(view: &View<'_>) -> Step {
     let had_lock = view.has_lock() && view.state.lease.is_some();
     let reason = Reason::StartFailed { had_lock };
@@ -99,7 +99,7 @@ fn start_failed(view: &View<'_>) -> Step {
     }
 }
 
-/// 8.1, 8.4, 8.8: the lock is ours and freshly renewed.
+/// This member holds the lock, and has just renewed it.
 fn with_lock(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Step {
     if view.state.release_indeterminate {
         return Decision::new(Verdict::Release(None), Reason::ReleasingKey).into();
@@ -109,8 +109,8 @@ fn with_lock(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Step 
         return step;
     }
     let timeout = view.settings.primary_start_timeout;
-    // Who leads on after a switchover that was given up has not crashed: nobody else had everything. Nor has a standby
-    // cluster's leader that we stopped, to demote the cluster or to rewind it.
+    // A stop by the agent is not a crash: an abandoned switchover, or a standby leader that was stopped for a demotion
+    // of the cluster or for a rewind.
     let was_stopped = view.state.restart_as == RestartAs::Standby || view.state.rewind == Rewind::Done;
     let has_crashed = view.state.restart_as != RestartAs::Leader && (is_primary_cluster || !was_stopped);
     if timeout.is_zero() && has_crashed {
@@ -140,9 +140,9 @@ fn with_lock(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Step 
             .notes(control_note(present))
             .into();
     }
-    // A dirty former primary is started in recovery as it is and promoted: its own WAL is the cluster's newest. The
-    // single-user run that the original puts before this only costs time.
-    // Who has led a standby cluster looks for others first, once it runs.
+    // A crashed former primary is started in recovery and then promoted, since its WAL is the newest in the cluster.
+    // Patroni runs single-user crash recovery first, which only costs time. A former standby leader keeps that role, so
+    // that it checks for a better member before it is promoted.
     let role = if view.role() == Role::StandbyLeader { Role::StandbyLeader } else { Role::Replica };
     let job = Job::StartStandby { upstream: Upstream::None, role, timeout: None };
     Decision::run(job, Reason::StartingReadOnlyWithLock)
@@ -152,7 +152,7 @@ fn with_lock(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Step 
         .into()
 }
 
-/// 8.4: the same instance, crashed under our eyes or stopped by us in vain, nothing in between.
+/// The same instance may restart as the primary if this agent saw it crash, or stopped it for an abandoned switchover.
 fn may_restart_as_primary(view: &View<'_>, present: &DataDirInfo) -> bool {
     let state_fits = present
         .control
@@ -162,7 +162,7 @@ fn may_restart_as_primary(view: &View<'_>, present: &DataDirInfo) -> bool {
     state_fits && ours && view.role() == Role::Primary && !present.recovery_configured
 }
 
-/// 8.9: not ours to lead. First find out whether the data fits, then start following.
+/// Checks for divergence, then starts PostgreSQL as a standby.
 fn as_standby(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Step {
     if view.has_unfinished_rewind() {
         return interrupted_rewind(view, cluster);
@@ -180,9 +180,9 @@ fn as_standby(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Step
         (Start::Now(start), DivergenceCheck::NotDiverged(notes)) => {
             start.update(StateUpdate::Rewind(Rewind::NotNeeded)).notes(notes).into()
         }
-        // 23.5: it runs as a standby meanwhile.
+        // PostgreSQL runs as a standby until the check can be completed.
         (Start::Now(start), DivergenceCheck::Inconclusive(_)) => start.update(StateUpdate::SuspectDivergence).into(),
-        // It will not stream; but whoever reads may have what is here.
+        // Diverged data will not stream, but clients can still read it.
         (Start::Now(start), DivergenceCheck::None) => match rewind_outcome(view, cluster) {
             RewindOutcome::Effective => start.into(),
             RewindOutcome::Ineffective => start.update(StateUpdate::Rewind(Rewind::Failed)).into(),
@@ -192,8 +192,8 @@ fn as_standby(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Step
     }
 }
 
-/// A mixture of files is never started: rewound again, or copied anew where the operator allows it. Where neither can be
-/// done, the operator has to hear of it.
+/// A partly rewound data directory is never started. It is rewound again, or reinitialized if the configuration allows
+/// that. Otherwise the status message tells the operator.
 fn interrupted_rewind(view: &View<'_>, cluster: &Cluster) -> Step {
     let failed = view.state.rewind == Rewind::Failed;
     let remedy =
@@ -215,7 +215,7 @@ enum Start {
     Never(Step),
 }
 
-/// With the upstream that is wanted, or without one until it is known that it can do no harm.
+/// Starts with the intended upstream, or without one until following it is known to be safe.
 fn start(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Start {
     let wanted = match target(view, cluster) {
         Target::Ask(fact) => return Start::Ask(fact),
@@ -240,18 +240,17 @@ fn start(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Start {
     Start::Now(decision.notes(control_note(present)).notes(notes))
 }
 
-/// 8.6: a primary that did not end cleanly is brought to a clean end in single-user mode, once per episode, where that
-/// is the precondition of a rewind, or nobody leads.
+/// Runs crash recovery in single-user mode, once, on a primary that was not shut down cleanly, if pg_rewind may be
+/// needed or the cluster has no leader.
 fn crash_recovery(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Option<Step> {
     let dirty = present.control.as_ref().is_some_and(|control| control.state.is_dirty_primary());
     let useful = cluster.is_unlocked() || view.postgres().can_rewind;
     (dirty && useful).then(|| single_user(view, present)).flatten()
 }
 
-/// 23.3: pg_rewind wants a standby that crashed to have ended cleanly, too. The original sends it through single-user
-/// mode, where it writes a checkpoint on a timeline that is another's. We start it without an upstream; the rewind stops
-/// it. WAL of a later timeline that it has received it replays then, and may be found to be beyond rewinding; as it is,
-/// pg_rewind does not take it at all.
+/// pg_rewind needs a clean shutdown, so a crashed standby is started without an upstream, and the rewind job stops it.
+/// Patroni uses single-user mode, which writes a checkpoint on a timeline that belongs to another server. The start
+/// replays any WAL received on a later timeline, after which the data may turn out to be beyond rewinding.
 pub fn start_before_rewind(view: &View<'_>) -> Option<Step> {
     let present = view.present().filter(|present| !view.is_running() && !present.unfinished_rewind)?;
     let dirty = present.control.as_ref().is_some_and(|control| control.state == ControlState::InArchiveRecovery);
@@ -271,18 +270,18 @@ fn single_user(view: &View<'_>, present: &DataDirInfo) -> Option<Step> {
     Some(decision.notes(control_note(present)).into())
 }
 
-/// Once; and what was rewound or copied goes on from the place in its label.
+/// Crash recovery is tried once. Rewound or cloned data recovers from its `backup_label` instead.
 fn may_recover(view: &View<'_>, present: &DataDirInfo) -> bool {
     let recovers_from_label = present.backup_label && present.major >= Some(PgMajor::of(15));
     !view.state.crash_recovery_tried && !recovers_from_label
 }
 
-/// 23.1: rewinding, or removing the data instead, is allowed and possible.
+/// Whether pg_rewind, or removing the data directory instead, is allowed and possible.
 pub fn rewind_allowed(view: &View<'_>) -> bool {
     view.postgres().can_rewind || view.settings.remove_data_directory_on_diverged_timelines
 }
 
-/// 8.3: the whole pg_controldata output, for whoever reads the log at night.
+/// The full pg_controldata output, which helps to diagnose a failure.
 fn control_note(present: &DataDirInfo) -> Option<Note> {
     let control: &Control = present.control.as_ref()?;
     let lines: Vec<String> = control.lines.iter().map(|(key, value)| format!("  {key}: {value}")).collect();

@@ -1,39 +1,23 @@
-//! May our data be pointed at the leader? PostgreSQL refuses what does not fit, but not well enough.
+//! Decides whether a standby may be configured to follow an upstream. PostgreSQL's own checks are not enough.
 //!
-//! 1. a crashes with WAL up to 900. c is promoted from 500, and makes its commits wait for a.
-//! 2. a is back as c's standby. c sends the rest of the segment in which it left a's timeline, which is nothing. Before a sees
-//!    that it cannot follow, it confirms what it has: 900.
-//! 3. c acknowledges its commits up to 900, and nobody else has them. (Tried with PostgreSQL 15, which does so every 5 s.)
+//! **Diverged data never follows the leader.** Suppose a crashes with WAL up to 900, and c is promoted at 500 with a as
+//! its synchronous standby. a is admitted until the end of the segment that holds the fork, and confirms 900 before it
+//! notices the divergence. c then acknowledges commits up to 900 that no standby has. PostgreSQL 15 repeats this every
+//! 5 s.
 //!
-//! Therefore data that has left the leader's history is not pointed at it.
+//! **Data beyond the first timeline is compared before it follows a leader**, whether or not pg_rewind is allowed. Two
+//! promotions can choose the same timeline ID (see [`crate::divergence`]), and PostgreSQL would stream and mix the two
+//! histories.
 //!
-//! Where the leader and we were on two timelines of one number (see [`crate::divergence`]), PostgreSQL sees only the number,
-//! streams, and mixes them.
+//! **The standby is detached from its previous upstream before the comparison.** WAL of a colliding timeline could
+//! still arrive from there afterwards. It also stays detached while the leader cannot be queried, because the previous
+//! upstream may be rewound or reinitialized at any time.
 //!
-//! 1. a is promoted to timeline 2, writes, and is stopped; its last WAL reached nobody.
-//! 2. b was behind, though not too far. It is promoted from an earlier place, and its timeline is a 2 as well.
-//! 3. a comes back, finds itself on the leader's timeline, and starts as its standby.
+//! **A standby on a later timeline than the leader does not follow it.** PostgreSQL refuses at first, but retries, and
+//! mixes the histories once the leader is promoted again to the same timeline ID.
 //!
-//! Therefore we look before data that has left the first timeline, or has received WAL of another, is pointed at a
-//! leader, allowed to rewind or not.
-//!
-//! 1. a is promoted to timeline 2 and dies; b stood still, and is still to hear of that. c leads, on a timeline 2 as well.
-//! 2. b wakes. We look: it is on timeline 1, and fits. Then what a had sent arrives.
-//! 3. b is pointed at c, and mixes the two timelines 2.
-//!
-//! Therefore it is first pointed at nobody; then we look; then it is pointed at the leader. Nor does it stay with the
-//! former upstream if the leader cannot be asked: that one may be given the leader's data at any time.
-//!
-//! 1. b is on a timeline 6 of its own; a leads on 5. b is pointed at a, which PostgreSQL refuses, and waits for a rewind.
-//! 2. a's PostgreSQL dies, and is promoted again, to a timeline 6. b's asks once more, streams, and mixes the two.
-//!
-//! Therefore who left the leader's history for a timeline that the leader has not come to is not pointed at it either.
-//!
-//! 1. b follows a to timeline 2, and its agent dies. c leads on another 2, and a is rewound to that.
-//! 2. c dies, and a is elected. b's agent is back, and finds b pointed at a.
-//! 3. a is promoted. b asks once more, streams, and mixes the two timelines 2. (Found by the simulator, seed 7080227555.)
-//!
-//! Therefore who is pointed at the leader, and on another timeline, looks as well, and is parted from it if need be.
+//! **A standby that already follows the leader is compared too if its timeline differs**, and is detached if necessary.
+//! Its upstream may have been rewound to a colliding timeline and elected while the local agent was down.
 
 use tamada_model::{
     Cluster, ConfiguredUpstream, Control, Divergence, Live, Member, MemberName, ReadError, RecoveryMatch, Role,
@@ -51,21 +35,21 @@ use super::rewind::{self, is_on_other_timeline};
 pub enum FollowPermission {
     Allowed,
     Ask(Fact),
-    /// Until more is known.
+    /// Not until more is known.
     NotYet(Reason),
-    /// As long as we have this data.
+    /// Not with this data.
     Never(Reason),
 }
 
-/// Whom a standby follows until it is pointed at the leader.
+/// The state of the previous upstream of a standby that is about to follow a new one.
 pub enum FormerUpstream {
     Configured,
-    /// No more, but WAL may still arrive from there.
+    /// It is no longer configured, but WAL may still arrive from it.
     StillStreaming,
     Gone,
 }
 
-/// What only a restart can change stands still meanwhile.
+/// If changing the upstream needs a restart, no WAL arrives during the change, so there is no need to detach first.
 pub fn former_upstream(
     view: &View<'_>,
     cluster: &Cluster,
@@ -91,14 +75,12 @@ pub fn may_follow(view: &View<'_>, cluster: &Cluster, upstream: &Upstream) -> Fo
         (None, false) => FollowPermission::Allowed,
         (None, true) => FollowPermission::Ask(check.question),
         (Some(found), true) => check.permission(view, found),
-        // 1. a has won, and PostgreSQL is about to be a primary. The host sleeps; d leads.
-        // 2. a wakes, and looks: a standby on the first timeline. Then PostgreSQL is a primary, and answers no standby's
-        //    question.
-        // 3. a restarts it as d's standby, with a timeline 2 of its own.
+        // A running PostgreSQL that fails a standby's query may just have finished a promotion, for example after the
+        // host was suspended. It must not be restarted as a standby with an unnoticed timeline of its own.
         (Some(found @ Divergence::ReadError(ReadError::Local(_))), false) if view.is_running() => {
             check.permission(view, found)
         }
-        // What we know of our timeline may be older than the look.
+        // The comparison may be more recent than the known local timeline.
         (Some(found), false) => match check.permission(view, found) {
             FollowPermission::Never(reason) => FollowPermission::Never(reason),
             FollowPermission::Allowed | FollowPermission::Ask(_) | FollowPermission::NotYet(_) => {
@@ -108,7 +90,7 @@ pub fn may_follow(view: &View<'_>, cluster: &Cluster, upstream: &Upstream) -> Fo
     }
 }
 
-/// What a look that was made for another reason says; nobody is asked, unless we are on another timeline than the leader.
+/// Uses a comparison that this cycle has already made. Requests one only if the local timeline is not the leader's.
 pub fn may_keep_following(view: &View<'_>, cluster: &Cluster, upstream: &Upstream) -> FollowPermission {
     let differs = matches!(upstream, Upstream::Member(_)) && is_on_other_timeline(view, cluster);
     match UpstreamCheck::at(view, cluster, upstream) {
@@ -118,8 +100,8 @@ pub fn may_keep_following(view: &View<'_>, cluster: &Cluster, upstream: &Upstrea
     }
 }
 
-/// As far as this pass has looked, we left the leader's history for a timeline that it has not come to, or may mix ours
-/// with its own once it is promoted.
+/// This cycle's comparison shows that the data has diverged, or could mix with the leader's history once the leader is
+/// promoted.
 pub fn reason_to_detach(view: &View<'_>, cluster: &Cluster, upstream: &Upstream) -> Option<Reason> {
     let check = UpstreamCheck::at(view, cluster, upstream)?;
     match (check.found?, check.permission(view, check.found?)) {
@@ -128,17 +110,17 @@ pub fn reason_to_detach(view: &View<'_>, cluster: &Cluster, upstream: &Upstream)
     }
 }
 
-/// Our data beside that of whom we would follow, as far as this pass has asked.
+/// The comparison of the local data with an upstream, if this cycle has made it.
 struct UpstreamCheck<'v> {
     name: MemberName,
     found: Option<&'v Divergence>,
     question: Fact,
-    /// A member chosen by tag `replicatefrom`, which follows the leader in its turn.
+    /// The upstream is a replica, chosen by the `replicatefrom` tag.
     cascades: bool,
 }
 
 impl<'v> UpstreamCheck<'v> {
-    /// `None`: an archive cannot be asked.
+    /// `None` if there is no server to query: no upstream, or an archive.
     fn at(view: &'v View<'_>, cluster: &Cluster, upstream: &Upstream) -> Option<Self> {
         let (name, cascades) = match upstream {
             Upstream::None => return None,
@@ -173,7 +155,7 @@ impl<'v> UpstreamCheck<'v> {
                     not_yet(reason)
                 }
                 DivergenceResult::Undetermined { meanwhile: Meanwhile::Follow, .. } => FollowPermission::Allowed,
-                // It may be the one that is wrong.
+                // The cascading upstream may be the one that has diverged.
                 _ if self.cascades => not_yet("it has not come the way that we have".to_owned()),
                 DivergenceResult::Undetermined { reason, meanwhile: Meanwhile::DoNotFollow } => not_yet(reason),
                 DivergenceResult::DivergedWithCollision(timeline) | DivergenceResult::BeyondRewind(timeline) => {
@@ -189,12 +171,9 @@ pub enum Target {
     Is(Upstream),
 }
 
-/// Whom to follow: who was chosen by tag `replicatefrom`, if we follow it already, or have found it to fit; else the leader.
-///
-/// 1. c follows a, which leads, because b was away. b is back; c cannot reach it, or one of the two has left the history.
-/// 2. c is pointed at b, or at nobody for as long as it cannot tell, and gets nothing.
-///
-/// Therefore it looks at b before it lets go of a.
+/// Chooses the upstream: the `replicatefrom` member if PostgreSQL already follows it or their histories match, and
+/// otherwise the leader. The comparison comes before leaving the leader, or an unreachable or diverged `replicatefrom`
+/// member would leave this one without WAL.
 pub fn target(view: &View<'_>, cluster: &Cluster) -> Target {
     let wanted = upstream::wanted(view, cluster);
     let Some(check) = UpstreamCheck::at(view, cluster, &wanted).filter(|check| check.cascades) else {
@@ -203,7 +182,7 @@ pub fn target(view: &View<'_>, cluster: &Cluster) -> Target {
     let asked = view.observed.gathered.recovery_match.as_ref().filter(|(asked, _)| *asked == wanted);
     let streams = cluster.member(&check.name).is_some_and(Member::is_streaming);
     let is_usable = match (check.found, asked) {
-        // It has less than we, and gets no more.
+        // The upstream is behind this member and is not receiving WAL.
         (Some(Divergence::Compared(facts)), _) if facts.ahead_of_leader && !streams => false,
         (Some(found), _) => matches!(check.permission(view, found), FollowPermission::Allowed),
         (None, None) if view.is_running() => return Target::Ask(Fact::RecoveryMatch(wanted)),
@@ -214,7 +193,7 @@ pub fn target(view: &View<'_>, cluster: &Cluster) -> Target {
     Target::Is(if is_usable { wanted } else { leader() })
 }
 
-/// Whoever leads was promoted, or may be any moment, and our data may go on where it left.
+/// The leader has been promoted or is about to be, so the local WAL may extend past its fork point.
 fn may_have_diverged(view: &View<'_>, cluster: &Cluster, upstream: &Upstream) -> bool {
     let leader = cluster.leader_member().filter(|_| matches!(upstream, Upstream::Member(_)));
     let on_first_timeline =
@@ -223,17 +202,16 @@ fn may_have_diverged(view: &View<'_>, cluster: &Cluster, upstream: &Upstream) ->
     view.settings.standby_cluster.is_none() && !was_rewound && leader.is_some_and(|leader| !on_first_timeline(leader))
 }
 
-/// The first timeline of a cluster began with it: there is one only. WAL of another may have been received, though, and
-/// not replayed.
+/// Timeline 1 is unique in a cluster. Any later one can collide, even if its WAL was only received and not replayed.
 pub fn may_have_timeline_collision(view: &View<'_>) -> bool {
     let Some(present) = view.present() else { return true };
     let recorded = present.control.as_ref().and_then(Control::timeline);
     [view.timeline().or(recorded), present.newest_timeline] != [Some(Timeline::FIRST); 2]
 }
 
-/// What goes with staying as it is, without the leader, until the operator has it copied. Nothing is open then: there will
-/// be another look whenever it would be pointed at a leader. A rewind that has just ended well, and changed nothing, is
-/// not begun again: pg_rewind does not see what we see.
+/// The state updates and notes for a standby that stays detached until it is reinitialized. No check remains pending,
+/// since one is made before any new upstream is followed. A rewind that succeeded without effect is recorded as failed,
+/// because pg_rewind would miss the divergence again.
 pub fn detached_findings(view: &View<'_>) -> (Vec<StateUpdate>, Vec<Note>) {
     let settled = match view.state.rewind {
         Rewind::Failed => Vec::new(),

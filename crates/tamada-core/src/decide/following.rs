@@ -1,5 +1,5 @@
-//! The lock is another's (ha-loop.md 11, 23). A primary without the lock stops at once; a standby follows the leader, or
-//! its configured upstream, and finds out whether its data still fits whenever that is in doubt.
+//! Another member holds the lock. A primary stops at once. A standby follows the leader or its configured upstream, and
+//! checks for divergence whenever that is possible.
 
 use std::sync::Arc;
 
@@ -30,14 +30,14 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
     if view.is_primary() || promotes {
         return primary_without_lock(view, leader);
     }
-    // 19.4
+    // A scheduled restart applies to standbys too.
     match restart::scheduled_step(view) {
         ScheduledRestartStep::NoRestart(marks, notes) => with_findings(as_standby(view, cluster, leader), marks, notes),
         ScheduledRestartStep::Restart(restart) => Step::Decided(*restart),
     }
 }
 
-/// `leader`: whom we follow as what is to be followed: the source of a standby cluster, where we lead that.
+/// `leader` is the server to follow: the leader, or the source if this member is the standby leader.
 pub fn as_standby(view: &View<'_>, cluster: &Arc<Cluster>, leader: &MemberName) -> Step {
     let check =
         if needs_divergence_check(view, cluster) { check_divergence(view, cluster) } else { DivergenceCheck::None };
@@ -58,7 +58,8 @@ pub fn as_standby(view: &View<'_>, cluster: &Arc<Cluster>, leader: &MemberName) 
             vec![StateUpdate::Rewind(Rewind::NotNeeded)],
             notes.into(),
         ),
-        // Look again in a later pass; whether it is pointed at the leader meanwhile is a question of its own.
+        // The check is repeated in a later cycle. Whether PostgreSQL may follow the leader meanwhile is decided
+        // separately.
         DivergenceCheck::Inconclusive(reason) => {
             let inconclusive = Reason::DivergenceUnknown { leader: leader.clone(), reason };
             with_findings(follow(view, cluster, leader, inconclusive), vec![StateUpdate::SuspectDivergence], Vec::new())
@@ -67,8 +68,8 @@ pub fn as_standby(view: &View<'_>, cluster: &Arc<Cluster>, leader: &MemberName) 
     }
 }
 
-/// 11.3, 11.4. In pause the original rewinds such a primary if a rewind is found necessary; we leave it running: in pause
-/// what an operator left running is not taken from him.
+/// Demotes a primary that does not hold the lock. In pause it is left running, even where Patroni would rewind it,
+/// because the operator is in control.
 fn primary_without_lock(view: &View<'_>, leader: &MemberName) -> Step {
     if view.settings.pause {
         let decision = Decision::stay(Reason::PausedPrimaryWithoutLock { ineligible: None });
@@ -92,15 +93,15 @@ fn primary_without_lock(view: &View<'_>, leader: &MemberName) -> Step {
     Decision::new(Verdict::Demote(DemotionMode::ImmediateNoLock), reason).update(StateUpdate::RaceSettled).into()
 }
 
-/// 11.10 and 23.2: a doubt is open, our timeline is not the leader's, or this instance was just adopted.
+/// A check is pending, the local timeline is not the leader's, or the agent has just adopted this instance.
 fn needs_divergence_check(view: &View<'_>, cluster: &Cluster) -> bool {
     let rewind = view.state.rewind;
     match rewind {
         Rewind::CheckNeeded | Rewind::Needed | Rewind::Failed => return true,
         Rewind::Done => return false,
-        // It may be copied anew.
+        // The data may be reinitialized.
         Rewind::Impossible if view.settings.remove_data_directory_on_diverged_timelines => return true,
-        // The source may have gone on to a timeline that shows the fork; nobody tells us of it.
+        // The source may have moved to a timeline that reveals the fork, and the DCS would not show that.
         Rewind::Impossible if upstream::leads_standby_cluster(view) => return true,
         Rewind::Unchecked | Rewind::NotNeeded | Rewind::Impossible => {}
     }
@@ -108,14 +109,14 @@ fn needs_divergence_check(view: &View<'_>, cluster: &Cluster) -> bool {
     adopted || is_on_other_timeline(view, cluster)
 }
 
-/// 11.7–11.11: the recovery configuration points where it should.
+/// Makes the recovery configuration point to the intended upstream.
 fn follow(view: &View<'_>, cluster: &Cluster, leader: &MemberName, reason: Reason) -> Step {
     let target = match target(view, cluster) {
         Target::Ask(fact) => return Step::gather(fact),
         Target::Is(upstream) => upstream,
     };
     if let Some(detach) = reason_to_detach(view, cluster, &target) {
-        // That a rewind has failed says more.
+        // A failed rewind is the more useful reason.
         let reason = if matches!(reason, Reason::RewindFailed { .. }) { reason } else { detach };
         return without_upstream(view, cluster, reason);
     }
@@ -185,17 +186,15 @@ fn repoint_or_stay(
         (FollowPermission::Allowed, RecoveryMatch::Same) if view.settings.pause && target == Upstream::None => {
             steady_state(view, cluster, Reason::PausedWithoutUpstream { ineligible: None })
         }
-        // At its start the history file is put aside that it has gone by.
+        // The restart moves aside the stale history file that PostgreSQL has followed.
         (FollowPermission::Allowed, RecoveryMatch::Same)
             if stale_history_file(view) == Some(StaleHistoryFile::Followed) =>
         {
             repoint(view, target, leader, Repointing::ByRestart)
         }
-        // 1. c follows b, and its host sleeps. a is promoted from before that, then b again, which was rewound to a. Then b's host
-        //    sleeps, too.
-        // 2. c wakes, and still follows b, which cannot be asked. The numbers of their timelines fit.
-        // 3. b wakes. PostgreSQL asks it before we can, streams, and mixes two histories.
-        // Therefore it follows nobody until they are compared. (Found by the simulator, seed 43990185144955.)
+        // A standby on another timeline is detached until it has been compared with its upstream. The upstream may have
+        // been rewound and promoted while this member was suspended, and PostgreSQL would reconnect and mix the
+        // histories before the agent can compare them.
         (FollowPermission::NotYet(inconclusive), RecoveryMatch::Same) if may_mix => remove_upstream(view, inconclusive),
         (FollowPermission::Allowed | FollowPermission::NotYet(_), RecoveryMatch::Same) => {
             steady_state(view, cluster, reason)
@@ -235,7 +234,7 @@ fn change_upstream(view: &View<'_>, upstream: Upstream, reason: Reason, how: Rep
     }
 }
 
-/// Not with the upstream it had before either: that one may be given the leader's data at any time.
+/// Removes the previous upstream too, because that member may be rewound or reinitialized at any time.
 fn remove_upstream(view: &View<'_>, reason: Reason) -> Step {
     let how = if upstream::changes_by_reload(view) { Repointing::ByReload } else { Repointing::ByRestart };
     change_upstream(view, Upstream::None, reason, how).into()
@@ -249,7 +248,7 @@ fn without_upstream(view: &View<'_>, cluster: &Cluster, reason: Reason) -> Step 
     }
 }
 
-/// It stays without an upstream until it is copied, or another leads.
+/// Keeps PostgreSQL without an upstream until it is reinitialized or the leader changes.
 fn detach_until_reinit(view: &View<'_>, cluster: &Cluster, reason: Reason) -> Step {
     let (marks, notes) = detached_findings(view);
     with_findings(without_upstream(view, cluster, reason), marks, notes)
@@ -277,7 +276,7 @@ fn steady_state(view: &View<'_>, cluster: &Cluster, reason: Reason) -> Step {
     let role = upstream::role(view);
     if view.role() != role && view.live().is_some() && !view.is_promoting() {
         decision = decision.with_task(Housekeeping::SetRole(role));
-        // 11.10
+        // Becoming the standby leader is a role change for callbacks.
         decision = decision.with_tasks((role == Role::StandbyLeader).then_some(Housekeeping::FireRoleChange(role)));
     }
     if replay_is_stuck(view) {
@@ -297,7 +296,8 @@ fn steady_state(view: &View<'_>, cluster: &Cluster, reason: Reason) -> Step {
     decision.into()
 }
 
-/// 11.7: replay that paused because a parameter was too small goes on once it has grown.
+/// PostgreSQL 14 and later pause replay when a parameter is lower than on the primary. Replay is resumed once it has
+/// been raised.
 fn replay_is_stuck(view: &View<'_>) -> bool {
     let major = view.present().and_then(|present| present.major);
     let paused = match &view.postgres().probe {

@@ -1,9 +1,9 @@
-//! Nobody holds the lock (ha-loop.md 12). Whoever may lead takes it; a primary that may not stops; a standby that may
-//! not keeps its present upstream until a winner is known.
+//! No member holds the lock. An eligible member takes it, an ineligible primary stops, and an ineligible standby keeps
+//! its upstream until there is a new leader.
 //!
-//! The original removes `primary_conninfo` from a loser at once and sets it again when the winner is seen. We leave it,
-//! unless our agent has just begun: the old primary has stopped by the time its lock is free, and a needless restart (before 13)
-//! delays the rejoin.
+//! Patroni removes `primary_conninfo` on the losers at once and sets it again for the winner. Tamada leaves it, unless
+//! the agent has just started: the former primary has stopped by the time its lock is free, and before PostgreSQL 13
+//! the extra restart would delay rejoining.
 
 use std::sync::Arc;
 
@@ -42,22 +42,23 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
     }
 }
 
-/// What a failover costs, where commits did not wait for us. The rest is known when the old primary is back
-/// ([`crate::history::with_losses`]). Who is asked to lead costs nothing if it has what was told.
+/// The WAL that promoting this member may lose, unless it is a synchronous standby. The exact loss is known when the
+/// former primary returns ([`crate::history::with_losses`]). A requested failover to a member that has reached the
+/// published position counts as lossless.
 fn potential_loss(view: &View<'_>, cluster: &Cluster) -> Option<PotentialLoss> {
     let (mine, published) = (own_effective_position(view, cluster)?, cluster.status.optime);
     let leader = view.state.cluster_with_leader.as_ref().and_then(|before| before.leader_name()).cloned();
     let asked_for = request_for_now(view, cluster).is_some() || view.settings.pause;
     let has_all = mine >= published
         && (asked_for || cluster.status.ended || former_leader_has_no_more(view, leader.as_ref(), mine));
-    // Its source has everything.
+    // In a standby cluster the source has all WAL.
     let follows = view.settings.standby_cluster.is_some();
     let is_synchronous = synchronous::active(view.settings, cluster).is_some_and(|sync| sync.includes(&view.me.name));
     let may_lose = !has_all && !follows && !view.is_primary() && !is_synchronous;
     may_lose.then_some(PotentialLoss { leader, from: mine, last_reported: published })
 }
 
-/// The last leader is a standby by now, and has answered; or that was us.
+/// The former leader is this member, or has answered as a standby with no more WAL than this member.
 fn former_leader_has_no_more(view: &View<'_>, leader: Option<&MemberName>, mine: Lsn) -> bool {
     let answer = leader.and_then(|leader| view.observed.gathered.peers.as_ref()?.get(leader));
     let is_behind = |status: &PeerStatus| {
@@ -83,8 +84,9 @@ fn data_loss_note(potential_loss: &PotentialLoss) -> Note {
     }
 }
 
-/// 6.5: there is data here and the cluster has no identity yet. A primary gives it ours, and so does data that is not
-/// running; a replica must not, because nobody knows of what. One that cannot be asked yet is asked later.
+/// Adopts existing data when the DCS has no `initialize` key. A primary or a stopped instance writes its system ID. A
+/// running replica makes the agent exit, because its primary is unknown. An instance that cannot be queried yet is
+/// handled in a later cycle.
 pub fn claim_initialize(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
     let unlocked = cluster.is_unlocked() && cluster.system_id().is_none();
     if !unlocked || view.settings.pause || view.postgres().callback_called {
@@ -96,7 +98,7 @@ pub fn claim_initialize(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
         None if view.is_running() && !view.is_primary() => return None,
         None => false,
     };
-    // In a standby cluster it is a copy of the source, as everybody will be.
+    // In a standby cluster every member is a replica of the source.
     if standby && !view.state.recovering && view.settings.standby_cluster.is_none() {
         return Some(
             Decision::new(Verdict::Exit(Exit::Failure), Reason::ReplicaInUninitializedCluster)
@@ -109,11 +111,8 @@ pub fn claim_initialize(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
     Some(Decision::new(Verdict::ClaimInitialize(id), Reason::ClaimingInitialize).into())
 }
 
-/// 1. Our lock vanished; PostgreSQL is writable, and we try to take the lock again.
-/// 2. The store does not answer us, or says no, and still shows nobody.
-/// 3. Somebody whom it does answer takes the lock, and there are two primaries.
-///
-/// Therefore one attempt is all that a running primary has (12.2, 17.3); unless so many others have promised that nobody else can take it.
+/// A running primary gets one attempt to retake a free lock, and then stops, unless it holds a failsafe lease. While
+/// the DCS does not answer or refuses this member, another one could take the lock, and there would be two primaries.
 fn primary_failed_to_acquire(view: &View<'_>) -> Option<Step> {
     if !view.is_primary() || view.settings.pause {
         return None;
@@ -150,27 +149,25 @@ fn when_ineligible(view: &View<'_>, cluster: &Cluster, because: Ineligible, note
     }
     let is_adopted = !view.postgres().callback_called && view.live().is_some();
     let verdict = if is_adopted { adopted(view, cluster) } else { Verdict::Stay };
-    // Where the winner may be behind us: look before following it.
+    // If the winner may be behind this member, check for divergence before following it.
     let mut decision = Decision::new(verdict, reason).update(StateUpdate::RaceOpened).notes(notes);
     match outlook {
         RaceOutlook::WinnerMayBeBehind => decision = decision.update(StateUpdate::SuspectDivergence),
-        // Others hear of it, and do not let us go first.
+        // This state is published, so that the other members do not defer to this one.
         RaceOutlook::OnAnotherTimeline => decision = decision.update(StateUpdate::Rewind(Rewind::Impossible)),
         RaceOutlook::NamedButLagging | RaceOutlook::Outranked => {}
     }
     if is_adopted {
-        // 5 step 15: nobody knows what happened to it before.
+        // The agent does not know what happened to an instance before it adopted it.
         decision = decision.with_task(Housekeeping::FireOnStart).update(StateUpdate::SuspectDivergence);
     }
     decision.into()
 }
 
-/// 1. Our cluster follows another. Our agent is lost, and the other cluster goes on from a member that lacks some of our WAL.
-/// 2. Our agent begins anew, and nobody leads. Our PostgreSQL asks the other cluster again, and mixes the two histories.
-///
-/// Therefore a standby that was just adopted in such a cluster asks nobody until somebody leads. So does one elsewhere that is
-/// not on the cluster's timeline, unless it streams: then that is from a primary that may lead on without the store. (Found by
-/// the simulator, seeds 17600186538117 and 18699797932701. Before release 13 it would have to be restarted, and goes on asking.)
+/// Detaches a newly adopted standby until there is a leader, if its history could mix with its upstream's. In a standby
+/// cluster the source may have failed over to a server that lacks some local WAL while the agent was down. Elsewhere
+/// this applies to a standby that is not on the cluster's timeline, unless it is streaming, possibly from a failsafe
+/// leader. Before PostgreSQL 13 detaching needs a restart, and is skipped.
 fn adopted(view: &View<'_>, cluster: &Cluster) -> Verdict {
     let streams = view.live().is_some_and(Live::is_streaming);
     let on_other_timeline = !streams && timeline_differs(view, cluster_timeline(cluster), cluster.status.fingerprint);
@@ -181,14 +178,14 @@ fn adopted(view: &View<'_>, cluster: &Cluster) -> Verdict {
     }
 }
 
-/// How somebody who may not lead now stands to whoever will.
+/// How an ineligible member relates to the future leader.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum RaceOutlook {
-    /// Named by the operator, and still without the last WAL.
+    /// It is the requested candidate, but has not received the last WAL yet.
     NamedButLagging,
-    /// Others were chosen for other reasons than their WAL (12.4).
+    /// The winner is chosen for a reason other than its WAL position.
     WinnerMayBeBehind,
-    /// Not the cluster's: what we have says nothing beside what the others have.
+    /// It is not on the cluster's timeline, so its position is not comparable with the others'.
     OnAnotherTimeline,
     Outranked,
 }
@@ -227,7 +224,7 @@ fn race_outlook(reason: &Ineligible) -> RaceOutlook {
     }
 }
 
-/// 11.4: in pause nothing is stopped and nobody is followed anew.
+/// In pause PostgreSQL is neither stopped nor given a new upstream.
 fn paused(view: &View<'_>, was_primary: bool, unfit: Ineligible, notes: Vec<Note>) -> Step {
     let unfit = Some(unfit);
     let (reason, role) = match was_primary {

@@ -1,5 +1,5 @@
-//! The lock is ours (ha-loop.md 10.1–10.3, 13). First keep it, then obey the operator, then make PostgreSQL what the
-//! lock says it is.
+//! This member holds the lock. It renews the lock, handles switchover and failover requests, and then makes PostgreSQL
+//! the primary.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,21 +22,19 @@ use crate::{HeldLease, failsafe, race, restart, slots, synchronous};
 use super::busy::{Renewal, renew};
 use super::standby_leader;
 
-/// A promotion that has less of the lease left than this might outlive it.
+/// A promotion is not started with less of the lease left than this.
 const MIN_LEASE_TO_PROMOTE: Duration = Duration::from_millis(200);
 
 pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
-    // 1. We have won the lock; PostgreSQL was told to promote itself, and replays for minutes.
-    // 2. The cluster is paused. We are a standby, and give the lock back; it is resumed, and b is promoted.
-    // 3. PostgreSQL is through with replaying, and is a primary.
-    // Therefore the lock is kept for a promotion that is under way.
+    // A promotion in progress keeps the lock even in pause. PostgreSQL may replay for minutes and then become a
+    // primary, by which time another member could have taken a released lock.
     let promotion_in_progress = view.is_promoting() && !is_named(view, cluster);
     let pause = view.settings.pause && !is_planted(Plant::PauseIgnoredByRace);
     let source = view.settings.standby_cluster.as_ref();
     if pause && !view.is_primary() && !promotion_in_progress && source.is_none() {
         return paused_standby(view, cluster);
     }
-    // A standby leader is not about to be promoted.
+    // These checks precede a promotion, and a standby leader is not promoted.
     if let Some(step) = pre_promote_failed(view).or_else(|| without_fencing(view)).filter(|_| source.is_none()) {
         return step;
     }
@@ -77,23 +75,18 @@ fn publish_first(view: &View<'_>, cluster: &Cluster, lease: HeldLease, step: Ste
     if is_routine && publishes && is_due() { Decision::new(Verdict::Renew, Reason::StatusChanged).into() } else { step }
 }
 
-/// 1. b is promoted, a little behind what a published last, and dies before it publishes anything itself.
-/// 2. b is back. It is further behind than `maximum_lag_on_failover` allows, and everybody else is on an older timeline.
-/// 3. Nobody may lead.
+/// A new primary publishes its position and timeline before it handles any request (except in pause).
 ///
-/// 1. Somebody promotes a by hand, to a timeline 2 of its own; its agent stops it, and starts it again as a standby.
-/// 2. c is promoted to timeline 2 as well, and asked for a switchover in the same moment. It stops.
-/// 3. a has more by number, on a timeline of the same number: c gives it the lock.
-///
-/// Therefore the first thing that a new primary does is to publish where it is, and its timeline with it; requests come
-/// after that (not in pause).
+/// Otherwise a primary that was promoted slightly behind the published position and then crashed could exceed
+/// `maximum_lag_on_failover` itself, with all others on an older timeline, and no member could lead. An immediate
+/// switchover could also hand the lock to a manually promoted member with the same timeline ID.
 fn is_unpublished(view: &View<'_>) -> bool {
     let new = view.state.checkpoint == CheckpointAfterPromote::Missing && !is_checkpointed(view);
     let live = view.live().is_some_and(tamada_model::Live::is_primary);
     live && new && view.observed.gathered.renewal.is_none() && !view.settings.pause
 }
 
-/// 13.2: the operator's script does not want us to lead. The lock goes back and is not renewed before it is gone.
+/// Releases the lock, without renewing it first, after the pre_promote script has failed.
 fn pre_promote_failed(view: &View<'_>) -> Option<Step> {
     let refused = view.state.pre_promote_refused || race::pre_promote_backoff(view).is_some();
     if !refused || view.settings.pause || view.is_primary() {
@@ -107,7 +100,7 @@ fn pre_promote_failed(view: &View<'_>) -> Option<Step> {
     Some(decision.into())
 }
 
-/// 13.1, for the watchdog and the guard.
+/// Gives up the lock if a required watchdog or guard is unavailable.
 pub fn without_fencing(view: &View<'_>) -> Option<Step> {
     let Fencing::Missing(by, because) = fencing_status(view) else { return None };
     if view.settings.pause {
@@ -119,19 +112,19 @@ pub fn without_fencing(view: &View<'_>) -> Option<Step> {
         true => (Verdict::Demote(DemotionMode::Graceful), "Demoting self because"),
         false => (Verdict::Release(None), "Not promoting self because"),
     };
-    // The watchdog's sentence, which is the original's, says it already.
+    // Patroni's status message for the watchdog already says this.
     let note = (by == FencingDevice::Guard).then(|| Note::error(format!("{what} there is no guard")));
     Some(Decision::new(verdict, reason).notes(note).into())
 }
 
-/// 10.1: in pause the lock of a standby goes back, unless a named candidate is about to be promoted.
+/// In pause a standby releases the lock, unless it is the requested candidate and about to be promoted.
 fn paused_standby(view: &View<'_>, cluster: &Cluster) -> Step {
     if !is_named(view, cluster) {
         return Decision::new(Verdict::Release(None), Reason::NotPrimaryWhilePaused).into();
     }
     match view.state.valid_lease(view.now.mono) {
         Some(lease) if view.role() == Role::Primary => promote_again(view, lease),
-        // Once: what pre_promote says is not acted on in pause (13.7), and asking it again and again would not help.
+        // Promote only once: a pre_promote failure does not release the lock in pause, and retrying would not help.
         Some(lease) if view.role() != Role::Promoted && !view.state.pre_promote_refused => {
             promote(view, cluster, lease)
         }
@@ -143,7 +136,7 @@ fn is_named(view: &View<'_>, cluster: &Cluster) -> bool {
     cluster.failover.as_ref().and_then(|request| request.value.candidate.as_ref()) == Some(&view.me.name)
 }
 
-/// 10.2: the store says that the lock is not ours any more.
+/// The DCS refused the renewal: the lock is no longer this member's.
 fn lost(view: &View<'_>) -> Step {
     let reason = Reason::RenewalRefused { was_primary: view.is_primary(), paused: view.settings.pause };
     let error = Note::error("failed to update leader lock");
@@ -154,14 +147,14 @@ fn lost(view: &View<'_>) -> Step {
     Decision::stay(reason).note(error).into()
 }
 
-/// What a request to move the leader comes to in this pass.
+/// The effect of a switchover or failover request on this cycle.
 pub enum Requested {
     Decided(Step),
-    /// Go on as if there were none, with these on the side.
+    /// Continue as if there were no request, with these extra tasks and notes.
     Continue(Vec<Housekeeping>, Vec<Note>),
 }
 
-/// What an operator wants of the leader: a failover or a switchover (14.5).
+/// Handles a switchover or manual failover request.
 pub fn requested(view: &View<'_>, cluster: &Arc<Cluster>) -> Requested {
     match on_leader(view, cluster) {
         Handling::Nothing => Requested::Continue(Vec::new(), Vec::new()),
@@ -175,7 +168,7 @@ pub fn requested(view: &View<'_>, cluster: &Arc<Cluster>) -> Requested {
     }
 }
 
-/// What was found on the side goes along with whatever is decided.
+/// Adds housekeeping tasks and log notes to a step.
 pub fn with_housekeeping(step: Step, housekeeping: Vec<Housekeeping>, notes: Vec<Note>) -> Step {
     match step {
         Step::Gather(facts) => Step::Gather(facts),
@@ -183,7 +176,7 @@ pub fn with_housekeeping(step: Step, housekeeping: Vec<Housekeeping>, notes: Vec
     }
 }
 
-/// 13: PostgreSQL is to be the primary.
+/// Makes PostgreSQL the primary.
 fn enforce(view: &View<'_>, cluster: &Arc<Cluster>, lease: HeldLease) -> Step {
     if view.is_primary() {
         return lead(view, cluster);
@@ -195,11 +188,9 @@ fn enforce(view: &View<'_>, cluster: &Arc<Cluster>, lease: HeldLease) -> Step {
     }
 }
 
-/// 1. The source of a standby cluster is lost, and its leader for a moment, too. c takes the lock: what it lacks, the source
-///    has.
-/// 2. The leader is back, with everything. The cluster is promoted: c leads, and the other is rewound.
-///
-/// Therefore who has led a standby cluster lets one that has more go first.
+/// A standby leader releases the lock to a member that has more WAL. It may have taken the lock while behind, relying
+/// on the source for the rest. If the source is lost and the cluster is promoted, the member with more WAL would be
+/// rewound.
 pub fn yield_to_better_member(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
     match race::health_check(view, cluster, None) {
         Candidacy::Ask(fact) => Some(Step::gather(fact)),
@@ -211,7 +202,7 @@ pub fn yield_to_better_member(view: &View<'_>, cluster: &Cluster) -> Option<Step
     }
 }
 
-/// Enough of the lease must be left for the promotion not to outlive it.
+/// Promotes if enough of the lease is left.
 fn promote(view: &View<'_>, cluster: &Cluster, lease: HeldLease) -> Step {
     match &view.postgres().probe {
         Probe::Live(_) => {}
@@ -241,12 +232,9 @@ fn promote(view: &View<'_>, cluster: &Cluster, lease: HeldLease) -> Step {
         .into()
 }
 
-/// 1. We promote; PostgreSQL has much to replay and is `promoted` meanwhile.
-/// 2. Its recovery starts over (a crash, a restart in between), and the wish to be promoted is gone with it.
-/// 3. We hold the lock and wait for a primary that will never be.
-///
-/// Therefore the promotion is asked for again as long as PostgreSQL says that it recovers; it does no harm to one that is
-/// under way. What we took for a primary is first called a replica, so that it is promoted like one.
+/// Repeats the promote request while PostgreSQL is still in recovery. A crash or restart during a long replay discards
+/// the request, and repeating it is harmless. An instance recorded as primary is first recorded as a replica, so that
+/// it goes through the normal promotion.
 fn promote_again(view: &View<'_>, lease: HeldLease) -> Step {
     let Some(_standby) = view.live().and_then(|live| live.standby()) else {
         return Decision::stay(Reason::PromotionUnderWay).into();
@@ -276,7 +264,7 @@ pub fn lead(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
         Decision::stay(reason).update(StateUpdate::RaceSettled).with_tasks(housekeeping(view, cluster)).notes(notes);
     decision.notes.extend(slots::configuration_errors(view, cluster));
     decision.updates.extend(marks);
-    // It was promoted by hand, and has taken the lock: from now on the others are compared with it.
+    // A manually promoted member has taken the lock. Its history is now the reference for the others.
     if view.state.rewind.needs_reinitialize() {
         decision = decision.update(StateUpdate::Rewind(Rewind::Unchecked));
     }
@@ -299,7 +287,8 @@ pub fn lead(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
     decision.into()
 }
 
-/// 23.11: pg_control has seen a checkpoint on our timeline. What we know of it may be old, but timelines only grow.
+/// pg_control shows a checkpoint on the current timeline. An old reading is good enough, because timelines only
+/// increase.
 fn is_checkpointed(view: &View<'_>) -> bool {
     let control = view.present().and_then(|present| present.control.as_ref());
     let timeline = control.and_then(|control| control.checkpoint_timeline);
@@ -309,7 +298,7 @@ fn is_checkpointed(view: &View<'_>) -> bool {
 fn history_needed(view: &View<'_>, cluster: &Cluster, timeline: Timeline) -> HistoryUpdate {
     let is_recorded = match &view.observed.gathered.history_file {
         Some(Some(file)) => history::matches_file(cluster, file),
-        // Without the file its number has to do.
+        // Without the history file, only the timeline ID can be compared.
         Some(None) => cluster.timeline() == Some(timeline),
         None => view
             .state
@@ -319,7 +308,7 @@ fn history_needed(view: &View<'_>, cluster: &Cluster, timeline: Timeline) -> His
     history::update_needed(cluster, timeline, &view.me.name, is_recorded)
 }
 
-/// Our timeline and its beginning, if we have just found that the key tells of it.
+/// The local timeline and its start, if this cycle has verified that `/history` records them.
 fn newly_recorded(view: &View<'_>, cluster: &Cluster) -> Option<(Timeline, Lsn)> {
     let mine = view.timeline().filter(|_| view.observed.gathered.history_file.is_some())?;
     let is_recorded = history_needed(view, cluster, mine) == HistoryUpdate::Nothing;
@@ -336,7 +325,7 @@ fn history_file_needed(view: &View<'_>, cluster: &Cluster) -> Option<Fact> {
     }
 }
 
-/// What a leader keeps in order beside leading: the cluster's keys, its role, the slots (5 step 15; 22).
+/// The leader's routine tasks: its recorded role, the cluster's DCS keys, and replication slots.
 fn housekeeping(view: &View<'_>, cluster: &Arc<Cluster>) -> Vec<Housekeeping> {
     let mut housekeeping = Vec::new();
     if view.is_primary() && view.role() != Role::Primary && view.live().is_some() {
@@ -351,7 +340,7 @@ fn housekeeping(view: &View<'_>, cluster: &Arc<Cluster>) -> Vec<Housekeeping> {
     housekeeping
 }
 
-/// Whoever leads writes anew what was lost (5 steps 5 and 6).
+/// The leader restores missing `initialize` and `config` keys.
 pub fn repair_keys(view: &View<'_>, cluster: &Cluster) -> Vec<Housekeeping> {
     let mut housekeeping = Vec::new();
     if cluster.system_id().is_none() {

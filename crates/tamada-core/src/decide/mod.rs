@@ -1,4 +1,4 @@
-//! One file per situation. This page is the table of contents: every situation by name, no `_`.
+//! Dispatches on the situation. Each situation has its own file, and the match is exhaustive.
 
 mod bootstrapping;
 mod busy;
@@ -22,7 +22,7 @@ use crate::decision::Step;
 use crate::situation::{Situation, situation};
 use crate::view::View;
 
-/// Pure: the same view gives the same step, whatever woke us.
+/// A pure function: the same view gives the same step, whatever started the cycle.
 pub fn decide(view: &View<'_>) -> Step {
     match situation(view) {
         Situation::ShuttingDown { cluster, busy } => shutdown::decide(view, cluster, busy),

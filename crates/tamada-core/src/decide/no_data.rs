@@ -1,5 +1,5 @@
-//! The data directory is empty or cannot be read (ha-loop.md 6.1, 7). An empty one is filled: by making the cluster if
-//! there is none, else by cloning. An unreadable one is left alone.
+//! The data directory is empty or unreadable. An empty one is bootstrapped if there is no cluster, and cloned
+//! otherwise. An unreadable one is left alone.
 
 use std::sync::Arc;
 
@@ -32,32 +32,25 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>, unreadable: Option<&str>)
     fill(view, cluster)
 }
 
-/// PostgreSQL without its data cannot be trusted with anything. A directory that cannot be read may come back, and a
-/// standby on it harms nobody meanwhile; but a primary is never left to itself, with a lock that we are about to give
-/// away or do not have. In pause what runs is left alone.
+/// PostgreSQL is stopped if its data directory is gone. An unreadable directory may recover, so a standby keeps
+/// running, as does any instance in pause. A primary is stopped, because the agent is about to release the lock or does
+/// not hold it.
 fn must_stop(view: &View<'_>, unreadable: Option<&str>) -> bool {
     let harmless = unreadable.is_some() && (view.settings.pause || !view.is_primary());
     view.is_running() && !harmless
 }
 
-/// 1. Our agent has begun a promotion, and is killed; the disk hangs, and PostgreSQL with it.
-/// 2. The next agent can read nothing. It gives the lock back, and b leads.
-/// 3. The disk is well again. The promotion ends, beside b.
-///
-/// Therefore the lock stays until its lease ends, by when the guard has stopped whatever there is. (Found by the simulator, seed
-/// 8000689177.)
+/// If PostgreSQL may be running on an unreadable directory, the lock is left to expire instead of being released, so
+/// that the guard stops PostgreSQL first. Otherwise a promotion that was stuck on a hung disk could complete after
+/// another member has become the leader.
 fn may_run(view: &View<'_>) -> bool {
     let is_unknown = view.role() == Role::Uninitialized;
     !view.settings.pause && (view.is_running() || is_unknown)
 }
 
-/// 1. `initialize` is deleted, by an operator or with the store; b and c hold the cluster's data, and nobody leads yet.
-/// 2. a has no data. It makes a new cluster.
-/// 3. b is promoted. Clients write here and there, to two databases under one name.
-///
-/// Therefore nobody begins where another member shows that it has data. (The original does.)
-///
-/// While the store was away all member keys ran out; so whoever was there before counts as well.
+/// Another member that has data, while there is no leader. Unlike Patroni, Tamada does not bootstrap then: if
+/// `initialize` was lost, there would be two databases under one cluster name. Members seen earlier count too, because
+/// member keys expire during a DCS outage.
 fn member_with_data<'a>(view: &View<'a>, cluster: &'a Cluster) -> Option<&'a MemberName> {
     let unlocked = cluster.is_unlocked();
     let has = |member: &Member| member.role.is_some_and(|role| role != Role::Uninitialized);
@@ -67,10 +60,8 @@ fn member_with_data<'a>(view: &View<'a>, cluster: &'a Cluster) -> Option<&'a Mem
     others.find(|(_, member)| unlocked && has(member)).map(|(name, _)| name)
 }
 
-/// 1. The hosts of a and b lose their power; a had not yet copied anything. `initialize` is deleted.
-/// 2. a is back before b, whose member key has run out. It has seen no cluster, and makes a new one beside b's.
-///
-/// Therefore what a leader published counts, too, and who is noted as synchronous.
+/// Evidence that a cluster exists although `initialize` is missing: a member with data, a name in `/sync`, or a
+/// published WAL position. The last two cover an empty member that starts first after all hosts lost power.
 fn evidence_of_existing_cluster(view: &View<'_>, cluster: &Cluster) -> Option<Missing> {
     if cluster.initialize.is_some() {
         return None;
@@ -84,7 +75,7 @@ fn evidence_of_existing_cluster(view: &View<'_>, cluster: &Cluster) -> Option<Mi
     known.or_else(|| was_published.then_some(Missing::IdentityOfPublished { position: published }))
 }
 
-/// 7.1, row by row.
+/// Bootstraps, clones or waits, in that order of preference.
 fn fill(view: &View<'_>, cluster: &Cluster) -> Step {
     let may_create = view.me.may_bootstrap && !view.me.tags.nofailover();
     if let Some(missing) = evidence_of_existing_cluster(view, cluster) {
@@ -115,7 +106,7 @@ fn fill(view: &View<'_>, cluster: &Cluster) -> Step {
         .into()
 }
 
-/// 7 d, asked before anything is made: a cluster whose maker may not lead would have nobody who can.
+/// Required fencing is checked before bootstrapping, or the only member of the new cluster could not be its leader.
 fn may_lead(view: &View<'_>) -> bool {
     match fencing_status(view) {
         Fencing::Sufficient => true,

@@ -1,4 +1,5 @@
-//! Does our data still fit the leader's history, and what is done if not (ha-loop.md 23.3-23.8)?
+//! Checks whether the local data has diverged from the leader's history, and chooses the remedy: pg_rewind, or
+//! reinitialization.
 
 use tamada_model::{
     Cluster, Comparison, Divergence, Job, Member, MemberName, ReadError, RemoteMember, Role, StaleHistoryFile,
@@ -17,24 +18,24 @@ use crate::view::View;
 use super::down::{rewind_allowed, start_before_rewind};
 use super::follow_check::may_have_timeline_collision;
 
-/// What is known about our data having left the leader's history.
+/// The result of the divergence check.
 pub enum DivergenceCheck {
     None,
-    /// Found to fit.
+    /// The data has not diverged; the notes log what was compared.
     NotDiverged([Note; 2]),
-    /// Cannot be told now, and why.
+    /// The check cannot be completed now, for this reason.
     Inconclusive(String),
-    /// To be asked, or acted on.
+    /// A fact has to be gathered, or a remedy applied.
     Decided(Step),
 }
 
-/// On another timeline than the leader, an earlier or a later one, and not about to get to it.
+/// The local timeline is earlier or later than the leader's, and PostgreSQL is not streaming the leader's.
 pub fn is_on_other_timeline(view: &View<'_>, cluster: &Cluster) -> bool {
     match view.settings.standby_cluster.as_ref().filter(|_| view.has_lock()) {
         Some(source) if source.host.is_some() => is_not_streaming(view),
         Some(_) => timeline_differs(view, view.present().and_then(|present| present.newest_timeline), None),
         None => {
-            // Under the same number whoever leads may have another history: it was given that, or has begun it.
+            // The same timeline ID can stand for another history, after a rewind or a second promotion.
             let leaders = cluster.leader_member().and_then(|leader| leader.timeline);
             let forked_elsewhere =
                 view.timeline() == cluster.timeline() && shares_last_promotion(view, cluster) == Some(false);
@@ -44,12 +45,11 @@ pub fn is_on_other_timeline(view: &View<'_>, cluster: &Cluster) -> bool {
     }
 }
 
-/// 1. A standby cluster was promoted, and is demoted again. Its leader is lost, and comes back on the timeline 2 of then.
-/// 2. Its source is still on 1, and PostgreSQL does not stream. Nobody looks why.
-/// 3. The source is promoted to a timeline 2 of its own. PostgreSQL asks again, streams, and mixes the two.
+/// A standby leader is compared with its source whenever it is not streaming, because the source's timeline is not in
+/// the DCS. (For an archive, only the newest history file is known.)
 ///
-/// Therefore the leader of a standby cluster, whom nobody tells how its source is, looks whenever it does not stream. (Of an
-/// archive there is only the newest history file.)
+/// Otherwise a standby leader left on timeline 2 by an earlier promotion would wait unnoticed while the source is on
+/// timeline 1, and would mix two histories as soon as the source is promoted to its own timeline 2.
 fn is_not_streaming(view: &View<'_>) -> bool {
     view.live().is_some_and(|live| !live.is_streaming()) && !is_planted(Plant::SourceUnasked)
 }
@@ -60,13 +60,13 @@ pub fn timeline_differs(view: &View<'_>, leaders: Option<Timeline>, origin: Opti
     (differs || collides) && !is_receiving(view, leaders)
 }
 
-/// The receiver streams on the leader's timeline: PostgreSQL itself has found that our data fits.
+/// The WAL receiver streams the leader's timeline, so PostgreSQL itself has accepted the history.
 fn is_receiving(view: &View<'_>, leaders: Option<Timeline>) -> bool {
     let receiver = view.live().and_then(|live| live.standby()).and_then(|standby| standby.receiver.as_ref());
     receiver.is_some_and(|receiver| receiver.status == "streaming" && receiver.timeline == leaders)
 }
 
-/// Whether our data may have left the leader's history, and what is done about it (23.3).
+/// Checks for divergence, and returns the remedy if one is needed.
 pub fn check_divergence(view: &View<'_>, cluster: &Cluster) -> DivergenceCheck {
     if is_planted(Plant::RewindSkipped) {
         return DivergenceCheck::None;
@@ -92,15 +92,15 @@ pub fn check_divergence(view: &View<'_>, cluster: &Cluster) -> DivergenceCheck {
     }
 }
 
-/// Where we would do nothing about it, the look before it is pointed at the leader is enough. With tag `nostream` there is no such
-/// look, and it would wait for WAL that never comes: then we ask, as far as the leader lets us. (Found by the simulator, seed
-/// 178120917264911.)
+/// If neither pg_rewind nor reinitialization is allowed, the check before following the leader is enough. A member
+/// tagged `nostream` never makes that check and would wait for WAL forever, so it checks here, provided that the leader
+/// can be queried.
 fn skips_check(view: &View<'_>) -> bool {
     let is_unreadable = matches!(view.divergence(CompareWith::Leader), Some(Divergence::ReadError(_)));
     !rewind_allowed(view) && (!view.me.tags.nostream() || is_unreadable)
 }
 
-/// The leader of which it was found is followed by one that we fit. A rewind would find nothing to do.
+/// The data had diverged from an earlier leader but not from the current one, so no rewind is needed.
 fn no_longer_diverged(view: &View<'_>) -> Option<DivergenceCheck> {
     match view.divergence(CompareWith::Leader) {
         Some(Divergence::Compared(facts)) if has_not_diverged(view) => {
@@ -110,7 +110,7 @@ fn no_longer_diverged(view: &View<'_>) -> Option<DivergenceCheck> {
     }
 }
 
-/// As far as this pass has looked: our data fits, whatever was found about it beside another leader.
+/// This cycle's comparison found no divergence from the current leader.
 pub fn has_not_diverged(view: &View<'_>) -> bool {
     match view.divergence(CompareWith::Leader) {
         Some(Divergence::Compared(facts)) => classify_in_cluster(view, facts) == DivergenceResult::NotDiverged,
@@ -118,7 +118,7 @@ pub fn has_not_diverged(view: &View<'_>) -> bool {
     }
 }
 
-/// As far as this pass has looked, a history file keeps us from the leader's timeline.
+/// This cycle's comparison found a stale history file that keeps PostgreSQL from the leader's timeline.
 pub fn stale_history_file(view: &View<'_>) -> Option<StaleHistoryFile> {
     match view.divergence(CompareWith::Leader) {
         Some(Divergence::Compared(facts)) => facts.stale_history_file,
@@ -126,7 +126,7 @@ pub fn stale_history_file(view: &View<'_>) -> Option<StaleHistoryFile> {
     }
 }
 
-/// A server by whose history ours is judged, or from which it is rewound.
+/// A server to compare with, or to rewind from.
 struct Server {
     name: MemberName,
     at: Upstream,
@@ -138,8 +138,8 @@ impl From<UpstreamMember> for Server {
     }
 }
 
-/// 23.4: the leader, if it is another member with an address that calls itself primary. In a standby cluster it does not;
-/// whoever leads that is judged by its source.
+/// The leader, if it is another member, has an address and reports the primary role. The role is not required in a
+/// standby cluster, and the standby leader itself is compared with its source.
 fn reference_server(view: &View<'_>, cluster: &Cluster) -> Option<Server> {
     if let Some(source) = upstream::source(view, cluster) {
         return remote(source);
@@ -149,7 +149,7 @@ fn reference_server(view: &View<'_>, cluster: &Cluster) -> Option<Server> {
     upstream::leader(view, cluster).filter(|_| leads).map(Server::from)
 }
 
-/// 29.6: in a standby cluster its source, for everybody: only a primary can be rewound from.
+/// In a standby cluster every member rewinds from the source, because pg_rewind needs a primary.
 fn rewind_source(view: &View<'_>, cluster: &Cluster) -> Option<Server> {
     match &view.settings.standby_cluster {
         Some(source) => remote(source),
@@ -157,11 +157,9 @@ fn rewind_source(view: &View<'_>, cluster: &Cluster) -> Option<Server> {
     }
 }
 
-/// 1. A standby cluster is promoted; b follows a to timeline 2. It is demoted again, while its source is still on 1.
-/// 2. a is rewound to the source's history. b is on timeline 2, and a, a standby on 1, tells it nothing about that.
-///
-/// Therefore a replica of a standby cluster that finds itself elsewhere than its leader is compared with the source, too,
-/// from which it would be rewound.
+/// A replica in a standby cluster is also compared with the source, from which it would be rewound. The standby leader
+/// is not enough: after the cluster was promoted and demoted again, the leader may be back on the source's timeline 1,
+/// which says nothing about a replica left on timeline 2.
 fn compares_with_source(view: &View<'_>) -> bool {
     let has_leader = view.cluster().is_some_and(|cluster| !cluster.is_unlocked()) && !view.has_lock();
     view.settings.standby_cluster.as_ref().is_some_and(|source| has_leader && source.host.is_some())
@@ -220,12 +218,12 @@ pub fn comparison_notes(facts: &Comparison) -> [Note; 2] {
     ]
 }
 
-/// What is done with data that left the leader's history.
+/// What to do with diverged data.
 pub enum Remedy {
     Now(Step),
-    /// Before it is known where the leader is, or where we are.
+    /// The leader's position or the local one is not known yet.
     NotYet(String),
-    /// Nobody is there to rewind from, or the operator did not allow what would help.
+    /// There is no server to rewind from, or the configuration allows no remedy.
     None,
 }
 
@@ -235,7 +233,7 @@ impl From<Option<Step>> for Remedy {
     }
 }
 
-/// The data left the leader's history: rewind if that can be done, else copy anew if the operator allows it.
+/// Rewinds diverged data if possible, and otherwise reinitializes it if the configuration allows that.
 pub fn remedy_for_divergence(view: &View<'_>, cluster: &Cluster) -> Remedy {
     let (Some(reference), Some(source)) = (reference_server(view, cluster), rewind_source(view, cluster)) else {
         return Remedy::None;
@@ -246,7 +244,7 @@ pub fn remedy_for_divergence(view: &View<'_>, cluster: &Cluster) -> Remedy {
     if !view.postgres().can_rewind && !view.has_unfinished_rewind() {
         return reinitialize_if_allowed(view, cluster).into();
     }
-    // Of a server outside of the cluster nothing is known.
+    // A server outside the cluster has no member key.
     let record = cluster.leader_member().filter(|_| view.settings.standby_cluster.is_none());
     let modern = record.and_then(Member::agent_version).is_some_and(|version| version.at_least(&[1, 5, 7]));
     if modern && record.is_some_and(|record| record.checkpoint_after_promote.is_some()) {
@@ -261,8 +259,8 @@ pub fn remedy_for_divergence(view: &View<'_>, cluster: &Cluster) -> Remedy {
         }
         Rewindable::NeedsComparison(beside) => Remedy::Now(Step::gather(Fact::Divergence(beside, reference.at))),
         Rewindable::NotYet(reason) => Remedy::NotYet(reason),
-        // Once it has replayed what it had received of another timeline, pg_rewind may see that. Nothing that was found is
-        // forgotten meanwhile.
+        // pg_rewind may see the divergence once PostgreSQL has replayed the WAL that it received on the other timeline.
+        // The finding is kept meanwhile.
         Rewindable::No => {
             let useless = |step| with_findings(step, vec![StateUpdate::Rewind(Rewind::Impossible)], Vec::new());
             let start = start_before_rewind(view).filter(|_| !view.settings.pause).map(useless);
@@ -278,22 +276,20 @@ pub fn remedy_for_divergence(view: &View<'_>, cluster: &Cluster) -> Remedy {
 enum Rewindable {
     NeedsComparison(CompareWith),
     NotYet(String),
-    /// From a source that is on this timeline.
+    /// The timeline that the rewind source is expected to be on.
     Yes(Option<Timeline>),
-    /// pg_rewind would do nothing, and call that a success.
+    /// pg_rewind would do nothing and report success.
     No,
 }
 
-/// Asked before each rewind: the leader for which it was found necessary may have been followed by another.
+/// Compares with the source again before each rewind, because the leader or its timeline may have changed. If the
+/// source has moved to a timeline whose ID collides with the local one, pg_rewind sees a single timeline and leaves the
+/// diverged data in place. For the same reason the job does not rewind if the source is promoted while the local
+/// PostgreSQL stops.
 ///
-/// 1. b's data has left a's history; a is restarted, or cut off for a moment, and cannot be asked.
-/// 2. b begins its rewind. When it runs, a is there, by now on a timeline that b has a twin of.
-/// 3. pg_rewind sees one number, and leaves as it was what b has of the twin.
-///
-/// Therefore nothing is rewound that was not compared. What runs meanwhile stays up, what does not is started, both
-/// without the leader if they might mix: where we are is known then, too. Nor is anything rewound if the source is
-/// promoted after that, while our PostgreSQL stops (seed 18692397754955). Only half a rewind cannot be started; it goes
-/// on, because the job itself sees to it that the source came the same way.
+/// While the source cannot be queried, PostgreSQL runs as a standby, without an upstream if the histories could mix. An
+/// interrupted rewind cannot be started, so it resumes without a comparison; the job itself verifies the source's
+/// history.
 fn rewindable(view: &View<'_>) -> Rewindable {
     let with_source = compares_with_source(view);
     let target = if with_source { CompareWith::Source } else { CompareWith::Leader };
@@ -318,16 +314,16 @@ fn rewindable(view: &View<'_>) -> Rewindable {
     }
 }
 
-/// Whether the rewind that has just ended well has changed anything.
+/// Whether a rewind that reported success has removed the divergence.
 pub enum RewindOutcome {
-    /// Or nobody can tell.
+    /// It has, or that cannot be determined.
     Effective,
     Ineffective,
     Ask(Fact),
 }
 
-/// pg_rewind looks at the last checkpoint's timeline, and may see one where there are two: of one number, or because our
-/// last checkpoint was before the fork. Where the leader has no word in it, the source has.
+/// pg_rewind uses the timeline of the last checkpoint. It misses a divergence if the timeline IDs collide, or if that
+/// checkpoint precedes the fork. If the standby leader cannot settle the question, the source is compared.
 pub fn rewind_outcome(view: &View<'_>, cluster: &Cluster) -> RewindOutcome {
     let leader = reference_server(view, cluster).filter(|_| view.state.rewind == Rewind::Done);
     let facts = match (view.divergence(CompareWith::Leader), leader) {
@@ -352,7 +348,7 @@ pub fn rewind_outcome(view: &View<'_>, cluster: &Cluster) -> RewindOutcome {
     }
 }
 
-/// As far as this pass has looked.
+/// This cycle's comparison found a divergence that pg_rewind cannot repair.
 pub fn is_beyond_rewind(view: &View<'_>) -> bool {
     match rewindable(view) {
         Rewindable::No => true,
@@ -360,7 +356,7 @@ pub fn is_beyond_rewind(view: &View<'_>) -> bool {
     }
 }
 
-/// 23.3: a standby cluster may have nothing else.
+/// Never in a standby cluster, where the local data may be the only copy.
 fn reinitialize_if_allowed(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
     let allowed = view.settings.remove_data_directory_on_diverged_timelines && view.settings.standby_cluster.is_none();
     reinitialize(view, cluster).filter(|_| allowed)
@@ -372,7 +368,8 @@ fn reinitialize(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
     Some(Decision::run(job, Reason::DivergedBeyondRewind).update(StateUpdate::Rewind(Rewind::Unchecked)).into())
 }
 
-/// 23.8: a rewind failed although the leader was fine. With the operator's leave the data is removed and copied anew.
+/// Reinitializes after pg_rewind failed against a healthy leader, if the configuration allows removing the data
+/// directory.
 pub fn removal_after_failure(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
     let allowed = view.settings.remove_data_directory_on_rewind_failure
         || view.settings.remove_data_directory_on_diverged_timelines;
@@ -387,7 +384,8 @@ pub fn removal_after_failure(view: &View<'_>, cluster: &Cluster) -> Option<Step>
     }
 }
 
-/// Adds what was found out to what is done next; first, because a new upstream raises the doubt again.
+/// Adds state updates and log notes to a step. The updates go first, so that the step's own, such as a new divergence
+/// check after changing the upstream, take precedence.
 pub fn with_findings(step: Step, marks: Vec<StateUpdate>, notes: Vec<Note>) -> Step {
     match step {
         Step::Gather(facts) => Step::Gather(facts),

@@ -1,5 +1,6 @@
-//! The agent ends (ha-loop.md 21). PostgreSQL goes with it, unless the cluster is paused or PostgreSQL was never ours
-//! to touch; a leader gives the key away only once its WAL has ended, and an unfinished bootstrap gives its key back.
+//! The agent is shutting down. It stops PostgreSQL, unless the cluster is paused or the agent never took control of it.
+//! A leader releases the lock only after the shutdown checkpoint, and an unfinished bootstrap deletes its `initialize`
+//! key.
 
 use std::sync::Arc;
 
@@ -16,9 +17,9 @@ pub fn decide(view: &View<'_>, cluster: Option<&Arc<Cluster>>, busy: Option<Acti
     }
     match busy.map(|work| work.job) {
         Some(Job::Stop(_)) => return super::busy::stopping(view, cluster, busy),
-        // It will have ended soon, and the agent with it.
+        // This job ends soon, and the agent exits afterwards.
         Some(Job::AbandonBootstrap) => return Decision::stay(Reason::ShuttingDown).into(),
-        // Whatever it is, it must not go on without us.
+        // No other job may outlive the agent.
         Some(_) => return Decision::new(Verdict::CancelAndDemote(DemotionMode::Shutdown), Reason::ShuttingDown).into(),
         None => {}
     }
@@ -36,8 +37,8 @@ fn exit(view: &View<'_>, reason: Reason) -> Step {
     Decision::new(Verdict::Exit(how), reason).into()
 }
 
-/// Left as it is, the empty `initialize` key would keep everybody else from making the cluster. What lacks only its keys
-/// is finished first.
+/// An empty `initialize` key would keep the other members from bootstrapping. A bootstrap that only lacks its DCS keys
+/// is finished, and any other is abandoned.
 fn unfinished(view: &View<'_>, cluster: &Arc<Cluster>, stage: Bootstrap) -> Step {
     match stage {
         Bootstrap::Prepared => super::bootstrapping::decide(view, cluster, stage),
@@ -45,7 +46,7 @@ fn unfinished(view: &View<'_>, cluster: &Arc<Cluster>, stage: Bootstrap) -> Step
     }
 }
 
-/// 21.5: what could not be stopped keeps the key, which then runs out by itself.
+/// If PostgreSQL cannot be stopped, the lock is not released, and expires by itself.
 fn stop(view: &View<'_>) -> Step {
     if view.state.demotion.as_ref().is_some_and(|demotion| demotion.stopped.is_some() || demotion.failed) {
         let note = Note::error("PostgreSQL shutdown failed, leader key not removed.");

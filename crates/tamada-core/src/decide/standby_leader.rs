@@ -1,14 +1,9 @@
-//! We lead a standby cluster (ha-loop.md 29): the lock is ours, and PostgreSQL is a standby of a server outside of the
-//! cluster. It follows that like a replica its leader, by the same rules; only the names differ, and what is said.
+//! This member holds the lock of a standby cluster. PostgreSQL follows a source outside the cluster, by the same rules
+//! as a replica follows its leader; only the role and the messages differ.
 //!
-//! A cluster that led itself until now has a primary. It is stopped first, and keeps the lock: nobody is promoted
-//! meanwhile, and when it is down its data is compared with the source like that of any former primary.
-//!
-//! 1. Two sites were one cluster's and its standby cluster's. The line between them is cut, and the second is promoted.
-//! 2. The first has a failover of its own: there are two timelines 2.
-//! 3. The line is back, and the first is to follow the second. PostgreSQL would see one number, and mix them.
-//!
-//! Therefore the source is compared with like a leader (see [`super::namesake`]). An archive cannot be.
+//! When a cluster becomes a standby cluster, its primary is stopped and keeps the lock, so that no member is promoted.
+//! Its data is then compared with the source like that of any former primary (see [`super::follow_check`]). After a
+//! split between two sites both may have a timeline 2, which PostgreSQL would mix. An archive cannot be compared with.
 
 use std::sync::Arc;
 
@@ -40,12 +35,9 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>, source: &RemoteMember) ->
     }
 }
 
-/// 1. b was down for long, and catches up from a, which leads. a's host is started anew, and b takes the lock.
-/// 2. The source has removed the WAL that b needs: its slot there was moved on by a.
-/// 3. a is back, and cannot follow b, which has less. Nobody gets anything any more, and the source may be lost.
-///
-/// Therefore a leader that does not stream lets one go first that has much more. Not one that is to be late, or that still
-/// replays what it had before its last start.
+/// A standby leader that is not streaming releases the lock to a member with much more WAL. The source may have removed
+/// the WAL that this leader needs, and the other members cannot follow a leader that is behind them. This does not
+/// apply to a delayed standby, or to one that is still replaying local WAL.
 fn yield_if_stalled(view: &View<'_>, cluster: &Cluster, source: &RemoteMember) -> Option<Step> {
     let is_not_streaming = view.live().is_some_and(|live| !live.is_streaming()) && source.host.is_some();
     let is_stalled = view.state.previous_wal.is_some() && view.state.previous_wal == view.wal_position();
@@ -53,7 +45,7 @@ fn yield_if_stalled(view: &View<'_>, cluster: &Cluster, source: &RemoteMember) -
     (is_not_streaming && is_stalled && may_change).then(|| leading::yield_to_better_member(view, cluster)).flatten()
 }
 
-/// In pause what runs is left running; the end of the pause stops it.
+/// Demotes a primary. In pause it keeps running until the cluster is resumed.
 fn primary(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
     if view.settings.pause {
         return leading::lead(view, cluster);
@@ -67,7 +59,7 @@ fn as_leader(view: &View<'_>, cluster: &Cluster, source: &RemoteMember, step: St
         Step::Gather(facts) => Step::Gather(facts),
         Step::Decided(mut decision) => {
             decision.reason = leader_reason(view, source, decision.reason);
-            // It looks in each pass in which nothing comes from there, and needs no more of them for that.
+            // A standby leader checks in every cycle in which it is not streaming, so it needs no extra cycles.
             decision
                 .updates
                 .retain(|mark| *mark != StateUpdate::SuspectDivergence || decision.verdict != Verdict::Stay);
@@ -84,7 +76,7 @@ fn as_leader(view: &View<'_>, cluster: &Cluster, source: &RemoteMember, step: St
     }
 }
 
-/// Following, a leader says that it leads; what keeps it from following is said as it is.
+/// Turns a replica's reason into the standby leader's. A reason for not following is kept.
 fn leader_reason(view: &View<'_>, source: &RemoteMember, reason: Reason) -> Reason {
     let (source, won_race) = (source.name(), view.state.won_race);
     match reason {
@@ -110,13 +102,13 @@ fn leader_reason(view: &View<'_>, source: &RemoteMember, reason: Reason) -> Reas
     }
 }
 
-/// What the key `history` has to say.
+/// The update that `/history` needs.
 enum HistoryUpdate {
     Ask(Fact),
     Known(Option<Housekeeping>),
 }
 
-/// An empty key misleads nobody.
+/// Keeps `/history` in line with the local history file. An empty key is left empty.
 fn history_update(view: &View<'_>, cluster: &Cluster) -> HistoryUpdate {
     let is_empty = cluster.history.as_ref().is_none_or(|history| history.value.is_empty());
     let written = |file| {
@@ -127,12 +119,12 @@ fn history_update(view: &View<'_>, cluster: &Cluster) -> HistoryUpdate {
         (None, _) => HistoryUpdate::Known(None),
         (Some(Timeline::FIRST), _) => HistoryUpdate::Known(written(None)),
         (Some(timeline), None) => HistoryUpdate::Ask(Fact::HistoryFile(timeline)),
-        // Without the file nothing is known.
+        // Without the history file the key cannot be checked.
         (Some(_), Some(file)) => HistoryUpdate::Known(file.as_ref().and_then(|file| written(Some(file)))),
     }
 }
 
-/// The cluster's keys. What commits waited for when it led itself says nothing any more.
+/// Restores missing DCS keys, and deletes a `/sync` key left from the time as a primary cluster.
 fn housekeeping(view: &View<'_>, cluster: &Cluster) -> Vec<Housekeeping> {
     let mut chores = leading::repair_keys(view, cluster);
     let stale = cluster.sync.as_ref().filter(|sync| sync.value.leader.is_some());

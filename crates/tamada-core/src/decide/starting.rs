@@ -1,5 +1,5 @@
-//! PostgreSQL runs and rejects connections: it is recovering (ha-loop.md 16.6–16.9). A leader waits for its own start up
-//! to `primary_start_timeout`, then lets another lead if one can.
+//! PostgreSQL is running but still rejects connections. A leader waits up to `primary_start_timeout`, and then fails
+//! over if another member can take over.
 
 use std::sync::Arc;
 
@@ -36,7 +36,7 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
     let since = view.state.starting_since.unwrap_or(view.now.mono);
     let left = view.now.mono.until(since + timeout);
     if let Some(source) = view.settings.standby_cluster.as_ref().filter(|_| !left.is_zero()) {
-        // It may wait for WAL that it gets only where it is pointed next.
+        // PostgreSQL may be waiting for WAL that only a new upstream can provide.
         return standby_leader::decide(view, cluster, source);
     }
     if !left.is_zero() || view.settings.pause {

@@ -1,4 +1,5 @@
-//! Whose data is this? (ha-loop.md 6.3–6.4) Data of another cluster is never started and never deleted.
+//! The data directory's system ID is unreadable or belongs to another cluster. Such data is never started and never
+//! deleted.
 
 use tamada_model::SystemId;
 
@@ -15,7 +16,7 @@ pub fn decide(view: &View<'_>, identity: Identity) -> Step {
             let reason = Reason::ForeignSystemId { theirs, ours };
             let text = crate::status_message::status_message(&reason, view.me.name.as_str()).unwrap_or_default();
             let decision = match view.is_running() {
-                // It goes down with us like at any other end of the agent (21.3), and a lock of ours goes back.
+                // The normal agent shutdown stops PostgreSQL and releases the lock.
                 true => Decision::stay(reason).update(StateUpdate::ExitWithFailure),
                 false => Decision::new(Verdict::Exit(Exit::Failure), reason),
             };
@@ -24,7 +25,7 @@ pub fn decide(view: &View<'_>, identity: Identity) -> Step {
     }
 }
 
-/// 6.4: nobody here leads with other data. Whom such a PostgreSQL follows is the operator's business until the pause ends.
+/// In pause the member releases the lock, and leaves PostgreSQL and its upstream to the operator.
 fn paused(view: &View<'_>, theirs: SystemId, ours: SystemId) -> Step {
     let warning = Note::warning(format!(
         "system ID has changed while in paused mode. Patroni will exit when resuming unless system ID is reset: \

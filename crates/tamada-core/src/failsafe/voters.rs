@@ -1,11 +1,8 @@
-//! `failsafe_mode: quorum`: who has to let a leader on where commits wait for a quorum.
+//! `failsafe_mode: quorum`: how many acks a failsafe leader needs under quorum commit.
 //!
-//! 1. a leads without the store. b lets it; c is lost, and says nothing.
-//! 2. c could not be elected without b's vote. a might go on, and stops.
-//!
-//! Therefore so many have to agree that the others are too few for an election by the key `sync`. It rests on this:
-//! whoever lets a on says so when it is asked in a race, and then its vote does not count. `docs/safety.md` has the whole
-//! argument.
+//! Enough members must acknowledge that the rest cannot elect a leader by the `/sync` key. One failed member then does
+//! not stop the primary. This relies on each member reporting its grant during a leader race, so that its vote is not
+//! counted. `docs/design/failsafe.md` has the safety argument.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,24 +11,24 @@ use tamada_model::{FailsafeResponse, MemberName, Mono, SyncState};
 use super::FailsafeAcks;
 use crate::lease::{Grantor, HeldLease};
 
-/// Who could elect another leader, and since when they do not.
+/// The members that could elect another leader, and the grants that keep them from it.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Voters {
-    /// As the key `sync` certainly is. Stale: too few are asked, and the others elect somebody.
+    /// From the confirmed value of `/sync`. With an outdated value too few acks would be required.
     key: Option<VoterSet>,
-    /// Who has let us on without a gap since the lock was certainly ours, and until when.
+    /// When each member's grant ends. Only grants without a gap since the lock was last held count.
     acked_until: BTreeMap<MemberName, Mono>,
 }
 
 #[derive(Clone, PartialEq, Debug)]
 struct VoterSet {
     names: BTreeSet<MemberName>,
-    /// If so many give no vote, nobody is elected.
+    /// With this many members not voting, no candidate can be elected.
     acks_needed: usize,
 }
 
 impl Voters {
-    /// The key was read, or certainly written. `None`: nobody knows what it says now.
+    /// Records `/sync` after a read or a confirmed write. `None`: its current value is unknown.
     pub fn learn_key(&mut self, sync: Option<&SyncState>, me: &MemberName) {
         let ours = sync.filter(|sync| sync.binds_voters && sync.leader.as_ref() == Some(me));
         let voter_set = ours.map(|sync| VoterSet {
@@ -41,15 +38,13 @@ impl Voters {
         self.key = voter_set.filter(|voter_set| voter_set.acks_needed > 0);
     }
 
-    /// The store has renewed our lease: from its end on everything begins anew.
+    /// The DCS has renewed the lease, so earlier grants no longer matter.
     pub fn forget(&mut self) {
         self.acked_until.clear();
     }
 
-    /// 1. b lets a on; its next answer is lost, and its promise ends. It votes for c.
-    /// 2. Before c has the lock, b lets a on again.
-    ///
-    /// Therefore only those count whose promises follow each other without a gap, from the time on when the lock was ours.
+    /// Counts an ack only if the member's grants have had no gap since the lock was held. During a gap the member may
+    /// have voted for a candidate that has yet to take the lock.
     pub fn learn(&mut self, acks: &FailsafeAcks, current_lease: HeldLease, now: Mono) {
         let Some(until) = acks.query.claim.ttl.map(|ttl| acks.query.asked_at + ttl) else { return };
         for (name, ack) in &acks.answers {
@@ -66,7 +61,7 @@ impl Voters {
         }
     }
 
-    /// By those who have just agreed. One that knows of another leader is enough to give up.
+    /// The lease that this round's acks give. A single report of another leader rules it out.
     pub fn lease(&self, acks: &FailsafeAcks) -> Option<HeldLease> {
         let asked_at = acks.query.asked_at;
         let ttl = acks.query.claim.ttl?;
@@ -93,7 +88,7 @@ mod tests {
         Mono::new(Duration::from_secs(1000 + seconds))
     }
 
-    /// a leads; commits wait for one of b, c and d, so that two of them elect the third.
+    /// a is the leader. One of b, c and d confirms each commit, so two of them can elect the third.
     fn voters() -> Voters {
         let standbys = ["b", "c", "d"].map(MemberName::from).to_vec();
         let sync =

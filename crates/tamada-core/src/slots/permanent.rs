@@ -1,8 +1,8 @@
-//! Slots that the operator wants to have whoever leads (postgres.md 15.5): for a consumer outside of the cluster.
+//! Plans permanent replication slots, which consumers outside the cluster need to survive a failover.
 //!
-//! The leader makes them; every member that may lead keeps its own of the same name and moves it on. A physical one it
-//! can make itself. A logical one needs the system catalog as it was where its consumer stands. The leader keeps that
-//! for its own slots, and for what standbys tell by `hot_standby_feedback`: so there must be a way for that to reach it.
+//! The leader creates them, and every possible leader keeps and advances a slot of the same name. A standby creates
+//! physical slots itself. A logical slot needs the catalog rows at its consumer's position, which the leader retains
+//! only if the standby's `hot_standby_feedback` reaches it.
 
 use std::collections::BTreeMap;
 
@@ -15,12 +15,13 @@ use crate::View;
 use crate::decision::Note;
 use crate::upstream::Follower;
 
-/// 15.5: the original drops them on a `nofailover` member even while it leads; their consumers would lose their place.
+/// A `nofailover` member keeps permanent slots while it is the leader. Patroni drops them, and their consumers lose
+/// their position.
 fn keeps_permanent_slots(view: &View<'_>, cluster: &Cluster) -> bool {
     view.settings.use_slots && (!view.me.tags.nofailover() || leads(view, cluster))
 }
 
-/// Adds the physical ones. On the leader their consumers move them on, elsewhere what the leader tells.
+/// Adds the physical slots. Consumers advance them on the leader; standbys advance them to the published positions.
 pub fn physical(view: &View<'_>, cluster: &Cluster, wanted: &mut BTreeMap<String, WantedSlot>) {
     if !keeps_permanent_slots(view, cluster) || !(can_advance_slots(view) || leads(view, cluster)) {
         return;
@@ -34,7 +35,7 @@ pub fn physical(view: &View<'_>, cluster: &Cluster, wanted: &mut BTreeMap<String
         let is_here = streams || (leads(view, cluster) && cascading.is_none());
         let user = if is_here { SlotConsumer::Here } else { SlotConsumer::Elsewhere };
         let lsn = may_advance_to(view, cluster, name).max(cascading.and_then(|member| member.xlog_location));
-        // A member is let in through it on the same terms as through a slot that is not permanent.
+        // A permanent slot named after a member has the same history requirement as a member slot.
         let came_by = wanted.get(name).map_or(ConsumerHistory::Compatible, |slot| slot.history);
         wanted.insert(name.clone(), WantedSlot { name: name.clone(), consumer: user, lsn, history: came_by });
     }
@@ -53,7 +54,7 @@ fn cascading_member<'a>(cluster: &'a Cluster, slot: &str) -> Option<&'a Member> 
     member.tags.replicatefrom().map(|_| member.as_ref())
 }
 
-/// The logical ones: the leader makes them, and whoever may lead next copies them.
+/// The logical slots: the leader creates them, and every possible leader copies them.
 pub fn logical(view: &View<'_>, cluster: &Cluster, wanted: &BTreeMap<String, WantedSlot>) -> Vec<LogicalSlot> {
     let wants_any = configured(view).next().is_some();
     if !wants_any || !keeps_permanent_slots(view, cluster) || feedback_member(view, cluster).is_none() {
@@ -71,7 +72,8 @@ pub fn logical(view: &View<'_>, cluster: &Cluster, wanted: &BTreeMap<String, Wan
         .collect()
 }
 
-/// A primary's slots are moved on by their consumers; there it only tells them what they miss if a slot begins anew.
+/// On a primary the consumers advance the slots, and the position is only used to report the gap when a slot is
+/// recreated.
 fn consumer_position(view: &View<'_>, cluster: &Cluster, name: &str) -> Option<Lsn> {
     if view.is_primary() {
         return cluster.status.slots.get(name).copied();
@@ -80,7 +82,7 @@ fn consumer_position(view: &View<'_>, cluster: &Cluster, name: &str) -> Option<L
     may_advance_to(view, cluster, name).filter(|_| is_on_ours)
 }
 
-/// Name, database, plugin of the logical ones. A standby cluster has none (29.1).
+/// Name, database and plugin of each configured logical slot. A standby cluster has none.
 fn configured<'a>(view: &View<'a>) -> impl Iterator<Item = (&'a str, &'a str, &'a str)> {
     let possible = can_advance_slots(view) && view.settings.standby_cluster.is_none();
     view.settings.permanent_slots.iter().filter(move |_| possible).filter_map(|(name, slot)| match slot {
@@ -93,14 +95,10 @@ fn is_members(view: &View<'_>, cluster: &Cluster, slot: &str) -> bool {
     view.me.name.slot_name() == slot || cluster.members.keys().any(|name| name.slot_name() == slot)
 }
 
-/// 3.8: we have logical slots ourselves, or somebody has them who tells the leader through us.
+/// `hot_standby_feedback` is needed if this member has logical slots, or a member that cascades through it does.
 ///
-/// 1. c replicates from b, and has copies of logical slots. b is started anew, and its record still says that it is stopped.
-/// 2. b holds that c follows the leader meanwhile, and tells the leader for a moment that nobody here needs anything.
-/// 3. Vacuum comes by there, and c's copies decode with a catalog that has holes.
-///
-/// Therefore it is by their tags who tells through us, whomever they follow just now. (Found by the simulator, seed
-/// 45089826953692.)
+/// The cascade is taken from the tags, not from the current upstreams. Otherwise a restart of this member would switch
+/// the feedback off briefly, and vacuum on the leader could remove catalog rows that the cascading member's slots need.
 pub fn needs_feedback(view: &View<'_>, cluster: &Cluster) -> bool {
     let upstream = |name: &MemberName| cluster.member(name)?.tags.replicatefrom();
     let through_us = |(name, member): (&MemberName, &Member)| {
@@ -113,7 +111,7 @@ pub fn needs_feedback(view: &View<'_>, cluster: &Cluster) -> bool {
         && (keeps_permanent_slots(view, cluster) || others(view, cluster).any(through_us))
 }
 
-/// The member whose slot on the leader stands for what we need: ourselves, or the topmost of those we cascade from.
+/// The member whose slot on the leader carries this member's feedback: this member, or the top of its cascade.
 pub fn feedback_member(view: &View<'_>, cluster: &Cluster) -> Option<MemberName> {
     if leads(view, cluster) {
         return Some(view.me.name.clone());
@@ -121,8 +119,8 @@ pub fn feedback_member(view: &View<'_>, cluster: &Cluster) -> Option<MemberName>
     cascade_path(cluster, Follower::this_member(view))?.pop()
 }
 
-/// From a member up to the one that streams from the leader. `None`: somebody on the way gets WAL from an archive only,
-/// or it leads in a circle.
+/// The members from `from` up to the one that streams from the leader. `None` if one of them is tagged `nostream`, or
+/// the cascade has a cycle.
 fn cascade_path(cluster: &Cluster, from: Follower<'_>) -> Option<Vec<MemberName>> {
     let (mut path, mut last) = (vec![from.name.clone()], from);
     while !last.tags.nostream() {
@@ -139,7 +137,7 @@ fn cascade_path(cluster: &Cluster, from: Follower<'_>) -> Option<Vec<MemberName>
     None
 }
 
-/// What is configured and cannot be.
+/// Error notes for slot names that conflict.
 pub fn configuration_errors(view: &View<'_>, cluster: &Cluster) -> Vec<Note> {
     if !view.settings.use_slots {
         return Vec::new();
@@ -154,9 +152,9 @@ pub fn configuration_errors(view: &View<'_>, cluster: &Cluster) -> Vec<Note> {
     conflicts.chain(shared_slot_names(cluster)).map(Note::error).collect()
 }
 
-/// 15.1: one slot for two members holds back WAL for neither.
+/// Members whose names map to the same slot name. Such a slot protects the WAL of neither.
 fn shared_slot_names(cluster: &Cluster) -> Vec<String> {
-    // Then they differ as the members' names do.
+    // Distinct member names that are valid slot names cannot conflict.
     if cluster.members.keys().all(MemberName::is_slot_name) {
         return Vec::new();
     }

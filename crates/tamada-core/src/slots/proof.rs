@@ -1,34 +1,19 @@
-//! Whether a logical slot that a standby has copied could be used after a promotion (postgres.md 15.15).
+//! Determines whether a logical slot copied to a standby is safe to use after a promotion.
 //!
-//! A logical slot needs the rows of the system catalog that were there at its `catalog_xmin`. A standby removes what the
-//! leader has removed. The leader spares what its own slots need, and what a standby tells through its physical slot:
+//! A logical slot needs the catalog rows that were visible at its `catalog_xmin`. A standby replays the leader's
+//! vacuum, and the leader retains only what its own slots and the standbys' feedback require. A slot that has lost rows
+//! still looks healthy, and decodes wrongly.
 //!
-//! 1. We copy a slot; the leader's goes on, and vacuum removes catalog rows that only ours still needs.
-//! 2. Then the leader hears of ours, and spares what is left.
-//! 3. We are promoted. The slot looks healthy, and decodes with a catalog that has holes.
-//!
-//! Therefore a copy is proven only once the leader spares for us (`feedback`) nothing older than its own slot needed when
-//! it began to, and nothing newer than ours needs.
-//!
-//! 1. a leads; its consumer has come to 0/5000. b takes over, with the slot where a last published it: 0/4000.
-//! 2. a is back as a standby, its slot still at 0/5000. Before the consumer is there again, b is lost and a leads.
-//! 3. What b wrote below 0/5000 is never shown to the consumer.
-//!
-//! Therefore nothing is proven that is ahead of the leader's slot, or of what we have replayed.
-//!
-//! 1. Our copy is proven, and we are cut off for longer than the leader keeps our physical slot (`member_slots_ttl`).
-//! 2. With that slot goes what it spared for us. Vacuum removes it.
-//! 3. We are back, replay that, and are promoted with a copy that was proven once.
-//!
-//! Therefore a proof holds only as long as the leader hears us without a break, and through the same slot. When the leader
-//! is gone it still holds; when we hear somebody again it does not.
-//!
-//! 1. Our copy is proven. The agent stands still; c takes over, and vacuum comes by there.
-//! 2. The agent goes on, and points PostgreSQL at c. c is lost before the slots there could be looked at.
-//! 3. We are promoted, and say nothing of a copy that was proven once.
-//!
-//! Therefore what was found goes with the proofs. (Found by the simulator, seed 8796093028647.) And if the agent wakes when
-//! c is gone already, the timeline tells that somebody else has led (seed 8796093128735).
+//! - A copy is proven once the feedback `catalog_xmin` on the leader is no older than what the leader's own slot needed
+//!   when the feedback began, and no newer than what the copy needs. Before that, vacuum may have removed rows between
+//!   the copy and the first feedback.
+//! - A copy that is ahead of the leader's slot or of local replay is not proven. A former leader's slot can be ahead,
+//!   and would skip the changes that its successor wrote below that position.
+//! - A proof holds only while feedback reaches the leader without interruption and through the same slot. It survives
+//!   the loss of the leader, but not a reconnect, since the leader may have dropped the physical slot after
+//!   `member_slots_ttl`.
+//! - The result of the last comparison is discarded with the proofs, also when the timeline changes. Another member may
+//!   have been the leader, and vacuumed, while the agent was suspended.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -37,11 +22,11 @@ use tamada_model::{CopiedSlots, Live, Lsn, MemberName, Mono, Slot, Timeline};
 
 use crate::plant::{Plant, is_planted};
 
-/// Forgotten with the postmaster: after a start everything has to prove itself anew.
+/// Discarded when the postmaster restarts.
 #[derive(Clone, Default, Debug)]
 pub struct CopyProofs {
     proofs: BTreeMap<String, Proof>,
-    /// Who led when they were given, and the slot there through which we are heard.
+    /// The leader at the time of the proofs, and its slot that carries this member's feedback.
     feedback_path: Option<(MemberName, Option<String>)>,
     last_probe: Option<ProbeResult>,
     found: Option<CopiedSlots>,
@@ -52,23 +37,23 @@ struct ProbeResult {
     at: Mono,
     streamed: bool,
     timeline: Option<Timeline>,
-    /// More has been replayed than was received: it came from an archive, and nobody spared anything for us.
+    /// Replay is ahead of streaming, so WAL came from an archive and no feedback was sent.
     from_archive: bool,
 }
 
-/// Longer than there ever is between two looks, and shorter than a leader keeps the slot of who is away.
+/// Longer than the normal gap between two probes, and shorter than the leader retains an absent member's slot.
 const MAX_PROBE_GAP: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Copy, Debug)]
 enum Proof {
-    /// What the leader's own slot needed when the leader first spared something for us.
+    /// The `catalog_xmin` of the leader's own slot when feedback was first seen.
     Begun {
         first: u32,
     },
     Done,
 }
 
-/// Transaction numbers go round.
+/// Compares transaction IDs, which wrap around.
 fn not_after(one: u32, other: u32) -> bool {
     one.wrapping_sub(other) as i32 <= 0
 }
@@ -85,22 +70,22 @@ impl CopyProofs {
         self.proofs.remove(name);
     }
 
-    /// What the last comparison with the leader has shown; `None`: nothing that still counts.
+    /// The result of the last comparison with the leader, if it is still valid.
     pub fn found(&self) -> Option<&CopiedSlots> {
         self.found.as_ref()
     }
 
-    /// Of a comparison that began after [`Self::follow`]. We may have been pointed elsewhere meanwhile.
+    /// Records a comparison that began after [`Self::follow`], unless the upstream has changed since.
     pub fn conclude(&mut self, found: CopiedSlots) {
         self.found = Some(found).filter(|_| self.feedback_path.is_some());
     }
 
-    /// We are pointed at somebody else, or need no copies.
+    /// Discards all proofs, because the upstream has changed or no copies are needed.
     pub fn start_over(&mut self) {
         *self = Self { last_probe: self.last_probe, ..Self::default() };
     }
 
-    /// A new leader has removed what it liked until it heard of us.
+    /// Discards the proofs if the feedback path has changed: a new leader vacuums freely until it gets feedback.
     pub fn follow(&mut self, leader: &MemberName, feedback_slot: Option<&str>) {
         let feedback_path = Some((leader.clone(), feedback_slot.map(str::to_owned)));
         if self.feedback_path != feedback_path {
@@ -109,7 +94,7 @@ impl CopyProofs {
         }
     }
 
-    /// At each look. A machine that was frozen may stream again before it looks.
+    /// Call this after each probe. A host that was suspended may be streaming again before the next probe.
     pub fn observe(&mut self, live: &Live, now: Mono) {
         let (standby, streamed) = (live.standby(), live.is_streaming());
         let timeline = standby.and_then(|standby| standby.timeline);
@@ -126,7 +111,8 @@ impl CopyProofs {
         }
     }
 
-    /// `feedback`: the `catalog_xmin` of our physical slot on the leader. Tells whether our copy has just proven itself.
+    /// Returns whether the copy has just been proven. `feedback` is the `catalog_xmin` of this member's physical slot
+    /// on the leader.
     pub fn compare(&mut self, ours: &Slot, leaders: &Slot, feedback: Option<u32>, replayed: Lsn) -> bool {
         if self.is_proven(&ours.name) || self.feedback_path.is_none() {
             return false;
@@ -138,7 +124,8 @@ impl CopyProofs {
         is_safe
     }
 
-    /// True: vacuum has removed nothing that our copy needs, and will not. For a slot that has lost its WAL nothing was spared.
+    /// Returns `true` if vacuum has not removed, and will not remove, rows that the copy needs. An invalidated slot on
+    /// the leader has retained nothing.
     fn learn_feedback(&mut self, ours: &Slot, leaders: &Slot, feedback: Option<u32>) -> bool {
         let (Some(feedback), Some(theirs), Some(needed)) =
             (feedback.filter(|_| !leaders.is_lost()), leaders.catalog_xmin, ours.catalog_xmin)

@@ -1,5 +1,5 @@
-//! What the leader writes to `/status` beside its position: where its slots are (15.6), so that the standbys move theirs
-//! on, and whose are to be kept although they are away (15.4).
+//! Builds the leader's `/status`: its WAL position, the slot positions to which standbys advance their slots, and the
+//! slots to retain for absent members.
 
 use std::collections::BTreeMap;
 
@@ -12,11 +12,11 @@ use crate::plant::{Plant, is_planted};
 
 pub fn status(view: &View<'_>, cluster: &Cluster) -> Option<Status> {
     let (optime, slots) = (view.wal_position()?, positions(view)?);
-    // Where it began may be recycled, and an agent that is new here cannot read it any more: what we have published of
-    // our timeline stays.
+    // Keep the published fingerprint of the current timeline. A restarted agent cannot compute it once the WAL is
+    // recycled.
     let origins = [view.fingerprint(), cluster.status.fingerprint];
     let origin = origins.into_iter().flatten().find(|origin| Some(origin.timeline) == view.timeline());
-    // What a standby leader has received may be on a later one than what it has replayed.
+    // A standby leader may have received WAL on a later timeline than it has replayed, so it publishes no timeline.
     let timeline = view.timeline().filter(|_| view.is_primary());
     Some(Status { optime, slots, retain_slots: retained(view, cluster), timeline, fingerprint: origin, ended: false })
 }
@@ -31,8 +31,8 @@ pub fn is_status_due(view: &View<'_>, cluster: &Cluster, last_renewal: Mono) -> 
     !same_slots || view.now.mono.since(last_renewal) >= view.settings.loop_wait / 10
 }
 
-/// With retention all of them, and our own, which is made by whoever leads next; else the permanent ones. `None`: it cannot
-/// be told.
+/// The slot positions to publish. With retention these are all slots, plus this member's own, which the next leader
+/// needs; otherwise only the permanent slots. `None` if PostgreSQL cannot be queried.
 pub fn positions(view: &View<'_>) -> Option<BTreeMap<String, Lsn>> {
     let (live, optime) = (view.live()?, view.wal_position()?);
     let own = view.me.name.slot_name();
@@ -43,16 +43,14 @@ pub fn positions(view: &View<'_>) -> Option<BTreeMap<String, Lsn>> {
     Some(all.filter(|(name, _)| of_interest(name)).collect())
 }
 
-/// What a leader published of a slot, if ours may be moved on to there.
+/// The published position to which a local slot may be advanced.
 ///
-/// 1. a leads, and a backup has taken its WAL up to 500. a is lost; b leads on from 400.
-/// 2. b moves its slot for the backup on to 500, by what a had told.
-/// 3. The backup comes to b, and needs what b wrote after 400. It may be gone.
+/// A standby advances a slot only on the timeline for which the position was published, and a primary never does. If a
+/// consumer had reached 500 on the former leader and the new one was promoted at 400, advancing to 500 would skip the
+/// new WAL in between.
 ///
-/// Therefore a slot is moved on only on the timeline of which the leader told, and a primary's only by its user. (Found by the
-/// simulator, seeds 8796093071739, where a consumer of changes missed some, 140737489421795 and 140737490500970.) A leader
-/// that does not tell its timeline, as the original and whoever leads without the store, is believed unless our data may have
-/// left its history: else slots would keep all WAL. (Seed 175931711324311.)
+/// Patroni and failsafe leaders publish no timeline. Their positions are used unless the local data may have diverged,
+/// or the slots would retain WAL forever.
 pub fn may_advance_to(view: &View<'_>, cluster: &Cluster, slot: &str) -> Option<Lsn> {
     let status = &cluster.status;
     let collides = timelines_collide(view.fingerprint(), status.fingerprint);
@@ -79,7 +77,7 @@ fn retained(view: &View<'_>, cluster: &Cluster) -> Vec<String> {
         .map(|(name, _)| name.clone())
         .collect();
     names.extend(slots_of_present(view, cluster));
-    // An agent that was restarted while it led remembers nobody: what it told before is all there is.
+    // A restarted agent remembers no members, so it keeps the list that it had published.
     if view.state.lease.is_none() {
         names.extend(cluster.status.retain_slots.iter().cloned());
     }
@@ -88,10 +86,8 @@ fn retained(view: &View<'_>, cluster: &Cluster) -> Vec<String> {
     names
 }
 
-/// 1. b's PostgreSQL does not start; its agent lives, and its slot keeps the WAL. After an hour somebody starts b's host anew.
-/// 2. b's key runs out. Nobody has seen it stream for longer than `member_slots_ttl`, and its slot is dropped.
-///
-/// Therefore whoever is there counts, streaming or not. So do we: whoever leads next keeps ours.
+/// The slots of all current members, streaming or not, including this member's own. Otherwise a member whose PostgreSQL
+/// has been down for longer than `member_slots_ttl` would lose its slot as soon as its key expires in a reboot.
 pub fn slots_of_present(view: &View<'_>, cluster: &Cluster) -> Vec<String> {
     let Some(live) = view.live() else {
         return Vec::new();

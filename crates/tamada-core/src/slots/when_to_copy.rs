@@ -1,13 +1,8 @@
-//! When a standby copies logical slots from the leader (postgres.md 15.14).
+//! Decides when a standby copies logical slots from the leader.
 //!
-//! PostgreSQL cannot make them in recovery, and reads them only when it starts: each copy costs a restart.
-//!
-//! 1. A slot is copied. WAL or catalog that it needs is removed soon after, for one reason or another.
-//! 2. It is copied again, PostgreSQL restarts again; the reason is still there.
-//! 3. Readers of this standby are thrown out in every loop, for ever.
-//!
-//! Therefore the next copy is waited for longer each time, until all have lasted for as long as that. A slot that has not
-//! been copied yet does not wait.
+//! PostgreSQL cannot create them in recovery and reads them only at startup, so each copy costs a restart. A slot that
+//! keeps being invalidated would disconnect the standby's clients in every loop. Repeated copies therefore back off
+//! exponentially, until all slots have lasted for the current delay. The first copy of a slot is not delayed.
 
 use std::time::Duration;
 
@@ -18,7 +13,7 @@ use crate::View;
 use crate::agent_state::StateUpdate;
 use crate::decision::{Decision, Note, Reason};
 
-/// Copies in a row that did not last.
+/// Consecutive copies that were soon invalidated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CopyBackoff {
     pub count: u32,
@@ -30,12 +25,12 @@ impl CopyBackoff {
         Self { count: before.map_or(0, |before| before.count) + 1, last: now }
     }
 
-    /// The last one was given up before PostgreSQL was stopped for it. The next is not tried at once either.
+    /// The last copy was abandoned before PostgreSQL was stopped. It does not count, but still delays the next one.
     pub fn one_less(self) -> Self {
         Self { count: self.count.saturating_sub(1), ..self }
     }
 
-    /// Not before then.
+    /// The earliest time for the next copy.
     pub fn next(self) -> Mono {
         self.last + self.delay()
     }
@@ -44,7 +39,7 @@ impl CopyBackoff {
         (MIN_DELAY * 2_u32.pow(self.count.min(16).saturating_sub(1))).min(MAX_DELAY)
     }
 
-    /// For an operator who wonders about the restarts.
+    /// Explains the repeated restarts to the operator.
     fn warning(self, now: Mono) -> Note {
         let minutes = Self::one_more(Some(self), now).delay().as_secs() / 60;
         Note::warning(format!(
@@ -57,7 +52,7 @@ impl CopyBackoff {
 const MIN_DELAY: Duration = Duration::from_secs(60);
 const MAX_DELAY: Duration = Duration::from_secs(3600);
 
-/// `None`: nothing to copy, or this is not the time to restart PostgreSQL for it.
+/// `None` if there is nothing to copy, or PostgreSQL should not be restarted now.
 pub fn copy(view: &View<'_>, cluster: &Cluster, plan: &SlotPlan) -> Option<Decision> {
     let found = view.postgres().copied_slots.as_ref()?;
     let wanted = |slot: &&LogicalSlot| found.to_copy.contains(&slot.name);
@@ -75,8 +70,8 @@ pub fn copy(view: &View<'_>, cluster: &Cluster, plan: &SlotPlan) -> Option<Decis
     Some(Decision::run(Job::CopySlots { from, slots }, reason).update(StateUpdate::CopyingSlots).notes(warning))
 }
 
-/// We are in step with the leader, and no failover is about to need us. A leader that goes on
-/// without the store could not choose another standby to wait for (ha-loop.md 17.10).
+/// The standby is streaming, and no failover is pending. It does not restart during a failsafe grant either, because a
+/// leader without the DCS cannot choose another synchronous standby.
 fn may_restart(view: &View<'_>, cluster: &Cluster) -> bool {
     streams_on_leader_timeline(view, cluster)
         && !view.settings.pause
@@ -84,13 +79,9 @@ fn may_restart(view: &View<'_>, cluster: &Cluster) -> bool {
         && view.state.promise.is_none()
 }
 
-/// For whoever is promoted with them.
-///
-/// 1. A slot is copied, which takes a restart. PostgreSQL is up again.
-/// 2. The leader is lost before the copy was compared with its slot.
-///
-/// Therefore what nobody has compared yet is unproven as well. So are a leader's own slots after a restart, whatever the key
-/// `history` says: somebody may have led meanwhile and not come to write it. (Seed 8796093233685.)
+/// Warns at promotion about logical slots that are not proven safe. That includes copies not yet compared with the
+/// leader. It also includes a leader's own slots after a restart, because another member may have been the leader
+/// without updating `/history`.
 pub fn unproven(view: &View<'_>) -> Option<Note> {
     let found = view.postgres().copied_slots.as_ref();
     let is_unproven = |name: &String| found.is_none_or(|found| found.unverified.contains(name));

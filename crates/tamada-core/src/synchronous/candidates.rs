@@ -1,4 +1,4 @@
-//! Who could be synchronous (postgres.md 16.5): members that stream from us.
+//! Ranks the members that stream from this primary as candidates for synchronous standby.
 
 use tamada_model::{Cluster, Live, Lsn, Member, MemberName, WalSender};
 
@@ -8,14 +8,14 @@ use crate::View;
 pub struct Candidate<'a> {
     pub name: &'a MemberName,
     pub nofailover: bool,
-    /// Commits wait for it in its turn, and it has everything from before they did.
+    /// It is in `synchronous_standby_names`, and has all WAL from before it was listed.
     pub ready: bool,
-    /// By each commit: PostgreSQL counts it as synchronous by priority, or by a quorum of all.
+    /// Every commit waits for it: it is synchronous by priority, or in a quorum that needs all members.
     pub is_waited_for: bool,
     lsn: Lsn,
 }
 
-/// The best first: those that are synchronous stay so, as long as none has a higher priority.
+/// The candidates, best first. A synchronous standby keeps its place unless another has a higher `sync_priority`.
 pub fn of<'a>(view: &View<'a>, cluster: &'a Cluster) -> Vec<Candidate<'a>> {
     let Some(live) = view.live() else { return Vec::new() };
     let mut found: Vec<(i64, &str, Candidate<'a>)> =
@@ -64,10 +64,11 @@ fn is_eligible(member: &Member) -> bool {
     member.is_running() && !member.tags.nosync()
 }
 
-/// It streams from us only until it has found its own upstream again, which can be waited for in its place.
+/// The member streams from the primary only until it returns to its `replicatefrom` upstream, which can be synchronous
+/// in its place.
 fn cascades(view: &View<'_>, cluster: &Cluster, live: &Live, member: &Member) -> bool {
     let mut upstream = member.tags.replicatefrom();
-    // A chain is no longer than the cluster, unless it is a circle.
+    // The bound ends the loop if the cascade has a cycle.
     for _ in 0..cluster.members.len() {
         let Some(name) = upstream.filter(|name| *name != view.me.name) else { return false };
         let Some(next) = cluster.member(&name).filter(|next| is_eligible(next)) else { return false };

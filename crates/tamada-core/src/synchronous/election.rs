@@ -1,4 +1,4 @@
-//! Who may lead next where commits wait for standbys (ha-loop.md 12.5 rows 8 and 11, 12.7, 12.10, 12.11).
+//! The rules that `/sync` adds to the leader race in synchronous mode.
 
 use tamada_model::{Cluster, MemberName, SyncState, SynchronousMode};
 
@@ -6,26 +6,22 @@ use crate::View;
 use crate::decision::Ineligible;
 use crate::plant::{Plant, is_planted};
 
-/// The `sync` key's say in the race; `None`: it has none.
+/// The members in `/sync`, and whether they elect by quorum.
 #[derive(Clone, Copy, Debug)]
 pub struct SyncVoters<'c> {
     sync: &'c SyncState,
     by_quorum: bool,
 }
 
-/// 1. By quorum, a commit is confirmed by b alone; c, which lags, would have to ask. The mode is changed to `on`.
-/// 2. a and b are lost before a has written the key anew. c is listed, and leads without that commit.
+/// Returns `None` if `/sync` does not apply to the race.
 ///
-/// Therefore a key that was written for a quorum is read as one.
-///
-/// 1. The mode is switched on, and the key `config` is lost before c has read that. Nobody leads, so nobody writes it anew.
-/// 2. c lets b go first, which has more by number. b goes by the key `sync`, by which only c may lead.
-///
-/// Therefore, without a configuration in the store, all go by the key. (Found by the simulator, seed 38492757059698.)
+/// A key written for quorum commit is read as such even after the mode changed to `on`, because a listed standby may
+/// lack commits. If `/config` is missing, every member applies the key; members that disagree about the mode could
+/// otherwise defer to each other forever.
 pub fn sync_voters<'c>(view: &View<'_>, cluster: &'c Cluster) -> Option<SyncVoters<'c>> {
     let by_quorum = super::mode(view.settings) == SynchronousMode::Quorum;
     let is_mode_unknown = cluster.config.is_none() && view.settings.standby_cluster.is_none();
-    // Who leads on by consent of these may not have heard that the mode has changed.
+    // A leader on a quorum failsafe lease may not know that the mode has changed.
     let always_applies = |sync: &&SyncState| sync.binds_voters || is_mode_unknown && sync.leader.is_some();
     let binding = cluster.sync.as_ref().map(|sync| &sync.value).filter(always_applies);
     let sync = super::active(view.settings, cluster).or(binding)?;
@@ -50,30 +46,31 @@ impl SyncVoters<'_> {
         self.sync.quorum as usize
     }
 
-    /// Whether members elect by number.
+    /// Whether a candidate needs a quorum of votes.
     pub fn is_quorum(&self) -> bool {
         self.by_quorum
     }
 
-    /// Who lets another lead on without the store gives no vote.
+    /// A member with a failsafe grant does not vote.
     pub fn is_quorum_failsafe(&self) -> bool {
         self.sync.binds_voters
     }
 
-    /// Row 11, which is 8 for whoever is asked to switch over: in quorum mode the votes decide, also about a switchover if
-    /// nobody is synchronous.
+    /// Excludes a member that is not in `/sync`. Under quorum commit the votes decide instead, except in a switchover
+    /// while there are synchronous standbys.
     pub fn excludes(&self, me: &MemberName, switchover: bool) -> Option<Ineligible> {
         let bound = !self.by_quorum || (switchover && !self.sync.standbys.is_empty());
         (bound && !self.includes(me) && !is_planted(Plant::AnybodyElectable))
             .then(|| Ineligible::NotSynchronous { standbys: self.sync.standbys.clone() })
     }
 
-    /// 12.11: `not_ahead` counts the members of the electorate that answered, and have no more than we.
+    /// Checks the quorum. `not_ahead` counts the members in `/sync` that responded and have no more WAL than this
+    /// member.
     pub fn check_votes(&self, me: &MemberName, not_ahead: usize, peer_is_ahead: bool) -> Option<Ineligible> {
         if !self.by_quorum || (self.was_leader(me) && !peer_is_ahead) || is_planted(Plant::VotesNotCounted) {
             return None;
         }
-        // Who is no voter may be the one that does not have it: it needs one more.
+        // A candidate that is not a voter cannot count itself, and needs one more vote.
         let needed = self.quorum() + usize::from(!self.includes(me));
         (not_ahead < needed).then_some(Ineligible::QuorumNotReached { votes: not_ahead, needed })
     }

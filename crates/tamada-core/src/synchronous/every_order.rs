@@ -1,9 +1,9 @@
-//! One commit, three standbys, and every order in which they get it, come and go, while an operator changes the mode, the
-//! count, and who is preferred. At every moment, whoever could lead after us has what was acknowledged; and from every
-//! moment there is a way back to what is wanted.
+//! An exhaustive check of synchronous replication: one commit, three standbys, and every order in which they receive
+//! it, connect and disconnect, while an operator changes the mode, the count and the priorities.
 //!
-//! All moments that can be reached are looked at, some hundred thousand, with the shipped [`upkeep`] as the leader's agent. They
-//! begin with a new cluster, and with each promotion after d has led (`every_promotion.rs`).
+//! In every reachable state, each electable standby has the commit if it was acknowledged, and the leader converges to
+//! the configuration. The leader runs the production [`next_step`]. The search starts from a new cluster and from each
+//! promotion in `every_promotion.rs`.
 
 #![expect(clippy::disallowed_types, reason = "nobody goes through it in its order")]
 
@@ -24,32 +24,32 @@ use crate::cases::parse::live;
 use crate::view::{DcsRead, Gathered, JobView, Observation, View};
 
 pub const STANDBYS: [&str; 3] = ["b", "c", "d"];
-/// Where the WAL ends before the commit, and after it.
+/// The end of the WAL before and after the commit.
 pub const BEFORE: Lsn = Lsn::new(1);
 pub const AFTER: Lsn = Lsn::new(2);
 
-/// Some of the standbys, by bits.
+/// A set of standbys, one bit each.
 type StandbySet = usize;
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct State {
     pub key: Option<SyncState>,
     pub parameter: SyncNames,
-    /// Not every session has heard of the new one.
+    /// The previous parameter, while some sessions may still use it.
     pub former: Option<SyncNames>,
     pub proof: Proof,
     pub wal: Lsn,
-    /// Up to where each standby has it.
+    /// The WAL position of each standby.
     pub has: [Lsn; 3],
     pub acknowledged: bool,
 }
 
-/// What an operator has set.
+/// The operator's settings.
 #[derive(Clone, Copy, Debug)]
 pub struct Config {
     pub mode: SynchronousMode,
     pub count: u32,
-    /// Its `sync_priority` is higher.
+    /// The standby with a higher `sync_priority`.
     preferred: Option<usize>,
     pub strict: bool,
 }
@@ -79,18 +79,18 @@ impl State {
         }
     }
 
-    /// We have everything.
+    /// Only a standby can lack the commit.
     fn lacks_commit(&self, name: &MemberName) -> bool {
         STANDBYS.iter().zip(self.has).any(|(standby, has)| *standby == name.as_str() && has != AFTER)
     }
 
-    /// Enough of those who are waited for have the commit.
+    /// Enough of the listed standbys have the commit.
     fn is_confirmed_by(&self, names: &SyncNames) -> bool {
         !names.holds_commits()
             || names.names.iter().filter(|name| !self.lacks_commit(name)).count() >= names.count as usize
     }
 
-    /// As soon as PostgreSQL may.
+    /// Acknowledges the commit as early as PostgreSQL could.
     fn acknowledge(mut self) -> Self {
         let is_confirmed =
             self.is_confirmed_by(&self.parameter) || self.former.as_ref().is_some_and(|it| self.is_confirmed_by(it));
@@ -107,7 +107,7 @@ impl State {
         }
     }
 
-    /// What may happen beside the agent's passes: the commit is written, or a standby gets it.
+    /// The transitions outside the agent's HA cycles: the commit is written, or a standby receives it.
     fn events(&self) -> impl Iterator<Item = State> {
         let written = State { wal: AFTER, ..self.clone() };
         let received = (0..3).filter(|_| self.wal == AFTER).map(|index| {
@@ -118,7 +118,7 @@ impl State {
         received.chain([written]).map(State::acknowledge).collect::<Vec<State>>().into_iter()
     }
 
-    /// Who could lead if we were lost now, and lacks the commit (ha-loop.md 12.11).
+    /// A standby that lacks the acknowledged commit and could be elected if the leader failed now.
     pub fn unsafe_candidate(&self) -> Option<MemberName> {
         let key = self.key.as_ref().filter(|_| self.acknowledged)?;
         let voters = || key.standbys.iter().chain(&key.leader).filter(|voter| self.lacks_commit(voter));
@@ -148,11 +148,11 @@ impl State {
     }
 }
 
-/// a, which leads all the time.
+/// The leader, member a.
 pub struct Leader {
     pub fixture: Fixture,
     facts: Arc<PostgresFacts>,
-    /// With nobody preferred, and with each of the standbys.
+    /// The cluster without a preferred standby, and with each one preferred.
     clusters: [Cluster; 4],
 }
 
@@ -171,7 +171,7 @@ impl Leader {
         Self { facts: Arc::new(fixture.facts.clone()), fixture, clusters }
     }
 
-    /// A look at PostgreSQL, and one write at the most.
+    /// One HA cycle: a probe, and at most one write.
     fn cycle(&mut self, state: &State, connected: StandbySet, config: Config) -> State {
         let mut after = state.clone();
         live(Arc::make_mut(&mut self.facts)).replication =
@@ -182,7 +182,7 @@ impl Leader {
         after.acknowledge()
     }
 
-    /// What PostgreSQL shows, and what follows from that.
+    /// Probes PostgreSQL, and updates the proof.
     pub fn probe(&mut self, state: &mut State, standing: RecoveryStatus, checkpointer_heard: bool) {
         let live = live(Arc::make_mut(&mut self.facts));
         live.synchronous.names = state.parameter.clone();
@@ -219,7 +219,8 @@ impl Leader {
         ask(&view, cluster)
     }
 
-    /// From here on nobody comes, goes, or wishes anything else. `lagging` ones get nothing more.
+    /// Runs HA cycles until nothing changes, with fixed connections and settings. The `lagging` standbys receive no
+    /// more WAL.
     fn settle(&mut self, from: &State, connected: StandbySet, lagging: StandbySet, config: Config) -> Option<State> {
         let mut state = State { wal: AFTER, ..from.clone() };
         for _ in 0..12 {
@@ -238,7 +239,7 @@ fn members(bits: StandbySet) -> impl Iterator<Item = usize> {
     (0..3).filter(move |index| bits & 1 << index != 0)
 }
 
-/// All moments that can be reached, and from which each was; the first ones from themselves.
+/// All reachable states, each with the index of its predecessor. An initial state is its own predecessor.
 fn reachable_states() -> Vec<(State, usize)> {
     let configs = all_configs();
     let mut known = HashSet::new();
@@ -259,7 +260,7 @@ fn reachable_states() -> Vec<(State, usize)> {
     states
 }
 
-/// What a leader finds at each of the moments, in their order.
+/// Visits the states in parallel, and returns the results in order.
 fn on_all_cores<T: Send>(states: Range<usize>, visit: impl Fn(&mut Leader, usize) -> Vec<T> + Sync) -> Vec<T> {
     let cores = thread::available_parallelism().map_or(1, usize::from);
     let share = states.len().div_ceil(cores);
@@ -298,10 +299,10 @@ fn no_acknowledged_commit_is_lost_and_every_state_converges() {
     }
     let configs = all_configs();
     on_all_cores(0..states.len(), |leader, at| {
-        // All combinations in turn; each moment gets a few.
+        // Each state gets five combinations, rotating through all of them.
         for turn in at * 5..at * 5 + 5 {
             let (connected, config) = (turn % 8, configs[turn / 8 % configs.len()]);
-            // By name, commits wait for who lags as well.
+            // With `synchronous_mode: on`, commits wait for a lagging standby by design.
             let lagging = if config.mode == SynchronousMode::On { 0 } else { turn / 8 / configs.len() % 8 };
             let context = || format!("{connected:03b} without {lagging:03b}, {config:?}:\n{}", path_to(&states, at));
             let end = leader.settle(&states[at].0, connected, lagging, config);

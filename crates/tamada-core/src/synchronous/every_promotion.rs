@@ -1,20 +1,20 @@
-//! d has led and is lost, and a, which has everything, is promoted: after each of the writes before that, whoever could lead
-//! in its place has what d acknowledged. Whatever d has left, and however a is promoted, [`every_order`](super::every_order)
-//! goes on from there.
+//! An exhaustive check of promotions. The leader d has failed, and a, which has all commits, is promoted. After each
+//! write that prepares the promotion, every electable member has the commits that d acknowledged.
+//! [`every_order`](super::every_order) continues from the resulting states.
 
 use tamada_model::{LeaderTimeline, MemberName, RecoveryStatus, SyncState, SynchronousMode, Timeline};
 
 use super::before_promotion;
 use super::every_order::{AFTER, BEFORE, Config, Leader, STANDBYS, State, all_configs};
 
-/// Whether the checkpointer hears in time whom commits are to wait for.
+/// Whether the checkpointer processes the new `synchronous_standby_names` in time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Checkpointer {
     Idle,
     Busy,
 }
 
-/// a as a primary: with the last commit of d, and just before the first of its own.
+/// The states with a as the primary: with d's last commit, and just before a's first.
 pub fn promotions() -> Vec<State> {
     let mut leader = Leader::new();
     let mut promoted = Vec::new();
@@ -30,7 +30,8 @@ pub fn promotions() -> Vec<State> {
     promoted
 }
 
-/// What d may have left: who is noted, and by whom its last commit was confirmed. a has that commit, and can be elected.
+/// Every `/sync` key that d may have left, with every set of standbys that confirmed its last commit, such that a is
+/// electable.
 fn inherited_states(config: Config) -> Vec<State> {
     let mut inherited_states = Vec::new();
     for (listed, confirmed) in (0..8usize).flat_map(|listed| (0..4usize).map(move |confirmed| (listed, confirmed))) {
@@ -44,7 +45,7 @@ fn inherited_states(config: Config) -> Vec<State> {
         let confirmations = standbys.iter().filter(|name| has(name.as_str())).count();
         let least = standbys.len() - confirmations;
         for quorum in least..standbys.len().max(1) {
-            // By name, only who is noted.
+            // With `synchronous_mode: on`, only a listed member is electable.
             if config.mode == SynchronousMode::On && quorum == 0 && listed & 1 == 0 {
                 continue;
             }
@@ -66,10 +67,10 @@ impl Leader {
         self.fixture.memory.preparing_since = (!is_idle).then(|| self.fixture.now.mono - super::PREPARE_TIMEOUT);
         for _ in 0..12 {
             assert_eq!(state.unsafe_candidate(), None, "{checkpointer:?}, {config:?}:\n{inherited:?}\n{state:?}");
-            // Strictly, the promotion waits for the checkpointer.
+            // In strict mode the promotion waits for the checkpointer.
             self.probe(&mut state, RecoveryStatus::Standby(Box::default()), is_idle || config.strict);
             let Some(upkeep) = self.ask(&state, config, before_promotion) else {
-                // Whoever follows a is on another timeline than d was.
+                // `/sync` must record the promotion, because a's standbys move to a new timeline.
                 let course = state.key.as_ref().and_then(|key| key.leader_timeline);
                 assert!(course.is_none_or(|course| course.promoted_from.is_some()), "{inherited:?}\n{state:?}");
                 return state;

@@ -1,9 +1,9 @@
-//! Synchronous replication (postgres.md 16, 17): whom commits wait for, which is a parameter of the primary, and who may
-//! therefore lead next, which is the `sync` key.
+//! Synchronous replication: keeps `synchronous_standby_names` (the parameter) and `/sync` (the key) consistent. The
+//! parameter decides which standbys confirm commits, and the key which members can be elected.
 //!
-//! The two are written one after the other, and whoever writes them may die in between. So at each moment whoever could be
-//! elected by the key, or somebody who has to be asked for it, is among those who confirm each commit. Each pass makes at
-//! most one of the two writes, and looks again: what is to be done next follows from what both places say then.
+//! The two are written separately, and the leader may fail in between. The invariant holds after every write: each
+//! electable member, or a member whose vote it needs, confirms every commit. An HA cycle makes at most one of the two
+//! writes, and derives it from the current values of both.
 
 mod candidates;
 pub mod election;
@@ -32,7 +32,7 @@ pub use proof::Proof;
 use candidates::Candidate;
 use quorum::{Names, Quorum};
 
-/// What is to be done now about synchronous replication.
+/// The next write for synchronous replication, with its log notes.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct SyncStep {
     pub write: Option<Write>,
@@ -47,7 +47,7 @@ pub enum Write {
         expected_version: Option<KeyVersion>,
     },
     Parameter(SyncNames),
-    /// Nothing is synchronous any more.
+    /// Synchronous mode is off.
     DeleteKey(KeyVersion),
 }
 
@@ -61,7 +61,7 @@ impl From<Write> for Housekeeping {
     }
 }
 
-/// The mode in force: a standby cluster has none (ha-loop.md 29.1).
+/// The effective mode: always off in a standby cluster.
 pub fn mode(settings: &Settings) -> SynchronousMode {
     match settings.standby_cluster {
         Some(_) => SynchronousMode::Off,
@@ -69,13 +69,13 @@ pub fn mode(settings: &Settings) -> SynchronousMode {
     }
 }
 
-/// The `sync` key, if synchronous replication is switched on and has begun.
+/// The `/sync` key, if synchronous mode is on and a leader has written it.
 pub fn active<'c>(settings: &Settings, cluster: &'c Cluster) -> Option<&'c SyncState> {
     let sync = cluster.sync.as_ref().map(|sync| &sync.value).filter(|sync| sync.leader.is_some());
     sync.filter(|_| mode(settings) != SynchronousMode::Off)
 }
 
-/// Both places, and who could be synchronous, as this pass sees them.
+/// The key, the parameter and the candidates, as seen in this cycle.
 struct SyncView<'a> {
     view: &'a View<'a>,
     key: &'a SyncState,
@@ -84,19 +84,19 @@ struct SyncView<'a> {
     candidates: Vec<Candidate<'a>>,
     /// How many standbys a commit shall wait for.
     wanted: usize,
-    /// Whether the key is to say that who lets its leader go on without the store gives no vote.
+    /// Whether the key should say that a member with a failsafe grant does not vote.
     binds_voters: bool,
-    /// As the key is to tell it.
+    /// The timeline to record in the key.
     course: Option<LeaderTimeline>,
 }
 
-/// Where everybody who is there keeps to it.
+/// Quorum failsafe is enabled only if every member supports it.
 fn should_bind(view: &View<'_>, cluster: &Cluster) -> bool {
     let by_quorum = mode(view.settings) == SynchronousMode::Quorum;
     by_quorum && view.settings.failsafe_mode == FailsafeMode::Quorum && failsafe::all_support_quorum_failsafe(cluster)
 }
 
-/// For a running primary that holds the lock.
+/// The next step for a running primary that holds the lock.
 pub fn next_step(view: &View<'_>, cluster: &Cluster) -> SyncStep {
     let Some(live) = view.live().filter(|live| live.is_primary()) else { return SyncStep::default() };
     let way = match mode(view.settings) {
@@ -125,25 +125,22 @@ pub fn next_step(view: &View<'_>, cluster: &Cluster) -> SyncStep {
     if may_change {
         return state.await_pending_parameter().rate_limited(view);
     }
-    // What follows from the parameter follows when it is in force.
+    // Nothing is derived from the parameter until it is in force.
     if !view.state.sync_proof.is_in_force() {
         return SyncStep::default();
     }
     state.after_key_is_certain(state.reconcile(way)).rate_limited(view)
 }
 
-/// What is to be written before a standby that holds the lock may be promoted (ha-loop.md 27.4); `None`: nothing, or
-/// nothing that would help.
+/// The write that must precede the promotion of a standby that holds the lock; `None` if the promotion can start.
 ///
-/// Commits of the new primary wait from the first one on. By quorum: for as many of the others as it takes to be found in
-/// any election by the key as it is; then the key becomes ours. By priority the key becomes ours first.
+/// The new primary's commits must be synchronous from the first one. Under quorum commit the parameter is set first, to
+/// enough standbys to overlap any election by the old key, and then the key. In priority mode the key is written first.
 ///
-/// 1. The parameter is set, and we are promoted. The checkpointer, busy with files, has not heard of it.
-/// 2. Commits are acknowledged at once. We are lost before that ends, and b is elected by the key as it was.
-///
-/// Therefore the promotion waits for that, too, but not for long: a checkpointer may be busy for minutes. Then the key says
-/// first that nobody else may lead, as it does when the parameter cannot be set. (The original promotes at once.) Where commits
-/// are rather to wait than to be lost, the promotion waits for the checkpointer, and a loop for a parameter that does not take.
+/// Unlike Patroni, Tamada then waits for the checkpointer, because sessions ignore a new parameter until it has
+/// processed it. A busy checkpointer can take minutes, so after `PREPARE_TIMEOUT` the key is emptied instead, as it is
+/// when the parameter cannot be set. Strict mode keeps waiting for the checkpointer, and waits one loop for a parameter
+/// that was not applied.
 pub fn before_promotion(view: &View<'_>, cluster: &Cluster) -> Option<SyncStep> {
     let nothing = SyncState::default();
     let key = cluster.sync.as_ref().map_or(&nothing, |sync| &sync.value);
@@ -164,7 +161,7 @@ pub fn before_promotion(view: &View<'_>, cluster: &Cluster) -> Option<SyncStep> 
     let step = match mode(view.settings) {
         SynchronousMode::Off => return None,
         _ if is_planted(Plant::PromotedUnprepared) => return None,
-        // It is asked for once more after a loop: a disk may have been slow.
+        // Retry after one loop, since the disk may have been slow.
         _ if is_strict && state.parameter_not_applied() && so_far < view.settings.loop_wait => {
             return Some(SyncStep::default());
         }
@@ -176,7 +173,7 @@ pub fn before_promotion(view: &View<'_>, cluster: &Cluster) -> Option<SyncStep> 
         SynchronousMode::Quorum | SynchronousMode::On => state.preset_for_quorum(),
     };
     match step.write {
-        // What PostgreSQL was made to wait for before it was a standby is forgotten, like a parameter that is set anew.
+        // After a time as a standby the parameter has to come into force again, like a new value.
         None if state.is_key_indeterminate() => Some(state.rewrite_key()),
         None if view.state.sync_proof.is_in_force() => None,
         // The key is written next.
@@ -185,10 +182,8 @@ pub fn before_promotion(view: &View<'_>, cluster: &Cluster) -> Option<SyncStep> 
     }
 }
 
-/// Before we are promoted: from here we go on, on whatever timeline that will be.
-///
-/// What the key has told of this timeline stays: we replay meanwhile, and have come no less far. Nor is it known whether
-/// another was promoted from there who wrote it.
+/// The timeline and position to record before the promotion. An earlier position in the key for the same timeline is
+/// kept, because another member may have been promoted from there.
 fn course_before(view: &View<'_>, key: &SyncState) -> Option<LeaderTimeline> {
     let timeline = view.timeline()?;
     let replayed = view.live()?.standby()?.replayed?;
@@ -201,8 +196,8 @@ fn course_before(view: &View<'_>, key: &SyncState) -> Option<LeaderTimeline> {
     by_quorum.then_some(LeaderTimeline { timeline, promoted_from: Some(from) })
 }
 
-/// The same for a new cluster, which has a primary and no lock yet: strictly, commits wait from the first one on, for whoever
-/// comes. (ha-loop.md 7.9 d)
+/// The same for a newly bootstrapped primary that has no lock yet. In strict mode even its first commit waits for a
+/// standby.
 pub fn before_first_commits(view: &View<'_>) -> Option<SyncStep> {
     let way = match mode(view.settings) {
         SynchronousMode::Off => return None,
@@ -213,7 +208,7 @@ pub fn before_first_commits(view: &View<'_>) -> Option<SyncStep> {
     let any_standby = SyncNames::new(way, 1, Names::new());
     let waits_for_any = shown.is_some_and(|shown| shown.names == any_standby);
     let is_settled = waits_for_any && view.state.sync_proof.is_in_force();
-    // Something else may be stronger than what we set.
+    // Give up after one loop: another setting may override the parameter.
     let is_long = view.state.preparing_since.is_some_and(|since| view.now.mono.since(since) >= view.settings.loop_wait);
     if !view.settings.synchronous_mode_strict || !view.is_running() || is_settled || is_long {
         return None;
@@ -222,7 +217,7 @@ pub fn before_first_commits(view: &View<'_>) -> Option<SyncStep> {
     Some(SyncStep { write, notes: Vec::new() }.rate_limited(view))
 }
 
-/// Usually it takes some milliseconds.
+/// How long a promotion waits for the parameter to come into force. That usually takes milliseconds.
 pub const PREPARE_TIMEOUT: Duration = Duration::from_secs(3);
 
 fn disable(cluster: &Cluster) -> SyncStep {
@@ -239,8 +234,7 @@ impl SyncStep {
         self.write.into_iter().fold(decision, Decision::write_sync)
     }
 
-    /// A parameter that does not take (the operator's `ALTER SYSTEM` is stronger than our file) is not set again and
-    /// again.
+    /// Sets the same parameter value at most once per loop, since `ALTER SYSTEM` may override it for good.
     fn rate_limited(self, view: &View<'_>) -> Self {
         let asked = view.state.sync_names_asked.as_ref();
         let repeats = |names: &SyncNames| {
@@ -254,8 +248,8 @@ impl SyncStep {
 }
 
 impl SyncView<'_> {
-    /// The parameter was to be another one, a moment ago, and is not: its file could not be written, or something is
-    /// stronger.
+    /// Another value was set within the last loop and did not apply: the file could not be written, or another setting
+    /// overrides it.
     fn parameter_not_applied(&self) -> bool {
         let asked = self.view.state.sync_names_asked.as_ref();
         asked.is_some_and(|(names, at)| {
@@ -263,41 +257,36 @@ impl SyncView<'_> {
         })
     }
 
-    /// 1. b is lost. The key names nobody any more, and commits are to wait for nobody. Clients storm the server, or its disk
-    ///    is slow: that is not written yet.
-    /// 2. b is back. Commits wait for it, as we see, and it has everything: we name it in the key.
-    /// 3. What was asked for is written. Commits wait for nobody. We are lost, and b leads without them.
-    ///
-    /// Therefore nothing follows from the parameter as long as another may come. Who is about to write it will end; what has
-    /// stood in the file for a loop, and was not read, is written over.
+    /// Nothing is derived from the parameter while a change to it is pending. A delayed write that empties it could
+    /// otherwise land after a standby was added to the key, and that standby could be elected without the later
+    /// commits. A value that has been in the file for one loop without being reloaded is overwritten.
     fn await_pending_parameter(&self) -> SyncStep {
         let since = self.view.state.sync_names_unread;
         let is_long = since.is_some_and(|since| self.view.now.mono.since(since) >= self.view.settings.loop_wait);
         SyncStep { write: is_long.then(|| Write::Parameter(self.parameter.clone())), notes: Vec::new() }
     }
 
-    /// Of those who can elect by the key, one confirms each commit.
+    /// Every set of members that can elect by the key includes one that confirms each commit.
     fn key_is_safe(&self) -> bool {
         let parameter = self.parameter;
         quorum::sets_overlap(self.key.quorum as usize, &self.key_standbys(), parameter.count as usize, &parameter.names)
     }
 
-    /// Whom the key lists.
+    /// The standbys in the key.
     fn key_standbys(&self) -> Names {
         self.key.standbys.iter().cloned().collect()
     }
 
-    /// Commits will wait for nobody, and that holds up no promotion: so nobody else may lead next. `None`: it is written.
+    /// Empties the key's standby list, so that no other member is electable while commits may be asynchronous. `None`
+    /// if it is empty already.
     fn exclude_all_standbys(&self) -> Option<SyncStep> {
         let note = Note::warning("synchronous_standby_names is not in force: nobody else is synchronous");
         (*self.key != self.ours(0, Names::new())).then(|| self.key(0, Names::new(), note))
     }
 
-    /// 1. c is synchronous, and is written into the key. No answer comes: the request is held up somewhere.
-    /// 2. c is lost, and the key does not name it: commits are to wait for nobody any more.
-    /// 3. The request arrives, and nothing has changed the key meanwhile. We are lost; c leads without those commits.
-    ///
-    /// Therefore the key is written again as it is before the parameter follows it: then what was held up comes too late.
+    /// After a write of the key with an unknown result, rewrites the key before changing the parameter. That changes
+    /// the key's version, so the delayed write fails. It could otherwise list a standby after commits have stopped
+    /// waiting for it.
     fn after_key_is_certain(&self, step: SyncStep) -> SyncStep {
         match &step.write {
             Some(Write::Parameter(_)) if self.is_key_indeterminate() => self.rewrite_key(),
@@ -323,7 +312,7 @@ impl SyncView<'_> {
             let note = Note::info("Enabled synchronous replication");
             return self.key(0, Names::new(), note);
         };
-        // An operator has promoted us, or named one who was left running: nobody else is known to have what we acknowledged.
+        // After a manual promotion or failover, no other member is known to have this primary's commits.
         if leader != me {
             let note = Note::warning(format!(
                 "Inconsistent state of /sync key detected, leader = {leader} doesn't match {me}, updating synchronous \
@@ -337,16 +326,15 @@ impl SyncView<'_> {
         if way == SyncMethod::Quorum {
             return self.quorum(&self.active_in_quorum());
         }
-        // 1. By quorum commits wait for b or c. c lags; b confirms them.
-        // 2. The mode is changed to `on`, in which everybody in the key may lead, and c is in it. We and b are lost.
-        // Therefore such a key goes by quorum until it needs no votes. (Found by the simulator, seed 9903504915076.)
+        // After a change from `quorum` to `on`, a listed standby may lack commits. The quorum rules stay in effect
+        // until the key needs no votes.
         if self.key.needs_votes() {
             return self.quorum(&self.picked());
         }
         self.priority()
     }
 
-    /// 16.9: nobody is left to wait for, and commits shall rather wait than be lost.
+    /// Strict mode without candidates: commits block instead of becoming asynchronous.
     fn strict(&self, way: SyncMethod) -> Option<SyncStep> {
         if !self.view.settings.synchronous_mode_strict || !self.candidates.is_empty() {
             return None;
@@ -396,7 +384,7 @@ impl SyncView<'_> {
         step
     }
 
-    /// Whoever must not lead votes only where the others are too few.
+    /// A `nofailover` member is a voter only if there are too few others.
     fn active_in_quorum(&self) -> Vec<&Candidate<'_>> {
         let mut active: Vec<&Candidate<'_>> = Vec::new();
         for candidate in &self.candidates {
@@ -407,27 +395,25 @@ impl SyncView<'_> {
         active
     }
 
-    /// 17.3: all is well but for the form (the mode was `on` before).
+    /// The standbys are right; updates the key's other fields, or the parameter's syntax after a change from `on`.
     fn normalize_for_quorum(&self, state: &Quorum) -> SyncStep {
-        // An unanswered write leaves the leader without knowing who could elect another, until the key is written again.
+        // After a write with an unknown result, the leader does not know the voters until it has rewritten the key.
         let is_unsure = self.binds_voters && self.view.state.sync_key_indeterminate;
         let sync = SyncState { binds_voters: self.binds_voters, leader_timeline: self.course, ..self.key.clone() };
         if sync != *self.key || is_unsure {
             let notes = self.note_of_binding().into_iter().collect();
             return SyncStep { write: Some(Write::Key { sync, expected_version: self.version.cloned() }), notes };
         }
-        // Nobody was there, and commits waited for whoever might come: that was strict, and is not any more.
+        // This also removes the placeholder that strict mode set while there were no standbys.
         self.parameter(SyncNames::new(SyncMethod::Quorum, state.count, state.sync.clone()))
     }
 
-    /// 1. c leads and is lost. a is elected by the key in which c leads, makes commits wait for b or c, and is promoted. b
-    ///    confirms some; before a has written the key, it is lost, too.
-    /// 2. c is back alone. It is the leader by the key, which has everything and needs no vote.
-    ///
-    /// Therefore the key is ours before we are promoted. (In the original it becomes ours afterwards.)
+    /// Sets the parameter, then names this member as leader in the key. Patroni writes the key only after the
+    /// promotion. If the new leader fails in between, the former leader can win without votes and without the new
+    /// commits.
     fn preset_for_quorum(&self) -> SyncStep {
         let (electing, others) = self.predecessors();
-        // We are found without being asked.
+        // This member is part of every such election anyway.
         let ourselves = usize::from(electing.len() > others.len());
         let count = electing.len().saturating_sub(self.key.quorum as usize + ourselves);
         let least = usize::from(self.view.settings.synchronous_mode_strict);
@@ -447,10 +433,8 @@ impl SyncView<'_> {
         self.key(quorum, voters, note)
     }
 
-    /// Commits wait for all of them until we know who is there; the original leaves the key to us alone.
-    ///
-    /// 1. a is lost, b wins. It writes that nobody else may lead; then pre_promote refuses, or b dies.
-    /// 2. c was synchronous, and has everything. It may not lead.
+    /// Keeps the other members of the old key synchronous until it is known which are connected. Patroni empties the
+    /// key, so no member is electable if the winner's pre_promote script fails or the winner crashes.
     fn preset_for_priority(&self) -> SyncStep {
         let kept = self.predecessors().1;
         if *self.key != self.ours(0, kept.clone()) {
@@ -461,7 +445,7 @@ impl SyncView<'_> {
         self.parameter(SyncNames::new(SyncMethod::Priority, kept.len().max(least), kept))
     }
 
-    /// Those who could have elected us, and the same without us.
+    /// All members of the old key including its leader, and the same set without this member.
     fn predecessors(&self) -> (Names, Names) {
         let electing: Names = self.key.standbys.iter().chain(&self.key.leader).cloned().collect();
         let mut others = electing.clone();

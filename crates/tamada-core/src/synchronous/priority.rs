@@ -1,4 +1,4 @@
-//! `synchronous_mode: on` (postgres.md 16.8): the first so many of the candidates, in order.
+//! `synchronous_mode: on`: the best `synchronous_node_count` candidates are synchronous.
 
 use tamada_model::{MemberName, SyncMethod, SyncNames};
 
@@ -40,7 +40,7 @@ impl SyncView<'_> {
             };
             return self.key(0, common, note);
         }
-        // Who is out of the key may go from the parameter; who is new in it is waited for before it comes into the key.
+        // A standby leaves the key before it leaves the parameter, and enters the parameter before it enters the key.
         let parameter = SyncNames::new(SyncMethod::Priority, names.len(), names);
         if parameter != *self.parameter {
             return self.parameter(parameter);

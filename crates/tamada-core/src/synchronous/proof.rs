@@ -1,4 +1,5 @@
-//! Who is known to have everything that was acknowledged without it (postgres.md 16.3).
+//! Tracks whether `synchronous_standby_names` is in force, and which standbys have all WAL from before they became
+//! synchronous.
 
 use std::collections::BTreeSet;
 
@@ -6,32 +7,30 @@ use tamada_model::{Live, Lsn, MemberName, SyncNames};
 
 use crate::plant::{Plant, is_planted};
 
-/// What several looks at PostgreSQL have shown.
+/// What successive probes of PostgreSQL have established.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Proof {
-    /// The parameter of the last look.
+    /// The parameter at the last probe.
     names: SyncNames,
-    /// Sessions have been told that there is somebody to wait for.
+    /// The checkpointer has told the sessions that synchronous standbys are defined.
     sessions_notified: bool,
     in_force: bool,
-    /// Where the WAL ended when every commit was known to wait for these names. `None`: not known yet, or a standby.
+    /// The WAL position when the parameter came into force. `None` before that, and on a standby.
     since: Option<Lsn>,
     ready: BTreeSet<MemberName>,
-    /// Somebody that commits wait for is still on its way.
+    /// The parameter is not in force yet, or a listed standby is still catching up.
     awaits: bool,
 }
 
 impl Proof {
-    /// 1. The parameter is set; b is to be waited for. The server has been told, and we read the new value back.
-    /// 2. The checkpointer, which alone tells sessions that there is anybody to wait for, is syncing files, for seconds.
-    /// 3. Commits are still acknowledged at once. We take b, which streams, for one that has them all, and name it in
-    ///    the key. The primary is lost; b leads without them.
+    /// Updates the proof from a probe.
     ///
-    /// Therefore a first parameter is in force when the checkpointer was seen to have heard of it. Once sessions wait for
-    /// anybody, another list needs only the senders of WAL, who read it themselves. In either case not at the first look that
-    /// shows it: the signal may still be on its way.
+    /// A parameter that was empty comes into force only when the checkpointer has processed the reload, because only
+    /// the checkpointer tells sessions to wait. It can be busy for seconds, during which commits are asynchronous
+    /// although the new value is visible. A change between two non-empty lists needs only the WAL senders. In both
+    /// cases the first probe that shows the value is too early, since the signal may still be in flight.
     ///
-    /// While another parameter is on its way, nothing is known: it may come and go between two looks.
+    /// Nothing is known while a change is pending: a value may come and go between two probes.
     pub fn observe(&mut self, live: &Live) {
         let now = &live.synchronous;
         if now.may_change() && !is_planted(Plant::LateParameterForgotten) {
@@ -40,7 +39,7 @@ impl Proof {
         }
         let has_changed = self.names != now.names;
         if has_changed {
-            // Where a commit waited for so many of several, each of these may lack some.
+            // If commits waited for only some of the listed standbys, any of them may lack commits.
             let waited_for_all = self.names.waits_for_all();
             self.ready.retain(|name| waited_for_all && now.names.names.contains(name));
             self.names = now.names.clone();
@@ -78,7 +77,7 @@ impl Proof {
         }
     }
 
-    /// Every commit waits as the parameter says, or will, on a standby that is promoted.
+    /// Every commit waits as the parameter says; on a standby, it will after the promotion.
     pub fn is_in_force(&self) -> bool {
         self.in_force
     }
@@ -87,7 +86,7 @@ impl Proof {
         self.ready.contains(name)
     }
 
-    /// Soon more will be known.
+    /// Another probe should follow soon.
     pub fn awaits(&self) -> bool {
         self.awaits
     }

@@ -1,17 +1,16 @@
-//! Quorum commit: what the parameter and the key are to say next (postgres.md 17).
+//! Quorum commit: computes the next write of `synchronous_standby_names` (the parameter) or `/sync` (the key).
 //!
-//! A commit is acknowledged when `count` of the `sync` names have it. Whoever wants to lead must find `quorum` of the
-//! voters, beside itself, not ahead of it. Nothing is lost as long as those who can acknowledge and those who can elect
-//! always have a member in common. Two things are written, one after the other, and any write may be the last: so each of
-//! them must keep that, and the next one follows from what is there.
+//! A commit is acknowledged when `count` of the `sync` standbys have it. A candidate needs `quorum` other voters that
+//! are not ahead of it. No commit is lost as long as every acknowledging set overlaps every electing set. Any write may
+//! be the leader's last, so each one preserves that invariant:
 //!
-//! 1. The parameter becomes what it is to be, if the key allows that.
-//! 2. If not, elections first become harder: whoever is gone votes no more, or whoever is to be waited for votes, too, and the
-//!    quorum grows by as many, or by what the new parameter needs. If neither will do, nobody but us may lead.
-//! 3. When the parameter is right, the key names the same, and needs as few votes as standbys are known to have everything.
+//! 1. Set the parameter to its target, if the key allows that.
+//! 2. Otherwise make elections stricter first: remove absent voters, or add the new standbys and raise the quorum by as
+//!    many or by what the new parameter needs. If neither is safe, remove all voters.
+//! 3. Once the parameter is right, list the same standbys in the key, and lower the quorum as they catch up.
 //!
-//! The original has a longer list of cases, in which it gets stuck here and there, and sometimes lets somebody lead who
-//! lacks a commit. `every_order.rs` tries this one out.
+//! Patroni uses a longer list of cases, which can get stuck and can elect a member that lacks a commit.
+//! `every_order.rs` checks these rules exhaustively.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +20,7 @@ use crate::plant::{Plant, is_planted};
 
 pub type Names = BTreeSet<MemberName>;
 
-/// Both places as they are, and what they shall become.
+/// The current key and parameter, and the target.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Quorum {
     /// The key.
@@ -30,18 +29,18 @@ pub struct Quorum {
     /// The parameter.
     pub count: usize,
     pub sync: Names,
-    /// Who can be synchronous now.
+    /// The standbys that can be synchronous now.
     pub active: Names,
-    /// Those of them who have everything that was acknowledged before the parameter became what it is.
+    /// The active standbys that have every commit acknowledged before the current parameter.
     pub ready: Names,
-    /// For how many a commit is to wait.
+    /// How many standbys a commit should wait for.
     pub wanted: usize,
 }
 
 /// One write.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Change {
-    /// The key, in our name.
+    /// Write the key, with this member as leader.
     Key {
         quorum: usize,
         voters: Names,
@@ -53,7 +52,7 @@ pub enum Change {
 }
 
 impl Quorum {
-    /// `None`: all is well, or standbys have to catch up first.
+    /// `None` if the target is reached, or standbys have to catch up first.
     pub fn next(&self) -> Option<Change> {
         let count = self.wanted.min(self.active.len());
         let sync = if count == 0 { Names::new() } else { self.active.clone() };
@@ -71,12 +70,12 @@ impl Quorum {
         }
     }
 
-    /// 17.1. Only somebody else's write can have broken it.
+    /// The invariant. Only a write by another program can break it.
     pub fn is_safe(&self) -> bool {
         sets_overlap(self.quorum, &self.voters, self.count, &self.sync)
     }
 
-    /// A key that fits the parameter as it is and as it is to be. Whoever could not be elected before cannot then.
+    /// A key that is safe for both the current and the target parameter, and makes no additional member electable.
     fn stricter_key(&self, count: usize, sync: &Names) -> Change {
         let is_safe_for_both = |quorum: usize, voters: &Names| {
             let is_valid = quorum < voters.len();
@@ -96,7 +95,7 @@ impl Quorum {
         }
     }
 
-    /// The planted order: fewer votes do as soon as commits are to wait for more.
+    /// The mutant's order: it lowers the quorum before commits wait for more standbys.
     fn lowered_first(&self, count: usize, sync: Names) -> Change {
         let quorum = sync.len() - count;
         match self.quorum == quorum && self.voters == sync {
@@ -105,11 +104,8 @@ impl Quorum {
         }
     }
 
-    /// 1. Commits wait for b or c. b confirms; c, which lags, has nothing of it yet. b is lost.
-    /// 2. Commits are made to wait for c alone, and the key says at once that c may lead without anybody's vote.
-    /// 3. We are lost before c has caught up. c leads without what b confirmed.
-    ///
-    /// Therefore of the voters no more may lack anything than there are votes to be had. (In the original they may.)
+    /// Lowers the quorum only as far as standbys have caught up. Suppose b confirmed a commit under `ANY 1 (b,c)` and
+    /// failed. Patroni makes c electable at once, and the commit is lost if the leader fails before c has received it.
     fn settled(&self) -> Option<Change> {
         let confirmed = (&self.ready & &self.sync).len().min(self.count);
         let quorum = self.sync.len() - confirmed;
@@ -118,8 +114,8 @@ impl Quorum {
     }
 }
 
-/// Every set that can acknowledge a commit has a member in common with every set that can elect. (The leader, who has all
-/// commits, is in neither of the lists, and does not vote when it is lost.)
+/// Every set that can acknowledge a commit overlaps every set that can elect. The leader is in neither list: it has all
+/// commits, and does not vote once it has failed.
 pub fn sets_overlap(quorum: usize, voters: &Names, count: usize, sync: &Names) -> bool {
     voters.is_empty() || (voters | sync).len() <= quorum + count
 }

@@ -1,4 +1,4 @@
-//! The vectors of postgres.md A, and what must hold for every state and every interruption.
+//! Tests of the quorum rules: known transitions, and the invariant for every state and interruption.
 
 use super::*;
 
@@ -6,7 +6,7 @@ fn names(list: &str) -> Names {
     list.split_whitespace().map(MemberName::new).collect()
 }
 
-/// `quorum voters / count sync / confirmed active / wanted`, as in the table. All is led by a.
+/// The arguments are `(quorum, voters)`, `(count, sync)`, `(caught up, active)` and the wanted count. The leader is a.
 fn state(key: (usize, &str), parameter: (usize, &str), standbys: (usize, &str), wanted: usize) -> Quorum {
     let (sync, active) = (names(parameter.1), names(standbys.1));
     Quorum {
@@ -20,7 +20,7 @@ fn state(key: (usize, &str), parameter: (usize, &str), standbys: (usize, &str), 
     }
 }
 
-/// All writes until something else has to happen.
+/// All writes until the state needs an outside event.
 fn shown(mut state: Quorum) -> String {
     let listed = |names: &Names| names.iter().map(MemberName::as_str).collect::<Vec<&str>>().join(",");
     let mut shown = Vec::new();
@@ -41,7 +41,7 @@ fn apply(state: &mut Quorum, change: Change) {
     }
 }
 
-/// Those of promotions are elsewhere: there the key is ours before (`cases/27_synchronous.txt`).
+/// Promotions are covered in `cases/synchronous.txt`.
 #[test]
 fn known_transitions() {
     let cases = [
@@ -54,7 +54,7 @@ fn known_transitions() {
         (
             "three join at once, count 2",
             state((0, "p"), (1, "p"), (1, "p q r s"), 2),
-            // The original: P: ANY 2 {p,q}, and then these.
+            // Patroni writes `P: ANY 2 {p,q}` first.
             "K: q=3, {p,q,r,s}; P: ANY 2 {p,q,r,s}",
         ),
         ("count 2 to 1", state((1, "p q r"), (2, "p q r"), (3, "p q r"), 1), "K: q=2, {p,q,r}; P: ANY 1 {p,q,r}"),
@@ -67,12 +67,12 @@ fn known_transitions() {
         (
             "two of three gone, count 2",
             state((1, "p q r"), (2, "p q r"), (1, "p"), 2),
-            // The original lets commits wait for q, which is gone, for one write more.
+            // Patroni keeps the absent q in the parameter for one more write.
             "K: q=2, {p,q,r}; P: ANY 1 {p}; K: q=0, {p}",
         ),
         ("only standby gone", state((0, "p"), (1, "p"), (0, ""), 1), "K: q=0, {}; P: ANY 0 {}"),
         ("all three gone", state((2, "p q r"), (1, "p q r"), (0, ""), 1), "K: q=0, {}; P: ANY 0 {}"),
-        // In the original q may lead at once; only we know whether it has everything.
+        // Patroni makes q electable at once, before q is known to have all commits.
         ("q connected", state((1, "a q"), (1, "a q"), (0, "q"), 1), "P: ANY 1 {q}"),
         ("it has caught up, too", state((1, "a q"), (1, "q"), (1, "q"), 1), "K: q=0, {q}"),
         ("then a connected, too", state((0, "q"), (1, "q"), (1, "a q"), 1), "K: q=1, {a,q}; P: ANY 1 {a,q}"),
@@ -85,7 +85,7 @@ fn known_transitions() {
     }
 }
 
-/// All ways to choose from four standbys.
+/// All subsets of four standbys.
 fn subsets() -> Vec<Names> {
     let all = ["p", "q", "r", "s"];
     (0..16usize)
@@ -99,9 +99,8 @@ fn subsets() -> Vec<Names> {
         .collect()
 }
 
-/// From every steady state, towards every other set of standbys and every count, the work being done anew after each
-/// write, as it is in the passes of an agent: nobody is ever electable who may lack something, and it ends. So it is if the
-/// leader is lost in between, and whoever is elected by the key as it was left goes on.
+/// From every steady state to every set of standbys and every count: the invariant holds after each write, and the
+/// writes end. The same holds if the leader fails after any write and an elected voter continues.
 #[test]
 fn every_transition_is_safe_at_each_step_and_terminates() {
     let mut writes = 0;
@@ -118,11 +117,11 @@ fn every_transition_is_safe_at_each_step_and_terminates() {
     assert!(writes > 2_000, "{writes}");
 }
 
-/// How many writes it took. `at_each`: what else may happen after each of them.
+/// Returns the number of writes. `at_each` is called after each one.
 fn walk(mut state: Quorum, at_each: &mut dyn FnMut(&Quorum)) -> usize {
     let initial = state.clone();
     for steps in 0..20 {
-        // Who is listed and connected catches up meanwhile.
+        // Listed and connected standbys catch up between writes.
         state.ready = &state.sync & &state.active;
         let Some(change) = state.next() else {
             let count = state.wanted.min(state.active.len());
@@ -138,14 +137,13 @@ fn walk(mut state: Quorum, at_each: &mut dyn FnMut(&Quorum)) -> usize {
     panic!("no end: {initial:?}\n{state:?}");
 }
 
-/// By counting, without the arithmetic of [`meet`]: whoever may lead, with those who let it, overlaps whoever may have
-/// acknowledged.
+/// Checks the invariant by enumeration, independently of the arithmetic in [`sets_overlap`].
 fn overlap(state: &Quorum) -> bool {
     let sync: Vec<&MemberName> = state.sync.iter().collect();
     (0..1usize << sync.len()).filter(|bits| bits.count_ones() as usize == state.count).all(|bits| {
-        // These have the last commit, beside the leader.
+        // These standbys have the last commit.
         let has = |name: &MemberName| sync.iter().enumerate().any(|(i, other)| bits & (1 << i) != 0 && *other == name);
-        // A candidate that lacks it finds so many who are not ahead of it; those who have it are.
+        // A candidate without the commit gets votes only from voters that lack it too.
         state.voters.iter().filter(|name| !has(name)).all(|candidate| {
             let not_ahead = state.voters.iter().filter(|name| *name != candidate && !has(name)).count();
             not_ahead < state.quorum
@@ -153,7 +151,7 @@ fn overlap(state: &Quorum) -> bool {
     })
 }
 
-/// a is lost, and each of the voters takes over, whoever is there then.
+/// The leader a fails, and each voter in turn takes over, with different sets of connected standbys.
 fn fail_over(left: &Quorum) {
     for successor in &left.voters {
         let mut others = left.voters.clone();

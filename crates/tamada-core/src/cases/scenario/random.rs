@@ -1,14 +1,13 @@
-//! Stories by chance: whatever happens in whatever order, nothing is promoted without a lease, the agent rests between
-//! events, and once everything is well again it leads.
+//! Random scenarios. For any order of events, PostgreSQL is never promoted without a lease, the agent goes idle between
+//! events, and the member becomes the leader once all faults are gone.
 //!
-//! One member and a world of puppets, not the simulator: it finds what nobody thought of writing down. A failure names its
-//! seed and tells the story.
+//! Unlike the simulator, this runs one agent against scripted peers. A failure prints its seed and the last events.
 
 use tamada_model::{DataDir, Job, JobEnd, Role};
 
 use super::*;
 
-/// A small generator of numbers; the same seed gives the same story.
+/// A linear congruential generator: the same seed gives the same scenario.
 struct Rng(u64);
 
 impl Rng {
@@ -22,7 +21,7 @@ impl Rng {
     }
 }
 
-/// What may happen, besides the passing of time and the ends of jobs.
+/// The possible events, apart from time passing and jobs ending.
 const EVENTS: &[&str] = &[
     "leader: none",
     "leader: none",
@@ -72,10 +71,10 @@ const EVENTS: &[&str] = &[
     "the look ends",
 ];
 
-/// The cluster follows another one, and leads itself again.
+/// The cluster becomes a standby cluster, or is promoted again.
 const STANDBY_CLUSTER_EVENTS: &[&str] = &["settings: follows another cluster", "settings: leads itself"];
 
-/// Where a story may begin, and under which settings.
+/// The initial states; each is combined with one line of `SETTINGS`.
 const INITIAL_STATES: &[&[&str]] = &[
     &["me a: primary tl 1 at 0/5000 can rewind", "leader: a"],
     &["me a: primary tl 1 at 0/5000 can rewind", "leader: none"],
@@ -96,7 +95,7 @@ const SETTINGS: &[&str] = &[
 ];
 
 impl Scenario {
-    /// The last lines, for whoever reads the failure.
+    /// The last lines of output, for a failure message.
     fn output_tail(&self) -> String {
         let last = self.output.len().saturating_sub(60);
         self.output[last..].join("\n")
@@ -110,7 +109,7 @@ impl Scenario {
         !self.fixture.facts.process.is_running()
     }
 
-    /// Our PostgreSQL becomes this; what it was called stays, unless the words say so.
+    /// Replaces the state of the local PostgreSQL. Its recorded role is kept unless the description sets one.
     fn set_postgres(&mut self, tokens: &str) {
         let role = self.fixture.facts.role;
         let called = self.fixture.facts.callback_called;
@@ -126,7 +125,7 @@ impl Scenario {
         self.set_postgres(tokens);
     }
 
-    /// PostgreSQL is writable without a lease, and nobody is about to stop it.
+    /// PostgreSQL is writable without a lease, and the agent is not about to stop it.
     fn is_writable_without_lease(&mut self) -> bool {
         let paused = self.fixture.settings.pause;
         let stops = |job: &Job| job.is_stop() || matches!(job, Job::Reinitialize { .. } | Job::Rewind { .. });
@@ -150,7 +149,7 @@ impl Scenario {
         self.deliver(Event::Wake);
     }
 
-    /// What PostgreSQL is when the job has done its work.
+    /// Puts PostgreSQL into the state in which a successful job leaves it.
     fn complete_job(&mut self, job: &Job) -> JobEnd {
         let (tokens, end) = match job {
             Job::Bootstrap | Job::PostBootstrap => ("primary tl 1 at 0/1500 role primary", JobEnd::Done),
@@ -201,7 +200,7 @@ impl Scenario {
         self.deliver(Event::JobEnded { id, end });
     }
 
-    /// Everything is well, for long enough.
+    /// Removes all faults and lets two minutes pass.
     fn heal(&mut self, rng: &mut Rng) {
         while let Some(probe) = self.delayed_probes.as_mut().and_then(VecDeque::pop_front) {
             self.deliver(probe);
@@ -229,7 +228,7 @@ impl Scenario {
         }
         for _ in 0..120 {
             match &self.fixture.facts.data {
-                // Whoever has no data needs somebody to copy.
+                // A member without data needs a leader to clone from.
                 DataDir::Empty => self.fixture.apply("leader: c"),
                 DataDir::DataDirInfo(_) | DataDir::Unreadable(_) => {
                     self.fixture.cluster.leader =
@@ -274,7 +273,7 @@ fn random_events_in_a_standby_cluster_end_with_a_leader() {
     }
 }
 
-/// Eighty things happen, these `besides` more often than others.
+/// Runs eighty random steps; `extra_events` are picked more often than the others.
 fn run_random(seed: u64, rng: &mut Rng, extra_events: &[&str]) -> Scenario {
     let mut scenario = random_start(rng);
     let mut unleased_since: Option<Mono> = None;
