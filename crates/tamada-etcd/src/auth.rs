@@ -1,12 +1,12 @@
-//! Who may ask.
+//! Password and token authentication for the etcd endpoint.
 //!
-//! etcd has users, each with a password. The store has one password for all, which voters and tools show each other; the
-//! endpoint takes the same one, under any user name, and gives a token for it. Without a password in the configuration
-//! everybody may ask, and logging in is refused in etcd's words, which tell a client to go on without.
+//! etcd has users, each with a password. The embedded store has one shared password, `raft.password`. The endpoint
+//! accepts it under any user name and returns a token. Without a configured password every client is allowed, and
+//! `Authenticate` fails with etcd's "authentication is not enabled", which makes clients continue without a token.
 //!
-//! The token says when it ends and is signed with a key made from the password. So any voter accepts what another has
-//! given, nothing is remembered, and a new password ends all tokens. Its end is a calendar time; a day is long enough
-//! that clocks which disagree by an hour or two do no harm.
+//! A token contains its expiry time and is signed with a key derived from the password. Any voter therefore accepts a
+//! token that another voter issued, no state is kept, and changing the password invalidates all tokens. The expiry is
+//! wall-clock time; a lifetime of one day tolerates clocks that differ by an hour or two.
 
 use ring::hmac;
 
@@ -14,10 +14,10 @@ use crate::errors::{AUTH_FAILED, AUTH_NOT_ENABLED, Error, INVALID_TOKEN, USER_EM
 
 const TOKEN_SECONDS: u64 = 24 * 60 * 60;
 
-/// Sets the key apart from whatever else is made from the password.
+/// Key-derivation label that separates this key from other keys derived from the password.
 const PURPOSE: &[u8] = b"tamada etcd endpoint token 1";
 
-/// The door of the endpoint.
+/// Checks the credentials of clients. `None` means that authentication is disabled.
 pub struct Auth(Option<Credentials>);
 
 struct Credentials {
@@ -26,7 +26,7 @@ struct Credentials {
 }
 
 impl Auth {
-    /// An empty password is none.
+    /// An empty password disables authentication.
     pub fn new(password: Option<&str>) -> Self {
         Self(password.filter(|password| !password.is_empty()).map(|password| {
             let derived = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, password.as_bytes()), PURPOSE);
@@ -37,7 +37,7 @@ impl Auth {
         }))
     }
 
-    /// A token for the password.
+    /// Exchanges the password for a token.
     pub fn authenticate(&self, user: &str, password: &str, now_seconds: u64) -> Result<String, Error> {
         let credentials = self.0.as_ref().ok_or(AUTH_NOT_ENABLED)?;
         if user.is_empty() {
@@ -49,7 +49,7 @@ impl Auth {
         Ok(credentials.token(now_seconds + TOKEN_SECONDS))
     }
 
-    /// Whether somebody who shows this token, or none, may ask.
+    /// Checks the token of a gRPC request.
     pub fn check_token(&self, token: Option<&str>, now_seconds: u64) -> Result<(), Error> {
         match (&self.0, token) {
             (None, _) => Ok(()),
@@ -59,7 +59,7 @@ impl Auth {
         }
     }
 
-    /// Whether somebody who shows this password with every request may ask.
+    /// Checks the password of an HTTP request that uses Basic authentication.
     pub fn check_password(&self, password: Option<&str>) -> Result<(), Error> {
         match (&self.0, password) {
             (None, _) => Ok(()),
@@ -71,7 +71,7 @@ impl Auth {
 }
 
 impl Credentials {
-    /// Compares in a time that does not tell how much was right.
+    /// Compares in constant time.
     fn password_matches(&self, password: &str) -> bool {
         let shown = hmac::sign(&self.key, password.as_bytes());
         hmac::verify(&self.key, &self.password, shown.as_ref()).is_ok()

@@ -1,8 +1,8 @@
-//! One client.
+//! Serves one client connection, over HTTP/1.1 or HTTP/2.
 //!
-//! A client may connect and say nothing, or keep a connection that it does not use. Each costs a socket and a small task,
-//! for its time: something must be asked soon, and be asked again now and then. What is under way, such as a watch, may
-//! take as long as it likes, as long as the client's host answers.
+//! Every connection costs a socket and a task, so unused ones are closed: the first request must arrive soon, and later
+//! ones within the idle timeout. A request in flight, such as a watch, keeps the connection open for as long as the
+//! client answers HTTP/2 pings.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -28,30 +28,30 @@ use tracing::debug;
 use crate::server::Server;
 use crate::{grpc, http1};
 
-/// Until the first request, and in that the handshake.
+/// Applies to the TLS handshake and to the first request.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A connection that nothing is asked over. Clients of etcd notice that it is gone, and make another.
+/// etcd clients reconnect when an idle connection is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// For what comes in just as an idle connection is closed.
+/// Time to finish a request that arrives just as an idle connection is closed.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 const PING_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Calls and streams of one client at once.
+/// Concurrent calls and streams per connection.
 const STREAMS_MAX: u32 = 100;
-/// The windows are a promise to the peer, not memory we take.
+/// The flow-control window is only advertised; it is not allocated.
 const WINDOW_BYTES: u32 = 256 * 1024;
 const SEND_BUFFER_BYTES: usize = 64 * 1024;
 const HEAD_BYTES_MAX: u32 = 16 * 1024;
 
-/// Until the client goes, or is silent for too long.
+/// Serves the connection until the client closes it or is idle for too long.
 pub async fn serve(stream: TcpStream, peer: SocketAddr, tls: Option<TlsAcceptor>, server: Arc<Server>) {
-    // A socket that cannot be set up is one that is gone, and is noticed as such.
+    // This fails only on a closed socket, which the next read detects.
     drop(stream.set_nodelay(true));
-    // The conversation needs buffers; silence does not.
+    // Allocate buffers only after the client has sent something.
     if !matches!(timeout(FIRST_REQUEST_TIMEOUT, stream.readable()).await, Ok(Ok(()))) {
         return;
     }
@@ -120,7 +120,7 @@ async fn route(server: Arc<Server>, request: Request<Incoming>) -> Response<Body
     }
 }
 
-/// What a client has asked so far.
+/// Counts the requests of one connection.
 #[derive(Default)]
 struct Activity {
     requests: AtomicU64,
@@ -134,7 +134,7 @@ impl Activity {
         InFlight(self)
     }
 
-    /// Returns when the client has asked nothing for too long.
+    /// Returns when the connection has been idle for too long.
     async fn idle(&self) {
         let (mut seen, mut wait) = (0, FIRST_REQUEST_TIMEOUT);
         loop {
@@ -148,13 +148,13 @@ impl Activity {
     }
 }
 
-/// A request, until its answer was said to the end.
+/// Counts a request as in flight until its response body is finished.
 struct InFlight(Arc<Activity>);
 
 impl InFlight {
     fn attach_to(self, body: Body) -> Body {
         Body::new(body.map_frame(move |frame| {
-            // Kept as long as there may be another frame.
+            // The closure owns `self`, which therefore lives as long as the body.
             let InFlight(_) = &self;
             frame
         }))

@@ -1,7 +1,7 @@
-//! The endpoint: an address where the embedded store answers etcd's protocol.
+//! The listening socket on which the embedded store serves etcd's protocol.
 //!
-//! Here is the socket. `connection` talks with one client, `grpc` and `plain` know the two ways of asking, `server` knows
-//! what the calls do, and `translate` what the words mean.
+//! `connection` serves one client, `grpc` and `http1` route its requests, `server` implements the calls, and
+//! `translate` converts between etcd's messages and the store's types.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,35 +19,35 @@ use crate::connection;
 use crate::server::Server;
 use crate::tls::Tls;
 
-/// Far more than tools and a few members need. A process may usually open 1024 files, and the agent must never miss one
-/// because of its clients.
+/// Far more than tools and a few members need. The usual limit is 1024 open files per process, and clients must never
+/// leave the agent without file descriptors.
 const CONNECTIONS_MAX: usize = 250;
 
-/// How soon a renewed certificate is shown.
+/// The longest delay until a renewed certificate is used.
 const READ_CERTIFICATES_EVERY: Duration = Duration::from_secs(60);
 
-/// How long to wait when no connection can be accepted, which is mostly for want of file descriptors.
+/// The pause after `accept` fails, usually because the process is out of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 pub struct EtcdEndpointConfig {
-    /// `host:port`; `*` or nothing as host means all addresses.
+    /// `host:port`. An empty host or `*` means all addresses.
     pub listen: String,
-    /// What clients log in with, under any user name; empty or `None`: everybody may ask.
+    /// The password that clients log in with, under any user name. Empty or `None` disables authentication.
     pub password: Option<String>,
-    /// With authorities among the files, clients have to show a certificate of theirs.
+    /// If a CA file is set, clients must present a certificate signed by it.
     pub tls: Option<TlsFiles>,
-    /// `host:port` at which clients on other hosts reach this endpoint; `None`: they are told no address.
+    /// The `host:port` that `MemberList` reports for this endpoint. With `None` it reports no client URL.
     pub advertise: Option<String>,
 }
 
-/// A running endpoint; gone with all its connections when dropped.
+/// A running endpoint. Dropping it closes the socket and all connections.
 pub struct EtcdEndpoint {
     address: SocketAddr,
     serving: AbortHandle,
 }
 
 impl EtcdEndpoint {
-    /// Serves on the caller's runtime. The error is a sentence for the operator.
+    /// Binds the socket and serves on the caller's runtime.
     pub async fn start(store: Client, config: EtcdEndpointConfig) -> Result<Self, String> {
         let tls = match config.tls {
             Some(files) => Some(Tls::load(files).await?),
@@ -63,7 +63,7 @@ impl EtcdEndpoint {
         Ok(Self { address, serving })
     }
 
-    /// The address that was bound: with port 0 configured, the one that was given.
+    /// The bound address, including the port that the kernel chose if port 0 was configured.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
@@ -75,7 +75,7 @@ impl Drop for EtcdEndpoint {
     }
 }
 
-/// On the first of the host's addresses that can be had.
+/// Binds the first of the host's addresses that is available.
 async fn listen(address: &str) -> Result<TcpListener, String> {
     let candidates = tamada_net::address::resolve_listen(address).await.map_err(|e| e.to_string())?;
     let bound = TcpListener::bind(&candidates[..]).await;
@@ -85,7 +85,7 @@ async fn listen(address: &str) -> Result<TcpListener, String> {
     })
 }
 
-/// Until it is aborted, and all connections with it.
+/// Accepts connections until the task is aborted, which also ends all connections.
 async fn serve(listener: TcpListener, mut tls: Option<Tls>, server: Arc<Server>) {
     let mut clients = JoinSet::new();
     let mut renewal = interval(READ_CERTIFICATES_EVERY);

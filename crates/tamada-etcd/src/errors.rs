@@ -1,4 +1,4 @@
-//! Refusals in etcd's own words. Clients compare both the code and the text, so neither may be improved.
+//! etcd's errors. Clients compare both the code and the text, so neither may change.
 
 use tamada_raft::Refusal;
 use tonic::{Code, Status};

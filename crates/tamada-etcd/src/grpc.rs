@@ -1,4 +1,4 @@
-//! gRPC: which path is which call.
+//! Routes gRPC requests to the calls of [`Server`].
 
 use std::future::{Ready, ready};
 use std::pin::Pin;
@@ -26,20 +26,20 @@ use crate::messages::{
 use crate::server::Server;
 use crate::server::watch::WatchStream;
 
-/// What the store takes at once, and what is around it.
+/// The store's largest transaction plus protobuf overhead.
 const LARGE_BYTES_MAX: usize = 1536 * 1024 + 64 * 1024;
 
-/// A name or two, a number, an order on a stream.
+/// Enough for requests that carry only names and numbers.
 const SMALL_BYTES_MAX: usize = 64 * 1024;
 
-/// From the first byte of a call to the answer: what the store may take, and a slow sender.
+/// From the start of a call to its response. It covers the store's timeout and a slow sender.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// What a call may take.
+/// The size class of a request.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Size {
     Small,
-    /// Values, of which only so many are taken at once.
+    /// May carry values. The number of concurrent large calls is limited.
     Large,
 }
 
@@ -82,7 +82,7 @@ fn unsupported(path: &str) -> Status {
     ))
 }
 
-/// Whether the call may be made at all, now and by this client.
+/// Checks the client's token and, if the client requires a leader, that there is one.
 fn check_request(server: &Server, path: &str, headers: &HeaderMap) -> Result<(), Status> {
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
     if path != AuthenticateRequest::PATH {
@@ -98,7 +98,7 @@ fn needs_leader(headers: &HeaderMap) -> bool {
     headers.get("hasleader").is_some_and(|value| value == "true")
 }
 
-/// One question, one answer.
+/// Serves a unary call.
 fn unary<C, A>(
     server: Arc<Server>,
     request: Request<Incoming>,
@@ -125,7 +125,7 @@ where
     Box::pin(async { called.await.unwrap_or_else(|_| Status::from(TIMED_OUT).into_http()) })
 }
 
-/// Two streams, for as long as the client likes.
+/// Serves a bidirectional stream until the client closes it.
 fn streaming<Q, A, S>(
     server: Arc<Server>,
     request: Request<Incoming>,
@@ -145,7 +145,8 @@ where
     Box::pin(async move { grpc.streaming(StreamHandler(Some(responses)), request).await })
 }
 
-/// A client may ask to be told when there is no leader, instead of waiting for changes that cannot come.
+/// Resolves when Raft has no leader, if the client sent `hasleader`. Such a client prefers an error to waiting for
+/// changes that cannot come.
 async fn leader_lost(server: Arc<Server>, required: bool, _permit: OwnedSemaphorePermit) -> Status {
     if required {
         server.leader_lost().await;
@@ -155,7 +156,7 @@ async fn leader_lost(server: Arc<Server>, required: bool, _permit: OwnedSemaphor
     NO_LEADER.into()
 }
 
-/// What the client hears, unless this ends it.
+/// The response stream, which fails as soon as `ended` resolves.
 struct Responses<A> {
     ended: Pin<Box<dyn Future<Output = Status> + Send>>,
     responses: Pin<Box<dyn Stream<Item = Result<A, Status>> + Send>>,
@@ -192,7 +193,7 @@ where
     }
 }
 
-/// Begins once.
+/// Starts one stream.
 struct StreamHandler<F>(Option<F>);
 
 impl<Q, F, A> StreamingService<Q> for StreamHandler<F>

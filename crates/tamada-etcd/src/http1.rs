@@ -1,7 +1,7 @@
-//! Plain HTTP, as far as the neighbourhood asks that way.
+//! The endpoint's plain HTTP routes.
 //!
-//! `/version` and `/health` are what monitoring looks at. Debian's vip-manager, up to version 1, reads one key by the
-//! protocol that etcd had before gRPC (v2); that question is answered, and nothing else of that protocol.
+//! Monitoring uses `/version` and `/health`. vip-manager up to version 1, which Debian ships, reads one key through
+//! etcd's v2 API. That one request is the only part of the v2 API that is supported.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use tonic::body::Body;
 
 use crate::server::{ETCD_VERSION, Server};
 
-/// Old clients wait for a second or two, and then ask somebody else.
+/// v2 clients wait a second or two and then try another endpoint.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub async fn handle(server: Arc<Server>, request: Request<Incoming>) -> Response<Body> {
@@ -46,7 +46,7 @@ async fn health(server: &Server) -> Response<Body> {
     }
 }
 
-/// One key, in the form of version 2. Directories are not known to version 3, and so not to us.
+/// Returns one key in the v2 format. v2 directories are not supported, because v3 has none.
 async fn get_v2_key(server: &Server, headers: &HeaderMap, path: &str) -> Response<Body> {
     let password = headers.get(AUTHORIZATION).and_then(password);
     if server.check_password(password.as_deref()).is_err() {
@@ -80,20 +80,19 @@ fn not_found(key: &[u8], revision: u64) -> Value {
     json!({"errorCode": 100, "message": "Key not found", "cause": cause, "index": revision})
 }
 
-/// Clients of version 2 take an answer without this for one of somebody else.
+/// v2 clients reject a response without this header as not coming from etcd.
 fn with_index(revision: u64, mut response: Response<Body>) -> Response<Body> {
     response.headers_mut().insert("x-etcd-index", HeaderValue::from(revision));
     response
 }
 
-/// Of `Basic dXNlcjpwYXNzd29yZA==`.
+/// Extracts the password from a header such as `Basic dXNlcjpwYXNzd29yZA==`.
 fn password(header: &HeaderValue) -> Option<String> {
     let encoded = header.to_str().ok()?.strip_prefix("Basic ")?;
     let text = String::from_utf8(STANDARD.decode(encoded.trim()).ok()?).ok()?;
     Some(text.split_once(':')?.1.to_owned())
 }
 
-/// `%2F` and the like undone.
 fn percent_decode(path: &str) -> Option<Vec<u8>> {
     let mut decoded = Vec::with_capacity(path.len());
     let mut rest = path.as_bytes();

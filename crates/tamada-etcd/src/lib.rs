@@ -1,5 +1,5 @@
-//! etcd's v3 protocol: its messages, and an endpoint that answers them from the embedded store. Knows nothing about
-//! PostgreSQL, nor about what the keys mean.
+//! An endpoint that serves etcd's v3 protocol from the embedded store. It knows nothing about PostgreSQL or about what
+//! the keys mean.
 
 mod auth;
 mod clock;

@@ -1,5 +1,5 @@
-//! The messages of etcd's v3 API that our client sends and our endpoint answers, declared by hand from its published
-//! `rpc.proto`, `kv.proto` and `auth.proto`. What neither of them uses is left out: protobuf skips unknown fields.
+//! The protobuf messages of etcd's v3 API that Tamada's client and endpoint use, declared by hand after etcd's
+//! published `rpc.proto`, `kv.proto` and `auth.proto`. Unused fields are left out, since protobuf skips unknown fields.
 
 mod cluster;
 mod kv;
@@ -13,13 +13,13 @@ pub use kv::*;
 pub use lease::*;
 pub use watch::*;
 
-/// A request that etcd answers with one message, and where to send it.
+/// A unary gRPC request, with its response type and path.
 pub trait Call: Message + Default + Clone + 'static {
     type Answer: HasHeader;
     const PATH: &'static str;
 }
 
-/// An answer that may tell where in the store's history it stands.
+/// A response that may carry a [`ResponseHeader`].
 pub trait HasHeader: Message + Default + 'static {
     fn header(&self) -> Option<&ResponseHeader>;
 }
@@ -46,7 +46,7 @@ calls! {
     CompactionRequest => CompactionResponse, "/etcdserverpb.KV/Compact";
     LeaseGrantRequest => LeaseGrantResponse, "/etcdserverpb.Lease/LeaseGrant";
     LeaseRevokeRequest => LeaseRevokeResponse, "/etcdserverpb.Lease/LeaseRevoke";
-    // A stream in both directions by declaration; a stream of one message is a plain call on the wire.
+    // etcd declares this as a bidirectional stream. On the wire, a stream of one message is the same as a unary call.
     LeaseKeepAliveRequest => LeaseKeepAliveResponse, "/etcdserverpb.Lease/LeaseKeepAlive";
     LeaseTimeToLiveRequest => LeaseTimeToLiveResponse, "/etcdserverpb.Lease/LeaseTimeToLive";
     LeaseLeasesRequest => LeaseLeasesResponse, "/etcdserverpb.Lease/LeaseLeases";

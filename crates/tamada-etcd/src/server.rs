@@ -1,4 +1,4 @@
-//! What each call does: ask the store, and say it in etcd's words.
+//! The implementation of etcd's calls on top of the embedded store.
 
 mod cluster;
 mod kv;
@@ -22,19 +22,19 @@ use crate::errors::{Error, INCONSISTENT, NO_LEADER, STOPPED, TIMED_OUT};
 use crate::messages::ResponseHeader;
 use crate::translate::{signed, to_store};
 
-/// As long as etcd waits for its majority: five seconds and two elections.
+/// The same as etcd's request timeout: five seconds plus two election timeouts.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 
-/// An election takes about that long.
+/// About the duration of an election.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Streams that are open for long, watches and the like. Each costs some kilobytes.
+/// The limit on long-lived streams, such as watches. Each costs a few kilobytes.
 const STREAMS_MAX: usize = 1_000;
 
-/// Calls with values under way at once; the next ones wait. Each may carry a megabyte and a half.
+/// The limit on concurrent calls that carry values; further calls wait. Each may carry 1.5 MiB.
 const LARGE_CALLS_MAX: usize = 32;
 
-/// Everything the answers are made of.
+/// The state that all calls share.
 pub struct Server {
     pub(crate) store: Client,
     access: Auth,
@@ -44,7 +44,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// `advertised`: the address of this endpoint, if clients may be told.
+    /// `advertised` is the client URL that `MemberList` reports for this endpoint, if any.
     pub fn new(store: Client, access: Auth, advertised: Option<String>) -> Self {
         let (streams, large_calls) = (Arc::new(Semaphore::new(STREAMS_MAX)), Semaphore::new(LARGE_CALLS_MAX));
         Self { store, access, advertised, streams, large_calls }
@@ -58,12 +58,12 @@ impl Server {
         self.access.check_password(password)
     }
 
-    /// As far as we know.
+    /// Whether the local voter has a quorum. Without a local voter this is assumed.
     pub fn has_leader(&self) -> bool {
         self.store.local_status().is_none_or(|local| local.quorum)
     }
 
-    /// Returns when there is no leader any more, and it is not for a moment only.
+    /// Returns after two consecutive checks found no leader, so that a short election does not count.
     pub async fn leader_lost(&self) {
         let mut misses = 0;
         while misses < 2 {
@@ -72,7 +72,7 @@ impl Server {
         }
     }
 
-    /// Our place in the store's history; zeros, which mean "not told", where others have to answer for us.
+    /// The response header of the local voter. Without one, all fields are 0, which clients read as "not reported".
     fn local_header(&self) -> ResponseHeader {
         self.store.local_status().map_or_else(ResponseHeader::default, |local| ResponseHeader {
             cluster_id: local.cluster,
@@ -108,7 +108,7 @@ impl Server {
     }
 }
 
-/// Nothing was done, because the store cannot.
+/// The status for a request that the store certainly did not execute.
 fn unavailable(error: StoreError) -> Status {
     match error {
         StoreError::Unreachable(reason) => {

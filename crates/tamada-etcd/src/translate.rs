@@ -1,5 +1,5 @@
-//! Between etcd's messages and the store's own words. No I/O: what etcd refuses before it looks at a key ([`check`]),
-//! what a request asks of the store ([`ask`]), and what its reply is in etcd's form ([`tell`], [`shape`]).
+//! Converts between etcd's messages and the store's types, without I/O. [`check`] validates a request, [`to_store`]
+//! converts it, [`from_store`] converts the reply, and [`shape`] filters and sorts a range.
 
 pub mod check;
 pub mod from_store;
@@ -9,7 +9,7 @@ pub mod to_store;
 use bytes::Bytes;
 use tamada_raft::Keys;
 
-/// A range end of one zero byte means: this key and all after it.
+/// A range end of one zero byte selects the key and all keys after it.
 const TO_THE_END: &[u8] = &[0];
 
 pub fn keys(key: &[u8], range_end: &[u8]) -> Keys {
@@ -21,7 +21,7 @@ pub fn keys(key: &[u8], range_end: &[u8]) -> Keys {
     }
 }
 
-/// As etcd writes numbers that cannot be negative.
+/// etcd's messages use `int64` for numbers that cannot be negative.
 pub fn signed(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }

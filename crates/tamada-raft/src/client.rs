@@ -1,7 +1,7 @@
-//! The store, as whoever uses it sees it: near, in a voter of this process, or far, through the addresses of voters.
+//! The client API of the store. A client uses either the voter in this process or the addresses of remote voters.
 //!
-//! Each call has a time it may use in total. A write that was sent and not answered is [`Submitted::Unclear`]: it may
-//! have happened, or may happen yet.
+//! Each call takes a total timeout. A write that was sent but not answered is [`Submitted::Indeterminate`]: it may have
+//! been applied, or may be applied later.
 
 use std::time::Duration;
 
@@ -13,57 +13,57 @@ use crate::request::{Failure, Reply, Request};
 use crate::transport::Security;
 use crate::{Change, Command, Keys, LeaseId, LeaseView, Outcome, Range, RangeReply, Refusal, Revision, Txn};
 
-/// A way to the store. Clones share it; it can be used from any runtime.
+/// A handle to the store. Clones share its connections, and it can be used from any runtime.
 #[derive(Clone)]
 pub struct Client(Backend);
 
 #[derive(Clone)]
 enum Backend {
-    /// Through the voter of this process while it lives, and then through the others.
+    /// Uses the voter in this process while it runs, and the other voters after that.
     Local(LocalNode, RemoteClient),
     Remote(RemoteClient),
 }
 
-/// How a write ended.
+/// The result of a write.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Submitted {
-    /// A majority has it on disk, and this is what it did.
+    /// The write is committed, with this outcome.
     Done(Outcome),
-    /// Sent, but no clear answer came.
+    /// The write was sent, but its outcome is unknown.
     Indeterminate(String),
-    /// Certainly not done.
+    /// The write was certainly not applied.
     Failed(StoreError),
 }
 
-/// Why the store could not be used; sorted by what the caller does about it.
+/// Why a request failed, classified by what the caller should do.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum StoreError {
-    /// No answer from a majority in time. Try again.
+    /// No quorum answered in time. Retry.
     #[error("{0}")]
     Unreachable(String),
-    /// The store will not do this. An operator must act.
+    /// The store refused the request. An operator must act.
     #[error("{0}")]
     Refused(String),
 }
 
-/// Which conditions a reading must meet.
+/// The consistency that a read requires.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Consistency {
-    /// Ordered after every write that was acknowledged before we asked.
+    /// Reflects every write that was acknowledged before the read began.
     Linearizable,
-    /// May lag, but is never older than this revision.
+    /// May be stale, but is never older than this revision.
     AtLeast(Revision),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReadReply {
-    /// The newest revision at the moment of reading.
+    /// The store's revision at the time of the read.
     pub revision: Revision,
-    /// One for each range that was asked for, all of one moment.
+    /// One result for each requested range, all from the same state.
     pub ranges: Vec<Result<RangeReply, Refusal>>,
 }
 
-/// Changes as they happen. Ends when dropped.
+/// A stream of changes. Dropping it cancels the watch.
 pub struct Watch {
     pub(crate) start_revision: Revision,
     pub(crate) changes: mpsc::Receiver<Result<Changes, WatchEnd>>,
@@ -86,36 +86,36 @@ pub enum WatchEnd {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MemberChange {
-    /// Lets a node at this address join, as a copy without a vote.
+    /// Invites the node at this address to join as a learner.
     Add { address: String },
-    /// Takes a node out, dead or alive.
+    /// Removes a member, whether or not it is reachable.
     Remove { address: String },
-    /// Gives a copy a vote.
+    /// Promotes a learner to a voter.
     Promote { address: String },
 }
 
-/// The store as one node, and through it the consensus leader, sees it.
+/// The status of the store as one node sees it. The member list comes from the Raft leader, if it answers.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct StoreStatus {
-    /// The number of this store, chosen when it was founded; 0: it is not founded yet.
+    /// The cluster ID, chosen at bootstrap. It is 0 before that.
     pub cluster: u64,
-    /// Who answers.
+    /// The address of the reporting node.
     pub address: String,
     pub node: u64,
     pub leader: Option<String>,
     pub term: u64,
     pub revision: Revision,
-    /// How far the log is applied on the node that answers.
+    /// The last log index applied on the reporting node.
     pub applied: u64,
-    /// How far the last snapshot reaches.
+    /// The last log index included in its snapshot.
     pub snapshot: u64,
     pub disk_bytes: u64,
-    /// The node that answers hears a majority.
+    /// Whether the reporting node is in contact with a majority of the voters.
     pub quorum: bool,
     pub members: Vec<MemberStatus>,
-    /// Addresses that may join and have not come yet.
+    /// Addresses that were invited and have not joined yet.
     pub invited: Vec<String>,
-    /// One sentence each, for the operator.
+    /// Messages for the operator.
     pub warnings: Vec<String>,
 }
 
@@ -124,20 +124,20 @@ pub struct MemberStatus {
     pub address: String,
     pub node: u64,
     pub voter: bool,
-    /// How long ago the consensus leader last heard from it; `None`: not since it leads, or nobody leads.
+    /// The time since the Raft leader's last contact with this member. `None` if there was none, or there is no leader.
     pub last_contact: Option<Duration>,
-    /// Entries of the log that it has not confirmed yet; `None`: not known.
+    /// The number of log entries that the member has not acknowledged, if known.
     pub behind: Option<u64>,
 }
 
-/// Where the node of this process stands, by what it knows itself.
+/// The status of the node in this process, from local knowledge only.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LocalStatus {
     pub cluster: u64,
     pub node: u64,
     pub term: u64,
     pub revision: Revision,
-    /// It hears a majority.
+    /// Whether the node is in contact with a majority of the voters.
     pub quorum: bool,
 }
 
@@ -146,18 +146,17 @@ impl Client {
         Self(Backend::Local(node, others))
     }
 
-    /// Through the voters at these addresses (`host:port`). Connections are made when they are needed, on the runtime of
-    /// whoever calls.
+    /// A client of the voters at these addresses (`host:port`). It connects on demand, on the caller's runtime.
     pub fn remote(addresses: Vec<String>, security: Security) -> Self {
         Self(Backend::Remote(RemoteClient::new(addresses, security)))
     }
 
-    /// A transaction: once at most.
+    /// Executes a transaction at most once.
     pub async fn submit(&self, txn: Txn, timeout: Duration) -> Submitted {
         self.write(Command::Txn(txn), timeout).await
     }
 
-    /// What is older than this revision need not be kept.
+    /// Discards the history before this revision.
     pub async fn compact(&self, before: Revision, timeout: Duration) -> Submitted {
         self.write(Command::Compact(before), timeout).await
     }
@@ -174,7 +173,7 @@ impl Client {
         }
     }
 
-    /// The lease as the consensus leader sees it now; `None`: there is none.
+    /// The lease as the Raft leader sees it now, or `None` if it does not exist.
     pub async fn lease(&self, id: LeaseId, timeout: Duration) -> Result<Option<LeaseView>, StoreError> {
         match self.request(Request::Lease(id), timeout).await {
             Ok(Reply::Lease(lease)) => Ok(lease),
@@ -189,7 +188,7 @@ impl Client {
         }
     }
 
-    /// Asks nobody. `None`: this process has no node, or one that the consensus goes on without.
+    /// Sends no request. Returns `None` if this process has no node, or its node is excluded from the Raft cluster.
     pub fn local_status(&self) -> Option<LocalStatus> {
         match &self.0 {
             Backend::Local(node, _) if node.is_running() => node.local_status(),
@@ -204,7 +203,7 @@ impl Client {
         }
     }
 
-    /// Answers with what was done, in a sentence.
+    /// Changes the membership. Returns a description of the change for the operator.
     pub async fn change(&self, change: MemberChange, timeout: Duration) -> Result<String, StoreError> {
         match self.request(Request::Change(change), timeout).await {
             Ok(Reply::Message(text)) => Ok(text),
@@ -212,7 +211,7 @@ impl Client {
         }
     }
 
-    /// All changes of these keys: from this revision on, if it is given, else from now on.
+    /// Watches these keys, starting at revision `from`, or after the current revision if it is `None`.
     pub async fn watch(&self, keys: Keys, from: Option<Revision>, timeout: Duration) -> Result<Watch, StoreError> {
         match &self.0 {
             Backend::Local(node, remote) if node.is_running() => match node.watch(keys.clone(), from).await {
@@ -243,7 +242,7 @@ impl Client {
 }
 
 impl StoreError {
-    /// What is left of an answer that is not the one we asked for.
+    /// The error for a response that is a failure or has an unexpected type.
     fn from_response(response: Result<Reply, Failure>) -> Self {
         match response {
             Ok(_) => Self::Refused("the store answered something else than what it was asked".to_owned()),
@@ -255,19 +254,19 @@ impl StoreError {
 }
 
 impl Watch {
-    /// The newest revision when the watch began.
+    /// The store's revision when the watch started.
     pub fn start_revision(&self) -> Revision {
         self.start_revision
     }
 
     pub(crate) fn ended(end: WatchEnd) -> Self {
         let (sender, changes) = mpsc::channel(1);
-        // There is room for one, and the receiver is here.
+        // This cannot fail: the channel has one free slot and the receiver exists.
         let _ = sender.try_send(Err(end));
         Self { start_revision: 0, changes }
     }
 
-    /// Waits for the next changes. Nothing is lost if the waiting is given up.
+    /// Waits for the next changes. Cancel-safe.
     pub async fn next(&mut self) -> Result<Changes, WatchEnd> {
         let ended = || Err(WatchEnd::Lost("the store was closed".to_owned()));
         self.changes.recv().await.unwrap_or_else(ended)

@@ -1,11 +1,10 @@
-//! How commands, answers and whatever else is kept or sent look in bytes.
+//! The binary encoding of commands, replies and everything else that is stored or sent.
 //!
-//! There are two layers. A *message* is protobuf, declared by hand in `messages`: fields have numbers, and a newer
-//! version may add some. Reading an answer passes over fields it does not know; the asker does not need them. A command
-//! or a snapshot must be understood to the last byte, because a voter that passes over a part of it goes on with other
-//! keys than the rest: [`whole`] refuses it. Messages mirror our own types and are converted at the edge.
+//! There are two layers. A *message* is protobuf, declared by hand in `messages`; a newer version may add fields.
+//! Unknown fields in a reply are ignored. Unknown fields in a command or snapshot are an error ([`decode_exact`]),
+//! because a voter that skipped them would diverge from the others.
 //!
-//! A *record* is what stands on a disk, or alone: a message with a checksum, and the number of its format.
+//! A *record* is the unit stored on disk: a message with a checksum and a format number.
 
 mod command;
 pub(crate) mod messages;
@@ -19,7 +18,7 @@ use crate::txn::{Change, Command, LeaseView, Outcome, Range, RangeReply, Refusal
 pub(crate) use command::duration;
 pub(crate) use record::{RecordKind, decode_record, encode_record};
 
-/// Why bytes could not be read.
+/// Why bytes could not be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
     #[error("it is damaged: {0}")]
@@ -38,7 +37,7 @@ impl From<prost::DecodeError> for CodecError {
     }
 }
 
-/// One function to write each kind of message, and one to read it.
+/// Defines an encode and a decode function for each message type.
 macro_rules! messages {
     ($($encode:ident, $decode:ident: $ours:ty as $message:ty, $how:ident;)*) => {$(
         pub(crate) fn $encode(value: &$ours) -> Vec<u8> {
@@ -61,13 +60,13 @@ messages! {
     encode_refusal, decode_refusal: Refusal as messages::Refusal, decode_lenient;
 }
 
-/// What is known of a message.
+/// Decodes a message and ignores unknown fields.
 fn decode_lenient<M: Message + Default>(bytes: &[u8]) -> Result<M, CodecError> {
     Ok(M::decode(bytes)?)
 }
 
-/// A message that is understood as a whole. What was read is as long as what it was read from, unless something in it was
-/// passed over.
+/// Decodes a message and rejects unknown fields. They are detected by the encoded length, which is shorter than the
+/// input if something was skipped.
 pub(crate) fn decode_exact<M: Message + Default>(bytes: &[u8]) -> Result<M, CodecError> {
     let message = M::decode(bytes)?;
     if message.encoded_len() != bytes.len() {
@@ -76,12 +75,12 @@ pub(crate) fn decode_exact<M: Message + Default>(bytes: &[u8]) -> Result<M, Code
     Ok(message)
 }
 
-/// A list of messages all of which must be readable.
+/// Converts a list of messages, and fails if any conversion does.
 pub(crate) fn convert_all<M, T: TryFrom<M, Error = CodecError>>(messages: Vec<M>) -> Result<Vec<T>, CodecError> {
     messages.into_iter().map(T::try_from).collect()
 }
 
-/// A part without which the message means nothing: absent if it was written by a version that knows other variants.
+/// Unwraps a mandatory field. It is absent if a newer version wrote a variant that this one does not know.
 pub(crate) fn required<T>(part: Option<T>, what: &'static str) -> Result<T, CodecError> {
     part.ok_or(CodecError::Unknown(what))
 }

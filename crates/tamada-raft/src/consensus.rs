@@ -1,18 +1,19 @@
-//! The consensus library, fitted to our disk, our keys and our links.
+//! The integration of openraft with Tamada's disk, keyspace and peer transport.
 //!
-//! The library decides who leads and what is committed. Ours is what it decides about: where the log lies (`log`), what
-//! its entries do (`machine`), how its messages look (`message`), how patient it is (`config`), and when a lease has run
-//! out (`leases`). Its weak spots, and what we do about each, are in docs/decisions/0005.
+//! openraft elects the leader and commits entries. This module supplies the log storage (`log`), the state machine
+//! (`state_machine`), the RPC encoding (`message`), the settings (`config`), heartbeats and election timers
+//! (`heartbeat`), and lease expiry (`leases`). Decision 5 in docs/design/decisions lists openraft's weak spots and the
+//! workaround for each.
 //!
 //! ```text
-//!   propose ──► Raft ──► LogStore ──► Disk        acknowledged when it is synced
-//!                │          └────── arrivals ──┐
-//!                └─ committed ──► Machine ◄────┘  Keyspace, Leases, watches
+//!   propose ──► Raft ──► LogStore ──► Disk        acknowledged after fsync
+//!                │          └───── receive times ───┐
+//!                └─ committed ──► StateMachine ◄────┘  keyspace, lease timers, watches
 //! ```
 //!
-//! How it is used: [`open`] the disk's log and machine, give both to `Raft::new` together with [`config::raft`] and a
-//! network; keep a clone of the [`Machine`] to read, to watch and to judge leases by; write through [`Proposer`], which
-//! puts into one entry whatever was asked while the last one was on its way.
+//! To use it, [`open`] the log and state machine of a disk and pass both to `Raft::new`, with [`config::raft`] and a
+//! network. Keep a clone of the [`StateMachine`] for reads, watches and lease expiry. Write through a [`Proposer`],
+//! which batches concurrent commands into one entry.
 
 #![allow(clippy::result_large_err, reason = "the library's errors are as they are, and rare")]
 
@@ -64,11 +65,11 @@ pub(crate) type SnapshotMeta = openraft::SnapshotMeta<u64, NodeAddr>;
 type Entry = openraft::Entry<TypeConfig>;
 type StorageError = openraft::StorageError<u64>;
 
-/// What one entry of the log carries: commands that were on their way at the same time. Each gets an outcome.
+/// The payload of one log entry: commands that were proposed concurrently. Each gets its own outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Batch(pub Vec<Command>);
 
-/// Where a node is found.
+/// The address of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub(crate) struct NodeAddr {
     /// `host:port`.
@@ -81,7 +82,7 @@ impl fmt::Display for NodeAddr {
     }
 }
 
-/// The log and the keys of this disk, as they were when the node stopped. The error is a sentence for the operator.
+/// Loads the log and the state machine from the disk.
 pub(crate) fn open(disk: &Disk) -> Result<(LogStore, StateMachine), String> {
     let stored = disk.take_stored().ok_or("the store of this disk is open already")?;
     let machine = StateMachine::open(disk, stored.snapshot.as_ref()).map_err(|error| disk.damaged(error))?;
@@ -90,7 +91,7 @@ pub(crate) fn open(disk: &Disk) -> Result<(LogStore, StateMachine), String> {
     Ok((log, machine))
 }
 
-/// The library stops for good when it is told this: see `disk::medium` for the one error that it is not told.
+/// A storage error stops openraft permanently. A full disk therefore never gets here: see `disk::backend`.
 fn write_error(error: &io::Error) -> StorageError {
     StorageIOError::write_logs(AnyError::new(error)).into()
 }
@@ -99,7 +100,7 @@ fn read_error(error: &(impl std::error::Error + 'static)) -> StorageError {
     StorageIOError::read_logs(AnyError::new(error)).into()
 }
 
-/// `None` is before the first entry.
+/// The index after `last`. `None` stands for an empty log.
 fn next_index(last: Option<LogId<u64>>) -> u64 {
     last.map_or(0, |last| last.index + 1)
 }

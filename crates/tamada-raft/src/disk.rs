@@ -1,24 +1,18 @@
-//! What a voter must not forget, on disk.
+//! A voter's durable state.
 //!
-//! A voter that forgets is worse than one that is gone. One that is gone is missed; one that has forgotten its vote votes
-//! twice, and two leaders decide. So nothing is acknowledged before it is in the file *and* the file is synced, and a file
-//! that may have lost something is refused with a sentence instead of being believed.
+//! A voter that loses state is worse than one that is down: it may vote twice in one term, which allows two leaders.
+//! Nothing is therefore acknowledged before fsync, and a file that may have lost data is refused.
 //!
-//! Everything is in one file, `store.redb`: who this node is, its vote, its log, its last snapshot. Beside it
-//! lies `store.seen`, twelve bytes that tell when the file is older than it should be (`seen`).
+//! `store.redb` holds the node's identity, vote, log and last snapshot. `store.seen`, twelve bytes, detects a
+//! `store.redb` that is older than it should be (see `seen`). This module stores opaque records by name or index;
+//! `consensus` defines their content.
 //!
-//! This folder knows files, not consensus: what it keeps are records, bytes under a name or a number. `consensus` says
-//! what is in them.
-//!
-//! How it is used:
-//!
-//! * [`Disk::open`] reads and checks everything; its error is the sentence for the operator.
-//! * [`Disk::identity`] says who this node is; a new disk has drawn a number. [`Disk::set_identity`] returns when the
-//!   change is safe.
-//! * `consensus::open` takes the log and the snapshot from it. [`Disk::write`] calls back when changes are safe,
-//!   [`Disk::write_later`] lets them travel with the next write.
-//! * [`Disk::health`] says when the disk is full (it goes on by itself) or has failed (the voter must stop).
-//! * [`Disk::close`] finishes what is queued and closes the file. A full disk does not hold it up.
+//! * [`Disk::open`] reads and verifies everything.
+//! * [`Disk::identity`] returns the node's identity. A new disk gets a random node ID.
+//! * `consensus::open` takes the log and the snapshot. [`Disk::write`] calls back when changes are durable, and
+//!   [`Disk::write_later`] defers them to the next write.
+//! * [`Disk::health`] reports a full disk, which recovers by itself, or a failed one, which stops the voter.
+//! * [`Disk::close`] finishes queued writes and closes the file. A full disk does not block it.
 
 mod backend;
 mod directory;
@@ -48,10 +42,11 @@ use backend::DiskMonitor;
 use directory::Directory;
 use writer::{Job, Queue, When};
 
-/// What no older version can read.
+/// The file format. Increase it when an older version could no longer read the file.
 pub const FORMAT: u64 = 1;
 
-/// The open disk of one voter. Clones are the same disk; it is closed when the last one goes, or by [`Disk::close`].
+/// The open data directory of one voter. Clones share it. It is closed by [`Disk::close`] or when the last clone is
+/// dropped.
 #[derive(Clone)]
 pub struct Disk {
     inner: Arc<Inner>,
@@ -62,25 +57,25 @@ struct Inner {
     /// `None` once it is closed.
     open: Mutex<Option<Open>>,
     identity: Mutex<Identity>,
-    /// What was found, until it is taken.
+    /// The state loaded at startup, until it is taken.
     stored: Mutex<Option<Stored>>,
     queue: Queue,
     monitor: Arc<DiskMonitor>,
 }
 
-/// Closed in this order.
+/// The fields are dropped in this order.
 struct Open {
     database: Arc<Database>,
     _folder: Directory,
 }
 
 impl Disk {
-    /// Opens what is in this folder, or begins anew if there is nothing. The error is a sentence for the operator.
+    /// Opens the store in this directory, or creates one if there is none.
     pub fn open(folder: &Path) -> Result<Self, String> {
         Self::open_with_faults(folder, None)
     }
 
-    /// As [`Disk::open`], with faults for a test to cause.
+    /// Like [`Disk::open`], with fault injection for tests.
     pub(crate) fn open_with_faults(folder: &Path, fault: Option<Arc<dyn Fault>>) -> Result<Self, String> {
         let monitor = Arc::new(DiskMonitor::default());
         let opened = file::open(folder, Arc::clone(&monitor), fault)?;
@@ -112,7 +107,7 @@ impl Disk {
         Ok(())
     }
 
-    /// How long the write that is under way has taken so far.
+    /// How long the current write has taken so far.
     pub fn busy_for(&self) -> Duration {
         self.inner.monitor.busy_for()
     }
@@ -121,57 +116,57 @@ impl Disk {
         self.inner.monitor.health()
     }
 
-    /// How much room it takes.
+    /// The size of the files.
     pub fn bytes(&self) -> u64 {
         directory::bytes(&self.inner.path)
     }
 
-    /// Finishes what is queued, without waiting for room on a full disk, and closes the file.
+    /// Finishes queued writes and closes the file. Does not wait for space on a full disk.
     pub async fn close(&self) {
         self.inner.monitor.end();
         let (done, ended) = oneshot::channel();
         self.inner.queue.send(Job::Stop(done));
-        // An error says that the writer has ended already.
+        // An error means that the writer has already stopped.
         let _ = ended.await;
         let open = locked(&self.inner.open).take();
-        // Closing writes to the file, and takes as long as the disk does.
+        // Closing writes to the file, so it blocks.
         let _ = tokio::task::spawn_blocking(move || drop(open)).await;
     }
 
-    /// What was found when it was opened; once.
+    /// Returns the state loaded at startup. Only the first call returns it.
     pub(crate) fn take_stored(&self) -> Option<Stored> {
         locked(&self.inner.stored).take()
     }
 
-    /// What to tell the operator about a record that cannot be made sense of.
+    /// The error for a record that cannot be decoded.
     pub(crate) fn damaged(&self, what: impl Display) -> String {
         error::damaged(what).message(&self.inner.path)
     }
 
-    /// `done` is called, on another thread, when the changes are safe, or when they will never be.
+    /// Calls `done`, on the writer thread, when the changes are durable or have failed.
     pub(crate) fn write(&self, changes: Vec<Change>, done: impl FnOnce(io::Result<()>) + Send + 'static) {
         self.inner.queue.send(Job::Write(changes, When::Now(Box::new(done))));
     }
 
-    /// For what may be forgotten by a crash: it travels with the next write, and keeps its place in the order.
+    /// For changes that may be lost in a crash. They are committed with the next write, in order.
     pub(crate) fn write_later(&self, changes: Vec<Change>) {
         self.inner.queue.send(Job::Write(changes, When::Later));
     }
 
-    /// Returns when the changes are safe.
+    /// Returns when the changes are durable.
     pub(crate) async fn save(&self, changes: Vec<Change>) -> io::Result<()> {
         let (done, saved) = oneshot::channel();
-        // Nobody waits any more if the receiver is gone; the changes are safe all the same.
+        // If the receiver is gone, the changes are still durable.
         self.write(changes, move |result| drop(done.send(result)));
         saved.await.unwrap_or_else(|_| Err(error::closed()))
     }
 
-    /// The records of the log from this one up to, and without, that one; in order, and fewer if there are fewer.
+    /// The log records with an index in `from..to`, in order, as far as they exist.
     pub(crate) async fn log(&self, from: u64, to: u64) -> io::Result<Vec<(u64, Bytes)>> {
         self.read(move |database| tables::log(database, from, to)).await
     }
 
-    /// The last snapshot: what it says about itself, and what is in it.
+    /// The metadata and content of the last snapshot.
     pub(crate) async fn snapshot(&self) -> io::Result<Option<(Bytes, Bytes)>> {
         self.read(tables::snapshot).await
     }
@@ -190,7 +185,8 @@ impl Disk {
     }
 }
 
-/// A panic elsewhere must not take the disk with it: what the locks here guard is whole between any two statements.
+/// Ignores poisoning. The data behind these locks is consistent between any two statements, so a panic elsewhere need
+/// not stop the disk.
 pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,16 +1,16 @@
-//! The replicated state machine: what a command does to the keys.
+//! The replicated key-value state, and the effect of each command on it.
 //!
-//! Every voter applies the same commands in the same order, each to its own [`Keyspace`], and ends with the same bytes.
-//! Therefore nothing here looks at a clock, at chance, at the disk or at the configuration, and every limit below is part
-//! of what the log means: a voter with another limit would refuse what the others have done. Who changes one has to give
-//! the commands a new form as well.
+//! Every voter applies the same commands in the same order and must reach the same state. Nothing here may therefore
+//! depend on a clock, randomness, the disk or the configuration. The limits are part of the meaning of the log: a voter
+//! with a different limit would reject what the others applied. Changing a limit requires a new command format.
 //!
-//! What a transaction means is etcd's, word for word: one revision for all its changes, comparisons made before anything
-//! is done (those of nested transactions too), ranges that see what the operations before them did, all of it or nothing.
+//! Transactions have etcd's semantics. They are atomic, and all their changes share one revision. All comparisons,
+//! including nested ones, are evaluated before any operation. A range sees the effect of earlier operations in the same
+//! transaction.
 //!
-//! Leases have no time here. A lease knows its length and the log index of its last renewal; when that was, each voter
-//! notes by its own clock. The consensus leader judges that a lease ran out and says so with a command
-//! ([`Command::Expire`]), which names the renewal it knew of and does nothing to a lease that was renewed since.
+//! A lease has no expiry time here, only its TTL and the log index of its last renewal. Each voter times it on its own
+//! clock. The Raft leader proposes [`Command::Expire`], which names the renewal that it saw and has no effect if the
+//! lease was renewed since.
 
 mod attempt;
 mod compare;
@@ -34,7 +34,7 @@ use table::Table;
 pub(crate) use history::Compacted;
 pub(crate) use limits::validate_txn;
 
-/// All that voters agree on.
+/// The state that all voters agree on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Keyspace {
     revision: Revision,
@@ -45,13 +45,13 @@ pub(crate) struct Keyspace {
     invited: BTreeSet<String>,
 }
 
-/// What a command did.
+/// The effect of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Applied {
     pub outcome: Outcome,
-    /// In the order in which they were made, all of the outcome's revision.
+    /// In the order in which they were made. All have the outcome's revision.
     pub changes: Vec<Change>,
-    /// In the order in which it happened: a lease may be granted and ended in one transaction.
+    /// In order, since one transaction may grant and revoke the same lease.
     pub leases: Vec<LeaseEvent>,
 }
 
@@ -62,18 +62,18 @@ pub(crate) enum LeaseEvent {
     Ended { id: LeaseId },
 }
 
-/// A lease as all voters see it.
+/// The replicated state of a lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LeaseRecord<'a> {
     pub id: LeaseId,
     pub ttl: Duration,
-    /// The log index of the entry that granted or renewed it last.
+    /// The log index of the entry that last granted or renewed it.
     pub renewed: u64,
     pub keys: &'a BTreeSet<Bytes>,
 }
 
 impl Default for Keyspace {
-    /// Before the first command. The first change makes revision 2, as in etcd.
+    /// The empty keyspace. The first change creates revision 2, as in etcd.
     fn default() -> Self {
         Self {
             revision: 1,
@@ -87,7 +87,7 @@ impl Default for Keyspace {
 }
 
 impl Keyspace {
-    /// Carries out the command that stands at this index of the log.
+    /// Applies the command of the log entry at `index`.
     pub fn apply(&mut self, index: u64, command: &Command) -> Applied {
         match command {
             Command::Txn(txn) => self.transact(index, txn),
@@ -140,17 +140,17 @@ impl Keyspace {
         self.revision
     }
 
-    /// The cluster's own number, once it is founded.
+    /// The cluster ID, once it is set.
     pub fn cluster(&self) -> Option<u64> {
         self.cluster
     }
 
-    /// The store goes on as another one.
+    /// Replaces the cluster ID, for recovery from a lost majority.
     pub fn set_cluster(&mut self, cluster: u64) {
         self.cluster = Some(cluster);
     }
 
-    /// The addresses at which newcomers may join.
+    /// The addresses that are invited to join.
     pub fn invited(&self) -> &BTreeSet<String> {
         &self.invited
     }
@@ -162,7 +162,7 @@ impl Keyspace {
         Ok(table::reply(range, then.into_values()))
     }
 
-    /// What happened to these keys from this revision on, revision by revision; what is to come may be asked for.
+    /// The changes to these keys from revision `from` on, grouped by revision. `from` may be in the future.
     pub fn changes_since(&self, keys: &Keys, from: Revision) -> Result<Vec<(Revision, Vec<Change>)>, Compacted> {
         self.history.since(keys, from, self.revision)
     }
@@ -175,7 +175,7 @@ impl Keyspace {
         self.leases.iter().map(|(id, lease)| record(id, lease))
     }
 
-    /// How much memory the keys and leases are counted as.
+    /// The size of the keys and leases, as counted against the store's limit.
     pub fn bytes(&self) -> u64 {
         self.table.bytes() + self.leases.bytes()
     }

@@ -1,8 +1,7 @@
-//! The embedded replicated store: a small set of keys that a majority of voters agrees on, with revisions, leases and
-//! watches.
+//! The embedded store: a small key-value store with revisions, leases and watches, replicated with Raft.
 //!
-//! It knows nothing about PostgreSQL, about the keys of a cluster, or about who asks. What can be asked is in [`txn`],
-//! what happens to the keys in `keyspace`, how voters find and trust each other in `link` and `join`.
+//! It knows nothing about PostgreSQL or about what the keys mean. [`txn`] defines the operations, `keyspace` applies
+//! them, [`transport`] connects and authenticates nodes, and `node::join` bootstraps or joins a Raft cluster.
 
 mod client;
 mod clock;

@@ -1,7 +1,7 @@
-//! One node of the store, a voter or a copy, and what it does for those who ask it.
+//! One node of the store, a voter or a learner, and how it serves client requests.
 //!
-//! Whoever asks need not know who leads: a node that does not lead passes the errand on, once. A write is never sent
-//! twice: when its answer is lost, that is the answer (`Failure::Unclear`).
+//! A client need not know the leader: a follower forwards the request once. A write is never sent twice. If its
+//! response is lost, the result is `Failure::Indeterminate`.
 
 mod event_log;
 mod join;
@@ -35,12 +35,12 @@ pub use voter::{Voter, VoterConfig};
 
 use status::{Contacts, Leader};
 
-/// How long after a failure to reach the leader we look again, if nothing tells us before that there is a new one.
+/// The delay before retrying a request that did not reach the leader, unless a new leader is known sooner.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 const PARTICIPATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Changes that wait for whoever watches, beside those that wait in the machine.
+/// The number of changes queued for a watch, in addition to the state machine's queue.
 const WATCH_QUEUE: usize = 16;
-/// A leader that has a successor is given this long to answer what it was asked before.
+/// How long a replaced leader may still answer a request that was forwarded to it.
 const FORMER_LEADER_GRACE: Duration = Duration::from_millis(200);
 
 pub(crate) struct Node {
@@ -53,18 +53,18 @@ pub(crate) struct Node {
     disk: Disk,
     peers: Arc<Peers>,
     contacts: Arc<Contacts>,
-    /// One change of members at a time.
+    /// Serializes membership changes.
     changing: tokio::sync::Mutex<()>,
-    /// What keeps us from being a member, in a sentence. Set and cleared by `join`.
+    /// Why this node cannot join the cluster. Set and cleared by `join`.
     join_error: Mutex<Option<String>>,
 }
 
-/// A node of this process. Its work is done on its own runtime, whoever asks.
+/// A handle to the node in this process. Requests run on the node's own runtime.
 #[derive(Clone)]
 pub(crate) struct LocalNode {
     node: Arc<Node>,
     runtime: Handle,
-    /// Why it ended, if it did so by itself; closed when it was stopped.
+    /// The error that stopped the node, if any. The channel is closed after a regular stop.
     ended: watch::Receiver<Option<String>>,
 }
 
@@ -92,8 +92,8 @@ impl LocalNode {
 }
 
 impl Node {
-    /// A node that starts, or was cut off, finds the others in a moment: as long as there is time, nobody is told that
-    /// there is nobody.
+    /// Retries an "unreachable" error until the timeout, because a node that has just started or reconnected usually
+    /// finds the others within moments.
     async fn run_with_retries(&self, request: Request, time_limit: Duration) -> Result<Reply, Failure> {
         let deadline = clock::now() + time_limit;
         loop {
@@ -134,15 +134,15 @@ impl Node {
         }
     }
 
-    /// The consensus goes on without this node, and what it knows of it may be old: it does not belong, as far as it
-    /// knows or has been told, or its disk is full.
+    /// Whether the Raft cluster runs without this node, so that its state may be stale: it is not a member, it was
+    /// refused, or its disk is full.
     fn is_excluded(&self) -> bool {
         let is_out = self.join_error().is_some() && !self.has_live_leader();
         !self.is_member() || is_out || matches!(*self.disk.health().borrow(), Health::Full { .. })
     }
 
-    /// Changes as they happen, for as long as this node takes part. What it hears after that would be old, or nothing,
-    /// and whoever watches would wait for ever.
+    /// Starts a watch, which ends when this node stops participating in the cluster. Otherwise the watch would wait
+    /// forever for changes that the node no longer receives.
     pub fn watch(self: &Arc<Self>, keys: Keys, from: Option<Revision>) -> Result<Watch, StoreError> {
         if !self.participates() {
             return Err(StoreError::Unreachable(self.unavailable_reason()));
@@ -170,14 +170,13 @@ impl Node {
         self.has_quorum() && !self.is_excluded()
     }
 
-    /// Resolves when this node does not take part any more.
     async fn stops_participating(&self) {
         while self.participates() {
             sleep(PARTICIPATION_CHECK_INTERVAL).await;
         }
     }
 
-    /// Through the partners, one after the other.
+    /// Relays the request through each of `raft.partner_addrs` in turn.
     async fn via_partners(&self, request: &Request, deadline: Duration, sent: &Sent) -> Result<Reply, Failure> {
         let mut failure = unreachable(self.unavailable_reason());
         for (tried, address) in self.config.partner_addrs.iter().enumerate() {
@@ -212,7 +211,7 @@ impl Node {
         }
     }
 
-    /// Returns when somebody else leads, or after a moment.
+    /// Returns when the leader changes, or after `RETRY_INTERVAL`.
     async fn wait_before_retry(&self, old: &Leader) {
         tokio::select! {
             () = self.leader_changed(old) => {}
@@ -256,16 +255,17 @@ impl Node {
         if let Command::Txn(txn) = &command
             && let Err(refusal) = validate_txn(txn)
         {
-            // Every voter would refuse it, and all would have to keep it until then.
+            // Every voter would reject it, so keep it out of the log.
             return Ok(Reply::Outcome(Outcome { revision: self.machine.revision(), result: Err(refusal) }));
         }
         sent.set(true);
         match self.proposer.propose(command).await {
             Ok(outcome) => Ok(Reply::Outcome(outcome)),
-            // Whether it was turned away at the door or cut out of our log later, the library does not tell.
-            // 1. We append it, and one other node hears it; then we are cut off.
-            // 2. A third node is elected without it and makes us cut it out.
-            // 3. The third node dies before anything of its own is committed; the second is elected, and commits it.
+            // The outcome is indeterminate, because openraft returns this error both for an entry that was never
+            // appended and for one that was truncated later. A truncated entry can still be committed:
+            // 1. This node appends it and replicates it to one follower, then is partitioned.
+            // 2. A third node is elected without the entry, and makes this node truncate it.
+            // 3. The third node fails before it commits anything. The follower is elected and commits the entry.
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
                 Err(Failure::Indeterminate("the store's leader changed before a majority confirmed".to_owned()))
             }
@@ -278,17 +278,17 @@ impl Node {
         Ok(self.read(ranges))
     }
 
-    /// Returns when a majority has confirmed that we led after we were asked, and all that was committed before is
-    /// applied here.
+    /// Returns when a majority has confirmed this node's leadership after the call began, and all earlier commits are
+    /// applied (Raft's ReadIndex).
     async fn confirm_leadership(&self) -> Result<(), Failure> {
         if !self.has_quorum() {
-            // To ask all the same would show the few who hear us a leader that is none.
+            // Do not send the ReadIndex heartbeats: they would make the minority believe that it has a leader.
             return Err(unreachable(self.unavailable_reason()));
         }
         match self.raft.ensure_linearizable().await {
             Ok(_) => Ok(()),
-            // The others were asked once, and given a second to answer: on a busy host that says little.
-            // Whoever asked us asks again while there is time, us or our successor.
+            // openraft tries once and waits one second, which proves little on a busy host. The caller retries until
+            // its timeout, here or on the new leader.
             Err(RaftError::APIError(
                 CheckIsLeaderError::ForwardToLeader(_) | CheckIsLeaderError::QuorumNotEnough(_),
             )) => Err(Failure::NotLeader),
@@ -296,7 +296,8 @@ impl Node {
         }
     }
 
-    /// A node that hears no majority says so, instead of telling for hours what was true once.
+    /// Reads the local state. Fails without a quorum, so that a partitioned node does not serve stale data
+    /// indefinitely.
     async fn read_local(&self, ranges: &[Range], at_least: Revision) -> Result<Reply, Failure> {
         if !self.has_quorum() {
             return Err(unreachable(self.unavailable_reason()));
@@ -344,7 +345,7 @@ impl Node {
     }
 }
 
-/// Whether the errand may have reached somebody who does it.
+/// Whether the request may have reached a node that executes it.
 #[derive(Default)]
 struct Sent(AtomicBool);
 

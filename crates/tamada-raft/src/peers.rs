@@ -1,4 +1,4 @@
-//! The other nodes, by address; and what may be asked of them.
+//! The connections to other nodes, by address, and the RPCs that they carry.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -11,7 +11,7 @@ use crate::client::StoreError;
 use crate::request::{Failure, Reply, RequestEnvelope, response_from_bytes};
 use crate::transport::{CallError, Identity, Peer, Security};
 
-/// What a frame between nodes is about. A number is never used again for something else.
+/// The `kind` of a request frame. A number is never reused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u16)]
 pub(crate) enum Rpc {
@@ -42,7 +42,7 @@ impl Rpc {
     }
 }
 
-/// Who a node is, before there is a store that would know.
+/// What nodes exchange before bootstrap, when there is no membership yet.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Introduction {
     #[prost(fixed64, tag = "1")]
@@ -51,19 +51,19 @@ pub(crate) struct Introduction {
     pub address: String,
     #[prost(string, repeated, tag = "3")]
     pub partners: Vec<String>,
-    /// It has no store.
+    /// The node has no log and no snapshot.
     #[prost(bool, tag = "4")]
     pub empty: bool,
 }
 
-/// Connections to other nodes, made when they are first needed.
+/// Connections to other nodes, opened on demand.
 pub(crate) struct Peers {
     security: Security,
     introduce: Arc<dyn Fn() -> Identity + Send + Sync>,
     known: Mutex<BTreeMap<String, PeerClient>>,
 }
 
-/// One other node.
+/// A client of one other node.
 #[derive(Clone)]
 pub(crate) struct PeerClient(Arc<Peer>);
 
@@ -89,7 +89,7 @@ impl PeerClient {
         self.0.call(kind as u16, body.into(), timeout).await
     }
 
-    /// The outer error: whether and how it was not answered.
+    /// Sends a client request. The outer error is a transport failure.
     pub async fn run(&self, envelope: &RequestEnvelope) -> Result<Result<Reply, Failure>, CallError> {
         let response = self.call(Rpc::Request, envelope.to_bytes(), envelope.timeout).await?;
         let undecodable =

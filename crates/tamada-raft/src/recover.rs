@@ -1,12 +1,12 @@
-//! `store recover`: for the operator who has lost the majority of the voters for good.
+//! `tamadactl store recover`: recovery after a majority of the voters is permanently lost.
 
 use std::path::Path;
 
 use crate::consensus::{self, NewCluster};
 use crate::disk::Disk;
 
-/// Lets the stopped node of this folder go on alone, as a new store with what it has of the old one. Answers with what
-/// was done and what to do next; the error is a sentence for the operator.
+/// Makes the stopped node in `data_dir` the only voter of a new Raft cluster, with the data that it has. Returns a
+/// report with the next steps for the operator.
 pub fn recover(data_dir: &Path, self_addr: &str) -> Result<String, String> {
     if !data_dir.is_dir() {
         return Err(format!("{} does not exist: there is nothing to recover", data_dir.display()));

@@ -1,4 +1,4 @@
-//! The store from outside: through any voter that answers, which passes on what only the leader may do.
+//! A client of remote voters. It uses any voter that answers, which forwards requests to the leader.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,9 +13,9 @@ use crate::request::{Failure, Hop, Reply, Request, RequestEnvelope, WatchMessage
 use crate::transport::{CallError, Identity, Role, Security, Stream};
 use crate::{Keys, Range, Revision};
 
-/// The least that one voter is given before the next is tried.
+/// The minimum time that one voter gets before the next is tried.
 const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_millis(500);
-/// Changes that wait for a slow reader.
+/// The number of changes queued for a slow reader.
 const QUEUE: usize = 64;
 
 #[derive(Clone)]
@@ -24,7 +24,7 @@ pub(crate) struct RemoteClient(Arc<Inner>);
 struct Inner {
     addresses: Vec<String>,
     peers: Peers,
-    /// The place of the voter to ask first: one that answered, or the next one after one that did not.
+    /// The index of the voter to try first: the last one that answered, or the one after the last that did not.
     first: AtomicUsize,
 }
 
@@ -40,7 +40,7 @@ impl RemoteClient {
         self.0.addresses.is_empty()
     }
 
-    /// Each voter in turn, until one answers or the write is sent.
+    /// Tries each voter in turn, until one answers or a write may have been sent.
     pub async fn request(&self, request: Request, timeout: Duration) -> Result<Reply, Failure> {
         let deadline = clock::now() + timeout;
         let mut last = Failure::Store(StoreError::Unreachable("no address of a voter is known".to_owned()));
@@ -62,7 +62,7 @@ impl RemoteClient {
         let response = self.0.peers.at(address).run(envelope).await;
         let first = match &response {
             Ok(Ok(_) | Err(Failure::Store(StoreError::Refused(_)))) => index,
-            // It is gone or frozen, or cut off from the others; the next one may not be.
+            // This voter is down, frozen or partitioned from the others. Try the next one first.
             Ok(Err(Failure::Store(StoreError::Unreachable(_)) | Failure::Indeterminate(_) | Failure::NotLeader))
             | Err(_) => index + 1,
         };
@@ -110,7 +110,7 @@ fn attempt_timeout(deadline: Duration, tries_left: usize) -> Duration {
     (left / u32::try_from(tries_left.max(1)).unwrap_or(u32::MAX)).max(ATTEMPT_TIMEOUT_MIN.min(left))
 }
 
-/// The watch has begun when the other side says from where.
+/// Waits for the voter to report the start revision, then forwards the stream's changes.
 async fn begin(mut stream: Stream, timeout: Duration) -> Result<Watch, String> {
     let first = tokio::time::timeout(timeout, next_message(&mut stream)).await;
     let start_revision = match first {

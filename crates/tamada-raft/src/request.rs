@@ -1,6 +1,6 @@
-//! What one node, or a client, asks of another on behalf of whoever uses the store; and the answers.
+//! The requests that a client sends to a node, or that a node forwards to the leader, and their responses.
 //!
-//! The messages of the consensus itself are in `consensus`.
+//! Raft's own RPCs are in `consensus::message`.
 
 mod message;
 
@@ -23,7 +23,7 @@ pub(crate) enum Request {
     Leases,
     Status,
     Change(MemberChange),
-    /// A node that is not, or no longer, a member at this address wants to be.
+    /// The sender wants to be a member at this address.
     Join {
         node: u64,
         address: String,
@@ -37,7 +37,7 @@ pub(crate) enum Reply {
     Lease(Option<LeaseView>),
     Leases(Vec<LeaseId>),
     Status(StoreStatus),
-    /// What was done, in a sentence.
+    /// A description of what was done, for the operator.
     Message(String),
 }
 
@@ -45,22 +45,22 @@ pub(crate) enum Reply {
 pub(crate) enum Failure {
     Indeterminate(String),
     Store(StoreError),
-    /// Certainly not done: whoever was asked does not lead.
+    /// The request was certainly not executed, because the recipient is not the leader.
     NotLeader,
 }
 
-/// How far an errand may still be passed on.
+/// How far a request may still be forwarded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Hop {
-    /// Whoever is asked finds the leader, with the help of another node if it must.
+    /// The recipient forwards it to the leader, through another node if necessary.
     First,
-    /// Whoever is asked finds the leader, but asks nobody else for help.
+    /// The recipient forwards it to the leader, but not through another node.
     Relayed,
-    /// Whoever is asked answers itself or says that it does not lead.
+    /// The recipient executes it, or answers that it is not the leader.
     Last,
 }
 
-/// An [`Ask`] on its way.
+/// A [`Request`] with its timeout and forwarding state.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct RequestEnvelope {
     pub request: Request,
@@ -69,7 +69,7 @@ pub(crate) struct RequestEnvelope {
 }
 
 impl Request {
-    /// Whether it may still be done after we have given up waiting.
+    /// Whether the request changes state, and so may still take effect after the caller has timed out.
     pub fn is_write(&self) -> bool {
         match self {
             Self::Submit(_) | Self::Change(_) | Self::Join { .. } => true,
@@ -88,18 +88,17 @@ impl RequestEnvelope {
     }
 }
 
-/// An answer on its way.
 pub(crate) fn response_to_bytes(response: &Result<Reply, Failure>) -> Vec<u8> {
     message::Response::from(response).encode_to_vec()
 }
 
-/// The outer error: it cannot be read.
+/// The outer error means that the bytes cannot be decoded.
 pub(crate) fn response_from_bytes(bytes: &[u8]) -> Result<Result<Reply, Failure>, CodecError> {
     message::Response::decode(bytes).map_err(CodecError::from)?.try_into()
 }
 
-/// One thing that a watch on its way tells. What is watched travels as a [`Range`]: its keys, and `at` as the revision
-/// to begin with.
+/// One message on a remote watch stream. The request that opens the stream is a [`Range`], whose `at` is the start
+/// revision.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum WatchMessage {
     Started(Revision),

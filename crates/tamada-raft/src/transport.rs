@@ -1,27 +1,28 @@
-//! How nodes talk: connections that know who is at the other end.
+//! The peer transport: authenticated, encrypted, multiplexed connections between nodes.
 //!
-//! One TCP connection for each pair and direction: the dialer asks, the listener answers, many questions at once. After
-//! a hello in which both sides prove that they know the same password (`hello`), everything is sealed (`seal`) and
-//! cut into small frames (`frame`). What is asked is none of its business: a number for the kind, and bytes.
+//! There is one TCP connection for each pair and direction. The dialer sends requests, many at once, and the listener
+//! responds. In the `handshake` both sides prove that they know the same password. After it, messages are split into
+//! frames (`frame`) and encrypted (`crypto`). A request is a kind number and opaque bytes.
 //!
 //! ```text
-//!   Peer ── Dialer ── hello ──► Line ─── outbox ───►  frames  ───► Service ── Handler
-//!           name, TCP, TLS      questions that wait ◄── outbox ───  questions that are worked on
+//!   Peer ── Dialer ── handshake ──► Connection ─── outbox ───► frames ───► Service ── Handler
+//!           DNS, TCP, TLS           pending requests ◄── outbox ─── requests in flight
 //! ```
 //!
-//! What it protects against, with a password: strangers, in both directions; forged, altered, repeated, dropped and
-//! reordered messages; and readers, also if they learn the password later. What it does not protect against:
+//! With a password, the transport rejects unauthenticated peers in both directions, and detects forged, altered,
+//! replayed, dropped and reordered messages. Traffic stays secret even if the password leaks later. It does not protect
+//! against:
 //!
-//! - Whoever knows the password. It is shared by all voters and clients, and says "one of us", not who.
-//! - A weak password. Somebody who can pose as one of our addresses, while we dial it, gets one message to try passwords
-//!   against at home. Each try costs `PASSWORD_ROUNDS` rounds of hashing; no exchange of this kind can make it
-//!   impossible. And whoever reaches the port may try one with each connection. So: a long random password, or TLS.
-//! - Silence. Who can cut the connection can cut it.
+//! - An attacker who knows the password. All voters and clients share it, so it does not identify a node.
+//! - A weak password. An attacker who impersonates a dialed address gets one message for an offline dictionary attack,
+//!   at `PASSWORD_ROUNDS` hash rounds per guess. Any client that reaches the port can try one password per connection.
+//!   Use a long random password, or TLS.
+//! - Denial of service by cutting the connection.
 //!
-//! Without a password it keeps out readers who only listen, and nobody else. TLS with an authority of one's own, beneath
-//! all this, adds that every node has a name, and that passwords cannot be tried at all.
+//! Without a password, it protects only against passive eavesdropping. TLS with a private CA, below this protocol, also
+//! gives each node a verified name and prevents password guessing.
 //!
-//! The whole format is in docs/store-protocol.md.
+//! docs/design/peer-protocol.md specifies the format.
 
 mod connection;
 mod crypto;
@@ -50,21 +51,21 @@ use papers::Papers;
 pub use peer::Peer;
 pub use tls::TlsFiles;
 
-/// Of one question or answer. A snapshot is the longest: the store's whole content, which is kept far below this.
+/// The size limit of one request or response. The largest is a snapshot, and the store's size limit is below this.
 pub const BODY_MAX_BYTES: usize = 40 * 1024 * 1024;
-/// Of one connection, with its streams, at once. The dialer waits until there is room.
+/// Concurrent requests per connection, including streams. The dialer waits for a free slot.
 const REQUESTS_MAX: usize = 512;
-/// So many items of a stream may be on their way; more are sent when these were taken.
+/// The flow-control window of a stream, in items.
 const STREAM_WINDOW: u16 = 32;
-/// What the kernel may hold of us that it has not yet sent. All of it is in front of the next heartbeat.
+/// The limit on unsent data in the kernel's socket buffer, all of which delays the next heartbeat.
 const UNSENT_MAX_BYTES: u32 = 64 * 1024;
-/// What was sent and is not even acknowledged after this ends the connection. Our own questions notice it much earlier;
-/// this clears away what is left in the kernel when we have let go.
+/// The kernel closes a connection whose data stays unacknowledged for this long. The keepalive detects a dead peer much
+/// earlier; this frees the kernel's resources afterwards.
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Of hashing, to make a key from a password. About ten milliseconds, once for each password in a process.
+/// PBKDF2 iterations. They take about 10 ms, once per password and process.
 const PASSWORD_ROUNDS: NonZeroU32 = NonZeroU32::new(20_000).unwrap();
-/// The same for everybody: both sides must come to the same key before they know anything of each other.
+/// A fixed salt, because both sides must derive the key before they know anything about each other.
 const PASSWORD_SALT: &[u8] = b"tamada store link: password";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -73,27 +74,27 @@ pub enum Role {
     Client,
 }
 
-/// How a node introduces itself.
+/// What a node reports about itself in the handshake.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Identity {
     pub role: Role,
-    /// `None`: it belongs to none yet, or does not know.
+    /// `None` if the node has no cluster ID yet, or is a client.
     pub cluster: Option<u64>,
     pub node: u64,
-    /// Where it is reached; empty for clients.
+    /// The node's `raft.self_addr`. Empty for a client.
     pub address: String,
-    /// Name and version of the program.
+    /// The name and version of the program.
     pub software: String,
 }
 
-/// What keeps strangers out.
+/// The credentials for peer connections.
 #[derive(Clone, Debug, Default)]
 pub struct Security {
     pub password: Option<Password>,
     pub tls: Option<TlsFiles>,
 }
 
-/// What all nodes of a store know and nobody else does. Clones share the key that is made from it.
+/// The password that all nodes of a store share. Clones share the derived key.
 #[derive(Clone)]
 pub struct Password(Arc<Secret>);
 
@@ -102,22 +103,22 @@ struct Secret {
     key: OnceLock<[u8; 32]>,
 }
 
-/// Why a question has no answer. Each is one sentence.
+/// Why a request failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CallError {
-    /// It certainly never reached the other side.
+    /// The request certainly did not reach the peer.
     #[error("{0}")]
     NotSent(String),
-    /// It was sent, at least in part, and no answer came.
+    /// The request was sent, at least in part, and no response came.
     #[error("{0}")]
     Lost(String),
-    /// The other side answered, with a refusal; or one of us refused to talk to the other.
+    /// The peer refused the request, or one side refused the connection.
     #[error("{0}")]
     Refused(String),
 }
 
 impl Security {
-    /// An empty password is none.
+    /// An empty password counts as no password.
     fn parts(&self) -> (Option<Password>, Option<Papers>) {
         let password = self.password.clone().filter(|password| !password.0.text.is_empty());
         (password, self.tls.clone().map(Papers::new))
@@ -125,7 +126,7 @@ impl Security {
 }
 
 impl Password {
-    /// In the place of a key, where there is no password.
+    /// The key that is used when there is no password.
     const NONE: [u8; 32] = [0; 32];
 
     pub fn new(text: impl Into<String>) -> Self {
@@ -157,7 +158,7 @@ impl fmt::Display for Identity {
     }
 }
 
-/// A socket as we like it: nothing waits for more to come, and little waits in the kernel.
+/// Disables Nagle's algorithm and keeps the kernel's send queue short.
 fn configure_socket(tcp: &TcpStream) -> std::io::Result<()> {
     let socket = socket2::SockRef::from(tcp);
     socket.set_tcp_nodelay(true)?;

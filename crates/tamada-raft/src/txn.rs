@@ -1,19 +1,18 @@
-//! What can be asked of the store, and what it answers.
+//! The store's operations and their results.
 //!
-//! There is one kind of write: a transaction, "if these comparisons hold, then these operations, otherwise those". Leases
-//! are granted, kept alive and given back by operations of a transaction too, so that "renew my lease and make sure the
-//! key is mine" is one entry of the log. The meaning of each part is etcd's (etcd.io/docs/v3.5/learning/api), so that the
-//! etcd endpoint is a translation and nothing more.
+//! Every write is a transaction: if the comparisons hold, run one list of operations, otherwise the other. Granting,
+//! renewing and revoking a lease are operations too, so "renew my lease if the key is still mine" is one log entry. The
+//! semantics are etcd's (etcd.io/docs/v3.5/learning/api), so the etcd endpoint only translates.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 
-/// The number of the last change, over all keys. Grows by one with every transaction that changed any key.
+/// The store-wide change counter. Each transaction that changes a key increments it by one.
 pub type Revision = u64;
 pub type LeaseId = i64;
 
-/// Which keys: one, or a range.
+/// A single key or a range of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Keys {
     One(Bytes),
@@ -23,7 +22,7 @@ pub enum Keys {
     From(Bytes),
 }
 
-/// "If these comparisons hold, then these operations, otherwise those." All of it or nothing.
+/// An atomic transaction. If all comparisons in `when` hold, `then` runs; if not, `otherwise` runs.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Txn {
     pub when: Vec<Compare>,
@@ -31,8 +30,8 @@ pub struct Txn {
     pub otherwise: Vec<Op>,
 }
 
-/// Holds if it holds for every key of the range that exists. If none exists, it is made with version, created, modified
-/// and lease 0; a comparison with a value does not hold then.
+/// A comparison that must hold for every existing key in the range. If no key exists, version, revisions and lease
+/// count as 0, and a comparison of the value fails.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Compare {
     pub keys: Keys,
@@ -63,28 +62,28 @@ pub enum Op {
     Put(Put),
     Delete(Delete),
     Txn(Txn),
-    /// A new lease of this length. An id of 0 lets the store choose one.
+    /// Creates a lease with this TTL. With ID 0 the store chooses the ID.
     Grant {
         id: LeaseId,
         ttl: Duration,
     },
-    /// The lease lasts its whole length from now on. Refuses the transaction if there is no such lease.
+    /// Renews the lease for its full TTL. The transaction is refused if the lease does not exist.
     KeepAlive(LeaseId),
-    /// Ends the lease and deletes its keys. Refuses the transaction if there is no such lease.
+    /// Ends the lease and deletes its keys. The transaction is refused if the lease does not exist.
     Revoke(LeaseId),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Range {
     pub keys: Keys,
-    /// As the keys were at this revision; `None`: as they are.
+    /// The revision to read, or `None` for the current one.
     pub at: Option<Revision>,
-    /// At most so many keys, in the order of their names; 0: all.
+    /// The maximum number of keys to return, in key order. 0 means no limit.
     pub limit: u64,
     pub part: Part,
 }
 
-/// How much of each key an answer carries.
+/// How much of each key a reply contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Part {
     #[default]
@@ -97,13 +96,13 @@ pub enum Part {
 pub struct Put {
     pub key: Bytes,
     pub value: Update<Bytes>,
-    /// 0: none. Refuses the transaction if there is no such lease.
+    /// 0 means no lease. The transaction is refused if the lease does not exist.
     pub lease: Update<LeaseId>,
     pub previous: Previous,
 }
 
-/// What a put does with the value, and with the lease, that a key has. `Keep` refuses the transaction if the key does
-/// not exist.
+/// Whether a put sets or keeps a key's value or lease. With `Keep`, the transaction is refused if the key does not
+/// exist.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Update<T> {
     Set(T),
@@ -116,7 +115,7 @@ pub struct Delete {
     pub previous: Previous,
 }
 
-/// Whether the answer carries what was there before.
+/// Whether the reply contains the previous key-value pair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Previous {
     #[default]
@@ -130,22 +129,22 @@ pub struct KeyValue {
     pub value: Bytes,
     pub created: Revision,
     pub modified: Revision,
-    /// How often it was written since it was created; the first time is 1.
+    /// The number of writes since the key was created, starting at 1.
     pub version: u64,
     pub lease: LeaseId,
 }
 
-/// How a transaction ended, on every voter alike.
+/// The result of a transaction, which is the same on every voter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
-    /// After the transaction.
+    /// The store's revision after the transaction.
     pub revision: Revision,
     pub result: Result<TxnReply, Refusal>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TxnReply {
-    /// The comparisons held.
+    /// Whether the comparisons held.
     pub succeeded: bool,
     /// One for each operation of the branch that was taken.
     pub replies: Vec<OpReply>,
@@ -163,11 +162,11 @@ pub enum OpReply {
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct RangeReply {
     pub kvs: Vec<KeyValue>,
-    /// All keys in the range, whatever the limit.
+    /// The number of keys in the range, regardless of the limit.
     pub count: u64,
 }
 
-/// Why nothing of a transaction was done.
+/// Why a transaction was refused. It had no effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     #[error("there is no such lease")]
@@ -191,7 +190,7 @@ pub enum Refusal {
 /// A key that was written or deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// What it is now; a deleted key keeps only its name and the revision of its deletion (`modified`).
+    /// The new pair. For a deletion, only `key` and `modified` are set.
     pub now: KeyValue,
     pub kind: ChangeKind,
     pub previous: Option<KeyValue>,
@@ -203,7 +202,7 @@ pub enum ChangeKind {
     Delete,
 }
 
-/// A lease as the consensus leader sees it.
+/// A lease as the Raft leader sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseView {
     pub id: LeaseId,
@@ -212,23 +211,23 @@ pub struct LeaseView {
     pub keys: Vec<Bytes>,
 }
 
-/// One entry of the replicated log.
+/// A command in the replicated log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     Txn(Txn),
-    /// The consensus leader has judged that these leases ran out. Each is ended only if nothing has renewed it since.
+    /// Ends leases that expired on the Raft leader's clock, unless they have been renewed since.
     Expire(Vec<Expiry>),
-    /// What is older than this revision need not be kept.
+    /// Discards the history before this revision.
     Compact(Revision),
-    /// The first entry of a new store: the cluster's own number.
+    /// Sets the cluster ID. Only the first such command has an effect.
     SetClusterId {
         cluster: u64,
     },
-    /// A newcomer at this address may join.
+    /// Allows a new node at this address to join.
     Invite {
         address: String,
     },
-    /// The address may not join any more.
+    /// Withdraws an invitation.
     Disinvite {
         address: String,
     },
@@ -237,12 +236,12 @@ pub enum Command {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Expiry {
     pub lease: LeaseId,
-    /// The log index of the entry that granted or renewed the lease last, as the judge saw it.
+    /// The log index of the lease's last grant or renewal, as the leader saw it.
     pub renewed: u64,
 }
 
 impl Keys {
-    /// All keys that begin so.
+    /// All keys with this prefix.
     pub fn prefix(prefix: &[u8]) -> Self {
         let mut end = prefix.to_vec();
         while let Some(last) = end.pop() {

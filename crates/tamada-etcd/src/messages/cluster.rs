@@ -1,4 +1,4 @@
-//! Who serves, how they are, and who may ask.
+//! Messages of the Cluster, Auth and Maintenance services.
 
 use prost::{Enumeration, Message};
 
@@ -70,7 +70,7 @@ pub struct StatusResponse {
     pub version: String,
     #[prost(int64, tag = "3")]
     pub db_size: i64,
-    /// The etcd member that leads, as this one knows; 0: none.
+    /// The member ID of the Raft leader as the responding member knows it, or 0 if there is none.
     #[prost(uint64, tag = "4")]
     pub leader: u64,
     #[prost(uint64, tag = "5")]

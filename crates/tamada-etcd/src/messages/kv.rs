@@ -1,4 +1,4 @@
-//! Keys and transactions.
+//! Messages of the KV service.
 
 use prost::{Enumeration, Message, Oneof};
 
@@ -24,7 +24,7 @@ pub struct KeyValue {
 pub struct RangeRequest {
     #[prost(bytes = "vec", tag = "1")]
     pub key: Vec<u8>,
-    /// Empty: only `key`. One zero byte: `key` and all after it.
+    /// Empty selects only `key`. One zero byte selects `key` and all keys after it.
     #[prost(bytes = "vec", tag = "2")]
     pub range_end: Vec<u8>,
     #[prost(int64, tag = "3")]
@@ -77,7 +77,7 @@ pub struct RangeResponse {
     pub kvs: Vec<KeyValue>,
     #[prost(bool, tag = "3")]
     pub more: bool,
-    /// All keys in the range, whatever the limit.
+    /// The number of keys in the range, regardless of the limit.
     #[prost(int64, tag = "4")]
     pub count: i64,
 }
@@ -162,7 +162,7 @@ pub enum Outcome {
     Txn(TxnResponse),
 }
 
-/// What is compared is told twice, by `target` and by which variant `expected` is; they should agree.
+/// Both `target` and the variant of `expected` name the compared field. They should agree.
 #[derive(Clone, PartialEq, Message)]
 pub struct Compare {
     #[prost(enumeration = "CompareResult", tag = "1")]

@@ -1,4 +1,4 @@
-//! Leases. Lengths are whole seconds.
+//! Messages of the Lease service. TTLs are whole seconds.
 
 use prost::Message;
 
@@ -8,7 +8,7 @@ use super::ResponseHeader;
 pub struct LeaseGrantRequest {
     #[prost(int64, tag = "1")]
     pub ttl: i64,
-    /// 0: the store chooses.
+    /// With 0 the server chooses the ID.
     #[prost(int64, tag = "2")]
     pub id: i64,
 }
@@ -49,7 +49,7 @@ pub struct LeaseKeepAliveResponse {
     pub header: Option<ResponseHeader>,
     #[prost(int64, tag = "2")]
     pub id: i64,
-    /// 0: the lease is gone.
+    /// 0 means that the lease no longer exists.
     #[prost(int64, tag = "3")]
     pub ttl: i64,
 }
@@ -68,7 +68,7 @@ pub struct LeaseTimeToLiveResponse {
     pub header: Option<ResponseHeader>,
     #[prost(int64, tag = "2")]
     pub id: i64,
-    /// What is left; -1: there is no such lease.
+    /// The remaining TTL, or -1 if there is no such lease.
     #[prost(int64, tag = "3")]
     pub ttl: i64,
     #[prost(int64, tag = "4")]

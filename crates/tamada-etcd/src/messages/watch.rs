@@ -1,4 +1,4 @@
-//! Watches: one stream in each direction, with any number of watchers on it.
+//! Messages of the Watch service: one bidirectional stream carries any number of watchers.
 
 use prost::{Enumeration, Message, Oneof};
 
@@ -26,7 +26,7 @@ pub struct WatchCreateRequest {
     pub key: Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
     pub range_end: Vec<u8>,
-    /// The first revision to tell of; 0: what comes from now on.
+    /// The first revision to report. With 0 the watch starts after the current revision.
     #[prost(int64, tag = "3")]
     pub start_revision: i64,
     #[prost(bool, tag = "4")]
@@ -35,12 +35,12 @@ pub struct WatchCreateRequest {
     pub filters: Vec<i32>,
     #[prost(bool, tag = "6")]
     pub prev_kv: bool,
-    /// 0: the store chooses.
+    /// With 0 the server chooses the ID.
     #[prost(int64, tag = "7")]
     pub watch_id: i64,
 }
 
-/// Which events not to tell.
+/// A kind of event to leave out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 #[repr(i32)]
 pub enum WatchFilter {
@@ -67,7 +67,7 @@ pub struct WatchResponse {
     pub created: bool,
     #[prost(bool, tag = "4")]
     pub canceled: bool,
-    /// Not 0: the history we asked for is gone.
+    /// Not 0 if the requested revision has been compacted.
     #[prost(int64, tag = "5")]
     pub compact_revision: i64,
     #[prost(string, tag = "6")]

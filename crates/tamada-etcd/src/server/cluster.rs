@@ -1,4 +1,4 @@
-//! Who serves, how it is, and logging in.
+//! The calls of the Cluster, Maintenance and Auth services.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,20 +16,19 @@ use crate::messages::{
 };
 use crate::translate::signed;
 
-/// What etcd this endpoint is like. Clients read the first two numbers.
+/// The etcd version that the endpoint reports. Clients read the major and minor number.
 pub const ETCD_VERSION: &str = "3.5.0";
 const VERSION: &str = concat!("3.5.0+tamada.", env!("CARGO_PKG_VERSION"));
 
-/// Whoever asks how we are wants to know soon, and above all when we are not well.
+/// Short, because a status is most needed when the store is unhealthy.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Guessing a password takes its time.
+/// Slows down password guessing.
 const WRONG_PASSWORD_DELAY: Duration = Duration::from_secs(1);
 
 impl Server {
-    /// All voters, but an address for clients only of this one: which of the others have an endpoint, and where, is in
-    /// their configuration. Clients that replace what they were configured with by what they hear would be led astray
-    /// by a guess.
+    /// Lists all members, with a client URL only for this one. The endpoints of the others are known only to their own
+    /// configuration, and a guess would mislead clients that replace their endpoint list with this response.
     pub async fn member_list(self: Arc<Self>, _: MemberListRequest) -> Result<MemberListResponse, Status> {
         let status = self.store.status(STATUS_TIMEOUT).await.map_err(unavailable)?;
         let members = status.members.iter().map(|member| self.member(member)).collect();
@@ -67,7 +66,7 @@ impl Server {
         })
     }
 
-    /// There are none; what etcd raises an alarm for, the store refuses or stops at.
+    /// There are never any alarms. Where etcd would raise one, the store rejects the write or stops.
     pub async fn alarm(self: Arc<Self>, request: AlarmRequest) -> Result<AlarmResponse, Status> {
         if request.action() == AlarmAction::Activate {
             return Err(Status::unimplemented("alarms can not be raised: this is Tamada's embedded store"));

@@ -1,4 +1,4 @@
-//! Keys.
+//! The calls of the KV service.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
-//! Leases.
+//! The calls of the Lease service.
 //!
-//! etcd counts in whole seconds and the store does not: a length asked for is at least one second, and one that somebody
-//! else granted is told rounded up, since zero would mean that the lease is gone.
+//! etcd counts in whole seconds, and the store does not. A requested TTL is at least one second. A reported TTL is
+//! rounded up, since 0 would mean that the lease no longer exists.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::messages::{
 };
 use crate::translate::signed;
 
-/// etcd's longest lease.
+/// etcd's maximum TTL.
 const TTL_SECONDS_MAX: u64 = 9_000_000_000;
 
 impl Server {
@@ -43,7 +43,7 @@ impl Server {
         Ok(LeaseRevokeResponse { header: Some(header) })
     }
 
-    /// One answer for each request, in turn.
+    /// Sends one response for each request, in order.
     pub fn lease_keep_alives(
         self: Arc<Self>,
         requests: Streaming<LeaseKeepAliveRequest>,

@@ -1,8 +1,7 @@
-//! Watches: many watchers share one stream in each direction.
+//! The Watch service: many watchers share one bidirectional stream.
 //!
-//! The stream is a loop that hears orders and changes in turn and has no task of its own: it runs when the client takes
-//! what it says. A client that stops listening stops the loop, the store's own bounds end its watchers, and they are
-//! told to begin anew.
+//! The stream has no task of its own. It handles requests and changes only while the client reads responses. If the
+//! client stops reading, the store's bounded queues end its watchers, and the client is told to reconnect.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
@@ -25,20 +24,20 @@ use crate::messages::{
 };
 use crate::translate::{from_store, keys, signed};
 
-/// On one stream. etcd's client library puts all of a process on one.
+/// Per stream. etcd's client library puts all watchers of a process on one stream.
 const WATCHERS_MAX: usize = 256;
 
-/// To those who want to know that nothing has happened. As often as etcd.
+/// The interval of progress notifications, the same as etcd's.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
 
-/// The id that means no watcher, or all of them.
+/// The watch ID of a response that concerns no watcher, or all of them.
 const NO_WATCHER: i64 = -1;
 
 const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 const TOO_MANY: &str = "mvcc: too many watchers on one stream";
 
-/// One stream of a client.
+/// One Watch stream of a client.
 pub struct WatchStream {
     server: Arc<Server>,
     requests: Streaming<WatchRequest>,
@@ -46,13 +45,13 @@ pub struct WatchStream {
     changes: StreamMap<i64, ChangeStream>,
     next_id: i64,
     progress: Interval,
-    /// What is to be said next.
+    /// Responses that are ready to be sent.
     answers: VecDeque<WatchResponse>,
 }
 
 type ChangeStream = Pin<Box<dyn Stream<Item = Result<Changes, WatchEnd>> + Send>>;
 
-/// What a watcher wants to hear.
+/// The options of one watcher.
 struct Watcher {
     from: u64,
     with_previous: bool,
@@ -73,7 +72,6 @@ impl WatchStream {
         }
     }
 
-    /// What the client hears.
     pub fn into_responses(self) -> impl Stream<Item = Result<WatchResponse, Status>> {
         stream::try_unfold(self, |mut watching| async move {
             let answer = watching.next().await?;
@@ -163,7 +161,7 @@ impl WatchStream {
         });
     }
 
-    /// One that is not there is not worth a word, as with etcd.
+    /// Ignores an unknown ID, as etcd does.
     fn cancel(&mut self, id: i64) {
         if self.watchers.contains_key(&id) {
             let header = Some(self.server.local_header());
@@ -184,12 +182,12 @@ impl WatchStream {
                 Ok(())
             }
             Err(WatchEnd::Compacted { oldest }) => {
-                // Without our revision, as etcd tells it: the client is to go by the other one.
+                // Like etcd, leave the header's revision 0: the client must use `compact_revision`.
                 let (header, compact_revision) = (Some(self.server.header(0)), signed(oldest));
                 self.end(id, WatchResponse { header, canceled: true, compact_revision, ..WatchResponse::default() });
                 Ok(())
             }
-            // The client takes up all its watchers anew, each where it broke.
+            // This error makes the client reconnect and resume each watcher from its last revision.
             Err(WatchEnd::Lost(reason)) => {
                 debug!("a watch broke: {reason}");
                 Err(NO_LEADER.into())
@@ -212,8 +210,10 @@ impl WatchStream {
         }
     }
 
-    /// Says that everything up to our revision was told, to one watcher or (`NO_WATCHER`) about all of them. First it is
-    /// told: whatever has happened lies in the watchers' queues, and must be taken from there without being put off.
+    /// Queues a progress notification for each of `ids`; `NO_WATCHER` stands for all watchers.
+    ///
+    /// The notification asserts that all events up to its revision were sent, so the watchers' queues are drained
+    /// first. `unconstrained` keeps tokio's task budget from cutting that short.
     fn queue_progress(&mut self, ids: impl IntoIterator<Item = i64>) -> Result<(), Status> {
         let header = self.server.local_header();
         while let Some(Some((id, item))) = unconstrained(self.changes.next()).now_or_never() {
@@ -245,7 +245,7 @@ impl Watcher {
 }
 
 fn into_stream(watch: Watch) -> ChangeStream {
-    // The last thing it tells is why it ended.
+    // The last item is the reason why the watch ended.
     Box::pin(stream::unfold(Some(watch), |watch| async move {
         let mut watch = watch?;
         let item = watch.next().await;
@@ -254,7 +254,7 @@ fn into_stream(watch: Watch) -> ChangeStream {
     }))
 }
 
-/// Without a key: all keys.
+/// An empty key stands for the smallest key, as in etcd.
 fn watched(request: &WatchCreateRequest) -> Keys {
     let key = if request.key.is_empty() { &[0][..] } else { &request.key };
     keys(key, &request.range_end)

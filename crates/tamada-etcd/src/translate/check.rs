@@ -1,12 +1,12 @@
-//! What etcd refuses about the form of a request, in the order in which it does: clients see the first complaint only.
-//! The store itself refuses a key that is written twice.
+//! Validates a request in the same order as etcd, because clients see only the first error. The store itself rejects a
+//! transaction that writes a key twice.
 
 use crate::errors::{EMPTY_KEY, Error, INVALID_SORT, KEY_NOT_FOUND, LEASE_PROVIDED, TOO_MANY_OPS, VALUE_PROVIDED};
 use crate::messages::{
     DeleteRangeRequest, Operation, PutRequest, RangeRequest, RequestOp, SortOrder, SortTarget, TxnRequest,
 };
 
-/// Comparisons, or operations of one branch; those of nested transactions count too.
+/// The limit on comparisons, and on the operations of one branch, including those of nested transactions.
 const OPS_MAX: usize = 128;
 
 type Checked = Result<(), Error>;

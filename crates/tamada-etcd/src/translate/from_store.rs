@@ -1,7 +1,7 @@
-//! What the store replied, in etcd's form.
+//! Converts the store's replies to etcd's responses.
 //!
-//! Each answer inside a transaction tells the revision at its place: the one before the transaction, until an operation
-//! has changed a key.
+//! Each response inside a transaction carries the revision at its position: the revision before the transaction, until
+//! an operation has changed a key.
 
 use tamada_raft::{Change, ChangeKind, KeyValue, OpReply, RangeReply, TxnReply};
 
@@ -27,7 +27,7 @@ pub fn deleted(count: u64, previous: Vec<KeyValue>, header: ResponseHeader) -> D
     DeleteRangeResponse { header: Some(header), deleted: signed(count), prev_kvs }
 }
 
-/// `header` tells the revision after the transaction.
+/// `header` carries the revision after the transaction.
 pub fn txn(request: &TxnRequest, reply: TxnReply, header: ResponseHeader) -> Result<TxnResponse, Error> {
     let before = header.revision - i64::from(changes(&reply));
     let mut at = Position { before, changed: false };
@@ -35,7 +35,7 @@ pub fn txn(request: &TxnRequest, reply: TxnReply, header: ResponseHeader) -> Res
     Ok(TxnResponse { header: Some(header), ..response })
 }
 
-/// How far one has come inside a transaction.
+/// The position inside a transaction, which decides the revision in a nested header.
 struct Position {
     before: i64,
     changed: bool,
@@ -80,7 +80,7 @@ fn changes(reply: &TxnReply) -> bool {
     })
 }
 
-/// By itself; what is nested is asked one by one.
+/// Whether this operation itself changed a key. The caller descends into nested transactions.
 fn changed(reply: &OpReply) -> bool {
     match reply {
         OpReply::Put { .. } => true,

@@ -1,10 +1,10 @@
-//! The order and the choice of what a range shows. The store knows neither: it tells keys by name.
+//! Filters, sorts and limits the result of a range request, as etcd does. The store only returns keys in key order.
 //!
-//! 1. etcd cuts at the limit first if it may, which is when keys come in the order of their names and all of them
-//!    count. It reads one more than asked, to know whether there are more.
-//! 2. Otherwise it reads all, drops what lies outside of the revisions asked for, sorts, and then cuts.
-//! 3. Sorting by anything but the name without saying in which direction counts as ascending, but is forgotten in the
-//!    first step: then only what was read is sorted. Clients cannot want that, but they get it from etcd, too.
+//! 1. Without a sort order and without revision filters, etcd applies the limit while reading. It reads one extra key
+//!    to learn whether there are more.
+//! 2. Otherwise it reads all keys, applies the revision filters, sorts, and then applies the limit.
+//! 3. A sort target other than the key, without a sort order, sorts ascending, but still counts as case 1: only the
+//!    keys that were read are sorted. The endpoint reproduces this quirk.
 
 use std::cmp::Ordering;
 
@@ -32,7 +32,7 @@ pub fn part(request: &RangeRequest) -> Part {
     }
 }
 
-/// What is shown of what was read, and whether there is more.
+/// Returns the keys for the response, and whether the limit cut off more.
 pub fn select(request: &RangeRequest, read: RangeReply) -> (Vec<KeyValue>, bool) {
     let mut kvs = read.kvs;
     kvs.retain(|kv| is_wanted(request, kv));

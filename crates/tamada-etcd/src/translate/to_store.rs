@@ -1,4 +1,4 @@
-//! What a request asks of the store. The request was checked before.
+//! Converts a validated etcd request to the store's types.
 
 use bytes::Bytes;
 use tamada_raft::{Compare, Delete, Is, Op, Operand, Previous, Put, Range, Txn, Update};
@@ -41,7 +41,6 @@ pub fn txn(request: &TxnRequest) -> Result<Txn, Error> {
     })
 }
 
-/// One operation by itself.
 pub fn single_op(op: Op) -> Txn {
     Txn { when: Vec::new(), then: vec![op], otherwise: Vec::new() }
 }
@@ -67,8 +66,8 @@ fn compare(compare: &messages::Compare) -> Result<Compare, Error> {
     Ok(Compare { keys: keys(&compare.key, &compare.range_end), is, to })
 }
 
-/// `target` says what is compared. Where the value given is one for another target, etcd compares with zero, or with
-/// an empty value.
+/// `target` decides what is compared. If the given value belongs to another target, etcd compares with zero or with an
+/// empty value.
 fn against(is: Is, target: CompareTarget, expected: Option<&Expected>) -> (Is, Operand) {
     let number = match (target, expected) {
         (CompareTarget::Version, Some(Expected::Version(number)))
@@ -95,8 +94,8 @@ fn value(expected: Option<&Expected>) -> Bytes {
     }
 }
 
-/// The same comparison with a number that a key can have. Every one of them is greater than a negative number, and
-/// none is the largest.
+/// Rewrites a comparison for an unsigned operand. With a negative operand the result is constant, which is expressed as
+/// a comparison with `u64::MAX`, a number that no key has.
 fn unsigned(is: Is, number: i64) -> (Is, u64) {
     match (u64::try_from(number), is) {
         (Ok(number), is) => (is, number),

@@ -1,4 +1,4 @@
-//! Who may ask: passwords, tokens, certificates.
+//! Tests of passwords and tokens, and of unsupported calls.
 
 use prost::Message;
 use tamada_etcd::messages::*;
@@ -31,7 +31,7 @@ async fn every_voter_accepts_a_token() {
     let token = store.client(0).await.send(log_in("anybody", "secret")).await.expect("the right password").token;
     for index in 0..3 {
         store.client(index).await.with("token", &token).send(get_request()).await.expect("it may look");
-        // As clients that come through a gateway send it.
+        // Clients behind a gateway send the token in this header.
         store.client(index).await.with("authorization", &token).send(get_request()).await.expect("it may look");
     }
 }
@@ -48,7 +48,7 @@ async fn bad_credentials_get_etcds_errors() {
     refused(anonymous.send(log_in("root", "guess")).await, Code::InvalidArgument, wrong);
 }
 
-/// Everything but logging in.
+/// `Authenticate` is the only exception.
 #[tokio::test]
 async fn every_call_requires_authentication() {
     async fn assert_rejected<C: Call>(anonymous: &GrpcClient, request: C)

@@ -1,4 +1,4 @@
-//! A client of etcd's protocol that does nothing by itself: one connection, no retries.
+//! A minimal gRPC client for tests: one connection, no retries.
 
 use std::future::Future;
 use std::pin::Pin;

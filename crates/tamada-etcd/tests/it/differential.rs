@@ -1,7 +1,7 @@
-//! The same questions to a real etcd and to the endpoint: they must give the same answers.
+//! Sends the same random requests to a real etcd and to the endpoint, and compares the responses.
 //!
-//! Both begin empty, so even their revisions must agree all the way. What cannot agree (who answers, how much of a
-//! lease is left) is blanked before comparing.
+//! Both start empty, so their revisions must agree throughout. Fields that cannot agree, such as member IDs and
+//! remaining TTLs, are cleared before the comparison.
 
 use std::fmt::Debug;
 
@@ -18,7 +18,7 @@ const ENDS: [&[u8]; 7] = [b"", b"", b"\0", b"a", b"b", b"c", b"z"];
 const VALUES: [&str; 5] = ["", "v", "w", "x", "zebra"];
 const LEASES: [i64; 5] = [0, 7, 8, 9, 10];
 
-/// Our history is shorter than etcd's; older revisions may not be asked for.
+/// The store keeps less history than etcd, so the test stops before revisions are dropped.
 const REVISIONS_MAX: i64 = 900;
 
 #[tokio::test]
@@ -41,7 +41,7 @@ struct Pair {
 }
 
 impl Pair {
-    /// The revision after it, if they agree.
+    /// Sends the request to both servers. Returns the resulting revision if the responses agree.
     async fn compare<C: Call + Debug>(&self, request: C, blank: impl Fn(&mut C::Answer)) -> Result<i64, String>
     where
         C::Answer: PartialEq + Debug,
@@ -56,7 +56,7 @@ impl Pair {
     }
 }
 
-/// What is compared: the answer with its revision, or code and text of the error.
+/// The part of a result that is compared: the response with its revision, or the error's code and text.
 fn blanked<A: HasHeader>(answer: Result<A, Status>, blank: impl Fn(&mut A)) -> Result<(A, i64), (tonic::Code, String)> {
     let mut answer = answer.map_err(|status| (status.code(), status.message().to_owned()))?;
     let revision = answer.header().map_or(-1, |header| header.revision);
@@ -104,7 +104,7 @@ impl RequestGenerator {
         Ok(())
     }
 
-    /// Of keys without values the newest etcd does not tell the lease any more. We do, as those before it.
+    /// With `keys_only`, the newest etcd omits the lease. The endpoint reports it, as older versions do.
     async fn compare_range(&mut self, pair: &Pair) -> Result<i64, String> {
         let request = self.range();
         let keys_only = request.keys_only;
@@ -134,7 +134,7 @@ impl RequestGenerator {
         self.one_of(&LEASES)
     }
 
-    /// Mostly not.
+    /// True once in eight times.
     fn seldom(&mut self) -> bool {
         self.rng.u8(0..8) == 0
     }
@@ -143,7 +143,7 @@ impl RequestGenerator {
         row[self.rng.usize(0..row.len())]
     }
 
-    /// None, one of the last, or one that is still to come.
+    /// 0, a recent revision, or any revision including future ones.
     fn some_revision(&mut self) -> i64 {
         match self.rng.u8(0..10) {
             0..7 => 0,
@@ -170,8 +170,8 @@ impl RequestGenerator {
         }
     }
 
-    /// Of two things that may be wrong with a put, a key and a lease that are not there, etcd complains about the one or
-    /// the other, depending on whether it is alone or in a transaction.
+    /// Never combines a missing key with a missing lease: which of the two etcd reports depends on whether the put is
+    /// inside a transaction.
     fn put(&mut self) -> PutRequest {
         let ignore_value = self.seldom();
         PutRequest {
@@ -188,8 +188,8 @@ impl RequestGenerator {
         DeleteRangeRequest { key: self.key(), range_end: self.range_end(), prev_kv: self.rng.bool() }
     }
 
-    /// etcd does not notice that a key is put and deleted in one transaction if it is deleted with all keys after it. The
-    /// store does.
+    /// Avoids unbounded deletes. etcd misses the conflict between a put and an unbounded delete in one transaction,
+    /// while the store detects it.
     fn delete_up_to(&mut self) -> DeleteRangeRequest {
         let delete = self.delete();
         if delete.range_end == b"\0" { DeleteRangeRequest { range_end: b"z".to_vec(), ..delete } } else { delete }
@@ -223,7 +223,7 @@ impl RequestGenerator {
             2 => (CompareTarget::Mod, Expected::ModRevision(number)),
             3 => (CompareTarget::Lease, Expected::Lease(number)),
             4 => (CompareTarget::Value, Expected::Value(self.value())),
-            // Told in two ways that do not agree.
+            // The target and the value disagree.
             _ => (CompareTarget::Value, Expected::Version(number)),
         };
         Compare {
@@ -236,7 +236,7 @@ impl RequestGenerator {
     }
 
     fn grant(&mut self) -> LeaseGrantRequest {
-        // With zero the store chooses, and each chooses another.
+        // Never 0, because each server would choose a different ID.
         let id = self.one_of(&LEASES[1..]);
         LeaseGrantRequest { ttl: self.one_of(&[100, 1000, 9_000_000_000, 9_000_000_001]), id }
     }

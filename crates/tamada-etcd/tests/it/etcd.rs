@@ -1,4 +1,4 @@
-//! A real etcd, to compare with.
+//! A real etcd server to compare with.
 
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -10,10 +10,10 @@ use tokio::time::{Instant, sleep};
 
 use crate::caller::GrpcClient;
 
-/// Until a busy machine has started a server.
+/// Long enough for a busy machine.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// One server alone; gone with its directory when dropped.
+/// A single-member etcd. Dropping it kills the process and removes its directory.
 pub struct Etcd {
     pub port: u16,
     directory: PathBuf,

@@ -1,4 +1,4 @@
-//! The operator's habits: Debian's etcdctl against three voters.
+//! Runs Debian's etcdctl against the endpoints of three voters.
 
 use std::path::PathBuf;
 use std::process::{Output, Stdio};
@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use crate::store::{EndpointAuth, Store, TIMEOUT};
 
-/// etcdctl with this store's endpoints, and what else has to stand on every command line.
+/// etcdctl with the store's endpoints and the arguments that every command gets.
 struct Etcdctl {
     endpoints: String,
     extra_args: Vec<String>,
@@ -43,14 +43,14 @@ impl Etcdctl {
         timeout(TIMEOUT, child.wait_with_output()).await.expect("it ends in time").expect("it ran")
     }
 
-    /// What it says; it must succeed.
+    /// Runs a command that must succeed, and returns its standard output.
     async fn stdout(&self, arguments: &[&str]) -> String {
         let output = self.run(arguments, "").await;
         assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
         text(&output.stdout)
     }
 
-    /// What it complains about; it must fail.
+    /// Runs a command that must fail, and returns its standard error.
     async fn expect_failure(&self, arguments: &[&str]) -> String {
         let output = self.run(arguments, "").await;
         assert!(!output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stdout));
@@ -64,7 +64,7 @@ impl Etcdctl {
     }
 }
 
-/// A command that goes on until it is dropped.
+/// A command that runs until it is dropped.
 struct Running {
     lines: Lines<BufReader<ChildStdout>>,
     _child: Child,
@@ -209,7 +209,7 @@ async fn password_works_with_any_user_name() {
     assert_eq!(watch.line().await, "PUT");
 }
 
-/// An authority, and certificates that it signed; gone when dropped.
+/// A CA and certificates signed by it. Dropping it removes the files.
 struct Authority {
     folder: PathBuf,
 }

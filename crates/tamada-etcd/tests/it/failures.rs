@@ -1,4 +1,4 @@
-//! Majorities that are lost, clients that are silent, and requests that are too much.
+//! Tests of a lost quorum, idle clients, oversized requests and the plain HTTP routes.
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ async fn watch(caller: &GrpcClient) -> Streaming<WatchResponse> {
     answers
 }
 
-/// How the answers end.
+/// Reads the stream until it fails, and returns the error.
 async fn end(answers: &mut Streaming<WatchResponse>) -> Status {
     let ended = async {
         loop {
@@ -104,7 +104,7 @@ async fn oversized_request_is_rejected() {
     caller.send(put(b"small".to_vec())).await.expect("it is written");
 }
 
-/// The answer to a plain request, as text.
+/// Returns the raw response to an HTTP GET.
 async fn get(store: &Store, path: &str) -> String {
     http1_request(store, &format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")).await
 }

@@ -1,4 +1,4 @@
-//! The endpoint as clients see it: beside a real etcd, with etcd's own tools, and in trouble.
+//! Tests of the endpoint from the client's side: against a real etcd, with etcdctl, and under failures.
 
 mod auth;
 mod caller;

@@ -1,4 +1,4 @@
-//! Stores of our own, each voter with an endpoint; gone with their files when dropped.
+//! An embedded store for tests, with an endpoint on each voter. Dropping it stops the voters and removes their files.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -11,10 +11,10 @@ use tamada_testing::free_port;
 
 use crate::caller::GrpcClient;
 
-/// Guards against hanging, and says nothing about how long anything should take.
+/// Only guards against a hanging test; it is not an expected duration.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How clients come in.
+/// How clients authenticate.
 #[derive(Clone, Default)]
 pub struct EndpointAuth {
     pub password: Option<String>,
@@ -22,7 +22,7 @@ pub struct EndpointAuth {
 }
 
 pub struct Store {
-    /// The endpoint goes before the voter.
+    /// Each endpoint is dropped before its voter.
     nodes: Vec<Option<Node>>,
     ports: Vec<u16>,
     addresses: Vec<String>,
@@ -39,7 +39,7 @@ impl Store {
         Self::new(1, EndpointAuth::default()).await
     }
 
-    /// So many voters, with a leader, answering.
+    /// Starts the voters and waits until each serves reads.
     pub async fn new(voters: usize, auth: EndpointAuth) -> Self {
         let folder = TempDir::new();
         let addresses: Vec<String> = (0..voters).map(|_| format!("127.0.0.1:{}", free_port())).collect();
@@ -65,7 +65,7 @@ impl Store {
         GrpcClient::to(self.port(index)).await
     }
 
-    /// One more endpoint, of a process without a voter; and its port.
+    /// Starts an endpoint that has no local voter. Returns it with its port.
     pub async fn remote_endpoint(&self) -> (EtcdEndpoint, u16) {
         let port = free_port();
         let client = Client::remote(self.addresses.clone(), Security::default());
@@ -78,7 +78,7 @@ impl Store {
     }
 }
 
-/// Waits until the store is founded and led.
+/// Waits until the Raft cluster is bootstrapped and has a leader.
 async fn wait_until_ready(client: &Client) {
     let answered = async {
         while client.read(Vec::new(), Consistency::Linearizable, TIMEOUT).await.is_err() {
@@ -105,7 +105,7 @@ fn config(folder: &std::path::Path, index: usize, addresses: &[String]) -> Voter
     }
 }
 
-/// In memory if possible, since fsync on a busy disk is not what we test.
+/// A temporary directory, in memory if possible, so that fsync on a busy disk does not slow the tests.
 struct TempDir(PathBuf);
 
 impl TempDir {

@@ -1,4 +1,4 @@
-//! Watches, beside those of a real etcd: the same scene at both, and the same to be heard.
+//! Runs the same watch scenarios against a real etcd and against the endpoint, and compares the responses.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::caller::GrpcClient;
 use crate::etcd::Etcd;
 use crate::store::{Store, TIMEOUT};
 
-/// A stream with watchers on it, and what was heard on it so far, in words.
+/// A Watch stream and a text description of each response received on it.
 struct Fixture {
     caller: GrpcClient,
     requests: mpsc::Sender<WatchRequest>,
@@ -24,7 +24,7 @@ impl Fixture {
     async fn open(caller: GrpcClient) -> Self {
         let (requests, ordered) = mpsc::channel(8);
         let ordered = unfold(ordered, |mut ordered| async { ordered.recv().await.map(|order| (order, ordered)) });
-        // A server may wait with its first word for the first order.
+        // A server may delay its response headers until the first request.
         let opened = tokio::spawn({
             let caller = caller.clone();
             async move { caller.open_stream(WATCH_PATH, ordered).await }
@@ -55,7 +55,7 @@ impl Fixture {
         self.send(WatchOrder::Create(create)).await;
     }
 
-    /// Waits for so many words: an event, or an answer without events.
+    /// Waits for `count` more lines. Each event is one line, and so is a response without events.
     async fn receive(&mut self, count: usize) {
         let enough = self.received.len() + count;
         while self.received.len() < enough {
@@ -88,12 +88,12 @@ fn describe(answer: &WatchResponse) -> Vec<String> {
     answer.events.iter().map(event).collect()
 }
 
-/// Of this key.
+/// A watch on this key.
 fn of(key: &str) -> WatchCreateRequest {
     WatchCreateRequest { key: key.into(), ..WatchCreateRequest::default() }
 }
 
-/// Plays the scene at both, and compares what was heard.
+/// Runs the scenario against both servers and compares what was received.
 async fn assert_same_as_etcd<F>(scenario: impl Fn(Fixture) -> F)
 where
     F: Future<Output = Fixture>,
@@ -131,7 +131,7 @@ async fn watchers_share_a_stream() {
 
 #[tokio::test]
 async fn delete_reaches_every_matching_watcher() {
-    // Two watchers hear of one event; in which order is not settled.
+    // Two watchers receive the same event, in unspecified order.
     assert_same_as_etcd(|mut fixture| async move {
         fixture.watch(WatchCreateRequest { prev_kv: true, ..of("a") }).await;
         fixture.receive(1).await;
@@ -234,7 +234,7 @@ async fn progress_follows_all_earlier_events() {
         }
         fixture.receive(3).await;
         fixture.put("elsewhere", "x").await;
-        // etcd leaves the question unanswered until all its watchers are in step.
+        // etcd ignores a progress request until all its watchers are synced.
         while timeout(Duration::from_secs(1), fixture.receive(1)).await.is_err() {
             fixture.send(WatchOrder::Progress(WatchProgressRequest {})).await;
         }

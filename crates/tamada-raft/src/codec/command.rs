@@ -1,4 +1,4 @@
-//! Commands and transactions, to messages and back.
+//! Converts commands and transactions to and from protobuf messages.
 
 use std::time::Duration;
 

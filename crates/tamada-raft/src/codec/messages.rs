@@ -1,7 +1,7 @@
-//! The messages, field by field. A number that was once used never gets another meaning.
+//! The protobuf messages of the log and the snapshot. A field number is never reused.
 //!
-//! Numbers up to 15 take one byte, so they go to what is in every message. Lists of alternatives that an older version
-//! must not guess about begin at 1: what it does not know looks like nothing at all, and is refused.
+//! Numbers up to 15 take one byte, so they go to the most frequent fields. Alternatives that an older version must not
+//! misread start at 1: an unknown one then decodes as absent and is rejected.
 
 use bytes::Bytes;
 use prost::{Enumeration, Message, Oneof};
@@ -52,7 +52,7 @@ pub struct Txn {
     pub otherwise: Vec<Op>,
 }
 
-/// The first three numbers of every message that has them.
+/// Uses field numbers 1 to 3 in every message that contains it.
 #[derive(Clone, PartialEq, Oneof)]
 pub enum Keys {
     #[prost(bytes = "bytes", tag = "1")]
@@ -148,7 +148,7 @@ pub enum Part {
     CountOnly = 2,
 }
 
-/// Value and lease are absent where they are to be kept.
+/// An absent value or lease means "keep the current one".
 #[derive(Clone, PartialEq, Message)]
 pub struct Put {
     #[prost(bytes = "bytes", tag = "1")]
@@ -169,7 +169,7 @@ pub struct Delete {
     pub previous: bool,
 }
 
-/// A lease with its length.
+/// A lease ID with its TTL.
 #[derive(Clone, PartialEq, Message)]
 pub struct Lease {
     #[prost(int64, tag = "1")]
@@ -272,7 +272,7 @@ pub struct DeleteReply {
 pub struct Refusal {
     #[prost(enumeration = "RefusalKind", tag = "1")]
     pub kind: i32,
-    /// The oldest or the newest.
+    /// The oldest kept revision for `Compacted`, the current one for `FutureRevision`.
     #[prost(uint64, tag = "2")]
     pub revision: u64,
     #[prost(string, tag = "3")]
@@ -322,7 +322,7 @@ pub struct LeaseView {
     pub keys: Vec<Bytes>,
 }
 
-/// All that a keyspace holds.
+/// The full state of a keyspace.
 #[derive(Clone, PartialEq, Message)]
 pub struct State {
     #[prost(uint64, tag = "1")]

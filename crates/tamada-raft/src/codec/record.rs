@@ -1,30 +1,30 @@
-//! The envelope of what stands on a disk: what it is, in which format, and whether it is still what was written.
+//! The envelope of a record on disk: its kind, its format and a checksum.
 //!
 //! ```text
 //! kind: 1 byte │ format: 1 byte │ CRC-32 of kind, format and body: 4 bytes, low byte first │ body
 //! ```
 //!
-//! This form never changes, so that any version can tell a newer record from a damaged one.
+//! This layout never changes, so that any version can tell a newer record from a damaged one.
 
 use super::CodecError;
 
 const HEADER_BYTES: usize = 6;
 
-/// Keeps a record that strayed from being taken for another one.
+/// Prevents a misplaced record from being decoded as another kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum RecordKind {
-    /// An entry of the log.
+    /// A log entry.
     Entry = 1,
-    /// For whom this node voted.
+    /// This node's vote.
     Vote = 2,
-    /// The state at some point of the log.
+    /// The state at some log index.
     Snapshot = 3,
-    /// Who this node is.
+    /// This node's ID, cluster ID and address.
     Identity = 4,
-    /// A place in the log.
+    /// A log position.
     Position = 5,
-    /// Which state a snapshot is of.
+    /// The metadata of a snapshot.
     SnapshotMeta = 6,
 }
 
@@ -37,7 +37,7 @@ pub(crate) fn encode_record(kind: RecordKind, format: u8, body: &[u8]) -> Vec<u8
     record
 }
 
-/// The format and the body of a record of this kind, whose format must not be newer than the newest we know.
+/// Verifies a record and returns its format and body. Fails if the format is newer than `known`.
 pub(crate) fn decode_record(kind: RecordKind, known: u8, record: &[u8]) -> Result<(u8, &[u8]), CodecError> {
     let Some((&[kind_found, format, a, b, c, d], body)) = record.split_first_chunk::<HEADER_BYTES>() else {
         return Err(CodecError::Damaged("its end is missing"));

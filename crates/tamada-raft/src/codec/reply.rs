@@ -1,4 +1,4 @@
-//! Answers and changes, to messages and back.
+//! Converts replies and changes to and from protobuf messages.
 
 use super::{CodecError, convert_all, duration, messages, required};
 use crate::txn::{Change, ChangeKind, KeyValue, LeaseView, OpReply, Outcome, RangeReply, Refusal, TxnReply};

@@ -1,4 +1,4 @@
-//! What is written is read again, whatever it is; what is not understood is an error, and no bytes make a panic.
+//! Tests that every value round-trips, that unknown input is an error, and that no input causes a panic.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ fn txn(ops: Vec<Op>) -> Command {
     Command::Txn(Txn { then: ops, ..Txn::default() })
 }
 
-/// Every kind of everything, with the least and the greatest of each.
+/// Every variant, with minimum and maximum values.
 fn commands() -> Vec<Command> {
     let between = Keys::Between("a".into(), Bytes::new());
     let compare = |keys: &Keys, is, to| Compare { keys: keys.clone(), is, to };
@@ -140,7 +140,8 @@ fn a_renewal_is_small() {
     assert!(encode_outcome(&Outcome { revision: 1 << 40, result: Ok(renewed) }).len() < 40);
 }
 
-/// `format1.txt` is what the first version wrote. If this fails, give what is new a new number, and leave the file.
+/// `format1.txt` holds the bytes that the first release wrote. If this test fails, give the new data a new field number
+/// and leave the file unchanged.
 #[test]
 fn format_1_is_unchanged() {
     let mut written = include_str!("format1.txt").lines().filter(|line| !line.starts_with('#'));
@@ -154,7 +155,7 @@ fn format_1_is_unchanged() {
     assert_eq!(written.next(), None);
 }
 
-/// With at least one of everything that a snapshot may hold.
+/// A snapshot with at least one of everything that a snapshot can hold.
 fn a_snapshot() -> Vec<u8> {
     let mut space = Keyspace::default();
     let put = |lease, value: &'static str| {
@@ -235,7 +236,7 @@ fn no_depth_of_nesting_overflows_the_stack() {
         outer.extend(inner);
         outer
     });
-    // A transaction stands in a command as its first field.
+    // A transaction is field 1 of a command.
     let mut command = vec![0x0a];
     prost::encoding::encode_varint(deep.len() as u64, &mut command);
     command.extend(deep);
@@ -265,7 +266,7 @@ fn record_corruption_is_detected() {
     }
 }
 
-/// Whether it can be read does not matter, as long as whoever tries lives to tell.
+/// Decoding may fail, but must not panic.
 fn decode_as_every_type(bytes: &[u8]) {
     drop(decode_record(RecordKind::Snapshot, 1, bytes));
     drop(decode_command(bytes));

@@ -1,29 +1,31 @@
-//! How patient the consensus is, and how much it keeps.
+//! openraft's timing and log retention settings.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::{Config, SnapshotPolicy};
 
-/// A voter turns candidates away for so long after it heard a leader. (The library's own signs of life and elections are
-/// switched off, see `pulse`, and its limits are lifted, see `runtime`; the timers have to be in order all the same.)
+/// A voter rejects candidates for this long after a message from the leader.
+///
+/// openraft's own heartbeats and elections are disabled (see `heartbeat`) and its RPC timeouts are overridden (see
+/// `runtime`), but its timer settings must still pass validation.
 pub(super) const LEADER_LEASE: Duration = Duration::from_millis(300);
 
-/// After so long without a word from its leader, a node should have another one.
+/// A node that has lost its leader should have a new one within this time.
 pub(crate) const ELECTION_TIME: Duration = Duration::from_millis(1000);
 
-/// One entry carries many commands (see `propose`), so this is much for a follower that comes back.
+/// Entries per AppendEntries request. Each entry carries many commands (see `propose`).
 const MAX_PAYLOAD_ENTRIES: u64 = 64;
 
-/// A snapshot is written after so many entries. A cluster at rest makes some ten a second, an entry of renewals takes some
-/// hundred bytes, and the keys take less than a megabyte: a snapshot every few minutes, and a log of some hundred
-/// kilobytes before it.
+/// A snapshot is written after this many entries. An idle cluster appends about ten entries per second of a few hundred
+/// bytes each, and the keys take less than a megabyte. That gives a snapshot every few minutes and a log of a few
+/// hundred kilobytes.
 pub(super) const ENTRIES_PER_SNAPSHOT: u64 = 2_000;
 
-/// Entries that stay behind the snapshot, so that a follower which was away for a minute is sent them and not everything.
+/// Entries kept before the snapshot, so that a follower that was down for a minute catches up from the log.
 pub(super) const ENTRIES_KEPT: u64 = 1_000;
 
-/// What is no longer needed is thrown away once per snapshot, not once per entry.
+/// The log is purged about once per snapshot, not once per entry.
 const PURGE_BATCH_SIZE: u64 = 500;
 
 pub(crate) fn raft() -> Arc<Config> {

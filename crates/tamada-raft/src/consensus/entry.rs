@@ -1,7 +1,7 @@
-//! What the consensus writes down, in bytes: votes, places in the log, memberships and entries.
+//! The encoding of votes, log positions, memberships and log entries.
 //!
-//! The same bytes lie on the disk and go to the other nodes. They must be understood to the last one: a voter that passes
-//! over a part of an entry goes on with other keys than the rest.
+//! The same bytes are stored on disk and sent to other nodes. Unknown fields are an error, because a voter that skipped
+//! part of an entry would diverge from the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -61,7 +61,7 @@ struct BatchRecord {
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct MembershipRecord {
-    /// Two while the voters change: what is decided needs a majority of each.
+    /// Two sets during joint consensus, when a decision needs a majority of each.
     #[prost(message, repeated, tag = "1")]
     voters: Vec<VotersRecord>,
     #[prost(message, repeated, tag = "2")]
@@ -82,7 +82,7 @@ struct MemberRecord {
     address: String,
 }
 
-/// Which state a snapshot is of.
+/// The metadata of a snapshot.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct SnapshotRecord {
     #[prost(message, optional, tag = "1")]

@@ -1,10 +1,11 @@
-//! The way back when the majority is lost for good: one node goes on alone, as a new store with what the old one had.
+//! Recovery from a permanently lost majority: one node becomes the only voter of a new Raft cluster, like etcd's
+//! `--force-new-cluster`.
 //!
-//! What this node has not heard of is lost, even if it was confirmed; what it has heard of is kept, even if it was not. Its
-//! number and the store's are drawn anew, so that a node of the old store that is found again is refused, instead of
-//! deciding with others of its kind that the old store goes on.
+//! Entries that this node did not receive are lost, even if they were committed. Entries that it received are kept,
+//! even if they were not. The node ID and the cluster ID are new, so a returning node of the old cluster is refused and
+//! cannot use this node to revive the old cluster.
 //!
-//! It happens in one write: before it, the old store is there untouched; after it, the new one.
+//! The switch is one atomic disk write.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,16 +16,16 @@ use super::{Membership, NodeAddr, SnapshotMeta, StoredMembership, entry, next_in
 use crate::disk::{Change, Disk, Identity, Item};
 use crate::{Command, Revision};
 
-/// What the node goes on with.
+/// The new cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct NewCluster {
     pub cluster: u64,
     pub revision: Revision,
-    /// The other members of the old store: they may join the new one.
+    /// The other members of the old cluster, which are invited to join the new one.
     pub others: Vec<String>,
 }
 
-/// Makes this node, which must not be running, the only voter of a new store.
+/// Makes this node, which must be stopped, the only voter of a new Raft cluster.
 pub(crate) async fn force_new_cluster(disk: &Disk, address: &str) -> Result<NewCluster, String> {
     let (mut log, machine) = open(disk)?;
     let failed = |error: super::StorageError| format!("the store cannot be read: {error}");

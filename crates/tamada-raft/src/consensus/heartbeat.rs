@@ -1,41 +1,28 @@
-//! When a leader shows that it is there, and when somebody else should lead.
+//! Heartbeats, election timers and pre-vote. They replace openraft's own, which misbehave in the cases below.
 //!
-//! The library would do both, but not as we need it. Told as stories, and what we do instead:
+//! 1. **A node campaigns only after it wins a pre-vote.** A voter denies the pre-vote while it has a leader, or if its
+//!    own log is newer. Otherwise an isolated node would raise its term repeatedly, and depose a healthy leader when
+//!    the network heals.
+//! 2. **A leader's message resets the election timer when it arrives** ([`Ticker::on_leader_message`]), not when
+//!    openraft processes it. Otherwise a follower that waited a second for fsync would campaign while the leader's next
+//!    message is in its queue.
+//! 3. **The timer advances in ticks, and each tick counts for a bounded time.** Otherwise a process that was suspended
+//!    or starved of CPU would time out before it reads the messages that arrived meanwhile.
+//! 4. **A leader that waits for fsync sends heartbeats outside openraft** ([`TickerNetwork::send_heartbeat`]), because
+//!    openraft sends nothing during that time. With slow disks everywhere, each leader would be replaced in turn. This
+//!    stops after `DISK_TIMEOUT`, so a leader with a dead disk is replaced.
+//! 5. **The leader also sends heartbeats to a follower that has not acknowledged the last entries**, because openraft
+//!    sends it nothing else while they are in flight. Likewise a candidate sends heartbeats while it writes its vote. A
+//!    node that waits for its own disk does not advance its timer, since a campaign would wait for the same disk.
+//! 6. **A leader without a quorum stops its heartbeats, and marks its other messages** ([`Quorum`]). Followers process
+//!    these messages but do not reset their timers. Counterexample with five nodes: only one node reaches all others,
+//!    the leader included. No election can succeed without that node, and it would deny every pre-vote while the
+//!    leader's heartbeats reach it.
 //!
-//! 1. A node is cut off. It hears no leader, votes for itself in term after term, and comes back with a term higher than
-//!    anybody's. Whoever hears of it steps down, the healthy leader first: the network was mended, and the store stops.
-//! 2. Therefore nobody campaigns before it has asked the others, without a vote: *would* you elect me? They would not while
-//!    they hear a leader themselves, nor if they know more than the candidate.
+//! The election timeout grows with each failed election.
 //!
-//! 1. A follower's disk takes a second to sync. Its consensus waits for the disk, and the leader's messages wait in line.
-//! 2. When the disk is done, the timer is looked at first: a second of silence. It campaigns against a leader whose word
-//!    is the next in the line.
-//! 3. Therefore a leader is heard when its message *arrives* ([`Pulse::heard`]), before it gets in line.
-//!
-//! 1. Somebody else takes the processor for a second, or the host is suspended. When we run again, the timers have run
-//!    out, and what came meanwhile is not read yet.
-//! 2. Therefore silence is counted in steps, and each counts for little, however long it took.
-//!
-//! 1. A leader's disk takes half a second to sync. The library's leader says nothing meanwhile.
-//! 2. The others elect a new one. Its disk is as slow as the old one's, and so it goes on.
-//! 3. Therefore a leader that waits for its disk shows past the consensus that it is there ([`Means::show`]); but not for
-//!    ever: a disk that does not come back is a reason for another leader.
-//!
-//! 1. A follower's disk takes half a second. As long as the leader's entries are on their way to it, the library sends it
-//!    nothing else; and who waits for votes that are being written sends nothing at all.
-//! 2. Therefore the leader shows itself to whoever has not confirmed its last entries, a candidate to all while its disk
-//!    writes; and who waits for its own disk counts no silence: whatever it wanted would have to wait in the same line.
-//!
-//! 1. Of five nodes, the leader hears only one, which hears all; the others hear only that one. Nothing can be decided.
-//! 2. Without the one in the middle nobody is elected. It hears a leader, and so it neither stands nor helps.
-//! 3. Therefore a leader that has not been answered by a majority for long does not show itself any more; and what it
-//!    sends all the same, because somebody wants to write or to read, says so ([`Backing`]). It is obeyed, but it does not
-//!    count as a leader who is there.
-//!
-//! And a follower is the more patient the more elections have come to nothing.
-//!
-//! How it is used: [`Pulse::beat`] runs beside the consensus; whoever takes the others' messages in calls
-//! [`Pulse::heard`] and [`Pulse::heard_candidate`], and answers a [`Canvass`] with [`Pulse::would_elect`].
+//! [`Ticker::run`] runs alongside openraft. The RPC handler calls [`Ticker::on_leader_message`] and
+//! [`Ticker::on_vote_request`], and answers a [`PreVote`] with [`Ticker::grants_pre_vote`].
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -53,44 +40,44 @@ use super::{Membership, NodeAddr, Raft};
 use crate::clock;
 use crate::disk::Disk;
 
-/// How often we look, and a leader shows that it is there.
+/// The interval of timer checks and heartbeats.
 const TICK: Duration = Duration::from_millis(75);
-/// A step may be late by a third. What is beyond that we have slept through.
+/// A tick may be late by a third. Time beyond that means that this process was not running, and is not counted.
 const TICK_MAX: Duration = Duration::from_millis(100);
-/// A leader that has heard no majority for so long does not show itself any more: the library's would for ever, and those
-/// who are cut off together with it would believe that all is well.
+/// A leader stops its heartbeats after this long without an acknowledgement from a majority. openraft would continue
+/// forever, and the followers in the same minority would believe that the cluster is healthy.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
-/// So long a leader is waited for that waits for its disk.
+/// How long a leader may wait for its disk before it is replaced.
 const DISK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A follower looks for a new leader after at least so long without one: longer than the others turn candidates away. And
-/// after at most this spread more, so that two seldom stand at once.
+/// The minimum election timeout. It exceeds `LEADER_LEASE`, during which voters reject candidates. A random jitter is
+/// added so that two nodes rarely campaign at once.
 const ELECTION_TIMEOUT_MIN: Duration = Duration::from_millis(350);
 const ELECTION_JITTER: Duration = Duration::from_millis(200);
-/// Each election that came to nothing doubles the patience, so often at most: with disks that take half a second each, an
+/// Each failed election doubles the election timeout, at most this many times. With an fsync of half a second, an
 /// election takes two seconds.
 const BACKOFF_DOUBLINGS_MAX: u32 = 2;
 
-/// Would you elect me, with a log up to here?
+/// A pre-vote request, with the candidate's last log position.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct PreVote {
     pub last: Option<LogId<u64>>,
 }
 
-/// Whether a leader is answered by a majority, as it says itself.
+/// Whether a leader has a quorum, by its own report.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Quorum {
     Held,
     Lost,
 }
 
-/// The backing of this node while it leads, for those who send its messages. Clones are the same.
+/// This node's [`Quorum`] while it is the leader, shared with the tasks that send its messages.
 #[derive(Clone, Default)]
 pub(crate) struct LeaderQuorum {
     lost: Arc<AtomicBool>,
 }
 
-/// Clones are the same.
+/// Drives heartbeats and elections. Clones share the state.
 #[derive(Clone)]
 pub(crate) struct Ticker {
     raft: Raft,
@@ -100,32 +87,31 @@ pub(crate) struct Ticker {
     timer: Arc<Mutex<ElectionTimer>>,
 }
 
-/// How a pulse reaches the other voters.
+/// How the [`Ticker`] reaches other voters.
 pub(crate) trait TickerNetwork {
-    /// Puts the question to another voter, and returns whether it would; false if it does not answer soon.
+    /// Returns whether the voter grants the pre-vote. A timeout counts as a denial.
     fn request_pre_vote(&self, voter: u64, addr: NodeAddr, pre_vote: PreVote) -> impl Future<Output = bool> + Send;
-    /// Shows it that the leader who was elected by this vote is there. Does not wait.
+    /// Sends a heartbeat for this vote, without waiting for the reply.
     fn send_heartbeat(&self, voter: u64, addr: &NodeAddr, vote: Vote<u64>);
 }
 
-/// The silence since a leader was heard; for a leader that nobody has answered yet, since it leads.
+/// Counts the time since the last message from a leader. On a leader that no majority has acknowledged yet, it counts
+/// the time since the election.
 struct ElectionTimer {
     elapsed: Duration,
-    /// Elections that were begun meanwhile, by us or by others.
+    /// The elections that any node has started in that time.
     elections: u32,
-    /// How long it may last.
     timeout: Duration,
 }
 
-/// What there is to do for us.
+/// This node's role, as far as timers are concerned.
 enum Role {
     Leader,
-    /// Has asked for votes, and does not know yet.
+    /// Has requested votes and is waiting for the result.
     Candidate(Membership),
     Follower(Membership),
-    /// The only voter.
     SoleVoter,
-    /// No voter.
+    /// Not a voter.
     Learner,
 }
 
@@ -155,29 +141,28 @@ impl Ticker {
         Self { raft, me, disk, quorum, timer: Arc::new(Mutex::new(ElectionTimer::after(0))) }
     }
 
-    /// A message of the leader that was elected by this vote has arrived. One that has a successor does not count, nor one
-    /// that cannot decide anything.
+    /// Resets the election timer when a leader's message arrives. Ignores a deposed leader and a leader without a
+    /// quorum.
     pub(crate) fn on_leader_message(&self, vote: &Vote<u64>, quorum: Quorum) {
         if quorum == Quorum::Held && *vote >= self.raft.server_metrics().borrow().vote {
             *self.locked() = ElectionTimer::after(0);
         }
     }
 
-    /// How long no leader has been heard.
     pub(crate) fn since_leader_contact(&self) -> Duration {
         self.locked().elapsed
     }
 
-    /// Somebody asks for our vote: it is given time to win.
+    /// Restarts the election timer, to give the candidate time to win.
     pub(crate) fn on_vote_request(&self) {
         let mut timer = self.locked();
         *timer = ElectionTimer::after(timer.elections + 1);
     }
 
-    /// Whether we would elect whoever asks.
+    /// Grants a pre-vote if the leader is gone and the candidate's log is at least as new as this node's.
     pub(crate) fn grants_pre_vote(&self, pre_vote: &PreVote) -> bool {
         let leader_is_gone = match self.role() {
-            // A majority is heard when its disks answer, and that may take as long as they do.
+            // Followers acknowledge only after fsync, so allow as long as a disk may take.
             Role::Leader => self.since_quorum_ack() > DISK_TIMEOUT,
             Role::Candidate(_) | Role::Follower(_) | Role::SoleVoter | Role::Learner => {
                 self.since_leader_contact() > LEADER_LEASE
@@ -186,7 +171,7 @@ impl Ticker {
         leader_is_gone && pre_vote.last >= self.raft.data_metrics().borrow().last_log
     }
 
-    /// Beats for as long as the consensus runs.
+    /// Ticks until openraft stops.
     pub(crate) async fn run(self, network: impl TickerNetwork) {
         let mut last = clock::now();
         while self.raft.metrics().borrow().running_state.is_ok() {
@@ -204,7 +189,7 @@ impl Ticker {
                 let quorum = self.check_quorum(tick);
                 self.quorum.set(quorum);
                 if quorum == Quorum::Held {
-                    // An error says that the consensus has stopped.
+                    // This fails only if openraft has stopped.
                     let _ = self.raft.trigger().heartbeat().await;
                     self.send_heartbeats(network);
                 }
@@ -228,7 +213,7 @@ impl Ticker {
         }
     }
 
-    /// Of a leader.
+    /// Determines, on the leader, whether it still has a quorum.
     fn check_quorum(&self, step: Duration) -> Quorum {
         let is_answered = self.raft.data_metrics().borrow().millis_since_quorum_ack.is_some();
         let mut timer = self.locked();
@@ -238,7 +223,7 @@ impl Ticker {
         if self.since_quorum_ack() > QUORUM_TIMEOUT { Quorum::Lost } else { Quorum::Held }
     }
 
-    /// Since a majority last confirmed that we lead, or since we lead.
+    /// The time since a majority last acknowledged this leader, or since its election.
     fn since_quorum_ack(&self) -> Duration {
         let millis = self.raft.data_metrics().borrow().millis_since_quorum_ack;
         millis.map_or_else(|| self.locked().elapsed, Duration::from_millis)
@@ -262,14 +247,15 @@ impl Ticker {
         self.disk.busy_for() >= TICK
     }
 
-    /// True: long enough.
+    /// Returns whether the election timeout has expired.
     fn advance_timer(&self, step: Duration) -> bool {
         let mut timer = self.locked();
         timer.elapsed += step;
         timer.has_expired()
     }
 
-    /// To the other voters that the library may be silent to. Nobody should wait for a disk that does not come back.
+    /// Sends heartbeats to the voters that openraft may be sending nothing to. Sends none once the local disk has hung
+    /// for `DISK_TIMEOUT`.
     fn send_heartbeats(&self, network: &impl TickerNetwork) {
         if self.disk.busy_for() >= DISK_TIMEOUT {
             return;
@@ -308,7 +294,7 @@ impl Ticker {
     async fn campaign(&self) {
         tracing::info!("no leader of the store is heard: this node stands for election");
         self.on_vote_request();
-        // An error says that the consensus has stopped.
+        // This fails only if openraft has stopped.
         let _ = self.raft.trigger().elect().await;
     }
 
@@ -317,7 +303,7 @@ impl Ticker {
     }
 }
 
-/// While the voters change, of the old ones and of the new ones.
+/// During joint consensus, a majority of both the old and the new voters is required.
 fn is_majority(membership: &Membership, granted_by: &BTreeSet<u64>) -> bool {
     membership.get_joint_config().iter().all(|voters| voters.intersection(granted_by).count() * 2 > voters.len())
 }

@@ -1,31 +1,25 @@
-//! When a lease has run out.
+//! Lease timers: when a lease expires on this node's clock.
 //!
-//! A lease has two ends, and the order between them is what keeps two primaries apart: its holder's, after which it does
-//! not act any more, and ours, after which somebody else may. Ours must be the later one, whatever happens. No clock of
-//! one host is ever compared with the clock of another; all that is used is that clocks run at the same speed.
+//! A lease must never expire in the store before it expires for its holder. This order prevents two primaries. No
+//! clocks of different hosts are compared; the only assumption is that they run at the same rate.
 //!
-//! 1. The holder asks, and counts the lease from that moment, T.
-//! 2. The consensus leader receives it and writes it into its log, at its own T1. Whatever the network and its queues did,
-//!    that is after 1. It will call the lease run out at T1 + ttl: later than the holder.
-//! 3. The other voters write the entry into their logs, at T2 and T3 of their own clocks: after 2.
-//! 4. A majority has it, the holder is told, and goes on until T + ttl.
-//! 5. The leader is lost. The new one was elected because its log has everything that a majority had, this renewal, too;
-//!    it received it itself, at T2, and counts from T2. Nothing has to be handed over, and nothing was: each voter keeps
-//!    this table all the time, and only the leader judges by it.
+//! Every voter counts a grant or renewal from the moment it *received* the log entry:
 //!
-//! So an entry counts from when this process *received* it. Counting from when it was applied would be just as safe, and
-//! keep the holder's successor waiting for nothing. Where this process did not receive the renewal itself, the renewal was
-//! earlier than it can know, and it grants the whole ttl anew:
+//! 1. The holder sends a renewal at time T and uses the lease until T + ttl.
+//! 2. The Raft leader appends the entry at T1, which is after T, and expires the lease at T1 + ttl.
+//! 3. Each follower appends the entry at its own T2, which is after T1.
+//! 4. If the leader fails, its successor has every committed renewal and counts from its own T2. Nothing is handed
+//!    over: every voter keeps these timers, and only the leader acts on them.
 //!
-//! * What lay on the disk when it started counts from when it is applied.
-//! * What came within a snapshot counts from when that was installed.
+//! Counting from when the entry is applied would be equally safe, but would delay a failover. If this process did not
+//! receive the renewal itself, it grants the full TTL again. An entry found on disk at startup counts from when it is
+//! applied, and a lease in a snapshot from when the snapshot is installed.
 //!
-//! A judgement may still come too late to be true. 6: the new leader's log has a renewal that it has not applied yet, so its
-//! table shows the one before, which has run out, and it says so. 7: its word comes into the log behind that renewal,
-//! names the renewal that it knew of, and finds that it was not the last (`Keyspace`). Nothing happens.
+//! A new leader may propose an expiry while a renewal is in its log but not yet applied. That expiry is harmless: it
+//! follows the renewal in the log and names the index of the older renewal, so `Keyspace` ignores it.
 //!
-//! The idea we rejected is a time in the log, written by the leader: it would have to be compared with other hosts'
-//! clocks, or a new leader would have to guess how old it is.
+//! A timestamp in the log was rejected: it would have to be compared with another host's clock, or a new leader would
+//! have to guess its age.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -34,19 +28,20 @@ use std::time::Duration;
 use crate::keyspace::{Keyspace, LeaseEvent};
 use crate::{Expiry, LeaseId};
 
-/// When each entry of the log that is not applied yet was received: instants of [`crate::clock::now`].
+/// When each log entry that is not yet applied was received, as an instant of [`clock::now`](crate::clock::now).
 #[derive(Clone, Default)]
 pub(super) struct ReceiveTimes(Arc<Mutex<BTreeMap<u64, Duration>>>);
 
 impl ReceiveTimes {
-    /// What was noted for these places before is forgotten: it was cut off.
+    /// Records the receive time of `count` entries. Earlier records from `first` on are dropped, because those entries
+    /// were truncated.
     pub(super) fn note(&self, first: u64, timer: usize, now: Duration) {
         let mut times = self.locked();
         drop(times.split_off(&first));
         times.extend((first..).take(timer).map(|index| (index, now)));
     }
 
-    /// When this entry was received; forgets it, and all before it.
+    /// Returns the receive time of this entry, and drops the records up to it.
     pub(super) fn take(&self, index: u64) -> Option<Duration> {
         let mut times = self.locked();
         let later = times.split_off(&(index + 1));
@@ -58,7 +53,7 @@ impl ReceiveTimes {
     }
 }
 
-/// The leases by their ends.
+/// The timer of each lease, indexed by ID and by expiry.
 #[derive(Default)]
 pub(super) struct LeaseTimers {
     leases: BTreeMap<LeaseId, Timer>,
@@ -67,7 +62,7 @@ pub(super) struct LeaseTimers {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Timer {
-    /// The index of the entry that granted or renewed it last.
+    /// The index of the entry that last granted or renewed the lease.
     renewed: u64,
     received: Duration,
     ttl: Duration,
@@ -80,7 +75,7 @@ impl Timer {
 }
 
 impl LeaseTimers {
-    /// What the entry at this index, received then, did to the leases.
+    /// Applies the lease events of the entry at `index`, which was received at `received`.
     pub(super) fn apply(&mut self, index: u64, received: Duration, events: &[LeaseEvent]) {
         for events in events {
             match *events {
@@ -95,7 +90,8 @@ impl LeaseTimers {
         }
     }
 
-    /// After the keys came as a whole. A renewal that this process received itself keeps its instant.
+    /// Rebuilds the timers after a snapshot was installed. A renewal that this process received itself keeps its
+    /// receive time.
     pub(super) fn rebuild(&mut self, keyspace: &Keyspace, now: Duration) {
         let before = std::mem::take(self).leases;
         for lease in keyspace.leases() {

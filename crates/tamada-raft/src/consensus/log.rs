@@ -1,17 +1,15 @@
-//! The log, as the consensus library wants it.
+//! openraft's log storage.
 //!
-//! What is read is read from memory: the library asks for each entry again to apply it, and again for each follower. The
-//! entries are held in bytes, as they are on the disk; so the log between two snapshots takes some hundred kilobytes.
-//! Large entries push the oldest ones out of memory; those are read from the disk when a follower needs them.
+//! Reads are served from memory, because openraft reads each entry again to apply it and again for each follower.
+//! Entries are cached in encoded form, a few hundred kilobytes between two snapshots. Large entries evict the oldest
+//! ones, which are then read from disk.
 //!
-//! What is written is on the disk before the library is told. Three things need not be, because a crash that forgets them
-//! brings back a state that was right before: that entries were cut off, that entries were thrown away, and how far the
-//! log is known to be committed. They go with the next write.
+//! Entries and votes are on disk before openraft is notified. Truncation, purging and the commit index are written with
+//! the next write instead, because losing them in a crash only restores an earlier valid state.
 //!
-//! One thing is read otherwise than it was written. A leader that starts again would at once be leader again if its own
-//! vote said that it had won. But how far it had committed may be forgotten, as above, and until it learns that anew it
-//! would answer reads with less than it had confirmed. So a vote for this node comes back from the disk as not won: it has
-//! to be elected again, in a new term, like anybody else.
+//! A committed vote for this node itself is loaded as uncommitted, so a restarted leader must be elected again in a new
+//! term. Otherwise it would lead at once with a possibly stale commit index, and reads could miss writes that it had
+//! acknowledged.
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
@@ -30,20 +28,20 @@ use crate::clock;
 use crate::codec::CodecError;
 use crate::disk::{Change, Disk, Item, Stored};
 
-/// So much of the log is held in memory.
+/// The size of the in-memory entry cache.
 const CACHE_BYTES: usize = 2 * 1024 * 1024;
 
-/// So much is sent to a follower at once; a larger entry goes alone.
+/// The size limit of one AppendEntries request. A larger entry is sent alone.
 const MAX_PAYLOAD_BYTES: usize = 1024 * 1024;
 
-/// Clones are the same log.
+/// Clones share the log.
 #[derive(Clone)]
 pub(crate) struct LogStore {
     disk: Disk,
     log: Arc<Mutex<Log>>,
     purge_gate: PurgeGate,
     receive_times: ReceiveTimes,
-    /// An entry was appended.
+    /// Notified when an entry is appended.
     appended: Arc<Notify>,
 }
 
@@ -56,7 +54,7 @@ struct Log {
     /// The newest entries, up to `last`.
     cached: VecDeque<CachedEntry>,
     bytes: usize,
-    /// How long each entry is that is not purged, held or not, up to `last`; and all together.
+    /// The size of each entry that is not purged, cached or not, up to `last`. `total_bytes` is their sum.
     lengths: VecDeque<u32>,
     total_bytes: u64,
 }
@@ -103,7 +101,7 @@ impl LogStore {
         self.log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The records from this index up to, and without, that one; as many as there are.
+    /// The records with an index in `from..to`, as far as they exist.
     async fn records(&self, from: u64, to: u64) -> Result<Vec<Bytes>, StorageError> {
         let (from, to_on_disk, cached) = {
             let log = self.locked();
@@ -117,17 +115,17 @@ impl LogStore {
         Ok(on_disk.into_iter().map(|(_, record)| record).chain(cached).collect())
     }
 
-    /// Returns when something was appended. For one who waits.
+    /// Returns when an entry was appended. Supports one waiter.
     pub(super) async fn appended(&self) {
         self.appended.notified().await;
     }
 
-    /// How many bytes of entries are kept.
+    /// The size of all entries that are not purged.
     pub(super) fn total_bytes(&self) -> u64 {
         self.locked().total_bytes
     }
 
-    /// The index from which on all entries together weigh no more than this.
+    /// The first index such that the entries from there on take at most `limit` bytes.
     pub(super) fn first_index_within(&self, limit: u64) -> u64 {
         let log = self.locked();
         let newest_first = log.lengths.iter().rev().scan(0, |sum, length| {
@@ -152,7 +150,7 @@ fn decode(record: &Bytes) -> Result<Entry, StorageError> {
 }
 
 impl Log {
-    /// The index of the first entry that is held; of the next one if there is none.
+    /// The index of the first cached entry, or of the next entry if the cache is empty.
     fn first(&self) -> u64 {
         self.cached.front().map_or(next_index(self.last), |cached| cached.position.index)
     }
@@ -161,7 +159,7 @@ impl Log {
         let first = self.first();
         let skip = from.max(first) - first;
         let take = to.saturating_sub(from.max(first));
-        // No more than what is in memory, so it can be counted in a usize.
+        // The counts are bounded by the cache, so they fit a usize.
         self.cached.iter().skip(skip as usize).take(take as usize).map(|cached| cached.record.clone()).collect()
     }
 
@@ -174,7 +172,7 @@ impl Log {
         self.cached.push_back(cached);
     }
 
-    /// Called before something is pushed, and what was pushed before is on the disk.
+    /// Shrinks the cache to its limit. Call it before appending, when all earlier entries are on disk.
     fn evict(&mut self) {
         while self.bytes > CACHE_BYTES {
             self.drop_first();
@@ -208,7 +206,7 @@ impl Log {
     }
 }
 
-/// As the library asks: a range of whatever kind.
+/// Converts any range to `from..to`.
 fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let from = match range.start_bound() {
         Bound::Included(from) => *from,

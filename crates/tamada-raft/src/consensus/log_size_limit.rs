@@ -1,8 +1,8 @@
-//! A log of large entries.
+//! Limits the size of the log in bytes.
 //!
-//! The library counts entries, and for what the store is meant for that is enough: a few thousand of them take less than a
-//! megabyte. But somebody may put values of a megabyte each, and a few thousand of those fill a disk. So when the log is
-//! heavy, a snapshot is written out of turn, and the log is purged behind it.
+//! openraft limits only the number of entries. A few thousand ordinary entries take less than a megabyte, but a few
+//! thousand one-megabyte values would fill the disk. When the log grows too large, this module triggers a snapshot and
+//! purges the log.
 
 use std::time::Duration;
 
@@ -11,16 +11,16 @@ use tokio::time::timeout;
 
 use super::{LogStore, Raft, StateMachine};
 
-/// A log is heavy when it weighs more than this, and more than the keys: a snapshot is not to be written for less than it
-/// weighs itself. With what redb needs to write anew beside the old, the folder stays a few times as large.
+/// The log is compacted when it exceeds both this size and the size of the keyspace, so that a snapshot never costs
+/// more than it frees. redb's copy-on-write makes the directory a few times as large.
 const LOG_BYTES_MAX: u64 = 4 * 1024 * 1024;
-/// So much is left for followers that are a little behind.
+/// This much of the log is kept for followers that lag slightly.
 const LOG_BYTES_KEPT: u64 = LOG_BYTES_MAX / 4;
 
-/// A snapshot takes moments. One that takes longer is found by the next entry.
+/// If a snapshot takes longer, the next appended entry triggers another attempt.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Looks after the log for as long as the consensus runs.
+/// Runs until openraft stops.
 pub(crate) async fn limit_log_size(raft: Raft, log: LogStore, machine: StateMachine) {
     loop {
         tokio::select! {
@@ -34,11 +34,11 @@ pub(crate) async fn limit_log_size(raft: Raft, log: LogStore, machine: StateMach
 }
 
 async fn ended(raft: &Raft) {
-    // An error says that it has ended, too.
+    // An error also means that openraft has stopped.
     let _ = raft.metrics().wait_for(|metrics| metrics.running_state.is_err()).await;
 }
 
-/// Errors say that the consensus has stopped, or that it took too long; the next entry will show.
+/// Errors are ignored: either openraft has stopped, or the next appended entry triggers another attempt.
 async fn compact(raft: &Raft, log: &LogStore) {
     let applied = raft.metrics().borrow().last_applied;
     let _ = raft.trigger().snapshot().await;

@@ -1,7 +1,7 @@
-//! The consensus' own messages between nodes, in bytes.
+//! The encoding of Raft's RPCs.
 //!
-//! Requests carry the number of the node they are meant for: at an address, another node may have come. What comes from
-//! the network is decoded without trust; whatever cannot be read is an error, never a panic.
+//! Each request carries the ID of its intended recipient, because another node may have taken over the address. Input
+//! from the network is untrusted: invalid bytes give an error, never a panic.
 
 use bytes::Bytes;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
@@ -18,14 +18,14 @@ struct Append {
     to: u64,
     #[prost(message, optional, tag = "2")]
     vote: Option<VoteRecord>,
-    /// The entry before these.
+    /// The position of the entry before `entries`.
     #[prost(message, optional, tag = "3")]
     before: Option<PositionRecord>,
     #[prost(message, optional, tag = "4")]
     committed: Option<PositionRecord>,
     #[prost(bytes = "bytes", repeated, tag = "5")]
     entries: Vec<Bytes>,
-    /// The leader is not answered by a majority.
+    /// The leader has lost contact with a majority.
     #[prost(bool, tag = "6")]
     quorum_lost: bool,
 }
@@ -143,7 +143,7 @@ pub(crate) fn append_from_bytes(bytes: &[u8]) -> Result<(u64, Quorum, AppendEntr
     Ok((append.to, quorum, request))
 }
 
-/// The library relies on it.
+/// openraft relies on entries being consecutive.
 fn consecutive(request: &AppendEntriesRequest<TypeConfig>) -> Result<(), CodecError> {
     let first = next_index(request.prev_log_id);
     let fits = (first..).zip(&request.entries).all(|(index, entry)| entry.log_id.index == index);

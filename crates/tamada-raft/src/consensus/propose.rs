@@ -1,8 +1,8 @@
-//! Commands on their way into the log.
+//! Batches commands into log entries.
 //!
-//! The library writes one entry, waits for its disk, sends it to the others, and only then takes the next. With a disk that
-//! takes half a second to sync, that is two commands a second for the whole cluster, and leases run out while their
-//! renewals stand in the queue. So while one entry is on its way, commands gather, and the next entry takes them all.
+//! openraft handles one entry at a time: it writes it, waits for fsync, and replicates it. With an fsync of half a
+//! second that allows two entries per second, and leases would expire while their renewals are queued. Commands that
+//! arrive while an entry is in flight therefore go into the next entry together.
 
 use openraft::error::{ClientWriteError, Fatal, RaftError};
 use tokio::sync::{mpsc, oneshot};
@@ -11,16 +11,16 @@ use super::{Batch, NodeAddr, Raft};
 use crate::codec;
 use crate::{Command, Outcome};
 
-/// Commands that wait. Whoever finds no room waits to be let in, for as long as it likes.
+/// The number of queued commands. Further proposers wait for a free slot.
 const QUEUE: usize = 256;
 
-/// Enough that nobody waits twice, and an entry stays small enough to be sent at once.
+/// Large enough that a command rarely waits for two entries, and small enough that an entry fits one request.
 const BATCH_COMMANDS_MAX: usize = 128;
 const BATCH_BYTES_MAX: usize = 512 * 1024;
 
 pub(crate) type ProposeError = RaftError<u64, ClientWriteError<u64, NodeAddr>>;
 
-/// The way into the log. Clones lead to the same one.
+/// Proposes commands. Clones share one queue.
 #[derive(Clone)]
 pub(crate) struct Proposer(mpsc::Sender<Proposal>);
 
@@ -30,15 +30,16 @@ struct Proposal {
 }
 
 impl Proposer {
-    /// Works on the runtime of whoever calls, until the last clone is dropped.
+    /// Runs on the caller's runtime until the last clone is dropped.
     pub(crate) fn start(raft: Raft) -> Self {
         let (queue, waiting) = mpsc::channel(QUEUE);
         tokio::spawn(run(raft, waiting));
         Self(queue)
     }
 
-    /// Returns when the command is committed and applied here, or when it is known that this node cannot tell. Errors are
-    /// those of `Raft::client_write`. A command whose proposer has given up before its turn is never proposed.
+    /// Returns when the command is committed and applied locally, or when its outcome cannot be determined on this
+    /// node. The errors are those of `Raft::client_write`. A command whose caller gives up while it is queued is never
+    /// proposed.
     pub(crate) async fn propose(&self, command: Command) -> Result<Outcome, ProposeError> {
         let stopped = || RaftError::Fatal(Fatal::Stopped);
         let (done, answer) = oneshot::channel();
@@ -64,7 +65,7 @@ async fn run(raft: Raft, mut waiting: mpsc::Receiver<Proposal>) {
     }
 }
 
-/// As many as fit into one entry; and the one that did not fit.
+/// Returns the proposals that fit one entry, and the first one that did not fit.
 fn next_batch(first: Proposal, waiting: &mut mpsc::Receiver<Proposal>) -> (Vec<Proposal>, Option<Proposal>) {
     let mut batch: Vec<Proposal> = Vec::new();
     let mut bytes = 0;
@@ -85,7 +86,7 @@ fn next_batch(first: Proposal, waiting: &mut mpsc::Receiver<Proposal>) -> (Vec<P
 async fn propose(raft: &Raft, batch: Vec<Proposal>) {
     let (commands, waiting): (Vec<_>, Vec<_>) =
         batch.into_iter().map(|proposal| (proposal.command, proposal.done)).unzip();
-    // Whoever has given up meanwhile does not hear it.
+    // Sending fails if the caller has given up, which is fine.
     match raft.client_write(Batch(commands)).await {
         Ok(written) => waiting.into_iter().zip(written.data).for_each(|(done, outcome)| drop(done.send(Ok(outcome)))),
         Err(error) => waiting.into_iter().for_each(|done| drop(done.send(Err(error.clone())))),

@@ -1,13 +1,11 @@
-//! What may be thrown away: only what a snapshot on the disk has replaced.
+//! Delays purging the log until the snapshot that replaces it is on disk.
 //!
-//! 1. The leader sends a snapshot, because the log that we miss is gone. The library hands it to the machine, to be
-//!    installed, and orders the log to be purged up to it, both at once.
-//! 2. The log is purged, and that gets to the disk with the next write, whatever it is.
-//! 3. The host loses power before the snapshot is on the disk. The node comes back without the entries and without what
-//!    replaced them, and still with its vote.
+//! When a follower receives a snapshot, openraft installs it and purges the log concurrently. If the purge reached the
+//! disk first and the host lost power, the node would restart with its vote but with neither the entries nor the
+//! snapshot.
 //!
-//! Therefore an order to purge waits here until the snapshot is safe. For the same reason an older snapshot, which took
-//! longer to build than a newer one to arrive, must not be written over it.
+//! For the same reason an older snapshot must not overwrite a newer one. That could happen when a snapshot arrives from
+//! the leader while the node is still building its own.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -21,15 +19,15 @@ pub(super) struct PurgeGate(Arc<Mutex<GateState>>);
 
 #[derive(Default)]
 struct GateState {
-    /// Of the newest snapshot that is on the disk or on the way to it.
+    /// The position of the newest snapshot that is on disk or being written.
     newest: Option<LogId<u64>>,
-    /// Of the newest snapshot that is on the disk.
+    /// The position of the newest snapshot that is on disk.
     durable: Option<LogId<u64>>,
-    /// How far the log is to be purged, if that was not allowed yet.
+    /// A purge that is waiting for its snapshot.
     pending_purge: Option<LogId<u64>>,
 }
 
-/// Whether a snapshot is to be written.
+/// Whether a snapshot should be written.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum SnapshotAction {
     Write,
@@ -37,12 +35,12 @@ pub(super) enum SnapshotAction {
 }
 
 impl PurgeGate {
-    /// With a snapshot that was found on the disk.
+    /// `snapshot` is the position of the snapshot found on disk.
     pub(super) fn open(snapshot: Option<LogId<u64>>) -> Self {
         Self(Arc::new(Mutex::new(GateState { newest: snapshot, durable: snapshot, pending_purge: None })))
     }
 
-    /// Asked before a snapshot is written. The first of all is worth it even if it is empty.
+    /// Decides whether to write a snapshot. The first snapshot is always written, even if it is empty.
     pub(super) fn begin_snapshot(&self, snapshot: Option<LogId<u64>>) -> SnapshotAction {
         let mut state = self.locked();
         if state.newest.is_some() && state.newest >= snapshot {
@@ -52,14 +50,14 @@ impl PurgeGate {
         SnapshotAction::Write
     }
 
-    /// A snapshot is on the disk: what waited for it is purged.
+    /// Records that a snapshot is on disk, and runs the purge that waited for it.
     pub(super) fn snapshot_saved(&self, snapshot: Option<LogId<u64>>, disk: &Disk) {
         let mut state = self.locked();
         state.durable = state.durable.max(snapshot);
         state.purge(disk);
     }
 
-    /// As soon as it is allowed.
+    /// Purges the log up to `upto` as soon as a snapshot on disk covers it.
     pub(super) fn purge(&self, upto: LogId<u64>, disk: &Disk) {
         let mut state = self.locked();
         state.pending_purge = state.pending_purge.max(Some(upto));

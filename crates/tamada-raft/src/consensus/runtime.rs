@@ -1,9 +1,9 @@
-//! tokio, as the consensus library runs on it; but how long an answer is waited for is the network's business.
+//! openraft's tokio runtime, with its RPC timeouts overridden.
 //!
-//! The library has one number for how long a voter turns candidates away after it heard its leader, and for how long a
-//! candidate waits for votes. The first should be short: it is a part of how long a store is without a leader. The second
-//! must be long: a vote counts when it is on the disk. So the library's own limits are lifted here, and those of
-//! `node::network` remain.
+//! openraft uses one setting both for how long a voter rejects candidates after a message from the leader, and for how
+//! long a candidate waits for votes. The first should be short, because it delays an election. The second must be long,
+//! because a vote counts only after fsync. This runtime therefore lengthens openraft's timeouts, which leaves those of
+//! `node::network` in effect.
 
 use std::future::Future;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Runtime;
 
-/// Longer than any limit of the network.
+/// Longer than any timeout in `node::network`.
 const RPC_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl AsyncRuntime for Runtime {

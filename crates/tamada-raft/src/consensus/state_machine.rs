@@ -1,7 +1,7 @@
-//! The keys of this node: what the committed entries made of them, who is told, and how they are kept as a whole.
+//! openraft's state machine: applies committed entries to the keyspace, notifies watches and builds snapshots.
 //!
-//! The keys are in memory only. After a start they are rebuilt from the last snapshot and the entries behind it, so
-//! applying an entry writes nothing.
+//! The keyspace is in memory only, so applying an entry writes nothing. At startup it is rebuilt from the last snapshot
+//! and the entries after it.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -22,7 +22,7 @@ use crate::disk::{Change, Disk};
 use crate::keyspace::Keyspace;
 use crate::{Command, Expiry, Keys, LeaseId, LeaseView, Outcome, Range, RangeReply, Refusal, Revision};
 
-/// Clones are the same machine.
+/// Clones share the state.
 #[derive(Clone)]
 pub(crate) struct StateMachine {
     state: Arc<Mutex<State>>,
@@ -44,7 +44,7 @@ struct State {
 /// How far the log is applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub(crate) struct AppliedPosition {
-    /// Of the log; `None` before the first entry.
+    /// The last applied log index, or `None` before the first entry.
     pub index: Option<u64>,
     pub revision: Revision,
 }
@@ -80,22 +80,22 @@ impl StateMachine {
         self.locked().keyspace.revision()
     }
 
-    /// About as many bytes as a snapshot would have.
+    /// The approximate size of a snapshot.
     pub(super) fn size_bytes(&self) -> u64 {
         self.locked().keyspace.bytes()
     }
 
-    /// The number of the cluster, once it has one.
+    /// The cluster ID, once it is set.
     pub fn cluster(&self) -> Option<u64> {
         self.locked().keyspace.cluster()
     }
 
-    /// The addresses at which newcomers may join.
+    /// The addresses that are invited to join.
     pub fn invited(&self) -> Vec<String> {
         self.locked().keyspace.invited().iter().cloned().collect()
     }
 
-    /// These ranges, all of one moment, and the revision of that moment.
+    /// Reads all ranges from one state, and returns that state's revision.
     pub fn read(&self, ranges: &[Range]) -> (Revision, Vec<Result<RangeReply, Refusal>>) {
         let keyspace = &self.locked().keyspace;
         (keyspace.revision(), ranges.iter().map(|range| keyspace.range(range)).collect())
@@ -110,7 +110,7 @@ impl StateMachine {
         self.locked().last
     }
 
-    /// The keys and the members as these entries make them, which follow what is applied here.
+    /// Applies these entries, and returns the resulting keyspace and membership.
     pub(super) fn state_after(&self, entries: Vec<Entry>) -> (Keyspace, Membership) {
         let mut state = self.locked();
         for entry in entries {
@@ -119,14 +119,14 @@ impl StateMachine {
         (state.keyspace.clone(), state.membership.membership().clone())
     }
 
-    /// Tells each time that something was applied.
+    /// A receiver that is notified whenever entries were applied.
     pub fn applied(&self) -> watch::Receiver<AppliedPosition> {
         self.position.subscribe()
     }
 
-    /// Returns when the keys are not older than this revision.
+    /// Returns when the keyspace has reached this revision.
     pub async fn wait_for_revision(&self, revision: Revision) {
-        // It fails when the sender is gone, and we are holding it.
+        // This cannot fail, because `self` holds the sender.
         let _ = self.applied().wait_for(|position| position.revision >= revision).await;
     }
 
@@ -141,12 +141,12 @@ impl StateMachine {
         self.locked().keyspace.leases().map(|lease| lease.id).collect()
     }
 
-    /// The leases that have ended by now. Only the consensus leader may act on it; see `leases`.
+    /// The leases that have expired by `now`. Only the Raft leader may act on this; see `leases`.
     pub fn expired_leases(&self, now: Duration) -> Vec<Expiry> {
         self.locked().leases.expired(now)
     }
 
-    /// When the next lease ends unless it is renewed.
+    /// When the next lease expires unless it is renewed.
     pub fn next_expiry(&self) -> Option<Duration> {
         self.locked().leases.next_expiry()
     }
@@ -204,7 +204,7 @@ impl State {
         self.watches.notify_since(before, &self.keyspace);
     }
 
-    /// Everything up to now, as one piece.
+    /// Serializes the current state.
     fn snapshot(&self) -> (SnapshotMeta, Bytes) {
         let last = self.last.map_or_else(|| "empty".to_owned(), |last| last.to_string());
         let meta = SnapshotMeta {
@@ -268,7 +268,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 }
 
-/// Writes down how the keys were when it was made.
+/// Saves the state that was captured when the builder was created.
 pub(crate) struct Builder {
     machine: StateMachine,
     meta: SnapshotMeta,

@@ -1,4 +1,4 @@
-//! The log and the machine, under the library's own tests and under the library itself.
+//! Tests of the log storage and the state machine, with openraft's test suite and in running clusters.
 
 mod cluster;
 mod elections;

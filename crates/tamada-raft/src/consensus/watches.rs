@@ -1,7 +1,7 @@
-//! Who is told about changes.
+//! Delivers changes to watches.
 //!
-//! A watch has a queue of its own, and the keys do not wait for it: one that does not take its changes away is ended, and
-//! told so. Whoever it was for reads again, and watches anew.
+//! Each watch has a bounded queue, and the state machine never waits for it. A watch whose queue is full is ended with
+//! an error. Its owner then reads the keys and starts a new watch.
 
 use tokio::sync::mpsc;
 
@@ -9,7 +9,7 @@ use crate::client::{Changes, Watch, WatchEnd};
 use crate::keyspace::Keyspace;
 use crate::{Change, Keys, Revision};
 
-/// Revisions that wait for one watch. A cluster at rest makes a few a second.
+/// The number of revisions queued per watch. An idle cluster creates a few per second.
 const QUEUE: usize = 256;
 
 #[derive(Default)]
@@ -17,13 +17,12 @@ pub(super) struct Watches(Vec<Watcher>);
 
 struct Watcher {
     keys: Keys,
-    /// What is older is not asked for.
+    /// The first revision to deliver.
     from: Revision,
-    /// The last place is kept for the word that ends it.
+    /// The last slot is reserved for the error that ends the watch.
     queue: mpsc::Sender<Result<Changes, WatchEnd>>,
 }
 
-/// Whether a watch goes on.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum WatchState {
     Open,
@@ -31,7 +30,7 @@ enum WatchState {
 }
 
 impl Watches {
-    /// Begins with what has happened from this revision on, if it is given.
+    /// Starts a watch. If `from` is given, the watch first receives the history since that revision.
     pub(super) fn begin(&mut self, keyspace: &Keyspace, keys: Keys, from: Option<Revision>) -> Watch {
         let start_revision = keyspace.revision();
         let from = from.unwrap_or(start_revision + 1);
@@ -40,7 +39,7 @@ impl Watches {
         let watch = Watcher { keys, from, queue };
         match past {
             Ok(past) => {
-                // The queue is long enough for all of it.
+                // The queue was sized to hold all of these.
                 watch.notify_all(past);
                 self.0.push(watch);
             }
@@ -49,7 +48,7 @@ impl Watches {
         Watch { start_revision, changes }
     }
 
-    /// Everything that one revision changed.
+    /// Delivers the changes of one revision.
     pub(super) fn notify(&mut self, revision: Revision, changes: &[Change]) {
         self.0.retain(|watch| match watch.matching(revision, changes) {
             watched if watched.is_empty() => !watch.queue.is_closed(),
@@ -57,7 +56,8 @@ impl Watches {
         });
     }
 
-    /// After the keys came as a whole: tells what happened since this revision, as far as it is known.
+    /// After a snapshot was installed, delivers the changes after revision `last`. Ends the watches whose history is
+    /// compacted.
     pub(super) fn notify_since(&mut self, last: Revision, keyspace: &Keyspace) {
         self.0.retain(|watch| match keyspace.changes_since(&watch.keys, watch.from.max(last + 1)) {
             Ok(missed) => watch.notify_all(missed) == WatchState::Open,
@@ -98,7 +98,7 @@ impl Watcher {
     }
 
     fn end(&self, reason: WatchEnd) {
-        // Nobody is there to hear it if this fails.
+        // This fails only if the receiver is gone.
         let _ = self.queue.try_send(Err(reason));
     }
 }

@@ -1,14 +1,12 @@
-//! The file under redb, which waits when the disk is full.
+//! The storage backend under redb. It waits while the disk is full.
 //!
-//! A full disk is not a broken one: it comes back as soon as somebody makes room, and the node should come back with it,
-//! by itself. redb cannot wait; after any error it must be closed and opened again, and the consensus library stops for
-//! good on an error of its log. So the waiting is done here, below both: a write that finds no room is tried again until
-//! there is some, and nobody above hears about it. Meanwhile nothing is acknowledged, the node hears and says nothing,
-//! and the others go on without it.
+//! A node should recover by itself once space is freed. But redb must be reopened after any error, and openraft stops
+//! permanently on a storage error. The backend therefore retries a write that fails for lack of space, below both
+//! libraries. Meanwhile the node acknowledges nothing, and the other voters continue without it.
 //!
-//! Only writing waits. A sync that fails is never tried again: after it, the kernel may believe the pages clean that never
-//! reached the disk, and the next sync would succeed without them. It ends the voter, and so does any other error; what is
-//! in the file is read anew, and checked, when the node starts again.
+//! A failed fsync is never retried: the kernel may have marked the unwritten pages clean, and the next fsync would
+//! succeed without them. It stops the voter, as does any other error. The file is read and verified again at the next
+//! start.
 
 use std::fmt;
 use std::io::{self, ErrorKind};
@@ -25,40 +23,40 @@ use super::error::DiskError;
 use super::locked;
 use crate::clock;
 
-/// Room is made by people and by programs that rotate logs; neither is hurt by half a second.
+/// Space is freed by an operator or by log rotation, so half a second is frequent enough.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What the operator should know about the disk.
+/// The state of the disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Health {
     Ok,
-    /// Nothing can be written, and nothing is acknowledged, until there is room. Since: [`crate::clock::now`].
+    /// Nothing is written or acknowledged until there is space. `since` is an instant of [`clock::now`].
     Full {
         since: Duration,
     },
-    /// The voter has to stop: what it wrote may not be on the disk.
+    /// The voter must stop, because its writes may not be on disk.
     Failed(String),
 }
 
-/// What a test makes go wrong. Asked before the real thing is done.
+/// Fault injection for tests. Each hook runs before the real operation.
 pub(crate) trait Fault: Send + Sync {
     fn before_write(&self, offset: u64, data: &[u8]) -> io::Result<()>;
     fn before_resize(&self, length: u64) -> io::Result<()>;
     fn before_sync(&self) -> io::Result<()>;
 }
 
-/// Whether to wait for room, and how things stand.
+/// Tracks the health of the disk, and whether a write should wait for space.
 pub(super) struct DiskMonitor {
     mode: Mutex<WaitMode>,
     ended: Condvar,
     health: watch::Sender<Health>,
-    /// Since when something is being written: [`clock::now`].
+    /// When the current write began, as an instant of [`clock::now`].
     busy: Mutex<Option<Duration>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum WaitMode {
-    /// While the file is opened: somebody waits for a sentence.
+    /// The file is being opened. A full disk is reported as an error.
     Opening,
     Wait,
     Closing,
@@ -80,7 +78,7 @@ impl DiskMonitor {
         *locked(&self.mode) = WaitMode::Wait;
     }
 
-    /// Who waits now gives up, and nobody waits any more.
+    /// Aborts the current wait for space, and all future ones.
     pub(super) fn end(&self) {
         *locked(&self.mode) = WaitMode::Closing;
         self.ended.notify_all();
@@ -98,7 +96,7 @@ impl DiskMonitor {
         self.health.subscribe()
     }
 
-    /// Nothing more will be written.
+    /// Records a fatal write error.
     pub(super) fn failed(&self, error: &DiskError) {
         if *locked(&self.mode) == WaitMode::Closing {
             info!(%error, "the store is closed without its last writes, which nobody was told of");
@@ -110,7 +108,7 @@ impl DiskMonitor {
         self.health.send_replace(Health::Failed(reason));
     }
 
-    /// Tries until it works, it fails for another reason than want of room, or nobody wants to wait.
+    /// Retries until the operation succeeds, fails for a reason other than a full disk, or waiting is disabled.
     fn retry_while_full<T>(&self, mut attempt: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         loop {
             match attempt() {
@@ -123,7 +121,7 @@ impl DiskMonitor {
         }
     }
 
-    /// False: nobody wants to wait.
+    /// Sleeps before a retry. Returns false if waiting is disabled.
     fn wait(&self) -> bool {
         let mode = locked(&self.mode);
         if *mode != WaitMode::Wait {

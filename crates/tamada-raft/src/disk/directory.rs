@@ -1,4 +1,4 @@
-//! The folder: who may read it, and that only one process uses it.
+//! The data directory: its permissions, and the lock that limits it to one process.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind};
@@ -15,19 +15,19 @@ const FILE_MODE: u32 = 0o600;
 
 pub(super) struct Directory {
     path: PathBuf,
-    /// Locked until it is closed, which is when this goes.
+    /// Holds the lock until it is dropped.
     handle: File,
 }
 
 impl Directory {
-    /// Makes the folder if need be, and takes it for this process.
+    /// Creates the directory if necessary, and locks it for this process.
     pub(super) fn lock(path: &Path) -> Result<Self, LockError> {
         DirBuilder::new().recursive(true).mode(DIR_MODE).create(path)?;
         let handle = File::open(path)?;
         match flock(&handle, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => {}
             Err(rustix::io::Errno::WOULDBLOCK) => return Err(LockError::InUse),
-            // A file system that cannot lock folders. The file itself is locked as well.
+            // The file system cannot lock directories. redb also locks the store file.
             Err(_) => {}
         }
         Ok(Self { path: path.to_owned(), handle })
@@ -37,7 +37,7 @@ impl Directory {
         self.path.join(STORE)
     }
 
-    /// Where a new store is made ready, before it is given its name.
+    /// The temporary name of a store that is being created.
     pub(super) fn temp_store(&self) -> PathBuf {
         self.path.join("store.redb.new")
     }
@@ -46,13 +46,13 @@ impl Directory {
         self.path.join(SEEN)
     }
 
-    /// That a file has its name is safe only when the folder is synced, too.
+    /// A rename is durable only after the directory is synced.
     pub(super) fn sync(&self) -> io::Result<()> {
         self.handle.sync_all()
     }
 }
 
-/// How much room the files take.
+/// The size of the store's files.
 pub(super) fn bytes(folder: &Path) -> u64 {
     let length = |name| fs::metadata(folder.join(name)).map_or(0, |file| file.len());
     length(STORE) + length(SEEN)
@@ -69,7 +69,7 @@ impl From<io::Error> for LockError {
     }
 }
 
-/// For reading and writing by us alone; made if it is not there.
+/// Opens or creates a file that only this user may read and write.
 pub(super) fn open_file(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(FILE_MODE).open(path)
 }

@@ -1,4 +1,4 @@
-//! What can be wrong with a disk, and what the operator is told.
+//! Disk errors and their messages for the operator.
 
 use std::any::Any;
 use std::fmt::Display;
@@ -11,7 +11,7 @@ use redb::{CommitError, DatabaseError, StorageError, TableError, TransactionErro
 use super::backend::is_disk_full;
 use super::directory::LockError;
 
-/// Sorted by what the operator does about it.
+/// Classified by what the operator should do.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DiskError {
     #[error("another process uses it")]
@@ -25,7 +25,7 @@ pub(super) enum DiskError {
 }
 
 impl DiskError {
-    /// One sentence that says what is wrong and what to do.
+    /// Says what is wrong and what to do.
     pub(super) fn message(&self, folder: &Path) -> String {
         let dir = folder.display();
         let file = folder.join("store.redb");
@@ -69,12 +69,12 @@ pub(super) fn damaged(what: impl Display) -> DiskError {
     DiskError::Damaged(what.to_string())
 }
 
-/// For whoever still asks after [`super::Disk::close`].
+/// The error for an operation after [`super::Disk::close`].
 pub(super) fn closed() -> io::Error {
     io::Error::new(ErrorKind::NotConnected, "the store is closed")
 }
 
-/// redb may panic on a file that is not as it wrote it. For us that is damage like any other.
+/// redb may panic on a corrupt file. This reports such a panic as damage.
 pub(super) fn catch_panic<T>(work: impl FnOnce() -> Result<T, DiskError>) -> Result<T, DiskError> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| Err(damaged(panic_message(&*panic))))
 }

@@ -1,4 +1,4 @@
-//! Opening the file: everything is read and checked, and what cannot be trusted is refused.
+//! Opens the store file: reads and verifies all of it, and refuses a file that cannot be trusted.
 
 use std::fs;
 use std::path::Path;
@@ -13,11 +13,10 @@ use super::error::{DiskError, catch_panic, damaged};
 use super::seen::CommitMarker;
 use super::tables::{self, Stored};
 
-/// The log is read from memory, so redb needs only what one commit touches.
+/// The log is served from memory, so redb needs to cache only what one commit touches.
 const CACHE_BYTES: usize = 512 * 1024;
 
-/// A file that has grown larger is made as small as possible when it is opened. redb does not do it by itself; it uses the
-/// room again.
+/// A larger file is compacted when it is opened. redb reuses free pages but does not shrink the file by itself.
 const COMPACT_ABOVE_BYTES: u64 = 16 * 1024 * 1024;
 
 pub(super) struct Opened {
@@ -43,7 +42,7 @@ pub(super) fn open(path: &Path, monitor: Arc<DiskMonitor>, fault: Option<Arc<dyn
     opened.map_err(|error| error.message(path))
 }
 
-/// A new store is made under another name, so that a crash in the middle leaves nothing that looks like a damaged one.
+/// Creates the store under a temporary name, so that a crash does not leave a file that looks damaged.
 fn create(folder: &Directory, fault: Option<Arc<dyn Fault>>) -> Result<(), DiskError> {
     directory::remove_if_there(&folder.temp_store())?;
     directory::remove_if_there(&folder.seen())?;
@@ -63,7 +62,7 @@ fn medium(path: &Path, monitor: Arc<DiskMonitor>, fault: Option<Arc<dyn Fault>>)
 fn builder() -> Builder {
     let mut builder = Builder::new();
     builder.set_cache_size(CACHE_BYTES);
-    // The file is small, and every page of it is read now anyway.
+    // The check is cheap: the file is small, and every page is read at startup anyway.
     builder.set_check_integrity_on_open(true);
     builder
 }

@@ -1,7 +1,7 @@
-//! Who a node is, for as long as its disk lasts.
+//! A node's identity, which lasts as long as its data directory.
 //!
-//! The number is drawn when the disk is new, so a node that lost its disk comes back under another one: a newcomer that
-//! must be let in, never an old voter with an empty memory.
+//! The node ID is chosen at random when the directory is created. A node that lost its disk therefore returns under a
+//! new ID and must join again. It never returns as the old voter without that voter's state.
 
 use bytes::Bytes;
 use prost::Message;
@@ -10,9 +10,9 @@ use prost::Message;
 pub struct Identity {
     /// Never 0.
     pub node: u64,
-    /// The number of the cluster it belongs to; `None` until it was founded or joined.
+    /// The cluster ID, or `None` until the node has bootstrapped or joined a cluster.
     pub cluster: Option<u64>,
-    /// Under which the others reach it; empty until it was started with one.
+    /// The address at which other nodes reach it. Empty until the first start.
     pub address: String,
 }
 
@@ -27,7 +27,7 @@ struct Record {
 }
 
 impl Identity {
-    /// Of a node that belongs nowhere yet.
+    /// A new identity with a random node ID and no cluster.
     pub(super) fn random() -> Self {
         Self { node: fastrand::u64(1..), cluster: None, address: String::new() }
     }

@@ -1,17 +1,14 @@
-//! How we know that the file is not older than it should be.
+//! Detects a store file that is older than it should be.
 //!
-//! redb writes a commit in one go and syncs once. After a crash it finds out by checksums whether the last commit is
-//! whole, and if not, goes back to the one before. That is right for a commit that nobody was told about, and it cannot
-//! tell that from this:
+//! After a crash, redb rolls back to the previous commit if the last one fails its checksum. That is correct for a
+//! commit that was never acknowledged. But the same happens if a bit of an acknowledged vote is corrupted, and a
+//! restored backup of the file opens without error too. The voter would then vote a second time in the same term.
 //!
-//! 1. A voter commits its vote, and tells the candidate.
-//! 2. One bit of that commit rots, or somebody restores yesterday's copy of the file.
-//! 3. After a crash the file opens without complaint, without the vote. The voter votes again, for somebody else.
+//! Each commit therefore has a number. `store.seen` holds the number of the last synced commit, and is written after
+//! the fsync and before the acknowledgement. A store that is behind that number has lost an acknowledged write.
 //!
-//! So each commit carries a number, and a second file, `store.seen`, holds the number of the last commit that was synced,
-//! written after the sync and before anybody is told. A store that is behind it has lost something it has
-//! promised. The second file is not synced itself, since that would double the time of every write: losing it in a power
-//! cut loses the check, not the data. The idea we rejected is redb's commit in two phases, which is just that doubling.
+//! `store.seen` itself is not synced, because that would double the time of every write, as would redb's two-phase
+//! commit. A power failure may lose the check, but not the data.
 
 use std::fs::File;
 use std::io;
@@ -32,7 +29,7 @@ impl CommitMarker {
         Ok(Self { file: directory::open_file(path)? })
     }
 
-    /// The number of the last commit that was synced; `None` if nothing says.
+    /// The number of the last synced commit, or `None` if the file is empty or damaged.
     pub(super) fn last(&self) -> Option<u64> {
         let mut bytes = [0; FILE_BYTES];
         self.file.read_exact_at(&mut bytes, 0).ok()?;

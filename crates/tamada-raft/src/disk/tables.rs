@@ -1,4 +1,4 @@
-//! What is in the file: four tables, and the changes they undergo.
+//! The four redb tables of the store file, and the changes that are applied to them.
 
 use bytes::Bytes;
 use redb::{Database, ReadTransaction, ReadableDatabase, Table, TableDefinition, WriteTransaction};
@@ -8,72 +8,72 @@ use super::error::{DiskError, damaged};
 use super::identity::Identity;
 use crate::codec::{self, CodecError, RecordKind};
 
-/// The format of the file and the number of the last commit. Never changes its own form, so that every version can read
-/// which format the rest is in.
+/// Holds the file format and the number of the last commit. Its layout never changes, so that every version can read
+/// the format.
 const NUMBERS: TableDefinition<&str, u64> = TableDefinition::new("numbers");
 const FORMAT_KEY: &str = "format";
 const COMMIT_KEY: &str = "commit";
 
 const ITEMS: TableDefinition<&str, &[u8]> = TableDefinition::new("items");
 const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
-/// The first row is what the snapshot says about itself, the rows after it are its content, cut in pieces.
+/// Row 0 is the snapshot's metadata. The following rows are its content, in chunks.
 const SNAPSHOT: TableDefinition<u64, &[u8]> = TableDefinition::new("snapshot");
 
-/// The newest form of single records that we know. The format of the file says what may be in it at all.
+/// The newest record format that this version knows. The file format decides which records may occur.
 const RECORD_FORMAT: u8 = 1;
 
-/// Just below 64 KiB: redb gives a value that does not fit a page the next power of two.
+/// Just below 64 KiB, because redb rounds a value larger than a page up to a power of two.
 const CHUNK_BYTES: usize = 60 * 1024;
 
-/// What there is one of.
+/// The records that exist only once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Item {
     Identity,
     Vote,
-    /// Up to where the log is known to be committed.
+    /// The last log position known to be committed.
     Committed,
-    /// Up to where the log was thrown away.
+    /// The last purged log position.
     Purged,
 }
 
-/// One step of what is written. Steps that are written together are all there after a crash, or none of them.
+/// One change to the file. Changes that are written together are atomic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
     Set(Item, Bytes),
-    /// To the end of the log, or over what stands there.
+    /// Appends records, overwriting any that exist at those indexes.
     Append {
         first: u64,
         records: Vec<Bytes>,
     },
-    /// The records from this one on are wrong.
+    /// Deletes the records from this index on.
     Truncate {
         from: u64,
     },
-    /// The records up to and with this one are not needed any more.
+    /// Deletes the records up to and including this index.
     Purge {
         upto: u64,
     },
-    /// The content comes and goes in an envelope of its own.
+    /// `content` is already an encoded record with its own checksum.
     Snapshot {
         meta: Bytes,
         content: Bytes,
     },
 }
 
-/// What was found when the file was opened.
+/// The state loaded when the file was opened.
 pub(crate) struct Stored {
     pub identity: Identity,
     pub vote: Option<Bytes>,
     pub committed: Option<Bytes>,
     pub purged: Option<Bytes>,
-    /// Without a gap.
+    /// The indexes are consecutive.
     pub log: Vec<(u64, Bytes)>,
-    /// What the snapshot says about itself, and its content.
+    /// The snapshot's metadata and content.
     pub snapshot: Option<(Bytes, Bytes)>,
 }
 
 impl Change {
-    /// About as much as it writes.
+    /// The approximate number of bytes that the change writes.
     pub(super) fn bytes(&self) -> usize {
         match self {
             Self::Set(_, bytes) => bytes.len(),
@@ -115,7 +115,7 @@ fn decode(kind: RecordKind, record: &[u8]) -> Result<Bytes, DiskError> {
     }
 }
 
-/// Makes an empty file the store of a new node.
+/// Creates the tables and a new identity in an empty file.
 pub(super) fn initialize(database: &Database) -> Result<(), DiskError> {
     let transaction = database.begin_write()?;
     transaction.open_table(NUMBERS)?.insert(FORMAT_KEY, FORMAT)?;
@@ -127,7 +127,7 @@ pub(super) fn initialize(database: &Database) -> Result<(), DiskError> {
     Ok(())
 }
 
-/// Whether this version can read what is there.
+/// Fails unless this version can read the file.
 pub(super) fn check_format(database: &Database) -> Result<(), DiskError> {
     match read_number(database, FORMAT_KEY)? {
         Some(FORMAT) => Ok(()),
@@ -147,13 +147,12 @@ fn read_number(database: &Database, name: &str) -> Result<Option<u64>, DiskError
     Ok(table.get(name)?.map(|number| number.value()))
 }
 
-/// Numbers the commit that this transaction will be.
 pub(super) fn set_commit_number(transaction: &WriteTransaction, commit: u64) -> Result<(), DiskError> {
     transaction.open_table(NUMBERS)?.insert(COMMIT_KEY, commit)?;
     Ok(())
 }
 
-/// Reads everything, so that damage is found now.
+/// Reads everything, so that damage is detected at startup.
 pub(super) fn load(database: &Database) -> Result<Stored, DiskError> {
     let transaction = database.begin_read()?;
     let item = |item| item_in(&transaction, item);
@@ -205,7 +204,7 @@ pub(super) fn snapshot(database: &Database) -> Result<Option<(Bytes, Bytes)>, Di
     Ok(Some((meta, content.into())))
 }
 
-/// Does one change within a transaction.
+/// Applies one change within a transaction.
 pub(super) fn change(transaction: &WriteTransaction, change: &Change) -> Result<(), DiskError> {
     match change {
         Change::Set(item, bytes) => {
@@ -233,7 +232,7 @@ fn replace_snapshot(mut table: Table<'_, u64, &[u8]>, meta: &[u8], content: &[u8
     Ok(())
 }
 
-/// A version to come.
+/// Marks the file as written in another format.
 #[cfg(test)]
 pub(super) fn declare_format(database: &Database, format: u64) -> Result<(), DiskError> {
     let transaction = database.begin_write()?;

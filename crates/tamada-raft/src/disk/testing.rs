@@ -1,4 +1,4 @@
-//! What tests need: a folder of their own, and things that go wrong.
+//! Test support: temporary directories and injected disk faults.
 
 use std::fs;
 use std::io;
@@ -9,13 +9,13 @@ use std::time::Duration;
 use super::backend::Fault;
 use super::locked;
 
-/// A folder that is gone with the test.
+/// A temporary directory that is removed when dropped.
 pub(crate) struct Scratch(PathBuf);
 
 impl Scratch {
     pub fn new() -> Self {
         let name = format!("tamada-raft-{}-{:016x}", std::process::id(), fastrand::u64(..));
-        // Where there is one, a disk in memory: tests are not to wait for the other things that this machine does.
+        // Prefer tmpfs, so that other disk activity on the machine does not slow the tests.
         let memory = Path::new("/dev/shm");
         let base = if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() };
         let path = base.join(name);
@@ -34,7 +34,7 @@ impl Drop for Scratch {
     }
 }
 
-/// A disk with faults that can be switched on and off while it is used.
+/// Disk faults that a test can switch on and off while the disk is in use.
 #[derive(Default)]
 pub(crate) struct Faults {
     state: Mutex<State>,
@@ -44,7 +44,7 @@ pub(crate) struct Faults {
 struct State {
     write: Option<io::ErrorKind>,
     sync: Option<io::ErrorKind>,
-    /// Each sync takes so much longer.
+    /// The delay added to each fsync.
     slow: Duration,
     syncs: u64,
 }
@@ -86,7 +86,7 @@ impl Fault for Faults {
             state.slow
         };
         if !slow.is_zero() {
-            // Not a wait for anything: this is how long the disk takes.
+            // This sleep simulates the slow disk; nothing notifies the condition variable.
             let never = Mutex::new(());
             drop(Condvar::new().wait_timeout(locked(&never), slow));
         }

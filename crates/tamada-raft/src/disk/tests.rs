@@ -1,4 +1,4 @@
-//! What was confirmed is there: after a kill, a power cut, a full disk, a broken one; and what cannot be trusted is refused.
+//! Tests that acknowledged writes survive SIGKILL, power loss and disk errors, and that a damaged file is refused.
 
 mod bit_flips;
 mod faults;
@@ -11,17 +11,17 @@ use bytes::Bytes;
 
 use super::{Change, Disk, Item, Stored};
 
-/// A log of numbered entries with a vote, as the consensus would write it; and how much of it was confirmed.
+/// Summarizes a simulated Raft log with a vote and a snapshot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Progress {
-    /// Entries below this one.
+    /// The index of the next entry.
     next: u64,
     vote: u64,
-    /// Entries below this one are in the snapshot, and not in the log.
+    /// The entries below this index are in the snapshot and not in the log.
     snapshot: u64,
 }
 
-/// As long as an entry that renews something, and sometimes as long as a page.
+/// Usually the size of a lease renewal, sometimes larger than a page.
 fn entry(index: u64) -> Bytes {
     let length = if index.is_multiple_of(17) { 5_000 } else { 100 };
     Bytes::from(index.to_le_bytes().into_iter().cycle().take(length).collect::<Vec<u8>>())
@@ -36,7 +36,7 @@ fn number(bytes: &[u8]) -> u64 {
 }
 
 impl Progress {
-    /// What the consensus would write next: mostly entries, sometimes a vote, sometimes a snapshot and then a purge.
+    /// The next simulated write: mostly entries, sometimes a vote, sometimes a snapshot with a purge.
     fn step(self, draw: u64) -> (Self, Vec<Change>) {
         match draw % 10 {
             0 => {
@@ -57,7 +57,7 @@ impl Progress {
         }
     }
 
-    /// How far what was found has come. Panics if it is not what was written.
+    /// Summarizes the stored state. Panics if its content differs from what was written.
     fn found(stored: &Stored) -> Self {
         let snapshot_upto = stored.snapshot.as_ref().map_or(0, |(about, content)| {
             assert_eq!(*content, snapshot(number(about)));
@@ -72,7 +72,7 @@ impl Progress {
         }
     }
 
-    /// Nothing that was confirmed is missing.
+    /// Whether every acknowledged write is present.
     fn is_not_behind(self, confirmed: Self) -> bool {
         self.next >= confirmed.next && self.vote >= confirmed.vote && self.snapshot >= confirmed.snapshot
     }

@@ -1,7 +1,7 @@
-//! The one thread that writes.
+//! The thread that writes to the store file.
 //!
-//! A sync takes as long as the disk likes, so it is not for the thread that answers peers. And it takes the same time for
-//! one change as for a hundred: whatever is queued when the last commit ends goes into the next.
+//! fsync can block for a long time, so it must not run on the thread that serves peers. It costs the same for one
+//! change as for a hundred, so everything queued during one commit goes into the next (group commit).
 
 use std::io;
 use std::sync::Arc;
@@ -19,21 +19,21 @@ use super::seen::CommitMarker;
 use super::tables::{self, Change};
 use crate::clock;
 
-/// So many bytes make a commit big enough; the next may wait its turn.
+/// A commit takes no further jobs once it has this many bytes.
 const COMMIT_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// A disk that takes longer makes every write of the store take longer, and should be known.
+/// A slower commit delays every write to the store, and is logged.
 const SLOW: Duration = Duration::from_millis(250);
 
-/// A disk that stays slow is not worth a line per write.
+/// Limits the warnings about a disk that stays slow.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(super) type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 pub(super) enum When {
-    /// To be called when it is safe.
+    /// Commit now, and call this when the changes are durable.
     Now(Done),
-    /// With the next that is to be safe now.
+    /// Commit with the next immediate write.
     Later,
 }
 
@@ -42,13 +42,13 @@ pub(super) enum Job {
     Stop(oneshot::Sender<()>),
 }
 
-/// Not bounded by itself: whoever waits for its answer before it asks again, as the consensus library does, never has more
-/// than a few jobs in it.
+/// The channel is unbounded, but holds only a few jobs, because openraft waits for each write before it issues the
+/// next.
 #[derive(Clone)]
 pub(super) struct Queue(Sender<Job>);
 
 impl Queue {
-    /// A writer that has ended answers that the store is closed.
+    /// If the writer has stopped, the job fails with "closed".
     pub(super) fn send(&self, job: Job) {
         if let Err(mpsc::SendError(Job::Write(_, When::Now(done)))) = self.0.send(job) {
             done(Err(closed()));
@@ -63,10 +63,10 @@ struct Writer {
     seen: CommitMarker,
     monitor: Arc<DiskMonitor>,
     last_warning: Option<Duration>,
-    /// What travels with the next commit.
+    /// The changes for the next commit.
     changes: Vec<Change>,
     bytes: usize,
-    /// Who waits for it.
+    /// The callbacks that wait for the next commit.
     waiting: Vec<Done>,
 }
 
@@ -91,14 +91,14 @@ pub(super) fn start(
     Ok(Queue(queue))
 }
 
-/// Whoever told us to stop is answered when we hold nothing any more.
+/// Drops the writer, and with it the database, before it answers the stop request.
 fn release(writer: Writer, stop: Option<oneshot::Sender<()>>) {
     drop(writer);
     drop(stop);
 }
 
 impl Writer {
-    /// Until it is told to stop, nobody is left to tell it, or a write fails.
+    /// Runs until a stop request arrives, all senders are dropped, or a write fails.
     fn run(mut self, jobs: &Receiver<Job>) {
         while let Ok(job) = jobs.recv() {
             let stop = self.gather(job, jobs);
@@ -113,7 +113,7 @@ impl Writer {
         }
     }
 
-    /// Takes what is queued. Returns who wants us to stop.
+    /// Takes the queued jobs. Returns the stop request if there is one.
     fn gather(&mut self, first: Job, jobs: &Receiver<Job>) -> Option<oneshot::Sender<()>> {
         let mut next = Some(first);
         while let Some(job) = next {
@@ -152,7 +152,7 @@ impl Writer {
     }
 
     fn write(&self, commit: u64) -> Result<(), DiskError> {
-        // Synced when the commit returns: that is redb's default.
+        // By default, redb syncs before `commit` returns.
         let transaction = self.database.begin_write()?;
         self.changes.iter().try_for_each(|change| tables::change(&transaction, change))?;
         tables::set_commit_number(&transaction, commit)?;
@@ -171,7 +171,7 @@ impl Writer {
         }
     }
 
-    /// What was written may not be on the disk. Whoever waits is told, and so is everybody who comes.
+    /// Fails all waiting writes and marks the disk as failed, because the changes may not be on disk.
     fn fail(&mut self, trouble: DiskError) {
         self.monitor.failed(&trouble);
         let error = io::Error::from(trouble);

@@ -1,8 +1,7 @@
-//! A transaction while it is carried out.
+//! Executes one transaction.
 //!
-//! Operations are done one after the other on the keys themselves, and each is noted. If one of them is refused, the
-//! notes are taken back from the last to the first, and nothing has happened. Looking first whether all can be done would
-//! be the other way; but then each rule would have to be told twice, once for looking and once for doing.
+//! Operations modify the keyspace directly and are recorded in an undo log. If one is refused, the undo log is applied
+//! in reverse. Validating first and executing afterwards would need every rule to be implemented twice.
 
 use std::time::Duration;
 use std::vec;
@@ -24,7 +23,7 @@ pub(super) struct TxnExecutor<'k> {
     undo_log: Vec<UndoRecord>,
 }
 
-/// What was done, with all that is needed to take it back.
+/// One change, with what is needed to undo it.
 enum UndoRecord {
     Changed(Change),
     Granted {
@@ -35,7 +34,7 @@ enum UndoRecord {
         id: LeaseId,
         before: u64,
     },
-    /// After its keys were deleted.
+    /// Recorded after the lease's keys were deleted.
     Ended {
         id: LeaseId,
         lease: Lease,
@@ -55,14 +54,14 @@ impl<'k> TxnExecutor<'k> {
         Ok(reply)
     }
 
-    /// Ends the lease, unless it was renewed since it was judged.
+    /// Ends the lease, unless it was renewed after the leader proposed the expiry.
     pub fn expire(&mut self, expiry: &Expiry) {
         if self.space.leases.get(expiry.lease).is_some_and(|lease| lease.renewed == expiry.renewed) {
             self.end(expiry.lease);
         }
     }
 
-    /// What was done becomes a revision, if it changed any key.
+    /// Creates a new revision if any key changed.
     pub fn commit(self, reply: TxnReply) -> Applied {
         let mut changes = Vec::new();
         let mut leases = Vec::new();
@@ -81,7 +80,7 @@ impl<'k> TxnExecutor<'k> {
         Applied { outcome: Outcome { revision: self.space.revision, result: Ok(reply) }, changes, leases }
     }
 
-    /// Nothing of it has happened.
+    /// Undoes all changes.
     pub fn roll_back(self, refusal: Refusal) -> Applied {
         for undo_log in self.undo_log.into_iter().rev() {
             match undo_log {
@@ -113,7 +112,8 @@ impl<'k> TxnExecutor<'k> {
         }
     }
 
-    /// Without a revision it sees what was done so far; the revision that is being made cannot be asked for by number.
+    /// Without `at`, a range sees the earlier operations of this transaction. The uncommitted revision cannot be
+    /// requested by number.
     fn range(&mut self, range: &Range) -> Result<OpReply, Refusal> {
         let space = &self.space;
         let reply = match range.at {
@@ -132,7 +132,7 @@ impl<'k> TxnExecutor<'k> {
     fn put(&mut self, put: &Put) -> Result<OpReply, Refusal> {
         let before = self.space.table.get(&put.key).cloned();
         let value = match (&put.value, &before) {
-            // Copied, because what came over a connection may be a small part of a large buffer.
+            // Copy the value, which may be a small slice of a large network buffer.
             (Update::Set(value), _) => Bytes::copy_from_slice(value),
             (Update::Keep, Some(before)) => before.value.clone(),
             (Update::Keep, None) => return Err(Refusal::KeyNotFound),
@@ -202,7 +202,7 @@ impl<'k> TxnExecutor<'k> {
         Ok(OpReply::Lease { id, ttl })
     }
 
-    /// Deletes the keys of the lease, in the order of their names, and then the lease.
+    /// Deletes the lease's keys in key order, and then the lease.
     fn end(&mut self, id: LeaseId) {
         let keys = self.space.leases.get(id).map(|lease| lease.keys.clone()).unwrap_or_default();
         for key in keys {
@@ -232,7 +232,7 @@ impl<'k> TxnExecutor<'k> {
         self.undo_log.push(UndoRecord::Changed(change));
     }
 
-    /// The revision that this transaction makes, if it changes anything.
+    /// The revision that this transaction creates if it changes a key.
     fn next_revision(&self) -> Revision {
         self.space.revision + 1
     }
@@ -256,7 +256,7 @@ impl<'k> TxnExecutor<'k> {
         }
     }
 
-    /// Counts what the answer has to carry.
+    /// Adds these keys to the size of the reply, and checks the limit.
     fn count_reply_bytes(&mut self, kvs: &[KeyValue]) -> Result<(), Refusal> {
         self.reply_bytes += kvs.iter().map(table::size_bytes).sum::<u64>();
         limits::check_reply_size(self.reply_bytes)

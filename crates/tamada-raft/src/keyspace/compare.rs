@@ -1,13 +1,14 @@
-//! Which branch a transaction takes.
+//! Evaluates the comparisons of a transaction.
 
 use std::cmp::Ordering;
 
 use super::table::Table;
 use crate::txn::{Compare, Is, KeyValue, Op, Operand, Txn};
 
-/// Which branches are taken, by the transaction and by the nested ones in it, in the order in which they are come to.
+/// The branch taken by the transaction and by each nested one, in execution order.
 ///
-/// All are decided before anything is done, as in etcd: what the outer transaction writes cannot sway an inner one.
+/// All are decided before any operation runs, as in etcd, so the writes of an outer transaction do not affect an inner
+/// comparison.
 pub(super) fn branches(table: &Table, txn: &Txn) -> Vec<bool> {
     let mut taken = Vec::with_capacity(1);
     decide(table, txn, &mut taken);
@@ -25,7 +26,7 @@ fn decide(table: &Table, txn: &Txn, taken: &mut Vec<bool>) {
     }
 }
 
-/// Every key of the range must agree. A range without keys is compared as a key that does not exist.
+/// The comparison must hold for every key in the range. An empty range is compared as a missing key.
 fn holds(table: &Table, compare: &Compare) -> bool {
     let mut found = table.in_range(&compare.keys).peekable();
     if found.peek().is_none() {
@@ -34,7 +35,7 @@ fn holds(table: &Table, compare: &Compare) -> bool {
     found.all(|kv| agrees(compare.is, Some(of_key(kv, &compare.to))))
 }
 
-/// How the key stands to the operand.
+/// How the key's field compares to the operand.
 fn of_key(kv: &KeyValue, to: &Operand) -> Ordering {
     match to {
         Operand::Version(version) => kv.version.cmp(version),
@@ -45,7 +46,7 @@ fn of_key(kv: &KeyValue, to: &Operand) -> Ordering {
     }
 }
 
-/// A key that does not exist has no value, not an empty one, and cannot be compared by it.
+/// A missing key has no value, not even an empty one, so every comparison of its value fails.
 fn of_missing_key(to: &Operand) -> Option<Ordering> {
     match to {
         Operand::Version(number) | Operand::Created(number) | Operand::Modified(number) => Some(0.cmp(number)),

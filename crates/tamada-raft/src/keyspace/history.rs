@@ -1,34 +1,35 @@
-//! The last changes, so that a watch can be taken up where it broke, and a range can tell how keys were.
+//! The recent changes, which let a watch resume and a range read an earlier revision.
 //!
-//! One entry per revision, without gaps. How the keys were is found by walking back from how they are: each change knows
-//! what it replaced. That costs time for the rare question, and no memory for keys that nobody asks about.
+//! There is one entry per revision, without gaps. Each change records the pair that it replaced, so an earlier state is
+//! found by walking back from the current one. That costs time for the rare historical read, and no memory for
+//! unchanged keys.
 
 use std::collections::VecDeque;
 
 use crate::txn::{Change, KeyValue, Keys, Refusal, Revision};
 
-/// A cluster of three that writes its state every second needs minutes to make so many, and a watch that broke comes back
+/// Three members that each write once a second take minutes to create this many revisions, and a broken watch resumes
 /// within seconds. Walking back through all of them takes less than a millisecond.
 const REVISIONS_MAX: usize = 1_000;
 
-/// Keeps snapshots small: they carry the history, and they are what a newcomer is sent.
+/// Keeps snapshots small: they include the history and are sent to new members.
 const BYTES_MAX: u64 = 1024 * 1024;
 
-/// Clients of etcd know revisions as signed numbers.
+/// etcd clients use signed revisions.
 const REVISION_MAX: Revision = i64::MAX as Revision;
 
-/// What a change costs beside names and values.
+/// The size counted for a change in addition to its keys and values.
 const CHANGE_OVERHEAD: u64 = 200;
 
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub(super) struct History {
-    /// The newest belongs to the newest revision, the one before it to the one before, and so on.
+    /// The last entry belongs to the current revision, the one before it to the previous revision, and so on.
     entries: VecDeque<Vec<Change>>,
     bytes: u64,
     oldest: Revision,
 }
 
-/// What was asked for is older than what is kept.
+/// The requested revision is older than the history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Compacted {
     pub oldest: Revision,
@@ -41,8 +42,8 @@ impl From<Compacted> for Refusal {
 }
 
 impl History {
-    /// Adds the changes of a new revision, and forgets what has become too much. The newest entry always stays: whoever
-    /// watches has to get it.
+    /// Adds the changes of a new revision, and drops the oldest entries beyond the limits. The newest entry always
+    /// stays, because watches must receive it.
     pub fn add(&mut self, changes: Vec<Change>, revision: Revision) {
         self.bytes += size_bytes(&changes);
         self.entries.push_back(changes);
@@ -51,7 +52,7 @@ impl History {
         }
     }
 
-    /// From this revision on, everything is kept: how keys were then, and what changed then and since.
+    /// The oldest revision that can still be read or watched.
     pub fn oldest(&self) -> Revision {
         self.oldest
     }
@@ -66,7 +67,7 @@ impl History {
         Ok(())
     }
 
-    /// Forgets what is older than this revision. Forgetting it again is refused, as etcd does.
+    /// Drops the history before this revision. Like etcd, refuses a revision that is already compacted.
     pub fn compact(&mut self, before: Revision, newest: Revision) -> Result<(), Refusal> {
         if before <= self.oldest {
             return Err(Compacted { oldest: self.oldest }.into());
@@ -109,16 +110,16 @@ impl History {
         self.entries.iter()
     }
 
-    /// As it was kept in a snapshot; `None` if the parts do not fit each other.
+    /// Restores the history from a snapshot. Returns `None` if the parts are inconsistent.
     pub fn restored(entries: VecDeque<Vec<Change>>, oldest: Revision, newest: Revision) -> Option<Self> {
         let first = newest.checked_add(1)?.checked_sub(entries.len() as u64)?;
         let bytes = entries.iter().map(|entry| size_bytes(entry)).sum();
-        // Revision 1 is the empty store, which no change has made.
+        // Revision 1 is the empty store and has no entry.
         let fits = first == oldest.max(2) && oldest <= newest && newest < REVISION_MAX;
         fits.then_some(Self { entries, bytes, oldest })
     }
 
-    /// The revision of the first entry; the one to come if there is none.
+    /// The revision of the first entry, or the next revision if there is no entry.
     fn first(&self, newest: Revision) -> Revision {
         newest + 1 - self.entries.len() as u64
     }

@@ -1,4 +1,4 @@
-//! The leases: their lengths, their last renewals, and the keys that end with them.
+//! The leases, each with its TTL, its last renewal and its attached keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::txn::LeaseId;
 
-/// What a lease costs, so that a store cannot be filled with leases either.
+/// The size counted for a lease, so that leases also count against the store's limit.
 const LEASE_OVERHEAD: u64 = 200;
 
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
@@ -18,7 +18,7 @@ pub(super) struct Leases {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Lease {
     pub ttl: Duration,
-    /// The log index of the entry that granted or renewed it last.
+    /// The log index of the entry that last granted or renewed it.
     pub renewed: u64,
     pub keys: BTreeSet<Bytes>,
 }
@@ -42,7 +42,7 @@ impl Leases {
         self.leases.iter().map(|(id, lease)| (*id, lease))
     }
 
-    /// What all leases together are counted as.
+    /// The size of all leases, as counted against the store's limit.
     pub fn bytes(&self) -> u64 {
         self.leases.len() as u64 * LEASE_OVERHEAD
     }
@@ -55,7 +55,7 @@ impl Leases {
         self.leases.remove(&id)
     }
 
-    /// From this log index on it runs anew. Answers its length, and the index it ran from.
+    /// Renews the lease at this log index. Returns its TTL and the index of the previous renewal.
     pub fn renew(&mut self, id: LeaseId, index: u64) -> Option<(Duration, u64)> {
         let lease = self.leases.get_mut(&id)?;
         Some((lease.ttl, std::mem::replace(&mut lease.renewed, index)))
@@ -73,11 +73,10 @@ impl Leases {
         }
     }
 
-    /// An id that is not in use, the same on every voter: for what is `nth` of the entry at this index of the log.
+    /// An unused lease ID for the `nth` step of the entry at `index`. Every voter computes the same ID.
     ///
-    /// Not simply the log index: a store that was founded anew begins at a low index again, and somebody who still
-    /// believes in a lease of the old store must not find a namesake in the new one. So the number of the cluster is
-    /// stirred in, and an id practically never comes twice.
+    /// The cluster ID is mixed in, because a newly bootstrapped cluster starts at a low log index again. A client that
+    /// still holds a lease of the old cluster must not find the same ID in the new one.
     pub fn unused_id(&self, cluster: u64, index: u64, nth: u64) -> LeaseId {
         let mut mixed = mix(mix(cluster) ^ index) ^ nth;
         loop {
@@ -90,8 +89,7 @@ impl Leases {
     }
 }
 
-/// Spreads neighbouring numbers over all 64 bits, without two of them meeting (the finalizer of splitmix64, after its
-/// step).
+/// One step of splitmix64: a bijection that spreads adjacent numbers over all 64 bits.
 fn mix(number: u64) -> u64 {
     let stepped = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let once = (stepped ^ (stepped >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -1,4 +1,4 @@
-//! What the store accepts. Every voter must refuse the same: these numbers are part of what the log means.
+//! The store's limits. They are part of the meaning of the log, because every voter must reject the same commands.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,32 +7,32 @@ use bytes::Bytes;
 
 use crate::txn::{Compare, Keys, Op, Operand, Put, Refusal, Txn, Update};
 
-/// Everything is held in memory, by the agent of each member, and sent to a newcomer in one piece. A Patroni cluster
-/// needs some kilobytes.
+/// Every voter holds the whole store in memory and sends it to a new member in one piece. A Patroni cluster needs a few
+/// kilobytes.
 const STORE_BYTES_MAX: u64 = 32 * 1024 * 1024;
 
-/// etcd's limit for a request, unless configured otherwise.
+/// etcd's default request size limit.
 const TXN_BYTES_MAX: u64 = 1536 * 1024;
 
-/// etcd's limit for a list of operations or comparisons, unless configured otherwise.
+/// etcd's default limit for one list of operations or comparisons.
 const OPS_MAX: usize = 128;
 
-/// In all branches of all nested transactions together; nobody needs that many, and checking them takes time.
+/// The limit for all branches of all nested transactions together. It bounds the time for validation.
 const OPS_IN_ALL_MAX: usize = 1_024;
 
-/// Decoding must know an end; nobody nests deeper than two or three.
+/// Bounds the recursion when decoding. Real transactions nest two or three deep.
 const DEPTH_MAX: usize = 8;
 
-/// etcd's longest lease, 285 years. Whoever adds it to an instant must not overflow.
+/// etcd's maximum TTL, 285 years. Adding it to an instant does not overflow.
 const TTL_MAX: Duration = Duration::from_secs(9_000_000_000);
 
-/// Newcomers join one by one; no cluster has more members.
+/// More than any cluster has members.
 const INVITED_MAX: usize = 64;
 
-/// A host name has at most 253 characters, and then comes a port.
+/// A host name of at most 253 characters, and a port.
 const ADDRESS_MAX: usize = 260;
 
-/// Whether the transaction may be carried out at all, whatever the keys are. Worth asking before it goes to the log.
+/// Checks the limits that do not depend on the stored keys. The leader calls this before it proposes the transaction.
 pub(crate) fn validate_txn(txn: &Txn) -> Result<(), Refusal> {
     let mut size = Size::default();
     size.add(txn, 1)?;
@@ -44,7 +44,7 @@ pub(crate) fn validate_txn(txn: &Txn) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// A full store takes whatever does not make it larger.
+/// A full store still accepts a transaction that does not make it larger.
 pub(super) fn check_growth(before: u64, after: u64) -> Result<(), Refusal> {
     if after > STORE_BYTES_MAX && after > before {
         return Err(Refusal::Full(format!("keys and leases would take {after} bytes; at most {STORE_BYTES_MAX}")));
@@ -52,7 +52,7 @@ pub(super) fn check_growth(before: u64, after: u64) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// An answer may carry everything once.
+/// A reply may be as large as the whole store.
 pub(super) fn check_reply_size(bytes: u64) -> Result<(), Refusal> {
     if bytes > STORE_BYTES_MAX {
         return too_large(format!("an answer of more than {STORE_BYTES_MAX} bytes"));
@@ -133,16 +133,16 @@ fn keys_bytes(keys: &Keys) -> u64 {
     }
 }
 
-/// What a list of operations may write, in all branches of its nested transactions.
+/// The keys that a list of operations may write, in any branch of its nested transactions.
 #[derive(Default)]
 struct Writes<'t> {
     puts: BTreeSet<&'t Bytes>,
     deletes: Vec<&'t Keys>,
 }
 
-/// A key may be put only once, and not where it is deleted, too: both would have the same revision. The branches of one
-/// nested transaction exclude each other. Between two nested transactions the order counts, a put after a delete is
-/// refused and a delete after a put is not; that is how etcd sees it, and so it is with us.
+/// Rejects a key that is put twice, or both put and deleted, because both changes would have the same revision. The two
+/// branches of a nested transaction do not conflict. Between two nested transactions, a put after a delete is rejected
+/// and a delete after a put is not, as in etcd.
 fn writes(ops: &[Op]) -> Result<Writes<'_>, Refusal> {
     let mut all = Writes::default();
     let mut puts = Vec::new();

@@ -1,7 +1,8 @@
-//! The rules once more, written to be seen through instead of to be fast: every revision is a copy of everything, and a
-//! transaction works on a copy that is thrown away if it is refused. [`super::chance`] compares the two.
+//! A reference model of the keyspace, written for clarity instead of speed. Every revision is a full copy, and a
+//! transaction works on a copy that is discarded if it is refused. [`super::random`] compares it with the real
+//! keyspace.
 //!
-//! It has no limits, forgets only when told to, and cannot choose ids of leases.
+//! The model has no limits, compacts only on request, and cannot choose lease IDs.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use crate::txn::{
 pub struct Model {
     /// The keys at revision 1, at revision 2, and so on.
     versions: Vec<Version>,
-    /// What made revision 2, revision 3, and so on.
+    /// The changes that created revision 2, revision 3, and so on.
     made: Vec<Vec<Change>>,
     pub leases: Vec<Lease>,
     pub oldest: Revision,
@@ -26,7 +27,7 @@ pub struct Model {
     pub invited: BTreeSet<String>,
 }
 
-/// In the order of their names.
+/// All keys at one revision, in key order.
 type Version = Vec<KeyValue>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -184,7 +185,7 @@ struct Draft {
 }
 
 impl Draft {
-    /// Comparisons look at what was before, so that it is all the same when they are made.
+    /// Comparisons use the state before the transaction, so their timing does not matter.
     fn txn(&mut self, before: &Model, txn: &Txn) -> Result<TxnReply, Refusal> {
         let held = txn.when.iter().all(|compare| before.holds(compare));
         let mut replies = Vec::new();
@@ -287,7 +288,7 @@ fn deletion(kv: &KeyValue, modified: Revision) -> Change {
     Change { now, kind: ChangeKind::Delete, previous: Some(kv.clone()) }
 }
 
-/// One put or delete, with the way to it: in each transaction on the way, which operation of which branch.
+/// One put or delete. `path` gives its operation index and branch in each enclosing transaction.
 struct Write<'t> {
     path: Vec<(usize, bool)>,
     act: Act<'t>,
@@ -298,7 +299,7 @@ enum Act<'t> {
     Delete(&'t Keys),
 }
 
-/// Looks at every pair of writes of each branch.
+/// Checks every pair of writes in each branch.
 fn writes_twice(txn: &Txn) -> bool {
     [&txn.then, &txn.otherwise].iter().any(|ops| {
         let mut writes = Vec::new();
@@ -323,7 +324,7 @@ fn collect<'t>(ops: &'t [Op], path: &[(usize, bool)], writes: &mut Vec<Write<'t>
     }
 }
 
-/// `a` comes first. Where their ways part, both go on into nested transactions, or one is there already.
+/// Whether two writes conflict. `a` comes first.
 fn collide(a: &Write<'_>, b: &Write<'_>) -> bool {
     let parts = a.path.iter().zip(&b.path).position(|(a, b)| a != b).expect("each write has a place of its own");
     let exclude_each_other = a.path[parts].0 == b.path[parts].0;

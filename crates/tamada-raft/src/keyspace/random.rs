@@ -1,4 +1,5 @@
-//! Logs made up by chance, carried out by the keyspace and by its model. Few keys and few leases, so that they meet.
+//! Applies random logs to the keyspace and to its model, and compares them. There are few keys and leases, so that
+//! commands collide often.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -86,7 +87,7 @@ fn assert_alike(space: &Keyspace, model: &Model, ranges: &[Range]) -> Result<(),
     Ok(())
 }
 
-/// An entry of a log; whether a lease was renewed since it was judged is known only when its turn has come.
+/// A generated log entry. An expiry is completed only when it is applied, because it needs the lease's last renewal.
 #[derive(Clone, Debug)]
 enum Entry {
     Command(Command),

@@ -1,7 +1,7 @@
-//! A keyspace as one piece of bytes: what a restart begins with, and what a newcomer is sent.
+//! Serializes a keyspace as a snapshot, which a node loads at startup or sends to a new member.
 //!
-//! Equal keyspaces make equal bytes. What keys a lease has, and how much everything takes, is not written down: it
-//! follows from the keys.
+//! Equal keyspaces give equal bytes. The keys of each lease and the size counters are not stored, since they follow
+//! from the keys.
 
 use std::collections::VecDeque;
 
@@ -14,7 +14,7 @@ use super::{Keyspace, LeaseRecord};
 use crate::codec::{self, CodecError, RecordKind, messages};
 use crate::txn::{Change, KeyValue};
 
-/// Grows when an older version could not read a snapshot any more.
+/// Increase this when an older version could no longer read a snapshot.
 const FORMAT: u8 = 1;
 
 impl Keyspace {
@@ -75,7 +75,7 @@ fn history(stored: Vec<messages::HistoryEntry>, oldest: u64, newest: u64) -> Res
     History::restored(entries, oldest, newest).ok_or_else(|| inconsistent("its history does not lead to its revision"))
 }
 
-/// The checksum was right, so it was written so: by a fault of ours.
+/// The checksum matched, so an inconsistency is a bug in the writer.
 fn inconsistent(reason: &str) -> CodecError {
     CodecError::Invalid(reason.into())
 }

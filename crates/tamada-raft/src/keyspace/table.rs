@@ -1,4 +1,4 @@
-//! The keys as they are, in the order of their names.
+//! The current key-value pairs, in key order.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::txn::{Change, KeyValue, Keys, Part, Range, RangeReply};
 
-/// What a key costs beside its name and value: its numbers, and its places in the tree and in its lease.
+/// The size counted for a key in addition to its name and value: its metadata and its index entries.
 const KEY_OVERHEAD: u64 = 200;
 
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
@@ -25,7 +25,7 @@ impl Table {
         self.keys.values()
     }
 
-    /// What all keys together are counted as.
+    /// The size of all keys, as counted against the store's limit.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -47,7 +47,7 @@ impl Table {
         self.keys.range::<[u8], _>(bounds(keys)).map(|(_, kv)| kv)
     }
 
-    /// The keys as they were before these changes, which come newest first.
+    /// The keys as they were before these changes, which must be ordered newest first.
     pub fn before<'a>(
         &'a self,
         keys: &Keys,
@@ -64,12 +64,12 @@ impl Table {
     }
 }
 
-/// What a key is counted as, in the store and in an answer.
+/// The size counted for a key, in the store and in a reply.
 pub(super) fn size_bytes(kv: &KeyValue) -> u64 {
     KEY_OVERHEAD + kv.key.len() as u64 + kv.value.len() as u64
 }
 
-/// An end before its beginning makes an empty range, which the tree would not take.
+/// An end before the start gives an empty range. `BTreeMap::range` would panic on it.
 fn bounds(keys: &Keys) -> (Bound<&[u8]>, Bound<&[u8]>) {
     match keys {
         Keys::One(key) => (Bound::Included(key), Bound::Included(key)),
@@ -78,7 +78,7 @@ fn bounds(keys: &Keys) -> (Bound<&[u8]>, Bound<&[u8]>) {
     }
 }
 
-/// What a range answers, of the keys that were found in it.
+/// Builds the reply to a range request from the keys found.
 pub(super) fn reply<'a>(range: &Range, found: impl Iterator<Item = &'a KeyValue>) -> RangeReply {
     let most = if range.limit == 0 { u64::MAX } else { range.limit };
     let mut reply = RangeReply::default();

@@ -1,4 +1,4 @@
-//! What takes numbers instead of words: limits, how much is remembered, and snapshots. The rest is in `cases`.
+//! Tests of limits, history retention and snapshots. Other behaviour is tested in `cases`.
 
 use prost::Message;
 
@@ -8,7 +8,7 @@ use crate::txn::{Compare, Delete, Expiry, Is, Op, Operand, Part, Previous, Put, 
 
 const MIB: usize = 1024 * 1024;
 
-/// A store, and the log it was made from.
+/// A keyspace and its last log index.
 #[derive(Default)]
 struct Store {
     space: Keyspace,
@@ -29,7 +29,7 @@ impl Store {
         assert!(self.txn(ops).is_ok());
     }
 
-    /// Until nothing of a mebibyte fits any more.
+    /// A store that has no room for another mebibyte.
     fn filled() -> Self {
         let mut store = Self::default();
         let mut name = 0;

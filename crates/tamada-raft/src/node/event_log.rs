@@ -1,5 +1,5 @@
-//! What the operator reads in the log: who leads the store, whom the leader does not hear, and whether this node hears a
-//! majority. Each is told when it is new, and silence only when it lasts: an election is no news of that kind.
+//! Logs changes of the Raft leader, of the quorum, and of the members that the leader can reach. An outage is logged
+//! only if it lasts, so an ordinary election causes no warning.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,18 +12,18 @@ use super::status::Leader;
 use crate::clock;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Silence that lasts: longer than elections, and than a busy machine usually keeps anybody waiting.
+/// Longer than an election, and than the usual delays on a busy machine.
 const WARN_AFTER: Duration = Duration::from_secs(3);
 
-/// What was told last.
+/// The state that was last logged.
 struct Logged {
     leader: Leader,
-    /// Since when this one has led. Stale: others would be called silent whom a new leader has not asked yet.
+    /// When this leader was first seen. A new leader must not report members that it has not had time to contact.
     leader_since: Duration,
-    /// When a majority was heard last. Set with each look.
+    /// When this node last had a quorum.
     majority_at: Duration,
     without_majority: bool,
-    /// Addresses that this node, as leader, does not hear.
+    /// The addresses that this node, as the leader, cannot reach.
     unreachable: BTreeSet<String>,
 }
 
@@ -45,7 +45,7 @@ pub(super) async fn log_changes(node: Arc<Node>) {
         }
         tokio::select! {
             () = sleep(CHECK_INTERVAL) => {}
-            // An error says that the consensus has stopped; then there is no more news.
+            // An error means that openraft has stopped.
             changed = metrics.changed() => if changed.is_err() { return },
         }
     }
@@ -61,7 +61,7 @@ impl Node {
         match &leader {
             Leader::Me => tracing::info!("this node leads the store in term {term}"),
             Leader::Other { address, .. } => tracing::info!("{address} leads the store in term {term}"),
-            // Either somebody is elected soon, or a majority is missing, which is told by itself.
+            // Either an election finishes soon, or `log_quorum` reports the lost quorum.
             Leader::Unknown => return,
         }
         (logged.leader, logged.leader_since) = (leader, clock::now());

@@ -1,13 +1,13 @@
-//! How a node comes to belong: by founding a new store together with all its partners, or by joining one that exists.
+//! Bootstraps a new Raft cluster, or joins an existing one.
 //!
-//! 1. A node with an empty disk cannot know whether it is new or has lost everything. If it is the second, and founds
-//!    a new store with others who have lost everything, two stores exist, and two primaries.
-//! 2. Therefore a store is founded only when *all* partners have been heard, all of them empty, and all with the same
-//!    list. The one with the smallest address does it.
-//! 3. As soon as one partner has a store, an empty node asks to join it, under the new number that it drew; see
-//!    `members` for what becomes of the number it had.
+//! A cluster is bootstrapped only when *all* partners have answered, all are empty, and all have the same member list.
+//! The node with the smallest address does it. A node with an empty disk cannot tell whether it is new or has lost its
+//! data, so a weaker rule could create a second cluster, and with it a second primary.
 //!
-//! A node that has a store asks too, when it starts: its address may be new, or it may have been taken out meanwhile.
+//! If any partner has data, an empty node asks to join under its new node ID. `members` describes how it replaces its
+//! old ID.
+//!
+//! A node with data also asks to join at startup, because its address may have changed or it may have been removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,21 +25,19 @@ use crate::peers::Introduction;
 use crate::request::{Failure, Hop, Reply, Request, RequestEnvelope};
 use crate::transport::CallError;
 
-/// Between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a partner may take to say who it is.
 const INTRODUCTION_TIMEOUT: Duration = Duration::from_secs(2);
-/// Joining includes copying the store, and waiting for a change of members that is under way.
+/// Includes copying the store and waiting for a membership change in progress.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(40);
-/// How often a member looks whether it still is one. One that is taken out need not hear of it: it hears no leader any
-/// more, and has to ask.
+/// How often a member checks that it is still one. A removed node is not notified: it only stops receiving heartbeats,
+/// and must ask.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Why a node does not belong yet.
+/// Why the node is not a member yet.
 enum JoinError {
-    /// Nobody could tell.
+    /// No definite answer yet.
     Retry,
-    /// Somebody must act, or somebody must come.
+    /// An operator must act, or a missing partner must start.
     Blocked(String),
 }
 
@@ -71,8 +69,8 @@ pub(super) async fn stay_joined(node: Arc<Node>) {
     }
 }
 
-/// Keeps what every founded store needs, whoever leads: its number, on every disk; and no change of voters left half
-/// done.
+/// Stores the cluster ID on this node's disk. On the leader, also assigns a missing cluster ID and completes an
+/// interrupted membership change.
 pub(super) async fn maintain_cluster(node: Arc<Node>) {
     let mut applied = node.machine.applied();
     loop {
@@ -89,7 +87,7 @@ pub(super) async fn maintain_cluster(node: Arc<Node>) {
 }
 
 impl Node {
-    /// Nothing was ever written here that others count on.
+    /// Whether this node has no log and no snapshot.
     pub(super) fn is_empty(&self) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
@@ -159,13 +157,13 @@ impl Node {
                 }
                 Ok(())
             }
-            // It has been done, and is not to be seen yet.
+            // The cluster is already initialized, but the metrics do not show it yet.
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Err(JoinError::Retry),
             Err(error) => Err(JoinError::Blocked(format!("the store could not be founded: {error}"))),
         }
     }
 
-    /// Partners that are not members of our store: they may have another one.
+    /// Checks the partners that are not members of this cluster, since they may belong to another one.
     async fn check_non_members(&self) -> Result<(), JoinError> {
         for address in self.config.partner_addrs.iter().filter(|address| self.member_at(address).is_none()) {
             if let Err(CallError::Refused(reason)) =
@@ -177,7 +175,7 @@ impl Node {
         Ok(())
     }
 
-    /// All who found a store must mean the same one.
+    /// Checks that a partner is configured for the same set of members.
     fn check_partner(&self, address: &str, introduction: &Introduction) -> Result<(), JoinError> {
         let own = &self.config.self_addr;
         if introduction.node == self.me {
@@ -244,7 +242,7 @@ impl Node {
 
     async fn assign_cluster_id(&self) {
         if self.machine.cluster().is_none() {
-            // Of several that are written, the first counts.
+            // If several IDs are proposed, the first one in the log wins.
             let _ = self.proposer.propose(Command::SetClusterId { cluster: fastrand::u64(1..) }).await;
         }
     }

@@ -1,7 +1,7 @@
-//! When a lease has run out: the consensus leader says so, by its own clock, and the log makes it true everywhere.
+//! Expires leases. The Raft leader decides by its own clock, and proposes the expiry through the log.
 //!
-//! The instants come from `consensus::Leases`, which tells why none of them is too early. A judgement names the renewal
-//! it is about, so that one which was on its way when the lease ran out still saves it.
+//! `consensus::leases` explains why a lease never expires too early. The command names the renewal that the leader saw,
+//! so a renewal that was already in flight still saves the lease.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,9 +12,9 @@ use super::Node;
 use super::status::Leader;
 use crate::{Command, clock};
 
-/// Timers stand still while the host sleeps, leases do not: never sleep longer than this.
+/// tokio's timers pause while the host is suspended, and leases do not, so never sleep longer than this.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
-/// After a judgement that did not get into the log.
+/// The delay after a proposal that failed.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) async fn expire_leases(node: Arc<Node>) {

@@ -1,9 +1,8 @@
-//! Who is a member: letting nodes in, giving them a vote, taking them out. Done by the consensus leader, one change at a
-//! time.
+//! Membership changes: invite, join, promote and remove. The Raft leader performs them one at a time.
 //!
-//! A node's number is drawn when it first starts on an empty disk, so a node that lost its disk is another node at the
-//! same address. It comes back as a copy without a vote; when it has everything, it takes the place of the one it was.
-//! The old number never votes again, and the new one has never voted: nobody votes twice in one term by forgetting.
+//! A node that lost its disk has a new node ID at the old address. It joins as a learner, and replaces the old ID as a
+//! voter once it has caught up. The old ID never votes again and the new one has never voted, so a lost disk cannot
+//! cause two votes in one term.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,9 +18,9 @@ use crate::client::{MemberChange, StoreError};
 use crate::consensus::{NodeAddr, ProposeError};
 use crate::request::{Failure, Reply};
 
-/// How long a node may take to say that it is there.
+/// How long a node may take to show that it is reachable.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a copy may take to catch up before it has to ask again.
+/// How long a learner may take to catch up before its request fails and must be repeated.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 type Changed = Result<(), Failure>;
@@ -73,7 +72,7 @@ impl Node {
         Ok(format!("{address} may not join any more."))
     }
 
-    /// The voters that would be left must be able to decide at once, with those that answer now.
+    /// Checks that a majority of the remaining voters is reachable now.
     async fn check_quorum_remains(&self, address: &str, left: &BTreeSet<u64>) -> Changed {
         if left.is_empty() {
             return Err(refused(format!("{address} is the last voter: without it there is no store")));
@@ -89,7 +88,7 @@ impl Node {
         )))
     }
 
-    /// Those of these nodes that answer when they are asked. Who died a moment ago was heard lately, all the same.
+    /// The nodes that answer a probe now. Recent contact is not enough, since a node may have died a moment ago.
     async fn reachable(&self, nodes: &BTreeSet<u64>) -> BTreeSet<u64> {
         let probe = |node: &u64| {
             let (node, address) = (*node, self.address_of(*node));
@@ -125,7 +124,7 @@ impl Node {
         Ok(format!("{address} has a vote now.{}", even_count_warning(voters.len())))
     }
 
-    /// A node asks to be a member, or tells that it is one at this address.
+    /// Handles a join request from a new node, or from a member that confirms or changes its address.
     pub(super) async fn handle_join(&self, node: u64, address: &str) -> Result<Reply, Failure> {
         let _one = self.changing.lock().await;
         check_address(address)?;
@@ -155,7 +154,7 @@ impl Node {
         }
     }
 
-    /// A member asks again; if it was let in, and its leader was lost before all was done, the rest is done now.
+    /// Handles a repeated request from a member. Completes its join if a leader change interrupted it.
     async fn finish_joining(&self, node: u64, addr: NodeAddr) -> Result<Reply, Failure> {
         if let Some(before) = self.another_at(&addr.address, node) {
             self.check_free(node, &addr.address)?;
@@ -171,14 +170,14 @@ impl Node {
         self.machine.invited().iter().any(|invited| invited == address)
     }
 
-    /// A member with this address that is not this one.
+    /// A member at this address with a different node ID.
     fn another_at(&self, address: &str, node: u64) -> Option<u64> {
         let membership = self.membership();
         let mut others = membership.nodes().filter(|(other, addr)| **other != node && addr.address == address);
         others.next().map(|(other, _)| *other)
     }
 
-    /// Nobody else at this address answers.
+    /// Fails if another member at this address is still alive.
     fn check_free(&self, node: u64, address: &str) -> Changed {
         match self.another_at(address, node) {
             Some(other) if (other == self.me || self.contacts.is_recent(other)) => {
@@ -211,7 +210,7 @@ impl Node {
         self.wait_for_catch_up(node, index).await
     }
 
-    /// Returns when this member has confirmed the log up to here.
+    /// Returns when the member has acknowledged the log up to `index`.
     async fn wait_for_catch_up(&self, node: u64, index: u64) -> Changed {
         let mut metrics = self.raft.metrics();
         let confirmed = metrics.wait_for(|metrics| {
@@ -224,7 +223,7 @@ impl Node {
         }
     }
 
-    /// A change of voters takes two steps, and a leader may be lost between them: its successor makes the second.
+    /// Leaves joint consensus if the previous leader failed between the two steps of a membership change.
     pub(super) async fn finish_change(&self) {
         let membership = self.membership();
         let Some(goal) = membership.get_joint_config().get(1).cloned() else { return };
@@ -259,7 +258,7 @@ impl Node {
     }
 }
 
-/// What becomes of voters that are not voters any more.
+/// Whether a removed voter stays as a learner.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Retain {
     Yes,

@@ -1,4 +1,4 @@
-//! The consensus' own messages, on the way to another node.
+//! Sends Raft's RPCs to other nodes over the peer transport.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -16,16 +16,16 @@ use crate::consensus::{LeaderQuorum, NodeAddr, PreVote, TickerNetwork, TypeConfi
 use crate::peers::{Peers, Rpc};
 use crate::transport::CallError;
 
-/// After a node could not be reached. A node that is back must hear its leader before it thinks of an election.
+/// The retry delay for an unreachable node. A restarted node must get a heartbeat before its election timeout expires.
 const BACKOFF: Duration = Duration::from_millis(200);
-/// Entries and signs of life are answered when the entries are on the disk. What takes longer is sent again.
+/// A follower responds after fsync. A request that takes longer is sent again.
 const APPEND_TIMEOUT: Duration = Duration::from_millis(1000);
-/// A vote is given when it is on the disk.
+/// A voter responds after fsync.
 const VOTE_TIMEOUT: Duration = Duration::from_millis(1000);
-/// A snapshot is a few hundred kilobytes, on a bad day some megabytes.
+/// A snapshot usually has a few hundred kilobytes, and at most some megabytes.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Whether somebody would elect us is answered at once, or by somebody who cannot be counted on.
+/// A pre-vote needs no disk write, so a healthy voter responds at once.
 const PRE_VOTE_TIMEOUT: Duration = Duration::from_millis(300);
 
 pub(super) struct Network {
@@ -34,7 +34,7 @@ pub(super) struct Network {
     pub quorum: LeaderQuorum,
 }
 
-/// The way to one node.
+/// openraft's connection to one node.
 pub(super) struct RaftConnection {
     peers: Arc<Peers>,
     contacts: Arc<Contacts>,
@@ -116,12 +116,12 @@ impl RaftNetwork<TypeConfig> for RaftConnection {
     }
 }
 
-/// Shows that we lead, or looks for a leader; for as long as the consensus runs.
+/// Runs heartbeats and election timers until openraft stops.
 pub(super) async fn run_ticker(node: Arc<Node>) {
     node.ticker.clone().run(Voters(node)).await;
 }
 
-/// The other voters, for the pulse.
+/// The ticker's view of the other voters.
 struct Voters(Arc<Node>);
 
 impl TickerNetwork for Voters {
@@ -136,7 +136,7 @@ impl TickerNetwork for Voters {
     fn send_heartbeat(&self, voter: u64, addr: &NodeAddr, vote: Vote<u64>) {
         let peer = self.0.peers.at(&addr.address);
         let heartbeat = message::heartbeat_to_bytes(voter, &vote);
-        // Whoever does not hear it hears the next.
+        // A lost heartbeat is followed by the next one.
         tokio::spawn(async move { drop(peer.call(Rpc::Heartbeat, heartbeat, PRE_VOTE_TIMEOUT).await) });
     }
 }

@@ -1,4 +1,4 @@
-//! What a node answers to the others: the consensus' messages, errands, introductions and watches.
+//! Handles RPCs from other nodes: Raft messages, client requests, introductions and watches.
 
 use std::sync::Arc;
 
@@ -14,10 +14,10 @@ use crate::peers::Rpc;
 use crate::request::{RequestEnvelope, WatchMessage, response_to_bytes};
 use crate::transport::{Handler, Identity};
 
-/// News of a watch that wait for the connection.
+/// The number of watch messages queued for the connection.
 const QUEUE: usize = 64;
 
-/// A node, as others reach it. Empty until the node has started.
+/// Dispatches RPCs to the node. The slot is empty until the node has started.
 pub(super) struct RpcHandler(pub Arc<std::sync::OnceLock<Arc<Node>>>, pub Arc<dyn Fn() -> Identity + Send + Sync>);
 
 impl Handler for RpcHandler {
@@ -25,7 +25,7 @@ impl Handler for RpcHandler {
         (self.1)()
     }
 
-    /// Nodes of another store are turned away; a node without one may ask to join.
+    /// Refuses a node of another cluster. A node without a cluster ID may connect in order to join.
     fn admit(&self, peer: &Identity) -> Result<(), String> {
         let own = self.identity();
         match (own.cluster, peer.cluster) {
@@ -122,7 +122,7 @@ impl Node {
         }
     }
 
-    /// A node that lost its disk is another one, and must not answer for the one that it was.
+    /// A node that lost its disk has a new ID, and must not answer RPCs meant for its predecessor.
     fn check_recipient(&self, to: u64) -> Result<(), String> {
         if to == self.me {
             return Ok(());

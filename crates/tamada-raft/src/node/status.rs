@@ -1,4 +1,4 @@
-//! What this node knows of the others: who leads, who is heard, and whether that is a majority.
+//! This node's view of the cluster: the leader, the reachable members, and whether there is a quorum.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -13,7 +13,7 @@ use crate::consensus::{ELECTION_TIME, Membership};
 use crate::disk::Health;
 use crate::request::{Hop, Reply, Request, RequestEnvelope};
 
-/// Who leads the consensus, as far as we know.
+/// The Raft leader, as far as this node knows.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Leader {
     Me,
@@ -21,12 +21,12 @@ pub(super) enum Leader {
     Unknown,
 }
 
-/// Who is silent for longer than an election takes is not counted on.
+/// A node without contact for longer than an election counts as unreachable.
 const CONTACT_TIMEOUT: Duration = ELECTION_TIME;
-/// How long a node waits for the leader's account of the members when it is asked for its status.
+/// How long a status request waits for the leader's member list.
 const LEADER_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// When each of the other nodes was last heard: an answer of it, or a question.
+/// When each other node last sent a request or a response.
 #[derive(Default)]
 pub(super) struct Contacts(Mutex<BTreeMap<u64, Duration>>);
 
@@ -59,7 +59,7 @@ impl Node {
         }
     }
 
-    /// The members as the log has them, confirmed or not.
+    /// The latest membership in the log, committed or not.
     pub(super) fn membership(&self) -> Membership {
         self.raft.server_metrics().borrow().membership_config.membership().clone()
     }
@@ -72,8 +72,8 @@ impl Node {
         }
     }
 
-    /// Voters that answer or ask, this node among them, are enough to decide; or the leader is heard, which falls silent
-    /// when it hears no majority itself (see `consensus::pulse`).
+    /// Whether this node is in contact with a majority of the voters. For a follower, a live leader is enough, because
+    /// a leader without a quorum stops its heartbeats (see `consensus::heartbeat`).
     pub(super) fn has_quorum(&self) -> bool {
         match self.leader() {
             Leader::Other { .. } => self.has_live_leader(),
@@ -81,7 +81,7 @@ impl Node {
         }
     }
 
-    /// Whether those of these voters that we hear are a majority of them.
+    /// Whether a majority of these voters, counting this node, had recent contact.
     pub(super) fn majority_reachable(&self, voters: &[u64]) -> bool {
         let contacts = voters.iter().filter(|node| **node == self.me || self.contacts.is_recent(**node)).count();
         contacts * 2 > voters.len()
@@ -137,7 +137,7 @@ impl Node {
         })
     }
 
-    /// Our own account; for what only the leader knows, the leader's.
+    /// This node's status, with the member list from the leader if it answers.
     pub(super) async fn status(&self) -> StoreStatus {
         let mut status = self.own_status();
         if let Leader::Other { address, .. } = self.leader() {
@@ -219,7 +219,7 @@ impl Node {
     }
 }
 
-/// What an even number of voters means for whoever set it up.
+/// The advice for a cluster with an even number of voters.
 pub(super) fn even_count_advice(voters: usize) -> String {
     format!(
         "{voters} voters survive the loss of {}, as {} would: add one (for instance with `tamada voter`) or remove one",

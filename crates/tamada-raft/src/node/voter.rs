@@ -1,5 +1,4 @@
-//! A node's life: opened, bound, started, and stopped; on a thread and a runtime of its own, so that nothing which keeps
-//! the agent busy keeps its voter from answering.
+//! Starts and stops a node. It has its own thread and runtime, so that a busy agent cannot delay its responses.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -19,19 +18,19 @@ use crate::peers::Peers;
 use crate::remote::RemoteClient;
 use crate::transport::{Identity, Listener, Role, Security};
 
-/// How a node of the store is set up (the `raft` section, checked). Addresses are `host:port`.
+/// The validated `raft` section of the configuration. Addresses are `host:port`.
 #[derive(Clone, Debug)]
 pub struct VoterConfig {
     pub data_dir: PathBuf,
-    /// How the others reach this node, and its name among them.
+    /// The address at which other nodes reach this one. It also serves as the node's name.
     pub self_addr: String,
-    /// Where it listens, if not there.
+    /// The address to listen on, if it differs from `self_addr`.
     pub bind_addr: Option<String>,
     pub partner_addrs: Vec<String>,
     pub security: Security,
 }
 
-/// A running node. Stops when dropped.
+/// A running node. Dropping it stops the node.
 pub struct Voter {
     client: Client,
     ended: watch::Receiver<Option<String>>,
@@ -40,7 +39,7 @@ pub struct Voter {
 }
 
 impl Voter {
-    /// Returns when the node can be reached. The error is the sentence for the operator.
+    /// Starts the node, and returns when it is listening.
     pub fn start(config: VoterConfig) -> Result<Self, String> {
         let (ready, started) = std::sync::mpsc::channel();
         let (stop, stopped) = oneshot::channel();
@@ -49,7 +48,7 @@ impl Voter {
         let live = move || match tokio::runtime::Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => {
                 runtime.block_on(run(config, ready, stopped, end_sender));
-                // What hangs on a dead disk is not waited for.
+                // Do not wait for tasks that hang on a dead disk.
                 runtime.shutdown_background();
             }
             Err(error) => drop(ready.send(Err(format!("no runtime for the store can be started: {error}")))),
@@ -59,13 +58,12 @@ impl Voter {
         Ok(Self { client, ended, stop: Some(stop), thread: Some(thread) })
     }
 
-    /// The way to the store through this node, without a network hop to it. When the node has ended, it leads through the
-    /// others.
+    /// A client that uses this node directly, and the other voters after this node has stopped.
     pub fn client(&self) -> Client {
         self.client.clone()
     }
 
-    /// Why the node had to end by itself, once it has.
+    /// Receives the error if the node stops by itself.
     pub fn ended(&self) -> watch::Receiver<Option<String>> {
         self.ended.clone()
     }
@@ -82,7 +80,7 @@ impl Drop for Voter {
     fn drop(&mut self) {
         drop(self.stop.take());
         if let Some(thread) = self.thread.take() {
-            // A panic was told where it happened.
+            // The panic hook has already reported a panic.
             let _ = thread.join();
         }
     }
@@ -122,7 +120,8 @@ async fn run(
     for task in tasks {
         task.abort();
     }
-    // The consensus waits for the disk, and a full disk must not hold us up. An error says that it has stopped already.
+    // Run both together: openraft's shutdown waits for the disk, and only closing the disk ends a wait for space. An
+    // error means that openraft has already stopped.
     let (_, ()) = tokio::join!(node.raft.shutdown(), node.disk.close());
 }
 
@@ -157,12 +156,12 @@ async fn begin(config: VoterConfig) -> Result<(Arc<Node>, impl Future<Output = (
         changing: tokio::sync::Mutex::default(),
         join_error: Mutex::default(),
     });
-    // It was created here, and nobody else has filled it.
+    // This cannot fail, because the slot was created above.
     let _ = node_slot.set(node.clone());
     Ok((node, listening))
 }
 
-/// Who we are. The number is the disk's; the address may be a new one.
+/// Returns the stored identity, after updating its address if `raft.self_addr` has changed.
 async fn identify(disk: &Disk, config: &VoterConfig) -> Result<Kept, String> {
     let stored = disk.identity();
     if stored.address == config.self_addr {
@@ -188,7 +187,7 @@ fn identity_source(disk: &Disk, config: &VoterConfig) -> Arc<dyn Fn() -> Identit
     })
 }
 
-/// Resolves when the node cannot go on.
+/// Resolves with the reason when the disk or openraft has failed.
 async fn failed(node: &Node) -> String {
     let mut health = node.disk.health();
     let mut metrics = node.raft.metrics();

@@ -1,4 +1,4 @@
-//! The bytes of an errand and of its answer. A field that is not set says no; numbers of fields are never used again.
+//! The protobuf encoding of client requests and responses. An absent field means "no". Field numbers are never reused.
 
 use std::time::Duration;
 
@@ -49,7 +49,7 @@ struct Empty {}
 struct Read {
     #[prost(bytes = "vec", repeated, tag = "1")]
     ranges: Vec<Vec<u8>>,
-    /// Not set: linearizable.
+    /// Absent for a linearizable read.
     #[prost(uint64, optional, tag = "2")]
     at_least: Option<u64>,
 }

@@ -1,8 +1,8 @@
-//! The dialer's end of a connection: questions that wait for their answers.
+//! The dialer's end of a connection, which matches responses to pending requests.
 //!
-//! A peer that is frozen, or a network that swallows everything, looks like a peer that thinks for a long time. So while
-//! a question is open and nothing is heard we ask "are you there?", which every peer answers at once whatever else it is
-//! busy with; who does not is given up, and everything that waits is told. At rest we ask too, now and then.
+//! A frozen peer or a network that drops all packets looks like a slow request. While a request is pending and nothing
+//! arrives, the dialer therefore sends a ping, which the listener answers at once even when it is busy. If no pong
+//! comes, the connection is closed and all pending requests fail. An idle connection is pinged less often.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,19 +20,19 @@ use super::outbox::{Closed, Outbox};
 use super::{BODY_MAX_BYTES, CallError, Identity, REQUESTS_MAX, STREAM_WINDOW};
 use crate::clock::{self, Deadline};
 
-/// So long after a question without a word we ask whether anybody is there.
+/// A ping is sent when a request is pending and nothing has arrived for this long.
 const PING_AFTER: Duration = Duration::from_millis(300);
-/// And so long after the last word when there is no question. The listener counts on it.
+/// The ping interval without pending requests. The listener's idle timeout relies on it.
 const IDLE_PING_INTERVAL: Duration = Duration::from_secs(3);
-/// A machine whose cores are all busy answers within this; a longer wait would be felt by whoever waits for an answer.
+/// A fully loaded machine still answers within this time. A longer timeout would delay callers noticeably.
 const PONG_TIMEOUT: Duration = Duration::from_millis(900);
-/// If we look that much too late, it is we who were not running, and the silence proves nothing.
+/// If the check runs this much too late, the local process was stalled, and the missing pong proves nothing.
 const STALL_MARGIN: Duration = Duration::from_millis(200);
 
 const UNEXPECTED_RESPONSE: &str = "it answers what was not asked";
 const ABANDONED: &str = "the connection was given up";
 
-/// A connection to a peer, in use. It ends when nobody holds it any more.
+/// An open connection to a peer. It closes when the last reference is dropped.
 pub struct Connection {
     pub peer: Identity,
     shared: Arc<Shared>,
@@ -42,10 +42,10 @@ pub struct Connection {
 struct Shared {
     address: String,
     outbox: Outbox,
-    /// As many questions as the other side takes at once.
+    /// One permit for each request that the peer accepts concurrently.
     slots: Arc<Semaphore>,
     requests: Mutex<Requests>,
-    /// Rings when a question is asked after a rest.
+    /// Wakes the keepalive when a request starts on an idle connection.
     request_started: Notify,
 }
 
@@ -55,7 +55,7 @@ struct Requests {
     /// Why the connection has ended.
     ended: Option<String>,
     last_received: Duration,
-    /// Since when we wait for any sign. Set by the first question after a rest, moved on by everything we hear.
+    /// Set by the first request on an idle connection, and advanced whenever a frame arrives.
     waiting_since: Option<Duration>,
     pinged: Option<Duration>,
 }
@@ -71,7 +71,7 @@ impl Waiting {
         match self {
             Self::Call(sender) => drop(sender.send(Err(reason))),
             Self::Subscription(sender, _) => drop(sender.send(Err(reason))),
-            // It hears that there is nobody left who could send.
+            // The stream's reader sees the closed channel.
             Self::Stream(items) => drop(items),
         }
     }
@@ -90,7 +90,7 @@ enum Event {
 }
 
 impl Connection {
-    /// Drives the connection on the runtime it is called on.
+    /// Drives the connection on the current runtime.
     pub fn open(address: String, pipe: Box<dyn Io>, session: Session) -> Arc<Self> {
         let shared = Arc::new(Shared::new(address));
         let Session { peer, encryptor, decryptor } = session;
@@ -111,7 +111,7 @@ impl Connection {
 
     pub async fn subscribe(self: &Arc<Self>, kind: u16, body: Bytes, deadline: Deadline) -> Result<Stream, CallError> {
         let (sender, receiver) = oneshot::channel();
-        // One place more than items may come: for the end.
+        // One extra slot for the end marker.
         let (items, events) = mpsc::channel(usize::from(STREAM_WINDOW) + 1);
         let message = Message { frame_type: FrameType::Subscribe, kind, id: 0, body };
         let request = self.send_request(message, Waiting::Subscription(sender, items), deadline).await?;
@@ -152,11 +152,11 @@ impl Drop for Connection {
     }
 }
 
-/// A question that was asked. When it is dropped without an answer, the other side is told not to bother.
+/// A request in flight. Dropping it before the response cancels it at the peer.
 struct PendingRequest {
     connection: Arc<Connection>,
     id: u64,
-    /// Among the questions that the other side takes at once.
+    /// Its slot among the connection's concurrent requests.
     _slot: OwnedSemaphorePermit,
 }
 
@@ -184,17 +184,17 @@ impl Drop for PendingRequest {
     }
 }
 
-/// Many answers to one question. Dropping it ends it on both sides.
+/// The items of a subscription. Dropping it ends the stream on both sides.
 pub struct Stream {
     events: mpsc::Receiver<Event>,
     request: PendingRequest,
-    /// Items taken since we last told the other side that there is room again.
+    /// The items consumed since credit was last granted to the peer.
     taken: u16,
     has_ended: bool,
 }
 
 impl Stream {
-    /// The next item; `None`: the other side has ended it. Nothing is lost if the future is dropped.
+    /// Returns the next item, or `None` after the peer has ended the stream. Cancel-safe.
     pub async fn next(&mut self) -> Result<Option<Bytes>, CallError> {
         if self.has_ended {
             return Ok(None);
@@ -222,7 +222,7 @@ impl Stream {
 }
 
 enum Cancelled {
-    /// The other side has certainly not heard all of it, and never will.
+    /// The peer has certainly not received the whole request, and never will.
     Unsent,
     Sent,
 }
@@ -232,7 +232,7 @@ async fn drive(shared: Arc<Shared>, pipe: Box<dyn Io>, mut encryptor: Encryptor,
     let (source, mut sink) = tokio::io::split(pipe);
     let mut inbox = FrameReader::new(source, decryptor);
     let reason = tokio::select! {
-        // First what we were told: if we have been frozen ourselves, the answers have come meanwhile.
+        // Read first: if this process was frozen, the responses have arrived in the meantime.
         biased;
         reason = read_loop(&shared, &mut inbox) => reason,
         reason = keepalive(&shared) => reason,
@@ -242,7 +242,7 @@ async fn drive(shared: Arc<Shared>, pipe: Box<dyn Io>, mut encryptor: Encryptor,
     drop(end_on_drop);
 }
 
-/// Whoever waits is told, even if the runtime that drives the connection goes away.
+/// Fails all pending requests, even if the runtime that drives the connection shuts down.
 struct EndOnDrop<'a>(&'a Shared);
 
 impl Drop for EndOnDrop<'_> {
@@ -268,7 +268,7 @@ async fn read_loop<R: tokio::io::AsyncRead + Unpin>(shared: &Shared, inbox: &mut
     }
 }
 
-/// Ends when the peer must be taken for frozen or cut off.
+/// Returns when the peer has not answered a ping in time.
 async fn keepalive(shared: &Shared) -> String {
     loop {
         match shared.poll_keepalive() {
@@ -344,7 +344,7 @@ impl Shared {
         match self.lock().waiting.remove(&id) {
             Some(Waiting::Call(sender)) => drop(sender.send(Ok(body))),
             Some(Waiting::Subscription(..) | Waiting::Stream(_)) => return Err(UNEXPECTED_RESPONSE.to_owned()),
-            // Given up meanwhile.
+            // The request was cancelled.
             None => {}
         }
         Ok(())
@@ -359,7 +359,7 @@ impl Shared {
                 Ok(())
             }
             Some(Waiting::Call(_) | Waiting::Stream(_)) => Err(UNEXPECTED_RESPONSE.to_owned()),
-            // Given up meanwhile.
+            // The request was cancelled.
             None => Ok(()),
         }
     }
@@ -377,7 +377,7 @@ impl Shared {
                 Err(mpsc::error::TrySendError::Full(_)) => Err("it sends more than there is room for".to_owned()),
             },
             Some(Waiting::Call(_) | Waiting::Subscription(..)) => Err(UNEXPECTED_RESPONSE.to_owned()),
-            // Given up meanwhile.
+            // The request was cancelled.
             None => Ok(()),
         }
     }
@@ -398,7 +398,7 @@ impl Shared {
         requests.waiting_since = requests.waiting.values().any(Waiting::awaits_reply).then_some(requests.last_received);
     }
 
-    /// How long to wait before looking again. Pings when that is due.
+    /// Sends a ping if one is due, and returns how long to wait before the next check.
     fn poll_keepalive(&self) -> Keepalive {
         let mut requests = self.lock();
         let now = clock::now();
@@ -418,7 +418,7 @@ impl Shared {
         Keepalive::Wait(PONG_TIMEOUT)
     }
 
-    /// Only the first reason counts.
+    /// Closes the connection and fails all pending requests. Only the first reason is kept.
     fn end(&self, reason: String) {
         let unsent = self.outbox.close();
         self.slots.close();

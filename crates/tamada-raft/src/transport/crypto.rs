@@ -1,14 +1,13 @@
-//! The seal on everything that is said after the hello.
+//! The encryption of everything after the hello messages.
 //!
-//! Both sides make a key pair for this one connection (X25519) and exchange the public halves in their hellos. The
-//! secret that follows, the password, and both hellos as they went over the wire give two keys (HKDF-SHA256), one for
-//! each direction. Every message is then sealed (ChaCha20-Poly1305) with the number of messages before it as the nonce.
-//! So a message that was forged, altered, repeated, left out, moved, or turned back to its sender does not open, and
-//! neither does one from somebody who has another password or saw another hello.
+//! Each side generates an ephemeral X25519 key pair and sends the public key in its hello. HKDF-SHA256 derives one key
+//! per direction from the shared secret, the password and both hellos. Each message is encrypted with
+//! ChaCha20-Poly1305, with a message counter as the nonce. Decryption therefore fails for a message that was forged,
+//! altered, replayed, dropped, reordered or reflected, and for a sender with another password or another view of the
+//! hellos.
 //!
-//! The rejected idea: a keyed hash (HMAC) over random numbers and over each message. It proves as much, but whoever
-//! listens could then try passwords against what was heard, as fast as machines allow, and read the rest along. With
-//! a key pair of its own in each connection, listening gives nothing to try against; that costs about 0.1 ms.
+//! An HMAC challenge and an HMAC per message were rejected. They authenticate equally well, but let an eavesdropper
+//! read the traffic and guess passwords offline. The key exchange prevents both, and costs about 0.1 ms.
 
 use bytes::{BufMut, BytesMut};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
@@ -19,19 +18,19 @@ use ring::rand::SystemRandom;
 use super::Password;
 
 pub const SHARE_BYTES: usize = 32;
-/// What sealing adds.
+/// The size of the authentication tag.
 pub const TAG_BYTES: usize = 16;
 
-/// Part of what the keys are made from, so that no other use of the same password can ever give the same keys.
+/// Key-derivation labels, which separate these keys from any other use of the password. They are part of the protocol.
 const PURPOSE: [&[u8]; 2] = [b"tamada store link: from the dialer", b"tamada store link: from the listener"];
 
-/// A key pair for one connection.
+/// An ephemeral key pair for one connection.
 pub struct KeyPair {
     private: EphemeralPrivateKey,
     pub share: [u8; SHARE_BYTES],
 }
 
-/// Both hellos, byte for byte.
+/// Both hello messages, exactly as sent.
 pub struct Hellos<'a> {
     pub dialer: &'a [u8],
     pub listener: &'a [u8],
@@ -44,14 +43,14 @@ pub struct Keys {
 }
 
 impl KeyPair {
-    /// `None`: the system has no random numbers.
+    /// Returns `None` if the system's random number generator fails.
     pub fn generate() -> Option<Self> {
         let private = EphemeralPrivateKey::generate(&X25519, &SystemRandom::new()).ok()?;
         let share = private.compute_public_key().ok()?.as_ref().try_into().ok()?;
         Some(Self { private, share })
     }
 
-    /// `None`: the other side's share is not a public key.
+    /// Derives the connection's keys. Returns `None` if the peer's public key is invalid.
     pub fn agree(self, share: &[u8; SHARE_BYTES], password: Option<&Password>, hellos: &Hellos<'_>) -> Option<Keys> {
         let salt = Salt::new(HKDF_SHA256, password.map_or(&Password::NONE, |password| password.key()));
         let share = UnparsedPublicKey::new(&X25519, share);
@@ -72,11 +71,11 @@ impl Keys {
     }
 }
 
-/// Seals what we say, in the order we say it.
+/// Encrypts outgoing messages, in order.
 pub struct Encryptor(CountedKey);
 
 impl Encryptor {
-    /// Seals what stands in the buffer from `start` on, and adds the tag.
+    /// Encrypts the buffer from `start` on, in place, and appends the tag.
     pub fn encrypt(&mut self, buffer: &mut BytesMut, start: usize) {
         let nonce = self.0.next();
         let tag = self.0.key.seal_in_place_separate_tag(nonce, Aad::empty(), &mut buffer[start..]);
@@ -84,18 +83,18 @@ impl Encryptor {
     }
 }
 
-/// Opens what the other side says, in the order it was said.
+/// Decrypts incoming messages, in order.
 pub struct Decryptor(CountedKey);
 
 impl Decryptor {
-    /// In place. `None`: this is not what the other side sealed next.
+    /// Decrypts in place. Returns `None` if this is not the next message that the peer encrypted.
     pub fn decrypt<'a>(&mut self, ciphertext: &'a mut [u8]) -> Option<&'a [u8]> {
         let nonce = self.0.next();
         self.0.key.open_in_place(nonce, Aad::empty(), ciphertext).ok().map(|plain| &*plain)
     }
 }
 
-/// A key that is used with each number once.
+/// A key with its nonce counter.
 struct CountedKey {
     key: LessSafeKey,
     used: u64,

@@ -1,4 +1,4 @@
-//! Reaching a peer: name, TCP, TLS if configured, hello.
+//! Connects to a peer: DNS lookup, TCP, TLS if configured, and the handshake.
 
 use std::io;
 use std::net::SocketAddr;
@@ -15,18 +15,18 @@ use super::papers::Papers;
 use super::{CallError, Identity, Password, Security, configure_socket, handshake};
 use crate::clock::Deadline;
 
-/// For one address. Short: a host that is gone does not answer, and when it is back a new try finds it at once, while
-/// an old one waits for TCP to ask again.
+/// Per address. It is short because a new attempt finds a restarted host at once, while an old one waits for TCP to
+/// retransmit.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// For everything, from the name to the hello.
+/// Covers everything from the DNS lookup to the handshake.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What a connection runs over; boxed, so that its machinery is compiled once.
+/// A TCP or TLS stream. It is boxed, so that the code on top of it is compiled once.
 pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
 pub struct Dialer {
-    /// host:port or [v6]:port.
+    /// `host:port` or `[ipv6]:port`.
     address: String,
     password: Option<Password>,
     tls: Option<Papers>,
@@ -85,8 +85,8 @@ impl Dialer {
     }
 }
 
-/// Addresses of the host, asked for anew at each dial. The system's resolver blocks a thread for as long as it likes;
-/// so there is one look-up at a time at most, and while DNS is silent the addresses we know serve on.
+/// Resolves the host on every dial. The system resolver can block a thread indefinitely, so at most one lookup runs at
+/// a time, and the last known addresses are used while DNS does not answer.
 #[derive(Default)]
 struct DnsCache {
     known: Vec<SocketAddr>,

@@ -1,17 +1,15 @@
-//! What is said on a connection after the hello.
+//! The frames of a connection after the handshake.
 //!
 //! ```text
-//!   record  = length u32 │ sealed( frame )
-//!   frame   = what u8 │ more u8 │ kind u16 │ id u64 │ up to 16 KiB of the body
+//!   record  = length u32 │ encrypted( frame )
+//!   frame   = type u8 │ more u8 │ kind u16 │ id u64 │ up to 16 KiB of the body
 //! ```
 //!
-//! Numbers are big-endian; the length counts what follows it. A body that does not fit into one frame goes out in
-//! several, and all but the last have `more` set. Between them frames of other messages may stand, so that a heartbeat
-//! never waits behind a snapshot for longer than a few frames take; but only one body at a time is cut up like this in
-//! each direction, so that nobody has to put together more than one.
+//! Numbers are big-endian, and the length counts the bytes after it. A long body is split into several frames, with
+//! `more` set on all but the last. Frames of other messages may come in between, so that a heartbeat does not wait for
+//! a whole snapshot. Only one body per direction is split at a time, so the receiver reassembles at most one.
 //!
-//! The dialer asks, the listener answers. `id` is the dialer's number for the question, and comes back with everything
-//! that belongs to it.
+//! `id` is the dialer's number for a request. Every frame that belongs to the request carries it.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -19,7 +17,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use super::BODY_MAX_BYTES;
 use super::crypto::{Decryptor, Encryptor, TAG_BYTES};
 
-/// A heartbeat waits behind a batch of these and what the kernel holds, 112 KiB at most: 10 ms at 100 Mbit/s.
+/// A heartbeat waits for one batch of chunks plus the kernel's buffer: at most 112 KiB, or 10 ms at 100 Mbit/s.
 pub const CHUNK_BYTES: usize = 16 * 1024;
 const HEADER_BYTES: usize = 12;
 const LENGTH_BYTES: usize = 4;
@@ -28,31 +26,31 @@ const RECORD_MAX: usize = HEADER_BYTES + CHUNK_BYTES + TAG_BYTES;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FrameType {
-    /// A question that wants one answer. `kind` says what it is about.
+    /// A request with one response. `kind` selects the RPC.
     Call,
-    /// A question that wants many answers.
+    /// A request that opens a stream.
     Subscribe,
-    /// The answer to a call.
+    /// The response to a call.
     Reply,
-    /// The other answer: a text that says why not.
+    /// An error response. The body is its message.
     Refusal,
-    /// The consent to a subscription: items will follow.
+    /// Accepts a subscription. Items follow.
     Opened,
-    /// One of many answers.
+    /// One item of a stream.
     Item,
-    /// There will be no more of them.
+    /// The end of a stream.
     End,
-    /// The dialer does not want the answer any more. In the middle of a question: its rest will not come.
+    /// The dialer cancels the request. If the request is incomplete, its remaining frames will not come.
     Cancel,
-    /// The dialer has room for so many (`kind`) items more.
+    /// Flow control: the dialer accepts `kind` more items.
     Credit,
-    /// Are you there?
+    /// A keepalive probe.
     Ping,
-    /// Yes.
+    /// The response to `Ping`.
     Pong,
 }
 
-/// One thing said, whole.
+/// A complete message.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Message {
     pub frame_type: FrameType,
@@ -74,8 +72,8 @@ impl Message {
         self.body.len() <= CHUNK_BYTES
     }
 
-    /// Seals the next frame of this message into the buffer, and takes what it holds out of the body. After the frame
-    /// that was the last one the answer is true.
+    /// Encrypts the next frame of this message into the buffer, and removes its chunk from the body. Returns true after
+    /// the last frame.
     pub fn encrypt_frame(&mut self, encryptor: &mut Encryptor, buffer: &mut BytesMut) -> bool {
         let chunk = self.body.split_to(self.body.len().min(CHUNK_BYTES));
         let length = HEADER_BYTES + chunk.len() + TAG_BYTES;
@@ -92,20 +90,20 @@ impl Message {
     }
 }
 
-/// Reads what the other side says.
+/// Reads, decrypts and reassembles frames.
 pub struct FrameReader<R> {
     source: R,
     decryptor: Decryptor,
     buffer: BytesMut,
-    /// The message of which not all has come yet.
+    /// The message that is being reassembled.
     partial: Option<(Message, BytesMut)>,
 }
 
-/// What was read.
+/// The result of reading one frame.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Received {
     Whole(Message),
-    /// A part of a message; it shows that the other side is alive.
+    /// A part of a message, which shows that the peer is alive.
     Part,
 }
 
@@ -114,7 +112,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Self { source, decryptor, buffer: BytesMut::new(), partial: None }
     }
 
-    /// The next frame. The error says how the connection ended. Nothing is lost if the future is dropped.
+    /// Reads the next frame. The error says why the connection ended. Cancel-safe.
     pub async fn next(&mut self) -> Result<Received, String> {
         loop {
             if let Some(received) = self.take_frame()? {
@@ -132,8 +130,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
     }
 
-    /// At rest a connection keeps little; while a long body comes it reads in large strides. What is there already is
-    /// less than one record.
+    /// Keeps the buffer small while idle, and large while a long body arrives. The buffer holds less than one record at
+    /// this point.
     fn reserve_buffer(&mut self) {
         if self.partial.is_some() {
             return self.buffer.reserve(2 * RECORD_MAX);

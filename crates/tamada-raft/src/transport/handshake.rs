@@ -1,18 +1,17 @@
-//! The hello: how two strangers become a dialer and a listener who know each other.
+//! The handshake: key exchange, proof of the password, and exchange of identities.
 //!
 //! ```text
 //!   dialer                                       listener
-//!     hello: versions, share, password or not ──►
-//!     ◄── hello: versions, share, password or not             or a refusal
-//!     introduction (sealed): who I am ──►                     opens only with the same password
-//!     ◄── introduction (sealed): who I am, or why not you     or a refusal
+//!     hello: versions, public key, has password ──►
+//!     ◄── hello: versions, public key, has password           or a refusal
+//!     introduction (encrypted): identity ──►                  decrypts only with the same password
+//!     ◄── introduction (encrypted): identity or rejection     or a refusal
 //! ```
 //!
-//! The dialer proves first that it knows the password. A listener is easily reached by everybody, a dialer only by who
-//! sits at the address that it dials; so this order gives the fewest people something to try passwords against.
+//! The dialer proves the password first. Any host can connect to a listener, but only the host at the dialed address
+//! hears from a dialer. This order gives the fewest attackers a message for guessing passwords offline.
 //!
-//! A refusal is a number, not a text: it comes from somebody who has not proved anything, and words of theirs do not
-//! belong into our log.
+//! A refusal is a number and not a text, because text from an unauthenticated peer must not reach the log.
 
 mod envelope;
 
@@ -26,26 +25,26 @@ use super::{CallError, Handler, Identity, Password};
 pub use envelope::TLS_RECORD;
 use envelope::{Admission, Envelope, HasPassword, Hello, ReadError, Refusal, introduction};
 
-/// So long a stranger may take to hear why.
+/// How long a refused peer gets to read the refusal.
 const LINGER: Duration = Duration::from_secs(1);
 
-/// A connection whose two ends know each other.
+/// An authenticated connection.
 pub struct Session {
     pub peer: Identity,
     pub encryptor: Encryptor,
     pub decryptor: Decryptor,
 }
 
-/// Somebody who dialed us and did not become a peer.
+/// Why an incoming connection did not complete the handshake.
 #[derive(Debug, PartialEq, Eq)]
 pub enum HandshakeError {
-    /// Went away or stayed silent, as port scanners and health checks do.
+    /// The client closed the connection or timed out, as port scanners and health checks do.
     Disconnected,
-    /// Refused, with the reason for our log.
+    /// The client was refused, for this reason.
     Refused(String),
 }
 
-/// The dialer's part. Errors are whole sentences.
+/// Runs the dialer's side of the handshake.
 pub async fn dial<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     address: &str,
@@ -78,14 +77,14 @@ pub async fn dial<S: AsyncRead + AsyncWrite + Unpin>(
     }
 }
 
-/// The listener's part.
+/// Runs the listener's side of the handshake.
 pub async fn listen<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     handler: &dyn Handler,
     password: Option<&Password>,
 ) -> Result<Session, HandshakeError> {
     let hello = match Envelope::read(stream).await {
-        // Whatever we answer is not TLS, and tells the dialer that we do not speak it.
+        // Any response that is not TLS shows the dialer that this node does not use TLS.
         Err(ReadError::Tls) => {
             refuse(stream, Refusal::Malformed).await;
             return Err(ReadError::Tls.into());
@@ -127,7 +126,7 @@ pub async fn listen<S: AsyncRead + AsyncWrite + Unpin>(
     }
 }
 
-/// For a listener that expects TLS and heard none: tells the dialer so, if it is one of ours.
+/// Refuses a plaintext connection on a TLS listener, with the reason if the client speaks the peer protocol.
 pub async fn refuse_plaintext<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S) -> HandshakeError {
     match Envelope::read(stream).await {
         Ok(_) => {
@@ -138,14 +137,14 @@ pub async fn refuse_plaintext<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S)
     }
 }
 
-/// For a listener that has all the connections it can have.
+/// Refuses a connection because the listener is at its limit.
 pub async fn refuse_full<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S) -> HandshakeError {
     refuse(stream, Refusal::Full).await;
     Refusal::Full.into()
 }
 
-/// Closes our side and waits until the other one has closed its own: a socket that is closed with bytes unread takes
-/// back what was said last.
+/// Shuts down the sending side and waits for the peer to close. Closing a socket with unread data sends a reset, which
+/// could discard the last message.
 pub async fn linger<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S) {
     let until_the_end = async {
         stream.shutdown().await?;
@@ -161,7 +160,7 @@ async fn send<S: AsyncWrite + Unpin>(stream: &mut S, bytes: &[u8]) -> io::Result
 }
 
 async fn refuse<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S, refusal: Refusal) {
-    // Whether it arrives makes no difference to us.
+    // The connection ends whether or not the refusal arrives.
     drop(send(stream, &refusal.envelope()).await);
     linger(stream).await;
 }
@@ -188,7 +187,7 @@ fn read_failed(address: &str, error: ReadError) -> CallError {
     }
 }
 
-/// As the dialer is told.
+/// The dialer's error for a refusal.
 fn refused(address: &str, refusal: Refusal) -> CallError {
     CallError::Refused(match refusal {
         Refusal::Version => format!("{address} refused us: its protocol has another version"),
@@ -202,7 +201,7 @@ fn refused(address: &str, refusal: Refusal) -> CallError {
     })
 }
 
-/// As the listener logs it.
+/// The listener's log message for a refusal.
 impl From<Refusal> for HandshakeError {
     fn from(refusal: Refusal) -> Self {
         let reason = match refusal {

@@ -1,8 +1,8 @@
-//! Where other nodes reach us: who comes, who may stay, and how many.
+//! Accepts and authenticates connections from other nodes.
 //!
-//! Whoever connects is a stranger until the hello is over. Strangers are few and their time is short; when there are too
-//! many, the one that has been here longest goes. A peer needs a few milliseconds for its hello, so it comes through even
-//! while somebody keeps opening connections and says nothing.
+//! Unauthenticated connections are limited in number and duration. At the limit, the oldest one is closed. A real peer
+//! completes its handshake in a few milliseconds, so it gets through even while an attacker keeps opening idle
+//! connections.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,29 +22,27 @@ use super::papers::Papers;
 use super::refusals::Refusals;
 use super::{Identity, Password, Security, configure_socket, handshake, service};
 
-/// Every agent of every cluster that keeps its keys here holds one or two.
+/// Each agent of each cluster that uses this store holds one or two connections.
 const PEERS_MAX: usize = 512;
 const HANDSHAKES_MAX: usize = 64;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const BACKLOG: u32 = 128;
-/// When no connection can be accepted: out of file descriptors, most likely.
+/// The pause after `accept` fails, usually because the process is out of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Who answers.
+/// Serves the requests of authenticated peers.
 ///
-/// The futures are dropped when the dialer does not want the answer any more, or is gone. They run beside the
-/// connection: while one waits, others are asked.
+/// The futures run concurrently. One is dropped when the dialer cancels the request or disconnects.
 pub trait Handler: Send + Sync + 'static {
-    /// How we introduce ourselves.
+    /// The identity that this node reports in the handshake.
     fn identity(&self) -> Identity;
 
-    /// Whether this peer may ask us anything; if not, a sentence for its operator that says why. That it knows the
-    /// password has been seen already.
+    /// Decides whether to accept a peer that has proved the password. The error is shown to the peer's operator.
     fn admit(&self, peer: &Identity) -> Result<(), String>;
 
     fn call(&self, peer: &Identity, kind: u16, body: Bytes) -> BoxFuture<'static, Result<Bytes, String>>;
 
-    /// Whatever comes from the channel goes to the peer, until the channel is closed on either side.
+    /// Sends the channel's items to the peer, until either side closes the stream.
     fn stream(
         &self,
         peer: &Identity,
@@ -61,8 +59,7 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// `address` is host:port; `*` or nothing for the host means all of this machine's addresses. The error is a
-    /// sentence for the operator.
+    /// Binds `host:port`. An empty host or `*` means all addresses.
     pub async fn bind(address: &str, security: &Security) -> Result<Self, String> {
         let (password, tls) = security.parts();
         if let Some(tls) = &tls {
@@ -73,12 +70,12 @@ impl Listener {
         Ok(Self { socket, password, tls })
     }
 
-    /// With port 0 asked for, the one that was given.
+    /// The bound address, including the port that the kernel chose if port 0 was requested.
     pub fn address(&self) -> io::Result<SocketAddr> {
         self.socket.local_addr()
     }
 
-    /// Answers until it is dropped; then all its connections end.
+    /// Serves until the future is dropped, which closes all connections.
     pub async fn serve(self, handler: Arc<dyn Handler>) {
         let acceptor = Arc::new(Acceptor {
             password: self.password,
@@ -113,7 +110,7 @@ struct Acceptor {
     refusals: Refusals,
 }
 
-/// By the order in which they came. Dropping a sender sends its stranger away.
+/// The handshakes in progress, oldest first. Dropping a sender closes its connection.
 #[derive(Default)]
 struct Handshakes {
     next: u64,
@@ -182,7 +179,7 @@ async fn begins_with_tls(tcp: &TcpStream) -> Result<bool, HandshakeError> {
     }
 }
 
-/// All interfaces: one socket for IPv6 and IPv4 where the host has IPv6, else IPv4.
+/// For all addresses, binds one dual-stack socket if the host has IPv6, and an IPv4 socket otherwise.
 async fn bind(address: &str) -> io::Result<TcpListener> {
     let candidates = tamada_net::address::resolve_listen(address).await?;
     let mut last = io::Error::new(io::ErrorKind::NotFound, "its name has no address");

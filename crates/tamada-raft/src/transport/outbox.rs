@@ -1,11 +1,12 @@
-//! What waits to be sent on a connection, and in which order it goes.
+//! The send queue of a connection.
 //!
-//! Two lanes. What is short and urgent (heartbeats, most calls and answers) goes first; long bodies, and everything
-//! that belongs to a stream and must stay in order, follow in pieces between it. Each lane has room for so much; who
-//! comes later waits, and may give up waiting. Signs without a body need no room: there is at most one of each.
+//! There are two lanes. Short messages, such as heartbeats and most calls and replies, use the priority lane. Long
+//! bodies and stream messages, which must stay in order, use the bulk lane and are interleaved in chunks. Each lane is
+//! bounded, and a sender waits for a slot. Control frames have no body and need no slot, since there is at most one of
+//! each.
 //!
-//! The rejected idea: a second connection for long bodies. It doubles the handshakes and the files that are open, and
-//! two connections to one peer can be in two states.
+//! A second connection for long bodies was rejected: it doubles the handshakes and file descriptors, and the two
+//! connections could be in different states.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,9 +19,9 @@ use super::crypto::Encryptor;
 use super::frame::{FrameType, Message};
 
 const PRIORITY_CAPACITY: usize = 256;
-/// Each may be as long as a body may be, so not many.
+/// Small, because each message may have the maximum body size.
 const BULK_CAPACITY: usize = 4;
-/// How much goes out at once. What becomes urgent meanwhile waits for it.
+/// The size of one write. A priority message waits for at most one batch.
 const BATCH_BYTES: usize = 32 * 1024;
 
 pub struct Outbox {
@@ -35,21 +36,21 @@ struct Queues {
     ping: bool,
     pong: bool,
     cancels: BTreeSet<u64>,
-    /// How many items more there is room for, by stream.
+    /// The credit to grant, by stream ID.
     credits: BTreeMap<u64, u16>,
     priority: VecDeque<Queued>,
     bulk: VecDeque<Queued>,
-    /// The first of `long` has been sent in part.
+    /// The first bulk message has been sent in part.
     bulk_started: bool,
 }
 
 struct Queued {
     message: Message,
-    /// Its right to be here; given back when the letter has gone.
+    /// Released when the message has been sent.
     _slot: Slot,
 }
 
-/// The right to put one message into its lane.
+/// The permission to queue one message.
 pub struct Slot {
     _permit: OwnedSemaphorePermit,
 }
@@ -85,7 +86,7 @@ impl Outbox {
         }
     }
 
-    /// Waits until there is room for this message.
+    /// Waits for a free slot in this message's lane.
     pub async fn reserve(&self, message: &Message) -> Result<Slot, Closed> {
         let room = match lane(message) {
             Lane::Priority => &self.priority_slots,
@@ -131,7 +132,7 @@ impl Outbox {
         self.queue_control(|queues| *queues.credits.entry(id).or_default() += items);
     }
 
-    /// Takes back a message that has not been sent, or not to its end. False: all of it is on its way.
+    /// Removes a message that has not been sent completely. Returns false if it has.
     pub fn withdraw(&self, id: u64) -> bool {
         let mut queues = self.lock();
         let is_meant = |queued: &Queued| queued.message.id == id;
@@ -141,7 +142,7 @@ impl Outbox {
         let Some(place) = queues.bulk.iter().position(is_meant) else { return false };
         queues.bulk.remove(place);
         if place == 0 && std::mem::take(&mut queues.bulk_started) {
-            // The other side keeps what it has of it until it hears this.
+            // The peer keeps the partial message until it receives the cancel.
             queues.cancels.insert(id);
             drop(queues);
             self.filled.notify_one();
@@ -149,7 +150,7 @@ impl Outbox {
         true
     }
 
-    /// Nothing is accepted or sent any more. Tells whose messages were not sent, or not to their end.
+    /// Stops accepting and sending messages. Returns the IDs of those that were not sent completely.
     pub fn close(&self) -> BTreeSet<u64> {
         self.priority_slots.close();
         self.bulk_slots.close();
@@ -157,7 +158,7 @@ impl Outbox {
         queues.priority.iter().chain(&queues.bulk).map(|queued| queued.message.id).collect()
     }
 
-    /// Sends what comes, until the connection fails; `progressed` is told whenever a part of a long body has gone.
+    /// Sends queued messages until the connection fails. Calls `progressed` whenever a bulk frame was written.
     pub async fn write_loop(
         &self,
         sink: &mut (impl AsyncWrite + Unpin),
@@ -179,7 +180,7 @@ impl Outbox {
             if let Err(error) = sink.flush().await {
                 return error;
             }
-            // At rest a connection keeps no buffer.
+            // An idle connection keeps no buffer.
             buffer = BytesMut::new();
         }
     }
@@ -213,12 +214,12 @@ impl Queues {
         {
             queued.message.encrypt_frame(encryptor, buffer);
         }
-        // The long lane gets its turn in every batch: much of the one never shuts out the other.
+        // Every batch includes the bulk lane, so that priority traffic cannot starve it.
         let sent_bulk = self.encrypt_bulk(encryptor, buffer);
         if buffer.is_empty() { Progress::NothingToDo } else { Progress::Made { sent_bulk } }
     }
 
-    /// One frame at least, and more small ones while the batch has room.
+    /// Adds at least one bulk frame, and further short ones while the batch has room.
     fn encrypt_bulk(&mut self, encryptor: &mut Encryptor, buffer: &mut BytesMut) -> bool {
         let mut wrote_any = false;
         while let Some(first) = self.bulk.front_mut() {
@@ -265,7 +266,7 @@ mod tests {
         outbox.send(message).await.unwrap();
     }
 
-    /// How many bytes go out in the next batch.
+    /// Returns the size of the next batch.
     fn batch(outbox: &Outbox, encryptor: &mut Encryptor) -> usize {
         let mut buffer = BytesMut::new();
         outbox.encrypt_batch(encryptor, &mut buffer);

@@ -1,4 +1,4 @@
-//! A node that we ask: a handle that connects when it is needed, and again when the connection is lost.
+//! A handle to a peer, which connects on demand and reconnects after a failure.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -11,13 +11,13 @@ use super::dial::Dialer;
 use super::{CallError, Identity, Security};
 use crate::clock::{self, Deadline};
 
-/// Between two tries to reach a peer that is away, a little less or more: whoever asks waits for the next try.
+/// The average delay between attempts to reach a peer. Callers wait for the next attempt.
 const RECONNECT_DELAY: Duration = Duration::from_millis(50);
-/// A peer that refused us is not asked again before this; whoever asks is told at once.
+/// After a refusal, calls fail at once for this long, without a new attempt.
 const RECONNECT_DELAY_AFTER_REFUSAL: Duration = Duration::from_secs(1);
 
-/// Cheap to clone; all clones share one connection. Usable from every runtime; the connection is driven by the one on
-/// which it was needed first, and made anew when that one is gone.
+/// Clones share one connection, and can be used from any runtime. The runtime that first needed the connection drives
+/// it. If that runtime shuts down, the next call reconnects.
 #[derive(Clone)]
 pub struct Peer(Arc<Shared>);
 
@@ -27,12 +27,12 @@ struct Shared {
     last_attempt: Mutex<LastAttempt>,
 }
 
-/// What outlives a connection.
+/// The result of the last connection attempts.
 #[derive(Default)]
 struct LastAttempt {
-    /// As the peer introduced itself last.
+    /// The identity from the last successful handshake.
     identity: Option<Identity>,
-    /// Why it could not be reached last; cleared when it was.
+    /// The error of the last attempt. Cleared by a successful one.
     last_error: Option<CallError>,
 }
 
@@ -40,14 +40,14 @@ type Dialed = Result<Arc<Connection>, CallError>;
 
 enum State {
     Down,
-    /// Not again before this.
+    /// The error, and the earliest time for the next attempt.
     Failed(CallError, Duration),
     Dialing(watch::Receiver<Option<Dialed>>),
     Up(Arc<Connection>),
 }
 
 impl Peer {
-    /// Connects when the first question is asked. `identity` tells who we are, whenever we introduce ourselves.
+    /// Does not connect until the first request. `identity` is called for every handshake.
     pub fn new(
         address: impl Into<String>,
         security: &Security,
@@ -61,19 +61,19 @@ impl Peer {
         self.0.dialer.address()
     }
 
-    /// Asks, and waits for the answer; connects first if need be, all within this time.
+    /// Sends a request and waits for the response. The timeout includes connecting.
     pub async fn call(&self, kind: u16, body: Bytes, timeout: Duration) -> Result<Bytes, CallError> {
         let deadline = Deadline::after(timeout);
         self.connection(deadline).await?.call(kind, body, deadline).await
     }
 
-    /// Asks for many answers, and waits until the other side has agreed.
+    /// Opens a stream and waits until the peer accepts it.
     pub async fn open_stream(&self, kind: u16, body: Bytes, timeout: Duration) -> Result<Stream, CallError> {
         let deadline = Deadline::after(timeout);
         self.connection(deadline).await?.subscribe(kind, body, deadline).await
     }
 
-    /// Who the peer was when we last met.
+    /// The peer's identity from the last handshake.
     pub fn peer_identity(&self) -> Option<Identity> {
         self.0.last_attempt().identity.clone()
     }
@@ -104,7 +104,7 @@ impl Shared {
         let mut state = self.lock();
         let pause = match &*state {
             State::Up(connection) if !connection.has_ended() => return Availability::Up(connection.clone()),
-            // Its sender lives as long as the task that dials.
+            // The sender lives as long as the dialing task.
             State::Dialing(dialing) if dialing.has_changed().is_ok() => return Availability::Dialing(dialing.clone()),
             State::Failed(reason @ CallError::Refused(_), until) if clock::now() < *until => {
                 return Availability::Refused(reason.clone());

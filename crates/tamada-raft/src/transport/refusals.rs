@@ -1,4 +1,4 @@
-//! The log of those who were refused: every reason is told, and nobody can fill the disk with it.
+//! Logs refused connections, with a rate limit so that an attacker cannot fill the disk.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use crate::clock;
 
-/// The same address and reason are told once in this time.
+/// The same address and reason are logged once per interval.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// Whoever does not come back for so long is forgotten, with what was not told.
+/// An entry is dropped after this long without a repeat, together with its count of suppressed messages.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(3600);
-/// So many different ones are remembered; the others are told together.
+/// The number of distinct address and reason pairs that are tracked. Further pairs share one entry.
 const REMEMBERED_MAX: usize = 256;
 
 #[derive(Default)]
@@ -22,7 +22,6 @@ struct Logged {
     suppressed: u64,
 }
 
-/// What there is to say.
 #[derive(PartialEq, Eq, Debug)]
 enum LogAction {
     Log { suppressed: u64 },
@@ -30,7 +29,7 @@ enum LogAction {
 }
 
 impl Refusals {
-    /// `from`: the stranger's address; without one it is trouble of our own.
+    /// `from` is the client's address, or `None` for a local error.
     pub fn note(&self, from: Option<SocketAddr>, reason: &str) {
         let LogAction::Log { suppressed } = self.decide(clock::now(), from.map(|from| from.ip()), reason) else {
             return;

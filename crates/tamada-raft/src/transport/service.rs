@@ -1,4 +1,4 @@
-//! The listener's end of a connection: questions that are worked on, side by side.
+//! The listener's end of a connection, which serves its requests concurrently.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,12 +14,13 @@ use super::handshake::Session;
 use super::outbox::{Closed, Outbox};
 use super::{BODY_MAX_BYTES, Handler, Identity, REQUESTS_MAX, STREAM_WINDOW};
 
-/// More than a dialer may ask at once: it can have our answer, and ask again, before we have put the question away.
+/// Higher than the dialer's limit, because the dialer may send a new request before the listener has cleaned up a
+/// finished one.
 const IN_FLIGHT_MAX: usize = 2 * REQUESTS_MAX;
-/// The dialer asks whether we are there every three seconds; one that does not is gone, or frozen.
+/// The dialer pings every three seconds, so a longer pause means that it is gone or frozen.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Answers until the connection ends, and says why it did.
+/// Serves the connection until it ends, and returns the reason.
 pub async fn serve(pipe: Box<dyn Io>, session: Session, handler: Arc<dyn Handler>) -> String {
     let Session { peer, mut encryptor, decryptor } = session;
     let (source, mut sink) = tokio::io::split(pipe);
@@ -38,14 +39,14 @@ struct Service {
     peer: Identity,
     handler: Arc<dyn Handler>,
     outbox: Arc<Outbox>,
-    /// One for each question; each ends with the connection, and gives back the question's id.
+    /// One task per request, which returns the request's ID. The tasks are aborted with the connection.
     tasks: JoinSet<u64>,
     requests: BTreeMap<u64, InFlight>,
 }
 
 struct InFlight {
     task: AbortHandle,
-    /// How many items more the dialer has room for.
+    /// The number of further items that the dialer accepts.
     credit: Arc<Semaphore>,
 }
 
@@ -107,7 +108,7 @@ impl Service {
         let credit = Arc::new(Semaphore::new(usize::from(STREAM_WINDOW)));
         let work = work(self.outbox.clone(), credit.clone());
         let task = self.tasks.spawn(async move {
-            // A connection that is closed ends this task anyway.
+            // If the outbox is closed, the connection is ending anyway.
             drop(work.await);
             id
         });
@@ -118,7 +119,7 @@ impl Service {
     }
 
     fn add_credit(&self, id: u64, items: usize) -> Result<(), String> {
-        // Of a stream that has just ended we need not know.
+        // The stream may have just ended.
         let Some(request) = self.requests.get(&id) else { return Ok(()) };
         if request.credit.available_permits() + items > usize::from(STREAM_WINDOW) {
             return Err("it offers more room than there is".to_owned());
@@ -135,7 +136,7 @@ impl Service {
         }
     }
 
-    /// The handler panicked: we are wrong, and whoever asked hears of it.
+    /// Logs a panic of the handler, and answers the request with an error.
     fn failed(&mut self, panic: &JoinError) {
         tracing::error!(peer = %self.peer, %panic, "a question could not be answered");
         let Some(id) = self.requests.iter().find(|(_, q)| q.task.id() == panic.id()).map(|(id, _)| *id) else {

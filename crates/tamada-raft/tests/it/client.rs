@@ -1,4 +1,4 @@
-//! What a store does for those who use it.
+//! Tests of the client API against running voters.
 
 use std::time::{Duration, Instant};
 
@@ -126,7 +126,7 @@ async fn expired_lease_deletes_its_keys() {
     assert_eq!(done(&client, renew).await.result, Err(Refusal::LeaseNotFound));
 }
 
-/// The new leader counts from when it received the renewal itself: not earlier than the holder asked, and not anew.
+/// The new leader counts from when it received the grant: not before the holder's request, and not from the election.
 #[tokio::test]
 async fn leader_change_does_not_restart_a_lease() {
     let mut voters = Voters::new(3).await;
@@ -144,7 +144,7 @@ async fn leader_change_does_not_restart_a_lease() {
     let passed = ttl - lease.left;
     assert_eq!((lease.ttl, lease.keys), (ttl, vec![Bytes::from_static(b"leader")]));
     assert!(passed <= sent.elapsed(), "the holder believes in it for longer: {passed:?}");
-    // A follower may receive what was committed without it a moment after the answer.
+    // A follower outside the committing majority may receive the entry shortly after the response.
     assert!(passed + Duration::from_millis(500) >= before - answered, "it was begun anew: {passed:?}");
 }
 
@@ -184,7 +184,7 @@ async fn a_watch_ends_with_its_voter() {
     assert_eq!(watch.next().await.expect("a change").changes[0].now.value, "1");
 }
 
-/// The leader and one follower of five: the follower hears its leader, and that is not enough.
+/// The follower can still reach its leader, which must not count as a quorum.
 #[tokio::test]
 async fn two_of_five_report_lost_quorum_even_with_the_leader() {
     let mut voters = Voters::new(5).await;

@@ -1,4 +1,4 @@
-//! What was confirmed outlives the process, and what cannot be trusted is refused.
+//! Tests that acknowledged writes survive SIGKILL, and that a damaged store file is refused.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -10,7 +10,7 @@ use tamada_raft::{Voter, VoterConfig};
 
 use super::voters::{Voters, done, put, value};
 
-/// In the child's environment: where it keeps its store, and its address.
+/// The environment variables that give the child its data directory and address.
 const STORE: &str = "TAMADA_TEST_STORE";
 const ADDRESS: &str = "TAMADA_TEST_ADDRESS";
 const ROUNDS: u32 = 5;
@@ -31,7 +31,7 @@ async fn acknowledged_writes_survive_sigkill() {
     }
 }
 
-/// Returns the last number that was confirmed.
+/// Returns the last number that the child reported as committed.
 fn confirmed_until_killed(config: &VoterConfig) -> u64 {
     let mut child = store_in_a_process(config);
     let mut stdout = BufReader::new(child.stdout.take().expect("a pipe"));
@@ -58,7 +58,7 @@ fn store_in_a_process(config: &VoterConfig) -> Child {
     this.spawn().expect("this test once more")
 }
 
-/// Passes over what the test harness says, and over a line that was cut short.
+/// Skips the output of the test harness and an incomplete last line.
 fn next_confirmed(stdout: &mut BufReader<ChildStdout>) -> Option<u64> {
     loop {
         let mut line = String::new();
@@ -71,7 +71,7 @@ fn next_confirmed(stdout: &mut BufReader<ChildStdout>) -> Option<u64> {
     }
 }
 
-/// Does nothing unless it is told where.
+/// The child process of the test above. It does nothing unless its environment variables are set.
 #[tokio::test]
 async fn the_child_that_is_a_store() {
     let (Ok(data_dir), Ok(self_addr)) = (std::env::var(STORE), std::env::var(ADDRESS)) else { return };

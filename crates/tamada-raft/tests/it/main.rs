@@ -1,5 +1,5 @@
-//! The store as a whole: real voters in this process, each on a thread, a port and a folder of its own; and its parts on
-//! real sockets and files.
+//! Integration tests with real voters in this process, each with its own thread, port and directory, and tests of the
+//! peer transport on real sockets.
 
 mod client;
 mod durability;

@@ -1,4 +1,4 @@
-//! Coming, going and coming back.
+//! Tests of bootstrap, membership changes and recovery.
 
 use tamada_raft::{MemberChange, StoreError, StoreStatus, Voter};
 
@@ -102,7 +102,7 @@ async fn removed_voter_reports_its_removal() {
     voters.warning(other, "no member").await;
 }
 
-/// It hears of nobody any more, and asks.
+/// The removed voter gets no more heartbeats, and learns the reason when it asks to join.
 #[tokio::test]
 async fn voter_removed_while_running_forwards_requests() {
     let voters = Voters::new(3).await;
@@ -154,7 +154,7 @@ async fn a_node_of_another_store_is_refused() {
     let voters = Voters::new(3).await;
     let mut foreign = Voters::new(1).await;
     foreign.stop(0);
-    // It was alone, and now means to be the fourth. Its own store still has it as the only voter.
+    // This node is the only voter of its own cluster, and is now configured as a fourth member of the other.
     foreign.each[0].config.partner_addrs = (0..3).map(|index| voters.address(index)).collect();
     foreign.start(0);
     foreign.warning(0, "belongs to the store").await;
@@ -187,7 +187,7 @@ async fn recover_makes_the_survivor_the_only_voter() {
     let alone = voters.until(2, "it leads", |status| status.leader.is_some() && status.quorum).await;
     assert_ne!(alone.cluster, before);
     assert_eq!(value(&voters.client(2), "a").await.as_deref(), Some("1"));
-    // One of the old store is refused; without its data it may come.
+    // A node of the old cluster is refused until its data is removed.
     voters.start(0);
     voters.warning(0, "belongs to the store").await;
     voters.stop(0);

@@ -1,4 +1,4 @@
-//! Nodes that talk, and those that try to.
+//! Tests of the peer transport.
 
 mod calls;
 mod log;

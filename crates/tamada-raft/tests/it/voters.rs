@@ -1,4 +1,4 @@
-//! Voters for tests: started together, stopped and started one by one, gone when dropped.
+//! Voters for tests, which can be stopped and started individually. Dropping them stops them and removes their files.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,11 +12,11 @@ use tamada_raft::{
 };
 use tamada_testing::free_port;
 
-/// Guards against hanging, and says nothing about how long anything should take.
+/// Only guards against a hanging test; it is not an expected duration.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct Voters {
-    /// Stopped before their folder is removed.
+    /// Dropped before the directory is removed.
     pub each: Vec<TestVoter>,
     folder: TempDir,
 }
@@ -26,7 +26,7 @@ pub struct TestVoter {
     voter: Option<Voter>,
 }
 
-/// A folder that is removed at the end.
+/// A temporary directory that is removed when dropped.
 struct TempDir(PathBuf);
 
 impl TempDir {
@@ -46,7 +46,7 @@ impl Drop for TempDir {
 }
 
 impl Voters {
-    /// So many, founded and with a leader.
+    /// Starts the voters and waits until the cluster is bootstrapped and has a leader.
     pub async fn new(count: usize) -> Self {
         let mut voters = Self::prepared(count);
         (0..count).for_each(|index| voters.start(index));
@@ -56,7 +56,7 @@ impl Voters {
         voters
     }
 
-    /// So many, none started.
+    /// Configures the voters without starting them.
     pub fn prepared(count: usize) -> Self {
         let addresses: Vec<String> = (0..count).map(|_| format!("127.0.0.1:{}", free_port())).collect();
         let folder = TempDir::new();
@@ -64,7 +64,7 @@ impl Voters {
         Self { each: (0..count).map(one).collect(), folder }
     }
 
-    /// One more, which knows all that are here.
+    /// Configures one more node, with all existing ones as its partners.
     pub fn newcomer(&mut self) -> usize {
         let index = self.each.len();
         let mut addresses: Vec<String> = self.each.iter().map(|one| one.config.self_addr.clone()).collect();
@@ -120,7 +120,7 @@ impl Voters {
         }
     }
 
-    /// The first warning of a node that says one with these words.
+    /// Waits for a status warning that contains `words`, and returns it.
     pub async fn warning(&self, index: usize, words: &str) -> String {
         let message = |status: &StoreStatus| status.warnings.iter().find(|warning| warning.contains(words)).cloned();
         let status = self.until(index, words, |status| message(status).is_some()).await;
@@ -164,7 +164,7 @@ pub async fn done(client: &Client, txn: Txn) -> Outcome {
     }
 }
 
-/// The value of a key, read as the store's truth.
+/// The value of a key, from a linearizable read.
 pub async fn value(client: &Client, key: &str) -> Option<String> {
     read(client, key, Consistency::Linearizable).await
 }

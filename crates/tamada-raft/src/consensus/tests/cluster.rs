@@ -1,4 +1,4 @@
-//! Voters in one process, over real disks and over wires that a test can cut.
+//! A Raft cluster in one process, with real disks and a network that a test can partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -21,10 +21,9 @@ use crate::disk::testing::{Faults, Scratch};
 use crate::disk::{Disk, locked};
 use crate::{Command, Keys, Op, Previous, Put, Range, Txn, Update};
 
-/// Nothing here takes so long, except on a machine that does something else.
+/// Only guards against a hanging test on a busy machine.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What connects the voters.
 #[derive(Clone, Default)]
 struct TestNetwork(Arc<Mutex<Topology>>);
 
@@ -32,7 +31,7 @@ struct TestNetwork(Arc<Mutex<Topology>>);
 struct Topology {
     nodes: BTreeMap<u64, (Raft, Ticker)>,
     isolated: BTreeSet<u64>,
-    /// Between two, written down in both directions.
+    /// Pairs that cannot reach each other, recorded in both directions.
     cut: BTreeSet<(u64, u64)>,
 }
 
@@ -132,14 +131,14 @@ pub struct Node {
     ticker_task: JoinHandle<()>,
 }
 
-/// As many voters as were asked for. Those that were lost leave their folder behind.
+/// The voters of a test. A stopped voter keeps its directory.
 pub struct Cluster {
     network: TestNetwork,
     folders: Vec<Scratch>,
     pub nodes: Vec<Option<Node>>,
 }
 
-/// The other nodes, for a pulse.
+/// The ticker's view of the network.
 struct Peers {
     network: TestNetwork,
     own: u64,
@@ -158,7 +157,7 @@ impl TickerNetwork for Peers {
 }
 
 impl Cluster {
-    /// Founded, and with a leader.
+    /// Bootstraps a cluster and waits for a leader.
     pub async fn of(count: usize) -> Self {
         let folders = (0..count).map(|_| Scratch::new()).collect();
         let mut cluster = Self { network: TestNetwork::default(), folders, nodes: Vec::new() };
@@ -236,13 +235,13 @@ impl Cluster {
         topology.cut.clear();
     }
 
-    /// Who leads, once a node that runs and is not cut off says so, and the leader says the same.
+    /// Waits until a running node that is not isolated names a leader, and that leader agrees.
     pub async fn leader(&self) -> usize {
         let isolated = locked(&self.network.0).isolated.clone();
         self.leader_among(|node| !isolated.contains(&node.id)).await
     }
 
-    /// Who leads the others.
+    /// Waits for a leader among the nodes other than `not`.
     pub async fn leader_other_than(&self, not: usize) -> usize {
         let not = self.node(not).id;
         self.leader_among(|node| node.id != not).await
@@ -266,8 +265,8 @@ impl Cluster {
         timeout(TIMEOUT, agreed).await.expect("a leader")
     }
 
-    /// As a client does it: whoever leads is asked, until one confirms. On a busy machine, the first leader after a start
-    /// may have a successor at once.
+    /// Retries on the current leader until the write is committed, as a client does. On a busy machine, the first
+    /// leader after a start may be replaced at once.
     pub async fn put(&self, key: &str, value: &str) {
         let confirmed = async {
             while !self.node(self.leader().await).try_to_put(key, value).await {
@@ -277,7 +276,7 @@ impl Cluster {
         timeout(TIMEOUT, confirmed).await.expect("a leader that confirms");
     }
 
-    /// As [`Self::put`] finds its leader.
+    /// A linearizable read, with the same retries as [`Self::put`].
     pub async fn get(&self, key: &str) -> Option<Bytes> {
         let led = async {
             loop {
@@ -297,12 +296,12 @@ impl Cluster {
 }
 
 impl Node {
-    /// For a test that says who leads for as long as it runs.
+    /// For tests in which this node remains the leader.
     pub async fn put(&self, key: &str, value: &str) {
         self.proposer.propose(put(key, value)).await.unwrap().result.unwrap();
     }
 
-    /// False: this node does not lead, or not any more.
+    /// Returns false if this node is not, or is no longer, the leader.
     pub async fn try_to_put(&self, key: &str, value: &str) -> bool {
         self.proposer.propose(put(key, value)).await.is_ok_and(|outcome| outcome.result.is_ok())
     }

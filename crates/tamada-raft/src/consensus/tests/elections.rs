@@ -1,4 +1,4 @@
-//! Who leads, and that nobody is toppled without need.
+//! Tests that a failed leader is replaced and a healthy one is not.
 
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -14,12 +14,12 @@ async fn a_lost_leader_is_replaced() {
     cluster.stop(lost).await;
     let since = Instant::now();
     cluster.put("a", "1").await;
-    // Not asserted: this machine may be busy.
+    // The time is not asserted, because the machine may be busy.
     println!("a new leader writes after {} ms", since.elapsed().as_millis());
     cluster.stop_all().await;
 }
 
-/// Without asking first, it would come back with a higher term, and the leader would step down.
+/// Without pre-vote it would return with a higher term and depose the leader.
 #[tokio::test]
 async fn isolated_node_rejoins_without_an_election() {
     let mut cluster = Cluster::of(3).await;
@@ -27,7 +27,7 @@ async fn isolated_node_rejoins_without_an_election() {
     let term = cluster.term(leader);
     let isolated = (leader + 1) % 3;
     cluster.isolate(isolated);
-    // Time enough for several campaigns.
+    // Long enough for several election timeouts.
     sleep(Duration::from_secs(4)).await;
     cluster.node(leader).put("a", "1").await;
     assert_eq!(cluster.term(isolated), term);
@@ -53,7 +53,7 @@ async fn isolated_leader_follows_its_successor() {
     cluster.stop_all().await;
 }
 
-/// All others hear only that one, which hears a leader that can decide nothing.
+/// All other nodes reach only that node, which still receives messages from a leader without a quorum.
 #[tokio::test]
 async fn the_only_fully_connected_node_is_elected() {
     let mut cluster = Cluster::of(5).await;
@@ -75,7 +75,7 @@ async fn the_only_fully_connected_node_is_elected() {
     cluster.stop_all().await;
 }
 
-/// The follower's disk is slow, and the leader's messages wait in line behind it.
+/// The leader's messages queue up behind the follower's fsync.
 #[tokio::test]
 async fn slow_follower_disk_causes_no_election() {
     let mut cluster = Cluster::of(3).await;
@@ -90,7 +90,7 @@ async fn slow_follower_disk_causes_no_election() {
     cluster.stop_all().await;
 }
 
-/// The leader sends nothing while it waits for its disk.
+/// openraft sends nothing while the leader waits for fsync.
 #[tokio::test]
 async fn a_leader_with_a_slow_disk_stays_the_leader() {
     let mut cluster = Cluster::of(3).await;
@@ -134,7 +134,7 @@ async fn a_leader_whose_disk_is_full_is_replaced_and_comes_back() {
     cluster.stop_all().await;
 }
 
-/// While entries are on their way to a follower, the library sends it no signs of life.
+/// openraft sends a follower no heartbeats while entries are in flight to it.
 #[tokio::test]
 async fn leader_survives_slow_disks_everywhere() {
     let mut cluster = Cluster::of(3).await;

@@ -1,4 +1,4 @@
-//! No lease ends earlier than its holder believes: the story in `leases`, scene by scene.
+//! Tests that a lease never expires in the store before it expires for its holder. See `consensus::leases`.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::{Command, Expiry, Op, Txn, clock};
 const TTL: Duration = Duration::from_secs(1000);
 const LEASE: i64 = 7;
 
-/// One voter, fed by hand.
+/// The log and state machine of one voter, driven directly by the test.
 struct Voter {
     _scratch: Scratch,
     disk: Disk,
@@ -45,7 +45,7 @@ impl Voter {
         self.machine.apply([entry.clone()]).await.unwrap();
     }
 
-    /// When the lease ends.
+    /// When the lease expires.
     fn end(&self) -> Duration {
         self.machine.next_expiry().expect("a lease")
     }
@@ -68,7 +68,7 @@ fn renewal(index: u64) -> Entry {
     entry(index, txn(Op::KeepAlive(LEASE)))
 }
 
-/// Lets the clock move on.
+/// Waits until the clock has advanced.
 fn later() -> Duration {
     let before = clock::now();
     while clock::now() == before {
@@ -126,7 +126,7 @@ async fn lease_in_a_snapshot_counts_from_install() {
     newcomer.machine.install_snapshot(&snapshot.meta, snapshot.snapshot.clone()).await.unwrap();
     assert!(newcomer.end() >= sent + TTL);
 
-    // Who has received the same renewal itself keeps its own count.
+    // A node that received the same renewal itself keeps its timer.
     let before = leader.end();
     leader.machine.install_snapshot(&snapshot.meta, snapshot.snapshot).await.unwrap();
     assert_eq!(leader.end(), before);
@@ -143,7 +143,7 @@ async fn truncated_entry_does_not_date_its_replacement() {
     assert!(voter.end() >= sent + TTL);
 }
 
-/// Steps 6 and 7 of the story.
+/// The expiry was proposed before a renewal that precedes it in the log was applied.
 #[tokio::test]
 async fn stale_expiry_is_ignored() {
     let mut voter = Voter::new();

@@ -1,4 +1,4 @@
-//! The log beside what the library's own tests look at.
+//! Tests of log behaviour that openraft's suite does not cover.
 
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::{CommittedLeaderId, EntryPayload, LogId, RaftLogReader, Vote};
@@ -31,7 +31,7 @@ async fn evicted_entries_are_read_from_disk() {
     assert!(log.try_get_log_entries(20..=58).await.unwrap() == all[20..=58]);
     assert_eq!(log.limited_get_log_entries(0, 60).await.unwrap().len(), 10);
 
-    // Cut off behind what is in memory, and written anew.
+    // Truncate below the cached entries, then append again.
     log.truncate(at(1, 3)).await.unwrap();
     assert_eq!(log.get_log_state().await.unwrap().last_log_id, Some(at(1, 2)));
     log.blocking_append([large(2, 3)]).await.unwrap();
@@ -64,7 +64,7 @@ async fn only_own_vote_is_restored_as_uncommitted() {
     assert_ne!(node, 0);
 }
 
-/// The library orders it at once, and the host may lose power in between: see `horizon`.
+/// openraft requests the purge before the snapshot is saved; see `purge_gate`.
 #[tokio::test]
 async fn the_log_is_not_purged_on_disk_before_the_snapshot_is_there() {
     let scratch = Scratch::new();
@@ -73,7 +73,7 @@ async fn the_log_is_not_purged_on_disk_before_the_snapshot_is_there() {
     log.blocking_append((0..4).map(|index| large(1, index))).await.unwrap();
     log.purge(at(1, 9)).await.unwrap();
     assert_eq!(log.get_log_state().await.unwrap().last_purged_log_id, Some(at(1, 9)));
-    // Whatever waited goes with this.
+    // This write also flushes any deferred changes.
     log.save_vote(&Vote::new(5, 5)).await.unwrap();
     disk.close().await;
 

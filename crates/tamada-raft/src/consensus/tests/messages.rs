@@ -1,4 +1,4 @@
-//! Whatever is sent arrives as it was, and whatever arrives does no harm.
+//! Tests that Raft's RPCs round-trip and that invalid input causes no panic.
 
 use bytes::Bytes;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
@@ -76,7 +76,7 @@ fn appended() -> impl Strategy<Value = AppendEntriesResponse<u64>> {
     })
 }
 
-/// All readers. None of them may panic.
+/// Runs every decoder. None may panic.
 fn read_everything(bytes: &[u8]) {
     let _ = append_from_bytes(bytes);
     let _ = append_reply_from_bytes(bytes);
@@ -154,7 +154,7 @@ fn entries_with_a_gap_are_refused() {
     arrives(vec![entry(6)]).unwrap_err();
 }
 
-/// Something in it would have been passed over.
+/// Decoding it would skip an unknown field.
 #[test]
 fn an_entry_of_a_newer_version_is_refused() {
     let at = LogId::new(CommittedLeaderId::new(1, 1), 5);

@@ -1,4 +1,4 @@
-//! The folder stays small, however long the store runs.
+//! Tests that the data directory stays small however long the store runs.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,8 @@ use crate::disk::Disk;
 use crate::disk::testing::Scratch;
 use crate::{Command, Op, Previous, Put, Txn, Update};
 
-/// Three members that renew once a second make ten million in five weeks. Set TAMADA_RENEWALS to see them all.
+/// Three members that renew once a second make ten million renewals in five weeks. Set TAMADA_RENEWALS to run that
+/// many.
 const RENEWALS: u64 = 30_000;
 const BATCH: u64 = 50;
 const LARGEST: u64 = 32 * 1024 * 1024;
@@ -22,7 +23,7 @@ fn position(index: u64) -> LogId<u64> {
     LogId::new(CommittedLeaderId::new(1, 1), index)
 }
 
-/// A member renews its lease, and every tenth time tells how it is.
+/// A member renews its lease, and on every tenth renewal updates its member key.
 fn renewal(index: u64) -> Entry {
     let mut then = vec![Op::KeepAlive(LEASE)];
     if index.is_multiple_of(10) {
@@ -45,7 +46,7 @@ fn entry(index: u64, txn: Txn) -> Entry {
     Entry { log_id: position(index), payload: EntryPayload::Normal(Batch(vec![Command::Txn(txn)])) }
 }
 
-/// Does what the library does with committed entries.
+/// Appends and applies entries, as openraft does when they are committed.
 async fn commit(log: &mut LogStore, machine: &mut StateMachine, entries: Vec<Entry>) {
     let (first, last) = (entries[0].log_id.index, entries[entries.len() - 1].log_id);
     log.blocking_append(entries).await.unwrap();

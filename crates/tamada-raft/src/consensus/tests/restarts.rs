@@ -1,4 +1,4 @@
-//! What was confirmed outlives whoever confirmed it.
+//! Tests that committed writes survive restarts.
 
 use openraft::{LogIdOptionExt, RaftMetrics};
 use tokio::time::timeout;
@@ -24,7 +24,7 @@ async fn single_voter_keeps_commits_across_restart() {
     cluster.stop_all().await;
 }
 
-/// The library would let it lead at once, with what it had saved of how far it had committed.
+/// openraft would let it lead at once, with a possibly stale commit index.
 #[tokio::test]
 async fn restarted_leader_must_be_reelected() {
     let mut cluster = Cluster::of(1).await;
@@ -52,7 +52,7 @@ async fn commits_survive_a_restart_of_all_voters() {
     cluster.stop_all().await;
 }
 
-/// Without help, the library would keep thousands of them.
+/// Without `log_size_limit`, openraft would keep thousands of them.
 #[tokio::test]
 async fn large_entries_do_not_fill_the_disk() {
     let mut cluster = Cluster::of(1).await;
@@ -71,7 +71,7 @@ async fn large_entries_do_not_fill_the_disk() {
     cluster.stop_all().await;
 }
 
-/// Its log ends where the others' has been thrown away.
+/// The entries that the follower lacks have been purged on the leader.
 #[tokio::test]
 async fn lagging_follower_receives_a_snapshot() {
     let mut cluster = Cluster::of(3).await;

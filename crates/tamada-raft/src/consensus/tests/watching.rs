@@ -1,4 +1,4 @@
-//! Who watches is told everything once and in order, or that it missed something.
+//! Tests that a watch receives every change once and in order, or an error if it missed one.
 
 use openraft::storage::RaftStateMachine;
 use openraft::{CommittedLeaderId, EntryPayload, LogId, RaftSnapshotBuilder};
@@ -15,7 +15,7 @@ fn machine() -> (Scratch, StateMachine) {
     (scratch, machine)
 }
 
-/// The first revision is 2.
+/// The first write creates revision 2.
 async fn write(machine: &mut StateMachine, index: u64, key: &str) {
     let log_id = LogId::new(CommittedLeaderId::new(1, 1), index);
     let payload = EntryPayload::Normal(Batch(vec![put(key, "x")]));

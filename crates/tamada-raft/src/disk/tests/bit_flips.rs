@@ -1,4 +1,4 @@
-//! A damaged file: every byte of it is either of no importance, or its damage is told.
+//! Tests that a flipped bit in the store file is either harmless or detected.
 
 use std::fs;
 use std::path::Path;
@@ -7,9 +7,9 @@ use super::super::testing::Scratch;
 use super::super::{Disk, Identity};
 use super::{Progress, stored};
 
-/// Each opens the file once, which takes some milliseconds.
+/// Each try opens the file, which takes a few milliseconds.
 const TRIES: usize = 150;
-/// As many again where redb keeps what everything else hangs on.
+/// The size of redb's header, which gets the same number of tries again.
 const HEADER: usize = 320;
 
 #[tokio::test]

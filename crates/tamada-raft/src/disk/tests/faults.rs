@@ -1,4 +1,4 @@
-//! Disks that are full, broken or slow while they are used.
+//! Tests of a disk that becomes full, fails or slows down while in use.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -84,7 +84,7 @@ async fn failed_fsync_is_not_retried() {
     let (_, changes) = first.step(5);
     disk.save(changes).await.unwrap_err();
     disk.close().await;
-    // What was not confirmed may be there. What was confirmed is.
+    // The unacknowledged write may be present. The acknowledged one must be.
     let found = found(&scratch);
     assert!(found == first || found == second, "{found:?}");
 }

@@ -1,4 +1,4 @@
-//! kill -9, at random instants, of a process that writes.
+//! Kills a writing process with SIGKILL at random moments.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -12,7 +12,7 @@ use super::super::testing::Scratch;
 use super::{Progress, stored};
 
 const ROUNDS: usize = 12;
-/// In the child's environment: where it writes.
+/// The environment variable that gives the child its data directory.
 const FOLDER: &str = "TAMADA_TEST_WRITES_TO";
 
 #[tokio::test]
@@ -29,7 +29,7 @@ async fn acknowledged_writes_survive_sigkill() {
     assert!(confirmed.next > 0);
 }
 
-/// Returns the last progress that the child told of.
+/// Returns the last progress that the child reported.
 fn killed_while_writing(folder: &Path, mut confirmed: Progress) -> Progress {
     let mut child = writer(folder);
     let mut stdout = BufReader::new(child.stdout.take().unwrap());
@@ -54,7 +54,7 @@ fn writer(folder: &Path) -> Child {
     this.env(FOLDER, folder).stdout(Stdio::piped()).spawn().unwrap()
 }
 
-/// Passes over what the test harness says. A line that was cut short does not count.
+/// Skips the output of the test harness and an incomplete last line.
 fn next_progress(stdout: &mut BufReader<ChildStdout>) -> Option<Progress> {
     loop {
         let mut line = String::new();
@@ -68,7 +68,7 @@ fn next_progress(stdout: &mut BufReader<ChildStdout>) -> Option<Progress> {
     }
 }
 
-/// Does nothing unless it is told where.
+/// The child process of the test above. It does nothing unless its environment variable is set.
 #[tokio::test]
 async fn the_child_that_writes() {
     let Some(folder) = std::env::var_os(FOLDER) else { return };

@@ -1,4 +1,4 @@
-//! What is not opened, and the sentence for each.
+//! Tests each reason for refusing to open a store, and its message.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -63,7 +63,7 @@ async fn foreign_file_is_refused() {
     assert!(reason.starts_with("DIR/store.redb is damaged (") && reason.ends_with(HINT), "{reason}");
 }
 
-/// It would vote a second time in the terms that it has forgotten.
+/// The node would vote a second time in the terms that the copy lacks.
 #[tokio::test]
 async fn stale_copy_is_refused() {
     let scratch = Scratch::new();

@@ -1,4 +1,4 @@
-//! Power cuts: of what was not synced, any part may be on the disk, in whole sectors or none.
+//! Simulates power loss: any subset of the sectors written since the last fsync may have reached the disk.
 
 use std::fs;
 use std::io;
@@ -15,13 +15,13 @@ use super::{Progress, stored};
 const ROUNDS: usize = 40;
 const SECTOR: usize = 512;
 
-/// Knows what is synced and what is not, and leaves a random part of the latter when the power fails.
+/// Tracks synced and unsynced writes, and keeps a random part of the unsynced ones when the power fails.
 struct PowerLossDisk(Mutex<Power>);
 
 struct Power {
     synced: Vec<u8>,
     since: Vec<Step>,
-    /// Until the power fails.
+    /// The number of I/O operations until the power fails.
     steps_left: u64,
     left_behind: Option<Vec<u8>>,
     rng: Rng,
@@ -71,7 +71,7 @@ impl Power {
         left_behind.get_or_insert_with(|| {
             let mut left = synced.clone();
             since.iter().for_each(|step| {
-                // Much of it or little of it; all and nothing included.
+                // Any subset of the writes may survive, including all and none.
                 if rng.u8(..4) > 0 {
                     step.apply_partially(&mut left, rng);
                 }
@@ -120,7 +120,7 @@ async fn acknowledged_writes_survive_power_loss() {
     assert!(before.next > 0 && before.vote > 0 && before.snapshot > 0, "{before:?}");
 }
 
-/// From one start to the next power cut. Returns what must be there at the next start.
+/// Opens the disk and writes until the power fails. Returns the acknowledged state.
 async fn run_until_power_loss(scratch: &Scratch, before: Progress, rng: &mut Rng) -> Progress {
     let store = scratch.path().join("store.redb");
     let power = Power {

@@ -1,4 +1,4 @@
-//! How much room the files take.
+//! Tests the size of the store's files.
 
 use bytes::Bytes;
 

@@ -1,10 +1,9 @@
-//! Logs in words, and what they do to the keys.
+//! Runs the text cases of the keyspace.
 //!
-//! A block of a case file begins with an empty store. Each line above the `----` is the next entry of the log, or a
-//! question (`read`, `watch`, `leases`, `store`); below it stands what came of each. Blocks are separated by an empty
-//! line.
+//! Each block of a case file starts with an empty store. A line above `----` is a log entry or a query (`read`,
+//! `watch`, `leases`, `store`). The lines below it are the expected output. An empty line separates blocks.
 //!
-//! `TAMADA_REWRITE_CASES=1 cargo test -p tamada-raft cases` writes the answers anew; the diff is then read.
+//! `TAMADA_REWRITE_CASES=1 cargo test -p tamada-raft cases` rewrites the expected output; review the diff.
 
 mod parse;
 mod show;
@@ -32,7 +31,7 @@ fn text_cases() {
     assert!(differences.is_empty(), "{differences}");
 }
 
-/// The block with its answer; a block without a bar is there for the reader only.
+/// Returns the block with its actual output. A block without `----` is a comment.
 fn run_block(block: &str) -> String {
     let Some((log, _)) = block.split_once(BAR) else { return block.to_owned() };
     let mut fixture = Fixture::default();

@@ -1,15 +1,15 @@
-//! From words to commands.
+//! Parses the input lines of a text case.
 //!
 //! ```text
 //! keys     a   a..c   a..   a*
-//! put a 1 [under 7]         `keep` for a value or a lease: as it is; `''`: empty
+//! put a 1 [under 7]         `keep` as the value or lease leaves it unchanged; `''` is empty
 //! get a [at 3] [limit 2] [names | count]
 //! delete a*
 //! grant 7 10s   renew 7   revoke 7
-//! put … tell, delete … tell           what was there before
+//! put … prev, delete … prev           also return the previous key-value pairs
 //! if version(a) = 0, value(b) > x then put a 1; get b else get a
-//! [ if … then … else … ]              a transaction in a transaction
-//! expire 7 renewed 3, 8 renewed 4     compact 5     found 99     invite x:1     disinvite x:1
+//! [ if … then … else … ]              a nested transaction
+//! expire 7 renewed 3, 8 renewed 4     compact 5     cluster-id 99     invite x:1     disinvite x:1
 //! read get a     watch a from 3     leases     store
 //! ```
 

@@ -1,11 +1,11 @@
-//! From answers to words.
+//! Formats the output lines of a text case.
 
 use bytes::Bytes;
 
 use super::super::{Applied, Compacted, Keyspace, LeaseEvent, LeaseRecord};
 use crate::txn::{Change, ChangeKind, KeyValue, OpReply, RangeReply, Refusal, Revision, TxnReply};
 
-/// One line for the outcome, and one for each thing that happened.
+/// One line for the outcome, and one for each change and lease event.
 pub fn applied(index: u64, applied: &Applied) -> Vec<String> {
     let outcome = match &applied.outcome.result {
         Ok(reply) => txn(reply),
@@ -85,7 +85,7 @@ fn change(change: &Change) -> String {
     }
 }
 
-/// Created, modified, version: `a=1 @2-5 v3`.
+/// `a=1 @2-5 v3` is key a with value 1, created at revision 2, modified at 5, version 3.
 fn key_value(kv: &KeyValue) -> String {
     let KeyValue { key, value, created, modified, version, lease } = kv;
     let (key, value) = (text(key), text(value));

@@ -1,18 +1,18 @@
-//! The messages of the hello, as bytes.
+//! The encoding of handshake messages.
 //!
 //! ```text
-//!   envelope = "TAMADA" │ what u8 │ oldest u16 │ newest u16 │ length u16 │ body
+//!   envelope = "TAMADA" │ type u8 │ oldest u16 │ newest u16 │ length u16 │ body
 //!
-//!   1 hello         share [32] │ password u8 (1: has one)
-//!   2 introduction  sealed; from the dialer: identity; from the listener: 0 │ identity, or 1 │ text why not
+//!   1 hello         public key [32] │ password u8 (1: has one)
+//!   2 introduction  encrypted; from the dialer: identity; from the listener: 0 │ identity, or 1 │ reason text
 //!   3 refusal       reason u8
 //!
 //!   identity = role u8 (0 voter, 1 client) │ has cluster u8 │ cluster u64 │ node u64 │ address text │ software text
 //!   text     = length u16 │ UTF-8
 //! ```
 //!
-//! `oldest` and `newest` say which versions of the protocol the sender speaks. The envelope is the same in all of them,
-//! and later ones may add to the end of each body.
+//! `oldest` and `newest` give the protocol versions that the sender supports. The envelope is the same in all versions.
+//! Later versions may append fields to each body.
 
 use std::io;
 
@@ -24,16 +24,16 @@ use super::super::{Identity, Password, Role};
 
 const MAGIC: [u8; 6] = *b"TAMADA";
 const ENVELOPE_BYTES: usize = 13;
-/// Far more than any version should need, and little enough to be kept for every stranger.
+/// Far more than any version should need, and small enough to buffer for every unauthenticated client.
 const BODY_MAX: usize = 2048;
-/// Of each text in an identity, and of the sentence that says why not.
+/// The limit for each text in an identity, and for the reason of a rejection.
 const TEXT_MAX: usize = 600;
-/// The first byte of everybody who begins with TLS.
+/// The first byte of a TLS ClientHello.
 pub const TLS_RECORD: u8 = 0x16;
 
 const OURS: Versions = Versions { oldest: 1, newest: 1 };
 
-/// Which versions of the protocol somebody speaks.
+/// A range of supported protocol versions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Versions {
     oldest: u16,
@@ -41,7 +41,7 @@ pub struct Versions {
 }
 
 impl Versions {
-    /// What to say of somebody with whom we have none in common.
+    /// Describes the mismatch, if the peer has no version in common with this node.
     pub fn incompatibility(self) -> Option<String> {
         if self.oldest > OURS.newest {
             let (theirs, ours) = (self.oldest, OURS.newest);
@@ -55,22 +55,22 @@ impl Versions {
     }
 }
 
-/// A message of the hello.
+/// One handshake message.
 pub struct Envelope {
     pub versions: Versions,
-    /// All of it, as it came over the wire.
+    /// The whole message as received.
     pub bytes: Vec<u8>,
     envelope_type: u8,
 }
 
-/// Why there is no envelope.
+/// Why no envelope could be read.
 #[derive(Debug)]
 pub enum ReadError {
     /// The connection has ended.
     Closed(String),
-    /// TLS says that our certificate was not accepted.
+    /// The peer sent a TLS alert, for example because it rejected this node's certificate.
     Alert(String),
-    /// It begins with TLS, and we did not expect that.
+    /// The peer started TLS unexpectedly.
     Tls,
     Malformed,
 }
@@ -98,7 +98,7 @@ impl Envelope {
         stream.read_exact(&mut bytes[..1]).await?;
         match bytes[0] {
             TLS_RECORD => return Err(ReadError::Tls),
-            // Others may never send more than this.
+            // Fail at once: a client of another protocol may never send more.
             first if first != MAGIC[0] => return Err(ReadError::Malformed),
             _ => {}
         }
@@ -120,7 +120,7 @@ impl Envelope {
         Hello::decode(&self.bytes[ENVELOPE_BYTES..]).ok_or(Refusal::Malformed)
     }
 
-    /// The sealed body.
+    /// Returns the encrypted body.
     pub fn introduction(&mut self) -> Result<&mut [u8], Refusal> {
         self.expect(EnvelopeType::Introduction)?;
         Ok(&mut self.bytes[ENVELOPE_BYTES..])
@@ -160,13 +160,13 @@ fn envelope(envelope_type: EnvelopeType, body: &[u8]) -> Bytes {
     bytes.freeze()
 }
 
-/// What is said before anything is known.
+/// The first, unencrypted message of each side.
 pub struct Hello {
     pub share: [u8; SHARE_BYTES],
     pub password: HasPassword,
 }
 
-/// Each side says in its hello whether it has a password, so that both can say in plain words what is wrong.
+/// Each hello says whether the sender has a password, so that both sides can report a mismatch precisely.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum HasPassword {
     No,
@@ -200,7 +200,7 @@ impl Hello {
     }
 }
 
-/// The first thing that is sealed; that it opens is the proof.
+/// Builds the first encrypted message. Decrypting it proves that the sender has the same password.
 pub fn introduction(encryptor: &mut Encryptor, plain: &[u8]) -> Bytes {
     let mut body = BytesMut::with_capacity(plain.len() + TAG_BYTES);
     body.put_slice(plain);
@@ -208,7 +208,7 @@ pub fn introduction(encryptor: &mut Encryptor, plain: &[u8]) -> Bytes {
     envelope(EnvelopeType::Introduction, &body)
 }
 
-/// What one side says when it will not go on, before both know each other.
+/// Why a handshake is refused before authentication.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Refusal {
     Version,
@@ -257,7 +257,7 @@ impl Refusal {
     }
 }
 
-/// The listener's last word in the hello.
+/// The listener's final handshake message.
 pub enum Admission {
     Accepted(Identity),
     Rejected(String),
@@ -317,14 +317,14 @@ impl Identity {
     }
 }
 
-/// What is longer than a text may be loses its end.
+/// Truncates a text that exceeds `TEXT_MAX`.
 fn put_text(bytes: &mut Vec<u8>, text: &str) {
     let text = &text[..text.floor_char_boundary(TEXT_MAX)];
     bytes.put_u16(u16::try_from(text.len()).expect("it was cut to fit"));
     bytes.put_slice(text.as_bytes());
 }
 
-/// Text that may stand in a log.
+/// Rejects control characters, because the text may be logged.
 fn text(bytes: &mut &[u8]) -> Option<String> {
     let length = usize::from(bytes.try_get_u16().ok()?);
     let (text, rest) = bytes.split_at_checked(length)?;

@@ -1,4 +1,4 @@
-//! Questions, answers and streams, when all is well.
+//! Tests of calls and streams on a healthy connection.
 
 use std::time::Duration;
 
@@ -154,7 +154,7 @@ async fn a_connection_is_driven_by_one_runtime_and_used_from_others() {
     });
     let mut stream = stream.await.unwrap();
     assert_eq!(peer.call(ECHO, hello(), TIMEOUT).await, Ok(hello()));
-    // Whoever waits is told when the runtime that drives the connection goes away, and the next question makes a new one.
+    // When the runtime that drives the connection shuts down, the stream fails and the next call reconnects.
     other.shutdown_background();
     let lost = loop {
         match stream.next().await {

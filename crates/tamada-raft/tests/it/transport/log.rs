@@ -1,4 +1,4 @@
-//! What is logged on this thread.
+//! Captures the log output of the current thread.
 
 use std::fmt::{Debug, Write};
 use std::sync::{Arc, Mutex};
@@ -22,7 +22,7 @@ struct Lines {
 }
 
 impl Log {
-    /// Collects warnings and worse from here on.
+    /// Starts collecting warnings and errors.
     pub fn of_this_thread() -> Self {
         let lines = Arc::new(Lines::default());
         Self { lines: lines.clone(), _guard: tracing::subscriber::set_default(Collector(lines)) }

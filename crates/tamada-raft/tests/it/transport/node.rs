@@ -1,4 +1,4 @@
-//! A node that answers, and whoever asks it.
+//! A test listener, and helpers to connect to it.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,23 +15,23 @@ pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub const ECHO: u16 = 1;
 pub const REFUSE: u16 = 2;
-/// Answers when the gate is opened, once for each permit.
+/// Responds when the gate has a permit, and consumes it.
 pub const WAIT: u16 = 3;
 pub const PANIC: u16 = 4;
-/// As a stream: as many items as the body says.
+/// A stream with as many items as the body says.
 pub const COUNT: u16 = 5;
 
-/// The cluster that nobody here lets in.
+/// The cluster ID that the test listener refuses.
 pub const FOREIGN: u64 = 666;
 
-/// What happens at the far side.
+/// Counts events at the listener.
 pub struct Events {
     pub gate: Semaphore,
     /// One for each call that waits at the gate.
     pub waits: Semaphore,
-    /// One for each call that left the gate, through it or not.
+    /// One for each call that stopped waiting at the gate, whether it passed or was cancelled.
     pub left: Semaphore,
-    /// One for each stream that has nobody left to send to, or nothing.
+    /// One for each stream that finished or lost its receiver.
     pub streams_ended: Semaphore,
 }
 
@@ -42,7 +42,7 @@ impl Events {
     }
 }
 
-/// Waits for so many of them.
+/// Waits for this many events.
 pub async fn wait_for(events: &Semaphore, many: u32) {
     let wait_for = tokio::time::timeout(TIMEOUT, events.acquire_many(many)).await;
     wait_for.expect("it happens in time").expect("it is never closed").forget();
@@ -116,7 +116,7 @@ impl Handler for TestHandler {
     }
 }
 
-/// Ends with all its connections when it is dropped.
+/// A listener. Dropping it closes all its connections.
 pub struct Node {
     pub address: SocketAddr,
     pub events: Arc<Events>,

@@ -1,4 +1,4 @@
-//! Somebody in the middle, who sees every message go by and may lay hands on it.
+//! A TCP proxy that observes every frame and can tamper with it.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -19,17 +19,17 @@ pub enum Direction {
     Down,
 }
 
-/// What happens to one message.
+/// What the proxy does to one frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Tampering {
     Alter,
     Repeat,
     Drop,
-    /// The next one goes first.
+    /// Sends the next frame first.
     Swap,
-    /// Back to whoever sent it.
+    /// Sends it back to its sender.
     Reflect,
-    /// Half of it, and the connection ends.
+    /// Sends half of it and closes the connection.
     Cut,
 }
 
@@ -39,9 +39,9 @@ const LENGTH_BYTES: usize = 4;
 struct Shared {
     target: SocketAddr,
     tampering: Mutex<Option<(Direction, Tampering)>>,
-    /// While it is held, nothing passes and nobody is told.
+    /// While true, the proxy forwards nothing but keeps the connections open.
     held: watch::Sender<bool>,
-    /// Direction and length of each message that came by after the hello.
+    /// The direction and length of each frame after the handshake.
     seen: watch::Sender<Vec<(Direction, usize)>>,
     accepted: watch::Sender<usize>,
 }
@@ -68,7 +68,7 @@ impl Proxy {
         Self { address, shared, _tasks: tasks }
     }
 
-    /// Plays this trick on the next message of this direction.
+    /// Tampers with the next frame in this direction.
     pub fn tamper(&self, direction: Direction, tampering: Tampering) {
         *self.shared.tampering.lock().unwrap() = Some((direction, tampering));
     }

@@ -1,4 +1,4 @@
-//! Who is refused, what they are told, and what is logged.
+//! Tests which connections are refused, and what each side reports.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use tokio::net::{TcpListener, TcpStream};
 use super::log::Log;
 use super::node::{ECHO, FOREIGN, Node, TIMEOUT, hello, identity, open, password, peer};
 
-/// As it stands in docs/store-protocol.md: a hello with these versions, without a password.
+/// A hello with these versions and no password, as docs/design/peer-protocol.md specifies it.
 fn hello_of(oldest: u16, newest: u16) -> Vec<u8> {
     let versions = [oldest.to_be_bytes(), newest.to_be_bytes()].concat();
     [b"TAMADA\x01", &versions[..], &33u16.to_be_bytes(), &[9; 32], &[0]].concat()
@@ -121,7 +121,7 @@ async fn noise_is_survived() {
             noise.splice(..0, hello_of(1, 1)[..keep].iter().copied());
         }
         let mut stream = TcpStream::connect(node.address).await.unwrap();
-        // It may have been sent away before the end.
+        // The listener may close the connection before all bytes are written.
         let _ = stream.write_all(&noise).await;
         let _ = stream.shutdown().await;
         let _ = stream.read_to_end(&mut Vec::new()).await;
@@ -139,7 +139,7 @@ async fn idle_connections_do_not_lock_out_peers() {
         idle.push(TcpStream::connect(node.address).await.unwrap());
     }
     assert_eq!(node.peer(&open()).call(ECHO, hello(), TIMEOUT).await, Ok(hello()));
-    // The first of them was sent away, and so is the last in the end.
+    // The first connection was evicted, and the last one times out.
     for index in [0, 299] {
         let mut stream = &mut idle[index];
         let end = tokio::time::timeout(TIMEOUT, AsyncReadExt::read(&mut stream, &mut [0])).await;

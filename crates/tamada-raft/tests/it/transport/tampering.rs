@@ -1,12 +1,12 @@
-//! Somebody in the middle lays hands on messages. Nothing of it is believed, the connection ends, and the next one is
-//! good again.
+//! Tests with a proxy that tampers with frames. The tampering must be detected, the connection must end, and the next
+//! connection must work.
 
 use tamada_raft::transport::CallError;
 
 use super::node::{ECHO, Node, TIMEOUT, hello, number, password, peer};
 use super::proxy::{Direction, Proxy, Tampering};
 
-/// What the questions that were hit are told.
+/// Tampers with one frame, and returns the errors of the affected calls.
 async fn tamper(direction: Direction, tampering: Tampering) -> Vec<String> {
     let security = password("secret");
     let node = Node::start(&security).await;
@@ -15,7 +15,7 @@ async fn tamper(direction: Direction, tampering: Tampering) -> Vec<String> {
     assert_eq!(peer.call(ECHO, hello(), TIMEOUT).await, Ok(hello()));
     proxy.tamper(direction, tampering);
     let mut lost = Vec::new();
-    // What was kept back or said twice shows with a later question, or with none.
+    // A delayed or replayed frame may fail a later call, or none.
     for n in 0.. {
         match peer.call(ECHO, number(n), TIMEOUT).await {
             Ok(answer) if proxy.connections() == 2 => {

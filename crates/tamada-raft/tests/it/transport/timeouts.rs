@@ -1,4 +1,4 @@
-//! Peers that are away, frozen, cut off, or back again.
+//! Tests with peers that are down, frozen, partitioned or restarted.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tokio::net::TcpListener;
 use super::node::{COUNT, ECHO, Node, TIMEOUT, WAIT, hello, number, open, peer, wait_for};
 use super::proxy::Proxy;
 
-/// Longer than a peer may be silent while something is asked.
+/// Longer than the time in which an unresponsive peer is detected.
 const LONGER_THAN_KEEPALIVE: Duration = Duration::from_secs(2);
 
 #[tokio::test]
@@ -20,7 +20,7 @@ async fn connection_refused_is_not_sent() {
         let reason = peer.call(ECHO, hello(), TIMEOUT).await.unwrap_err();
         assert!(matches!(&reason, CallError::NotSent(reason) if reason.starts_with(&address)), "{reason}");
     }
-    // When it comes, the next question finds it.
+    // Once the peer is up, the next call reaches it.
     let node = Node::start_at(&address, "a:1", &open()).await;
     assert_eq!(peer.call(ECHO, hello(), TIMEOUT).await, Ok(hello()));
     drop(node);
@@ -64,13 +64,13 @@ async fn black_hole_is_detected() {
     assert_eq!(peer.call(ECHO, hello(), TIMEOUT).await, Ok(hello()));
     let mut stream = peer.open_stream(COUNT, number(1000), TIMEOUT).await.unwrap();
     proxy.hold();
-    // Long before its own deadline.
+    // The keepalive fails the call long before its timeout.
     let reason = peer.call(ECHO, hello(), TIMEOUT).await.unwrap_err();
     assert_eq!(reason, CallError::Lost(format!("{}: it does not answer any more", proxy.address)));
     while let Ok(item) = stream.next().await {
         assert!(item.is_some(), "a stream that was lost does not end as if all had been said");
     }
-    // While it lasts nobody is reached, and then everybody is.
+    // Calls fail while the proxy holds, and succeed again afterwards.
     let reason = peer.call(ECHO, hello(), Duration::from_millis(200)).await.unwrap_err();
     assert!(matches!(&reason, CallError::NotSent(_)), "{reason}");
     proxy.release();
@@ -106,7 +106,7 @@ async fn idle_connection_stays_open() {
     let proxy = Proxy::to(node.address).await;
     let peer = peer(proxy.address, &open());
     assert_eq!(peer.call(ECHO, hello(), TIMEOUT).await, Ok(hello()));
-    // Question and answer, then a sign that both are there, and its answer.
+    // The call and its reply, then two pings with their pongs.
     proxy.wait_until_seen(|seen| seen.len() >= 6).await;
     assert_eq!(peer.call(ECHO, hello(), TIMEOUT).await, Ok(hello()));
     assert_eq!(proxy.connections(), 1);

@@ -1,4 +1,4 @@
-//! TLS beneath: who is believed, and who we are.
+//! Tests of the peer transport over TLS.
 
 use std::fs;
 use std::path::PathBuf;
@@ -42,7 +42,7 @@ impl CertDir {
         self.keep(name, &params(host).signed_by(&key, by).expect("a certificate"), &key);
     }
 
-    /// A certificate that is its own authority.
+    /// A self-signed CA certificate that also serves as a node's certificate.
     fn own_authority(&self, name: &str) {
         let mut params = params("127.0.0.1");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -150,15 +150,15 @@ async fn new_certificates_are_used_without_a_restart() {
 
     let next = certs.authority("next-ca");
     certs.signed("next", "127.0.0.1", &next);
-    // Longer than before, whatever the clock of the file system shows.
+    // The file grows, so the change is detected even if its modification time is the same.
     let both = [certs.file("ca.crt"), certs.file("next-ca.crt")].map(|file| fs::read_to_string(file).unwrap()).concat();
     fs::write(certs.file("ca.crt"), both).unwrap();
     let newcomer = certs.security("ca", Some("next"));
     assert_connects(&node, &newcomer).await;
-    // What was connected stays so.
+    // Existing connections stay open.
     assert_eq!(old.call(ECHO, hello(), TIMEOUT).await, Ok(hello()));
 
-    // A file that cannot be read changes nothing.
+    // After an invalid update, the previous certificates stay in use.
     fs::write(certs.file("a.crt"), "half a fi").unwrap();
     assert_connects(&node, &newcomer).await;
 }
