@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # What `make soak` runs: the simulator, seed after seed on all processors, until Ctrl-C or for as long as was asked. A seed
-# that breaks a promise is told at once, and the next one is begun. Arguments are those of `tamada-sim run`.
+# that violates an invariant is printed at once, and the run continues. Arguments are those of `tamada-sim run`.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/lib.sh

@@ -112,8 +112,8 @@ impl Totals {
         let hours = self.simulated.as_secs_f64() / 3600.0;
         let minutes = took.as_secs_f64() / 60.0;
         format!(
-            "{} seeds in {:.1} s ({:.0} per hour): {hours:.0} cluster-hours ({:.0} per minute and thread), {} happenings, {} promotions, {} \
-             writes acknowledged, {} of them lost within what was promised, {} seeds needed an operator, {} broke a promise",
+            "{} seeds in {:.1} s ({:.0} per hour): {hours:.0} cluster-hours ({:.0} per minute and thread), {} events, {} promotions, {} \
+             writes acknowledged, {} of them lost within the allowed limits, {} seeds needed an operator, {} violated an invariant",
             self.seeds,
             took.as_secs_f64(),
             self.seeds as f64 / minutes * 60.0,

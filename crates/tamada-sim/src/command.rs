@@ -132,14 +132,14 @@ fn run(campaign: &Campaign) -> ExitCode {
         let others: Vec<_> = (1..campaign.threads).map(|_| scope.spawn(work)).collect();
         // This thread works, too: where it is the only one, memory is to be had without locks.
         let ours = work();
-        let remote = others.into_iter().map(|thread| thread.join().expect("a thread that panics says so itself"));
+        let remote = others.into_iter().map(|thread| thread.join().expect("a worker thread panicked"));
         remote.fold(ours, Totals::merge)
     });
     println!("{}", tally.summary(clock.elapsed(), campaign.threads.max(1)));
     match tally.failures.first() {
         None => ExitCode::SUCCESS,
         Some(_) => {
-            println!("tamada-sim replay SEED tells what happened, tamada-sim shrink SEED what of it matters.");
+            println!("Run `tamada-sim replay SEED` for the trace, and `tamada-sim shrink SEED` for a minimal script.");
             ExitCode::FAILURE
         }
     }
@@ -160,7 +160,7 @@ fn replay(script: Script, mutation: Mutation) -> ExitCode {
 fn smallest(script: Script, mutation: Mutation) -> ExitCode {
     match shrink(script, mutation) {
         None => {
-            println!("it breaks nothing");
+            println!("this seed violates no invariant");
             ExitCode::SUCCESS
         }
         Some((script, violation)) => {
@@ -176,12 +176,12 @@ fn twice(seed: u64) -> ExitCode {
     let (first, second) = (run(), run());
     match first == second {
         true => {
-            println!("seed {seed}: twice the same {} bytes", first.len());
+            println!("seed {seed}: both runs gave the same trace of {} bytes", first.len());
             ExitCode::SUCCESS
         }
         false => {
             let line = first.lines().zip(second.lines()).position(|(a, b)| a != b);
-            println!("seed {seed}: the runs part at line {}", line.map_or(0, |line| line + 1));
+            println!("seed {seed}: the traces differ at line {}", line.map_or(0, |line| line + 1));
             ExitCode::FAILURE
         }
     }
@@ -199,7 +199,7 @@ fn scenarios(number: Option<u32>) -> ExitCode {
     let mut code = ExitCode::SUCCESS;
     for scenario in scenario::all().filter(|scenario| number.is_none_or(|number| scenario.number == number)) {
         let broken = scenario::run(scenario);
-        let how = broken.as_ref().map_or("kept".to_owned(), |(_, violation)| format!("BROKEN: {violation}"));
+        let how = broken.as_ref().map_or("kept".to_owned(), |(_, violation)| format!("VIOLATION: {violation}"));
         println!("{:>3}  {}: {how}", scenario.number, scenario.description);
         if let Some((script, _)) = broken {
             code = ExitCode::FAILURE;

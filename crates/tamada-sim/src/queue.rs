@@ -53,7 +53,7 @@ impl<T> Queue<T> {
     pub fn next(&mut self) -> Option<(Moment, T)> {
         let entry = self.order.pop()?;
         self.free.push(entry.slot());
-        let item = self.slots[entry.slot() as usize].take().expect("each entry has a place of its own");
+        let item = self.slots[entry.slot() as usize].take().expect("each entry has its own slot");
         Some((entry.at(), item))
     }
 

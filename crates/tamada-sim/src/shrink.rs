@@ -8,7 +8,7 @@ use crate::script::Script;
 use crate::trace::Trace;
 use crate::world::World;
 
-/// The smallest failing script found, and its violation. `None` if the original script does not fail.
+/// The smallest failing script found, and its violation. `None` if the given script does not fail.
 pub fn shrink(script: Script, mutation: Mutation) -> Option<(Script, Violation)> {
     let mut smallest = (script.clone(), violation_of(&script, mutation)?);
     loop {

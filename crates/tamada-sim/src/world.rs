@@ -281,9 +281,9 @@ impl World {
             let broken = self.invariants.as_mut().and_then(|invariants| invariants.violation.take());
             violation = match broken {
                 Some(broken) => Some(broken),
-                None if done.is_err() => Some(Violation::new("no assertion fails", panic_message(done))),
+                None if done.is_err() => Some(Violation::new("no panic", panic_message(done))),
                 None if same_instant >= MAX_EVENTS_PER_INSTANT => {
-                    Some(Violation::new("the world goes on", "one thing is done for ever"))
+                    Some(Violation::new("time advances", "an endless loop of events at one instant"))
                 }
                 None => None,
             };
@@ -298,7 +298,7 @@ impl World {
         });
         if let Some(violation) = &violation {
             self.trace_reasons();
-            self.trace.record(self.now, None, || format!("BROKEN: {violation}"));
+            self.trace.record(self.now, None, || format!("VIOLATION: {violation}"));
         }
         Outcome {
             violation,

@@ -218,7 +218,7 @@ impl Client {
 
     /// The request was sent, but no response came in time.
     pub fn on_timeout(&mut self, request: &Request) -> WriteOutcome {
-        let why = "the store did not answer".to_owned();
+        let why = "the DCS did not answer".to_owned();
         match &request.message().step {
             Step::Read | Step::BeginLease { .. } | Step::ReadBeforeRelease { .. } => return WriteOutcome::Failed(why),
             Step::Leased { op, .. } => match op {
@@ -234,14 +234,14 @@ impl Client {
     /// The request could not be sent.
     pub fn on_send_failure(&mut self, request: &Request) -> WriteOutcome {
         match request.message().earlier_attempt {
-            EarlierAttempt::Nothing => WriteOutcome::Failed("the store cannot be reached".to_owned()),
+            EarlierAttempt::Nothing => WriteOutcome::Failed("the DCS is unreachable".to_owned()),
             EarlierAttempt::MaybeDone => self.on_timeout(request),
         }
     }
 
     fn on_reply(&mut self, step: &Step, response: WriteReply<'_>) -> NextStep {
         match step {
-            Step::Read => unreachable!("a reading is answered with a cluster"),
+            Step::Read => unreachable!("a read is answered with a cluster"),
             Step::BeginLease { lease, ttl, from, then, attempt } => {
                 self.granted(*lease, *ttl, *from, response.sent_at);
                 NextStep::Send(self.under_lease(then.clone(), *attempt, response.now))
@@ -265,7 +265,7 @@ impl Client {
             LeasedOp::Acquire => self.acquired(lease, response),
             LeasedOp::Renew(updates) => self.renewed(updates, response),
             LeasedOp::Seize { whose, updates, tries, .. } => self.seized(lease, *whose, updates, *tries, response),
-            LeasedOp::Release { .. } => unreachable!("a release looks first, and names no lease"),
+            LeasedOp::Release { .. } => unreachable!("a release starts with a read, which needs no lease"),
             LeasedOp::Touch { record, .. } => self.touched(lease, record, response),
         }
     }
@@ -289,7 +289,7 @@ impl Client {
             | Step::Release { .. }
             | Step::Create { .. }
             | Step::Swap { .. }
-            | Step::Write => unreachable!("{why:?}, of a request that names no lease"),
+            | Step::Write => unreachable!("{why:?} for a request without a lease"),
         }
     }
 

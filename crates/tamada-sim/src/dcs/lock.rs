@@ -140,7 +140,7 @@ impl Client {
             }
             at if tries_left > 1 => self.seize(at, overwrite, updates.clone(), tries_left - 1, response.now),
             Some(_) | None => {
-                NextStep::Written(WriteOutcome::Failed("the lock changes faster than we can look".to_owned()))
+                NextStep::Written(WriteOutcome::Failed("the leader key changed during every attempt".to_owned()))
             }
         }
     }

@@ -117,7 +117,7 @@ impl Request {
     pub fn name(&self) -> &'static str {
         match &self.0.step {
             Step::Read => "read",
-            Step::BeginLease { from: None, .. } => "begin a lease",
+            Step::BeginLease { from: None, .. } => "grant a lease",
             Step::BeginLease { from: Some(_), .. } => "move to a new lease",
             Step::Leased { op, .. } => match op {
                 LeasedOp::Acquire => "acquire",
@@ -126,7 +126,7 @@ impl Request {
                 LeasedOp::Release { .. } => "release",
                 LeasedOp::Touch { .. } => "touch",
             },
-            Step::ReadBeforeRelease { .. } => "look before a release",
+            Step::ReadBeforeRelease { .. } => "read before a release",
             Step::Release { .. } => "release",
             Step::Create { .. } => "create",
             Step::Swap { .. } => "compare and swap",

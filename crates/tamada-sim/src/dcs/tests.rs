@@ -98,7 +98,7 @@ impl Fixture {
 fn expect_cluster(step: NextStep) -> Arc<Cluster> {
     match step {
         NextStep::Cluster(cluster) => cluster,
-        NextStep::Written(_) | NextStep::Send(_) => panic!("a reading was not answered with a cluster"),
+        NextStep::Written(_) | NextStep::Send(_) => panic!("a read was not answered with a cluster"),
     }
 }
 
@@ -176,9 +176,9 @@ fn lock_acquired_without_a_reply_moves_to_the_new_lease() {
     let unanswered = fixture.build_request(&mut a, &DcsWrite::Acquire);
     assert_eq!(fixture.apply_late(&unanswered), Ok(true));
     a.on_timeout(&unanswered);
-    let earlier_attempt = fixture.key(LEADER).expect("it was carried out");
+    let earlier_attempt = fixture.key(LEADER).expect("the acquire was applied");
     fixture.touch(&mut a);
-    let after = fixture.key(LEADER).expect("it came along");
+    let after = fixture.key(LEADER).expect("the lock moved to the new lease");
     assert_eq!(after.created, earlier_attempt.created);
     assert_ne!(after.lease, earlier_attempt.lease);
     fixture.write_ok(&mut a, &RENEW);
@@ -235,7 +235,7 @@ fn late_release_does_not_delete_a_reacquired_lock() {
     let read = fixture.build_request(&mut a, &DcsWrite::Release { last: Some(last) });
     let response = fixture.dcs.handle(&read, fixture.now);
     let NextStep::Send(late) = a.on_response(&read, response, fixture.mono()) else {
-        panic!("there is a reign to end")
+        panic!("the lock is held, so a second request follows")
     };
     fixture.write_ok(&mut a, &RELEASE);
     fixture.write_ok(&mut a, &DcsWrite::Acquire);
@@ -328,7 +328,10 @@ fn retry_recognizes_the_first_attempt() {
     assert_eq!(fixture.complete(&mut a, swap.retry()), WriteOutcome::Done);
     let begin = fixture.build_request(&mut a, &DcsWrite::BeginBootstrap);
     assert_eq!(fixture.apply_late(&begin), Ok(true));
-    assert!(matches!(fixture.complete(&mut a, begin.retry()), WriteOutcome::Indeterminate(_)), "others write the same");
+    assert!(
+        matches!(fixture.complete(&mut a, begin.retry()), WriteOutcome::Indeterminate(_)),
+        "other members write the same value"
+    );
 }
 
 #[test]
@@ -344,7 +347,7 @@ fn lease_counts_from_arrival_and_ends_on_expiry() {
     fixture.dcs.expire(end - Duration::from_nanos(1));
     assert_eq!(fixture.leader(), Some("a"));
     fixture.now = end + SECOND;
-    assert_eq!(fixture.leader(), Some("a"), "a store may be late");
+    assert_eq!(fixture.leader(), Some("a"), "the DCS may expire leases late");
     fixture.dcs.expire(fixture.now);
     assert_eq!(fixture.leader(), None);
     assert!(fixture.dcs.take_changes().has(Changed::Leader));

@@ -36,7 +36,7 @@ impl Client {
         match (response.reply.found(), response.earlier_attempt) {
             (None, _) if response.reply.succeeded => self.done(response.revision),
             (Some(found), EarlierAttempt::MaybeDone) if found.value == *value => {
-                let why = "the key exists now, and may have been created by us";
+                let why = "the key exists now, and an earlier attempt may have created it";
                 NextStep::Written(WriteOutcome::Indeterminate(why.to_owned()))
             }
             (Some(_) | None, EarlierAttempt::MaybeDone | EarlierAttempt::Nothing) => NextStep::conflict(),

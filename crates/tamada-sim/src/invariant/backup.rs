@@ -21,8 +21,8 @@ impl Backup {
         if from >= wal_from {
             return Ok(());
         }
-        let detail = format!("{} has WAL from {wal_from} on, and the backup needs it from {from}", host.name());
-        Err(Violation::new("a backup misses nothing", detail))
+        let detail = format!("{} has WAL only from {wal_from}, but the backup needs it from {from}", host.name());
+        Err(Violation::new("no WAL gap for backups", detail))
     }
 
     /// In a healthy cluster, the replicas' slots must reach the position that the leader's slot had.
@@ -31,18 +31,18 @@ impl Backup {
             return Ok(());
         }
         let Some(leader) = world.lock_holder() else { return Ok(()) };
-        let behind = |detail: String| Err(Violation::new("slots are moved on", detail));
+        let behind = |detail: String| Err(Violation::new("replica slots advance", detail));
         let (_, target) = match self.target.filter(|(target_host, _)| *target_host == leader) {
             Some(target) => target,
             None => {
                 self.target = world.pg.slot_position(leader, SLOT).map(|at| (leader, at));
-                return behind(format!("{} leads, and nobody has looked at its slot", leader.name()));
+                return behind(format!("the slot of the leader {} has not been checked before", leader.name()));
             }
         };
         let holds = |host: &Host| *host != leader && !world.script.may_not_retain_wal(*host);
         let is_behind = |host: &Host| world.pg.slot_position(*host, SLOT) < Some(target);
         match world.hosts().filter(holds).find(is_behind) {
-            Some(host) => behind(format!("{} keeps WAL from before {target}", host.name())),
+            Some(host) => behind(format!("{} has not advanced its slot to {target}", host.name())),
             None => Ok(()),
         }
     }

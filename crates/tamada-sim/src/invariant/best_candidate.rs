@@ -107,8 +107,8 @@ impl BestCandidate {
         match world.hosts().filter(|other| *other != holder && counts_in_race(other)).find(has_more) {
             None => Ok(()),
             Some(other) => {
-                let detail = format!("{} takes the lock, and {} has had more", holder.name(), other.name());
-                Err(Violation::new("I2 the best leads", detail))
+                let detail = format!("{} took the lock although {} had more WAL", holder.name(), other.name());
+                Err(Violation::new("best candidate wins", detail))
             }
         }
     }
@@ -162,7 +162,7 @@ mod tests {
     #[test]
     fn status_message_does_not_exempt_a_member() {
         let (invariant, mut world) = without_a();
-        let mut report = (**world.members[C.0].report.as_ref().expect("it has told")).clone();
+        let mut report = (**world.members[C.0].report.as_ref().expect("the agent has published a report")).clone();
         report.explanation = "reinitialize this member".to_owned();
         world.members[C.0].report = Some(report.into());
         assert!(invariant.check_new_holder(B, &world).is_err());
@@ -173,7 +173,7 @@ mod tests {
         let mut world = with_b_behind();
         world.with_pg(|pg, now, _| pg.kill_postmaster(A, now));
         let is_usable = |host, world: &World| !is_on_abandoned_branch(world.pg.data(host).expect("it has data"), world);
-        assert!(is_usable(B, &world) && is_usable(C, &world), "a led last");
+        assert!(is_usable(B, &world) && is_usable(C, &world), "a was the last leader");
         promote(&mut world, B);
         world.give_lock_to(B);
         assert!(is_usable(B, &world) && !is_usable(C, &world));

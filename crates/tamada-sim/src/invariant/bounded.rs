@@ -19,23 +19,23 @@ const MAX_RETAINED_WAL: u64 = 1 << 30;
 
 impl Bounded {
     pub fn check(&mut self, world: &World) -> CheckResult {
-        let violation = |detail: String| Err(Violation::new("I7 bounded", detail));
+        let violation = |detail: String| Err(Violation::new("bounded resources", detail));
         if world.pending_events() > MAX_PENDING {
-            return violation(format!("{} things wait to happen", world.pending_events()));
+            return violation(format!("{} events are pending", world.pending_events()));
         }
         self.checks += 1;
         if !self.checks.is_multiple_of(WINDOW_SECONDS) {
             return Ok(());
         }
         if let Some(host) = world.hosts().find(|host| world.retained_wal(*host) > MAX_RETAINED_WAL) {
-            return violation(format!("{} keeps {} bytes of WAL", host.name(), world.retained_wal(host)));
+            return violation(format!("{} retains {} bytes of WAL", host.name(), world.retained_wal(host)));
         }
         let cycles: Vec<u64> = world.members.iter().map(|member| member.cycles).collect();
         let before = std::mem::replace(&mut self.cycles, cycles.clone());
         let spinning = before.iter().zip(&cycles).position(|(before, now)| now - before > MAX_CYCLES);
         match spinning {
             Some(index) => violation(format!(
-                "{} makes {} passes in {WINDOW_SECONDS} s",
+                "{} ran {} HA cycles in {WINDOW_SECONDS} s",
                 crate::Host(index).name(),
                 cycles[index] - before[index]
             )),

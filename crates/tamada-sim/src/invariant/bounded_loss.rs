@@ -95,8 +95,8 @@ impl BoundedLoss {
         if world.published_branch().is_some_and(|published_branch| !wrote(published_branch)) {
             return Ok(());
         }
-        let detail = format!("{} leads from {fork} on, {published} had been published", host.name());
-        Err(Violation::new("I2 bounded loss", detail))
+        let detail = format!("{} was promoted at {fork}, but the former leader had published {published}", host.name());
+        Err(Violation::new("bounded loss", detail))
     }
 }
 
@@ -112,7 +112,7 @@ mod tests {
     fn after_a_failover(to: Host, maximum_lag: u64) -> (World, PgEvent) {
         let mut world = with_b_behind();
         world.script.maximum_lag = maximum_lag;
-        let (_, optime) = world.pg.data(A).expect("it leads");
+        let (_, optime) = world.pg.data(A).expect("the primary has data");
         let status = status_json(&Status { optime, ..Status::default() });
         world.dcs.put_raw(STATUS, &status, world.now);
         world.dcs_changed();
@@ -141,7 +141,7 @@ mod tests {
             assert!(world.with_pg(|pg, now, net| pg.write(B, write, now, net)));
             world.advance(Duration::from_millis(50));
             // By LSN alone, this position is behind `c`.
-            let (_, optime) = world.pg.data(B).expect("it leads");
+            let (_, optime) = world.pg.data(B).expect("the primary has data");
             let status = status_json(&Status { optime, ..Status::default() });
             world.dcs.put_raw(STATUS, &status, world.now);
             world.dcs_changed();

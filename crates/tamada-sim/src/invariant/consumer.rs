@@ -12,9 +12,13 @@ pub struct Consumer;
 
 impl Consumer {
     pub fn on_decoded(&self, host: Host, decoded: &Decoded, world: &World) -> CheckResult {
-        let violation = |detail: String| Err(Violation::new("a consumer misses nothing", detail));
+        let violation = |detail: String| Err(Violation::new("no gap for logical consumers", detail));
         if decoded.catalog_rows_missing {
-            return violation(format!("{} decodes from {} with a catalog that has holes", host.name(), decoded.from));
+            return violation(format!(
+                "{} decodes from {} after vacuum removed catalog rows that it needs",
+                host.name(),
+                decoded.from
+            ));
         }
         let wal = world.pg.wal();
         // Without `check_timeline`, a member on a colliding timeline ID may become the leader again.
@@ -24,7 +28,7 @@ impl Consumer {
         let Some(shared) = wal.seen_up_to(seen, decoded.to) else { return Ok(()) };
         match shared < decoded.from && wal.has_writes(shared, (decoded.to.0, decoded.from)) {
             true => violation(format!(
-                "{} shows changes from {} on, and it has seen them up to {shared}",
+                "{} decodes from {}, but the consumer has read only up to {shared}",
                 host.name(),
                 decoded.from
             )),
@@ -49,7 +53,7 @@ mod tests {
         world.advance(Duration::from_secs(20));
         let to = world.pg.data(A).unwrap();
         let decoded = |from| Decoded { from, to, catalog_rows_missing: false };
-        assert_eq!(Consumer.on_decoded(A, &decoded(to.1), &world), Ok(()), "it has copied everything just now");
+        assert_eq!(Consumer.on_decoded(A, &decoded(to.1), &world), Ok(()), "the consumer has just resynchronized");
         world.consumer.seen.push(seen);
         assert_eq!(Consumer.on_decoded(A, &decoded(seen.1), &world), Ok(()));
         assert_eq!(Consumer.on_decoded(A, &decoded(Lsn::ZERO), &world), Ok(()));

@@ -43,8 +43,8 @@ impl DataKept {
         if elsewhere || aside || *by == Remover::Manual || self.allowed.contains(host) {
             return Ok(());
         }
-        let detail = format!("{} removed its data, and nobody has all of it", host.name());
-        Err(Violation::new("I5 data is kept", detail))
+        let detail = format!("{} removed its data, although no other member has all its WAL", host.name());
+        Err(Violation::new("last copy is kept", detail))
     }
 }
 

@@ -25,10 +25,10 @@ impl HistoryComplete {
             true => Ok(()),
             false => {
                 let detail = format!(
-                    "{} leads on timeline {timeline}, since {expected:?}, and the last entry is {stored:?}",
+                    "the leader {} is on timeline {timeline}, which began at {expected:?}, but the last entry of /history is {stored:?}",
                     leader.name()
                 );
-                Err(Violation::new("the history is whole", detail))
+                Err(Violation::new("complete history", detail))
             }
         }
     }
@@ -56,11 +56,11 @@ mod tests {
         let mut world = healthy();
         world.members[A.0].agent_state = RunState::Frozen;
         world.advance(Duration::from_secs(30));
-        let (leader, _) = world.dcs.leader().expect("somebody took over");
+        let (leader, _) = world.dcs.leader().expect("another member took over");
         assert_ne!(leader.as_str(), "a");
         assert_eq!(HistoryComplete.check(&world), Ok(()));
         world.dcs.put_raw("history", r#"[[1, 100, "no recovery target specified"]]"#, world.now);
-        assert!(HistoryComplete.check(&world).is_err(), "another promotion's");
+        assert!(HistoryComplete.check(&world).is_err(), "the entry is for another promotion");
         world.dcs.delete_raw("history", world.now);
         assert!(HistoryComplete.check(&world).is_err());
     }

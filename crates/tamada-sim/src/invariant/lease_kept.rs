@@ -38,7 +38,7 @@ impl LeaseKept {
         if !is_promotion(job) || lease_is_valid(host, world) {
             return Ok(());
         }
-        Err(Violation::new("I3 lease", format!("{} is promoted, and its lease has ended", host.name())))
+        Err(Violation::new("valid lease", format!("{} started a promotion after its lease had ended", host.name())))
     }
 
     pub fn operator_intervened(&mut self, world: &World) {
@@ -50,10 +50,13 @@ impl LeaseKept {
         if !member.reports_primary(world.now) {
             return Ok(());
         }
-        let violation = |detail: String| Err(Violation::new("I3 lease", detail));
+        let violation = |detail: String| Err(Violation::new("valid lease", detail));
         if !lease_is_valid(host, world) {
             let since = member.renewed.map(|(sent, _)| world.now.since(sent));
-            return violation(format!("{} says that it leads, and asked for the lock {since:?} ago", host.name()));
+            return violation(format!(
+                "{} answers /primary with 200, but sent its last successful renewal {since:?} ago",
+                host.name()
+            ));
         }
         let operator_intervened = self.exempt_until.is_some_and(|until| world.now < until);
         // In pause no primary is stopped, and the member's clock may run slow.
@@ -61,9 +64,9 @@ impl LeaseKept {
         let exempt =
             operator_intervened || (ended && world.is_unfenced_for_pause(host)) || holder_is_idle_for_failsafe(world);
         match world.dcs.leader() {
-            Some((holder, _)) if holder.as_str() != host.name() && world.pg.is_writable(host) && !exempt => {
-                violation(format!("{} says that it leads and takes writes, and {holder} has the lock", host.name()))
-            }
+            Some((holder, _)) if holder.as_str() != host.name() && world.pg.is_writable(host) && !exempt => violation(
+                format!("{} is writable and answers /primary with 200, but {holder} holds the lock", host.name()),
+            ),
             Some(_) | None => Ok(()),
         }
     }

@@ -39,8 +39,7 @@ pub struct NoLoss {
     /// Members that were promoted manually without the lock, and not rewound since. By LSN they may appear to be ahead
     /// of the successor that a switchover waited for. This is a known limitation.
     unlocked_primaries: BTreeSet<Host>,
-    /// Manually promoted members that have not written `/sync` since. The key does not describe what their commits wait
-    /// for.
+    /// Manually promoted members that have not written `/sync` since. The key does not list their synchronous standbys.
     sync_key_pending: BTreeSet<Host>,
     /// Writes without a guarantee: those acknowledged by a member in `sync_key_pending`, by a primary that has not yet
     /// read that its cluster was demoted, or while synchronous mode was off.
@@ -167,8 +166,8 @@ impl NoLoss {
         if had_all || world.hosts().filter(|other| *other != host).any(has_all) {
             return Ok(());
         }
-        let detail = format!("{} gives the lock away in a switchover, and nobody has all that it wrote", host.name());
-        Err(Violation::new("I1 nothing is lost", detail))
+        let detail = format!("{} released the lock in a switchover, but no other member has all its WAL", host.name());
+        Err(Violation::new("no lost commit", detail))
     }
 
     pub fn on_pg_event(&mut self, event: &PgEvent, world: &World) -> CheckResult {
@@ -220,8 +219,9 @@ impl NoLoss {
             Some(write) => {
                 let (by, to) = (write.host.name(), host.name());
                 let how = if write.synchronous { "synchronously " } else { "" };
-                let detail = format!("write {} was acknowledged {how}by {by}, and {to} leads without it", write.id);
-                Err(Violation::new("I1 nothing is lost", detail))
+                let detail =
+                    format!("write {} was acknowledged {how}by {by}, but {to} was promoted without it", write.id);
+                Err(Violation::new("no lost commit", detail))
             }
         }
     }
@@ -302,7 +302,7 @@ mod tests {
     #[test]
     fn failover_must_not_lose_synchronous_commits() {
         let (mut world, mut invariant) = (with_b_behind(), NoLoss::default());
-        let end = world.pg.data(A).expect("it leads");
+        let end = world.pg.data(A).expect("the primary has data");
         let write = world.ledger.begin(0, world.now);
         world.ledger.settle(write, WriteStatus::Acknowledged { host: A, at: world.now, end, synchronous: true });
         let event = promoted(&mut world, B);

@@ -59,7 +59,10 @@ impl NofailoverKept {
         if !from_another || promoted_manually || !has_the_tag(holder, world) {
             return Ok(());
         }
-        Err(Violation::new("nofailover is kept", format!("{} has the tag, and takes the lock", holder.name())))
+        Err(Violation::new(
+            "nofailover is respected",
+            format!("{} took the lock although it is tagged nofailover", holder.name()),
+        ))
     }
 
     /// Whether the member was a primary at its agent's last probe. A DCS request times out after `retry_timeout`.

@@ -12,9 +12,10 @@ pub struct OneJob;
 impl OneJob {
     pub fn on_job_start(&self, host: Host, job: &Job, world: &World) -> CheckResult {
         match world.pg.has_running_job(host) {
-            true => {
-                Err(Violation::new("one action", format!("{} begins '{}', and is at work", host.name(), job.text())))
-            }
+            true => Err(Violation::new(
+                "one job at a time",
+                format!("{} started the job '{}' while another was running", host.name(), job.text()),
+            )),
             false => Ok(()),
         }
     }
@@ -32,6 +33,6 @@ mod tests {
         assert_eq!(OneJob.on_job_start(A, &restart, &world), Ok(()));
         world.with_pg(|pg, now, net| pg.begin(A, 99, &restart, now, net));
         assert!(OneJob.on_job_start(A, &restart, &world).is_err());
-        assert_eq!(OneJob.on_job_start(B, &restart, &world), Ok(()), "another's does not matter");
+        assert_eq!(OneJob.on_job_start(B, &restart, &world), Ok(()), "a job on another member does not count");
     }
 }

@@ -54,8 +54,9 @@ impl OnePrimary {
                 Ok(())
             }
             PgEvent::MixedHistories { host, upstream } => {
-                let detail = format!("{} streams from {}, whose history is another", host.name(), upstream.name());
-                Err(Violation::new("I1 one history", detail))
+                let detail =
+                    format!("{} took WAL from {}, which has a different history", host.name(), upstream.name());
+                Err(Violation::new("one history", detail))
             }
             PgEvent::Rewound { host, .. } => {
                 self.rewound.insert(*host, world.now);
@@ -113,8 +114,8 @@ impl OnePrimary {
             |other: &Host| world.pg.is_writable(*other) && !exempt(*other) && !use_different_ttls(host, *other, world);
         match world.hosts().find(|other| *other != host && counts(other)) {
             Some(other) => {
-                let detail = format!("{} takes writes, and so does {}", host.name(), other.name());
-                Err(Violation::new("I1 one primary", detail))
+                let detail = format!("{} and {} are both writable", host.name(), other.name());
+                Err(Violation::new("one primary", detail))
             }
             None => Ok(()),
         }

@@ -17,9 +17,8 @@ impl PauseKept {
         if !is_promotion(job) || begun || !world.sees_pause(host) || world.is_requested_candidate(host) {
             return Ok(());
         }
-        let detail =
-            format!("{} is promoted, nobody asked for it, and it knows that the cluster is paused", host.name());
-        Err(Violation::new("pause is kept", detail))
+        let detail = format!("{} started a promotion in pause without an operator's request", host.name());
+        Err(Violation::new("pause is respected", detail))
     }
 }
 

@@ -56,23 +56,22 @@ impl Recovery {
             (None, _) => "no write was acknowledged".into(),
         };
         let since = world.script.recovery_timeout;
-        let impasse =
-            world.impasse().map_or(String::new(), |impasse| format!(", and nobody asks for help: {impasse:?}"));
-        Err(Violation::new("I6 it heals", format!("{since:?} after the last fault: {unhealthy}{impasse}")))
+        let impasse = world.impasse().map_or(String::new(), |impasse| format!("; unresolved impasse: {impasse:?}"));
+        Err(Violation::new("recovery", format!("{since:?} after the last fault: {unhealthy}{impasse}")))
     }
 }
 
 /// `None` if the cluster is healthy.
 fn unhealthy_reason(world: &World) -> Option<String> {
     let Some((leader, _)) = world.dcs.leader() else {
-        return Some("nobody has the lock".into());
+        return Some("no member holds the lock".into());
     };
     let leader = world.host(leader.as_str())?;
     if let Some(source) = world.current_source() {
         return standby_cluster_unhealthy_reason(source, leader, world);
     }
     if !world.pg.is_writable(leader) {
-        return Some(format!("{} has the lock and does not take writes", leader.name()));
+        return Some(format!("{} holds the lock but is not writable", leader.name()));
     }
     let diverged = world.hosts().filter(|host| *host != leader).find(|host| !world.follows(*host, leader))?;
     Some(format!("{} does not follow {}", diverged.name(), leader.name()))
@@ -81,7 +80,7 @@ fn unhealthy_reason(world: &World) -> Option<String> {
 /// The standby leader must follow the source, and all other members the standby leader.
 fn standby_cluster_unhealthy_reason(source: Host, leader: Host, world: &World) -> Option<String> {
     if world.pg.is_primary(leader) {
-        return Some(format!("{} is a primary, and the cluster follows another", leader.name()));
+        return Some(format!("{} is a primary in a standby cluster", leader.name()));
     }
     let upstream = |host: Host| if host == leader { source } else { leader };
     let follows = |host: &Host| world.follows(*host, upstream(*host)) && world.has_all_of(*host, source);
@@ -100,7 +99,7 @@ mod tests {
     }
 
     fn acknowledge(invariant: &mut Recovery, world: &World) {
-        let at = world.pg.data(A).expect("it leads");
+        let at = world.pg.data(A).expect("the primary has data");
         invariant.on_pg_event(&PgEvent::Acked { write: 0, host: A, at }, world);
     }
 
@@ -133,7 +132,7 @@ mod tests {
         assert!(recovery_invariant().at_the_end(&world).is_err());
         let mut world = healthy();
         world.dcs.delete_raw("leader", world.now);
-        let said = recovery_invariant().at_the_end(&world).expect_err("nobody leads");
-        assert!(said.detail.ends_with("nobody has the lock"), "{said}");
+        let said = recovery_invariant().at_the_end(&world).expect_err("there is no leader");
+        assert!(said.detail.ends_with("no member holds the lock"), "{said}");
     }
 }

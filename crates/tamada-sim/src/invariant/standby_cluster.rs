@@ -17,8 +17,8 @@ impl StandbyCluster {
         if !makes_primary || begun || world.members[host.0].setup.settings.standby_cluster.is_none() {
             return Ok(());
         }
-        let detail = format!("{} begins '{}', and knows that its cluster follows another", host.name(), job.text());
-        Err(Violation::new("a standby cluster leads nothing", detail))
+        let detail = format!("{} started the job '{}' although it is in a standby cluster", host.name(), job.text());
+        Err(Violation::new("no primary in a standby cluster", detail))
     }
 }
 

@@ -67,8 +67,11 @@ impl SyncKey {
         if self.promoted_manually.contains(&host) || self.stale_key_leaders.contains(&host) || is_wanted {
             return Ok(());
         }
-        let why = format!("{} waits for {parameter}, and the key says {text}: nobody need be in both", host.name());
-        Err(Violation::new("I4 sync key", why))
+        let why = format!(
+            "commits on {} wait for {parameter}, but /sync is {text}: the two quorums need not overlap",
+            host.name()
+        );
+        Err(Violation::new("sync key is safe", why))
     }
 }
 

@@ -7,7 +7,7 @@ use crate::wal::Point;
 
 /// How far each timeline is archived. There is one entry per timeline ID, because archived files are not overwritten.
 ///
-/// A standby restores only WAL that continues its own. Real PostgreSQL goes by file names alone and could mix two
+/// A standby restores only WAL that continues its own. Real PostgreSQL uses only file names and could mix two
 /// histories with the same ID; the model assumes that the operator prevents that.
 #[derive(Debug, Default)]
 pub(super) struct Archive {
@@ -27,7 +27,7 @@ impl PgModel {
             Some(place) if is_leader || self.wal.is_ancestor(self.archive.ends[place], end) => {
                 self.archive.ends[place] = end
             }
-            Some(_) => self.trace(host, "archive_command failed: another timeline of that number is there"),
+            Some(_) => self.trace(host, "archive_command failed: the archive has another timeline with this ID"),
         }
     }
 

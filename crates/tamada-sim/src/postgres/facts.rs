@@ -284,7 +284,7 @@ impl PgModel {
         let end = leader.point().filter(|_| reached && leader.is_responsive());
         let end = end.ok_or_else(|| leaders("it does not answer"))?;
         if leader.files().is_some_and(|remote| remote.system_id != files.system_id) {
-            return Err(leaders("it has another database"));
+            return Err(leaders("it has another system ID"));
         }
         let unready = leader.recovery().is_some().then(|| "the leader is still in recovery".to_owned());
         let leader_timeline = self.wal.timeline(end.0);

@@ -197,7 +197,7 @@ impl PgModel {
     pub fn promote_manually(&mut self, host: Host, now: Moment) {
         self.now = now;
         let refused = self.pg_ctl_promote(host).err();
-        self.trace(host, refused.unwrap_or("promoted by hand"));
+        self.trace(host, refused.unwrap_or("promoted manually"));
     }
 
     /// An operator runs `pg_ctl start`.

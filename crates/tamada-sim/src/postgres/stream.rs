@@ -24,9 +24,9 @@ enum Admission {
 }
 
 /// A standby with this error stays broken until its upstream is changed.
-const WRONG_HISTORY: &str = "it streamed another history under the number of its own";
+const WRONG_HISTORY: &str = "it streamed a different history with the same timeline ID";
 
-const PAST_FORK: &str = "the upstream's timeline was left before its own position";
+const PAST_FORK: &str = "the upstream forked before the standby's position";
 
 /// How long the upstream still receives confirmations from a standby that has to reconnect.
 const DISCONNECT_DELAY: Duration = Duration::from_millis(10);
@@ -168,7 +168,7 @@ impl PgModel {
     fn admission(&self, host: Host, upstream: Host) -> Admission {
         let (standby, up) = (self.node(host), self.node(upstream));
         if !up.is_responsive() {
-            return Admission::Refused("the upstream does not run, or lets nobody in");
+            return Admission::Refused("the upstream is down or accepts no connections");
         }
         let (Some(own), Some(files), Some(remote)) = (standby.files(), up.files(), up.point()) else {
             return Admission::Refused("the upstream has no data");
@@ -184,9 +184,7 @@ impl PgModel {
             return Admission::Refused("requested WAL segment has already been removed");
         }
         if self.dead_end(own, remote).is_some_and(|end| has_reached(own, end)) {
-            return Admission::Refused(
-                "it has a history file of another timeline of that number, and goes on to neither",
-            );
+            return Admission::Refused("it has a conflicting history file for the upstream's timeline ID");
         }
         let wrong_timeline = standby.recovery().and_then(|recovery| recovery.wrong_timeline);
         if wrong_timeline.is_some_and(|way| self.wal.limit(way, remote).is_some())
@@ -415,7 +413,7 @@ impl PgModel {
             }
             self.schedule_in(standby, self.config.replication_timeout / 2, StepKind::Keepalive(connection));
         } else if timed_out {
-            self.trace(standby, "nothing heard for too long: the connection is given up");
+            self.trace(standby, "replication timeout: closing the connection");
             self.lost(standby, connection);
         } else {
             self.schedule_in(standby, self.config.replication_timeout / 2, StepKind::Keepalive(connection));

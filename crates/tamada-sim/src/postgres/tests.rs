@@ -126,7 +126,7 @@ impl Fixture {
     fn run_until(&mut self, condition: impl Fn(&Fixture) -> bool) {
         let limit = self.now + Duration::from_secs(600);
         while !condition(self) {
-            assert!(self.step(limit), "it never came to that");
+            assert!(self.step(limit), "the condition did not become true");
         }
     }
 
@@ -228,7 +228,7 @@ fn member(host: Host) -> Upstream {
 }
 
 fn source(host: Host) -> CloneSource {
-    let Upstream::Member(member) = member(host) else { unreachable!("a member was asked for") };
+    let Upstream::Member(member) = member(host) else { unreachable!("member() returns a member") };
     CloneSource::Member { member, is_leader: true }
 }
 

@@ -6,7 +6,7 @@ use crate::fault::{Fault, Operation};
 pub const ALL: &[Scenario] = &[
     Scenario {
         number: 25,
-        description: "the host of the leader is lost while a standby replays late and another is behind",
+        description: "the host of the leader is lost while one standby has replay lag and another is behind",
         faults: |planner| {
             vec![
                 planner.at(0.0, 6.0, Fault::ReplayLag(SECOND)),
@@ -28,7 +28,7 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         number: 30,
-        description: "a former primary comes back: rewinds fail, are cut off, find no WAL",
+        description: "a former primary returns, and its rewinds fail or are interrupted",
         faults: |planner| {
             vec![
                 planner.at(0.0, 3.0, Fault::PowerOff(LEADER)),
@@ -42,7 +42,7 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         number: 32,
-        description: "stopping takes long in a switchover",
+        description: "the leader's shutdown is slow in a switchover",
         faults: |planner| {
             vec![
                 planner.at(0.0, 4.0, Fault::SlowShutdown(LEADER)),

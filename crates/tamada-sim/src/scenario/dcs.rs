@@ -8,7 +8,7 @@ use crate::fault::{DeletedKey, Fault};
 pub const ALL: &[Scenario] = &[
     Scenario {
         number: 20,
-        description: "the store is away for less than a lease, for one, for many, and a replica dies meanwhile",
+        description: "the DCS is down for less than one lease and for up to eight, and a replica dies meanwhile",
         faults: |planner| {
             let mut faults = planner.each([0.1, 0.5, 1.0, 2.0, 8.0].map(|duration| (duration, Fault::DcsDown)));
             let last = faults.last().map(|planned| planned.at).unwrap_or_default();
@@ -20,7 +20,7 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         number: 21,
-        description: "the store elects leaders of its own, again and again, and is slow and mute in between",
+        description: "the DCS has repeated elections, and is slow or drops replies in between",
         faults: |planner| {
             let mut faults: Vec<_> = (0..10).map(|part| planner.at(f64::from(part), 0.1, Fault::DcsElection)).collect();
             faults.push(planner.at(2.0, 1.5, Fault::DcsDropsReplies));
@@ -31,7 +31,7 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         number: 22,
-        description: "requests are carried out and nobody hears of it",
+        description: "the DCS applies requests, but its replies are lost",
         faults: |planner| planner.each([0.3, 0.7, 1.2, 3.0].map(|duration| (duration, Fault::DcsDropsReplies))),
     },
     Scenario {

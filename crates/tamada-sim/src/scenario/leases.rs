@@ -27,7 +27,7 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         number: 2,
-        description: "the leader's host sleeps and wakes after its lease has ended",
+        description: "the leader's host is suspended and resumes after its lease has ended",
         faults: |planner| planner.each([0.9, 1.1, 3.0].map(|duration| (duration, Fault::Suspend(LEADER)))),
     },
     Scenario {
@@ -42,7 +42,7 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         number: 4,
-        description: "calendars are set forward and back by a second, a lease and a day",
+        description: "the leader's wall clock is stepped by a second, 30 seconds and a day",
         faults: |planner| {
             let steps = [1_000_000, -30_000_000, 86_400_000_000, -86_400_000_000];
             planner.each(steps.map(|step| (0.1, Fault::StepWallClock(LEADER, step))))
@@ -50,7 +50,7 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         number: 5,
-        description: "renewals take longer than the lease, and are answered all the same",
+        description: "renewals take longer than the lease, but still succeed",
         faults: |planner| {
             let slow = LinkFault::Slow(Duration::from_secs(60));
             planner.each([
@@ -61,7 +61,7 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         number: 6,
-        description: "old renewals and swaps arrive a second time after leadership moved",
+        description: "old renewals and compare-and-swaps arrive again after the leader has changed",
         faults: |planner| {
             let twice = Rule { from: None, to: Some(Endpoint::Dcs), traffic: None, fault: LinkFault::Duplicated(90) };
             vec![

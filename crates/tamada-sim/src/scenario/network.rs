@@ -27,7 +27,7 @@ fn each_way(planner: Planner, pairs: &[(Endpoint, Endpoint)]) -> Vec<PlannedFaul
 pub const ALL: &[Scenario] = &[
     Scenario {
         number: 14,
-        description: "the leader is cut off from the store, from the others, from the clients, in each direction",
+        description: "the leader is cut off from the DCS, from the other members, from the clients, in each direction",
         faults: |planner| {
             let pairs = [
                 (host(LEADER), Endpoint::Dcs),
@@ -40,7 +40,7 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         number: 15,
-        description: "rings and bridges: each sees only some of the others, and the store stays with the minority",
+        description: "partial partitions: each member reaches only some peers, or only a minority reaches the DCS",
         faults: |planner| {
             vec![
                 planner.at(0.0, 4.0, cut(host(LEADER), host(SECOND), None)),
@@ -55,7 +55,7 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         number: 16,
-        description: "latency up to ten seconds, a fifth of all messages lost, reordered, on one road or on all",
+        description: "latency up to ten seconds, a fifth of all messages lost, reordered, for one kind of traffic or for all",
         faults: |planner| {
             planner.each([
                 (4.0, everywhere(LinkFault::Slow(Duration::from_millis(100)), None)),
@@ -67,7 +67,7 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         number: 17,
-        description: "the leader vanishes without a word, and is back later as if nothing had been",
+        description: "the leader is isolated completely, and returns later",
         faults: |planner| {
             let gone = |from, to| Fault::Net(Rule { from, to, traffic: None, fault: LinkFault::Cut });
             let mut faults = Vec::new();
@@ -80,7 +80,7 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         number: 18,
-        description: "REST is reached and PostgreSQL is not, and the other way round",
+        description: "the REST API is reachable and PostgreSQL is not, and the other way round",
         faults: |planner| {
             let mut faults = Vec::new();
             for (begin, traffic) in [(0.0, Traffic::Postgres), (9.0, Traffic::Rest)] {
@@ -93,7 +93,7 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         number: 19,
-        description: "leader and standby do not see each other, both see the store",
+        description: "the leader and the standbys cannot reach each other, but all reach the DCS",
         faults: |planner| {
             let mut faults = Vec::new();
             for other in [SECOND, THIRD] {

@@ -6,7 +6,7 @@ use crate::fault::{Fault, Operation, Switch};
 pub const ALL: &[Scenario] = &[
     Scenario {
         number: 35,
-        description: "switchovers whose candidate dies, lags, or is not there, with the store away and agents frozen meanwhile",
+        description: "switchovers during which the candidate fails, the DCS is down or the leader's agent is frozen",
         faults: |planner| {
             let request = Fault::Operator(Operation::Switchover { to: Some(SECOND) });
             let anybody = Fault::Operator(Operation::Switchover { to: None });
@@ -30,7 +30,7 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         number: 36,
-        description: "in pause: crash, promotion by hand, agents restarted, resumed into what has become of it",
+        description: "crashes, a manual promotion and agent restarts in pause, each followed by a resume",
         faults: |planner| {
             let pause = || Fault::Operator(Operation::Pause);
             vec![
@@ -47,7 +47,7 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         number: 37,
-        description: "the ttl is changed while the lock is held, and tags are",
+        description: "ttl and tags change while the lock is held",
         faults: |planner| {
             vec![
                 planner.at(0.0, 3.0, Fault::Operator(Operation::SetTtl { ttl: 60, loop_wait: 10, retry_timeout: 10 })),
@@ -61,7 +61,7 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         number: 40,
-        description: "whoever leads crashes again and again",
+        description: "PostgreSQL crashes repeatedly on each member in turn",
         faults: |planner| {
             let hosts = [LEADER, SECOND, THIRD];
             (0..24)
@@ -71,7 +71,7 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         number: 41,
-        description: "everything loses its power and comes back in any order, with the store and before it",
+        description: "all hosts lose power and return in any order, before or after the DCS",
         faults: |planner| {
             let mut faults = planner.each([0.2, 2.0, 6.0].map(|duration| (duration, Fault::Blackout)));
             let again = faults[1].at;

@@ -38,7 +38,7 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         number: 11,
-        description: "somebody promotes a standby by hand, and stops the primary by hand",
+        description: "an operator promotes a standby and stops servers with pg_ctl",
         faults: |planner| {
             planner.each([
                 (0.1, Fault::Operator(Operation::PgCtlPromote(SECOND))),
@@ -64,7 +64,7 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         number: 13,
-        description: "restart, reinitialize and switchover are asked for at once",
+        description: "restart, reinitialize and switchover are requested at the same time",
         faults: |planner| {
             let requests = [
                 Operation::Restart(LEADER),

@@ -9,7 +9,7 @@ const DEMOTE: Fault = Fault::Operator(Operation::DemoteCluster);
 pub const ALL: &[Scenario] = &[
     Scenario {
         number: 29,
-        description: "the leader of a standby cluster is lost, and its source goes on to other timelines",
+        description: "the leader of a standby cluster is lost, and its source changes its timeline",
         faults: |planner| {
             vec![
                 planner.at(0.0, 3.0, Fault::PowerOff(LEADER)),
@@ -22,7 +22,7 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         number: 29,
-        description: "a standby cluster is promoted while its source is away, and demoted when that is back",
+        description: "a standby cluster is promoted while its source is down, and demoted when the source returns",
         faults: |planner| {
             vec![
                 planner.at(0.0, 8.0, Fault::RemoteSiteFault(RemoteSiteFault::PowerOff)),
@@ -34,7 +34,7 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         number: 29,
-        description: "two sites change places, twice",
+        description: "a switchover between two sites, and back",
         faults: |planner| {
             vec![
                 planner.at(0.0, 0.1, Fault::RemoteSiteFault(RemoteSiteFault::Demote)),

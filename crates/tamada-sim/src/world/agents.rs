@@ -171,7 +171,7 @@ impl World {
         if !dead || member.epoch != epoch || member.held_down > 0 {
             return;
         }
-        self.trace.record(self.now, Some(host), || "the agent is started".into());
+        self.trace.record(self.now, Some(host), || "the agent starts".into());
         // A new epoch keeps responses to the previous agent's last requests from reaching this one.
         member.epoch += 1;
         let since = member.clock.mono(self.now);
@@ -204,7 +204,7 @@ impl World {
         let facts = self.pg.facts(host, member.clock.now(now), None);
         if late && facts.may_be_writable() && !starting.stopping {
             starting.stopping = true;
-            self.trace.record(now, Some(host), || "stops the primary that it found: the store is away".into());
+            self.trace.record(now, Some(host), || "stops the running primary, because the DCS is unreachable".into());
             let stop = Stop {
                 mode: StopMode::Fast,
                 checkpoint: CheckpointFirst::No,
@@ -261,7 +261,7 @@ impl World {
     }
 
     fn exit_agent(&mut self, host: Host, exit_agent: Exit) {
-        self.kill_agent(host, "leaves");
+        self.kill_agent(host, "exits");
         let epoch = self.members[host.0].epoch;
         let again = match exit_agent {
             Exit::Requested => Duration::ZERO,
@@ -384,24 +384,24 @@ impl World {
             Effect::Observe { timeout, leader_timeline } => self.observe(host, timeout, leader_timeline),
             Effect::Gather(facts) => self.gather(host, &facts),
             Effect::Dcs { write, timeout } => {
-                self.trace.record(self.now, Some(host), || format!("asks the store: {write:?}"));
+                self.trace.record(self.now, Some(host), || format!("DCS write: {write:?}"));
                 self.write(host, &write, timeout);
             }
             Effect::PublishMember { record, timeout } => self.touch(host, &Arc::from(record), timeout),
             Effect::Command(command) => {
-                self.trace.record(self.now, Some(host), || format!("commands {command:?}"));
+                self.trace.record(self.now, Some(host), || format!("command: {command:?}"));
                 self.with_pg(|pg, now, net| pg.command(host, &command, now, net));
                 let after = self.rng.between(COMMAND_LATENCY.0, COMMAND_LATENCY.1);
                 self.deliver_later(host, after, Event::CommandDone);
             }
             Effect::Start(id, job) => {
-                self.trace.record(self.now, Some(host), || format!("begins: {}", job.text()));
+                self.trace.record(self.now, Some(host), || format!("starts job: {}", job.text()));
                 self.cue(cue_of(host, &job));
                 self.with_invariants(|invariants, world| invariants.on_job_start(host, &job, world));
                 self.with_pg(|pg, now, net| pg.begin(host, id, &job, now, net));
             }
             Effect::Cancel(id) => {
-                self.trace.record(self.now, Some(host), || "cancels what it had begun".into());
+                self.trace.record(self.now, Some(host), || "cancels its job".into());
                 self.with_pg(|pg, now, _| pg.cancel(host, id, now));
             }
             Effect::Fence => {
@@ -421,7 +421,7 @@ impl World {
                 self.on_agent_log(&note.text);
                 self.trace.record(self.now, Some(host), || format!("logs: {}", note.text));
             }
-            Effect::LogStatus(message) => self.trace.record(self.now, Some(host), || format!("says: {message}")),
+            Effect::LogStatus(message) => self.trace.record(self.now, Some(host), || format!("status: {message}")),
             Effect::PublishReport(report) => {
                 let member = &mut self.members[host.0];
                 member.cycles += 1;

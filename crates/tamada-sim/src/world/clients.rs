@@ -103,7 +103,7 @@ impl World {
                 self.deliver_later(host, Duration::ZERO, Event::JobProgress { id, state, shut_down })
             }
             PgEvent::PostmasterGone { host } => {
-                self.trace.record(self.now, Some(host), || "PostgreSQL is gone".into());
+                self.trace.record(self.now, Some(host), || "PostgreSQL has exited".into());
                 self.deliver_later(host, Duration::from_millis(1), Event::Wake);
             }
             PgEvent::Checkpointed { host, done } => self.deliver_later(host, Duration::ZERO, Event::Checkpointed(done)),
@@ -122,7 +122,7 @@ impl World {
             }
             PgEvent::Removed { host, .. } => self.trace.record(self.now, Some(host), || "data removed".into()),
             PgEvent::Writable { host } => {
-                self.trace.record(self.now, Some(host), || "PostgreSQL takes writes".into());
+                self.trace.record(self.now, Some(host), || "PostgreSQL is writable".into());
                 self.restart_backup_if_needed(host);
             }
             PgEvent::Rewound { host, .. } => self.trace.record(self.now, Some(host), || "rewound".into()),
@@ -148,7 +148,7 @@ impl World {
     }
 
     fn job_ended(&mut self, host: Host, id: tamada_core::JobId, end: tamada_model::JobEnd) {
-        self.trace.record(self.now, Some(host), || format!("ended: {end:?}"));
+        self.trace.record(self.now, Some(host), || format!("job ended: {end:?}"));
         match id {
             crate::member::ORPHAN => self.orphan_stopped(host),
             _ => self.deliver_later(host, Duration::ZERO, Event::JobEnded { id, end }),

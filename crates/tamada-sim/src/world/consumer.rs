@@ -33,7 +33,7 @@ impl World {
         self.consume_later();
         let Some(host) = self.leader_for_clients() else { return };
         if self.consumer.slot_reported_unsafe {
-            self.trace.record(self.now, Some(host), || "the consumer begins anew, as the log advises".into());
+            self.trace.record(self.now, Some(host), || "the consumer resynchronizes, as the log advises".into());
             self.hosts().for_each(|host| self.pg.drop_slot(host, SLOT));
             self.consumer = Consumer::default();
             return;
@@ -45,13 +45,14 @@ impl World {
     }
 
     fn decoded(&mut self, host: Host, decoded: Decoded) {
-        self.trace.record(self.now, Some(host), || format!("shows changes from {} to {}", decoded.from, decoded.to.1));
+        self.trace
+            .record(self.now, Some(host), || format!("decodes changes from {} to {}", decoded.from, decoded.to.1));
         self.pg.wal().add_seen(&mut self.consumer.seen, decoded.to);
     }
 
     /// The agent logs that it created the slot, so the consumer resynchronizes.
     pub(super) fn slot_made(&mut self, host: Host) {
-        self.trace.record(self.now, Some(host), || "the logical slot is made, and begins here".into());
+        self.trace.record(self.now, Some(host), || "the logical slot is created at the current position".into());
         self.consumer.seen.clear();
     }
 

@@ -115,7 +115,7 @@ impl World {
                 self.observed(to, (asked_at, until), Ok(cluster), facts)
             }
             (Meaning::Written(outcome), RequestKind::Write { renews }) => {
-                self.trace.record(self.now, Some(to), || format!("the store says: {outcome:?}"));
+                self.trace.record(self.now, Some(to), || format!("DCS result: {outcome:?}"));
                 let ttl = member.setup.settings.lock_ttl();
                 if renews && outcome == WriteOutcome::Done {
                     member.renewed = Some((sent_at, ttl));
@@ -125,7 +125,7 @@ impl World {
             (Meaning::Written(_), RequestKind::Touch) => self.deliver(to, Event::MemberPublished),
             (Meaning::Cluster(_), RequestKind::Write { .. } | RequestKind::Touch)
             | (Meaning::Written(_), RequestKind::InitialRead | RequestKind::Observe { .. }) => {
-                unreachable!("a reading is answered by a cluster, a write by how it ended")
+                unreachable!("a read is answered with a cluster, and a write with a result")
             }
         }
     }
@@ -141,11 +141,11 @@ impl World {
         match kind {
             RequestKind::InitialRead => self.on_initial_read_failed(host),
             RequestKind::Observe { asked_at, until, facts } => {
-                self.observed(host, (asked_at, until), Err("no answer from the store".into()), facts)
+                self.observed(host, (asked_at, until), Err("no answer from the DCS".into()), facts)
             }
             RequestKind::Write { .. } => {
                 let outcome = member.dcs.on_timeout(&request);
-                self.trace.record(self.now, Some(host), || format!("no answer: {outcome:?}"));
+                self.trace.record(self.now, Some(host), || format!("DCS timeout: {outcome:?}"));
                 self.deliver(host, Event::WriteDone(outcome));
             }
             RequestKind::Touch => {
@@ -200,7 +200,7 @@ impl World {
             if let Some(winner) = leader.as_deref().and_then(|name| self.host(name)) {
                 self.cue(Cue::WinsLock(winner));
             }
-            self.trace.record(self.now, None, || format!("leader in the store: {}", leader.unwrap_or("nobody".into())));
+            self.trace.record(self.now, None, || format!("leader key: {}", leader.unwrap_or("none".into())));
         }
         self.track_leadership(&changes);
         for host in self.hosts() {

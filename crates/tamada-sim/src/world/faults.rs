@@ -94,7 +94,7 @@ impl World {
 
     pub(super) fn fault_ends(&mut self, number: usize) {
         let planned = self.script.faults[number].clone();
-        self.trace.record(self.now, None, || format!("over {number}: {:?}", planned.fault));
+        self.trace.record(self.now, None, || format!("FAULT {number} ends: {:?}", planned.fault));
         self.with_invariants(|invariants, world| invariants.fault_ends(number, &planned.fault, world));
         match planned.fault {
             Fault::FreezeAgent(host) => {
@@ -230,7 +230,7 @@ impl World {
         if self.members[host.0].host_state == RunState::Off {
             return;
         }
-        self.kill_agent(host, "loses its host");
+        self.kill_agent(host, "loses power");
         self.with_pg(|pg, now, _| pg.power_off(host, now));
         let member = &mut self.members[host.0];
         member.host_state = RunState::Off;
@@ -282,7 +282,7 @@ mod tests {
         world.advance(Duration::from_secs(35));
         assert!(!world.pg.is_writable(Host(0)));
         world.advance(Duration::from_secs(60));
-        let leader = world.hosts().find(|host| world.pg.is_writable(*host)).expect("somebody leads");
+        let leader = world.hosts().find(|host| world.pg.is_writable(*host)).expect("there is a primary");
         assert!(world.hosts().all(|host| host == leader || world.follows(host, leader)));
     }
 }

@@ -33,7 +33,8 @@ impl World {
                 }
                 Fact::Divergence(target, upstream) => {
                     let found = self.with_pg(|pg, _, net| pg.divergence(host, upstream, net));
-                    self.trace.record(self.now, Some(host), || format!("beside its {target:?}: {found:?}"));
+                    self.trace
+                        .record(self.now, Some(host), || format!("divergence check against the {target:?}: {found:?}"));
                     asked.divergence.insert(*target, found);
                     self.local_latency()
                 }
@@ -61,7 +62,8 @@ impl World {
         let answers = asked.peers.get_or_insert_default();
         for question in questions {
             let (took, answer) = self.ask_peer(host, question);
-            self.trace.record(self.now, Some(host), || format!("asks {}: {}", question.name, summarize(&answer)));
+            self.trace
+                .record(self.now, Some(host), || format!("GET /patroni on {}: {}", question.name, summarize(&answer)));
             delay = delay.max(took);
             answers.insert(question.name.clone(), answer);
         }
@@ -99,7 +101,7 @@ impl World {
         let mut answers = BTreeMap::new();
         for name in question.members.keys() {
             let (took, answer) = self.request_failsafe_ack(host, name, question);
-            self.trace.record(self.now, Some(host), || format!("asks {name} whether it may lead on: {answer:?}"));
+            self.trace.record(self.now, Some(host), || format!("POST /failsafe to {name}: {answer:?}"));
             delay = delay.max(took);
             answers.insert(name.clone(), answer);
         }
@@ -127,7 +129,7 @@ impl World {
         };
         let body = rest::claim_json(&question.claim);
         let request_failsafe_acks = json::object(body.as_bytes()).and_then(|body| rest::parse_claim(&body));
-        let request_failsafe_acks = request_failsafe_acks.expect("it was written by our own writer");
+        let request_failsafe_acks = request_failsafe_acks.expect("tamada-wire parses its own output");
         self.deliver(peer, Event::Request(FAILSAFE_REQUEST_ID, Request::Failsafe(request_failsafe_acks)));
         let reply = self.members[peer.0].failsafe_reply.take();
         let back = self.net.one_way(Endpoint::Host(peer), Endpoint::Host(host), Traffic::Rest);

@@ -193,7 +193,7 @@ mod tests {
         let mut world = without_agents();
         assert_eq!(world.leader_branch(), written_on(&world, A));
         world.give_lock_to(B);
-        assert_eq!(world.leader_branch(), written_on(&world, A), "it is a standby yet");
+        assert_eq!(world.leader_branch(), written_on(&world, A), "b is still a standby");
         world.with_pg(|pg, now, _| pg.promote_manually(B, now));
         world.advance(Duration::from_secs(5));
         assert!(written_on(&world, A) != written_on(&world, B));

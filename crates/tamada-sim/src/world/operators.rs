@@ -167,7 +167,7 @@ mod tests {
         world.members[a.0].agent_state = RunState::Running;
         world.thaw(a);
         world.advance(Duration::from_millis(1));
-        let agent = world.members[a.0].agent().expect("nothing has ended it");
+        let agent = world.members[a.0].agent().expect("the agent is running");
         assert_eq!(agent.settings().ttl, shorter);
     }
 }

@@ -87,7 +87,7 @@ impl World {
             return;
         }
         if let Some(job) = self.next_remote_job(site) {
-            self.trace.record(self.now, Some(site), || format!("the other site begins: {}", job.text()));
+            self.trace.record(self.now, Some(site), || format!("the remote site starts job: {}", job.text()));
             self.remote_site.jobs += 1;
             let id = self.remote_site.jobs;
             return self.with_pg(|pg, now, net| pg.begin(site, id, &job, now, net));
@@ -150,7 +150,9 @@ impl World {
         }
         match event {
             PgEvent::Acked { .. } | PgEvent::Failed { .. } | PgEvent::JobProgress { .. } => {}
-            event => self.trace.record(self.now, self.script.remote_site(), || format!("at the other site: {event:?}")),
+            event => {
+                self.trace.record(self.now, self.script.remote_site(), || format!("at the remote site: {event:?}"))
+            }
         }
     }
 
@@ -213,13 +215,13 @@ mod tests {
         };
         let mut world = World::new(script, Mutation::none(), Trace::Off);
         world.advance(Duration::from_secs(90));
-        let site = world.current_source().expect("it follows");
+        let site = world.current_source().expect("the cluster is a standby cluster");
         assert!(world.hosts().all(|host| world.has_all_of(host, site) && !world.pg.is_writable(host)));
         (world, site)
     }
 
     fn leader(world: &World) -> Host {
-        world.hosts().find(|host| world.pg.is_writable(*host)).expect("somebody leads")
+        world.hosts().find(|host| world.pg.is_writable(*host)).expect("there is a primary")
     }
 
     #[test]
@@ -227,29 +229,32 @@ mod tests {
         let (mut world, site) = following();
         world.remote_site_fault(RemoteSiteFault::Demote);
         world.advance(Duration::from_secs(10));
-        let had = world.pg.data(site).expect("it has led");
+        let had = world.pg.data(site).expect("the remote site has data");
         world.set_standby_cluster(Value::Null);
         world.advance(Duration::from_secs(60));
-        let there = world.pg.data(leader(&world)).expect("it leads");
-        assert!(world.pg.wal().is_ancestor(had, there), "what the other site wrote");
+        let there = world.pg.data(leader(&world)).expect("the primary has data");
+        assert!(world.pg.wal().is_ancestor(had, there), "the remote site's writes survive");
         assert!(world.ledger.acknowledged() > 0);
         world.set_standby_cluster(world.source());
         world.advance(Duration::from_secs(10));
         world.remote_site_fault(RemoteSiteFault::Promote);
         world.advance(Duration::from_secs(60));
-        let there = world.pg.data(site).expect("it leads again");
+        let there = world.pg.data(site).expect("the remote site has data");
         assert!(world.pg.is_writable(site));
-        assert!(world.ledger.newest().all(|write| world.pg.wal().is_ancestor(write.end, there)), "what this one wrote");
+        assert!(
+            world.ledger.newest().all(|write| world.pg.wal().is_ancestor(write.end, there)),
+            "the cluster's writes survive"
+        );
         assert!(world.hosts().all(|host| world.has_all_of(host, site)));
     }
 
     #[test]
     fn remote_failover_starts_a_timeline_that_the_cluster_follows() {
         let (mut world, site) = following();
-        let (before, end) = world.pg.data(site).expect("it leads");
+        let (before, end) = world.pg.data(site).expect("the primary has data");
         world.remote_site_fault(RemoteSiteFault::Failover { lacks: 2 });
         world.advance(Duration::from_secs(60));
-        let now = world.pg.data(site).expect("it leads");
+        let now = world.pg.data(site).expect("the primary has data");
         assert!(world.pg.is_writable(site) && !world.pg.wal().is_ancestor((before, end), now));
         assert!(world.pg.wal().timeline(now.0) > world.pg.wal().timeline(before));
         assert!(world.hosts().all(|host| world.has_all_of(host, site)));

@@ -336,14 +336,14 @@ impl World {
     /// Adds each member's own explanation to the trace.
     pub(super) fn trace_reasons(&mut self) {
         for member in &self.members {
-            let reason = member.report.as_ref().map_or("nobody", |report| &report.explanation);
+            let reason = member.report.as_ref().map_or("no report", |report| &report.explanation);
             self.trace.record(self.now, Some(member.host), || format!("why: {reason}"));
         }
     }
 
     fn resolve(&mut self, impasse: Impasse) {
         self.trace_reasons();
-        self.trace.record(self.now, None, || format!("THE OPERATOR: {impasse:?}"));
+        self.trace.record(self.now, None, || format!("OPERATOR resolves: {impasse:?}"));
         self.operator.observed = None;
         self.operator.actions += 1;
         self.deadline = self.deadline.max(self.now + self.script.recovery_timeout);
@@ -449,14 +449,14 @@ mod tests {
         let mut world = without_leader();
         assert_eq!(world.impasse(), None);
         world.script.nofailover = vec![A, B];
-        assert_eq!(world.impasse(), None, "c may");
+        assert_eq!(world.impasse(), None, "c is eligible");
     }
 
     #[test]
     fn operator_removes_nofailover_if_all_members_have_it() {
         let mut world = without_leader();
         world.script.nofailover = vec![A, B, C];
-        let impasse = world.impasse().expect("nobody may lead");
+        let impasse = world.impasse().expect("no member is eligible");
         assert!(matches!(impasse, Impasse::Tagged(_)), "{impasse:?}");
         world.resolve(impasse);
         assert_eq!(world.script.nofailover.len(), 2);
@@ -466,9 +466,9 @@ mod tests {
     fn operator_fails_over_to_a_lagging_member() {
         let mut world = without_leader();
         world.dcs.put_raw("status", r#"{"optime": 99999999999}"#, world.now);
-        let impasse = world.impasse().expect("nobody may lead");
+        let impasse = world.impasse().expect("no member is eligible");
         assert!(matches!(impasse, Impasse::Behind(_)), "{impasse:?}");
-        assert!(!world.is_reported(impasse), "nobody has said so yet");
+        assert!(!world.is_reported(impasse), "no member has reported it yet");
         world.resolve(impasse);
         assert!(world.dcs.raw("failover").is_some());
     }
@@ -478,12 +478,12 @@ mod tests {
         let mut world = healthy();
         world.freeze_agents();
         for member in &mut world.members {
-            let mut report = (**member.report.as_ref().expect("it has told")).clone();
+            let mut report = (**member.report.as_ref().expect("the agent has published a report")).clone();
             report.explanation = "reinitialize this member, or name it in a manual failover".to_owned();
             member.report = Some(report.into());
         }
         world.dcs.delete_raw("leader", world.now);
-        assert_eq!(world.impasse(), None, "they say so, and it is not true");
+        assert_eq!(world.impasse(), None, "the members' reports are false");
         for host in [B, C] {
             world.with_pg(|pg, now, _| pg.promote_manually(host, now));
             world.advance(Duration::from_secs(10));
@@ -497,7 +497,7 @@ mod tests {
     fn operator_resumes_a_pause_left_by_a_deleted_config() {
         let mut world = healthy();
         world.members[B.0].setup.settings.pause = true;
-        assert_eq!(world.impasse(), None, "nobody has deleted anything");
+        assert_eq!(world.impasse(), None, "/config was not deleted");
         let lost = Fault::DeleteKey(DeletedKey::Config);
         world.script.faults.push(PlannedFault::at_time(Duration::ZERO, Duration::ZERO, lost));
         assert_eq!(world.impasse(), Some(Impasse::StillPaused));
@@ -510,7 +510,7 @@ mod tests {
         let mut world = healthy();
         world.script.nofailover = vec![A, B, C];
         world.freeze_agents();
-        let leader = world.hosts().find(|host| world.pg.is_writable(*host)).expect("it is whole");
+        let leader = world.hosts().find(|host| world.pg.is_writable(*host)).expect("the cluster is healthy");
         let others: Vec<Host> = world.hosts().filter(|host| *host != leader).collect();
         for host in &others {
             world.with_pg(|pg, now, _| pg.promote_manually(*host, now));

@@ -17,11 +17,11 @@ fn check_in_parallel<T: Sync>(items: &[T], check: impl Fn(&T) -> Option<String> 
             scope.spawn(|| {
                 while let Some(item) = items.get(next.fetch_add(1, Ordering::Relaxed)) {
                     if let Some(what) = check(item) {
-                        failures.lock().expect("nobody panics with it in hand").push(what);
+                        failures.lock().expect("no thread panics while it holds the mutex").push(what);
                     }
                 }
             });
         }
     });
-    failures.into_inner().expect("nobody panicked with it in hand")
+    failures.into_inner().expect("no thread panicked while it held the mutex")
 }

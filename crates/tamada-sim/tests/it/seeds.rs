@@ -57,8 +57,8 @@ fn every_mutant_is_detected() {
 fn same_seed_gives_the_same_trace() {
     let trace_of = |seed| World::new(swarm::script(seed), Mutation::none(), Trace::on()).run().trace.lines().join("\n");
     for seed in [1, 2, 3, 77] {
-        assert!(trace_of(seed) == trace_of(seed), "seed {seed} makes two runs");
-        assert!(trace_of(seed).len() > 1000, "seed {seed} tells nothing");
+        assert!(trace_of(seed) == trace_of(seed), "seed {seed} gives two different traces");
+        assert!(trace_of(seed).len() > 1000, "seed {seed} gives an almost empty trace");
     }
 }
 

@@ -33,7 +33,7 @@ impl PgModel {
         if self.is_reachable(host, from, net) {
             return Progress::Next;
         }
-        self.postpone(host, "not reinitialized, and nothing removed: the source lets nobody in")
+        self.postpone(host, "not reinitialized, and nothing removed: the source accepts no connections")
     }
 
     pub(super) fn begin_copying(

@@ -28,7 +28,7 @@ impl PgModel {
             .cloned()
             .collect();
         if copies.is_empty() {
-            self.ends_with(host, JobEnd::Deferred("the leader has none of them, or does not answer".to_owned()));
+            self.ends_with(host, JobEnd::Deferred("the leader is unreachable or has none of the slots".to_owned()));
             return Progress::Next;
         }
         let progress = self.stop_and_start(host, Start { role: Role::Replica, limit: None, callback: true });

@@ -104,12 +104,12 @@ impl PgModel {
             return self.fails(host, "there is nothing to rewind");
         };
         if compared.is_some_and(|compared| compared != self.wal.timeline(source.0)) {
-            return self.postpone(host, "the source has left the timeline that we compared with");
+            return self.postpone(host, "the source has changed its timeline since the divergence check");
         }
         let interrupted_from = files.unfinished_rewind;
         if interrupted_from.is_some_and(|before| self.wal.limit(before, source).is_none()) {
             // This rewind would not overwrite the blocks that the interrupted one copied.
-            return self.fails(host, "an earlier pg_rewind was cut short, and was from another history");
+            return self.fails(host, "an earlier pg_rewind from another history was interrupted");
         }
         if let Some(files) = self.node_mut(host).files_mut() {
             files.unfinished_rewind = Some(source.0);

@@ -188,7 +188,7 @@ impl PgModel {
 
     pub(super) fn finish_bootstrap(&mut self, host: Host) -> Progress {
         if !self.node(host).is_writable() {
-            return self.fails(host, "our own server cannot be asked");
+            return self.fails(host, "the local server accepts no connections");
         }
         let node = self.node_mut(host);
         node.supervisor.bootstrapping = false;

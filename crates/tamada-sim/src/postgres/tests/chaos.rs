@@ -91,7 +91,7 @@ fn check(fixture: &Fixture) {
         let Some(remote) = up.point().filter(|_| up.incarnation == link.incarnation && link.confirmed.is_some()) else {
             continue;
         };
-        assert!(link.confirmed <= Some(end.1), "{host:?} confirmed what it has not");
+        assert!(link.confirmed <= Some(end.1), "{host:?} confirmed WAL that it does not have");
         let wal = fixture.pg.wal();
         let related = wal.is_ancestor(end, remote) || wal.is_ancestor(remote, end);
         let parting = fixture.queue.values().any(|step| step.host == host);

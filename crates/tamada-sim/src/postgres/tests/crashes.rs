@@ -67,7 +67,9 @@ fn backend_crash_keeps_the_postmaster_and_timeline() {
 #[test]
 fn a_fast_stop_sends_its_last_checkpoint_to_connected_standbys() {
     let mut fixture = Fixture::cluster(6);
-    let JobEnd::Stopped(Some(position)) = fixture.run_job(A, stop_fast()) else { panic!("no position was told") };
+    let JobEnd::Stopped(Some(position)) = fixture.run_job(A, stop_fast()) else {
+        panic!("no shutdown position was reported")
+    };
     assert_eq!(control(&fixture.facts(A)), ControlState::ShutDown);
     for standby in [B, C] {
         assert_eq!(fixture.point(standby), fixture.point(A));

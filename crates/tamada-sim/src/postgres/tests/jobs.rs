@@ -11,7 +11,7 @@ fn each_bootstrap_creates_a_new_cluster() {
     assert!(fixture.pg.is_writable(A));
     let facts = fixture.facts(A);
     assert_eq!((facts.state, facts.role), (State::Running, Role::Primary));
-    assert!(!facts.callback_called, "nobody hears of a bootstrap before it is over");
+    assert!(!facts.callback_called, "no callback runs before the bootstrap has finished");
     fixture.run_job(B, Job::Bootstrap);
     assert_ne!(fixture.pg.system_id(A), fixture.pg.system_id(B));
 }

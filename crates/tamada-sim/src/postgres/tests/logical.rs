@@ -17,7 +17,7 @@ impl Fixture {
 
     fn sync_logical_slot(&mut self, host: Host) {
         let others = HOSTS.iter().filter(|other| **other != host);
-        let Upstream::Member(leader) = member(A) else { unreachable!("a member was asked for") };
+        let Upstream::Member(leader) = member(A) else { unreachable!("member() returns a member") };
         let place = match host {
             A => SlotPlace::Primary,
             _ => SlotPlace::Standby { leader: Some(leader), feedback_slot: Some(host.name().to_owned()) },
@@ -28,7 +28,7 @@ impl Fixture {
     }
 
     fn copy_slot(&mut self, host: Host) {
-        let Upstream::Member(from) = member(A) else { unreachable!("a member was asked for") };
+        let Upstream::Member(from) = member(A) else { unreachable!("member() returns a member") };
         assert_eq!(self.run_job(host, Job::CopySlots { from, slots: vec![logical()] }), JobEnd::Done);
         self.run_until(|fixture| fixture.streams(host));
     }
@@ -53,7 +53,7 @@ fn consumer_gets_changes_since_its_last_read() {
     fixture.write_for(60);
     let second = fixture.pg.decode(A, SLOT).unwrap();
     assert_eq!((second.from, second.catalog_rows_missing), (first.to.1, false), "vacuum spares what it needs");
-    assert!(fixture.pg.decode(B, SLOT).is_none(), "a standby has none, and shows nobody anything");
+    assert!(fixture.pg.decode(B, SLOT).is_none(), "a standby cannot decode");
 }
 
 #[test]
@@ -74,7 +74,7 @@ fn slot_copy_with_feedback_is_verified_and_usable() {
     let mut fixture = Fixture::with_logical_slot(3);
     fixture.copy_slot(B);
     let unproven = |fixture: &Fixture| fixture.facts(B).copied_slots.map(|found| found.unverified);
-    assert_eq!(unproven(&fixture), None, "nobody has looked since it was restarted");
+    assert_eq!(unproven(&fixture), None, "the copies have not been checked since the restart");
     for _ in 0..3 {
         fixture.pg.probe(B, Now::default(), None);
         fixture.sync_logical_slot(B);

@@ -39,8 +39,8 @@ fn standby_timeline_is_cached_while_it_matches_the_leader() {
     fixture.follow(C, B);
     let write = fixture.write(B);
     fixture.run_until(|fixture| fixture.holds(C, write));
-    assert_eq!(reported(&fixture, Some(Timeline::FIRST)), Some(Timeline::FIRST), "as it was remembered");
-    assert_eq!(reported(&fixture, None), Some(Timeline::FIRST.next()), "nobody leads");
+    assert_eq!(reported(&fixture, Some(Timeline::FIRST)), Some(Timeline::FIRST), "the cached timeline is used");
+    assert_eq!(reported(&fixture, None), Some(Timeline::FIRST.next()), "without a leader the timeline is re-read");
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn fingerprint_matches_the_reported_timeline() {
     fixture.follow(C, B);
     let write = fixture.write(B);
     fixture.run_until(|fixture| fixture.holds(C, write));
-    assert_eq!(shown(&fixture, C, Some(Timeline::FIRST)), None, "as it was remembered");
+    assert_eq!(shown(&fixture, C, Some(Timeline::FIRST)), None, "the cached timeline is used");
     let of_b = shown(&fixture, B, None);
     assert_eq!(of_b.map(|origin| origin.timeline), Some(Timeline::FIRST.next()));
     assert_eq!(shown(&fixture, C, None), of_b);

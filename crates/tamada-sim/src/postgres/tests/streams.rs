@@ -157,7 +157,7 @@ fn partition_times_out_and_streaming_resumes_afterwards() {
     let mut fixture = Fixture::cluster(10);
     fixture.isolate(B);
     fixture.advance(10);
-    assert!(fixture.streams(B), "nobody has noticed yet");
+    assert!(fixture.streams(B), "the replication timeout has not passed yet");
     fixture.advance(100);
     assert!(!fixture.streams(B));
     let write = fixture.write(A);

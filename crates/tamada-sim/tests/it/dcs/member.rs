@@ -112,7 +112,7 @@ impl Dcs for Member {
         Box::pin(async move {
             match self.send(request, freshness).await {
                 Ended::Cluster(cluster) => Ok((*cluster).clone()),
-                Ended::Written(_) => panic!("a reading was answered with an outcome"),
+                Ended::Written(_) => panic!("a read was answered with an outcome"),
             }
         })
     }
