@@ -73,7 +73,7 @@ impl Postgres {
         match result.unwrap_or(Err(PgError::TimedOut(TIMEOUT))) {
             Ok(live) => self.adopt_live_server(&live).await,
             Err(error) => {
-                tracing::warn!("The running PostgreSQL does not answer yet: {}", error.with_causes());
+                tracing::warn!("the running PostgreSQL server does not respond yet: {}", error.with_causes());
                 let starting = matches!(error, PgError::Rejecting { .. });
                 self.set_state(if starting { State::Starting } else { State::Running });
                 self.set_role(if recovery_configured { Role::Replica } else { Role::Primary });
@@ -93,7 +93,7 @@ impl Postgres {
         self.set_state(State::Running);
         self.set_role(role);
         if let Err(error) = self.adopt_configuration(live).await {
-            tracing::warn!("The running PostgreSQL's configuration could not be taken over: {}", error.with_causes());
+            tracing::warn!("cannot adopt the configuration of the running PostgreSQL server: {}", error.with_causes());
         }
     }
 

@@ -54,7 +54,7 @@ impl Postgres {
         let local_fingerprint = read_local(deadline, fingerprint).await?;
         let leader = read_leader(deadline, self.leader_position(upstream, local.timeline)).await?;
         if read_local(deadline, self.has_unreplayed_wal_past_fork(&local, &leader)).await? {
-            return Err(ReadError::Local("there is WAL that was not replayed yet".to_owned()));
+            return Err(ReadError::Local("local WAL past the leader's fork point is not replayed yet".to_owned()));
         }
         let may_fork_from_ours = leader.not_ready.is_some() && leader.timeline <= newest;
         let ahead_of_leader = may_fork_from_ours && read_local(deadline, self.is_ahead(&local, &leader)).await?;
@@ -171,7 +171,7 @@ impl Postgres {
                 Ok(LocalPosition { timeline, lsn, in_recovery: true, written, end: rewound.then_some(lsn) })
             }
             (ControlState::ShutDown | ControlState::ShutDownInRecovery | ControlState::InArchiveRecovery, _) => {
-                let timeline = control.checkpoint_timeline.ok_or("pg_control tells no timeline")?;
+                let timeline = control.checkpoint_timeline.ok_or("pg_control has no checkpoint timeline")?;
                 let lsn = control.checkpoint;
                 Ok(LocalPosition { timeline, lsn, in_recovery: false, written: lsn, end: Some(lsn) })
             }
@@ -327,14 +327,14 @@ impl Postgres {
     /// That check needs a SQL login, which a member without pg_rewind may not have. The timeline and its history are
     /// read over a replication connection, which every standby has.
     pub(crate) async fn leader_position(&self, leader: &Upstream, local: Timeline) -> Result<LeaderPosition, String> {
-        let (host, port) = self.resolve_host(leader).await.ok_or("it has no address")?;
+        let (host, port) = self.resolve_host(leader).await.ok_or("the leader has no connection address")?;
         let not_ready = match self.is_in_recovery(&host, port).await {
             Ok(false) => None,
             Ok(true) => {
                 tracing::info!("Leader is still in_recovery and therefore can't be used for rewind");
                 Some("the leader is still in recovery".to_owned())
             }
-            Err(error) => Some(format!("the leader cannot be asked: {}", error.with_causes())),
+            Err(error) => Some(format!("cannot query the leader: {}", error.with_causes())),
         };
         let describe = |error: PgError| error.with_causes();
         let mut replication = self.connect_replication_to(&host, port).await.map_err(describe)?;
@@ -342,7 +342,7 @@ impl Postgres {
         if let Some((ours, theirs)) =
             self.shared().system_id.zip(identity.system_id).filter(|(ours, theirs)| ours != theirs)
         {
-            return Err(format!("it has another database: system identifier {theirs}, and ours is {ours}"));
+            return Err(format!("system ID mismatch: the leader has {theirs}, this member has {ours}"));
         }
         let timeline = identity.timeline;
         let history = self.leader_history(&mut replication, timeline, local).await.map_err(describe)?;
@@ -357,13 +357,13 @@ impl Postgres {
         if named.len() == 1 {
             return Some((hosts, port));
         }
-        let mut result = tokio::task::JoinSet::new();
+        let mut checks = tokio::task::JoinSet::new();
         for host in named {
             let postgres = self.clone();
-            result.spawn(async move { (postgres.is_in_recovery(&host, port).await, host) });
+            checks.spawn(async move { (postgres.is_in_recovery(&host, port).await, host) });
         }
         let mut standby = None;
-        while let Some(answer) = result.join_next().await {
+        while let Some(answer) = checks.join_next().await {
             match answer {
                 Ok((Ok(false), host)) => return Some((host, port)),
                 Ok((Ok(true), host)) => standby = standby.or(Some(host)),
@@ -392,7 +392,10 @@ impl Postgres {
                 Ok(Some(history::parents(&text)))
             }
             Err(error @ PgError::Refused { .. }) => {
-                tracing::error!("The leader has no history of its timeline {timeline}: {}", error.with_causes());
+                tracing::error!(
+                    "cannot read the leader's history file for timeline {timeline}: {}",
+                    error.with_causes()
+                );
                 Ok(None)
             }
             Err(error) => Err(error),
@@ -523,22 +526,22 @@ struct EndOfWal {
     end: Option<Lsn>,
 }
 
-async fn read_local<T>(deadline: Deadline, look: impl Future<Output = Result<T, String>>) -> Result<T, ReadError> {
-    deadline.bound(look).await.unwrap_or_else(|| Err(TIMED_OUT.to_owned())).map_err(ReadError::Local)
+async fn read_local<T>(deadline: Deadline, read: impl Future<Output = Result<T, String>>) -> Result<T, ReadError> {
+    deadline.bound(read).await.unwrap_or_else(|| Err(TIMED_OUT.to_owned())).map_err(ReadError::Local)
 }
 
-async fn read_leader<T>(deadline: Deadline, answer: impl Future<Output = Result<T, String>>) -> Result<T, ReadError> {
-    deadline.bound(answer).await.unwrap_or_else(|| Err(TIMED_OUT.to_owned())).map_err(ReadError::Leader)
+async fn read_leader<T>(deadline: Deadline, read: impl Future<Output = Result<T, String>>) -> Result<T, ReadError> {
+    deadline.bound(read).await.unwrap_or_else(|| Err(TIMED_OUT.to_owned())).map_err(ReadError::Leader)
 }
 
-const TIMED_OUT: &str = "no answer in time";
+const TIMED_OUT: &str = "timed out";
 
 /// `None` if the leader is reachable but denies the login or the query.
 async fn unless_denied<T>(result: impl Future<Output = Result<T, PgError>>) -> Result<Option<T>, String> {
     match result.await {
         Ok(answer) => Ok(Some(answer)),
         Err(error @ (PgError::Refused { .. } | PgError::ConnectionFailed { .. })) => {
-            tracing::debug!("The end of our WAL could not be compared with the leader's: {}", error.with_causes());
+            tracing::debug!("cannot compare the end of the local WAL with the leader's: {}", error.with_causes());
             Ok(None)
         }
         Err(error) => Err(error.with_causes()),

@@ -223,7 +223,7 @@ mod tests {
         assert_eq!(dsn.get("options"), Some("-c 'x'"));
         assert!(Dsn::parse("user='open").is_none());
         assert!(Dsn::parse("nonsense").is_none());
-        assert!(Dsn::parse("passfile=/srv/pg data/pgpass host=x").is_none(), "as the receiver shows it");
+        assert!(Dsn::parse("passfile=/srv/pg data/pgpass host=x").is_none(), "as the WAL receiver shows it");
     }
 
     #[test]

@@ -19,7 +19,7 @@ pub enum PgError {
     /// The server is there, but TLS or authentication cannot be completed as configured. The operator has to act.
     #[error("connection to PostgreSQL at {at} failed: {why}")]
     ConnectionFailed { at: String, why: String },
-    #[error("no answer within {:.1} s", .0.as_secs_f64())]
+    #[error("timed out after {:.1} s", .0.as_secs_f64())]
     TimedOut(Duration),
     /// The server returned an SQL error.
     #[error("{message} (SQLSTATE {sqlstate})")]
@@ -37,15 +37,15 @@ pub enum PgError {
         #[source]
         source: io::Error,
     },
-    #[error("{tool} exited with code={code}: {complaint}")]
-    Exited { tool: String, code: String, complaint: String },
+    #[error("{tool} exited with code={code}: {detail}")]
+    Exited { tool: String, code: String, detail: String },
     /// The operation is impossible in the current configuration or state; the message says why.
     #[error("{0}")]
     Misconfigured(String),
     /// The slot advanced while its files were read. A retry may succeed.
-    #[error("slot {0} moved on while it was read")]
+    #[error("replication slot {0} advanced while it was being copied")]
     SlotMoved(String),
-    #[error("no thread to work on files")]
+    #[error("cannot start a thread for file operations")]
     Thread(#[source] io::Error),
     #[error("cancelled")]
     Cancelled,
@@ -82,7 +82,7 @@ pub enum SetupError {
          directory that holds its programs."
     )]
     ProgramsMissing { missing: String, place: String },
-    #[error("{program} does not tell its version ({answer}): check postgresql.bin_dir and postgresql.bin_name.")]
+    #[error("cannot get the version of {program} ({answer}): check postgresql.bin_dir and postgresql.bin_name.")]
     ProgramBroken { program: String, answer: String },
     #[error(
         "{data_dir:?} was created by PostgreSQL {data}, but the programs in {place} are version {programs}: set \
@@ -108,6 +108,6 @@ pub enum SetupError {
          or choose another postgresql.data_dir."
     )]
     CannotCreate { data_dir: PathBuf, parent: PathBuf, why: String },
-    #[error("{path:?} cannot be looked at ({why}): check the permissions of the directories above it.")]
+    #[error("cannot access {path:?} ({why}): check the permissions of the directories above it.")]
     CannotAccess { path: PathBuf, why: String },
 }

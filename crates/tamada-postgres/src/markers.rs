@@ -80,7 +80,7 @@ impl Markers {
 
     /// Writes the marker to the first location that works.
     pub fn write_text(&self, marker: Marker, text: &str) -> io::Result<()> {
-        let mut result = Err(io::Error::other("there is no place for a note"));
+        let mut result = Err(io::Error::other("there is no directory for the marker file"));
         for path in self.paths(marker.suffix()) {
             result =
                 fs::create_dir_all(path.parent().unwrap_or(Path::new("/"))).and_then(|()| write_durably(&path, text));
@@ -175,15 +175,15 @@ mod tests {
         fs::create_dir_all(data_dir.join("global")).unwrap();
         let markers = Markers::new(&data_dir, &base.join("pgpass"));
         fs::write(data_dir.join("PG_VERSION"), "15").unwrap();
-        assert!(!markers.is_unfinished_copy(&data_dir), "no note, no garbage");
+        assert!(!markers.is_unfinished_copy(&data_dir), "without a marker nothing counts as unfinished");
 
         markers.write(Marker::Copy).unwrap();
         assert!(markers.is_unfinished_copy(&data_dir), "pg_control is still missing");
         mark_inside(&data_dir);
         fs::write(data_dir.join("global/pg_control"), "").unwrap();
-        assert!(markers.is_unfinished_copy(&data_dir), "the inner note is still there");
+        assert!(markers.is_unfinished_copy(&data_dir), "the inner marker is still there");
         unmark_inside(&data_dir).unwrap();
-        assert!(!markers.is_unfinished_copy(&data_dir), "somebody put a whole directory in its place");
+        assert!(!markers.is_unfinished_copy(&data_dir), "an operator restored the directory");
 
         markers.erase(Marker::Copy);
         assert!(markers.find(Marker::Copy).is_none());

@@ -22,7 +22,7 @@ use crate::{PgError, Postgres};
 /// The fingerprint is read from two small files.
 const FINGERPRINT_TIMEOUT: Duration = Duration::from_secs(1);
 
-const TIMED_OUT: &str = "no answer in time";
+const TIMED_OUT: &str = "timed out";
 /// How long a monitoring query waits for another one to release the kept connection.
 const TURN_TIMEOUT: Duration = Duration::from_millis(100);
 
@@ -37,13 +37,13 @@ pub struct ProbeOptions {
 
 impl Postgres {
     /// The current facts, as far as they can be collected in time.
-    pub async fn probe(&self, look: ProbeOptions) -> PostgresFacts {
-        let deadline = Deadline::after(look.timeout);
+    pub async fn probe(&self, options: ProbeOptions) -> PostgresFacts {
+        let deadline = Deadline::after(options.timeout);
         let (config, markers) = (self.config(), self.0.markers.clone());
         // The disk gets at most half of the time, so that a hung volume leaves some for the server.
         let watched = self.shared().schedule.watched();
         let read = move || (data_dir::scan(&config.data_dir, &markers), converge::fingerprint(&watched));
-        let read = self.0.disk.probes.run(look.timeout / 2, read).await;
+        let read = self.0.disk.probes.run(options.timeout / 2, read).await;
         let fingerprint = read.as_ref().ok().map(|(_, fingerprint)| *fingerprint);
         let files = read.map(|(files, _)| files);
         let (data, process, status) = match files {
@@ -55,7 +55,7 @@ impl Postgres {
             Ok(Files::Unreadable(why)) => (DataDir::Unreadable(why), self.known_process(), Status::Unknown),
             Err(error) => (DataDir::Unreadable(error.to_string()), self.known_process(), Status::Unknown),
         };
-        let answers = self.query_server(status, look.leader_timeline, deadline).await;
+        let answers = self.query_server(status, options.leader_timeline, deadline).await;
         self.update_start_state(&answers).await;
         if let (Some(fingerprint), DataDir::DataDirInfo(_)) = (fingerprint, &data) {
             self.converge_if_needed(fingerprint);
@@ -325,7 +325,7 @@ impl Postgres {
         let result = async { replication_commands::identify(&mut self.connect_replication_locally().await?).await };
         match result.await {
             Ok(identity) => self.shared().timeline = Some(identity.timeline),
-            Err(error) => tracing::warn!("Could not ask our own timeline: {}", error.with_causes()),
+            Err(error) => tracing::warn!("cannot query the timeline of the local standby: {}", error.with_causes()),
         }
         self.shared().timeline
     }

@@ -62,7 +62,7 @@ impl Postgres {
     pub fn stop_now(&self) {
         let Some(postmaster) = self.postmaster() else { return };
         if let Err(error) = postmaster.signal(Signal::QUIT) {
-            tracing::error!("Could not tell postmaster {} to quit: {error}", postmaster.pid);
+            tracing::error!("cannot send SIGQUIT to postmaster {}: {error}", postmaster.pid);
         }
         let server = self.clone();
         tokio::spawn(async move {

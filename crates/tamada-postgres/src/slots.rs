@@ -70,7 +70,9 @@ impl Postgres {
                 false => {
                     self.warn_about_slot(
                         &name,
-                        &format!("No replication slot '{name}' yet: its data came another way than ours"),
+                        &format!(
+                            "not creating replication slot '{name}' yet: that member has another timeline history"
+                        ),
                     );
                     Ok(false)
                 }
@@ -91,11 +93,11 @@ impl Postgres {
     }
 
     async fn is_on_our_history(&self, came_by: ConsumerHistory) -> Result<bool, PgError> {
-        let ours = match came_by {
+        let local = match came_by {
             ConsumerHistory::Fingerprint(theirs) => self.timeline_fingerprint(theirs.timeline).await?,
             ConsumerHistory::Compatible | ConsumerHistory::Unknown => None,
         };
-        Ok(came_by.is_compatible(|_| ours, self.latest_timeline()))
+        Ok(came_by.is_compatible(|_| local, self.latest_timeline()))
     }
 
     fn latest_timeline(&self) -> Option<Timeline> {
@@ -185,9 +187,9 @@ const NO_RESTART_LSN: &str =
 /// The slots that are not in the plan, have the wrong type, or have lost their WAL, each with its description for the
 /// log.
 fn unwanted(plan: &SlotPlan, existing: &[Slot]) -> Vec<(String, String)> {
-    let ours = |slot: &&Slot| !plan.ignore.iter().any(|matcher| matches(matcher, slot));
+    let is_managed = |slot: &&Slot| !plan.ignore.iter().any(|matcher| matches(matcher, slot));
     let why = |slot: &Slot| Some((slot.name.clone(), drop_reason(plan, slot)?));
-    existing.iter().filter(ours).filter_map(why).collect()
+    existing.iter().filter(is_managed).filter_map(why).collect()
 }
 
 fn drop_reason(plan: &SlotPlan, slot: &Slot) -> Option<String> {

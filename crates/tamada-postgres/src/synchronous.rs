@@ -66,8 +66,8 @@ impl Postgres {
             }
             if deadline.has_passed() {
                 let why = format!(
-                    "{SYNC_NAMES} is '{active}' although our configuration says '{text}': is it set elsewhere, by ALTER \
-                     SYSTEM perhaps?"
+                    "{SYNC_NAMES} is '{active}' although the agent wrote '{text}': check whether ALTER \
+                 SYSTEM overrides it"
                 );
                 return Err(PgError::Misconfigured(why));
             }

@@ -126,7 +126,7 @@ pub(crate) fn write_conf(
     let includes_base =
         || fs::read_to_string(&path).is_ok_and(|text| is_written_by_agent(&text) && text.contains(&base_name(config)));
     if config.custom_conf.is_none() && !base.exists() && path.exists() && !includes_base() {
-        fs::rename(&path, &base).map_err(PgError::file("keeping the original configuration as", &base))?;
+        fs::rename(&path, &base).map_err(PgError::file("renaming the existing postgresql.conf to", &base))?;
     }
     write_changed(config, &path, &render(config, parameters, recovery))
 }
@@ -296,7 +296,7 @@ fn keep_host_conf(config: &PostgresConfig) -> Result<(), PgError> {
     let mut names = base.into_iter().chain([path.with_extension("conf.orig")]).chain(numbered);
     let kept = names.find(|name| !name.exists()).expect("the numbers do not end");
     tracing::info!("keeping this host's {} as {}", path.display(), kept.display());
-    fs::rename(&path, &kept).map_err(PgError::file("keeping the original configuration as", &kept))
+    fs::rename(&path, &kept).map_err(PgError::file("renaming the existing postgresql.conf to", &kept))
 }
 
 /// Creates the directories that parameters name, and checks that they are writable.

@@ -180,7 +180,7 @@ impl Postgres {
             _ if !config.data_dir.join("standby.signal").exists() => Ok(Parameters::new()),
             Some(own) if !own.recovery.is_empty() => Ok(own.recovery),
             Some(_) | None => Err(PgError::Misconfigured(format!(
-                "{} has no recovery parameters of the agent, and the upstream of this standby is not chosen yet",
+                "{} has no recovery parameters written by the agent, and this standby has no upstream yet",
                 conf_path(config).display()
             ))),
         });
@@ -228,5 +228,5 @@ impl Postgres {
 }
 
 fn not_running() -> PgError {
-    PgError::Misconfigured("PostgreSQL does not run and cannot be reloaded".to_owned())
+    PgError::Misconfigured("cannot reload PostgreSQL: it is not running".to_owned())
 }

@@ -98,9 +98,9 @@ impl Postgres {
         if self.state().is_starting() {
             // A standby that was started without an upstream may wait forever for the WAL that it needs to become
             // consistent.
-            let config_lock =
+            let no_upstream =
                 self.files_quick(|config| Ok(lacks_primary_conninfo(&conf_path(config)))).await.unwrap_or(false);
-            let needs_upstream = config_lock && wanted.parameters.contains_key("primary_conninfo");
+            let needs_upstream = no_upstream && wanted.parameters.contains_key("primary_conninfo");
             return if needs_upstream { RecoveryMatch::Restart } else { RecoveryMatch::Same };
         }
         let Some(active_settings) = self.active_settings(times).await else { return RecoveryMatch::Same };
@@ -133,7 +133,7 @@ impl Postgres {
             // The server runs and refuses the agent, which must not keep it from following a new leader.
             Err(PgError::Refused { .. } | PgError::ConnectionFailed { .. }) => return self.recovery_as_written(),
             Err(error) => {
-                tracing::debug!("The recovery parameters in force could not be read: {}", error.with_causes());
+                tracing::debug!("cannot read the current recovery parameters: {}", error.with_causes());
                 return None;
             }
         };

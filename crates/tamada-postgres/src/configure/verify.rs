@@ -61,7 +61,7 @@ impl Postgres {
             Err(PgError::Rejecting { .. }) => self.shared().schedule.run_within(SLOW_RETRY),
             Err(error) => {
                 let reason =
-                    format!("cannot check which configuration is in force, will retry: {}", error.with_causes());
+                    format!("cannot check which configuration is in effect, will retry: {}", error.with_causes());
                 let mut shared = self.shared();
                 shared.pending.report(Step::Verify, [("verification".to_owned(), reason)].into());
                 shared.schedule.run_within(SLOW_RETRY);

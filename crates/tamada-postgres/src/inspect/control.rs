@@ -29,13 +29,13 @@ pub(crate) async fn run_pg_controldata(
     let command = child::with_args(child::command(&tools.path(Tool::PgControldata)), [data_dir]);
     let output = child::output(command, timeout.min(TIMEOUT)).await?;
     if !output.ok() {
-        let complaint = output.stderr.trim().to_owned();
-        return Err(PgError::Exited { tool: "pg_controldata".into(), code: output.code.to_string(), complaint });
+        let detail = output.stderr.trim().to_owned();
+        return Err(PgError::Exited { tool: "pg_controldata".into(), code: output.code.to_string(), detail });
     }
     if is_damaged(&output.stdout) || is_damaged(&output.stderr) {
-        let complaint =
+        let detail =
             format!("{} is damaged: its checksum does not match", data_dir.join("global/pg_control").display());
-        return Err(PgError::Exited { tool: "pg_controldata".into(), code: output.code.to_string(), complaint });
+        return Err(PgError::Exited { tool: "pg_controldata".into(), code: output.code.to_string(), detail });
     }
     Ok(parse(&output.stdout))
 }

@@ -87,7 +87,9 @@ impl Postgres {
     async fn files_from(&self, from: Lsn) -> Result<BTreeMap<Timeline, Lsn>, PgError> {
         let segment_size = self.shared().control.as_ref().and_then(control::segment_size);
         let place = segment_size.and_then(|size| SegmentPosition::at(from, size));
-        let place = place.ok_or_else(|| PgError::Misconfigured("pg_control tells no size of segments".to_owned()))?;
+        let place = place.ok_or_else(|| {
+            PgError::Misconfigured("the WAL segment size is unknown: pg_control was not read".to_owned())
+        })?;
         self.files_quick(move |config| {
             wal::files_from(&config.data_dir, place).map_err(PgError::file("looking for WAL in", &config.data_dir))
         })

@@ -17,7 +17,7 @@ pub(crate) async fn identify(client: &mut Client) -> Result<Identity, PgError> {
     let row = client.query_row("IDENTIFY_SYSTEM").await?;
     let timeline = row.timeline(1).ok_or_else(|| PgError::Refused {
         sqlstate: String::new(),
-        message: "IDENTIFY_SYSTEM told no timeline".to_owned(),
+        message: "IDENTIFY_SYSTEM returned no timeline".to_owned(),
     })?;
     Ok(Identity { system_id: row.get(0).and_then(SystemId::parse), timeline, position: row.lsn(2).unwrap_or_default() })
 }

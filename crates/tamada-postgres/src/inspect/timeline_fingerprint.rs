@@ -55,7 +55,7 @@ pub(crate) fn find_and_save(
         && let Err(error) =
             files::write(config, &data_dir.join(FILE), &fingerprints.iter().map(line).collect::<String>())
     {
-        tracing::warn!("What timeline {timeline} began with is known only as long as its WAL is here: {error}");
+        tracing::warn!("cannot save the fingerprint of timeline {timeline} in {FILE}: {error}");
     }
     Some(own)
 }

@@ -32,7 +32,7 @@ impl Postgres {
                 }
             }
         }
-        Err(PgError::Misconfigured("pg_basebackup failed twice; its messages are in our log".to_owned()))
+        Err(PgError::Misconfigured("pg_basebackup failed twice; see its output in the agent's log".to_owned()))
     }
 
     async fn try_basebackup(&self, source: &Source, options: &Options, handle: &JobHandle) -> Result<i32, PgError> {

@@ -104,7 +104,7 @@ impl Postgres {
             code => Err(PgError::Exited {
                 tool: "initdb".to_owned(),
                 code: code.to_string(),
-                complaint: "its messages are in our log".to_owned(),
+                detail: "see its output in the agent's log".to_owned(),
             }),
         }
     }
@@ -133,7 +133,9 @@ impl Postgres {
         let line = section.get("command").map(scalar_text).unwrap_or_default();
         let args = shell_words::split(&line).unwrap_or_default();
         let Some((program, first)) = args.split_first() else {
-            return Err(PgError::Misconfigured(format!("the bootstrap command `{line}` cannot be understood")));
+            return Err(PgError::Misconfigured(format!(
+                "the bootstrap command `{line}` is empty or has an unclosed quote"
+            )));
         };
         let args: Vec<String> = first.iter().cloned().chain(custom_args(&config, section)).collect();
         tracing::info!("Running custom bootstrap script: {program} {}", args.join(" "));
@@ -143,7 +145,7 @@ impl Postgres {
             code => Err(PgError::Exited {
                 tool: line,
                 code: code.to_string(),
-                complaint: "the custom bootstrap failed".to_owned(),
+                detail: "the custom bootstrap failed".to_owned(),
             }),
         }
     }

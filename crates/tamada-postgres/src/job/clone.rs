@@ -47,7 +47,7 @@ impl Postgres {
         if let Err(error) = self.check_source_reachable(source, &methods).await {
             let why = error.with_causes();
             return Ok(JobEnd::Deferred(format!(
-                "not reinitialized, and nothing removed: the source does not let us in: {why}"
+                "not reinitialized, and nothing removed: cannot open a replication connection to the source: {why}"
             )));
         }
         let discarded = self.discarded_for(source).await;
@@ -142,7 +142,8 @@ impl Postgres {
     /// Tries each method until one succeeds.
     async fn copy(&self, methods: &[String], source: &CloneSource, handle: &JobHandle) -> Result<(), PgError> {
         let server = self.source(source).await?;
-        let mut last = PgError::Misconfigured("no replica method can be used".to_owned());
+        let mut last =
+            PgError::Misconfigured("no replica method works without a leader: set no_leader for one".to_owned());
         for method in methods {
             let done = self.try_method(method, source, &server, handle).await;
             match done {

@@ -12,7 +12,7 @@ use crate::{PgError, Postgres};
 impl Postgres {
     pub(super) async fn copy_slots(&self, from: &UpstreamMember, slots: &[LogicalSlot], handle: &JobHandle) -> Outcome {
         let copies = match self.read_copies(from, slots).await {
-            Ok(copies) if copies.is_empty() => return Ok(not_now(from, "it has none of them")),
+            Ok(copies) if copies.is_empty() => return Ok(not_now(from, "it has none of the configured slots")),
             Ok(copies) => copies,
             Err(error) => return Ok(not_now(from, &error.with_causes())),
         };

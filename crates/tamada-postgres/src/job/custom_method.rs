@@ -24,7 +24,9 @@ impl Postgres {
         let line = section.get("command").map_or(name.to_owned(), scalar_text);
         let args = shell_words::split(&line).unwrap_or_default();
         let Some((program, first)) = args.split_first() else {
-            return Err(PgError::Misconfigured(format!("the command of replica method {name} cannot be understood")));
+            return Err(PgError::Misconfigured(format!(
+                "the command of replica method {name} is empty or has an open quote"
+            )));
         };
         if !tools::can_run(program.as_ref()) {
             return Err(PgError::Misconfigured(format!("{program} does not exist or is not executable")));
@@ -41,7 +43,7 @@ impl Postgres {
             code => Err(PgError::Exited {
                 tool: line,
                 code: code.to_string(),
-                complaint: "its messages are in our log".to_owned(),
+                detail: "see its output in the agent's log".to_owned(),
             }),
         }
     }
@@ -50,8 +52,8 @@ impl Postgres {
     fn arguments(&self, section: &Document, source: &Source) -> Vec<String> {
         let config = self.config();
         let no_params = section.get("no_params").is_some_and(truthy);
-        let ours = ["no_params", "no_leader", "keep_data"];
-        let given = |key: &str| key != "command" && !(no_params && ours.contains(&key));
+        let reserved = ["no_params", "no_leader", "keep_data"];
+        let given = |key: &str| key != "command" && !(no_params && reserved.contains(&key));
         let mut arguments: Vec<(String, String)> = section
             .iter()
             .filter(|(key, value)| given(key) && !matches!(value, Value::Null))

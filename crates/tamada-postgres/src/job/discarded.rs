@@ -32,7 +32,7 @@ impl Postgres {
         self.shared().discarded = discarded;
         match discarded {
             Some(Discarded { transactions: Some(0), timeline, .. }) => {
-                tracing::info!("nothing that was committed here on timeline {timeline} is lost");
+                tracing::info!("the discarded WAL of timeline {timeline} contains no commits");
             }
             Some(lost) => tracing::warn!("lost in the failover from timeline {}: {lost}", lost.timeline),
             None => {}

@@ -76,7 +76,7 @@ impl Postgres {
         let Some(line) = &config.bootstrap.post_bootstrap else { return Ok(()) };
         let args = shell_words::split(line).unwrap_or_default();
         let Some((program, args)) = args.split_first() else {
-            return Err(PgError::Misconfigured(format!("post_init script {line} cannot be understood")));
+            return Err(PgError::Misconfigured(format!("post_init script `{line}` is empty or has an unclosed quote")));
         };
         let mut command = child::with_args(Command::new(program), args);
         let (host, port) = self.local_address(Protocol::Sql);

@@ -77,8 +77,8 @@ impl Postgres {
         if output.ok() {
             return Ok(());
         }
-        let complaint = output.stderr.trim().to_owned();
-        Err(PgError::Exited { tool: "pg_ctl promote".to_owned(), code: output.code.to_string(), complaint })
+        let detail = output.stderr.trim().to_owned();
+        Err(PgError::Exited { tool: "pg_ctl promote".to_owned(), code: output.code.to_string(), detail })
     }
 
     /// Waits for recovery to end. Until then the role is `promoted`.
@@ -113,7 +113,7 @@ impl Postgres {
     pub(crate) async fn switch_promotion_segment(&self) {
         let Some(postmaster) = self.postmaster() else { return };
         if let Err(error) = self.query_on_heartbeat(postmaster.pid, SWITCH_PROMOTION_SEGMENT).await {
-            tracing::warn!("cannot go on to the next segment of WAL: {}", error.with_causes());
+            tracing::warn!("cannot switch to a new WAL segment after the promotion: {}", error.with_causes());
         }
     }
 
@@ -126,7 +126,7 @@ impl Postgres {
     async fn terminate_diverged_walsenders(&self) {
         let Some(postmaster) = self.postmaster() else { return };
         if let Err(error) = self.query_on_heartbeat(postmaster.pid, TERMINATE_DIVERGED_WALSENDERS).await {
-            tracing::warn!("cannot end walsenders of another timeline: {}", error.with_causes());
+            tracing::warn!("cannot terminate the walsenders of diverged standbys: {}", error.with_causes());
         }
     }
 

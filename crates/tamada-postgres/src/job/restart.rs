@@ -72,7 +72,7 @@ impl Postgres {
         self.await_shut_down().await;
         tokio::time::sleep(STANDBY_CATCH_UP_TIME).await;
         if let Some(postmaster) = self.postmaster() {
-            tracing::info!("PostgreSQL waits for its archive, and is restarted without that");
+            tracing::info!("PostgreSQL's shutdown only waits for the archiver; restarting without waiting for it");
             if let Err(error) = send(&postmaster, Signal::QUIT) {
                 tracing::warn!("{}", error.with_causes());
             }

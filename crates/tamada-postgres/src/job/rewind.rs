@@ -52,12 +52,12 @@ impl Postgres {
         handle: &JobHandle,
     ) -> Outcome {
         let Some(from) = source(upstream) else {
-            return Ok(JobEnd::Deferred("there is no server with an address to rewind from".to_owned()));
+            return Ok(JobEnd::Deferred("cannot rewind: the upstream has no connection address".to_owned()));
         };
         if self.discover().await?.is_some() {
             // Keep the server running for read-only clients until the source is usable.
             if let Err(why) = self.check_source(&from, upstream, trusted).await {
-                return Ok(JobEnd::Deferred(format!("{} cannot be rewound from: {why}", from.name)));
+                return Ok(JobEnd::Deferred(format!("cannot rewind from {}: {why}", from.name)));
             }
             let fast = Stop {
                 mode: StopMode::Fast,
@@ -79,10 +79,11 @@ impl Postgres {
         self.enter_state(State::Stopped, handle);
         let (history, timeline) = match self.history_of(upstream).await {
             Ok(found) => found,
-            Err(why) => return Ok(JobEnd::Deferred(format!("{} cannot be asked: {why}", from.name))),
+            Err(why) => return Ok(JobEnd::Deferred(format!("cannot query {}: {why}", from.name))),
         };
         if let Some(before) = compared.filter(|compared| *compared != timeline) {
-            let why = format!("{} is on timeline {timeline} now, and was on {before} when we compared", from.name);
+            let why =
+                format!("{} is on timeline {timeline} now, and was on {before} at the divergence check", from.name);
             return Ok(JobEnd::Deferred(why));
         }
         match self.last_shutdown().await {
@@ -167,11 +168,11 @@ impl Postgres {
     async fn write_rewind_markers(&self, lineage: &[String]) -> Result<bool, PgError> {
         let (markers, lineage) = (self.0.markers.clone(), lineage.to_vec());
         self.files(move |config| {
-            let failed = || PgError::file("noting the rewind beside", &config.data_dir);
+            let failed = || PgError::file("writing the rewind marker next to", &config.data_dir);
             let before = markers.find(Marker::Rewind).is_some();
             let from = markers.read(Marker::RewindSource);
             if before && !from.is_some_and(|from| lineage.contains(&from)) {
-                let why = "an earlier pg_rewind was cut short, and was from another history: a new copy is needed";
+                let why = "an interrupted pg_rewind used a source with another history: reinitialize this member";
                 return Err(PgError::Misconfigured(why.to_owned()));
             }
             if let Some(last) = lineage.first().filter(|_| !before) {

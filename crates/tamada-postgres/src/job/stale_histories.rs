@@ -40,7 +40,7 @@ impl Postgres {
         };
         let Some(end) = end else { return Ok(()) };
         let beyond = self.beyond_last_fork(end).await.unwrap_or_else(|error| {
-            tracing::warn!("cannot tell where our WAL ends: {}", error.with_causes());
+            tracing::warn!("cannot find the end of the local WAL: {}", error.with_causes());
             None
         });
         self.put_aside_from(beyond.or(Some(end))).await
@@ -64,13 +64,13 @@ impl Postgres {
     async fn put_aside_from(&self, end: Option<(Timeline, Lsn)>) -> Result<(), PgError> {
         let Some(end) = end else { return Ok(()) };
         self.files(move |config| {
-            put_aside(&config.data_dir, end).map_err(PgError::file("putting a history file aside in", &config.data_dir))
+            put_aside(&config.data_dir, end).map_err(PgError::file("setting a history file aside in", &config.data_dir))
         })
         .await
     }
 
     pub(super) async fn restore_histories(&self) -> Result<(), PgError> {
-        const DOING: &str = "bringing back a history file in";
+        const DOING: &str = "restoring a history file in";
         let files =
             self.files(|config| aside(&config.data_dir).map_err(PgError::file(DOING, &config.data_dir))).await?;
         if files.is_empty() {
@@ -103,7 +103,7 @@ fn put_aside(data_dir: &Path, end: (Timeline, Lsn)) -> io::Result<()> {
             break;
         }
         if !was_fetched_again(data_dir, timeline) {
-            tracing::info!("{name} is of a timeline that did not come from ours: put aside until a promotion");
+            tracing::info!("setting {name} aside until a promotion: that timeline does not follow the local one");
         }
         fs::rename(data_dir.join("pg_wal").join(&name), aside_path(data_dir, timeline))?;
     }
@@ -115,7 +115,7 @@ fn has_wal(data_dir: &Path, timeline: Timeline) -> io::Result<bool> {
     let found = wal::has_timeline(timeline, data_dir)?;
     if found {
         tracing::warn!(
-            "There is WAL of timeline {timeline} here that did not come from ours: reinitialize this member"
+            "pg_wal has WAL of timeline {timeline}, which does not follow the local timeline: reinitialize this member"
         );
     }
     Ok(found)
@@ -125,7 +125,7 @@ fn was_fetched_again(data_dir: &Path, timeline: Timeline) -> bool {
     let found = aside_path(data_dir, timeline).exists();
     if found {
         let name = history::file_name(timeline);
-        tracing::warn!("{name} has come back, from the archive: remove it there, or this member gets no further");
+        tracing::warn!("the stale {name} was restored from the archive again and blocks replay: remove it there");
     }
     found
 }
@@ -154,7 +154,10 @@ fn restore_history(aside: &Path, end: Option<(Timeline, Lsn)>) -> io::Result<()>
     match (history::timeline_of(&file), end) {
         (Some(timeline), Some(end)) if !history::contains_position(&parents, timeline, end) => fs::rename(aside, file),
         (_, _) => {
-            tracing::warn!("{} stays: its timeline's number may be used twice", aside.display());
+            tracing::warn!(
+                "not restoring {}: recovery could follow it; its timeline ID may be reused",
+                aside.display()
+            );
             Ok(())
         }
     }
@@ -187,7 +190,7 @@ mod tests {
         let data_dir = data_dir("back", &[SECOND, THIRD, ("000000010000000000000001.aside", "an operator's")]);
         let at = |lsn| (Timeline::FIRST, Lsn::new(lsn));
         put_aside(&data_dir, at(0x3000)).unwrap();
-        assert!(files(&data_dir).contains(&THIRD.0.to_owned()), "it may have come from ours");
+        assert!(files(&data_dir).contains(&THIRD.0.to_owned()), "it may descend from the local timeline");
         put_aside(&data_dir, at(0x4000)).unwrap();
         let left = ["000000010000000000000001.aside", "00000002.history", "00000003.history.aside"];
         assert_eq!(files(&data_dir), left);

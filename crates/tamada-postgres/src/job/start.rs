@@ -189,7 +189,7 @@ impl Postgres {
         let old_pid_file = self.files(|config| Ok(pid_file::read(&config.data_dir).map(PidFile::resolved))).await?;
         if !orphans::wait_gone(old_pid_file, deadline.left()).await {
             return Err(PgError::Misconfigured(
-                "processes of the previous server still hold its shared memory: end them".to_owned(),
+                "processes of the previous server still hold its shared memory: kill them".to_owned(),
             ));
         }
         // An earlier attempt of this job may have committed already; a fence since then must still prevent this one.
@@ -222,7 +222,7 @@ impl Postgres {
     }
 
     fn early_exit_error(&self) -> PgError {
-        PgError::Misconfigured("PostgreSQL ended right after it was launched; its log says why".to_owned())
+        PgError::Misconfigured("PostgreSQL exited during startup; see its log for the cause".to_owned())
     }
 
     /// Waits until the pid file says "ready", the postmaster exits, or the deadline passes.

@@ -106,7 +106,7 @@ impl Postgres {
         let Some(line) = &config.before_stop else { return };
         let Some((program, args)) = shell_words::split(line).and_then(|args| Some((args.first()?.clone(), args)))
         else {
-            return tracing::error!("before_stop script `{line}` cannot be understood");
+            return tracing::error!("before_stop script `{line}` is empty or has an unclosed quote");
         };
         let command = child::with_args(tokio::process::Command::new(program), &args[1..]);
         match child::run(command, &handle.cancel).await {
@@ -236,7 +236,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) fn send(postmaster: &Postmaster, signal: Signal) -> Result<(), PgError> {
     postmaster.signal(signal).map_err(|error| {
         tracing::warn!("pg_ctl stop failed");
-        PgError::Misconfigured(format!("process {} could not be told to stop: {error}", postmaster.pid))
+        PgError::Misconfigured(format!("cannot send the stop signal to postmaster {}: {error}", postmaster.pid))
     })
 }
 

@@ -64,7 +64,7 @@ impl Postgres {
         for wanted in &plan.logical {
             match existing.iter().find(|slot| slot.name == wanted.name) {
                 None => created |= self.create_logical_slot(wanted).await?,
-                Some(slot) if slot.is_lost() => self.warn_about_slot(&wanted.name, LOST),
+                Some(slot) if slot.is_lost() => self.warn_about_slot(&wanted.name, &lost_warning(&wanted.name)),
                 Some(_) => {}
             }
         }
@@ -90,7 +90,7 @@ impl Postgres {
                     && let Some(gap_warning) = gap_warning(begins, timeline, *lsn)
                 {
                     tracing::warn!(
-                        "Logical replication slot '{name}' was not here and begins anew at {begins}: {gap_warning}"
+                        "logical replication slot '{name}' did not exist on this member and was created at {begins}: {gap_warning}"
                     );
                 }
                 row.lsn(0).is_some()
@@ -263,10 +263,10 @@ impl Postgres {
     async fn copy_obstacle(&self, slot: &LogicalSlot, theirs: &Slot) -> Result<Option<String>, PgError> {
         let is = super::kind(theirs);
         if is != super::logical_kind(&slot.database, &slot.plugin) {
-            return Ok(Some(format!("the leader's is {is}")));
+            return Ok(Some(format!("the leader's slot is {is}")));
         }
         let Some(needed) = theirs.restart_lsn.filter(|_| !theirs.is_lost()) else {
-            return Ok(Some("the leader's has lost its WAL".to_owned()));
+            return Ok(Some("the leader's slot has lost its WAL".to_owned()));
         };
         if let Some(why) = self.start_obstacle([slot.name.clone()]).await? {
             return Ok(Some(why));
@@ -275,7 +275,7 @@ impl Postgres {
         let data_dir = self.data_dir();
         let is_here = self.files_quick(move |_| Ok(has_wal(&data_dir, needed, segment_size))).await?;
         Ok((!is_here).then(|| {
-            format!("it needs WAL from {needed} on, which is not here any more; waiting for its consumer to go on")
+            format!("it needs WAL from {needed}, which this member no longer has; waiting for its consumer to advance")
         }))
     }
 
@@ -300,19 +300,23 @@ impl Postgres {
     }
 }
 
-const LOST: &str = "A permanent logical replication slot has lost its WAL (max_slot_wal_keep_size?): its consumer has to begin \
-                    anew. Drop the slot then, and it is made again";
+fn lost_warning(name: &str) -> String {
+    format!(
+        "{name}: this logical replication slot has lost its WAL (max_slot_wal_keep_size?); resynchronize its consumer \
+         and drop the slot, and the agent will create it again"
+    )
+}
 
 /// What the consumer of a newly created slot may miss. On timeline 1 and without a published position, the slot is
 /// simply new.
 fn gap_warning(begins: Lsn, timeline: Timeline, known: Option<Lsn>) -> Option<String> {
     match known {
         Some(known) => {
-            (begins > known).then(|| format!("its consumer had come to {known} and will miss what is in between"))
+            (begins > known).then(|| format!("its consumer had confirmed {known} and will miss the changes in between"))
         }
         None => (timeline != Timeline::FIRST).then(|| {
-            "nobody told how far its consumer had come. If it had one before the last promotion, that one misses what is in \
-             between"
+            "its position was never published; a consumer from before the last promotion will miss the changes in \
+                 between"
                 .to_owned()
         }),
     }

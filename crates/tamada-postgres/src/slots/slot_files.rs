@@ -28,10 +28,10 @@ pub(crate) struct SlotFiles {
 pub(crate) async fn read(client: &mut Client, slots: &[LogicalSlot]) -> Result<Vec<SlotFiles>, PgError> {
     let names: Vec<String> = slots.iter().map(|slot| escape_literal(&slot.name)).collect();
     // PostgreSQL synchronizes failover slots itself.
-    let ours = if client.version.major() >= PgMajor::of(17) { "NOT failover" } else { "true" };
+    let not_failover = if client.version.major() >= PgMajor::of(17) { "NOT failover" } else { "true" };
     let sql = format!(
         "SELECT slot_name, database, plugin, encode(pg_read_binary_file('pg_replslot/' || slot_name || '/state'), 'hex') \
-         FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT pg_is_in_recovery() AND {ours} AND slot_name IN ({})",
+         FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT pg_is_in_recovery() AND {not_failover} AND slot_name IN ({})",
         names.join(", ")
     );
     let rows = client.query(&sql).await?.into_iter().flatten().collect::<Vec<Row>>();

@@ -43,7 +43,7 @@ async fn bootstrap_creates_users_and_logs_no_passwords() {
     assert!(title.contains("--max_connections=50 --max_wal_senders=10 --max_prepared_transactions=0"), "{title}");
     let parent = std::fs::read_to_string(format!("/proc/{}/stat", node.pid())).unwrap();
     let parent: u32 = parent.rsplit_once(") ").unwrap().1.split(' ').nth(1).unwrap().parse().unwrap();
-    assert_ne!(parent, std::process::id(), "the server must not be our child");
+    assert_ne!(parent, std::process::id(), "the server must not be the agent's child");
 }
 
 #[tokio::test]
@@ -116,7 +116,7 @@ async fn custom_bootstrap_sets_passwords_and_restores_pg_hba() {
     assert_eq!(node.run(Job::PostBootstrap).await, JobEnd::Done);
     assert!(!trusts(&node));
     let facts = node.probe().await;
-    assert!(Node::is_primary(&facts), "we come in with the new password: {facts:#?}");
+    assert!(Node::is_primary(&facts), "the agent logs in with the new password: {facts:#?}");
 }
 
 /// Point-in-time recovery: the method restores, PostgreSQL recovers and promotes itself, then `post_bootstrap` runs.

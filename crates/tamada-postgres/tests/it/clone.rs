@@ -26,7 +26,7 @@ async fn a_replica_streams_from_its_leader() {
     assert_eq!((sender.application_name.as_str(), sender.state.as_str()), ("b", "streaming"));
     assert!(standby.read("postgresql.conf").contains("primary_conninfo = 'dbname=postgres user=replicator passfile="));
     assert!(!standby.read("postgresql.conf").contains("secret of"));
-    assert!(!standby.dir().join("data.copy-underway").exists(), "the note is gone");
+    assert!(!standby.dir().join("data.copy-underway").exists(), "the marker is gone");
     assert!(!standby.config.data_dir.join("copy.underway").exists());
 }
 
@@ -230,10 +230,10 @@ async fn clone_does_not_outlive_a_killed_agent() {
     let sql = "SELECT count(*) FROM pg_stat_replication WHERE application_name LIKE '%basebackup'";
     let started = Instant::now();
     while primary.sql(sql).await.as_deref() != Some("0") {
-        assert!(started.elapsed() < TIMEOUT, "the copy goes on");
+        assert!(started.elapsed() < TIMEOUT, "pg_basebackup is still running");
     }
-    let look = tamada_postgres::ProbeOptions { leader_timeline: None, timeout: TIMEOUT };
-    assert_eq!(successor.probe(look).await.data, DataDir::Empty);
+    let options = tamada_postgres::ProbeOptions { leader_timeline: None, timeout: TIMEOUT };
+    assert_eq!(successor.probe(options).await.data, DataDir::Empty);
     assert_eq!(node.run(clone_from(&primary)).await, JobEnd::Done);
     node.until("it streams", Node::streams).await;
 }

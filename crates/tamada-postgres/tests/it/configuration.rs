@@ -41,7 +41,7 @@ async fn reload_applies_parameters_and_pg_hba() {
     config.parameters.insert("work_mem".into(), "5MB".into());
     config.pg_hba = Some(vec!["host all all 127.0.0.1/32 trust".into()]);
     node.postgres.reconfigure(config, false).await;
-    node.until("it is in force", |_| true).await;
+    node.until("the probe succeeds", |_| true).await;
     let started = std::time::Instant::now();
     while node.sql("SHOW work_mem").await.as_deref() != Some("5MB") {
         assert!(started.elapsed() < crate::node::TIMEOUT);
@@ -88,6 +88,6 @@ async fn names_in_any_case_and_line_breaks_are_kept() {
     let mut config = node.config.clone();
     config.parameters.insert("work_mem".into(), json!("3MB"));
     node.postgres.reconfigure(config, true).await;
-    node.until("it has read that", |_| node.log().contains("\"work_mem\" changed to \"3MB\"")).await;
+    node.until("the server has reloaded", |_| node.log().contains("\"work_mem\" changed to \"3MB\"")).await;
     assert_eq!(node.sql("SHOW timezone").await.as_deref(), Some("Asia/Tokyo"));
 }

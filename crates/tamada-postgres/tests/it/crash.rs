@@ -81,7 +81,7 @@ async fn reused_pid_is_not_taken_for_the_postmaster() {
     std::fs::remove_file(node.dir().join(format!(".s.PGSQL.{}.lock", node.config.port))).unwrap();
     assert_eq!(node.probe().await.process, Process::Absent);
     assert_eq!(node.run(Job::StartPrimary { timeout: TIMEOUT }).await, JobEnd::Done);
-    assert!(unrelated.try_wait().unwrap().is_none(), "the stranger lives");
+    assert!(unrelated.try_wait().unwrap().is_none(), "the unrelated process is still running");
     unrelated.kill().unwrap();
     unrelated.wait().unwrap();
 }

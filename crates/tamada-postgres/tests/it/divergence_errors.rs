@@ -156,7 +156,7 @@ async fn crashed_standby_is_compared_after_replay() {
     let alone = Job::StartStandby { upstream: Upstream::None, role: Role::Replica, timeout: None };
     assert_eq!(b.run(alone).await, JobEnd::Done);
     let own_wal = |facts: &PostgresFacts| facts.probe.live().and_then(Live::standby).map(|own| own.local_wal);
-    b.until("it has come to the end", |facts| own_wal(facts) == Some(LocalWal::Replayed)).await;
+    b.until("it has replayed its local WAL", |facts| own_wal(facts) == Some(LocalWal::Replayed)).await;
     let Divergence::Compared(found) = b.postgres.divergence(&c.upstream(), TIMEOUT).await else { panic!("unread") };
     assert!(found.leader_history.is_some_and(|history| found.local_lsn > history[0].1));
 }

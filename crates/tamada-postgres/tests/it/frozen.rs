@@ -13,7 +13,7 @@ const SLACK: Duration = Duration::from_secs(20);
 async fn probe_with_timeout(timeout: Duration, node: &Node) -> PostgresFacts {
     let started = Instant::now();
     let probing = node.postgres.probe(ProbeOptions { leader_timeline: None, timeout });
-    let facts = tokio::time::timeout(TIMEOUT, probing).await.expect("the look ends");
+    let facts = tokio::time::timeout(TIMEOUT, probing).await.expect("the probe ends");
     assert!(started.elapsed() < timeout + SLACK, "{:?}", started.elapsed());
     facts
 }
@@ -48,7 +48,7 @@ fn server_processes(node: &Node) -> Vec<i32> {
     let postmaster = node.pid();
     let list = std::fs::read_to_string(format!("/proc/{postmaster}/task/{postmaster}/children")).unwrap_or_default();
     let children: Vec<i32> = list.split_whitespace().map(|pid| pid.parse().unwrap()).collect();
-    assert!(!children.is_empty(), "this kernel tells the children of a process");
+    assert!(!children.is_empty(), "this kernel does not list the children of a process");
     std::iter::once(postmaster).chain(children).collect()
 }
 
@@ -71,7 +71,7 @@ async fn probe_of_a_hung_disk_times_out() {
         // The disk uses half of the timeout, which leaves the rest for the server.
         let facts = probe_with_timeout(Duration::from_secs(8), &node).await;
         assert!(matches!(facts.data, DataDir::Unreadable(_)), "{facts:#?}");
-        assert!(Node::is_primary(&facts), "the server itself is well");
+        assert!(Node::is_primary(&facts), "the server itself responds");
     }
     // Unblock the reader, then restore the file.
     std::fs::write(&file, version).unwrap();

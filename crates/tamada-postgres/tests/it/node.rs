@@ -228,14 +228,14 @@ impl Node {
         let end = other.sql("SELECT pg_current_wal_flush_lsn()").await.and_then(|lsn| Lsn::parse(&lsn));
         let end = end.expect("it is a primary");
         let has_it = |live: &Live| live.standby().is_some_and(|standby| standby.replayed >= Some(end));
-        self.until("it has all of that", |facts| facts.probe.live().is_some_and(has_it)).await;
+        self.until("it has replayed all WAL", |facts| facts.probe.live().is_some_and(has_it)).await;
     }
 
     /// Waits until this standby has received what `other` has written, and returns that position.
     pub async fn receives_all_of(&self, other: &Node) -> Lsn {
         let end = other.probe().await.probe.live().expect("it runs").wal_position();
         let has_it = |live: &Live| live.wal_position() >= end;
-        self.until("it has received that", |facts| facts.probe.live().is_some_and(has_it)).await;
+        self.until("it has received all WAL", |facts| facts.probe.live().is_some_and(has_it)).await;
         end
     }
 

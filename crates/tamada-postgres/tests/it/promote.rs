@@ -92,7 +92,7 @@ async fn restarted_standby_reports_unreplayed_wal() {
     let facts = b.until("it is held back", |facts| own_wal(facts) == Some(LocalWal::Delayed)).await;
     assert!(facts.probe.live().unwrap().wal_position() < end, "{facts:#?}");
     b.postgres.change_upstream_by_reload(&Upstream::None, Role::Replica).await.unwrap();
-    let facts = b.until("it has come to the end", |facts| own_wal(facts) == Some(LocalWal::Replayed)).await;
+    let facts = b.until("it has replayed its local WAL", |facts| own_wal(facts) == Some(LocalWal::Replayed)).await;
     assert!(facts.probe.live().unwrap().wal_position() >= end, "{facts:#?}");
 }
 
@@ -120,7 +120,7 @@ async fn walsender_of_a_diverged_standby_is_terminated() {
     let signals = |signal| assert_eq!(unsafe { libc::kill(receiver, signal) }, 0);
     signals(libc::SIGSTOP);
     assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
-    b.until("c does not count", |facts| facts.probe.live().unwrap().replication.is_empty()).await;
+    b.until("c's walsender is gone", |facts| facts.probe.live().unwrap().replication.is_empty()).await;
     signals(libc::SIGCONT);
 }
 
@@ -182,22 +182,22 @@ async fn callbacks_run_on_every_change() {
     })
     .await;
     primary.make_slot(&standby).await;
-    let heard = async |line: &str| {
+    let await_line = async |line: &str| {
         let started = Instant::now();
-        while !std::fs::read_to_string(log(standby.dir())).unwrap_or_default().lines().any(|heard| heard == line) {
-            assert!(started.elapsed() < TIMEOUT, "not heard: {line}");
+        while !std::fs::read_to_string(log(standby.dir())).unwrap_or_default().lines().any(|logged| logged == line) {
+            assert!(started.elapsed() < TIMEOUT, "no callback wrote: {line}");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
     assert_eq!(standby.run(crate::node::clone_from(&primary)).await, JobEnd::Done);
-    heard("on_start replica batman").await;
+    await_line("on_start replica batman").await;
     assert!(standby.probe().await.callback_called);
     assert_eq!(standby.run(Job::Restart { timeout: None }).await, JobEnd::Done);
-    heard("on_restart replica batman").await;
+    await_line("on_restart replica batman").await;
     assert_eq!(standby.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
-    heard("on_role_change primary batman").await;
+    await_line("on_role_change primary batman").await;
     standby.run(Job::Stop(fast_stop())).await;
-    heard("on_stop primary batman").await;
+    await_line("on_stop primary batman").await;
 }
 
 /// Only the latest event matters: the callback of an earlier one is killed with its children.
@@ -218,12 +218,12 @@ async fn newer_event_kills_the_running_callback() {
     .await;
     let read = |name: &str| std::fs::read_to_string(node.dir().join(name)).unwrap_or_default();
     node.postgres.fire(tamada_postgres::Callback::OnStart, Role::Primary);
-    node.until("the first is at work", |_| read("slow").ends_with('\n')).await;
+    node.until("the first callback runs", |_| read("slow").ends_with('\n')).await;
     node.postgres.fire(tamada_postgres::Callback::OnStop, Role::Primary);
-    node.until("the second has spoken", |_| read("log") == "on_stop\n").await;
+    node.until("the second callback has run", |_| read("log") == "on_stop\n").await;
     let sleeper = read("slow");
     let stat = || std::fs::read_to_string(format!("/proc/{}/stat", sleeper.trim())).unwrap_or_default();
-    node.until("what the first had started is gone too", |_| stat().is_empty() || stat().contains(") Z")).await;
+    node.until("the first callback's child is gone", |_| stat().is_empty() || stat().contains(") Z")).await;
 }
 
 /// As if the promotion had outlasted its job.

@@ -41,7 +41,7 @@ async fn diverged_primary_is_rewound_and_follows() {
     assert_eq!((comparison.local_timeline, comparison.leader_timeline), (Timeline::FIRST, Timeline::FIRST.next()));
     let history = comparison.leader_history.as_ref().unwrap();
     assert_eq!(history.len(), 1);
-    assert!(history[0].1 < comparison.local_lsn, "a went on after b had left: {comparison:?}");
+    assert!(history[0].1 < comparison.local_lsn, "a wrote past the fork: {comparison:?}");
     assert!(comparison.shutdown_checkpoint_end.unwrap() > comparison.local_lsn);
 
     assert!(fingerprint_on(&b, Timeline::FIRST.next()).await.is_some());
@@ -55,7 +55,10 @@ async fn diverged_primary_is_rewound_and_follows() {
     assert!(matches!(&end, JobEnd::Deferred(why) if why.contains("on timeline 2 now, and was on 1")), "{end:?}");
     assert_eq!(a.run(job(2)).await, JobEnd::Done);
     assert!(!a.dir().join("data.rewind-underway").exists());
-    assert!(saved_fingerprints(&a).is_some_and(|notes| Some(notes) == saved_fingerprints(&b)), "they go with the data");
+    assert!(
+        saved_fingerprints(&a).is_some_and(|notes| Some(notes) == saved_fingerprints(&b)),
+        "pg_rewind copies the fingerprints"
+    );
     let job = Job::StartStandby { upstream: b.upstream(), role: Role::Replica, timeout: None };
     assert_eq!(a.run(job).await, JobEnd::Done);
     a.until("it streams", Node::streams).await;
@@ -112,7 +115,7 @@ async fn history_is_read_from_a_standby_or_without_a_sql_login() {
     a.postgres.reconfigure(config, false).await;
     let comparison = compared(&a, &b).await;
     let unready = comparison.leader_unready.unwrap_or_default();
-    assert!(unready.contains("cannot be asked"), "{unready}");
+    assert!(unready.contains("cannot query the leader"), "{unready}");
     assert_eq!(comparison.leader_history.map(|history| history.len()), Some(1));
 }
 
@@ -123,7 +126,7 @@ async fn with_stale_history() -> (Node, Node) {
     a.sql("CREATE TABLE t AS SELECT 1 AS x").await;
     let c = Node::standby_of(&a, "c").await;
     a.run(Job::Stop(fast_stop())).await;
-    std::fs::write(b.config.data_dir.join(SECOND), "1\t0/100060\tof one that is lost\n").unwrap();
+    std::fs::write(b.config.data_dir.join(SECOND), "1\t0/100060\tabandoned\n").unwrap();
     assert_eq!(c.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
     c.make_slot(&b).await;
     (b, c)
@@ -142,7 +145,7 @@ fn is_on(facts: &PostgresFacts, timeline: u32) -> bool {
 async fn stale_history_file_is_set_aside() {
     let (b, c) = with_stale_history().await;
     b.postgres.change_upstream_by_reload(&c.upstream(), Role::Replica).await.unwrap();
-    b.until("it has seen that its own is no use", |_| b.log().contains("before current recovery point")).await;
+    b.until("PostgreSQL rejects the stale timeline", |_| b.log().contains("before current recovery point")).await;
     assert_eq!(compared(&b, &c).await.stale_history_file, Some(StaleHistoryFile::Blocks));
     b.postgres.put_histories_aside().await.unwrap();
     b.until("it is on the timeline", |facts| is_on(facts, 2)).await;
@@ -163,7 +166,7 @@ async fn standby_that_followed_a_stale_history_restarts_without_it() {
     assert_eq!(c.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
     c.make_slot(&d).await;
     d.postgres.change_upstream_by_reload(&c.upstream(), Role::Replica).await.unwrap();
-    d.until("it goes by that file", |_| d.log().contains("new target timeline is 3")).await;
+    d.until("it targets the stale timeline", |_| d.log().contains("new target timeline is 3")).await;
     assert_eq!(compared(&d, &c).await.stale_history_file, Some(StaleHistoryFile::Followed));
     let again = Job::ChangeUpstream { upstream: c.upstream(), role: Role::Replica };
     assert_eq!(d.run(again).await, JobEnd::Done);
@@ -318,8 +321,8 @@ async fn received_wal_of_another_timeline_is_detected() {
         (fingerprint_on(&b, second).await, fingerprint_on(&c, second).await, fingerprint_on(&d, second).await);
     assert_eq!(of_b.map(|origin| origin.timeline), Some(second));
     assert_eq!(of_c.map(|origin| origin.timeline), Some(second));
-    assert_ne!(of_b, of_c, "each with its own time");
-    assert_eq!(of_d, of_b, "it has the record of whom it follows");
+    assert_ne!(of_b, of_c, "the first records have different timestamps");
+    assert_eq!(of_d, of_b, "a standby has its upstream's fingerprint");
     assert_eq!(d.postgres.timeline_fingerprint(second).await.unwrap(), of_b);
     assert_eq!(d.postgres.timeline_fingerprint(second.next()).await.unwrap(), None);
     // There was no restartpoint, so `pg_control` still shows timeline 1.
@@ -343,11 +346,11 @@ async fn received_wal_of_another_timeline_is_detected() {
     }
     let comparison = compared(&d, &c).await;
     assert_eq!((comparison.newest_timeline, comparison.common_timeline), (second, CommonTimeline::Unknown));
-    assert_eq!(comparison.local_fingerprint, of_b, "it was written down while its record was there");
+    assert_eq!(comparison.local_fingerprint, of_b, "the fingerprint was saved before its WAL was removed");
     let e = Node::standby_of(&b, "e").await;
     assert!(
         saved_fingerprints(&e).is_some_and(|notes| Some(notes) == saved_fingerprints(&b)),
-        "a copy has the notes, too"
+        "a clone has the fingerprints too"
     );
     let history = e.config.data_dir.join("pg_wal/00000002.history");
     std::fs::remove_file(history).unwrap();
@@ -404,7 +407,7 @@ async fn interrupted_rewind_resumes_only_from_the_same_history() {
     for other in ["3 0/9000000".to_owned(), format!("2 {}", switchpoint + WalBytes::new(8))] {
         std::fs::write(note("source"), other).unwrap();
         let end = a.run(rewind_from(&b)).await;
-        assert!(matches!(&end, JobEnd::Failed(why) if why.contains("from another history")), "{end:?}");
+        assert!(matches!(&end, JobEnd::Failed(why) if why.contains("with another history")), "{end:?}");
     }
     std::fs::write(note("source"), format!("2 {switchpoint}")).unwrap();
     assert_eq!(a.run(rewind_from(&b)).await, JobEnd::Done);

@@ -78,7 +78,7 @@ async fn post_bootstrap_works_with_one_listen_address_and_unusual_defaults() {
     std::fs::write(auto_conf, format!("restore_command = '{restore_command}'\n")).unwrap();
     node.signal(libc::SIGHUP);
     let facts = node
-        .until("the setting is in force", |facts| {
+        .until("the setting is in effect", |facts| {
             facts.probe.live().is_some_and(|live| !live.restore_command.is_empty())
         })
         .await;

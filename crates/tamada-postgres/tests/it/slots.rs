@@ -18,7 +18,7 @@ async fn names(node: &Node) -> String {
 #[tokio::test]
 async fn slots_follow_the_plan() {
     let node = Node::primary("a").await;
-    node.sql("SELECT pg_create_physical_replication_slot('stranger')").await;
+    node.sql("SELECT pg_create_physical_replication_slot('unknown')").await;
     node.sql("SELECT pg_create_physical_replication_slot('backup')").await;
     let ignore = vec![document(json!({"name": "backup", "type": "physical"}))];
     let mut plan = SlotPlan {
@@ -28,7 +28,7 @@ async fn slots_follow_the_plan() {
         ..SlotPlan::default()
     };
     assert!(node.postgres.sync_slots(&plan).await.unwrap(), "the slot b is new");
-    assert_eq!(names(&node).await, "b backup stranger");
+    assert_eq!(names(&node).await, "b backup unknown");
     plan.keep_unknown = false;
     node.postgres.sync_slots(&plan).await.unwrap();
     assert_eq!(names(&node).await, "b backup");
@@ -104,7 +104,7 @@ impl Node {
         self.postgres.sync_slots(plan).await.unwrap();
         self.probe().await;
         let round = self.postgres.sync_logical_slots(plan);
-        tokio::time::timeout(TIMEOUT, round).await.expect("nothing holds up decoding").unwrap();
+        tokio::time::timeout(TIMEOUT, round).await.expect("decoding does not block").unwrap();
     }
 
     /// The inserted values that the consumer receives, in order.
@@ -173,7 +173,7 @@ async fn a_copied_logical_slot_misses_nothing_after_a_promotion() {
     let at = leader.position_of("cdc").await;
     plan.logical = vec![LogicalSlot { plugin: "pgoutput".into(), ..cdc(at) }];
     standby.keep_slots(&plan).await;
-    assert!(standby.copied_slots().await.unwrap().to_copy.is_empty(), "the leader's is another one");
+    assert!(standby.copied_slots().await.unwrap().to_copy.is_empty(), "the leader's slot has another plugin");
     plan.logical = vec![cdc(at)];
     standby.keep_slots(&plan).await;
     assert_eq!(standby.copied_slots().await.unwrap().to_copy, ["cdc"]);
@@ -203,7 +203,7 @@ async fn a_copied_logical_slot_misses_nothing_after_a_promotion() {
     let plan = |user| SlotPlan { wanted: vec![wanted("b", user, None)], ..SlotPlan::default() };
     let leftover = |facts: &PostgresFacts| facts.probe.live().unwrap().slots.iter().any(|slot| slot.xmin.is_some());
     let left = |facts: &PostgresFacts| !facts.probe.live().unwrap().slots.iter().any(|slot| slot.active);
-    assert!(leftover(&leader.until("the standby has left", left).await));
+    assert!(leftover(&leader.until("the standby has disconnected", left).await));
     leader.postgres.sync_slots(&plan(SlotConsumer::Absent)).await.unwrap();
     assert!(leftover(&leader.probe().await));
     leader.postgres.sync_slots(&plan(SlotConsumer::Elsewhere)).await.unwrap();

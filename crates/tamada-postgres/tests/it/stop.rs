@@ -144,6 +144,6 @@ async fn a_restart_does_not_wait_for_the_archive() {
     .await;
     node.sql("CREATE TABLE t (x text)").await;
     assert_eq!(node.run(Job::Restart { timeout: None }).await, JobEnd::Done);
-    assert!(!node.log().contains("automatic recovery"), "it had ended its WAL: {}", node.log());
+    assert!(!node.log().contains("automatic recovery"), "the shutdown checkpoint was written: {}", node.log());
     assert_eq!(node.sql("SELECT count(*) FROM t").await.as_deref(), Some("0"));
 }

@@ -37,7 +37,7 @@ async fn checkpointer_applies_sync_names_during_a_slow_checkpoint() {
         let synchronous = &facts.probe.live().unwrap().synchronous;
         synchronous.names == names && synchronous.checkpointer_idle
     };
-    node.until("the checkpointer has heard", waits).await;
+    node.until("the checkpointer has reloaded", waits).await;
     slowly.abort();
 }
 
@@ -68,7 +68,7 @@ async fn probe_reports_sync_names_that_differ_from_the_file() {
     node.sql("ALTER SYSTEM SET synchronous_standby_names = 'c'").await;
     node.sql("SELECT pg_reload_conf()").await;
     let only_c = SyncNames::new(SyncMethod::Priority, 1, [MemberName::new("c")].into());
-    node.until("the server goes by ALTER SYSTEM", |facts| {
+    node.until("the server uses the ALTER SYSTEM value", |facts| {
         sync_state(facts) == (only_c.clone(), PendingNames::NotReloaded)
     })
     .await;

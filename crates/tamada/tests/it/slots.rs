@@ -153,7 +153,8 @@ fn an_invalidated_slot_is_logged_once_and_causes_no_restart() {
     cluster.wait_for_cluster(1);
     let postmaster = cluster.postmaster(1);
     let times_logged = |index: usize, what: &str| cluster.log(index).matches(what).count();
-    let (lost, not_copied) = ("slot has lost its WAL", "Logical slot cdc is not copied: the leader's has lost its WAL");
+    let (lost, not_copied) =
+        ("slot has lost its WAL", "Logical slot cdc is not copied: the leader's slot has lost its WAL");
     wait("both tell", || (times_logged(0, lost) > 0 && times_logged(1, not_copied) > 0).then_some(()));
     let loops = times_logged(1, "no action");
     wait("some loops pass", || (times_logged(1, "no action") > loops + 3).then_some(()));

@@ -123,6 +123,6 @@ fn the_markers_of_an_interrupted_clone_and_rewind_are_understood() {
     install_marker(&cluster, "rewind-underway");
     install_marker(&cluster, "rewind-source");
     cluster.start(1);
-    wait("the log names the interrupted rewind", || cluster.log(1).contains("an earlier pg_rewind").then_some(()));
+    wait("the log names the interrupted rewind", || cluster.log(1).contains("an interrupted pg_rewind").then_some(()));
     assert_eq!(cluster.postmaster(1), None);
 }
