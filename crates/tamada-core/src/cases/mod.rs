@@ -30,7 +30,7 @@ fn decision_cases() {
 
 #[test]
 fn scenario_cases() {
-    check("src/cases/stories", |blocks| {
+    check("src/cases/scenarios", |blocks| {
         let mut scenario: Option<Scenario> = None;
         let mut outputs = Vec::new();
         for block in blocks {
