@@ -138,7 +138,7 @@ mod tests {
     fn no_password_disables_authentication() {
         for open in [Auth::new(None), Auth::new(Some(""))] {
             assert_eq!(open.check_token(None, NOW), Ok(()));
-            assert_eq!(open.check_token(Some("of before"), NOW), Ok(()));
+            assert_eq!(open.check_token(Some("stale"), NOW), Ok(()));
             assert_eq!(open.authenticate("root", "secret", NOW), Err(AUTH_NOT_ENABLED));
         }
     }

@@ -60,7 +60,7 @@ pub async fn serve(stream: TcpStream, peer: SocketAddr, tls: Option<TlsAcceptor>
         Some(tls) => match timeout(FIRST_REQUEST_TIMEOUT, tls.accept(stream)).await {
             Ok(Ok(stream)) => Box::pin(serve_http(stream, peer, server)).await,
             Ok(Err(error)) => debug!("{peer}: TLS: {error}"),
-            Err(_) => debug!("{peer}: TLS: no handshake in time"),
+            Err(_) => debug!("{peer}: TLS handshake timed out"),
         },
     }
 }
@@ -85,7 +85,7 @@ async fn serve_http(
             if let Err(error) = end { debug!("{peer}: {error}") }
             return;
         }
-        () = activity.idle() => debug!("{peer}: nothing was asked for long"),
+        () = activity.idle() => debug!("{peer}: closing idle connection"),
     }
     connection.as_mut().graceful_shutdown();
     drop(timeout(SHUTDOWN_GRACE, connection).await);

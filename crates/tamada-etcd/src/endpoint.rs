@@ -58,7 +58,7 @@ impl EtcdEndpoint {
         let scheme = if tls.is_some() { "https" } else { "http" };
         let advertised = config.advertise.map(|address| format!("{scheme}://{address}"));
         let server = Arc::new(Server::new(store, Auth::new(config.password.as_deref()), advertised));
-        info!("etcd's protocol is answered on {scheme}://{address}");
+        info!("etcd endpoint listening on {scheme}://{address}");
         let serving = tokio::spawn(serve(listener, tls, server)).abort_handle();
         Ok(Self { address, serving })
     }
@@ -95,7 +95,7 @@ async fn serve(listener: TcpListener, mut tls: Option<Tls>, server: Arc<Server>)
             accepted = listener.accept() => match accepted {
                 Ok((stream, peer)) => spawn_connection(&mut clients, stream, peer, tls.as_ref(), &server),
                 Err(error) => {
-                    warn!("etcd endpoint can not accept connections: {error}");
+                    warn!("etcd endpoint cannot accept connections: {error}");
                     sleep(ACCEPT_RETRY_DELAY).await;
                 }
             },
@@ -115,6 +115,6 @@ fn spawn_connection(
     if clients.len() < CONNECTIONS_MAX {
         clients.spawn(connection::serve(stream, peer, tls.map(Tls::acceptor), server.clone()));
     } else {
-        warn!("etcd endpoint: {peer} is turned away, as {CONNECTIONS_MAX} clients are connected");
+        warn!("etcd endpoint: refused {peer}: the limit of {CONNECTIONS_MAX} connections is reached");
     }
 }

@@ -46,7 +46,7 @@ errors! {
     TIMED_OUT: Unavailable "etcdserver: request timed out";
     TOO_MANY_REQUESTS: ResourceExhausted "etcdserver: too many requests";
     STOPPED: Unavailable "etcdserver: server stopped";
-    INCONSISTENT: Internal "the store answered something else than it was asked";
+    INCONSISTENT: Internal "the embedded store returned an unexpected reply";
 }
 
 impl From<Refusal> for Error {

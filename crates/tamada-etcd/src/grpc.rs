@@ -78,7 +78,7 @@ fn dispatch(server: Arc<Server>, request: Request<Incoming>) -> ResponseFuture {
 
 fn unsupported(path: &str) -> Status {
     Status::unimplemented(format!(
-        "{path} is not supported: this is Tamada's embedded store, which speaks a part of etcd's protocol"
+        "{path} is not supported: this is Tamada's embedded store, which implements a subset of etcd's API"
     ))
 }
 
@@ -206,7 +206,7 @@ where
     type Future = Ready<Result<tonic::Response<Responses<A>>, Status>>;
 
     fn call(&mut self, request: tonic::Request<Streaming<Q>>) -> Self::Future {
-        let begin = self.0.take().ok_or_else(|| Status::internal("a stream was begun twice"));
+        let begin = self.0.take().ok_or_else(|| Status::internal("stream started twice"));
         ready(begin.map(|begin| tonic::Response::new(begin(request.into_inner()))))
     }
 }

@@ -32,7 +32,7 @@ pub async fn handle(server: Arc<Server>, request: Request<Incoming>) -> Response
         (&Method::GET, _, Some(key)) => get_v2_key(&server, request.headers(), key).await,
         _ => json_response(
             StatusCode::NOT_FOUND,
-            &json!({"message": "this is Tamada's embedded store; it speaks etcd's protocol version 3 over gRPC"}),
+            &json!({"message": "this is Tamada's embedded store; it serves etcd's v3 API over gRPC"}),
         ),
     }
 }
@@ -53,7 +53,7 @@ async fn get_v2_key(server: &Server, headers: &HeaderMap, path: &str) -> Respons
         return json_response(StatusCode::UNAUTHORIZED, &json!({"message": "Insufficient credentials"}));
     }
     let Some(key) = percent_decode(path) else {
-        return json_response(StatusCode::BAD_REQUEST, &json!({"message": "the key is not well encoded"}));
+        return json_response(StatusCode::BAD_REQUEST, &json!({"message": "invalid percent-encoding in the key"}));
     };
     let range = Range::of(Keys::One(key.clone().into()));
     let read = server.store.read(vec![range], Consistency::Linearizable, READ_TIMEOUT).await;

@@ -100,7 +100,7 @@ impl Server {
         match submitted {
             Submitted::Done(outcome) => Ok((outcome.result.map_err(Error::from)?, self.header(outcome.revision))),
             Submitted::Indeterminate(reason) => {
-                debug!("no clear answer: {reason}");
+                debug!("write outcome unknown: {reason}");
                 Err(TIMED_OUT.into())
             }
             Submitted::Failed(error) => Err(unavailable(error)),
@@ -112,7 +112,7 @@ impl Server {
 fn unavailable(error: StoreError) -> Status {
     match error {
         StoreError::Unreachable(reason) => {
-            debug!("not served: {reason}");
+            debug!("request failed: {reason}");
             NO_LEADER.into()
         }
         StoreError::Refused(reason) => Status::new(STOPPED.code, format!("{}: {reason}", STOPPED.text)),

@@ -78,7 +78,7 @@ pub struct Changes {
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum WatchEnd {
-    #[error("what is older than revision {oldest} is no longer kept")]
+    #[error("revisions before {oldest} are compacted")]
     Compacted { oldest: Revision },
     #[error("{0}")]
     Lost(String),
@@ -245,10 +245,10 @@ impl StoreError {
     /// The error for a response that is a failure or has an unexpected type.
     fn from_response(response: Result<Reply, Failure>) -> Self {
         match response {
-            Ok(_) => Self::Refused("the store answered something else than what it was asked".to_owned()),
+            Ok(_) => Self::Refused("the store returned an unexpected response".to_owned()),
             Err(Failure::Store(error)) => error,
             Err(Failure::Indeterminate(reason)) => Self::Unreachable(reason),
-            Err(Failure::NotLeader) => Self::Unreachable("the store's voters have no leader now".to_owned()),
+            Err(Failure::NotLeader) => Self::Unreachable("the embedded store has no Raft leader".to_owned()),
         }
     }
 }

@@ -21,13 +21,13 @@ pub(crate) use record::{RecordKind, decode_record, encode_record};
 /// Why bytes could not be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
-    #[error("it is damaged: {0}")]
+    #[error("damaged record: {0}")]
     Damaged(&'static str),
-    #[error("a newer version wrote it, in format {format}; this version knows formats up to {known}")]
+    #[error("written by a newer version in format {format}; this version supports formats up to {known}")]
     Newer { format: u8, known: u8 },
-    #[error("a newer version wrote it: {0} is not known to this version")]
+    #[error("written by a newer version: unknown {0}")]
     Unknown(&'static str),
-    #[error("it cannot be read: {0}")]
+    #[error("cannot decode: {0}")]
     Invalid(String),
 }
 
@@ -70,7 +70,7 @@ fn decode_lenient<M: Message + Default>(bytes: &[u8]) -> Result<M, CodecError> {
 pub(crate) fn decode_exact<M: Message + Default>(bytes: &[u8]) -> Result<M, CodecError> {
     let message = M::decode(bytes)?;
     if message.encoded_len() != bytes.len() {
-        return Err(CodecError::Unknown("a part of it"));
+        return Err(CodecError::Unknown("field"));
     }
     Ok(message)
 }

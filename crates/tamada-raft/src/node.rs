@@ -267,7 +267,7 @@ impl Node {
             // 2. A third node is elected without the entry, and makes this node truncate it.
             // 3. The third node fails before it commits anything. The follower is elected and commits the entry.
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
-                Err(Failure::Indeterminate("the store's leader changed before a majority confirmed".to_owned()))
+                Err(Failure::Indeterminate("the Raft leader changed before the write was committed".to_owned()))
             }
             Err(error) => Err(Failure::Indeterminate(format!("the store's voter stopped: {error}"))),
         }
@@ -334,7 +334,7 @@ impl Node {
                 Err(CallError::Refused(reason)) => return Err(Failure::Store(StoreError::Refused(reason))),
                 Err(CallError::Lost(reason)) => reason,
             },
-            () = self.leader_replaced(leader) => "the store's leader changed before it answered".to_owned(),
+            () = self.leader_replaced(leader) => "the Raft leader changed before it responded".to_owned(),
         };
         if is_write { Err(Failure::Indeterminate(lost)) } else { Err(Failure::NotLeader) }
     }

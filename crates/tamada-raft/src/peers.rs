@@ -92,15 +92,13 @@ impl PeerClient {
     /// Sends a client request. The outer error is a transport failure.
     pub async fn run(&self, envelope: &RequestEnvelope) -> Result<Result<Reply, Failure>, CallError> {
         let response = self.call(Rpc::Request, envelope.to_bytes(), envelope.timeout).await?;
-        let undecodable =
-            |error| Err(Failure::Store(StoreError::Refused(format!("an answer that cannot be read: {error}"))));
+        let undecodable = |error| Err(Failure::Store(StoreError::Refused(format!("invalid response: {error}"))));
         Ok(response_from_bytes(&response).unwrap_or_else(undecodable))
     }
 
     pub async fn introduce(&self, own: &Introduction, timeout: Duration) -> Result<Introduction, CallError> {
         let response = self.call(Rpc::Introduction, own.encode_to_vec(), timeout).await?;
-        Introduction::decode(response)
-            .map_err(|error| CallError::Refused(format!("an answer that cannot be read: {error}")))
+        Introduction::decode(response).map_err(|error| CallError::Refused(format!("invalid response: {error}")))
     }
 
     pub fn peer(&self) -> &Peer {

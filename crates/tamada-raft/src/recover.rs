@@ -13,7 +13,7 @@ pub fn recover(data_dir: &Path, self_addr: &str) -> Result<String, String> {
     }
     let disk = Disk::open(data_dir)?;
     let runtime = tokio::runtime::Builder::new_current_thread().build();
-    let runtime = runtime.map_err(|error| format!("no runtime can be started: {error}"))?;
+    let runtime = runtime.map_err(|error| format!("could not start a runtime: {error}"))?;
     let alone = runtime.block_on(async {
         let alone = consensus::force_new_cluster(&disk, self_addr).await;
         disk.close().await;
@@ -25,14 +25,14 @@ pub fn recover(data_dir: &Path, self_addr: &str) -> Result<String, String> {
 
 fn report(self_addr: &str, NewCluster { cluster, revision, others }: &NewCluster) -> String {
     let alone = format!(
-        "{self_addr} is the only voter of a new store now, {cluster:016x}, with what it had up to revision {revision}."
+        "{self_addr} is now the only voter of a new store, {cluster:016x}, with its data up to revision {revision}."
     );
     if others.is_empty() {
         return format!("{alone} Start it.");
     }
     format!(
         "{alone} Start it. Then, on {}: make sure that the old node is stopped, move its raft.data_dir away, start it; when \
-         it has joined, `store promote` gives it a vote. Nodes of the old store are refused as long as they have its data.",
+         it has joined, make it a voter with `tamadactl store promote`. Nodes that still have the old store's data are refused.",
         others.join(", ")
     )
 }

@@ -43,7 +43,8 @@ impl RemoteClient {
     /// Tries each voter in turn, until one answers or a write may have been sent.
     pub async fn request(&self, request: Request, timeout: Duration) -> Result<Reply, Failure> {
         let deadline = clock::now() + timeout;
-        let mut last = Failure::Store(StoreError::Unreachable("no address of a voter is known".to_owned()));
+        let mut last =
+            Failure::Store(StoreError::Unreachable("no voter address is configured in raft.partner_addrs".to_owned()));
         let mut left = self.0.addresses.len();
         for index in self.round_robin() {
             let envelope =
@@ -80,7 +81,7 @@ impl RemoteClient {
     pub async fn watch(&self, keys: Keys, from: Option<Revision>, timeout: Duration) -> Result<Watch, StoreError> {
         let deadline = clock::now() + timeout;
         let what = crate::codec::encode_range(&Range { at: from, ..Range::of(keys) });
-        let mut last = StoreError::Unreachable("no address of a voter is known".to_owned());
+        let mut last = StoreError::Unreachable("no voter address is configured in raft.partner_addrs".to_owned());
         let mut left = self.0.addresses.len();
         for index in self.round_robin() {
             let timeout = attempt_timeout(deadline, left);
@@ -116,7 +117,7 @@ async fn begin(mut stream: Stream, timeout: Duration) -> Result<Watch, String> {
     let start_revision = match first {
         Ok(WatchMessage::Started(revision)) => revision,
         Ok(WatchMessage::End(end)) => return Ok(Watch::ended(end)),
-        Ok(WatchMessage::Changes(_)) => return Err("the watch began in the middle".to_owned()),
+        Ok(WatchMessage::Changes(_)) => return Err("the watch sent changes before its start revision".to_owned()),
         Err(_) => return Err("no answer in time".to_owned()),
     };
     let (sender, changes) = mpsc::channel(QUEUE);
@@ -147,6 +148,6 @@ async fn next_message(stream: &mut Stream) -> WatchMessage {
     match stream.next().await {
         Ok(Some(item)) => WatchMessage::from_bytes(&item).unwrap_or_else(|error| lost(error.to_string())),
         Err(error) => lost(error.to_string()),
-        Ok(None) => lost("the watch was closed by the other side".to_owned()),
+        Ok(None) => lost("the voter closed the watch".to_owned()),
     }
 }

@@ -177,7 +177,7 @@ pub enum Refusal {
     KeyNotFound,
     #[error("a key is written twice in one transaction")]
     DuplicateKey,
-    #[error("what is older than revision {oldest} is no longer kept")]
+    #[error("revisions before {oldest} are compacted")]
     Compacted { oldest: Revision },
     #[error("the newest revision is {newest}")]
     FutureRevision { newest: Revision },

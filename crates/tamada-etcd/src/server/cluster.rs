@@ -69,7 +69,7 @@ impl Server {
     /// There are never any alarms. Where etcd would raise one, the store rejects the write or stops.
     pub async fn alarm(self: Arc<Self>, request: AlarmRequest) -> Result<AlarmResponse, Status> {
         if request.action() == AlarmAction::Activate {
-            return Err(Status::unimplemented("alarms can not be raised: this is Tamada's embedded store"));
+            return Err(Status::unimplemented("alarms cannot be activated: this is Tamada's embedded store"));
         }
         Ok(AlarmResponse { header: Some(self.local_header()) })
     }
@@ -77,7 +77,7 @@ impl Server {
     pub async fn authenticate(self: Arc<Self>, request: AuthenticateRequest) -> Result<AuthenticateResponse, Status> {
         let token = self.access.authenticate(&request.name, &request.password, calendar_seconds());
         if token == Err(AUTH_FAILED) {
-            warn!("etcd endpoint: a client showed a wrong password");
+            warn!("etcd endpoint: a client sent a wrong password");
             tokio::time::sleep(WRONG_PASSWORD_DELAY).await;
         }
         Ok(AuthenticateResponse { header: Some(self.local_header()), token: token? })

@@ -189,7 +189,7 @@ impl WatchStream {
             }
             // This error makes the client reconnect and resume each watcher from its last revision.
             Err(WatchEnd::Lost(reason)) => {
-                debug!("a watch broke: {reason}");
+                debug!("watch ended: {reason}");
                 Err(NO_LEADER.into())
             }
         }

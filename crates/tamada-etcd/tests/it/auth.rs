@@ -30,9 +30,9 @@ async fn every_voter_accepts_a_token() {
     let store = with_password(3).await;
     let token = store.client(0).await.send(log_in("anybody", "secret")).await.expect("the right password").token;
     for index in 0..3 {
-        store.client(index).await.with("token", &token).send(get_request()).await.expect("it may look");
+        store.client(index).await.with("token", &token).send(get_request()).await.expect("the read is allowed");
         // Clients behind a gateway send the token in this header.
-        store.client(index).await.with("authorization", &token).send(get_request()).await.expect("it may look");
+        store.client(index).await.with("authorization", &token).send(get_request()).await.expect("the read is allowed");
     }
 }
 
@@ -83,7 +83,7 @@ async fn login_without_password_reports_auth_disabled() {
     let caller = store.client(0).await;
     let reason = "etcdserver: authentication is not enabled";
     refused(caller.send(log_in("root", "secret")).await, Code::FailedPrecondition, reason);
-    caller.with("token", "of before").send(get_request()).await.expect("it may look");
+    caller.with("token", "stale").send(get_request()).await.expect("the read is allowed");
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -25,7 +25,7 @@ pub struct GrpcClient {
 
 impl GrpcClient {
     pub async fn to(port: u16) -> Self {
-        Self::try_to(port).await.expect("somebody listens")
+        Self::try_to(port).await.expect("the server is listening")
     }
 
     pub async fn try_to(port: u16) -> Result<Self, String> {

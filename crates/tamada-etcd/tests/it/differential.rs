@@ -29,7 +29,7 @@ async fn random_requests_get_the_same_responses() {
         let mut generator = RequestGenerator { rng: Rng::with_seed(seed), revision: 1 };
         let mut sent = 0;
         while sent < 3000 && generator.revision < REVISIONS_MAX {
-            generator.send_one(&pair).await.unwrap_or_else(|reason| panic!("seed {seed}, question {sent}: {reason}"));
+            generator.send_one(&pair).await.unwrap_or_else(|reason| panic!("seed {seed}, request {sent}: {reason}"));
             sent += 1;
         }
     }

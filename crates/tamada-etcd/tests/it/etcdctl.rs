@@ -37,7 +37,7 @@ impl Etcdctl {
 
     async fn run(&self, arguments: &[&str], input: &str) -> Output {
         let mut child = self.command(arguments).spawn().expect("etcdctl is there: install the package etcd-client");
-        let mut stdin = child.stdin.take().expect("it was asked for");
+        let mut stdin = child.stdin.take().expect("it is present");
         stdin.write_all(input.as_bytes()).await.expect("it reads");
         drop(stdin);
         timeout(TIMEOUT, child.wait_with_output()).await.expect("it ends in time").expect("it ran")
@@ -59,7 +59,7 @@ impl Etcdctl {
 
     fn spawn(&self, arguments: &[&str]) -> Running {
         let mut child = self.command(arguments).spawn().expect("etcdctl is there: install the package etcd-client");
-        let lines = BufReader::new(child.stdout.take().expect("it was asked for")).lines();
+        let lines = BufReader::new(child.stdout.take().expect("it is present")).lines();
         Running { lines, _child: child }
     }
 }

@@ -54,11 +54,12 @@ async fn voter_without_quorum_returns_unavailable() {
     store.stop(2);
     let status = end(&mut stream).await;
     assert_eq!((status.code(), status.message()), (Code::Unavailable, "etcdserver: no leader"));
-    let status = requires_leader.send(get_request()).await.expect_err("it cannot know");
+    let status = requires_leader.send(get_request()).await.expect_err("there is no quorum");
     assert_eq!((status.code(), status.message()), (Code::Unavailable, "etcdserver: no leader"));
     for serializable in [false, true] {
         let get_request = RangeRequest { serializable, ..get_request() };
-        let status = timeout(TIMEOUT, plain.send(get_request)).await.expect("an answer").expect_err("it cannot know");
+        let status =
+            timeout(TIMEOUT, plain.send(get_request)).await.expect("an answer").expect_err("there is no quorum");
         assert_eq!(status.code(), Code::Unavailable, "{status}");
     }
     let status = timeout(TIMEOUT, plain.send(put(b"2".to_vec()))).await.expect("an answer").expect_err("it cannot");
@@ -79,8 +80,8 @@ async fn endpoint_without_local_voter_forwards_requests() {
     let found = caller.send(get_request()).await.expect("it is read");
     assert_eq!(found.kvs[0].value, b"1");
     let header = found.header.expect("there is one");
-    assert_eq!((header.revision, header.cluster_id, header.raft_term), (2, 0, 0), "zeros mean: not told");
-    let members = caller.send(MemberListRequest {}).await.expect("they are told").members;
+    assert_eq!((header.revision, header.cluster_id, header.raft_term), (2, 0, 0), "0 means not reported");
+    let members = caller.send(MemberListRequest {}).await.expect("the member list").members;
     assert!(members.len() == 3 && members.iter().all(|member| member.client_urls.is_empty()), "{members:?}");
 }
 
@@ -160,10 +161,10 @@ async fn idle_connections_are_limited_and_closed() {
     }
     let mut one_more = TcpStream::connect(("127.0.0.1", store.port(0))).await.expect("it listens");
     let rejected = timeout(Duration::from_secs(5), one_more.read(&mut [0])).await;
-    assert!(matches!(rejected, Ok(Ok(0) | Err(_))), "there is no place for it");
+    assert!(matches!(rejected, Ok(Ok(0) | Err(_))), "the connection limit is reached");
     for stream in &mut idle {
         let closed = timeout(TIMEOUT, stream.read(&mut [0])).await.expect("it is closed in time");
         assert!(matches!(closed, Ok(0) | Err(_)));
     }
-    store.client(0).await.send(get_request()).await.expect("there is a place again");
+    store.client(0).await.send(get_request()).await.expect("connections are accepted again");
 }

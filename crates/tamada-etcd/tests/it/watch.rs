@@ -60,7 +60,7 @@ impl Fixture {
         let enough = self.received.len() + count;
         while self.received.len() < enough {
             let answer = timeout(TIMEOUT, self.answers.message()).await;
-            let answer = answer.unwrap_or_else(|_| panic!("silence after {:#?}", self.received));
+            let answer = answer.unwrap_or_else(|_| panic!("no response after {:#?}", self.received));
             let answer = answer.expect("the stream goes on").expect("the stream goes on");
             self.received.extend(describe(&answer));
         }
@@ -118,7 +118,7 @@ async fn watchers_share_a_stream() {
         fixture.receive(1).await;
         fixture.put("a/1", "two").await;
         fixture.receive(1).await;
-        fixture.put("b", "nobody looks").await;
+        fixture.put("b", "unwatched").await;
         fixture.put("c", "three").await;
         fixture.receive(1).await;
         fixture.delete("c").await;
@@ -216,7 +216,7 @@ async fn cancel_ends_only_that_watcher() {
         fixture.send(WatchOrder::Cancel(WatchCancelRequest { watch_id: 1 })).await;
         fixture.receive(1).await;
         fixture.send(WatchOrder::Cancel(WatchCancelRequest { watch_id: 99 })).await;
-        fixture.put("a", "nobody looks").await;
+        fixture.put("a", "unwatched").await;
         fixture.put("b", "one").await;
         fixture.receive(1).await;
         fixture

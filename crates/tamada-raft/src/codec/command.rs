@@ -27,7 +27,7 @@ impl TryFrom<messages::Command> for Command {
 
     fn try_from(command: messages::Command) -> Result<Self, CodecError> {
         use messages::CommandKind;
-        Ok(match required(command.kind, "the kind of command")? {
+        Ok(match required(command.kind, "command type")? {
             CommandKind::Txn(txn) => Self::Txn(txn.try_into()?),
             CommandKind::Expire(expire) => Self::Expire(expire.expiries.into_iter().map(Into::into).collect()),
             CommandKind::Compact(before) => Self::Compact(before),
@@ -82,7 +82,7 @@ impl TryFrom<Option<messages::Keys>> for Keys {
     type Error = CodecError;
 
     fn try_from(keys: Option<messages::Keys>) -> Result<Self, CodecError> {
-        Ok(match required(keys, "which keys")? {
+        Ok(match required(keys, "key selector")? {
             messages::Keys::One(key) => Self::One(key),
             messages::Keys::Between(messages::Between { from, to }) => Self::Between(from, to),
             messages::Keys::From(from) => Self::From(from),
@@ -113,13 +113,13 @@ impl TryFrom<messages::Compare> for Compare {
     type Error = CodecError;
 
     fn try_from(compare: messages::Compare) -> Result<Self, CodecError> {
-        let is = match messages::Is::try_from(compare.is).map_err(|_| CodecError::Unknown("a comparison"))? {
+        let is = match messages::Is::try_from(compare.is).map_err(|_| CodecError::Unknown("comparison operator"))? {
             messages::Is::Equal => Is::Equal,
             messages::Is::NotEqual => Is::NotEqual,
             messages::Is::Greater => Is::Greater,
             messages::Is::Less => Is::Less,
         };
-        let to = match required(compare.to, "what is compared")? {
+        let to = match required(compare.to, "comparison target")? {
             messages::Operand::Version(version) => Operand::Version(version),
             messages::Operand::Created(revision) => Operand::Created(revision),
             messages::Operand::Modified(revision) => Operand::Modified(revision),
@@ -151,7 +151,7 @@ impl TryFrom<messages::Op> for Op {
 
     fn try_from(op: messages::Op) -> Result<Self, CodecError> {
         use messages::OpKind;
-        Ok(match required(op.kind, "the kind of operation")? {
+        Ok(match required(op.kind, "operation type")? {
             OpKind::Range(range) => Self::Range(range.try_into()?),
             OpKind::Put(put) => Self::Put(put.into()),
             OpKind::Delete(delete) => Self::Delete(delete.try_into()?),
@@ -178,7 +178,7 @@ impl TryFrom<messages::Range> for Range {
     type Error = CodecError;
 
     fn try_from(range: messages::Range) -> Result<Self, CodecError> {
-        let part = match messages::Part::try_from(range.part).map_err(|_| CodecError::Unknown("a part of a key"))? {
+        let part = match messages::Part::try_from(range.part).map_err(|_| CodecError::Unknown("range option"))? {
             messages::Part::Whole => Part::Whole,
             messages::Part::KeysOnly => Part::KeysOnly,
             messages::Part::CountOnly => Part::CountOnly,
@@ -241,9 +241,9 @@ impl From<Duration> for messages::Time {
 }
 
 pub(crate) fn duration(time: Option<messages::Time>) -> Result<Duration, CodecError> {
-    let messages::Time { seconds, nanos } = required(time, "a length of time")?;
+    let messages::Time { seconds, nanos } = required(time, "duration")?;
     if nanos >= 1_000_000_000 {
-        return Err(CodecError::Invalid("a fraction of a second that is longer than a second".into()));
+        return Err(CodecError::Invalid("nanoseconds out of range".into()));
     }
     Ok(Duration::new(seconds, nanos))
 }

@@ -40,13 +40,13 @@ pub(crate) fn encode_record(kind: RecordKind, format: u8, body: &[u8]) -> Vec<u8
 /// Verifies a record and returns its format and body. Fails if the format is newer than `known`.
 pub(crate) fn decode_record(kind: RecordKind, known: u8, record: &[u8]) -> Result<(u8, &[u8]), CodecError> {
     let Some((&[kind_found, format, a, b, c, d], body)) = record.split_first_chunk::<HEADER_BYTES>() else {
-        return Err(CodecError::Damaged("its end is missing"));
+        return Err(CodecError::Damaged("the record is truncated"));
     };
     if checksum([kind_found, format], body) != u32::from_le_bytes([a, b, c, d]) {
-        return Err(CodecError::Damaged("its checksum does not match"));
+        return Err(CodecError::Damaged("checksum mismatch"));
     }
     if kind_found != kind as u8 {
-        return Err(CodecError::Damaged("it is a record of another kind"));
+        return Err(CodecError::Damaged("unexpected record kind"));
     }
     if format > known {
         return Err(CodecError::Newer { format, known });

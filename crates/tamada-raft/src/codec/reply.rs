@@ -31,7 +31,7 @@ impl TryFrom<messages::Outcome> for Outcome {
     type Error = CodecError;
 
     fn try_from(outcome: messages::Outcome) -> Result<Self, CodecError> {
-        let result = match required(outcome.result, "how it ended")? {
+        let result = match required(outcome.result, "outcome type")? {
             messages::OutcomeResult::Reply(reply) => Ok(reply.try_into()?),
             messages::OutcomeResult::Refusal(refusal) => Err(refusal.try_into()?),
         };
@@ -77,7 +77,7 @@ impl TryFrom<messages::OpReply> for OpReply {
 
     fn try_from(reply: messages::OpReply) -> Result<Self, CodecError> {
         use messages::OpReplyKind;
-        Ok(match required(reply.kind, "the answer to an operation")? {
+        Ok(match required(reply.kind, "reply type")? {
             OpReplyKind::Range(range) => Self::Range(range.try_into()?),
             OpReplyKind::Put(put) => Self::Put { previous: put.previous.map(Into::into) },
             OpReplyKind::Delete(messages::DeleteReply { count, previous }) => {
@@ -125,7 +125,7 @@ impl TryFrom<messages::Refusal> for Refusal {
 
     fn try_from(refusal: messages::Refusal) -> Result<Self, CodecError> {
         use messages::RefusalKind;
-        const WHY: CodecError = CodecError::Unknown("why it was refused");
+        const WHY: CodecError = CodecError::Unknown("refusal reason");
         Ok(match RefusalKind::try_from(refusal.kind).map_err(|_| WHY)? {
             RefusalKind::Missing => return Err(WHY),
             RefusalKind::LeaseNotFound => Self::LeaseNotFound,
@@ -154,12 +154,12 @@ impl TryFrom<messages::Change> for Change {
     type Error = CodecError;
 
     fn try_from(change: messages::Change) -> Result<Self, CodecError> {
-        const KIND: CodecError = CodecError::Unknown("the kind of change");
+        const KIND: CodecError = CodecError::Unknown("change type");
         let kind = match messages::ChangeKind::try_from(change.kind).map_err(|_| KIND)? {
             messages::ChangeKind::Put => ChangeKind::Put,
             messages::ChangeKind::Delete => ChangeKind::Delete,
         };
-        let now = required(change.now, "what changed")?.into();
+        let now = required(change.now, "change content")?.into();
         Ok(Self { now, kind, previous: change.previous.map(Into::into) })
     }
 }

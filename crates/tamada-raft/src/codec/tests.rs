@@ -190,13 +190,10 @@ fn with_unknown_field(bytes: Vec<u8>) -> Vec<u8> {
 #[test]
 fn unknown_field_in_a_command_is_an_error() {
     for command in commands() {
-        assert_eq!(
-            decode_command(&with_unknown_field(encode_command(&command))),
-            Err(CodecError::Unknown("a part of it"))
-        );
+        assert_eq!(decode_command(&with_unknown_field(encode_command(&command))), Err(CodecError::Unknown("field")));
     }
-    assert_eq!(decode_command(UNKNOWN_FIELD), Err(CodecError::Unknown("a part of it")));
-    assert_eq!(decode_command(&[]), Err(CodecError::Unknown("the kind of command")));
+    assert_eq!(decode_command(UNKNOWN_FIELD), Err(CodecError::Unknown("field")));
+    assert_eq!(decode_command(&[]), Err(CodecError::Unknown("command type")));
 }
 
 #[test]
@@ -206,10 +203,10 @@ fn nested_unknown_field_is_an_error() {
         decode_command(&[&[0x0a, txn.len() as u8], txn.as_slice()].concat())
     };
     assert_eq!(inside(&[0x30, 7]), Ok(self::txn(vec![Op::KeepAlive(7)])));
-    assert_eq!(inside(UNKNOWN_FIELD), Err(CodecError::Unknown("a part of it")));
-    assert_eq!(inside(&[]), Err(CodecError::Unknown("the kind of operation")));
+    assert_eq!(inside(UNKNOWN_FIELD), Err(CodecError::Unknown("field")));
+    assert_eq!(inside(&[]), Err(CodecError::Unknown("operation type")));
     let unknown_part = [0x0a, 5, 0x0a, 1, b'a', 0x30, 3];
-    assert_eq!(inside(&unknown_part), Err(CodecError::Unknown("a part of a key")));
+    assert_eq!(inside(&unknown_part), Err(CodecError::Unknown("range option")));
 }
 
 #[test]
@@ -225,7 +222,7 @@ fn unknown_field_in_an_outcome_is_ignored() {
         assert_eq!(decode_outcome(&with_unknown_field(encode_outcome(&outcome))), Ok(outcome));
     }
     let unknown_refusal = [0x1a, 2, 0x08, 99];
-    assert_eq!(decode_outcome(&unknown_refusal), Err(CodecError::Unknown("why it was refused")));
+    assert_eq!(decode_outcome(&unknown_refusal), Err(CodecError::Unknown("refusal reason")));
 }
 
 #[test]

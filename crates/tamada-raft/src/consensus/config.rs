@@ -43,9 +43,9 @@ pub(crate) fn raft() -> Arc<Config> {
         replication_lag_threshold: ENTRIES_PER_SNAPSHOT + ENTRIES_KEPT,
         ..Config::default()
     };
-    Arc::new(config.validate().expect("the constants above are in order"))
+    Arc::new(config.validate().expect("the timer constants are valid"))
 }
 
 fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).expect("the constants above are short")
+    u64::try_from(time.as_millis()).expect("the timer constants fit u64")
 }

@@ -169,8 +169,8 @@ impl TryFrom<EntryRecord> for Entry {
     type Error = CodecError;
 
     fn try_from(entry: EntryRecord) -> Result<Self, CodecError> {
-        let log_id = required(entry.position, "the place of an entry")?.into();
-        let payload = match required(entry.payload, "this kind of entry")? {
+        let log_id = required(entry.position, "entry position")?.into();
+        let payload = match required(entry.payload, "entry type")? {
             PayloadRecord::Blank(BlankRecord {}) => EntryPayload::Blank,
             PayloadRecord::Batch(BatchRecord { commands }) => {
                 let commands: Result<Vec<_>, _> = commands.iter().map(|bytes| codec::decode_command(bytes)).collect();
@@ -216,7 +216,7 @@ impl TryFrom<SnapshotRecord> for SnapshotMeta {
     type Error = CodecError;
 
     fn try_from(record: SnapshotRecord) -> Result<Self, CodecError> {
-        let membership = required(record.membership, "the members of a snapshot")?;
+        let membership = required(record.membership, "snapshot membership")?;
         Ok(Self {
             last_log_id: record.last.map(Into::into),
             last_membership: StoredMembership::new(record.membership_at.map(Into::into), membership.into()),

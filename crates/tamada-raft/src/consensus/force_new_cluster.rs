@@ -31,7 +31,7 @@ pub(crate) async fn force_new_cluster(disk: &Disk, address: &str) -> Result<NewC
     let failed = |error: super::StorageError| format!("the store cannot be read: {error}");
     let last = log.get_log_state().await.map_err(failed)?.last_log_id;
     let Some(last) = last else {
-        return Err("there is no store to recover: nothing was ever written here".to_owned());
+        return Err("there is no store to recover: the Raft log is empty".to_owned());
     };
     let entries = log.try_get_log_entries(next_index(machine.last())..).await.map_err(failed)?;
     let (mut keyspace, membership) = machine.state_after(entries);

@@ -292,7 +292,7 @@ impl Ticker {
     }
 
     async fn campaign(&self) {
-        tracing::info!("no leader of the store is heard: this node stands for election");
+        tracing::info!("embedded store: no Raft leader; this node starts an election");
         self.on_vote_request();
         // This fails only if openraft has stopped.
         let _ = self.raft.trigger().elect().await;

@@ -83,7 +83,7 @@ impl LogStore {
         for (index, record) in &stored.log {
             let position = entry::from_bytes(record)?.log_id;
             if position.index != *index || *index != next_index(log.last) {
-                return Err(CodecError::Invalid(format!("record {index} of the log is not at its place")));
+                return Err(CodecError::Invalid(format!("log record {index} has the wrong index")));
             }
             log.evict();
             log.push(CachedEntry { position, record: record.clone() });

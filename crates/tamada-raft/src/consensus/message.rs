@@ -134,7 +134,7 @@ pub(crate) fn append_from_bytes(bytes: &[u8]) -> Result<(u64, Quorum, AppendEntr
     let quorum = if append.quorum_lost { Quorum::Lost } else { Quorum::Held };
     let entries: Result<Vec<_>, _> = append.entries.iter().map(|entry| entry::from_bytes(entry)).collect();
     let request = AppendEntriesRequest {
-        vote: required(append.vote, "who leads")?.into(),
+        vote: required(append.vote, "leader vote")?.into(),
         prev_log_id: append.before.map(Into::into),
         entries: entries?,
         leader_commit: append.committed.map(Into::into),
@@ -147,7 +147,7 @@ pub(crate) fn append_from_bytes(bytes: &[u8]) -> Result<(u64, Quorum, AppendEntr
 fn consecutive(request: &AppendEntriesRequest<TypeConfig>) -> Result<(), CodecError> {
     let first = next_index(request.prev_log_id);
     let fits = (first..).zip(&request.entries).all(|(index, entry)| entry.log_id.index == index);
-    if fits { Ok(()) } else { Err(CodecError::Invalid("entries with gaps between them".to_owned())) }
+    if fits { Ok(()) } else { Err(CodecError::Invalid("log entries are not consecutive".to_owned())) }
 }
 
 pub(crate) fn append_reply_to_bytes(reply: &AppendEntriesResponse<u64>) -> Vec<u8> {
@@ -163,7 +163,7 @@ pub(crate) fn append_reply_to_bytes(reply: &AppendEntriesResponse<u64>) -> Vec<u
 }
 
 pub(crate) fn append_reply_from_bytes(bytes: &[u8]) -> Result<AppendEntriesResponse<u64>, CodecError> {
-    Ok(match required(AppendReply::decode(bytes)?.appended, "this answer to entries")? {
+    Ok(match required(AppendReply::decode(bytes)?.appended, "AppendEntries result")? {
         Appended::All(Empty {}) => AppendEntriesResponse::Success,
         Appended::UpTo(Matched { position }) => AppendEntriesResponse::PartialSuccess(position.map(Into::into)),
         Appended::Conflict(Empty {}) => AppendEntriesResponse::Conflict,
@@ -178,7 +178,7 @@ pub(crate) fn vote_to_bytes(to: u64, request: &VoteRequest<u64>) -> Vec<u8> {
 
 pub(crate) fn vote_from_bytes(bytes: &[u8]) -> Result<(u64, VoteRequest<u64>), CodecError> {
     let RequestVote { to, vote, last } = RequestVote::decode(bytes)?;
-    Ok((to, VoteRequest::new(required(vote, "who wants to lead")?.into(), last.map(Into::into))))
+    Ok((to, VoteRequest::new(required(vote, "candidate vote")?.into(), last.map(Into::into))))
 }
 
 pub(crate) fn vote_reply_to_bytes(reply: &VoteResponse<u64>) -> Vec<u8> {
@@ -188,7 +188,7 @@ pub(crate) fn vote_reply_to_bytes(reply: &VoteResponse<u64>) -> Vec<u8> {
 
 pub(crate) fn vote_reply_from_bytes(bytes: &[u8]) -> Result<VoteResponse<u64>, CodecError> {
     let VoteReply { vote, granted, last } = VoteReply::decode(bytes)?;
-    let vote: Vote<u64> = required(vote, "the vote of an answer")?.into();
+    let vote: Vote<u64> = required(vote, "reply vote")?.into();
     Ok(VoteResponse::new(vote, last.map(Into::into), granted))
 }
 
@@ -198,7 +198,7 @@ pub(crate) fn heartbeat_to_bytes(to: u64, vote: &Vote<u64>) -> Vec<u8> {
 
 pub(crate) fn heartbeat_from_bytes(bytes: &[u8]) -> Result<(u64, Vote<u64>), CodecError> {
     let Heartbeat { to, vote } = Heartbeat::decode(bytes)?;
-    Ok((to, required(vote, "the vote of a leader")?.into()))
+    Ok((to, required(vote, "leader vote")?.into()))
 }
 
 pub(crate) fn pre_vote_to_bytes(to: u64, pre_vote: &PreVote) -> Vec<u8> {
@@ -225,8 +225,8 @@ pub(crate) fn snapshot_to_bytes(to: u64, vote: &Vote<u64>, snapshot: &Snapshot<T
 
 pub(crate) fn snapshot_from_bytes(bytes: &[u8]) -> Result<(u64, Vote<u64>, Snapshot<TypeConfig>), CodecError> {
     let InstallSnapshot { to, vote, about, content } = InstallSnapshot::decode(bytes)?;
-    let vote = required(vote, "who leads")?.into();
-    let meta = required(about, "what the snapshot is of")?.try_into()?;
+    let vote = required(vote, "leader vote")?.into();
+    let meta = required(about, "snapshot metadata")?.try_into()?;
     Ok((to, vote, Snapshot { meta, snapshot: Box::new(content) }))
 }
 
@@ -235,5 +235,5 @@ pub(crate) fn snapshot_reply_to_bytes(reply: &SnapshotResponse<u64>) -> Vec<u8> 
 }
 
 pub(crate) fn snapshot_reply_from_bytes(bytes: &[u8]) -> Result<SnapshotResponse<u64>, CodecError> {
-    Ok(SnapshotResponse::new(required(SnapshotReply::decode(bytes)?.vote, "the vote of an answer")?.into()))
+    Ok(SnapshotResponse::new(required(SnapshotReply::decode(bytes)?.vote, "reply vote")?.into()))
 }

@@ -88,7 +88,7 @@ impl Watcher {
 
     fn notify(&self, revision: Revision, changes: Vec<Change>) -> WatchState {
         if self.queue.capacity() <= 1 {
-            self.end(WatchEnd::Lost("its changes were not taken away".to_owned()));
+            self.end(WatchEnd::Lost("the watcher is too slow: its queue is full".to_owned()));
             return WatchState::Ended;
         }
         match self.queue.try_send(Ok(Changes { revision, changes })) {

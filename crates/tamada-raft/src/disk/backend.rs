@@ -99,11 +99,12 @@ impl DiskMonitor {
     /// Records a fatal write error.
     pub(super) fn failed(&self, error: &DiskError) {
         if *locked(&self.mode) == WaitMode::Closing {
-            info!(%error, "the store is closed without its last writes, which nobody was told of");
+            info!(%error, "embedded store closed with unacknowledged writes pending");
             return;
         }
-        let reason =
-            format!("the disk of the store has failed ({error}): this node stops; look after the disk, then start it");
+        let reason = format!(
+            "the disk of the embedded store has failed ({error}): this node stops; repair the disk, then restart the node"
+        );
         error!("{reason}");
         self.health.send_replace(Health::Failed(reason));
     }
@@ -140,7 +141,7 @@ impl DiskMonitor {
             was_ok
         });
         if is_new {
-            error!(%error, "the disk of the store is full: this node confirms nothing until there is room");
+            error!(%error, "the disk of the embedded store is full: this node acknowledges no writes until space is freed");
         }
     }
 
@@ -154,7 +155,7 @@ impl DiskMonitor {
                 was_full
             });
         if is_new {
-            info!("the disk of the store has room again: this node goes on");
+            info!("the disk of the embedded store has free space again: this node resumes");
         }
     }
 }

@@ -33,14 +33,13 @@ impl DiskError {
         match self {
             Self::InUse => format!("another process uses {dir}: stop it, or give this node a raft.data_dir of its own"),
             Self::Newer { found, known } => format!(
-                "{file} was written by a newer version (format {found}, this one knows up to {known}): install that version"
+                "{file} was written by a newer version (format {found}, this version supports up to {known}): install that version"
             ),
             Self::Damaged(what) => format!(
-                "{file} is damaged ({what}): stop this node, move {dir} away and start it: it comes back as a newcomer and \
-                 copies the store from the others"
+                "{file} is damaged ({what}): stop this node, move {dir} away and start it: it rejoins with a new node ID and copies the store from the other voters"
             ),
             Self::Io(error) if is_disk_full(error) => {
-                format!("no room on the disk of {dir}: make some and start again")
+                format!("no space left on the disk of {dir}: free some and start again")
             }
             Self::Io(error) => match error.kind() {
                 ErrorKind::PermissionDenied
@@ -49,7 +48,7 @@ impl DiskError {
                 | ErrorKind::AlreadyExists => {
                     format!("{dir} cannot be used ({error}): it must be a directory that this user may write to")
                 }
-                _ => format!("{file} cannot be read or written ({error}): look after the disk, then start again"),
+                _ => format!("{file} cannot be read or written ({error}): check the disk, then start again"),
             },
         }
     }
@@ -81,7 +80,7 @@ pub(super) fn catch_panic<T>(work: impl FnOnce() -> Result<T, DiskError>) -> Res
 
 fn panic_message(panic: &(dyn Any + Send)) -> &str {
     let text = panic.downcast_ref::<String>().map(String::as_str);
-    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("it cannot be made sense of")
+    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("redb panicked")
 }
 
 impl From<io::Error> for DiskError {

@@ -69,7 +69,7 @@ fn builder() -> Builder {
 
 fn read(folder: Directory, medium: Backend) -> Result<Opened, DiskError> {
     if fs::metadata(folder.store())?.len() == 0 {
-        return Err(damaged("it is empty"));
+        return Err(damaged("the file is empty"));
     }
     let mut database = builder().create_with_backend(medium)?;
     tables::check_format(&database)?;

@@ -40,7 +40,7 @@ impl Identity {
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, String> {
         let Record { node, cluster, address } = Record::decode(bytes).map_err(|e| e.to_string())?;
         if node == 0 {
-            return Err("a node without a number".to_owned());
+            return Err("the node ID is 0".to_owned());
         }
         Ok(Self { node, cluster, address })
     }

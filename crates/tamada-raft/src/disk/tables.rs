@@ -132,14 +132,14 @@ pub(super) fn check_format(database: &Database) -> Result<(), DiskError> {
     match read_number(database, FORMAT_KEY)? {
         Some(FORMAT) => Ok(()),
         Some(found) if found > FORMAT => Err(DiskError::Newer { found, known: FORMAT }),
-        Some(other) => Err(damaged(format_args!("there is no format {other}"))),
-        None => Err(damaged("it does not say its format")),
+        Some(other) => Err(damaged(format_args!("invalid format number {other}"))),
+        None => Err(damaged("the format number is missing")),
     }
 }
 
 /// The number of the last commit.
 pub(super) fn last_commit(database: &Database) -> Result<u64, DiskError> {
-    read_number(database, COMMIT_KEY)?.ok_or_else(|| damaged("it does not number its commits"))
+    read_number(database, COMMIT_KEY)?.ok_or_else(|| damaged("the commit number is missing"))
 }
 
 fn read_number(database: &Database, name: &str) -> Result<Option<u64>, DiskError> {
@@ -156,7 +156,7 @@ pub(super) fn set_commit_number(transaction: &WriteTransaction, commit: u64) -> 
 pub(super) fn load(database: &Database) -> Result<Stored, DiskError> {
     let transaction = database.begin_read()?;
     let item = |item| item_in(&transaction, item);
-    let identity = item(Item::Identity)?.ok_or_else(|| damaged("it does not say whose it is"))?;
+    let identity = item(Item::Identity)?.ok_or_else(|| damaged("the node identity is missing"))?;
     let stored = Stored {
         identity: Identity::decode(&identity).map_err(damaged)?,
         vote: item(Item::Vote)?,
@@ -178,7 +178,7 @@ fn item_in(transaction: &ReadTransaction, item: Item) -> Result<Option<Bytes>, D
 fn check_no_gap(log: &[(u64, Bytes)]) -> Result<(), DiskError> {
     match log.windows(2).find(|pair| pair[0].0 + 1 != pair[1].0) {
         None => Ok(()),
-        Some(pair) => Err(damaged(format_args!("after record {} of the log comes {}", pair[0].0, pair[1].0))),
+        Some(pair) => Err(damaged(format_args!("log record {} is followed by {}", pair[0].0, pair[1].0))),
     }
 }
 

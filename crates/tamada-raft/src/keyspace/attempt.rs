@@ -94,7 +94,7 @@ impl<'k> TxnExecutor<'k> {
     }
 
     fn txn(&mut self, txn: &Txn, branches: &mut vec::IntoIter<bool>) -> Result<TxnReply, Refusal> {
-        let succeeded = branches.next().expect("one was decided for each transaction that is come to");
+        let succeeded = branches.next().expect("a branch was decided for each executed transaction");
         let ops = if succeeded { &txn.then } else { &txn.otherwise };
         let replies = ops.iter().map(|op| self.op(op, branches)).collect::<Result<_, _>>()?;
         Ok(TxnReply { succeeded, replies })

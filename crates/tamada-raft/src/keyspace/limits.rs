@@ -55,7 +55,7 @@ pub(super) fn check_growth(before: u64, after: u64) -> Result<(), Refusal> {
 /// A reply may be as large as the whole store.
 pub(super) fn check_reply_size(bytes: u64) -> Result<(), Refusal> {
     if bytes > STORE_BYTES_MAX {
-        return too_large(format!("an answer of more than {STORE_BYTES_MAX} bytes"));
+        return too_large(format!("a reply of more than {STORE_BYTES_MAX} bytes"));
     }
     Ok(())
 }

@@ -48,7 +48,7 @@ impl Keyspace {
 
     fn restore(&mut self, kv: KeyValue) -> Result<(), CodecError> {
         if self.table.get(&kv.key).is_some() {
-            return Err(inconsistent("a key is there twice"));
+            return Err(inconsistent("duplicate key"));
         }
         if kv.lease != 0 && !self.leases.has(kv.lease) {
             return Err(inconsistent("a key has a lease that does not exist"));
@@ -62,7 +62,7 @@ fn leases(stored: Vec<messages::StoredLease>) -> Result<Leases, CodecError> {
     let mut leases = Leases::default();
     for messages::StoredLease { id, ttl, renewed } in stored {
         if id == 0 || leases.has(id) {
-            return Err(inconsistent("a lease has no number of its own"));
+            return Err(inconsistent("a lease ID is 0 or duplicate"));
         }
         leases.insert(id, Lease::new(codec::duration(ttl)?, renewed));
     }
@@ -72,7 +72,7 @@ fn leases(stored: Vec<messages::StoredLease>) -> Result<Leases, CodecError> {
 fn history(stored: Vec<messages::HistoryEntry>, oldest: u64, newest: u64) -> Result<History, CodecError> {
     let entries =
         stored.into_iter().map(|entry| codec::convert_all(entry.changes)).collect::<Result<VecDeque<_>, _>>()?;
-    History::restored(entries, oldest, newest).ok_or_else(|| inconsistent("its history does not lead to its revision"))
+    History::restored(entries, oldest, newest).ok_or_else(|| inconsistent("the history does not match the revision"))
 }
 
 /// The checksum matched, so an inconsistency is a bug in the writer.

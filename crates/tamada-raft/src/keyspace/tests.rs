@@ -311,7 +311,7 @@ fn a_snapshot_that_contradicts_itself_is_refused() {
     assert!(refused(|state| state.leases.clear()), "a key has a lease that does not exist");
     assert!(refused(|state| state.leases[0].id = 0), "0 means no lease");
     assert!(refused(|state| state.leases.extend_from_within(..)), "a lease is there twice");
-    assert!(refused(|state| state.keys.extend_from_within(..1)), "a key is there twice");
+    assert!(refused(|state| state.keys.extend_from_within(..1)), "duplicate key");
     assert!(refused(|state| drop(state.history.pop())), "the history ends too soon");
     assert!(refused(|state| state.revision = 0), "there is no revision 0");
     assert!(refused(|state| state.revision = u64::MAX), "there would be none after it");

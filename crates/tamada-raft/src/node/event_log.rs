@@ -59,8 +59,10 @@ impl Node {
         }
         let term = self.raft.metrics().borrow().current_term;
         match &leader {
-            Leader::Me => tracing::info!("this node leads the store in term {term}"),
-            Leader::Other { address, .. } => tracing::info!("{address} leads the store in term {term}"),
+            Leader::Me => tracing::info!("this node is the embedded store's Raft leader in term {term}"),
+            Leader::Other { address, .. } => {
+                tracing::info!("{address} is the embedded store's Raft leader in term {term}")
+            }
             // Either an election finishes soon, or `log_quorum` reports the lost quorum.
             Leader::Unknown => return,
         }
@@ -72,7 +74,7 @@ impl Node {
         if self.has_quorum() {
             logged.majority_at = now;
             if logged.without_majority {
-                tracing::info!("a majority of the store's voters is heard again");
+                tracing::info!("this node reaches a majority of the store's voters again");
             }
             logged.without_majority = false;
         } else if !logged.without_majority && now.saturating_sub(logged.majority_at) >= WARN_AFTER {
@@ -90,10 +92,10 @@ impl Node {
             let since_contact = self.contacts.ago(*node).unwrap_or(tenure).min(tenure);
             if since_contact < WARN_AFTER {
                 if logged.unreachable.remove(&addr.address) {
-                    tracing::info!("{} is heard again", addr.address);
+                    tracing::info!("store member {} is reachable again", addr.address);
                 }
             } else if logged.unreachable.insert(addr.address.clone()) {
-                tracing::warn!("{} has not been heard for {} s", addr.address, since_contact.as_secs());
+                tracing::warn!("store member {} has been unreachable for {} s", addr.address, since_contact.as_secs());
             }
         }
     }

@@ -138,7 +138,7 @@ impl Node {
         for (address, introduction) in introductions {
             let introduction = introduction.map_err(|reason| {
                 JoinError::Blocked(format!(
-                    "waiting for {reason} (a new store is founded when all of raft.partner_addrs have been heard)"
+                    "waiting for {reason} (a new store is bootstrapped when all of raft.partner_addrs are reachable)"
                 ))
             })?;
             self.check_partner(address, &introduction)?;
@@ -151,7 +151,7 @@ impl Node {
         let addresses: Vec<String> = members.values().map(|addr| addr.address.clone()).collect();
         match self.raft.initialize(members).await {
             Ok(()) => {
-                tracing::info!("founded the store with {}", addresses.join(", "));
+                tracing::info!("bootstrapped the embedded store with voters {}", addresses.join(", "));
                 if addresses.len().is_multiple_of(2) {
                     tracing::warn!("{}", even_count_advice(addresses.len()));
                 }
@@ -159,7 +159,7 @@ impl Node {
             }
             // The cluster is already initialized, but the metrics do not show it yet.
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Err(JoinError::Retry),
-            Err(error) => Err(JoinError::Blocked(format!("the store could not be founded: {error}"))),
+            Err(error) => Err(JoinError::Blocked(format!("could not bootstrap the embedded store: {error}"))),
         }
     }
 
@@ -185,12 +185,12 @@ impl Node {
         }
         if introduction.address == *own {
             return Err(JoinError::Blocked(format!(
-                "two nodes call themselves {own}: give the one at {address} another raft.self_addr"
+                "two nodes use the address {own}: give the one at {address} another raft.self_addr"
             )));
         }
         if introduction.address != *address {
             return Err(JoinError::Blocked(format!(
-                "the node at {address} calls itself {}: raft.partner_addrs must name a node as its own raft.self_addr does",
+                "the node at {address} has raft.self_addr {}: use that address in raft.partner_addrs",
                 introduction.address
             )));
         }
@@ -203,7 +203,7 @@ impl Node {
         }
         let list = |members: BTreeSet<String>| members.into_iter().collect::<Vec<_>>().join(", ");
         Err(JoinError::Blocked(format!(
-            "{own} would found a store of {}, but {address} one of {}: raft.self_addr and raft.partner_addrs must name \
+            "{own} would bootstrap a store of {}, but {address} one of {}: raft.self_addr and raft.partner_addrs must name \
              the same nodes on all of them",
             list(ours),
             list(theirs)
@@ -236,7 +236,7 @@ impl Node {
             return;
         }
         if let Err(reason) = self.disk.set_cluster(cluster).await {
-            tracing::warn!("the number of the store could not be written: {reason}");
+            tracing::warn!("could not save the embedded store's cluster ID: {reason}");
         }
     }
 

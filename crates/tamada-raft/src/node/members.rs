@@ -43,8 +43,7 @@ impl Node {
         }
         self.write(Command::Invite { address: address.to_owned() }).await?;
         Ok(format!(
-            "{address} may join: start it with this store's members in raft.partner_addrs. It will be a copy without a \
-             vote until it is promoted."
+            "{address} may join: start it with this store's members in raft.partner_addrs. It will be a learner (role Copy, no vote) until it is promoted."
         ))
     }
 
@@ -55,27 +54,30 @@ impl Node {
         let mut voters = self.voters();
         if !voters.remove(&node) {
             self.change_to(ChangeMembers::RemoveNodes([node].into()), Retain::No).await?;
-            return Ok(format!("{address} is no member of the store any more."));
+            return Ok(format!("{address} was removed from the store."));
         }
         self.check_quorum_remains(address, &voters).await?;
         let warning = even_count_warning(voters.len());
         self.change_to(ChangeMembers::ReplaceAllVoters(voters), Retain::No).await?;
-        Ok(format!("{address} is no member of the store any more.{warning}"))
+        Ok(format!("{address} was removed from the store.{warning}"))
     }
 
     async fn disinvite(&self, address: &str) -> Result<String, Failure> {
         if !self.is_invited(address) {
             let members: Vec<String> = self.membership().nodes().map(|(_, addr)| addr.address.clone()).collect();
-            return Err(refused(format!("{address} is no member of the store; these are: {}", members.join(", "))));
+            return Err(refused(format!(
+                "{address} is not a member of the store; the members are: {}",
+                members.join(", ")
+            )));
         }
         self.write(Command::Disinvite { address: address.to_owned() }).await?;
-        Ok(format!("{address} may not join any more."))
+        Ok(format!("{address} is no longer invited."))
     }
 
     /// Checks that a majority of the remaining voters is reachable now.
     async fn check_quorum_remains(&self, address: &str, left: &BTreeSet<u64>) -> Changed {
         if left.is_empty() {
-            return Err(refused(format!("{address} is the last voter: without it there is no store")));
+            return Err(refused(format!("{address} is the last voter and cannot be removed")));
         }
         let reachable_voters = self.reachable(left).await;
         if reachable_voters.len() * 2 > left.len() {
@@ -83,7 +85,7 @@ impl Node {
         }
         let missing: Vec<String> = left.difference(&reachable_voters).map(|node| self.address_of(*node)).collect();
         Err(refused(format!(
-            "without {address} the voters left could not decide: no answer from {}. Start them, or remove those first",
+            "without {address} the remaining voters would have no quorum: no answer from {}. Start them, or remove those first",
             missing.join(", ")
         )))
     }
@@ -105,23 +107,27 @@ impl Node {
     async fn promote(&self, address: &str) -> Result<String, Failure> {
         let Some(node) = self.member_at(address) else {
             return Err(refused(match self.is_invited(address) {
-                true => format!("{address} has not come yet: start it, and promote it then"),
-                false => format!("{address} is no member of the store: `store add {address}` lets it join"),
+                true => format!("{address} has not joined yet: start it, then promote it"),
+                false => {
+                    format!("{address} is not a member of the store: invite it with `tamadactl store add {address}`")
+                }
             }));
         };
         let mut voters = self.voters();
         if !voters.insert(node) {
-            return Err(refused(format!("{address} has a vote already")));
+            return Err(refused(format!("{address} is already a voter")));
         }
         if self.reachable(&[node].into()).await.is_empty() {
-            return Err(refused(format!("{address} does not answer: a vote that nobody casts only weakens the store")));
+            return Err(refused(format!(
+                "{address} does not answer: start it first, because an unreachable voter makes a quorum harder to reach"
+            )));
         }
         if node != self.me {
             let newest = self.raft.metrics().borrow().last_log_index;
             self.wait_for_catch_up(node, newest.unwrap_or(0)).await?;
         }
         self.change_to(ChangeMembers::AddVoterIds([node].into()), Retain::Yes).await?;
-        Ok(format!("{address} has a vote now.{}", even_count_warning(voters.len())))
+        Ok(format!("{address} is now a voter.{}", even_count_warning(voters.len())))
     }
 
     /// Handles a join request from a new node, or from a member that confirms or changes its address.
@@ -145,11 +151,11 @@ impl Node {
             None if self.is_invited(address) => {
                 self.add_learner(node, addr).await?;
                 self.write(Command::Disinvite { address: address.to_owned() }).await?;
-                tracing::info!("{address} joined the store as a copy without a vote");
-                Ok(Reply::Message("a copy without a vote".to_owned()))
+                tracing::info!("{address} joined the embedded store as a learner");
+                Ok(Reply::Message("a learner".to_owned()))
             }
             None => Err(refused(format!(
-                "{address} is no member of this store: `tamadactl store add {address}` lets it join"
+                "{address} is not a member of this store: invite it with `tamadactl store add {address}`"
             ))),
         }
     }
@@ -181,7 +187,7 @@ impl Node {
     fn check_free(&self, node: u64, address: &str) -> Changed {
         match self.another_at(address, node) {
             Some(other) if (other == self.me || self.contacts.is_recent(other)) => {
-                Err(refused(format!("two nodes call themselves {address}: give one of them another raft.self_addr")))
+                Err(refused(format!("two nodes use the address {address}: give one of them another raft.self_addr")))
             }
             Some(_) | None => Ok(()),
         }
@@ -189,7 +195,7 @@ impl Node {
 
     async fn replace(&self, before: u64, node: u64, addr: NodeAddr) -> Result<Reply, Failure> {
         let address = addr.address.clone();
-        tracing::info!("{address} comes back without what it had: it copies the store before it votes again");
+        tracing::info!("{address} rejoins with an empty data directory: it copies the store before it votes again");
         self.add_learner(node, addr).await?;
         let mut voters = self.voters();
         let change = if voters.remove(&before) {
@@ -199,7 +205,7 @@ impl Node {
             ChangeMembers::RemoveNodes([before].into())
         };
         self.change_to(change, Retain::No).await?;
-        tracing::info!("{address} has the store again");
+        tracing::info!("{address} has caught up and replaced its former node ID");
         Ok(Reply::Message("a member again".to_owned()))
     }
 
@@ -219,7 +225,7 @@ impl Node {
         });
         match timeout(CATCH_UP_TIMEOUT, confirmed).await {
             Ok(_) => Ok(()),
-            Err(_) => Err(unreachable("it has not caught up with the store in time".to_owned())),
+            Err(_) => Err(unreachable("the learner has not caught up with the Raft leader in time".to_owned())),
         }
     }
 
@@ -267,11 +273,11 @@ enum Retain {
 
 fn to_failure(result: Result<(), ProposeError>) -> Changed {
     result.map_err(|error| match error {
-        RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => {
-            Failure::Indeterminate("the store's leader changed meanwhile: look at its status, and ask again".to_owned())
-        }
+        RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => Failure::Indeterminate(
+            "the Raft leader changed during the request: check `tamadactl store status` and retry".to_owned(),
+        ),
         RaftError::APIError(ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_))) => {
-            unreachable("another change of members is under way: ask again when it is done".to_owned())
+            unreachable("another membership change is in progress: retry when it has finished".to_owned())
         }
         RaftError::APIError(ClientWriteError::ChangeMembershipError(other)) => refused(other.to_string()),
         RaftError::Fatal(fatal) => unreachable(format!("the store's voter stopped: {fatal}")),
@@ -282,12 +288,12 @@ fn check_address(address: &str) -> Changed {
     let (host, port) = tamada_net::address::split(address);
     match port.filter(|_| !host.is_empty()).map(str::parse::<u16>) {
         Some(Ok(port)) if port > 0 => Ok(()),
-        Some(_) | None => Err(refused(format!("{address:?} is no address: it is written host:port"))),
+        Some(_) | None => Err(refused(format!("{address:?} is not an address of the form host:port"))),
     }
 }
 
 fn even_count_warning(voters: usize) -> String {
-    if voters.is_multiple_of(2) { format!(" Mind that {}.", even_count_advice(voters)) } else { String::new() }
+    if voters.is_multiple_of(2) { format!(" Note that {}.", even_count_advice(voters)) } else { String::new() }
 }
 
 fn refused(reason: String) -> Failure {

@@ -30,8 +30,7 @@ impl Handler for RpcHandler {
         let own = self.identity();
         match (own.cluster, peer.cluster) {
             (Some(ours), Some(theirs)) if ours != theirs => Err(format!(
-                "{} belongs to the store {ours:016x}, and {} to the store {theirs:016x}: if the latter is to join the \
-                 former, stop it and move its raft.data_dir away",
+                "{} belongs to the store {ours:016x}, and {} to the store {theirs:016x}: to make the second node join the first, stop it and move its raft.data_dir away",
                 own.address, peer.address
             )),
             _ => Ok(()),
@@ -42,7 +41,7 @@ impl Handler for RpcHandler {
         let (node, peer) = (self.0.get().cloned(), peer.clone());
         Box::pin(async move {
             let node = node.ok_or("this node is starting")?;
-            let kind = Rpc::of(kind).ok_or("a request that this version does not know")?;
+            let kind = Rpc::of(kind).ok_or("unknown request type; the peer may run a newer version")?;
             node.handle_rpc(&peer, kind, body).await.map(Bytes::from)
         })
     }
@@ -67,7 +66,7 @@ impl Handler for RpcHandler {
                     | Rpc::Request
                     | Rpc::Introduction,
                 )
-                | None => Err("a request that this version does not know".to_owned()),
+                | None => Err("unknown request type; the peer may run a newer version".to_owned()),
             }
         })
     }
@@ -127,7 +126,7 @@ impl Node {
         if to == self.me {
             return Ok(());
         }
-        Err(format!("the node at {} is not the one that was here before: it has lost its disk", self.config.self_addr))
+        Err(format!("the node at {} has a different node ID: it has lost its data directory", self.config.self_addr))
     }
 
     fn serve_watch(self: Arc<Self>, what: &[u8]) -> Result<mpsc::Receiver<Bytes>, String> {

@@ -97,21 +97,21 @@ impl Node {
         let unreachable: Vec<String> = membership.voter_ids().filter(unreachable).map(address).collect();
         let own = &self.config.self_addr;
         if membership.voter_ids().next().is_none() {
-            return format!("{own} waits for its store to be founded");
+            return format!("{own} is waiting for the embedded store to be bootstrapped");
         }
         if membership.get_node(&self.me).is_none() {
-            return format!("{own} is no member of its store any more");
+            return format!("{own} is not a member of the store any more");
         }
         match self.leader() {
             _ if !self.has_quorum() => {
                 format!(
-                    "{} hears no majority of the store's voters: {} silent",
+                    "{} reaches no majority of the store's voters: no answer from {}",
                     self.config.self_addr,
                     unreachable.join(", ")
                 )
             }
-            Leader::Other { address, .. } => format!("the store's leader {address} does not answer"),
-            Leader::Me => format!("no majority confirmed in time; silent: {}", unreachable.join(", ")),
+            Leader::Other { address, .. } => format!("the Raft leader {address} does not answer"),
+            Leader::Me => format!("no majority acknowledged in time; no answer from {}", unreachable.join(", ")),
             Leader::Unknown => "the store's voters are electing a leader".to_owned(),
         }
     }
@@ -199,7 +199,7 @@ impl Node {
         let mut warnings: Vec<String> = self.join_error().into_iter().collect();
         if let Health::Full { .. } = *self.disk.health().borrow() {
             warnings.push(format!(
-                "the disk of {} is full: it confirms nothing until there is room",
+                "the disk of {} is full: it acknowledges no writes until space is freed",
                 self.config.self_addr
             ));
         }

@@ -51,10 +51,12 @@ impl Voter {
                 // Do not wait for tasks that hang on a dead disk.
                 runtime.shutdown_background();
             }
-            Err(error) => drop(ready.send(Err(format!("no runtime for the store can be started: {error}")))),
+            Err(error) => drop(ready.send(Err(format!("could not start a runtime for the embedded store: {error}")))),
         };
-        let thread = thread.spawn(live).map_err(|error| format!("no thread for the store can be started: {error}"))?;
-        let client = started.recv().unwrap_or_else(|_| Err("the store's thread ended at once".to_owned()))?;
+        let thread =
+            thread.spawn(live).map_err(|error| format!("could not start a thread for the embedded store: {error}"))?;
+        let client =
+            started.recv().unwrap_or_else(|_| Err("the embedded store's thread exited during startup".to_owned()))?;
         Ok(Self { client, ended, stop: Some(stop), thread: Some(thread) })
     }
 

@@ -433,5 +433,5 @@ impl TryFrom<WatchMessage> for super::WatchMessage {
 }
 
 fn unknown() -> CodecError {
-    CodecError::Unknown("a request or an answer")
+    CodecError::Unknown("request or response type")
 }

@@ -29,8 +29,8 @@ const PONG_TIMEOUT: Duration = Duration::from_millis(900);
 /// If the check runs this much too late, the local process was stalled, and the missing pong proves nothing.
 const STALL_MARGIN: Duration = Duration::from_millis(200);
 
-const UNEXPECTED_RESPONSE: &str = "it answers what was not asked";
-const ABANDONED: &str = "the connection was given up";
+const UNEXPECTED_RESPONSE: &str = "protocol error: unexpected response";
+const ABANDONED: &str = "the connection was closed locally";
 
 /// An open connection to a peer. It closes when the last reference is dropped.
 pub struct Connection {
@@ -141,7 +141,7 @@ impl Connection {
                 Ok(request)
             }
             Some(Err(Closed)) => Err(CallError::NotSent(shared.close_reason())),
-            None => Err(CallError::NotSent(format!("{}: too many questions wait", shared.address))),
+            None => Err(CallError::NotSent(format!("{}: too many pending requests", shared.address))),
         }
     }
 }
@@ -276,7 +276,7 @@ async fn keepalive(shared: &Shared) -> String {
                 let request_started = shared.request_started.notified();
                 drop(tokio::time::timeout(wait, request_started).await);
             }
-            Keepalive::TimedOut => return "it does not answer any more".to_owned(),
+            Keepalive::TimedOut => return "the peer did not answer a ping in time".to_owned(),
         }
     }
 }
@@ -334,7 +334,7 @@ impl Shared {
             FrameType::Ping => self.outbox.pong(),
             FrameType::Pong => {}
             FrameType::Call | FrameType::Subscribe | FrameType::Cancel | FrameType::Credit => {
-                return Err("it asks where it should answer".to_owned());
+                return Err("protocol error: the listener sent a request".to_owned());
             }
         }
         Ok(())
@@ -374,7 +374,7 @@ impl Shared {
         match self.lock().waiting.get(&id) {
             Some(Waiting::Stream(items)) => match items.try_send(event) {
                 Ok(()) | Err(mpsc::error::TrySendError::Closed(_)) => Ok(()),
-                Err(mpsc::error::TrySendError::Full(_)) => Err("it sends more than there is room for".to_owned()),
+                Err(mpsc::error::TrySendError::Full(_)) => Err("protocol error: stream window exceeded".to_owned()),
             },
             Some(Waiting::Call(_) | Waiting::Subscription(..)) => Err(UNEXPECTED_RESPONSE.to_owned()),
             // The request was cancelled.

@@ -108,7 +108,7 @@ impl CountedKey {
     fn next(&mut self) -> Nonce {
         let mut nonce = [0; NONCE_LEN];
         nonce[NONCE_LEN - 8..].copy_from_slice(&self.used.to_be_bytes());
-        self.used = self.used.checked_add(1).expect("nobody sends 2^64 messages");
+        self.used = self.used.checked_add(1).expect("a connection sends fewer than 2^64 messages");
         Nonce::assume_unique_for_key(nonce)
     }
 }

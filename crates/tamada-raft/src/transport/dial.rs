@@ -65,7 +65,7 @@ impl Dialer {
 
     async fn connect(&self) -> Result<TcpStream, String> {
         let addresses = self.dns.lock().await.look_up(&self.address).await?;
-        let mut last_error = "its name has no address".to_owned();
+        let mut last_error = "the host name has no address".to_owned();
         for address in addresses {
             match tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
                 Ok(Ok(stream)) => return Ok(stream),
@@ -106,13 +106,13 @@ impl DnsCache {
                 match ended {
                     Ok(Ok(found)) => {
                         self.known = found;
-                        "its name has no address".to_owned()
+                        "the host name has no address".to_owned()
                     }
                     Ok(Err(reason)) => reason.to_string(),
                     Err(join_error) => join_error.to_string(),
                 }
             }
-            None => "no answer from the resolver".to_owned(),
+            None => "DNS lookup timed out".to_owned(),
         };
         if self.known.is_empty() { Err(last_error) } else { Ok(self.known.clone()) }
     }

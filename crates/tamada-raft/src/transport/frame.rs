@@ -121,9 +121,9 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             self.reserve_buffer();
             match self.source.read_buf(&mut self.buffer).await {
                 Ok(0) if self.buffer.is_empty() && self.partial.is_none() => {
-                    return Err("it closed the connection".into());
+                    return Err("the peer closed the connection".into());
                 }
-                Ok(0) => return Err("it closed the connection in the middle of a message".into()),
+                Ok(0) => return Err("the peer closed the connection in the middle of a message".into()),
                 Ok(_) => {}
                 Err(error) => return Err(error.to_string()),
             }
@@ -148,7 +148,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         let Some(length) = self.buffer.first_chunk() else { return Ok(None) };
         let length = u32::from_be_bytes(*length) as usize;
         if !(HEADER_BYTES + TAG_BYTES..=RECORD_MAX).contains(&length) {
-            return Err("a frame is forged: no frame has such a length".into());
+            return Err("invalid frame length".into());
         }
         if self.buffer.len() < LENGTH_BYTES + length {
             return Ok(None);
@@ -156,10 +156,10 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         self.buffer.advance(LENGTH_BYTES);
         let mut ciphertext = self.buffer.split_to(length);
         let Some(plain) = self.decryptor.decrypt(&mut ciphertext) else {
-            return Err("a frame is forged, or frames are missing: its seal does not open".into());
+            return Err("frame authentication failed (altered, replayed or missing frame)".into());
         };
         let (head, chunk) = plain.split_at(HEADER_BYTES);
-        let (message, more) = Message::from_header(head).ok_or("a frame is garbled")?;
+        let (message, more) = Message::from_header(head).ok_or("malformed frame header")?;
         assemble(&mut self.partial, message, chunk, more).map(Some)
     }
 }
@@ -189,7 +189,7 @@ fn assemble(
             *partial = other;
             Ok(Received::Whole(Message { body: Bytes::copy_from_slice(chunk), ..new }))
         }
-        (More::Follows, Some(_)) if !belongs => Err("two messages are cut up at once".into()),
+        (More::Follows, Some(_)) if !belongs => Err("protocol error: two partial messages at once".into()),
         (More::Follows, Some((_, body))) if body.len() + chunk.len() > BODY_MAX_BYTES => {
             Err(format!("a message is larger than {BODY_MAX_BYTES} bytes"))
         }
@@ -298,7 +298,7 @@ mod tests {
         }
         let (received, reason) = all(&mut inbox(&wire, decryptor));
         assert_eq!(received, sent);
-        assert_eq!(reason, "it closed the connection");
+        assert_eq!(reason, "the peer closed the connection");
     }
 
     #[test]
@@ -332,7 +332,7 @@ mod tests {
         let mut wire = BytesMut::new();
         call(1, 2 * CHUNK_BYTES).encrypt_frame(&mut encryptor, &mut wire);
         call(2, 2 * CHUNK_BYTES).encrypt_frame(&mut encryptor, &mut wire);
-        assert_eq!(all(&mut inbox(&wire, decryptor)).1, "two messages are cut up at once");
+        assert_eq!(all(&mut inbox(&wire, decryptor)).1, "protocol error: two partial messages at once");
     }
 
     #[test]

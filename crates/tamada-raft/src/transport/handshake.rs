@@ -173,7 +173,7 @@ fn agree_on_password(dialer: HasPassword, listener: HasPassword) -> Result<(), R
     }
 }
 
-const NO_RANDOMNESS: &str = "the system has no random numbers";
+const NO_RANDOMNESS: &str = "the system's random number generator failed";
 
 fn wrong_password(address: &str) -> CallError {
     CallError::Refused(format!("{address} does not know our raft.password"))
@@ -181,7 +181,7 @@ fn wrong_password(address: &str) -> CallError {
 
 fn read_failed(address: &str, error: ReadError) -> CallError {
     match error {
-        ReadError::Closed(reason) => CallError::NotSent(format!("{address}: no hello: {reason}")),
+        ReadError::Closed(reason) => CallError::NotSent(format!("{address}: handshake failed: {reason}")),
         ReadError::Alert(reason) => CallError::Refused(format!("{address} refused us: TLS: {reason}")),
         ReadError::Malformed | ReadError::Tls => refused(address, Refusal::Malformed),
     }

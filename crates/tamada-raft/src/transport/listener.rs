@@ -91,7 +91,7 @@ impl Listener {
                 accepted = self.socket.accept() => match accepted {
                     Ok((tcp, from)) => drop(connections.spawn(acceptor.clone().receive(tcp, from))),
                     Err(error) => {
-                        acceptor.refusals.note(None, &format!("no connection can be accepted: {error}"));
+                        acceptor.refusals.note(None, &format!("embedded store cannot accept connections: {error}"));
                         tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                     }
                 },
@@ -133,7 +133,7 @@ impl Acceptor {
                 tracing::debug!(%from, peer, reason, "the connection has ended");
             }
             Err(HandshakeError::Refused(reason)) => self.refusals.note(Some(from), &reason),
-            Err(HandshakeError::Disconnected) => tracing::debug!(%from, "went away without an introduction"),
+            Err(HandshakeError::Disconnected) => tracing::debug!(%from, "disconnected during the handshake"),
         }
     }
 
@@ -182,7 +182,7 @@ async fn begins_with_tls(tcp: &TcpStream) -> Result<bool, HandshakeError> {
 /// For all addresses, binds one dual-stack socket if the host has IPv6, and an IPv4 socket otherwise.
 async fn bind(address: &str) -> io::Result<TcpListener> {
     let candidates = tamada_net::address::resolve_listen(address).await?;
-    let mut last = io::Error::new(io::ErrorKind::NotFound, "its name has no address");
+    let mut last = io::Error::new(io::ErrorKind::NotFound, "the host name has no address");
     for candidate in candidates {
         match bind_one(candidate) {
             Ok(socket) => return Ok(socket),

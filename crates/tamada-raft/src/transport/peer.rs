@@ -87,7 +87,7 @@ impl Peer {
         let not_sent = |reason: &str| CallError::NotSent(format!("{}: {reason}", self.address()));
         match deadline.limit(dialing.wait_for(Option::is_some)).await {
             Some(Ok(dialed)) => dialed.clone().unwrap_or_else(|| Err(not_sent("no connection"))),
-            Some(Err(_)) => Err(not_sent("the dialing was given up")),
+            Some(Err(_)) => Err(not_sent("the connection attempt was cancelled")),
             None => Err(self.0.last_attempt().last_error.clone().unwrap_or_else(|| not_sent("no connection in time"))),
         }
     }

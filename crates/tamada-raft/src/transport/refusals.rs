@@ -40,7 +40,7 @@ impl Refusals {
         };
         match suppressed {
             0 => tracing::warn!("{text}"),
-            more => tracing::warn!("{text} (and {more} times more since this was told last)"),
+            more => tracing::warn!("{text} ({more} similar messages suppressed)"),
         }
     }
 

@@ -62,7 +62,7 @@ impl Service {
                     }
                     Ok(Ok(Received::Part)) => {}
                     Ok(Err(reason)) => return reason,
-                    Err(_) => return "nothing was heard of it any more".to_owned(),
+                    Err(_) => return "idle timeout".to_owned(),
                 },
                 Some(ended) = self.tasks.join_next() => self.ended(ended),
             }
@@ -93,7 +93,7 @@ impl Service {
             }
             FrameType::Pong => Ok(()),
             FrameType::Reply | FrameType::Refusal | FrameType::Opened | FrameType::Item | FrameType::End => {
-                Err("it answers where it should ask".to_owned())
+                Err("protocol error: the dialer sent a response".to_owned())
             }
         }
     }
@@ -103,7 +103,7 @@ impl Service {
         F: Future<Output = Result<(), Closed>> + Send + 'static,
     {
         if self.requests.len() >= IN_FLIGHT_MAX {
-            return Err("it asks too many questions at once".to_owned());
+            return Err("protocol error: too many concurrent requests".to_owned());
         }
         let credit = Arc::new(Semaphore::new(usize::from(STREAM_WINDOW)));
         let work = work(self.outbox.clone(), credit.clone());
@@ -114,7 +114,7 @@ impl Service {
         });
         match self.requests.insert(id, InFlight { task, credit }) {
             None => Ok(()),
-            Some(_) => Err("it uses a number twice".to_owned()),
+            Some(_) => Err("protocol error: duplicate request ID".to_owned()),
         }
     }
 
@@ -122,7 +122,7 @@ impl Service {
         // The stream may have just ended.
         let Some(request) = self.requests.get(&id) else { return Ok(()) };
         if request.credit.available_permits() + items > usize::from(STREAM_WINDOW) {
-            return Err("it offers more room than there is".to_owned());
+            return Err("protocol error: credit exceeds the stream window".to_owned());
         }
         request.credit.add_permits(items);
         Ok(())
@@ -138,14 +138,14 @@ impl Service {
 
     /// Logs a panic of the handler, and answers the request with an error.
     fn failed(&mut self, panic: &JoinError) {
-        tracing::error!(peer = %self.peer, %panic, "a question could not be answered");
+        tracing::error!(peer = %self.peer, %panic, "request handler panicked");
         let Some(id) = self.requests.iter().find(|(_, q)| q.task.id() == panic.id()).map(|(id, _)| *id) else {
             return;
         };
         self.requests.remove(&id);
         let outbox = self.outbox.clone();
         self.tasks.spawn(async move {
-            drop(outbox.send(refusal(id, "it failed while answering")).await);
+            drop(outbox.send(refusal(id, "the peer's request handler panicked")).await);
             id
         });
     }
@@ -178,7 +178,7 @@ async fn stream(
     outbox.send(Message::bare(FrameType::Opened, id)).await?;
     while let Some(item) = items.recv().await {
         if item.len() > BODY_MAX_BYTES {
-            tracing::error!("a stream is ended: {}", too_long(&item));
+            tracing::error!("ending a stream: {}", too_long(&item));
             break;
         }
         if let Ok(permit) = credit.acquire().await {
@@ -194,5 +194,5 @@ fn refusal(id: u64, reason: &str) -> Message {
 }
 
 fn too_long(body: &Bytes) -> String {
-    format!("the answer has {} bytes, more than {BODY_MAX_BYTES}", body.len())
+    format!("the response has {} bytes, more than {BODY_MAX_BYTES}", body.len())
 }

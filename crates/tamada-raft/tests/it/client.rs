@@ -69,11 +69,11 @@ async fn one_of_three_reports_lost_quorum() {
     done(&voters.client(0), put("a", "1")).await;
     voters.stop(1);
     voters.stop(2);
-    voters.until(0, "it hears no majority", |status| !status.quorum).await;
+    voters.until(0, "it has no quorum", |status| !status.quorum).await;
     let client = voters.client(0);
     let brief = Duration::from_millis(500);
     for consistency in [Consistency::Linearizable, Consistency::AtLeast(0)] {
-        let reason = client.read(vec![], consistency, brief).await.expect_err("nobody confirms").to_string();
+        let reason = client.read(vec![], consistency, brief).await.expect_err("there is no quorum").to_string();
         assert!(reason.contains("no majority") && reason.contains(&voters.address(1)), "{reason}");
     }
 }
@@ -143,9 +143,9 @@ async fn leader_change_does_not_restart_a_lease() {
     let lease = client.lease(7, TIMEOUT).await.expect("an answer").expect("it lives");
     let passed = ttl - lease.left;
     assert_eq!((lease.ttl, lease.keys), (ttl, vec![Bytes::from_static(b"leader")]));
-    assert!(passed <= sent.elapsed(), "the holder believes in it for longer: {passed:?}");
+    assert!(passed <= sent.elapsed(), "the lease expires before the holder's deadline: {passed:?}");
     // A follower outside the committing majority may receive the entry shortly after the response.
-    assert!(passed + Duration::from_millis(500) >= before - answered, "it was begun anew: {passed:?}");
+    assert!(passed + Duration::from_millis(500) >= before - answered, "the lease timer was restarted: {passed:?}");
 }
 
 #[tokio::test]

@@ -85,7 +85,7 @@ async fn the_child_that_is_a_store() {
         number += 1;
         done(&client, put(&number.to_string(), "confirmed")).await;
         done(&client, put("last", &number.to_string())).await;
-        writeln!(out, "{number} confirmed").expect("somebody reads it");
+        writeln!(out, "{number} confirmed").expect("the parent reads it");
     }
 }
 
@@ -101,7 +101,7 @@ async fn damaged_file_is_refused_and_the_hint_works() {
     bytes.truncate(middle);
     fs::write(&store, bytes).expect("the store");
     let reason = Voter::start(config).map(|_| ()).expect_err("a damaged store");
-    assert!(reason.contains("store.redb is damaged") && reason.contains("comes back as a newcomer"), "{reason}");
+    assert!(reason.contains("store.redb is damaged") && reason.contains("rejoins with a new node ID"), "{reason}");
 
     voters.lose_disk(2);
     voters.start(2);

@@ -18,7 +18,7 @@ async fn bootstrap_waits_for_all_partners() {
     voters.start(1);
     voters.warning(0, &format!("waiting for {}", voters.address(2))).await;
     voters.start(2);
-    voters.until(0, "the store is founded", |status| status.cluster != 0 && status.warnings.is_empty()).await;
+    voters.until(0, "the store is bootstrapped", |status| status.cluster != 0 && status.warnings.is_empty()).await;
 }
 
 #[tokio::test]
@@ -35,7 +35,7 @@ async fn voter_with_lost_disk_rejoins_under_a_new_id() {
     voters.start(2);
     let is_back =
         |status: &StoreStatus| status.members.len() == 3 && number(status).is_some_and(|node| Some(node) != before);
-    voters.until(0, "it votes again, in the place of the one it was", is_back).await;
+    voters.until(0, "its new node ID has replaced the old one", is_back).await;
     voters.stop(1);
     assert_eq!(value(&voters.client(2), "a").await.as_deref(), Some("1"));
 }
@@ -52,7 +52,7 @@ async fn new_node_joins_as_learner_and_is_promoted() {
     let is_learner = |status: &StoreStatus| {
         status.members.iter().any(|member| member.address == address && !member.voter && member.behind == Some(0))
     };
-    voters.until(0, "it is a copy", is_learner).await;
+    voters.until(0, "it is a learner", is_learner).await;
     assert_eq!(value(&voters.client(new), "a").await.as_deref(), Some("1"));
     let promote = MemberChange::Promote { address: address.clone() };
     let message = voters.client(1).change(promote, TIMEOUT).await.expect("it votes");
@@ -68,7 +68,7 @@ async fn a_dead_voter_is_removed_by_the_rest() {
     voters.client(0).change(MemberChange::Remove { address: address.clone() }, TIMEOUT).await.expect("it goes");
     voters.until(0, "two are left", |status| status.members.len() == 2).await;
     let reason = refused(voters.client(0).change(MemberChange::Remove { address }, TIMEOUT).await);
-    assert!(reason.contains("no member"), "{reason}");
+    assert!(reason.contains("not a member"), "{reason}");
 }
 
 #[tokio::test]
@@ -81,10 +81,10 @@ async fn removal_that_loses_quorum_is_refused() {
         status.leader.as_ref().is_some_and(|leader| *leader != dead)
             && member.is_some_and(|member| member.last_contact.is_none_or(|heard| heard.as_secs() >= 2))
     };
-    voters.until(0, "one is silent", is_unreachable).await;
+    voters.until(0, "one voter is unreachable", is_unreachable).await;
     let remove = MemberChange::Remove { address: voters.address(1) };
     let reason = refused(voters.client(0).change(remove, TIMEOUT).await);
-    assert!(reason.contains("could not decide") && reason.contains(&dead), "{reason}");
+    assert!(reason.contains("no quorum") && reason.contains(&dead), "{reason}");
     let alone = Voters::new(1).await;
     let reason = refused(alone.client(0).change(MemberChange::Remove { address: alone.address(0) }, TIMEOUT).await);
     assert!(reason.contains("last voter"), "{reason}");
@@ -99,7 +99,7 @@ async fn removed_voter_reports_its_removal() {
     let address = voters.address(other);
     voters.client(leader).change(MemberChange::Remove { address }, TIMEOUT).await.expect("it goes");
     voters.start(other);
-    voters.warning(other, "no member").await;
+    voters.warning(other, "not a member").await;
 }
 
 /// The removed voter gets no more heartbeats, and learns the reason when it asks to join.
@@ -110,7 +110,7 @@ async fn voter_removed_while_running_forwards_requests() {
     let other = (leader + 1) % 3;
     let address = voters.address(other);
     voters.client(leader).change(MemberChange::Remove { address }, TIMEOUT).await.expect("it goes");
-    voters.warning(other, "no member").await;
+    voters.warning(other, "not a member").await;
     done(&voters.client(other), put("a", "1")).await;
     assert_eq!(value(&voters.client(other), "a").await.as_deref(), Some("1"));
 }
@@ -127,7 +127,7 @@ async fn the_leader_may_be_removed_too() {
     let another_leads = |status: &StoreStatus| {
         status.members.len() == 2 && status.leader.as_ref().is_some_and(|leader| *leader != address)
     };
-    voters.until(rest, "another leads", another_leads).await;
+    voters.until(rest, "another node is the leader", another_leads).await;
 }
 
 #[tokio::test]
@@ -137,7 +137,7 @@ async fn duplicate_self_addr_is_reported() {
     voters.each[1].config.bind_addr = Some(voters.address(1));
     voters.each[1].config.self_addr = duplicate;
     (0..3).for_each(|index| voters.start(index));
-    voters.warning(0, "call themselves").await;
+    voters.warning(0, "use the address").await;
 }
 
 #[tokio::test]
@@ -145,7 +145,7 @@ async fn differing_partner_lists_block_bootstrap() {
     let mut voters = Voters::prepared(3);
     voters.each[0].config.partner_addrs = vec![voters.address(1)];
     (0..3).for_each(|index| voters.start(index));
-    voters.warning(0, "would found a store of").await;
+    voters.warning(0, "would bootstrap a store of").await;
     assert_eq!(voters.until(0, "it answers", |_| true).await.cluster, 0);
 }
 

@@ -96,7 +96,7 @@ impl Voters {
 
     pub async fn leader(&self, of: usize) -> usize {
         let status = self.until(of, "it has a leader", |status| status.leader.is_some()).await;
-        let leader = status.leader.expect("it was asked for");
+        let leader = status.leader.expect("it is present");
         self.each.iter().position(|one| one.config.self_addr == leader).expect("one of us")
     }
 
@@ -116,7 +116,7 @@ impl Voters {
         };
         match tokio::time::timeout(TIMEOUT, waiting).await {
             Ok(status) => status,
-            Err(_) => panic!("{} waits in vain until {what}: {last:#?}", self.address(index)),
+            Err(_) => panic!("{} timed out waiting until {what}: {last:#?}", self.address(index)),
         }
     }
 

@@ -33,14 +33,14 @@ fn status_lists_the_nodes_while_any_of_them_responds() {
     });
     assert!(output.contains(&format!("Warning: no answer: {}", address(&cluster, 0))), "{output}");
 
-    let silent = format!("{} has not been heard", address(&cluster, 0));
+    let silent = format!("{} has been unreachable", address(&cluster, 0));
     wait("the leader's log tells of it", || {
         (1..3).any(|index| cluster.witness_log(index).contains(&silent)).then_some(())
     });
 
     cluster.kill_witness(1);
     wait("the last one knows that it is alone", || cluster.nodes().is_none().then_some(()));
-    wait("its log tells so", || cluster.witness_log(2).contains("hears no majority").then_some(()));
+    wait("its log tells so", || cluster.witness_log(2).contains("reaches no majority").then_some(()));
     let (output, code) = cluster.store_command(&["status"]);
     assert_eq!(code, Some(1), "{output}");
     assert!(
@@ -65,7 +65,7 @@ fn a_voter_that_lost_its_disk_comes_back() {
         cluster.kill_witness(index);
         cluster.lose_store_of(index);
         cluster.start_witness(index);
-        let output = format!("{} has the store again", cluster.voters().address(index));
+        let output = format!("{} has caught up and replaced its former node ID", cluster.voters().address(index));
         wait("the leader gave it its place back", || {
             (0..3).any(|leader| cluster.witness_log(leader).contains(&output)).then_some(())
         });
@@ -108,7 +108,7 @@ fn nodes_are_added_promoted_and_removed() {
     let second = cluster.voters().address(2);
     let (output, code) = cluster.store_command(&["remove", "--force", &second]);
     assert_eq!(code, Some(1), "{output}");
-    assert!(output.contains("could not decide"), "{output}");
+    assert!(output.contains("would have no quorum"), "{output}");
 }
 
 #[test]
@@ -146,7 +146,7 @@ fn the_last_node_recovers_after_the_majority_is_lost() {
 
     let (output, code) = cluster.ctl_with(&cluster.witness_config(1), &["store", "recover"], "town\nYes I am aware\n");
     assert_eq!(code, Some(1), "{output}");
-    assert!(output.contains("hears no majority") && !output.contains("is not lost"), "{output}");
+    assert!(output.contains("reaches no majority") && !output.contains("is not lost"), "{output}");
 
     assert_eq!(cluster.stop_witness(0), Some(0));
     for (typed, refusal) in [("city\n", "That is not the cluster name"), ("town\nyes\n", "You did not exactly type")] {

@@ -64,7 +64,7 @@ impl RaftNetworkFactory<TypeConfig> for Net {
 }
 
 fn cut() -> Unreachable {
-    Unreachable::new(&AnyError::error("the wire is cut"))
+    Unreachable::new(&AnyError::error("partitioned"))
 }
 
 impl Connection {

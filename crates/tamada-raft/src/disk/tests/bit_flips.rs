@@ -73,14 +73,14 @@ async fn flip_bytes(original: &Original) {
         store[place] ^= 1 << rng.u8(..8);
         original.place(scratch.path(), &store);
         match found(scratch.path()).await {
-            Ok(found) => assert_eq!(found, original.wrote, "byte {place} changed what is found, and nobody was told"),
+            Ok(found) => assert_eq!(found, original.wrote, "byte {place} changed the content without an error"),
             Err(reason) => {
                 assert!(reason.contains("is damaged") || reason.contains("newer version"), "byte {place}: {reason}");
                 detected += 1;
             }
         }
     }
-    println!("{detected} of {} flips were told, the others did no harm", 2 * TRIES);
+    println!("{detected} of {} flips were detected, the others were harmless", 2 * TRIES);
     assert!(detected > 0);
 }
 

@@ -13,8 +13,7 @@ fn refused(scratch: &Scratch) -> String {
     Disk::open(scratch.path()).map(|_| ()).unwrap_err().replace(&*scratch.path().to_string_lossy(), "DIR")
 }
 
-const HINT: &str =
-    "stop this node, move DIR away and start it: it comes back as a newcomer and copies the store from the others";
+const HINT: &str = "stop this node, move DIR away and start it: it rejoins with a new node ID and copies the store from the other voters";
 
 async fn used(scratch: &Scratch) {
     let disk = Disk::open(scratch.path()).unwrap();
@@ -98,7 +97,7 @@ async fn newer_format_is_refused() {
     drop(database);
     assert_eq!(
         refused(&scratch),
-        "DIR/store.redb was written by a newer version (format 2, this one knows up to 1): install that version"
+        "DIR/store.redb was written by a newer version (format 2, this version supports up to 1): install that version"
     );
 }
 
@@ -117,7 +116,7 @@ async fn full_disk_at_creation_leaves_no_store() {
     let faults = Arc::new(Faults::default());
     faults.fail_writes(Some(ErrorKind::StorageFull));
     let reason = Disk::open_with_faults(scratch.path(), Some(faults.clone())).map(|_| ()).unwrap_err();
-    assert!(reason.starts_with("no room on the disk of "), "{reason}");
+    assert!(reason.starts_with("no space left on the disk of "), "{reason}");
     faults.fail_writes(None);
     Disk::open_with_faults(scratch.path(), Some(faults)).unwrap().close().await;
 }

@@ -68,7 +68,7 @@ impl Tokens<'_> {
             }
             Some("expire") => Command::Expire(self.expiries()),
             Some("compact") => Command::Compact(self.number_after("compact")),
-            Some("found") => Command::SetClusterId { cluster: self.number_after("found") },
+            Some("cluster-id") => Command::SetClusterId { cluster: self.number_after("cluster-id") },
             Some("invite") => Command::Invite { address: self.word_after("invite") },
             Some("disinvite") => Command::Disinvite { address: self.word_after("disinvite") },
             Some(_) | None => Command::Txn(self.txn()),
@@ -137,7 +137,7 @@ impl Tokens<'_> {
     }
 
     fn previous(&mut self) -> Previous {
-        if self.accept("tell") { Previous::Return } else { Previous::Omit }
+        if self.accept("prev") { Previous::Return } else { Previous::Omit }
     }
 
     fn compare(&mut self) -> Compare {
@@ -201,7 +201,7 @@ impl Tokens<'_> {
     }
 
     fn word(&mut self) -> String {
-        self.words.next().unwrap_or_else(|| panic!("there is more to say: {}", self.text))
+        self.words.next().unwrap_or_else(|| panic!("unexpected end of line: {}", self.text))
     }
 
     fn accept(&mut self, word: &str) -> bool {

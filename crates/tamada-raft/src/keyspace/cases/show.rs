@@ -28,7 +28,7 @@ pub fn watched(found: &Result<Vec<(Revision, Vec<Change>)>, Compacted>) -> Vec<S
     match found {
         Ok(revisions) if revisions.is_empty() => vec!["saw nothing".into()],
         Ok(revisions) => revisions.iter().map(|(revision, changes)| seen(*revision, changes)).collect(),
-        Err(Compacted { oldest }) => vec![format!("gone; the oldest is {oldest}")],
+        Err(Compacted { oldest }) => vec![format!("compacted; the oldest is {oldest}")],
     }
 }
 
@@ -43,7 +43,7 @@ pub fn lease(lease: &LeaseRecord<'_>) -> String {
 }
 
 pub fn store(space: &Keyspace) -> String {
-    let cluster = space.cluster().map_or("nobody".into(), |cluster| cluster.to_string());
+    let cluster = space.cluster().map_or("no cluster".into(), |cluster| cluster.to_string());
     let invited: Vec<&str> = space.invited().iter().map(String::as_str).collect();
     format!("store of {cluster} at revision {}, invited: [{}]", space.revision(), invited.join(" "))
 }

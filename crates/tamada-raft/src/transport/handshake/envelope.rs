@@ -142,7 +142,7 @@ impl From<io::Error> for ReadError {
         match error.get_ref().and_then(|cause| cause.downcast_ref()) {
             Some(rustls::Error::AlertReceived(alert)) => Self::Alert(format!("{alert:?}")),
             Some(_) | None if error.kind() == io::ErrorKind::UnexpectedEof => {
-                Self::Closed("it closed the connection".into())
+                Self::Closed("the peer closed the connection".into())
             }
             Some(_) | None => Self::Closed(error.to_string()),
         }
@@ -155,7 +155,7 @@ fn envelope(envelope_type: EnvelopeType, body: &[u8]) -> Bytes {
     bytes.put_u8(envelope_type.number());
     bytes.put_u16(OURS.oldest);
     bytes.put_u16(OURS.newest);
-    bytes.put_u16(u16::try_from(body.len()).expect("our own messages are short"));
+    bytes.put_u16(u16::try_from(body.len()).expect("handshake messages are short"));
     bytes.put_slice(body);
     bytes.freeze()
 }

@@ -75,7 +75,7 @@ async fn handler_panic_becomes_a_refusal() {
     let node = Node::start(&open()).await;
     let peer = node.peer(&open());
     let failed = peer.call(PANIC, hello(), TIMEOUT).await;
-    assert_eq!(failed, Err(CallError::Refused("it failed while answering".to_owned())));
+    assert_eq!(failed, Err(CallError::Refused("the peer's request handler panicked".to_owned())));
     assert_eq!(peer.call(ECHO, hello(), TIMEOUT).await, Ok(hello()));
 }
 
@@ -162,6 +162,6 @@ async fn a_connection_is_driven_by_one_runtime_and_used_from_others() {
             Err(reason) => break reason,
         }
     };
-    assert_eq!(lost, CallError::Lost(format!("{}: the connection was given up", node.address)));
+    assert_eq!(lost, CallError::Lost(format!("{}: the connection was closed locally", node.address)));
     assert_eq!(peer.call(ECHO, hello(), TIMEOUT).await, Ok(hello()));
 }

@@ -143,7 +143,7 @@ async fn idle_connections_do_not_lock_out_peers() {
     for index in [0, 299] {
         let mut stream = &mut idle[index];
         let end = tokio::time::timeout(TIMEOUT, AsyncReadExt::read(&mut stream, &mut [0])).await;
-        assert!(matches!(end.expect("it is sent away"), Ok(0) | Err(_)));
+        assert!(matches!(end.expect("the listener closes it"), Ok(0) | Err(_)));
     }
 }
 

@@ -34,7 +34,7 @@ async fn tamper(direction: Direction, tampering: Tampering) -> Vec<String> {
 async fn altered_frame_is_rejected() {
     assert_eq!(tamper(Direction::Up, Tampering::Alter).await.len(), 1);
     let lost = tamper(Direction::Down, Tampering::Alter).await;
-    assert!(matches!(&lost[..], [reason] if reason.contains("its seal does not open")), "{lost:?}");
+    assert!(matches!(&lost[..], [reason] if reason.contains("frame authentication failed")), "{lost:?}");
 }
 
 #[tokio::test]

@@ -66,9 +66,9 @@ async fn black_hole_is_detected() {
     proxy.hold();
     // The keepalive fails the call long before its timeout.
     let reason = peer.call(ECHO, hello(), TIMEOUT).await.unwrap_err();
-    assert_eq!(reason, CallError::Lost(format!("{}: it does not answer any more", proxy.address)));
+    assert_eq!(reason, CallError::Lost(format!("{}: the peer did not answer a ping in time", proxy.address)));
     while let Ok(item) = stream.next().await {
-        assert!(item.is_some(), "a stream that was lost does not end as if all had been said");
+        assert!(item.is_some(), "a lost stream must not end normally");
     }
     // Calls fail while the proxy holds, and succeed again afterwards.
     let reason = peer.call(ECHO, hello(), Duration::from_millis(200)).await.unwrap_err();
@@ -85,7 +85,7 @@ async fn black_hole_ends_an_idle_stream() {
     let mut stream = peer(proxy.address, &open()).open_stream(COUNT, number(u32::MAX), TIMEOUT).await.unwrap();
     proxy.hold();
     let lost = async { while stream.next().await.is_ok() {} };
-    tokio::time::timeout(TIMEOUT, lost).await.expect("it is told");
+    tokio::time::timeout(TIMEOUT, lost).await.expect("the stream fails");
 }
 
 #[tokio::test]

@@ -13,7 +13,7 @@ use crate::testbed::namespaces::with_machines;
 const MIN_WRITES: usize = 50;
 /// Per voter: enough for what a test writes, and quick to fill.
 const DISK_BYTES: u64 = 64 << 20;
-const FULL: &str = "the disk of the store is full";
+const FULL: &str = "the disk of the embedded store is full";
 
 #[test]
 fn one_full_disk_does_not_block_the_other_voters() {
@@ -62,7 +62,7 @@ fn a_voter_reports_a_full_disk_at_start() {
         fill(&voters, 0);
         voters.start(0);
         assert_eq!(voters.wait_for_exit(0), Some(1));
-        voters.wait_for_line(0, &["no room on the disk of", "make some and start again"]);
+        voters.wait_for_line(0, &["no space left on the disk of", "free some and start again"]);
         make_room(&voters, 0);
         voters.start_all();
     });

@@ -16,7 +16,7 @@ fn two_voters_with_one_address() {
     let second = voters.setup(1);
     voters.configure(2, &Setup { own: second.own, partners: vec![voters.address(0).to_owned()], ..voters.setup(2) });
     voters.all().for_each(|index| voters.start(index));
-    voters.wait_for_line(0, &["calls itself", voters.address(1), "raft.self_addr"]);
+    voters.wait_for_line(0, &["has raft.self_addr", voters.address(1), "raft.self_addr"]);
     assert_eq!(voters.leader_of(0), None);
     voters.kill(2);
     voters.configure(2, &voters.setup(2));
@@ -29,7 +29,7 @@ fn two_voters_with_one_address() {
     let first = voters.setup(0);
     voters.configure(2, &Setup { own: first.own, partners: first.partners, ..voters.setup(2) });
     voters.start(2);
-    voters.wait_for_line(2, &["two nodes call themselves", voters.address(0), "another raft.self_addr"]);
+    voters.wait_for_line(2, &["two nodes use the address", voters.address(0), "another raft.self_addr"]);
 }
 
 #[test]
@@ -64,7 +64,7 @@ fn a_node_that_was_not_added() {
     }
     voters.wait_for_leader(&[0, 1, 2]);
     voters.start(3);
-    voters.wait_for_line(3, &[voters.address(3), "is no member of this store", "tamadactl store add"]);
+    voters.wait_for_line(3, &[voters.address(3), "is not a member of this store", "tamadactl store add"]);
     assert_eq!(voters.wait_for_status(0).members.len(), 3);
 }
 
