@@ -17,8 +17,10 @@ mod failsafe;
 mod fence;
 mod jobs;
 mod log_filter;
+pub mod plan;
 mod publish;
 mod recheck;
+mod report;
 mod serve;
 mod timing;
 mod update;
@@ -29,19 +31,21 @@ use std::time::Duration;
 
 use tamada_model::{Cluster, Mono, Now, PostgresFacts, Request, Settings, SynchronousMode};
 
-use crate::agent_state::{AgentState, CheckpointAfterPromote};
-use crate::decide::decide;
-use crate::decision::{Decision, Exit, Note, Reason, Step};
-use crate::lease::HeldLease;
-use crate::plan::{Action, DcsWrite, Plan, Then, WriteOutcome, plan};
 use crate::plant::{Plant, is_planted};
-use crate::report::LastRead;
-use crate::synchronous::{self, Proof};
-use crate::view::{DcsRead, Gathered, Observation, View};
+use crate::rules::synchronous;
+use crate::situations::decide;
+use crate::types::action::{DcsWrite, WriteOutcome};
+use crate::types::decision::{Decision, Exit, Note, Reason, Step};
+use crate::types::lease::HeldLease;
+use crate::types::state::sync_proof::Proof;
+use crate::types::state::{AgentState, CheckpointAfterPromote};
+use crate::types::view::{DcsRead, Gathered, Observation, View};
 
 use jobs::RunningJob;
 use log_filter::LogFilter;
+use plan::{Action, Plan, Then, plan};
 use recheck::Recheck;
+use report::LastRead;
 
 pub use arm::Arm;
 pub use event::{Effect, Event, JobId, RequestId, Setup};

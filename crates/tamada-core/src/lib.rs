@@ -1,51 +1,40 @@
-//! What this member should do now.
+//! The decisions of one cluster member, as a state machine without I/O, clock, threads or randomness.
 //!
-//! One struct, [`Agent`], without I/O, clock, threads or randomness of its own: events go in with the time, effects come
-//! out. Production drives it with sockets and processes, the simulator drives the same struct with models.
+//! [`Agent`] takes events with the current time and returns effects. Production drives it with sockets and processes;
+//! the simulator drives the same code with models. One HA cycle is:
 //!
 //! ```text
-//! gather ──► View ──► Situation ──► Decision ──► Plan ──► act ──► remember ──► tell
+//! observe ──► View ──► Situation ──► Decision ──► Plan ──► act ──► update state ──► publish
 //! ```
 //!
-//! It deliberately knows nothing about wire formats, stores, SQL or how PostgreSQL is started.
+//! The crate has three layers under the event loop. Each imports only from those below it, which `cargo xtask tidy`
+//! checks.
+//!
+//! | Folder | Holds |
+//! |---|---|
+//! | [`agent`] | the event loop: runs cycles, turns decisions into effects, fences |
+//! | [`situations`] | classifies a view, and decides: one file per situation |
+//! | [`rules`] | what several situations share: leader race, divergence, synchronous replication, failsafe, slots |
+//! | [`types`] | views, decisions, leases and the agent's state |
 
 pub mod agent;
-pub mod agent_state;
-pub mod bootstrap;
-pub mod decide;
-pub mod decision;
-pub mod divergence;
-pub mod explain;
-pub mod failsafe;
-pub mod fencing;
-mod history;
-pub mod lease;
-pub mod plan;
 pub mod plant;
-pub mod race;
-pub mod report;
-pub mod requests;
-pub mod restart;
-pub mod schedule;
-pub mod situation;
-pub mod slots;
-pub mod status_message;
-pub mod switchover;
-pub mod synchronous;
-pub mod upstream;
-pub mod view;
+pub mod rules;
+pub mod situations;
+pub mod types;
 
 #[cfg(test)]
 mod cases;
 
+pub use agent::plan::Plan;
 pub use agent::{Agent, Arm, Effect, Event, JobId, RequestId, Setup};
-pub use agent_state::{AgentState, StateUpdate};
-pub use decision::{
-    CompareWith, Decision, Exit, Fact, Housekeeping, Ineligible, Note, NoteLevel, Reason, RewindResumes, Step, Verdict,
+pub use situations::classify::{Situation, situation};
+pub use types::action::{Command, DcsWrite, WriteOutcome};
+pub use types::decision::{
+    Decision, Exit, Fact, Housekeeping, Ineligible, Note, NoteLevel, Reason, RewindResumes, Step, Verdict,
 };
-pub use failsafe::{FailsafeAcks, FailsafeQuery};
-pub use fencing::{GuardState, WatchdogState};
-pub use lease::{Grantor, HeldLease};
-pub use plan::{Command, DcsWrite, Plan, WriteOutcome};
-pub use situation::{Situation, situation};
-pub use view::{DcsRead, Gathered, JobView, Observation, PeerQuery, View};
+pub use types::failsafe::{FailsafeAcks, FailsafeQuery};
+pub use types::fencing::{GuardState, WatchdogState};
+pub use types::lease::{Grantor, HeldLease};
+pub use types::state::{AgentState, StateUpdate};
+pub use types::view::{CompareWith, DcsRead, Gathered, JobView, Observation, PeerQuery, View};

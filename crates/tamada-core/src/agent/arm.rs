@@ -8,11 +8,12 @@
 
 use tamada_model::{Mono, Now};
 
-use super::{Agent, Effect};
-use crate::decision::Reason;
-use crate::fencing::FencingDevice;
-use crate::lease::HeldLease;
 use crate::plant::{Plant, is_planted};
+use crate::types::decision::Reason;
+use crate::types::fencing::FencingDevice;
+use crate::types::lease::HeldLease;
+
+use super::{Agent, Effect};
 
 /// A command for the guard. It replaces the previous one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -9,11 +9,11 @@ use tamada_model::{
     ShutdownPosition, State, Timeline,
 };
 
-use crate::decision::{Exit, Fact, Note};
-use crate::fencing::{GuardState, WatchdogState};
-use crate::lease::HeldLease;
-use crate::plan::{Command, DcsWrite, WriteOutcome};
-use crate::view::Gathered;
+use crate::types::action::{Command, DcsWrite, WriteOutcome};
+use crate::types::decision::{Exit, Fact, Note};
+use crate::types::fencing::{GuardState, WatchdogState};
+use crate::types::lease::HeldLease;
+use crate::types::view::Gathered;
 
 use super::Arm;
 

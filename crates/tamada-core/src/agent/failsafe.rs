@@ -5,10 +5,13 @@ use std::sync::Arc;
 
 use tamada_model::{Cluster, FailsafeMode, FailsafeRequest, MemberName, Mono, Now, Reply};
 
-use super::{Agent, Effect, InFlight, RequestId, Stage};
-use crate::HeldLease;
-use crate::failsafe::{FailsafeAcks, FailsafeGrant, all_support_quorum_failsafe};
 use crate::plant::{Plant, is_planted};
+use crate::rules::failsafe::all_support_quorum_failsafe;
+use crate::types::failsafe::FailsafeAcks;
+use crate::types::lease::HeldLease;
+use crate::types::state::failsafe::FailsafeGrant;
+
+use super::{Agent, Effect, InFlight, RequestId, Stage};
 
 impl Agent {
     /// Answers `POST /failsafe` at once, even during a cycle, because the primary's lease may be about to end.

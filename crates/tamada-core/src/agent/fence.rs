@@ -2,10 +2,11 @@
 
 use tamada_model::{Job, Now, Probe, Role};
 
-use super::{Agent, Effect};
-use crate::agent_state::RestartAs;
-use crate::decision::Note;
 use crate::plant::{Plant, is_planted};
+use crate::types::decision::Note;
+use crate::types::state::RestartAs;
+
+use super::{Agent, Effect};
 
 impl Agent {
     /// Stops PostgreSQL immediately if it may still be writable and the lease is about to end.

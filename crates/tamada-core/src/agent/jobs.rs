@@ -2,12 +2,13 @@
 
 use tamada_model::{CloneSource, Job, JobEnd, Mono, Now, ShutdownPosition, State};
 
-use super::{Agent, Effect, JobId, RequestId};
-use crate::agent_state::Bootstrap;
-use crate::decision::Note;
 use crate::plant::{Plant, is_planted};
-use crate::requests;
-use crate::view::JobView;
+use crate::rules::requests;
+use crate::types::decision::Note;
+use crate::types::state::Bootstrap;
+use crate::types::view::JobView;
+
+use super::{Agent, Effect, JobId, RequestId};
 
 #[derive(Clone, Debug)]
 pub struct RunningJob {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tamada_model::Mono;
 
-use crate::decision::{Note, Reason};
+use crate::types::decision::{Note, Reason};
 
 #[derive(Debug, Default)]
 pub struct LogFilter {

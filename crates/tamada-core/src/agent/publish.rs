@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use tamada_model::{Member, Now, Report};
 
-use super::{Agent, Effect};
-use crate::report;
+use super::{Agent, Effect, report};
 
 impl Agent {
     pub(super) fn publish_report(&mut self, now: Now, effects: &mut Vec<Effect>) {

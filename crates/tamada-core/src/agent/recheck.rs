@@ -12,10 +12,11 @@ use std::time::Duration;
 
 use tamada_model::{Cluster, MemberName, Mono, Now, PeerResponse};
 
-use super::Agent;
-use crate::decision::{Decision, Verdict};
 use crate::plant::{Plant, is_planted};
-use crate::view::{DcsRead, Gathered, Observation};
+use crate::types::decision::{Decision, Verdict};
+use crate::types::view::{DcsRead, Gathered, Observation};
+
+use super::Agent;
 
 /// No member can take the lock, be promoted and release the lock again in less time.
 const RECHECK_AFTER: Duration = Duration::from_millis(50);

@@ -3,9 +3,10 @@
 
 use tamada_model::{Job, Now, Reply};
 
+use crate::rules::requests;
+use crate::types::state::{Rewind, StateUpdate};
+
 use super::{Agent, Effect, PendingRequest};
-use crate::agent_state::{Rewind, StateUpdate};
-use crate::requests;
 
 impl Agent {
     /// Nothing is served on an observation from before the end of a job.

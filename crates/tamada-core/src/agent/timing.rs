@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use tamada_model::{CloneSource, Job, Mono, Now, Wall};
 
+use crate::rules::synchronous::PREPARE_TIMEOUT;
+use crate::types::decision::Reason;
+
 use super::Agent;
-use crate::decision::Reason;
-use crate::synchronous::PREPARE_TIMEOUT;
 
 impl Agent {
     /// The latest instant at which the driver must send [`super::Event::Tick`].
@@ -37,7 +38,7 @@ impl Agent {
             wake = dues.into_iter().filter(|due| *due > last).fold(wake, Mono::min);
         }
         if let Some(at) = self.state.demotion.as_ref().and_then(|step_down| step_down.released_at) {
-            let due = Some(at + crate::decide::SUCCESSOR_TIMEOUT).filter(|due| *due > last);
+            let due = Some(at + crate::situations::SUCCESSOR_TIMEOUT).filter(|due| *due > last);
             wake = due.map_or(wake, |due| wake.min(due));
         }
         // This member's failsafe acknowledgement expires.
@@ -57,7 +58,10 @@ impl Agent {
             Some(Reason::PreparingSyncReplication) if !self.sync_preparation_is_slow() => Duration::from_millis(20),
             Some(
                 Reason::WaitingForSuccessorsWal { .. }
-                | Reason::NotHealthiest { reason: crate::Ineligible::BehindPublishedPosition { .. }, .. },
+                | Reason::NotHealthiest {
+                    reason: crate::types::decision::Ineligible::BehindPublishedPosition { .. },
+                    ..
+                },
             ) => Duration::from_millis(50),
             // A reload normally takes effect within this time. If it does not, the slower interval below applies.
             Some(Reason::DetachingFromUpstream { .. }) if self.status_changed => Duration::from_millis(100),

@@ -6,17 +6,18 @@ use tamada_model::{
     CloneSource, Cluster, CopiedSlots, Job, JobEnd, Live, Mono, Now, PendingNames, PostgresFacts, Upstream,
 };
 
-use super::{Agent, Effect};
-use crate::agent_state::{Bootstrap, CaughtUp, DemotionMode, RestartAs, Rewind};
-use crate::bootstrap;
-use crate::decision::{Exit, Note, Reason};
-use crate::lease::HeldLease;
-use crate::plan::{DcsWrite, WriteOutcome};
 use crate::plant::{Plant, is_planted};
-use crate::slots::CopyBackoff;
-use crate::synchronous::Proof;
-use crate::view::DcsRead;
-use crate::{slots, status_message};
+use crate::rules::{bootstrap, slots};
+use crate::types::action::{DcsWrite, WriteOutcome};
+use crate::types::decision::{Exit, Note, Reason};
+use crate::types::lease::HeldLease;
+use crate::types::state::copy_backoff::CopyBackoff;
+use crate::types::state::sync_proof::Proof;
+use crate::types::state::{Bootstrap, CaughtUp, DemotionMode, RestartAs, Rewind};
+use crate::types::status_message;
+use crate::types::view::DcsRead;
+
+use super::{Agent, Effect};
 
 impl Agent {
     pub(super) fn update_from_cluster(&mut self, cluster: &Arc<Cluster>, now: Now) {
@@ -123,7 +124,7 @@ impl Agent {
     fn track_bootstrap(&mut self, cluster: &Cluster, now: Mono) {
         let state = &mut self.state;
         let Some(seen) = state.seen_making.filter(|_| state.bootstrap.is_some()) else { return };
-        state.out_of_sight |= bootstrap::may_appear_abandoned(seen, cluster, &self.setup, now);
+        state.out_of_sight |= bootstrap::may_appear_abandoned(seen, cluster, &self.setup.me, &self.setup.settings, now);
         if cluster.members.contains_key(&self.setup.me.name) {
             state.seen_making = Some(now);
         }

@@ -13,10 +13,12 @@ use tamada_model::{
 use super::parse_postgres::{local_postgres, other_system_id, our_system_id, peer};
 use super::tokens::Tokens;
 use super::{parse, render};
-use crate::decide::decide;
-use crate::plan::{WriteOutcome, plan};
-use crate::view::{DcsRead, Gathered, JobView, Observation, View};
-use crate::{AgentState, CompareWith, Fact, FailsafeAcks, HeldLease, Reason, Step, Verdict, history};
+use crate::agent::plan::plan;
+use crate::rules::history;
+use crate::situations::decide;
+use crate::types::action::WriteOutcome;
+use crate::types::view::{DcsRead, Gathered, JobView, Observation, View};
+use crate::{AgentState, CompareWith, Fact, FailsafeAcks, HeldLease, Reason, Step, Verdict};
 
 pub struct Fixture {
     pub me: Me,

@@ -16,11 +16,11 @@ use tamada_model::{
 use super::fixture::{schedule_at, versioned};
 use super::parse_postgres::started;
 use super::tokens::Tokens;
-use crate::agent_state::{Bootstrap, CaughtUp, CheckpointAfterPromote, DemotionMode, RestartAs, Rewind};
-use crate::fencing::{GuardState, WatchdogState};
-use crate::plan::WriteOutcome;
-use crate::slots::CopyBackoff;
-use crate::view::JobView;
+use crate::types::action::WriteOutcome;
+use crate::types::fencing::{GuardState, WatchdogState};
+use crate::types::state::copy_backoff::CopyBackoff;
+use crate::types::state::{Bootstrap, CaughtUp, CheckpointAfterPromote, DemotionMode, RestartAs, Rewind};
+use crate::types::view::JobView;
 use crate::{AgentState, HeldLease, StateUpdate};
 
 pub fn settings(tokens: &mut Tokens<'_>, settings: &mut Settings) {

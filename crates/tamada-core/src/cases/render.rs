@@ -5,9 +5,10 @@ use tamada_model::{
     SlotPlan, Status, Stop, StopMode, Upstream,
 };
 
-use crate::decision::{Decision, Fact, Note, NoteLevel, Verdict};
-use crate::explain::explanation;
-use crate::plan::{Action, Command, DcsWrite, Plan, Then, WriteOutcome};
+use crate::agent::plan::{Action, Plan, Then};
+use crate::types::action::{Command, DcsWrite, WriteOutcome};
+use crate::types::decision::{Decision, Fact, Note, NoteLevel, Verdict};
+use crate::types::explain::explanation;
 
 pub fn decision(decision: &Decision, plan: &Plan) -> Vec<String> {
     let mut lines = vec![format!("{} because {:?}", verdict(&decision.verdict), decision.reason)];

@@ -16,8 +16,8 @@ use tamada_model::{
 use super::fixture::{Fixture, start_time, versioned};
 use super::tokens::Tokens;
 use super::{parse, render};
-use crate::plan::{Command, DcsWrite, WriteOutcome};
-use crate::view::Gathered;
+use crate::types::action::{Command, DcsWrite, WriteOutcome};
+use crate::types::view::Gathered;
 use crate::{Agent, Arm, Effect, Event, JobId, Setup};
 
 /// More HA cycles than this without time passing count as a busy loop.

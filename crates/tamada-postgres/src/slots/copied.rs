@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tamada_core::slots::CopyProofs;
+use tamada_core::rules::slots::CopyProofs;
 
 /// Reset when the postmaster changes.
 #[derive(Default)]

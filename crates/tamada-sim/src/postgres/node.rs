@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_core::slots::CopyProofs;
+use tamada_core::rules::slots::CopyProofs;
 use tamada_model::{ControlState, Lsn, Role, Slot, SlotPlan, State, SystemId, Timeline, TimelineFingerprint};
 
 use super::commit::SyncNames;

@@ -1,0 +1,59 @@
+//! Detects a bootstrap that was abandoned.
+//!
+//! If the member that created the empty `/initialize` key is killed during initdb, the key never expires, and all
+//! members would wait for a leader forever.
+//!
+//! Member keys do expire, so a bootstrapping member is visible in the DCS. When none has been visible for a whole
+//! `ttl`, the first member by name deletes the key, and the bootstrap race starts again. If the bootstrapping member is
+//! alive after all, it knows how long it was invisible and abandons its data.
+
+use std::time::Duration;
+
+use tamada_model::{Cluster, Me, Member, Members, Mono, Role, Settings, State};
+
+use crate::types::view::View;
+
+/// `/initialize` is empty, and no member's key shows a bootstrap in progress.
+pub fn is_abandoned(cluster: &Cluster) -> bool {
+    cluster.is_unlocked()
+        && cluster.is_bootstrapping()
+        && !cluster.members.values().any(|member| may_be_bootstrapping(member))
+}
+
+/// Any member except an idle one without data may be at some stage of the bootstrap.
+fn may_be_bootstrapping(member: &Member) -> bool {
+    // A requested restart fails on a member without data, and leaves one of the failed states.
+    let at_rest = [State::Stopped, State::StartFailed, State::RestartFailed].map(|state| Some(state.text()));
+    !(member.role == Some(Role::Uninitialized) && at_rest.contains(&member.state.as_deref()))
+}
+
+/// Whether this member was invisible for so long that another may have restarted the bootstrap. It must then give up,
+/// or there would be two databases.
+pub fn may_appear_abandoned(seen: Mono, cluster: &Cluster, me: &Me, settings: &Settings, now: Mono) -> bool {
+    has_others(&cluster.members, me) && now.since(seen) >= abandonment_timeout(settings)
+}
+
+fn has_others(members: &Members, me: &Me) -> bool {
+    members.keys().any(|name| *name != me.name)
+}
+
+/// The member key lasts as long as the lock. It was written one `loop_wait` before it was last read, and its last
+/// renewal may be older still. One `ttl` after it expires, the others may consider the bootstrap abandoned.
+fn abandonment_timeout(settings: &Settings) -> Duration {
+    let lasts = settings.lock_ttl() - settings.dcs_timeouts().member_renewal_interval();
+    (lasts + settings.ttl).saturating_sub(settings.loop_wait).max(settings.ttl)
+}
+
+/// Whether a bootstrapping member that has lost the DCS must stop PostgreSQL now, before the others restart the
+/// bootstrap and a second database accepts writes.
+pub fn may_be_taken_over(view: &View<'_>) -> bool {
+    let in_time = abandonment_timeout(view.settings).saturating_sub(view.settings.retry_timeout);
+    let unseen = view.state.seen_making.is_some_and(|seen| view.now.mono.since(seen) >= in_time);
+    unseen && has_others(&view.state.seen_leaderless, view.me)
+}
+
+/// Whether this member is the one to delete the abandoned `/initialize` key.
+pub fn should_clear_initialize(view: &View<'_>, cluster: &Cluster) -> bool {
+    let long = view.state.forsaken_since.is_some_and(|since| view.now.mono.since(since) >= view.settings.ttl);
+    long && is_abandoned(cluster) && cluster.members.keys().next() == Some(&view.me.name)
+}

@@ -1,0 +1,251 @@
+//! Determines whether the local data has diverged from the leader's timeline history.
+//!
+//! ```text
+//! leader   tl 4 ──────────────┬ S                 local: tl 4 up to L
+//!          tl 5               └────────────►
+//! ```
+//!
+//! A member can follow the leader only if all its WAL is in the leader's history: L is not past the switch point S. A
+//! former primary has also written a shutdown checkpoint, which is harmless only if it ends exactly at S.
+//!
+//! A timeline ID does not identify a timeline:
+//!
+//! ```text
+//! a   tl 1 ───────┬ 0/5000
+//! b   tl 1 ────┬  └── tl 2          1. a is promoted, writes, and stops.
+//!      0/4000  └───── tl 2          2. b has not seen that timeline, is promoted, and picks the same ID.
+//! ```
+//!
+//! PostgreSQL compares only IDs, so a would stream from b and mix both histories in one WAL file. pg_rewind reports
+//! that there is nothing to do when both servers are on the same ID. This module therefore compares the switch points
+//! too, and where those are equal, the first WAL record of the timeline. The leader eventually recycles that WAL, so it
+//! publishes the record's checksum in the DCS as the timeline fingerprint.
+
+pub mod follow_check;
+pub mod rewind;
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use tamada_model::{
+    Cluster, CommonTimeline, Comparison, Lsn, Timeline, TimelineFingerprint, TimelineStart, timeline_starts,
+};
+
+use crate::types::state::Rewind;
+use crate::types::view::View;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum DivergenceResult {
+    NotDiverged,
+    /// PostgreSQL refuses to follow, and pg_rewind can repair that.
+    Diverged,
+    /// The two histories contain different timelines with this ID. PostgreSQL would not notice, but pg_rewind can
+    /// repair it.
+    DivergedWithCollision(Timeline),
+    /// A collision on this timeline ID that pg_rewind would miss too: both servers are on the same ID now, or the two
+    /// timelines have the same switch point.
+    BeyondRewind(Timeline),
+    /// The leader is not known to be a primary yet, or its history is unavailable.
+    Undetermined {
+        reason: String,
+        meanwhile: Meanwhile,
+    },
+}
+
+/// What a standby may do while the result is undetermined.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Meanwhile {
+    /// The two histories are compatible so far.
+    Follow,
+    /// PostgreSQL might mix two histories without noticing.
+    DoNotFollow,
+}
+
+/// Like [`classify`], but also uses the published fingerprint, earlier findings, and the rules for standby clusters.
+///
+/// A standby leader and its source may both be in recovery. Their history is still valid as far as it goes, but a
+/// source in recovery cannot be rewound from. For a member on a later timeline than the standby leader the result stays
+/// undetermined, because promoting the cluster could create the same timeline ID.
+pub fn classify_in_cluster(view: &View<'_>, facts: &Comparison) -> DivergenceResult {
+    let facts = with_published(view, facts);
+    if let Some(timeline) = lost_evidence(view, &facts) {
+        let reason = format!(
+            "our timeline {timeline} was another one, and what would show it is gone there; if this stays, reinitialize \
+             this member"
+        );
+        return DivergenceResult::Undetermined { reason, meanwhile: Meanwhile::DoNotFollow };
+    }
+    let ahead = facts.newest_timeline > facts.leader_timeline;
+    if view.settings.standby_cluster.is_none() || facts.leader_unready.is_none() || ahead {
+        return classify(&facts);
+    }
+    match classify(&Comparison { leader_unready: None, ..facts.as_ref().clone() }) {
+        DivergenceResult::NotDiverged => DivergenceResult::NotDiverged,
+        DivergenceResult::Diverged
+        | DivergenceResult::DivergedWithCollision(_)
+        | DivergenceResult::BeyondRewind(_)
+        | DivergenceResult::Undetermined { .. }
+            if view.has_lock() =>
+        {
+            classify(&facts)
+        }
+        of_member => of_member,
+    }
+}
+
+/// Uses the published fingerprint when the leader has recycled the WAL to compare. Otherwise a colliding timeline with
+/// the same switch point would pass as matching.
+fn with_published<'f>(view: &View<'_>, facts: &'f Comparison) -> Cow<'f, Comparison> {
+    // Until the leader's member key shows this timeline, the fingerprint may be the former leader's.
+    let member_timeline = |cluster: &Cluster| cluster.leader_member().and_then(|leader| leader.timeline);
+    let is_current = |cluster: &&Arc<Cluster>| member_timeline(cluster) == Some(facts.leader_timeline);
+    let published = view.cluster().filter(is_current).and_then(|cluster| cluster.status.fingerprint);
+    match facts.common_timeline {
+        CommonTimeline::Unknown if timelines_collide(facts.local_fingerprint, published) => {
+            Cow::Owned(Comparison { common_timeline: CommonTimeline::Other(facts.newest_timeline), ..facts.clone() })
+        }
+        CommonTimeline::Unknown | CommonTimeline::Same | CommonTimeline::Other(_) => Cow::Borrowed(facts),
+    }
+}
+
+/// A collision that was found by comparing WAL stays in effect after the leader has recycled that WAL, although the
+/// history files alone then match.
+fn lost_evidence(view: &View<'_>, facts: &Comparison) -> Option<Timeline> {
+    let is_all_known = facts.common_timeline != CommonTimeline::Unknown || find_collision(facts) != Collision::Unknown;
+    if view.state.rewind != Rewind::Impossible || is_all_known {
+        return None;
+    }
+    let theirs: Vec<TimelineStart> = timeline_starts(facts.leader_history.as_ref()?, facts.leader_timeline).collect();
+    let shared =
+        timeline_starts(facts.local_history.as_ref()?, facts.newest_timeline).filter(|our| theirs.contains(our));
+    shared.last().map(|our| our.timeline)
+}
+
+/// The fingerprint of the leader's timeline, from its member key or from `/status`.
+pub fn leader_fingerprint(cluster: &Cluster) -> Option<TimelineFingerprint> {
+    cluster.leader_member().and_then(|leader| leader.fingerprint).or(cluster.status.fingerprint)
+}
+
+/// Whether the last promotion in `/history` is also in the local history; `None` if either is unknown.
+pub fn shares_last_promotion(view: &View<'_>, cluster: &Cluster) -> Option<bool> {
+    let last = cluster.history.as_ref()?.value.last()?;
+    let ours = Some(view.history()).filter(|ours| !ours.is_empty())?;
+    Some(ours.iter().any(|(parent, left)| (parent.number(), *left) == (last.timeline, last.lsn)))
+}
+
+/// The two timelines have the same ID but different first records.
+pub fn timelines_collide(one: Option<TimelineFingerprint>, other: Option<TimelineFingerprint>) -> bool {
+    one.zip(other).is_some_and(|(one, other)| one.timeline == other.timeline && one != other)
+}
+
+pub fn classify(facts: &Comparison) -> DivergenceResult {
+    let collision = find_collision(facts);
+    if let Some(reason) = &facts.leader_unready {
+        return DivergenceResult::Undetermined {
+            reason: reason.clone(),
+            meanwhile: before_leader_promotion(facts, collision),
+        };
+    }
+    let ours = facts.local_timeline;
+    match (facts.common_timeline, collision) {
+        // The history files do not show this collision, so pg_rewind misses it too.
+        (CommonTimeline::Other(number), _) if number <= ours => DivergenceResult::BeyondRewind(number),
+        (CommonTimeline::Other(number), _) => not_replayed(facts, number),
+        (CommonTimeline::Same | CommonTimeline::Unknown, Collision::SameId(number)) if number > ours => {
+            not_replayed(facts, number)
+        }
+        (CommonTimeline::Same | CommonTimeline::Unknown, Collision::SameId(number))
+            if ours == facts.leader_timeline =>
+        {
+            DivergenceResult::BeyondRewind(number)
+        }
+        (CommonTimeline::Same | CommonTimeline::Unknown, Collision::SameId(number)) => {
+            DivergenceResult::DivergedWithCollision(number)
+        }
+        (CommonTimeline::Same | CommonTimeline::Unknown, Collision::Unknown) => by_timeline_ids(facts),
+    }
+}
+
+/// WAL of a colliding timeline was received but not replayed yet. pg_rewind ignores that WAL, and replaces it only if
+/// the replayed WAL has diverged too.
+fn not_replayed(facts: &Comparison, number: Timeline) -> DivergenceResult {
+    let replayed = Comparison { newest_timeline: facts.local_timeline, ..facts.clone() };
+    match by_timeline_ids(&replayed) {
+        DivergenceResult::Diverged => DivergenceResult::DivergedWithCollision(number),
+        DivergenceResult::NotDiverged
+        | DivergenceResult::DivergedWithCollision(_)
+        | DivergenceResult::BeyondRewind(_)
+        | DivergenceResult::Undetermined { .. } => DivergenceResult::BeyondRewind(number),
+    }
+}
+
+/// A leader on an earlier timeline may be about to create one with the same ID as the local one.
+fn before_leader_promotion(facts: &Comparison, collision: Collision) -> Meanwhile {
+    match (collision, facts.common_timeline) {
+        (Collision::SameId(_), _) | (_, CommonTimeline::Other(_)) => Meanwhile::DoNotFollow,
+        (Collision::Unknown, _) if facts.newest_timeline > facts.leader_timeline => Meanwhile::DoNotFollow,
+        // The leader may already be a primary that cannot be queried.
+        (Collision::Unknown, _) if by_timeline_ids(facts) == DivergenceResult::Diverged => Meanwhile::DoNotFollow,
+        (Collision::Unknown, CommonTimeline::Same | CommonTimeline::Unknown) => Meanwhile::Follow,
+    }
+}
+
+/// Whether the two history files show a timeline ID collision.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Collision {
+    /// This timeline ID has two different switch points.
+    SameId(Timeline),
+    /// They show none, or a file is missing.
+    Unknown,
+}
+
+fn find_collision(facts: &Comparison) -> Collision {
+    let (Some(ours), Some(theirs)) = (&facts.local_history, &facts.leader_history) else {
+        return Collision::Unknown;
+    };
+    let theirs: Vec<TimelineStart> = timeline_starts(theirs, facts.leader_timeline).collect();
+    let collides = |our: &TimelineStart| theirs.iter().any(|their| their.timeline == our.timeline && their != our);
+    match timeline_starts(ours, facts.newest_timeline).find(collides) {
+        Some(our) => Collision::SameId(our.timeline),
+        None => Collision::Unknown,
+    }
+}
+
+fn by_timeline_ids(facts: &Comparison) -> DivergenceResult {
+    use std::cmp::Ordering::{Equal, Greater, Less};
+    match (facts.local_timeline.cmp(&facts.leader_timeline), &facts.leader_history) {
+        (Greater, _) => DivergenceResult::Diverged,
+        // PostgreSQL targets the newest timeline that it has a history file for, and does not stream from a server on
+        // an earlier one.
+        _ if facts.newest_timeline > facts.leader_timeline => DivergenceResult::Diverged,
+        // Without the leader's history file, neither a collision nor the switch point can be determined.
+        (Equal | Less, None) if facts.leader_timeline != Timeline::FIRST => DivergenceResult::Undetermined {
+            reason: no_history(facts.leader_timeline),
+            meanwhile: Meanwhile::DoNotFollow,
+        },
+        (Equal, _) | (_, None) => DivergenceResult::NotDiverged,
+        (Less, Some(history)) => by_fork(facts, history),
+    }
+}
+
+/// PostgreSQL needs this file too: no standby can switch to the timeline without it.
+fn no_history(timeline: Timeline) -> String {
+    let file = format!("{:08X}.history", timeline.number());
+    format!("the leader does not show the history of its timeline {timeline}: is {file} in its pg_wal?")
+}
+
+fn by_fork(facts: &Comparison, history: &[(Timeline, Lsn)]) -> DivergenceResult {
+    let fork = history
+        .iter()
+        .take_while(|(parent, _)| *parent <= facts.local_timeline)
+        .find(|(parent, _)| *parent == facts.local_timeline);
+    let Some((_, fork)) = fork else {
+        return DivergenceResult::Diverged;
+    };
+    let diverged = if facts.in_recovery {
+        facts.local_lsn > *fork
+    } else {
+        facts.local_lsn >= *fork || facts.shutdown_checkpoint_end != Some(*fork)
+    };
+    if diverged { DivergenceResult::Diverged } else { DivergenceResult::NotDiverged }
+}

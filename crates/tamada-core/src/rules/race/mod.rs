@@ -1,0 +1,108 @@
+//! The leader race: whether this member may take the free lock.
+//!
+//! Each member decides on its own, and several may find themselves eligible. That is safe, because only one can create
+//! the lock. These rules only have to exclude every member whose promotion would lose commits.
+
+mod backoff;
+mod eligibility;
+mod timelines;
+mod votes;
+
+use tamada_model::{Cluster, Probe};
+
+use crate::plant::{Plant, is_planted};
+use crate::rules::synchronous::election::sync_voters;
+use crate::rules::{failsafe, switchover};
+use crate::types::decision::{Fact, Ineligible, Note};
+use crate::types::view::View;
+
+use backoff::waits_for_others;
+use eligibility::{check_fencing, is_named, running_primary};
+
+pub use backoff::{backoff, pre_promote_backoff};
+pub use eligibility::{check_lag, check_timeline_collision};
+pub use timelines::{
+    cluster_timeline, collides_with_cluster, effective_position, own_effective_position, passes_check_timeline,
+};
+pub use votes::{health_check, members_to_ask, peer_queries};
+
+/// Whether this member may take the free lock.
+#[derive(Clone, PartialEq, Debug)]
+pub enum Candidacy {
+    Ask(Fact),
+    Eligible(Vec<Note>),
+    Ineligible(Ineligible, Vec<Note>),
+}
+
+impl Candidacy {
+    pub fn ineligible(reason: Ineligible) -> Self {
+        Candidacy::Ineligible(reason, Vec::new())
+    }
+}
+
+/// Applies the eligibility checks in order.
+pub fn candidacy(view: &View<'_>, cluster: &Cluster) -> Candidacy {
+    if let Some(seconds_left) = pre_promote_backoff(view) {
+        return Candidacy::Ineligible(
+            Ineligible::PrePromoteFailedRecently { seconds_left },
+            vec![Note::info(
+                "backoff: skip leader race after pre_promote script failure and releasing the lock voluntarily",
+            )],
+        );
+    }
+    if view.settings.pause
+        && !view.me.tags.nofailover()
+        && let Some(request) = cluster.failover.as_ref().filter(|request| request.value.scheduled_at.is_none())
+    {
+        if let Some(candidacy) = failsafe::check_failsafe_leader(view, cluster).filter(|_| !view.is_primary()) {
+            return candidacy;
+        }
+        match switchover::without_leader(view, cluster, &request.value) {
+            switchover::RequestEffect::Ignored => {}
+            switchover::RequestEffect::Candidacy(candidacy) => return candidacy,
+        }
+    }
+    match &view.postgres().probe {
+        Probe::Rejecting => return Candidacy::ineligible(Ineligible::Starting),
+        Probe::Skipped | Probe::Failed { .. } | Probe::Live(_) => {}
+    }
+    if let Some(ineligible) = check_fencing(view) {
+        return ineligible;
+    }
+    if view.is_primary() {
+        return running_primary(view, cluster);
+    }
+    standby(view, cluster)
+}
+
+fn standby(view: &View<'_>, cluster: &Cluster) -> Candidacy {
+    if view.settings.pause && !is_planted(Plant::PauseIgnoredByRace) {
+        return Candidacy::ineligible(Ineligible::Paused);
+    }
+    if view.me.tags.nofailover() && !is_planted(Plant::NofailoverIgnored) {
+        return Candidacy::ineligible(Ineligible::NoFailover);
+    }
+    if view.state.rewind.needs_reinitialize() && !is_named(view, cluster) {
+        return Candidacy::ineligible(Ineligible::NeedsReinitialize);
+    }
+    if let Some(candidacy) = failsafe::check_failsafe_leader(view, cluster) {
+        return candidacy;
+    }
+    let electorate = sync_voters(view, cluster);
+    if let Some(request) = &cluster.failover {
+        match switchover::without_leader(view, cluster, &request.value) {
+            switchover::RequestEffect::Ignored => {}
+            switchover::RequestEffect::Candidacy(candidacy) => return candidacy,
+        }
+    }
+    if let Some(ineligible) = electorate.and_then(|voters| voters.excludes(&view.me.name, false)) {
+        return Candidacy::ineligible(ineligible);
+    }
+    if let Some(ineligible) = check_lag(view, cluster) {
+        return ineligible;
+    }
+    if let Some(seconds_left) = waits_for_others(view, cluster) {
+        return Candidacy::ineligible(Ineligible::OthersMayBeBack { seconds_left });
+    }
+    health_check(view, cluster, None)
+}

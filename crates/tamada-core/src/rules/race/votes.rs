@@ -1,0 +1,342 @@
+//! The part of the leader race that involves peers: which members to query, and whether each response is a vote or a
+//! veto.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tamada_model::{
+    Cluster, Live, Member, MemberName, Members, PeerResponse, PeerStatus, Role, SynchronousMode, WalBytes, peer_timeout,
+};
+
+use crate::plant::{Plant, is_planted};
+use crate::rules::synchronous::election::sync_voters;
+use crate::rules::{failsafe, switchover, synchronous};
+use crate::types::decision::{Fact, Ineligible, Note};
+use crate::types::view::{PeerQuery, View};
+
+use super::Candidacy;
+use super::backoff::grace_seconds_left;
+use super::eligibility::{check_timeline_behind, check_timeline_collision, is_named};
+use super::timelines::{
+    ByTimeline, WalPoint, acknowledged_point, checks_timeline, cluster_timeline, collides_with_cluster,
+    collides_with_local, compare_timelines, passes_check_timeline, peer_point, switch_point,
+};
+
+/// Queries the other members and compares this member with them. `excluded` is not queried: the former leader in a
+/// switchover.
+pub fn health_check(view: &View<'_>, cluster: &Cluster, excluded: Option<&MemberName>) -> Candidacy {
+    let Some(position) = view.live().map(Live::wal_position) else {
+        return Candidacy::ineligible(Ineligible::PositionUnknown);
+    };
+    let point = WalPoint { timeline: view.timeline(), position };
+    let Some(mine) = acknowledged_point(view, cluster, point, view.history()) else {
+        return Candidacy::ineligible(Ineligible::PositionUnknown);
+    };
+    if let Some(candidacy) = check_timeline_behind(view, cluster).or_else(|| check_timeline_collision(view, cluster)) {
+        return candidacy;
+    }
+    if is_planted(Plant::RaceAsksNobody) {
+        return Candidacy::Eligible(Vec::new());
+    }
+    let members = members_to_ask(view, cluster, excluded);
+    let no_answers = BTreeMap::new();
+    let answers = match (&view.observed.gathered.peers, peer_queries(view, cluster, &members)) {
+        (Some(answers), _) => answers,
+        (None, peer_queries) if peer_queries.is_empty() => &no_answers,
+        (None, peer_queries) => return Candidacy::Ask(Fact::Peers(peer_queries)),
+    };
+    let electorate = sync_voters(view, cluster);
+    let bound = electorate.filter(|voters| {
+        voters.is_quorum_failsafe()
+            && !failsafe::former_leader_is_inactive(answers, cluster)
+            && !is_planted(Plant::BoundVotesCount)
+    });
+    let mut notes = Vec::new();
+    let (mut votes, mut peer_is_ahead, mut peer_is_starting) = (0, false, false);
+    for name in members.keys() {
+        match answers.get(name) {
+            Some(PeerResponse::Answered(status)) => match vote(view, cluster, name, status, mine, &mut notes) {
+                Vote::Veto(ineligible) => return Candidacy::Ineligible(ineligible, notes),
+                Vote::Ahead => peer_is_ahead = true,
+                // A standby that is still replaying local WAL after a restart under-reports its position, so it does
+                // not vote and is treated as starting. Patroni takes the report at face value, and after a power loss
+                // on all hosts can elect a member that lacks confirmed commits.
+                Vote::NotAhead if status.replays_local_wal && !is_planted(Plant::ReplayTakenForEnd) => {
+                    notes.push(Note::info(format!("{name} still replays what it had, and has more than it says")));
+                    peer_is_starting |= former_leader(view, cluster) != Some(name);
+                }
+                Vote::NotAhead if bound.is_some() && status.may_have_acked_failsafe() => {
+                    notes.push(Note::info(format!("No vote from {name}: it may let another lead without the store")));
+                }
+                Vote::NotAhead if electorate.is_some_and(|voters| voters.is_quorum() && voters.includes(name)) => {
+                    notes.push(Note::info(format!("Got quorum vote from {name}")));
+                    votes += 1;
+                }
+                Vote::NotAhead | Vote::None => {}
+            },
+            Some(PeerResponse::Starting) => peer_is_starting |= former_leader(view, cluster) != Some(name),
+            // An unreachable member neither blocks the race nor votes.
+            Some(PeerResponse::Unreachable { .. } | PeerResponse::WithoutWal { .. }) | None => {}
+        }
+    }
+    // Wait briefly for members that are starting: after a power loss on all hosts they may have more WAL than the first
+    // one up. Do not wait for the former leader, whose slow start is a reason to fail over. There is no need to wait in
+    // synchronous mode or in a switchover, where an eligible member has all commits.
+    let may_lack = electorate.is_none() && excluded.is_none();
+    if let Some(seconds_left) = grace_seconds_left(view).filter(|_| peer_is_starting && may_lack) {
+        return Candidacy::Ineligible(Ineligible::OthersMayBeBack { seconds_left }, notes);
+    }
+    match electorate.and_then(|voters| voters.check_votes(&view.me.name, votes, peer_is_ahead)) {
+        Some(ineligible) => Candidacy::Ineligible(ineligible, notes),
+        None => Candidacy::Eligible(notes),
+    }
+}
+
+/// The members to query: those of the last cluster that had a leader, those seen since, and the current ones, except
+/// this member and those tagged `nofailover`.
+///
+/// A member seen during the race is queried until there is a leader, even if its key expires. Patroni forgets it, and
+/// may then promote a member that had just deferred to it for having more WAL.
+pub fn members_to_ask(view: &View<'_>, cluster: &Cluster, excluded: Option<&MemberName>) -> Members {
+    let mut members = view.state.cluster_with_leader.as_ref().map(|old| old.members.clone()).unwrap_or_default();
+    members.extend(view.state.seen_leaderless.clone());
+    // `/failsafe` may list a primary on a failsafe lease whose member key has expired.
+    let electors = cluster.failsafe.as_ref().filter(|_| failsafe::failsafe_may_be_active(view, cluster));
+    for (name, api_url) in electors.into_iter().flatten() {
+        let known_by_name = || Arc::new(Member { api_url: Some(api_url.clone()), ..Member::default() });
+        members.entry(name.clone()).or_insert_with(known_by_name);
+    }
+    members.extend(cluster.members.clone());
+    // In synchronous mode only the members in `/sync` can have acknowledged commits that others lack.
+    let electorate = sync_voters(view, cluster);
+    let votes = electorate.is_some_and(|voters| voters.is_quorum());
+    // A member in `/failsafe` may be a failsafe leader, whatever its tags are now.
+    let may_be_failsafe_leader = |name: &MemberName| electors.is_some_and(|known| known.contains_key(name));
+    // A failsafe leader has not asked an unlisted member, so that member queries all listed ones. `/sync` is no guide
+    // here, since it may be from an earlier leader.
+    let is_unlisted = failsafe::is_unlisted(view, cluster, &view.me.name);
+    // A requested candidate may ignore an unreachable leader, so it asks every member whether that leader is still
+    // active.
+    let asks_all = is_unlisted && is_named(view, cluster);
+    members.retain(|name, member| {
+        let is_relevant =
+            electorate.is_none_or(|voters| voters.includes(name)) || is_unlisted && may_be_failsafe_leader(name);
+        let may_lead = !member.tags.nofailover() || votes || may_be_failsafe_leader(name);
+        // Under quorum commit the former leader of a switchover votes like any other member.
+        let is_excluded = Some(name) == excluded && !votes;
+        *name != view.me.name && !is_excluded && member.api_url.is_some() && (is_relevant && may_lead || asks_all)
+    });
+    members
+}
+
+/// The queries, each with its timeout. A member in the DCS gets the full timeout, because its veto may save commits. A
+/// member whose key has expired is probably down, and is queried briefly in case it still runs as a primary.
+pub fn peer_queries(view: &View<'_>, cluster: &Cluster, members: &Members) -> BTreeSet<PeerQuery> {
+    let full = peer_timeout(view.settings.ttl);
+    let brief = Duration::from_millis(100);
+    members
+        .iter()
+        .filter_map(|(name, member)| {
+            let timeout = if cluster.members.contains_key(name) || failsafe::must_respond(view, cluster, name) {
+                full
+            } else {
+                brief
+            };
+            Some(PeerQuery { name: name.clone(), api_url: member.api_url.clone()?, timeout })
+        })
+        .collect()
+}
+
+/// The peer reports `nofailover` or an unusable watchdog, so it cannot veto.
+pub fn cannot_be_promoted(status: &PeerStatus) -> bool {
+    status.tags.nofailover() || status.watchdog_failed
+}
+
+/// A peer that is ineligible because of its timeline, or a timeline ID collision, cannot veto. In Patroni it can: with
+/// `check_timeline`, a member with more WAL on an old timeline blocks the race forever.
+fn peer_timeline_objection(view: &View<'_>, cluster: &Cluster, who: &MemberName, status: &PeerStatus) -> Option<Note> {
+    let is_primary_cluster = view.settings.standby_cluster.is_none();
+    let is_checked = checks_timeline(view) || is_primary_cluster && switchover::is_planned(view, cluster);
+    if is_checked && collides_with_cluster(cluster, status) {
+        return Some(Note::info(format!("{who} is on another timeline of the number of the cluster's")));
+    }
+    let theirs = status.timeline.filter(|theirs| !passes_check_timeline(view, cluster, Some(*theirs)))?;
+    let last = cluster.timeline()?;
+    Some(Note::info(format!("Timeline {theirs} of {who} is behind last known cluster timeline {last}")))
+}
+
+/// What a peer's response means for this member's candidacy.
+enum Vote {
+    Veto(Ineligible),
+    /// The peer may have more WAL, so it does not vote for this member, but it cannot veto either.
+    Ahead,
+    NotAhead,
+    None,
+}
+
+fn vote(
+    view: &View<'_>,
+    cluster: &Cluster,
+    who: &MemberName,
+    status: &PeerStatus,
+    mine: WalPoint,
+    notes: &mut Vec<Note>,
+) -> Vote {
+    if is_planted(Plant::RaceIgnoresAnswers) {
+        return Vote::None;
+    }
+    let electorate = sync_voters(view, cluster);
+    // A member outside `/sync` is queried only in case it is a primary.
+    if status.in_recovery && electorate.is_some_and(|voters| !voters.includes(who)) {
+        return Vote::None;
+    }
+    // Data restored from a backup may lack what the member had confirmed, so its position proves nothing.
+    if status.in_recovery && electorate.is_some() && status.restored {
+        notes.push(Note::info(format!("No vote from {who}: it was restored from a backup")));
+        return Vote::None;
+    }
+    if cannot_be_promoted(status) {
+        return vote_of_ineligible(view, cluster, who, status, mine);
+    }
+    if !status.in_recovery {
+        notes.push(Note::warning(format!("Primary ({who}) is still alive")));
+        return Vote::Veto(Ineligible::PrimaryAlive { member: who.clone() });
+    }
+    if let Some(note) = peer_timeline_objection(view, cluster, who, status) {
+        notes.push(note);
+        return vote_of_ineligible(view, cluster, who, status, mine);
+    }
+    let by_votes = electorate.is_some_and(|voters| voters.is_quorum());
+    let Some(theirs) = peer_point(view, cluster, status) else {
+        notes
+            .push(Note::info(format!("No vote from {who}: it does not tell where it left the last leader's timeline")));
+        return Vote::None;
+    };
+    // Positions on colliding timelines are not comparable: no vote and no veto.
+    if by_votes && collides_with_local(view, status) {
+        return Vote::None;
+    }
+    match compare_timelines(cluster, theirs, mine) {
+        ByTimeline::Theirs { theirs, mine } => {
+            notes.push(Note::info(format!("Timeline {theirs} of {who} is newer than my timeline {mine}")));
+            return Vote::Veto(Ineligible::OutrankedByTimeline { member: who.clone(), theirs, mine });
+        }
+        ByTimeline::Mine => return vote_from_older_timeline(view, cluster, status, theirs, mine),
+        ByTimeline::Neither => {}
+    }
+    let has_more = theirs.position > mine.position;
+    if has_more && electorate.is_some_and(|voters| voters.was_leader(who)) {
+        notes.push(Note::info("Ignoring the former leader being ahead of us"));
+        return Vote::Ahead;
+    }
+    // A candidate with enough votes has all commits, so extra WAL on an abandoned timeline must not block it.
+    if has_more && theirs.timeline < mine.timeline && by_votes {
+        return Vote::Ahead;
+    }
+    if theirs.position > mine.position + lag_tolerance(view) {
+        notes.push(Note::info(format!("Wal position of {who} is ahead of my wal position")));
+        let (theirs, mine) = (theirs.position, mine.position);
+        return Vote::Veto(Ineligible::OutrankedByPosition { member: who.clone(), theirs, mine });
+    }
+    if status.position.is_zero() {
+        return Vote::None;
+    }
+    let may_outrank = electorate.is_none_or(|voters| !voters.is_quorum() || voters.includes(who));
+    let may_outrank = may_outrank && theirs.position == mine.position;
+    let outranked = || outranked_by_priority(view, cluster, who, status, notes);
+    match may_outrank.then(outranked).flatten() {
+        Some(ineligible) => Vote::Veto(ineligible),
+        // A peer on a later timeline may have commits that this member lacks, even at a lower LSN.
+        None if theirs.timeline > mine.timeline => Vote::Ahead,
+        None => Vote::NotAhead,
+    }
+}
+
+/// How far a peer may be ahead without vetoing. Members that stream from a busy source each see the others ahead,
+/// because they read their own position first, and none would take the lock. They therefore tolerate
+/// `maximum_lag_on_failover`, as does a standby leader that is briefly not streaming.
+fn lag_tolerance(view: &View<'_>) -> WalBytes {
+    let follows = view.settings.standby_cluster.is_some();
+    let streams = view.live().is_some_and(Live::is_streaming) && (follows || view.role() == Role::StandbyLeader);
+    let leads = follows && view.has_lock();
+    if streams || leads { view.settings.maximum_lag_on_failover } else { WalBytes::new(0) }
+}
+
+/// Under quorum commit a peer that cannot be promoted still votes, but cannot veto. Patroni ignores its response, and
+/// elects no leader if a `nofailover` member's vote is needed.
+fn vote_of_ineligible(
+    view: &View<'_>,
+    cluster: &Cluster,
+    who: &MemberName,
+    status: &PeerStatus,
+    mine: WalPoint,
+) -> Vote {
+    let votes = sync_voters(view, cluster).is_some_and(|voters| voters.is_quorum() && voters.includes(who));
+    let collides = collides_with_cluster(cluster, status) || collides_with_local(view, status);
+    if !votes || !status.in_recovery || status.position.is_zero() || collides {
+        return Vote::None;
+    }
+    let Some(theirs) = peer_point(view, cluster, status) else { return Vote::None };
+    match compare_timelines(cluster, theirs, mine) {
+        ByTimeline::Mine => vote_from_older_timeline(view, cluster, status, theirs, mine),
+        ByTimeline::Neither if theirs.position <= mine.position && theirs.timeline <= mine.timeline => Vote::NotAhead,
+        ByTimeline::Neither | ByTimeline::Theirs { .. } => Vote::Ahead,
+    }
+}
+
+/// The vote of a peer that reports an abandoned timeline.
+///
+/// The peer votes only if its LSN is not ahead, or if it has replayed past the switch point. A slow standby reports the
+/// old timeline although it has received and confirmed commits on the new one.
+///
+/// It does not vote for a candidate that is neither in `/sync` nor on the cluster's timeline. A timeline ID between the
+/// peer's and the cluster's does not prove that the candidate shares the cluster's history.
+fn vote_from_older_timeline(
+    view: &View<'_>,
+    cluster: &Cluster,
+    status: &PeerStatus,
+    theirs: WalPoint,
+    mine: WalPoint,
+) -> Vote {
+    let Some(voters) = sync_voters(view, cluster).filter(|voters| voters.is_quorum()) else { return Vote::NotAhead };
+    if !voters.includes(&view.me.name) && mine.timeline < cluster_timeline(cluster) {
+        return Vote::Ahead;
+    }
+    let left = theirs.timeline.and_then(|theirs| switch_point(cluster, theirs));
+    let is_abandoned = left.is_some_and(|left| status.replayed > left);
+    if theirs.position > mine.position && !is_abandoned { Vote::Ahead } else { Vote::NotAhead }
+}
+
+fn outranked_by_priority(
+    view: &View<'_>,
+    cluster: &Cluster,
+    who: &MemberName,
+    status: &PeerStatus,
+    notes: &mut Vec<Note>,
+) -> Option<Ineligible> {
+    let theirs = status.tags.failover_priority();
+    let own = view.me.tags.failover_priority();
+    if own >= theirs {
+        return None;
+    }
+    if former_leader(view, cluster) == Some(who) {
+        notes.push(Note::info(format!(
+            "Ignoring former leader {who} having priority {theirs} higher than this nodes {own} priority"
+        )));
+        return None;
+    }
+    notes.push(Note::info(format!(
+        "{who} has equally tolerable WAL position and priority {theirs}, while this node has priority {own}"
+    )));
+    Some(Ineligible::OutrankedByPriority { member: who.clone(), theirs, mine: own })
+}
+
+fn former_leader<'a>(view: &'a View<'_>, cluster: &'a Cluster) -> Option<&'a MemberName> {
+    if synchronous::mode(view.settings) != SynchronousMode::Off
+        && let Some(leader) = cluster.sync.as_ref().and_then(|sync| sync.value.leader.as_ref())
+    {
+        return Some(leader);
+    }
+    view.state.cluster_with_leader.as_ref().and_then(|old| old.leader_name())
+}

@@ -1,0 +1,160 @@
+//! Decides on restart and reinitialize requests. Requests that only write to the DCS (switchover, configuration) do not
+//! come here: the agent sees them in its next read.
+
+use tamada_model::{
+    CloneSource, Cluster, Job, JobEnd, Member, Reinitialize, Reply, Request, RestartConditions, ScheduledRestart,
+};
+
+use crate::rules::restart::{conditions_hold, job};
+use crate::rules::upstream;
+use crate::types::decision::Note;
+use crate::types::state::Rewind;
+use crate::types::view::View;
+
+#[derive(Clone, PartialEq, Debug)]
+pub enum Response {
+    Reply(Reply),
+    Note(Reply, Note),
+    SetScheduledRestart(Option<ScheduledRestart>),
+    Restart(Job),
+    Reinitialize(Job),
+    /// Cancel the running job, then serve the request again.
+    CancelFirst,
+}
+
+/// `busy`: the name of the running job.
+pub fn serve(view: &View<'_>, request: &Request, busy: Option<&str>) -> Response {
+    let busy = busy.or(unfinished_operation(view));
+    match request {
+        Request::Restart(conditions) => restart(view, conditions, busy),
+        Request::ScheduleRestart(conditions, schedule) => {
+            if view.settings.pause {
+                return Response::Reply(Reply::text(500, "Can't schedule restart in the paused state"));
+            }
+            if view.state.scheduled_restart.is_some() {
+                return Response::Reply(Reply::text(409, "Another restart is already scheduled"));
+            }
+            Response::SetScheduledRestart(Some(ScheduledRestart {
+                schedule: schedule.clone(),
+                conditions: conditions.clone(),
+                postmaster_start_time: view.live().map(|live| live.postmaster_start_time),
+            }))
+        }
+        Request::CancelScheduledRestart if view.state.scheduled_restart.is_none() => {
+            Response::Reply(Reply::text(404, "no restarts are scheduled"))
+        }
+        Request::CancelScheduledRestart => Response::SetScheduledRestart(None),
+        Request::Reinitialize(options) => reinitialize(view, *options, busy),
+        Request::SetFailover(_)
+        | Request::ClearFailover
+        | Request::PatchConfig(_)
+        | Request::PutConfig(_)
+        | Request::Reload
+        | Request::Failsafe(_) => Response::Reply(Reply::page(501)),
+    }
+}
+
+/// An operation that is in progress although no job runs. PostgreSQL must not be started or replaced during it.
+fn unfinished_operation(view: &View<'_>) -> Option<&'static str> {
+    if view.state.shutting_down {
+        Some("shutdown")
+    } else if view.state.demotion.is_some() {
+        Some("demotion")
+    } else if view.state.bootstrap.is_some() {
+        Some("bootstrap")
+    } else {
+        None
+    }
+}
+
+fn restart(view: &View<'_>, conditions: &RestartConditions, busy: Option<&str>) -> Response {
+    if let Err(note) = conditions_hold(view, conditions) {
+        return Response::Note(Reply::text(503, "restart conditions are not satisfied"), note);
+    }
+    if let Some(action) = busy {
+        return Response::Reply(in_progress(action));
+    }
+    let refused = match () {
+        () if would_become_a_primary(view) => Some("without the lock it must not start as primary"),
+        () if is_kept_down(view) => Some("its data is not the cluster's: reinitialize this member"),
+        () => None,
+    };
+    if let Some(because) = refused {
+        let note = Note::warning(format!("not proceeding with the restart: PostgreSQL does not run, and {because}"));
+        return Response::Note(Reply::text(503, "restart failed"), note);
+    }
+    Response::Restart(job(view, conditions))
+}
+
+/// A stopped PostgreSQL restarts with its last configuration, possibly as a primary whose lock another member now
+/// holds. That is allowed only in pause.
+///
+/// The lock in the last read is not enough, because this member may have released it since. The lease must be valid
+/// too, with no release in flight.
+fn would_become_a_primary(view: &View<'_>) -> bool {
+    let is_standby = view.present().is_some_and(|present| present.recovery_configured);
+    let leads = view.has_lock() && view.state.valid_lease(view.now.mono).is_some() && !view.state.release_indeterminate;
+    !view.is_running() && !is_standby && !leads && !view.settings.pause
+}
+
+/// With its last configuration, diverged data would stream from its old upstream and might mix two histories.
+fn is_kept_down(view: &View<'_>) -> bool {
+    !view.is_running() && view.state.rewind == Rewind::Impossible && !view.settings.pause
+}
+
+fn in_progress(action: &str) -> Reply {
+    Reply::text(503, format!("{action} already in progress"))
+}
+
+fn reinitialize(view: &View<'_>, options: Reinitialize, busy: Option<&str>) -> Response {
+    let Some(cluster) = view.cluster().filter(|cluster| !cluster.is_unlocked()) else {
+        return Response::Reply(Reply::text(503, "Cluster has no leader, can not reinitialize"));
+    };
+    if view.has_lock() || view.state.lease.is_some() {
+        return Response::Reply(Reply::text(503, "I am the leader, can not reinitialize"));
+    }
+    let Some(source) = source(view, cluster, options) else {
+        return Response::Reply(Reply::text(503, "Cluster has no leader, can not reinitialize"));
+    };
+    if !source_is_running(cluster, &source) {
+        return Response::Reply(Reply::text(503, "PostgreSQL of the leader does not run, can not reinitialize"));
+    }
+    match busy {
+        Some(_) if options.force => Response::CancelFirst,
+        Some(action) => Response::Reply(in_progress(action)),
+        None => Response::Reinitialize(Job::Reinitialize {
+            source,
+            then_follow: upstream::after_clone(view, cluster),
+            only_basebackup: options.from_leader,
+        }),
+    }
+}
+
+/// Data is not removed while the clone source is down, because the source may never come back. Patroni removes it
+/// regardless.
+fn source_is_running(cluster: &Cluster, source: &CloneSource) -> bool {
+    match source {
+        CloneSource::Member { member, .. } => cluster.member(&member.name).is_some_and(Member::is_running),
+        CloneSource::Remote(_) | CloneSource::WithoutLeader => true,
+    }
+}
+
+fn source(view: &View<'_>, cluster: &Cluster, options: Reinitialize) -> Option<CloneSource> {
+    if options.from_leader {
+        return upstream::leader(view, cluster).map(|member| CloneSource::Member { member, is_leader: true });
+    }
+    upstream::clone_source(view, cluster)
+}
+
+/// The reply to a restart request whose job has ended.
+pub fn restart_reply(end: &JobEnd) -> Reply {
+    match end {
+        JobEnd::Done => Reply::text(200, "restarted successfully"),
+        JobEnd::StillStarting => Reply::text(503, "postgres is still starting"),
+        JobEnd::Stopped(_)
+        | JobEnd::PrePromoteRefused
+        | JobEnd::Cancelled
+        | JobEnd::Failed(_)
+        | JobEnd::Deferred(_) => Reply::text(503, "restart failed"),
+    }
+}

@@ -1,0 +1,100 @@
+//! Builds the leader's `/status`: its WAL position, the slot positions to which standbys advance their slots, and the
+//! slots to retain for absent members.
+
+use std::collections::BTreeMap;
+
+use tamada_model::{Cluster, Lsn, Mono, Slot, Status};
+
+use crate::plant::{Plant, is_planted};
+use crate::rules::divergence::timelines_collide;
+use crate::types::view::View;
+
+use super::{can_advance_slots, others, retains_member_slots};
+
+pub fn status(view: &View<'_>, cluster: &Cluster) -> Option<Status> {
+    let (optime, slots) = (view.wal_position()?, positions(view)?);
+    // Keep the published fingerprint of the current timeline. A restarted agent cannot compute it once the WAL is
+    // recycled.
+    let origins = [view.fingerprint(), cluster.status.fingerprint];
+    let origin = origins.into_iter().flatten().find(|origin| Some(origin.timeline) == view.timeline());
+    // A standby leader may have received WAL on a later timeline than it has replayed, so it publishes no timeline.
+    let timeline = view.timeline().filter(|_| view.is_primary());
+    Some(Status { optime, slots, retain_slots: retained(view, cluster), timeline, fingerprint: origin, ended: false })
+}
+
+/// Whether the leader has to write `/status` in this cycle, although its lease needs no renewal yet.
+///
+/// Candidates compare their lag with the published position, so it must not be older than `loop_wait`. An idle leader
+/// writes nothing, and cycles in quick succession share one write unless the set of slots has changed.
+pub fn is_status_due(view: &View<'_>, cluster: &Cluster, last_renewal: Mono) -> bool {
+    let Some(current) = status(view, cluster).filter(|current| *current != cluster.status) else { return false };
+    let same_slots = current.slots.keys().eq(cluster.status.slots.keys());
+    !same_slots || view.now.mono.since(last_renewal) >= view.settings.loop_wait / 10
+}
+
+/// The slot positions to publish. With retention these are all slots, plus this member's own, which the next leader
+/// needs; otherwise only the permanent slots. `None` if PostgreSQL cannot be queried.
+pub fn positions(view: &View<'_>) -> Option<BTreeMap<String, Lsn>> {
+    let (live, optime) = (view.live()?, view.wal_position()?);
+    let own = view.me.name.slot_name();
+    let of_interest = |name: &str| retains_member_slots(view) || view.settings.permanent_slots.contains_key(name);
+    let slots = can_advance_slots(view).then_some(&live.slots);
+    let theirs = slots.into_iter().flatten().filter_map(position_of).map(|(name, lsn)| (name.to_owned(), lsn));
+    let all = theirs.chain(can_advance_slots(view).then_some((own, optime)));
+    Some(all.filter(|(name, _)| of_interest(name)).collect())
+}
+
+/// The published position to which a local slot may be advanced.
+///
+/// A standby advances a slot only on the timeline for which the position was published, and a primary never does. If a
+/// consumer had reached 500 on the former leader and the new one was promoted at 400, advancing to 500 would skip the
+/// new WAL in between.
+///
+/// Patroni and failsafe leaders publish no timeline. Their positions are used unless the local data may have diverged,
+/// or the slots would retain WAL forever.
+pub fn may_advance_to(view: &View<'_>, cluster: &Cluster, slot: &str) -> Option<Lsn> {
+    let status = &cluster.status;
+    let collides = timelines_collide(view.fingerprint(), status.fingerprint);
+    let may_have_diverged = view.state.rewind.is_pending() || view.state.rewind.needs_reinitialize();
+    let is_on_ours = status.timeline.map_or(!may_have_diverged, |on| Some(on) == view.timeline()) && !collides;
+    let counts = is_on_ours && !view.is_primary() || is_planted(Plant::OldPositionsMoveSlots);
+    status.slots.get(slot).copied().filter(|_| counts && !is_planted(Plant::SlotsNeverMoved))
+}
+
+fn position_of(slot: &Slot) -> Option<(&str, Lsn)> {
+    let lsn = if slot.logical { slot.confirmed_flush_lsn } else { slot.restart_lsn };
+    lsn.map(|lsn| (slot.name.as_str(), lsn))
+}
+
+fn retained(view: &View<'_>, cluster: &Cluster) -> Vec<String> {
+    if !retains_member_slots(view) {
+        return Vec::new();
+    }
+    let mut names: Vec<String> = view
+        .state
+        .retained_slots
+        .iter()
+        .filter(|(_, seen)| view.now.mono.since(**seen) < view.settings.member_slots_ttl)
+        .map(|(name, _)| name.clone())
+        .collect();
+    names.extend(slots_of_present(view, cluster));
+    // A restarted agent remembers no members, so it keeps the list that it had published.
+    if view.state.lease.is_none() {
+        names.extend(cluster.status.retain_slots.iter().cloned());
+    }
+    names.sort();
+    names.dedup();
+    names
+}
+
+/// The slots of all current members, streaming or not, including this member's own. Otherwise a member whose PostgreSQL
+/// has been down for longer than `member_slots_ttl` would lose its slot as soon as its key expires in a reboot.
+pub fn slots_of_present(view: &View<'_>, cluster: &Cluster) -> Vec<String> {
+    let Some(live) = view.live() else {
+        return Vec::new();
+    };
+    let existing = |slot: &String| live.slots.iter().any(|own| own.name == *slot && !own.logical);
+    let theirs = others(view, cluster).map(|(name, _)| name.slot_name()).filter(existing);
+    let ours = (!view.me.tags.nostream()).then(|| view.me.name.slot_name());
+    theirs.chain(ours).filter(|slot| !view.settings.permanent_slots.contains_key(slot)).collect()
+}

@@ -1,0 +1,65 @@
+//! Decides when a standby copies logical slots from the leader.
+//!
+//! PostgreSQL cannot create them in recovery and reads them only at startup, so each copy costs a restart. A slot that
+//! keeps being invalidated would disconnect the standby's clients in every loop. Repeated copies therefore back off
+//! exponentially, until all slots have lasted for the current delay. The first copy of a slot is not delayed.
+
+use tamada_model::{Cluster, Job, LogicalSlot, Mono, SlotPlace, SlotPlan};
+
+use crate::types::decision::{Decision, Note, Reason};
+use crate::types::state::StateUpdate;
+use crate::types::state::copy_backoff::CopyBackoff;
+use crate::types::view::View;
+
+use super::streams_on_leader_timeline;
+
+/// `None` if there is nothing to copy, or PostgreSQL should not be restarted now.
+pub fn copy(view: &View<'_>, cluster: &Cluster, plan: &SlotPlan) -> Option<Decision> {
+    let found = view.postgres().copied_slots.as_ref()?;
+    let wanted = |slot: &&LogicalSlot| found.to_copy.contains(&slot.name);
+    let slots: Vec<LogicalSlot> = plan.logical.iter().filter(wanted).cloned().collect();
+    let SlotPlace::Standby { leader: Some(from), .. } = plan.place.clone() else { return None };
+    let has_new = slots.iter().any(|slot| !view.state.copied_slot_names.contains(&slot.name));
+    let backs_off = !has_new && view.state.slot_copies.is_some_and(|copies| view.now.mono < copies.next());
+    if slots.is_empty() || backs_off || !may_restart(view, cluster) {
+        return None;
+    }
+    let names = slots.iter().map(|slot| slot.name.clone()).collect();
+    let reason = Reason::CopyingSlots { leader: from.name.clone(), slots: names };
+    let before = view.state.slot_copies.filter(|copies| copies.count > 0 && !has_new);
+    let warning = before.map(|copies| repeated_copy_warning(copies, view.now.mono));
+    Some(Decision::run(Job::CopySlots { from, slots }, reason).update(StateUpdate::CopyingSlots).notes(warning))
+}
+
+/// The standby is streaming, and no failover is pending. It does not restart during a failsafe grant either, because a
+/// leader without the DCS cannot choose another synchronous standby.
+fn may_restart(view: &View<'_>, cluster: &Cluster) -> bool {
+    streams_on_leader_timeline(view, cluster)
+        && !view.settings.pause
+        && cluster.failover.is_none()
+        && view.state.promise.is_none()
+}
+
+/// Warns at promotion about logical slots that are not proven safe. That includes copies not yet compared with the
+/// leader. It also includes a leader's own slots after a restart, because another member may have been the leader
+/// without updating `/history`.
+pub fn unproven(view: &View<'_>) -> Option<Note> {
+    let found = view.postgres().copied_slots.as_ref();
+    let is_unproven = |name: &String| found.is_none_or(|found| found.unverified.contains(name));
+    let ours = view.live()?.slots.iter().filter(|slot| slot.logical && !slot.failover).map(|slot| &slot.name);
+    let permanent = ours.filter(|name| view.settings.permanent_slots.contains_key(*name));
+    let names: Vec<String> = permanent.filter(|name| is_unproven(name)).map(|name| format!("'{name}'")).collect();
+    let set = names.join(", ");
+    (!set.is_empty()).then(|| {
+        Note::warning(format!("Logical replication slots that might be unsafe to use after promote: {{{set}}}"))
+    })
+}
+
+/// Explains the repeated restarts to the operator.
+fn repeated_copy_warning(copies: CopyBackoff, now: Mono) -> Note {
+    let minutes = CopyBackoff::one_more(Some(copies), now).delay().as_secs() / 60;
+    Note::warning(format!(
+        "Copies of logical slots that did not last: {}; after this one at least {minutes} min pass before the next",
+        copies.count
+    ))
+}

@@ -1,0 +1,553 @@
+//! Switchover and manual failover requests: how the leader handles them, how they affect the leader race, and which
+//! members could take over.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tamada_model::{
+    Cluster, FailoverKind, FailoverRequest, Live, Lsn, Member, MemberName, Members, PeerResponse, PeerStatus,
+    ShutdownPosition, Timeline, Versioned, WalBytes,
+};
+
+use crate::rules::race::Candidacy;
+use crate::rules::schedule::{Due, due};
+use crate::rules::synchronous::election::sync_voters;
+use crate::rules::upstream::leads_standby_cluster;
+use crate::rules::{failsafe, race};
+use crate::types::decision::{Fact, Housekeeping, Ineligible, Note};
+use crate::types::state::CaughtUp;
+use crate::types::view::View;
+
+/// What the leader does about the request in this cycle.
+#[derive(Clone, PartialEq, Debug)]
+pub enum Handling {
+    /// There is no request, or it does not apply in pause.
+    Nothing,
+    /// Not yet due.
+    Wait(Note),
+    Ask(Fact),
+    /// The request is impossible or unnecessary, and is deleted.
+    Drop(Housekeeping, Vec<Note>),
+    Demote {
+        kind: FailoverKind,
+        to: Option<MemberName>,
+        notes: Vec<Note>,
+    },
+}
+
+/// A switchover waits until the lock holder has been promoted. After a reboot the holder starts in recovery, and has no
+/// shutdown checkpoint to compare a successor with, so releasing the lock could lose the last commits.
+pub fn on_leader(view: &View<'_>, cluster: &Cluster) -> Handling {
+    let Some(request) = &cluster.failover else {
+        return Handling::Nothing;
+    };
+    let kind = request.value.kind();
+    let leads = view.is_primary() || leads_standby_cluster(view);
+    if view.settings.pause && (!leads || request.value.scheduled_at.is_some()) {
+        return Handling::Nothing;
+    }
+    let mut notes = Vec::new();
+    match due(request.value.scheduled_at.as_ref(), kind.short_name(), view.now.wall, view.settings.loop_wait) {
+        Due::Unscheduled => {}
+        Due::Now(note) => notes.push(note),
+        Due::Later(note) => return Handling::Wait(note),
+        Due::Stale(note) => return drop_request(request, vec![note]),
+    }
+    if let Some(note) = objection(view, &request.value) {
+        notes.push(note);
+        return drop_request(request, notes);
+    }
+    if !leads && kind == FailoverKind::Switchover {
+        return Handling::Wait(Note::info(
+            "switchover: waits until this leader is promoted; a manual failover would not",
+        ));
+    }
+    match find_successors(
+        view,
+        cluster,
+        SuccessorQuery { candidate: request.value.candidate.as_ref(), must_have: None, kind },
+    ) {
+        Successors::Ask(fact) => Handling::Ask(fact),
+        Successors::Yes(found) => {
+            notes.extend(found.notes);
+            Handling::Demote { kind, to: request.value.candidate.clone(), notes }
+        }
+        Successors::No(why) => {
+            notes.extend(why);
+            notes.push(Note::warning(format!(
+                "{}: no healthy members found, {} is not possible",
+                kind.full_name(),
+                kind.short_name()
+            )));
+            drop_request(request, notes)
+        }
+    }
+}
+
+/// The request that applies now. A request scheduled for later is ignored, or an unrelated demotion that is abandoned
+/// would delete it. An overdue request still applies, because stopping PostgreSQL takes time.
+pub fn request_for_now<'c>(view: &View<'_>, cluster: &'c Cluster) -> Option<&'c Versioned<FailoverRequest>> {
+    cluster.failover.as_ref().filter(|request| {
+        let kind = request.value.kind();
+        match due(request.value.scheduled_at.as_ref(), kind.short_name(), view.now.wall, view.settings.loop_wait) {
+            Due::Later(_) => false,
+            Due::Unscheduled | Due::Now(_) | Due::Stale(_) => true,
+        }
+    })
+}
+
+fn drop_request(request: &Versioned<FailoverRequest>, mut notes: Vec<Note>) -> Handling {
+    notes.push(Note::info("Cleaning up failover key"));
+    Handling::Drop(Housekeeping::ClearFailover(request.version.clone()), notes)
+}
+
+/// The log line that explains why the request is invalid for this leader.
+fn objection(view: &View<'_>, request: &FailoverRequest) -> Option<Note> {
+    let (act, bare) = (request.kind().full_name(), request.kind().short_name());
+    let me = &view.me.name;
+    if let Some(leader) = request.leader.as_ref().filter(|leader| *leader != me) {
+        return Some(Note::warning(format!("{act}: leader name does not match: {leader} != {me}")));
+    }
+    if request.candidate.as_ref() == Some(me) {
+        return Some(Note::warning(format!("{act}: I am already the leader, no need to {bare}")));
+    }
+    if request.candidate.is_none() && view.settings.pause {
+        let title = title_case(act);
+        return Some(Note::warning(format!("{title} is possible only to a specific candidate in a paused state")));
+    }
+    None
+}
+
+fn title_case(act: &str) -> String {
+    act.split(' ')
+        .map(|word| {
+            word.chars().next().map_or(String::new(), |c| c.to_uppercase().chain(word.chars().skip(1)).collect())
+        })
+        .collect::<Vec<String>>()
+        .join(" ")
+}
+
+/// A switchover is due, so no commit may be lost. Always false in a standby cluster, whose DCS keys do not describe its
+/// current WAL.
+pub fn is_planned(view: &View<'_>, cluster: &Cluster) -> bool {
+    let request = request_for_now(view, cluster).filter(|_| view.settings.standby_cluster.is_none());
+    request.is_some_and(|request| request.value.leader.is_some())
+}
+
+fn is_switchover(cluster: &Cluster) -> bool {
+    cluster.failover.as_ref().is_some_and(|request| request.value.leader.is_some())
+}
+
+/// How a request affects this member's candidacy while there is no leader.
+#[derive(Clone, PartialEq, Debug)]
+pub enum RequestEffect {
+    /// The race proceeds as if there were no request.
+    Ignored,
+    Candidacy(Candidacy),
+}
+
+/// In synchronous mode a switchover goes only to a member in `/sync`, also in pause. If all of those are tagged
+/// `nofailover`, the quorum vote decides as after a failure; otherwise the cluster would stay without a leader.
+pub fn without_leader(view: &View<'_>, cluster: &Cluster, request: &FailoverRequest) -> RequestEffect {
+    let me = &view.me.name;
+    let electorate = sync_voters(view, cluster).filter(|_| request.leader.is_some());
+    let excluded = electorate.and_then(|voters| {
+        let may_lead = |(name, member): (&MemberName, &Arc<Member>)| voters.lists(name) && !member.tags.nofailover();
+        voters.excludes(me, cluster.members.iter().any(may_lead))
+    });
+    if let Some(ineligible) = excluded {
+        return RequestEffect::Candidacy(Candidacy::ineligible(ineligible));
+    }
+    match &request.candidate {
+        Some(candidate) if candidate == me => RequestEffect::Candidacy(named_candidate(view, cluster, request)),
+        Some(candidate) => another_candidate(view, cluster, request, candidate),
+        None if view.settings.pause => RequestEffect::Candidacy(Candidacy::ineligible(Ineligible::Paused)),
+        None => RequestEffect::Candidacy(without_candidate(view, cluster, request)),
+    }
+}
+
+/// How long to wait for the last WAL to arrive. A WAL receiver would wait a minute for a dead host.
+const LAST_WAL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// This member is the requested candidate, and is normally not compared with the others. A manual failover accepts data
+/// loss.
+///
+/// Unlike in Patroni, a switchover is checked further, because the request can be changed, or the leader can fail,
+/// after the leader has checked the candidate. The candidate enters the normal race if it lacks the last published
+/// position. So it does under quorum commit, and in synchronous mode after a restore from a backup, where that position
+/// says nothing about later commits. Its timeline is also checked for an ID collision.
+fn named_candidate(view: &View<'_>, cluster: &Cluster, request: &FailoverRequest) -> Candidacy {
+    let mine = view.live().map(Live::wal_position).unwrap_or_default();
+    if failsafe::is_quorum_failsafe(cluster) && predates_lock_loss(view, cluster) {
+        let late = "manual failover: it was asked for before we saw that nobody leads, so votes decide; ask again to do without";
+        let notes = if request.leader.is_none() { vec![Note::warning(late)] } else { Vec::new() };
+        return with_notes(notes, as_after_a_failure(view, cluster, None));
+    }
+    if request.leader.is_none() {
+        return Candidacy::Eligible(Vec::new());
+    }
+    let published_is_sufficient = sync_voters(view, cluster)
+        .is_none_or(|voters| !voters.is_quorum() && view.state.caught_up != CaughtUp::NotSinceRestored);
+    if published_is_sufficient && has_published(cluster, view.timeline(), mine) {
+        return race::check_timeline_collision(view, cluster).unwrap_or(Candidacy::Eligible(Vec::new()));
+    }
+    match request.leader.as_ref() == Some(&view.me.name) {
+        true => as_after_a_failure(view, cluster, None),
+        false => without_candidate(view, cluster, request),
+    }
+}
+
+/// The request may have been made while there was still a leader. Such a request does not override the failsafe check:
+/// that leader may have lost the DCS before reading it, and may still run on a failsafe lease. A request made after the
+/// lock expired is a deliberate override.
+pub fn predates_lock_loss(view: &View<'_>, cluster: &Cluster) -> bool {
+    let request = cluster.failover.as_ref().map(|request| &request.version);
+    view.state.request_at_loss.as_ref().is_some_and(|first| first.as_ref() == request)
+}
+
+/// The position has reached the published one on the same timeline. Positions on different timelines are not
+/// comparable.
+fn has_published(cluster: &Cluster, timeline: Option<Timeline>, position: Lsn) -> bool {
+    race::cluster_timeline(cluster).is_none_or(|last| timeline == Some(last)) && position >= cluster.status.optime
+}
+
+/// This member is behind the published position or the cluster's timeline. The last promotion may not be in `/history`
+/// yet.
+fn lacks_published(view: &View<'_>, cluster: &Cluster) -> bool {
+    let mine = race::own_effective_position(view, cluster).unwrap_or_default();
+    mine < cluster.status.optime || view.timeline() < cluster.timeline()
+}
+
+/// This member lacks the published position, and the lock was released so recently that the WAL may still arrive.
+fn behind_published(view: &View<'_>, cluster: &Cluster) -> Option<Ineligible> {
+    let published = cluster.status.optime;
+    let mine = race::own_effective_position(view, cluster).unwrap_or_default();
+    (lacks_published(view, cluster) && may_yet_arrive(view))
+        .then_some(Ineligible::BehindPublishedPosition { mine, published })
+}
+
+fn may_yet_arrive(view: &View<'_>) -> bool {
+    let waited = view.state.race_opened.map_or(Duration::ZERO, |opened| view.now.mono.since(opened));
+    waited < LAST_WAL_TIMEOUT
+}
+
+fn another_candidate(
+    view: &View<'_>,
+    cluster: &Cluster,
+    request: &FailoverRequest,
+    candidate: &MemberName,
+) -> RequestEffect {
+    let act = request.kind().full_name();
+    let member = cluster.members.get(candidate);
+    if view.settings.pause {
+        return match member {
+            None if view.is_primary() => RequestEffect::Ignored,
+            None | Some(_) => RequestEffect::Candidacy(Candidacy::ineligible(Ineligible::CandidateIsAnother {
+                candidate: candidate.clone(),
+            })),
+        };
+    }
+    // The `/sync` rule also applies when the requested candidate cannot take over.
+    let excluded = sync_voters(view, cluster).and_then(|voters| voters.excludes(&view.me.name, false));
+    if let Some(ineligible) = excluded {
+        return RequestEffect::Candidacy(Candidacy::ineligible(ineligible));
+    }
+    let healthy = member.map(|member| ask_one(view, cluster, candidate, member));
+    match healthy {
+        Some(Health::Ask(fact)) => RequestEffect::Candidacy(Candidacy::Ask(fact)),
+        Some(Health::Good) => RequestEffect::Candidacy(Candidacy::Ineligible(
+            Ineligible::CandidateIsAnother { candidate: candidate.clone() },
+            vec![Note::info(format!("{act}: to {candidate}, i am {}", view.me.name))],
+        )),
+        Some(Health::Bad(note)) => {
+            RequestEffect::Candidacy(with_notes(vec![note], without_candidate(view, cluster, request)))
+        }
+        None => RequestEffect::Candidacy(without_candidate(view, cluster, request)),
+    }
+}
+
+fn with_notes(mut first: Vec<Note>, candidacy: Candidacy) -> Candidacy {
+    match candidacy {
+        Candidacy::Ask(fact) => Candidacy::Ask(fact),
+        Candidacy::Eligible(notes) => {
+            first.extend(notes);
+            Candidacy::Eligible(first)
+        }
+        Candidacy::Ineligible(reason, notes) => {
+            first.extend(notes);
+            Candidacy::Ineligible(reason, first)
+        }
+    }
+}
+
+/// The race when the request has no usable candidate. Unlike in Patroni, `maximum_lag_on_failover` still applies: a
+/// request for another member does not permit data loss on this one.
+///
+/// The former leader of a switchover defers to the others. If none can take over, it enters the normal race with all
+/// its checks, because it may have held the lock without ever being promoted, and be far behind.
+fn without_candidate(view: &View<'_>, cluster: &Cluster, request: &FailoverRequest) -> Candidacy {
+    if request.leader.as_ref() == Some(&view.me.name) {
+        let wanted = SuccessorQuery {
+            candidate: None,
+            must_have: wal_required_of_successor(view, cluster),
+            kind: request.kind(),
+        };
+        return match find_successors(view, cluster, wanted) {
+            Successors::Ask(fact) => Candidacy::Ask(fact),
+            Successors::Yes(found) => {
+                Candidacy::Ineligible(Ineligible::OldLeaderOfSwitchover { successors: found.successors }, found.notes)
+            }
+            Successors::No(notes) => with_notes(notes, as_after_a_failure(view, cluster, None)),
+        };
+    }
+    // The former leader released the lock because some member has all its WAL. That member may be too slow to veto, so
+    // a member with less WAL waits.
+    match behind_published(view, cluster) {
+        Some(behind) if request.leader.is_some() => Candidacy::ineligible(behind),
+        Some(_) | None => {
+            // The former leader is left out of the comparison only if this member has its published position.
+            let excluded = request.leader.as_ref().filter(|_| !lacks_published(view, cluster));
+            as_after_a_failure(view, cluster, excluded)
+        }
+    }
+}
+
+/// The WAL that a successor needs in order to win while this former leader is reachable. A member that lacks the
+/// published position queries the former leader, as does every member under quorum commit, and loses if it is behind.
+fn wal_required_of_successor(view: &View<'_>, cluster: &Cluster) -> Option<WalEnd> {
+    let own = view.live().map(Live::wal_position)?;
+    let by_votes = sync_voters(view, cluster).is_some_and(|voters| voters.is_quorum());
+    let published = cluster.status.optime;
+    // The rest of the shutdown checkpoint record follows the published position, and no successor needs it.
+    let ended = (published..=published + WalBytes::new(MAX_SHUTDOWN_RECORD)).contains(&own);
+    Some(WalEnd { timeline: view.timeline(), lsn: if ended && !by_votes { published } else { own } })
+}
+
+fn as_after_a_failure(view: &View<'_>, cluster: &Cluster, excluded: Option<&MemberName>) -> Candidacy {
+    race::check_lag(view, cluster).unwrap_or_else(|| race::health_check(view, cluster, excluded))
+}
+
+enum Health {
+    Ask(Fact),
+    Good,
+    Bad(Note),
+}
+
+fn ask_one(view: &View<'_>, cluster: &Cluster, name: &MemberName, member: &Arc<Member>) -> Health {
+    let act = cluster.failover.as_ref().map_or("failover", |request| request.value.kind().full_name());
+    let Some(answers) = &view.observed.gathered.peers else {
+        // Query all members at once, so that no second round is needed if the candidate is ineligible.
+        let mut members = race::members_to_ask(view, cluster, None);
+        members.extend(Some((name.clone(), member.clone())).filter(|(_, member)| member.api_url.is_some()));
+        return match race::peer_queries(view, cluster, &members) {
+            questions if questions.is_empty() => Health::Bad(ineligible_note(act, name, "not reachable")),
+            questions => Health::Ask(Fact::Peers(questions)),
+        };
+    };
+    match answers.get(name) {
+        Some(PeerResponse::Answered(status)) => match limitation(status) {
+            None if is_switchover(cluster) && race::collides_with_cluster(cluster, status) => {
+                Health::Bad(ineligible_note(act, name, "on another timeline of the leader's number"))
+            }
+            None if lags(view, cluster, status) => Health::Bad(ineligible_note(act, name, "too far behind")),
+            None if is_excluded(view, cluster, name) => Health::Bad(ineligible_note(act, name, "not synchronous")),
+            None if needs_votes(view, cluster, name) && !may_yet_arrive(view) => {
+                Health::Bad(ineligible_note(act, name, "not elected"))
+            }
+            None => Health::Good,
+            Some(why) => Health::Bad(ineligible_note(act, name, why)),
+        },
+        Some(PeerResponse::Unreachable { .. } | PeerResponse::WithoutWal { .. } | PeerResponse::Starting) | None => {
+            Health::Bad(ineligible_note(act, name, "not reachable"))
+        }
+    }
+}
+
+/// A lagging switchover candidate enters the normal race (see [`named_candidate`]), so the others do not wait for it.
+fn lags(view: &View<'_>, cluster: &Cluster, status: &PeerStatus) -> bool {
+    let switchover = is_switchover(cluster);
+    let position = race::effective_position(view, cluster, status.timeline, status.position);
+    let lacks = !has_published(cluster, status.timeline, status.position) && !may_yet_arrive(view);
+    switchover && (lacks || cluster.status.optime - position > view.settings.maximum_lag_on_failover)
+}
+
+/// The others do not wait for a switchover candidate that is not in `/sync`, since it cannot be elected. Patroni waits,
+/// and stays without a leader.
+fn is_excluded(view: &View<'_>, cluster: &Cluster, name: &MemberName) -> bool {
+    let switchover = is_switchover(cluster);
+    switchover && sync_voters(view, cluster).is_some_and(|voters| voters.excludes(name, true).is_some())
+}
+
+/// The candidate needs quorum votes, or a response from every member in `/failsafe`, and may never get them. The others
+/// wait for it only for `LAST_WAL_TIMEOUT`, or the cluster could stay without a leader.
+fn needs_votes(view: &View<'_>, cluster: &Cluster, name: &MemberName) -> bool {
+    let by_votes = sync_voters(view, cluster).is_some_and(|voters| voters.is_quorum());
+    let must_reach_all = failsafe::is_unlisted(view, cluster, name);
+    let must_reach_all = must_reach_all && (is_switchover(cluster) || predates_lock_loss(view, cluster));
+    by_votes && is_switchover(cluster) || must_reach_all || failsafe::is_quorum_failsafe(cluster)
+}
+
+fn ineligible_note(act: &str, name: &MemberName, why: &str) -> Note {
+    Note::warning(format!("{act}: member {name} is {why}"))
+}
+
+fn limitation(status: &PeerStatus) -> Option<&'static str> {
+    if status.tags.nofailover() {
+        Some("not allowed to promote")
+    } else if status.watchdog_failed {
+        Some("not watchdog capable")
+    } else {
+        None
+    }
+}
+
+/// Whether any member could take over.
+#[derive(Clone, PartialEq, Debug)]
+pub enum Successors {
+    Ask(Fact),
+    Yes(Found),
+    No(Vec<Note>),
+}
+
+/// How many members could take over, and why the others cannot.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Found {
+    pub successors: usize,
+    pub notes: Vec<Note>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct SuccessorQuery<'a> {
+    pub candidate: Option<&'a MemberName>,
+    /// The WAL that a successor must have; `None`: `maximum_lag_on_failover` applies.
+    pub must_have: Option<WalEnd>,
+    pub kind: FailoverKind,
+}
+
+/// The end of a stopped leader's WAL.
+#[derive(Clone, Copy, Debug)]
+pub struct WalEnd {
+    pub timeline: Option<Timeline>,
+    pub lsn: Lsn,
+}
+
+impl From<ShutdownPosition> for WalEnd {
+    fn from(position: ShutdownPosition) -> Self {
+        WalEnd { timeline: Some(position.timeline), lsn: position.checkpoint }
+    }
+}
+
+pub fn find_successors(view: &View<'_>, cluster: &Cluster, wanted: SuccessorQuery<'_>) -> Successors {
+    let candidates = candidates(view, cluster, wanted.candidate);
+    if candidates.is_empty() {
+        let note = Note::warning(format!("{}: candidates list is empty", wanted.kind.full_name()));
+        return Successors::No(vec![note]);
+    }
+    let Some(answers) = &view.observed.gathered.peers else {
+        return Successors::Ask(Fact::Peers(race::peer_queries(view, cluster, &candidates)));
+    };
+    let mut notes = Vec::new();
+    let mut successors = 0;
+    for name in candidates.keys() {
+        match why_ineligible(view, cluster, answers.get(name), wanted.must_have) {
+            None => successors += 1,
+            Some(why) => notes.push(Note::info(why.replace("<x>", name.as_str()))),
+        }
+    }
+    if let Some(note) = quorum_missed(view, cluster, wanted, successors) {
+        notes.push(note);
+        return Successors::No(notes);
+    }
+    if successors > 0 { Successors::Yes(Found { successors, notes }) } else { Successors::No(notes) }
+}
+
+/// Too few members are left to reach the quorum.
+fn quorum_missed(view: &View<'_>, cluster: &Cluster, wanted: SuccessorQuery<'_>, successors: usize) -> Option<Note> {
+    let voters = sync_voters(view, cluster).filter(|voters| voters.is_quorum() && wanted.candidate.is_none())?;
+    (successors <= voters.quorum())
+        .then(|| Note::info(format!("Quorum requirement {} can not be reached", voters.quorum())))
+}
+
+/// The possible successors, or only the requested one. In synchronous mode a switchover is limited to the members in
+/// `/sync`, but a manual failover is not.
+fn candidates(view: &View<'_>, cluster: &Cluster, named: Option<&MemberName>) -> Members {
+    let mut members = cluster.members.clone();
+    let failover =
+        cluster.failover.as_ref().is_some_and(|request| request.value.kind() == FailoverKind::ManualFailover);
+    let electorate = sync_voters(view, cluster).filter(|_| !failover);
+    let is_free = cluster.leader_name().is_none();
+    members.retain(|name, member| {
+        *name != view.me.name
+            && electorate.is_none_or(|voters| voters.lists(name))
+            && !member.tags.nofailover()
+            && member.api_url.is_some()
+            && named.is_none_or(|named| named == name)
+            && !(is_free && failsafe::is_unlisted(view, cluster, name))
+    });
+    members
+}
+
+/// The position against which a successor's lag is measured. A primary uses its current position, since the published
+/// one is older and would hide a candidate that has stopped receiving.
+fn leaders_position(view: &View<'_>, cluster: &Cluster) -> Lsn {
+    let own = view.live().filter(|live| live.is_primary()).map(Live::wal_position);
+    cluster.status.optime.max(own.unwrap_or_default())
+}
+
+/// An upper bound on the WAL from the start of the shutdown checkpoint: one record of about 120 bytes, and possibly a
+/// page header. A member with more WAL has it from another timeline.
+const MAX_SHUTDOWN_RECORD: u64 = 512;
+
+/// A successor of a stopped leader must be on the same timeline and must not have more WAL than the leader. A member
+/// that was promoted manually, or that diverged on an earlier timeline, can have a higher LSN and none of the last
+/// commits.
+///
+/// A standby reports a new timeline with a short delay, so a switchover right after a promotion may be abandoned.
+fn has_other_wal(cluster: &Cluster, status: &PeerStatus, must_have: Option<WalEnd>) -> bool {
+    let elsewhere = |end: WalEnd| status.timeline.zip(end.timeline).is_some_and(|(theirs, ours)| theirs != ours);
+    let has_more = |end: WalEnd| status.position > end.lsn + WalBytes::new(MAX_SHUTDOWN_RECORD);
+    race::collides_with_cluster(cluster, status) || must_have.is_some_and(|end| elsewhere(end) || has_more(end))
+}
+
+/// `None` if the peer can take over; otherwise the log line, with `<x>` in place of its name.
+fn why_ineligible(
+    view: &View<'_>,
+    cluster: &Cluster,
+    answer: Option<&PeerResponse>,
+    must_have: Option<WalEnd>,
+) -> Option<String> {
+    let status = match answer {
+        Some(PeerResponse::Answered(status)) => status,
+        Some(PeerResponse::Unreachable { .. } | PeerResponse::WithoutWal { .. } | PeerResponse::Starting) | None => {
+            return Some("Member <x> is not reachable".into());
+        }
+    };
+    if let Some(why) = limitation(status) {
+        return Some(format!("Member <x> is {why}"));
+    }
+    if status.restored && is_switchover(cluster) && sync_voters(view, cluster).is_some() {
+        return Some("Member <x> was restored from a backup, and has not caught up since".into());
+    }
+    if status.failsafe_active {
+        return Some("Member <x> still lets another lead without the store".into());
+    }
+    if has_other_wal(cluster, status, must_have) {
+        return Some("Member <x> has WAL that is not ours".into());
+    }
+    let lags = match must_have {
+        Some(end) => status.position < end.lsn,
+        None => {
+            let position = race::effective_position(view, cluster, status.timeline, status.position);
+            leaders_position(view, cluster) - position > view.settings.maximum_lag_on_failover
+        }
+    };
+    if lags {
+        return Some("Member <x> exceeds maximum replication lag".into());
+    }
+    if !race::passes_check_timeline(view, cluster, status.timeline) {
+        let theirs = status.timeline.map_or(0, |timeline| timeline.number());
+        let last = cluster.timeline().map_or(0, |timeline| timeline.number());
+        return Some(format!("Timeline {theirs} of member <x> is behind the cluster timeline {last}"));
+    }
+    None
+}

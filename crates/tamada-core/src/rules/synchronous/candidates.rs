@@ -1,0 +1,81 @@
+//! Ranks the members that stream from this primary as candidates for synchronous standby.
+
+use tamada_model::{Cluster, Live, Lsn, Member, MemberName, WalSender};
+
+use crate::types::view::View;
+
+#[derive(Clone, PartialEq, Debug)]
+pub struct Candidate<'a> {
+    pub name: &'a MemberName,
+    pub nofailover: bool,
+    /// It is in `synchronous_standby_names`, and has all WAL from before it was listed.
+    pub ready: bool,
+    /// Every commit waits for it: it is synchronous by priority, or in a quorum that needs all members.
+    pub is_waited_for: bool,
+    lsn: Lsn,
+}
+
+/// The candidates, best first. A synchronous standby keeps its place unless another has a higher `sync_priority`.
+pub fn of<'a>(view: &View<'a>, cluster: &'a Cluster) -> Vec<Candidate<'a>> {
+    let Some(live) = view.live() else { return Vec::new() };
+    let mut found: Vec<(i64, &str, Candidate<'a>)> =
+        streaming(live).filter_map(|sender| candidate(view, cluster, live, sender)).collect();
+    found.sort_by(|(priority_a, state_a, a), (priority_b, state_b, b)| {
+        let (a, b) = ((priority_a, state_a, a.lsn), (priority_b, state_b, b.lsn));
+        b.cmp(&a)
+    });
+    let newest = found.iter().map(|(_, _, candidate)| candidate.lsn).max().filter(|_| found.len() > 1);
+    let reference = newest.unwrap_or_else(|| live.wal_position());
+    let mut candidates: Vec<Candidate<'a>> = found.into_iter().map(|(_, _, candidate)| candidate).collect();
+    if let Some(most) = u64::try_from(view.settings.maximum_lag_on_syncnode).ok().filter(|most| *most > 0) {
+        candidates.retain(|candidate| reference - candidate.lsn <= tamada_model::WalBytes::new(most));
+    }
+    candidates.sort_by_key(|candidate| candidate.nofailover);
+    candidates
+}
+
+fn streaming(live: &Live) -> impl Iterator<Item = &WalSender> {
+    live.replication.iter().filter(|sender| sender.state == "streaming")
+}
+
+fn candidate<'a>(
+    view: &View<'a>,
+    cluster: &'a Cluster,
+    live: &'a Live,
+    sender: &'a WalSender,
+) -> Option<(i64, &'a str, Candidate<'a>)> {
+    let (name, member) = cluster.members.iter().find(|(name, _)| name.is_application(&sender.application_name))?;
+    let lsn = live.synchronous.confirmed_by(sender)?;
+    if *name == view.me.name || !is_eligible(member) || cascades(view, cluster, live, member) {
+        return None;
+    }
+    let waits_for_all = live.synchronous.names.waits_for_all();
+    let candidate = Candidate {
+        name,
+        nofailover: member.tags.nofailover(),
+        ready: view.state.sync_proof.is_ready(name),
+        is_waited_for: sender.sync_state == "sync" || sender.sync_state == "quorum" && waits_for_all,
+        lsn,
+    };
+    Some((member.tags.sync_priority(), sender.sync_state.as_str(), candidate))
+}
+
+fn is_eligible(member: &Member) -> bool {
+    member.is_running() && !member.tags.nosync()
+}
+
+/// The member streams from the primary only until it returns to its `replicatefrom` upstream, which can be synchronous
+/// in its place.
+fn cascades(view: &View<'_>, cluster: &Cluster, live: &Live, member: &Member) -> bool {
+    let mut upstream = member.tags.replicatefrom();
+    // The bound ends the loop if the cascade has a cycle.
+    for _ in 0..cluster.members.len() {
+        let Some(name) = upstream.filter(|name| *name != view.me.name) else { return false };
+        let Some(next) = cluster.member(&name).filter(|next| is_eligible(next)) else { return false };
+        if streaming(live).any(|sender| name.is_application(&sender.application_name)) {
+            return true;
+        }
+        upstream = next.tags.replicatefrom();
+    }
+    false
+}

@@ -1,0 +1,342 @@
+//! An exhaustive check of synchronous replication: one commit, three standbys, and every order in which they receive
+//! it, connect and disconnect, while an operator changes the mode, the count and the priorities.
+//!
+//! In every reachable state, each electable standby has the commit if it was acknowledged, and the leader converges to
+//! the configuration. The leader runs the production [`next_step`]. The search starts from a new cluster and from each
+//! promotion in `every_promotion.rs`.
+
+#![expect(clippy::disallowed_types, reason = "nobody goes through it in its order")]
+
+use std::collections::HashSet;
+use std::ops::Range;
+use std::sync::Arc;
+use std::thread;
+
+use tamada_model::{
+    Cluster, Lsn, MemberName, PostgresFacts, RecoveryStatus, Settings, SyncMethod, SyncNames, SyncState,
+    SynchronousMode, Tags, Timeline, WalSender,
+};
+
+use crate::cases::fixture::{Fixture, versioned};
+use crate::cases::parse::live;
+use crate::types::state::sync_proof::Proof;
+use crate::types::view::{DcsRead, Gathered, JobView, Observation, View};
+
+use super::every_promotion::promotions;
+use super::{Write, next_step};
+
+pub const STANDBYS: [&str; 3] = ["b", "c", "d"];
+/// The end of the WAL before and after the commit.
+pub const BEFORE: Lsn = Lsn::new(1);
+pub const AFTER: Lsn = Lsn::new(2);
+
+/// A set of standbys, one bit each.
+type StandbySet = usize;
+
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct State {
+    pub key: Option<SyncState>,
+    pub parameter: SyncNames,
+    /// The previous parameter, while some sessions may still use it.
+    pub former: Option<SyncNames>,
+    pub proof: Proof,
+    pub wal: Lsn,
+    /// The WAL position of each standby.
+    pub has: [Lsn; 3],
+    pub acknowledged: bool,
+}
+
+/// The operator's settings.
+#[derive(Clone, Copy, Debug)]
+pub struct Config {
+    pub mode: SynchronousMode,
+    pub count: u32,
+    /// The standby with a higher `sync_priority`.
+    preferred: Option<usize>,
+    pub strict: bool,
+}
+
+pub fn all_configs() -> Vec<Config> {
+    let config = |mode, preferred| (1..=3).map(move |count| Config { mode, count, preferred, strict: false });
+    let by_name = [None, Some(0), Some(1), Some(2)].into_iter().flat_map(|who| config(SynchronousMode::On, who));
+    let strict = [SynchronousMode::Quorum, SynchronousMode::On].map(|mode| Config {
+        mode,
+        count: 1,
+        preferred: None,
+        strict: true,
+    });
+    config(SynchronousMode::Quorum, None).chain(by_name).chain(strict).collect()
+}
+
+impl State {
+    pub fn first() -> Self {
+        Self {
+            key: None,
+            parameter: SyncNames::off(),
+            former: None,
+            proof: Proof::default(),
+            wal: BEFORE,
+            has: [BEFORE; 3],
+            acknowledged: false,
+        }
+    }
+
+    /// Only a standby can lack the commit.
+    fn lacks_commit(&self, name: &MemberName) -> bool {
+        STANDBYS.iter().zip(self.has).any(|(standby, has)| *standby == name.as_str() && has != AFTER)
+    }
+
+    /// Enough of the listed standbys have the commit.
+    fn is_confirmed_by(&self, names: &SyncNames) -> bool {
+        !names.holds_commits()
+            || names.names.iter().filter(|name| !self.lacks_commit(name)).count() >= names.count as usize
+    }
+
+    /// Acknowledges the commit as early as PostgreSQL could.
+    fn acknowledge(mut self) -> Self {
+        let is_confirmed =
+            self.is_confirmed_by(&self.parameter) || self.former.as_ref().is_some_and(|it| self.is_confirmed_by(it));
+        self.acknowledged |= self.wal == AFTER && is_confirmed;
+        self
+    }
+
+    pub fn apply(&mut self, write: Option<Write>) {
+        match write {
+            None => {}
+            Some(Write::Key { sync, .. }) => self.key = Some(sync),
+            Some(Write::DeleteKey(_)) => self.key = None,
+            Some(Write::Parameter(names)) => self.former = Some(std::mem::replace(&mut self.parameter, names)),
+        }
+    }
+
+    /// The transitions outside the agent's HA cycles: the commit is written, or a standby receives it.
+    fn events(&self) -> impl Iterator<Item = State> {
+        let written = State { wal: AFTER, ..self.clone() };
+        let received = (0..3).filter(|_| self.wal == AFTER).map(|index| {
+            let mut further = self.clone();
+            further.has[index] = AFTER;
+            further
+        });
+        received.chain([written]).map(State::acknowledge).collect::<Vec<State>>().into_iter()
+    }
+
+    /// A standby that lacks the acknowledged commit and could be elected if the leader failed now.
+    pub fn unsafe_candidate(&self) -> Option<MemberName> {
+        let key = self.key.as_ref().filter(|_| self.acknowledged)?;
+        let voters = || key.standbys.iter().chain(&key.leader).filter(|voter| self.lacks_commit(voter));
+        STANDBYS.iter().map(MemberName::new).filter(|name| self.lacks_commit(name)).find(|candidate| {
+            let votes = voters().filter(|voter| *voter != candidate).count();
+            key.leader.as_ref() == Some(candidate) || votes >= key.quorum as usize + usize::from(!key.lists(candidate))
+        })
+    }
+
+    fn sender(&self, index: usize) -> WalSender {
+        let is_named = self.parameter.names.contains(&MemberName::new(STANDBYS[index]));
+        let sync_state = match self.parameter.method {
+            SyncMethod::Quorum if is_named => "quorum",
+            SyncMethod::Priority if is_named => "sync",
+            SyncMethod::Quorum | SyncMethod::Priority | SyncMethod::Off => "async",
+        };
+        let at = Some(self.has[index]);
+        WalSender {
+            application_name: STANDBYS[index].into(),
+            state: "streaming".into(),
+            sync_state: sync_state.into(),
+            written: at,
+            flushed: at,
+            replayed: at,
+            ..WalSender::default()
+        }
+    }
+}
+
+/// The leader, member a.
+pub struct Leader {
+    pub fixture: Fixture,
+    facts: Arc<PostgresFacts>,
+    /// The cluster without a preferred standby, and with each one preferred.
+    clusters: [Cluster; 4],
+}
+
+impl Leader {
+    pub fn new() -> Self {
+        let mut fixture = Fixture::default();
+        ["me a: primary tl 1 at 0/1", "leader: a"].iter().for_each(|line| fixture.apply(line));
+        STANDBYS.iter().for_each(|name| fixture.apply(&format!("peer {name}: standby tl 1 at 0/1")));
+        let clusters = [None, Some("b"), Some("c"), Some("d")].map(|preferred| {
+            let mut cluster = fixture.cluster.clone();
+            if let Some(member) = preferred.and_then(|name| cluster.members.get_mut(&MemberName::new(name))) {
+                Arc::make_mut(member).tags = Tags([("sync_priority".to_owned(), 2.into())].into_iter().collect());
+            }
+            cluster
+        });
+        Self { facts: Arc::new(fixture.facts.clone()), fixture, clusters }
+    }
+
+    /// One HA cycle: a probe, and at most one write.
+    fn cycle(&mut self, state: &State, connected: StandbySet, config: Config) -> State {
+        let mut after = state.clone();
+        live(Arc::make_mut(&mut self.facts)).replication =
+            members(connected).map(|index| state.sender(index)).collect();
+        self.probe(&mut after, RecoveryStatus::Primary { timeline: Timeline::FIRST, flushed: state.wal }, true);
+        let write = self.ask(&after, config, |view, cluster| next_step(view, cluster).write);
+        after.apply(write);
+        after.acknowledge()
+    }
+
+    /// Probes PostgreSQL, and updates the proof.
+    pub fn probe(&mut self, state: &mut State, standing: RecoveryStatus, checkpointer_heard: bool) {
+        let live = live(Arc::make_mut(&mut self.facts));
+        live.synchronous.names = state.parameter.clone();
+        live.synchronous.checkpointer_idle = checkpointer_heard;
+        live.recovery = standing;
+        state.proof.observe(live);
+        if state.proof.is_in_force() {
+            state.former = None;
+        }
+    }
+
+    pub fn ask<T>(&mut self, state: &State, config: Config, ask: impl FnOnce(&View<'_>, &Cluster) -> T) -> T {
+        let cluster = &mut self.clusters[config.preferred.map_or(0, |index| index + 1)];
+        cluster.sync = state.key.clone().map(versioned);
+        self.fixture.memory.sync_proof = state.proof.clone();
+        let seen = Observation {
+            cluster: DcsRead::Unreachable { since: self.fixture.now.mono, error: String::new() },
+            postgres: Arc::clone(&self.facts),
+            job: JobView::Idle,
+            gathered: Gathered::default(),
+        };
+        let (synchronous_mode, synchronous_node_count) = (config.mode, config.count);
+        let synchronous_mode_strict = config.strict;
+        let settings =
+            Settings { synchronous_mode, synchronous_node_count, synchronous_mode_strict, ..Settings::default() };
+        let view = View {
+            me: &self.fixture.me,
+            settings: &settings,
+            dynamic: &self.fixture.dynamic,
+            observed: &seen,
+            state: &self.fixture.memory,
+            now: self.fixture.now,
+        };
+        ask(&view, cluster)
+    }
+
+    /// Runs HA cycles until nothing changes, with fixed connections and settings. The `lagging` standbys receive no
+    /// more WAL.
+    fn settle(&mut self, from: &State, connected: StandbySet, lagging: StandbySet, config: Config) -> Option<State> {
+        let mut state = State { wal: AFTER, ..from.clone() };
+        for _ in 0..12 {
+            members(connected & !lagging).for_each(|index| state.has[index] = AFTER);
+            let next = self.cycle(&state, connected, config);
+            if next == state {
+                return Some(state);
+            }
+            state = next;
+        }
+        None
+    }
+}
+
+fn members(bits: StandbySet) -> impl Iterator<Item = usize> {
+    (0..3).filter(move |index| bits & 1 << index != 0)
+}
+
+/// All reachable states, each with the index of its predecessor. An initial state is its own predecessor.
+fn reachable_states() -> Vec<(State, usize)> {
+    let configs = all_configs();
+    let mut known = HashSet::new();
+    let first = [State::first()].into_iter().chain(promotions()).filter(|state| known.insert(state.clone()));
+    let mut states: Vec<(State, usize)> = first.enumerate().map(|(at, state)| (state, at)).collect();
+    let mut visited = 0;
+    while visited < states.len() {
+        let found = on_all_cores(visited..states.len(), |leader, at| {
+            let state = &states[at].0;
+            let cycles = (0..8).flat_map(|connected| configs.iter().map(move |config| (connected, *config)));
+            let cycles = cycles.map(|(connected, config)| leader.cycle(state, connected, config));
+            let next = state.events().chain(cycles).filter(|next| !known.contains(next));
+            next.map(|next| (next, at)).collect()
+        });
+        visited = states.len();
+        states.extend(found.into_iter().filter(|(state, _)| known.insert(state.clone())));
+    }
+    states
+}
+
+/// Visits the states in parallel, and returns the results in order.
+fn on_all_cores<T: Send>(states: Range<usize>, visit: impl Fn(&mut Leader, usize) -> Vec<T> + Sync) -> Vec<T> {
+    let cores = thread::available_parallelism().map_or(1, usize::from);
+    let share = states.len().div_ceil(cores);
+    thread::scope(|scope| {
+        let work = |from: usize| {
+            let (part, look) = (from..states.end.min(from + share), &visit);
+            scope.spawn(move || {
+                let mut leader = Leader::new();
+                part.flat_map(|at| look(&mut leader, at)).collect::<Vec<T>>()
+            })
+        };
+        let threads: Vec<_> = states.clone().step_by(share).map(work).collect();
+        threads.into_iter().flat_map(|thread| thread.join().expect("it has said what is wrong")).collect()
+    })
+}
+
+fn path_to(states: &[(State, usize)], mut to: usize) -> String {
+    let mut path = Vec::new();
+    loop {
+        path.push(format!("{:?}", states[to].0));
+        match states[to].1 {
+            from if from == to => break,
+            from => to = from,
+        }
+    }
+    path.reverse();
+    path.join("\n")
+}
+
+#[test]
+fn no_acknowledged_commit_is_lost_and_every_state_converges() {
+    let states = reachable_states();
+    assert!(states.len() > 50_000, "{}", states.len());
+    for (at, (state, _)) in states.iter().enumerate() {
+        assert_eq!(state.unsafe_candidate(), None, "could lead:\n{}", path_to(&states, at));
+    }
+    let configs = all_configs();
+    on_all_cores(0..states.len(), |leader, at| {
+        // Each state gets five combinations, rotating through all of them.
+        for turn in at * 5..at * 5 + 5 {
+            let (connected, config) = (turn % 8, configs[turn / 8 % configs.len()]);
+            // With `synchronous_mode: on`, commits wait for a lagging standby by design.
+            let lagging = if config.mode == SynchronousMode::On { 0 } else { turn / 8 / configs.len() % 8 };
+            let context = || format!("{connected:03b} without {lagging:03b}, {config:?}:\n{}", path_to(&states, at));
+            let end = leader.settle(&states[at].0, connected, lagging, config);
+            let end = end.unwrap_or_else(|| panic!("no end: {}", context()));
+            check_converged(&end, connected, lagging, config)
+                .unwrap_or_else(|why| panic!("{why}: {end:?}\n{}", context()));
+        }
+        Vec::<()>::new()
+    });
+}
+
+fn check_converged(
+    end: &State,
+    connected: StandbySet,
+    lagging: StandbySet,
+    config: Config,
+) -> Result<(), &'static str> {
+    let (all, healthy) = (connected.count_ones(), (connected & !lagging).count_ones());
+    if config.strict && all == 0 {
+        let waits = end.parameter.holds_commits();
+        return if waits { Ok(()) } else { Err("commits do not wait for who may come") };
+    }
+    let count = config.count.min(all);
+    if healthy >= count && !end.is_confirmed_by(&end.parameter) {
+        return Err("commits wait for who lags");
+    }
+    if healthy < all {
+        return Ok(());
+    }
+    let (named, votes) = if config.mode == SynchronousMode::On { (count, 0) } else { (all, all - count) };
+    let key = end.key.clone().unwrap_or_default();
+    let is_as_configured = (end.parameter.count, end.parameter.names.len() as u32, key.quorum) == (count, named, votes);
+    let key_matches = key.standbys.iter().eq(&end.parameter.names);
+    if is_as_configured && key_matches { Ok(()) } else { Err("not what was wished") }
+}

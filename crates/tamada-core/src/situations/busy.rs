@@ -1,0 +1,212 @@
+//! A job is running. The leader keeps renewing its lock meanwhile, and a job that needs the lock is cancelled when the
+//! lock is lost.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tamada_model::{Cluster, FailoverKind, Job, Role, StopMode};
+
+use crate::plant::{Plant, is_planted};
+use crate::rules::switchover::{SuccessorQuery, Successors, find_successors, request_for_now};
+use crate::types::action::WriteOutcome;
+use crate::types::decision::{Decision, Housekeeping, Note, Reason, Step, Verdict};
+use crate::types::lease::LeaseState;
+use crate::types::state::DemotionMode;
+use crate::types::view::{ActiveJob, View};
+
+pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>, work: ActiveJob<'_>) -> Step {
+    if work.job.is_stop() {
+        return stopping(view, Some(cluster), Some(work));
+    }
+    if !view.has_lock() && holds_failsafe_lease(view, cluster) {
+        return super::dcs_unreachable::decide(view, LOCK_IS_FREE, Some(work));
+    }
+    if !view.has_lock() {
+        return without_lock(view, cluster, work);
+    }
+    if let Some(step) = renew(view) {
+        return match step {
+            Renewal::Ask(step) => step,
+            Renewal::Lost => without_lock(view, cluster, work),
+            Renewal::Indeterminate(reason) => super::dcs_unreachable::decide(view, &reason, Some(work)),
+        };
+    }
+    with_lock(view, cluster, work)
+}
+
+/// The lock has expired, but this member still holds a failsafe lease. It keeps extending that lease until it can take
+/// the lock again. Otherwise a restart that began during a DCS outage would be cancelled when the DCS returns, because
+/// a busy member cannot acquire the lock.
+pub fn holds_failsafe_lease(view: &View<'_>, cluster: &Cluster) -> bool {
+    cluster.is_unlocked() && view.state.leads_by_failsafe(view.now.mono)
+}
+
+pub const LOCK_IS_FREE: &str = "the lock has run out, and is taken again in a moment";
+
+/// Why the lock holder cannot act as the leader yet.
+pub enum Renewal {
+    Ask(Step),
+    /// The DCS says that the lock is not this member's.
+    Lost,
+    /// The renewal failed, or its result is unknown.
+    Indeterminate(String),
+}
+
+/// Returns `None` if the lease is valid and needs no renewal now. A renewal that succeeded, one that was refused and
+/// one with an unknown result are always handled separately.
+pub fn renew(view: &View<'_>) -> Option<Renewal> {
+    if is_planted(Plant::PromotionUnchecked) && !view.is_primary() && view.state.lease.is_some() {
+        return None;
+    }
+    let lease_state = view.state.lease.map(|lease| lease.state(view.now.mono));
+    match (&view.observed.gathered.renewal, lease_state) {
+        (Some(WriteOutcome::Conflict), _) => Some(Renewal::Lost),
+        (Some(WriteOutcome::Indeterminate(reason) | WriteOutcome::Failed(reason)), _) => {
+            Some(Renewal::Indeterminate(reason.clone()))
+        }
+        (None, Some(LeaseState::Held)) if view.state.leads_by_failsafe(view.now.mono) => {
+            Some(Renewal::Ask(Decision::new(Verdict::Renew, Reason::LeaseDue).into()))
+        }
+        (Some(WriteOutcome::Done), _) | (None, Some(LeaseState::Held)) => None,
+        (None, None | Some(LeaseState::Due | LeaseState::Ending | LeaseState::Expired)) => {
+            Some(Renewal::Ask(Decision::new(Verdict::Renew, Reason::LeaseDue).into()))
+        }
+    }
+}
+
+fn with_lock(view: &View<'_>, cluster: &Cluster, work: ActiveJob<'_>) -> Step {
+    let elapsed = view.now.mono.since(work.since);
+    if *work.job == Job::CrashRecovery && elapsed >= view.settings.primary_start_timeout {
+        let wanted = SuccessorQuery { candidate: None, must_have: None, kind: FailoverKind::ManualFailover };
+        match find_successors(view, cluster, wanted) {
+            Successors::Ask(fact) => return Step::gather(fact),
+            Successors::Yes(found) => {
+                let verdict = Verdict::CancelAndDemote(DemotionMode::Immediate);
+                return Decision::new(verdict, Reason::CrashRecoveryTooLong)
+                    .note(Note::info("Demoting self because crash recovery is taking too long"))
+                    .notes(found.notes)
+                    .into();
+            }
+            Successors::No(_) => {}
+        }
+    }
+    Decision::stay(Reason::LockRenewedDuring { action: work.job.text() }).into()
+}
+
+fn without_lock(view: &View<'_>, cluster: &Cluster, work: ActiveJob<'_>) -> Step {
+    let action = work.job.text();
+    if view.state.bootstrap.is_some() || view.settings.pause {
+        return Decision::stay(Reason::ActionInProgress { action }).into();
+    }
+    let demotion = Verdict::CancelAndDemote(DemotionMode::ImmediateNoLock);
+    match work.job {
+        Job::Promote { .. } => Decision::new(demotion, Reason::LostLeaderBeforePromote).into(),
+        Job::StartPrimary { .. } | Job::Restart { .. } if view.role().is_primary() => {
+            let note = Note::info(format!("Demoting primary during {action}"));
+            Decision::new(demotion, Reason::LostLockDuring { action }).note(note).into()
+        }
+        Job::StartPrimary { .. }
+        | Job::Restart { .. }
+        | Job::Bootstrap
+        | Job::PostBootstrap
+        | Job::Clone { .. }
+        | Job::Reinitialize { .. }
+        | Job::StartStandby { .. }
+        | Job::ChangeUpstream { .. }
+        | Job::CopySlots { .. }
+        | Job::CrashRecovery
+        | Job::Rewind { .. }
+        | Job::Stop(_)
+        | Job::AbandonBootstrap
+        | Job::RemoveData => {
+            let decision = Decision::stay(Reason::ActionInProgress { action });
+            if cluster.is_unlocked() {
+                decision.note(Note::info("not healthy enough for leader race")).into()
+            } else {
+                decision.into()
+            }
+        }
+    }
+}
+
+/// PostgreSQL is being stopped. The lock is released as soon as pg_control says "shut down" and a standby has the
+/// shutdown checkpoint, so that a slow archiver does not prolong the outage. Until then the lock is renewed.
+pub fn stopping(view: &View<'_>, cluster: Option<&Arc<Cluster>>, work: Option<ActiveJob<'_>>) -> Step {
+    let action = work.map(|work| work.job.text()).unwrap_or_default();
+    let (Some(cluster), Some(demotion)) = (cluster, &view.state.demotion) else {
+        return Decision::stay(Reason::ActionInProgress { action }).into();
+    };
+    let holds = view.has_lock() && view.state.lease.is_some() && demotion.released_at.is_none();
+    if !holds {
+        return escalate_stop(view, work).unwrap_or_else(|| Decision::stay(Reason::ActionInProgress { action }).into());
+    }
+    match renew(view) {
+        Some(Renewal::Ask(step)) => return step,
+        Some(Renewal::Lost | Renewal::Indeterminate(_)) => {
+            return escalate_stop(view, work)
+                .unwrap_or_else(|| Decision::stay(Reason::ActionInProgress { action }).into());
+        }
+        None => {}
+    }
+    let position = work.and_then(|work| work.shut_down).filter(|_| demotion.mode.releases_key());
+    let Some(position) = position else {
+        return Decision::stay(Reason::LockRenewedDuring { action }).into();
+    };
+    let named = request_for_now(view, cluster).and_then(|request| request.value.candidate.as_ref());
+    let candidate = named.filter(|_| demotion.mode == DemotionMode::Graceful);
+    let wanted = SuccessorQuery { candidate, must_have: Some(position.into()), kind: FailoverKind::Switchover };
+    match find_successors(view, cluster, wanted) {
+        Successors::Ask(fact) => Step::gather(fact),
+        Successors::Yes(_) => Decision::new(Verdict::Release(Some(position)), Reason::ReleasingKey)
+            .with_task(Housekeeping::SetRole(Role::Demoted))
+            .into(),
+        Successors::No(notes) => {
+            let reason = Reason::ShutDownButKept { action, needed: position.checkpoint };
+            Decision::stay(reason).notes(notes).into()
+        }
+    }
+}
+
+/// How long a fast shutdown may take when it began without a lease because the DCS is unreachable.
+const GRACE: Duration = Duration::from_secs(1);
+
+/// Switches to an immediate shutdown if the lock is gone while a fast shutdown is running and PostgreSQL may still be
+/// writable.
+pub fn escalate_stop(view: &View<'_>, work: Option<ActiveJob<'_>>) -> Option<Step> {
+    let work = work.filter(|work| is_fast_stop_in_progress(work))?;
+    let demotion = view.state.demotion.as_ref()?;
+    let in_time = match demotion.mode {
+        DemotionMode::ImmediateNoLock => return None,
+        DemotionMode::Offline => view.now.mono.since(work.since) < GRACE,
+        DemotionMode::Graceful | DemotionMode::StandbyCluster | DemotionMode::Immediate | DemotionMode::Shutdown => {
+            false
+        }
+    };
+    let may_stay_writable =
+        in_time || demotion.released_at.is_some() || view.state.valid_lease(view.now.mono).is_some();
+    (view.role().is_primary() && !may_stay_writable).then(|| {
+        let verdict = Verdict::CancelAndDemote(DemotionMode::ImmediateNoLock);
+        Decision::new(verdict, Reason::LostLockDuring { action: "demotion".into() }).into()
+    })
+}
+
+/// A fast shutdown that has not written its shutdown checkpoint yet.
+fn is_fast_stop_in_progress(work: &ActiveJob<'_>) -> bool {
+    match work.job {
+        Job::Stop(stop) => stop.mode == StopMode::Fast && work.shut_down.is_none(),
+        Job::Bootstrap
+        | Job::PostBootstrap
+        | Job::Clone { .. }
+        | Job::Reinitialize { .. }
+        | Job::StartPrimary { .. }
+        | Job::StartStandby { .. }
+        | Job::ChangeUpstream { .. }
+        | Job::Restart { .. }
+        | Job::CopySlots { .. }
+        | Job::Promote { .. }
+        | Job::CrashRecovery
+        | Job::Rewind { .. }
+        | Job::AbandonBootstrap
+        | Job::RemoveData => false,
+    }
+}

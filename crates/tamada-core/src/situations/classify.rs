@@ -1,0 +1,137 @@
+//! Classifies a view into exactly one situation. Each variant carries the facts that hold in it, so that its decision
+//! need not check them again.
+
+use std::sync::Arc;
+
+use tamada_model::{Cluster, DataDir, DataDirInfo, Probe};
+
+use crate::plant::{Plant, is_planted};
+use crate::types::state::{Bootstrap, Demotion};
+use crate::types::view::{ActiveJob, DcsRead, JobView, View};
+
+#[derive(Clone, Debug)]
+pub enum Situation<'v> {
+    /// The agent is exiting, on a signal or because it refuses to join the cluster.
+    ShuttingDown {
+        cluster: Option<&'v Arc<Cluster>>,
+        busy: Option<ActiveJob<'v>>,
+    },
+    DcsUnreachable {
+        error: &'v str,
+        busy: Option<ActiveJob<'v>>,
+    },
+    /// A job is running.
+    Busy {
+        cluster: &'v Arc<Cluster>,
+        active: ActiveJob<'v>,
+    },
+    /// PostgreSQL was stopped for a demotion; releasing the lock or waiting for a successor remains.
+    Demoting {
+        cluster: &'v Arc<Cluster>,
+        demotion: &'v Demotion,
+    },
+    /// This member created `/initialize`, and has not finished the bootstrap.
+    Bootstrapping {
+        cluster: &'v Arc<Cluster>,
+        stage: Bootstrap,
+    },
+    NoData {
+        cluster: &'v Arc<Cluster>,
+        unreadable: Option<&'v str>,
+    },
+    /// The system identifier is unknown, or belongs to another cluster.
+    SystemIdMismatch {
+        identity: Identity,
+    },
+    /// PostgreSQL does not run.
+    Down {
+        cluster: &'v Arc<Cluster>,
+        present: &'v DataDirInfo,
+    },
+    /// PostgreSQL runs and does not accept connections yet.
+    Starting {
+        cluster: &'v Arc<Cluster>,
+    },
+    /// This member holds the lock.
+    Leading {
+        cluster: &'v Arc<Cluster>,
+    },
+    /// Another member holds the lock.
+    Following {
+        cluster: &'v Arc<Cluster>,
+    },
+    Leaderless {
+        cluster: &'v Arc<Cluster>,
+    },
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Identity {
+    Unknown,
+    Foreign { theirs: tamada_model::SystemId, ours: tamada_model::SystemId },
+}
+
+pub fn situation<'v>(view: &View<'v>) -> Situation<'v> {
+    let busy = active_job(view);
+    if view.state.shutting_down || view.state.join_aborted {
+        return Situation::ShuttingDown { cluster: view.cluster(), busy };
+    }
+    let cluster = match &view.observed.cluster {
+        DcsRead::Fresh { fact, .. } => fact,
+        DcsRead::Unreachable { error, .. } => return Situation::DcsUnreachable { error, busy },
+    };
+    if let Some(active) = busy.filter(|_| !is_planted(Plant::TwoJobs)) {
+        return Situation::Busy { cluster, active };
+    }
+    if let Some(demotion) = &view.state.demotion {
+        return Situation::Demoting { cluster, demotion };
+    }
+    if let Some(stage) = view.state.bootstrap {
+        return Situation::Bootstrapping { cluster, stage };
+    }
+    idle_situation(view, cluster)
+}
+
+/// With no job or operation in progress, classifies by the data directory, then by PostgreSQL, then by the lock.
+fn idle_situation<'v>(view: &View<'v>, cluster: &'v Arc<Cluster>) -> Situation<'v> {
+    let present = match &view.observed.postgres.data {
+        DataDir::Empty => return Situation::NoData { cluster, unreadable: None },
+        DataDir::Unreadable(error) => return Situation::NoData { cluster, unreadable: Some(error) },
+        DataDir::DataDirInfo(present) => present,
+    };
+    if let Some(identity) = identity(view, present, cluster) {
+        return Situation::SystemIdMismatch { identity };
+    }
+    if !view.is_running() {
+        return Situation::Down { cluster, present };
+    }
+    match view.observed.postgres.probe {
+        Probe::Rejecting => return Situation::Starting { cluster },
+        Probe::Skipped | Probe::Failed { .. } | Probe::Live(_) => {}
+    }
+    match cluster.leader_name() {
+        Some(leader) if *leader == view.me.name => Situation::Leading { cluster },
+        Some(_) => Situation::Following { cluster },
+        None => Situation::Leaderless { cluster },
+    }
+}
+
+fn active_job<'v>(view: &View<'v>) -> Option<ActiveJob<'v>> {
+    match &view.observed.job {
+        JobView::Idle => None,
+        JobView::Running { job, since, state, shut_down } => {
+            Some(ActiveJob { job, since: *since, state: *state, shut_down: *shut_down })
+        }
+    }
+}
+
+/// An unreadable system identifier prevents a start. A PostgreSQL that already runs is still managed according to the
+/// lock, because left alone it might remain a second primary.
+fn identity(view: &View<'_>, present: &DataDirInfo, cluster: &Cluster) -> Option<Identity> {
+    match (present.system_id, cluster.system_id()) {
+        (None, _) if view.is_running() => None,
+        (None, _) => Some(Identity::Unknown),
+        (Some(ours), Some(theirs)) if ours != theirs => Some(Identity::Foreign { theirs, ours }),
+        (Some(_), _) => None,
+    }
+}

@@ -1,0 +1,238 @@
+//! No member holds the lock. An eligible member takes it, an ineligible primary stops, and an ineligible standby keeps
+//! its upstream until there is a new leader.
+//!
+//! Patroni removes `primary_conninfo` on the losers at once and sets it again for the winner. Tamada leaves it, unless
+//! the agent has just started: the former primary has stopped by the time its lock is free, and before PostgreSQL 13
+//! the extra restart would delay rejoining.
+
+use std::sync::Arc;
+
+use tamada_model::{Cluster, Live, Lsn, MemberName, PeerResponse, PeerStatus, PotentialLoss, Role, Upstream};
+
+use crate::rules::divergence::rewind::{timeline_differs, with_findings};
+use crate::rules::race::{Candidacy, backoff, candidacy, cluster_timeline, own_effective_position};
+use crate::rules::switchover::request_for_now;
+use crate::rules::{synchronous, upstream};
+use crate::types::decision::{Decision, Exit, Housekeeping, Ineligible, Note, Reason, Step, Verdict};
+use crate::types::state::{DemotionMode, Rewind, StateUpdate};
+use crate::types::view::View;
+
+pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
+    if let Some(step) = claim_initialize(view, cluster) {
+        return step;
+    }
+    if let Some(step) = primary_failed_to_acquire(view) {
+        return step;
+    }
+    if let Some(seconds) = backoff(view, cluster) {
+        return Decision::stay(Reason::RaceBackoff { seconds }).update(StateUpdate::RaceOpened).into();
+    }
+    match candidacy(view, cluster) {
+        Candidacy::Ask(fact) => Step::gather(fact),
+        Candidacy::Eligible(notes) => {
+            let potential_loss = potential_loss(view, cluster);
+            let has_changed = potential_loss != view.state.potential_loss;
+            let mut acquire = Decision::new(Verdict::Acquire, Reason::LockIsFree).notes(notes);
+            let note = potential_loss.as_ref().map(data_loss_note);
+            acquire.updates.extend(has_changed.then_some(StateUpdate::PotentialLoss(potential_loss)));
+            acquire.notes(note).into()
+        }
+        Candidacy::Ineligible(reason, notes) => when_ineligible(view, cluster, reason, notes),
+    }
+}
+
+/// The WAL that promoting this member may lose, unless it is a synchronous standby. The exact loss is known when the
+/// former primary returns ([`crate::rules::history::with_losses`]). A requested failover to a member that has reached the
+/// published position counts as lossless.
+fn potential_loss(view: &View<'_>, cluster: &Cluster) -> Option<PotentialLoss> {
+    let (mine, published) = (own_effective_position(view, cluster)?, cluster.status.optime);
+    let leader = view.state.cluster_with_leader.as_ref().and_then(|before| before.leader_name()).cloned();
+    let asked_for = request_for_now(view, cluster).is_some() || view.settings.pause;
+    let has_all = mine >= published
+        && (asked_for || cluster.status.ended || former_leader_has_no_more(view, leader.as_ref(), mine));
+    // In a standby cluster the source has all WAL.
+    let follows = view.settings.standby_cluster.is_some();
+    let is_synchronous = synchronous::active(view.settings, cluster).is_some_and(|sync| sync.includes(&view.me.name));
+    let may_lose = !has_all && !follows && !view.is_primary() && !is_synchronous;
+    may_lose.then_some(PotentialLoss { leader, from: mine, last_reported: published })
+}
+
+/// The former leader is this member, or has answered as a standby with no more WAL than this member.
+fn former_leader_has_no_more(view: &View<'_>, leader: Option<&MemberName>, mine: Lsn) -> bool {
+    let answer = leader.and_then(|leader| view.observed.gathered.peers.as_ref()?.get(leader));
+    let is_behind = |status: &PeerStatus| {
+        let reports_all_wal = status.in_recovery && !status.replays_local_wal;
+        reports_all_wal && status.timeline == view.timeline() && (Lsn::new(1)..=mine).contains(&status.position)
+    };
+    leader == Some(&view.me.name) || matches!(answer, Some(PeerResponse::Answered(status)) if is_behind(status))
+}
+
+fn data_loss_note(potential_loss: &PotentialLoss) -> Note {
+    let PotentialLoss { from, last_reported: published, .. } = potential_loss;
+    match potential_loss.known_bytes() {
+        _ if published.is_zero() => {
+            Note::info(format!("Leading on from {from}; the last leader had not told yet where it was"))
+        }
+        0 => Note::info(format!(
+            "Leading on from {from}; the last leader had told {published}: of what it wrote since, we have what has arrived"
+        )),
+        bytes => Note::warning(format!(
+            "Leading on from {from}; the last leader had told {published}: {bytes} bytes of WAL are lost, and what it wrote after \
+             that"
+        )),
+    }
+}
+
+/// Adopts existing data when the DCS has no `initialize` key. A primary or a stopped instance writes its system ID. A
+/// running replica makes the agent exit, because its primary is unknown. An instance that cannot be queried yet is
+/// handled in a later cycle.
+pub fn claim_initialize(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
+    let unlocked = cluster.is_unlocked() && cluster.system_id().is_none();
+    if !unlocked || view.settings.pause || view.postgres().callback_called {
+        return None;
+    }
+    let id = view.system_id()?;
+    let standby = match view.live() {
+        Some(live) => !live.is_primary(),
+        None if view.is_running() && !view.is_primary() => return None,
+        None => false,
+    };
+    // In a standby cluster every member is a replica of the source.
+    if standby && !view.state.recovering && view.settings.standby_cluster.is_none() {
+        return Some(
+            Decision::new(Verdict::Exit(Exit::Failure), Reason::ReplicaInUninitializedCluster)
+                .update(StateUpdate::JoinAborted)
+                .note(Note::error("No initialize key in DCS and PostgreSQL is running as replica, aborting start"))
+                .note(Note::error("Please first start Patroni on the node running as primary"))
+                .into(),
+        );
+    }
+    Some(Decision::new(Verdict::ClaimInitialize(id), Reason::ClaimingInitialize).into())
+}
+
+/// A running primary gets one attempt to retake a free lock, and then stops, unless it holds a failsafe lease. While
+/// the DCS does not answer or refuses this member, another one could take the lock, and there would be two primaries.
+fn primary_failed_to_acquire(view: &View<'_>) -> Option<Step> {
+    if !view.is_primary() || view.settings.pause {
+        return None;
+    }
+    if let Some(reason) = &view.state.acquire_failed {
+        return Some(match view.state.leads_by_failsafe(view.now.mono) {
+            true => with_findings(
+                super::dcs_unreachable::decide(view, reason, None),
+                vec![StateUpdate::AcquireAgain],
+                Vec::new(),
+            ),
+            false => super::dcs_unreachable::demote(reason),
+        });
+    }
+    view.state.lost_race.then(|| {
+        let verdict = Verdict::Demote(DemotionMode::ImmediateNoLock);
+        Decision::new(verdict, Reason::LockNotObtained).update(StateUpdate::RaceSettled).into()
+    })
+}
+
+fn when_ineligible(view: &View<'_>, cluster: &Cluster, because: Ineligible, notes: Vec<Note>) -> Step {
+    let was_primary = view.is_primary() || (view.is_promoting() && !view.settings.pause);
+    let outlook = race_outlook(&because);
+    if view.settings.pause && outlook != RaceOutlook::NamedButLagging {
+        return paused(view, was_primary, because, notes);
+    }
+    let reason = match because {
+        Ineligible::NoFailover => Reason::NotAllowedToPromote { was_primary },
+        because => Reason::NotHealthiest { was_primary, reason: because },
+    };
+    if was_primary {
+        let verdict = Verdict::Demote(DemotionMode::ImmediateNoLock);
+        return Decision::new(verdict, reason).update(StateUpdate::RaceOpened).notes(notes).into();
+    }
+    let is_adopted = !view.postgres().callback_called && view.live().is_some();
+    let verdict = if is_adopted { adopted(view, cluster) } else { Verdict::Stay };
+    // If the winner may be behind this member, check for divergence before following it.
+    let mut decision = Decision::new(verdict, reason).update(StateUpdate::RaceOpened).notes(notes);
+    match outlook {
+        RaceOutlook::WinnerMayBeBehind => decision = decision.update(StateUpdate::SuspectDivergence),
+        // This state is published, so that the other members do not defer to this one.
+        RaceOutlook::OnAnotherTimeline => decision = decision.update(StateUpdate::Rewind(Rewind::Impossible)),
+        RaceOutlook::NamedButLagging | RaceOutlook::Outranked => {}
+    }
+    if is_adopted {
+        // The agent does not know what happened to an instance before it adopted it.
+        decision = decision.with_task(Housekeeping::FireOnStart).update(StateUpdate::SuspectDivergence);
+    }
+    decision.into()
+}
+
+/// Detaches a newly adopted standby until there is a leader, if its history could mix with its upstream's. In a standby
+/// cluster the source may have failed over to a server that lacks some local WAL while the agent was down. Elsewhere
+/// this applies to a standby that is not on the cluster's timeline, unless it is streaming, possibly from a failsafe
+/// leader. Before PostgreSQL 13 detaching needs a restart, and is skipped.
+fn adopted(view: &View<'_>, cluster: &Cluster) -> Verdict {
+    let streams = view.live().is_some_and(Live::is_streaming);
+    let on_other_timeline = !streams && timeline_differs(view, cluster_timeline(cluster), cluster.status.fingerprint);
+    let may_mix = view.settings.standby_cluster.is_some() || on_other_timeline;
+    match may_mix && upstream::changes_by_reload(view) {
+        true => Verdict::Repoint { upstream: Upstream::None, role: upstream::role(view) },
+        false => Verdict::Stay,
+    }
+}
+
+/// How an ineligible member relates to the future leader.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RaceOutlook {
+    /// It is the requested candidate, but has not received the last WAL yet.
+    NamedButLagging,
+    /// The winner is chosen for a reason other than its WAL position.
+    WinnerMayBeBehind,
+    /// It is not on the cluster's timeline, so its position is not comparable with the others'.
+    OnAnotherTimeline,
+    Outranked,
+}
+
+fn race_outlook(reason: &Ineligible) -> RaceOutlook {
+    match reason {
+        Ineligible::BehindPublishedPosition { .. } => RaceOutlook::NamedButLagging,
+        Ineligible::CandidateIsAnother { .. } | Ineligible::NoFailover => RaceOutlook::WinnerMayBeBehind,
+        Ineligible::TimelineForkDiffers { .. }
+        | Ineligible::TimelineFingerprintDiffers { .. }
+        | Ineligible::TimelineNotFromCluster { .. }
+        | Ineligible::ForkedBeforeLeadersPosition { .. } => RaceOutlook::OnAnotherTimeline,
+        Ineligible::PrePromoteFailedRecently { .. }
+        | Ineligible::Starting
+        | Ineligible::ForeignSystemId
+        | Ineligible::TimelineBehindCluster { .. }
+        | Ineligible::SupersededBy { .. }
+        | Ineligible::Paused
+        | Ineligible::NotInFailsafe { .. }
+        | Ineligible::PeerAckedFailsafe { .. }
+        | Ineligible::MayHaveAckedFailsafe { .. }
+        | Ineligible::FencingUnavailable { .. }
+        | Ineligible::LagsBehindLeader { .. }
+        | Ineligible::PositionUnknown
+        | Ineligible::TimelineUnknown
+        | Ineligible::PrimaryAlive { .. }
+        | Ineligible::OthersMayBeBack { .. }
+        | Ineligible::NeedsReinitialize
+        | Ineligible::OutrankedByTimeline { .. }
+        | Ineligible::OutrankedByPosition { .. }
+        | Ineligible::OutrankedByPriority { .. }
+        | Ineligible::NotSynchronous { .. }
+        | Ineligible::NotCaughtUpSinceClone
+        | Ineligible::QuorumNotReached { .. }
+        | Ineligible::OldLeaderOfSwitchover { .. } => RaceOutlook::Outranked,
+    }
+}
+
+/// In pause PostgreSQL is neither stopped nor given a new upstream.
+fn paused(view: &View<'_>, was_primary: bool, unfit: Ineligible, notes: Vec<Note>) -> Step {
+    let unfit = Some(unfit);
+    let (reason, role) = match was_primary {
+        true => (Reason::PausedPrimaryWithoutLock { ineligible: unfit }, Role::Primary),
+        false => (Reason::PausedWithoutUpstream { ineligible: unfit }, Role::Replica),
+    };
+    let mut decision = Decision::stay(reason).notes(notes);
+    if view.role() != role && view.live().is_some() && !view.is_promoting() {
+        decision = decision.with_task(Housekeeping::SetRole(role));
+    }
+    decision.into()
+}

@@ -1,0 +1,369 @@
+//! This member holds the lock. It renews the lock, handles switchover and failover requests, and then makes PostgreSQL
+//! the primary.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tamada_model::{Cluster, Lsn, Probe, Role, Timeline};
+
+use crate::plant::{Plant, is_planted};
+use crate::rules::fencing::{Fencing, fencing_status, pending_device};
+use crate::rules::history::HistoryUpdate;
+use crate::rules::race::Candidacy;
+use crate::rules::restart::ScheduledRestartStep;
+use crate::rules::switchover::{Handling, on_leader};
+use crate::rules::upstream::leads_standby_cluster;
+use crate::rules::{failsafe, history, race, restart, slots, synchronous};
+use crate::types::decision::{
+    Decision, Fact, Housekeeping, Ineligible, Note, Reason, Step, Verdict, needs_immediate_cycle,
+};
+use crate::types::fencing::FencingDevice;
+use crate::types::lease::HeldLease;
+use crate::types::state::{CheckpointAfterPromote, DemotionMode, Rewind, StateUpdate};
+use crate::types::view::View;
+
+use super::busy::{Renewal, renew};
+use super::standby_leader;
+
+/// A promotion is not started with less of the lease left than this.
+const MIN_LEASE_TO_PROMOTE: Duration = Duration::from_millis(200);
+
+pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
+    // A promotion in progress keeps the lock even in pause. PostgreSQL may replay for minutes and then become a
+    // primary, by which time another member could have taken a released lock.
+    let promotion_in_progress = view.is_promoting() && !is_named(view, cluster);
+    let pause = view.settings.pause && !is_planted(Plant::PauseIgnoredByRace);
+    let source = view.settings.standby_cluster.as_ref();
+    if pause && !view.is_primary() && !promotion_in_progress && source.is_none() {
+        return paused_standby(view, cluster);
+    }
+    // These checks precede a promotion, and a standby leader is not promoted.
+    if let Some(step) = pre_promote_failed(view).or_else(|| without_fencing(view)).filter(|_| source.is_none()) {
+        return step;
+    }
+    match renew(view) {
+        Some(Renewal::Ask(step)) => return step,
+        Some(Renewal::Lost) => return lost(view),
+        Some(Renewal::Indeterminate(reason)) => return super::dcs_unreachable::decide(view, &reason, None),
+        None => {}
+    }
+    let unchecked = view.state.lease.filter(|_| is_planted(Plant::PromotionUnchecked));
+    let Some(lease) = view.state.valid_lease(view.now.mono).or(unchecked) else {
+        return Decision::new(Verdict::Renew, Reason::LeaseDue).into();
+    };
+    let must_publish_first = is_unpublished(view) && view.timeline() != Some(Timeline::FIRST);
+    match if must_publish_first { Requested::Continue(Vec::new(), Vec::new()) } else { requested(view, cluster) } {
+        Requested::Decided(step) => step,
+        Requested::Continue(housekeeping, notes) => {
+            let step = match source {
+                Some(source) => standby_leader::decide(view, cluster, source),
+                None => enforce(view, cluster, lease),
+            };
+            publish_first(view, cluster, lease, with_housekeeping(step, housekeeping, notes))
+        }
+    }
+}
+
+/// A cycle with nothing urgent to do writes a changed `/status` first, and is then decided again. The write goes with a
+/// renewal, which makes it conditional on the leader lock.
+fn publish_first(view: &View<'_>, cluster: &Cluster, lease: HeldLease, step: Step) -> Step {
+    let is_routine = match &step {
+        Step::Decided(decision) => {
+            decision.verdict == Verdict::Stay && !decision.housekeeping.iter().any(needs_immediate_cycle)
+        }
+        Step::Gather(_) => false,
+    };
+    let publishes = view.is_primary() || leads_standby_cluster(view);
+    let is_due = || view.observed.gathered.renewal.is_none() && slots::is_status_due(view, cluster, lease.requested_at);
+    if is_routine && publishes && is_due() { Decision::new(Verdict::Renew, Reason::StatusChanged).into() } else { step }
+}
+
+/// A new primary publishes its position and timeline before it handles any request (except in pause).
+///
+/// Otherwise a primary that was promoted slightly behind the published position and then crashed could exceed
+/// `maximum_lag_on_failover` itself, with all others on an older timeline, and no member could lead. An immediate
+/// switchover could also hand the lock to a manually promoted member with the same timeline ID.
+fn is_unpublished(view: &View<'_>) -> bool {
+    let new = view.state.checkpoint == CheckpointAfterPromote::Missing && !is_checkpointed(view);
+    let live = view.live().is_some_and(tamada_model::Live::is_primary);
+    live && new && view.observed.gathered.renewal.is_none() && !view.settings.pause
+}
+
+/// Releases the lock, without renewing it first, after the pre_promote script has failed.
+fn pre_promote_failed(view: &View<'_>) -> Option<Step> {
+    let refused = view.state.pre_promote_refused || race::pre_promote_backoff(view).is_some();
+    if !refused || view.settings.pause || view.is_primary() {
+        return None;
+    }
+    let mut decision = Decision::new(Verdict::Release(None), Reason::PrePromoteRefused)
+        .note(Note::warning("Releasing the leader key voluntarily because the pre-promote script failed"));
+    if view.state.pre_promote_refused {
+        decision = decision.update(StateUpdate::PromotionRefused);
+    }
+    Some(decision.into())
+}
+
+/// Gives up the lock if a required watchdog or guard is unavailable.
+pub fn without_fencing(view: &View<'_>) -> Option<Step> {
+    let Fencing::Missing(by, because) = fencing_status(view) else { return None };
+    if view.settings.pause {
+        return None;
+    }
+    let was_primary = view.is_primary();
+    let reason = Reason::FencingUnavailable { by, reason: because.to_owned(), was_primary };
+    let (verdict, what) = match was_primary {
+        true => (Verdict::Demote(DemotionMode::Graceful), "Demoting self because"),
+        false => (Verdict::Release(None), "Not promoting self because"),
+    };
+    // Patroni's status message for the watchdog already says this.
+    let note = (by == FencingDevice::Guard).then(|| Note::error(format!("{what} there is no guard")));
+    Some(Decision::new(verdict, reason).notes(note).into())
+}
+
+/// In pause a standby releases the lock, unless it is the requested candidate and about to be promoted.
+fn paused_standby(view: &View<'_>, cluster: &Cluster) -> Step {
+    if !is_named(view, cluster) {
+        return Decision::new(Verdict::Release(None), Reason::NotPrimaryWhilePaused).into();
+    }
+    match view.state.valid_lease(view.now.mono) {
+        Some(lease) if view.role() == Role::Primary => promote_again(view, lease),
+        // Promote only once: a pre_promote failure does not release the lock in pause, and retrying would not help.
+        Some(lease) if view.role() != Role::Promoted && !view.state.pre_promote_refused => {
+            promote(view, cluster, lease)
+        }
+        Some(_) | None => Decision::stay(Reason::WaitingForOwnPromotion).into(),
+    }
+}
+
+fn is_named(view: &View<'_>, cluster: &Cluster) -> bool {
+    cluster.failover.as_ref().and_then(|request| request.value.candidate.as_ref()) == Some(&view.me.name)
+}
+
+/// The DCS refused the renewal: the lock is no longer this member's.
+fn lost(view: &View<'_>) -> Step {
+    let reason = Reason::RenewalRefused { was_primary: view.is_primary(), paused: view.settings.pause };
+    let error = Note::error("failed to update leader lock");
+    if view.is_primary() && !view.settings.pause {
+        let verdict = Verdict::Demote(DemotionMode::ImmediateNoLock);
+        return Decision::new(verdict, reason).note(error).into();
+    }
+    Decision::stay(reason).note(error).into()
+}
+
+/// The effect of a switchover or failover request on this cycle.
+pub enum Requested {
+    Decided(Step),
+    /// Continue as if there were no request, with these extra tasks and notes.
+    Continue(Vec<Housekeeping>, Vec<Note>),
+}
+
+/// Handles a switchover or manual failover request.
+pub fn requested(view: &View<'_>, cluster: &Arc<Cluster>) -> Requested {
+    match on_leader(view, cluster) {
+        Handling::Nothing => Requested::Continue(Vec::new(), Vec::new()),
+        Handling::Wait(note) => Requested::Continue(Vec::new(), vec![note]),
+        Handling::Ask(fact) => Requested::Decided(Step::gather(fact)),
+        Handling::Drop(chore, notes) => Requested::Continue(vec![chore], notes),
+        Handling::Demote { kind, to, notes } => {
+            let verdict = Verdict::Demote(DemotionMode::Graceful);
+            Requested::Decided(Decision::new(verdict, Reason::RequestedDemotion { kind, to }).notes(notes).into())
+        }
+    }
+}
+
+/// Adds housekeeping tasks and log notes to a step.
+pub fn with_housekeeping(step: Step, housekeeping: Vec<Housekeeping>, notes: Vec<Note>) -> Step {
+    match step {
+        Step::Gather(facts) => Step::Gather(facts),
+        Step::Decided(decision) => decision.with_tasks(housekeeping).notes(notes).into(),
+    }
+}
+
+/// Makes PostgreSQL the primary.
+fn enforce(view: &View<'_>, cluster: &Arc<Cluster>, lease: HeldLease) -> Step {
+    if view.is_primary() {
+        return lead(view, cluster);
+    }
+    match view.role() {
+        Role::Primary | Role::Promoted => promote_again(view, lease),
+        Role::StandbyLeader => yield_to_better_member(view, cluster).unwrap_or_else(|| promote(view, cluster, lease)),
+        Role::Replica | Role::Demoted | Role::Uninitialized => promote(view, cluster, lease),
+    }
+}
+
+/// A standby leader releases the lock to a member that has more WAL. It may have taken the lock while behind, relying
+/// on the source for the rest. If the source is lost and the cluster is promoted, the member with more WAL would be
+/// rewound.
+pub fn yield_to_better_member(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
+    match race::health_check(view, cluster, None) {
+        Candidacy::Ask(fact) => Some(Step::gather(fact)),
+        Candidacy::Ineligible(reason @ Ineligible::OutrankedByPosition { .. }, notes) => {
+            let reason = Reason::NotHealthiest { was_primary: false, reason };
+            Some(Decision::new(Verdict::Release(None), reason).notes(notes).into())
+        }
+        Candidacy::Ineligible(..) | Candidacy::Eligible(_) => None,
+    }
+}
+
+/// Promotes if enough of the lease is left.
+fn promote(view: &View<'_>, cluster: &Cluster, lease: HeldLease) -> Step {
+    match &view.postgres().probe {
+        Probe::Live(_) => {}
+        Probe::Skipped | Probe::Rejecting => return Decision::stay(Reason::PromotionUnderWay).into(),
+        Probe::Failed { error: reason } => {
+            return Decision::stay(Reason::PostgresUnresponsive { reason: reason.clone() }).into();
+        }
+    }
+    if let Some(watcher) = pending_device(view) {
+        return Decision::stay(Reason::WaitingFor(watcher)).into();
+    }
+    let left = view.now.mono.until(lease.fence_at());
+    if left < MIN_LEASE_TO_PROMOTE && !is_planted(Plant::PromotionUnchecked) {
+        return Decision::stay(Reason::LeaseTooShortToPromote { left }).into();
+    }
+    if failsafe::is_unelected(view, cluster) && !view.settings.pause {
+        return Decision::new(Verdict::Release(None), Reason::LockWithoutElection).into();
+    }
+    if let Some(upkeep) = synchronous::before_promotion(view, cluster) {
+        return upkeep.before_leading().into();
+    }
+    let reason = if view.state.won_race { Reason::PromotingAfterRace } else { Reason::PromotingWithLock };
+    Decision::new(Verdict::Promote(lease), reason)
+        .update(StateUpdate::RaceSettled)
+        .update(StateUpdate::Promoting)
+        .notes(slots::unproven(view))
+        .into()
+}
+
+/// Repeats the promote request while PostgreSQL is still in recovery. A crash or restart during a long replay discards
+/// the request, and repeating it is harmless. An instance recorded as primary is first recorded as a replica, so that
+/// it goes through the normal promotion.
+fn promote_again(view: &View<'_>, lease: HeldLease) -> Step {
+    let Some(_standby) = view.live().and_then(|live| live.standby()) else {
+        return Decision::stay(Reason::PromotionUnderWay).into();
+    };
+    if view.role() == Role::Primary {
+        return Decision::stay(Reason::PromotionUnderWay).with_task(Housekeeping::SetRole(Role::Replica)).into();
+    }
+    match view.now.mono.until(lease.fence_at()) < MIN_LEASE_TO_PROMOTE {
+        true => Decision::stay(Reason::PromotionUnderWay).into(),
+        false => Decision::new(Verdict::Promote(lease), Reason::PromotionUnderWay).into(),
+    }
+}
+
+pub fn lead(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
+    let (marks, notes) = match restart::scheduled_step(view) {
+        ScheduledRestartStep::NoRestart(marks, notes) => (marks, notes),
+        ScheduledRestartStep::Restart(restart) => return Step::Decided(*restart),
+    };
+    if let Some(fact) = history_file_needed(view, cluster) {
+        return Step::gather(fact);
+    }
+    if is_unpublished(view) {
+        return Decision::new(Verdict::Renew, Reason::PositionUnpublished).into();
+    }
+    let reason = if view.state.won_race { Reason::AcquiredAsPrimary } else { Reason::LeaderWithLock };
+    let mut decision =
+        Decision::stay(reason).update(StateUpdate::RaceSettled).with_tasks(housekeeping(view, cluster)).notes(notes);
+    decision.notes.extend(slots::configuration_errors(view, cluster));
+    decision.updates.extend(marks);
+    // A manually promoted member has taken the lock. Its history is now the reference for the others.
+    if view.state.rewind.needs_reinitialize() {
+        decision = decision.update(StateUpdate::Rewind(Rewind::Unchecked));
+    }
+    decision.updates.extend(newly_recorded(view, cluster).map(StateUpdate::HistoryVerified));
+    let synchronous = synchronous::next_step(view, cluster);
+    decision = decision.notes(synchronous.notes);
+    if let Some(write) = synchronous.write {
+        decision = decision.write_sync(write);
+    }
+    match view.state.checkpoint {
+        CheckpointAfterPromote::Missing if is_checkpointed(view) => {
+            decision = decision.update(StateUpdate::CheckpointDone)
+        }
+        CheckpointAfterPromote::Missing => {
+            decision =
+                decision.with_task(Housekeeping::CheckpointAfterPromote).update(StateUpdate::CheckpointRequested);
+        }
+        CheckpointAfterPromote::Requested | CheckpointAfterPromote::Done => {}
+    }
+    decision.into()
+}
+
+/// pg_control shows a checkpoint on the current timeline. An old reading is good enough, because timelines only
+/// increase.
+fn is_checkpointed(view: &View<'_>) -> bool {
+    let control = view.present().and_then(|present| present.control.as_ref());
+    let timeline = control.and_then(|control| control.checkpoint_timeline);
+    timeline.is_some() && timeline == view.timeline()
+}
+
+fn history_needed(view: &View<'_>, cluster: &Cluster, timeline: Timeline) -> HistoryUpdate {
+    let is_recorded = match &view.observed.gathered.history_file {
+        Some(Some(file)) => history::matches_file(cluster, file),
+        // Without the history file, only the timeline ID can be compared.
+        Some(None) => cluster.timeline() == Some(timeline),
+        None => view
+            .state
+            .history_verified
+            .is_some_and(|recorded| Some(recorded) == history::recorded_start(cluster, timeline)),
+    };
+    history::update_needed(cluster, timeline, &view.me.name, is_recorded)
+}
+
+/// The local timeline and its start, if this cycle has verified that `/history` records them.
+fn newly_recorded(view: &View<'_>, cluster: &Cluster) -> Option<(Timeline, Lsn)> {
+    let mine = view.timeline().filter(|_| view.observed.gathered.history_file.is_some())?;
+    let is_recorded = history_needed(view, cluster, mine) == HistoryUpdate::Nothing;
+    history::recorded_start(cluster, mine)
+        .filter(|recorded| is_recorded && view.state.history_verified != Some(*recorded))
+}
+
+fn history_file_needed(view: &View<'_>, cluster: &Cluster) -> Option<Fact> {
+    match history_needed(view, cluster, view.timeline()?) {
+        HistoryUpdate::RewriteFrom(timeline) if view.observed.gathered.history_file.is_none() => {
+            Some(Fact::HistoryFile(timeline))
+        }
+        HistoryUpdate::Nothing | HistoryUpdate::Clear | HistoryUpdate::RewriteFrom(_) => None,
+    }
+}
+
+/// The leader's routine tasks: its recorded role, the cluster's DCS keys, and replication slots.
+fn housekeeping(view: &View<'_>, cluster: &Arc<Cluster>) -> Vec<Housekeeping> {
+    let mut housekeeping = Vec::new();
+    if view.is_primary() && view.role() != Role::Primary && view.live().is_some() {
+        housekeeping.push(Housekeeping::SetRole(Role::Primary));
+    }
+    housekeeping.extend(repair_keys(view, cluster));
+    housekeeping.extend(history_update(view, cluster));
+    housekeeping.extend(slots::plan(view, cluster).map(Housekeeping::SyncSlots));
+    if !view.postgres().callback_called {
+        housekeeping.push(Housekeeping::FireOnStart);
+    }
+    housekeeping
+}
+
+/// The leader restores missing `initialize` and `config` keys.
+pub fn repair_keys(view: &View<'_>, cluster: &Cluster) -> Vec<Housekeeping> {
+    let mut housekeeping = Vec::new();
+    if cluster.system_id().is_none() {
+        housekeeping.extend(view.system_id().map(Housekeeping::RepairInitialize));
+    }
+    if cluster.config.as_ref().is_none_or(|config| config.value.is_empty()) && !view.dynamic.is_empty() {
+        housekeeping.push(Housekeeping::RepairConfig(view.dynamic.clone()));
+    }
+    housekeeping
+}
+
+fn history_update(view: &View<'_>, cluster: &Cluster) -> Option<Housekeeping> {
+    match history_needed(view, cluster, view.timeline().filter(|_| view.is_primary())?) {
+        HistoryUpdate::Nothing => history::with_losses(cluster).map(Housekeeping::WriteHistory),
+        HistoryUpdate::Clear => Some(Housekeeping::WriteHistory(Vec::new())),
+        HistoryUpdate::RewriteFrom(_) => {
+            let file = view.observed.gathered.history_file.as_ref()?.as_ref()?;
+            let keep = view.settings.max_timelines_history;
+            let at_stake = view.state.potential_loss.as_ref();
+            Some(Housekeeping::WriteHistory(history::rewritten(cluster, file, &view.me.name, keep, at_stake)))
+        }
+    }
+}

@@ -1,0 +1,11 @@
+//! The bottom layer: the data that decisions read and produce, and the texts that describe a decision.
+
+pub mod action;
+pub mod decision;
+pub mod explain;
+pub mod failsafe;
+pub mod fencing;
+pub mod lease;
+pub mod state;
+pub mod status_message;
+pub mod view;

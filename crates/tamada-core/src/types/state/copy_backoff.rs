@@ -1,0 +1,36 @@
+//! The exponential backoff between copies of logical slots, each of which restarts the standby.
+
+use std::time::Duration;
+
+use tamada_model::Mono;
+
+/// Consecutive copies that were soon invalidated.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct CopyBackoff {
+    pub count: u32,
+    pub last: Mono,
+}
+
+impl CopyBackoff {
+    pub fn one_more(before: Option<Self>, now: Mono) -> Self {
+        Self { count: before.map_or(0, |before| before.count) + 1, last: now }
+    }
+
+    /// The last copy was abandoned before PostgreSQL was stopped. It does not count, but still delays the next one.
+    pub fn one_less(self) -> Self {
+        Self { count: self.count.saturating_sub(1), ..self }
+    }
+
+    /// The earliest time for the next copy.
+    pub fn next(self) -> Mono {
+        self.last + self.delay()
+    }
+
+    pub fn delay(self) -> Duration {
+        (MIN_DELAY * 2_u32.pow(self.count.min(16).saturating_sub(1))).min(MAX_DELAY)
+    }
+}
+
+const MIN_DELAY: Duration = Duration::from_secs(60);
+
+const MAX_DELAY: Duration = Duration::from_secs(3600);

@@ -1,0 +1,206 @@
+//! The input of a decision: this cycle's observation, the settings, the agent's state and the time. A decision requests
+//! any further fact with [`crate::Step::Gather`].
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tamada_model::{
+    Cluster, DataDirInfo, Divergence, Document, HistoryFile, Job, Live, Lsn, Me, MemberName, Mono, Now, PeerResponse,
+    PostgresFacts, Probe, RecoveryMatch, Role, Settings, ShutdownPosition, State, SystemId, Timeline,
+    TimelineFingerprint, Upstream,
+};
+
+use crate::types::action::WriteOutcome;
+use crate::types::failsafe::FailsafeAcks;
+use crate::types::state::AgentState;
+
+/// The result of reading the DCS.
+#[derive(Clone, PartialEq, Debug)]
+pub enum DcsRead<T> {
+    /// `at`: when the read was sent.
+    Fresh {
+        at: Mono,
+        fact: T,
+    },
+    Unreachable {
+        since: Mono,
+        error: String,
+    },
+}
+
+/// Everything that was observed in this cycle.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Observation {
+    pub cluster: DcsRead<Arc<Cluster>>,
+    pub postgres: Arc<PostgresFacts>,
+    pub job: JobView,
+    pub gathered: Gathered,
+}
+
+/// The running job, as seen by this cycle.
+#[derive(Clone, PartialEq, Debug)]
+pub enum JobView {
+    Idle,
+    Running {
+        job: Job,
+        since: Mono,
+        /// PostgreSQL's state according to the job.
+        state: Option<State>,
+        /// A stop job found "shut down" in pg_control while the postmaster is still running.
+        shut_down: Option<ShutdownPosition>,
+    },
+}
+
+/// Facts gathered on request. `None`: not requested in this cycle.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct Gathered {
+    pub peers: Option<BTreeMap<MemberName, PeerResponse>>,
+    pub recovery_match: Option<(Upstream, RecoveryMatch)>,
+    pub divergence: BTreeMap<CompareWith, Divergence>,
+    /// The inner `None`: there is no such file.
+    pub history_file: Option<Option<HistoryFile>>,
+    /// The inner `None`: the timeline's first record is not in the local WAL.
+    pub fingerprint: Option<Option<TimelineFingerprint>>,
+    /// The other members' responses to `POST /failsafe`.
+    pub failsafe_acks: Option<Box<FailsafeAcks>>,
+    /// The result of this cycle's lock renewal.
+    pub renewal: Option<WriteOutcome>,
+}
+
+/// A request for one member's status.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct PeerQuery {
+    pub name: MemberName,
+    pub api_url: String,
+    pub timeout: Duration,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct View<'a> {
+    pub me: &'a Me,
+    pub settings: &'a Settings,
+    /// The dynamic configuration in force, for repairing a lost `/config`.
+    pub dynamic: &'a Document,
+    pub observed: &'a Observation,
+    pub state: &'a AgentState,
+    pub now: Now,
+}
+
+impl<'a> View<'a> {
+    /// The cluster as read in this cycle; `None` while the DCS is unreachable.
+    pub fn cluster(&self) -> Option<&'a Arc<Cluster>> {
+        match &self.observed.cluster {
+            DcsRead::Fresh { fact, .. } => Some(fact),
+            DcsRead::Unreachable { .. } => None,
+        }
+    }
+
+    /// The result of this cycle's divergence check against that server.
+    pub fn divergence(&self, with: CompareWith) -> Option<&'a Divergence> {
+        self.observed.gathered.divergence.get(&with)
+    }
+
+    pub fn postgres(&self) -> &'a PostgresFacts {
+        &self.observed.postgres
+    }
+
+    pub fn live(&self) -> Option<&'a Live> {
+        self.postgres().probe.live()
+    }
+
+    pub fn present(&self) -> Option<&'a DataDirInfo> {
+        self.postgres().data.present()
+    }
+
+    pub fn is_running(&self) -> bool {
+        self.postgres().process.is_running()
+    }
+
+    /// Whether PostgreSQL is a primary according to the monitoring query or, if that failed, to its process and role. A
+    /// slow primary is therefore not demoted for a monitoring failure.
+    pub fn is_primary(&self) -> bool {
+        match &self.postgres().probe {
+            Probe::Live(live) => live.is_primary(),
+            Probe::Skipped | Probe::Rejecting | Probe::Failed { .. } => {
+                self.is_running() && self.postgres().role.is_primary()
+            }
+        }
+    }
+
+    /// PostgreSQL was told to promote and has not finished. Only stopping it cancels the promotion.
+    pub fn is_promoting(&self) -> bool {
+        self.is_running() && !self.is_primary() && self.role() == Role::Promoted
+    }
+
+    pub fn role(&self) -> Role {
+        self.postgres().role
+    }
+
+    pub fn system_id(&self) -> Option<SystemId> {
+        self.present().and_then(|present| present.system_id)
+    }
+
+    /// The ancestors of the local timeline, each with its switch point.
+    pub fn history(&self) -> &'a [(Timeline, Lsn)] {
+        self.present().map(|present| present.history.as_slice()).unwrap_or_default()
+    }
+
+    /// The fingerprint of the local timeline.
+    pub fn fingerprint(&self) -> Option<TimelineFingerprint> {
+        self.present().and_then(|present| present.fingerprint)
+    }
+
+    pub fn wal_position(&self) -> Option<Lsn> {
+        self.live().map(Live::wal_position).filter(|lsn| !lsn.is_zero())
+    }
+
+    /// The local timeline: a primary's current one; for a standby, that of `IDENTIFY_SYSTEM` or else of its WAL
+    /// receiver.
+    pub fn timeline(&self) -> Option<Timeline> {
+        let live = self.live()?;
+        match &live.recovery {
+            tamada_model::RecoveryStatus::Primary { timeline, .. } => Some(*timeline),
+            tamada_model::RecoveryStatus::Standby(standby) => {
+                standby.timeline.or_else(|| standby.receiver.as_ref().and_then(|receiver| receiver.timeline))
+            }
+        }
+    }
+
+    pub fn has_lock(&self) -> bool {
+        self.cluster().and_then(|cluster| cluster.leader_name()) == Some(&self.me.name)
+    }
+
+    /// A `pg_rewind` was interrupted, so the data directory may be inconsistent.
+    pub fn has_unfinished_rewind(&self) -> bool {
+        self.present().is_some_and(|present| present.unfinished_rewind)
+    }
+}
+
+/// The role of the server that a divergence check compares with.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum CompareWith {
+    /// The leader or, on a standby leader, the source.
+    Leader,
+    /// A standby cluster's source, when a comparison with the standby leader is inconclusive.
+    Source,
+    /// The member that this one cascades from.
+    CascadeUpstream,
+}
+
+/// The running job.
+#[derive(Clone, Copy, Debug)]
+pub struct ActiveJob<'v> {
+    pub job: &'v Job,
+    pub since: Mono,
+    pub state: Option<State>,
+    pub shut_down: Option<ShutdownPosition>,
+}
+
+impl ActiveJob<'_> {
+    /// Whether PostgreSQL may be a primary after this job, which includes the restart of a primary.
+    pub fn makes_primary(&self, view: &View<'_>) -> bool {
+        let restarts = matches!(self.job, Job::Restart { .. });
+        self.job.makes_primary() || (restarts && view.role().is_primary())
+    }
+}
