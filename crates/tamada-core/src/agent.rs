@@ -61,8 +61,9 @@ enum Stage {
 }
 
 /// The state of the write of this member's key.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum MemberWrite {
+    #[default]
     Idle,
     InFlight,
     /// The record has changed since the write was sent. The next write waits, because two at once could be reordered.
@@ -102,77 +103,95 @@ pub struct Agent {
     state: AgentState,
     stage: Stage,
     observed: Option<Box<Observation>>,
-    /// The last successful read of the DCS.
-    last_read: Option<LastRead>,
     running: Option<RunningJob>,
     next_job: JobId,
     pending: VecDeque<PendingRequest>,
-    /// The next HA cycle starts at once.
-    cycle_requested: bool,
-    /// A job ended, or PostgreSQL was fenced, after the current observation began, so that observation is out of date.
-    observation_stale: bool,
-    recheck: Recheck,
-    /// A promotion, a start as primary or a primary's restart has ended, and PostgreSQL has not been probed since.
-    promotion_unobserved: bool,
-    last_cycle: Option<Now>,
-    /// After a failure, no cycle starts before this instant.
-    not_before: Option<Mono>,
-    /// Consecutive failures of jobs, and of DCS writes.
-    failed_jobs: u32,
-    failed_writes: u32,
     /// The agent has emitted [`Effect::Exit`] and starts no more cycles.
     exited: bool,
-    /// The reason for the last decision.
-    reason: Option<Reason>,
-    /// The last decision was logged: it differed from the one before, or was due to be repeated.
-    status_changed: bool,
-    status_message: String,
-    log_filter: LogFilter,
+    cycle: Cycle,
+    dcs: DcsReads,
+    retry: Retry,
+    fencing: FencingState,
+    status: Status,
+    published: Published,
+}
+
+/// When the next HA cycle starts, and whether the current one must observe again.
+#[derive(Debug, Default)]
+struct Cycle {
+    /// The next cycle starts at once.
+    requested: bool,
+    last_started: Option<Now>,
+    /// A job ended, or PostgreSQL was fenced, after the current observation began.
+    observation_stale: bool,
+    recheck: Recheck,
+}
+
+#[derive(Debug, Default)]
+struct DcsReads {
+    last_read: Option<LastRead>,
+    unreachable_since: Option<Mono>,
+}
+
+/// Consecutive failures, and the delay that they impose.
+#[derive(Debug, Default)]
+struct Retry {
+    /// No cycle starts before this instant.
+    not_before: Option<Mono>,
+    failed_jobs: u32,
+    failed_writes: u32,
+    failed_rewinds: u32,
+}
+
+#[derive(Debug, Default)]
+struct FencingState {
+    /// The `requested_at` of the lease at whose end the agent has already fenced PostgreSQL.
     fenced_lease: Option<Mono>,
     /// The last command sent to the guard.
     armed: Option<Arm>,
     /// The TTL to which the previous agent process's guard deadline was limited.
     inherited_ttl: Option<Duration>,
-    /// The end of the lease in the last published report.
-    published_lease_end: Option<Mono>,
-    /// Consecutive failures of `pg_rewind`.
-    failed_rewinds: u32,
+    /// A promotion, a start as primary or a primary's restart has ended, and PostgreSQL has not been probed since.
+    promotion_unobserved: bool,
+}
+
+/// The last decision, for the log and the report.
+#[derive(Debug, Default)]
+struct Status {
+    reason: Option<Reason>,
+    /// The decision differed from the one before, or was due to be logged again.
+    changed: bool,
+    message: String,
+    log_filter: LogFilter,
+}
+
+#[derive(Debug, Default)]
+struct Published {
+    /// The end of the lease in the last report.
+    lease_end: Option<Mono>,
     member_write: MemberWrite,
-    dcs_unreachable_since: Option<Mono>,
 }
 
 impl Agent {
     pub fn new(setup: Setup) -> Self {
+        let mut state = AgentState::default();
+        // The previous agent process may have sent a write of `/sync` just before it ended.
+        state.sync.key_indeterminate = true;
         Self {
             setup,
-            // The previous agent process may have sent a write of `/sync` just before it ended.
-            state: AgentState { sync_key_indeterminate: true, ..AgentState::default() },
+            state,
             stage: Stage::Idle,
             observed: None,
-            last_read: None,
             running: None,
             next_job: 1,
             pending: VecDeque::new(),
-            cycle_requested: false,
-            observation_stale: false,
-            recheck: Recheck::NotYet,
-            promotion_unobserved: false,
-            last_cycle: None,
-            not_before: None,
-            failed_jobs: 0,
-            failed_writes: 0,
             exited: false,
-            reason: None,
-            status_changed: false,
-            status_message: String::new(),
-            log_filter: LogFilter::default(),
-            fenced_lease: None,
-            armed: None,
-            inherited_ttl: None,
-            published_lease_end: None,
-            failed_rewinds: 0,
-            member_write: MemberWrite::Idle,
-            dcs_unreachable_since: None,
+            cycle: Cycle::default(),
+            dcs: DcsReads::default(),
+            retry: Retry::default(),
+            fencing: FencingState::default(),
+            status: Status::default(),
+            published: Published::default(),
         }
     }
 
@@ -189,7 +208,7 @@ impl Agent {
         let mut effects = Vec::new();
         self.fence_if_late(now, &mut effects);
         match event {
-            Event::Wake => self.cycle_requested = true,
+            Event::Wake => self.cycle.requested = true,
             Event::Tick => {}
             Event::Observed { asked_at: sent_at, cluster, postgres } => {
                 self.on_observed(sent_at, cluster, postgres, now, &mut effects)
@@ -203,28 +222,28 @@ impl Agent {
             Event::JobEnded { id, end } => self.job_ended(id, end, now, &mut effects),
             Event::Checkpointed(done) => {
                 let checkpoint = if done { CheckpointAfterPromote::Done } else { CheckpointAfterPromote::Missing };
-                if self.state.checkpoint == CheckpointAfterPromote::Requested {
-                    self.state.checkpoint = checkpoint;
+                if self.state.leader.checkpoint == CheckpointAfterPromote::Requested {
+                    self.state.leader.checkpoint = checkpoint;
                 }
-                self.cycle_requested |= done;
+                self.cycle.requested |= done;
             }
             Event::Request(id, Request::Failsafe(claim)) => self.on_failsafe_request(id, claim, now, &mut effects),
             Event::Request(id, request) => {
                 self.pending.push_back(PendingRequest { id, request, observed: false, urgent: false });
-                self.cycle_requested = true;
+                self.cycle.requested = true;
             }
             Event::Setup(setup) => self.reconfigure(*setup, now),
             Event::Guard(state) => {
                 self.state.guard = state;
-                self.cycle_requested = true;
+                self.cycle.requested = true;
             }
             Event::Watchdog(state) => {
                 self.state.watchdog = state;
-                self.cycle_requested = true;
+                self.cycle.requested = true;
             }
             Event::Shutdown => {
-                self.state.shutting_down = true;
-                self.cycle_requested = true;
+                self.state.exit.shutting_down = true;
+                self.cycle.requested = true;
             }
         }
         self.advance(now, &mut effects);
@@ -249,9 +268,9 @@ impl Agent {
         self.state.lease = self.state.lease.map(|lease| lease.at_most(ttl, now.mono)).filter(counts);
         self.setup = setup;
         if synchronous::mode(&self.setup.settings) == SynchronousMode::Off {
-            self.state.sync_proof = Proof::default();
+            self.state.sync.proof = Proof::default();
         }
-        self.cycle_requested = true;
+        self.cycle.requested = true;
     }
 
     pub fn is_idle(&self) -> bool {
@@ -274,19 +293,19 @@ impl Agent {
             return;
         }
         self.serve_requests(now, effects);
-        let held_off = self.not_before.is_some_and(|not_before| now.mono < not_before);
+        let held_off = self.retry.not_before.is_some_and(|not_before| now.mono < not_before);
         if held_off || now.mono < self.next_cycle(now) {
             return;
         }
-        self.cycle_requested = false;
-        self.not_before = None;
-        self.last_cycle = Some(now);
+        self.cycle.requested = false;
+        self.retry.not_before = None;
+        self.cycle.last_started = Some(now);
         self.observe(now, effects);
     }
 
     pub(super) fn may_start_cycle(&self, now: Now) -> bool {
         // At shutdown, wait for the member key's write, so that it cannot arrive after the key's deletion.
-        let member_key_settled = !self.state.shutting_down || self.member_write == MemberWrite::Idle;
+        let member_key_settled = !self.state.exit.shutting_down || self.published.member_write == MemberWrite::Idle;
         member_key_settled && (self.is_idle() || self.renewal_due_while_publishing(now))
     }
 
@@ -299,9 +318,9 @@ impl Agent {
 
     fn observe(&mut self, now: Now, effects: &mut Vec<Effect>) {
         self.stage = Stage::Observing;
-        self.observation_stale = false;
+        self.cycle.observation_stale = false;
         let timeout = self.timeout(now, self.setup.settings.retry_timeout);
-        effects.push(Effect::Observe { timeout, leader_timeline: self.state.leader_timeline });
+        effects.push(Effect::Observe { timeout, leader_timeline: self.state.divergence.leader_timeline });
     }
 
     fn view<'a>(&'a self, observed: &'a Observation, now: Now) -> View<'a> {
@@ -327,7 +346,7 @@ impl Agent {
         now: Now,
         effects: &mut Vec<Effect>,
     ) {
-        if self.observation_stale && !is_planted(Plant::OvertakenLookCounts) {
+        if self.cycle.observation_stale && !is_planted(Plant::OvertakenLookCounts) {
             return self.observe(now, effects);
         }
         let cluster = match cluster {
@@ -335,28 +354,29 @@ impl Agent {
                 DcsRead::Fresh { at: sent_at, fact: Arc::new(Cluster::default()) }
             }
             Ok(fact) => {
-                let last = self.last_read.as_ref().map(|last| last.requested_at);
+                let last = self.dcs.last_read.as_ref().map(|last| last.requested_at);
                 let was_long_ago = last.is_none_or(|last| now.mono.since(last) >= self.setup.settings.lock_ttl());
                 if was_long_ago {
                     // Another member may have held the lock in between.
-                    self.state.request_at_loss = None;
+                    self.state.leaderless.first_request = None;
                 }
-                self.last_read = Some(LastRead { cluster: fact.clone(), requested_at: sent_at, received_at: now.wall });
-                let was_unreachable = self.dcs_unreachable_since.take().is_some();
+                self.dcs.last_read =
+                    Some(LastRead { cluster: fact.clone(), requested_at: sent_at, received_at: now.wall });
+                let was_unreachable = self.dcs.unreachable_since.take().is_some();
                 self.update_failsafe_members(&fact, was_unreachable || was_long_ago, now);
                 let fact = self.apply_failsafe_grant(fact, sent_at, now);
                 self.update_from_cluster(&fact, now);
                 DcsRead::Fresh { at: sent_at, fact }
             }
             Err(reason) => {
-                let since = *self.dcs_unreachable_since.get_or_insert(sent_at);
+                let since = *self.dcs.unreachable_since.get_or_insert(sent_at);
                 // The time spent waiting for other members before the outage does not count after it.
-                self.state.race_opened = None;
+                self.state.leaderless.since = None;
                 DcsRead::Unreachable { since, error: reason }
             }
         };
         self.update_from_postgres(&postgres, now);
-        self.promotion_unobserved = false;
+        self.fencing.promotion_unobserved = false;
         let asked = self.reusable_responses(&cluster);
         self.observed = Some(Box::new(Observation { cluster, postgres, job: self.job_view(), gathered: asked }));
         self.pending.iter_mut().for_each(|pending| pending.observed = true);
@@ -386,13 +406,13 @@ impl Agent {
     /// For example, a probe finds PostgreSQL down while the start job runs, and the job's success arrives before the
     /// probe's result. Deciding on that result would release the lock for a start that did not fail.
     fn decide_and_act(&mut self, now: Now, effects: &mut Vec<Effect>) {
-        let observation_stale = self.observation_stale && !is_planted(Plant::OvertakenLookCounts);
+        let observation_stale = self.cycle.observation_stale && !is_planted(Plant::OvertakenLookCounts);
         if observation_stale || self.view_is_stale(now) {
             return self.observe(now, effects);
         }
         if self.serve_urgent(now, effects) {
             self.stage = Stage::Idle;
-            self.cycle_requested = true;
+            self.cycle.requested = true;
             return;
         }
         let Some(mut observed) = self.observed.take() else {
@@ -440,9 +460,10 @@ impl Agent {
         // Slightly less than `loop_wait`, so that a cycle that comes a little early still logs its status.
         let interval = self.setup.settings.loop_wait * 4 / 5;
         let changed =
-            self.log_filter.admits_status(&decision.reason, plan.status_message.as_deref(), now.mono, interval);
-        effects
-            .extend(plan.notes.into_iter().filter(|note| self.log_filter.admits_note(note, changed)).map(Effect::Log));
+            self.status.log_filter.admits_status(&decision.reason, plan.status_message.as_deref(), now.mono, interval);
+        effects.extend(
+            plan.notes.into_iter().filter(|note| self.status.log_filter.admits_note(note, changed)).map(Effect::Log),
+        );
         // If the plan starts with a DCS write, the status message is true only once that write succeeds, and is logged
         // then.
         let awaits_write = plan.actions.first().is_some_and(|act| match act {
@@ -450,13 +471,13 @@ impl Agent {
             Action::Command(_) | Action::Start(_) | Action::Cancel | Action::Fence | Action::Exit(_) => false,
         });
         if let Some(status_message) = plan.status_message {
-            self.status_message = status_message.clone();
+            self.status.message = status_message.clone();
             if !awaits_write && changed {
                 effects.push(Effect::LogStatus(status_message));
             }
         }
-        self.reason = Some(decision.reason);
-        self.status_changed = changed;
+        self.status.reason = Some(decision.reason);
+        self.status.changed = changed;
         self.stage = Stage::Acting(Box::new(Acting {
             actions: plan.actions.into(),
             housekeeping: plan.housekeeping.into(),
@@ -542,28 +563,28 @@ impl Agent {
             return;
         };
         if acting.then == Then::ObserveAgain {
-            self.cycle_requested = true;
+            self.cycle.requested = true;
         }
         self.publish_report(now, effects);
         let dcs_unreachable = self.cluster().is_none();
-        let join_aborted = self.state.join_aborted;
+        let join_aborted = self.state.exit.join_aborted;
         // If another cycle follows at once, that one writes the member key. This keeps a DCS write out of the time
         // between winning the lock and promoting.
         if dcs_unreachable || join_aborted || acting.then == Then::ObserveAgain {
             return;
         }
-        if self.member_write != MemberWrite::Idle {
-            self.member_write = MemberWrite::InFlightOutdated;
+        if self.published.member_write != MemberWrite::Idle {
+            self.published.member_write = MemberWrite::InFlightOutdated;
         } else if let Some(member_write) = self.member_record() {
-            (self.stage, self.member_write) = (Stage::PublishingMember, MemberWrite::InFlight);
+            (self.stage, self.published.member_write) = (Stage::PublishingMember, MemberWrite::InFlight);
             let timeout = self.timeout(now, self.setup.settings.retry_timeout.min(Duration::from_secs(2)));
             effects.push(Effect::PublishMember { record: Box::new(member_write), timeout });
         }
     }
 
     fn on_member_published(&mut self) {
-        self.cycle_requested |=
-            std::mem::replace(&mut self.member_write, MemberWrite::Idle) == MemberWrite::InFlightOutdated;
+        self.cycle.requested |=
+            std::mem::replace(&mut self.published.member_write, MemberWrite::Idle) == MemberWrite::InFlightOutdated;
         if matches!(self.stage, Stage::PublishingMember) {
             self.stage = Stage::Idle;
         }

@@ -31,8 +31,8 @@ impl Agent {
     /// before the response, another member could take over long before the guard acts.
     pub(super) fn limit_inherited_deadline(&mut self, now: Now, effects: &mut Vec<Effect>) {
         let ttl = self.setup.settings.lock_ttl();
-        if self.armed.is_none() && self.inherited_ttl != Some(ttl) {
-            self.inherited_ttl = Some(ttl);
+        if self.fencing.armed.is_none() && self.fencing.inherited_ttl != Some(ttl) {
+            self.fencing.inherited_ttl = Some(ttl);
             effects.insert(0, Effect::GuardAtMost(HeldLease::from_dcs(now.mono, ttl)));
         }
     }
@@ -40,10 +40,10 @@ impl Agent {
     /// Sends the guard a changed command: a new deadline before all other effects, disarming after them.
     pub(super) fn arm(&mut self, effects: &mut Vec<Effect>) {
         let wanted = self.wanted_arm();
-        let Some(arm) = wanted.filter(|_| wanted != self.armed) else {
+        let Some(arm) = wanted.filter(|_| wanted != self.fencing.armed) else {
             return;
         };
-        self.armed = wanted;
+        self.fencing.armed = wanted;
         match arm {
             Arm::Until { .. } => effects.insert(0, Effect::Guard(arm)),
             Arm::Off => effects.push(Effect::Guard(arm)),
@@ -67,13 +67,13 @@ impl Agent {
         //
         // A required watchdog must already run when the promotion begins, so it is armed while the promotion is
         // prepared.
-        let is_about_to_promote = match &self.reason {
+        let is_about_to_promote = match &self.status.reason {
             Some(Reason::WaitingFor(watcher)) => *watcher == FencingDevice::Watchdog,
             reason => *reason == Some(Reason::PreparingSyncReplication),
         };
         let may_disarm = !may_be_writable && !is_about_to_promote;
         if let Some(seen) = self.observed.as_ref().filter(|_| may_disarm) {
-            let ours = self.armed.is_some() || !seen.postgres.process.is_running();
+            let ours = self.fencing.armed.is_some() || !seen.postgres.process.is_running();
             return ours.then_some(Arm::Off);
         }
         if let Some(lease) = self.state.write_lease() {

@@ -36,15 +36,15 @@ impl Agent {
         } else if let Some(other) = self.other_lock_holder(&claim.name) {
             Reply::text(500, format!("{other} has the lock"))
         } else {
-            self.state.let_lead = Some((claim.name.clone(), now.mono));
-            let before = self.state.promise.take();
+            self.state.failsafe.last_acked = Some((claim.name.clone(), now.mono));
+            let before = self.state.failsafe.grant.take();
             let mut grant = FailsafeGrant::new(claim, settings.ttl, now.mono);
             grant.until = before.map_or(grant.until, |before| grant.until.max(before.until));
-            self.state.promise = Some(grant);
+            self.state.failsafe.grant = Some(grant);
             // A decision in progress rests on a view without this acknowledgement.
-            self.observation_stale |= self.is_gathering();
+            self.cycle.observation_stale |= self.is_gathering();
             self.publish_report(now, effects);
-            Reply::accepted(self.state.wal)
+            Reply::accepted(self.state.postgres.wal)
         };
         effects.push(Effect::Reply(id, reply));
     }
@@ -54,8 +54,8 @@ impl Agent {
     /// The request is refused then: after a manual failover, further acknowledgements would keep two primaries running.
     /// A read from before the last acknowledgement does not count, because `claimant` may have taken over since.
     fn other_lock_holder(&self, claimant: &MemberName) -> Option<MemberName> {
-        let (_, acked_at) = self.state.let_lead.as_ref().filter(|(who, _)| who == claimant)?;
-        let reading = self.last_read.as_ref().filter(|reading| reading.requested_at > *acked_at)?;
+        let (_, acked_at) = self.state.failsafe.last_acked.as_ref().filter(|(who, _)| who == claimant)?;
+        let reading = self.dcs.last_read.as_ref().filter(|reading| reading.requested_at > *acked_at)?;
         reading.cluster.leader_name().filter(|leader| *leader != claimant && **leader != self.setup.me.name).cloned()
     }
 
@@ -87,11 +87,13 @@ impl Agent {
         if is_planted(Plant::PromiseBroken) {
             return cluster;
         }
-        let grant = &mut self.state.promise;
+        let grant = &mut self.state.failsafe.grant;
         grant.take_if(|grant| grant.until <= now.mono || grant.learn_published(&cluster, asked_at));
         let free = cluster.leader_name().is_none_or(|leader| *leader == self.setup.me.name);
         match grant {
-            Some(grant) if free => Arc::new(grant.as_leader_of(&cluster, self.state.cluster_with_leader.as_deref())),
+            Some(grant) if free => {
+                Arc::new(grant.as_leader_of(&cluster, self.state.race.cluster_with_leader.as_deref()))
+            }
             Some(_) | None => cluster,
         }
     }
@@ -99,23 +101,23 @@ impl Agent {
     /// Also records until when an acknowledgement by the previous agent process may be binding.
     pub(super) fn update_failsafe_members(&mut self, cluster: &Cluster, was_unread: bool, now: Now) {
         let ttl = self.setup.settings.ttl;
-        self.state.promised_before_us.get_or_insert(now.mono + ttl);
-        self.state.electors.learn(cluster, &self.setup.me.name, ttl, was_unread, now.mono);
+        self.state.failsafe.inherited_grant_until.get_or_insert(now.mono + ttl);
+        self.state.failsafe.members.learn(cluster, &self.setup.me.name, ttl, was_unread, now.mono);
         let sync = cluster.sync.as_ref().map(|sync| &sync.value).filter(|_| all_support_quorum_failsafe(cluster));
-        self.state.voters.learn_key(sync, &self.setup.me.name);
+        self.state.failsafe.voters.learn_key(sync, &self.setup.me.name);
     }
 
     /// Acknowledgements extend a valid lease only. After its end, another member may have taken the lock.
     pub(super) fn on_failsafe_acks(&mut self, acks: &FailsafeAcks, now: Now) {
         let Some(lease) = self.state.lease.filter(|lease| now.mono < lease.fence_at()) else { return };
-        self.state.voters.learn(acks, lease, now.mono);
+        self.state.failsafe.voters.learn(acks, lease, now.mono);
         if let Some(granted) = acks.lease().or_else(|| self.quorum_lease(acks)) {
             self.state.lease = Some(granted);
         }
     }
 
     fn quorum_lease(&self, acks: &FailsafeAcks) -> Option<HeldLease> {
-        let wanted = self.setup.settings.failsafe_mode == FailsafeMode::Quorum && !self.state.sync_key_indeterminate;
-        self.state.voters.lease(acks).filter(|_| wanted)
+        let wanted = self.setup.settings.failsafe_mode == FailsafeMode::Quorum && !self.state.sync.key_indeterminate;
+        self.state.failsafe.voters.lease(acks).filter(|_| wanted)
     }
 }

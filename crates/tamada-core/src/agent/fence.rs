@@ -17,13 +17,13 @@ impl Agent {
         if is_planted(Plant::NoGivingUp) {
             return;
         }
-        let late = now.mono >= lease.fence_at() && self.fenced_lease != Some(lease.requested_at);
+        let late = now.mono >= lease.fence_at() && self.fencing.fenced_lease != Some(lease.requested_at);
         if !late || self.state.has_released() || self.setup.settings.pause || !self.may_be_writable() {
             return;
         }
-        self.fenced_lease = Some(lease.requested_at);
-        self.state.restart_as = RestartAs::Standby;
-        self.observation_stale = true;
+        self.fencing.fenced_lease = Some(lease.requested_at);
+        self.state.start.restart_as = RestartAs::Standby;
+        self.cycle.observation_stale = true;
         effects.push(Effect::Log(Note::error(
             "The lease ends and could not be renewed in time: stopping PostgreSQL immediately",
         )));
@@ -32,12 +32,12 @@ impl Agent {
         if self.running.as_ref().is_some_and(|running| !running.job.is_stop()) {
             self.cancel(effects);
         }
-        self.cycle_requested = true;
+        self.cycle.requested = true;
     }
 
     pub(super) fn may_be_writable(&self) -> bool {
         let job_makes_primary = self.running.as_ref().is_some_and(|running| self.makes_primary(&running.job));
-        job_makes_primary || self.promotion_unobserved || self.was_writable()
+        job_makes_primary || self.fencing.promotion_unobserved || self.was_writable()
     }
 
     /// Whether PostgreSQL was writable at the last probe.

@@ -5,7 +5,7 @@ use tamada_model::{CloneSource, Job, JobEnd, Mono, Now, ShutdownPosition, State}
 use crate::plant::{Plant, is_planted};
 use crate::rules::requests;
 use crate::types::decision::Note;
-use crate::types::state::Bootstrap;
+use crate::types::state::BootstrapAttempt;
 use crate::types::view::JobView;
 
 use super::{Agent, Effect, JobId, RequestId};
@@ -29,11 +29,7 @@ impl Agent {
         let id = self.next_job;
         self.next_job += 1;
         if creates_cluster(&job) {
-            self.state.bootstrap = Some(Bootstrap::Creating);
-            self.state.seen_making = Some(now.mono);
-            self.state.lock_asked_for = None;
-            self.state.out_of_sight = false;
-            self.state.our_initialize = None;
+            self.state.bootstrap = BootstrapAttempt::new(now.mono);
         }
         let (job_, since) = (job.clone(), now.mono);
         self.running =
@@ -52,7 +48,7 @@ impl Agent {
         if let Some(running) = self.running.as_mut().filter(|running| running.id == id) {
             running.state = state.or(running.state);
             running.shut_down = shut_down.or(running.shut_down);
-            self.cycle_requested = true;
+            self.cycle.requested = true;
         }
     }
 
@@ -63,10 +59,10 @@ impl Agent {
         if let Some(requested_by) = running.requested_by {
             effects.push(Effect::Reply(requested_by, requests::restart_reply(&end)));
         }
-        self.state.was_running = false;
-        self.cycle_requested = true;
-        self.observation_stale = true;
-        self.promotion_unobserved |= self.makes_primary(&running.job);
+        self.state.postgres.was_running = false;
+        self.cycle.requested = true;
+        self.cycle.observation_stale = true;
+        self.fencing.promotion_unobserved |= self.makes_primary(&running.job);
         match &end {
             JobEnd::Failed(why) => {
                 effects.push(Effect::Log(Note::error(format!("{} failed: {why}", running.job.text()))));
@@ -76,7 +72,7 @@ impl Agent {
                 effects.push(Effect::Log(Note::info(why.clone())));
                 self.wait_a_second(now);
             }
-            JobEnd::Done | JobEnd::StillStarting | JobEnd::Stopped(_) => self.failed_jobs = 0,
+            JobEnd::Done | JobEnd::StillStarting | JobEnd::Stopped(_) => self.retry.failed_jobs = 0,
             JobEnd::PrePromoteRefused | JobEnd::Cancelled => {}
         }
         self.update_from_job_end(&running.job, &end, effects);

@@ -152,7 +152,8 @@ fn initialize_version(view: &View<'_>) -> Option<KeyVersion> {
 /// The version of the empty key that this member's unfinished bootstrap created.
 fn our_initialize(view: &View<'_>) -> Option<KeyVersion> {
     let is_bootstrapping = view.cluster()?.is_bootstrapping();
-    initialize_version(view).filter(|seen| is_bootstrapping && Some(seen) == view.state.our_initialize.as_ref())
+    initialize_version(view)
+        .filter(|seen| is_bootstrapping && Some(seen) == view.state.bootstrap.initialize_version.as_ref())
 }
 
 fn actions(verdict: &Verdict, view: &View<'_>) -> Vec<Action> {
@@ -205,7 +206,7 @@ fn status(view: &View<'_>) -> Option<Status> {
 fn failsafe(view: &View<'_>) -> Option<BTreeMap<MemberName, String>> {
     let is_named = |members: &&BTreeMap<MemberName, String>| !members.is_empty();
     match view.settings.failsafe_mode.is_on() {
-        true => view.cluster().map(|_| view.state.electors.to_write(view.me, view.settings.ttl, view.now.mono)),
+        true => view.cluster().map(|_| view.state.failsafe.members.to_write(view.me, view.settings.ttl, view.now.mono)),
         false => view.cluster()?.failsafe.as_ref().filter(is_named).map(|_| BTreeMap::new()),
     }
 }

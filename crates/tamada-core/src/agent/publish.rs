@@ -8,7 +8,7 @@ use super::{Agent, Effect, report};
 
 impl Agent {
     pub(super) fn publish_report(&mut self, now: Now, effects: &mut Vec<Effect>) {
-        self.published_lease_end = self.state.lease.map(|lease| lease.ends_at());
+        self.published.lease_end = self.state.lease.map(|lease| lease.ends_at());
         effects.push(Effect::PublishReport(Arc::new(self.report(now))));
     }
 
@@ -19,7 +19,8 @@ impl Agent {
     pub(super) fn publish_shortened_lease(&mut self, now: Now, effects: &mut Vec<Effect>) {
         let ends = self.state.lease.map(|lease| lease.ends_at());
         let overstated = self
-            .published_lease_end
+            .published
+            .lease_end
             .is_some_and(|published| now.mono < published && ends.is_none_or(|ends| ends < published));
         if overstated {
             self.publish_report(now, effects);
@@ -32,11 +33,11 @@ impl Agent {
             setup: &self.setup,
             state: &self.state,
             seen: self.observed.as_deref(),
-            last_read: self.last_read.as_ref(),
+            last_read: self.dcs.last_read.as_ref(),
             job: self.job_view(),
-            armed: self.armed,
-            reason: self.reason.as_ref(),
-            status_message: &self.status_message,
+            armed: self.fencing.armed,
+            reason: self.status.reason.as_ref(),
+            status_message: &self.status.message,
             next_cycle: now.mono + self.cycle_interval(),
         })
     }

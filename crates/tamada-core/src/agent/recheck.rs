@@ -38,10 +38,10 @@ impl Agent {
         else {
             return false;
         };
-        match self.recheck {
+        match self.cycle.recheck {
             Recheck::Confirmed => false,
             Recheck::NotYet | Recheck::Reading(..) if responses_were_slow(*at, now) => {
-                self.recheck = Recheck::Reading(fact.clone(), peers.clone());
+                self.cycle.recheck = Recheck::Reading(fact.clone(), peers.clone());
                 true
             }
             Recheck::NotYet | Recheck::Reading(..) => false,
@@ -50,9 +50,9 @@ impl Agent {
 
     /// The facts with which a new cycle starts: the previous responses if a recheck confirmed them, otherwise none.
     pub(super) fn reusable_responses(&mut self, cluster: &DcsRead<Arc<Cluster>>) -> Gathered {
-        match (std::mem::take(&mut self.recheck), cluster) {
+        match (std::mem::take(&mut self.cycle.recheck), cluster) {
             (Recheck::Reading(before, peers), DcsRead::Fresh { fact, .. }) if no_leader_in_between(&before, fact) => {
-                self.recheck = Recheck::Confirmed;
+                self.cycle.recheck = Recheck::Confirmed;
                 Gathered { peers: Some(peers), ..Gathered::default() }
             }
             (Recheck::NotYet | Recheck::Reading(..) | Recheck::Confirmed, _) => Gathered::default(),

@@ -57,10 +57,10 @@ pub fn report(inputs: &ReportInputs<'_>) -> Report {
         is_synchronous_mode: settings.synchronous_mode != SynchronousMode::Off,
         is_quorum_mode: settings.synchronous_mode == SynchronousMode::Quorum,
         failsafe_mode: settings.failsafe_mode.is_on(),
-        potential_loss: inputs.state.potential_loss.clone().filter(|_| inputs.state.lease.is_some()),
+        potential_loss: inputs.state.leader.potential_loss.clone().filter(|_| inputs.state.lease.is_some()),
         failsafe_active_until: failsafe_active_until(inputs.state),
         failsafe_unknown_until: failsafe_unknown_until(inputs),
-        restored: inputs.state.caught_up == CaughtUp::NotSinceRestored,
+        restored: inputs.state.postgres.caught_up == CaughtUp::NotSinceRestored,
         maximum_lag_on_failover: settings.maximum_lag_on_failover.bytes(),
         tags: effective_tags(inputs.setup, inputs.state),
         system_id: inputs.seen.and_then(system_id),
@@ -80,7 +80,7 @@ pub fn report(inputs: &ReportInputs<'_>) -> Report {
 /// Until when this member leads in failsafe mode, or has acknowledged a primary that does.
 fn failsafe_active_until(state: &AgentState) -> Option<Mono> {
     let own = state.lease.filter(|lease| lease.by != Grantor::Dcs).map(|lease| lease.ends_at());
-    own.max(state.promise.as_ref().map(|promise| promise.until))
+    own.max(state.failsafe.grant.as_ref().map(|promise| promise.until))
 }
 
 /// Until when the previous agent process may be bound by a failsafe acknowledgement.
@@ -92,7 +92,7 @@ fn failsafe_unknown_until(inputs: &ReportInputs<'_>) -> Option<Mono> {
     let settings = &inputs.setup.settings;
     let binds = inputs.last_read.is_none_or(|reading| failsafe::is_quorum_failsafe(&reading.cluster));
     let matters = binds || settings.failsafe_mode == FailsafeMode::Quorum;
-    matters.then(|| inputs.state.promised_before_us.unwrap_or(inputs.next_cycle + settings.ttl))
+    matters.then(|| inputs.state.failsafe.inherited_grant_until.unwrap_or(inputs.next_cycle + settings.ttl))
 }
 
 fn system_id(seen: &Observation) -> Option<tamada_model::SystemId> {
@@ -147,7 +147,7 @@ pub fn shown_state(memory: &AgentState, seen: Option<&Observation>, job: &JobVie
         if pause && *job == JobView::Idle {
             return State::Stopped;
         }
-        if memory.crashed {
+        if memory.postgres.crashed {
             return State::Crashed;
         }
     }
@@ -188,7 +188,7 @@ pub fn member(setup: &Setup, state: &AgentState, seen: &Observation, job: &JobVi
 /// Peers do not rewind from a leader until it has completed a checkpoint after its promotion.
 fn checkpoint(state: &AgentState, role: Role) -> Option<bool> {
     let leads = state.lease.is_some() && role.is_primary();
-    (leads && state.checkpoint != CheckpointAfterPromote::Done).then_some(false)
+    (leads && state.leader.checkpoint != CheckpointAfterPromote::Done).then_some(false)
 }
 
 fn publishes_wal(state: &AgentState, job: &JobView) -> bool {
@@ -196,7 +196,7 @@ fn publishes_wal(state: &AgentState, job: &JobView) -> bool {
         JobView::Idle | JobView::Running { job: Job::Promote { .. }, .. } => true,
         JobView::Running { .. } => false,
     };
-    quiet && state.bootstrap != Some(Bootstrap::Failed)
+    quiet && state.bootstrap.stage != Some(Bootstrap::Failed)
 }
 
 fn add_wal(record: &mut Member, seen: &Observation) {
@@ -223,7 +223,7 @@ fn add_wal(record: &mut Member, seen: &Observation) {
 /// demoted, and would mix it with the source's timeline 2.
 fn published_fingerprint(state: &AgentState, facts: &PostgresFacts) -> Option<TimelineFingerprint> {
     let settled = |live: &Live| live.is_primary() || live.is_streaming();
-    if !state.was_standby_cluster && facts.probe.live().is_none_or(settled) {
+    if !state.divergence.was_standby_cluster && facts.probe.live().is_none_or(settled) {
         return None;
     }
     let present = facts.data.present()?;
@@ -238,7 +238,7 @@ fn known(lsn: Lsn) -> Option<Lsn> {
 /// other candidates would wait for it forever.
 fn effective_tags(setup: &Setup, state: &AgentState) -> Tags {
     let mut tags = setup.me.tags.published();
-    if state.rewind.needs_reinitialize() && !setup.me.tags.nofailover() {
+    if state.divergence.rewind.needs_reinitialize() && !setup.me.tags.nofailover() {
         tags.insert("nofailover".to_owned(), Tags::NEEDS_REINITIALIZE.into());
     }
     Tags(tags)

@@ -14,7 +14,7 @@ impl Agent {
     /// After a rewind, for example, that observation still shows the old standby. A restart would start the rewound
     /// data, which has no `standby.signal`, as a second primary.
     pub(super) fn serve_requests(&mut self, now: Now, effects: &mut Vec<Effect>) {
-        if self.observation_stale {
+        if self.cycle.observation_stale {
             return;
         }
         while let Some(pending) = self.pending.pop_front() {
@@ -37,15 +37,15 @@ impl Agent {
                         None => (200, "scheduled restart deleted"),
                     };
                     self.state.scheduled_restart = plan;
-                    self.cycle_requested = true;
+                    self.cycle.requested = true;
                     effects.push(Effect::Reply(id, Reply::text(status, text)));
                 }
                 requests::Response::Restart(job) => self.restart(id, job, now, effects),
                 requests::Response::Reinitialize(job) => {
-                    self.state.rewind = Rewind::Unchecked;
+                    self.state.divergence.rewind = Rewind::Unchecked;
                     self.start(job, None, now, effects);
                     effects.push(Effect::Reply(id, Reply::text(200, "reinitialize started")));
-                    self.cycle_requested = true;
+                    self.cycle.requested = true;
                 }
                 requests::Response::CancelFirst => {
                     self.cancel(effects);
@@ -75,6 +75,6 @@ impl Agent {
         }
         self.state.apply(&StateUpdate::Recovering, now);
         self.start(job, Some(id), now, effects);
-        self.cycle_requested = true;
+        self.cycle.requested = true;
     }
 }

@@ -16,7 +16,7 @@ impl Agent {
             return now.mono + Duration::from_secs(60);
         }
         let fence = self.state.write_lease().map(|lease| lease.fence_at()).filter(|at| *at > now.mono);
-        let cycle = match (self.may_start_cycle(now), self.not_before) {
+        let cycle = match (self.may_start_cycle(now), self.retry.not_before) {
             // The current cycle ends with an event, but writing the member key must not delay the renewal.
             (false, _) => {
                 let due = self.state.lease.map(|lease| lease.renew_at()).filter(|due| *due > now.mono);
@@ -29,7 +29,8 @@ impl Agent {
     }
 
     pub(super) fn next_cycle(&self, now: Now) -> Mono {
-        let Some(Now { mono: last, wall: last_wall }) = self.last_cycle.filter(|_| !self.cycle_requested) else {
+        let Some(Now { mono: last, wall: last_wall }) = self.cycle.last_started.filter(|_| !self.cycle.requested)
+        else {
             return now.mono;
         };
         let mut wake = last + self.cycle_interval();
@@ -42,7 +43,7 @@ impl Agent {
             wake = due.map_or(wake, |due| wake.min(due));
         }
         // This member's failsafe acknowledgement expires.
-        let grant = self.state.promise.as_ref().map(|grant| grant.until).filter(|until| *until > last);
+        let grant = self.state.failsafe.grant.as_ref().map(|grant| grant.until).filter(|until| *until > last);
         wake = grant.map_or(wake, |until| wake.min(until));
         if let Some(at) = self.next_schedule(last_wall) {
             wake = wake.min(now.mono + Duration::from_secs_f64(at.seconds_from(now.wall).max(0.0)));
@@ -53,7 +54,7 @@ impl Agent {
     /// The time between cycles if no event arrives: `loop_wait`, or less during a transition.
     pub(super) fn cycle_interval(&self) -> Duration {
         let loop_wait = self.setup.settings.loop_wait;
-        let interval = match &self.reason {
+        let interval = match &self.status.reason {
             None => Duration::from_millis(100),
             Some(Reason::PreparingSyncReplication) if !self.sync_preparation_is_slow() => Duration::from_millis(20),
             Some(
@@ -64,7 +65,7 @@ impl Agent {
                 },
             ) => Duration::from_millis(50),
             // A reload normally takes effect within this time. If it does not, the slower interval below applies.
-            Some(Reason::DetachingFromUpstream { .. }) if self.status_changed => Duration::from_millis(100),
+            Some(Reason::DetachingFromUpstream { .. }) if self.status.changed => Duration::from_millis(100),
             Some(
                 Reason::StillStarting { .. }
                 | Reason::PromotionUnderWay
@@ -97,9 +98,9 @@ impl Agent {
                 | Reason::PostgresUnresponsive { .. },
             ) => Duration::from_secs(1),
             Some(Reason::ActionInProgress { .. }) if self.state.demotion.is_some() => Duration::from_secs(1),
-            Some(_) if self.state.sync_proof.awaits() => Duration::from_millis(200),
+            Some(_) if self.state.sync.proof.awaits() => Duration::from_millis(200),
             Some(Reason::Following { .. }) if self.awaits_slot_copy() => Duration::from_millis(500),
-            Some(_) if self.state.rewind.is_pending() => Duration::from_secs(1),
+            Some(_) if self.state.divergence.rewind.is_pending() => Duration::from_secs(1),
             Some(_) => loop_wait,
         };
         interval.min(loop_wait)
@@ -113,7 +114,7 @@ impl Agent {
     }
 
     fn sync_preparation_is_slow(&self) -> bool {
-        let both = self.state.preparing_since.zip(self.last_cycle);
+        let both = self.state.leader.preparing_since.zip(self.cycle.last_started);
         both.is_some_and(|(since, last)| last.mono.since(since) >= PREPARE_TIMEOUT)
     }
 
@@ -150,7 +151,9 @@ impl Agent {
         let again_after = match job {
             // The bootstrap is abandoned, so that another member can try.
             Job::Clone { source: CloneSource::Remote(_), .. } => return,
-            Job::Clone { .. } | Job::Reinitialize { .. } | Job::Rewind { .. } => 2u32.pow(self.failed_jobs.min(6)),
+            Job::Clone { .. } | Job::Reinitialize { .. } | Job::Rewind { .. } => {
+                2u32.pow(self.retry.failed_jobs.min(6))
+            }
             Job::Bootstrap | Job::PostBootstrap | Job::AbandonBootstrap => return,
             Job::StartPrimary { .. } | Job::StartStandby { .. } | Job::Restart { .. } if self.state.lease.is_some() => {
                 return;
@@ -165,7 +168,7 @@ impl Agent {
             | Job::Stop(_)
             | Job::RemoveData => 1,
         };
-        self.failed_jobs += 1;
+        self.retry.failed_jobs += 1;
         self.delay_next_cycle(Duration::from_secs(1) * again_after, now);
     }
 
@@ -177,13 +180,13 @@ impl Agent {
     fn delay_next_cycle(&mut self, pause: Duration, now: Now) {
         let until = now.mono + pause.min(self.setup.settings.loop_wait);
         let renewal = self.state.lease.map(|lease| lease.renew_at()).filter(|due| *due > now.mono);
-        self.not_before = Some(renewal.map_or(until, |due| until.min(due)));
+        self.retry.not_before = Some(renewal.map_or(until, |due| until.min(due)));
     }
 
     /// After a failed DCS write, waits 300 ms, then 600 ms, then 1 s.
     pub(super) fn back_off_after_write(&mut self, now: Now) {
-        let pause = Duration::from_millis(300) * 2u32.pow(self.failed_writes.min(2));
-        self.failed_writes += 1;
+        let pause = Duration::from_millis(300) * 2u32.pow(self.retry.failed_writes.min(2));
+        self.retry.failed_writes += 1;
         self.delay_next_cycle(pause.min(Duration::from_secs(1)), now);
     }
 }

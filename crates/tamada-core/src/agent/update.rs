@@ -13,7 +13,7 @@ use crate::types::decision::{Exit, Note, Reason};
 use crate::types::lease::HeldLease;
 use crate::types::state::copy_backoff::CopyBackoff;
 use crate::types::state::sync_proof::Proof;
-use crate::types::state::{Bootstrap, CaughtUp, DemotionMode, RestartAs, Rewind};
+use crate::types::state::{Bootstrap, CaughtUp, DemotionMode, Leaderless, RestartAs, Rewind, SlotCopies, StartAttempt};
 use crate::types::status_message;
 use crate::types::view::DcsRead;
 
@@ -26,96 +26,90 @@ impl Agent {
         if cluster.leader_name() != Some(me) && !by_failsafe {
             self.state.lease = None;
         }
-        self.state.another_has_led |= cluster.leader_name().is_some_and(|leader| leader != me);
+        self.state.race.another_has_led |= cluster.leader_name().is_some_and(|leader| leader != me);
         if is_planted(Plant::ReadingRenews) {
             self.state.lease = self.state.lease.map(|lease| HeldLease { requested_at: now.mono, ..lease });
         }
         if cluster.is_unlocked() {
-            self.state.seen_leaderless.extend(cluster.members.clone());
+            self.state.leaderless.members.extend(cluster.members.clone());
             let request = || cluster.failover.as_ref().map(|request| request.version.clone());
-            self.state.request_at_loss.get_or_insert_with(request);
+            self.state.leaderless.first_request.get_or_insert_with(request);
         } else {
-            self.state.race_opened = None;
-            self.state.acquire_failed = None;
-            self.state.seen_leaderless.clear();
-            self.state.request_at_loss = None;
+            self.state.leaderless = Leaderless::default();
         }
         self.invalidate_outdated_rewind(cluster);
         self.track_bootstrap(cluster, now.mono);
-        self.state.was_standby_cluster |= self.setup.settings.standby_cluster.is_some();
-        let abandoned = self.state.bootstrap.is_none() && bootstrap::is_abandoned(cluster);
-        self.state.forsaken_since = abandoned.then(|| self.state.forsaken_since.unwrap_or(now.mono));
-        if !cluster.is_unlocked() || self.state.cluster_with_leader.is_none() {
-            self.state.cluster_with_leader = Some(cluster.clone());
+        self.state.divergence.was_standby_cluster |= self.setup.settings.standby_cluster.is_some();
+        let abandoned = self.state.bootstrap.stage.is_none() && bootstrap::is_abandoned(cluster);
+        self.state.bootstrap_abandoned_since =
+            abandoned.then(|| self.state.bootstrap_abandoned_since.unwrap_or(now.mono));
+        if !cluster.is_unlocked() || self.state.race.cluster_with_leader.is_none() {
+            self.state.race.cluster_with_leader = Some(cluster.clone());
         }
-        self.state.leader_timeline = cluster.leader_member().and_then(|leader| leader.timeline);
+        self.state.divergence.leader_timeline = cluster.leader_member().and_then(|leader| leader.timeline);
         if self.setup.settings.pause {
             self.state.was_paused = true;
         } else if self.state.was_paused {
             self.state.was_paused = false;
-            if !self.state.rewind.needs_reinitialize() {
-                self.state.rewind = Rewind::Unchecked;
+            if !self.state.divergence.rewind.needs_reinitialize() {
+                self.state.divergence.rewind = Rewind::Unchecked;
             }
         }
     }
 
     pub(super) fn update_from_postgres(&mut self, postgres: &PostgresFacts, now: Now) {
         match postgres.probe.live().is_some_and(Live::is_primary) {
-            true => self.state.release_indeterminate = false,
+            true => self.state.leader.release_indeterminate = false,
             // The next time PostgreSQL is a primary, that is a new promotion, possibly a manual one.
-            false => self.state.history_verified = None,
+            false => self.state.leader.history_verified = None,
         }
         let runs = postgres.process.is_running();
         if runs && self.running.is_none() {
             if postgres.probe.live().is_some() {
-                self.state.recovering = false;
-                self.state.starting_since = None;
-                self.state.start_timeout = None;
-                self.state.crash_recovery_tried = false;
-                self.state.restart_as = RestartAs::Unspecified;
-                if self.state.rewind == Rewind::Done {
-                    self.state.rewind = Rewind::Unchecked;
+                self.state.start = StartAttempt::default();
+                if self.state.divergence.rewind == Rewind::Done {
+                    self.state.divergence.rewind = Rewind::Unchecked;
                 }
             } else {
-                self.state.starting_since.get_or_insert(now.mono);
+                self.state.start.since.get_or_insert(now.mono);
             }
-            self.state.crashed = false;
+            self.state.postgres.crashed = false;
         }
-        if !runs && self.state.was_running && self.running.is_none() && self.state.demotion.is_none() {
-            self.state.crashed = true;
-            if self.state.rewind == Rewind::NotNeeded {
-                self.state.rewind = Rewind::Unchecked;
+        if !runs && self.state.postgres.was_running && self.running.is_none() && self.state.demotion.is_none() {
+            self.state.postgres.crashed = true;
+            if self.state.divergence.rewind == Rewind::NotNeeded {
+                self.state.divergence.rewind = Rewind::Unchecked;
             }
         }
         if self.running.is_none() {
-            self.state.was_running = runs;
+            self.state.postgres.was_running = runs;
         }
         if !runs {
-            self.state.sync_names_asked = None;
+            self.state.sync.names_requested = None;
             // PostgreSQL may start with another `synchronous_standby_names`, and be back at this one before the next
             // probe.
-            self.state.sync_proof = Proof::default();
+            self.state.sync.proof = Proof::default();
         }
         if postgres.copied_slots.as_ref().is_some_and(|slots| *slots == CopiedSlots::default()) {
-            self.state.slot_copies.take_if(|copies| copies.next() <= now.mono);
+            self.state.slot_copies.backoff.take_if(|copies| copies.next() <= now.mono);
         }
-        if self.state.slot_copies.is_none() {
-            self.state.copied_slot_names.clear();
+        if self.state.slot_copies.backoff.is_none() {
+            self.state.slot_copies = SlotCopies::default();
         }
-        self.state.previous_wal = self.state.wal;
+        self.state.postgres.previous_wal = self.state.postgres.wal;
         if let Some(live) = postgres.probe.live() {
-            self.state.wal = Some(live.wal_position());
+            self.state.postgres.wal = Some(live.wal_position());
             let told = self.cluster().map(|cluster| cluster.status.optime);
             let has_all = live.is_streaming() && told.is_some_and(|told| live.wal_position() >= told);
             // The leader has all WAL by definition.
             if has_all || live.is_primary() && self.state.valid_lease(now.mono).is_some() {
-                self.state.caught_up = CaughtUp::Yes;
+                self.state.postgres.caught_up = CaughtUp::Yes;
             }
-            self.state.sync_proof.observe(live);
+            self.state.sync.proof.observe(live);
             let shown = &live.synchronous;
-            let unread = self.state.sync_names_unread.unwrap_or(now.mono);
-            self.state.sync_names_unread = (shown.pending == PendingNames::NotReloaded).then_some(unread);
-            self.state.sync_names_asked.take_if(|(names, _)| !shown.may_change() && *names == shown.names);
+            let unread = self.state.sync.names_not_reloaded_since.unwrap_or(now.mono);
+            self.state.sync.names_not_reloaded_since = (shown.pending == PendingNames::NotReloaded).then_some(unread);
+            self.state.sync.names_requested.take_if(|(names, _)| !shown.may_change() && *names == shown.names);
         }
     }
 
@@ -123,13 +117,17 @@ impl Agent {
     /// key.
     fn track_bootstrap(&mut self, cluster: &Cluster, now: Mono) {
         let state = &mut self.state;
-        let Some(seen) = state.seen_making.filter(|_| state.bootstrap.is_some()) else { return };
-        state.out_of_sight |= bootstrap::may_appear_abandoned(seen, cluster, &self.setup.me, &self.setup.settings, now);
+        let Some(seen) = state.bootstrap.last_visible.filter(|_| state.bootstrap.stage.is_some()) else { return };
+        state.bootstrap.may_be_superseded |=
+            bootstrap::may_appear_abandoned(seen, cluster, &self.setup.me, &self.setup.settings, now);
         if cluster.members.contains_key(&self.setup.me.name) {
-            state.seen_making = Some(now);
+            state.bootstrap.last_visible = Some(now);
         }
-        if cluster.is_bootstrapping() && state.our_initialize.is_none() && !state.out_of_sight {
-            state.our_initialize = cluster.initialize.as_ref().map(|key| key.version.clone());
+        if cluster.is_bootstrapping()
+            && state.bootstrap.initialize_version.is_none()
+            && !state.bootstrap.may_be_superseded
+        {
+            state.bootstrap.initialize_version = cluster.initialize.as_ref().map(|key| key.version.clone());
         }
     }
 
@@ -143,7 +141,7 @@ impl Agent {
     ) {
         let done = *outcome == WriteOutcome::Done;
         if done {
-            self.failed_writes = 0;
+            self.retry.failed_writes = 0;
         }
         let asked_at = if is_planted(Plant::LeaseCountedFromAnswer) { now.mono } else { asked_at };
         let took = now.mono.since(asked_at);
@@ -155,39 +153,41 @@ impl Agent {
             DcsWrite::Take => {
                 self.state.lease = lease;
                 if done {
-                    self.state.another_has_led = false;
-                    self.state.preparing_since = None;
-                    self.state.bootstrap = None;
-                    self.state.was_running = true;
-                    effects.push(Effect::LogStatus(self.status_message.clone()));
+                    self.state.race.another_has_led = false;
+                    self.state.leader.preparing_since = None;
+                    self.state.bootstrap.stage = None;
+                    self.state.postgres.was_running = true;
+                    effects.push(Effect::LogStatus(self.status.message.clone()));
                 }
             }
             DcsWrite::Release { .. } => self.update_from_release(outcome, now, effects),
-            DcsWrite::BeginBootstrap if done => effects.push(Effect::LogStatus(self.status_message.clone())),
+            DcsWrite::BeginBootstrap if done => effects.push(Effect::LogStatus(self.status.message.clone())),
             DcsWrite::BeginBootstrap => {
-                self.reason = Some(Reason::InitializeLost);
+                self.status.reason = Some(Reason::InitializeLost);
                 let lost = status_message::status_message(&Reason::InitializeLost, self.setup.me.name.as_str());
-                self.status_message = lost.unwrap_or_default();
-                effects.push(Effect::LogStatus(self.status_message.clone()));
+                self.status.message = lost.unwrap_or_default();
+                effects.push(Effect::LogStatus(self.status.message.clone()));
             }
             // A new `/initialize` key would belong to another bootstrap, whose timeout starts afresh.
-            DcsWrite::DeleteInitialize(_) => self.state.forsaken_since = None,
+            DcsWrite::DeleteInitialize(_) => self.state.bootstrap_abandoned_since = None,
             DcsWrite::SetInitialize { .. }
             | DcsWrite::SetConfig(_)
             | DcsWrite::ClearFailover(_)
             | DcsWrite::SetFailover { .. }
             | DcsWrite::SetHistory(_) => {}
             DcsWrite::SetSync { .. } | DcsWrite::DeleteSync(_) => {
-                self.state.sync_key_indeterminate = match outcome {
+                self.state.sync.key_indeterminate = match outcome {
                     WriteOutcome::Done | WriteOutcome::Conflict => false,
                     WriteOutcome::Indeterminate(_) => true,
-                    WriteOutcome::Failed(_) => self.state.sync_key_indeterminate,
+                    WriteOutcome::Failed(_) => self.state.sync.key_indeterminate,
                 };
                 let me = &self.setup.me.name;
                 match (write, outcome) {
                     (_, WriteOutcome::Failed(_)) => {}
-                    (DcsWrite::SetSync { sync, .. }, WriteOutcome::Done) => self.state.voters.learn_key(Some(sync), me),
-                    (_, _) => self.state.voters.learn_key(None, me),
+                    (DcsWrite::SetSync { sync, .. }, WriteOutcome::Done) => {
+                        self.state.failsafe.voters.learn_key(Some(sync), me)
+                    }
+                    (_, _) => self.state.failsafe.voters.learn_key(None, me),
                 }
                 effects.extend(sync_write_warning(outcome).map(Effect::Log));
             }
@@ -204,7 +204,7 @@ impl Agent {
         now: Now,
         effects: &mut Vec<Effect>,
     ) {
-        let lost_before = self.state.lost_race;
+        let lost_before = self.state.race.lost;
         let told = match outcome {
             WriteOutcome::Done | WriteOutcome::Conflict => true,
             WriteOutcome::Indeterminate(_) | WriteOutcome::Failed(_) => false,
@@ -212,15 +212,15 @@ impl Agent {
         if told || !self.state.leads_by_failsafe(now.mono) {
             self.state.lease = lease;
         }
-        self.state.another_has_led = false;
-        self.state.won_race = lease.is_some_and(|lease| now.mono < lease.ends_at());
-        self.state.lost_race = *outcome == WriteOutcome::Conflict;
+        self.state.race.another_has_led = false;
+        self.state.race.won = lease.is_some_and(|lease| now.mono < lease.ends_at());
+        self.state.race.lost = *outcome == WriteOutcome::Conflict;
         match outcome {
             WriteOutcome::Done => {
                 // A release that is still in flight can only affect the earlier lock.
-                self.state.release_indeterminate = false;
+                self.state.leader.release_indeterminate = false;
                 self.begin_leading(now);
-                self.state.voters.forget();
+                self.state.failsafe.voters.forget();
             }
             WriteOutcome::Conflict => {
                 effects.push(Effect::Log(Note::info("Could not take out TTL lock")));
@@ -231,7 +231,7 @@ impl Agent {
                 }
             }
             WriteOutcome::Indeterminate(error) | WriteOutcome::Failed(error) => {
-                self.state.acquire_failed = Some(error.clone());
+                self.state.leaderless.acquire_failed = Some(error.clone());
                 self.log_once(Note::warning(format!("The leader lock could not be taken: {error}")), effects);
                 self.back_off_after_write(now);
             }
@@ -239,7 +239,7 @@ impl Agent {
     }
 
     fn log_once(&mut self, note: Note, effects: &mut Vec<Effect>) {
-        effects.extend(Some(note).filter(|note| self.log_filter.admits_note(note, false)).map(Effect::Log));
+        effects.extend(Some(note).filter(|note| self.status.log_filter.admits_note(note, false)).map(Effect::Log));
     }
 
     fn update_from_renewal(
@@ -255,9 +255,9 @@ impl Agent {
                 // acquire was lost.
                 if self.state.lease.is_none() {
                     self.begin_leading(now);
-                    self.state.won_race = false;
+                    self.state.race.won = false;
                 }
-                self.state.voters.forget();
+                self.state.failsafe.voters.forget();
                 self.state.lease = lease;
                 self.refresh_retained_slots(now, effects);
             }
@@ -279,7 +279,7 @@ impl Agent {
     /// While the outcome is indeterminate, PostgreSQL is not started as a primary, even on an operator's request: the
     /// release may have been applied, and another member may be the leader.
     fn update_from_release(&mut self, outcome: &WriteOutcome, now: Now, effects: &mut Vec<Effect>) {
-        self.state.release_indeterminate = matches!(outcome, WriteOutcome::Indeterminate(_));
+        self.state.leader.release_indeterminate = matches!(outcome, WriteOutcome::Indeterminate(_));
         match outcome {
             WriteOutcome::Done | WriteOutcome::Conflict => {}
             WriteOutcome::Indeterminate(error) | WriteOutcome::Failed(error) => {
@@ -288,25 +288,28 @@ impl Agent {
             }
         }
         self.state.lease = None;
-        self.state.won_race = false;
-        self.state.recovering = false;
+        self.state.race.won = false;
+        self.state.start.outcome_pending = false;
         if let Some(step_down) = &mut self.state.demotion {
             step_down.released_at = Some(now.mono);
         }
         effects.push(Effect::Log(Note::info("Leader key released")));
-        let message =
-            self.reason.as_ref().and_then(|reason| status_message::status_message(reason, self.setup.me.name.as_str()));
+        let message = self
+            .status
+            .reason
+            .as_ref()
+            .and_then(|reason| status_message::status_message(reason, self.setup.me.name.as_str()));
         effects.extend(message.map(Effect::LogStatus));
     }
 
     /// Called after taking the lock, or finding that it names this member. The retention time of absent members' slots
     /// starts afresh.
     fn begin_leading(&mut self, now: Now) {
-        self.state.preparing_since = None;
+        self.state.leader.preparing_since = None;
         // The former leader may have sent a write of `/sync` that has not arrived yet.
-        self.state.sync_key_indeterminate = true;
+        self.state.sync.key_indeterminate = true;
         let names = self.cluster().map(|cluster| cluster.status.retain_slots.clone()).unwrap_or_default();
-        self.state.retained_slots = names.into_iter().map(|name| (name, now.mono)).collect();
+        self.state.leader.retained_slots = names.into_iter().map(|name| (name, now.mono)).collect();
     }
 
     fn refresh_retained_slots(&mut self, now: Now, effects: &mut Vec<Effect>) {
@@ -315,11 +318,11 @@ impl Agent {
         };
         if let DcsRead::Fresh { fact, .. } = &seen.cluster {
             for slot in slots::slots_of_present(&self.view(&seen, now), fact) {
-                self.state.retained_slots.insert(slot, now.mono);
+                self.state.leader.retained_slots.insert(slot, now.mono);
             }
         }
         let ttl = self.setup.settings.member_slots_ttl;
-        self.state.retained_slots.retain(|slot, at| {
+        self.state.leader.retained_slots.retain(|slot, at| {
             let keeps = now.mono.since(*at) < ttl;
             if !keeps {
                 let seconds = ttl.as_secs();
@@ -334,22 +337,22 @@ impl Agent {
 
     pub(super) fn update_from_job_end(&mut self, job: &Job, end: &JobEnd, effects: &mut Vec<Effect>) {
         // The job may have started PostgreSQL, which rewrites the configuration file.
-        self.state.sync_names_asked = None;
+        self.state.sync.names_requested = None;
         if let Job::CopySlots { slots, .. } = job {
-            self.state.copied_slot_names.extend(slots.iter().map(|slot| slot.name.clone()));
+            self.state.slot_copies.names.extend(slots.iter().map(|slot| slot.name.clone()));
         }
         match job {
             Job::Bootstrap => {
                 let ok = matches!(end, JobEnd::Done | JobEnd::StillStarting);
-                self.state.bootstrap = Some(if ok { Bootstrap::Creating } else { Bootstrap::Failed });
+                self.state.bootstrap.stage = Some(if ok { Bootstrap::Creating } else { Bootstrap::Failed });
             }
             Job::PostBootstrap => {
                 let ok = *end == JobEnd::Done;
-                self.state.bootstrap = Some(if ok { Bootstrap::Prepared } else { Bootstrap::Failed });
+                self.state.bootstrap.stage = Some(if ok { Bootstrap::Prepared } else { Bootstrap::Failed });
             }
             Job::AbandonBootstrap => {
                 effects.push(Effect::Log(Note::critical("Failed to bootstrap cluster")));
-                let asked = self.state.shutting_down && !self.state.exit_with_failure;
+                let asked = self.state.exit.shutting_down && !self.state.exit.with_failure;
                 self.exit(if asked { Exit::Requested } else { Exit::Failure }, effects);
             }
             Job::Stop(_) => {
@@ -362,7 +365,7 @@ impl Agent {
                 if let JobEnd::Stopped(position) = end {
                     step_down.failed = false;
                     step_down.stopped = Some(*position);
-                    self.state.restart_as = match step_down.mode {
+                    self.state.start.restart_as = match step_down.mode {
                         DemotionMode::Shutdown => RestartAs::Unspecified,
                         DemotionMode::Offline
                         | DemotionMode::StandbyCluster
@@ -372,10 +375,10 @@ impl Agent {
                     };
                 }
             }
-            Job::Promote { .. } => self.state.pre_promote_refused = *end == JobEnd::PrePromoteRefused,
+            Job::Promote { .. } => self.state.leader.pre_promote_refused = *end == JobEnd::PrePromoteRefused,
             Job::Rewind { from, timeline, .. } => {
-                self.state.rewound_to = *timeline;
-                self.state.rewound_from = match from {
+                self.state.divergence.rewound_to = *timeline;
+                self.state.divergence.rewound_from = match from {
                     Upstream::Member(leader) => Some(leader.name.clone()),
                     Upstream::Remote(source) => Some(source.name()),
                     Upstream::None => None,
@@ -384,31 +387,31 @@ impl Agent {
             }
             Job::CrashRecovery => {}
             // A standby cluster skips `post_bootstrap`: its users come from the source.
-            Job::Clone { source: CloneSource::Remote(_), .. } if self.state.bootstrap.is_some() => {
+            Job::Clone { source: CloneSource::Remote(_), .. } if self.state.bootstrap.stage.is_some() => {
                 let ok = matches!(end, JobEnd::Done | JobEnd::StillStarting);
-                self.state.bootstrap = Some(if ok { Bootstrap::Prepared } else { Bootstrap::Failed });
+                self.state.bootstrap.stage = Some(if ok { Bootstrap::Prepared } else { Bootstrap::Failed });
             }
             // The data directory was not removed.
             Job::Reinitialize { .. } if matches!(end, JobEnd::Deferred(_)) => {}
             Job::Clone { source, .. } | Job::Reinitialize { source, .. } => {
-                self.state.rewind = Rewind::Unchecked;
-                self.state.caught_up = match source {
+                self.state.divergence.rewind = Rewind::Unchecked;
+                self.state.postgres.caught_up = match source {
                     CloneSource::WithoutLeader => CaughtUp::NotSinceRestored,
                     CloneSource::Member { .. } | CloneSource::Remote(_) => CaughtUp::NotSinceCloned,
                 };
             }
-            Job::RemoveData => self.state.rewind = Rewind::Unchecked,
+            Job::RemoveData => self.state.divergence.rewind = Rewind::Unchecked,
             // PostgreSQL was not stopped.
             Job::CopySlots { .. } if matches!(end, JobEnd::Deferred(_)) => {
-                self.state.was_running = true;
-                self.state.slot_copies = self.state.slot_copies.map(CopyBackoff::one_less);
+                self.state.postgres.was_running = true;
+                self.state.slot_copies.backoff = self.state.slot_copies.backoff.map(CopyBackoff::one_less);
             }
             Job::CopySlots { .. }
             | Job::StartPrimary { .. }
             | Job::StartStandby { .. }
             | Job::Restart { .. }
             | Job::ChangeUpstream { .. } => {
-                self.state.was_running = matches!(end, JobEnd::Done | JobEnd::StillStarting);
+                self.state.postgres.was_running = matches!(end, JobEnd::Done | JobEnd::StillStarting);
             }
         }
     }
@@ -440,30 +443,30 @@ impl Agent {
     fn invalidate_outdated_rewind(&mut self, cluster: &Cluster) {
         // In a standby cluster every member is rewound from the source.
         let source = self.setup.settings.standby_cluster.as_ref().map(|source| source.name());
-        let from_another = cluster
-            .leader_name()
-            .is_some_and(|leader| self.state.rewound_from.as_ref() != Some(source.as_ref().unwrap_or(leader)));
+        let from_another = cluster.leader_name().is_some_and(|leader| {
+            self.state.divergence.rewound_from.as_ref() != Some(source.as_ref().unwrap_or(leader))
+        });
         let leaders = cluster.leader_member().and_then(|leader| leader.timeline).filter(|_| source.is_none());
-        let promoted_since = self.state.rewound_to.is_some_and(|then| leaders > Some(then));
-        if self.state.rewind == Rewind::Done && (from_another || promoted_since) {
-            self.state.rewind = Rewind::CheckNeeded;
+        let promoted_since = self.state.divergence.rewound_to.is_some_and(|then| leaders > Some(then));
+        if self.state.divergence.rewind == Rewind::Done && (from_another || promoted_since) {
+            self.state.divergence.rewind = Rewind::CheckNeeded;
         }
     }
 
     fn update_from_rewind(&mut self, end: &JobEnd) {
-        self.failed_rewinds = match end {
-            JobEnd::Failed(_) => self.failed_rewinds + 1,
+        self.retry.failed_rewinds = match end {
+            JobEnd::Failed(_) => self.retry.failed_rewinds + 1,
             JobEnd::Done => 0,
             JobEnd::Deferred(_)
             | JobEnd::Cancelled
             | JobEnd::StillStarting
             | JobEnd::Stopped(_)
-            | JobEnd::PrePromoteRefused => self.failed_rewinds,
+            | JobEnd::PrePromoteRefused => self.retry.failed_rewinds,
         };
-        self.state.rewind = match end {
+        self.state.divergence.rewind = match end {
             JobEnd::Done => Rewind::Done,
-            JobEnd::Failed(_) if self.failed_rewinds >= MAX_REWIND_ATTEMPTS => {
-                self.failed_rewinds = 0;
+            JobEnd::Failed(_) if self.retry.failed_rewinds >= MAX_REWIND_ATTEMPTS => {
+                self.retry.failed_rewinds = 0;
                 Rewind::Failed
             }
             JobEnd::Failed(_) | JobEnd::Deferred(_) | JobEnd::Cancelled => Rewind::Needed,

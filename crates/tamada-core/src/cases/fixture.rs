@@ -262,20 +262,20 @@ impl Fixture {
 
     /// Returns the decision, or the facts that the core asks for and the fixture does not define.
     pub fn run(mut self) -> Vec<String> {
-        self.memory.was_standby_cluster |= self.settings.standby_cluster.is_some();
+        self.memory.divergence.was_standby_cluster |= self.settings.standby_cluster.is_some();
         // A primary is assumed to have verified `/history` against its history file already.
         if let Some(RecoveryStatus::Primary { timeline, .. }) = self.facts.probe.live().map(|live| &live.recovery) {
-            self.memory.history_verified =
-                self.memory.history_verified.or(history::recorded_start(&self.cluster, *timeline));
+            self.memory.leader.history_verified =
+                self.memory.leader.history_verified.or(history::recorded_start(&self.cluster, *timeline));
         }
         self.memory.lease = self.lease.map(|asked_at| HeldLease::from_dcs(asked_at, self.settings.lock_ttl()));
-        self.memory.cluster_with_leader = self.cluster_with_leader();
+        self.memory.race.cluster_with_leader = self.cluster_with_leader();
         let request = || self.cluster.failover.as_ref().map(|request| request.version.clone());
-        self.memory.request_at_loss.get_or_insert_with(request);
-        self.memory.electors.learn(&self.cluster, &self.me.name, self.settings.ttl, false, self.now.mono);
+        self.memory.leaderless.first_request.get_or_insert_with(request);
+        self.memory.failsafe.members.learn(&self.cluster, &self.me.name, self.settings.ttl, false, self.now.mono);
         // Two probes put the current `synchronous_standby_names` in force.
         for _ in 0..2 {
-            self.facts.probe.live().into_iter().for_each(|live| self.memory.sync_proof.observe(live));
+            self.facts.probe.live().into_iter().for_each(|live| self.memory.sync.proof.observe(live));
         }
         let cluster = match &self.dcs_error {
             Some(reason) => DcsRead::Unreachable { since: self.now.mono, error: reason.clone() },

@@ -378,27 +378,27 @@ pub fn memory(tokens: &mut Tokens<'_>, memory: &mut AgentState, now: Now) {
 
 fn flags(tokens: &mut Tokens<'_>, memory: &mut AgentState) -> bool {
     let flag = if tokens.eat("crashed") {
-        &mut memory.crashed
+        &mut memory.postgres.crashed
     } else if tokens.eat("recovering") {
-        &mut memory.recovering
+        &mut memory.start.outcome_pending
     } else if tokens.eat("crash recovery tried") {
-        &mut memory.crash_recovery_tried
+        &mut memory.start.crash_recovery_tried
     } else if tokens.eat("pre_promote refused") {
-        &mut memory.pre_promote_refused
+        &mut memory.leader.pre_promote_refused
     } else if tokens.eat("won the race") {
-        &mut memory.won_race
+        &mut memory.race.won
     } else if tokens.eat("lost the race") {
-        &mut memory.lost_race
+        &mut memory.race.lost
     } else if tokens.eat("leaving") {
-        &mut memory.shutting_down
+        &mut memory.exit.shutting_down
     } else if tokens.eat("join aborted") {
-        &mut memory.join_aborted
+        &mut memory.exit.join_aborted
     } else if tokens.eat("out of sight") {
-        &mut memory.out_of_sight
+        &mut memory.bootstrap.may_be_superseded
     } else if tokens.eat("release unclear") {
-        &mut memory.release_indeterminate
+        &mut memory.leader.release_indeterminate
     } else if tokens.eat("sync key unclear") {
-        &mut memory.sync_key_indeterminate
+        &mut memory.sync.key_indeterminate
     } else {
         return false;
     };
@@ -413,28 +413,29 @@ fn instants(tokens: &mut Tokens<'_>, memory: &mut AgentState, now: Now) -> bool 
         Some(since)
     };
     if tokens.eat("gave the key back after pre_promote") {
-        memory.promotion_refused = ago(tokens);
+        memory.race.promotion_refused = ago(tokens);
     } else if tokens.eat("asked for the lock") {
-        memory.lock_asked_for = ago(tokens).map(|at| HeldLease::from_dcs(at, Settings::default().lock_ttl()));
+        memory.bootstrap.requested_lease =
+            ago(tokens).map(|at| HeldLease::from_dcs(at, Settings::default().lock_ttl()));
     } else if tokens.eat("saw the request come") {
-        memory.request_at_loss = Some(None);
+        memory.leaderless.first_request = Some(None);
     } else if tokens.eat("race open since") {
-        memory.race_opened = ago(tokens);
+        memory.leaderless.since = ago(tokens);
     } else if tokens.eat("prepares for commits since") {
-        memory.preparing_since = ago(tokens);
+        memory.leader.preparing_since = ago(tokens);
     } else if tokens.eat("starting since") {
-        memory.starting_since = ago(tokens);
+        memory.start.since = ago(tokens);
     } else if tokens.eat("start timeout") {
-        memory.start_timeout = Some(tokens.seconds());
+        memory.start.timeout = Some(tokens.seconds());
     } else if tokens.eat("slots copied") {
         let count = tokens.number() as u32;
         assert!(tokens.eat("times, last"), "slots were copied `2 times, last 30 s ago`");
-        memory.slot_copies = ago(tokens).map(|last| CopyBackoff { count, last });
-        memory.copied_slot_names.insert("cdc".to_owned());
+        memory.slot_copies.backoff = ago(tokens).map(|last| CopyBackoff { count, last });
+        memory.slot_copies.names.insert("cdc".to_owned());
     } else if tokens.eat("commits were to wait for") {
-        memory.sync_names_asked = Some((SyncNames::parse(tokens.rest()), now.mono));
+        memory.sync.names_requested = Some((SyncNames::parse(tokens.rest()), now.mono));
     } else if tokens.eat("was at") {
-        memory.previous_wal = Some(tokens.lsn());
+        memory.postgres.previous_wal = Some(tokens.lsn());
     } else {
         return false;
     }
@@ -443,7 +444,7 @@ fn instants(tokens: &mut Tokens<'_>, memory: &mut AgentState, now: Now) -> bool 
 
 fn states(tokens: &mut Tokens<'_>, memory: &mut AgentState, now: Now) -> bool {
     if tokens.eat("rewind") {
-        memory.rewind = match tokens.word() {
+        memory.divergence.rewind = match tokens.word() {
             "suspected" => Rewind::CheckNeeded,
             "needed" => Rewind::Needed,
             "unneeded" => Rewind::NotNeeded,
@@ -453,34 +454,34 @@ fn states(tokens: &mut Tokens<'_>, memory: &mut AgentState, now: Now) -> bool {
             other => panic!("a rewind cannot be {other}"),
         };
     } else if tokens.eat("bootstrap") {
-        memory.bootstrap = Some(match tokens.word() {
+        memory.bootstrap.stage = Some(match tokens.word() {
             "begun" => Bootstrap::Creating,
             "failed" => Bootstrap::Failed,
             "prepared" => Bootstrap::Prepared,
             other => panic!("a bootstrap cannot be {other}"),
         });
         let unseen = if tokens.eat("unseen for") { tokens.seconds() } else { Duration::ZERO };
-        memory.seen_making = Some(now.mono - unseen);
+        memory.bootstrap.last_visible = Some(now.mono - unseen);
         let is_foreign = tokens.eat("beside another");
-        memory.our_initialize = Some(versioned(()).version).filter(|_| !is_foreign);
+        memory.bootstrap.initialize_version = Some(versioned(()).version).filter(|_| !is_foreign);
     } else if tokens.eat("saw") {
-        memory.seen_leaderless.insert(tokens.member(), Arc::default());
+        memory.leaderless.members.insert(tokens.member(), Arc::default());
     } else if tokens.eat("restored a backup") {
-        memory.caught_up = CaughtUp::NotSinceRestored;
+        memory.postgres.caught_up = CaughtUp::NotSinceRestored;
     } else if tokens.eat("was copied") {
-        memory.caught_up = CaughtUp::NotSinceCloned;
+        memory.postgres.caught_up = CaughtUp::NotSinceCloned;
     } else if tokens.eat("has caught up") {
-        memory.caught_up = CaughtUp::Yes;
+        memory.postgres.caught_up = CaughtUp::Yes;
     } else if tokens.eat("comes back") {
-        memory.restart_as = match tokens.word() {
+        memory.start.restart_as = match tokens.word() {
             "standby" => RestartAs::Standby,
             "leader" => RestartAs::Leader,
             other => panic!("PostgreSQL does not come back as {other}"),
         };
     } else if tokens.eat("history told of tl") {
-        memory.history_verified = Some((tokens.timeline(), Lsn::ZERO));
+        memory.leader.history_verified = Some((tokens.timeline(), Lsn::ZERO));
     } else if tokens.eat("checkpoint") {
-        memory.checkpoint = match tokens.word() {
+        memory.leader.checkpoint = match tokens.word() {
             "asked" => CheckpointAfterPromote::Requested,
             "done" => CheckpointAfterPromote::Done,
             other => panic!("a checkpoint cannot be {other}"),

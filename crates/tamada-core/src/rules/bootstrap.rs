@@ -48,12 +48,13 @@ fn abandonment_timeout(settings: &Settings) -> Duration {
 /// bootstrap and a second database accepts writes.
 pub fn may_be_taken_over(view: &View<'_>) -> bool {
     let in_time = abandonment_timeout(view.settings).saturating_sub(view.settings.retry_timeout);
-    let unseen = view.state.seen_making.is_some_and(|seen| view.now.mono.since(seen) >= in_time);
-    unseen && has_others(&view.state.seen_leaderless, view.me)
+    let unseen = view.state.bootstrap.last_visible.is_some_and(|seen| view.now.mono.since(seen) >= in_time);
+    unseen && has_others(&view.state.leaderless.members, view.me)
 }
 
 /// Whether this member is the one to delete the abandoned `/initialize` key.
 pub fn should_clear_initialize(view: &View<'_>, cluster: &Cluster) -> bool {
-    let long = view.state.forsaken_since.is_some_and(|since| view.now.mono.since(since) >= view.settings.ttl);
+    let long =
+        view.state.bootstrap_abandoned_since.is_some_and(|since| view.now.mono.since(since) >= view.settings.ttl);
     long && is_abandoned(cluster) && cluster.members.keys().next() == Some(&view.me.name)
 }

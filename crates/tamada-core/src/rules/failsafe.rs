@@ -29,8 +29,9 @@ use crate::types::view::{ActiveJob, View};
 /// extended: after a refused renewal or an expiry, another member may hold the lock.
 pub fn query(view: &View<'_>, busy: Option<&ActiveJob<'_>>) -> Option<Fact> {
     let lease = view.state.lease?;
-    let is_demoting = view.state.demotion.is_some() || view.state.shutting_down || view.state.bootstrap.is_some();
-    let wanted = view.settings.failsafe_mode.is_on() && !view.settings.pause && view.state.electors.in_force;
+    let is_demoting =
+        view.state.demotion.is_some() || view.state.exit.shutting_down || view.state.bootstrap.stage.is_some();
+    let wanted = view.settings.failsafe_mode.is_on() && !view.settings.pause && view.state.failsafe.members.in_force;
     let makes_primary = busy.is_some_and(|work| work.makes_primary(view));
     let leads = view.is_primary() || view.is_promoting() || makes_primary;
     if is_demoting || !wanted || !leads || view.observed.gathered.failsafe_acks.is_some() {
@@ -43,7 +44,7 @@ pub fn query(view: &View<'_>, busy: Option<&ActiveJob<'_>>) -> Option<Fact> {
         slots: slots::positions(view),
         ttl: Some(view.settings.lock_ttl()),
     };
-    let members = view.state.electors.others(&view.me.name);
+    let members = view.state.failsafe.members.others(&view.me.name);
     let timeout = query_timeout(view, lease)?;
     Some(Fact::Failsafe(Box::new(FailsafeQuery { claim, members, timeout, asked_at: view.now.mono })))
 }
@@ -177,8 +178,9 @@ pub fn is_quorum_failsafe(cluster: &Cluster) -> bool {
 /// commits it may lack, or if another one may still hold a quorum failsafe lease.
 pub fn is_unelected(view: &View<'_>, cluster: &Cluster) -> bool {
     let sync_leader = cluster.sync.as_ref().and_then(|sync| sync.value.leader.as_ref());
-    let may_be_late = view.state.another_has_led || is_quorum_failsafe(cluster) && sync_leader != Some(&view.me.name);
-    may_be_late && !view.state.won_race
+    let may_be_late =
+        view.state.race.another_has_led || is_quorum_failsafe(cluster) && sync_leader != Some(&view.me.name);
+    may_be_late && !view.state.race.won
 }
 
 fn not_known_to_lead(answer: Option<&PeerResponse>) -> bool {
@@ -205,7 +207,7 @@ pub fn failsafe_may_be_active(view: &View<'_>, cluster: &Cluster) -> bool {
 
 /// How long a grant made by the previous agent process may still be valid.
 fn earlier_grant_time_left(view: &View<'_>, cluster: &Cluster) -> Option<Duration> {
-    let left = view.now.mono.until(view.state.promised_before_us?);
+    let left = view.now.mono.until(view.state.failsafe.inherited_grant_until?);
     let matters = view.settings.failsafe_mode.is_on() || has_failsafe_key(cluster) || is_quorum_failsafe(cluster);
     Some(left).filter(|left| matters && !left.is_zero() && !is_planted(Plant::PromiseBroken))
 }

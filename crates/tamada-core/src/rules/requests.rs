@@ -56,11 +56,11 @@ pub fn serve(view: &View<'_>, request: &Request, busy: Option<&str>) -> Response
 
 /// An operation that is in progress although no job runs. PostgreSQL must not be started or replaced during it.
 fn unfinished_operation(view: &View<'_>) -> Option<&'static str> {
-    if view.state.shutting_down {
+    if view.state.exit.shutting_down {
         Some("shutdown")
     } else if view.state.demotion.is_some() {
         Some("demotion")
-    } else if view.state.bootstrap.is_some() {
+    } else if view.state.bootstrap.stage.is_some() {
         Some("bootstrap")
     } else {
         None
@@ -93,13 +93,14 @@ fn restart(view: &View<'_>, conditions: &RestartConditions, busy: Option<&str>) 
 /// too, with no release in flight.
 fn would_become_a_primary(view: &View<'_>) -> bool {
     let is_standby = view.present().is_some_and(|present| present.recovery_configured);
-    let leads = view.has_lock() && view.state.valid_lease(view.now.mono).is_some() && !view.state.release_indeterminate;
+    let leads =
+        view.has_lock() && view.state.valid_lease(view.now.mono).is_some() && !view.state.leader.release_indeterminate;
     !view.is_running() && !is_standby && !leads && !view.settings.pause
 }
 
 /// With its last configuration, diverged data would stream from its old upstream and might mix two histories.
 fn is_kept_down(view: &View<'_>) -> bool {
-    !view.is_running() && view.state.rewind == Rewind::Impossible && !view.settings.pause
+    !view.is_running() && view.state.divergence.rewind == Rewind::Impossible && !view.settings.pause
 }
 
 fn in_progress(action: &str) -> Reply {

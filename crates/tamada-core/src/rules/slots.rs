@@ -98,10 +98,10 @@ fn required_history(view: &View<'_>, cluster: &Cluster, member: Option<&Member>)
         |member: &Member| member.timeline.is_some() && !(member.is_streaming() && leads(view, cluster));
     match member {
         _ if is_planted(Plant::StrangersLetIn) => ConsumerHistory::Compatible,
-        Some(member) if reports_timeline(member) || !view.state.was_standby_cluster => {
+        Some(member) if reports_timeline(member) || !view.state.divergence.was_standby_cluster => {
             member.fingerprint.map_or(ConsumerHistory::Compatible, ConsumerHistory::Fingerprint)
         }
-        None if !view.state.was_standby_cluster => ConsumerHistory::Compatible,
+        None if !view.state.divergence.was_standby_cluster => ConsumerHistory::Compatible,
         Some(_) | None => ConsumerHistory::Unknown,
     }
 }
@@ -111,7 +111,7 @@ fn required_history(view: &View<'_>, cluster: &Cluster, member: Option<&Member>)
 fn kept_for_absent<'a>(view: &View<'a>, cluster: &'a Cluster) -> impl Iterator<Item = &'a String> {
     let keeps = retains_member_slots(view) && !view.me.tags.nofailover();
     let own = view.me.name.slot_name();
-    let ours = view.state.retained_slots.keys().filter(|_| view.state.lease.is_some());
+    let ours = view.state.leader.retained_slots.keys().filter(|_| view.state.lease.is_some());
     cluster.status.retain_slots.iter().chain(ours).filter(move |slot| keeps && **slot != own)
 }
 
@@ -150,7 +150,7 @@ fn streams_on_leader_timeline(view: &View<'_>, cluster: &Cluster) -> bool {
 /// suspected.
 fn is_on_leaders_history(view: &View<'_>, cluster: &Cluster) -> bool {
     let leaders = cluster.leader_member().and_then(|leader| leader.timeline);
-    let is_same = leaders.is_some() && leaders == view.timeline() && view.state.rewind == Rewind::Unchecked;
+    let is_same = leaders.is_some() && leaders == view.timeline() && view.state.divergence.rewind == Rewind::Unchecked;
     is_same || streams_on_leader_timeline(view, cluster)
 }
 

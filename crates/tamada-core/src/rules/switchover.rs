@@ -187,7 +187,7 @@ fn named_candidate(view: &View<'_>, cluster: &Cluster, request: &FailoverRequest
         return Candidacy::Eligible(Vec::new());
     }
     let published_is_sufficient = sync_voters(view, cluster)
-        .is_none_or(|voters| !voters.is_quorum() && view.state.caught_up != CaughtUp::NotSinceRestored);
+        .is_none_or(|voters| !voters.is_quorum() && view.state.postgres.caught_up != CaughtUp::NotSinceRestored);
     if published_is_sufficient && has_published(cluster, view.timeline(), mine) {
         return race::check_timeline_collision(view, cluster).unwrap_or(Candidacy::Eligible(Vec::new()));
     }
@@ -202,7 +202,7 @@ fn named_candidate(view: &View<'_>, cluster: &Cluster, request: &FailoverRequest
 /// lock expired is a deliberate override.
 pub fn predates_lock_loss(view: &View<'_>, cluster: &Cluster) -> bool {
     let request = cluster.failover.as_ref().map(|request| &request.version);
-    view.state.request_at_loss.as_ref().is_some_and(|first| first.as_ref() == request)
+    view.state.leaderless.first_request.as_ref().is_some_and(|first| first.as_ref() == request)
 }
 
 /// The position has reached the published one on the same timeline. Positions on different timelines are not
@@ -227,7 +227,7 @@ fn behind_published(view: &View<'_>, cluster: &Cluster) -> Option<Ineligible> {
 }
 
 fn may_yet_arrive(view: &View<'_>) -> bool {
-    let waited = view.state.race_opened.map_or(Duration::ZERO, |opened| view.now.mono.since(opened));
+    let waited = view.state.leaderless.since.map_or(Duration::ZERO, |opened| view.now.mono.since(opened));
     waited < LAST_WAL_TIMEOUT
 }
 

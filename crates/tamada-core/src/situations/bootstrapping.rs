@@ -48,7 +48,7 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>, stage: Bootstrap) -> Step
 fn is_superseded(view: &View<'_>, cluster: &Cluster) -> bool {
     let other_system_id = cluster.system_id().filter(|id| Some(*id) != view.system_id());
     let other_leader = cluster.leader_name().filter(|leader| **leader != view.me.name);
-    other_system_id.is_some() || other_leader.is_some() || view.state.out_of_sight
+    other_system_id.is_some() || other_leader.is_some() || view.state.bootstrap.may_be_superseded
 }
 
 /// The cluster already has this member's system ID. The member then ends its bootstrap and competes for the lock like
@@ -61,7 +61,7 @@ fn is_superseded(view: &View<'_>, cluster: &Cluster) -> bool {
 /// another member. Abandoning the bootstrap would then delete that member's key.
 fn is_already_initialized(view: &View<'_>, cluster: &Cluster) -> bool {
     let id = cluster.system_id();
-    let lock_was_requested = view.state.lock_asked_for.is_some();
+    let lock_was_requested = view.state.bootstrap.requested_lease.is_some();
     (lock_was_requested || view.settings.standby_cluster.is_some()) && id.is_some() && id == view.system_id()
 }
 

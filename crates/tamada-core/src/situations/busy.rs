@@ -95,7 +95,7 @@ fn with_lock(view: &View<'_>, cluster: &Cluster, work: ActiveJob<'_>) -> Step {
 
 fn without_lock(view: &View<'_>, cluster: &Cluster, work: ActiveJob<'_>) -> Step {
     let action = work.job.text();
-    if view.state.bootstrap.is_some() || view.settings.pause {
+    if view.state.bootstrap.stage.is_some() || view.settings.pause {
         return Decision::stay(Reason::ActionInProgress { action }).into();
     }
     let demotion = Verdict::CancelAndDemote(DemotionMode::ImmediateNoLock);

@@ -73,7 +73,7 @@ pub enum Identity {
 
 pub fn situation<'v>(view: &View<'v>) -> Situation<'v> {
     let busy = active_job(view);
-    if view.state.shutting_down || view.state.join_aborted {
+    if view.state.exit.shutting_down || view.state.exit.join_aborted {
         return Situation::ShuttingDown { cluster: view.cluster(), busy };
     }
     let cluster = match &view.observed.cluster {
@@ -86,7 +86,7 @@ pub fn situation<'v>(view: &View<'v>) -> Situation<'v> {
     if let Some(demotion) = &view.state.demotion {
         return Situation::Demoting { cluster, demotion };
     }
-    if let Some(stage) = view.state.bootstrap {
+    if let Some(stage) = view.state.bootstrap.stage {
         return Situation::Bootstrapping { cluster, stage };
     }
     idle_situation(view, cluster)

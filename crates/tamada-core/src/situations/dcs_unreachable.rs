@@ -26,7 +26,7 @@ pub fn decide(view: &View<'_>, reason: &str, busy: Option<ActiveJob<'_>>) -> Ste
     if view.settings.pause {
         return Decision::stay(unreachable).with_tasks(record_primary_role(view)).into();
     }
-    if view.state.bootstrap.is_some() {
+    if view.state.bootstrap.stage.is_some() {
         return during_bootstrap(view, reason, unreachable);
     }
     if !view.is_running() {
@@ -80,12 +80,13 @@ fn failsafe_grantor(view: &View<'_>) -> Option<Grantor> {
 /// Advances slots although `/status` is not updated, so that WAL does not pile up. The leader learns the positions from
 /// the failsafe acks, and the other members from the failsafe request.
 fn slots_from_acks(view: &View<'_>) -> Option<Housekeeping> {
-    let (acks, before) = (view.observed.gathered.failsafe_acks.as_ref()?, view.state.cluster_with_leader.as_ref()?);
+    let (acks, before) =
+        (view.observed.gathered.failsafe_acks.as_ref()?, view.state.race.cluster_with_leader.as_ref()?);
     sync_slots(view, &failsafe::with_acked_positions(before, acks))
 }
 
 fn slots_from_failsafe_request(view: &View<'_>) -> Option<Housekeeping> {
-    let (promise, before) = (view.state.promise.as_ref()?, view.state.cluster_with_leader.as_ref()?);
+    let (promise, before) = (view.state.failsafe.grant.as_ref()?, view.state.race.cluster_with_leader.as_ref()?);
     (view.now.mono < promise.until).then(|| sync_slots(view, &promise.as_leader_of(before, None))).flatten()
 }
 
@@ -146,7 +147,7 @@ fn during_job(view: &View<'_>, because: &str, work: ActiveJob<'_>) -> Step {
 /// After a demotion, restarts PostgreSQL as a standby without waiting for the DCS, so that clients can read. A demotion
 /// that still has to release a valid lock waits for the DCS instead.
 fn while_down(view: &View<'_>, unreachable: Reason) -> Step {
-    let can_start = view.state.restart_as != RestartAs::Unspecified
+    let can_start = view.state.start.restart_as != RestartAs::Unspecified
         && view.present().is_some_and(|present| present.system_id.is_some());
     let to_release = view.state.demotion.as_ref().is_some_and(|demotion| demotion.mode.releases_key());
     if !can_start || (to_release && view.state.valid_lease(view.now.mono).is_some()) {

@@ -26,8 +26,8 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>, present: &DataDirInfo) ->
     if view.settings.pause {
         return paused(view, cluster, present);
     }
-    if view.state.recovering {
-        if view.has_lock() || !view.state.rewind.is_pending() {
+    if view.state.start.outcome_pending {
+        if view.has_lock() || !view.state.divergence.rewind.is_pending() {
             return start_failed(view);
         }
         // A rewind is about to change the data, so the failure of the last start does not count.
@@ -64,13 +64,17 @@ fn ignoring_last_start(step: Step) -> Step {
 /// stopped: as a standby, or as the primary if the switchover was abandoned. A standby leader also restarts after a
 /// rewind, because no other member may take the lock in pause and the cluster would receive no WAL.
 fn paused(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Step {
-    let comes_back = view.state.restart_as;
-    let rewind = view.state.rewind;
+    let comes_back = view.state.start.restart_as;
+    let rewind = view.state.divergence.rewind;
     let to_be_rewound = rewind == Rewind::Done || (rewind.is_pending() && rewind_allowed(view));
     let resumes_following =
         view.settings.standby_cluster.is_some() && (to_be_rewound || comes_back == RestartAs::Standby);
     if view.has_lock() && (comes_back == RestartAs::Leader || resumes_following) {
-        return if view.state.recovering { start_failed(view) } else { renew_then_start(view, cluster, present) };
+        return if view.state.start.outcome_pending {
+            start_failed(view)
+        } else {
+            renew_then_start(view, cluster, present)
+        };
     }
     if view.has_lock() {
         return Decision::new(Verdict::Release(None), Reason::NotRunningWhilePaused { had_lock: true }).into();
@@ -101,7 +105,7 @@ fn start_failed(view: &View<'_>) -> Step {
 
 /// This member holds the lock, and has just renewed it.
 fn with_lock(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Step {
-    if view.state.release_indeterminate {
+    if view.state.leader.release_indeterminate {
         return Decision::new(Verdict::Release(None), Reason::ReleasingKey).into();
     }
     let is_primary_cluster = view.settings.standby_cluster.is_none();
@@ -111,8 +115,8 @@ fn with_lock(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Step 
     let timeout = view.settings.primary_start_timeout;
     // A stop by the agent is not a crash: an abandoned switchover, or a standby leader that was stopped for a demotion
     // of the cluster or for a rewind.
-    let was_stopped = view.state.restart_as == RestartAs::Standby || view.state.rewind == Rewind::Done;
-    let has_crashed = view.state.restart_as != RestartAs::Leader && (is_primary_cluster || !was_stopped);
+    let was_stopped = view.state.start.restart_as == RestartAs::Standby || view.state.divergence.rewind == Rewind::Done;
+    let has_crashed = view.state.start.restart_as != RestartAs::Leader && (is_primary_cluster || !was_stopped);
     if timeout.is_zero() && has_crashed {
         let wanted = SuccessorQuery { candidate: None, must_have: None, kind: FailoverKind::ManualFailover };
         match find_successors(view, cluster, wanted) {
@@ -158,7 +162,7 @@ fn may_restart_as_primary(view: &View<'_>, present: &DataDirInfo) -> bool {
         .control
         .as_ref()
         .is_some_and(|control| control.state.is_dirty_primary() || control.state == ControlState::ShutDown);
-    let ours = view.state.crashed || view.state.restart_as == RestartAs::Leader;
+    let ours = view.state.postgres.crashed || view.state.start.restart_as == RestartAs::Leader;
     state_fits && ours && view.role() == Role::Primary && !present.recovery_configured
 }
 
@@ -195,7 +199,7 @@ fn as_standby(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Step
 /// A partly rewound data directory is never started. It is rewound again, or reinitialized if the configuration allows
 /// that. Otherwise the status message tells the operator.
 fn interrupted_rewind(view: &View<'_>, cluster: &Cluster) -> Step {
-    let failed = view.state.rewind == Rewind::Failed;
+    let failed = view.state.divergence.rewind == Rewind::Failed;
     let remedy =
         if failed { removal_after_failure(view, cluster).into() } else { remedy_for_divergence(view, cluster) };
     let leader = cluster.leader_name().filter(|leader| **leader != view.me.name).cloned();
@@ -259,5 +263,5 @@ fn single_user(view: &View<'_>, present: &DataDirInfo) -> Option<Step> {
 /// Crash recovery is tried once. Rewound or cloned data recovers from its `backup_label` instead.
 fn may_recover(view: &View<'_>, present: &DataDirInfo) -> bool {
     let recovers_from_label = present.backup_label && present.major >= Some(PgMajor::of(15));
-    !view.state.crash_recovery_tried && !recovers_from_label
+    !view.state.start.crash_recovery_tried && !recovers_from_label
 }

@@ -40,7 +40,7 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
 pub fn as_standby(view: &View<'_>, cluster: &Arc<Cluster>, leader: &MemberName) -> Step {
     let check =
         if needs_divergence_check(view, cluster) { check_divergence(view, cluster) } else { DivergenceCheck::None };
-    let following = match view.state.rewind {
+    let following = match view.state.divergence.rewind {
         Rewind::Failed if is_on_other_timeline(view, cluster) => Reason::RewindFailed { leader: leader.clone() },
         Rewind::Failed
         | Rewind::Unchecked
@@ -82,7 +82,7 @@ fn primary_without_lock(view: &View<'_>, leader: &MemberName) -> Step {
     if is_planted(Plant::RefusalSaved) && view.settings.failsafe_mode.is_on() {
         return super::dcs_unreachable::decide(view, "the lock is another's", None);
     }
-    let reason = match view.state.lost_race {
+    let reason = match view.state.race.lost {
         true => Reason::FollowingAfterLostRace { leader: leader.clone(), was_primary: true },
         false if view.settings.standby_cluster.is_some() => {
             Reason::InStandbyCluster(InStandbyCluster::Primary { has_lock: false })
@@ -94,7 +94,7 @@ fn primary_without_lock(view: &View<'_>, leader: &MemberName) -> Step {
 
 /// A check is pending, the local timeline is not the leader's, or the agent has just adopted this instance.
 fn needs_divergence_check(view: &View<'_>, cluster: &Cluster) -> bool {
-    let rewind = view.state.rewind;
+    let rewind = view.state.divergence.rewind;
     match rewind {
         Rewind::CheckNeeded | Rewind::Needed | Rewind::Failed => return true,
         Rewind::Done => return false,
@@ -119,7 +119,7 @@ fn follow(view: &View<'_>, cluster: &Cluster, leader: &MemberName, reason: Reaso
         let reason = if matches!(reason, Reason::RewindFailed { .. }) { reason } else { detach };
         return without_upstream(view, cluster, reason);
     }
-    if view.state.rewind.needs_reinitialize() {
+    if view.state.divergence.rewind.needs_reinitialize() {
         match may_follow(view, cluster, &target) {
             FollowPermission::Ask(fact) => return Step::gather(fact),
             FollowPermission::Never(reason) => return detach_until_reinit(view, cluster, reason),
@@ -259,7 +259,7 @@ fn stay_detached(view: &View<'_>, cluster: &Cluster, reason: Reason) -> Step {
 }
 
 fn steady_state(view: &View<'_>, cluster: &Cluster, reason: Reason) -> Step {
-    let reason = match (view.state.lost_race, reason) {
+    let reason = match (view.state.race.lost, reason) {
         (true, Reason::Following { leader }) => Reason::FollowingAfterLostRace { leader, was_primary: false },
         (false, Reason::Following { leader }) if view.settings.standby_cluster.is_some() => {
             Reason::InStandbyCluster(InStandbyCluster::Following { leader })

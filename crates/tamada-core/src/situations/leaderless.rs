@@ -31,7 +31,7 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
         Candidacy::Ask(fact) => Step::gather(fact),
         Candidacy::Eligible(notes) => {
             let potential_loss = potential_loss(view, cluster);
-            let has_changed = potential_loss != view.state.potential_loss;
+            let has_changed = potential_loss != view.state.leader.potential_loss;
             let mut acquire = Decision::new(Verdict::Acquire, Reason::LockIsFree).notes(notes);
             let note = potential_loss.as_ref().map(data_loss_note);
             acquire.updates.extend(has_changed.then_some(StateUpdate::PotentialLoss(potential_loss)));
@@ -46,7 +46,7 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
 /// published position counts as lossless.
 fn potential_loss(view: &View<'_>, cluster: &Cluster) -> Option<PotentialLoss> {
     let (mine, published) = (own_effective_position(view, cluster)?, cluster.status.optime);
-    let leader = view.state.cluster_with_leader.as_ref().and_then(|before| before.leader_name()).cloned();
+    let leader = view.state.race.cluster_with_leader.as_ref().and_then(|before| before.leader_name()).cloned();
     let asked_for = request_for_now(view, cluster).is_some() || view.settings.pause;
     let has_all = mine >= published
         && (asked_for || cluster.status.ended || former_leader_has_no_more(view, leader.as_ref(), mine));
@@ -98,7 +98,7 @@ pub fn claim_initialize(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
         None => false,
     };
     // In a standby cluster every member is a replica of the source.
-    if standby && !view.state.recovering && view.settings.standby_cluster.is_none() {
+    if standby && !view.state.start.outcome_pending && view.settings.standby_cluster.is_none() {
         return Some(
             Decision::new(Verdict::Exit(Exit::Failure), Reason::ReplicaInUninitializedCluster)
                 .update(StateUpdate::JoinAborted)
@@ -116,7 +116,7 @@ fn primary_failed_to_acquire(view: &View<'_>) -> Option<Step> {
     if !view.is_primary() || view.settings.pause {
         return None;
     }
-    if let Some(reason) = &view.state.acquire_failed {
+    if let Some(reason) = &view.state.leaderless.acquire_failed {
         return Some(match view.state.leads_by_failsafe(view.now.mono) {
             true => with_findings(
                 super::dcs_unreachable::decide(view, reason, None),
@@ -126,7 +126,7 @@ fn primary_failed_to_acquire(view: &View<'_>) -> Option<Step> {
             false => super::dcs_unreachable::demote(reason),
         });
     }
-    view.state.lost_race.then(|| {
+    view.state.race.lost.then(|| {
         let verdict = Verdict::Demote(DemotionMode::ImmediateNoLock);
         Decision::new(verdict, Reason::LockNotObtained).update(StateUpdate::RaceSettled).into()
     })

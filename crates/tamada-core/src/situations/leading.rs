@@ -84,20 +84,20 @@ fn publish_first(view: &View<'_>, cluster: &Cluster, lease: HeldLease, step: Ste
 /// `maximum_lag_on_failover` itself, with all others on an older timeline, and no member could lead. An immediate
 /// switchover could also hand the lock to a manually promoted member with the same timeline ID.
 fn is_unpublished(view: &View<'_>) -> bool {
-    let new = view.state.checkpoint == CheckpointAfterPromote::Missing && !is_checkpointed(view);
+    let new = view.state.leader.checkpoint == CheckpointAfterPromote::Missing && !is_checkpointed(view);
     let live = view.live().is_some_and(tamada_model::Live::is_primary);
     live && new && view.observed.gathered.renewal.is_none() && !view.settings.pause
 }
 
 /// Releases the lock, without renewing it first, after the pre_promote script has failed.
 fn pre_promote_failed(view: &View<'_>) -> Option<Step> {
-    let refused = view.state.pre_promote_refused || race::pre_promote_backoff(view).is_some();
+    let refused = view.state.leader.pre_promote_refused || race::pre_promote_backoff(view).is_some();
     if !refused || view.settings.pause || view.is_primary() {
         return None;
     }
     let mut decision = Decision::new(Verdict::Release(None), Reason::PrePromoteRefused)
         .note(Note::warning("Releasing the leader key voluntarily because the pre-promote script failed"));
-    if view.state.pre_promote_refused {
+    if view.state.leader.pre_promote_refused {
         decision = decision.update(StateUpdate::PromotionRefused);
     }
     Some(decision.into())
@@ -128,7 +128,7 @@ fn paused_standby(view: &View<'_>, cluster: &Cluster) -> Step {
     match view.state.valid_lease(view.now.mono) {
         Some(lease) if view.role() == Role::Primary => promote_again(view, lease),
         // Promote only once: a pre_promote failure does not release the lock in pause, and retrying would not help.
-        Some(lease) if view.role() != Role::Promoted && !view.state.pre_promote_refused => {
+        Some(lease) if view.role() != Role::Promoted && !view.state.leader.pre_promote_refused => {
             promote(view, cluster, lease)
         }
         Some(_) | None => Decision::stay(Reason::WaitingForOwnPromotion).into(),
@@ -227,7 +227,7 @@ fn promote(view: &View<'_>, cluster: &Cluster, lease: HeldLease) -> Step {
     if let Some(upkeep) = synchronous::before_promotion(view, cluster) {
         return upkeep.before_leading().into();
     }
-    let reason = if view.state.won_race { Reason::PromotingAfterRace } else { Reason::PromotingWithLock };
+    let reason = if view.state.race.won { Reason::PromotingAfterRace } else { Reason::PromotingWithLock };
     Decision::new(Verdict::Promote(lease), reason)
         .update(StateUpdate::RaceSettled)
         .update(StateUpdate::Promoting)
@@ -262,13 +262,13 @@ pub fn lead(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
     if is_unpublished(view) {
         return Decision::new(Verdict::Renew, Reason::PositionUnpublished).into();
     }
-    let reason = if view.state.won_race { Reason::AcquiredAsPrimary } else { Reason::LeaderWithLock };
+    let reason = if view.state.race.won { Reason::AcquiredAsPrimary } else { Reason::LeaderWithLock };
     let mut decision =
         Decision::stay(reason).update(StateUpdate::RaceSettled).with_tasks(housekeeping(view, cluster)).notes(notes);
     decision.notes.extend(slots::configuration_errors(view, cluster));
     decision.updates.extend(marks);
     // A manually promoted member has taken the lock. Its history is now the reference for the others.
-    if view.state.rewind.needs_reinitialize() {
+    if view.state.divergence.rewind.needs_reinitialize() {
         decision = decision.update(StateUpdate::Rewind(Rewind::Unchecked));
     }
     decision.updates.extend(newly_recorded(view, cluster).map(StateUpdate::HistoryVerified));
@@ -277,7 +277,7 @@ pub fn lead(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
     if let Some(write) = synchronous.write {
         decision = decision.write_sync(write);
     }
-    match view.state.checkpoint {
+    match view.state.leader.checkpoint {
         CheckpointAfterPromote::Missing if is_checkpointed(view) => {
             decision = decision.update(StateUpdate::CheckpointDone)
         }
@@ -305,6 +305,7 @@ fn history_needed(view: &View<'_>, cluster: &Cluster, timeline: Timeline) -> His
         Some(None) => cluster.timeline() == Some(timeline),
         None => view
             .state
+            .leader
             .history_verified
             .is_some_and(|recorded| Some(recorded) == history::recorded_start(cluster, timeline)),
     };
@@ -316,7 +317,7 @@ fn newly_recorded(view: &View<'_>, cluster: &Cluster) -> Option<(Timeline, Lsn)>
     let mine = view.timeline().filter(|_| view.observed.gathered.history_file.is_some())?;
     let is_recorded = history_needed(view, cluster, mine) == HistoryUpdate::Nothing;
     history::recorded_start(cluster, mine)
-        .filter(|recorded| is_recorded && view.state.history_verified != Some(*recorded))
+        .filter(|recorded| is_recorded && view.state.leader.history_verified != Some(*recorded))
 }
 
 fn history_file_needed(view: &View<'_>, cluster: &Cluster) -> Option<Fact> {
@@ -362,7 +363,7 @@ fn history_update(view: &View<'_>, cluster: &Cluster) -> Option<Housekeeping> {
         HistoryUpdate::RewriteFrom(_) => {
             let file = view.observed.gathered.history_file.as_ref()?.as_ref()?;
             let keep = view.settings.max_timelines_history;
-            let at_stake = view.state.potential_loss.as_ref();
+            let at_stake = view.state.leader.potential_loss.as_ref();
             Some(Housekeeping::WriteHistory(history::rewritten(cluster, file, &view.me.name, keep, at_stake)))
         }
     }

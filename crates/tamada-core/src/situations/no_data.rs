@@ -54,7 +54,7 @@ fn may_run(view: &View<'_>) -> bool {
 fn member_with_data<'a>(view: &View<'a>, cluster: &'a Cluster) -> Option<&'a MemberName> {
     let unlocked = cluster.is_unlocked();
     let has = |member: &Member| member.role.is_some_and(|role| role != Role::Uninitialized);
-    let before = view.state.cluster_with_leader.iter().flat_map(|before| &before.members);
+    let before = view.state.race.cluster_with_leader.iter().flat_map(|before| &before.members);
     let gone = before.filter(|(name, _)| !cluster.members.contains_key(*name));
     let mut others = cluster.members.iter().chain(gone).filter(|(name, _)| **name != view.me.name);
     others.find(|(_, member)| unlocked && has(member)).map(|(name, _)| name)

@@ -11,7 +11,7 @@ use crate::types::state::{Bootstrap, DemotionMode};
 use crate::types::view::{ActiveJob, View};
 
 pub fn decide(view: &View<'_>, cluster: Option<&Arc<Cluster>>, busy: Option<ActiveJob<'_>>) -> Step {
-    if view.state.join_aborted {
+    if view.state.exit.join_aborted {
         return Decision::new(Verdict::Exit(Exit::Failure), Reason::ReplicaInUninitializedCluster).into();
     }
     match busy.map(|work| work.job) {
@@ -22,7 +22,7 @@ pub fn decide(view: &View<'_>, cluster: Option<&Arc<Cluster>>, busy: Option<Acti
         Some(_) => return Decision::new(Verdict::CancelAndDemote(DemotionMode::Shutdown), Reason::ShuttingDown).into(),
         None => {}
     }
-    if let (Some(stage), Some(cluster)) = (view.state.bootstrap, cluster) {
+    if let (Some(stage), Some(cluster)) = (view.state.bootstrap.stage, cluster) {
         return unfinished(view, cluster, stage);
     }
     if view.settings.pause {
@@ -32,7 +32,7 @@ pub fn decide(view: &View<'_>, cluster: Option<&Arc<Cluster>>, busy: Option<Acti
 }
 
 fn exit(view: &View<'_>, reason: Reason) -> Step {
-    let how = if view.state.exit_with_failure { Exit::Failure } else { Exit::Requested };
+    let how = if view.state.exit.with_failure { Exit::Failure } else { Exit::Requested };
     Decision::new(Verdict::Exit(how), reason).into()
 }
 

@@ -39,7 +39,8 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>, source: &RemoteMember) ->
 /// apply to a delayed standby, or to one that is still replaying local WAL.
 fn yield_if_stalled(view: &View<'_>, cluster: &Cluster, source: &RemoteMember) -> Option<Step> {
     let is_not_streaming = view.live().is_some_and(|live| !live.is_streaming()) && source.host.is_some();
-    let is_stalled = view.state.previous_wal.is_some() && view.state.previous_wal == view.wal_position();
+    let is_stalled =
+        view.state.postgres.previous_wal.is_some() && view.state.postgres.previous_wal == view.wal_position();
     let may_change = source.recovery_min_apply_delay.is_none() && !view.settings.pause;
     (is_not_streaming && is_stalled && may_change).then(|| leading::yield_to_better_member(view, cluster)).flatten()
 }
@@ -77,7 +78,7 @@ fn as_leader(view: &View<'_>, cluster: &Cluster, source: &RemoteMember, step: St
 
 /// Turns a replica's reason into the standby leader's. A reason for not following is kept.
 fn leader_reason(view: &View<'_>, source: &RemoteMember, reason: Reason) -> Reason {
-    let (source, won_race) = (source.name(), view.state.won_race);
+    let (source, won_race) = (source.name(), view.state.race.won);
     match reason {
         Reason::Following { .. }
         | Reason::InStandbyCluster(InStandbyCluster::Following { .. })

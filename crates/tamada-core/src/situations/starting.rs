@@ -32,8 +32,8 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
         Some(Renewal::Indeterminate(reason)) => return super::dcs_unreachable::decide(view, &reason, None),
         Some(Renewal::Lost) | None => {}
     }
-    let timeout = view.state.start_timeout.unwrap_or(view.settings.primary_start_timeout);
-    let since = view.state.starting_since.unwrap_or(view.now.mono);
+    let timeout = view.state.start.timeout.unwrap_or(view.settings.primary_start_timeout);
+    let since = view.state.start.since.unwrap_or(view.now.mono);
     let left = view.now.mono.until(since + timeout);
     if let Some(source) = view.settings.standby_cluster.as_ref().filter(|_| !left.is_zero()) {
         // PostgreSQL may be waiting for WAL that only a new upstream can provide.

@@ -130,7 +130,7 @@ impl Scenario {
         let paused = self.fixture.settings.pause;
         let stops = |job: &Job| job.is_stop() || matches!(job, Job::Reinitialize { .. } | Job::Rewind { .. });
         let stopping = self.running_job.as_ref().is_some_and(stops) || self.cancelling;
-        let bootstrapping = self.agent().state().bootstrap.is_some();
+        let bootstrapping = self.agent().state().bootstrap.stage.is_some();
         let probing = self.delayed_probes.as_ref().is_some_and(|looks| !looks.is_empty());
         !probing && self.is_primary() && !paused && !stopping && !bootstrapping && !self.exited && !self.may_lead()
     }

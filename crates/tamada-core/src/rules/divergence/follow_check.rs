@@ -198,7 +198,7 @@ fn may_have_diverged(view: &View<'_>, cluster: &Cluster, upstream: &Upstream) ->
     let leader = cluster.leader_member().filter(|_| matches!(upstream, Upstream::Member(_)));
     let on_first_timeline =
         |leader: &Member| leader.role == Some(Role::Primary) && leader.timeline == Some(Timeline::FIRST);
-    let was_rewound = view.state.rewind == Rewind::Done;
+    let was_rewound = view.state.divergence.rewind == Rewind::Done;
     view.settings.standby_cluster.is_none() && !was_rewound && leader.is_some_and(|leader| !on_first_timeline(leader))
 }
 
@@ -213,7 +213,7 @@ pub fn may_have_timeline_collision(view: &View<'_>) -> bool {
 /// since one is made before any new upstream is followed. A rewind that succeeded without effect is recorded as failed,
 /// because pg_rewind would miss the divergence again.
 pub fn detached_findings(view: &View<'_>) -> (Vec<StateUpdate>, Vec<Note>) {
-    let settled = match view.state.rewind {
+    let settled = match view.state.divergence.rewind {
         Rewind::Failed => Vec::new(),
         Rewind::Done => vec![StateUpdate::Rewind(Rewind::Failed)],
         Rewind::Unchecked | Rewind::CheckNeeded | Rewind::Needed | Rewind::NotNeeded | Rewind::Impossible => {

@@ -112,7 +112,7 @@ fn with_published<'f>(view: &View<'_>, facts: &'f Comparison) -> Cow<'f, Compari
 /// history files alone then match.
 fn lost_evidence(view: &View<'_>, facts: &Comparison) -> Option<Timeline> {
     let is_all_known = facts.common_timeline != CommonTimeline::Unknown || find_collision(facts) != Collision::Unknown;
-    if view.state.rewind != Rewind::Impossible || is_all_known {
+    if view.state.divergence.rewind != Rewind::Impossible || is_all_known {
         return None;
     }
     let theirs: Vec<TimelineStart> = timeline_starts(facts.leader_history.as_ref()?, facts.leader_timeline).collect();

@@ -70,7 +70,7 @@ pub fn check_divergence(view: &View<'_>, cluster: &Cluster) -> DivergenceCheck {
     if is_planted(Plant::RewindSkipped) {
         return DivergenceCheck::None;
     }
-    match view.state.rewind {
+    match view.state.divergence.rewind {
         Rewind::Unchecked | Rewind::NotNeeded | Rewind::CheckNeeded | Rewind::Impossible if skips_check(view) => {
             DivergenceCheck::None
         }
@@ -324,7 +324,7 @@ pub enum RewindOutcome {
 /// pg_rewind uses the timeline of the last checkpoint. It misses a divergence if the timeline IDs collide, or if that
 /// checkpoint precedes the fork. If the standby leader cannot settle the question, the source is compared.
 pub fn rewind_outcome(view: &View<'_>, cluster: &Cluster) -> RewindOutcome {
-    let leader = reference_server(view, cluster).filter(|_| view.state.rewind == Rewind::Done);
+    let leader = reference_server(view, cluster).filter(|_| view.state.divergence.rewind == Rewind::Done);
     let facts = match (view.divergence(CompareWith::Leader), leader) {
         (None, Some(leader)) if may_have_timeline_collision(view) => {
             return RewindOutcome::Ask(Fact::Divergence(CompareWith::Leader, leader.at));
@@ -401,7 +401,7 @@ pub fn with_findings(step: Step, marks: Vec<StateUpdate>, notes: Vec<Note>) -> S
 pub fn start_before_rewind(view: &View<'_>) -> Option<Step> {
     let present = view.present().filter(|present| !view.is_running() && !present.unfinished_rewind)?;
     let dirty = present.control.as_ref().is_some_and(|control| control.state == ControlState::InArchiveRecovery);
-    if !dirty || view.state.crash_recovery_tried {
+    if !dirty || view.state.start.crash_recovery_tried {
         return None;
     }
     let job = Job::StartStandby { upstream: Upstream::None, role: Role::Replica, timeout: None };

@@ -9,7 +9,7 @@ use crate::types::view::View;
 
 /// Seconds until this member may race again after its pre_promote script failed.
 pub fn pre_promote_backoff(view: &View<'_>) -> Option<u64> {
-    let until = view.state.promotion_refused? + view.settings.ttl;
+    let until = view.state.race.promotion_refused? + view.settings.ttl;
     let left = view.now.mono.until(until);
     (!left.is_zero()).then_some(left.as_secs())
 }
@@ -18,7 +18,8 @@ pub fn pre_promote_backoff(view: &View<'_>) -> Option<u64> {
 /// member keys expire during a long DCS outage, and the first member to reconnect would otherwise find no peers and win
 /// with less WAL than they have.
 pub(super) fn waits_for_others(view: &View<'_>, cluster: &Cluster) -> Option<u64> {
-    let has_seen_leader = view.state.cluster_with_leader.as_ref().is_some_and(|before| before.leader_name().is_some());
+    let has_seen_leader =
+        view.state.race.cluster_with_leader.as_ref().is_some_and(|before| before.leader_name().is_some());
     let is_there = |slot: &String| cluster.members.keys().any(|name| name.slot_name() == *slot);
     let is_members =
         |slot: &String| *slot != view.me.name.slot_name() && !view.settings.permanent_slots.contains_key(slot);
@@ -28,7 +29,7 @@ pub(super) fn waits_for_others(view: &View<'_>, cluster: &Cluster) -> Option<u64
 
 /// Seconds left to wait for other members to return.
 pub(super) fn grace_seconds_left(view: &View<'_>) -> Option<u64> {
-    let opened = view.state.race_opened.unwrap_or(view.now.mono);
+    let opened = view.state.leaderless.since.unwrap_or(view.now.mono);
     let left = view.now.mono.until(opened + view.settings.loop_wait.min(REJOIN_GRACE));
     (!left.is_zero()).then(|| left.as_secs_f64().ceil() as u64)
 }
@@ -43,12 +44,12 @@ const REJOIN_GRACE: Duration = Duration::from_secs(5);
 pub fn backoff(view: &View<'_>, cluster: &Cluster) -> Option<u64> {
     let backoff = view.settings.primary_race_backoff;
     let named = cluster.failover.as_ref().is_some_and(|request| request.value.candidate.is_some());
-    let previous = view.state.previous_wal?;
+    let previous = view.state.postgres.previous_wal?;
     let writes = view.settings.standby_cluster.is_none();
     if view.settings.pause || named || backoff.is_zero() || view.is_primary() || !writes {
         return None;
     }
-    let opened = view.state.race_opened.unwrap_or(view.now.mono);
+    let opened = view.state.leaderless.since.unwrap_or(view.now.mono);
     let left = view.now.mono.until(opened + backoff);
     // One `loop_wait` always passes, even if it is longer than the backoff.
     let settling = view.now.mono.until(opened + view.settings.loop_wait);

@@ -117,7 +117,7 @@ pub fn check_lag(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> {
     }
     if sync_voters(view, cluster).is_some() {
         let not_caught_up = Some(Candidacy::ineligible(Ineligible::NotCaughtUpSinceClone));
-        match view.state.caught_up {
+        match view.state.postgres.caught_up {
             CaughtUp::Unknown => {}
             CaughtUp::Yes => return None,
             CaughtUp::NotSinceRestored => return not_caught_up,
@@ -179,7 +179,8 @@ pub fn check_timeline_collision(view: &View<'_>, cluster: &Cluster) -> Option<Ca
 
 /// The former leader is exempt, because it may have failed before it updated `/history`.
 fn check_switch_point(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> {
-    let led = view.state.cluster_with_leader.as_ref().and_then(|before| before.leader_name()) == Some(&view.me.name);
+    let led =
+        view.state.race.cluster_with_leader.as_ref().and_then(|before| before.leader_name()) == Some(&view.me.name);
     if led || shares_last_promotion(view, cluster)? {
         return None;
     }

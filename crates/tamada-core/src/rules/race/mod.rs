@@ -82,7 +82,7 @@ fn standby(view: &View<'_>, cluster: &Cluster) -> Candidacy {
     if view.me.tags.nofailover() && !is_planted(Plant::NofailoverIgnored) {
         return Candidacy::ineligible(Ineligible::NoFailover);
     }
-    if view.state.rewind.needs_reinitialize() && !is_named(view, cluster) {
+    if view.state.divergence.rewind.needs_reinitialize() && !is_named(view, cluster) {
         return Candidacy::ineligible(Ineligible::NeedsReinitialize);
     }
     if let Some(candidacy) = failsafe::check_failsafe_leader(view, cluster) {

@@ -99,8 +99,8 @@ pub fn health_check(view: &View<'_>, cluster: &Cluster, excluded: Option<&Member
 /// A member seen during the race is queried until there is a leader, even if its key expires. Patroni forgets it, and
 /// may then promote a member that had just deferred to it for having more WAL.
 pub fn members_to_ask(view: &View<'_>, cluster: &Cluster, excluded: Option<&MemberName>) -> Members {
-    let mut members = view.state.cluster_with_leader.as_ref().map(|old| old.members.clone()).unwrap_or_default();
-    members.extend(view.state.seen_leaderless.clone());
+    let mut members = view.state.race.cluster_with_leader.as_ref().map(|old| old.members.clone()).unwrap_or_default();
+    members.extend(view.state.leaderless.members.clone());
     // `/failsafe` may list a primary on a failsafe lease whose member key has expired.
     let electors = cluster.failsafe.as_ref().filter(|_| failsafe::failsafe_may_be_active(view, cluster));
     for (name, api_url) in electors.into_iter().flatten() {
@@ -338,5 +338,5 @@ fn former_leader<'a>(view: &'a View<'_>, cluster: &'a Cluster) -> Option<&'a Mem
     {
         return Some(leader);
     }
-    view.state.cluster_with_leader.as_ref().and_then(|old| old.leader_name())
+    view.state.race.cluster_with_leader.as_ref().and_then(|old| old.leader_name())
 }

@@ -55,7 +55,8 @@ pub fn positions(view: &View<'_>) -> Option<BTreeMap<String, Lsn>> {
 pub fn may_advance_to(view: &View<'_>, cluster: &Cluster, slot: &str) -> Option<Lsn> {
     let status = &cluster.status;
     let collides = timelines_collide(view.fingerprint(), status.fingerprint);
-    let may_have_diverged = view.state.rewind.is_pending() || view.state.rewind.needs_reinitialize();
+    let may_have_diverged =
+        view.state.divergence.rewind.is_pending() || view.state.divergence.rewind.needs_reinitialize();
     let is_on_ours = status.timeline.map_or(!may_have_diverged, |on| Some(on) == view.timeline()) && !collides;
     let counts = is_on_ours && !view.is_primary() || is_planted(Plant::OldPositionsMoveSlots);
     status.slots.get(slot).copied().filter(|_| counts && !is_planted(Plant::SlotsNeverMoved))
@@ -72,6 +73,7 @@ fn retained(view: &View<'_>, cluster: &Cluster) -> Vec<String> {
     }
     let mut names: Vec<String> = view
         .state
+        .leader
         .retained_slots
         .iter()
         .filter(|(_, seen)| view.now.mono.since(**seen) < view.settings.member_slots_ttl)

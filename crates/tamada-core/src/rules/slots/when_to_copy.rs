@@ -19,14 +19,14 @@ pub fn copy(view: &View<'_>, cluster: &Cluster, plan: &SlotPlan) -> Option<Decis
     let wanted = |slot: &&LogicalSlot| found.to_copy.contains(&slot.name);
     let slots: Vec<LogicalSlot> = plan.logical.iter().filter(wanted).cloned().collect();
     let SlotPlace::Standby { leader: Some(from), .. } = plan.place.clone() else { return None };
-    let has_new = slots.iter().any(|slot| !view.state.copied_slot_names.contains(&slot.name));
-    let backs_off = !has_new && view.state.slot_copies.is_some_and(|copies| view.now.mono < copies.next());
+    let has_new = slots.iter().any(|slot| !view.state.slot_copies.names.contains(&slot.name));
+    let backs_off = !has_new && view.state.slot_copies.backoff.is_some_and(|copies| view.now.mono < copies.next());
     if slots.is_empty() || backs_off || !may_restart(view, cluster) {
         return None;
     }
     let names = slots.iter().map(|slot| slot.name.clone()).collect();
     let reason = Reason::CopyingSlots { leader: from.name.clone(), slots: names };
-    let before = view.state.slot_copies.filter(|copies| copies.count > 0 && !has_new);
+    let before = view.state.slot_copies.backoff.filter(|copies| copies.count > 0 && !has_new);
     let warning = before.map(|copies| repeated_copy_warning(copies, view.now.mono));
     Some(Decision::run(Job::CopySlots { from, slots }, reason).update(StateUpdate::CopyingSlots).notes(warning))
 }
@@ -37,7 +37,7 @@ fn may_restart(view: &View<'_>, cluster: &Cluster) -> bool {
     streams_on_leader_timeline(view, cluster)
         && !view.settings.pause
         && cluster.failover.is_none()
-        && view.state.promise.is_none()
+        && view.state.failsafe.grant.is_none()
 }
 
 /// Warns at promotion about logical slots that are not proven safe. That includes copies not yet compared with the

@@ -53,7 +53,7 @@ fn candidate<'a>(
     let candidate = Candidate {
         name,
         nofailover: member.tags.nofailover(),
-        ready: view.state.sync_proof.is_ready(name),
+        ready: view.state.sync.proof.is_ready(name),
         is_waited_for: sender.sync_state == "sync" || sender.sync_state == "quorum" && waits_for_all,
         lsn,
     };

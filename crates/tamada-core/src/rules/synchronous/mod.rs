@@ -136,7 +136,7 @@ pub fn next_step(view: &View<'_>, cluster: &Cluster) -> SyncStep {
         return state.await_pending_parameter().rate_limited(view);
     }
     // Nothing is derived from the parameter until it is in force.
-    if !view.state.sync_proof.is_in_force() {
+    if !view.state.sync.proof.is_in_force() {
         return SyncStep::default();
     }
     state.after_key_is_certain(state.reconcile(way)).rate_limited(view)
@@ -165,8 +165,8 @@ pub fn before_promotion(view: &View<'_>, cluster: &Cluster) -> Option<SyncStep> 
         binds_voters: should_bind(view, cluster),
         course: course_before(view, key),
     };
-    let so_far = view.state.preparing_since.map_or(Duration::ZERO, |since| view.now.mono.since(since));
-    let is_pending = shown.may_change() || !view.state.sync_proof.is_in_force();
+    let so_far = view.state.leader.preparing_since.map_or(Duration::ZERO, |since| view.now.mono.since(since));
+    let is_pending = shown.may_change() || !view.state.sync.proof.is_in_force();
     let is_strict = view.settings.synchronous_mode_strict;
     let step = match mode(view.settings) {
         SynchronousMode::Off => return None,
@@ -185,7 +185,7 @@ pub fn before_promotion(view: &View<'_>, cluster: &Cluster) -> Option<SyncStep> 
     match step.write {
         // After a time as a standby the parameter has to come into force again, like a new value.
         None if state.is_key_indeterminate() => Some(state.rewrite_key()),
-        None if view.state.sync_proof.is_in_force() => None,
+        None if view.state.sync.proof.is_in_force() => None,
         // The key is written next.
         Some(Write::Parameter(_)) if key.leader.as_ref() != Some(&view.me.name) => Some(step),
         Some(_) | None => Some(state.after_key_is_certain(step)),
@@ -217,9 +217,10 @@ pub fn before_first_commits(view: &View<'_>) -> Option<SyncStep> {
     let shown = view.live().map(|live| &live.synchronous);
     let any_standby = SyncNames::new(way, 1, Names::new());
     let waits_for_any = shown.is_some_and(|shown| shown.names == any_standby);
-    let is_settled = waits_for_any && view.state.sync_proof.is_in_force();
+    let is_settled = waits_for_any && view.state.sync.proof.is_in_force();
     // Give up after one loop: another setting may override the parameter.
-    let is_long = view.state.preparing_since.is_some_and(|since| view.now.mono.since(since) >= view.settings.loop_wait);
+    let is_long =
+        view.state.leader.preparing_since.is_some_and(|since| view.now.mono.since(since) >= view.settings.loop_wait);
     if !view.settings.synchronous_mode_strict || !view.is_running() || is_settled || is_long {
         return None;
     }
@@ -246,7 +247,7 @@ impl SyncStep {
 
     /// Sets the same parameter value at most once per loop, since `ALTER SYSTEM` may override it for good.
     fn rate_limited(self, view: &View<'_>) -> Self {
-        let asked = view.state.sync_names_asked.as_ref();
+        let asked = view.state.sync.names_requested.as_ref();
         let repeats = |names: &SyncNames| {
             asked.is_some_and(|(last, at)| last == names && view.now.mono.since(*at) < view.settings.loop_wait)
         };
@@ -261,7 +262,7 @@ impl SyncView<'_> {
     /// Another value was set within the last loop and did not apply: the file could not be written, or another setting
     /// overrides it.
     fn parameter_not_applied(&self) -> bool {
-        let asked = self.view.state.sync_names_asked.as_ref();
+        let asked = self.view.state.sync.names_requested.as_ref();
         asked.is_some_and(|(names, at)| {
             names != self.parameter && self.view.now.mono.since(*at) < self.view.settings.loop_wait
         })
@@ -271,7 +272,7 @@ impl SyncView<'_> {
     /// otherwise land after a standby was added to the key, and that standby could be elected without the later
     /// commits. A value that has been in the file for one loop without being reloaded is overwritten.
     fn await_pending_parameter(&self) -> SyncStep {
-        let since = self.view.state.sync_names_unread;
+        let since = self.view.state.sync.names_not_reloaded_since;
         let is_long = since.is_some_and(|since| self.view.now.mono.since(since) >= self.view.settings.loop_wait);
         SyncStep { write: is_long.then(|| Write::Parameter(self.parameter.clone())), notes: Vec::new() }
     }
@@ -305,7 +306,7 @@ impl SyncView<'_> {
     }
 
     fn is_key_indeterminate(&self) -> bool {
-        self.view.state.sync_key_indeterminate && self.version.is_some()
+        self.view.state.sync.key_indeterminate && self.version.is_some()
     }
 
     fn rewrite_key(&self) -> SyncStep {
@@ -408,7 +409,7 @@ impl SyncView<'_> {
     /// The standbys are right; updates the key's other fields, or the parameter's syntax after a change from `on`.
     fn normalize_for_quorum(&self, state: &Quorum) -> SyncStep {
         // After a write with an unknown result, the leader does not know the voters until it has rewritten the key.
-        let is_unsure = self.binds_voters && self.view.state.sync_key_indeterminate;
+        let is_unsure = self.binds_voters && self.view.state.sync.key_indeterminate;
         let sync = SyncState { binds_voters: self.binds_voters, leader_timeline: self.course, ..self.key.clone() };
         if sync != *self.key || is_unsure {
             let notes = self.note_of_binding().into_iter().collect();
@@ -428,7 +429,7 @@ impl SyncView<'_> {
         let count = electing.len().saturating_sub(self.key.quorum as usize + ourselves);
         let least = usize::from(self.view.settings.synchronous_mode_strict);
         let parameter = SyncNames::new(SyncMethod::Quorum, count.max(least), others.clone());
-        if parameter != *self.parameter || !self.view.state.sync_proof.is_in_force() {
+        if parameter != *self.parameter || !self.view.state.sync.proof.is_in_force() {
             return self.parameter(parameter);
         }
         if self.key.leader.as_ref() == Some(&self.view.me.name) && self.key.leader_timeline == self.course {

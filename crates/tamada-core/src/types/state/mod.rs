@@ -6,6 +6,7 @@ pub mod failsafe;
 pub mod sync_proof;
 pub mod voters;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,149 +25,203 @@ use voters::Voters;
 
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct AgentState {
-    /// Our right to lead. Set by a successful acquire, renewal or take; cleared by release, by losing, and whenever a
-    /// freshly read cluster does not name us. Stale: a second primary.
+    /// The right to run a primary. Set by acquiring or renewing the lock; cleared by releasing or losing it, and by
+    /// any read of the DCS that does not name this member. A stale value could cause a second primary.
     pub lease: Option<HeldLease>,
-    /// The `asked_at` of the lease that this member gave up when it demoted itself without the DCS. The next renewal has
-    /// another `asked_at`, so the field is never cleared.
+    /// The `requested_at` of the lease that this member gave up when it demoted itself without the DCS. The next
+    /// renewal has another `requested_at`, so the field is never cleared.
     pub abandoned_lease: Option<Mono>,
-    /// Who may take the lock, and has to be asked if we are to lead on without the store. Stale: somebody leads whom we did
-    /// not ask.
-    pub electors: FailsafeMembers,
-    /// Whom we let lead on without the store, and until when. Forgotten too early: a second primary.
-    pub promise: Option<FailsafeGrant>,
-    /// Whom we last let lead on, and when; replaced by the next. Stale: somebody whose lock is another's goes on for a ttl.
-    pub let_lead: Option<(MemberName, Mono)>,
-    /// Until when a promise of our predecessor may bind us. Set when the agent begins; ends by itself.
-    pub promised_before_us: Option<Mono>,
-    /// Our cluster follows another, or has: members may have been given different histories from there. Lost with the agent:
-    /// who streamed then is let in without another word.
-    pub was_standby_cluster: bool,
-    /// Since when the cluster is said to be in the making and nobody alive makes it. Cleared as soon as that is not so.
-    /// Stale: a bootstrap that goes on is taken for forsaken.
-    pub forsaken_since: Option<Mono>,
-    /// The last cluster that had a leader, or the very first one read: source of the member list in the race (ha-loop.md
-    /// 9.2). Stale: a dead member is asked once more.
-    pub cluster_with_leader: Option<Arc<Cluster>>,
-    /// We asked to give the lock back, and do not know whether that is carried out, or will be. Until it is, we make no
-    /// primary by that lock. Cleared when the store has spoken, or we lead.
-    pub release_indeterminate: bool,
-    /// Our timeline, and where it began, if the key `history` told so when we compared it with our own file. Stale: an entry about
-    /// an earlier timeline of that number is believed.
-    pub history_verified: Option<(Timeline, Lsn)>,
-    /// The request to move the leader that was there when we first saw that nobody leads; the outer `None`: somebody does,
-    /// as far as we know. Stale: somebody who was named while another led leads without votes.
-    pub request_at_loss: Option<Option<KeyVersion>>,
-    /// Whose keys were seen since then; cleared as soon as anyone leads. Stale: a dead member is asked once more.
-    pub seen_leaderless: Members,
-    /// We won the initialize race and have not finished. Stale: callbacks stay silent, loss of lock is ignored.
-    pub bootstrap: Option<Bootstrap>,
-    /// When others could last see that we make the cluster.
-    pub seen_making: Option<Mono>,
-    /// It was so long ago that another may have begun anew. Set while we make it, and lost with the agent as the bootstrap is.
-    pub out_of_sight: bool,
-    /// The empty key `initialize` as we have created it. Set when it is first read, cleared when a bootstrap begins. Stale: a key
-    /// that is no more.
-    pub our_initialize: Option<KeyVersion>,
-    /// We have asked for the lock of the cluster that we make, and do not know whether we have it. Counts while we make one.
-    pub lock_asked_for: Option<HeldLease>,
-    /// What is lost if we get it. `None`: nothing that is known.
-    pub potential_loss: Option<PotentialLoss>,
-    /// A step-down or shutdown in progress. Cleared when PostgreSQL is down and the key is dealt with.
+    /// A demotion or shutdown in progress. Cleared when PostgreSQL is down and the lock has been dealt with.
     pub demotion: Option<Demotion>,
-    /// A start or restart was begun; the next idle pass judges its outcome (8.12). Cleared by that judgement, by giving
-    /// the key back, by a step-down, and when PostgreSQL answers. Stale: the key is given up for an unrelated stop.
-    pub recovering: bool,
-    /// The single-user run was tried in this episode (8.6). Cleared when PostgreSQL answers. Stale: a dirty primary is
-    /// started as it is, and perhaps cannot be rewound.
-    pub crash_recovery_tried: bool,
-    /// When the present start, or that run, began; for the start timeout. Cleared when PostgreSQL answers. Stale: the
-    /// next slow start is given up early.
-    pub starting_since: Option<Mono>,
-    /// The timeout of the present start, if a request gave one. Set and cleared with the above.
-    pub start_timeout: Option<Duration>,
-    /// Set by whatever may have taken us off the leader's history, and by what was found out; cleared by promotion, a
-    /// new copy, and leaving pause. Stale: a needless look, or (forgotten too early) replication that cannot go on.
-    pub rewind: Rewind,
-    /// From whom the last rewind was, while `rewind` is `Done`. Stale: a rewind that helps is taken for one in vain, or
-    /// the other way round.
-    pub rewound_from: Option<MemberName>,
-    /// The timeline that this one was on then, if that was known.
-    pub rewound_to: Option<Timeline>,
-    /// The checkpoint after our promotion (23.11). Reset by promotion. Stale: peers rewind from us too early, and then
-    /// find a timeline that they have left.
-    pub checkpoint: CheckpointAfterPromote,
-    /// WAL position as last looked at, and the one before (12.1).
-    pub wal: Option<Lsn>,
-    pub previous_wal: Option<Lsn>,
-    /// When we first saw no leader; cleared as soon as anyone leads. Stale: we would race too early after the next loss.
-    pub race_opened: Option<Mono>,
-    /// When we gave the key back because pre_promote refused (13.2): we stay out of the race for `ttl`.
-    pub promotion_refused: Option<Mono>,
-    /// pre_promote said no; the key is still ours. Cleared when it is given back, and by the next promotion.
-    pub pre_promote_refused: bool,
-    /// Told by the program around us. Stale: a member that requires a guard leads without one, or gives up for nothing.
+    pub leader: LeaderState,
+    pub leaderless: Leaderless,
+    pub race: RaceState,
+    pub bootstrap: BootstrapAttempt,
+    /// Since when `/initialize` has been empty without any member bootstrapping.
+    pub bootstrap_abandoned_since: Option<Mono>,
+    pub start: StartAttempt,
+    pub postgres: ProbeHistory,
+    pub divergence: DivergenceCheckState,
+    pub sync: SyncReplicationState,
+    pub failsafe: FailsafeState,
+    pub slot_copies: SlotCopies,
+    pub exit: ExitState,
     pub guard: GuardState,
-    /// The same, of a watchdog.
     pub watchdog: WatchdogState,
-    /// Set by winning the race; cleared by promotion, and when the lock is found to be ours without one. Chooses the
-    /// sentence, and where votes may be bound it is the proof that we were elected.
-    pub won_race: bool,
-    /// Seen in the store since we last asked for the lock.
-    pub another_has_led: bool,
-    /// Set by losing the race, cleared by the next decision: only chooses the sentence.
-    pub lost_race: bool,
-    /// The store did not take, or did not clearly take, our attempt at the free lock. Set by that, cleared as soon as
-    /// anyone leads. Stale: a primary whose lock vanished stops although it might take it again.
-    pub acquire_failed: Option<String>,
-    /// The pause was on when the cluster was last read; its end resets `rewind` (5 step 3).
-    pub was_paused: bool,
-    /// PostgreSQL ran in the pass before: its absence now is a crash, not a stop (4.7).
-    pub was_running: bool,
-    /// The crash was seen; cleared when PostgreSQL runs, or is stopped by us.
-    pub crashed: bool,
-    /// What the leader's record says; a standby's own timeline is asked anew when it differs (4.1).
-    pub leader_timeline: Option<Timeline>,
-    /// Set and cleared by operators; cleared when done, stale, or overtaken by another restart.
+    /// Set by an operator; cleared when the restart is done, cancelled, stale, or preceded by another restart.
     pub scheduled_restart: Option<ScheduledRestart>,
-    /// The operating system asked us to go (21), or we refuse to stay.
-    pub shutting_down: bool,
-    /// We go because we refuse to stay: exit status 1.
-    pub exit_with_failure: bool,
-    /// Start-up was refused because PostgreSQL runs as a replica in an uninitialized cluster: leave it alone (6.5).
-    pub join_aborted: bool,
-    /// We stopped PostgreSQL: how it is to come back, also while the store is dark or the cluster paused (15.8). Set by
-    /// the stop's end, by fencing, and by giving up a switchover; cleared when PostgreSQL answers. Stale: a PostgreSQL
-    /// that the operator stopped in pause is started.
-    pub restart_as: RestartAs,
-    /// Which synchronous standbys have everything that was acknowledged without them. Stale: one that lacks something
-    /// may lead.
-    pub sync_proof: Proof,
-    /// Who could elect another while we lead on without the store. Stale: see [`Voters`].
-    pub voters: Voters,
-    /// A write of the `sync` key may still be under way: ours had no answer, or who led before us has sent one. Cleared by
-    /// the next that is answered. Stale: one write of the key too many, or (forgotten too early) a late one that names
-    /// somebody whom commits do not wait for.
-    pub sync_key_indeterminate: bool,
-    /// Since when another `synchronous_standby_names` may stand in the file than the server goes by. Stale: it is written once
-    /// too often.
-    pub sync_names_unread: Option<Mono>,
-    /// What `synchronous_standby_names` was last set to, and when; cleared when the server says so, too, and no change is
-    /// coming, when it is down, and when a job has ended. Stale: what a restart has undone is not set again before a loop has
-    /// passed.
-    pub sync_names_asked: Option<(SyncNames, Mono)>,
-    /// Copies of logical slots that have not proven themselves yet; cleared when all have, and lasted. Stale: a slot that
-    /// is of use is copied late.
-    pub slot_copies: Option<CopyBackoff>,
-    /// The slots that `slot_copies` counts, cleared with it. Only these wait for its backoff.
-    pub copied_slot_names: std::collections::BTreeSet<String>,
-    /// Whether our data may be older than the key `sync` says. Stale: we do not lead where commits wait for standbys.
-    pub caught_up: CaughtUp,
-    /// Since when a promotion waits for what commits are to wait for. Cleared by the promotion, and when the lock is taken.
-    /// Stale: commits wait for nobody at first.
+    /// The cluster was paused at the last read. The end of a pause resets the divergence check.
+    pub was_paused: bool,
+}
+
+/// State for the time in which this member holds the lock. The fields end at different steps of a promotion or
+/// demotion, so each is reset separately.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct LeaderState {
+    /// The data that the failover to this member may lose; `None` if no loss is known.
+    pub potential_loss: Option<PotentialLoss>,
+    /// Since when the promotion has waited for synchronous replication to be set up. Cleared by the promotion, and
+    /// when the lock is taken: with a stale value, the first commits would not wait for a standby.
     pub preparing_since: Option<Mono>,
-    /// Slots of members that were seen, and when last (postgres.md 15.4).
-    pub retained_slots: std::collections::BTreeMap<String, Mono>,
+    /// `pre_promote` failed, and the lock is not released yet.
+    pub pre_promote_refused: bool,
+    /// Reset by each promotion. With a stale value, peers would rewind from this member too early.
+    pub checkpoint: CheckpointAfterPromote,
+    /// The local timeline and its start, once `/history` was found to match the local history file. Cleared when
+    /// PostgreSQL is not a primary, because a later promotion may reuse the ID.
+    pub history_verified: Option<(Timeline, Lsn)>,
+    /// The members' slots that are retained, with the time at which each member was last seen.
+    pub retained_slots: BTreeMap<String, Mono>,
+    /// A release of the lock was sent and may still be applied, so no primary may be started under that lock.
+    /// Cleared by a definite response, and when this member leads again.
+    pub release_indeterminate: bool,
+}
+
+/// State for the time in which no member holds the lock. Dropped as soon as a read shows a leader.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct Leaderless {
+    /// When this member entered the leader race. A DCS outage restarts this clock.
+    pub since: Option<Mono>,
+    /// The members whose keys were seen in this time.
+    pub members: Members,
+    /// The version of `/failover` in the first read without a leader; the outer `None` means no such read yet. A
+    /// request that predates the loss of the leader does not let its candidate skip the vote.
+    pub first_request: Option<Option<KeyVersion>>,
+    /// The error of an attempt to take the lock that failed or was indeterminate.
+    pub acquire_failed: Option<String>,
+}
+
+/// Inputs and results of the leader race that outlast the time without a leader.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct RaceState {
+    /// The last read that had a leader, or else the first read. Its members are queried in the race.
+    pub cluster_with_leader: Option<Arc<Cluster>>,
+    /// This member won the race, as opposed to finding its name in the lock. Cleared by the promotion. It selects
+    /// the status message and, in quorum failsafe mode, proves that this member was elected.
+    pub won: bool,
+    /// This member lost the race. It only selects the next status message.
+    pub lost: bool,
+    /// Another member was seen holding the lock since this one last requested it.
+    pub another_has_led: bool,
+    /// When the lock was released because `pre_promote` failed. The member stays out of the race for `ttl`.
+    pub promotion_refused: Option<Mono>,
+}
+
+/// This member's bootstrap of the cluster. Replaced when a bootstrap begins.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct BootstrapAttempt {
+    /// `Some` from winning `/initialize` until the bootstrap is complete.
+    pub stage: Option<Bootstrap>,
+    /// When this member's key was last seen in the DCS.
+    pub last_visible: Option<Mono>,
+    /// The key was missing for so long that another member may have restarted the bootstrap.
+    pub may_be_superseded: bool,
+    /// The version of the empty `/initialize` key that this member created.
+    pub initialize_version: Option<KeyVersion>,
+    /// The new cluster's lock was requested, with an unknown result.
+    pub requested_lease: Option<HeldLease>,
+}
+
+impl BootstrapAttempt {
+    pub fn new(now: Mono) -> Self {
+        Self { stage: Some(Bootstrap::Creating), last_visible: Some(now), ..Self::default() }
+    }
+}
+
+/// The attempt to get PostgreSQL running. Dropped as soon as it answers the monitoring query.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct StartAttempt {
+    /// A start or restart was begun, and the next cycle without a job checks its outcome. A demotion or a release
+    /// of the lock clears it too, so that an unrelated stop is not taken for a failed start.
+    pub outcome_pending: bool,
+    /// When the start or the crash recovery began.
+    pub since: Option<Mono>,
+    /// The timeout that a restart request gave.
+    pub timeout: Option<Duration>,
+    /// Crash recovery is tried once per attempt.
+    pub crash_recovery_tried: bool,
+    /// Set when the agent itself stopped PostgreSQL, which it then starts even in pause or without the DCS.
+    pub restart_as: RestartAs,
+}
+
+/// What earlier probes of PostgreSQL showed.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct ProbeHistory {
+    /// PostgreSQL ran in the previous cycle, so its absence now is a crash.
+    pub was_running: bool,
+    /// Cleared when PostgreSQL runs again, or a demotion begins.
+    pub crashed: bool,
+    /// The WAL position at the last probe.
+    pub wal: Option<Lsn>,
+    /// The WAL position at the probe before.
+    pub previous_wal: Option<Lsn>,
+    /// In synchronous mode, a member that has not caught up may lack commits although `/sync` lists it.
+    pub caught_up: CaughtUp,
+}
+
+/// The check whether the local data has diverged from the leader's history.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct DivergenceCheckState {
+    /// Reset by a promotion, a clone, and the end of a pause.
+    pub rewind: Rewind,
+    /// The source of the last rewind; meaningful while `rewind` is `Done`.
+    pub rewound_from: Option<MemberName>,
+    /// That source's timeline at the time, if known.
+    pub rewound_to: Option<Timeline>,
+    /// The timeline in the leader's member key. The probe reads a standby's own timeline again if it differs.
+    pub leader_timeline: Option<Timeline>,
+    /// The cluster is or was a standby cluster, so members may have received different histories from the source.
+    /// An agent restart forgets this.
+    pub was_standby_cluster: bool,
+}
+
+/// Changes of synchronous replication that are in flight, and what the primary has verified.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct SyncReplicationState {
+    /// Which standbys have every acknowledged commit. Dropped with the postmaster.
+    pub proof: Proof,
+    /// The last requested `synchronous_standby_names`, and when. Cleared when the server shows it with no change
+    /// pending, when the server is down, and when a job has ended.
+    pub names_requested: Option<(SyncNames, Mono)>,
+    /// Since when the configuration file may hold a value that the server has not loaded.
+    pub names_not_reloaded_since: Option<Mono>,
+    /// A write of `/sync` may still be in flight: one of this member's without a response, or a former leader's. It
+    /// could list a standby that commits do not wait for. Cleared by the next write with a definite result.
+    pub key_indeterminate: bool,
+}
+
+/// Both sides of failsafe mode.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct FailsafeState {
+    /// As the primary: the members that could take the lock, and must therefore acknowledge.
+    pub members: FailsafeMembers,
+    /// As the primary in quorum failsafe mode: the members that could elect another leader.
+    pub voters: Voters,
+    /// As a replica: the primary that this member has acknowledged. Dropping it early could cause a second primary.
+    pub grant: Option<FailsafeGrant>,
+    /// The primary that was last acknowledged, and when. It outlasts `grant`.
+    pub last_acked: Option<(MemberName, Mono)>,
+    /// Until when an acknowledgement by the previous agent process may be binding.
+    pub inherited_grant_until: Option<Mono>,
+}
+
+/// Recent copies of logical slots. Dropped when all copies are verified and have outlasted the backoff.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct SlotCopies {
+    pub backoff: Option<CopyBackoff>,
+    /// The slots that were copied. Only these wait for the backoff.
+    pub names: BTreeSet<String>,
+}
+
+/// Why the agent is exiting. The flags are never cleared.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct ExitState {
+    /// The agent received a signal, or refuses to continue.
+    pub shutting_down: bool,
+    /// It refuses to continue, and exits with status 1.
+    pub with_failure: bool,
+    /// PostgreSQL runs as a replica in an uninitialized cluster. The agent exits and leaves it running.
+    pub join_aborted: bool,
 }
 
 /// Whether this standby has reached a position that a leader published.
@@ -350,23 +405,23 @@ impl AgentState {
         match update {
             StateUpdate::SuspectDivergence => {
                 // A suspicion does not override a known divergence.
-                if !matches!(self.rewind, Rewind::Needed | Rewind::Impossible) {
-                    self.rewind = Rewind::CheckNeeded;
+                if !matches!(self.divergence.rewind, Rewind::Needed | Rewind::Impossible) {
+                    self.divergence.rewind = Rewind::CheckNeeded;
                 }
             }
-            StateUpdate::Rewind(rewind) => self.rewind = *rewind,
-            StateUpdate::ClusterInitialized => self.bootstrap = None,
-            StateUpdate::RequestingLock(lease) => self.lock_asked_for = Some(*lease),
-            StateUpdate::PotentialLoss(potential_loss) => self.potential_loss.clone_from(potential_loss),
+            StateUpdate::Rewind(rewind) => self.divergence.rewind = *rewind,
+            StateUpdate::ClusterInitialized => self.bootstrap.stage = None,
+            StateUpdate::RequestingLock(lease) => self.bootstrap.requested_lease = Some(*lease),
+            StateUpdate::PotentialLoss(potential_loss) => self.leader.potential_loss.clone_from(potential_loss),
             StateUpdate::Demoting(mode) => {
                 self.demotion = Some(Demotion::new(*mode));
                 if matches!(mode, DemotionMode::Offline | DemotionMode::ImmediateNoLock) {
                     self.abandoned_lease = self.lease.map(|lease| lease.requested_at);
                 }
                 // This stop is deliberate, so it is neither a failed start nor a crash.
-                self.recovering = false;
-                self.crashed = false;
-                self.won_race = false;
+                self.start.outcome_pending = false;
+                self.postgres.crashed = false;
+                self.race.won = false;
             }
             StateUpdate::AwaitSuccessor(timeout) => {
                 if let Some(demotion) = &mut self.demotion {
@@ -376,45 +431,49 @@ impl AgentState {
             StateUpdate::Demoted => self.demotion = None,
             StateUpdate::DemotionAborted => {
                 self.demotion = None;
-                self.restart_as = RestartAs::Leader;
+                self.start.restart_as = RestartAs::Leader;
             }
             StateUpdate::Recovering => {
-                self.recovering = true;
-                self.starting_since = Some(now.mono);
+                self.start.outcome_pending = true;
+                self.start.since = Some(now.mono);
             }
-            StateUpdate::StartOutcomeHandled => self.recovering = false,
+            StateUpdate::StartOutcomeHandled => self.start.outcome_pending = false,
             StateUpdate::CrashRecoveryTried => {
-                self.crash_recovery_tried = true;
-                self.starting_since = Some(now.mono);
+                self.start.crash_recovery_tried = true;
+                self.start.since = Some(now.mono);
             }
-            StateUpdate::StartTimeout(timeout) => self.start_timeout = *timeout,
-            StateUpdate::PreparingSyncReplication => self.preparing_since = self.preparing_since.or(Some(now.mono)),
+            StateUpdate::StartTimeout(timeout) => self.start.timeout = *timeout,
+            StateUpdate::PreparingSyncReplication => {
+                self.leader.preparing_since = self.leader.preparing_since.or(Some(now.mono))
+            }
             StateUpdate::Promoting => {
-                self.preparing_since = None;
-                self.rewind = Rewind::Unchecked;
-                self.checkpoint = CheckpointAfterPromote::Missing;
-                self.pre_promote_refused = false;
+                self.leader.preparing_since = None;
+                self.divergence.rewind = Rewind::Unchecked;
+                self.leader.checkpoint = CheckpointAfterPromote::Missing;
+                self.leader.pre_promote_refused = false;
             }
-            StateUpdate::HistoryVerified(told) => self.history_verified = Some(*told),
-            StateUpdate::CheckpointRequested => self.checkpoint = CheckpointAfterPromote::Requested,
-            StateUpdate::CheckpointDone => self.checkpoint = CheckpointAfterPromote::Done,
-            StateUpdate::RaceOpened => self.race_opened = self.race_opened.or(Some(now.mono)),
+            StateUpdate::HistoryVerified(told) => self.leader.history_verified = Some(*told),
+            StateUpdate::CheckpointRequested => self.leader.checkpoint = CheckpointAfterPromote::Requested,
+            StateUpdate::CheckpointDone => self.leader.checkpoint = CheckpointAfterPromote::Done,
+            StateUpdate::RaceOpened => self.leaderless.since = self.leaderless.since.or(Some(now.mono)),
             StateUpdate::PromotionRefused => {
-                self.promotion_refused = Some(now.mono);
-                self.pre_promote_refused = false;
+                self.race.promotion_refused = Some(now.mono);
+                self.leader.pre_promote_refused = false;
             }
-            StateUpdate::AcquireAgain => self.acquire_failed = None,
+            StateUpdate::AcquireAgain => self.leaderless.acquire_failed = None,
             StateUpdate::RaceSettled => {
-                self.won_race = false;
-                self.lost_race = false;
+                self.race.won = false;
+                self.race.lost = false;
             }
-            StateUpdate::JoinAborted => self.join_aborted = true,
+            StateUpdate::JoinAborted => self.exit.join_aborted = true,
             StateUpdate::ExitWithFailure => {
-                self.shutting_down = true;
-                self.exit_with_failure = true;
+                self.exit.shutting_down = true;
+                self.exit.with_failure = true;
             }
-            StateUpdate::SyncNamesRequested(names) => self.sync_names_asked = Some((names.clone(), now.mono)),
-            StateUpdate::CopyingSlots => self.slot_copies = Some(CopyBackoff::one_more(self.slot_copies, now.mono)),
+            StateUpdate::SyncNamesRequested(names) => self.sync.names_requested = Some((names.clone(), now.mono)),
+            StateUpdate::CopyingSlots => {
+                self.slot_copies.backoff = Some(CopyBackoff::one_more(self.slot_copies.backoff, now.mono))
+            }
             StateUpdate::DropScheduledRestart => self.scheduled_restart = None,
         }
     }
@@ -433,7 +492,7 @@ impl AgentState {
     /// During a bootstrap, a lock that was only requested counts too. The request may succeed after the agent is
     /// killed; another member could then clone the data and take over next to an unguarded primary.
     pub fn write_lease(&self) -> Option<HeldLease> {
-        self.lease.or(self.lock_asked_for.filter(|_| self.bootstrap.is_some()))
+        self.lease.or(self.bootstrap.requested_lease.filter(|_| self.bootstrap.stage.is_some()))
     }
 
     /// Whether the current lease was granted by the other members in failsafe mode.
