@@ -34,7 +34,7 @@ if [ -n "${SCENARIO:-}" ]; then
 else
   filters=(scenario_ mixed:: a_kernel_resets_a_machine)
   find_patroni
-  if ! have linux.uml; then say "NOT tested, because there is no User-mode Linux: a kernel's watchdog"; fi
+  if ! have linux.uml; then say "NOT tested, because User-mode Linux is not installed: the kernel watchdog"; fi
 fi
 
 export TAMADA_CHAOS=yes
@@ -48,8 +48,8 @@ result=0
 cargo test --locked -p tamada --test it -- "${filters[@]}" --nocapture --test-threads 1 || result=$?
 
 say
-say '| # | What was done | Store, ttl | Acknowledged | Unknown | Longest gap | Writes again after | Lost |'
+say '| # | Fault | DCS, ttl | Acknowledged | Unknown | Longest gap | Writes resumed after | Lost |'
 say '|---|---|---|---|---|---|---|---|'
 sort --stable --field-separator='|' --key=2n "$TAMADA_CHAOS_TABLE"
 if [ "$result" != 0 ]; then fail "
-Something did not hold: see above."; fi
+At least one scenario failed: see above."; fi

@@ -1,15 +1,15 @@
 #!/usr/bin/env bash
-# Three members on this machine, to look at and to break. `make demo` calls it after installing what it needs.
+# Runs a three-member cluster on this machine. `make demo` calls it after installing what it needs.
 #
-#   scripts/demo.sh                          start, show, stay until Ctrl-C, stop what was started
+#   scripts/demo.sh                          start the cluster, and run until Ctrl-C
 #
-# Who leads is settled by the store that the members carry in themselves; with DCS=etcd3 by an etcd beside them.
+# The DCS is the embedded store, or with DCS=etcd3 a local etcd.
 #
-# and while that runs, from another terminal:
+# While the demo runs, from another terminal:
 #
-#   scripts/demo.sh kill-postgres [MEMBER]   kill -9 of a member's PostgreSQL (of the leader's if none is named)
-#   scripts/demo.sh lose-host [MEMBER]       kill -9 of all that runs for a member: its host lost power
-#   scripts/demo.sh start MEMBER             the host is back
+#   scripts/demo.sh kill-postgres [MEMBER]   kill -9 a member's PostgreSQL (default: the leader's)
+#   scripts/demo.sh lose-host [MEMBER]       kill -9 all processes of a member, as in a power failure
+#   scripts/demo.sh start MEMBER             start the member again
 #
 # Everything lives in one directory /tmp/tamada-demo.*, removed at the end except for the logs. The file `processes`
 # there lists each process we started with its start time, so that no stranger is ever signalled in its place, and so
@@ -121,7 +121,7 @@ finish() {
   printf '\nStopping …\n'
   stop_everything
   remove_data
-  say "Stopped. The members' logs, until the next demo:"
+  say "Stopped. The members' logs are kept until the next demo:"
   printf '  %s\n' "$dir"/*.log
 }
 
@@ -143,7 +143,7 @@ refuse_or_clean_up() {
   local other pid
   while read -r other pid; do
     if [ -n "$pid" ]; then
-      fail "A demo runs already, in $other. Stop it with Ctrl-C in its terminal, or with: kill $pid"
+      fail "A demo is already running in $other. Stop it with Ctrl-C in its terminal, or with: kill $pid"
     fi
     dir=$other
     if [ -e "$other/processes" ]; then
@@ -160,7 +160,7 @@ find_running_demo() {
   while read -r other pid; do
     if [ -n "$pid" ]; then dir=$other; fi
   done < <(demos)
-  if [ -z "$dir" ]; then fail "No demo of this user runs here. Start one with: make demo"; fi
+  if [ -z "$dir" ]; then fail "No demo is running for this user. Start one with: make demo"; fi
 }
 
 check_ports() {
@@ -170,7 +170,7 @@ check_ports() {
   done
   if [ -n "$busy" ]; then
     fail "Another program listens on port(s)$busy of 127.0.0.1, which the demo needs. \`ss -ltnp\` shows which one;
-stop it and try again. (PostgreSQL: ${pg_port[*]}; REST: ${rest_port[*]}; store: $(store_ports).)"
+stop it and try again. (PostgreSQL: ${pg_port[*]}; REST: ${rest_port[*]}; DCS: $(store_ports).)"
   fi
 }
 
@@ -333,7 +333,7 @@ wait_for_members() {
       return
     fi
     for name in "${members[@]}"; do
-      if [ -z "$(running "$name")" ]; then give_up "$name" "The agent of $name ended"; fi
+      if [ -z "$(running "$name")" ]; then give_up "$name" "The agent of $name exited"; fi
       if [ "$SECONDS" -ge "$end" ]; then give_up "$name" "The members are not ready after three minutes"; fi
     done
     sleep 0.2
@@ -360,31 +360,31 @@ introduce() {
   : "${primary:=a}"
   cat <<TEXT
 
-Three members run as user $owner; everything is in $dir. Ctrl-C here stops it.
-Changes will be told below. To try, in another terminal:
+Three members are running as user $owner, with all files in $dir. Press Ctrl-C here to stop them.
+Changes of role and state are printed below. Things to try in another terminal:
 
   cd $dir
-  ./tamadactl list                  the members; with -W it repeats
+  ./tamadactl list                  list the members; add -W to refresh
   ./tamadactl topology
 $(introduce_store)
-  ./tamadactl switchover --force    another member becomes the primary, in good order
+  ./tamadactl switchover --force    make another member the primary, without data loss
   curl -i http://127.0.0.1:${rest_port[$primary]}/primary      200 on the primary, 503 elsewhere: for load balancers
   psql 'host=127.0.0.1,127.0.0.1,127.0.0.1 port=${pg_port[a]},${pg_port[b]},${pg_port[c]} user=postgres dbname=postgres passfile=$dir/pgpass target_session_attrs=read-write'
 
-  ./demo kill-postgres              PostgreSQL of the primary dies. The same by hand, for $primary:
+  ./demo kill-postgres              kill the primary's PostgreSQL. By hand, for $primary:
     kill -9 \$(head -n 1 $dir/$primary/data/postmaster.pid)
-  ./demo lose-host                  agent and PostgreSQL of the primary die at once. The same by hand, for $primary:
+  ./demo lose-host                  kill the primary's agent and PostgreSQL at once. By hand, for $primary:
     agent=$(running "$primary"); postmaster=\$(head -n 1 $dir/$primary/data/postmaster.pid)
     kill -STOP \$agent; kill -9 \$postmaster \$(pgrep -P \$postmaster) \$agent
-  ./demo start $primary                    the lost host is back; its member rejoins by itself
+  ./demo start $primary                    start the lost member again; it rejoins automatically
 
 TEXT
 }
 
 introduce_store() {
   case $store in
-    raft) say "  ./tamadactl store status          the store that the members carry in themselves" ;;
-    etcd3) say "  etcdctl --endpoints 127.0.0.1:$etcd_port get --prefix /service/demo    the store" ;;
+    raft) say "  ./tamadactl store status          show the voters of the embedded store" ;;
+    etcd3) say "  etcdctl --endpoints 127.0.0.1:$etcd_port get --prefix /service/demo    show the DCS keys" ;;
   esac
 }
 
@@ -392,7 +392,7 @@ demo() {
   store=${DCS:-raft}
   case $store in
     raft | etcd3) ;;
-    *) fail "DCS=$store: the demo knows raft, which is the store that Tamada brings along, and etcd3." ;;
+    *) fail "DCS=$store is not supported; use raft (the embedded store) or etcd3." ;;
   esac
   pg_bin=$(pg_bin)
   [ -n "$pg_bin" ] || fail "No PostgreSQL server programs found; \`make demo\` installs them."
@@ -419,8 +419,8 @@ demo() {
 
 the_member() { # [NAME]
   local name=${1:-$(leader)}
-  [ -n "$name" ] || fail "There is no leader just now; name a member."
-  [ -n "${rest_port[$name]:-}" ] || fail "There is no member $name: ${members[*]}."
+  [ -n "$name" ] || fail "There is no leader at the moment; name a member."
+  [ -n "${rest_port[$name]:-}" ] || fail "There is no member $name; the members are ${members[*]}."
   say "$name"
 }
 
@@ -428,7 +428,7 @@ kill_postgres() {
   local name pid
   name=$(the_member "${1:-}")
   pid=$(postmaster "$name")
-  [ -n "$pid" ] || fail "PostgreSQL of $name does not run."
+  [ -n "$pid" ] || fail "PostgreSQL is not running on $name."
   say "kill -9 $pid    (PostgreSQL of $name)"
   kill -9 "$pid"
 }
@@ -445,17 +445,17 @@ lose_host() {
   if [ -n "$agent" ]; then all+=" $(pgrep -d ' ' -s "$agent" || true)"; fi
   # The guard has a session of its own.
   all+=" $(pgrep -d ' ' -f "^tamada guard [^ ]+ $dir/$name/data( |\$)" || true)"
-  [ -n "${all// /}" ] || fail "Nothing runs for $name."
-  say "kill -9 $all    (all that runs for $name)"
+  [ -n "${all// /}" ] || fail "No process of $name is running."
+  say "kill -9 $all    (all processes of $name)"
   signal KILL "$all"
-  say "It comes back with: $0 start $name"
+  say "Start it again with: $0 start $name"
 }
 
 start_again() {
   local name
-  [ -n "${1:-}" ] || fail "Which member? ${members[*]}"
+  [ -n "${1:-}" ] || fail "Name the member to start: ${members[*]}"
   name=$(the_member "$1")
-  [ -z "$(running "$name")" ] || fail "The agent of $name runs already."
+  [ -z "$(running "$name")" ] || fail "The agent of $name is already running."
   start_member "$name"
 }
 

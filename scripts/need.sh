@@ -78,7 +78,7 @@ need() {
       want ip iproute2
       if ! [ -e /usr/share/zoneinfo/Europe/Berlin ]; then missing+=(tzdata); fi
       ;;
-    *) fail "need.sh knows make, compiler, rust, cluster, etcd3, linters, pip and kernel, not '$1'." ;;
+    *) fail "need.sh: unknown argument '$1'; expected make, compiler, rust, cluster, etcd3, linters, pip or kernel." ;;
   esac
 }
 
@@ -141,7 +141,7 @@ install_missing() {
   fi
   say "Installing: ${missing[*]}"
   quiet_services
-  apt_get update || say "Going on with the package lists as they are." >&2
+  apt_get update || say "Continuing with the existing package lists." >&2
   local i
   for i in "${!missing[@]}"; do
     case ${missing[i]} in

@@ -25,7 +25,7 @@ find_postgres_17() {
   if ! [ -e "$place/complete" ]; then
     conda=$(command -v micromamba || command -v mamba || command -v conda || true)
     if [ -z "$conda" ]; then
-      say "NOT tested, because there is no micromamba to fetch PostgreSQL 17 with: its failover slots"
+      say "NOT tested, because micromamba is not installed: failover slots of PostgreSQL 17"
       return
     fi
     rm -rf "$place"

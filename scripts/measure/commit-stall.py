@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""How long commits wait when the synchronous standby is killed with -9 and another one is there.
+"""Measures the commit stall when the synchronous standby is killed with -9 and another standby is available.
 
   commit-stall.py --bench ha_bench.py --agent 'tamada run {config}' --name tamada [--sync on|quorum] [--dcs etcd3|raft] [--runs N]
 
 Starts the benchmark's cluster of three (docs/performance.md), lets one client write a row every few milliseconds, kills
-agent and PostgreSQL of the synchronous standby, and tells the longest time between two acknowledged rows. Its other
+agent and PostgreSQL of the synchronous standby, and prints the longest time between two acknowledged rows. Its other
 options are the benchmark's.
 """
 import json

@@ -22,7 +22,7 @@ def wait_for(what, look, seconds=60):
         if found:
             return found
         time.sleep(0.05)
-    raise SystemExit(f'not seen within {seconds} s: {what}')
+    raise SystemExit(f'timed out after {seconds} s waiting for: {what}')
 
 
 def read_options(usage, **defaults):
@@ -31,7 +31,7 @@ def read_options(usage, **defaults):
     words = iter(sys.argv[1:])
     for word in words:
         if not word.startswith('--') or word[2:] not in parsed:
-            raise SystemExit(f'{word}?\n\n{usage}')
+            raise SystemExit(f'unknown option {word}\n\n{usage}')
         parsed[word[2:]] = next(words, None)
     if not parsed['agent'] or not parsed['bench'] or not os.path.exists(parsed['bench']):
         raise SystemExit(usage)

@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
-"""What becomes of writes while the store is away, with failsafe mode on and off.
+"""Measures writes during a DCS outage, with failsafe mode on and off.
 
   store-outage.py --bench ha_bench.py --agent 'tamada run {config}' [--seconds 600] [--failsafe on|off] [--ttl 5 …]
 
-Starts the benchmark's cluster of three (docs/performance.md) with an etcd, lets one client write to whoever is primary every few
-milliseconds, stops the etcd for so long (SIGSTOP), and tells how many writes failed, when the primary stopped taking them,
-and how long after the store's return it took them again.
+Starts the benchmark's cluster of three (docs/performance.md) with an etcd, lets one client write to the primary every few
+milliseconds, freezes etcd (SIGSTOP) for --seconds, and prints how many writes failed, when the primary stopped taking them,
+and how long after the outage it accepted them again.
 """
 import json
 import os

@@ -8,10 +8,10 @@ use clap::{Arg, ArgAction, ArgGroup, Command, value_parser};
 use tamada_config::ListenPorts;
 
 pub const USAGE: &str = "\
-Usage: tamada run [CONFIG]        keep PostgreSQL available on this machine
-       tamada CONFIG              the same
-       tamada voter [CONFIG]      vote in the embedded store, without PostgreSQL
-       tamada ctl COMMAND …       see and steer clusters (also: tamadactl)
+Usage: tamada run [CONFIG]        run the agent that manages PostgreSQL on this host
+       tamada CONFIG              the same as `tamada run CONFIG`
+       tamada voter [CONFIG]      run a voter of the embedded store, without PostgreSQL
+       tamada ctl COMMAND …       inspect and manage clusters (also: tamadactl)
        tamada --validate-config [-i] [-p] [CONFIG]
        tamada --generate-sample-config [FILE]
        tamada --generate-config [--dsn DSN] [FILE]
@@ -47,7 +47,7 @@ pub enum Action {
 pub enum UsageError {
     #[error("unknown option {0}")]
     UnknownOption(String),
-    #[error("one configuration file or directory at the most")]
+    #[error("only one configuration file or directory may be given")]
     ExtraArgument,
     #[error("--{VALIDATE}, --{SAMPLE} and --{GENERATE} exclude each other")]
     SeveralModes,
@@ -199,7 +199,7 @@ mod tests {
     fn mistakes_never_start_the_agent() {
         for (line, expected) in [
             ("c.yml --bogus", "unknown option --bogus"),
-            ("a.yml b.yml", "one configuration file"),
+            ("a.yml b.yml", "only one configuration file"),
             ("--validate-config --generate-config", "exclude each other"),
             ("c.yml -i", "--ignore-listen-port can be used only with --validate-config"),
             ("c.yml --dsn=port=1", "--dsn can be used only with --generate-config"),

@@ -109,7 +109,7 @@ impl Configuration {
             }
             Err(errors) => {
                 tracing::error!(
-                    "Exception when setting dynamic_configuration: keeping the one in force: {}",
+                    "Exception when setting dynamic_configuration: keeping the previous one: {}",
                     tamada_config::format_errors(&errors)
                 );
                 Change::Unchanged

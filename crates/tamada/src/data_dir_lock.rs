@@ -25,7 +25,7 @@ pub struct DataDirLock {
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "another agent of this machine manages the data directory {0:?}: stop it or give this member a \
+    "another agent on this host manages the data directory {0:?}: stop it, or give this member a \
      postgresql.data_dir of its own."
 )]
 pub struct AlreadyLocked(PathBuf);
@@ -37,7 +37,7 @@ pub fn acquire(data_dir: &Path) -> Result<DataDirLock, AlreadyLocked> {
         Ok(listeners) => Ok(DataDirLock { _names: listeners }),
         Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => Err(AlreadyLocked(data_dir.to_owned())),
         Err(error) => {
-            tracing::warn!("could not claim the data directory {data_dir:?} for this agent: {error}");
+            tracing::warn!("could not lock the data directory {data_dir:?} against other agents: {error}");
             Ok(DataDirLock { _names: Vec::new() })
         }
     }

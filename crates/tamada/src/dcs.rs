@@ -81,10 +81,10 @@ impl EmbeddedNode {
         if raft.etcd_addr.is_some()
             && let Ok(embedded) = Self::start(&without_endpoint).await
         {
-            tracing::warn!("going on without answering etcd's protocol");
+            tracing::warn!("continuing without the etcd endpoint (raft.etcd_addr)");
             return Ok(embedded);
         }
-        tracing::warn!("going on without a voter of our own: the other voters are asked");
+        tracing::warn!("continuing without a local voter; using the voters in raft.partner_addrs");
         Ok(Self { client: Client::remote(raft.partners.clone(), security(raft)), voter: None, endpoint: None })
     }
 
@@ -101,7 +101,9 @@ impl EmbeddedNode {
         let ended = voter.ended();
         tokio::spawn(async move {
             let reason = failure(ended).await;
-            tracing::error!("our voter of the store ended ({reason}): from now on the other voters are asked");
+            tracing::error!(
+                "the local voter of the embedded store failed ({reason}); using the other voters from now on"
+            );
         });
     }
 
@@ -152,7 +154,7 @@ impl Endpoint {
             }
         };
         thread.spawn(move || runtime.block_on(serve)).map_err(|error| format!("raft.etcd_addr: {error}"))?;
-        let started = started_rx.await.unwrap_or_else(|_| Err("its thread ended at once".to_owned()));
+        let started = started_rx.await.unwrap_or_else(|_| Err("the endpoint's thread exited at startup".to_owned()));
         started.map(|()| Self { _stop: stop }).map_err(|reason| format!("raft.etcd_addr: {reason}"))
     }
 }

@@ -105,10 +105,10 @@ impl Driver {
     /// After a panic the agent's state cannot be trusted, so it must not leave a primary running.
     fn abort_after_panic(&self) -> io::Error {
         if self.executor.postgres.role().is_primary() && !self.executor.paused {
-            tracing::error!("stopping PostgreSQL immediately: nobody would stop it when the lease ends");
+            tracing::error!("stopping PostgreSQL immediately: the agent has failed and cannot renew the leader lock");
             self.executor.postgres.stop_now();
         }
-        io::Error::other("a part of the agent failed, which is a bug; standard error says where")
+        io::Error::other("the agent panicked; this is a bug, please report it with the message on standard error")
     }
 
     fn handle(&mut self, event: Event) -> Option<Exit> {

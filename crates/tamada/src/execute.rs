@@ -181,7 +181,10 @@ impl Executor {
         match command {
             Command::Repoint { upstream, role } => self.spawn(async move {
                 if let Err(error) = postgres.change_upstream_by_reload(&upstream, role).await {
-                    tracing::error!("could not point PostgreSQL to its new upstream: {}", error.with_causes());
+                    tracing::error!(
+                        "could not configure PostgreSQL to follow its new upstream: {}",
+                        error.with_causes()
+                    );
                 }
                 Event::CommandDone
             }),
@@ -297,7 +300,7 @@ async fn end_slot_round(created: Result<bool, PgError>, events: &mpsc::Sender<Ev
         // The local server or the leader is stopping or starting, which is logged elsewhere. The next plan follows
         // soon.
         Err(error @ (PgError::Unreachable { .. } | PgError::Rejecting { .. })) => {
-            tracing::debug!("slots are left for now: {}", error.with_causes());
+            tracing::debug!("replication slots are not updated in this HA cycle: {}", error.with_causes());
         }
         Err(error) => tracing::error!("Exception when changing replication slots: {}", error.with_causes()),
     }

@@ -119,7 +119,7 @@ async fn query_peers(client: &Client, queries: &BTreeSet<PeerQuery>) -> BTreeMap
     let mut rounds: Vec<_> = by_timeout.iter().map(|(timeout, urls)| client.poll_peers(urls, *timeout)).collect();
     let mut answers: BTreeMap<MemberName, PeerResponse> = queries
         .iter()
-        .map(|query| (query.name.clone(), PeerResponse::Unreachable { error: "no answer in time".into() }))
+        .map(|query| (query.name.clone(), PeerResponse::Unreachable { error: "request timed out".into() }))
         .collect();
     for round in &mut rounds {
         while let Some((name, answer)) = round.next().await {

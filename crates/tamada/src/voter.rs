@@ -70,7 +70,9 @@ impl VoterConfig {
         let read = self.local.reload().unwrap_or_else(|| Ok(self.local.clone()));
         match read.map_err(|failure| failure.to_string()).and_then(Self::of) {
             Ok(new) => self.apply(new, log),
-            Err(reason) => tracing::error!("the configuration cannot be used, the one in force stays: {reason}"),
+            Err(reason) => {
+                tracing::error!("the configuration cannot be used, so the previous one stays in force: {reason}")
+            }
         }
         init::notify_ready();
     }
@@ -78,7 +80,7 @@ impl VoterConfig {
     fn apply(&mut self, new: Self, log: &log::Handle) {
         new.checked.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         if new.checked.raft != self.checked.raft {
-            tracing::warn!("what changed in the section `raft` is in force when this voter is started again");
+            tracing::warn!("the `raft` section has changed; the change takes effect when this voter is restarted");
         }
         // The log file is reopened even if nothing has changed, for logrotate.
         if let Err(error) = log.apply(&new.checked.log) {

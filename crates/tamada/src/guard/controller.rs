@@ -122,7 +122,7 @@ impl GuardController {
             Ok(session) => self.session = Some(session),
             Err(reason) => {
                 // Such an error is permanent, so this is retried only when the configuration changes.
-                let (reason, events) = (format!("its page cannot be used: {reason}"), self.events.clone());
+                let (reason, events) = (format!("its shared-memory file is unusable: {reason}"), self.events.clone());
                 tracing::error!("{}", no_guard_message(&reason));
                 tokio::spawn(async move { events.send(Event::Guard(GuardState::Failed(reason))).await });
             }
@@ -135,13 +135,13 @@ impl GuardController {
         if let Some(session) = self.session.take_if(|_| self.last_arm.is_some()) {
             session.task.abort();
             session.writer.send(Action::Exit, Source::Core);
-            tracing::info!("The guard is switched off");
+            tracing::info!("guard stopped, because guard.mode is off");
         }
     }
 }
 
 pub fn no_guard_message(reason: &str) -> String {
-    format!("There is no guard, and PostgreSQL would outlive its lease if the agent failed: {reason}")
+    format!("no guard is active, so the primary would stay writable if this agent hung or died: {reason}")
 }
 
 fn action_for(arm: Arm) -> Action {
@@ -168,10 +168,14 @@ impl Session {
         match (shm_file.medium, controller.mode) {
             (Medium::Memory, _) => {}
             (Medium::Disk, GuardMode::Required) => {
-                return Err(io::Error::other(format!("{path} is on a disk, and one that hangs would stop the guard")));
+                return Err(io::Error::other(format!(
+                    "{path} is on a disk, so a disk stall would block fencing; make /dev/shm writable"
+                )));
             }
             (Medium::Disk, GuardMode::Automatic | GuardMode::Off) => {
-                tracing::warn!("The guard's page {path} is on a disk, and one that hangs would stop the guard");
+                tracing::warn!(
+                    "the guard's shared-memory file {path} is on a disk, so a disk stall would block fencing; make /dev/shm writable"
+                );
             }
         }
         let shm = SharedMemory::map(&shm_file.file, boot_id())?;
@@ -253,7 +257,7 @@ mod tests {
         let lease = |seconds| HeldLease::from_dcs(Mono::new(Duration::from_secs(100)), Duration::from_secs(seconds));
         let command = |writer: &CommandWriter| writer.shm.command().map(|command| command.action);
         writer.shorten(lease(2));
-        assert_eq!(command(&writer), None, "nobody has said anything");
+        assert_eq!(command(&writer), None, "no command has been written");
         let fence = |lease: HeldLease| Action::Fence { at: lease.fence_at(), ends_at: lease.ends_at() };
         writer.send(fence(lease(30)), Source::Predecessor);
         writer.shorten(lease(2));

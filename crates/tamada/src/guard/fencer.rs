@@ -174,7 +174,8 @@ impl Fencer {
         let mut line = [0; 512];
         let mut rest = &mut line[..];
         // A line that is too long is truncated.
-        let _ = rest.write_all(b"tamada guard: the lease ended and nobody had renewed it: stopped PostgreSQL in ");
+        let _ =
+            rest.write_all(b"tamada guard: the agent did not renew the leader lock in time; stopped PostgreSQL in ");
         let _ = rest.write_all(self.data_dir.as_os_str().as_encoded_bytes());
         let _ = rest.write_all(b"\n");
         let left = rest.len();
@@ -243,7 +244,7 @@ mod tests {
 
     fn process(child: &Child) -> Process {
         let pid = child.id().cast_signed();
-        Process { pid, started: stat(pid).expect("it is not collected").started }
+        Process { pid, started: stat(pid).expect("the child has not been reaped").started }
     }
 
     fn sleeper(program: &std::path::Path, directory: &std::path::Path) -> Child {
@@ -351,7 +352,7 @@ mod tests {
     fn the_guard_stays_while_the_agent_runs_or_a_deadline_is_pending() {
         let mut fixture = Fixture::new("needed");
         assert_eq!(fixture.apply(1, Action::Disarm), Next::Wait);
-        assert_eq!(fixture.apply(2, Action::Exit), Next::Exit, "unless it is told to go");
+        assert_eq!(fixture.apply(2, Action::Exit), Next::Exit, "an exit command always applies");
         fixture.agent.kill().unwrap();
         while !fixture.fencer.agent.gone {
             fixture.apply(3, from_now(600));

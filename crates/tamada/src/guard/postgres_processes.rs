@@ -179,7 +179,7 @@ impl PostgresProcesses {
     /// Makes every later scan fail.
     #[cfg(test)]
     pub fn break_proc_dir(&mut self) {
-        self.proc_dir = open("/dev/null", OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty()).expect("it is everywhere");
+        self.proc_dir = open("/dev/null", OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty()).expect("/dev/null exists");
     }
 }
 
@@ -263,7 +263,7 @@ mod tests {
     fn worker(base: &Path, name: &str, directory: &Path) -> Child {
         let program = base.join(name);
         let copied = Command::new("cp").arg("/bin/sleep").arg(&program).status();
-        assert!(copied.expect("cp belongs to every system").success());
+        assert!(copied.expect("cp is installed").success());
         Command::new(program).arg("600").current_dir(directory).stdin(Stdio::null()).spawn().expect("it was copied")
     }
 
@@ -285,7 +285,7 @@ mod tests {
         }
         let before = alloc_counter::allocations();
         assert_eq!(postgres.count(), 2);
-        assert_eq!(alloc_counter::allocations(), before, "looking allocates nothing");
+        assert_eq!(alloc_counter::allocations(), before, "scanning allocates nothing");
         std::fs::remove_file(base.join("postgres")).unwrap();
         assert_eq!(postgres.count(), 2, "also when its program was replaced");
 
@@ -295,13 +295,13 @@ mod tests {
             (result.found, result.signalled, result.first.is_some(), result.remaining()),
             (2, 2, true, Remaining::Possibly)
         );
-        assert_eq!(alloc_counter::allocations(), before, "nor does telling");
+        assert_eq!(alloc_counter::allocations(), before, "signalling allocates nothing");
         for result in [&mut server, &mut renamed] {
             assert_eq!(result.wait().unwrap().signal(), Some(libc::SIGQUIT));
         }
         assert_eq!(postgres.send_signal(Targets::All, Signal::KILL).remaining(), Remaining::Nothing);
         for other in [&mut elsewhere, &mut shell] {
-            assert!(other.try_wait().unwrap().is_none(), "it is none of ours");
+            assert!(other.try_wait().unwrap().is_none(), "an unrelated process is left alone");
             other.kill().unwrap();
             other.wait().unwrap();
         }
@@ -323,8 +323,12 @@ mod tests {
             |coverage, found, signalled| SignalResult { found, signalled, first: None, coverage }.remaining();
         assert_eq!(remaining(Coverage::Complete, 0, 0), Remaining::Nothing);
         assert_eq!(remaining(Coverage::Partial, 0, 0), Remaining::Possibly);
-        assert_eq!(remaining(Coverage::Complete, 1, 0), Remaining::Possibly, "who was not reached is there");
-        assert_eq!(remaining(Coverage::Complete, 1, 1), Remaining::Possibly, "who was told may not have ended");
+        assert_eq!(
+            remaining(Coverage::Complete, 1, 0),
+            Remaining::Possibly,
+            "a process that was not signalled remains"
+        );
+        assert_eq!(remaining(Coverage::Complete, 1, 1), Remaining::Possibly, "a signalled process may not have exited");
 
         let mut postgres = PostgresProcesses::new(Path::new("/nowhere"), OsStr::new("postgres")).unwrap();
         assert_eq!(postgres.send_signal(Targets::All, Signal::KILL).remaining(), Remaining::Nothing);
@@ -344,7 +348,7 @@ mod tests {
         assert!(matches!(send_signal(&server), Delivery::Sent(None)));
         assert_eq!(server.wait().unwrap().signal(), Some(libc::SIGQUIT));
         assert!(matches!(send_signal(&other), Delivery::Gone));
-        assert!(other.try_wait().unwrap().is_none(), "it is none of ours");
+        assert!(other.try_wait().unwrap().is_none(), "an unrelated process is left alone");
         other.kill().unwrap();
         other.wait().unwrap();
         std::fs::remove_dir_all(&base).unwrap();
@@ -386,7 +390,7 @@ mod tests {
         let Ok(mut container) = unshare.spawn() else { return eprintln!("skipped: there is no unshare") };
         while anywhere.count() == 0 {
             if container.try_wait().unwrap().is_some() {
-                return eprintln!("skipped: only root makes namespaces");
+                return eprintln!("skipped: only root can create namespaces");
             }
             std::thread::yield_now();
         }

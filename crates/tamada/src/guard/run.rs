@@ -32,7 +32,7 @@ const WAKE_SIGNAL: Signal = Signal::USR1;
 /// `arguments` are those after `tamada guard`.
 pub fn run(arguments: Vec<OsString>) -> ExitCode {
     let Ok([path, data_dir, program]) = <[OsString; 3]>::try_from(arguments) else {
-        eprintln!("tamada guard is started by the agent");
+        eprintln!("`tamada guard` is internal: only the agent starts it");
         return ExitCode::from(2);
     };
     // SAFETY: this is the only thread.
@@ -52,7 +52,8 @@ fn serve(path: PathBuf, data_dir: PathBuf, program: OsString) -> ExitCode {
     let me = Process::current();
     report(format_args!("{} {}", me.pid, me.started));
     let started = prepare(me, path, data_dir, program).and_then(|mut fencer| {
-        let command = fencer.take_over().ok_or_else(|| io::Error::other("the page has no order"))?;
+        let command =
+            fencer.take_over().ok_or_else(|| io::Error::other("the shared-memory file contains no command"))?;
         let protections = [lock_memory(), raise_priority(), disable_oom_killer()].join(", ");
         let previous = fencer.shm.active_guard();
         fencer.shm.set_active_guard(fencer.me);
@@ -136,8 +137,8 @@ fn lock_memory() -> &'static str {
     let _ = setrlimit(Resource::Memlock, Rlimit { current: limit.maximum, ..limit });
     let all = MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT;
     match mlockall(all).or_else(|_| mlock::lock_resident()) {
-        Ok(()) => "memory locked",
-        Err(_) => "memory not locked",
+        Ok(()) => "its memory is locked",
+        Err(_) => "its memory is not locked",
     }
 }
 
@@ -145,18 +146,18 @@ fn raise_priority() -> &'static str {
     let first = libc::sched_param { sched_priority: 1 };
     // SAFETY: the kernel only reads the structure; pid 0 is this process.
     if unsafe { libc::sched_setscheduler(0, libc::SCHED_RR, &first) } == 0 {
-        return "real-time priority";
+        return "it has real-time priority";
     }
     match rustix::process::setpriority_process(None, -20) {
-        Ok(()) => "highest priority",
-        Err(_) => "usual priority",
+        Ok(()) => "it has nice value -20",
+        Err(_) => "it has normal priority",
     }
 }
 
 fn disable_oom_killer() -> &'static str {
     match std::fs::write("/proc/self/oom_score_adj", "-1000") {
-        Ok(()) => "never killed for memory",
-        Err(_) => "killed for memory like others",
+        Ok(()) => "it is protected from the OOM killer",
+        Err(_) => "it is not protected from the OOM killer",
     }
 }
 

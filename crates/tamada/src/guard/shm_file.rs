@@ -35,7 +35,7 @@ pub enum Medium {
 
 /// Opens or creates the file. An exiting guard does not remove it while it is open.
 pub fn open(data_dir: &Path) -> io::Result<ShmFile> {
-    let mut failure = io::Error::other("there is no folder for it");
+    let mut failure = io::Error::other("none of /dev/shm, /run/postgresql and /tmp exists");
     for directory in DIRECTORIES.map(Path::new).into_iter().filter(|directory| directory.is_dir()) {
         let path = directory.join(name(data_dir, shm::VERSION));
         match open_at(&path) {
@@ -81,7 +81,7 @@ fn open_at(path: &Path) -> io::Result<File> {
         // An exiting guard is about to remove the file.
         let _ = poll(&mut [], Some(&Timespec { tv_sec: 0, tv_nsec: 10_000_000 }));
     }
-    Err(io::Error::other("somebody else holds it"))
+    Err(io::Error::other("another process holds an exclusive lock on it"))
 }
 
 /// Allocates the file's space in advance, because a write to a mapped page on a full tmpfs raises SIGBUS.
@@ -101,7 +101,9 @@ fn check_owner(file: &File) -> io::Result<()> {
         return Ok(());
     }
     let (owner, mode) = (metadata.uid(), metadata.mode() & 0o7777);
-    Err(io::Error::other(format!("belongs to user {owner} with mode {mode:o}, and not to us alone")))
+    Err(io::Error::other(format!(
+        "has owner {owner} and mode {mode:o}, but must be a regular file that only user {me} can access"
+    )))
 }
 
 fn medium(file: &File) -> io::Result<Medium> {
@@ -190,7 +192,7 @@ mod tests {
     fn a_file_that_others_can_read_or_a_symlink_is_refused() {
         let base = directory("guard-files");
         let path = base.join("page");
-        open_at(&path).expect("the folder is ours");
+        open_at(&path).expect("the directory is writable");
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
         assert!(open_at(&path).is_err());
         fs::remove_file(&path).unwrap();
@@ -205,7 +207,7 @@ mod tests {
         let path = base.join("page");
         let (first, second) = (open_at(&path).unwrap(), open_at(&path).unwrap());
         remove_unless_used(&first, &path);
-        assert!(path.exists(), "the second holds it");
+        assert!(path.exists(), "the second handle holds the lock");
         drop(first);
         remove_unless_used(&second, &path);
         assert!(!path.exists());

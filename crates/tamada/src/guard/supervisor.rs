@@ -102,7 +102,7 @@ impl Supervisor {
     /// Returns when the guard has to be replaced.
     async fn monitor(&mut self, guard: &Guard) {
         tokio::select! {
-            () = guard.process.exited() => tracing::error!("The guard has ended: starting another"),
+            () = guard.process.exited() => tracing::error!("the guard has exited; starting a new one"),
             () = self.supervise(guard) => {}
         }
     }
@@ -113,10 +113,15 @@ impl Supervisor {
         loop {
             let channel = updates.borrow_and_update().clone();
             if channel.data_dir != guard.data_dir {
-                return tracing::info!("data_dir now leads to {}: starting a guard for it", channel.data_dir.display());
+                return tracing::info!(
+                    "data_dir now resolves to {}; starting a new guard for it",
+                    channel.data_dir.display()
+                );
             }
             let Some(ack) = self.await_ack(&channel).await else {
-                return tracing::error!("The guard does not answer: starting another");
+                return tracing::error!(
+                    "the guard did not acknowledge a command within {ACK_TIMEOUT:?}; starting a new one"
+                );
             };
             let state = self.state(channel.postmaster);
             self.log_changes(ack, &state);
@@ -171,7 +176,7 @@ impl Supervisor {
     fn log_changes(&mut self, ack: Ack, state: &GuardState) {
         if ack.fenced != self.fenced {
             self.fenced = ack.fenced;
-            tracing::error!("The guard has stopped PostgreSQL: the lease had ended and nobody had renewed it");
+            tracing::error!("the guard stopped PostgreSQL, because this agent did not renew the leader lock in time");
         }
         let armed = self.shm.command().is_some_and(|command| match command.action {
             Action::Fence { .. } => self.armed || matches!(state, GuardState::Ready { postmaster: Some(_) }),
@@ -180,15 +185,15 @@ impl Supervisor {
         if armed != self.armed {
             self.armed = armed;
             match armed {
-                true => tracing::info!("The guard is armed: it stops PostgreSQL when the lease ends"),
-                false => tracing::info!("The guard is disarmed"),
+                true => tracing::info!("guard armed: it stops PostgreSQL if the leader lock is not renewed in time"),
+                false => tracing::info!("guard disarmed"),
             }
         }
     }
 
     /// Returns when the new guard is active and the one before it has been killed.
     async fn start(&self) -> Result<Guard, String> {
-        let text = |error: std::io::Error| format!("it cannot be started: {error}");
+        let text = |error: std::io::Error| format!("it could not be started: {error}");
         let data_dir = self.channel.borrow().data_dir.clone();
         let mut starting = self.command(&data_dir).map_err(text)?.spawn().map_err(text)?;
         let mut output_text = Vec::new();
@@ -213,7 +218,7 @@ impl Supervisor {
                 let _ = process.signal(Signal::KILL);
                 Err(format!("it was not ready within {START_TIMEOUT:?}"))
             }
-            (Some(_) | None, _) => Err(format!("it cannot begin: {rest}")),
+            (Some(_) | None, _) => Err(format!("it failed at startup: {rest}")),
         }
     }
 
@@ -226,10 +231,7 @@ impl Supervisor {
     }
 
     fn register(&self, process: ProcessHandle, identity: &str, protections: &str) -> Arc<ProcessHandle> {
-        tracing::info!(
-            "The guard is on duty: process {} ({protections})",
-            identity.split(' ').next().unwrap_or(identity)
-        );
+        tracing::info!("guard started (pid {}); {protections}", identity.split(' ').next().unwrap_or(identity));
         let handle = Arc::new(process);
         let mut before = None;
         self.channel.send_modify(|channel| before = channel.guard.replace(handle.clone()));

@@ -32,7 +32,7 @@ fn notify(state: &str) {
         return;
     };
     if let Err(error) = send(&socket, state) {
-        tracing::warn!("could not tell the service manager {state:?}: {error}");
+        tracing::warn!("could not send {state:?} to the service manager: {error}");
     }
 }
 
@@ -61,7 +61,7 @@ mod tests {
     fn assert_receives(manager: &UnixDatagram, socket: &OsStr) {
         manager.set_read_timeout(Some(Duration::from_secs(10))).expect("a limit above zero");
         for message in ["READY=1", &reloading(42), "STOPPING=1"] {
-            send(socket, message).expect("somebody listens");
+            send(socket, message).expect("the socket is bound");
             let mut received = [0; 64];
             let length = manager.recv(&mut received).expect("was just sent");
             assert_eq!(&received[..length], message.as_bytes());
@@ -73,7 +73,7 @@ mod tests {
         let path = std::env::temp_dir().join(format!("tamada-notify-{}", std::process::id()));
         let manager = UnixDatagram::bind(&path).expect("the path is free");
         assert_receives(&manager, path.as_os_str());
-        std::fs::remove_file(&path).expect("we made it");
+        std::fs::remove_file(&path).expect("the file exists");
         assert!(send(path.as_os_str(), "READY=1").is_err());
     }
 

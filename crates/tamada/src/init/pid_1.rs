@@ -123,7 +123,7 @@ mod tests {
 
     const CASE: &str = "TAMADA_PID_1_SCENE";
     /// The test harness writes to the same output.
-    const PREFIX: &str = "the agent says ";
+    const PREFIX: &str = "agent output: ";
     /// The seconds after which a hanging case is killed.
     const LIMIT: u32 = 30;
 
@@ -134,7 +134,7 @@ mod tests {
 
     impl Fixture {
         fn begin(case: &str) -> Self {
-            let mut this = Command::new(std::env::current_exe().expect("we run"));
+            let mut this = Command::new(std::env::current_exe().expect("the test binary has a path"));
             this.args(["--exact", "init::pid_1::tests::stage", "--nocapture", "--quiet"]);
             this.env(CASE, case).stdout(Stdio::piped());
             // The harness has a second thread, which must not take signals either.
@@ -146,7 +146,7 @@ mod tests {
                 })
             };
             let mut process = this.spawn().expect("this program can be run again");
-            let output = BufReader::new(process.stdout.take().expect("asked for")).lines();
+            let output = BufReader::new(process.stdout.take().expect("stdout is piped")).lines();
             Self { process, output }
         }
 
@@ -182,8 +182,8 @@ mod tests {
             // SAFETY: takes a number.
             "is killed" => unsafe { libc::raise(libc::SIGKILL) },
             "leaves orphans" => leave_an_orphan(),
-            "hears signals" => print_signals(),
-            other => panic!("no scene {other}"),
+            "prints signals" => print_signals(),
+            other => panic!("no case {other}"),
         });
     }
 
@@ -223,7 +223,7 @@ mod tests {
 
     #[test]
     fn signals_reach_the_agent() {
-        let mut case = Fixture::begin("hears signals");
+        let mut case = Fixture::begin("prints signals");
         assert_eq!(case.next_message(), "ready");
         for signal in FORWARDED {
             case.send(signal);

@@ -150,7 +150,7 @@ mod tests {
     fn open(folder: &TempDir, file_size: u64, file_num: u32, mode: Option<u32>) -> Destination {
         let dir = Some(folder.path().to_owned());
         let config = LogConfig { dir, file_size, file_num, mode, ..LogConfig::default() };
-        Destination::open(Target::of(&config)).expect("the folder is ours")
+        Destination::open(Target::of(&config)).expect("the directory is writable")
     }
 
     #[test]

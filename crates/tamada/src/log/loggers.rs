@@ -53,7 +53,7 @@ pub fn modules_for(logger: &str) -> Option<&'static [&'static str]> {
 pub fn log_unknown(config: &LogConfig) {
     let is_patroni = |name: &&String| name.split('.').next() == Some(PATRONI);
     for name in config.loggers.keys().filter(is_patroni).filter(|name| modules_for(name).is_none()) {
-        tracing::info!("log.loggers.{name}: nothing here has a counterpart of this name, the level has no effect");
+        tracing::info!("log.loggers.{name}: Tamada has no such logger, so the level has no effect");
     }
 }
 

@@ -49,9 +49,9 @@ pub enum LogError {
     Format(#[from] PatternError),
     #[error("log.dir: cannot write to {}: {source}", path.display())]
     File { path: PathBuf, source: std::io::Error },
-    #[error("cannot start the thread that writes the log: {0}")]
+    #[error("cannot start the log writer thread: {0}")]
     Thread(std::io::Error),
-    #[error("there is a log already")]
+    #[error("a logger is already installed")]
     Installed,
 }
 

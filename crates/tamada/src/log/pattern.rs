@@ -13,13 +13,13 @@ const WIDTH_MAX: usize = 1000;
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum PatternError {
-    #[error("%({0}) is not known; known are {known}", known = Attribute::names().collect::<Vec<_>>().join(", "))]
+    #[error("%({0}) is not a log record attribute; use one of: {known}", known = Attribute::names().collect::<Vec<_>>().join(", "))]
     Unknown(String),
     #[error("`{0}` is not of the form %(name)s; a percent sign by itself is written %%")]
     Malformed(String),
-    #[error("%({0}) is a text and can not be written with `{1}`; use `s`")]
+    #[error("%({0}) is a string and cannot be formatted with `{1}`; use `s`")]
     NotANumber(String, char),
-    #[error("nothing of a record is in it, at least %(message)s should be")]
+    #[error("contains no attribute; add at least %(message)s")]
     Empty,
 }
 

@@ -134,15 +134,19 @@ fn a_failed_reconfiguration_is_logged_and_logging_continues() {
     let lines = written(&config_for(&dir), |log| {
         let no_pattern = LogConfig { format: "%(oops)s".into(), ..config_for(&dir) };
         let error = log.apply(&no_pattern).expect_err("no such attribute");
-        assert!(error.to_string().starts_with("log.format: %(oops) is not known; known are name, "), "{error}");
-        log.apply(&LogConfig { dir: Some("/nowhere".into()), ..config_for(&dir) }).expect("found out by the writer");
+        assert!(
+            error.to_string().starts_with("log.format: %(oops) is not a log record attribute; use one of: name, "),
+            "{error}"
+        );
+        log.apply(&LogConfig { dir: Some("/nowhere".into()), ..config_for(&dir) })
+            .expect("only the writer opens the file");
         info!("still here");
     });
     assert_eq!(
         lines,
         [
             "ERROR: log.dir: cannot write to /nowhere/patroni.log: No such file or directory (os error 2); \
-             the log stays where it is",
+             keeping the previous log destination",
             "INFO: still here",
         ]
     );
@@ -188,7 +192,7 @@ fn full_pipe(dir: &TempDir) -> File {
     let name = CString::new(path.as_os_str().as_bytes()).expect("no zeros in it");
     // SAFETY: takes a NUL-terminated string and an integer.
     assert_eq!(unsafe { libc::mkfifo(name.as_ptr(), 0o600) }, 0);
-    let reader = OpenOptions::new().read(true).write(true).open(&path).expect("we made it");
+    let reader = OpenOptions::new().read(true).write(true).open(&path).expect("the file exists");
     let filling = OpenOptions::new().write(true).custom_flags(libc::O_NONBLOCK).open(path).expect("it is read");
     while writeln!(&filling, "{FILLER}").is_ok() {}
     reader
@@ -198,8 +202,8 @@ fn full_pipe(dir: &TempDir) -> File {
 fn only_one_logger_can_be_installed() {
     let dir = TempDir::new("install");
     let config = LogConfig { loggers: [("patroni.nobody".to_owned(), LogLevel::Error)].into(), ..config_for(&dir) };
-    let log = install(&config).expect("nobody else in this program installs one");
+    let log = install(&config).expect("no other test installs a logger");
     assert_eq!(log.drain(), Drained::Completely);
-    assert!(dir.read("patroni.log").contains("log.loggers.patroni.nobody: nothing here has a counterpart"));
+    assert!(dir.read("patroni.log").contains("log.loggers.patroni.nobody: Tamada has no such logger"));
     assert!(matches!(install(&config), Err(LogError::Installed)));
 }

@@ -66,7 +66,7 @@ impl Writer {
         match Destination::open(setup.target) {
             Ok(destination) => self.destination = destination,
             Err(error) => {
-                let text = format!("{error}; the log stays where it is");
+                let text = format!("{error}; keeping the previous log destination");
                 self.write(&Record::internal(LogLevel::Error, text, clock::now().wall));
             }
         }

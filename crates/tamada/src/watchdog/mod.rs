@@ -181,7 +181,7 @@ impl Watchdog {
         let (done, is_done) = channel();
         self.send(Command::Flush(done));
         if is_done.recv_timeout(FLUSH_TIMEOUT).is_err() {
-            tracing::error!("The watchdog has not answered within {FLUSH_TIMEOUT:?}: it may reset this host");
+            tracing::error!("the watchdog device did not respond within {FLUSH_TIMEOUT:?}: it may reset this host");
         }
     }
 }
@@ -267,7 +267,7 @@ impl Worker {
         match self.wanted() {
             0 => {
                 let ttl = self.times.ttl.as_secs_f64();
-                Err(format!("{UNSUPPORTED} because it counts whole seconds, and a ttl of {ttl} is too short for that"))
+                Err(format!("{UNSUPPORTED} because its timeout is in whole seconds, and a ttl of {ttl} s is too short"))
             }
             _ => Ok(()),
         }

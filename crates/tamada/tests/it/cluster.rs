@@ -81,7 +81,7 @@ fn user() -> User {
     if !me.is_root() {
         return User { uid: me.as_raw(), gid: rustix::process::getgid().as_raw(), is_other: false };
     }
-    let passwd = fs::read_to_string("/etc/passwd").expect("every Unix has it");
+    let passwd = fs::read_to_string("/etc/passwd").expect("/etc/passwd is readable");
     let line = passwd.lines().find(|line| line.starts_with("postgres:")).expect("user postgres exists; see make test");
     let fields: Vec<&str> = line.split(':').collect();
     let number = |index: usize| fields[index].parse().expect("a number in /etc/passwd");
@@ -105,10 +105,10 @@ pub fn clock() -> Instant {
 
 /// Polls every 20 ms until `check` returns a value. Panics after [`LIMIT`].
 pub fn wait<T>(what: &str, check: impl FnMut() -> Option<T>) -> T {
-    poll_for(LIMIT, check).unwrap_or_else(|| panic!("waited {LIMIT:?} in vain: {what}"))
+    poll_for(LIMIT, check).unwrap_or_else(|| panic!("timed out after {LIMIT:?} waiting until: {what}"))
 }
 
-#[expect(clippy::disallowed_methods, reason = "the pause between two looks at another process")]
+#[expect(clippy::disallowed_methods, reason = "polls the state of another process")]
 fn poll_for<T>(limit: Duration, mut check: impl FnMut() -> Option<T>) -> Option<T> {
     let start = clock();
     loop {
@@ -135,16 +135,16 @@ impl TestCluster {
     pub fn on(testbed: Testbed, kind: DcsKind, count: usize, timing: Timing) -> Self {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let (process, number) = (std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
-        let base = std::env::temp_dir().join(format!("tamada-town-{process}-{number}"));
+        let base = std::env::temp_dir().join(format!("tamada-cluster-{process}-{number}"));
         let _ = fs::remove_dir_all(&base);
         fs::create_dir_all(&base).expect("a temporary directory");
         // Copied by `cp`: a child forked by another test could inherit a descriptor open for writing, and exec would
         // fail with ETXTBSY.
         let copied = Command::new("cp").arg(env!("CARGO_BIN_EXE_tamada")).arg(base.join("tamada")).status();
-        assert!(copied.expect("cp belongs to every system").success(), "the binary was built");
+        assert!(copied.expect("cp is installed").success(), "the binary was built");
         let user = user();
         if user.is_other {
-            std::os::unix::fs::chown(&base, Some(user.uid), Some(user.gid)).expect("root may");
+            std::os::unix::fs::chown(&base, Some(user.uid), Some(user.gid)).expect("root can change the owner");
         }
         let members = (0..count)
             .map(|i| Member {
@@ -210,7 +210,7 @@ impl TestCluster {
         let source = self.source.iter().map(|source| format!("    standby_cluster: {{{source}}}\n"));
         let source = source.collect::<String>();
         let text = format!(
-            "scope: town\nname: {name}\n\
+            "scope: test\nname: {name}\n\
              restapi: {{listen: '{host}:{rest}', connect_address: '{host}:{rest}'}}\n\
              {dcs}\n\
              bootstrap:\n  dcs:\n    ttl: {ttl}\n    loop_wait: {loop_wait}\n    retry_timeout: {retry_timeout}\n{source}    \
@@ -225,7 +225,7 @@ impl TestCluster {
              parameters: {{unix_socket_directories: '', fsync: 'off'}}\n  basebackup: [{{checkpoint: fast}}]\n\
              {extra}\n"
         );
-        fs::write(self.config(index), text).expect("the directory is ours");
+        fs::write(self.config(index), text).expect("the test directory is writable");
     }
 
     pub fn config(&self, index: usize) -> PathBuf {
@@ -238,7 +238,7 @@ impl TestCluster {
 
     pub fn log_file(&self, name: &str) -> fs::File {
         let file = fs::File::options().create(true).append(true).open(self.base.join(format!("{name}.log")));
-        file.expect("the directory is ours")
+        file.expect("the test directory is writable")
     }
 
     fn logs(&self) -> Vec<PathBuf> {
@@ -271,7 +271,7 @@ impl TestCluster {
     pub fn stop(&mut self, index: usize) -> Option<i32> {
         let mut agent = self.members[index].agent.take()?;
         signal(agent.id(), rustix::process::Signal::TERM);
-        wait("the agent ends", || agent.try_wait().expect("it is our child")).code()
+        wait("the agent ends", || agent.try_wait().expect("the process is a child of the test")).code()
     }
 
     pub fn freeze_agent(&self, index: usize) {
@@ -288,13 +288,13 @@ impl TestCluster {
 
     pub fn wait_for_exit(&mut self, index: usize) -> Option<i32> {
         let mut agent = self.members[index].agent.take()?;
-        wait("the agent ends by itself", || agent.try_wait().expect("it is our child")).code()
+        wait("the agent ends by itself", || agent.try_wait().expect("the process is a child of the test")).code()
     }
 
     pub fn kill_agent(&mut self, index: usize) {
         if let Some(mut agent) = self.members[index].agent.take() {
-            agent.kill().expect("it is our child");
-            agent.wait().expect("it is our child");
+            agent.kill().expect("the process is a child of the test");
+            agent.wait().expect("the process is a child of the test");
         }
     }
 
@@ -311,11 +311,11 @@ impl TestCluster {
     /// Puts the member's data directory on a tmpfs of this size.
     pub fn small_disk(&self, index: usize, bytes: u64) {
         let (disk, user) = (self.data_dir(index), self.user);
-        fs::create_dir(&disk).expect("the directory is ours");
+        fs::create_dir(&disk).expect("the test directory is writable");
         self.testbed.machine(index).mount(&disk, bytes);
         self.testbed.machine(index).run(move || {
-            fs::set_permissions(&disk, fs::Permissions::from_mode(0o700)).expect("it is ours");
-            std::os::unix::fs::chown(&disk, Some(user.uid), Some(user.gid)).expect("ours, or root may");
+            fs::set_permissions(&disk, fs::Permissions::from_mode(0o700)).expect("the file is writable");
+            std::os::unix::fs::chown(&disk, Some(user.uid), Some(user.gid)).expect("the test owns the directory");
         });
     }
 
@@ -415,7 +415,7 @@ impl TestCluster {
     }
 
     fn rest_address(&self, index: usize) -> SocketAddr {
-        let host = self.testbed.address(index).parse().expect("an address of ours");
+        let host = self.testbed.address(index).parse().expect("a valid address");
         SocketAddr::new(host, self.members[index].rest)
     }
 
@@ -469,7 +469,7 @@ impl TestCluster {
     /// Waits until every member has read the failsafe topology.
     pub fn wait_for_failsafe_mode(&self) {
         for index in 0..self.members.len() {
-            wait("everybody knows whom to ask", || {
+            wait("the member has the failsafe topology", || {
                 let members: Value = serde_json::from_str(&self.get(index, "/failsafe")?.1).ok()?;
                 (members.as_object()?.len() == self.members.len()).then_some(())
             });
@@ -494,7 +494,7 @@ impl TestCluster {
     /// The same with any configuration file. `typed` is the standard input.
     pub fn ctl_with(&self, config: &Path, arguments: &[&str], typed: &str) -> (String, Option<i32>) {
         let answers = self.base.join("typed");
-        fs::write(&answers, typed).expect("the directory is ours");
+        fs::write(&answers, typed).expect("the test directory is writable");
         let mut command = self.command(&self.base.join("tamada"));
         command.stdin(fs::File::open(answers).expect("was just written"));
         command.args(["ctl", "-c"]).arg(config).args(arguments);
@@ -508,7 +508,7 @@ impl Drop for TestCluster {
     fn drop(&mut self) {
         self.stop_everything();
         if std::thread::panicking() {
-            eprintln!("what is left of the town: {}", self.base.display());
+            eprintln!("the cluster's files are kept in {}", self.base.display());
             for log in self.logs() {
                 let text = fs::read_to_string(&log).unwrap_or_default();
                 let from = text.len().saturating_sub(6000);

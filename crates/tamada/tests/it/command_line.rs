@@ -130,7 +130,7 @@ fn query_and_restart_report_what_happened() {
     }
     check(&["-c", "select count(*) from t"], "count\n0\n");
 
-    let (output, status) = cluster.ctl(0, &["reinit", "town", "b", "--force", "--wait"]);
+    let (output, status) = cluster.ctl(0, &["reinit", "test", "b", "--force", "--wait"]);
     assert!(status == Some(0) && output.contains("Reinitialize is completed on: b"), "{output}");
     check(&["-c", "select count(*) from t", "-m", "b"], "count\n0\n");
 
@@ -138,7 +138,7 @@ fn query_and_restart_report_what_happened() {
     assert_eq!(cluster.ctl(0, &["pause", "--wait"]).1, Some(0));
     check(&["-c", "alter system set shared_preload_libraries = 'missing'"], "");
     let replica = cluster.postmaster(1).unwrap();
-    let (output, status) = cluster.ctl(0, &["restart", "town", "--force"]);
+    let (output, status) = cluster.ctl(0, &["restart", "test", "--force"]);
     assert!(status == Some(1) && output.contains("Members not restarted: b"), "{output}");
     assert_eq!(cluster.postmaster(1), Some(replica));
 }

@@ -106,14 +106,14 @@ impl TestCluster {
     pub fn voters(&self) -> &Voters {
         match &self.dcs {
             TestDcs::Embedded(voters) => voters,
-            TestDcs::Etcd(_) => panic!("this town has an etcd"),
+            TestDcs::Etcd(_) => panic!("this cluster uses etcd"),
         }
     }
 
     fn voters_mut(&mut self) -> &mut Voters {
         match &mut self.dcs {
             TestDcs::Embedded(voters) => voters,
-            TestDcs::Etcd(_) => panic!("this town has an etcd"),
+            TestDcs::Etcd(_) => panic!("this cluster uses etcd"),
         }
     }
 
@@ -174,8 +174,8 @@ impl TestCluster {
 
     pub fn witness_config(&self, witness: usize) -> PathBuf {
         let (file, index) = (self.base.join(format!("witness-{witness}.yml")), self.members.len() + witness);
-        let text = format!("scope: town\n{}\n", self.dcs.section(&self.base, Some(index)));
-        fs::write(&file, text).expect("the directory is ours");
+        let text = format!("scope: test\n{}\n", self.dcs.section(&self.base, Some(index)));
+        fs::write(&file, text).expect("the test directory is writable");
         file
     }
 
@@ -206,7 +206,7 @@ impl TestCluster {
 
     pub fn wait_for_witness_exit(&mut self, witness: usize) -> Option<i32> {
         let mut process = self.voters_mut().witnesses[witness].take()?;
-        wait("the witness ends", || process.try_wait().expect("it is our child")).code()
+        wait("the witness ends", || process.try_wait().expect("the process is a child of the test")).code()
     }
 
     /// Sends SIGTERM, and returns the exit code.
@@ -218,8 +218,8 @@ impl TestCluster {
 
     pub fn kill_witness(&mut self, witness: usize) {
         if let Some(mut process) = self.voters_mut().witnesses[witness].take() {
-            process.kill().expect("it is our child");
-            process.wait().expect("it is our child");
+            process.kill().expect("the process is a child of the test");
+            process.wait().expect("the process is a child of the test");
         }
     }
 
@@ -245,8 +245,8 @@ impl TestCluster {
     /// Writes a configuration for `tamadactl` on another host, with only the DCS addresses.
     pub fn remote_ctl_config(&self) -> PathBuf {
         let file = self.base.join("tool.yml");
-        let text = format!("scope: town\n{}\n", self.dcs.section(&self.base, None));
-        fs::write(&file, text).expect("the directory is ours");
+        let text = format!("scope: test\n{}\n", self.dcs.section(&self.base, None));
+        fs::write(&file, text).expect("the test directory is writable");
         file
     }
 
@@ -271,7 +271,7 @@ impl TestCluster {
             indexes.iter().map(|index| self.voters().address(*index)).collect()
         };
         let (voters, learners) = (addresses(voters), addresses(learners));
-        wait("the store has the nodes it should have", || {
+        wait("the Raft cluster has the expected nodes", || {
             let nodes = self.nodes()?;
             let with = |roles: &[&str]| -> BTreeSet<String> {
                 nodes.iter().filter(|(_, role)| roles.contains(&role.as_str())).map(|(node, _)| node.clone()).collect()

@@ -21,7 +21,7 @@ fn start(members: usize, timing: Timing) -> TestCluster {
 }
 
 fn key(cluster: &TestCluster, name: &str) -> String {
-    cluster.etcdctl(&["get", "--print-value-only", &format!("/service/town/{name}")])
+    cluster.etcdctl(&["get", "--print-value-only", &format!("/service/test/{name}")])
 }
 
 fn json_key(cluster: &TestCluster, name: &str) -> Value {

@@ -16,7 +16,7 @@ fn the_host_with_both_leaders_is_lost_and_comes_back() {
     wait_for_rows(&cluster, &[0, 1, 2]);
 
     cluster.kill_host(both);
-    let next = wait("another member leads", || cluster.leader().filter(|index| *index != both));
+    let next = wait("another member is the primary", || cluster.leader().filter(|index| *index != both));
     wait("it is writable", || cluster.sql(next, "insert into t values (2)").ok());
     let (output, code) = cluster.store_command(&["status"]);
     let lost = cluster.voters().address(both);
@@ -32,7 +32,7 @@ fn the_host_with_both_leaders_is_lost_and_comes_back() {
 /// A row that has not been replicated would be lost with the host.
 fn wait_for_rows(cluster: &TestCluster, members: &[usize]) {
     for index in members {
-        wait("everybody has the row", || (cluster.sql(*index, "select count(*) from t").ok()? == "1").then_some(()));
+        wait("the member has the row", || (cluster.sql(*index, "select count(*) from t").ok()? == "1").then_some(()));
     }
 }
 
@@ -56,9 +56,9 @@ fn an_agent_with_a_damaged_store_file_uses_the_other_voters() {
     cluster.kill_agent(leader);
     cluster.damage_store_of(leader);
     cluster.start(leader);
-    wait("it says what is wrong, and goes on", || {
+    wait("the agent logs the damaged file and continues", || {
         let log = cluster.log(leader);
-        (log.contains("store.redb") && log.contains("the other voters are asked")).then_some(())
+        (log.contains("store.redb") && log.contains("continuing without a local voter")).then_some(())
     });
     cluster.wait_for_cluster(2);
     let writable = |index: &usize| cluster.sql(*index, "select pg_is_in_recovery()").as_deref() == Ok("f");
@@ -77,9 +77,9 @@ fn a_primary_whose_only_known_voter_is_damaged_is_stopped_unless_paused() {
     cluster.damage_store_of(0);
     cluster.start(0);
     assert_eq!(cluster.wait_for_exit(0), Some(1));
-    cluster.sql(0, "create table t (n int)").expect("in pause nobody stops it");
+    cluster.sql(0, "create table t (n int)").expect("the primary of a paused cluster keeps running");
 
-    fs::write(cluster.store_file_of(0), whole).expect("the directory is ours");
+    fs::write(cluster.store_file_of(0), whole).expect("the test directory is writable");
     cluster.start(0);
     cluster.wait_for_cluster(0);
     resume(&cluster, 0);
@@ -100,23 +100,23 @@ fn a_primary_whose_new_agent_the_store_refuses_is_stopped_unless_paused() {
     pause(&cluster, other);
     cluster.kill_agent(first);
     let right = fs::read_to_string(cluster.config(first)).expect("it was written");
-    fs::write(cluster.config(first), with_wrong_password(&right)).expect("the directory is ours");
+    fs::write(cluster.config(first), with_wrong_password(&right)).expect("the test directory is writable");
     cluster.start(first);
     assert_eq!(cluster.wait_for_exit(first), Some(1));
-    cluster.sql(first, "create table t (n int)").expect("in pause nobody stops it");
+    cluster.sql(first, "create table t (n int)").expect("the primary of a paused cluster keeps running");
 
-    fs::write(cluster.config(first), right).expect("the directory is ours");
+    fs::write(cluster.config(first), right).expect("the test directory is writable");
     cluster.start(first);
     assert_eq!(cluster.wait_for_cluster(1), first);
     resume(&cluster, other);
     cluster.kill_agent(first);
     let right = fs::read_to_string(cluster.config(first)).expect("it was written");
-    fs::write(cluster.config(first), with_wrong_password(&right)).expect("the directory is ours");
+    fs::write(cluster.config(first), with_wrong_password(&right)).expect("the test directory is writable");
     cluster.start(first);
     assert_eq!(cluster.wait_for_exit(first), Some(1));
     assert_eq!(cluster.postmaster(first), None);
     assert!(cluster.log(first).contains("raft.password"), "{}", cluster.log(first));
-    wait("the other member leads", || cluster.leader().filter(|index| *index == other));
+    wait("the other member is the primary", || cluster.leader().filter(|index| *index == other));
 }
 
 /// Removes the local voter from the configuration, and sets a wrong password.
@@ -144,13 +144,13 @@ fn a_voter_runs_although_its_etcd_address_is_taken() {
     for index in 0..3 {
         let config = fs::read_to_string(cluster.config(index)).expect("it was written");
         let config = config.replace("password: word", &format!("password: word, etcd_addr: '{address}'"));
-        fs::write(cluster.config(index), config).expect("the directory is ours");
+        fs::write(cluster.config(index), config).expect("the test directory is writable");
     }
     cluster.start_all();
     cluster.wait_for_cluster(2);
     cluster.wait_for_nodes(&[0, 1, 2], &[]);
     let log = cluster.log(0);
-    assert!(log.contains("raft.etcd_addr: ") && log.contains("without answering etcd's protocol"), "{log}");
+    assert!(log.contains("raft.etcd_addr: ") && log.contains("without the etcd endpoint"), "{log}");
 }
 
 #[test]
@@ -162,7 +162,7 @@ fn two_members_and_a_witness_survive_the_loss_of_any_one() {
     wait_for_rows(&cluster, &[0, 1]);
 
     cluster.kill_host(first);
-    let second = wait("the other member leads", || cluster.leader().filter(|index| *index != first));
+    let second = wait("the other member is the primary", || cluster.leader().filter(|index| *index != first));
     wait("it is writable", || cluster.sql(second, "insert into t values (2)").ok());
     cluster.start(first);
     assert_eq!(cluster.wait_for_cluster(1), second);

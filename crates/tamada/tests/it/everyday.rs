@@ -36,7 +36,9 @@ fn bootstrap_switchover_restart_reinit_and_pause(mut cluster: TestCluster) {
 
     let (code, body) = cluster.post(leader, "/reinitialize", "{}").unwrap();
     assert_eq!((code, body.as_str()), (200, "reinitialize started"));
-    wait("the copy streams", || (cluster.status(leader)?["replication_state"] == "streaming").then_some(()));
+    wait("the reinitialized replica streams", || {
+        (cluster.status(leader)?["replication_state"] == "streaming").then_some(())
+    });
     let (code, body) = cluster.post(candidate, "/reinitialize", "{}").unwrap();
     assert_eq!((code, body.as_str()), (503, "I am the leader, can not reinitialize"));
 

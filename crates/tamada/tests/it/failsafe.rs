@@ -30,7 +30,7 @@ fn the_primary_survives_a_dcs_outage_if_all_members_acknowledge() {
     let mut write = |cluster: &TestCluster| {
         rows += 1;
         cluster.sql(leader, &format!("insert into t values ({rows})")).expect("not one write fails");
-        assert_eq!(cluster.get(leader, "/primary").map(|(code, _)| code), Some(200), "balancers send clients on");
+        assert_eq!(cluster.get(leader, "/primary").map(|(code, _)| code), Some(200), "the health check keeps passing");
         rows
     };
 
@@ -39,7 +39,7 @@ fn the_primary_survives_a_dcs_outage_if_all_members_acknowledge() {
     while gone.elapsed() < cluster.ttl() * 3 / 2 {
         write(&cluster);
     }
-    assert!((0..3).all(|index| is_active(&cluster, index)), "everybody tells that it is so");
+    assert!((0..3).all(|index| is_active(&cluster, index)), "all members report failsafe mode as active");
 
     // Writes continue while the members reconnect and recreate their keys.
     cluster.start_dcs();
@@ -65,7 +65,7 @@ fn with_a_member_lost_the_primary_demotes_before_its_lease_ends() {
 
     cluster.start_dcs();
     let back = clock();
-    let next = wait("somebody leads", || cluster.leader());
+    let next = wait("a member is the primary", || cluster.leader());
     wait("it is writable", || cluster.sql(next, "insert into t values (2)").ok());
     assert!(back.elapsed() < 2 * cluster.ttl() + Duration::from_secs(5), "after {:?}", back.elapsed());
 }
@@ -74,7 +74,7 @@ fn with_a_member_lost_the_primary_demotes_before_its_lease_ends() {
 fn with_quorum_failsafe_the_primary_survives_the_loss_of_a_member() {
     let (mut cluster, leader) = in_failsafe_mode();
     cluster.configure(leader, &json!({"failsafe_mode": "quorum", "synchronous_mode": "quorum"}));
-    wait("both standbys vote", || {
+    wait("both standbys are in the quorum", || {
         let is_logged = cluster.log(leader).contains("A quorum may let this leader go on without the store");
         (is_logged && cluster.listed("/quorum").count() == 2).then_some(())
     });

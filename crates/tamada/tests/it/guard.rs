@@ -28,12 +28,12 @@ fn pair_with(kind: DcsKind, extra: &str) -> (TestCluster, usize, usize) {
     cluster.sql(leader, "create table t (n int)").expect("the primary is writable");
     wait("the standby has it, too", || cluster.sql(1 - leader, "select count(*) from t").ok());
     wait_for_guard_state(&cluster, leader, "armed");
-    wait("the log says it too", || cluster.log(leader).contains("The guard is armed").then_some(()));
+    wait("the log shows the guard as armed", || cluster.log(leader).contains("guard armed").then_some(()));
     (cluster, leader, 1 - leader)
 }
 
 pub fn wait_for_guard_state(cluster: &TestCluster, at: usize, state: &str) {
-    wait("the status page says how the guard stands", || (cluster.status(at)?["guard"] == state).then_some(()));
+    wait("/patroni shows the guard's state", || (cluster.status(at)?["guard"] == state).then_some(()));
 }
 
 /// The running guards of this member's data directory.
@@ -49,7 +49,7 @@ fn guards(cluster: &TestCluster, at: usize) -> Vec<u32> {
 }
 
 pub fn wait_for_guard(cluster: &TestCluster, at: usize, besides: Option<u32>) -> u32 {
-    wait("one guard is on duty", || match guards(cluster, at)[..] {
+    wait("exactly one guard runs", || match guards(cluster, at)[..] {
         [guard] if Some(guard) != besides => Some(guard),
         _ => None,
     })
@@ -62,14 +62,14 @@ pub fn shm_file_of(guard: u32) -> PathBuf {
 
 /// Erases the record of the active guard, so that the next guard cannot find it.
 fn clear_active_guard(shm_file: &Path) {
-    let shm_file = fs::File::options().write(true).open(shm_file).expect("it is ours");
-    shm_file.write_all_at(&[0; 4 * 8], 2 * 8).expect("it is longer");
+    let shm_file = fs::File::options().write(true).open(shm_file).expect("the file is writable");
+    shm_file.write_all_at(&[0; 4 * 8], 2 * 8).expect("the file is writable");
 }
 
 /// The action of the newer of the two command records. Reads an open file, which may have been unlinked.
 fn last_command(shm_file: &fs::File) -> &'static str {
     let mut bytes = [0; 4096];
-    shm_file.read_exact_at(&mut bytes, 0).expect("a page is as long");
+    shm_file.read_exact_at(&mut bytes, 0).expect("the file has one page");
     let word = |at: usize| u64::from_ne_bytes(bytes[at * 8..at * 8 + 8].try_into().expect("eight bytes"));
     match word(if word(8) > word(16) { 9 } else { 17 }) {
         0 => "rest",
@@ -116,10 +116,10 @@ fn killed_agent(kind: DcsKind) {
     let (last, first) = writes_during(&cluster, old, new, || signal(agent, Signal::KILL));
     assert!(last < first, "both acknowledged writes for {:?}", last - first);
     assert_eq!(cluster.postmaster(old), None);
-    wait("nobody needs the guard any more", || guards(&cluster, old).is_empty().then_some(()));
+    wait("the guard exits", || guards(&cluster, old).is_empty().then_some(()));
     assert!(
         is_gone(guard) && !shm_file_of(wait_for_guard(&cluster, new, None)).starts_with("/tmp"),
-        "pages lie in memory"
+        "the shared-memory file is on a tmpfs"
     );
 
     cluster.kill_agent(old);
@@ -147,7 +147,7 @@ fn a_primary_whose_agent_is_frozen_stops_before_another_can_write() {
     cluster.thaw_agent(old);
     assert_eq!(cluster.wait_for_cluster(1), new);
     wait_for_guard_state(&cluster, old, "disarmed");
-    assert!(cluster.log(old).contains("The guard has stopped PostgreSQL"));
+    assert!(cluster.log(old).contains("the guard stopped PostgreSQL"));
 }
 
 #[test]
@@ -189,7 +189,7 @@ fn an_agent_restarted_after_the_lease_comes_back_as_a_replica() {
     let (mut cluster, old, new) = pair(DcsKind::Etcd);
     cluster.kill_agent(old);
     wait("the guard stops PostgreSQL", || cluster.postmaster(old).is_none().then_some(()));
-    wait("the other member leads", || cluster.leader().filter(|at| *at == new));
+    wait("the other member is the primary", || cluster.leader().filter(|at| *at == new));
     cluster.start(old);
     assert_eq!(cluster.wait_for_cluster(1), new);
     wait_for_guard_state(&cluster, old, "disarmed");
@@ -201,17 +201,21 @@ fn a_killed_or_frozen_guard_is_replaced() {
     let first = wait_for_guard(&cluster, old, None);
     signal(first, Signal::KILL);
     let second = wait_for_guard(&cluster, old, Some(first));
-    wait("it is on duty", || cluster.log(old).contains(&format!("on duty: process {second}")).then_some(()));
+    wait("the new guard is active", || {
+        cluster.log(old).contains(&format!("guard started (pid {second})")).then_some(())
+    });
     signal(second, Signal::STOP);
     let third = wait_for_guard(&cluster, old, Some(second));
-    assert!(is_gone(second), "one that was frozen might wake up at any time");
-    wait("it is on duty", || cluster.log(old).contains(&format!("on duty: process {third}")).then_some(()));
+    assert!(is_gone(second), "a frozen guard must be killed, because it could resume");
+    wait("the new guard is active", || {
+        cluster.log(old).contains(&format!("guard started (pid {third})")).then_some(())
+    });
     let shm_file = shm_file_of(third);
     signal(third, Signal::STOP);
     clear_active_guard(&shm_file);
     wait_for_guard(&cluster, old, Some(third));
     let log = cluster.log(old);
-    assert!(log.contains("has ended: starting another") && log.contains("does not answer: starting another"), "{log}");
+    assert!(log.contains("the guard has exited") && log.contains("did not acknowledge a command"), "{log}");
     assert_eq!(cluster.leader(), Some(old));
     wait_for_guard_state(&cluster, old, "armed");
 
@@ -226,16 +230,16 @@ fn a_member_without_its_required_guard_gives_up_the_lock() {
     let (cluster, old, new) = pair_with(DcsKind::Etcd, "guard: {mode: required}");
     cluster.sql(old, "insert into t values (1)").expect("the primary is writable");
     // No new guard can be started from the binary, while running processes continue.
-    fs::set_permissions(cluster.base.join("tamada"), fs::Permissions::from_mode(0o600)).expect("it is ours");
+    fs::set_permissions(cluster.base.join("tamada"), fs::Permissions::from_mode(0o600)).expect("the file is writable");
     signal(wait_for_guard(&cluster, old, None), Signal::KILL);
-    assert_eq!(wait("the other member leads", || cluster.leader().filter(|at| *at == new)), new);
+    assert_eq!(wait("the other member is the primary", || cluster.leader().filter(|at| *at == new)), new);
     wait("nothing is lost", || (cluster.sql(new, "select count(*) from t").ok()? == "1").then_some(()));
     assert!(cluster.log(old).contains("Demoting self because there is no guard"), "{}", cluster.log(old));
     wait("it follows", || (cluster.status(old)?["replication_state"] == "streaming").then_some(()));
     let status = cluster.status(old).expect("it answers");
     assert_eq!((&status["guard"], &status["watchdog_failed"]), (&"failed".into(), &true.into()));
 
-    fs::set_permissions(cluster.base.join("tamada"), fs::Permissions::from_mode(0o755)).expect("it is ours");
+    fs::set_permissions(cluster.base.join("tamada"), fs::Permissions::from_mode(0o755)).expect("the file is writable");
     wait_for_guard_state(&cluster, old, "disarmed");
 }
 
@@ -318,7 +322,7 @@ fn a_new_binary_takes_over_from_the_old_one() {
     let (guard, postmaster) = (wait_for_guard(&cluster, leader, None), cluster.postmaster(leader));
     let upgraded = cluster.base.join("tamada-upgraded");
     let copied = Command::new("cp").arg("-p").arg(cluster.base.join("tamada")).arg(&upgraded).status();
-    assert!(copied.expect("cp belongs to every system").success());
+    assert!(copied.expect("cp is installed").success());
     cluster.kill_agent(leader);
     cluster.start_program(leader, &upgraded, &[]);
     let new_guard = wait_for_guard(&cluster, leader, Some(guard));
@@ -334,8 +338,8 @@ fn it_is_switched_off_and_on_again_without_a_restart() {
     let guard = wait_for_guard(&cluster, leader, None);
     cluster.write_configuration(leader, "guard: {mode: off}");
     assert_eq!(cluster.post(leader, "/reload", "").map(|(code, _)| code), Some(202));
-    wait("it goes", || is_gone(guard).then_some(()));
-    wait("and is not shown", || cluster.status(leader)?.get("guard").is_none().then_some(()));
+    wait("the guard exits", || is_gone(guard).then_some(()));
+    wait("/patroni shows no guard", || cluster.status(leader)?.get("guard").is_none().then_some(()));
     cluster.write_configuration(leader, "");
     assert_eq!(cluster.post(leader, "/reload", "").map(|(code, _)| code), Some(202));
     wait_for_guard_state(&cluster, leader, "armed");
@@ -349,8 +353,8 @@ fn the_guard_works_in_a_container() {
     let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 2);
     let namespace = ["--user", "--map-current-user", "--pid", "--fork", "--kill-child", "--mount-proc"];
     let allowed = cluster.command(Path::new("unshare")).args(namespace).arg("true").output();
-    if !allowed.expect("util-linux is part of every system").status.success() {
-        eprintln!("in_a_container_the_guard_is_as_good is left out: this system grants nobody processes of his own");
+    if !allowed.expect("unshare is installed").status.success() {
+        eprintln!("the_guard_works_in_a_container is skipped: this system allows no PID namespaces");
         return;
     }
     let tamada = cluster.base.join("tamada");
@@ -367,7 +371,7 @@ fn the_guard_works_in_a_container() {
         let is_so = |pid: &&u32| fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|comm| comm.trim() == name);
         children(first[0]).iter().find(is_so).copied()
     };
-    assert!(first.len() == 1 && named("tamada-guard").is_some(), "the first process is its parent now");
+    assert!(first.len() == 1 && named("tamada-guard").is_some(), "PID 1 has adopted the guard");
     let agent = named("tamada").expect("it runs");
     let (last, first) = writes_during(&cluster, 0, 1, || signal(agent, Signal::STOP));
     assert!(last < first, "both acknowledged writes for {:?}", last - first);
@@ -388,7 +392,10 @@ fn an_operators_shell_in_the_data_directory_is_left_alone() {
     cluster.kill_agent(old);
     wait("the guard stops PostgreSQL", || cluster.postmaster(old).is_none().then_some(()));
     wait("the guard is done", || guards(&cluster, old).is_empty().then_some(()));
-    assert!(shell.try_wait().expect("it is our child").is_none(), "a shell in the data directory is none of ours");
-    shell.kill().expect("it is our child");
-    shell.wait().expect("it is our child");
+    assert!(
+        shell.try_wait().expect("the process is a child of the test").is_none(),
+        "a shell in the data directory is left alone"
+    );
+    shell.kill().expect("the process is a child of the test");
+    shell.wait().expect("the process is a child of the test");
 }

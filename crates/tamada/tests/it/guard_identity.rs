@@ -113,7 +113,7 @@ fn the_guard_works_without_system_calls_newer_than_linux_4_18() {
     assert!(!targets.any(|target| target.to_string_lossy().contains("pidfd")), "the filter is in effect");
     signal(first, Signal::KILL);
     let second = wait_for_guard(&cluster, 0, Some(first));
-    wait("the new guard is ready", || cluster.log(0).contains(&format!("process {second} (")).then_some(()));
+    wait("the new guard is ready", || cluster.log(0).contains(&format!("guard started (pid {second})")).then_some(()));
     wait_for_guard_state(&cluster, 0, "armed");
 
     let postmaster = cluster.postmaster(0).unwrap();

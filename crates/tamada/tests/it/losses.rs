@@ -29,10 +29,10 @@ fn a_lost_primary_is_replaced_and_rejoins_by_itself(mut cluster: TestCluster) {
     // After the loss of the host, another member is promoted. Rows that were not replicated would be lost, so wait for
     // them.
     for index in 0..3 {
-        wait("everybody has everything", || (cluster.sql(index, "select count(*) from t").ok()? == "2").then_some(()));
+        wait("the member has all rows", || (cluster.sql(index, "select count(*) from t").ok()? == "2").then_some(()));
     }
     cluster.kill_host(first);
-    let second = wait("another member leads", || cluster.leader().filter(|index| *index != first));
+    let second = wait("another member is the primary", || cluster.leader().filter(|index| *index != first));
     wait("it is writable", || cluster.sql(second, "insert into t values (3)").ok());
 
     // The former primary rejoins without an operator.
@@ -69,7 +69,7 @@ fn an_orphaned_primary_is_stopped_while_the_dcs_is_unreachable(mut cluster: Test
     cluster.kill_agent(leader);
     cluster.freeze_dcs_for(leader);
     cluster.start(leader);
-    wait("nobody can write here any more", || cluster.sql(leader, "select 1").is_err().then_some(()));
+    wait("the orphaned primary is stopped", || cluster.sql(leader, "select 1").is_err().then_some(()));
     cluster.thaw_dcs_for(leader);
     let leader = cluster.wait_for_cluster(1);
     cluster.sql(leader, "create table t (n int)").expect("writable again");
@@ -95,7 +95,7 @@ fn stopping_the_leader_loses_nothing() {
     let first = cluster.wait_for_cluster(1);
     cluster.sql(first, "create table t (n int)").expect("the primary is writable");
     assert_eq!(cluster.stop(first), Some(0));
-    let history = wait("the other leads", || {
+    let history = wait("the other member is the leader", || {
         let history = cluster.get(1 - first, "/history")?.1;
         history.contains("no recovery target specified").then_some(history)
     });
@@ -120,10 +120,10 @@ fn data_loss_is_reported_when_the_former_primary_rejoins() {
     }
     cluster.kill_host(first);
     signal(receiver, Signal::KILL);
-    wait("the other leads", || cluster.leader().filter(|index| *index == second));
+    wait("the other member is the leader", || cluster.leader().filter(|index| *index == second));
     wait("it is writable", || cluster.sql(second, "insert into t values (3)").ok());
     assert_eq!(cluster.sql(second, "select count(*) from t").as_deref(), Ok("1"));
-    wait("it tells what that may have cost", || {
+    wait("the new leader reports the potential data loss", || {
         let at_stake = cluster.status(second)?["at_stake"]["from"].as_u64()?;
         let expected =
             format!("no recovery target specified; may have lost what {} wrote after ", cluster.members[first].name);
@@ -136,7 +136,7 @@ fn data_loss_is_reported_when_the_former_primary_rejoins() {
     assert_eq!(status["discarded"]["transactions"], 3, "{status}");
     let log = cluster.log(first);
     assert!(log.contains("lost in the failover from timeline 1: 3 transactions, "), "{log}");
-    wait("the history tells", || {
+    wait("/history shows the loss", || {
         cluster.get(second, "/history")?.1.contains("no recovery target specified; lost 3 transactions, ").then_some(())
     });
 }

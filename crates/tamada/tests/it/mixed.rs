@@ -32,7 +32,7 @@ fn survives_a_dcs_outage(cluster: &mut TestCluster, leader: usize) {
     cluster.start_dcs();
     // A Patroni member stays in failsafe mode for a whole ttl, and refuses a switchover until then.
     let is_over = |index| cluster.status(index).is_some_and(|status| status["failsafe_mode_is_active"] != true);
-    wait("the store is there again", || (0..3).all(is_over).then_some(()));
+    wait("failsafe mode has ended on all members", || (0..3).all(is_over).then_some(()));
     assert_eq!(cluster.wait_for_cluster(2), leader);
     assert_eq!(cluster.postmaster(leader), postmaster);
 }
@@ -43,7 +43,7 @@ const PATRONI: usize = 1;
 fn packages() -> Option<OsString> {
     let packages = std::env::var_os("TAMADA_TEST_PATRONI").filter(|_| is_full_run());
     if packages.is_none() {
-        eprintln!("left to `make chaos`, which has a Patroni");
+        eprintln!("skipped: needs Patroni, which `make chaos` installs");
     }
     packages
 }
@@ -77,12 +77,12 @@ fn failsafe_and_failover_work_between_patroni_and_tamada() {
     survives_a_dcs_outage(&mut cluster, PATRONI);
 
     cluster.kill_host(PATRONI);
-    let next = wait("one of ours takes over", || cluster.leader().filter(|index| *index != PATRONI));
+    let next = wait("a Tamada member is promoted", || cluster.leader().filter(|index| *index != PATRONI));
     assert_eq!(cluster.wait_for_cluster(0), next);
     cluster.sql(next, "insert into t values (2)").expect("the new primary is writable");
     start_patroni(&mut cluster, PATRONI, &packages);
     assert_eq!(cluster.wait_for_cluster(2), next);
-    wait("the original follows", || (cluster.sql(PATRONI, "select max(n) from t").ok()? == "2").then_some(()));
+    wait("the Patroni member follows", || (cluster.sql(PATRONI, "select max(n) from t").ok()? == "2").then_some(()));
 }
 
 /// Each implementation reads the `/sync` key that the other wrote, and is elected according to it.
@@ -91,7 +91,7 @@ fn synchronous_failover_between_both(mode: &Value, listed_at: &str) {
     let mut cluster = mixed_cluster(&packages);
     cluster.configure(TAMADA, mode);
     let writes = |cluster: &TestCluster, leader| {
-        wait("commits wait for both others", || (cluster.listed(listed_at).count() == 2).then_some(()));
+        wait("both standbys are synchronous", || (cluster.listed(listed_at).count() == 2).then_some(()));
         cluster.sql(leader, "insert into t values (1)").expect("commits are acknowledged");
     };
     writes(&cluster, TAMADA);
@@ -99,13 +99,15 @@ fn synchronous_failover_between_both(mode: &Value, listed_at: &str) {
     writes(&cluster, PATRONI);
 
     cluster.kill_host(PATRONI);
-    let next = wait("one of ours takes over", || cluster.leader().filter(|index| *index != PATRONI));
+    let next = wait("a Tamada member is promoted", || cluster.leader().filter(|index| *index != PATRONI));
     start_patroni(&mut cluster, PATRONI, &packages);
     assert_eq!(cluster.wait_for_cluster(2), next);
     writes(&cluster, next);
 
     cluster.kill_host(next);
-    let last = wait("one of each kind agree who leads", || cluster.leader().filter(|index| *index != next));
+    let last = wait("the remaining Patroni and Tamada members elect a leader", || {
+        cluster.leader().filter(|index| *index != next)
+    });
     wait("it is writable", || cluster.sql(last, "insert into t values (2)").ok());
     assert_eq!(cluster.sql(last, "select count(*) from t where n = 1").as_deref(), Ok("3"));
 }

@@ -23,7 +23,7 @@ fn data_of_another_cluster_is_left_alone() {
     let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
     let change_scope = |cluster: &TestCluster, index: usize| {
         let text = fs::read_to_string(cluster.config(index)).unwrap();
-        fs::write(cluster.config(index), text.replace("scope: town", "scope: village")).unwrap();
+        fs::write(cluster.config(index), text.replace("scope: test", "scope: other")).unwrap();
     };
     cluster.start(0);
     cluster.wait_for_cluster(0);
@@ -53,6 +53,6 @@ fn two_agents_never_share_a_data_directory() {
     cluster.start(1);
     assert_eq!(cluster.wait_for_exit(1), Some(1));
     let log = cluster.log(1);
-    assert!(log.contains("another agent of this machine manages the data directory"), "{log}");
+    assert!(log.contains("another agent on this host manages the data directory"), "{log}");
     assert_eq!(cluster.postmaster(leader), postmaster);
 }

@@ -70,7 +70,7 @@ fn a_cluster_moves_to_mutual_tls_by_reload_and_switches_over() {
         assert_eq!(cluster.get(index, "/patroni"), None);
     }
 
-    let (output, _) = cluster.ctl(leader, &["reload", "town", "--force"]);
+    let (output, _) = cluster.ctl(leader, &["reload", "test", "--force"]);
     assert!(output.contains("does not match host name \"127.0.0.1\""), "{output}");
     // The leader accepts a switchover only after it has queried the candidate's REST API.
     let candidate = cluster.members[replica].name.clone();

@@ -47,7 +47,7 @@ fn a_logical_consumer_misses_nothing_in_a_failover() {
     wait("the standby has everything", || (cluster.sql(1, "select count(*) from t").ok()? == "3").then_some(()));
 
     cluster.kill_host(0);
-    wait("the standby leads", || cluster.sql(1, "insert into t values (4)").ok());
+    wait("the standby is promoted", || cluster.sql(1, "insert into t values (4)").ok());
     // After a failover, the consumer may see recent changes again.
     let seen = consume(&cluster, 1).expect("the slot can be used");
     assert!(seen.ends_with(&[3, 4]), "{seen:?}");
@@ -75,14 +75,14 @@ fn a_new_leader_keeps_wal_for_a_slot_that_was_ahead() {
     cluster.sql(0, "insert into t values (1)").expect("the primary is writable");
     cluster.sql(0, "select pg_replication_slot_advance('backup', pg_current_wal_lsn())").expect("the slot is there");
     let slot = "from pg_replication_slots where slot_name = 'backup'";
-    wait("the standby has heard that, and moved its own on as far as it can", || {
+    wait("the standby has advanced its slot to its replay position", || {
         let moved = cluster.sql(1, &format!("select restart_lsn = pg_last_wal_replay_lsn() {slot}"));
         (moved.ok()? == "t").then_some(())
     });
     let end = cluster.sql(1, "select pg_last_wal_replay_lsn()").expect("it answers");
     cluster.kill_host(0);
     signal(receiver, Signal::KILL);
-    wait("the standby leads", || cluster.sql(1, "insert into t values (2)").ok());
+    wait("the standby is promoted", || cluster.sql(1, "insert into t values (2)").ok());
 
     cluster.start(0);
     assert_eq!(cluster.wait_for_cluster(1), 1);
@@ -155,11 +155,11 @@ fn an_invalidated_slot_is_logged_once_and_causes_no_restart() {
     let times_logged = |index: usize, what: &str| cluster.log(index).matches(what).count();
     let (lost, not_copied) =
         ("slot has lost its WAL", "Logical slot cdc is not copied: the leader's slot has lost its WAL");
-    wait("both tell", || (times_logged(0, lost) > 0 && times_logged(1, not_copied) > 0).then_some(()));
+    wait("both members log it", || (times_logged(0, lost) > 0 && times_logged(1, not_copied) > 0).then_some(()));
     let loops = times_logged(1, "no action");
     wait("some loops pass", || (times_logged(1, "no action") > loops + 3).then_some(()));
     assert_eq!((times_logged(0, lost), times_logged(1, not_copied), cluster.postmaster(1)), (1, 1, postmaster));
 
-    cluster.sql(0, "select pg_drop_replication_slot('cdc')").expect("nobody uses it");
+    cluster.sql(0, "select pg_drop_replication_slot('cdc')").expect("the slot is inactive");
     (0..2).for_each(|index| wait("it is made again, and copied", || has_slot(&cluster, index)));
 }

@@ -66,13 +66,13 @@ fn a_cluster_follows_another_until_it_is_promoted_and_does_so_again() {
     let second = wait_for_standby_cluster(&cluster, 1);
     let first = 1 - second;
     (0..2).for_each(|index| wait_for_rows(&cluster, index, "1"));
-    assert_eq!(cluster.leader(), None, "nobody is primary");
+    assert_eq!(cluster.leader(), None, "a standby cluster has no primary");
     assert!(ctl(&cluster, &["list"]).contains("Standby Leader"));
 
     ctl(&cluster, &["switchover", "--force"]);
     assert_eq!(wait_for_standby_cluster(&cluster, 1), first);
     cluster.kill_host(first);
-    wait("the other leads", || standby_leader(&cluster).filter(|index| *index == second));
+    wait("the other member is the leader", || standby_leader(&cluster).filter(|index| *index == second));
     source.sql(0, "insert into t values (2)").expect("the source is writable");
     wait_for_rows(&cluster, second, "1 2");
     cluster.start(first);
@@ -106,7 +106,7 @@ fn two_clusters_change_places_and_nothing_is_lost() {
     ctl(&south, &["promote-cluster", "--force"]);
     south.sql(0, "insert into t values (3)").expect("the new primary is writable");
     wait_for_rows(&north, 0, "1 2 3");
-    assert!(!north.log(0).contains("pg_rewind from"), "what it had was enough");
+    assert!(!north.log(0).contains("pg_rewind from"), "no rewind was needed");
 }
 
 #[test]
@@ -122,7 +122,7 @@ fn a_diverged_site_is_refused_until_it_is_reinitialized() {
     south.sql(0, "insert into t values (2)").expect("the new primary is writable");
     north.start(0);
     north.wait_for_cluster(0);
-    north.sql(0, "insert into t values (3)").expect("it does not know better");
+    north.sql(0, "insert into t values (3)").expect("north is still a primary");
     assert_eq!(
         [&north, &south].map(|cluster| cluster.status(0).map(|status| status["timeline"] == 2)),
         [Some(true); 2]
@@ -130,13 +130,13 @@ fn a_diverged_site_is_refused_until_it_is_reinitialized() {
 
     let port = south.members[0].postgres;
     north.configure(0, &json!({"standby_cluster": {"host": "127.0.0.1", "port": port}}));
-    wait("it says that it does not fit", || north.log(0).contains("waiting for a new copy").then_some(()));
+    wait("north logs that it has diverged", || north.log(0).contains("waiting for a new copy").then_some(()));
     assert_eq!(south.sql(0, "select count(*) from pg_stat_replication").as_deref(), Ok("0"));
 
     north.stop(0);
-    let (output, code) = north.ctl_with(&north.config(0), &["remove", "town"], "town\nYes I am aware\n");
+    let (output, code) = north.ctl_with(&north.config(0), &["remove", "test"], "test\nYes I am aware\n");
     assert_eq!(code, Some(0), "{output}");
-    std::fs::remove_dir_all(north.data_dir(0)).expect("it is ours");
+    std::fs::remove_dir_all(north.data_dir(0)).expect("the file is writable");
     north.set_source(port);
     north.start(0);
     wait_for_standby_cluster(&north, 0);
@@ -194,7 +194,7 @@ fn a_standby_cluster_uses_a_custom_method_a_slot_and_an_apply_delay() {
     let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
     let tool = cluster.base.join("own-tool.sh");
     let text = OWN_TOOL.replace("$BIN", &pg_bin().display().to_string());
-    std::fs::write(&tool, text).expect("the directory is ours");
+    std::fs::write(&tool, text).expect("the test directory is writable");
     let port = source.members[0].postgres;
     let more = "primary_slot_name: site_2, recovery_min_apply_delay: 3s, create_replica_methods: [own_tool]";
     let method = format!("  own_tool: {{command: '/bin/sh {}'}}", tool.display());
@@ -221,14 +221,18 @@ fn a_delayed_standby_leader_keeps_its_delay_when_its_source_moves() {
     wait_for_standby_cluster(&cluster, 0);
     source.sql(0, "delete from t").expect("the source is writable");
     let held_back = "select count(*) from pg_stat_activity where wait_event = 'RecoveryApplyDelay'";
-    wait("the mistake is held back", || cluster.sql(0, held_back).ok().filter(|count| count == "1"));
+    wait("the delete is delayed", || cluster.sql(0, held_back).ok().filter(|count| count == "1"));
 
     cluster.configure(0, &json!({"standby_cluster": {"host": "localhost"}}));
-    wait("it has let go", || cluster.sql(0, "show primary_conninfo").ok().filter(|to| !to.contains("127.0.0.1")));
+    wait("the old source is removed from primary_conninfo", || {
+        cluster.sql(0, "show primary_conninfo").ok().filter(|to| !to.contains("127.0.0.1"))
+    });
     assert_eq!(cluster.sql(0, "show recovery_min_apply_delay").as_deref(), Ok("1h"));
     // While it delays a commit, PostgreSQL keeps its current connection.
     source.sql(0, "select pg_terminate_backend(pid) from pg_stat_replication").expect("it answers");
-    wait("it is pointed there", || cluster.sql(0, "show primary_conninfo").ok().filter(|to| to.contains("localhost")));
+    wait("primary_conninfo names the new source", || {
+        cluster.sql(0, "show primary_conninfo").ok().filter(|to| to.contains("localhost"))
+    });
     assert_eq!(cluster.sql(0, "select count(*) from t").as_deref(), Ok("1"));
 }
 
@@ -253,7 +257,7 @@ fn a_standby_cluster_runs_from_an_archive_alone() {
     let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 2);
     let tool = cluster.base.join("restore.sh");
     let text = format!("for word; do case $word in --datadir=*) cp -r {backup}/. ${{word#*=}};; esac; done");
-    std::fs::write(&tool, text).expect("the directory is ours");
+    std::fs::write(&tool, text).expect("the test directory is writable");
     let settings = format!("restore_command: 'cp {archive}/%f %p', create_replica_methods: [restore, basebackup]");
     let method = format!("  restore: {{command: '/bin/sh {}', no_leader: true}}", tool.display());
     cluster.set_source_with(settings, &method);
@@ -264,7 +268,7 @@ fn a_standby_cluster_runs_from_an_archive_alone() {
 
     cluster.kill_host(leader);
     let other = 1 - leader;
-    wait("the other leads", || standby_leader(&cluster).filter(|index| *index == other));
+    wait("the other member is the leader", || standby_leader(&cluster).filter(|index| *index == other));
     write(3);
     wait_for_rows(&cluster, other, "1 2 3");
     let (output, code) = cluster.ctl(other, &["promote-cluster", "--force"]);

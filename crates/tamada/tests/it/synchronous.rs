@@ -16,7 +16,7 @@ over_each_store! {
 }
 
 fn configure(cluster: &TestCluster, mode: &Value) {
-    cluster.configure(cluster.leader().expect("somebody leads"), mode);
+    cluster.configure(cluster.leader().expect("a member is the primary"), mode);
 }
 
 fn names_in_force(cluster: &TestCluster, index: usize) -> Option<String> {
@@ -58,32 +58,32 @@ fn the_synchronous_standby_is_promoted_with_every_commit(mut cluster: TestCluste
 
     // Only the synchronous standby may be promoted, and it has every commit.
     cluster.kill_host(leader);
-    wait("the synchronous standby leads", || cluster.leader().filter(|index| *index == next));
+    wait("the synchronous standby is promoted", || cluster.leader().filter(|index| *index == next));
     wait("it is writable", || cluster.sql(next, "insert into t values (2)").ok());
     assert_eq!(cluster.sql(next, "select count(*) from t").as_deref(), Ok("2"));
 
     configure(&cluster, &serde_json::json!({"synchronous_mode": false}));
-    wait("commits wait for nobody", || names_in_force(&cluster, next).filter(String::is_empty));
-    wait("nobody is synchronous", || cluster.listed("/sync").next().is_none().then_some(()));
+    wait("synchronous_standby_names is empty", || names_in_force(&cluster, next).filter(String::is_empty));
+    wait("no standby is synchronous", || cluster.listed("/sync").next().is_none().then_some(()));
 }
 
 fn with_quorum_commit_the_new_leader_has_every_commit(mut cluster: TestCluster) {
     cluster.start_all();
     let leader = cluster.wait_for_cluster(2);
     configure(&cluster, &serde_json::json!({"synchronous_mode": "quorum"}));
-    wait("both standbys vote", || (cluster.listed("/quorum").count() == 2).then_some(()));
+    wait("both standbys are in the quorum", || (cluster.listed("/quorum").count() == 2).then_some(()));
     cluster.sql(leader, "create table t (n int)").expect("commits are acknowledged");
     for n in 0..50 {
         cluster.sql(leader, &format!("insert into t values ({n})")).expect("commits are acknowledged");
     }
     cluster.kill_host(leader);
-    let next = wait("another leads", || cluster.leader().filter(|index| *index != leader));
+    let next = wait("another member is the primary", || cluster.leader().filter(|index| *index != leader));
     wait("it is writable", || cluster.sql(next, "insert into t values (50)").ok());
     assert_eq!(cluster.sql(next, "select count(*) from t").as_deref(), Ok("51"));
 
     cluster.start(leader);
     assert_eq!(cluster.wait_for_cluster(2), next);
-    wait("both others vote", || (cluster.listed("/quorum").count() == 2).then_some(()));
+    wait("both standbys are in the quorum", || (cluster.listed("/quorum").count() == 2).then_some(()));
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn synchronous_standby_names_survives_restarts() {
     let leader = cluster.wait_for_cluster(1);
     configure(&cluster, &serde_json::json!({"synchronous_mode": "quorum", "synchronous_mode_strict": true}));
     let other = 1 - leader;
-    wait("the standby votes", || cluster.listed("/quorum").eq([other]).then_some(()));
+    wait("the standby is in the quorum", || cluster.listed("/quorum").eq([other]).then_some(()));
     let names = names_in_force(&cluster, leader);
 
     // With the standby gone and the agent restarted, commits must still wait for that standby.
@@ -128,22 +128,22 @@ fn count_tags_and_lag_select_the_synchronous_standbys() {
     configure(&cluster, &serde_json::json!({"synchronous_mode": true, "synchronous_node_count": 2}));
     becomes(&others, "both are synchronous");
     tag("tags: {nosync: true}");
-    becomes(&[other], "who must not is not");
+    becomes(&[other], "the nosync member is not synchronous");
     configure(&cluster, &serde_json::json!({"synchronous_node_count": 1}));
     tag("tags: {sync_priority: 2}");
-    becomes(&[one], "who is to be first is");
+    becomes(&[one], "the member with the higher sync_priority is synchronous");
 
     let applied = serde_json::json!({"postgresql": {"parameters": {"synchronous_commit": "remote_apply"}}});
     configure(&cluster, &applied);
     configure(&cluster, &serde_json::json!({"maximum_lag_on_syncnode": 1_000_000}));
-    wait("commits wait until it is applied", || {
+    wait("synchronous_commit is remote_apply", || {
         cluster.sql(leader, "show synchronous_commit").ok().filter(|value| value == "remote_apply")
     });
     let replays = cluster.sql(one, "select pid from pg_stat_activity where backend_type = 'startup'");
     let replays = replays.expect("it answers").parse().expect("it replays");
     signal(replays, Signal::STOP);
     cluster.sql(leader, "create table t as select n from generate_series(1, 100000) as n").expect("another applies it");
-    becomes(&[other], "who lags is not");
+    becomes(&[other], "the lagging member is not synchronous");
     signal(replays, Signal::CONT);
     assert_eq!(
         cluster.sql(other, "select count(*) from t").as_deref(),

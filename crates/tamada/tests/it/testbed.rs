@@ -85,5 +85,5 @@ impl Testbed {
 }
 
 fn machines(hosts: usize) -> Vec<Machine> {
-    (0..hosts).map(|_| Machine::isolated().expect("whoever calls has found out that it may")).collect()
+    (0..hosts).map(|_| Machine::isolated().expect("the caller has checked that namespaces are allowed")).collect()
 }

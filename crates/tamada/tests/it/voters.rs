@@ -19,7 +19,7 @@ fn three_voters() -> TestCluster {
 fn status_lists_the_nodes_while_any_of_them_responds() {
     let mut cluster = three_voters();
     let address = |cluster: &TestCluster, index: usize| cluster.voters().address(index);
-    wait("all say that all is well", || {
+    wait("store status shows no warning", || {
         let (output, code) = cluster.store_command(&["status"]);
         let is_well = output.contains("+ Store: ") && output.contains(" Leader: ") && !output.contains("Warning");
         (code == Some(0) && is_well).then_some(())
@@ -34,13 +34,13 @@ fn status_lists_the_nodes_while_any_of_them_responds() {
     assert!(output.contains(&format!("Warning: no answer: {}", address(&cluster, 0))), "{output}");
 
     let silent = format!("{} has been unreachable", address(&cluster, 0));
-    wait("the leader's log tells of it", || {
+    wait("the leader logs the unreachable node", || {
         (1..3).any(|index| cluster.witness_log(index).contains(&silent)).then_some(())
     });
 
     cluster.kill_witness(1);
-    wait("the last one knows that it is alone", || cluster.nodes().is_none().then_some(()));
-    wait("its log tells so", || cluster.witness_log(2).contains("reaches no majority").then_some(()));
+    wait("the last node has no majority", || cluster.nodes().is_none().then_some(()));
+    wait("it logs the lost majority", || cluster.witness_log(2).contains("reaches no majority").then_some(()));
     let (output, code) = cluster.store_command(&["status"]);
     assert_eq!(code, Some(1), "{output}");
     assert!(
@@ -66,7 +66,7 @@ fn a_voter_that_lost_its_disk_comes_back() {
         cluster.lose_store_of(index);
         cluster.start_witness(index);
         let output = format!("{} has caught up and replaced its former node ID", cluster.voters().address(index));
-        wait("the leader gave it its place back", || {
+        wait("the leader makes it a voter again", || {
             (0..3).any(|leader| cluster.witness_log(leader).contains(&output)).then_some(())
         });
         cluster.wait_for_nodes(&[0, 1, 2], &[]);
@@ -100,7 +100,7 @@ fn nodes_are_added_promoted_and_removed() {
 
     // A removed node does not rejoin by itself.
     cluster.start_witness(0);
-    wait("it is told so", || cluster.witness_log(0).contains("store add").then_some(()));
+    wait("it logs that it was removed", || cluster.witness_log(0).contains("store add").then_some(()));
     cluster.wait_for_nodes(&[1, 2, fourth], &[]);
 
     // This removal would leave no running majority.
@@ -116,22 +116,23 @@ fn the_last_node_recovers_after_the_majority_is_lost() {
     let mut cluster = three_voters();
     let recover =
         |cluster: &TestCluster, typed: &str| cluster.ctl_with(&cluster.witness_config(0), &["store", "recover"], typed);
-    let (output, code) = recover(&cluster, "town\nYes I am aware\n");
+    let (output, code) = recover(&cluster, "test\nYes I am aware\n");
     assert_eq!(code, Some(1), "{output}");
     assert!(output.contains("the majority is not lost"), "{output}");
 
     // A rejected password shows that a node is running, so recovery is refused.
     let text = fs::read_to_string(cluster.witness_config(0)).expect("it was written");
     let wrong_config = cluster.base.join("stranger.yml");
-    fs::write(&wrong_config, text.replace("password: word", "password: another")).expect("the directory is ours");
-    let (output, code) = cluster.ctl_with(&wrong_config, &["store", "recover"], "town\nYes I am aware\n");
+    fs::write(&wrong_config, text.replace("password: word", "password: another"))
+        .expect("the test directory is writable");
+    let (output, code) = cluster.ctl_with(&wrong_config, &["store", "recover"], "test\nYes I am aware\n");
     assert_eq!(code, Some(1), "{output}");
     assert!(output.contains("password differs. That does not show that the majority is gone"), "{output}");
 
     // It is also refused if the client cannot load its TLS files, because the nodes may be running.
     fs::write(&wrong_config, text.replace("password: word", "password: word, cacert: nowhere.pem, cert: nowhere.pem"))
-        .expect("it is ours");
-    let (output, code) = cluster.ctl_with(&wrong_config, &["store", "recover"], "town\nYes I am aware\n");
+        .expect("the file is writable");
+    let (output, code) = cluster.ctl_with(&wrong_config, &["store", "recover"], "test\nYes I am aware\n");
     assert_eq!(code, Some(1), "{output}");
     assert!(output.contains("nowhere.pem") && !output.contains("Please confirm"), "{output}");
 
@@ -139,22 +140,22 @@ fn the_last_node_recovers_after_the_majority_is_lost() {
         cluster.kill_witness(lost);
         cluster.lose_store_of(lost);
     }
-    wait("the last one knows that it is alone", || cluster.nodes().is_none().then_some(()));
-    let (output, code) = recover(&cluster, "town\nYes I am aware\n");
+    wait("the last node has no majority", || cluster.nodes().is_none().then_some(()));
+    let (output, code) = recover(&cluster, "test\nYes I am aware\n");
     assert_eq!(code, Some(1), "{output}");
     assert!(output.contains("This node runs: stop its agent or voter first"), "{output}");
 
-    let (output, code) = cluster.ctl_with(&cluster.witness_config(1), &["store", "recover"], "town\nYes I am aware\n");
+    let (output, code) = cluster.ctl_with(&cluster.witness_config(1), &["store", "recover"], "test\nYes I am aware\n");
     assert_eq!(code, Some(1), "{output}");
     assert!(output.contains("reaches no majority") && !output.contains("is not lost"), "{output}");
 
     assert_eq!(cluster.stop_witness(0), Some(0));
-    for (typed, refusal) in [("city\n", "That is not the cluster name"), ("town\nyes\n", "You did not exactly type")] {
+    for (typed, refusal) in [("other\n", "That is not the cluster name"), ("test\nyes\n", "You did not exactly type")] {
         let (output, code) = recover(&cluster, typed);
         assert_eq!(code, Some(1), "{output}");
         assert!(output.contains(refusal), "{output}");
     }
-    let (output, code) = recover(&cluster, "town\nYes I am aware\n");
+    let (output, code) = recover(&cluster, "test\nYes I am aware\n");
     assert_eq!(code, Some(0), "{output}");
     assert!(
         output.contains(&format!("No answer, this node included:\n  {}: ", cluster.voters().address(0))),
@@ -190,11 +191,11 @@ fn a_voter_that_cannot_start_logs_the_reason() {
     let mut bytes = fs::read(&file).expect("it has a store");
     let middle = bytes.len() / 2;
     bytes[..middle].iter_mut().for_each(|byte| *byte ^= 0x5a);
-    fs::write(&file, bytes).expect("the directory is ours");
+    fs::write(&file, bytes).expect("the test directory is writable");
     refused(&mut cluster, "store.redb");
 
     let file = cluster.base.join("nobody.yml");
-    fs::write(&file, "raft: {partner_addrs: ['127.0.0.1:1']}\n").expect("the directory is ours");
+    fs::write(&file, "raft: {partner_addrs: ['127.0.0.1:1']}\n").expect("the test directory is writable");
     let out = cluster.command(&cluster.base.join("tamada")).arg("voter").arg(&file).output().expect("it runs");
     let output = String::from_utf8_lossy(&out.stderr);
     assert_eq!(out.status.code(), Some(1));
@@ -206,7 +207,7 @@ fn patroni_raft_controller_starts_a_voter() {
     let cluster = TestCluster::new(DcsKind::Embedded { witnesses: 1 }, 0);
     cluster.wait_for_nodes(&[0], &[]);
     let (program, log) = (cluster.base.join("patroni_raft_controller"), cluster.base.join("controller.log"));
-    symlink(cluster.base.join("tamada"), &program).expect("the directory is ours");
+    symlink(cluster.base.join("tamada"), &program).expect("the test directory is writable");
     let out = cluster.command(&program).arg("--version").output().expect("it runs");
     assert_eq!(
         String::from_utf8_lossy(&out.stdout),
@@ -216,15 +217,15 @@ fn patroni_raft_controller_starts_a_voter() {
     let file = cluster.base.join("controller.yml");
     let port = tamada_testing::free_port();
     let section = format!("raft: {{self_addr: '127.0.0.1:{port}', data_dir: controller, password: p}}\n");
-    fs::write(&file, format!("{section}log: {{level: INFO}}\n")).expect("the directory is ours");
+    fs::write(&file, format!("{section}log: {{level: INFO}}\n")).expect("the test directory is writable");
     let mut voter = cluster.command(&program);
     let mut voter = voter.arg(&file).stderr(cluster.log_file("controller")).spawn().expect("it runs");
     let says = |what: &str| wait(what, || fs::read_to_string(&log).ok()?.contains(what).then_some(()));
     says("voting in the embedded store");
-    fs::write(&file, format!("{section}log: {{level: DEBUG}}\nbroken: [\n")).expect("the directory is ours");
+    fs::write(&file, format!("{section}log: {{level: DEBUG}}\nbroken: [\n")).expect("the test directory is writable");
     signal(voter.id(), Signal::HUP);
     says("the configuration cannot be used");
     signal(voter.id(), Signal::INT);
-    let ended = wait("it ends", || voter.try_wait().expect("it is our child"));
+    let ended = wait("it ends", || voter.try_wait().expect("the process is a child of the test"));
     assert_eq!(ended.code(), Some(0));
 }

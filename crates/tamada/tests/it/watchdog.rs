@@ -21,7 +21,7 @@ impl Pipe {
     fn new(cluster: &TestCluster) -> Self {
         let path = cluster.base.join("watchdog");
         rustix::fs::mknodat(CWD, &path, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).expect("a free name");
-        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o666)).expect("it is ours");
+        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o666)).expect("the file is writable");
         // Opened for writing too, so that there is no EOF when the agent exits.
         let nonblocking = rustix::fs::OFlags::NONBLOCK.bits().cast_signed();
         Self(File::options().read(true).write(true).custom_flags(nonblocking).open(path).expect("it was made"))
@@ -76,10 +76,10 @@ fn a_leader_keeps_it_alive_until_nothing_can_be_written() {
     let started = pipe.wait_for("it is started when the lock is asked for", "1");
     assert!(started.strip_prefix("Ctimeout=3\n").is_some_and(only_keepalives), "{started}");
     cluster.wait_for_cluster(0);
-    pipe.wait_for("each renewal is a sign of life", "11");
+    pipe.wait_for("each renewal sends a keepalive", "11");
     // A 3 s timeout would expire before that, so extra keepalives come between the renewals, which are a second apart.
     let mut last = clock();
-    wait("there is another one within the same lease", || {
+    wait("an extra keepalive comes within the same lease", || {
         let received = !pipe.received().is_empty();
         let since = if received { std::mem::replace(&mut last, clock()).elapsed() } else { cluster.ttl() };
         (since < Duration::from_millis(500)).then_some(())
@@ -96,7 +96,7 @@ fn a_leader_keeps_it_alive_until_nothing_can_be_written() {
     cluster.freeze_agent(0);
     pipe.received();
     wait("the guard stops PostgreSQL", || cluster.postmaster(0).is_none().then_some(()));
-    assert_eq!(pipe.received(), "", "nobody keeps it alive for an agent that is frozen");
+    assert_eq!(pipe.received(), "", "a frozen agent sends no keepalives");
     cluster.thaw_agent(0);
     cluster.wait_for_cluster(0);
     pipe.wait_for("a leader again", "11");
@@ -111,7 +111,7 @@ fn a_leader_keeps_it_alive_until_nothing_can_be_written() {
 fn automatic_mode_uses_an_available_device_until_switched_off() {
     let (cluster, mut pipe) = with_a_pipe("automatic");
     cluster.wait_for_cluster(0);
-    pipe.wait_for("each renewal is a sign of life", "11");
+    pipe.wait_for("each renewal sends a keepalive", "11");
     cluster.write_configuration(0, &watchdog("off", &cluster, "watchdog"));
     signal(cluster.members[0].agent_pid().expect("it runs"), Signal::HUP);
     pipe.wait_for("a reload that switches it off stops it", "V");
@@ -131,12 +131,12 @@ fn while_postgres_stops_it_is_kept_alive_until_no_client_is_left() {
     signal(cluster.members[0].agent_pid().expect("it runs"), Signal::TERM);
     wait("PostgreSQL stops", || cluster.log(0).contains("received fast shutdown request").then_some(()));
     pipe.received();
-    let meanwhile = pipe.wait_for("somebody may still write", "111");
+    let meanwhile = pipe.wait_for("keepalives continue while a client is connected", "111");
     assert!(only_keepalives(&meanwhile), "{meanwhile}");
     signal(backend, Signal::CONT);
-    pipe.wait_for("nobody can write any more", "V");
+    pipe.wait_for("the watchdog is disarmed after the last client", "V");
     assert_eq!(cluster.wait_for_exit(0), Some(0));
-    client.wait().expect("it is our child");
+    client.wait().expect("the process is a child of the test");
 }
 
 #[test]
@@ -153,10 +153,10 @@ fn a_member_without_its_required_watchdog_is_not_promoted() {
     assert!(cluster.log(1).contains("Member a is not watchdog capable"), "{}", cluster.log(1));
 
     let mut pipe = Pipe::new(&cluster);
-    std::fs::rename(cluster.base.join("watchdog"), cluster.base.join("nowhere")).expect("it is ours");
-    wait("one that is there is found", || cluster.status(0)?["watchdog_failed"].is_null().then_some(()));
+    std::fs::rename(cluster.base.join("watchdog"), cluster.base.join("nowhere")).expect("the file is writable");
+    wait("the agent finds the new device", || cluster.status(0)?["watchdog_failed"].is_null().then_some(()));
     cluster.kill_host(1);
-    wait("it leads now", || cluster.leader().filter(|at| *at == 0));
+    wait("it is promoted", || cluster.leader().filter(|at| *at == 0));
     pipe.wait_for("with its watchdog", "11");
 }
 
@@ -190,7 +190,7 @@ sleep 60
 fn a_kernel_resets_a_machine_only_if_its_leader_froze() {
     let kernel = Path::new("/usr/bin/linux.uml");
     if !is_full_run() || !kernel.exists() {
-        eprintln!("left to `make chaos`, where there is User-mode Linux");
+        eprintln!("skipped: needs `make chaos` and User-mode Linux");
         return;
     }
     let mut cluster = TestCluster::new(DcsKind::Embedded { witnesses: 0 }, 1);
@@ -208,5 +208,5 @@ fn a_kernel_resets_a_machine_only_if_its_leader_froze() {
     let is_there = |step: &str| cluster.base.join(step).exists();
     wait("the machine is reset", || is_there("was-reset").then_some(()));
     assert!(is_there("outlived"), "an agent that has ended needs no watchdog");
-    assert!(is_there("frozen"), "nor does one that leads");
+    assert!(is_there("frozen"), "a healthy leader is not reset");
 }

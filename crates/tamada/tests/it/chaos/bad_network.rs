@@ -17,13 +17,13 @@ fn scenario_16_the_network_is_bad() {
         let Some(mut harness) = context.cluster_with_impairments(EMBEDDED, SHORT_TTL) else { return };
         at_the_primary(&mut harness, "loses every fifth packet", lossy(0.2));
         if is_full_run() {
-            at_the_primary(&mut harness, "is late by 100 to 300 ms, packets overtake each other", delayed(100, 200));
-            at_the_primary(&mut harness, "is late by 3 s", delayed(3000, 0));
-            at_the_primary(&mut harness, "is late by 10 s", delayed(10_000, 0));
+            at_the_primary(&mut harness, "is delayed by 100 to 300 ms, with reordering", delayed(100, 200));
+            at_the_primary(&mut harness, "is delayed by 3 s", delayed(3000, 0));
+            at_the_primary(&mut harness, "is delayed by 10 s", delayed(10_000, 0));
             at_the_primary(&mut harness, "loses four of five packets", lossy(0.8));
             let Some(mut harness) = context.cluster_with_impairments(DcsKind::Etcd, SHORT_TTL) else { return };
-            at_the_store(&mut harness, "is late by 100 to 300 ms", delayed(100, 200));
-            at_the_store(&mut harness, "is late by 1 s", delayed(1000, 0));
+            at_the_store(&mut harness, "is delayed by 100 to 300 ms", delayed(100, 200));
+            at_the_store(&mut harness, "is delayed by 1 s", delayed(1000, 0));
             at_the_store(&mut harness, "loses every fifth packet", lossy(0.2));
         }
     });
@@ -45,7 +45,7 @@ fn at_the_primary(harness: &mut Harness, what: &str, impairment: Impairment) {
 }
 
 fn at_the_store(harness: &mut Harness, what: &str, impairment: Impairment) {
-    harness.round(&format!("the store's network {what}"), ASYNC_LOSS, |harness, _| {
+    harness.round(&format!("the DCS's network {what}"), ASYNC_LOSS, |harness, _| {
         harness.cluster.testbed.impair(harness.cluster.dcs_host(), impairment);
         harness.hold_for_ttls(LONG);
     });

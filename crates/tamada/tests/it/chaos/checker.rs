@@ -78,7 +78,7 @@ fn identical_tables(tables: &[Vec<u64>]) -> Result<Vec<u64>, String> {
         table.sort_unstable();
         table
     });
-    let first = sorted.next().ok_or("no table to look into")?;
+    let first = sorted.next().ok_or("no table to check")?;
     match sorted.position(|other| other != first) {
         None => Ok(first),
         Some(at) => Err(format!("the tables of the first member and of number {} differ", at + 1)),
@@ -124,7 +124,7 @@ fn no_split_brain(writes: &[Write]) -> Result<(), String> {
         let later = timelines.range(by.timeline + 1..).find(|(_, (first, _))| *first < write.sent_at);
         if let Some((timeline, (first, member))) = later {
             return Err(format!(
-                "two at once: member {member} had acknowledged on timeline {timeline} at {first:?}, and then {write:?}"
+                "split brain: member {member} had acknowledged on timeline {timeline} at {first:?}, and then {write:?}"
             ));
         }
     }
@@ -224,7 +224,7 @@ mod tests {
     #[test]
     fn a_former_primary_that_still_acknowledges_is_found() {
         let writes = [ok(1, 10, 0, 1), ok(2, 20, 1, 2), ok(3, 22, 0, 1)];
-        assert!(violation(&writes, &[1, 2]).contains("two at once"));
+        assert!(violation(&writes, &[1, 2]).contains("split brain"));
     }
 
     #[test]

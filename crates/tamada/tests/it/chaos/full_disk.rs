@@ -29,7 +29,7 @@ fn primary_is_full(context: &ScenarioContext, store: DcsKind) {
         assert_eq!(leader, SMALL);
         let disk = harness.cluster.data_dir(SMALL);
         harness.cluster.testbed.machine(SMALL).fill(&disk);
-        wait("PostgreSQL cannot go on", || harness.cluster.sql(SMALL, "select pg_switch_wal()").err());
+        wait("PostgreSQL fails on the full disk", || harness.cluster.sql(SMALL, "select pg_switch_wal()").err());
         for _ in 0..20 {
             harness.hold_for_ttls(0.1);
             assert!(harness.cluster.get(SMALL, "/patroni").is_some(), "the agent answers");

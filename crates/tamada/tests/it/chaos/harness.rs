@@ -79,7 +79,7 @@ impl Harness {
         let leader = self.cluster.wait_for_cluster(MEMBERS - 1);
         let (begun, clients) = (self.record.now(), self.start_clients());
         self.wait_for_writes();
-        eprintln!("scenario {}: {what}; {} leads", self.number, self.cluster.members[leader].name);
+        eprintln!("scenario {}: {what}; the leader is {}", self.number, self.cluster.members[leader].name);
         inject(self, leader);
         let healed = self.heal();
         let resumed = self.resumed_since(healed);
@@ -110,8 +110,8 @@ impl Harness {
     fn stop_clients(&self, clients: Vec<JoinHandle<()>>) {
         self.record.close();
         for client in clients {
-            wait("a client comes to its end", || client.is_finished().then_some(()));
-            self.cluster.client_machine().block_on(client).expect("no client found anything that cannot be");
+            wait("a client stops", || client.is_finished().then_some(()));
+            self.cluster.client_machine().block_on(client).expect("no client panicked");
         }
     }
 
@@ -126,7 +126,7 @@ impl Harness {
         self.wait_for_writes();
         let first = self.record.first_acknowledged_since(healed).expect("some are");
         let took = first - healed;
-        assert!(took <= RECOVERY_LIMIT, "writes were acknowledged again only {took:?} after all was mended");
+        assert!(took <= RECOVERY_LIMIT, "writes were acknowledged again only {took:?} after the fault was healed");
         took
     }
 

@@ -29,9 +29,9 @@ impl Direction {
 
     fn between(self, a: &str, b: &str) -> String {
         match self {
-            Self::Both => format!("{a} and {b} do not hear each other"),
-            Self::Outgoing => format!("nothing from {a} reaches {b}"),
-            Self::Incoming => format!("nothing from {b} reaches {a}"),
+            Self::Both => format!("{a} and {b} are partitioned"),
+            Self::Outgoing => format!("packets from {a} to {b} are dropped"),
+            Self::Incoming => format!("packets from {b} to {a} are dropped"),
         }
     }
 }
@@ -66,12 +66,12 @@ fn scenario_14_the_primary_is_cut_off() {
 }
 
 fn from_all_hosts(harness: &mut Harness) {
-    harness.round("the primary is cut off from everybody", ASYNC_LOSS, |harness, leader| {
+    harness.round("the primary is isolated from all hosts", ASYNC_LOSS, |harness, leader| {
         harness.partition(&[leader], &harness.all_hosts_except(leader));
         harness.wait_for_other_writer(leader);
     });
     harness.round(
-        "the primary and the other members do not hear each other, clients hear all",
+        "the primary and the other members are partitioned, clients reach both",
         ASYNC_LOSS,
         |harness, leader| {
             harness.partition(&[leader], &harness.others(leader));
@@ -89,7 +89,7 @@ fn from_the_other_members(harness: &mut Harness) {
             harness.hold_for_ttls(LONG);
         });
     }
-    harness.round("no member hears another", ASYNC_LOSS, |harness, _| {
+    harness.round("all members are isolated from each other", ASYNC_LOSS, |harness, _| {
         harness.all().for_each(|index| harness.partition(&[index], &harness.others(index)));
         harness.hold_for_ttls(LONG);
     });
@@ -97,7 +97,7 @@ fn from_the_other_members(harness: &mut Harness) {
 
 fn from_the_dcs(harness: &mut Harness) {
     for direction in Direction::EACH {
-        harness.round(&direction.between("the primary", "the store"), ASYNC_LOSS, |harness, leader| {
+        harness.round(&direction.between("the primary", "the DCS"), ASYNC_LOSS, |harness, leader| {
             harness.cut_between(&Ends { these: vec![leader], those: vec![harness.cluster.dcs_host()] }, direction);
             harness.hold_for_ttls(LONG);
         });
@@ -128,7 +128,7 @@ fn scenario_17_a_peer_vanishes_and_no_connection_is_closed() {
     let test = "chaos::cuts::scenario_17_a_peer_vanishes_and_no_connection_is_closed";
     run_scenario(test, 17, Needs::Machines, |context| {
         let mut harness = context.cluster(EMBEDDED, SHORT_TTL);
-        harness.round("the primary's host vanishes without a word", ASYNC_LOSS, |harness, leader| {
+        harness.round("the primary's host vanishes without closing its connections", ASYNC_LOSS, |harness, leader| {
             harness.partition(&[leader], &harness.all_hosts_except(leader));
             harness.cluster.kill_host(leader);
             harness.wait_for_other_writer(leader);
@@ -140,14 +140,14 @@ fn scenario_17_a_peer_vanishes_and_no_connection_is_closed() {
 }
 
 fn more_silent_failures(harness: &mut Harness) {
-    harness.round("a replica's host vanishes without a word", Loss::Nothing, |harness, leader| {
+    harness.round("a replica's host vanishes without closing its connections", Loss::Nothing, |harness, leader| {
         let replica = harness.others(leader)[0];
         harness.partition(&[replica], &harness.all_hosts_except(replica));
         harness.cluster.kill_host(replica);
         harness.hold_for_ttls(LONG);
     });
     harness.round(
-        &format!("the primary is silent for {SHORT} ttl, and all connections go on"),
+        &format!("the primary is unreachable for {SHORT} ttl, and its connections survive"),
         Loss::Nothing,
         |harness, leader| {
             harness.partition(&[leader], &harness.all_hosts_except(leader));
@@ -157,8 +157,8 @@ fn more_silent_failures(harness: &mut Harness) {
 }
 
 #[test]
-fn scenario_20_the_store_is_away() {
-    run_scenario("chaos::cuts::scenario_20_the_store_is_away", 20, Needs::Machines, |context| {
+fn scenario_20_the_dcs_is_unreachable() {
+    run_scenario("chaos::cuts::scenario_20_the_dcs_is_unreachable", 20, Needs::Machines, |context| {
         let mut harness = context.cluster(DcsKind::Etcd, SHORT_TTL);
         dcs_unreachable_for(&mut harness, LONG);
         if is_full_run() {
@@ -171,7 +171,7 @@ fn scenario_20_the_store_is_away() {
 
 /// `time` is in ttls. No member can take the lock meanwhile.
 fn dcs_unreachable_for(harness: &mut Harness, time: f64) {
-    harness.round(&format!("nobody hears the store for {time} ttl"), Loss::Nothing, |harness, _| {
+    harness.round(&format!("the DCS is unreachable for {time} ttl"), Loss::Nothing, |harness, _| {
         let store = harness.cluster.dcs_host();
         harness.partition(&[store], &harness.all_hosts_except(store));
         harness.hold_for_ttls(time);
@@ -179,13 +179,13 @@ fn dcs_unreachable_for(harness: &mut Harness, time: f64) {
 }
 
 fn dcs_outage_with_other_faults(harness: &mut Harness) {
-    harness.round(&format!("the store is killed, and comes back after {LONG} ttl"), Loss::Nothing, |harness, _| {
+    harness.round(&format!("the DCS is killed, and restarted after {LONG} ttl"), Loss::Nothing, |harness, _| {
         harness.cluster.dcs.kill();
         harness.hold_for_ttls(LONG);
     });
     // After the outage, the restarted replica may reach the DCS first, before it can reach the other members.
     harness.round(
-        &format!("the store is away for {LONG} ttl, and a replica's host dies meanwhile"),
+        &format!("the DCS is unreachable for {LONG} ttl, and a replica's host dies meanwhile"),
         ASYNC_LOSS,
         |harness, leader| {
             let (store, replica) = (harness.cluster.dcs_host(), harness.others(leader)[0]);

@@ -39,32 +39,32 @@ fn scenario_41_everything_is_killed_and_comes_back() {
 
 fn in_any_order(context: &ScenarioContext) {
     let mut harness = context.cluster(DcsKind::Etcd, SHORT_TTL);
-    harness.round("everything killed, the store first, then all at once", Loss::Nothing, |harness, _| {
+    harness.round("everything killed; restarted: the DCS first, then all at once", Loss::Nothing, |harness, _| {
         harness.kill_everything();
         harness.cluster.start_dcs();
     });
     harness.round(
-        "everything killed, the primary first, then the store, then the others",
+        "everything killed; restarted: the primary first, then the DCS, then the others",
         Loss::Nothing,
         |harness, leader| {
             harness.kill_everything();
             harness.cluster.start(leader);
             harness.hold_for_ttls(1.0);
             harness.cluster.start_dcs();
-            wait("it leads", || harness.cluster.leader());
+            wait("it is the primary", || harness.cluster.leader());
         },
     );
-    harness.round("everything killed, all at once, the store last", Loss::Nothing, |harness, _| {
+    harness.round("everything killed; restarted: all members, then the DCS", Loss::Nothing, |harness, _| {
         harness.kill_everything();
         harness.cluster.start_all();
         harness.hold_for_ttls(2.0);
     });
     // The replicas cannot know what they have not received, so the asynchronous loss bound applies.
-    harness.round("everything killed, the primary comes back when another leads", ASYNC_LOSS, |harness, leader| {
+    harness.round("everything killed, the primary returns after a failover", ASYNC_LOSS, |harness, leader| {
         harness.kill_everything();
         harness.cluster.start_dcs();
         harness.others(leader).into_iter().for_each(|index| harness.cluster.start(index));
-        wait("another leads", || harness.cluster.leader());
+        wait("another member is the primary", || harness.cluster.leader());
     });
 }
 

@@ -27,7 +27,7 @@ pub struct ScenarioContext {
 pub fn run_scenario(test: &str, number: u32, needs: Needs, body: impl FnOnce(&ScenarioContext)) {
     with_machines_if_possible(test, |machines| match (needs, machines) {
         (Needs::Machines, Machines::Shared) => {
-            eprintln!("{test} is left out: this system grants nobody a machine of his own");
+            eprintln!("{test} is skipped: this system allows no network namespaces");
         }
         (Needs::Machines, Machines::Separate) | (Needs::Processes, _) => body(&ScenarioContext { number, machines }),
     });
@@ -50,10 +50,7 @@ impl ScenarioContext {
                 Some(harness)
             }
             Err(error) => {
-                eprintln!(
-                    "scenario {} is left out: no network devices that are made of software: {error}",
-                    self.number
-                );
+                eprintln!("scenario {} is skipped: cannot create TAP devices: {error}", self.number);
                 None
             }
         }

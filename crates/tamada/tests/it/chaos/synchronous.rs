@@ -34,14 +34,14 @@ impl Harness {
     /// Returns a synchronous standby.
     fn wait_for_synchronous(&self) -> usize {
         let listed = |path| self.cluster.listed(path).next();
-        wait("commits wait for a standby", || listed("/sync").or_else(|| listed("/quorum")))
+        wait("a standby is synchronous", || listed("/sync").or_else(|| listed("/quorum")))
     }
 }
 
 fn primary_is_lost(harness: &mut Harness, standbys: &str) {
     harness.wait_for_synchronous();
     harness.round(
-        &format!("commits wait for {standbys}; the primary's host is lost"),
+        &format!("synchronous replication to {standbys}; the primary's host is lost"),
         Loss::Nothing,
         |harness, leader| {
             harness.cluster.kill_host(leader);
@@ -54,7 +54,9 @@ fn primary_is_lost(harness: &mut Harness, standbys: &str) {
 fn primary_is_cut_off(harness: &mut Harness, standbys: &str) {
     harness.wait_for_synchronous();
     harness.round(
-        &format!("commits wait for {standbys}; the primary and the others do not hear each other, clients hear all"),
+        &format!(
+            "synchronous replication to {standbys}; the primary and the others are partitioned, clients reach both"
+        ),
         Loss::Nothing,
         |harness, leader| {
             let mut others = harness.others(leader);
@@ -68,7 +70,7 @@ fn primary_is_cut_off(harness: &mut Harness, standbys: &str) {
 
 fn standby_is_lost(harness: &mut Harness) {
     let standby = harness.wait_for_synchronous();
-    harness.round("commits wait for one standby, whose host is lost", Loss::Nothing, |harness, _| {
+    harness.round("synchronous replication to one standby, whose host is lost", Loss::Nothing, |harness, _| {
         harness.cluster.kill_host(standby);
         harness.wait_for_writes();
     });

@@ -26,7 +26,7 @@ impl Row<'_> {
     pub fn print(&self) {
         eprintln!("{self}");
         let Some(file) = std::env::var_os(FILE) else { return };
-        let mut table = File::options().create(true).append(true).open(file).expect("whoever names it may write there");
+        let mut table = File::options().create(true).append(true).open(file).expect("the table file is writable");
         writeln!(table, "{self}").expect("there is room for a row");
     }
 }

@@ -120,12 +120,12 @@ fn one(key: usize) -> Keys {
 
 pub fn key(name: &[u8]) -> usize {
     let number = name.strip_prefix(PREFIX).and_then(|number| std::str::from_utf8(number).ok()?.parse().ok());
-    number.unwrap_or_else(|| panic!("{name:?} is not a key of ours"))
+    number.unwrap_or_else(|| panic!("{name:?} is not a key of the workload"))
 }
 
 pub fn value(bytes: &[u8]) -> u64 {
     let text = std::str::from_utf8(bytes).ok().and_then(|text| text.parse().ok());
-    text.unwrap_or_else(|| panic!("{bytes:?} is not a value of ours"))
+    text.unwrap_or_else(|| panic!("{bytes:?} is not a value of the workload"))
 }
 
 fn entry(kv: &KeyValue) -> Entry {

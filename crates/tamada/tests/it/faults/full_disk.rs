@@ -44,7 +44,7 @@ fn full_disks_of_all_voters_stop_the_store_until_there_is_room() {
         voters.all().for_each(|index| fill(&voters, index));
         let filler = start_log_filler(&voters);
         let is_full = |index: usize| voters.log(index).contains(FULL);
-        wait("a majority says that its disks are full", || {
+        wait("a majority logs a full disk", || {
             (voters.all().filter(|index| is_full(*index)).count() > 1).then_some(())
         });
         wait("nothing is acknowledged", || (work.acknowledged_in(Duration::from_secs(1)) == 0).then_some(()));

@@ -100,7 +100,7 @@ impl Record {
     }
 
     pub fn add(&self, op: Op) {
-        self.ops.lock().expect("nobody panics with it").push(op);
+        self.ops.lock().expect("the mutex is not poisoned").push(op);
     }
 
     /// Tells the clients to stop.
@@ -113,12 +113,12 @@ impl Record {
     }
 
     pub fn ops(&self) -> Vec<Op> {
-        self.ops.lock().expect("nobody panics with it").clone()
+        self.ops.lock().expect("the mutex is not poisoned").clone()
     }
 
     /// The number of acknowledged writes that were sent at or after `since`.
     pub fn acknowledged_since(&self, since: Duration) -> usize {
-        let ops = self.ops.lock().expect("nobody panics with it");
+        let ops = self.ops.lock().expect("the mutex is not poisoned");
         ops.iter().rev().filter(|op| op.sent_at >= since && op.is_acknowledged_write()).count()
     }
 }

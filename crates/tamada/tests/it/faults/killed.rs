@@ -108,7 +108,7 @@ fn down_and_up(name: &str, count: usize, orders: impl IntoIterator<Item = Vec<us
             if round % 2 == 0 {
                 voters.kill(*index);
             } else {
-                assert_eq!(voters.stop(*index), Some(0), "it ends in good order");
+                assert_eq!(voters.stop(*index), Some(0), "the voter exits cleanly");
             }
         }
         order.iter().for_each(|index| {

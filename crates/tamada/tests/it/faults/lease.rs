@@ -121,7 +121,7 @@ impl Leases {
         let tenures = self.tenures();
         let early = tenures.iter().find(|(_, tenure)| tenure.gone.is_some_and(|gone| gone < tenure.until));
         match early {
-            Some((id, tenure)) => Err(format!("lease {id} ended while its holder believed in it: {tenure:?}")),
+            Some((id, tenure)) => Err(format!("lease {id} ended before its TTL had passed: {tenure:?}")),
             None => Ok(tenures.len()),
         }
     }
@@ -131,7 +131,7 @@ impl Leases {
     }
 
     fn tenures(&self) -> MutexGuard<'_, BTreeMap<LeaseId, Tenure>> {
-        self.tenures.lock().expect("nobody panics with it")
+        self.tenures.lock().expect("the mutex is not poisoned")
     }
 }
 

@@ -91,7 +91,7 @@ fn a_data_directory_of_another_store() {
     voters.start_all();
     voters.kill(2);
     voters.lose_disk(2);
-    fs::rename(others.data_dir(2), voters.data_dir(2)).expect("both are ours");
+    fs::rename(others.data_dir(2), voters.data_dir(2)).expect("both directories are writable");
     voters.start(2);
     voters.wait_for_line(2, &["belongs to the store", "move its raft.data_dir away"]);
     voters.kill(2);
@@ -105,7 +105,7 @@ fn an_even_number_of_voters() {
     let mut voters = Voters::on_loopback("even", 2);
     voters.start_all();
     let has_warned = |index: usize| voters.log(index).contains("2 voters survive the loss of none");
-    assert!(voters.all().any(has_warned), "whoever founds the store says so");
+    assert!(voters.all().any(has_warned), "the voter that bootstraps the Raft cluster warns");
     let warnings = voters.wait_for_status(0).warnings;
     assert!(warnings.iter().any(|warning| warning.contains("2 voters survive the loss of none")), "{warnings:?}");
 }
@@ -116,8 +116,8 @@ fn one_directory_for_two_voters() {
     voters.start_all();
     let before = voters.home(0);
     let mut second = Voters::on_loopback("sharing", 1);
-    fs::remove_dir_all(second.home(0)).expect("ours");
-    std::os::unix::fs::symlink(before, second.home(0)).expect("ours");
+    fs::remove_dir_all(second.home(0)).expect("the test directory is writable");
+    std::os::unix::fs::symlink(before, second.home(0)).expect("the test directory is writable");
     second.start(0);
     assert_eq!(second.wait_for_exit(0), Some(1));
     second.wait_for_line(0, &["another process uses", "raft.data_dir of its own"]);

@@ -55,7 +55,7 @@ fn the_leader_is_cut_off_from_the_others_but_not_from_its_clients() {
             voters.wait_for_leader(&others);
             work.wait_for_writes(MIN_WRITES);
             let knows = || voters.status(leader).is_some_and(|status| !status.quorum).then_some(());
-            crate::cluster::wait("the old leader says that it hears no majority", knows);
+            crate::cluster::wait("the old leader reports that it has no majority", knows);
             voters.heal_network();
         }
     });
@@ -160,7 +160,7 @@ fn no_write_succeeds_without_a_majority() {
         voters.partition(&[1], &[2]);
         let silent =
             || voters.all().all(|index| voters.status(index).is_some_and(|status| !status.quorum)).then_some(());
-        crate::cluster::wait("each knows that it is alone", silent);
+        crate::cluster::wait("every voter reports that it has no majority", silent);
         assert_eq!(work.acknowledged_in(Duration::from_secs(1)), 0);
         voters.heal_network();
         work.wait_for_writes(MIN_WRITES);

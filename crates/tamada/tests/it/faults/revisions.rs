@@ -41,8 +41,8 @@ fn each_change_was_requested(ops: &[Op], seen: &[WatchEvent]) -> Result<(), Stri
         };
         match writes.get(&value) {
             Some(op) if op.key == change.key && may_have_done(op, change.revision) => {}
-            Some(op) => return Err(format!("{change:?} is not what was asked for and answered: {op}")),
-            None => return Err(format!("nobody asked for {change:?}")),
+            Some(op) => return Err(format!("{change:?} does not match its request and response: {op}")),
+            None => return Err(format!("no client requested {change:?}")),
         }
         if let Some(before) = written.insert(value, change.revision) {
             return Err(format!("{change:?} was written before, at revision {before}"));
@@ -88,7 +88,7 @@ impl Deletions {
                 *left -= 1;
                 Ok(())
             }
-            Some(0) | None => Err(format!("nobody asked for {change:?}")),
+            Some(0) | None => Err(format!("no client requested {change:?}")),
         }
     }
 }
@@ -228,15 +228,17 @@ mod tests {
         let indeterminate = op(Request::Put(7), (1, 2), Response::Indeterminate);
         assert!(violation(&[indeterminate], &[put(2, 7), put(3, 7)]).contains("was written before"));
         let delete = op(Request::Delete, (3, 4), Response::Indeterminate);
-        assert!(violation(&[indeterminate, delete], &[put(2, 7), deleted(3), deleted(4)]).contains("nobody asked"));
+        assert!(
+            violation(&[indeterminate, delete], &[put(2, 7), deleted(3), deleted(4)]).contains("no client requested")
+        );
     }
 
     #[test]
     fn a_change_that_no_client_requested() {
-        assert!(violation(&[], &[put(2, 7)]).contains("nobody asked"));
-        assert!(violation(&[], &[deleted(2)]).contains("nobody asked"));
+        assert!(violation(&[], &[put(2, 7)]).contains("no client requested"));
+        assert!(violation(&[], &[deleted(2)]).contains("no client requested"));
         let failed = op(Request::Put(7), (1, 2), Response::Failed);
-        assert!(violation(&[failed], &[put(2, 7)]).contains("is not what was asked for"));
+        assert!(violation(&[failed], &[put(2, 7)]).contains("does not match its request"));
     }
 
     #[test]

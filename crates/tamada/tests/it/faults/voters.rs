@@ -49,7 +49,7 @@ impl Voters {
 
     /// Configures the voters in separate network namespaces, without starting them.
     pub fn on_separate_machines(name: &str, count: usize) -> Self {
-        let apart = || Machine::isolated().expect("whoever calls has found out that it may");
+        let apart = || Machine::isolated().expect("the caller has checked that namespaces are allowed");
         let machines: Vec<Machine> = (0..count).map(|_| apart()).collect();
         let outside = apart();
         let hub = network::connect(&machines.iter().chain([&outside]).collect::<Vec<_>>());
@@ -64,7 +64,7 @@ impl Voters {
         let processes = addresses.iter().map(|_| None).collect();
         let voters = Self { base, machines, outside, _hub: hub, addresses, processes, clients };
         for index in voters.all() {
-            fs::create_dir_all(voters.home(index)).expect("the directory is ours");
+            fs::create_dir_all(voters.home(index)).expect("the test directory is writable");
             voters.configure(index, &voters.setup(index));
         }
         voters
@@ -109,7 +109,7 @@ impl Voters {
              partner_addrs: {partners:?}\n  data_dir: {}\n  password: {password}\nlog: {{level: INFO}}\n",
             self.data_dir(index).display()
         );
-        fs::write(self.config(index), text).expect("the directory is ours");
+        fs::write(self.config(index), text).expect("the test directory is writable");
     }
 
     pub fn config(&self, index: usize) -> PathBuf {
@@ -136,13 +136,16 @@ impl Voters {
     /// Writes a marker into the voter's log, to help with diagnosing a failed test.
     fn note(&self, index: usize, what: &str) {
         let log = fs::File::options().create(true).append(true).open(self.log_file(index));
-        writeln!(log.expect("the directory is ours"), "--- {what}").expect("it is open");
+        writeln!(log.expect("the test directory is writable"), "--- {what}").expect("it is open");
     }
 
     pub fn start(&mut self, index: usize) {
         self.note(index, "start");
-        let log =
-            fs::File::options().create(true).append(true).open(self.log_file(index)).expect("the directory is ours");
+        let log = fs::File::options()
+            .create(true)
+            .append(true)
+            .open(self.log_file(index))
+            .expect("the test directory is writable");
         let mut command = Command::new(env!("CARGO_BIN_EXE_tamada"));
         command.arg("voter").arg(self.config(index)).current_dir(&self.base);
         command.stdin(Stdio::null()).stdout(log.try_clone().expect("it is open")).stderr(log);
@@ -158,8 +161,8 @@ impl Voters {
     pub fn kill(&mut self, index: usize) {
         if let Some(mut process) = self.processes[index].take() {
             self.note(index, "kill");
-            process.kill().expect("it is our child");
-            process.wait().expect("it is our child");
+            process.kill().expect("the process is a child of the test");
+            process.wait().expect("the process is a child of the test");
         }
     }
 
@@ -171,7 +174,7 @@ impl Voters {
 
     pub fn wait_for_exit(&mut self, index: usize) -> Option<i32> {
         let mut process = self.processes[index].take()?;
-        wait("the voter ends", || process.try_wait().expect("it is our child")).code()
+        wait("the voter ends", || process.try_wait().expect("the process is a child of the test")).code()
     }
 
     pub fn freeze(&self, index: usize) {
@@ -211,7 +214,7 @@ impl Voters {
     pub fn heal_network(&self) {
         let outside = self.all().len();
         for index in self.all() {
-            self.note(index, "mend");
+            self.note(index, "heal the network");
             self.all()
                 .chain([outside])
                 .filter(|to| *to != index)
@@ -255,7 +258,7 @@ impl Voters {
 
     /// Waits until all these voters follow one of them, and returns that leader.
     pub fn wait_for_leader(&self, among: &[usize]) -> usize {
-        wait(&format!("one of {among:?} leads them"), || {
+        wait(&format!("one of {among:?} is their leader"), || {
             let leader = self.leader_of(*among.first()?)?;
             let is_followed = among.iter().all(|index| self.leader_of(*index) == Some(leader));
             (is_followed && among.contains(&leader)).then_some(leader)
@@ -266,7 +269,7 @@ impl Voters {
     pub fn wait_for_healthy(&self) -> usize {
         let all: Vec<usize> = self.all().collect();
         let leader = self.wait_for_leader(&all);
-        wait("all are voters and have what the leader has", || {
+        wait("all nodes are voters and have caught up", || {
             let leaders = self.status(leader)?;
             all.iter()
                 .all(|index| self.status(*index).is_some_and(|own| is_current_voter(&own, &leaders)))
@@ -277,7 +280,7 @@ impl Voters {
 
     /// Waits until all voters have the same contents, at this revision or later.
     pub fn wait_for_agreement(&self, at_least: Revision) {
-        wait("all voters have the same", || {
+        wait("all voters have the same keys", || {
             let contents: Vec<ReadReply> = self.all().map(|index| self.contents(index, at_least)).collect();
             contents.windows(2).all(|two| two[0] == two[1]).then_some(())
         });
@@ -285,7 +288,7 @@ impl Voters {
 
     /// All keys of this voter, at this revision or later.
     fn contents(&self, index: usize, at_least: Revision) -> ReadReply {
-        wait("the voter tells what it has", || {
+        wait("the voter returns its keys", || {
             let (client, all) = (self.client_of(index), Range::of(Keys::From(Default::default())));
             self.outside.block_on(async move {
                 client.read(vec![all], Consistency::AtLeast(at_least), REQUEST_TIMEOUT).await.ok()
@@ -297,7 +300,7 @@ impl Voters {
     pub fn lose_disk(&self, index: usize) {
         self.note(index, "lose the disk");
         assert!(self.processes[index].is_none(), "a running voter holds its files open");
-        fs::remove_dir_all(self.data_dir(index)).expect("the directory is ours");
+        fs::remove_dir_all(self.data_dir(index)).expect("the test directory is writable");
     }
 }
 
@@ -320,7 +323,7 @@ impl Drop for Voters {
             let _ = fs::remove_dir_all(&self.base);
             return;
         }
-        eprintln!("what is left of the voters: {}", self.base.display());
+        eprintln!("the voters' files are kept in {}", self.base.display());
         for index in self.all() {
             let log = self.log(index);
             let lines: Vec<&str> = log.lines().collect();

@@ -26,7 +26,7 @@ struct Segment {
 impl Watcher {
     /// The revision of the last change that was seen.
     pub fn reached(&self) -> Revision {
-        self.0.lock().expect("nobody panics with it").last().map_or(0, Segment::reached)
+        self.0.lock().expect("the mutex is not poisoned").last().map_or(0, Segment::reached)
     }
 
     pub async fn watch(self, store: Client) {
@@ -52,7 +52,7 @@ impl Watcher {
     }
 
     fn begin(&self, from: Revision) {
-        self.0.lock().expect("nobody panics with it").push(Segment { from, seen: Vec::new() });
+        self.0.lock().expect("the mutex is not poisoned").push(Segment { from, seen: Vec::new() });
     }
 
     fn see(&self, changes: &Changes) -> Revision {
@@ -64,7 +64,7 @@ impl Watcher {
                 ChangeKind::Delete => None,
             },
         });
-        let mut segments = self.0.lock().expect("nobody panics with it");
+        let mut segments = self.0.lock().expect("the mutex is not poisoned");
         segments.last_mut().expect("one was begun").seen.extend(seen);
         changes.revision
     }
@@ -78,7 +78,7 @@ impl Segment {
 
 /// Merges the events of all watchers, ordered by revision.
 pub fn seen_by_all(watchers: &[Watcher]) -> Result<Vec<WatchEvent>, String> {
-    let segments = |watcher: &Watcher| watcher.0.lock().expect("nobody panics with it").clone();
+    let segments = |watcher: &Watcher| watcher.0.lock().expect("the mutex is not poisoned").clone();
     merge(&watchers.iter().flat_map(segments).collect::<Vec<_>>())
 }
 

@@ -92,8 +92,8 @@ impl Workload {
         voters.wait_for_healthy();
         self.record.close();
         for task in std::mem::take(&mut self.tasks) {
-            wait("a client comes to its end", || task.is_finished().then_some(()));
-            voters.outside.block_on(task).expect("no client found anything that cannot be");
+            wait("a client stops", || task.is_finished().then_some(()));
+            voters.outside.block_on(task).expect("no client panicked");
         }
         let newest = self.final_round(voters);
         let is_there = |watcher: &Watcher| watcher.reached() >= newest;
@@ -151,7 +151,7 @@ impl fmt::Display for Tally {
         let Self { done, indeterminate, failed, changes, leases } = self;
         write!(
             f,
-            "{done} operations done, {indeterminate} unclear, {failed} failed; {changes} changes seen, {leases} leases"
+            "{done} operations done, {indeterminate} indeterminate, {failed} failed; {changes} changes seen, {leases} leases"
         )
     }
 }

@@ -59,7 +59,7 @@ impl Machine {
             Err(error) => drop(sender.send(Err(error))),
         };
         let thread = std::thread::Builder::new().name("machine".to_owned()).spawn(body)?;
-        let (runtime, thread_id) = receiver.recv().expect("the thread tells how it began")?;
+        let (runtime, thread_id) = receiver.recv().expect("the thread reports its start")?;
         Ok(Self { thread: Some(thread), thread_id: thread_id.as_raw_nonzero().get(), runtime, end: Some(end) })
     }
 
@@ -152,6 +152,6 @@ impl Drop for Machine {
 fn ip(commands: &str) {
     let mut ip = Command::new("ip").args(["-batch", "-"]).stdin(Stdio::piped()).spawn().expect("ip is installed");
     ip.stdin.take().expect("piped").write_all(commands.as_bytes()).expect("ip reads it");
-    let status = ip.wait().expect("it is our child");
+    let status = ip.wait().expect("the process is a child of the test");
     assert!(status.success(), "ip did not do this:\n{commands}");
 }

@@ -16,7 +16,7 @@ pub fn with_machines(test: &str, body: impl FnOnce()) {
     if user_namespaces_allowed() {
         rerun_in_user_namespace(test);
     } else {
-        eprintln!("{test} is left out: this system grants nobody a network of his own ({error})");
+        eprintln!("{test} is skipped: this system allows no network namespaces ({error})");
     }
 }
 
@@ -40,13 +40,13 @@ pub fn with_machines_if_possible(test: &str, body: impl FnOnce(Machines)) {
 }
 
 fn user_namespaces_allowed() -> bool {
-    assert!(std::env::var_os(IN_NAMESPACE).is_none(), "not even in a user namespace a network can be had");
+    assert!(std::env::var_os(IN_NAMESPACE).is_none(), "cannot create a network namespace, even in a user namespace");
     let allowed = Command::new("unshare").args(NAMESPACE).args(["--net", "--mount", "true"]).output();
-    allowed.expect("util-linux is part of every system").status.success()
+    allowed.expect("unshare is installed").status.success()
 }
 
 fn rerun_in_user_namespace(test: &str) {
-    let own = std::env::current_exe().expect("Linux tells");
+    let own = std::env::current_exe().expect("the test binary has a path");
     let mut again = Command::new("unshare");
     again.args(NAMESPACE).arg(own).args(["--exact", test, "--nocapture"]).env(IN_NAMESPACE, "yes");
     let out = again.output().expect("it ran before");

@@ -114,7 +114,7 @@ mod tests {
             let _hub = connect(&[&a, &b, &c]);
             for machine in [&b, &c] {
                 let listener =
-                    machine.block_on(async { TcpListener::bind("0.0.0.0:7").await.expect("nobody else is there") });
+                    machine.block_on(async { TcpListener::bind("0.0.0.0:7").await.expect("the port is free") });
                 machine.start(echo(listener));
             }
             assert!(is_reachable(&a, 1) && is_reachable(&a, 2));
@@ -133,9 +133,9 @@ mod tests {
         with_machines("ground::network::tests::bad_weather_makes_a_cable_slow_and_then_silent", || {
             let [a, b] = [(); 2].map(|()| Machine::isolated().expect("tried before"));
             let Ok((_hub, cables)) = connect_with_impairments(&[&a, &b]) else {
-                return eprintln!("left out: this system has no network devices that are made of software");
+                return eprintln!("skipped: cannot create TAP devices");
             };
-            let listener = b.block_on(async { TcpListener::bind("0.0.0.0:7").await.expect("nobody else is there") });
+            let listener = b.block_on(async { TcpListener::bind("0.0.0.0:7").await.expect("the port is free") });
             b.start(echo(listener));
             assert!(is_reachable(&a, 1));
             cables[1].impair(Impairment { delay: Duration::from_millis(200), jitter: Duration::ZERO, loss: 0.0 });
