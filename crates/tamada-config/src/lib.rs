@@ -6,7 +6,6 @@
 
 mod accept;
 mod check;
-mod controlled;
 mod directory;
 pub mod dynamic;
 mod effective;
@@ -29,6 +28,7 @@ pub mod timing;
 mod validate;
 pub mod yaml;
 
+use tamada_model::controlled;
 use tamada_net::address;
 
 pub use check::{

@@ -2,6 +2,7 @@
 //! settings. This crate has no I/O, no clock and no wire formats (those are in `tamada-wire`).
 
 pub mod cluster;
+pub mod controlled;
 pub mod document;
 pub mod failsafe;
 pub mod job;

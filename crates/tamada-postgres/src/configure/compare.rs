@@ -2,9 +2,7 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use tamada_model::units::{boolean, integer, real};
-
-use super::units;
+use tamada_model::units::{self, boolean, integer, real};
 
 /// One row of `pg_settings`.
 #[derive(Clone, Debug, Default, PartialEq)]

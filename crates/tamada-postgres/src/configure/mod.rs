@@ -11,7 +11,6 @@ pub(crate) mod parameters;
 pub(crate) mod pending;
 pub(crate) mod recovery;
 pub(crate) mod reload;
-pub(crate) mod units;
 pub(crate) mod upstream;
 pub(crate) mod validate;
 pub(crate) mod verify;

@@ -52,7 +52,7 @@ impl Postgres {
         config: &PostgresConfig,
         role: Role,
     ) -> (Parameters, PendingConfiguration) {
-        let (mut parameters, mut warnings) = controlled::values(config, self.major());
+        let (mut parameters, mut warnings) = controlled::values(config);
         parameters.extend(configured(config, role, &mut warnings));
         make_absolute(config, &mut parameters);
         self.0.validator.warn(warnings);

@@ -11,12 +11,12 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use rustix::fs::{MemfdFlags, memfd_create};
-use tamada_model::PendingConfiguration;
+use tamada_model::{PendingConfiguration, units};
 use tokio::sync::OnceCell;
 
 use super::compare::is_file_mode;
+use super::files;
 use super::parameters::Parameters;
-use super::{files, units};
 use crate::process::child;
 use crate::tools::{Tool, Tools};
 
@@ -133,8 +133,8 @@ fn clamp(description: &Description, name: &str, value: &mut String) -> Option<St
     let (min, max) = description.range.filter(|_| !is_file_mode(name))?;
     let unit = units::of_parameter(name);
     let number = match description.kind.as_str() {
-        "integer" => tamada_model::units::integer(value, unit)? as f64,
-        _ => tamada_model::units::real(value, unit)?,
+        "integer" => units::integer(value, unit)? as f64,
+        _ => units::real(value, unit)?,
     };
     let (limit, change) = match number {
         _ if number < min => (min, "too low, increasing"),

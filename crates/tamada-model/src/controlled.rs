@@ -5,9 +5,10 @@
 //! passed to PostgreSQL.
 
 use serde_json::Value;
-use tamada_model::Document;
-use tamada_model::document::scalar_text;
-use tamada_model::units;
+
+use crate::Document;
+use crate::document::scalar_text;
+use crate::units;
 
 /// One controlled parameter.
 pub struct Controlled {
