@@ -3,37 +3,10 @@
 use std::collections::BTreeMap;
 
 use percent_encoding::percent_decode_str;
+use tamada_net::address;
 
 use crate::dsn::Dsn;
-
-/// The keywords that select the server and the session, each with its environment variable.
-const SESSION_KEYWORDS: [(&str, Option<&str>); 11] = [
-    ("host", Some("PGHOST")),
-    ("hostaddr", Some("PGHOSTADDR")),
-    ("port", Some("PGPORT")),
-    ("dbname", Some("PGDATABASE")),
-    ("user", Some("PGUSER")),
-    ("password", Some("PGPASSWORD")),
-    ("passfile", Some("PGPASSFILE")),
-    ("options", Some("PGOPTIONS")),
-    ("application_name", Some("PGAPPNAME")),
-    ("fallback_application_name", None),
-    ("connect_timeout", Some("PGCONNECT_TIMEOUT")),
-];
-
-/// The keywords that a user's section under `postgresql.authentication` also accepts.
-const SECURITY_KEYWORDS: [(&str, Option<&str>); 10] = [
-    ("sslmode", Some("PGSSLMODE")),
-    ("sslcert", Some("PGSSLCERT")),
-    ("sslkey", Some("PGSSLKEY")),
-    ("sslpassword", None),
-    ("sslrootcert", Some("PGSSLROOTCERT")),
-    ("sslcrl", Some("PGSSLCRL")),
-    ("sslcrldir", Some("PGSSLCRLDIR")),
-    ("sslnegotiation", Some("PGSSLNEGOTIATION")),
-    ("gssencmode", Some("PGGSSENCMODE")),
-    ("channel_binding", Some("PGCHANNELBINDING")),
-];
+use crate::keywords::{self, Kind};
 
 /// No variant quotes the connection string, because it may contain a password.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -101,12 +74,12 @@ impl ConnInfo {
     /// The TLS and authentication keywords that have a value.
     pub fn security_options(&self) -> BTreeMap<String, String> {
         let pair = |keyword: &str| Some((keyword.to_owned(), self.get(keyword)?.to_owned()));
-        SECURITY_KEYWORDS.iter().filter_map(|(keyword, _)| pair(keyword)).collect()
+        keywords::select(|kind| kind == Kind::Security).filter_map(|(keyword, _)| pair(keyword)).collect()
     }
 }
 
 fn keywords() -> impl Iterator<Item = (&'static str, Option<&'static str>)> {
-    SESSION_KEYWORDS.into_iter().chain(SECURITY_KEYWORDS)
+    keywords::select(|kind| kind != Kind::EnvironmentOnly)
 }
 
 /// Splits `[user[:password]@][host][:port][/dbname][?keyword=value&...]`.
@@ -118,13 +91,11 @@ fn uri_pairs(uri: &str) -> Result<Vec<(String, String)>, ConnInfoError> {
     if address.contains(',') {
         return Err(ConnInfoError::SeveralHosts);
     }
-    let (host, port) = match address.strip_prefix('[') {
-        Some(bracketed) => {
-            let (host, after) = bracketed.split_once(']').ok_or(ConnInfoError::Syntax)?;
-            (host, after.strip_prefix(':').unwrap_or(after))
-        }
-        None => split(address, ':'),
-    };
+    let (host, port) = address::split(address);
+    if host.starts_with('[') && !host.ends_with(']') {
+        return Err(ConnInfoError::Syntax);
+    }
+    let (host, port) = (address::unbracket(host), port.unwrap_or_default());
     let mut pairs = vec![("user", user), ("password", password), ("host", host), ("port", port), ("dbname", dbname)];
     for parameter in query.split('&').filter(|parameter| !parameter.is_empty()) {
         pairs.push(parameter.split_once('=').ok_or(ConnInfoError::Syntax)?);

@@ -25,6 +25,7 @@ mod dsn;
 mod error;
 mod inspect;
 mod job;
+mod keywords;
 mod markers;
 mod options;
 mod pgpass;

@@ -10,28 +10,7 @@ use tamada_model::Secret;
 use super::{SslOptions, Target};
 use crate::PgError;
 use crate::connect::os_user_name;
-
-/// The libpq keywords that have a default, each with its environment variable.
-const VARIABLES: [(&str, &str); 18] = [
-    ("user", "PGUSER"),
-    ("password", "PGPASSWORD"),
-    ("passfile", "PGPASSFILE"),
-    ("sslmode", "PGSSLMODE"),
-    ("sslcert", "PGSSLCERT"),
-    ("sslkey", "PGSSLKEY"),
-    ("sslcertmode", "PGSSLCERTMODE"),
-    ("sslrootcert", "PGSSLROOTCERT"),
-    ("sslcrl", "PGSSLCRL"),
-    ("sslcrldir", "PGSSLCRLDIR"),
-    ("sslsni", "PGSSLSNI"),
-    ("ssl_min_protocol_version", "PGSSLMINPROTOCOLVERSION"),
-    ("ssl_max_protocol_version", "PGSSLMAXPROTOCOLVERSION"),
-    ("sslnegotiation", "PGSSLNEGOTIATION"),
-    ("gssencmode", "PGGSSENCMODE"),
-    ("channel_binding", "PGCHANNELBINDING"),
-    ("require_auth", "PGREQUIREAUTH"),
-    ("requirepeer", "PGREQUIREPEER"),
-];
+use crate::keywords::{self, Kind};
 
 /// Where Debian's and Red Hat's packages keep `pg_service.conf`, unless `PGSYSCONFDIR` is set.
 const SYSCONF_DIRECTORIES: [&str; 2] = ["/etc/postgresql-common", "/etc/sysconfig/pgsql"];
@@ -62,7 +41,8 @@ pub(crate) fn service_name() -> Option<String> {
 }
 
 pub(crate) fn from_environment() -> SslOptions {
-    let set = VARIABLES.iter().filter_map(|(key, name)| Some(((*key).to_owned(), variable(name)?)));
+    let keywords = keywords::select(|kind| kind != Kind::Session);
+    let set = keywords.filter_map(|(key, name)| Some((key.to_owned(), variable(name?)?)));
     let mut options: SslOptions = set.collect();
     if variable("PGREQUIRESSL").is_some_and(|value| value.starts_with('1')) {
         options.entry("sslmode".to_owned()).or_insert_with(|| "require".to_owned());
