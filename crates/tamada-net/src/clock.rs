@@ -26,3 +26,9 @@ impl Deadline {
         tokio::time::timeout_at(self.0, future).await.ok()
     }
 }
+
+/// The time since boot on `CLOCK_BOOTTIME`, which never steps and keeps running while the host is suspended.
+pub fn boottime() -> Duration {
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+    Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec as u32)
+}

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use tamada_model::{ControlState, Live, Role, State};
+use tamada_net::clock::Deadline;
 
 use crate::address::Addresses;
-use crate::clock::Deadline;
 use crate::configure::files;
 use crate::inspect::data_dir::{self, Files};
 use crate::{PgError, Postgres};

@@ -8,9 +8,9 @@ use tamada_model::{
     CommonTimeline, Comparison, ControlState, Divergence, HistoryFile, LocalWal, Lsn, PostgresConfig, ReadError,
     StaleHistoryFile, Timeline, Upstream,
 };
+use tamada_net::clock::Deadline;
 
 use crate::client::Client;
-use crate::clock::Deadline;
 use crate::connect::StatementTimeout;
 use crate::inspect::wal_sample::{self, SegmentPosition, WalSample};
 use crate::inspect::{history, monitor, replication_commands, waldump};
@@ -527,11 +527,11 @@ struct EndOfWal {
 }
 
 async fn read_local<T>(deadline: Deadline, read: impl Future<Output = Result<T, String>>) -> Result<T, ReadError> {
-    deadline.bound(read).await.unwrap_or_else(|| Err(TIMED_OUT.to_owned())).map_err(ReadError::Local)
+    deadline.limit(read).await.unwrap_or_else(|| Err(TIMED_OUT.to_owned())).map_err(ReadError::Local)
 }
 
 async fn read_leader<T>(deadline: Deadline, read: impl Future<Output = Result<T, String>>) -> Result<T, ReadError> {
-    deadline.bound(read).await.unwrap_or_else(|| Err(TIMED_OUT.to_owned())).map_err(ReadError::Leader)
+    deadline.limit(read).await.unwrap_or_else(|| Err(TIMED_OUT.to_owned())).map_err(ReadError::Leader)
 }
 
 const TIMED_OUT: &str = "timed out";

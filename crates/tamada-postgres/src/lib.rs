@@ -15,7 +15,6 @@ mod address;
 mod adopt;
 mod callbacks;
 mod client;
-mod clock;
 mod configure;
 mod connect;
 mod conninfo;

@@ -9,8 +9,8 @@ use tamada_model::{
     DataDir, DataDirInfo, Live, Lsn, PendingNames, PostgresFacts, Probe, Process, RecoveryStatus, State, Timeline,
     TimelineFingerprint,
 };
+use tamada_net::clock::{Deadline, boottime};
 
-use crate::clock::{Deadline, now};
 use crate::configure::converge;
 use crate::inspect::data_dir::{self, Contents, Files};
 use crate::inspect::{control, history, monitor, replication_commands, timeline_fingerprint};
@@ -64,7 +64,7 @@ impl Postgres {
         let can_rewind = self.can_rewind(deadline).await;
         let shared = self.shared();
         PostgresFacts {
-            observed_at: now(),
+            observed_at: tamada_model::Mono::new(boottime()),
             data,
             process,
             probe: answers,
@@ -244,7 +244,7 @@ impl Postgres {
             | State::StopFailed
             | State::Crashed => {}
         }
-        let result = deadline.bound(self.query_with_retry(&postmaster)).await;
+        let result = deadline.limit(self.query_with_retry(&postmaster)).await;
         let (mut answers, error) = match result {
             Some(Ok(live)) => (Probe::Live(Box::new(live)), None),
             Some(Err(error @ PgError::Rejecting { .. })) => (Probe::Rejecting, Some(error.with_causes())),
@@ -256,9 +256,9 @@ impl Postgres {
             && let RecoveryStatus::Standby(standby) = &mut live.recovery
         {
             // A hung postmaster accepts no new connections, while the kept one still responds.
-            let result = deadline.bound(self.standby_timeline(leader)).await;
+            let result = deadline.limit(self.standby_timeline(leader)).await;
             standby.timeline = result.unwrap_or_else(|| self.shared().timeline);
-            self.shared().slot_copies.proofs.observe(live, now());
+            self.shared().slot_copies.proofs.observe(live, tamada_model::Mono::new(boottime()));
         }
         answers
     }
@@ -297,7 +297,7 @@ impl Postgres {
         };
         self.keep_heartbeat(postmaster.pid, client);
         if let RecoveryStatus::Standby(standby) = &mut live.recovery {
-            self.check_local_wal(standby, now()).await;
+            self.check_local_wal(standby, tamada_model::Mono::new(boottime())).await;
         }
         let mut shared = self.shared();
         shared.server_version = Some(live.server_version);

@@ -7,9 +7,9 @@ use std::task::Poll;
 use std::time::Duration;
 
 use tamada_model::{Cluster, Live, MemberName, PendingNames, SyncNames};
+use tamada_net::clock::Deadline;
 
 use crate::client::Client;
-use crate::clock::Deadline;
 use crate::configure::files;
 use crate::configure::parameters::{SYNC_NAMES, manages_sync_names};
 use crate::connect::StatementTimeout;

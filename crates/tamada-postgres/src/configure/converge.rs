@@ -12,10 +12,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tamada_model::{PostgresConfig, Role};
+use tamada_net::clock::Deadline;
 
 use super::parameters::{manages_sync_names, role_class};
 use crate::Postgres;
-use crate::clock::Deadline;
 use crate::supervisor::InProgress;
 
 /// After a failed write. Health checks can cause many cycles a second, so the interval is a time, not a cycle.

@@ -4,10 +4,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use tamada_model::ControlState;
+use tamada_net::clock::Deadline;
 
 use super::{CancelToken, JobHandle};
 use crate::Postgres;
-use crate::clock::Deadline;
 use crate::inspect::control;
 use crate::inspect::wal_sample::SegmentPosition;
 use crate::process::child;

@@ -4,10 +4,10 @@
 //! commits, and this is the only record of the loss.
 
 use tamada_model::{Discarded, Lsn, Timeline};
+use tamada_net::clock::Deadline;
 
 use super::rewind::CONTROL_TIMEOUT;
 use crate::Postgres;
-use crate::clock::Deadline;
 use crate::inspect::waldump;
 
 impl Postgres {

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use tamada_model::{JobEnd, Role};
+use tamada_net::clock::Deadline;
 
 use super::{JobHandle, Outcome};
 use crate::callbacks::Callback;
 use crate::client::Row;
-use crate::clock::Deadline;
 use crate::process::{child, table};
 use crate::shell_words;
 use crate::tools::Tool;

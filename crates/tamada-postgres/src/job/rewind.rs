@@ -9,10 +9,10 @@ use std::time::Duration;
 use tamada_model::{
     CheckpointFirst, ControlState, JobEnd, Lsn, PgMajor, State, Stop, StopMode, Timeline, Upstream, timeline_starts,
 };
+use tamada_net::clock::Deadline;
 
 use super::stop::RunCallback;
 use super::{JobHandle, Outcome};
-use crate::clock::Deadline;
 use crate::configure::{files, validate};
 use crate::connect::rewind_credentials;
 use crate::dsn;

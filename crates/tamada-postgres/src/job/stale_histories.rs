@@ -14,8 +14,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tamada_model::{Control, Lsn, Timeline, WalBytes};
+use tamada_net::clock::Deadline;
 
-use crate::clock::Deadline;
 use crate::inspect::history;
 use crate::{PgError, Postgres, wal};
 
@@ -77,7 +77,7 @@ impl Postgres {
             return Ok(());
         }
         let deadline = Deadline::after(POSITION_TIMEOUT);
-        let end = deadline.bound(self.end_of_data(deadline)).await.flatten();
+        let end = deadline.limit(self.end_of_data(deadline)).await.flatten();
         self.files(move |config| {
             files.iter().try_for_each(|file| restore_history(file, end)).map_err(PgError::file(DOING, &config.data_dir))
         })

@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_model::{PendingRestart, PostgresConfig, Role, State, SyncNames};
+use tamada_net::clock::Deadline;
 
 use super::{JobHandle, Outcome};
 use crate::callbacks::Callback;
-use crate::clock::Deadline;
 use crate::configure::parameters::{Parameters, raise_to_minimums};
 use crate::configure::reload::CONF;
 use crate::configure::{controlled, converge, files};

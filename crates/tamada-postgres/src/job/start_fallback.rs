@@ -7,10 +7,10 @@
 use std::time::Duration;
 
 use tamada_model::Role;
+use tamada_net::clock::Deadline;
 
 use super::JobHandle;
 use super::start::Started;
-use crate::clock::Deadline;
 use crate::configure::access::AccessFile;
 use crate::configure::parameters::Parameters;
 use crate::{PgError, Postgres};

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 use tamada_model::{CheckpointFirst, ControlState, JobEnd, Role, ShutdownPosition, State, Stop, StopMode};
+use tamada_net::clock::Deadline;
 
 use super::{JobHandle, JobProgress, Outcome};
 use crate::callbacks::Callback;
-use crate::clock::Deadline;
 use crate::connect::StatementTimeout;
 use crate::inspect::{control, waldump};
 use crate::process::postmaster::Postmaster;
@@ -154,7 +154,7 @@ impl Postgres {
         let watching = self.watch_shutdown(stop, postmaster, handle);
         let expired = async {
             match deadline {
-                Some(deadline) => deadline.passed().await,
+                Some(deadline) => tokio::time::sleep(deadline.left()).await,
                 None => std::future::pending().await,
             }
         };

@@ -7,10 +7,10 @@
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
+use tamada_net::clock::boottime;
 
 use super::pid_file::PidFile;
 use super::table;
-use crate::clock::now;
 
 /// Idle backends notice within milliseconds.
 const QUIT_AFTER: Duration = Duration::from_millis(150);
@@ -23,10 +23,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 pub(crate) async fn wait_gone(old_pid_file: Option<PidFile>, timeout: Duration) -> bool {
     let Some(file) = old_pid_file else { return true };
     let Some(segment) = file.shared_memory else { return true };
-    let begin = now();
+    let begin = boottime();
     let mut sent = SignalSent::Nothing;
     while attached(segment) > 0 {
-        let waited = now().since(begin);
+        let waited = boottime().saturating_sub(begin);
         if waited > timeout {
             return false;
         }
