@@ -41,9 +41,13 @@ impl Postgres {
     /// connections.
     async fn adopt_files(&self, is_standby: bool, has_started: bool) -> Result<(), PgError> {
         self.load_last_good().await?;
-        if is_standby {
+        if is_standby || has_started {
             let own = self.files_quick(files::read_agent_conf).await?;
-            self.shared().recovery = own.map(|own| own.recovery).unwrap_or_default();
+            let mut recovery = own.map(|own| own.recovery).unwrap_or_default();
+            // A promoted server still runs with the recovery target settings from its start. If they were removed
+            // from the file, PostgreSQL would log at every reload that they cannot be changed without a restart.
+            recovery.retain(|name, _| is_standby || name.starts_with("recovery_target"));
+            self.shared().recovery = recovery;
         }
         let mut shared = self.shared();
         // Patroni and older releases keep no record of the last start. Their file is the best evidence of it.

@@ -278,10 +278,16 @@ impl Postgres {
         let previous = std::mem::replace(&mut self.shared().query_error, error.clone());
         match error {
             _ if error == previous => {}
-            None => tracing::info!("the agent can query PostgreSQL again"),
+            None if std::mem::take(&mut self.shared().query_failure_logged) => {
+                tracing::info!("the agent can now query PostgreSQL");
+            }
+            None => {}
             // A server that is starting or stopping is not an error.
             Some(error) if *answers == Probe::Rejecting => tracing::info!("{error}"),
-            Some(error) => tracing::error!("the agent cannot query PostgreSQL: {error}"),
+            Some(error) => {
+                self.shared().query_failure_logged = true;
+                tracing::error!("the agent cannot query PostgreSQL: {error}");
+            }
         }
     }
 

@@ -149,6 +149,8 @@ pub(crate) struct SharedState {
     pub advancing_backend: Option<i32>,
     /// The error of the last monitoring query; it is logged when it changes.
     pub query_error: Option<String>,
+    /// Whether a failure of that query was logged as an error, so that its end is logged too.
+    pub query_failure_logged: bool,
     /// Whether `pg_rewind --help` succeeds; checked once.
     pub rewind_works: Option<bool>,
     /// The version that the running server reports.
@@ -219,6 +221,7 @@ impl Postgres {
             slot_copies: SlotCopies::default(),
             advancing_backend: None,
             query_error: None,
+            query_failure_logged: false,
             rewind_works: None,
             server_version: None,
             major: None,

@@ -40,9 +40,14 @@ impl Postgres {
         }
         command.arg("template1").envs(stale_pid.map(|pid| ("PG_GRANDPARENT_PID", pid.to_string())));
         let output = child::run_collecting(command, &handle.cancel, |_| {}).await?;
-        tracing::error!("Crash recovery finished with code={}", output.code);
-        tracing::info!(" stdout={}", output.stdout.trim());
-        tracing::info!(" stderr={}", output.stderr.trim());
+        if output.ok() {
+            tracing::info!("Crash recovery finished with code={}", output.code);
+            tracing::debug!(" stderr={}", output.stderr.trim());
+        } else {
+            tracing::error!("Crash recovery finished with code={}", output.code);
+            tracing::info!(" stdout={}", output.stdout.trim());
+            tracing::info!(" stderr={}", output.stderr.trim());
+        }
         self.shared().control = None;
         // The exit code is only logged. The core decides by the state in `pg_control`.
         Ok(JobEnd::Done)

@@ -59,3 +59,15 @@ async fn a_stopped_standby_is_a_replica() {
     let facts = standby.restarted_agent().await.probe(probe_options()).await;
     assert_eq!((facts.role, facts.state), (Role::Replica, State::Stopped));
 }
+
+#[tokio::test]
+async fn adopting_a_promoted_primary_changes_no_recovery_target() {
+    let primary = Node::primary("a").await;
+    let mut node = Node::standby_of(&primary, "b").await;
+    assert_eq!(node.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    node.postgres = node.restarted_agent().await;
+    node.set_parameters(serde_json::json!({"work_mem": "7MB"})).await;
+    node.until("the server has reloaded", |_| node.log().contains("\"work_mem\" changed")).await;
+    assert!(!node.log().contains("cannot be changed"), "{}", node.log());
+    assert!(!node.read("postgresql.conf").contains("primary_conninfo"));
+}
