@@ -10,6 +10,11 @@ use futures_util::stream::Stream;
 use http::{HeaderMap, Request, Response};
 use hyper::body::Incoming;
 use prost::Message;
+use tamada_etcd_proto::{
+    AlarmRequest, AuthenticateRequest, Call, CompactionRequest, DeleteRangeRequest, LeaseGrantRequest,
+    LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, MemberListRequest,
+    PutRequest, RangeRequest, StatusRequest, TxnRequest, WATCH_PATH,
+};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 use tonic::body::Body;
@@ -18,11 +23,6 @@ use tonic::{Status, Streaming};
 use tonic_prost::ProstCodec;
 
 use crate::errors::{NO_LEADER, TIMED_OUT, TOO_MANY_REQUESTS};
-use crate::messages::{
-    AlarmRequest, AuthenticateRequest, Call, CompactionRequest, DeleteRangeRequest, LeaseGrantRequest,
-    LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, MemberListRequest,
-    PutRequest, RangeRequest, StatusRequest, TxnRequest, WATCH_PATH,
-};
 use crate::server::Server;
 use crate::server::watch::WatchStream;
 

@@ -8,7 +8,6 @@ mod endpoint;
 mod errors;
 mod grpc;
 mod http1;
-pub mod messages;
 mod server;
 mod tls;
 mod translate;

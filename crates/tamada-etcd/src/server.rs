@@ -8,6 +8,7 @@ pub mod watch;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tamada_etcd_proto::ResponseHeader;
 use tamada_raft::{Client, Op, OpReply, Revision, StoreError, Submitted, Txn, TxnReply};
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
@@ -19,7 +20,6 @@ pub use cluster::ETCD_VERSION;
 use crate::auth::Auth;
 use crate::clock::calendar_seconds;
 use crate::errors::{Error, INCONSISTENT, NO_LEADER, STOPPED, TIMED_OUT};
-use crate::messages::ResponseHeader;
 use crate::translate::{signed, to_store};
 
 /// The same as etcd's request timeout: five seconds plus two election timeouts.

@@ -4,7 +4,7 @@
 //! that was sent during the operation. A key created under a lease that was renewed 9 s earlier would expire 9 s before
 //! its holder expects.
 
-use tamada_etcd::messages::{KeyValue, Operation, PutRequest};
+use tamada_etcd_proto::{KeyValue, Operation, PutRequest};
 use tamada_model::ShutdownPosition;
 use tamada_wire::keys::{LEADER, STATUS, parse_status, status_json};
 use tracing::{info, warn};

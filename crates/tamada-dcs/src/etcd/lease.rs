@@ -8,7 +8,7 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use tamada_etcd::messages::{LeaseGrantRequest, LeaseKeepAliveRequest};
+use tamada_etcd_proto::{LeaseGrantRequest, LeaseKeepAliveRequest};
 use tamada_model::Mono;
 use tracing::{debug, error};
 

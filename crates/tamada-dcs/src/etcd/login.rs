@@ -2,7 +2,7 @@
 
 use std::sync::Mutex;
 
-use tamada_etcd::messages::AuthenticateRequest;
+use tamada_etcd_proto::AuthenticateRequest;
 use tamada_model::Secret;
 
 use super::classify_error::is_auth_off;

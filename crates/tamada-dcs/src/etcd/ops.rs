@@ -1,6 +1,6 @@
 //! Builders for the comparisons and operations of etcd transactions.
 
-use tamada_etcd::messages::{
+use tamada_etcd_proto::{
     Compare, CompareTarget, DeleteRangeRequest, Expected, KeyValue, Operation, Outcome, PutRequest, RangeRequest,
     RequestOp, TxnRequest, TxnResponse,
 };

@@ -9,7 +9,7 @@
 //!   lock, because it would be promoted without a leader race.
 //! * A member that waits keeps its member key alive, so that the leader race after the wait includes it.
 
-use tamada_etcd::messages::KeyValue;
+use tamada_etcd_proto::KeyValue;
 use tamada_model::Mono;
 use tamada_wire::keys::LEADER;
 use tracing::warn;

@@ -18,7 +18,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use prost::Message;
-use tamada_etcd::messages::{Call, LeaseKeepAliveRequest};
+use tamada_etcd_proto::{Call, LeaseKeepAliveRequest};
 use tamada_model::Mono;
 use tamada_net::Stream;
 use tamada_net::tls::TlsClient;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tamada_etcd::messages::MemberListRequest;
+use tamada_etcd_proto::MemberListRequest;
 use tamada_model::{Mono, TlsFiles};
 use tamada_net::tls::{Reloading, TlsClient};
 use tracing::debug;

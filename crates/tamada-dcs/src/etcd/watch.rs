@@ -3,8 +3,8 @@
 //! A broken watch is not resumed, whatever the cause (lost connection, compaction, expired token, no Raft leader). The
 //! next one starts at the current revision and sends one notification, so that the agent reads what it missed.
 
-use tamada_etcd::messages::{
-    WATCH_PATH, WatchCreateRequest, WatchEvent, WatchEventKind, WatchOrder, WatchRequest, WatchResponse,
+use tamada_etcd_proto::{
+    WATCH_PATH, WatchCreateRequest, WatchEvent, WatchEventKind, WatchRequest, WatchRequestKind, WatchResponse,
 };
 use tracing::debug;
 
@@ -27,7 +27,7 @@ async fn watch_once(etcd: &Etcd, sender: &ChangeSender) {
     let before = etcd.client.seen();
     let (key, range_end) = etcd.local.keys.whole_range();
     let create = WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() };
-    let request = WatchRequest { request: Some(WatchOrder::Create(create)) };
+    let request = WatchRequest { request: Some(WatchRequestKind::Create(create)) };
     let opened = etcd.client.subscribe::<_, WatchResponse>(WATCH_PATH, request, deadline).await;
     let (active, mut replies) = match opened {
         Ok(opened) => opened,

@@ -1,6 +1,6 @@
 //! Reads from etcd, and writes of all keys except the leader lock.
 
-use tamada_etcd::messages::{
+use tamada_etcd_proto::{
     Call, Compare, DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, RangeResponse, ResponseHeader, TxnRequest,
 };
 use tamada_model::{Cluster, KeyVersion};

@@ -7,8 +7,8 @@ use tamada_dcs::clock::Deadline;
 use tamada_dcs::etcd::endpoints::Endpoint;
 use tamada_dcs::etcd::rpc::Connection;
 use tamada_dcs::resolver::Resolver;
-pub use tamada_etcd::messages::LeaseRevokeRequest as Revoke;
-use tamada_etcd::messages::{Call, HasHeader, ResponseHeader};
+pub use tamada_etcd_proto::LeaseRevokeRequest as Revoke;
+use tamada_etcd_proto::{Call, HasHeader, ResponseHeader};
 
 pub async fn call<C: Call>(port: u16, request: C) -> C::Answer {
     try_call(port, request).await.expect("the server does as it is told")

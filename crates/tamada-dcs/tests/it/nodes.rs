@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tamada_dcs::clock::mono;
 use tamada_dcs::{Dcs, Freshness, Renewal, WriteResult};
-use tamada_etcd::messages::{MemberListRequest, StatusRequest};
+use tamada_etcd_proto::{MemberListRequest, StatusRequest};
 
 use tamada_model::Document;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tamada_dcs::{DcsError, Freshness, Renewal, WriteResult};
-use tamada_etcd::messages::PutRequest;
+use tamada_etcd_proto::PutRequest;
 use tamada_model::{Document, Lsn, Status};
 
 use crate::admin;

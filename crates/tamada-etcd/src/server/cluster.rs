@@ -3,6 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tamada_etcd_proto::{
+    AlarmAction, AlarmRequest, AlarmResponse, AuthenticateRequest, AuthenticateResponse, EtcdMember, MemberListRequest,
+    MemberListResponse, StatusRequest, StatusResponse,
+};
 use tamada_raft::{MemberStatus, StoreStatus};
 use tonic::Status;
 use tracing::warn;
@@ -10,10 +14,6 @@ use tracing::warn;
 use super::{Server, unavailable};
 use crate::clock::calendar_seconds;
 use crate::errors::{AUTH_FAILED, NO_LEADER};
-use crate::messages::{
-    AlarmAction, AlarmRequest, AlarmResponse, AuthenticateRequest, AuthenticateResponse, EtcdMember, MemberListRequest,
-    MemberListResponse, StatusRequest, StatusResponse,
-};
 use crate::translate::signed;
 
 /// The etcd version that the endpoint reports. Clients read the major and minor number.

@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
+use tamada_etcd_proto::{
+    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
+    RangeRequest, RangeResponse, TxnRequest, TxnResponse,
+};
 use tamada_raft::{Consistency, Op, OpReply};
 use tonic::Status;
 
 use super::{REQUEST_TIMEOUT, Server, unavailable};
 use crate::errors::{COMPACTED, Error, INCONSISTENT};
-use crate::messages::{
-    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
-    RangeRequest, RangeResponse, TxnRequest, TxnResponse,
-};
 use crate::translate::{check, from_store, to_store};
 
 impl Server {

@@ -8,16 +8,16 @@ use std::time::Duration;
 
 use futures_util::Stream;
 use futures_util::stream;
+use tamada_etcd_proto::{
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
+    LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest,
+    LeaseTimeToLiveResponse,
+};
 use tamada_raft::{LeaseView, Op, OpReply};
 use tonic::{Code, Status, Streaming};
 
 use super::{REQUEST_TIMEOUT, Server, unavailable};
 use crate::errors::{INCONSISTENT, LEASE_NOT_FOUND, LEASE_TOO_LONG};
-use crate::messages::{
-    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
-    LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest,
-    LeaseTimeToLiveResponse,
-};
 use crate::translate::signed;
 
 /// etcd's maximum TTL.

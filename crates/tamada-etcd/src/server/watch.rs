@@ -10,6 +10,9 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::stream::{self, Stream, StreamExt};
+use tamada_etcd_proto::{
+    WatchCancelRequest, WatchCreateRequest, WatchEventKind, WatchFilter, WatchRequest, WatchRequestKind, WatchResponse,
+};
 use tamada_raft::{Changes, Keys, Watch, WatchEnd};
 use tokio::task::coop::unconstrained;
 use tokio::time::{Interval, interval};
@@ -19,9 +22,6 @@ use tracing::debug;
 
 use super::{REQUEST_TIMEOUT, Server, unavailable};
 use crate::errors::NO_LEADER;
-use crate::messages::{
-    WatchCancelRequest, WatchCreateRequest, WatchEventKind, WatchFilter, WatchOrder, WatchRequest, WatchResponse,
-};
 use crate::translate::{from_store, keys, signed};
 
 /// Per stream. etcd's client library puts all watchers of a process on one stream.
@@ -96,14 +96,14 @@ impl WatchStream {
         }
     }
 
-    async fn handle_request(&mut self, order: WatchOrder) -> Result<(), Status> {
+    async fn handle_request(&mut self, order: WatchRequestKind) -> Result<(), Status> {
         match order {
-            WatchOrder::Create(request) => self.create(request).await,
-            WatchOrder::Cancel(WatchCancelRequest { watch_id }) => {
+            WatchRequestKind::Create(request) => self.create(request).await,
+            WatchRequestKind::Cancel(WatchCancelRequest { watch_id }) => {
                 self.cancel(watch_id);
                 Ok(())
             }
-            WatchOrder::Progress(_) => self.queue_progress([NO_WATCHER]),
+            WatchRequestKind::Progress(_) => self.queue_progress([NO_WATCHER]),
         }
     }
 

@@ -2,7 +2,8 @@
 //! transaction that writes a key twice.
 
 use crate::errors::{EMPTY_KEY, Error, INVALID_SORT, KEY_NOT_FOUND, LEASE_PROVIDED, TOO_MANY_OPS, VALUE_PROVIDED};
-use crate::messages::{
+
+use tamada_etcd_proto::{
     DeleteRangeRequest, Operation, PutRequest, RangeRequest, RequestOp, SortOrder, SortTarget, TxnRequest,
 };
 

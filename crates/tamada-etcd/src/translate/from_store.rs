@@ -3,14 +3,14 @@
 //! Each response inside a transaction carries the revision at its position: the revision before the transaction, until
 //! an operation has changed a key.
 
+use tamada_etcd_proto::{
+    self as messages, DeleteRangeResponse, Operation, Outcome, PutResponse, RangeRequest, RangeResponse, RequestOp,
+    ResponseHeader, ResponseOp, TxnRequest, TxnResponse, WatchEvent, WatchEventKind,
+};
 use tamada_raft::{Change, ChangeKind, KeyValue, OpReply, RangeReply, TxnReply};
 
 use super::{shape, signed};
 use crate::errors::{Error, INCONSISTENT};
-use crate::messages::{
-    self, DeleteRangeResponse, Operation, Outcome, PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseHeader,
-    ResponseOp, TxnRequest, TxnResponse, WatchEvent, WatchEventKind,
-};
 
 pub fn range(request: &RangeRequest, reply: RangeReply, header: ResponseHeader) -> RangeResponse {
     let count = signed(reply.count);
@@ -114,7 +114,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::messages::{DeleteRangeRequest, PutRequest};
+    use tamada_etcd_proto::{DeleteRangeRequest, PutRequest};
 
     fn request_op(request: Operation) -> RequestOp {
         RequestOp { request: Some(request) }

@@ -8,10 +8,10 @@
 
 use std::cmp::Ordering;
 
+use tamada_etcd_proto::{RangeRequest, SortOrder, SortTarget};
 use tamada_raft::{KeyValue, Part, RangeReply};
 
 use super::signed;
-use crate::messages::{RangeRequest, SortOrder, SortTarget};
 
 /// How many keys to read.
 pub fn limit(request: &RangeRequest) -> u64 {

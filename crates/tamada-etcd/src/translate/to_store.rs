@@ -1,14 +1,14 @@
 //! Converts a validated etcd request to the store's types.
 
 use bytes::Bytes;
+use tamada_etcd_proto::{
+    self as messages, CompareResult, CompareTarget, DeleteRangeRequest, Expected, Operation, PutRequest, RangeRequest,
+    RequestOp, TxnRequest,
+};
 use tamada_raft::{Compare, Delete, Is, Op, Operand, Previous, Put, Range, Txn, Update};
 
 use super::{keys, shape};
 use crate::errors::{Error, KEY_NOT_FOUND, UNKNOWN_COMPARISON};
-use crate::messages::{
-    self, CompareResult, CompareTarget, DeleteRangeRequest, Expected, Operation, PutRequest, RangeRequest, RequestOp,
-    TxnRequest,
-};
 
 pub fn range(request: &RangeRequest) -> Range {
     Range {

@@ -1,7 +1,7 @@
 //! Tests of passwords and tokens, and of unsupported calls.
 
 use prost::Message;
-use tamada_etcd::messages::*;
+use tamada_etcd_proto::*;
 use tonic::Code;
 
 use crate::caller::GrpcClient;

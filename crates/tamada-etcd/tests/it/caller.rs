@@ -11,7 +11,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
-use tamada_etcd::messages::Call;
+use tamada_etcd_proto::Call;
 use tokio::net::TcpStream;
 use tonic::body::Body;
 use tonic::{Status, Streaming};

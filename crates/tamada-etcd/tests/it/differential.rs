@@ -6,7 +6,7 @@
 use std::fmt::Debug;
 
 use fastrand::Rng;
-use tamada_etcd::messages::*;
+use tamada_etcd_proto::*;
 use tonic::Status;
 
 use crate::caller::GrpcClient;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use tamada_etcd::messages::RangeRequest;
+use tamada_etcd_proto::RangeRequest;
 use tamada_testing::free_port;
 use tokio::time::{Instant, sleep};
 

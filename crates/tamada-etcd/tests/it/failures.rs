@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tamada_etcd::messages::*;
+use tamada_etcd_proto::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -21,7 +21,7 @@ fn put(value: Vec<u8>) -> PutRequest {
 
 async fn watch(caller: &GrpcClient) -> Streaming<WatchResponse> {
     let create = WatchCreateRequest { key: b"a".to_vec(), ..WatchCreateRequest::default() };
-    let order = WatchRequest { request: Some(WatchOrder::Create(create)) };
+    let order = WatchRequest { request: Some(WatchRequestKind::Create(create)) };
     let requests = futures_util::StreamExt::chain(
         futures_util::stream::iter([order]),
         futures_util::stream::pending::<WatchRequest>(),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::stream::unfold;
-use tamada_etcd::messages::*;
+use tamada_etcd_proto::*;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tonic::Streaming;
@@ -30,7 +30,10 @@ impl Fixture {
             async move { caller.open_stream(WATCH_PATH, ordered).await }
         });
         let first = WatchCreateRequest { key: b"first".to_vec(), ..WatchCreateRequest::default() };
-        requests.send(WatchRequest { request: Some(WatchOrder::Create(first)) }).await.expect("the stream is open");
+        requests
+            .send(WatchRequest { request: Some(WatchRequestKind::Create(first)) })
+            .await
+            .expect("the stream is open");
         let answers = timeout(TIMEOUT, opened).await.expect("it opens in time").expect("no panic").expect("a stream");
         let mut fixture = Self { caller, requests, answers, received: Vec::new() };
         fixture.receive(1).await;
@@ -47,12 +50,12 @@ impl Fixture {
         self.caller.send(delete).await.expect("it is deleted");
     }
 
-    async fn send(&self, send: WatchOrder) {
+    async fn send(&self, send: WatchRequestKind) {
         self.requests.send(WatchRequest { request: Some(send) }).await.expect("the stream is open");
     }
 
     async fn watch(&self, create: WatchCreateRequest) {
-        self.send(WatchOrder::Create(create)).await;
+        self.send(WatchRequestKind::Create(create)).await;
     }
 
     /// Waits for `count` more lines. Each event is one line, and so is a response without events.
@@ -213,9 +216,9 @@ async fn cancel_ends_only_that_watcher() {
             fixture.watch(of(key)).await;
             fixture.receive(1).await;
         }
-        fixture.send(WatchOrder::Cancel(WatchCancelRequest { watch_id: 1 })).await;
+        fixture.send(WatchRequestKind::Cancel(WatchCancelRequest { watch_id: 1 })).await;
         fixture.receive(1).await;
-        fixture.send(WatchOrder::Cancel(WatchCancelRequest { watch_id: 99 })).await;
+        fixture.send(WatchRequestKind::Cancel(WatchCancelRequest { watch_id: 99 })).await;
         fixture.put("a", "unwatched").await;
         fixture.put("b", "one").await;
         fixture.receive(1).await;
@@ -236,7 +239,7 @@ async fn progress_follows_all_earlier_events() {
         fixture.put("elsewhere", "x").await;
         // etcd ignores a progress request until all its watchers are synced.
         while timeout(Duration::from_secs(1), fixture.receive(1)).await.is_err() {
-            fixture.send(WatchOrder::Progress(WatchProgressRequest {})).await;
+            fixture.send(WatchRequestKind::Progress(WatchProgressRequest {})).await;
         }
         fixture
     })

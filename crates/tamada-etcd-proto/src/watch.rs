@@ -6,12 +6,12 @@ use super::{KeyValue, ResponseHeader};
 
 #[derive(Clone, PartialEq, Message)]
 pub struct WatchRequest {
-    #[prost(oneof = "WatchOrder", tags = "1, 2, 3")]
-    pub request: Option<WatchOrder>,
+    #[prost(oneof = "WatchRequestKind", tags = "1, 2, 3")]
+    pub request: Option<WatchRequestKind>,
 }
 
 #[derive(Clone, PartialEq, Oneof)]
-pub enum WatchOrder {
+pub enum WatchRequestKind {
     #[prost(message, tag = "1")]
     Create(WatchCreateRequest),
     #[prost(message, tag = "2")]
