@@ -18,10 +18,11 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use tamada_net::tls::Reloading;
+use tamada_net::tls::with_rustls::Acceptor;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
-use tokio_rustls::TlsAcceptor;
 use tonic::body::Body;
 use tracing::debug;
 
@@ -48,20 +49,20 @@ const SEND_BUFFER_BYTES: usize = 64 * 1024;
 const HEAD_BYTES_MAX: u32 = 16 * 1024;
 
 /// Serves the connection until the client closes it or is idle for too long.
-pub async fn serve(stream: TcpStream, peer: SocketAddr, tls: Option<TlsAcceptor>, server: Arc<Server>) {
+pub async fn serve(stream: TcpStream, peer: SocketAddr, tls: Option<Reloading<Acceptor>>, server: Arc<Server>) {
     // This fails only on a closed socket, which the next read detects.
     drop(stream.set_nodelay(true));
     // Allocate buffers only after the client has sent something.
     if !matches!(timeout(FIRST_REQUEST_TIMEOUT, stream.readable()).await, Ok(Ok(()))) {
         return;
     }
-    match tls {
-        None => Box::pin(serve_http(stream, peer, server)).await,
-        Some(tls) => match timeout(FIRST_REQUEST_TIMEOUT, tls.accept(stream)).await {
-            Ok(Ok(stream)) => Box::pin(serve_http(stream, peer, server)).await,
-            Ok(Err(error)) => debug!("{peer}: TLS: {error}"),
-            Err(_) => debug!("{peer}: TLS handshake timed out"),
-        },
+    let Some(tls) = tls else { return Box::pin(serve_http(stream, peer, server)).await };
+    // This cannot fail: the certificates were loaded at startup, and stay in use if a reload fails.
+    let Ok(Acceptor(acceptor)) = tls.get().await else { return };
+    match timeout(FIRST_REQUEST_TIMEOUT, acceptor.accept(stream)).await {
+        Ok(Ok(stream)) => Box::pin(serve_http(stream, peer, server)).await,
+        Ok(Err(error)) => debug!("{peer}: TLS: {error}"),
+        Err(_) => debug!("{peer}: TLS handshake timed out"),
     }
 }
 

@@ -3,28 +3,26 @@
 //! `connection` serves one client, `grpc` and `http1` route its requests, `server` implements the calls, and
 //! `translate` converts between etcd's messages and the store's types.
 
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tamada_net::tls::with_rustls::{Acceptor, AcceptorOptions, TlsFiles};
+use tamada_net::tls::{LoadError, Reloading};
 use tamada_raft::Client;
-use tamada_raft::transport::TlsFiles;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{MissedTickBehavior, interval, sleep};
+use tokio::time::sleep;
 use tracing::{info, warn};
 
 use crate::auth::Auth;
 use crate::connection;
 use crate::server::Server;
-use crate::tls::Tls;
 
 /// Far more than tools and a few members need. The usual limit is 1024 open files per process, and clients must never
 /// leave the agent without file descriptors.
 const CONNECTIONS_MAX: usize = 250;
-
-/// The longest delay until a renewed certificate is used.
-const READ_CERTIFICATES_EVERY: Duration = Duration::from_secs(60);
 
 /// The pause after `accept` fails, usually because the process is out of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -40,6 +38,17 @@ pub struct EtcdEndpointConfig {
     pub advertise: Option<String>,
 }
 
+/// Why the endpoint could not start.
+#[derive(Debug, thiserror::Error)]
+pub enum EndpointError {
+    #[error("TLS is configured for the etcd endpoint, but raft.cert is not set")]
+    NoCertificate,
+    #[error(transparent)]
+    Tls(#[from] LoadError),
+    #[error("{address}: {}", describe(error))]
+    Listen { address: String, error: io::Error },
+}
+
 /// A running endpoint. Dropping it closes the socket and all connections.
 pub struct EtcdEndpoint {
     address: SocketAddr,
@@ -48,13 +57,14 @@ pub struct EtcdEndpoint {
 
 impl EtcdEndpoint {
     /// Binds the socket and serves on the caller's runtime.
-    pub async fn start(store: Client, config: EtcdEndpointConfig) -> Result<Self, String> {
+    pub async fn start(store: Client, config: EtcdEndpointConfig) -> Result<Self, EndpointError> {
         let tls = match config.tls {
-            Some(files) => Some(Tls::load(files).await?),
+            Some(files) => Some(load_tls(files).await?),
             None => None,
         };
-        let listener = listen(&config.listen).await.map_err(|reason| format!("{}: {reason}", config.listen))?;
-        let address = listener.local_addr().map_err(|e| e.to_string())?;
+        let listen_error = |error| EndpointError::Listen { address: config.listen.clone(), error };
+        let listener = listen(&config.listen).await.map_err(listen_error)?;
+        let address = listener.local_addr().map_err(listen_error)?;
         let scheme = if tls.is_some() { "https" } else { "http" };
         let advertised = config.advertise.map(|address| format!("{scheme}://{address}"));
         let server = Arc::new(Server::new(store, Auth::new(config.password.as_deref()), advertised));
@@ -76,20 +86,27 @@ impl Drop for EtcdEndpoint {
 }
 
 /// Binds the first of the host's addresses that is available.
-async fn listen(address: &str) -> Result<TcpListener, String> {
-    let candidates = tamada_net::address::resolve_listen(address).await.map_err(|e| e.to_string())?;
-    let bound = TcpListener::bind(&candidates[..]).await;
-    bound.map_err(|e| match e.kind() {
-        std::io::ErrorKind::AddrInUse => "another program is using this port; stop it or change raft.etcd_addr".into(),
-        _ => e.to_string(),
-    })
+async fn listen(address: &str) -> io::Result<TcpListener> {
+    TcpListener::bind(&tamada_net::address::resolve_listen(address).await?[..]).await
+}
+
+fn describe(error: &io::Error) -> String {
+    match error.kind() {
+        io::ErrorKind::AddrInUse => "another program is using this port; stop it or change raft.etcd_addr".into(),
+        _ => error.to_string(),
+    }
+}
+
+async fn load_tls(files: TlsFiles) -> Result<Reloading<Acceptor>, EndpointError> {
+    files.cert.as_ref().ok_or(EndpointError::NoCertificate)?;
+    let tls = Reloading::lazy(AcceptorOptions { files, alpn_protocols: vec![b"h2".to_vec(), b"http/1.1".to_vec()] });
+    tls.get().await?;
+    Ok(tls)
 }
 
 /// Accepts connections until the task is aborted, which also ends all connections.
-async fn serve(listener: TcpListener, mut tls: Option<Tls>, server: Arc<Server>) {
+async fn serve(listener: TcpListener, tls: Option<Reloading<Acceptor>>, server: Arc<Server>) {
     let mut clients = JoinSet::new();
-    let mut renewal = interval(READ_CERTIFICATES_EVERY);
-    renewal.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
@@ -100,7 +117,6 @@ async fn serve(listener: TcpListener, mut tls: Option<Tls>, server: Arc<Server>)
                 }
             },
             Some(_) = clients.join_next() => {}
-            _ = renewal.tick() => if let Some(tls) = &mut tls { tls.renew().await },
         }
     }
 }
@@ -109,11 +125,11 @@ fn spawn_connection(
     clients: &mut JoinSet<()>,
     stream: TcpStream,
     peer: SocketAddr,
-    tls: Option<&Tls>,
+    tls: Option<&Reloading<Acceptor>>,
     server: &Arc<Server>,
 ) {
     if clients.len() < CONNECTIONS_MAX {
-        clients.spawn(connection::serve(stream, peer, tls.map(Tls::acceptor), server.clone()));
+        clients.spawn(connection::serve(stream, peer, tls.cloned(), server.clone()));
     } else {
         warn!("etcd endpoint: refused {peer}: the limit of {CONNECTIONS_MAX} connections is reached");
     }

@@ -2,14 +2,12 @@
 //! the keys mean.
 
 mod auth;
-mod clock;
 mod connection;
 mod endpoint;
 mod errors;
 mod grpc;
 mod http1;
 mod server;
-mod tls;
 mod translate;
 
-pub use endpoint::{EtcdEndpoint, EtcdEndpointConfig};
+pub use endpoint::{EndpointError, EtcdEndpoint, EtcdEndpointConfig};

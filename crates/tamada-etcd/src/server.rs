@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_etcd_proto::ResponseHeader;
+use tamada_net::clock::unix_seconds;
 use tamada_raft::{Client, Op, OpReply, Revision, StoreError, Submitted, Txn, TxnReply};
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
@@ -18,7 +19,6 @@ use tracing::debug;
 pub use cluster::ETCD_VERSION;
 
 use crate::auth::Auth;
-use crate::clock::calendar_seconds;
 use crate::errors::{Error, INCONSISTENT, NO_LEADER, STOPPED, TIMED_OUT};
 use crate::translate::{signed, to_store};
 
@@ -51,7 +51,7 @@ impl Server {
     }
 
     pub fn check_token(&self, token: Option<&str>) -> Result<(), Error> {
-        self.access.check_token(token, calendar_seconds())
+        self.access.check_token(token, unix_seconds())
     }
 
     pub fn check_password(&self, password: Option<&str>) -> Result<(), Error> {

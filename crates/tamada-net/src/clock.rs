@@ -1,4 +1,4 @@
-//! Deadlines.
+//! Clocks and deadlines.
 
 use std::time::Duration;
 
@@ -31,4 +31,11 @@ impl Deadline {
 pub fn boottime() -> Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
     Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec as u32)
+}
+
+/// Wall-clock seconds since 1970, for expiry times that other hosts check.
+pub fn unix_seconds() -> u64 {
+    #[expect(clippy::disallowed_methods, reason = "the wall clock is the only clock that hosts share")]
+    let now = std::time::SystemTime::now();
+    now.duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_secs()
 }

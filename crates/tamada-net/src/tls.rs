@@ -1,6 +1,8 @@
 //! TLS on the system's OpenSSL, so that every certificate that libpq or Patroni accepts works here too.
 //!
 //! OpenSSL is loaded by the first [`TlsClient::load`] or [`TlsServer::load`]; a process without TLS never runs it.
+//!
+//! The exception is [`with_rustls`], which the embedded store uses. Both kinds are reloaded by [`Reloading`].
 
 mod cert_reload;
 mod client;
@@ -12,6 +14,7 @@ mod library;
 mod own_certificate;
 mod server;
 mod stream;
+pub mod with_rustls;
 
 pub use cert_reload::{FromFiles, Reloading};
 pub use client::{ClientOptions, Roots, TlsClient, Verify};

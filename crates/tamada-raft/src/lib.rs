@@ -4,7 +4,6 @@
 //! them, [`transport`] connects and authenticates nodes, and `node::join` bootstraps or joins a Raft cluster.
 
 mod client;
-mod clock;
 mod codec;
 mod consensus;
 mod disk;
@@ -17,10 +16,12 @@ mod request;
 pub mod transport;
 pub mod txn;
 
+use tamada_net::clock;
+
 pub use client::{
     Changes, Client, Consistency, LocalStatus, MemberChange, MemberStatus, ReadReply, StoreError, StoreStatus,
     Submitted, Watch, WatchEnd,
 };
-pub use node::{Voter, VoterConfig};
-pub use recover::recover;
+pub use node::{StartError, Voter, VoterConfig};
+pub use recover::{RecoverError, recover};
 pub use txn::*;

@@ -31,7 +31,7 @@ use crate::request::{Failure, Hop, Reply, Request, RequestEnvelope};
 use crate::transport::CallError;
 use crate::{Command, Keys, Outcome, Range, Revision};
 
-pub use voter::{Voter, VoterConfig};
+pub use voter::{StartError, Voter, VoterConfig};
 
 use status::{Contacts, Leader};
 
@@ -95,9 +95,9 @@ impl Node {
     /// Retries an "unreachable" error until the timeout, because a node that has just started or reconnected usually
     /// finds the others within moments.
     async fn run_with_retries(&self, request: Request, time_limit: Duration) -> Result<Reply, Failure> {
-        let deadline = clock::now() + time_limit;
+        let deadline = clock::boottime() + time_limit;
         loop {
-            let time_limit = deadline.saturating_sub(clock::now());
+            let time_limit = deadline.saturating_sub(clock::boottime());
             match self.run(RequestEnvelope { request: request.clone(), timeout: time_limit, hop: Hop::First }).await {
                 Err(Failure::Store(StoreError::Unreachable(_))) if time_limit > RETRY_INTERVAL => {
                     sleep(RETRY_INTERVAL).await
@@ -109,7 +109,7 @@ impl Node {
 
     pub async fn run(&self, envelope: RequestEnvelope) -> Result<Reply, Failure> {
         let sent = Sent::default();
-        let deadline = clock::now() + envelope.timeout;
+        let deadline = clock::boottime() + envelope.timeout;
         match timeout(envelope.timeout, self.serve(&envelope, deadline, &sent)).await {
             Ok(response) => response,
             Err(_) if sent.get() => {
@@ -180,7 +180,7 @@ impl Node {
     async fn via_partners(&self, request: &Request, deadline: Duration, sent: &Sent) -> Result<Reply, Failure> {
         let mut failure = unreachable(self.unavailable_reason());
         for (tried, address) in self.config.partner_addrs.iter().enumerate() {
-            let left = deadline.saturating_sub(clock::now());
+            let left = deadline.saturating_sub(clock::boottime());
             let time_limit = left / u32::try_from(self.config.partner_addrs.len() - tried).unwrap_or(u32::MAX);
             let envelope = RequestEnvelope { request: request.clone(), timeout: time_limit, hop: Hop::Relayed };
             sent.set(request.is_write());
@@ -319,7 +319,7 @@ impl Node {
         deadline: Duration,
         sent: &Sent,
     ) -> Result<Reply, Failure> {
-        let time_limit = deadline.saturating_sub(clock::now());
+        let time_limit = deadline.saturating_sub(clock::boottime());
         let envelope = RequestEnvelope { request: request.clone(), timeout: time_limit, hop: Hop::Last };
         let is_write = request.is_write();
         sent.set(is_write);

@@ -1,25 +1,37 @@
 //! `tamadactl store recover`: recovery after a majority of the voters is permanently lost.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::consensus::{self, NewCluster};
 use crate::disk::Disk;
 
+/// Why a recovery failed.
+#[derive(Debug, thiserror::Error)]
+pub enum RecoverError {
+    #[error("{} does not exist: there is nothing to recover", .0.display())]
+    NoDataDir(PathBuf),
+    /// The data directory is in use, empty, damaged or not writable. The message says which.
+    #[error("{0}")]
+    Storage(String),
+    #[error("could not start a runtime: {0}")]
+    Runtime(std::io::Error),
+}
+
 /// Makes the stopped node in `data_dir` the only voter of a new Raft cluster, with the data that it has. Returns a
 /// report with the next steps for the operator.
-pub fn recover(data_dir: &Path, self_addr: &str) -> Result<String, String> {
+pub fn recover(data_dir: &Path, self_addr: &str) -> Result<String, RecoverError> {
     if !data_dir.is_dir() {
-        return Err(format!("{} does not exist: there is nothing to recover", data_dir.display()));
+        return Err(RecoverError::NoDataDir(data_dir.to_owned()));
     }
-    let disk = Disk::open(data_dir)?;
+    let disk = Disk::open(data_dir).map_err(RecoverError::Storage)?;
     let runtime = tokio::runtime::Builder::new_current_thread().build();
-    let runtime = runtime.map_err(|error| format!("could not start a runtime: {error}"))?;
+    let runtime = runtime.map_err(RecoverError::Runtime)?;
     let alone = runtime.block_on(async {
         let alone = consensus::force_new_cluster(&disk, self_addr).await;
         disk.close().await;
         alone
     });
-    let alone = alone.map_err(|reason| format!("{}: {reason}", data_dir.display()))?;
+    let alone = alone.map_err(|reason| RecoverError::Storage(format!("{}: {reason}", data_dir.display())))?;
     Ok(report(self_addr, &alone))
 }
 

@@ -42,7 +42,7 @@ impl RemoteClient {
 
     /// Tries each voter in turn, until one answers or a write may have been sent.
     pub async fn request(&self, request: Request, timeout: Duration) -> Result<Reply, Failure> {
-        let deadline = clock::now() + timeout;
+        let deadline = clock::boottime() + timeout;
         let mut last =
             Failure::Store(StoreError::Unreachable("no voter address is configured in raft.partner_addrs".to_owned()));
         let mut left = self.0.addresses.len();
@@ -79,7 +79,7 @@ impl RemoteClient {
     }
 
     pub async fn watch(&self, keys: Keys, from: Option<Revision>, timeout: Duration) -> Result<Watch, StoreError> {
-        let deadline = clock::now() + timeout;
+        let deadline = clock::boottime() + timeout;
         let what = crate::codec::encode_range(&Range { at: from, ..Range::of(keys) });
         let mut last = StoreError::Unreachable("no voter address is configured in raft.partner_addrs".to_owned());
         let mut left = self.0.addresses.len();
@@ -107,7 +107,7 @@ impl RemoteClient {
 }
 
 fn attempt_timeout(deadline: Duration, tries_left: usize) -> Duration {
-    let left = deadline.saturating_sub(clock::now());
+    let left = deadline.saturating_sub(clock::boottime());
     (left / u32::try_from(tries_left.max(1)).unwrap_or(u32::MAX)).max(ATTEMPT_TIMEOUT_MIN.min(left))
 }
 

@@ -31,11 +31,10 @@ mod frame;
 mod handshake;
 mod listener;
 mod outbox;
-mod papers;
 mod peer;
 mod refusals;
 mod service;
-pub mod tls;
+mod tls;
 
 use std::fmt;
 use std::num::NonZeroU32;
@@ -46,10 +45,9 @@ use ring::pbkdf2;
 use tokio::net::TcpStream;
 
 pub use connection::Stream;
-pub use listener::{Handler, Listener};
-use papers::Papers;
+pub use listener::{BindError, Handler, Listener};
 pub use peer::Peer;
-pub use tls::TlsFiles;
+pub use tamada_net::tls::with_rustls::TlsFiles;
 
 /// The size limit of one request or response. The largest is a snapshot, and the store's size limit is below this.
 pub const BODY_MAX_BYTES: usize = 40 * 1024 * 1024;
@@ -119,9 +117,8 @@ pub enum CallError {
 
 impl Security {
     /// An empty password counts as no password.
-    fn parts(&self) -> (Option<Password>, Option<Papers>) {
-        let password = self.password.clone().filter(|password| !password.0.text.is_empty());
-        (password, self.tls.clone().map(Papers::new))
+    fn password(&self) -> Option<Password> {
+        self.password.clone().filter(|password| !password.0.text.is_empty())
     }
 }
 

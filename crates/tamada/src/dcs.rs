@@ -127,7 +127,7 @@ async fn failure(mut ended: watch::Receiver<Option<String>>) -> String {
 /// The voter has read its disk and bound its address when this returns.
 async fn start_voter(raft: &RaftConfig) -> Result<Option<Voter>, String> {
     let Some(config) = voter_config(raft) else { return Ok(None) };
-    let started = tokio::task::spawn_blocking(move || Voter::start(config)).await;
+    let started = tokio::task::spawn_blocking(move || Voter::start(config).map_err(|error| error.to_string())).await;
     started.unwrap_or_else(|panic| Err(panic.to_string())).map(Some)
 }
 
@@ -145,7 +145,7 @@ impl Endpoint {
         let runtime = runtime.map_err(|error| format!("raft.etcd_addr: {error}"))?;
         let thread = std::thread::Builder::new().name("etcd".into()).stack_size(512 * 1024);
         let serve = async move {
-            match EtcdEndpoint::start(client, config).await {
+            match EtcdEndpoint::start(client, config).await.map_err(|error| error.to_string()) {
                 Ok(_endpoint) => {
                     let _ = started_tx.send(Ok(()));
                     let _ = stopped.await;

@@ -7,12 +7,12 @@ use tamada_etcd_proto::{
     AlarmAction, AlarmRequest, AlarmResponse, AuthenticateRequest, AuthenticateResponse, EtcdMember, MemberListRequest,
     MemberListResponse, StatusRequest, StatusResponse,
 };
+use tamada_net::clock::unix_seconds;
 use tamada_raft::{MemberStatus, StoreStatus};
 use tonic::Status;
 use tracing::warn;
 
 use super::{Server, unavailable};
-use crate::clock::calendar_seconds;
 use crate::errors::{AUTH_FAILED, NO_LEADER};
 use crate::translate::signed;
 
@@ -75,7 +75,7 @@ impl Server {
     }
 
     pub async fn authenticate(self: Arc<Self>, request: AuthenticateRequest) -> Result<AuthenticateResponse, Status> {
-        let token = self.access.authenticate(&request.name, &request.password, calendar_seconds());
+        let token = self.access.authenticate(&request.name, &request.password, unix_seconds());
         if token == Err(AUTH_FAILED) {
             warn!("etcd endpoint: a client sent a wrong password");
             tokio::time::sleep(WRONG_PASSWORD_DELAY).await;

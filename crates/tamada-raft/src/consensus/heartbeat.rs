@@ -173,10 +173,10 @@ impl Ticker {
 
     /// Ticks until openraft stops.
     pub(crate) async fn run(self, network: impl TickerNetwork) {
-        let mut last = clock::now();
+        let mut last = clock::boottime();
         while self.raft.metrics().borrow().running_state.is_ok() {
             sleep(TICK).await;
-            let now = clock::now();
+            let now = clock::boottime();
             let step = now.saturating_sub(last).min(TICK_MAX);
             last = now;
             self.tick(step, &network).await;

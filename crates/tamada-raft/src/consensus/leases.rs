@@ -28,7 +28,7 @@ use std::time::Duration;
 use crate::keyspace::{Keyspace, LeaseEvent};
 use crate::{Expiry, LeaseId};
 
-/// When each log entry that is not yet applied was received, as an instant of [`clock::now`](crate::clock::now).
+/// When each log entry that is not yet applied was received, as an instant of [`clock::boottime`](crate::clock::boottime).
 #[derive(Clone, Default)]
 pub(super) struct ReceiveTimes(Arc<Mutex<BTreeMap<u64, Duration>>>);
 

@@ -285,7 +285,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let entries: Vec<CachedEntry> = entries.into_iter().map(cached).collect();
         let first = entries.first().map_or(0, |cached| cached.position.index);
         let records = entries.iter().map(|cached| cached.record.clone()).collect();
-        self.receive_times.note(first, entries.len(), clock::now());
+        self.receive_times.note(first, entries.len(), clock::boottime());
         {
             let mut log = self.locked();
             log.evict();

@@ -114,7 +114,7 @@ impl StateMachine {
     pub(super) fn state_after(&self, entries: Vec<Entry>) -> (Keyspace, Membership) {
         let mut state = self.locked();
         for entry in entries {
-            state.apply(entry, clock::now());
+            state.apply(entry, clock::boottime());
         }
         (state.keyspace.clone(), state.membership.membership().clone())
     }
@@ -133,7 +133,7 @@ impl StateMachine {
     pub fn lease(&self, id: LeaseId) -> Option<LeaseView> {
         let state = self.locked();
         let lease = state.keyspace.lease(id)?;
-        let left = state.leases.left(id, clock::now());
+        let left = state.leases.left(id, clock::boottime());
         Some(LeaseView { id, ttl: lease.ttl, left, keys: lease.keys.iter().cloned().collect() })
     }
 
@@ -200,7 +200,7 @@ impl State {
         self.keyspace = keyspace;
         self.last = meta.last_log_id;
         self.membership = meta.last_membership.clone();
-        self.leases.rebuild(&self.keyspace, clock::now());
+        self.leases.rebuild(&self.keyspace, clock::boottime());
         self.watches.notify_since(before, &self.keyspace);
     }
 
@@ -231,7 +231,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         let mut state = self.locked();
         let apply = |entry: Entry| {
-            let received = self.receive_times.take(entry.log_id.index).unwrap_or_else(clock::now);
+            let received = self.receive_times.take(entry.log_id.index).unwrap_or_else(clock::boottime);
             state.apply(entry, received)
         };
         let outcomes = entries.into_iter().map(apply).collect();

@@ -30,7 +30,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Health {
     Ok,
-    /// Nothing is written or acknowledged until there is space. `since` is an instant of [`clock::now`].
+    /// Nothing is written or acknowledged until there is space. `since` is an instant of [`clock::boottime`].
     Full {
         since: Duration,
     },
@@ -50,7 +50,7 @@ pub(super) struct DiskMonitor {
     mode: Mutex<WaitMode>,
     ended: Condvar,
     health: watch::Sender<Health>,
-    /// When the current write began, as an instant of [`clock::now`].
+    /// When the current write began, as an instant of [`clock::boottime`].
     busy: Mutex<Option<Duration>>,
 }
 
@@ -89,7 +89,7 @@ impl DiskMonitor {
     }
 
     pub(super) fn busy_for(&self) -> Duration {
-        locked(&self.busy).map_or(Duration::ZERO, |since| clock::now().saturating_sub(since))
+        locked(&self.busy).map_or(Duration::ZERO, |since| clock::boottime().saturating_sub(since))
     }
 
     pub(super) fn health(&self) -> watch::Receiver<Health> {
@@ -136,7 +136,7 @@ impl DiskMonitor {
         let is_new = self.health.send_if_modified(|health| {
             let was_ok = *health == Health::Ok;
             if was_ok {
-                *health = Health::Full { since: clock::now() };
+                *health = Health::Full { since: clock::boottime() };
             }
             was_ok
         });

@@ -136,7 +136,7 @@ impl Writer {
     }
 
     fn commit(&mut self) -> Result<(), DiskError> {
-        let began = clock::now();
+        let began = clock::boottime();
         if !self.changes.is_empty() {
             self.monitor.set_busy(Some(began));
             let written = catch_panic(|| self.write(self.last + 1));
@@ -162,7 +162,7 @@ impl Writer {
     }
 
     fn warn_if_slow(&mut self, began: Duration) {
-        let now = clock::now();
+        let now = clock::boottime();
         let took = now.saturating_sub(began);
         let is_due = self.last_warning.is_none_or(|last| now.saturating_sub(last) >= WARNING_INTERVAL);
         if took >= SLOW && is_due {

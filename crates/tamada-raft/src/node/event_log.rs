@@ -28,7 +28,7 @@ struct Logged {
 }
 
 pub(super) async fn log_changes(node: Arc<Node>) {
-    let now = clock::now();
+    let now = clock::boottime();
     let mut logged = Logged {
         leader: Leader::Unknown,
         leader_since: now,
@@ -66,11 +66,11 @@ impl Node {
             // Either an election finishes soon, or `log_quorum` reports the lost quorum.
             Leader::Unknown => return,
         }
-        (logged.leader, logged.leader_since) = (leader, clock::now());
+        (logged.leader, logged.leader_since) = (leader, clock::boottime());
     }
 
     fn log_quorum(&self, logged: &mut Logged) {
-        let now = clock::now();
+        let now = clock::boottime();
         if self.has_quorum() {
             logged.majority_at = now;
             if logged.without_majority {
@@ -87,7 +87,7 @@ impl Node {
         if self.leader() != Leader::Me {
             return logged.unreachable.clear();
         }
-        let tenure = clock::now().saturating_sub(logged.leader_since);
+        let tenure = clock::boottime().saturating_sub(logged.leader_since);
         for (node, addr) in self.membership().nodes().filter(|(node, _)| **node != self.me) {
             let since_contact = self.contacts.ago(*node).unwrap_or(tenure).min(tenure);
             if since_contact < WARN_AFTER {

@@ -24,10 +24,12 @@ pub(super) async fn expire_leases(node: Arc<Node>) {
             node.leader_changed(&node.leader()).await;
             continue;
         }
-        let due = node.machine.expired_leases(clock::now());
+        let due = node.machine.expired_leases(clock::boottime());
         if due.is_empty() {
-            let next =
-                node.machine.next_expiry().map_or(SLEEP_MAX, |end| end.saturating_sub(clock::now()).min(SLEEP_MAX));
+            let next = node
+                .machine
+                .next_expiry()
+                .map_or(SLEEP_MAX, |end| end.saturating_sub(clock::boottime()).min(SLEEP_MAX));
             tokio::select! {
                 () = sleep(next) => {}
                 _ = applied.changed() => {}

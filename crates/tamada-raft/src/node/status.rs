@@ -32,12 +32,12 @@ pub(super) struct Contacts(Mutex<BTreeMap<u64, Duration>>);
 
 impl Contacts {
     pub fn record(&self, node: u64) {
-        self.0.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).insert(node, clock::now());
+        self.0.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).insert(node, clock::boottime());
     }
 
     pub fn ago(&self, node: u64) -> Option<Duration> {
         let contacts = self.0.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
-        contacts.get(&node).map(|at| clock::now().saturating_sub(*at))
+        contacts.get(&node).map(|at| clock::boottime().saturating_sub(*at))
     }
 
     pub fn is_recent(&self, node: u64) -> bool {

@@ -16,7 +16,7 @@ use crate::consensus::{self, LeaderQuorum, Proposer, Raft, Ticker};
 use crate::disk::{Disk, Health, Identity as Kept};
 use crate::peers::Peers;
 use crate::remote::RemoteClient;
-use crate::transport::{Identity, Listener, Role, Security};
+use crate::transport::{BindError, Identity, Listener, Role, Security};
 
 /// The validated `raft` section of the configuration. Addresses are `host:port`.
 #[derive(Clone, Debug)]
@@ -30,6 +30,20 @@ pub struct VoterConfig {
     pub security: Security,
 }
 
+/// Why a node could not start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// The data directory cannot be used. The message says why, and what to do.
+    #[error("{0}")]
+    Storage(String),
+    #[error(transparent)]
+    Listen(#[from] BindError),
+    #[error("could not start a thread for the embedded store: {0}")]
+    Thread(std::io::Error),
+    #[error("the embedded store's thread exited during startup")]
+    Panicked,
+}
+
 /// A running node. Dropping it stops the node.
 pub struct Voter {
     client: Client,
@@ -40,7 +54,7 @@ pub struct Voter {
 
 impl Voter {
     /// Starts the node, and returns when it is listening.
-    pub fn start(config: VoterConfig) -> Result<Self, String> {
+    pub fn start(config: VoterConfig) -> Result<Self, StartError> {
         let (ready, started) = std::sync::mpsc::channel();
         let (stop, stopped) = oneshot::channel();
         let (end_sender, ended) = watch::channel(None);
@@ -51,12 +65,10 @@ impl Voter {
                 // Do not wait for tasks that hang on a dead disk.
                 runtime.shutdown_background();
             }
-            Err(error) => drop(ready.send(Err(format!("could not start a runtime for the embedded store: {error}")))),
+            Err(error) => drop(ready.send(Err(StartError::Thread(error)))),
         };
-        let thread =
-            thread.spawn(live).map_err(|error| format!("could not start a thread for the embedded store: {error}"))?;
-        let client =
-            started.recv().unwrap_or_else(|_| Err("the embedded store's thread exited during startup".to_owned()))?;
+        let thread = thread.spawn(live).map_err(StartError::Thread)?;
+        let client = started.recv().unwrap_or_else(|_| Err(StartError::Panicked))?;
         Ok(Self { client, ended, stop: Some(stop), thread: Some(thread) })
     }
 
@@ -88,7 +100,7 @@ impl Drop for Voter {
     }
 }
 
-type Ready = std::sync::mpsc::Sender<Result<Client, String>>;
+type Ready = std::sync::mpsc::Sender<Result<Client, StartError>>;
 
 async fn run(
     config: VoterConfig,
@@ -127,9 +139,9 @@ async fn run(
     let (_, ()) = tokio::join!(node.raft.shutdown(), node.disk.close());
 }
 
-async fn begin(config: VoterConfig) -> Result<(Arc<Node>, impl Future<Output = ()>), String> {
-    let disk = Disk::open(&config.data_dir)?;
-    let stored = identify(&disk, &config).await?;
+async fn begin(config: VoterConfig) -> Result<(Arc<Node>, impl Future<Output = ()>), StartError> {
+    let disk = Disk::open(&config.data_dir).map_err(StartError::Storage)?;
+    let stored = identify(&disk, &config).await.map_err(StartError::Storage)?;
     let address = config.bind_addr.as_deref().unwrap_or(&config.self_addr);
     let listener = Listener::bind(address, &config.security).await?;
     let identity = identity_source(&disk, &config);
@@ -137,9 +149,10 @@ async fn begin(config: VoterConfig) -> Result<(Arc<Node>, impl Future<Output = (
     let contacts = Arc::new(Contacts::default());
     let quorum = LeaderQuorum::default();
     let network = Network { peers: peers.clone(), contacts: contacts.clone(), quorum: quorum.clone() };
-    let (log, machine) = consensus::open(&disk)?;
+    let (log, machine) = consensus::open(&disk).map_err(StartError::Storage)?;
     let raft = Raft::new(stored.node, consensus::raft_config(), network, log.clone(), machine.clone());
-    let raft = raft.await.map_err(|error| format!("the store could not be started: {error}"))?;
+    let raft =
+        raft.await.map_err(|error| StartError::Storage(format!("could not start the embedded store: {error}")))?;
     let proposer = Proposer::start(raft.clone());
     let ticker = Ticker::new(raft.clone(), stored.node, disk.clone(), quorum);
     tokio::spawn(consensus::limit_log_size(raft.clone(), log, machine.clone()));

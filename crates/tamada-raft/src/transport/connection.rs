@@ -292,7 +292,7 @@ impl Shared {
             next_id: 1,
             waiting: BTreeMap::new(),
             ended: None,
-            last_received: clock::now(),
+            last_received: clock::boottime(),
             waiting_since: None,
             pinged: None,
         };
@@ -315,7 +315,7 @@ impl Shared {
         requests.next_id += 1;
         requests.waiting.insert(id, waiting);
         if requests.waiting_since.is_none() {
-            requests.waiting_since = Some(clock::now());
+            requests.waiting_since = Some(clock::boottime());
             self.request_started.notify_one();
         }
         Ok(id)
@@ -393,7 +393,7 @@ impl Shared {
 
     fn note_activity(&self) {
         let mut requests = self.lock();
-        requests.last_received = clock::now();
+        requests.last_received = clock::boottime();
         requests.pinged = None;
         requests.waiting_since = requests.waiting.values().any(Waiting::awaits_reply).then_some(requests.last_received);
     }
@@ -401,7 +401,7 @@ impl Shared {
     /// Sends a ping if one is due, and returns how long to wait before the next check.
     fn poll_keepalive(&self) -> Keepalive {
         let mut requests = self.lock();
-        let now = clock::now();
+        let now = clock::boottime();
         let due = match (requests.pinged, requests.waiting_since) {
             (Some(pinged), _) => pinged + PONG_TIMEOUT,
             (None, Some(since)) => since + PING_AFTER,
@@ -448,7 +448,7 @@ mod tests {
 
     fn pinged_ago(time: Duration) -> Shared {
         let shared = Shared::new("a:1".to_owned());
-        shared.lock().pinged = Some(clock::now() - time);
+        shared.lock().pinged = Some(clock::boottime() - time);
         shared
     }
 

@@ -5,13 +5,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tamada_net::tls::Reloading;
+use tamada_net::tls::with_rustls::Connector;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 
 use super::connection::Connection;
-use super::papers::Papers;
 use super::{CallError, Identity, Password, Security, configure_socket, handshake};
 use crate::clock::Deadline;
 
@@ -29,14 +30,14 @@ pub struct Dialer {
     /// `host:port` or `[ipv6]:port`.
     address: String,
     password: Option<Password>,
-    tls: Option<Papers>,
+    tls: Option<Reloading<Connector>>,
     identity: Arc<dyn Fn() -> Identity + Send + Sync>,
     dns: Mutex<DnsCache>,
 }
 
 impl Dialer {
     pub fn new(address: String, security: &Security, identity: Arc<dyn Fn() -> Identity + Send + Sync>) -> Self {
-        let (password, tls) = security.parts();
+        let (password, tls) = (security.password(), security.tls.clone().map(Reloading::lazy));
         Self { address, password, tls, identity, dns: Mutex::default() }
     }
 
@@ -55,7 +56,7 @@ impl Dialer {
         let tcp = self.connect().await.map_err(|reason| self.not_sent(&reason))?;
         configure_socket(&tcp).map_err(|error| self.not_sent(&error.to_string()))?;
         let mut pipe: Box<dyn Io> = match &self.tls {
-            Some(tls) => Box::new(tls.dial(self.host(), &self.address, tcp).await?),
+            Some(tls) => Box::new(super::tls::dial(tls, self.host(), &self.address, tcp).await?),
             None => Box::new(tcp),
         };
         let me = (self.identity)();

@@ -12,13 +12,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use tamada_net::tls::with_rustls::{Acceptor as TlsAcceptor, AcceptorOptions};
+use tamada_net::tls::{LoadError, Reloading};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::JoinSet;
 
 use super::dial::Io;
 use super::handshake::{HandshakeError, Session};
-use super::papers::Papers;
 use super::refusals::Refusals;
 use super::{Identity, Password, Security, configure_socket, handshake, service};
 
@@ -51,23 +52,35 @@ pub trait Handler: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<mpsc::Receiver<Bytes>, String>>;
 }
 
+/// Why a [`Listener`] could not be created.
+#[derive(Debug, thiserror::Error)]
+pub enum BindError {
+    #[error("TLS is configured for the embedded store, but raft.cert is not set")]
+    NoCertificate,
+    #[error(transparent)]
+    Tls(#[from] LoadError),
+    #[error("raft.bind_addr {address}: {}", describe(error))]
+    Socket { address: String, error: io::Error },
+}
+
 /// A bound socket.
 pub struct Listener {
     socket: TcpListener,
     password: Option<Password>,
-    tls: Option<Papers>,
+    tls: Option<Reloading<TlsAcceptor>>,
 }
 
 impl Listener {
     /// Binds `host:port`. An empty host or `*` means all addresses.
-    pub async fn bind(address: &str, security: &Security) -> Result<Self, String> {
-        let (password, tls) = security.parts();
+    pub async fn bind(address: &str, security: &Security) -> Result<Self, BindError> {
+        let tls = security.tls.clone().map(|files| AcceptorOptions { files, alpn_protocols: Vec::new() });
+        let tls = tls.map(Reloading::<TlsAcceptor>::lazy);
         if let Some(tls) = &tls {
-            tls.check_for_listening().await?;
+            tls.options().files.cert.as_ref().ok_or(BindError::NoCertificate)?;
+            tls.get().await?;
         }
-        let socket =
-            bind(address).await.map_err(|reason| format!("raft.bind_addr {address}: {}", describe(&reason)))?;
-        Ok(Self { socket, password, tls })
+        let socket = bind(address).await.map_err(|error| BindError::Socket { address: address.to_owned(), error })?;
+        Ok(Self { socket, password: security.password(), tls })
     }
 
     /// The bound address, including the port that the kernel chose if port 0 was requested.
@@ -103,7 +116,7 @@ impl Listener {
 
 struct Acceptor {
     password: Option<Password>,
-    tls: Option<Papers>,
+    tls: Option<Reloading<TlsAcceptor>>,
     handler: Arc<dyn Handler>,
     peers: Arc<Semaphore>,
     handshakes: Mutex<Handshakes>,
@@ -145,7 +158,7 @@ impl Acceptor {
         let mut pipe: Box<dyn Io> = match &self.tls {
             None => Box::new(tcp),
             Some(_) if !begins_with_tls(&tcp).await? => return Err(handshake::refuse_plaintext(&mut tcp).await),
-            Some(tls) => Box::new(tls.accept(tcp).await?),
+            Some(tls) => Box::new(super::tls::accept(tls, tcp).await?),
         };
         let Ok(permit) = self.peers.clone().try_acquire_owned() else {
             return Err(handshake::refuse_full(&mut pipe).await);

@@ -106,10 +106,10 @@ impl Shared {
             State::Up(connection) if !connection.has_ended() => return Availability::Up(connection.clone()),
             // The sender lives as long as the dialing task.
             State::Dialing(dialing) if dialing.has_changed().is_ok() => return Availability::Dialing(dialing.clone()),
-            State::Failed(reason @ CallError::Refused(_), until) if clock::now() < *until => {
+            State::Failed(reason @ CallError::Refused(_), until) if clock::boottime() < *until => {
                 return Availability::Refused(reason.clone());
             }
-            State::Failed(_, until) => until.saturating_sub(clock::now()),
+            State::Failed(_, until) => until.saturating_sub(clock::boottime()),
             State::Down | State::Up(_) | State::Dialing(_) => Duration::ZERO,
         };
         let (result, dialing) = watch::channel(None);
@@ -128,7 +128,7 @@ impl Shared {
             }
             Err(last_error) => {
                 self.last_attempt().last_error = Some(last_error.clone());
-                State::Failed(last_error.clone(), clock::now() + pause_after(last_error))
+                State::Failed(last_error.clone(), clock::boottime() + pause_after(last_error))
             }
         };
         *self.lock() = state;

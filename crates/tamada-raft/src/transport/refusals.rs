@@ -31,7 +31,7 @@ enum LogAction {
 impl Refusals {
     /// `from` is the client's address, or `None` for a local error.
     pub fn note(&self, from: Option<SocketAddr>, reason: &str) {
-        let LogAction::Log { suppressed } = self.decide(clock::now(), from.map(|from| from.ip()), reason) else {
+        let LogAction::Log { suppressed } = self.decide(clock::boottime(), from.map(|from| from.ip()), reason) else {
             return;
         };
         let text = match from {

@@ -100,7 +100,7 @@ async fn damaged_file_is_refused_and_the_hint_works() {
     let middle = bytes.len() / 2;
     bytes.truncate(middle);
     fs::write(&store, bytes).expect("the store");
-    let reason = Voter::start(config).map(|_| ()).expect_err("a damaged store");
+    let reason = Voter::start(config).map(|_| ()).expect_err("a damaged store").to_string();
     assert!(reason.contains("store.redb is damaged") && reason.contains("rejoins with a new node ID"), "{reason}");
 
     voters.lose_disk(2);

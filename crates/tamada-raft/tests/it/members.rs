@@ -166,7 +166,7 @@ async fn data_dir_serves_one_node() {
     voters.start(0);
     let mut config = voters.each[0].config.clone();
     config.bind_addr = Some(format!("127.0.0.1:{}", tamada_testing::free_port()));
-    let reason = Voter::start(config).err().expect("it is in use");
+    let reason = Voter::start(config).err().expect("it is in use").to_string();
     assert!(reason.contains("another process"), "{reason}");
 }
 
@@ -177,7 +177,7 @@ async fn recover_makes_the_survivor_the_only_voter() {
     value(&voters.client(2), "a").await;
     let before = voters.until(2, "it knows the store", |status| status.cluster != 0).await.cluster;
     let running = tamada_raft::recover(&voters.each[2].config.data_dir, &voters.address(2));
-    assert!(running.expect_err("it runs").contains("another process"));
+    assert!(running.expect_err("it runs").to_string().contains("another process"));
     (0..3).for_each(|index| voters.stop(index));
     let folder = voters.each[2].config.data_dir.clone();
     let own = voters.address(2);

@@ -27,7 +27,10 @@ pub async fn recover(ctx: &mut Context, _: &Args) -> Result<(), Failure> {
     explain(ctx, &voter, &unreachable);
     confirm(ctx, &voter).await?;
     let RaftVoter { data_dir, self_addr, .. } = voter;
-    let recovered = tokio::task::spawn_blocking(move || tamada_raft::recover(&data_dir, &self_addr)).await;
+    let recovered = tokio::task::spawn_blocking(move || {
+        tamada_raft::recover(&data_dir, &self_addr).map_err(|error| error.to_string())
+    })
+    .await;
     let result = recovered.map_err(|error| Failure::Command(error.to_string()))?;
     ctx.console.print(result.map_err(Failure::Command)?);
     Ok(())

@@ -70,17 +70,17 @@ fn renewal(index: u64) -> Entry {
 
 /// Waits until the clock has advanced.
 fn later() -> Duration {
-    let before = clock::now();
-    while clock::now() == before {
+    let before = clock::boottime();
+    while clock::boottime() == before {
         std::hint::spin_loop();
     }
-    clock::now()
+    clock::boottime()
 }
 
 #[tokio::test]
 async fn lease_counts_from_receipt_not_from_apply() {
     let mut voter = Voter::new();
-    let sent = clock::now();
+    let sent = clock::boottime();
     voter.receive(&grant(0)).await;
     let received = later();
     voter.apply(&grant(0)).await;

@@ -151,7 +151,8 @@ async fn idle_connections_do_not_lock_out_peers() {
 async fn an_address_that_cannot_be_listened_on_is_explained() {
     let taken = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = taken.local_addr().unwrap().to_string();
-    let reason = |address: String| async move { Listener::bind(&address, &open()).await.err().expect("it cannot") };
+    let reason =
+        |address: String| async move { Listener::bind(&address, &open()).await.err().expect("bind fails").to_string() };
     let expected = format!("raft.bind_addr {address}: address in use: another process listens there");
     assert_eq!(reason(address).await, expected);
     let expected = "raft.bind_addr 192.0.2.1:2222: this machine does not have that address";

@@ -150,7 +150,6 @@ async fn new_certificates_are_used_without_a_restart() {
 
     let next = certs.authority("next-ca");
     certs.signed("next", "127.0.0.1", &next);
-    // The file grows, so the change is detected even if its modification time is the same.
     let both = [certs.file("ca.crt"), certs.file("next-ca.crt")].map(|file| fs::read_to_string(file).unwrap()).concat();
     fs::write(certs.file("ca.crt"), both).unwrap();
     let newcomer = certs.security("ca", Some("next"));
@@ -167,8 +166,33 @@ async fn new_certificates_are_used_without_a_restart() {
 async fn unreadable_certificate_fails_at_bind() {
     let certs = CertDir::new("unreadable");
     certs.authority("ca");
-    let reason = Listener::bind("127.0.0.1:0", &certs.security("ca", Some("missing"))).await.err().expect("it cannot");
+    let reason = Listener::bind("127.0.0.1:0", &certs.security("ca", Some("missing")))
+        .await
+        .err()
+        .expect("bind fails")
+        .to_string();
     assert!(reason.contains("missing.crt"), "{reason}");
-    let reason = Listener::bind("127.0.0.1:0", &certs.security("ca", None)).await.err().expect("it cannot");
-    assert_eq!(reason, "TLS is configured for the store, but no certificate to show: set raft.cert");
+    let reason =
+        Listener::bind("127.0.0.1:0", &certs.security("ca", None)).await.err().expect("bind fails").to_string();
+    assert_eq!(reason, "TLS is configured for the embedded store, but raft.cert is not set");
+}
+
+#[tokio::test]
+async fn self_signed_ca_certificate_is_rejected_outside_its_validity_period() {
+    let certs = CertDir::new("validity");
+    certs.own_authority("valid");
+    for (name, from, to, expected) in [("expired", 2000, 2001, "expired"), ("future", 3000, 3001, "not valid yet")] {
+        let mut params = params("127.0.0.1");
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        (params.not_before, params.not_after) = (rcgen::date_time_ymd(from, 1, 1), rcgen::date_time_ymd(to, 1, 1));
+        let key = KeyPair::generate().expect("a key");
+        certs.keep(name, &params.self_signed(&key).expect("a certificate"), &key);
+
+        let node = Node::start(&certs.security("valid", Some(name))).await;
+        let as_server = refusal(&node, &certs.security(name, Some("valid"))).await;
+        assert!(as_server.contains(expected), "{as_server}");
+        let node = Node::start(&certs.security(name, Some("valid"))).await;
+        let as_client = refusal(&node, &certs.security("valid", Some(name))).await;
+        assert!(as_client.contains("refused us: TLS: CertificateExpired"), "{as_client}");
+    }
 }
