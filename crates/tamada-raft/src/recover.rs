@@ -43,7 +43,8 @@ fn report(self_addr: &str, NewCluster { cluster, revision, others }: &NewCluster
         return format!("{alone} Start it.");
     }
     format!(
-        "{alone} Start it. Then, on {}: make sure that the old node is stopped, move its raft.data_dir away, start it; when \
+        "{alone} Start it. Then, on {}: make sure that the old node is stopped, move its raft.data_dir away, start \
+         it; when \
          it has joined, make it a voter with `tamadactl store promote`. Nodes that still have the old store's data are refused.",
         others.join(", ")
     )

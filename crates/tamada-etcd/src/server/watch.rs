@@ -46,7 +46,7 @@ pub struct WatchStream {
     next_id: i64,
     progress: Interval,
     /// Responses that are ready to be sent.
-    answers: VecDeque<WatchResponse>,
+    pending: VecDeque<WatchResponse>,
 }
 
 type ChangeStream = Pin<Box<dyn Stream<Item = Result<Changes, WatchEnd>> + Send>>;
@@ -68,7 +68,7 @@ impl WatchStream {
             changes: StreamMap::new(),
             next_id: 0,
             progress: interval(PROGRESS_INTERVAL),
-            answers: VecDeque::new(),
+            pending: VecDeque::new(),
         }
     }
 
@@ -81,7 +81,7 @@ impl WatchStream {
 
     async fn next(&mut self) -> Result<Option<WatchResponse>, Status> {
         loop {
-            if let Some(answer) = self.answers.pop_front() {
+            if let Some(answer) = self.pending.pop_front() {
                 return Ok(Some(answer));
             }
             tokio::select! {
@@ -121,7 +121,7 @@ impl WatchStream {
         self.watchers.insert(id, Watcher::new(&request, from.unwrap_or(now + 1)));
         self.changes.insert(id, into_stream(watch));
         let header = Some(self.server.header(now));
-        self.answers.push_back(WatchResponse { header, watch_id: id, created: true, ..WatchResponse::default() });
+        self.pending.push_back(WatchResponse { header, watch_id: id, created: true, ..WatchResponse::default() });
         Ok(())
     }
 
@@ -151,7 +151,7 @@ impl WatchStream {
 
     fn refuse(&mut self, reason: &str) {
         let header = Some(self.server.local_header());
-        self.answers.push_back(WatchResponse {
+        self.pending.push_back(WatchResponse {
             header,
             watch_id: NO_WATCHER,
             created: true,
@@ -172,7 +172,7 @@ impl WatchStream {
     fn end(&mut self, id: i64, last: WatchResponse) {
         self.watchers.remove(&id);
         self.changes.remove(&id);
-        self.answers.push_back(WatchResponse { watch_id: id, ..last });
+        self.pending.push_back(WatchResponse { watch_id: id, ..last });
     }
 
     fn handle_changes(&mut self, id: i64, item: Result<Changes, WatchEnd>) -> Result<(), Status> {
@@ -206,7 +206,7 @@ impl WatchStream {
             .collect();
         if !events.is_empty() {
             let header = Some(self.server.header(changes.revision));
-            self.answers.push_back(WatchResponse { header, watch_id: id, events, ..WatchResponse::default() });
+            self.pending.push_back(WatchResponse { header, watch_id: id, events, ..WatchResponse::default() });
         }
     }
 
@@ -220,7 +220,7 @@ impl WatchStream {
             self.handle_changes(id, item)?;
         }
         let progress = |watch_id| WatchResponse { header: Some(header), watch_id, ..WatchResponse::default() };
-        self.answers.extend(ids.into_iter().map(progress));
+        self.pending.extend(ids.into_iter().map(progress));
         Ok(())
     }
 

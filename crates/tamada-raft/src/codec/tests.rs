@@ -253,11 +253,11 @@ fn records_round_trip() {
 #[test]
 fn record_corruption_is_detected() {
     let record = encode_record(RecordKind::Entry, 1, b"some body");
-    for place in 0..record.len() {
-        assert!(matches!(decode_record(RecordKind::Entry, 1, &record[..place]), Err(CodecError::Damaged(_))));
+    for offset in 0..record.len() {
+        assert!(matches!(decode_record(RecordKind::Entry, 1, &record[..offset]), Err(CodecError::Damaged(_))));
         for bit in 0..8 {
             let mut damaged = record.clone();
-            damaged[place] ^= 1 << bit;
+            damaged[offset] ^= 1 << bit;
             assert!(matches!(decode_record(RecordKind::Entry, 1, &damaged), Err(CodecError::Damaged(_))));
         }
     }
@@ -286,11 +286,11 @@ proptest! {
     }
 
     #[test]
-    fn corrupted_messages_do_not_panic(which in 0..100_usize, place in any::<usize>(), byte in any::<u8>()) {
+    fn corrupted_messages_do_not_panic(which in 0..100_usize, offset in any::<usize>(), byte in any::<u8>()) {
         let written: Vec<Vec<u8>> =
             commands().iter().map(encode_command).chain(outcomes().iter().map(encode_outcome)).collect();
         let mut bytes = written[which % written.len()].clone();
-        if let Some(spoiled) = place.checked_rem(bytes.len()) {
+        if let Some(spoiled) = offset.checked_rem(bytes.len()) {
             bytes[spoiled] = byte;
         }
         decode_as_every_type(&bytes);

@@ -103,7 +103,8 @@ impl DiskMonitor {
             return;
         }
         let reason = format!(
-            "the disk of the embedded store has failed ({error}): this node stops; repair the disk, then restart the node"
+            "the disk of the embedded store has failed ({error}): this node stops; repair the disk, then restart the \
+             node"
         );
         error!("{reason}");
         self.health.send_replace(Health::Failed(reason));

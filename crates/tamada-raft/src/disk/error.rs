@@ -26,17 +26,19 @@ pub(super) enum DiskError {
 
 impl DiskError {
     /// Says what is wrong and what to do.
-    pub(super) fn message(&self, folder: &Path) -> String {
-        let dir = folder.display();
-        let file = folder.join("store.redb");
+    pub(super) fn message(&self, directory: &Path) -> String {
+        let dir = directory.display();
+        let file = directory.join("store.redb");
         let file = file.display();
         match self {
             Self::InUse => format!("another process uses {dir}: stop it, or give this node a raft.data_dir of its own"),
             Self::Newer { found, known } => format!(
-                "{file} was written by a newer version (format {found}, this version supports up to {known}): install that version"
+                "{file} was written by a newer version (format {found}, this version supports up to {known}): install \
+                 that version"
             ),
             Self::Damaged(what) => format!(
-                "{file} is damaged ({what}): stop this node, move {dir} away and start it: it rejoins with a new node ID and copies the store from the other voters"
+                "{file} is damaged ({what}): stop this node, move {dir} away and start it: it rejoins with a new node \
+                 ID and copies the store from the other voters"
             ),
             Self::Io(error) if is_disk_full(error) => {
                 format!("no space left on the disk of {dir}: free some and start again")
@@ -55,11 +57,11 @@ impl DiskError {
 }
 
 impl From<DiskError> for io::Error {
-    fn from(trouble: DiskError) -> Self {
-        match trouble {
+    fn from(cause: DiskError) -> Self {
+        match cause {
             DiskError::Io(error) => error,
-            DiskError::Damaged(_) => Self::new(ErrorKind::InvalidData, trouble.to_string()),
-            DiskError::InUse | DiskError::Newer { .. } => Self::other(trouble.to_string()),
+            DiskError::Damaged(_) => Self::new(ErrorKind::InvalidData, cause.to_string()),
+            DiskError::InUse | DiskError::Newer { .. } => Self::other(cause.to_string()),
         }
     }
 }

@@ -172,9 +172,9 @@ impl Writer {
     }
 
     /// Fails all waiting writes and marks the disk as failed, because the changes may not be on disk.
-    fn fail(&mut self, trouble: DiskError) {
-        self.monitor.failed(&trouble);
-        let error = io::Error::from(trouble);
+    fn fail(&mut self, cause: DiskError) {
+        self.monitor.failed(&cause);
+        let error = io::Error::from(cause);
         let same = || io::Error::new(error.kind(), error.to_string());
         self.waiting.drain(..).for_each(|done| done(Err(same())));
     }

@@ -42,7 +42,7 @@ proptest! {
         let mut restored = None;
         for (index, command) in (1..).zip(&commands) {
             if index as usize == taken_at {
-                restored = Some(Keyspace::from_snapshot(&space.to_snapshot()).expect("we wrote it"));
+                restored = Some(Keyspace::from_snapshot(&space.to_snapshot()).expect("a valid snapshot"));
             }
             let applied = space.apply(index, command);
             if let Some(restored) = &mut restored {

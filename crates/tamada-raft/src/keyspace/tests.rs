@@ -278,11 +278,11 @@ fn a_snapshot_holds_everything() {
 #[test]
 fn a_damaged_snapshot_is_refused() {
     let snapshot = populated().to_snapshot();
-    for place in 0..snapshot.len() {
+    for offset in 0..snapshot.len() {
         let mut damaged = snapshot.clone();
-        damaged[place] ^= 1;
-        assert!(matches!(Keyspace::from_snapshot(&damaged), Err(CodecError::Damaged(_))), "byte {place}");
-        assert!(matches!(Keyspace::from_snapshot(&snapshot[..place]), Err(CodecError::Damaged(_))), "{place} bytes");
+        damaged[offset] ^= 1;
+        assert!(matches!(Keyspace::from_snapshot(&damaged), Err(CodecError::Damaged(_))), "byte {offset}");
+        assert!(matches!(Keyspace::from_snapshot(&snapshot[..offset]), Err(CodecError::Damaged(_))), "{offset} bytes");
     }
 }
 
@@ -291,7 +291,7 @@ fn a_snapshot_of_a_newer_version_is_refused() {
     let newer = encode_record(RecordKind::Snapshot, 2, b"?");
     assert_eq!(Keyspace::from_snapshot(&newer), Err(CodecError::Newer { format: 2, known: 1 }));
     let snapshot = populated().to_snapshot();
-    let (format, body) = decode_record(RecordKind::Snapshot, 1, &snapshot).expect("we wrote it");
+    let (format, body) = decode_record(RecordKind::Snapshot, 1, &snapshot).expect("a valid snapshot");
     let with_unknown_field = encode_record(RecordKind::Snapshot, format, &[body, &[0x78, 1]].concat());
     assert!(matches!(Keyspace::from_snapshot(&with_unknown_field), Err(CodecError::Unknown(_))));
 }
@@ -301,8 +301,8 @@ fn a_snapshot_that_contradicts_itself_is_refused() {
     use crate::codec::messages;
     let refused = |spoil: fn(&mut messages::State)| {
         let snapshot = populated().to_snapshot();
-        let (format, body) = decode_record(RecordKind::Snapshot, 1, &snapshot).expect("we wrote it");
-        let mut state = messages::State::decode(body).expect("we wrote it");
+        let (format, body) = decode_record(RecordKind::Snapshot, 1, &snapshot).expect("a valid snapshot");
+        let mut state = messages::State::decode(body).expect("a valid snapshot");
         spoil(&mut state);
         let spoiled = encode_record(RecordKind::Snapshot, format, &state.encode_to_vec());
         matches!(Keyspace::from_snapshot(&spoiled), Err(CodecError::Invalid(_)))

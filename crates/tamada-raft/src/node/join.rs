@@ -203,7 +203,8 @@ impl Node {
         }
         let list = |members: BTreeSet<String>| members.into_iter().collect::<Vec<_>>().join(", ");
         Err(JoinError::Blocked(format!(
-            "{own} would bootstrap a store of {}, but {address} one of {}: raft.self_addr and raft.partner_addrs must name \
+            "{own} would bootstrap a store of {}, but {address} one of {}: raft.self_addr and raft.partner_addrs must \
+             name \
              the same nodes on all of them",
             list(ours),
             list(theirs)

@@ -43,7 +43,8 @@ impl Node {
         }
         self.write(Command::Invite { address: address.to_owned() }).await?;
         Ok(format!(
-            "{address} may join: start it with this store's members in raft.partner_addrs. It will be a learner (role Copy, no vote) until it is promoted."
+            "{address} may join: start it with this store's members in raft.partner_addrs. It will be a learner (role \
+             Copy, no vote) until it is promoted."
         ))
     }
 
@@ -85,7 +86,8 @@ impl Node {
         }
         let missing: Vec<String> = left.difference(&reachable_voters).map(|node| self.address_of(*node)).collect();
         Err(refused(format!(
-            "without {address} the remaining voters would have no quorum: no answer from {}. Start them, or remove those first",
+            "without {address} the remaining voters would have no quorum: no answer from {}. Start them, or remove \
+             those first",
             missing.join(", ")
         )))
     }

@@ -30,7 +30,8 @@ impl Handler for RpcHandler {
         let own = self.identity();
         match (own.cluster, peer.cluster) {
             (Some(ours), Some(theirs)) if ours != theirs => Err(format!(
-                "{} belongs to the store {ours:016x}, and {} to the store {theirs:016x}: to make the second node join the first, stop it and move its raft.data_dir away",
+                "{} belongs to the store {ours:016x}, and {} to the store {theirs:016x}: to make the second node join \
+                 the first, stop it and move its raft.data_dir away",
                 own.address, peer.address
             )),
             _ => Ok(()),

@@ -210,7 +210,8 @@ impl Node {
         let known = |address: &String| *address == self.config.self_addr || self.config.partner_addrs.contains(address);
         for (_, addr) in membership.nodes().filter(|(_, addr)| !known(&addr.address)) {
             warnings.push(format!(
-                "{} is a member of the store, but not in raft.partner_addrs of {}: add it there, or this node could not \
+                "{} is a member of the store, but not in raft.partner_addrs of {}: add it there, or this node could \
+                 not \
                  find the others after losing its disk",
                 addr.address, self.config.self_addr
             ));

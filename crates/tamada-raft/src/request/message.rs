@@ -13,8 +13,8 @@ pub(super) struct RequestEnvelope {
     timeout_ms: u64,
     #[prost(enumeration = "HopNumber", tag = "2")]
     hop: i32,
-    #[prost(oneof = "What", tags = "3, 4, 5, 6, 7, 8, 9")]
-    what: Option<What>,
+    #[prost(oneof = "RequestKind", tags = "3, 4, 5, 6, 7, 8, 9")]
+    kind: Option<RequestKind>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, PartialOrd, Ord, Hash, prost::Enumeration)]
@@ -25,7 +25,7 @@ enum HopNumber {
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]
-enum What {
+enum RequestKind {
     #[prost(bytes, tag = "3")]
     Submit(Vec<u8>),
     #[prost(message, tag = "4")]
@@ -80,12 +80,12 @@ struct Join {
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Response {
-    #[prost(oneof = "Said", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
-    result: Option<Said>,
+    #[prost(oneof = "ResponseKind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    result: Option<ResponseKind>,
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]
-enum Said {
+enum ResponseKind {
     #[prost(string, tag = "1")]
     Indeterminate(String),
     #[prost(string, tag = "2")]
@@ -182,12 +182,12 @@ struct Member {
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct WatchMessage {
-    #[prost(oneof = "News", tags = "1, 2, 3, 4")]
-    event: Option<News>,
+    #[prost(oneof = "WatchEvent", tags = "1, 2, 3, 4")]
+    event: Option<WatchEvent>,
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]
-enum News {
+enum WatchEvent {
     #[prost(uint64, tag = "1")]
     Started(u64),
     #[prost(message, tag = "2")]
@@ -208,20 +208,20 @@ struct Changes {
 
 impl From<&super::RequestEnvelope> for RequestEnvelope {
     fn from(envelope: &super::RequestEnvelope) -> Self {
-        let what = match &envelope.request {
-            Request::Submit(command) => What::Submit(codec::encode_command(command)),
-            Request::Read { ranges, consistency } => What::Read(Read {
+        let kind = match &envelope.request {
+            Request::Submit(command) => RequestKind::Submit(codec::encode_command(command)),
+            Request::Read { ranges, consistency } => RequestKind::Read(Read {
                 ranges: ranges.iter().map(codec::encode_range).collect(),
                 at_least: match consistency {
                     Consistency::Linearizable => None,
                     Consistency::AtLeast(revision) => Some(*revision),
                 },
             }),
-            Request::Lease(id) => What::Lease(*id),
-            Request::Leases => What::Leases(Empty {}),
-            Request::Status => What::Status(Empty {}),
-            Request::Change(change) => What::Change(change.into()),
-            Request::Join { node, address } => What::Join(Join { node: *node, address: address.clone() }),
+            Request::Lease(id) => RequestKind::Lease(*id),
+            Request::Leases => RequestKind::Leases(Empty {}),
+            Request::Status => RequestKind::Status(Empty {}),
+            Request::Change(change) => RequestKind::Change(change.into()),
+            Request::Join { node, address } => RequestKind::Join(Join { node: *node, address: address.clone() }),
         };
         let timeout_ms = u64::try_from(envelope.timeout.as_millis()).unwrap_or(u64::MAX);
         let hop = match envelope.hop {
@@ -229,7 +229,7 @@ impl From<&super::RequestEnvelope> for RequestEnvelope {
             Hop::Relayed => HopNumber::Relayed,
             Hop::Last => HopNumber::Last,
         };
-        Self { timeout_ms, hop: hop.into(), what: Some(what) }
+        Self { timeout_ms, hop: hop.into(), kind: Some(kind) }
     }
 }
 
@@ -242,17 +242,17 @@ impl TryFrom<RequestEnvelope> for super::RequestEnvelope {
             HopNumber::Relayed => Hop::Relayed,
             HopNumber::Last => Hop::Last,
         };
-        let request = match envelope.what.ok_or_else(unknown)? {
-            What::Submit(command) => Request::Submit(codec::decode_command(&command)?),
-            What::Read(read) => Request::Read {
+        let request = match envelope.kind.ok_or_else(unknown)? {
+            RequestKind::Submit(command) => Request::Submit(codec::decode_command(&command)?),
+            RequestKind::Read(read) => Request::Read {
                 ranges: read.ranges.iter().map(|range| codec::decode_range(range)).collect::<Result<_, _>>()?,
                 consistency: read.at_least.map_or(Consistency::Linearizable, Consistency::AtLeast),
             },
-            What::Lease(id) => Request::Lease(id),
-            What::Leases(Empty {}) => Request::Leases,
-            What::Status(Empty {}) => Request::Status,
-            What::Change(change) => Request::Change(change.try_into()?),
-            What::Join(join) => Request::Join { node: join.node, address: join.address },
+            RequestKind::Lease(id) => Request::Lease(id),
+            RequestKind::Leases(Empty {}) => Request::Leases,
+            RequestKind::Status(Empty {}) => Request::Status,
+            RequestKind::Change(change) => Request::Change(change.try_into()?),
+            RequestKind::Join(join) => Request::Join { node: join.node, address: join.address },
         };
         Ok(Self { request, timeout: Duration::from_millis(envelope.timeout_ms), hop })
     }
@@ -287,16 +287,18 @@ impl TryFrom<Change> for MemberChange {
 impl From<&Result<Reply, Failure>> for Response {
     fn from(response: &Result<Reply, Failure>) -> Self {
         let result = match response {
-            Ok(Reply::Outcome(outcome)) => Said::Outcome(codec::encode_outcome(outcome)),
-            Ok(Reply::Read(read)) => Said::Read(read.into()),
-            Ok(Reply::Lease(lease)) => Said::Lease(Lease { view: lease.as_ref().map(codec::encode_lease_view) }),
-            Ok(Reply::Leases(ids)) => Said::Leases(Leases { ids: ids.clone() }),
-            Ok(Reply::Status(status)) => Said::Status(status.into()),
-            Ok(Reply::Message(text)) => Said::Message(text.clone()),
-            Err(Failure::Indeterminate(reason)) => Said::Indeterminate(reason.clone()),
-            Err(Failure::Store(StoreError::Unreachable(reason))) => Said::Unreachable(reason.clone()),
-            Err(Failure::Store(StoreError::Refused(reason))) => Said::Refused(reason.clone()),
-            Err(Failure::NotLeader) => Said::NotLeader(Empty {}),
+            Ok(Reply::Outcome(outcome)) => ResponseKind::Outcome(codec::encode_outcome(outcome)),
+            Ok(Reply::Read(read)) => ResponseKind::Read(read.into()),
+            Ok(Reply::Lease(lease)) => {
+                ResponseKind::Lease(Lease { view: lease.as_ref().map(codec::encode_lease_view) })
+            }
+            Ok(Reply::Leases(ids)) => ResponseKind::Leases(Leases { ids: ids.clone() }),
+            Ok(Reply::Status(status)) => ResponseKind::Status(status.into()),
+            Ok(Reply::Message(text)) => ResponseKind::Message(text.clone()),
+            Err(Failure::Indeterminate(reason)) => ResponseKind::Indeterminate(reason.clone()),
+            Err(Failure::Store(StoreError::Unreachable(reason))) => ResponseKind::Unreachable(reason.clone()),
+            Err(Failure::Store(StoreError::Refused(reason))) => ResponseKind::Refused(reason.clone()),
+            Err(Failure::NotLeader) => ResponseKind::NotLeader(Empty {}),
         };
         Self { result: Some(result) }
     }
@@ -307,16 +309,18 @@ impl TryFrom<Response> for Result<Reply, Failure> {
 
     fn try_from(response: Response) -> Result<Self, CodecError> {
         Ok(match response.result.ok_or_else(unknown)? {
-            Said::Outcome(outcome) => Ok(Reply::Outcome(codec::decode_outcome(&outcome)?)),
-            Said::Read(read) => Ok(Reply::Read(read.try_into()?)),
-            Said::Lease(lease) => Ok(Reply::Lease(lease.view.map(|view| codec::decode_lease_view(&view)).transpose()?)),
-            Said::Leases(leases) => Ok(Reply::Leases(leases.ids)),
-            Said::Status(status) => Ok(Reply::Status(status.into())),
-            Said::Message(text) => Ok(Reply::Message(text)),
-            Said::Indeterminate(reason) => Err(Failure::Indeterminate(reason)),
-            Said::Unreachable(reason) => Err(Failure::Store(StoreError::Unreachable(reason))),
-            Said::Refused(reason) => Err(Failure::Store(StoreError::Refused(reason))),
-            Said::NotLeader(Empty {}) => Err(Failure::NotLeader),
+            ResponseKind::Outcome(outcome) => Ok(Reply::Outcome(codec::decode_outcome(&outcome)?)),
+            ResponseKind::Read(read) => Ok(Reply::Read(read.try_into()?)),
+            ResponseKind::Lease(lease) => {
+                Ok(Reply::Lease(lease.view.map(|view| codec::decode_lease_view(&view)).transpose()?))
+            }
+            ResponseKind::Leases(leases) => Ok(Reply::Leases(leases.ids)),
+            ResponseKind::Status(status) => Ok(Reply::Status(status.into())),
+            ResponseKind::Message(text) => Ok(Reply::Message(text)),
+            ResponseKind::Indeterminate(reason) => Err(Failure::Indeterminate(reason)),
+            ResponseKind::Unreachable(reason) => Err(Failure::Store(StoreError::Unreachable(reason))),
+            ResponseKind::Refused(reason) => Err(Failure::Store(StoreError::Refused(reason))),
+            ResponseKind::NotLeader(Empty {}) => Err(Failure::NotLeader),
         })
     }
 }
@@ -404,13 +408,13 @@ impl From<Member> for MemberStatus {
 impl From<&super::WatchMessage> for WatchMessage {
     fn from(event: &super::WatchMessage) -> Self {
         let event = match event {
-            super::WatchMessage::Started(revision) => News::Started(*revision),
-            super::WatchMessage::Changes(changes) => News::Changes(Changes {
+            super::WatchMessage::Started(revision) => WatchEvent::Started(*revision),
+            super::WatchMessage::Changes(changes) => WatchEvent::Changes(Changes {
                 revision: changes.revision,
                 changes: changes.changes.iter().map(codec::encode_change).collect(),
             }),
-            super::WatchMessage::End(WatchEnd::Compacted { oldest }) => News::Compacted(*oldest),
-            super::WatchMessage::End(WatchEnd::Lost(reason)) => News::Lost(reason.clone()),
+            super::WatchMessage::End(WatchEnd::Compacted { oldest }) => WatchEvent::Compacted(*oldest),
+            super::WatchMessage::End(WatchEnd::Lost(reason)) => WatchEvent::Lost(reason.clone()),
         };
         Self { event: Some(event) }
     }
@@ -421,13 +425,13 @@ impl TryFrom<WatchMessage> for super::WatchMessage {
 
     fn try_from(event: WatchMessage) -> Result<Self, CodecError> {
         Ok(match event.event.ok_or_else(unknown)? {
-            News::Started(revision) => Self::Started(revision),
-            News::Changes(changes) => {
+            WatchEvent::Started(revision) => Self::Started(revision),
+            WatchEvent::Changes(changes) => {
                 let each = changes.changes.iter().map(|change| codec::decode_change(change));
                 Self::Changes(client::Changes { revision: changes.revision, changes: each.collect::<Result<_, _>>()? })
             }
-            News::Compacted(oldest) => Self::End(WatchEnd::Compacted { oldest }),
-            News::Lost(reason) => Self::End(WatchEnd::Lost(reason)),
+            WatchEvent::Compacted(oldest) => Self::End(WatchEnd::Compacted { oldest }),
+            WatchEvent::Lost(reason) => Self::End(WatchEnd::Lost(reason)),
         })
     }
 }

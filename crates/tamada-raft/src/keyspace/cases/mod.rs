@@ -19,7 +19,7 @@ const BAR: &str = "----";
 fn text_cases() {
     let mut differences = String::new();
     for path in files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/keyspace/cases")) {
-        let text = std::fs::read_to_string(&path).expect("the folder has just listed it");
+        let text = std::fs::read_to_string(&path).expect("the directory has just listed it");
         let fresh: Vec<String> = text.trim_end().split("\n\n").map(run_block).collect();
         let fresh = fresh.join("\n\n") + "\n";
         if rewrites() {
@@ -65,8 +65,8 @@ fn rewrites() -> bool {
     std::env::var_os("TAMADA_REWRITE_CASES").is_some()
 }
 
-fn files(folder: &Path) -> Vec<PathBuf> {
-    let listed = std::fs::read_dir(folder).expect("the folder of cases");
+fn files(directory: &Path) -> Vec<PathBuf> {
+    let listed = std::fs::read_dir(directory).expect("the directory of cases");
     let mut files: Vec<PathBuf> = listed.filter_map(|entry| entry.ok().map(|entry| entry.path())).collect();
     files.retain(|path| path.extension().is_some_and(|extension| extension == "txt"));
     files.sort();
