@@ -123,9 +123,8 @@ fn follow_the_readme() {
 
 #[test]
 fn the_three_machine_example_makes_a_cluster_that_fails_over() {
-    let test = "readme::the_three_machine_example_makes_a_cluster_that_fails_over";
-    with_machines_if_possible(test, |machines| match machines {
+    with_machines_if_possible(|machines| match machines {
         Machines::Separate => follow_the_readme(),
-        Machines::Shared => eprintln!("{test} is skipped: this system allows no network namespaces"),
+        Machines::Shared => eprintln!("skipped: this system allows no network namespaces"),
     });
 }

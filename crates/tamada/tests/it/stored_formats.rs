@@ -43,7 +43,7 @@ fn comparable(key: &Value) -> Value {
 #[test]
 fn the_embedded_store_opens_with_all_keys_revisions_and_leases() {
     // The voters' addresses are part of the store, so they need a network of their own.
-    with_machines("stored_formats::the_embedded_store_opens_with_all_keys_revisions_and_leases", || {
+    with_machines(|| {
         let cluster = TestCluster::on(Testbed::separate_machines(2), DcsKind::Embedded { witnesses: 0 }, 0, SHORT_TTL);
         let mut unpack = cluster.command(Path::new("tar"));
         assert!(unpack.arg("-xz").stdin(fs::File::open(fixture("store.tar.gz")).unwrap()).status().unwrap().success());

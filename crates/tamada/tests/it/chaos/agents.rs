@@ -8,8 +8,7 @@ use crate::dcs::DcsKind;
 
 #[test]
 fn scenario_08_the_agent_of_the_primary_is_killed() {
-    let test = "chaos::agents::scenario_08_the_agent_of_the_primary_is_killed";
-    run_scenario(test, 8, Needs::Processes, |context| {
+    run_scenario(8, Needs::Processes, |context| {
         let mut harness = context.cluster(EMBEDDED, SHORT_TTL);
         harness.round("agent of the primary killed", ASYNC_LOSS, |harness, leader| {
             harness.cluster.kill_agent(leader);
@@ -26,8 +25,7 @@ fn scenario_08_the_agent_of_the_primary_is_killed() {
 
 #[test]
 fn scenario_01_the_agent_of_the_primary_is_frozen() {
-    let test = "chaos::agents::scenario_01_the_agent_of_the_primary_is_frozen";
-    run_scenario(test, 1, Needs::Processes, |context| {
+    run_scenario(1, Needs::Processes, |context| {
         frozen_for(&mut context.cluster(EMBEDDED, SHORT_TTL), &[2.0]);
         if is_full_run() {
             frozen_for(&mut context.cluster(DcsKind::Etcd, SHORT_TTL), &[0.5, 1.0, 2.0, 10.0]);

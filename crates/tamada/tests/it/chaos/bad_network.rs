@@ -13,7 +13,7 @@ const LONG: f64 = 3.0;
 
 #[test]
 fn scenario_16_the_network_is_bad() {
-    run_scenario("chaos::weather::scenario_16_the_network_is_bad", 16, Needs::Machines, |context| {
+    run_scenario(16, Needs::Machines, |context| {
         let Some(mut harness) = context.cluster_with_impairments(EMBEDDED, SHORT_TTL) else { return };
         at_the_primary(&mut harness, "loses every fifth packet", lossy(0.2));
         if is_full_run() {

@@ -12,7 +12,7 @@ const SMALL: usize = 0;
 
 #[test]
 fn scenario_33_the_disk_of_the_primary_is_full() {
-    run_scenario("chaos::full::scenario_33_the_disk_of_the_primary_is_full", 33, Needs::Machines, |context| {
+    run_scenario(33, Needs::Machines, |context| {
         primary_is_full(context, EMBEDDED);
         if is_full_run() {
             primary_is_full(context, DcsKind::Etcd);

@@ -52,7 +52,7 @@ impl Harness {
 
 #[test]
 fn scenario_14_the_primary_is_cut_off() {
-    run_scenario("chaos::cuts::scenario_14_the_primary_is_cut_off", 14, Needs::Machines, |context| {
+    run_scenario(14, Needs::Machines, |context| {
         let mut harness = context.cluster(EMBEDDED, SHORT_TTL);
         from_all_hosts(&mut harness);
         if is_full_run() {
@@ -125,8 +125,7 @@ fn from_the_clients(harness: &mut Harness) {
 
 #[test]
 fn scenario_17_a_peer_vanishes_and_no_connection_is_closed() {
-    let test = "chaos::cuts::scenario_17_a_peer_vanishes_and_no_connection_is_closed";
-    run_scenario(test, 17, Needs::Machines, |context| {
+    run_scenario(17, Needs::Machines, |context| {
         let mut harness = context.cluster(EMBEDDED, SHORT_TTL);
         harness.round("the primary's host vanishes without closing its connections", ASYNC_LOSS, |harness, leader| {
             harness.partition(&[leader], &harness.all_hosts_except(leader));
@@ -158,7 +157,7 @@ fn more_silent_failures(harness: &mut Harness) {
 
 #[test]
 fn scenario_20_the_dcs_is_unreachable() {
-    run_scenario("chaos::cuts::scenario_20_the_dcs_is_unreachable", 20, Needs::Machines, |context| {
+    run_scenario(20, Needs::Machines, |context| {
         let mut harness = context.cluster(DcsKind::Etcd, SHORT_TTL);
         dcs_unreachable_for(&mut harness, LONG);
         if is_full_run() {

@@ -10,8 +10,7 @@ use crate::dcs::DcsKind;
 
 #[test]
 fn scenario_09_postgres_is_killed_and_the_leader_stays() {
-    let test = "chaos::processes::scenario_09_postgres_is_killed_and_the_same_member_goes_on";
-    run_scenario(test, 9, Needs::Processes, |context| {
+    run_scenario(9, Needs::Processes, |context| {
         let mut harness = context.cluster(EMBEDDED, STEADY);
         harness.round("postmaster of the primary killed", Loss::Nothing, |harness, leader| {
             let postmaster = harness.cluster.postmaster(leader).expect("it runs");
@@ -27,8 +26,7 @@ fn scenario_09_postgres_is_killed_and_the_leader_stays() {
 
 #[test]
 fn scenario_41_everything_is_killed_and_comes_back() {
-    let test = "chaos::processes::scenario_41_everything_is_killed_and_comes_back";
-    run_scenario(test, 41, Needs::Processes, |context| {
+    run_scenario(41, Needs::Processes, |context| {
         let mut harness = context.cluster(EMBEDDED, STEADY);
         harness.round("everything killed, all started at once", Loss::Nothing, |harness, _| harness.kill_everything());
         if is_full_run() {

@@ -24,10 +24,10 @@ pub struct ScenarioContext {
 }
 
 /// Runs a scenario, or skips it if the host lacks what it needs.
-pub fn run_scenario(test: &str, number: u32, needs: Needs, body: impl FnOnce(&ScenarioContext)) {
-    with_machines_if_possible(test, |machines| match (needs, machines) {
+pub fn run_scenario(number: u32, needs: Needs, body: impl FnOnce(&ScenarioContext)) {
+    with_machines_if_possible(|machines| match (needs, machines) {
         (Needs::Machines, Machines::Shared) => {
-            eprintln!("{test} is skipped: this system allows no network namespaces");
+            eprintln!("skipped: this system allows no network namespaces");
         }
         (Needs::Machines, Machines::Separate) | (Needs::Processes, _) => body(&ScenarioContext { number, machines }),
     });

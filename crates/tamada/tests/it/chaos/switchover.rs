@@ -8,8 +8,7 @@ use crate::dcs::DcsKind;
 
 #[test]
 fn scenario_35_a_switchover_loses_nothing() {
-    let test = "chaos::switchover::scenario_35_a_switchover_loses_nothing";
-    run_scenario(test, 35, Needs::Processes, |context| {
+    run_scenario(35, Needs::Processes, |context| {
         let mut harness = context.cluster(EMBEDDED, STEADY);
         switchover_under_load(&mut harness);
         if is_full_run() {

@@ -10,7 +10,7 @@ use crate::dcs::DcsKind;
 
 #[test]
 fn scenario_26_synchronous_replication_loses_nothing() {
-    run_scenario("chaos::waiting::scenario_26_commits_wait_for_standbys", 26, Needs::Machines, |context| {
+    run_scenario(26, Needs::Machines, |context| {
         let mut harness = context.cluster(EMBEDDED, SHORT_TTL);
         harness.set_synchronous_mode("quorum");
         primary_is_lost(&mut harness, "any standby");

@@ -17,7 +17,7 @@ const FULL: &str = "the disk of the embedded store is full";
 
 #[test]
 fn one_full_disk_does_not_block_the_other_voters() {
-    with_machines("faults::full::a_full_disk_of_one_voter_holds_up_nobody_else", || {
+    with_machines(|| {
         let mut voters = with_small_disks("full1", 3);
         let leader = voters.start_all();
         let work = Workload::start(&voters, 21);
@@ -37,7 +37,7 @@ fn one_full_disk_does_not_block_the_other_voters() {
 
 #[test]
 fn full_disks_of_all_voters_stop_the_store_until_there_is_room() {
-    with_machines("faults::full::full_disks_of_all_voters_stop_the_store_until_there_is_room", || {
+    with_machines(|| {
         let mut voters = with_small_disks("full3", 3);
         voters.start_all();
         let work = Workload::start(&voters, 22);
@@ -57,7 +57,7 @@ fn full_disks_of_all_voters_stop_the_store_until_there_is_room() {
 
 #[test]
 fn a_voter_reports_a_full_disk_at_start() {
-    with_machines("faults::full::a_voter_that_finds_no_room_when_it_starts_says_so", || {
+    with_machines(|| {
         let mut voters = with_small_disks("full0", 1);
         fill(&voters, 0);
         voters.start(0);

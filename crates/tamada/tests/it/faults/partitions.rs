@@ -9,9 +9,9 @@ use crate::testbed::namespaces::with_machines;
 const MIN_WRITES: usize = 50;
 
 /// Starts `count` voters on separate machines under a workload, injects the faults, heals them, and checks the history.
-fn run_with_workload(test: &str, count: usize, seed: u64, inject: impl FnOnce(&mut Voters, &Workload)) {
-    with_machines(&format!("faults::cut::{test}"), || {
-        let mut voters = Voters::on_separate_machines(test, count);
+fn run_with_workload(count: usize, seed: u64, inject: impl FnOnce(&mut Voters, &Workload)) {
+    with_machines(|| {
+        let mut voters = Voters::on_separate_machines(&format!("partition-{seed}"), count);
         voters.start_all();
         let work = Workload::start(&voters, seed);
         inject(&mut voters, &work);
@@ -22,7 +22,7 @@ fn run_with_workload(test: &str, count: usize, seed: u64, inject: impl FnOnce(&m
 
 #[test]
 fn any_two_of_three_are_cut_off_from_each_other() {
-    run_with_workload("any_two_of_three_are_cut_off_from_each_other", 3, 11, |voters, work| {
+    run_with_workload(3, 11, |voters, work| {
         for (a, b) in [(0, 1), (1, 2), (2, 0)] {
             voters.partition(&[a], &[b]);
             work.wait_for_writes(MIN_WRITES);
@@ -34,7 +34,7 @@ fn any_two_of_three_are_cut_off_from_each_other() {
 
 #[test]
 fn one_way_is_cut_in_each_direction() {
-    run_with_workload("one_way_is_cut_in_each_direction", 3, 12, |voters, work| {
+    run_with_workload(3, 12, |voters, work| {
         for (from, to) in [(0, 1), (1, 0), (1, 2), (2, 1), (2, 0), (0, 2)] {
             voters.cut(from, to);
             work.wait_for_writes(MIN_WRITES);
@@ -47,7 +47,7 @@ fn one_way_is_cut_in_each_direction() {
 /// The old leader's clients still reach it, and must not get stale reads.
 #[test]
 fn the_leader_is_cut_off_from_the_others_but_not_from_its_clients() {
-    run_with_workload("the_leader_is_cut_off_from_the_others_but_not_from_its_clients", 3, 13, |voters, work| {
+    run_with_workload(3, 13, |voters, work| {
         for _ in voters.all() {
             let leader = voters.wait_for_healthy();
             let others: Vec<usize> = voters.all().filter(|index| *index != leader).collect();
@@ -63,7 +63,7 @@ fn the_leader_is_cut_off_from_the_others_but_not_from_its_clients() {
 
 #[test]
 fn the_leader_is_cut_off_from_everybody() {
-    run_with_workload("the_leader_is_cut_off_from_everybody", 3, 14, |voters, work| {
+    run_with_workload(3, 14, |voters, work| {
         for _ in voters.all() {
             let leader = voters.wait_for_healthy();
             let others: Vec<usize> = voters.all().filter(|index| *index != leader).collect();
@@ -78,7 +78,7 @@ fn the_leader_is_cut_off_from_everybody() {
 /// The leader still receives messages.
 #[test]
 fn messages_from_the_leader_are_dropped() {
-    run_with_workload("the_leader_loses_its_voice", 3, 15, |voters, work| {
+    run_with_workload(3, 15, |voters, work| {
         let leader = voters.wait_for_healthy();
         voters.all().filter(|index| *index != leader).for_each(|index| voters.cut(leader, index));
         work.wait_for_writes(MIN_WRITES);
@@ -88,7 +88,7 @@ fn messages_from_the_leader_are_dropped() {
 /// The leader's own messages still arrive.
 #[test]
 fn messages_to_the_leader_are_dropped() {
-    run_with_workload("the_leader_goes_deaf", 3, 20, |voters, work| {
+    run_with_workload(3, 20, |voters, work| {
         let leader = voters.wait_for_healthy();
         voters.all().filter(|index| *index != leader).for_each(|index| voters.cut(index, leader));
         work.wait_for_writes(MIN_WRITES);
@@ -98,7 +98,7 @@ fn messages_to_the_leader_are_dropped() {
 /// The leader reaches only one other voter, and so has no majority. That voter reaches all, and must start an election.
 #[test]
 fn the_only_voter_that_reaches_all_others_becomes_leader() {
-    run_with_workload("only_one_of_five_hears_all_and_somebody_else_leads", 5, 21, |voters, work| {
+    run_with_workload(5, 21, |voters, work| {
         let leader = voters.wait_for_healthy();
         let middle = (leader + 1) % 5;
         for index in voters.all().filter(|index| *index != middle) {
@@ -112,7 +112,7 @@ fn the_only_voter_that_reaches_all_others_becomes_leader() {
 
 #[test]
 fn five_are_partitioned_into_two_and_three() {
-    run_with_workload("five_are_parted_into_two_and_three", 5, 16, |voters, work| {
+    run_with_workload(5, 16, |voters, work| {
         for seed in 0..3 {
             let leader = voters.wait_for_healthy();
             let mut order: Vec<usize> = voters.all().collect();
@@ -129,7 +129,7 @@ fn five_are_partitioned_into_two_and_three() {
 /// Each voter reaches two others, and no three voters all reach each other.
 #[test]
 fn five_reach_only_their_neighbours_in_a_ring() {
-    run_with_workload("five_hear_only_their_neighbours_in_a_ring", 5, 17, |voters, work| {
+    run_with_workload(5, 17, |voters, work| {
         for index in voters.all() {
             voters.partition(&[index], &[(index + 2) % 5]);
         }
@@ -139,7 +139,7 @@ fn five_reach_only_their_neighbours_in_a_ring() {
 
 #[test]
 fn the_network_comes_and_goes() {
-    run_with_workload("the_network_comes_and_goes", 3, 18, |voters, work| {
+    run_with_workload(3, 18, |voters, work| {
         let mut rng = fastrand::Rng::with_seed(18);
         for _ in 0..12 {
             let from = rng.usize(..3);
@@ -155,7 +155,7 @@ fn the_network_comes_and_goes() {
 /// All three voters are isolated from each other.
 #[test]
 fn no_write_succeeds_without_a_majority() {
-    run_with_workload("nobody_writes_without_a_majority", 3, 19, |voters, work| {
+    run_with_workload(3, 19, |voters, work| {
         voters.partition(&[0], &[1, 2]);
         voters.partition(&[1], &[2]);
         let silent =

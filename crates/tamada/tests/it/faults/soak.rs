@@ -44,7 +44,7 @@ enum Fault {
 
 #[test]
 fn random_faults() {
-    with_machines("faults::soak::faults_as_the_dice_fall", || {
+    with_machines(|| {
         let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
         match (number("TAMADA_SEED"), number("TAMADA_SOAK")) {
             (Some(seed), _) => drop(round(seed, FAULTS)),

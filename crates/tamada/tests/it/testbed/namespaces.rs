@@ -11,12 +11,12 @@ const NAMESPACE: [&str; 3] = ["--user", "--map-current-user", "--keep-caps"];
 
 /// Runs `body` if this process may create namespaces. Otherwise runs the current test again in a user namespace. If
 /// that is forbidden too, the test is skipped with a message.
-pub fn with_machines(test: &str, body: impl FnOnce()) {
+pub fn with_machines(body: impl FnOnce()) {
     let Err(error) = Machine::isolated() else { return body() };
     if user_namespaces_allowed() {
-        rerun_in_user_namespace(test);
+        rerun_in_user_namespace();
     } else {
-        eprintln!("{test} is skipped: this system allows no network namespaces ({error})");
+        eprintln!("skipped: this system allows no network namespaces ({error})");
     }
 }
 
@@ -28,14 +28,14 @@ pub enum Machines {
 }
 
 /// Like [`with_machines`], for a test that can also run on one shared machine.
-pub fn with_machines_if_possible(test: &str, body: impl FnOnce(Machines)) {
+pub fn with_machines_if_possible(body: impl FnOnce(Machines)) {
     if Machine::isolated().is_ok() {
         body(Machines::Separate);
     } else if rustix::process::getuid().is_root() || !user_namespaces_allowed() {
         // Root of a user namespace cannot switch to the user that PostgreSQL runs as.
         body(Machines::Shared);
     } else {
-        rerun_in_user_namespace(test);
+        rerun_in_user_namespace();
     }
 }
 
@@ -45,7 +45,9 @@ fn user_namespaces_allowed() -> bool {
     allowed.expect("unshare is installed").status.success()
 }
 
-fn rerun_in_user_namespace(test: &str) {
+fn rerun_in_user_namespace() {
+    let thread = std::thread::current();
+    let test = thread.name().expect("the test harness names each thread after its test");
     let own = std::env::current_exe().expect("the test binary has a path");
     let mut again = Command::new("unshare");
     again.args(NAMESPACE).arg(own).args(["--exact", test, "--nocapture"]).env(IN_NAMESPACE, "yes");

@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn a_cut_link_drops_packets_until_it_is_healed() {
-        with_machines("ground::network::tests::what_is_cut_is_silent_until_it_is_mended", || {
+        with_machines(|| {
             let [a, b, c] = [(); 3].map(|()| Machine::isolated().expect("tried before"));
             let _hub = connect(&[&a, &b, &c]);
             for machine in [&b, &c] {
@@ -130,7 +130,7 @@ mod tests {
 
     #[test]
     fn impairments_delay_and_drop_packets() {
-        with_machines("ground::network::tests::bad_weather_makes_a_cable_slow_and_then_silent", || {
+        with_machines(|| {
             let [a, b] = [(); 2].map(|()| Machine::isolated().expect("tried before"));
             let Ok((_hub, cables)) = connect_with_impairments(&[&a, &b]) else {
                 return eprintln!("skipped: cannot create TAP devices");
