@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use tamada_api::client::Client;
 use tamada_api::server::{AgentHandle, ReplyFuture};
+use tamada_clock as clock;
 use tamada_model::{Now, Reply, Report, Request, Timeline};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::clock;
 use crate::gather::ProbeRequest;
 
 /// A request and the channel for its reply.

@@ -10,8 +10,12 @@ use std::time::Duration;
 
 use tamada_api::client::Client;
 use tamada_api::server::{self, Listener};
+use tamada_clock as clock;
 use tamada_config::CheckedConfig;
 use tamada_core::{Agent, Exit};
+use tamada_fence::guard::GuardController;
+use tamada_fence::watchdog::Watchdog;
+use tamada_log as log;
 use tamada_model::{Cluster, LogConfig, Mono, RestApiConfig};
 use tamada_postgres::Postgres;
 use tokio::sync::{mpsc, watch};
@@ -22,12 +26,10 @@ use crate::dcs::{EmbeddedNode, OpenDcs};
 use crate::dcs_wait::DcsWait;
 use crate::drive::Driver;
 use crate::execute::Executor;
-use crate::guard::GuardController;
 use crate::runtime::{self, FatalError};
 use crate::signals::Signals;
 use crate::unsupervised::{self, StartupExit};
-use crate::watchdog::Watchdog;
-use crate::{clock, data_dir_lock, execute, gather, init, log};
+use crate::{data_dir_lock, execute, gather, init};
 
 /// How long the agent waits for a response from a running member that has the same name.
 const DUPLICATE_NAME_TIMEOUT: Duration = Duration::from_secs(3);

@@ -5,9 +5,11 @@
 
 use std::time::Duration;
 
+use tamada_clock as clock;
 use tamada_config::CheckedConfig;
 use tamada_core::HeldLease;
 use tamada_dcs::{DcsError, Freshness};
+use tamada_log as log;
 use tamada_model::Cluster;
 use tamada_postgres::Postgres;
 
@@ -15,7 +17,7 @@ use crate::configuration::Configuration;
 use crate::dcs::{self, OpenDcs};
 use crate::runtime::FatalError;
 use crate::signals::{Signal, Signals};
-use crate::{clock, log, orphaned_primary, unsupervised};
+use crate::{orphaned_primary, unsupervised};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -6,7 +6,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use tamada_clock as clock;
 use tamada_core::{Agent, Event, Exit, RequestId};
+use tamada_log as log;
 use tamada_model::{Cluster, LogConfig, Request, RestApiConfig};
 use tokio::sync::{mpsc, watch};
 
@@ -15,7 +17,7 @@ use crate::configuration::{Change, Configuration};
 use crate::execute::Executor;
 use crate::signals::{Signal, Signals};
 use crate::timer::BootTimer;
-use crate::{clock, dcs_requests, init, log};
+use crate::{dcs_requests, init};
 
 pub struct Driver {
     pub agent: Agent,

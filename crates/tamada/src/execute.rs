@@ -6,16 +6,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_api::client::Client;
+use tamada_clock as clock;
 use tamada_core::{Command, DcsWrite, Effect, Event, Exit, JobId, Note, NoteLevel, RequestId, WriteOutcome};
 use tamada_dcs::{Dcs, Renewal, WriteResult};
+use tamada_fence::guard::GuardController;
+use tamada_fence::watchdog::Watchdog;
 use tamada_model::{FailoverRequest, Job, MemberName, Mono, Reply, Report, Role, SlotPlan, State};
 use tamada_postgres::{Callback, CancelToken, JobHandle, JobProgress, PgError, Postgres};
 use tamada_wire::keys::failsafe_document;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
-use crate::guard::GuardController;
-use crate::watchdog::Watchdog;
-use crate::{clock, gather};
+use crate::gather;
 
 /// How long an HA cycle waits for a change of `synchronous_standby_names` to take effect.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);

@@ -6,13 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_api::client::Client;
+use tamada_clock as clock;
 use tamada_core::{CompareWith, Event, Fact, FailsafeAcks, Gathered, PeerQuery};
 use tamada_dcs::{Dcs, Freshness};
 use tamada_model::{MemberName, PeerResponse, Report, Timeline};
 use tamada_postgres::{Postgres, ProbeOptions};
 use tokio::sync::{mpsc, oneshot, watch};
-
-use crate::clock;
 
 /// A server that has not responded within this time is reported as unreachable.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);

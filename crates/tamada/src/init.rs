@@ -1,6 +1,5 @@
 //! Process setup: running as PID 1 in a container, tuning the allocator, and notifying systemd.
 
-mod clock;
 mod memory;
 mod notify;
 mod pid_1;

@@ -2,7 +2,6 @@
 //! with subcommands), `tamadactl` and `patronictl`, or `patroni_raft_controller` (a voter).
 
 mod agent_handle;
-mod clock;
 mod command_line;
 mod configuration;
 mod daemon;
@@ -14,11 +13,8 @@ mod drive;
 mod execute;
 mod gather;
 mod generate_config;
-mod guard;
 mod init;
-mod log;
 mod orphaned_primary;
-mod real_path;
 mod runtime;
 mod signals;
 mod timer;
@@ -26,7 +22,6 @@ mod tls_files;
 mod unsupervised;
 mod validate_config;
 mod voter;
-mod watchdog;
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -68,7 +63,7 @@ fn dispatch(mut arguments: Vec<OsString>, name: &str) -> ExitCode {
         // Internal: only the agent starts a guard.
         Some("guard") => {
             arguments.remove(0);
-            guard::run(arguments)
+            tamada_fence::guard::run(arguments)
         }
         Some(_) | None => start(Program::Agent, arguments, name),
     }

@@ -9,10 +9,9 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use tamada_clock as clock;
 use tamada_model::{CheckpointFirst, Job, Mono, Role, State, Stop, StopMode};
 use tamada_postgres::{JobHandle, Postgres, ProbeOptions};
-
-use crate::clock;
 
 /// Longer than a healthy server needs to respond, and short enough to finish within the lease.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);

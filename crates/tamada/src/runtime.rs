@@ -4,9 +4,8 @@
 use std::process::ExitCode;
 
 use tamada_core::Exit;
+use tamada_log as log;
 use tamada_model::LogConfig;
-
-use crate::log;
 
 /// Why the program could not start or cannot continue. The text is for the operator.
 #[derive(Debug, thiserror::Error)]

@@ -45,7 +45,7 @@ impl BootTimer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock;
+    use tamada_clock as clock;
 
     #[tokio::test]
     async fn expires_at_its_deadline_and_ignores_an_abandoned_one() {

@@ -8,10 +8,12 @@ mod data_dirs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use tamada_fence::guard;
+use tamada_fence::real_path;
 use tamada_model::document::boolean;
 use tamada_postgres::RunningPrimary;
 
-use crate::{configuration, data_dir_lock, guard, real_path};
+use crate::{configuration, data_dir_lock};
 pub use data_dirs::{of_this_agent as configured_data_dirs, patroni_of};
 
 /// Only a few small files are read, so a file system that takes longer is considered hung.

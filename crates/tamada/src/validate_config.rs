@@ -8,11 +8,12 @@ use std::process::ExitCode;
 
 use tamada_api::server::Listener;
 use tamada_config::{CheckedConfig, Environment, ListenPorts, Problem};
+use tamada_log as log;
 use tamada_model::DcsConfig;
 use tamada_postgres::Postgres;
 
 use crate::configuration::Configuration;
-use crate::{log, tls_files};
+use crate::tls_files;
 
 pub fn run(path: Option<&Path>, ports: ListenPorts, print: bool) -> ExitCode {
     let (environment, _) = Environment::take_from_process();

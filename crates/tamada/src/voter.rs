@@ -6,11 +6,12 @@ use std::process::ExitCode;
 
 use tamada_config::{Environment, LocalConfig, VoterSettings, check_for_voter, format_errors};
 use tamada_core::Exit;
+use tamada_log as log;
 
 use crate::dcs::EmbeddedNode;
+use crate::init;
 use crate::runtime::{self, FatalError};
 use crate::signals::{Signal, Signals};
-use crate::{init, log};
 
 /// The voter's configuration, as read and as validated.
 struct VoterConfig {

@@ -8,7 +8,7 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-use super::clock;
+use tamada_clock as clock;
 
 pub fn notify_ready() {
     notify("READY=1");

@@ -66,7 +66,7 @@ fn zone_named(zones: &Path, name: &str) -> Option<TimeZone> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log::testing::record;
+    use crate::testing::record;
 
     fn text(zone: TimeZone, dateformat: Option<&str>) -> String {
         TimeFormat::new(zone, dateformat).text(record().at)

@@ -18,11 +18,11 @@ use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
+use tamada_clock as clock;
 use tamada_core::{Arm, Event, HeldLease, WatchdogState};
 use tamada_model::{Mono, Settings, WatchdogConfig, WatchdogMode};
 use tokio::sync::mpsc;
 
-use crate::clock;
 use device::{Device, Disarm};
 
 const UNSUPPORTED: &str = "Watchdog not supported";

@@ -1,13 +1,13 @@
 //! Formats a record as a plain or a JSON line.
 
 use jiff::tz::TimeZone;
+use tamada_clock as clock;
 use tamada_model::{LogConfig, Wall};
 
 use super::json::Fields;
 use super::pattern::{Pattern, PatternError};
 use super::record::Record;
 use super::time_format::{TimeFormat, local_zone};
-use crate::clock;
 
 /// Values that are fixed for the life of the process.
 #[derive(Clone)]

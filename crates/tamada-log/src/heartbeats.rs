@@ -79,7 +79,7 @@ fn is_heartbeat(record: &Record) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log::testing::{record_on_thread, record_with};
+    use crate::testing::{record_on_thread, record_with};
 
     const OWNER: &str = "Lock owner: a; I am a";
     const HEARTBEAT: &str = "no action. I am (a), the leader with the lock";

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use tamada_clock as clock;
 use tamada_model::{LogConfig, LogLevel};
 
 use super::LogError;
@@ -10,7 +11,6 @@ use super::heartbeats::{HeartbeatFilter, Rule};
 use super::layout::{Layout, ProcessInfo};
 use super::queue::{Queue, Work};
 use super::record::Record;
-use crate::clock;
 
 /// The capacity that the line buffer shrinks to after a long line.
 const LINE_CAPACITY: usize = 4096;

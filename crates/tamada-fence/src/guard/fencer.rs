@@ -20,6 +20,7 @@ use std::time::Duration;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::Signal;
 use rustix::time::{Itimerspec, TimerfdTimerFlags, timerfd_settime};
+use tamada_clock as clock;
 use tamada_model::Mono;
 
 use super::postgres_processes::{PostgresProcesses, Remaining, Targets};
@@ -27,7 +28,6 @@ use super::process::Process;
 use super::process_handle::{POLL_INTERVAL, ProcessHandle, sleep, timespec};
 use super::shm::{Ack, Action, Command, SharedMemory};
 use super::shm_file;
-use crate::clock;
 
 /// An expired deadline stays in force until the next command, so the guard keeps scanning. This also stops a server
 /// that is started late, for example by an agent that was frozen while starting it.

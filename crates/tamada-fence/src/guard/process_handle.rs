@@ -10,11 +10,11 @@ use std::time::Duration;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal};
+use tamada_clock as clock;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 use super::process::Process;
-use crate::clock;
 
 /// Without a pidfd: how often a process that is expected to keep running is checked.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(250);

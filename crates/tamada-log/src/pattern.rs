@@ -233,7 +233,7 @@ fn quoted(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log::testing::{record, time_format};
+    use crate::testing::{record, time_format};
 
     fn line(pattern: &str) -> String {
         let mut line = String::new();

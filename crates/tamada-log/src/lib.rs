@@ -33,8 +33,9 @@ use tamada_model::LogConfig;
 
 use collector::Collector;
 use layout::ProcessInfo;
-use pattern::PatternError;
-use queue::{Backlog, Queue};
+pub use pattern::PatternError;
+pub use queue::Backlog;
+use queue::Queue;
 use writer::{Setup, Writer};
 
 /// How long an exiting process waits for the last lines to be written.

@@ -65,7 +65,7 @@ fn json(value: AttributeValue<'_>) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log::testing::{record, time_format};
+    use crate::testing::{record, time_format};
 
     fn line(fields: &[(&str, &str)], static_fields: &[(&str, Value)], record: &Record) -> String {
         let config = LogConfig {

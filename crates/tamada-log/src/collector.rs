@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, PoisonError, RwLock};
 
+use tamada_clock as clock;
 use tamada_model::LogConfig;
 use tracing::level_filters::LevelFilter;
 use tracing::span::{Attributes, Id, Record as SpanValues};
@@ -11,7 +12,6 @@ use tracing::{Event, Metadata, Subscriber};
 use super::levels::Levels;
 use super::queue::Queue;
 use super::record::Record;
-use crate::clock;
 
 #[derive(Clone)]
 pub struct Collector {

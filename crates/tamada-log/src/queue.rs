@@ -4,11 +4,11 @@ use std::collections::VecDeque;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use tamada_clock as clock;
 use tamada_model::LogLevel;
 
 use super::record::Record;
 use super::writer::Setup;
-use crate::clock;
 
 /// The limit for `max_queue_size: 0`, which in Patroni means unbounded. This is about a day of records.
 const UNBOUNDED: usize = 100_000;
@@ -150,8 +150,8 @@ fn limit(max_queue_size: usize) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log::layout::ProcessInfo;
-    use crate::log::testing::record_with;
+    use crate::layout::ProcessInfo;
+    use crate::testing::record_with;
     use tamada_model::LogConfig;
 
     fn next(queue: &Queue) -> String {

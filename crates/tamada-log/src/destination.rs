@@ -145,7 +145,7 @@ fn numbered(path: &Path, number: u32) -> PathBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log::testing::TempDir;
+    use crate::testing::TempDir;
 
     fn open(folder: &TempDir, file_size: u64, file_num: u32, mode: Option<u32>) -> Destination {
         let dir = Some(folder.path().to_owned());

@@ -76,8 +76,15 @@ impl Levels {
 }
 
 /// Converts a target to a logger name: `tamada_postgres::job` becomes `tamada_postgres.job`.
+///
+/// Existing configurations know the fencing and logging crates as `tamada.guard`, `tamada.watchdog` and `tamada.log`.
 pub fn logger_name(target: &str) -> Cow<'_, str> {
-    if target.contains("::") { target.replace("::", ".").into() } else { target.into() }
+    match target.split_once("::") {
+        Some(("tamada_fence", path)) => format!("tamada.{}", path.replace("::", ".")).into(),
+        Some(("tamada_log", path)) => format!("tamada.log.{}", path.replace("::", ".")).into(),
+        Some(_) => target.replace("::", ".").into(),
+        None => target.into(),
+    }
 }
 
 /// The level of an event. `None` for spans and for TRACE.
@@ -127,6 +134,7 @@ mod tests {
                 ("patroni.postgresql", Debug),
                 ("patroni.dcs.etcd3", Critical),
                 ("h2", Info),
+                ("tamada.guard", Debug),
             ],
         );
         for (target, expected) in [
@@ -140,6 +148,7 @@ mod tests {
             ("tamada_dcs::etcd::store", Critical),
             ("tamada_dcs::dns", Warning),
             ("h2::codec", Info),
+            ("tamada_fence::guard::supervisor", Debug),
             ("hyper::proto", Warning),
         ] {
             assert_eq!(levels.level_for(target), expected, "{target}");

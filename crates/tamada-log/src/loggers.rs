@@ -10,7 +10,7 @@ const PATRONI: &str = "patroni";
 const NAMES: &[(&str, &[&str])] = &[
     (PATRONI, &[PROGRAM]),
     ("patroni.__main__", &["tamada.daemon", "tamada.drive"]),
-    ("patroni.api", &["tamada_api.server", "tamada_net.tls", "tamada.desk", "tamada.orders"]),
+    ("patroni.api", &["tamada_api.server", "tamada_net.tls", "tamada.agent_handle", "tamada.dcs_requests"]),
     ("patroni.config", &["tamada_config", "tamada.configuration"]),
     ("patroni.daemon", &["tamada.daemon"]),
     ("patroni.dcs", &["tamada_dcs", "tamada_raft"]),
@@ -65,6 +65,7 @@ mod tests {
 
     /// `tamada_postgres.job.rewind` is `crates/tamada-postgres/src/job/rewind.rs` or `…/rewind/mod.rs`.
     fn file_of(part: &str) -> Vec<PathBuf> {
+        let part = if part == "tamada.log" { "tamada_log" } else { part };
         let (name, path) = part.split_once('.').unwrap_or((part, ""));
         let crates = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("a folder of the workspace");
         let source = crates.join(name.replace('_', "-")).join("src");
