@@ -38,34 +38,16 @@ fn main() -> ExitCode {
     let program = arguments.next().map(PathBuf::from).unwrap_or_default();
     let name = program.file_name().and_then(|name| name.to_str()).unwrap_or("tamada").to_owned();
     let arguments: Vec<OsString> = arguments.collect();
-    match name.as_str() {
-        "tamadactl" | "patronictl" => tamada_ctl::main(arguments, &name),
-        "patroni_raft_controller" => start(Program::Voter, arguments, &name),
-        _ => dispatch(arguments, &name),
-    }
-}
-
-fn dispatch(mut arguments: Vec<OsString>, name: &str) -> ExitCode {
-    let first = arguments.first().and_then(|argument| argument.to_str()).map(str::to_owned);
-    match first.as_deref() {
-        Some("ctl") => {
-            arguments.remove(0);
-            tamada_ctl::main(arguments, &format!("{name} ctl"))
-        }
-        Some("run") => {
-            arguments.remove(0);
-            start(Program::Agent, arguments, name)
-        }
-        Some("voter") => {
-            arguments.remove(0);
-            start(Program::Voter, arguments, name)
-        }
+    let rest = || arguments[1..].to_vec();
+    match (name.as_str(), arguments.first().and_then(|argument| argument.to_str())) {
+        ("tamadactl" | "patronictl", _) => tamada_ctl::main(arguments, &name),
+        ("patroni_raft_controller", _) => start(Program::Voter, arguments, &name),
+        (_, Some("ctl")) => tamada_ctl::main(rest(), &format!("{name} ctl")),
+        (_, Some("run")) => start(Program::Agent, rest(), &name),
+        (_, Some("voter")) => start(Program::Voter, rest(), &name),
         // Internal: only the agent starts a guard.
-        Some("guard") => {
-            arguments.remove(0);
-            tamada_fence::guard::run(arguments)
-        }
-        Some(_) | None => start(Program::Agent, arguments, name),
+        (_, Some("guard")) => tamada_fence::guard::run(rest()),
+        _ => start(Program::Agent, arguments, &name),
     }
 }
 
