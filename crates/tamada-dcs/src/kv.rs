@@ -3,6 +3,7 @@
 //! [`Dcs`] has operations such as `set_sync`; a backend has `put` and `delete`. This module holds what is the same for
 //! all backends: key names, serialization, deadlines, and logging of failures.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use tamada_model::{
 };
 use tamada_wire::keys;
 use tokio::sync::watch;
-use tracing::error;
+use tracing::{debug, error};
 
 use crate::clock::Deadline;
 use crate::notify::{ChangeNotifier, ChangeSender};
@@ -67,11 +68,13 @@ pub trait KvBackend: LockOps + KeyOps + WatchOps + Send + Sync + 'static {
 pub struct KvDcs<T: KvBackend> {
     backend: Arc<T>,
     notifier: OnceLock<ChangeNotifier>,
+    /// Whether a read has succeeded yet.
+    was_read: AtomicBool,
 }
 
 impl<T: KvBackend> KvDcs<T> {
     pub fn new(backend: T) -> Self {
-        Self { backend: Arc::new(backend), notifier: OnceLock::new() }
+        Self { backend: Arc::new(backend), notifier: OnceLock::new(), was_read: AtomicBool::new(false) }
     }
 
     /// Runs a write and logs a failure. `name` is the name of the operation in Patroni.
@@ -112,7 +115,13 @@ impl<T: KvBackend> Dcs for KvDcs<T> {
         let deadline = Deadline::after(timeout);
         Box::pin(async move {
             let cluster = self.backend.read(freshness, deadline).await;
-            cluster.inspect_err(|reason| error!("get_cluster: {reason}"))
+            match &cluster {
+                Ok(_) => self.was_read.store(true, Ordering::Relaxed),
+                Err(reason) if self.was_read.load(Ordering::Relaxed) => error!("get_cluster: {reason}"),
+                // At startup the embedded store may still be electing its leader. The caller reports the wait.
+                Err(reason) => debug!("get_cluster: {reason}"),
+            }
+            cluster
         })
     }
 
