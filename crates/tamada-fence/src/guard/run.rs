@@ -54,7 +54,7 @@ fn serve(path: PathBuf, data_dir: PathBuf, program: OsString) -> ExitCode {
     let started = prepare(me, path, data_dir, program).and_then(|mut fencer| {
         let command =
             fencer.take_over().ok_or_else(|| io::Error::other("the shared-memory file contains no command"))?;
-        let protections = [lock_memory(), raise_priority(), disable_oom_killer()].join(", ");
+        let protections = [lock_memory(), raise_priority(), disable_oom_killer()].join("; ");
         let previous = fencer.shm.active_guard();
         fencer.shm.set_active_guard(fencer.me);
         if let Some(previous) = previous.and_then(ProcessHandle::open) {

@@ -164,7 +164,7 @@ mod tests {
 
         fn end(mut self) -> Option<i32> {
             self.output.by_ref().for_each(drop);
-            self.process.wait().expect("it is our child").code()
+            self.process.wait().expect("the process is a child of the test").code()
         }
     }
 

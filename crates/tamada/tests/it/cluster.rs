@@ -332,7 +332,7 @@ impl TestCluster {
     /// The pid of the WAL receiver.
     pub fn wal_receiver(&self, index: usize) -> u32 {
         let pid = "select pid from pg_stat_wal_receiver where status = 'streaming'";
-        wait("it receives", || self.sql(index, pid).ok()?.parse().ok())
+        wait("the WAL receiver streams", || self.sql(index, pid).ok()?.parse().ok())
     }
 
     /// Kills the postmaster and its children.

@@ -193,7 +193,7 @@ impl TestCluster {
 
     /// Removes this voter's data directory.
     pub fn lose_store_of(&self, index: usize) {
-        fs::remove_dir_all(self.base.join(format!("store-{index}"))).expect("it had one");
+        fs::remove_dir_all(self.base.join(format!("store-{index}"))).expect("the voter has a data directory");
     }
 
     pub fn store_file_of(&self, index: usize) -> PathBuf {
@@ -201,7 +201,7 @@ impl TestCluster {
     }
 
     pub fn damage_store_of(&self, index: usize) {
-        fs::write(self.store_file_of(index), "no store any more").expect("it had one");
+        fs::write(self.store_file_of(index), "no store any more").expect("the voter has a data directory");
     }
 
     pub fn wait_for_witness_exit(&mut self, witness: usize) -> Option<i32> {

@@ -11,7 +11,7 @@ fn the_host_with_both_leaders_is_lost_and_comes_back() {
     let mut cluster = TestCluster::new(DcsKind::Embedded { witnesses: 0 }, 3);
     cluster.start_all();
     cluster.wait_for_cluster(2);
-    let both = wait("one host carries both leaders", || colocate_leaders(&cluster));
+    let both = wait("the primary and the Raft leader are on one host", || colocate_leaders(&cluster));
     cluster.sql(both, "create table t (n int); insert into t values (1)").expect("the primary is writable");
     wait_for_rows(&cluster, &[0, 1, 2]);
 

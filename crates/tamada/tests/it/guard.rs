@@ -235,7 +235,7 @@ fn a_member_without_its_required_guard_gives_up_the_lock() {
     assert_eq!(wait("the other member is the primary", || cluster.leader().filter(|at| *at == new)), new);
     wait("nothing is lost", || (cluster.sql(new, "select count(*) from t").ok()? == "1").then_some(()));
     assert!(cluster.log(old).contains("Demoting self because there is no guard"), "{}", cluster.log(old));
-    wait("it follows", || (cluster.status(old)?["replication_state"] == "streaming").then_some(()));
+    wait("the former leader streams", || (cluster.status(old)?["replication_state"] == "streaming").then_some(()));
     let status = cluster.status(old).expect("it answers");
     assert_eq!((&status["guard"], &status["watchdog_failed"]), (&"failed".into(), &true.into()));
 
@@ -268,7 +268,7 @@ fn a_machine_that_wakes_up_after_its_lease_has_no_primary() {
     wait("the other member is writable", || cluster.sql(new, "insert into t values (2)").ok());
     assert_eq!(cluster.postmaster(old), Some(postmaster));
     all.iter().for_each(|pid| signal(*pid, Signal::CONT));
-    wait("it is gone", || is_gone(postmaster).then_some(()));
+    wait("the postmaster exits", || is_gone(postmaster).then_some(()));
     assert_eq!(cluster.wait_for_cluster(1), new);
 }
 
@@ -299,7 +299,7 @@ fn in_pause_and_after_a_clean_stop_there_is_nothing_to_guard() {
     let guard = wait_for_guard(&cluster, leader, None);
     let (postmaster, shm_file) = (cluster.postmaster(leader), shm_file_of(guard));
     cluster.kill_agent(leader);
-    wait("the guard has nothing to do", || is_gone(guard).then_some(()));
+    wait("the disarmed guard exits", || is_gone(guard).then_some(()));
     assert!(!shm_file.exists() && postmaster.is_some() && cluster.postmaster(leader) == postmaster);
 
     cluster.start(leader);
@@ -313,7 +313,7 @@ fn in_pause_and_after_a_clean_stop_there_is_nothing_to_guard() {
     let shm_file = fs::File::open(shm_file_of(wait_for_guard(&cluster, leader, None))).expect("it is readable");
     assert_eq!(cluster.stop(leader), Some(0));
     assert_eq!(last_command(&shm_file), "rest");
-    wait("the guard has nothing to do", || guards(&cluster, leader).is_empty().then_some(()));
+    wait("the disarmed guard exits", || guards(&cluster, leader).is_empty().then_some(()));
 }
 
 #[test]

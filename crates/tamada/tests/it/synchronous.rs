@@ -164,11 +164,11 @@ fn strict_mode_blocks_commits_until_a_standby_returns() {
     std::thread::scope(|scope| {
         let commit = scope.spawn(|| cluster.sql(leader, "create table t (n int)"));
         let waits = "select count(*) from pg_stat_activity where wait_event = 'SyncRep'";
-        wait("it waits", || cluster.sql(leader, waits).ok().filter(|count| count == "1"));
+        wait("the commit blocks", || cluster.sql(leader, waits).ok().filter(|count| count == "1"));
         assert!(!commit.is_finished());
         cluster.sql(leader, "select pg_cancel_backend(pid) from pg_stat_activity where wait_event = 'SyncRep'")
     })
-    .expect("it waits no more");
+    .expect("the wait can be cancelled");
     cluster.start(other);
     cluster.wait_for_cluster(1);
     cluster.sql(leader, "insert into t values (1)").expect("commits are acknowledged");

@@ -226,6 +226,6 @@ fn patroni_raft_controller_starts_a_voter() {
     signal(voter.id(), Signal::HUP);
     says("the configuration cannot be used");
     signal(voter.id(), Signal::INT);
-    let ended = wait("it ends", || voter.try_wait().expect("the process is a child of the test"));
+    let ended = wait("the voter exits", || voter.try_wait().expect("the process is a child of the test"));
     assert_eq!(ended.code(), Some(0));
 }

@@ -157,7 +157,7 @@ fn a_member_without_its_required_watchdog_is_not_promoted() {
     wait("the agent finds the new device", || cluster.status(0)?["watchdog_failed"].is_null().then_some(()));
     cluster.kill_host(1);
     wait("it is promoted", || cluster.leader().filter(|at| *at == 0));
-    pipe.wait_for("with its watchdog", "11");
+    pipe.wait_for("the new leader sends keepalives", "11");
 }
 
 /// The init script of a User-mode Linux machine that shares this host's files. An agent becomes leader and exits; a

@@ -124,7 +124,7 @@ impl Harness {
     /// The time from `healed` to the first acknowledgement.
     fn resumed_since(&self, healed: Duration) -> Duration {
         self.wait_for_writes();
-        let first = self.record.first_acknowledged_since(healed).expect("some are");
+        let first = self.record.first_acknowledged_since(healed).expect("rows were acknowledged");
         let took = first - healed;
         assert!(took <= RECOVERY_LIMIT, "writes were acknowledged again only {took:?} after the fault was healed");
         took

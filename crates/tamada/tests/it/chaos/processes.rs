@@ -15,7 +15,7 @@ fn scenario_09_postgres_is_killed_and_the_leader_stays() {
         harness.round("postmaster of the primary killed", Loss::Nothing, |harness, leader| {
             let postmaster = harness.cluster.postmaster(leader).expect("it runs");
             signal(postmaster, Signal::KILL);
-            wait("it is a new one", || harness.cluster.postmaster(leader).filter(|now| *now != postmaster));
+            wait("a new postmaster runs", || harness.cluster.postmaster(leader).filter(|now| *now != postmaster));
         });
         harness.round("a backend of the primary killed", Loss::Nothing, |harness, leader| {
             harness.cluster.kill_a_backend(leader);
@@ -58,7 +58,7 @@ fn in_any_order(context: &ScenarioContext) {
         harness.hold_for_ttls(2.0);
     });
     // The replicas cannot know what they have not received, so the asynchronous loss bound applies.
-    harness.round("everything killed, the primary returns after a failover", ASYNC_LOSS, |harness, leader| {
+    harness.round("everything killed; the primary returns after a failover", ASYNC_LOSS, |harness, leader| {
         harness.kill_everything();
         harness.cluster.start_dcs();
         harness.others(leader).into_iter().for_each(|index| harness.cluster.start(index));

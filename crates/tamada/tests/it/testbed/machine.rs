@@ -32,7 +32,7 @@ pub struct Machine {
 impl Machine {
     /// A machine that shares the test's network and mounts.
     pub fn shared() -> Self {
-        Self::prepared(|| Ok(())).expect("nothing is asked of the system but a thread")
+        Self::prepared(|| Ok(())).expect("a thread can be started")
     }
 
     /// A machine with an empty network and private mounts. Needs root, at least in a user namespace.
@@ -109,7 +109,7 @@ impl Machine {
         let at = at.to_owned();
         self.run(move || {
             let size = std::ffi::CString::new(format!("size={bytes}")).expect("no zero in it");
-            mount("tmpfs", &at, "tmpfs", MountFlags::empty(), Some(&*size)).expect("the mounts are our own");
+            mount("tmpfs", &at, "tmpfs", MountFlags::empty(), Some(&*size)).expect("the mount namespace is private");
         });
     }
 

@@ -33,7 +33,7 @@ pub fn connect_with_impairments(machines: &[&Machine]) -> io::Result<(Machine, V
 }
 
 fn new_hub() -> Machine {
-    let hub = Machine::isolated().expect("the machines are apart already");
+    let hub = Machine::isolated().expect("namespaces are allowed");
     hub.ip("link add bridge type bridge\n link set bridge up");
     hub
 }
@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn a_cut_link_drops_packets_until_it_is_healed() {
         with_machines(|| {
-            let [a, b, c] = [(); 3].map(|()| Machine::isolated().expect("tried before"));
+            let [a, b, c] = [(); 3].map(|()| Machine::isolated().expect("namespaces are allowed"));
             let _hub = connect(&[&a, &b, &c]);
             for machine in [&b, &c] {
                 let listener =
@@ -131,7 +131,7 @@ mod tests {
     #[test]
     fn impairments_delay_and_drop_packets() {
         with_machines(|| {
-            let [a, b] = [(); 2].map(|()| Machine::isolated().expect("tried before"));
+            let [a, b] = [(); 2].map(|()| Machine::isolated().expect("namespaces are allowed"));
             let Ok((_hub, cables)) = connect_with_impairments(&[&a, &b]) else {
                 return eprintln!("skipped: cannot create TAP devices");
             };
