@@ -128,3 +128,11 @@ fn the_three_machine_example_makes_a_cluster_that_fails_over() {
         Machines::Shared => eprintln!("skipped: this system allows no network namespaces"),
     });
 }
+
+#[test]
+fn the_quick_start_page_has_the_same_file_and_commands() {
+    let page = include_str!("../../../../docs/start/three-nodes.md");
+    for block in [code_blocks("yaml"), code_blocks("sh")].concat() {
+        assert!(page.contains(block), "docs/start/three-nodes.md lacks this block of the README:\n{block}");
+    }
+}
