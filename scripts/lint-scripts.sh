@@ -9,7 +9,7 @@ exempt=(
   .ci/run
   scripts/{chaos,demo,lib,need,soak,test}.sh
   scripts/measure/{commit-stall,common,store-outage}.py
-  crates/tamada-ctl/tests/scenes/record.py
+  crates/tamada-ctl/tests/cases/record.py
 )
 
 shell=() python=() typed=()

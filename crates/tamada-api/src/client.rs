@@ -14,7 +14,7 @@ use tamada_net::http::{self, Request};
 use tamada_net::tls::{Reloading, TlsClient};
 
 pub use peers::PeerRequests;
-pub use tamada_net::http::{RequestError as CallError, Response as Heard};
+pub use tamada_net::http::{RequestError as CallError, Response};
 
 use crate::tls::client_options;
 
@@ -77,12 +77,12 @@ impl Client {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub async fn get(&self, url: &str, timeout: Duration) -> Result<Heard, CallError> {
+    pub async fn get(&self, url: &str, timeout: Duration) -> Result<Response, CallError> {
         self.send(Call { method: Method::GET, url: url.to_owned(), body: None }, timeout).await
     }
 
     /// Sends the request and reads the whole response within `timeout`.
-    pub async fn send(&self, call: Call, timeout: Duration) -> Result<Heard, CallError> {
+    pub async fn send(&self, call: Call, timeout: Duration) -> Result<Response, CallError> {
         let State { authentication, tls } = self.state().clone();
         let mut headers = HeaderMap::new();
         if call.body.is_some() {

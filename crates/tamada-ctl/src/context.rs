@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use hyper::Method;
 use serde_json::Value;
-use tamada_api::client::{Call, CallError, Client, Heard};
+use tamada_api::client::{Call, CallError, Client, Response};
 use tamada_dcs::{Dcs, DcsError, Freshness, WriteResult};
 use tamada_model::{Cluster, Member, RaftConfig};
 use tamada_raft::transport::Security;
@@ -187,7 +187,7 @@ impl Context {
     }
 
     /// Sends a request to the member's REST API.
-    pub async fn call(&self, member: &Member, request: Request<'_>) -> Result<Heard, CallError> {
+    pub async fn call(&self, member: &Member, request: Request<'_>) -> Result<Response, CallError> {
         let url = member.api_url.as_deref().and_then(|url| endpoint(url, request.path));
         let url = url.ok_or_else(|| CallError::Impossible("the member has no usable api_url".to_owned()))?;
         let body = request.body.map(json::spaced);

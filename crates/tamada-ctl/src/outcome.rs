@@ -3,7 +3,7 @@
 //! An error response is printed and leaves the exit code 0, as in patronictl. A member that does not respond makes it
 //! 1.
 
-use tamada_api::client::{CallError, Heard};
+use tamada_api::client::{CallError, Response};
 use tamada_model::MemberName;
 
 use crate::console::Console;
@@ -35,8 +35,8 @@ impl Outcomes {
         &mut self,
         console: &mut Console,
         name: &MemberName,
-        result: Result<Heard, CallError>,
-    ) -> Option<Heard> {
+        result: Result<Response, CallError>,
+    ) -> Option<Response> {
         let reason = match result {
             Ok(response) => return Some(response),
             Err(error) => describe_call_error(error),
@@ -47,7 +47,7 @@ impl Outcomes {
     }
 
     /// `Failed: reload for member a, status code=503, (body)`
-    pub fn print_failure(&self, console: &mut Console, name: &MemberName, response: &Heard) {
+    pub fn print_failure(&self, console: &mut Console, name: &MemberName, response: &Response) {
         let (action, status, body) = (self.action, response.status, response.text());
         console.print(format_args!("Failed: {action} for member {name}, status code={status}, ({body})"));
     }

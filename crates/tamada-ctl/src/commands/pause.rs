@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use hyper::Method;
 use serde_json::{Value, json};
-use tamada_api::client::Heard;
+use tamada_api::client::Response;
 use tamada_model::MemberName;
 use tokio::time::sleep;
 
@@ -83,7 +83,7 @@ async fn report(
     args: &Args,
     named: &NamedCluster,
     action: Action,
-    response: &Heard,
+    response: &Response,
 ) -> Result<(), Failure> {
     match (response.status, response.text()) {
         (200, _) if args.flag(&WAIT) => wait_for_all(ctx, named, action).await?,

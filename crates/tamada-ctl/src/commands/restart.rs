@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use hyper::Method;
 use serde_json::{Map, Value};
-use tamada_api::client::Heard;
+use tamada_api::client::Response;
 use tamada_model::{MemberName, units};
 
 use crate::cli::{ANY, Args, FORCE, PENDING, PG_VERSION, SCHEDULED, TIMEOUT};
@@ -166,7 +166,7 @@ async fn restart_each(
     outcomes.finish()
 }
 
-fn restarted_or_skipped(response: &Heard) -> bool {
+fn restarted_or_skipped(response: &Response) -> bool {
     matches!(response.status, 200 | 202) || response.text() == CONDITIONS_NOT_MET
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use hyper::Method;
 use serde_json::{Map, Value};
-use tamada_api::client::{CallError, Heard};
+use tamada_api::client::{CallError, Response};
 use tamada_model::{Cluster, FailoverRequest, MemberName};
 
 use crate::cli::{Args, CANDIDATE, FORCE, GROUP, LEADER, SCHEDULED};
@@ -218,13 +218,13 @@ async fn execute(ctx: &mut Context, named: &NamedCluster, plan: &Plan) -> Result
     Ok(())
 }
 
-fn print_refusal(ctx: &mut Context, action: Action, response: &Heard) {
+fn print_refusal(ctx: &mut Context, action: Action, response: &Response) {
     let body = response.text();
     let outcome = if body.contains("status unknown") { "result unknown" } else { "failed" };
     ctx.console.print(format_args!("{} {outcome}, details: {}, {body}", action.title(), response.status));
 }
 
-async fn request(ctx: &Context, named: &NamedCluster, plan: &Plan) -> Result<Heard, CallError> {
+async fn request(ctx: &Context, named: &NamedCluster, plan: &Plan) -> Result<Response, CallError> {
     let cluster = &named.cluster;
     let target = if cluster.leader.is_some() { cluster.leader_name() } else { plan.candidate.as_ref() };
     let member = target.and_then(|name| cluster.members.get(name));

@@ -17,14 +17,14 @@ use etcd::Etcd;
 
 #[test]
 fn output_matches_patronictl() {
-    let failed = run_all("original", Recording::Fixed);
+    let failed = run_all("patronictl", Recording::Fixed);
     assert!(failed.is_empty(), "{}", failed.join("\n\n"));
 }
 
 #[test]
 fn deliberate_differences_from_patronictl() {
-    let recording = if std::env::var_os("UPDATE_SCENES").is_some() { Recording::Updated } else { Recording::Fixed };
-    let failed = run_all("own", recording);
+    let recording = if std::env::var_os("UPDATE_CASES").is_some() { Recording::Updated } else { Recording::Fixed };
+    let failed = run_all("tamada", recording);
     assert!(failed.is_empty(), "{}", failed.join("\n\n"));
 }
 
@@ -37,7 +37,7 @@ enum Recording {
 /// Runs the cases of one directory concurrently, and returns a diff for each that failed.
 fn run_all(directory: &str, recording: Recording) -> Vec<String> {
     let etcd = Etcd::start();
-    let cases = files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenes").join(directory));
+    let cases = files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cases").join(directory));
     assert!(!cases.is_empty(), "no scenes in {directory}");
     std::thread::scope(|scope| {
         let running: Vec<_> = cases.iter().map(|file| scope.spawn(|| check(&etcd, file, recording))).collect();
@@ -57,7 +57,7 @@ fn check(etcd: &Etcd, file: &Path, recording: Recording) -> Option<String> {
     let expected = fs::read_to_string(file).expect("a scene is text");
     let name = file.file_stem().expect("a file with a name").to_string_lossy();
     let mut actual = runner::run_case(etcd, &name, &expected);
-    if file.parent().is_some_and(|directory| directory.ends_with("original")) {
+    if file.parent().is_some_and(|directory| directory.ends_with("patronictl")) {
         actual = without_warnings(&actual);
     }
     if actual == expected {
