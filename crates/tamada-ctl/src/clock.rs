@@ -34,7 +34,7 @@ pub fn in_an_hour() -> String {
     ZonedTime::local(later).iso().chars().take(16).collect()
 }
 
-#[expect(clippy::disallowed_methods, reason = "this is the one place that reads the calendar")]
+#[expect(clippy::disallowed_methods, reason = "the only place that reads the wall clock")]
 fn now() -> Wall {
     let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Wall::from_micros(i64::try_from(since_1970.as_micros()).unwrap_or(i64::MAX))

@@ -165,8 +165,7 @@ impl Context {
             };
             if !warned {
                 let seconds = DCS_TIMEOUT.as_secs();
-                self.console
-                    .warn(format_args!("The configuration store is unreachable ({reason}), trying for {seconds} s"));
+                self.console.warn(format_args!("The DCS is unreachable ({reason}), trying for {seconds} s"));
                 warned = true;
             }
             sleep(DCS_RETRY_DELAY).await;
@@ -235,21 +234,21 @@ fn endpoint(api_url: &str, path: &str) -> Option<String> {
 pub fn require_done(result: WriteResult, what: &str) -> Result<(), Failure> {
     match result {
         WriteResult::Done(_) => Ok(()),
-        WriteResult::Conflict => Err(Failure::Command(format!("{what} failed: somebody else changed it meanwhile"))),
-        WriteResult::Indeterminate(reason) => {
-            Err(Failure::Command(format!("{what}: it is not known whether it was done ({reason})")))
-        }
+        WriteResult::Conflict => Err(Failure::Command(format!("{what} failed: the key was changed concurrently"))),
+        WriteResult::Indeterminate(reason) => Err(Failure::Command(format!(
+            "{what}: the DCS did not confirm the write, which may still take effect ({reason})"
+        ))),
         WriteResult::Failed(DcsError::Unreachable(reason)) => Err(unreachable(&reason)),
         WriteResult::Failed(DcsError::Refused(reason)) => Err(refused(&reason)),
     }
 }
 
 fn unreachable(reason: &str) -> Failure {
-    Failure::Command(format!("The configuration store cannot be reached: {reason}"))
+    Failure::Command(format!("The DCS is unreachable: {reason}"))
 }
 
 fn refused(reason: &str) -> Failure {
-    Failure::Command(format!("The configuration store refuses to serve us: {reason}"))
+    Failure::Command(format!("The DCS refused the request: {reason}"))
 }
 
 #[cfg(test)]

@@ -21,7 +21,7 @@ pub struct Outcomes {
 pub fn describe_call_error(error: CallError) -> String {
     match error {
         CallError::Impossible(reason) | CallError::Unreachable(reason) => reason,
-        CallError::Unanswered(reason) => format!("it may have been done all the same: {reason}"),
+        CallError::Unanswered(reason) => format!("the request may still have taken effect: {reason}"),
     }
 }
 

@@ -79,7 +79,7 @@ impl Setup {
         match &self.checked()?.dcs {
             DcsConfig::Raft(raft) => Ok((raft.clone(), security(raft))),
             DcsConfig::Etcd3(_) => Err(Failure::command(
-                "The store of this configuration is etcd, which has tools of its own; `store` is for the embedded one",
+                "The configured DCS is etcd; `store` manages only the embedded store. Use etcdctl instead",
             )),
         }
     }

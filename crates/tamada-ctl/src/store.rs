@@ -74,12 +74,12 @@ impl NodeStatuses {
     /// The error message for a missing majority.
     pub fn why_no_majority(&self) -> String {
         if self.responses().next().is_none() {
-            return format!("No node of the store answers: {}", self.unreachable().join("; "));
+            return format!("No node of the embedded store responds: {}", self.unreachable().join("; "));
         }
         if self.responses().all(|status| status.cluster == 0) {
-            return "The store is not founded yet. That is done once, when all of raft.partner_addrs answer".to_owned();
+            return "The Raft cluster is not bootstrapped yet. It bootstraps once all nodes in raft.partner_addrs respond".to_owned();
         }
-        "No majority of the store's voters is there: nothing can be written or read until enough of them are back"
+        "No majority of the Raft voters is reachable: the embedded store cannot be read or written until enough are back"
             .to_owned()
     }
 

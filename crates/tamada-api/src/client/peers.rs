@@ -25,7 +25,7 @@ impl PeerRequests {
                 Ok(answer) => return Some(answer),
                 // Only a panic ends the task this way. The member is missing from the results, which counts as
                 // unreachable.
-                Err(error) => warn!("asking a member ended without an answer: {error}"),
+                Err(error) => warn!("a request to a member ended unexpectedly: {error}"),
             }
         }
     }
@@ -67,7 +67,7 @@ impl Client {
             match answer {
                 Ok((name, reply)) => drop(replies.insert(name, reply)),
                 // Only a panic ends the task this way. A member that is missing from the result has not acknowledged.
-                Err(error) => warn!("asking a member ended without an answer: {error}"),
+                Err(error) => warn!("a request to a member ended unexpectedly: {error}"),
             }
         }
         replies

@@ -251,7 +251,7 @@ mod tests {
         permits.push(connections.admit(at(6000)).unwrap());
         let left = connections.lock().taken.keys().copied().collect::<Vec<_>>();
         assert_eq!(left.len(), CONNECTIONS_MAX);
-        assert!(left.contains(&0) && left.contains(&1) && !left.contains(&2), "the third one was silent longest");
+        assert!(left.contains(&0) && left.contains(&1) && !left.contains(&2), "the third connection was idle longest");
         drop(permits);
         assert!(connections.lock().taken.is_empty());
     }

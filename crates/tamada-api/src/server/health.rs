@@ -232,7 +232,7 @@ mod tests {
     }
 
     fn change_facts(report: &mut Report, change: impl FnOnce(&mut PostgresFacts)) {
-        let mut facts = report.postgres.as_deref().cloned().expect("scenes have facts");
+        let mut facts = report.postgres.as_deref().cloned().expect("the fixture has a PostgreSQL status");
         change(&mut facts);
         report.postgres = Some(Arc::new(facts));
     }

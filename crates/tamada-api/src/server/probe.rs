@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     fn with_process(mut report: Report, process: Process) -> Report {
-        let mut facts = report.postgres.as_deref().cloned().expect("scenes have facts");
+        let mut facts = report.postgres.as_deref().cloned().expect("the fixture has a PostgreSQL status");
         facts.process = process;
         report.postgres = Some(Arc::new(facts));
         report
@@ -102,7 +102,7 @@ mod tests {
         assert!(!is_ready_now(&blind, ""));
         let failsafe = Report { failsafe_active_until: Some(fixture::now() + Duration::from_secs(1)), ..blind.clone() };
         assert!(is_ready_now(&failsafe, ""));
-        let mut facts = blind.postgres.as_deref().cloned().expect("scenes have facts");
+        let mut facts = blind.postgres.as_deref().cloned().expect("the fixture has a PostgreSQL status");
         match &mut facts.probe {
             Probe::Live(live) => match &mut live.recovery {
                 RecoveryStatus::Standby(standby) => {

@@ -156,12 +156,12 @@ fn page(status: StatusCode) -> String {
         400 => "The request could not be understood; a JSON object is expected",
         404 => "Nothing matches the request",
         408 => "The request took too long",
-        409 => "Somebody else changed it at the same time",
-        411 => "The request must tell the length of its body",
+        409 => "The DCS write failed or conflicted with a concurrent change",
+        411 => "The request needs a Content-Length header",
         413 => "The body of the request is too large",
         501 => "Server does not support this operation",
-        502 => "There is nothing to show, or it is switched off",
-        503 => "It can not be answered at present",
+        502 => "The DCS key is missing or could not be written, or the feature is off",
+        503 => "The cluster state is not available from the DCS",
         _ => reason,
     };
     format!(

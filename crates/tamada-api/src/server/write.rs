@@ -64,7 +64,10 @@ impl<D: AgentHandle> Server<D> {
         match timeout(REPLY_TIMEOUT, self.agent.submit(agent_request)).await {
             Ok(reply) => reply.into(),
             Err(_) => {
-                let text = format!("no answer within {} seconds; it may still be done", REPLY_TIMEOUT.as_secs());
+                let text = format!(
+                    "the agent did not reply within {} seconds; the request may still take effect",
+                    REPLY_TIMEOUT.as_secs()
+                );
                 ApiResponse::text(StatusCode::SERVICE_UNAVAILABLE, text)
             }
         }
@@ -214,7 +217,7 @@ mod tests {
     fn restart_conditions_are_parsed() {
         let fields =
             json!({"role": "replica", "postgres_version": "16.1", "timeout": "2min", "restart_pending": false});
-        let (conditions, at) = parse_restart(&fixture::object(fields), now()).expect("an order");
+        let (conditions, at) = parse_restart(&fixture::object(fields), now()).expect("a valid request");
         let expected = RestartConditions {
             role: Some(Role::Replica),
             postgres_version: Some("16.1".into()),
@@ -223,7 +226,7 @@ mod tests {
         };
         assert_eq!((conditions, at), (expected, None));
         let fields = json!({"schedule": "2026-11-23 10:00 +0100"});
-        let (_, at) = parse_restart(&fixture::object(fields), now()).expect("an order");
+        let (_, at) = parse_restart(&fixture::object(fields), now()).expect("a valid request");
         assert_eq!(at.map(|at| at.text).as_deref(), Some("2026-11-23T10:00:00+01:00"));
         assert!(parse_restart(&Document::new(), now()).is_ok());
     }

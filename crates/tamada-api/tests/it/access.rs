@@ -29,11 +29,11 @@ async fn writes_require_the_password() {
     let address = server.address;
     let pending = tokio::spawn(async move {
         let mut stream = tokio::net::TcpStream::connect(address).await.expect("a connection");
-        tokio::io::AsyncWriteExt::write_all(&mut stream, right.as_bytes()).await.expect("it is open");
-        crate::harness::read_to_end(&mut stream).await.expect("an answer")
+        tokio::io::AsyncWriteExt::write_all(&mut stream, right.as_bytes()).await.expect("the connection is open");
+        crate::harness::read_to_end(&mut stream).await.expect("a response")
     });
     server.reply_to_next(Reply::text(202, "reload scheduled")).await;
-    let response = timeout(TIMEOUT, pending).await.expect("an answer").expect("no panic");
+    let response = timeout(TIMEOUT, pending).await.expect("a response").expect("no panic");
     assert!(response.ends_with("\r\n\r\nreload scheduled"), "{response}");
 }
 
@@ -67,7 +67,11 @@ async fn the_allowlist_admits_only_listed_addresses() {
 async fn members_are_admitted_by_their_api_url_host() {
     let denied = "403 Access is denied";
     let invalid_patch = ("PATCH", "/config", "{");
-    assert_eq!(call_with_allowlist(fixture::leader(), &[], true, invalid_patch).await, denied, "they live in 10.0.0.0");
+    assert_eq!(
+        call_with_allowlist(fixture::leader(), &[], true, invalid_patch).await,
+        denied,
+        "the members are in 10.0.0.0/8"
+    );
     assert_eq!(post_failsafe(fixture::leader(), &[], true).await, "502 page", "a member may ask from another address");
     for url in ["http://127.0.0.1:8008/patroni", "http://localhost:8008/patroni"] {
         let cluster = fixture::cluster(&[("members/b", json!({"api_url": url}))]);

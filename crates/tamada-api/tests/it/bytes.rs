@@ -27,7 +27,11 @@ async fn http_1_0_gets_headers_in_order_and_no_length() {
     );
     let expected = format!("{head}{}", status_body(&fixture::leader()));
     assert_eq!(server.get("/primary").await, expected);
-    assert_eq!(server.send("GET / HTTP/1.0\r\nConnection: keep-alive\r\n\r\n").await, expected, "closed all the same");
+    assert_eq!(
+        server.send("GET / HTTP/1.0\r\nConnection: keep-alive\r\n\r\n").await,
+        expected,
+        "keep-alive is ignored"
+    );
 }
 
 #[tokio::test]
@@ -60,7 +64,10 @@ async fn http_1_1_gets_a_length_and_keep_alive() {
         ("OPTIONS /replica", "HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\n\r\n"),
         ("GET /primary", full.as_str()),
     ] {
-        stream.write_all(format!("{request} HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes()).await.expect("it is open");
+        stream
+            .write_all(format!("{request} HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes())
+            .await
+            .expect("the connection is open");
         let response = read_until(&mut stream, end).await;
         assert!(response.starts_with("HTTP/1.1 ") && response.ends_with(end), "{request}: {response}");
     }
@@ -71,7 +78,7 @@ async fn read_until(stream: &mut TcpStream, end: &str) -> String {
     while !response.ends_with(end.as_bytes()) {
         let read = timeout(TIMEOUT, stream.read_buf(&mut response)).await;
         let read = read.unwrap_or_else(|_| panic!("no more after {}", String::from_utf8_lossy(&response)));
-        assert_ne!(read.expect("it is open"), 0, "closed after {}", String::from_utf8_lossy(&response));
+        assert_ne!(read.expect("the connection is open"), 0, "closed after {}", String::from_utf8_lossy(&response));
     }
     String::from_utf8_lossy(&response).into_owned()
 }
@@ -87,11 +94,14 @@ async fn server_tokens_and_extra_headers_are_applied() {
                 Content-Type: text/plain\r\nX-Frame-Options: DENY\r\n\r\n# HELP patroni_version ";
     assert!(response.starts_with(head), "{response}");
     assert_eq!(server.get("/liveness").await, "HTTP/1.0 200 OK\r\n\r\n");
-    assert!(!server.send("POST /x HTTP/1.0\r\n\r\n").await.contains("X-Frame-Options"), "pages stay bare");
+    assert!(
+        !server.send("POST /x HTTP/1.0\r\n\r\n").await.contains("X-Frame-Options"),
+        "error pages get no extra headers"
+    );
     config.server_tokens = ServerTokens::ProductOnly;
     server.config.send_replace(config.into());
     let applied = async { while !server.get("/patroni").await.contains("\r\nServer: Patroni\r\n") {} };
-    timeout(TIMEOUT, applied).await.expect("the new configuration is followed");
+    timeout(TIMEOUT, applied).await.expect("the new configuration is applied");
 }
 
 #[tokio::test]
@@ -148,7 +158,7 @@ async fn the_lease_expires_between_reports() {
     assert!(server.get("/primary").await.starts_with("HTTP/1.0 200 "));
     server.advance_clock(Duration::from_secs(1));
     let response = server.get("/primary").await;
-    assert!(response.starts_with("HTTP/1.0 503 "), "the lease is over: {response}");
-    assert!(response.contains("\"cluster_unlocked\": true"), "and the view too old: {response}");
+    assert!(response.starts_with("HTTP/1.0 503 "), "the lease has expired: {response}");
+    assert!(response.contains("\"cluster_unlocked\": true"), "the DCS view is stale: {response}");
     assert_eq!(summary(&server.get("/cluster").await), "503 page");
 }

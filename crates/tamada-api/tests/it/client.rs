@@ -23,9 +23,9 @@ async fn one_shot_server(bytes: &'static str) -> (String, tokio::task::JoinHandl
         let (mut stream, _) = listener.accept().await.expect("a client");
         let mut request = Vec::new();
         while !request.windows(4).any(|end| end == b"\r\n\r\n") {
-            stream.read_buf(&mut request).await.expect("a question");
+            stream.read_buf(&mut request).await.expect("a request");
         }
-        stream.write_all(bytes.as_bytes()).await.expect("it is open");
+        stream.write_all(bytes.as_bytes()).await.expect("the connection is open");
         String::from_utf8_lossy(&request).into_owned()
     });
     (url, pending)
@@ -53,7 +53,7 @@ async fn http_1_0_responses_end_with_the_connection() {
         ("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}", 200, "{}"),
     ] {
         let (url, _pending) = one_shot_server(bytes).await;
-        let received = Client::default().get(&url, TIMEOUT).await.expect("an answer");
+        let received = Client::default().get(&url, TIMEOUT).await.expect("a response");
         assert_eq!((received.status, &*received.text()), (status, body));
     }
 }
@@ -61,12 +61,12 @@ async fn http_1_0_responses_end_with_the_connection() {
 #[tokio::test]
 async fn credentials_are_sent_only_with_writes() {
     let (url, pending) = one_shot_server("HTTP/1.0 200 OK\r\n\r\n").await;
-    with_password().get(&url, TIMEOUT).await.expect("an answer");
-    assert!(!pending.await.expect("a question").to_lowercase().contains("authorization"));
+    with_password().get(&url, TIMEOUT).await.expect("a response");
+    assert!(!pending.await.expect("a request").to_lowercase().contains("authorization"));
     let (url, pending) = one_shot_server("HTTP/1.0 200 OK\r\n\r\n").await;
     let call = Call { method: Method::POST, url, body: Some("{}".into()) };
-    with_password().send(call, TIMEOUT).await.expect("an answer");
-    let request = pending.await.expect("a question").to_lowercase();
+    with_password().send(call, TIMEOUT).await.expect("a response");
+    let request = pending.await.expect("a request").to_lowercase();
     assert!(request.starts_with("post /patroni http/1.1\r\n"), "{request}");
     assert!(request.contains("\r\nauthorization: basic dtpw\r\n"), "{request}");
     assert!(request.contains("\r\ncontent-length: 2\r\n"), "{request}");
@@ -92,7 +92,7 @@ async fn client_and_server_interoperate() {
     let call = Call { method: Method::PATCH, url, body: Some("{\"ttl\": 20}".into()) };
     let pending = tokio::spawn(async move { Client::default().send(call, TIMEOUT).await });
     server.reply_to_next(Reply::text(200, "done")).await;
-    let received = pending.await.expect("no panic").expect("an answer");
+    let received = pending.await.expect("no panic").expect("a response");
     assert_eq!((received.status, &*received.text()), (200, "done"));
 }
 
@@ -108,10 +108,10 @@ async fn peer_responses_are_delivered_as_they_arrive() {
     let mut pending = Client::default().poll_peers(&urls, Duration::from_secs(5));
     let mut received = Vec::new();
     while received.len() < 2 {
-        received.push(next(&mut pending).await.expect("two who answer"));
+        received.push(next(&mut pending).await.expect("two results"));
     }
     received.sort();
-    assert_eq!(received, [("b".into(), true), ("refusing".into(), false)], "the silent one is not waited for");
+    assert_eq!(received, [("b".into(), true), ("refusing".into(), false)], "the unresponsive peer is not waited for");
     assert_eq!(next(&mut pending).await, Some(("silent".into(), false)));
     assert_eq!(next(&mut pending).await, None);
 }

@@ -42,7 +42,7 @@ impl AgentHandle for FakeAgent {
     }
 
     fn now(&self) -> Now {
-        *self.now.lock().expect("nobody panics with the clock in hand")
+        *self.now.lock().expect("the clock is not poisoned")
     }
 
     fn client(&self) -> Client {
@@ -88,7 +88,7 @@ impl TestServer {
     }
 
     pub fn advance_clock(&self, time: Duration) {
-        let mut now = self.agent.now.lock().expect("nobody panics with the clock in hand");
+        let mut now = self.agent.now.lock().expect("the clock is not poisoned");
         now.mono = now.mono + time;
     }
 
@@ -99,7 +99,7 @@ impl TestServer {
             stream.write_all(bytes.as_ref()).await?;
             read_to_end(&mut stream).await
         };
-        timeout(TIMEOUT, exchange).await.expect("an answer and its end").expect("a connection")
+        timeout(TIMEOUT, exchange).await.expect("a complete response").expect("a connection")
     }
 
     pub async fn get(&self, path: &str) -> String {
@@ -122,7 +122,7 @@ impl TestServer {
     pub async fn reply_to_next(&mut self, reply: Reply) -> Request {
         let (request, response) =
             timeout(TIMEOUT, self.requests.recv()).await.expect("a request").expect("a running server");
-        response.send(reply).expect("somebody waits for the answer");
+        response.send(reply).expect("the server waits for the reply");
         request
     }
 }

@@ -57,7 +57,7 @@ async fn a_changed_listen_moves_the_socket() {
             tokio::task::yield_now().await
         }
     };
-    timeout(TIMEOUT, released).await.expect("the old address is given up");
+    timeout(TIMEOUT, released).await.expect("the old socket is closed");
     assert!(server.get("/primary").await.starts_with("HTTP/1.0 200 "));
 }
 
@@ -72,7 +72,7 @@ async fn a_failed_bind_is_retried() {
             tokio::task::yield_now().await
         }
     };
-    timeout(TIMEOUT, released).await.expect("the old address is given up");
+    timeout(TIMEOUT, released).await.expect("the old socket is closed");
     drop(blocker);
     server.address = wanted;
     let moved = async {

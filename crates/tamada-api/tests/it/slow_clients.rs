@@ -17,13 +17,14 @@ async fn idle_clients_do_not_delay_health_checks() {
         let mut stream = TcpStream::connect(server.address).await.expect("a connection");
         // Half of the clients send nothing, and half stop in the middle of a request.
         if i % 2 == 0 {
-            stream.write_all(b"GET /primary HTTP/1.0\r\nHos").await.expect("it is open");
+            stream.write_all(b"GET /primary HTTP/1.0\r\nHos").await.expect("the connection is open");
         }
         idle.push(stream);
     }
     for path in ["/primary", "/health", "/patroni"] {
         // Idle clients are closed after ten seconds; the response must come well before that.
-        let response = timeout(Duration::from_secs(5), server.get(path)).await.expect("nobody has to wait for that");
+        let response =
+            timeout(Duration::from_secs(5), server.get(path)).await.expect("idle clients do not delay the response");
         assert!(response.starts_with("HTTP/1.0 200 "), "{path}: {response}");
     }
 }
@@ -33,7 +34,7 @@ async fn an_incomplete_first_request_times_out() {
     let server = start(fixture::leader());
     let until_closed = async |beginning: &'static str| {
         let mut stream = TcpStream::connect(server.address).await.expect("a connection");
-        stream.write_all(beginning.as_bytes()).await.expect("it is open");
+        stream.write_all(beginning.as_bytes()).await.expect("the connection is open");
         let end = timeout(TIMEOUT, read_to_end(&mut stream)).await.expect("the server closes");
         assert_eq!(end.unwrap_or_default(), "", "{beginning:?}");
     };
@@ -44,9 +45,9 @@ async fn an_incomplete_first_request_times_out() {
 async fn a_client_may_half_close_after_its_request() {
     let server = start(fixture::leader());
     let mut stream = TcpStream::connect(server.address).await.expect("a connection");
-    stream.write_all(b"GET /liveness HTTP/1.0\r\n\r\n").await.expect("it is open");
-    stream.shutdown().await.expect("it is open");
-    let response = timeout(TIMEOUT, read_to_end(&mut stream)).await.expect("an end").expect("an answer");
+    stream.write_all(b"GET /liveness HTTP/1.0\r\n\r\n").await.expect("the connection is open");
+    stream.shutdown().await.expect("the connection is open");
+    let response = timeout(TIMEOUT, read_to_end(&mut stream)).await.expect("an end").expect("a response");
     assert_eq!(response, "HTTP/1.0 200 OK\r\n\r\n");
 }
 

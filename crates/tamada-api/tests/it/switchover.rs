@@ -31,13 +31,13 @@ fn post(server: &TestServer, path: &str, body: &str) -> JoinHandle<String> {
     let request = format!("POST {path} HTTP/1.0\r\nContent-Length: {length}\r\n\r\n{body}");
     tokio::spawn(async move {
         let mut stream = tokio::net::TcpStream::connect(address).await.expect("a connection");
-        tokio::io::AsyncWriteExt::write_all(&mut stream, request.as_bytes()).await.expect("it is open");
-        summary(&crate::harness::read_to_end(&mut stream).await.expect("an answer"))
+        tokio::io::AsyncWriteExt::write_all(&mut stream, request.as_bytes()).await.expect("the connection is open");
+        summary(&crate::harness::read_to_end(&mut stream).await.expect("a response"))
     })
 }
 
 async fn response_of(pending: JoinHandle<String>) -> String {
-    timeout(TIMEOUT, pending).await.expect("an answer").expect("no panic")
+    timeout(TIMEOUT, pending).await.expect("a response").expect("no panic")
 }
 
 fn written(request: Request) -> FailoverRequest {

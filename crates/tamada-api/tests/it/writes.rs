@@ -13,8 +13,8 @@ async fn round_trip(server: &mut TestServer, method: &str, path: &str, body: &st
     let address = server.address;
     let pending = tokio::spawn(async move {
         let mut stream = tokio::net::TcpStream::connect(address).await.expect("a connection");
-        tokio::io::AsyncWriteExt::write_all(&mut stream, request.as_bytes()).await.expect("it is open");
-        crate::harness::read_to_end(&mut stream).await.expect("an answer")
+        tokio::io::AsyncWriteExt::write_all(&mut stream, request.as_bytes()).await.expect("the connection is open");
+        crate::harness::read_to_end(&mut stream).await.expect("a response")
     });
     let got = server.reply_to_next(reply).await;
     (got, crate::harness::summary(&pending.await.expect("no panic")))
@@ -94,10 +94,10 @@ async fn an_oversized_body_is_refused() {
     let head = format!("PATCH /config HTTP/1.0\r\nContent-Length: {}\r\n\r\n", body.len());
     // The server responds and closes as soon as the limit is exceeded, so writing the rest may fail.
     let mut stream = tokio::net::TcpStream::connect(server.address).await.expect("a connection");
-    tokio::io::AsyncWriteExt::write_all(&mut stream, head.as_bytes()).await.expect("it is open");
+    tokio::io::AsyncWriteExt::write_all(&mut stream, head.as_bytes()).await.expect("the connection is open");
     let _ = tokio::io::AsyncWriteExt::write_all(&mut stream, body.as_bytes()).await;
     let mut code = [0; 13];
-    tokio::io::AsyncReadExt::read_exact(&mut stream, &mut code).await.expect("an answer");
+    tokio::io::AsyncReadExt::read_exact(&mut stream, &mut code).await.expect("a response");
     assert_eq!(&code, b"HTTP/1.0 413 ");
 }
 
@@ -111,7 +111,7 @@ async fn invalid_requests_never_reach_the_agent() {
     let wrong_role = "400 PostgreSQL role should be either primary, standby_leader, or replica";
     assert_eq!(server.call("POST", "/restart", role).await, wrong_role);
     assert_eq!(server.call("POST", "/failsafe", r#"{"name": "x"}"#).await, "502 page");
-    assert!(server.requests.try_recv().is_err(), "nothing was asked");
+    assert!(server.requests.try_recv().is_err(), "no request reached the agent");
     server.publish(fixture::leader());
     let (request, _) = round_trip(&mut server, "POST", "/restart", later, Reply::text(202, "Restart scheduled")).await;
     match request {

@@ -96,7 +96,7 @@ async fn change_role(ctx: &mut Context, args: &Args, action: Action, patch: &Val
 }
 
 async fn configure(ctx: &Context, named: &NamedCluster, leader: &MemberName, patch: &Value) -> Result<(), String> {
-    let member = named.cluster.member(leader).ok_or("the leader has no key")?;
+    let member = named.cluster.member(leader).ok_or("the leader has no member key")?;
     let request = Request { method: Method::PATCH, path: "/config", body: Some(patch), timeout: REQUEST_TIMEOUT };
     let response = ctx.call(member, request).await.map_err(describe_call_error)?;
     match response.status {

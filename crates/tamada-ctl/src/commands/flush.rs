@@ -90,5 +90,5 @@ async fn clear_in_dcs(ctx: &mut Context, named: &NamedCluster) -> Result<(), Fai
     let written = ctx.write(named, |dcs, timeout| {
         Box::pin(async move { dcs.set_failover(&cleared, expected_version.as_ref(), timeout).await })
     });
-    require_done(written.await?, "Dropping the scheduled switchover")
+    require_done(written.await?, "Cancelling the scheduled switchover")
 }

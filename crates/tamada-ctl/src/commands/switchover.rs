@@ -228,7 +228,7 @@ async fn request(ctx: &Context, named: &NamedCluster, plan: &Plan) -> Result<Res
     let cluster = &named.cluster;
     let target = if cluster.leader.is_some() { cluster.leader_name() } else { plan.candidate.as_ref() };
     let member = target.and_then(|name| cluster.members.get(name));
-    let member = member.ok_or_else(|| CallError::Impossible("the member to ask has no key".to_owned()))?;
+    let member = member.ok_or_else(|| CallError::Impossible("the leader or candidate has no member key".to_owned()))?;
     let body = body(plan);
     // The member waits up to twice `max(loop_wait, 10 s)` for the outcome.
     let timeout = Duration::from_secs(2 * loop_wait(named).max(10) + 20);
@@ -261,7 +261,7 @@ async fn fall_back_to_dcs(
     plan: &Plan,
     error: &CallError,
 ) -> Result<(), Failure> {
-    ctx.console.warn(format_args!("No member could be asked: {error}"));
+    ctx.console.warn(format_args!("The REST request failed: {error}"));
     ctx.console.warn("Failing over to DCS");
     let action = plan.action.name();
     ctx.console.print(format_args!(

@@ -38,8 +38,8 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
 async fn fetch_versions(ctx: &Context, member: &Member) -> Result<String, String> {
     let request = Request { method: Method::GET, path: "/patroni", body: None, timeout: REQUEST_TIMEOUT };
     let response = ctx.call(member, request).await.map_err(|error| error.to_string())?;
-    let status: Value =
-        serde_json::from_slice(&response.body).map_err(|_| format!("no JSON in answer {}", response.status))?;
+    let status: Value = serde_json::from_slice(&response.body)
+        .map_err(|_| format!("the response (status {}) is not JSON", response.status))?;
     let agent = status.get("patroni").and_then(|patroni| patroni.get("version")).map_or("None".into(), scalar_text);
     let server = status.get("server_version").and_then(Value::as_u64).and_then(|number| u32::try_from(number).ok());
     let server = server.map(|number| format!(" PostgreSQL {}", PgVersion::from_number(number))).unwrap_or_default();

@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""Records what another tool of the same command line says to our scenes.
+"""Records patronictl's output for text cases.
 
-usage: record.py ETCD_PORT PROGRAM SCENE...
+usage: record.py ETCD_PORT PROGRAM CASE...
 
-Plays each scene (README.md) against the etcd on that port of this host and writes what happened into the file. For the
-scenes in `original/` the program is Patroni's own patronictl; start an etcd of your own for it.
+Runs each case (see README.md) with PROGRAM against the etcd on that local port, and writes the output into the case's file.
+Start a separate etcd for it: the case's keys are deleted first.
 """
 
 import base64
@@ -50,10 +50,10 @@ class Etcd:
 
 
 class Members:
-    """The members' REST API: says what the scene tells it to."""
+    """A fake member REST API with scripted responses."""
 
     def __init__(self):
-        self.replies, self.heard = {}, []
+        self.replies, self.requests = {}, []
         members = self
 
         class Handler(http.server.BaseHTTPRequestHandler):
@@ -61,7 +61,7 @@ class Members:
                 body = self.rfile.read(int(self.headers.get("content-length") or 0)).decode()
                 credentials = self.headers.get("authorization") if self.command != "GET" else None
                 words = [self.command, self.path, body, credentials and f"({credentials})"]
-                members.heard.append(" ".join(word for word in words if word) + "\n")
+                members.requests.append(" ".join(word for word in words if word) + "\n")
                 status, text = members.replies.get((self.command, self.path), (404, "not scripted"))
                 if status:
                     self.send_response_only(status)
@@ -79,7 +79,7 @@ class Members:
         threading.Thread(target=server.serve_forever, daemon=True).start()
 
 
-class Stage:
+class Runner:
     def __init__(self, etcd, program, name):
         self.etcd, self.program, self.name = etcd, program, name
         self.members = Members()
@@ -113,8 +113,8 @@ class Stage:
         path.write_text("".join(self.filled(line) + "\n" for line in lines))
         path.chmod(0o755)
 
-    def perform(self, word, rest, belonging):
-        """What is to be recorded below the line."""
+    def perform(self, word, rest, continuation):
+        """Executes one instruction and returns the lines to record."""
         if word == "config" and rest == "noscope":
             self.config.pop(0)
         elif word == "config":
@@ -123,7 +123,7 @@ class Stage:
             name, _, value = self.filled(rest).partition("=")
             self.env[name] = value
         elif word == "file":
-            self.write(rest, [line[2:] for line in belonging])
+            self.write(rest, [line[2:] for line in continuation])
         elif word == "key":
             name, _, value = rest.partition(" ")
             self.etcd.call("put", key=self.key(name), value=self.filled(value))
@@ -135,7 +135,7 @@ class Stage:
         elif word == "get":
             return self.gutter(" ", self.etcd.get(self.key(rest)) + "\n")
         elif word == "$":
-            return self.run(shlex.split(self.filled(rest)), "".join(line[2:] + "\n" for line in belonging))
+            return self.run(shlex.split(self.filled(rest)), "".join(line[2:] + "\n" for line in continuation))
         elif word != "#":
             raise SystemExit(f"{self.name}: no instruction: {word}")
         return []
@@ -143,32 +143,32 @@ class Stage:
     def run(self, words, answers):
         self.write("ctl.yml", self.config)
         words = words[1:] if words[:1] == ["raw"] else ["-c", "ctl.yml", *words]
-        self.members.heard.clear()
+        self.members.requests.clear()
         ended = subprocess.run(shlex.split(self.program) + words, input=answers, capture_output=True, text=True,
                                env=self.env, cwd=self.directory, timeout=60)
         if "Traceback (most recent call last)" in ended.stderr:
-            raise SystemExit(f"{self.name}: {words}: a stack trace is no golden answer:\n{ended.stderr}")
-        recorded = self.gutter(">", "".join(self.members.heard))
+            raise SystemExit(f"{self.name}: {words}: a stack trace cannot be recorded:\n{ended.stderr}")
+        recorded = self.gutter(">", "".join(self.members.requests))
         recorded += self.gutter(" ", ended.stdout) + self.gutter("!", ended.stderr)
         return recorded + ([f"= {ended.returncode}"] if ended.returncode else [])
 
 
-def play(etcd, program, path):
-    stage = Stage(etcd, program, path.stem)
+def record(etcd, program, path):
+    runner = Runner(etcd, program, path.stem)
     lines = path.read_text().split("\n")[:-1]
-    played = []
+    transcript = []
     while lines:
         line = lines.pop(0)
         word, _, rest = line.partition(" ")
         if word in RECORDED:
             continue
         mark = {"file": "  ", "$": "<"}.get(word)
-        belonging = []
+        continuation = []
         while mark and lines and lines[0].startswith(mark):
-            belonging.append(lines.pop(0))
-        played += [line, *belonging, *stage.perform(word, rest, belonging)]
-    path.write_text("".join(line + "\n" for line in played))
+            continuation.append(lines.pop(0))
+        transcript += [line, *continuation, *runner.perform(word, rest, continuation)]
+    path.write_text("".join(line + "\n" for line in transcript))
 
 
-for scene in sys.argv[3:]:
-    play(Etcd(sys.argv[1]), sys.argv[2], pathlib.Path(scene))
+for case in sys.argv[3:]:
+    record(Etcd(sys.argv[1]), sys.argv[2], pathlib.Path(case))

@@ -38,15 +38,15 @@ enum Recording {
 fn run_all(directory: &str, recording: Recording) -> Vec<String> {
     let etcd = Etcd::start();
     let cases = files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cases").join(directory));
-    assert!(!cases.is_empty(), "no scenes in {directory}");
+    assert!(!cases.is_empty(), "no cases in {directory}");
     std::thread::scope(|scope| {
         let running: Vec<_> = cases.iter().map(|file| scope.spawn(|| check(&etcd, file, recording))).collect();
-        running.into_iter().filter_map(|case| case.join().expect("a scene does not panic")).collect()
+        running.into_iter().filter_map(|case| case.join().expect("a case does not panic")).collect()
     })
 }
 
 fn files(directory: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(directory).expect("the scenes are beside this file");
+    let entries = fs::read_dir(directory).expect("the case directory exists");
     let mut files: Vec<PathBuf> = entries.map(|entry| entry.expect("a readable directory").path()).collect();
     files.retain(|file| file.extension().is_some_and(|extension| extension == "txt"));
     files.sort();
@@ -54,7 +54,7 @@ fn files(directory: &Path) -> Vec<PathBuf> {
 }
 
 fn check(etcd: &Etcd, file: &Path, recording: Recording) -> Option<String> {
-    let expected = fs::read_to_string(file).expect("a scene is text");
+    let expected = fs::read_to_string(file).expect("a case is UTF-8");
     let name = file.file_stem().expect("a file with a name").to_string_lossy();
     let mut actual = runner::run_case(etcd, &name, &expected);
     if file.parent().is_some_and(|directory| directory.ends_with("patronictl")) {
@@ -64,7 +64,7 @@ fn check(etcd: &Etcd, file: &Path, recording: Recording) -> Option<String> {
         return None;
     }
     if recording == Recording::Updated {
-        fs::write(file, actual).expect("the scene is ours to write");
+        fs::write(file, actual).expect("the case is writable");
         return None;
     }
     let difference = similar::TextDiff::from_lines(&expected, &actual);

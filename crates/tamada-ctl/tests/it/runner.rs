@@ -121,7 +121,7 @@ impl Directory {
     fn new() -> Self {
         static NUMBER: AtomicU32 = AtomicU32::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-        let path = std::env::temp_dir().join(format!("tamada-ctl-scene-{}-{number}", std::process::id()));
+        let path = std::env::temp_dir().join(format!("tamada-ctl-case-{}-{number}", std::process::id()));
         fs::create_dir_all(&path).expect("a temporary directory");
         Self(path)
     }

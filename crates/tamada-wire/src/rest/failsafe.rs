@@ -49,10 +49,10 @@ pub fn parse_failsafe_reply(status: u16, body: &[u8], position: Option<&str>) ->
         (200, b"Accepted") => {
             FailsafeResponse::Accepted { position: position.and_then(|at| at.parse().ok()).map(Lsn::new) }
         }
-        (_, b"Running as a leader") => FailsafeResponse::Contested { reason: "it leads itself".into() },
+        (_, b"Running as a leader") => FailsafeResponse::Contested { reason: "it is the leader itself".into() },
         (500, text) => FailsafeResponse::Contested { reason: String::from_utf8_lossy(text).into_owned() },
-        (502, _) => FailsafeResponse::Refused { reason: "failsafe_mode is off there".into() },
-        (_, _) => FailsafeResponse::Refused { reason: format!("it answers {status}") },
+        (502, _) => FailsafeResponse::Refused { reason: "failsafe_mode is off on that member".into() },
+        (_, _) => FailsafeResponse::Refused { reason: format!("it responded with status {status}") },
     }
 }
 

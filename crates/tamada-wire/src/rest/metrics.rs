@@ -32,18 +32,14 @@ fn put_postgres(view: &StatusView, page: &mut Page) {
     page.gauge("patroni_postmaster_start_time", "When PostgreSQL was started, epoch seconds.", started);
     page.gauge("patroni_primary", "Whether this node is a primary.", flag(role == Role::Primary));
     page.counter("patroni_xlog_location", "WAL position of the primary, 0 on a replica.", bytes(view.location()));
-    page.gauge(
-        "patroni_standby_leader",
-        "Whether this node leads a standby cluster.",
-        flag(role == Role::StandbyLeader),
-    );
+    page.gauge("patroni_standby_leader", "Whether this node is a standby leader.", flag(role == Role::StandbyLeader));
     page.gauge("patroni_replica", "Whether this node is a replica.", flag(role == Role::Replica));
-    page.gauge("patroni_sync_standby", "Whether it is a synchronous standby.", flag(view.is_sync_standby()));
-    page.gauge("patroni_quorum_standby", "Whether it votes in a quorum.", flag(view.is_quorum_standby()));
+    page.gauge("patroni_sync_standby", "Whether this node is a synchronous standby.", flag(view.is_sync_standby()));
+    page.gauge("patroni_quorum_standby", "Whether this node is a quorum standby.", flag(view.is_quorum_standby()));
     put_standby(view, page);
     put_streaming(view, page);
     let version = view.live().map_or(0, |live| live.server_version.number());
-    page.gauge("patroni_postgres_server_version", "Version of PostgreSQL, 0 if it cannot be asked.", version);
+    page.gauge("patroni_postgres_server_version", "Version of PostgreSQL, 0 if unknown.", version);
 }
 
 fn put_standby(view: &StatusView, page: &mut Page) {
@@ -74,12 +70,12 @@ fn put_cluster(view: &StatusView, page: &mut Page) {
     let unlocked = flag(view.is_cluster_unlocked());
     page.gauge("patroni_cluster_unlocked", "Whether no leader is known.", unlocked);
     let active = flag(view.is_failsafe_active());
-    page.gauge("patroni_failsafe_mode_is_active", "Whether the failsafe mode keeps the leader.", active);
-    page.gauge("patroni_failsafe_mode_enabled", "Whether it is configured.", flag(report.failsafe_mode));
-    page.gauge("patroni_failsafe_member", "Whether this node counts in it.", flag(is_failsafe_member));
+    page.gauge("patroni_failsafe_mode_is_active", "Whether failsafe mode is keeping the primary running.", active);
+    page.gauge("patroni_failsafe_mode_enabled", "Whether failsafe mode is enabled.", flag(report.failsafe_mode));
+    page.gauge("patroni_failsafe_member", "Whether the failsafe key lists this node.", flag(is_failsafe_member));
     let timeline = view.timeline().map_or(0, Timeline::number);
     page.gauge("patroni_postgres_timeline", "Timeline of PostgreSQL, 0 if unknown.", timeline);
-    page.gauge("patroni_dcs_last_seen", "When the store was last read, epoch seconds.", report.dcs_last_seen.seconds());
+    page.gauge("patroni_dcs_last_seen", "When the DCS was last read, epoch seconds.", report.dcs_last_seen.seconds());
 }
 
 fn put_member(view: &StatusView, page: &mut Page) {

@@ -11,7 +11,7 @@ use crate::keys;
 pub fn peer_answer(body: &[u8]) -> PeerResponse {
     let body: Value = match serde_json::from_slice(body) {
         Ok(body) => body,
-        Err(error) => return PeerResponse::Unreachable { error: format!("the answer is not JSON: {error}") },
+        Err(error) => return PeerResponse::Unreachable { error: format!("the response is not JSON: {error}") },
     };
     let starts = matches!(body.get("state").and_then(Value::as_str), Some("starting" | "restarting"));
     let role = body.get("role").and_then(Value::as_str).and_then(Role::parse);
@@ -22,7 +22,7 @@ pub fn peer_answer(body: &[u8]) -> PeerResponse {
     }
 }
 
-const NO_POSITION: &str = "the answer has no WAL position";
+const NO_POSITION: &str = "the response has no WAL position";
 
 fn peer_status(body: Value) -> Result<PeerStatus, &'static str> {
     let field = |key: &str| body.get(key).filter(|value| truthy(value));
@@ -33,7 +33,9 @@ fn peer_status(body: Value) -> Result<PeerStatus, &'static str> {
     let received = || position("received_location").zip(position("replayed_location"));
     let position = match in_recovery {
         false => Lsn::ZERO,
-        true => received().map(|(received, replayed)| received.max(replayed)).ok_or("its WAL position is no number")?,
+        true => {
+            received().map(|(received, replayed)| received.max(replayed)).ok_or("its WAL position is not a number")?
+        }
     };
     let timeline = body.get("timeline").and_then(Value::as_u64).and_then(|number| u32::try_from(number).ok());
     Ok(PeerStatus {
@@ -70,7 +72,7 @@ mod tests {
 
     #[test]
     fn role_and_position_come_from_the_body() {
-        let no_number = "its WAL position is no number";
+        let no_number = "its WAL position is not a number";
         for (body, expected) in [
             (r#"{"xlog":{"location":5},"role":"primary","timeline":3}"#, "primary at 0/0 tl Some(3)"),
             (r#"{"xlog":{"location":0},"role":"master"}"#, "primary at 0/0 tl None"),
@@ -79,21 +81,21 @@ mod tests {
             (r#"{"xlog":{"replayed_location":1},"timeline":0}"#, "standby at 0/1 tl None"),
             (r#"{"xlog":{"received_location":null,"replayed_location":1}}"#, no_number),
             (r#"{"xlog":{"received_location":"a"}}"#, no_number),
-            (r#"{"state":"stopped","role":"replica"}"#, "the answer has no WAL position"),
+            (r#"{"state":"stopped","role":"replica"}"#, "the response has no WAL position"),
             (r#"{"state":"starting","role":"replica"}"#, "starting"),
             (r#"{"state":"starting","xlog":{"received_location":5},"role":"replica"}"#, "standby at 0/5 tl None"),
-            (r#"{"xlog":{}}"#, "the answer has no WAL position"),
-            ("[]", "the answer has no WAL position"),
+            (r#"{"xlog":{}}"#, "the response has no WAL position"),
+            ("[]", "the response has no WAL position"),
         ] {
             assert_eq!(summary(body), expected, "{body}");
         }
-        assert!(summary("<html>").starts_with("the answer is not JSON"));
+        assert!(summary("<html>").starts_with("the response is not JSON"));
     }
 
     #[test]
     fn tags_and_watchdog_come_from_the_top_level() {
         let body = r#"{"xlog":{"received_location":1},"tags":{"nofailover":true},"watchdog_failed":true}"#;
-        let PeerResponse::Answered(peer) = peer_answer(body.as_bytes()) else { panic!("silent") };
+        let PeerResponse::Answered(peer) = peer_answer(body.as_bytes()) else { panic!("no status") };
         assert!(peer.tags.nofailover() && peer.watchdog_failed);
     }
 }

@@ -27,7 +27,7 @@ fn fields(report: &Report, names: &[&str]) -> Value {
 }
 
 fn change_facts(report: &mut Report, change: impl FnOnce(&mut PostgresFacts)) {
-    let mut facts = report.postgres.as_deref().cloned().expect("scenes have facts");
+    let mut facts = report.postgres.as_deref().cloned().expect("the fixture has a PostgreSQL status");
     change(&mut facts);
     report.postgres = Some(Arc::new(facts));
 }
@@ -48,7 +48,7 @@ fn golden_bodies() {
 fn the_status_document_round_trips_to_a_peer() {
     for report in [leader(), standby()] {
         let body = spaced(&status_document(&report, now()));
-        let PeerResponse::Answered(peer) = peer_answer(body.as_bytes()) else { panic!("silent: {body}") };
+        let PeerResponse::Answered(peer) = peer_answer(body.as_bytes()) else { panic!("no status: {body}") };
         assert_eq!(peer.in_recovery, report.name == "b".into());
         assert_eq!(peer.position, if peer.in_recovery { Lsn::new(67419744) } else { Lsn::ZERO });
         assert_eq!(peer.timeline, Timeline::new(5));
@@ -63,7 +63,7 @@ fn the_status_has_the_timeline_fingerprint() {
         change_facts(&mut report, |facts| facts.data = data_with(known, Vec::new()));
         assert_eq!(fields(&report, &["origin"]), json!([published]));
         let body = spaced(&status_document(&report, now()));
-        let PeerResponse::Answered(peer) = peer_answer(body.as_bytes()) else { panic!("silent: {body}") };
+        let PeerResponse::Answered(peer) = peer_answer(body.as_bytes()) else { panic!("no status: {body}") };
         assert_eq!(peer.fingerprint, known);
     }
 }
@@ -79,7 +79,7 @@ fn the_status_has_the_recent_timeline_history() {
     }
     change_facts(&mut report, |facts| facts.data = data_with(None, history.clone()));
     let body = spaced(&status_document(&report, now()));
-    let PeerResponse::Answered(peer) = peer_answer(body.as_bytes()) else { panic!("silent: {body}") };
+    let PeerResponse::Answered(peer) = peer_answer(body.as_bytes()) else { panic!("no status: {body}") };
     assert_eq!(peer.history, history[2..]);
 }
 
@@ -167,7 +167,7 @@ fn each_mode_sets_its_metric() {
     let active = |report: &mut Report| report.failsafe_active_until = Some(now() + Duration::from_secs(1));
     assert_eq!(added_by(active), ["failsafe_mode_is_active"]);
     let elects = |report: &mut Report| {
-        let mut cluster = report.cluster.as_deref().cloned().expect("scenes have a cluster");
+        let mut cluster = report.cluster.as_deref().cloned().expect("the fixture has a cluster");
         cluster.failsafe = Some([(report.name.clone(), String::new())].into());
         report.cluster = Some(Arc::new(cluster));
     };
@@ -176,7 +176,7 @@ fn each_mode_sets_its_metric() {
 }
 
 fn reads_the_archive(facts: &mut PostgresFacts) {
-    let Probe::Live(live) = &mut facts.probe else { panic!("scenes have a running server") };
+    let Probe::Live(live) = &mut facts.probe else { panic!("the fixture has a running server") };
     let RecoveryStatus::Standby(standby) = &mut live.recovery else { panic!("it is a standby") };
     standby.receiver = None;
     live.restore_command = "cp /archive/%f %p".into();

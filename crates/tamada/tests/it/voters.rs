@@ -51,7 +51,7 @@ fn status_lists_the_nodes_while_any_of_them_responds() {
     cluster.kill_witness(2);
     let (output, code) = cluster.store_command(&["status"]);
     assert_eq!(code, Some(1), "{output}");
-    assert!(output.contains("No node of the store answers"), "{output}");
+    assert!(output.contains("No node of the embedded store responds"), "{output}");
 
     (0..3).for_each(|index| cluster.start_witness(index));
     cluster.wait_for_nodes(&[0, 1, 2], &[]);
@@ -127,7 +127,7 @@ fn the_last_node_recovers_after_the_majority_is_lost() {
         .expect("the test directory is writable");
     let (output, code) = cluster.ctl_with(&wrong_config, &["store", "recover"], "test\nYes I am aware\n");
     assert_eq!(code, Some(1), "{output}");
-    assert!(output.contains("password differs. That does not show that the majority is gone"), "{output}");
+    assert!(output.contains("password differs. A node that refuses the connection is still running"), "{output}");
 
     // It is also refused if the client cannot load its TLS files, because the nodes may be running.
     fs::write(&wrong_config, text.replace("password: word", "password: word, cacert: nowhere.pem, cert: nowhere.pem"))
@@ -143,7 +143,7 @@ fn the_last_node_recovers_after_the_majority_is_lost() {
     wait("the last node has no majority", || cluster.nodes().is_none().then_some(()));
     let (output, code) = recover(&cluster, "test\nYes I am aware\n");
     assert_eq!(code, Some(1), "{output}");
-    assert!(output.contains("This node runs: stop its agent or voter first"), "{output}");
+    assert!(output.contains("This node is running: stop its agent or voter first"), "{output}");
 
     let (output, code) = cluster.ctl_with(&cluster.witness_config(1), &["store", "recover"], "test\nYes I am aware\n");
     assert_eq!(code, Some(1), "{output}");
@@ -158,7 +158,8 @@ fn the_last_node_recovers_after_the_majority_is_lost() {
     let (output, code) = recover(&cluster, "test\nYes I am aware\n");
     assert_eq!(code, Some(0), "{output}");
     assert!(
-        output.contains(&format!("No answer, this node included:\n  {}: ", cluster.voters().address(0))),
+        output
+            .contains(&format!("These nodes do not respond, this one included:\n  {}: ", cluster.voters().address(0))),
         "{output}"
     );
     cluster.start_witness(0);

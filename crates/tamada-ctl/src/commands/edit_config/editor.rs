@@ -19,7 +19,7 @@ pub async fn edit(ctx: &mut Context, scope: &str, before: &Document) -> Result<D
     let editor = find(ctx)?;
     let text = yaml::dump(&Value::Object(before.clone()));
     let file = write_temp_file(&ctx.env.temp_dir(), scope, &text)
-        .map_err(|error| Failure::Command(format!("No file to edit in: {error}")))?;
+        .map_err(|error| Failure::Command(format!("Cannot create a temporary file for the editor: {error}")))?;
     let edited = run(ctx, &editor, &file).await;
     let edited = edited.inspect_err(|_| remove(&file))?;
     let document = mapping(&edited).map_err(|problem| {

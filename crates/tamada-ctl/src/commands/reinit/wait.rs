@@ -97,7 +97,7 @@ pub async fn until_finished(
                     }
                     Progress::Unresponsive => {
                         return Err(Failure::Command(format!(
-                            "Member {name} does not answer any more, gave up waiting for it"
+                            "Member {name} stopped responding; its reinitialization may still be running"
                         )));
                     }
                 }

@@ -31,7 +31,7 @@ pub async fn remove(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let address = address(args);
     if !args.flag(&FORCE) {
         show(ctx, &nodes, Format::Pretty);
-        let question = format!("Please type the address to confirm that {address} leaves the store");
+        let question = format!("Please type the address to confirm that {address} is to be removed");
         if ctx.console.prompt(&question).await? != address {
             return Err(Failure::command("The addresses do not match"));
         }

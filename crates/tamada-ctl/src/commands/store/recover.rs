@@ -41,28 +41,29 @@ pub async fn recover(ctx: &mut Context, _: &Args) -> Result<(), Failure> {
 async fn check_majority_is_lost(raft: &RaftConfig, security: Security) -> Result<Vec<String>, Failure> {
     let nodes = NodeStatuses::gather(raft.voters(), security).await;
     if let Some(reason) = nodes.refusal() {
-        return Err(Failure::Command(format!("{reason}. That does not show that the majority is gone: mend it first")));
+        return Err(Failure::Command(format!(
+            "{reason}. A node that refuses the connection is still running; fix that error first"
+        )));
     }
     if let Some(status) = nodes.of_majority() {
         let leader = status.leader.as_deref().unwrap_or_default();
         return Err(Failure::Command(format!(
-            "{} answers, and follows {leader}: the majority is not lost. Take nodes out with `store remove`",
+            "{} responds and its Raft leader is {leader}, so the majority is not lost. Remove nodes with `store remove`",
             status.address
         )));
     }
     let own = |status: &&StoreStatus| Some(&status.address) == raft.voter.as_ref().map(|voter| &voter.self_addr);
     if nodes.responses().any(|status| own(&status)) {
-        return Err(Failure::command("This node runs: stop its agent or voter first"));
+        return Err(Failure::command("This node is running: stop its agent or voter first"));
     }
     match nodes.responses().find(|status| status.cluster != 0) {
         None => Ok(nodes.unreachable()),
         Some(other) => Err(Failure::Command(format!(
-            "{} answers, and has the store too, at revision {}. It says that it follows {} and hears {} majority. Of \
-             all nodes that are left, one is recovered and the others join it anew: choose the one with the highest \
-             revision, and stop the others first",
+            "{} responds and also has Raft data, at revision {} (its leader: {}; it reaches {} majority). Recover only \
+             the remaining node with the highest revision, and stop the others first; they rejoin afterwards",
             other.address,
             other.revision,
-            other.leader.as_deref().unwrap_or("nobody"),
+            other.leader.as_deref().unwrap_or("none"),
             if other.quorum { "a" } else { "no" },
         ))),
     }
@@ -72,15 +73,14 @@ fn explain(ctx: &mut Context, voter: &RaftVoter, unreachable: &[String]) {
     let (address, data_dir) = (&voter.self_addr, voter.data_dir.display());
     ctx.console.print(format_args!(
         "\
-This makes {address} the only voter of the store, with what it has in
+This makes {address} the only Raft voter, with its data in
 {data_dir}.
+Do this only if the majority of the voters is permanently lost. If enough of
+them come back, they form a second Raft cluster, and there can be two primaries.
+Writes that this node had not received are lost, which may include the latest
+changes of the leader lock and of the dynamic configuration.
 
-Do this only if most of the voters are lost for good: if enough of them come
-back, they are another store, and two members may lead at once. What they had
-confirmed and this node had not received is lost: that may be the last changes
-of who leads, and of the dynamic configuration.
-
-No answer, this node included:
+These nodes do not respond, this one included:
   {}
 ",
         unreachable.join("\n  ")
@@ -95,7 +95,7 @@ async fn confirm(ctx: &mut Context, voter: &RaftVoter) -> Result<(), Failure> {
     if ctx.console.prompt(&format!("Please confirm the {what}")).await? != expected {
         return Err(Failure::Command(format!("That is not the {what}")));
     }
-    if ctx.console.prompt(&format!("To go on, please type: \"{AWARE}\"")).await? != AWARE {
+    if ctx.console.prompt(&format!("To continue, please type: \"{AWARE}\"")).await? != AWARE {
         return Err(Failure::Command(format!("You did not exactly type \"{AWARE}\"")));
     }
     Ok(())
