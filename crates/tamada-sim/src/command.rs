@@ -1,128 +1,89 @@
-//! The commands, and what they print.
+//! The command line, and what each command prints.
 
 use std::io::Write;
+use std::ops::Range;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
+use clap::{Arg, ArgMatches, Command, value_parser};
 use tamada_sim::campaign::{Campaign, Totals, detects};
-use tamada_sim::mutant::{MUTANTS, Mutation};
+use tamada_sim::mutant::{MUTANTS, Mutant, Mutation, variation};
 use tamada_sim::scenario;
 use tamada_sim::shrink::shrink;
 use tamada_sim::trace::Trace;
 use tamada_sim::world::{self, World};
 use tamada_sim::{Script, swarm};
 
-pub const HELP: &str = "\
-tamada-sim run [--seeds N] [--first SEED] [--time SECONDS] [--threads N]   seeds, and which of them break a promise
-tamada-sim replay SEED [--plant NAME]      who knew, decided and did what
-tamada-sim shrink SEED [--plant NAME]      the fewest faults and the shortest time that still break it
-tamada-sim twice SEED                      twice the same bytes?
-tamada-sim fingerprints [--seeds N]        a hash of each run's actions, to compare two builds
-tamada-sim scenarios [NUMBER]              the scenarios by their numbers
-tamada-sim plants [--seeds N] [NAME]       each planted fault, and a seed that finds it";
-
-#[derive(Debug, PartialEq)]
-pub enum Command {
-    Run(Campaign),
-    Replay(Script, Mutation),
-    Shrink(Script, Mutation),
-    Twice(u64),
-    Fingerprints { seeds: u64 },
-    Scenarios(Option<u32>),
-    Mutation { seeds: u64, name: Option<String> },
-    Help,
+fn cli() -> Command {
+    let number = |name: &'static str| Arg::new(name).value_parser(value_parser!(u64));
+    let option = |name, help: &'static str| number(name).long(name).value_name("N").help(help);
+    let seed = number("SEED").required(true);
+    let mutant = Arg::new("NAME").value_parser(model_mutant).help("A mutant of the simulator's models");
+    let command = |name: &'static str, about: &'static str| Command::new(name).about(about);
+    Command::new("tamada-sim").about("Simulates Tamada clusters under random faults").subcommands([
+        command("run", "Run many seeds, and list those that violate an invariant").args([
+            option("seeds", "Stop after this many seeds"),
+            option("first", "The number of the first seed").default_value("1"),
+            option("time", "Stop after this many seconds"),
+            option("threads", "The number of threads").default_value("1"),
+        ]),
+        command("replay", "Print the trace of one seed").args([seed.clone(), mutant.clone().long("plant")]),
+        command("shrink", "Reduce a failing seed to the fewest and shortest faults")
+            .args([seed.clone(), mutant.clone().long("plant")]),
+        command("twice", "Check that two runs of a seed give the same trace").arg(&seed),
+        command("fingerprints", "Print a hash of each run's actions, to compare two builds")
+            .arg(option("seeds", "The number of seeds").default_value("2000")),
+        command("scenarios", "Run all fixed scenarios, or those with one number").arg(number("NUMBER")),
+        command("plants", "Find a seed that detects each mutant of the simulator's models")
+            .args([option("seeds", "How many further seeds to try").default_value("2000"), mutant]),
+        command("search", "Run variations of a seed until one violates an invariant (used by make mutants)").args([
+            seed,
+            option("first", "The first attempt; 0 is the seed itself").default_value("0"),
+            option("until", "Stop before this attempt").default_value("4000"),
+        ]),
+    ])
 }
 
-impl Command {
-    pub fn read(words: &[String]) -> Result<Self, String> {
-        let mut words = Words(words.to_vec());
-        let command = words.next().unwrap_or_default();
-        let read = match command.as_str() {
-            "run" => Command::Run(Campaign {
-                first: words.option("--first")?.unwrap_or(1),
-                seeds: words.option("--seeds")?,
-                time: words.option("--time")?.map(Duration::from_secs),
-                threads: words.option("--threads")?.unwrap_or(1),
-            }),
-            "replay" => {
-                let mutation = words.mutation()?;
-                Command::Replay(swarm::script(words.seed()?), mutation)
-            }
-            "shrink" => {
-                let mutation = words.mutation()?;
-                Command::Shrink(swarm::script(words.seed()?), mutation)
-            }
-            "twice" => Command::Twice(words.seed()?),
-            "fingerprints" => Command::Fingerprints { seeds: words.option("--seeds")?.unwrap_or(2000) },
-            "scenarios" => Command::Scenarios(words.next().map(|word| number(&word)).transpose()?),
-            "plants" => Command::Mutation { seeds: words.option("--seeds")?.unwrap_or(2000), name: words.next() },
-            "" | "help" | "--help" | "-h" => Command::Help,
-            other => return Err(format!("there is no command {other}")),
-        };
-        match words.0.is_empty() {
-            true => Ok(read),
-            false => Err(format!("too many words: {}", words.0.join(" "))),
-        }
-    }
+fn model_mutant(name: &str) -> Result<Mutant, &'static str> {
+    MUTANTS.iter().find(|mutant| mutant.name == name).copied().ok_or(
+        "the simulator's models have no such mutant (`tamada-sim plants` lists them). The mutants of tamada-core are \
+         patches in mutants/; run one with `make mutants MUTANT=NAME`",
+    )
+}
 
-    pub fn run(self) -> ExitCode {
-        world::silence_simulated_panics();
-        match self {
-            Command::Run(campaign) => run(&campaign),
-            Command::Replay(script, plants) => replay(script, plants),
-            Command::Shrink(script, plants) => smallest(script, plants),
-            Command::Twice(seed) => twice(seed),
-            Command::Fingerprints { seeds } => fingerprints(seeds),
-            Command::Scenarios(number) => scenarios(number),
-            Command::Mutation { seeds, name } => mutation(seeds, name.as_deref()),
-            Command::Help => {
-                println!("{HELP}");
-                ExitCode::SUCCESS
-            }
-        }
+pub fn main() -> ExitCode {
+    let matches = cli().get_matches();
+    let Some((name, args)) = matches.subcommand() else {
+        print!("{}", cli().render_help());
+        return ExitCode::SUCCESS;
+    };
+    let optional = |name| args.get_one::<u64>(name).copied();
+    let number = |name| optional(name).expect("the argument is required or has a default");
+    world::silence_simulated_panics();
+    match name {
+        "run" => run(&Campaign {
+            first: number("first"),
+            seeds: optional("seeds"),
+            time: optional("time").map(Duration::from_secs),
+            threads: number("threads") as usize,
+        }),
+        "replay" => replay(swarm::script(number("SEED")), mutation(args)),
+        "shrink" => smallest(swarm::script(number("SEED")), mutation(args)),
+        "twice" => twice(number("SEED")),
+        "fingerprints" => fingerprints(number("seeds")),
+        "scenarios" => scenarios(optional("NUMBER")),
+        "plants" => mutants(number("seeds"), args.get_one("NAME")),
+        "search" => search(number("SEED"), number("first")..number("until")),
+        other => unreachable!("clap accepted the unknown command {other}"),
     }
 }
 
-struct Words(Vec<String>);
-
-impl Words {
-    fn next(&mut self) -> Option<String> {
-        (!self.0.is_empty()).then(|| self.0.remove(0))
-    }
-
-    fn seed(&mut self) -> Result<u64, String> {
-        number(&self.next().ok_or("which seed?")?)
-    }
-
-    fn text(&mut self, name: &str) -> Result<Option<String>, String> {
-        let Some(at) = self.0.iter().position(|word| word == name) else {
-            return Ok(None);
-        };
-        self.0.remove(at);
-        match at < self.0.len() {
-            true => Ok(Some(self.0.remove(at))),
-            false => Err(format!("{name} needs a value")),
-        }
-    }
-
-    fn option<T: std::str::FromStr>(&mut self, name: &str) -> Result<Option<T>, String> {
-        self.text(name)?.map(|text| number(&text)).transpose()
-    }
-
-    fn mutation(&mut self) -> Result<Mutation, String> {
-        match self.text("--plant")? {
-            None => Ok(Mutation::none()),
-            Some(name) => Mutation::named(&name).ok_or_else(|| format!("nothing of that name is planted: {name}")),
-        }
-    }
+fn mutation(args: &ArgMatches) -> Mutation {
+    args.get_one("NAME").map_or(Mutation::none(), Mutant::mutation)
 }
 
-fn number<T: std::str::FromStr>(text: &str) -> Result<T, String> {
-    text.parse().map_err(|_| format!("not a number: {text}"))
-}
-
-/// Seeds on all threads until there are no more, the time is up, or far too many fail.
+/// Runs seeds on all threads until the seed or time limit is reached, or too many seeds fail.
 fn run(campaign: &Campaign) -> ExitCode {
     let next = AtomicU64::new(campaign.first);
     let stop = AtomicBool::new(false);
@@ -130,10 +91,10 @@ fn run(campaign: &Campaign) -> ExitCode {
     let tally = std::thread::scope(|scope| {
         let work = || campaign.work(&next, &stop, &clock);
         let others: Vec<_> = (1..campaign.threads).map(|_| scope.spawn(work)).collect();
-        // This thread works, too: where it is the only one, memory is to be had without locks.
-        let ours = work();
-        let remote = others.into_iter().map(|thread| thread.join().expect("a worker thread panicked"));
-        remote.fold(ours, Totals::merge)
+        // The main thread works too: a single-threaded process allocates without locks.
+        let own = work();
+        let others = others.into_iter().map(|thread| thread.join().expect("a worker thread panicked"));
+        others.fold(own, Totals::merge)
     });
     println!("{}", tally.summary(clock.elapsed(), campaign.threads.max(1)));
     match tally.failures.first() {
@@ -149,7 +110,7 @@ fn replay(script: Script, mutation: Mutation) -> ExitCode {
     let outcome = World::new(script, mutation, Trace::on()).run();
     let mut out = std::io::stdout().lock();
     for line in outcome.trace.lines() {
-        // A reader that stops reading, like `head`, has seen enough.
+        // The reader has closed the pipe, as `head` does.
         if writeln!(out, "{line}").is_err() {
             break;
         }
@@ -195,15 +156,15 @@ fn fingerprints(seeds: u64) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn scenarios(number: Option<u32>) -> ExitCode {
+fn scenarios(number: Option<u64>) -> ExitCode {
     let mut code = ExitCode::SUCCESS;
-    for scenario in scenario::all().filter(|scenario| number.is_none_or(|number| scenario.number == number)) {
-        let broken = scenario::run(scenario);
-        let how = broken.as_ref().map_or("kept".to_owned(), |(_, violation)| format!("VIOLATION: {violation}"));
-        println!("{:>3}  {}: {how}", scenario.number, scenario.description);
-        if let Some((script, _)) = broken {
+    for scenario in scenario::all().filter(|scenario| number.is_none_or(|number| u64::from(scenario.number) == number))
+    {
+        let failure = scenario::run(scenario);
+        let result = failure.as_ref().map_or("ok".to_owned(), |(_, violation)| format!("VIOLATION: {violation}"));
+        println!("{:>3}  {}: {result}", scenario.number, scenario.description);
+        if let Some((script, _)) = failure {
             code = ExitCode::FAILURE;
-            // Asked for by its number, it tells its story.
             if number.is_some() {
                 replay(script, Mutation::none());
             }
@@ -212,10 +173,10 @@ fn scenarios(number: Option<u32>) -> ExitCode {
     code
 }
 
-fn mutation(seeds: u64, name: Option<&str>) -> ExitCode {
+fn mutants(seeds: u64, only: Option<&Mutant>) -> ExitCode {
     let mut code = ExitCode::SUCCESS;
-    println!("| {:<26} | {:>5} | what it breaks |", "planted", "seed");
-    for mutant in MUTANTS.iter().filter(|mutant| name.is_none_or(|name| mutant.name == name)) {
+    println!("| {:<26} | {:>5} | violation |", "mutant", "seed");
+    for mutant in only.map_or(MUTANTS, std::slice::from_ref) {
         match mutant.seeds(seeds).find_map(|seed| detects(seed, mutant).map(|violation| (seed, violation))) {
             Some((seed, violation)) => println!("| {:<26} | {seed:>5} | {violation} |", mutant.name),
             None => {
@@ -224,5 +185,19 @@ fn mutation(seeds: u64, name: Option<&str>) -> ExitCode {
             }
         }
     }
+    if only.is_none() {
+        eprintln!("The mutants of tamada-core are patches in mutants/; run them with `make mutants`.");
+    }
     code
+}
+
+/// `scripts/mutants.sh` reads the number of the attempt from the output.
+fn search(seed: u64, attempts: Range<u64>) -> ExitCode {
+    for attempt in attempts {
+        if let Some(violation) = World::new(variation(seed, attempt), Mutation::none(), Trace::Off).run().violation {
+            println!("attempt {attempt} of seed {seed}: {violation}");
+            return ExitCode::FAILURE;
+        }
+    }
+    ExitCode::SUCCESS
 }

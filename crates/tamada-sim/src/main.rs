@@ -9,12 +9,5 @@ mod command;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    match command::Command::read(&words) {
-        Ok(command) => command.run(),
-        Err(wrong) => {
-            eprintln!("{wrong}\n\n{}", command::HELP);
-            ExitCode::from(2)
-        }
-    }
+    command::main()
 }

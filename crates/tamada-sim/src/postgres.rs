@@ -312,8 +312,8 @@ impl PgModel {
         let node = self.node(host);
         let Some((end, replayed)) = node.point().zip(node.replayed(&self.wal)) else { return false };
         let received = node.recovery().and_then(|recovery| recovery.received);
-        let tells_timeline = self.wal.timeline(end.0) == self.wal.timeline(replayed.0);
-        node.is_responsive() && tells_timeline && received.max(Some(replayed.1)) == Some(end.1)
+        let reports_timeline = self.wal.timeline(end.0) == self.wal.timeline(replayed.0);
+        node.is_responsive() && reports_timeline && received.max(Some(replayed.1)) == Some(end.1)
     }
 
     /// Whether a client could write here now.

@@ -264,7 +264,6 @@ impl World {
     /// Runs until the cluster has recovered, the deadline passes or an invariant is violated. Each intervention of the
     /// operator extends the deadline.
     pub fn run(mut self) -> Outcome {
-        self.mutation.sow();
         let mut violation = None;
         let mut same_instant = 0;
         while let Some((at, event)) = self.queue.next() {

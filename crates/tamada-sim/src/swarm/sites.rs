@@ -24,12 +24,12 @@ fn episode(rng: &mut Rng, at: Duration, script: &Script) -> Vec<PlannedFault> {
     let delay = rng.between(Duration::ZERO, duration + Duration::from_secs(5));
     let gap = Duration::from_millis(*rng.pick(&[0, 300, 5_000, 20_000]));
     let then = |at, fault| PlannedFault::at_time(at, duration, fault);
-    let elsewhere = |at, what| then(at, Fault::RemoteSiteFault(what));
+    let remote_fault = |at, what| then(at, Fault::RemoteSiteFault(what));
     let promote = |at| then(at, Fault::Operator(Operation::PromoteCluster));
     let demote = |at| then(at, Fault::Operator(Operation::DemoteCluster));
     match rng.below(8) {
-        0 | 1 => vec![elsewhere(at, RemoteSiteFault::Failover { lacks: rng.below(4) as usize })],
-        2 => vec![elsewhere(at, RemoteSiteFault::Crash)],
+        0 | 1 => vec![remote_fault(at, RemoteSiteFault::Failover { lacks: rng.below(4) as usize })],
+        2 => vec![remote_fault(at, RemoteSiteFault::Crash)],
         3 => cut(rng, script).into_iter().map(|fault| then(at, fault)).collect(),
         // The remote site is lost and the cluster is promoted. One of the two is demoted later.
         4 | 5 => {
@@ -39,14 +39,14 @@ fn episode(rng: &mut Rng, at: Duration, script: &Script) -> Vec<PlannedFault> {
             };
             let back = match rng.ratio(1, 2) {
                 true => demote(at + delay + gap),
-                false => elsewhere(at + delay + gap, RemoteSiteFault::Demote),
+                false => remote_fault(at + delay + gap, RemoteSiteFault::Demote),
             };
             let lost = lost.into_iter().map(|fault| then(at, fault));
             lost.chain([promote(at + delay / 2), back]).collect()
         }
         // A planned switchover between the sites, in the order that the manual gives.
-        6 => vec![elsewhere(at, RemoteSiteFault::Demote), promote(at + gap)],
-        _ => vec![demote(at), elsewhere(at + gap, RemoteSiteFault::Promote)],
+        6 => vec![remote_fault(at, RemoteSiteFault::Demote), promote(at + gap)],
+        _ => vec![demote(at), remote_fault(at + gap, RemoteSiteFault::Promote)],
     }
 }
 

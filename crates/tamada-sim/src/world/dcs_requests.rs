@@ -8,7 +8,7 @@ use tamada_model::{Member as Record, Mono, PostgresFacts, Probe};
 
 use super::{SimEvent, World};
 use crate::Host;
-use crate::dcs::{Changed, Changes, NextStep as Meaning, Request, Response};
+use crate::dcs::{Changed, Changes, NextStep, Request, Response};
 use crate::fault::Cue;
 use crate::member::{AgentProcess, PendingProbe, PendingRequest, RequestKind, RunState};
 use crate::net::{Delivery, Endpoint, Traffic};
@@ -109,12 +109,12 @@ impl World {
         };
         let mono = member.clock.mono(self.now);
         match (member.dcs.on_response(&request, response, mono), kind) {
-            (Meaning::Send(request), kind) => self.post(to, PendingRequest { request, sent_at, deadline, kind }),
-            (Meaning::Cluster(cluster), RequestKind::InitialRead) => self.on_initial_read(to, &cluster),
-            (Meaning::Cluster(cluster), RequestKind::Observe { asked_at, until, facts }) => {
+            (NextStep::Send(request), kind) => self.post(to, PendingRequest { request, sent_at, deadline, kind }),
+            (NextStep::Cluster(cluster), RequestKind::InitialRead) => self.on_initial_read(to, &cluster),
+            (NextStep::Cluster(cluster), RequestKind::Observe { asked_at, until, facts }) => {
                 self.observed(to, (asked_at, until), Ok(cluster), facts)
             }
-            (Meaning::Written(outcome), RequestKind::Write { renews }) => {
+            (NextStep::Written(outcome), RequestKind::Write { renews }) => {
                 self.trace.record(self.now, Some(to), || format!("DCS result: {outcome:?}"));
                 let ttl = member.setup.settings.lock_ttl();
                 if renews && outcome == WriteOutcome::Done {
@@ -122,9 +122,9 @@ impl World {
                 }
                 self.deliver(to, Event::WriteDone(outcome));
             }
-            (Meaning::Written(_), RequestKind::Touch) => self.deliver(to, Event::MemberPublished),
-            (Meaning::Cluster(_), RequestKind::Write { .. } | RequestKind::Touch)
-            | (Meaning::Written(_), RequestKind::InitialRead | RequestKind::Observe { .. }) => {
+            (NextStep::Written(_), RequestKind::Touch) => self.deliver(to, Event::MemberPublished),
+            (NextStep::Cluster(_), RequestKind::Write { .. } | RequestKind::Touch)
+            | (NextStep::Written(_), RequestKind::InitialRead | RequestKind::Observe { .. }) => {
                 unreachable!("a read is answered with a cluster, and a write with a result")
             }
         }

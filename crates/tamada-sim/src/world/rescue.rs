@@ -134,7 +134,7 @@ impl World {
     fn may_lead(&self, host: Host) -> bool {
         let is_eligible = !self.is_tagged(host)
             && self.is_within_lag(host)
-            && !self.is_diverged_and_says_so(host)
+            && !self.reports_real_divergence(host)
             && !self.is_incomplete_reclone(host);
         is_eligible && self.is_electable(host) && !self.waits_for_elector(host) && !self.is_outranked(host)
     }
@@ -189,7 +189,7 @@ impl World {
                     self.pg.has_intact_data(*other)
                         && has_less
                         && is_comparable(*other)
-                        && !self.is_diverged_and_says_so(*other)
+                        && !self.reports_real_divergence(*other)
                 };
                 let others = || self.hosts().filter(|other| *other != host && includes(other));
                 let votes =
@@ -238,7 +238,7 @@ impl World {
 
     /// Whether the member rightly reports that it cannot lead. Either its history has a timeline ID collision, which a
     /// switchover checks whatever the settings are, or it has diverged from the last leader and could not be rewound.
-    fn is_diverged_and_says_so(&self, host: Host) -> bool {
+    fn reports_real_divergence(&self, host: Host) -> bool {
         let wal = self.pg.wal();
         let Some(own) = self.pg.data(host) else { return false };
         let has_id_collision = wal.path(own).any(|(branch, _)| self.has_duplicate_id(wal.timeline(branch)));
@@ -489,8 +489,8 @@ mod tests {
             world.advance(Duration::from_secs(10));
         }
         world.with_pg(|pg, now, _| pg.kill_postmaster(A, now));
-        assert!(!world.is_diverged_and_says_so(A));
-        assert!(world.is_diverged_and_says_so(B) && world.is_diverged_and_says_so(C));
+        assert!(!world.reports_real_divergence(A));
+        assert!(world.reports_real_divergence(B) && world.reports_real_divergence(C));
     }
 
     #[test]

@@ -63,7 +63,7 @@ impl World {
         tokio::time::sleep(time).await;
     }
 
-    fn with_store<T>(&self, act: impl FnOnce(&mut tamada_sim::dcs::DcsModel, Moment) -> T) -> T {
+    fn with_dcs<T>(&self, act: impl FnOnce(&mut tamada_sim::dcs::DcsModel, Moment) -> T) -> T {
         let (answer, changes) = {
             let mut dcs = locked(&self.dcs);
             let answer = act(&mut dcs, self.now());
@@ -94,7 +94,7 @@ impl World {
                 }
             };
             tokio::select! {
-                () = due => self.with_store(|dcs, now| dcs.expire(now)),
+                () = due => self.with_dcs(|dcs, now| dcs.expire(now)),
                 () = self.handled.notified() => {}
             }
         }
@@ -154,7 +154,7 @@ impl Backend for Model {
         let session = session.to_owned();
         Box::pin(async move {
             for world in locked(&self.worlds).values() {
-                world.with_store(|dcs, now| dcs.end_session(&session, now));
+                world.with_dcs(|dcs, now| dcs.end_session(&session, now));
             }
         })
     }
@@ -167,15 +167,15 @@ fn locked<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 async fn conforms(bench: Arc<dyn Backend>, except: &[&str]) {
     let checks = CHECKS.iter().filter(|check| !except.contains(&check.name));
     let running: Vec<_> = checks.map(|check| (check.name, tokio::spawn(check.run(bench.clone())))).collect();
-    let mut violation = Vec::new();
+    let mut failures = Vec::new();
     for (name, check) in running {
         match check.await {
             Ok(Ok(())) => {}
-            Ok(Err(why)) => violation.push(format!("{name}: {why}")),
-            Err(panic) => violation.push(format!("{name}: {panic}")),
+            Ok(Err(why)) => failures.push(format!("{name}: {why}")),
+            Err(panic) => failures.push(format!("{name}: {panic}")),
         }
     }
-    assert!(violation.is_empty(), "{} of {} checks failed:\n{}", violation.len(), CHECKS.len(), violation.join("\n"));
+    assert!(failures.is_empty(), "{} of {} checks failed:\n{}", failures.len(), CHECKS.len(), failures.join("\n"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -207,6 +207,6 @@ async fn dcs_model_conforms_with_lost_replies() {
         "initialize_is_compared_and_swapped",
         "the_bell_rings_for_what_concerns_a_member",
     ];
-    let sees_the_move = ["acquiring_what_is_ours_succeeds", "the_bell_is_silent_about_the_leaders_own_status"];
-    conforms(Model::new(Delivery::AnswerLost), &[&creates_a_key[..], &sees_the_move].concat()).await;
+    let compares_lock_version = ["acquiring_what_is_ours_succeeds", "the_bell_is_silent_about_the_leaders_own_status"];
+    conforms(Model::new(Delivery::AnswerLost), &[&creates_a_key[..], &compares_lock_version].concat()).await;
 }

@@ -33,10 +33,6 @@ fn cut(mask: u32) -> Vec<Link> {
 }
 
 fn run(cut: &[Link]) -> Outcome {
-    run_with(cut, Mutation::none())
-}
-
-fn run_with(cut: &[Link], mutation: Mutation) -> Outcome {
     let times = Timeouts::FAST;
     let duration = Duration::from_secs_f64(times.ttl * LEASES);
     let planned = |(from, to): &Link| {
@@ -50,24 +46,17 @@ fn run_with(cut: &[Link], mutation: Mutation) -> Outcome {
         faults_end: BEGIN + duration,
         ..Script::without_faults(4096, times)
     };
-    World::new(script, mutation, Trace::Off).run()
+    World::new(script, Mutation::none(), Trace::Off).run()
 }
 
+/// `make mutants` checks that this test fails with `mutants/votes-not-counted.patch`.
 #[test]
 fn no_partition_violates_an_invariant() {
     silence_simulated_panics();
     let masks: Vec<u32> = (0..1 << links().len()).collect();
-    let violation =
+    let failures =
         check_in_parallel(&masks, |mask| run(&cut(*mask)).violation.map(|what| format!("{:?}: {what}", cut(*mask))));
-    assert!(violation.is_empty(), "{} of {}\n{}", violation.len(), masks.len(), violation.join("\n"));
-}
-
-#[test]
-fn partitions_detect_an_unelected_leader() {
-    silence_simulated_panics();
-    let mutation = Mutation::named("votes-not-counted").expect("it is planted");
-    let finds = |mask| run_with(&cut(mask), mutation).violation.is_some();
-    assert!((0..1 << links().len()).any(finds));
+    assert!(failures.is_empty(), "{} of {}\n{}", failures.len(), masks.len(), failures.join("\n"));
 }
 
 /// The links of the third member do not matter.

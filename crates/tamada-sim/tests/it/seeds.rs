@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use tamada_model::FailsafeMode;
-use tamada_sim::campaign::{detects, run};
+use tamada_sim::campaign::run;
 use tamada_sim::fault::{Fault, PlannedFault};
-use tamada_sim::mutant::{MUTANTS, Mutant, Mutation};
+use tamada_sim::mutant::{MUTANTS, Mutation, variation};
 use tamada_sim::scenario;
 use tamada_sim::script::{Script, Timeouts};
 use tamada_sim::swarm;
@@ -23,34 +23,24 @@ const SEEDS: u64 = 2000;
 fn the_fixed_seeds_violate_no_invariant() {
     silence_simulated_panics();
     let seeds: Vec<u64> = (1..=SEEDS).map(swarm::seed_for).collect();
-    let violation = check_in_parallel(&seeds, |seed| {
+    let failures = check_in_parallel(&seeds, |seed| {
         run(*seed, Mutation::none()).violation.map(|what| format!("seed {seed}: {what}"))
     });
-    assert!(violation.is_empty(), "`tamada-sim replay SEED` prints the trace of\n{}", violation.join("\n"));
+    assert!(failures.is_empty(), "`tamada-sim replay SEED` prints the trace of\n{}", failures.join("\n"));
 }
 
-/// Whether the faults of the seed that found the mutant find it again when messages and jobs take other times.
-fn finds_with_other_timing(mutant: &Mutant, timing: u64) -> bool {
-    let violates = |mutation| {
-        let script = Script { seed: mutant.seed + timing, ..swarm::script(mutant.seed) };
-        World::new(script, mutation, Trace::Off).run().violation.is_some()
-    };
-    violates(mutant.mutation()) && !violates(Mutation::none())
-}
-
-/// The seed that found a mutant last is tried first. A change to the core shifts the timing of every run, so that seed's
-/// faults are then tried with other timings, in turn with the first seeds.
 #[test]
-fn every_mutant_is_detected() {
+fn every_model_mutant_is_detected() {
     silence_simulated_panics();
-    let wrong = check_in_parallel(MUTANTS, |mutant| {
-        let found = mutant
-            .seeds(SEEDS)
-            .zip(1..)
-            .any(|(seed, timing)| detects(seed, mutant).is_some() || finds_with_other_timing(mutant, timing));
-        (!found).then(|| format!("{}: {SEEDS} seeds do not find it", mutant.name))
+    let survivors = check_in_parallel(MUTANTS, |mutant| {
+        let violates = |attempt, mutation| {
+            World::new(variation(mutant.seed, attempt), mutation, Trace::Off).run().violation.is_some()
+        };
+        let detected =
+            (0..=2 * SEEDS).any(|attempt| violates(attempt, mutant.mutation()) && !violates(attempt, Mutation::none()));
+        (!detected).then(|| format!("{}: {SEEDS} seeds do not detect it", mutant.name))
     });
-    assert!(wrong.is_empty(), "tamada-sim plants NAME looks further\n{}", wrong.join("\n"));
+    assert!(survivors.is_empty(), "`tamada-sim plants --seeds N NAME` tries more seeds\n{}", survivors.join("\n"));
 }
 
 #[test]
@@ -110,8 +100,8 @@ fn slow_dcs_causes_no_failover() {
 #[test]
 fn scenarios_violate_no_invariant() {
     let scenarios: Vec<_> = scenario::all().collect();
-    let violation = check_in_parallel(&scenarios, |scenario| {
+    let failures = check_in_parallel(&scenarios, |scenario| {
         scenario::run(scenario).map(|(_, what)| format!("{}: {}: {what}", scenario.number, scenario.description))
     });
-    assert!(violation.is_empty(), "{}", violation.join("\n"));
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }

@@ -62,7 +62,7 @@ impl Member {
     async fn deliver(&self, request: Request, freshness: Freshness) -> (Request, tamada_sim::dcs::Response) {
         let world = &self.world;
         let handle = |request: &Request| {
-            world.with_store(|dcs, now| match freshness {
+            world.with_dcs(|dcs, now| match freshness {
                 Freshness::Linearizable => dcs.handle(request, now),
                 Freshness::Monotonic => dcs.handle_lagging(request, READ_LAG, now),
             })
