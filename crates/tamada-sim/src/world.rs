@@ -321,7 +321,7 @@ impl World {
         }
         match event {
             SimEvent::Tick { host, epoch, at } => self.tick(host, epoch, at),
-            SimEvent::Deliver(host, heard) => self.deliver_if_current(host, heard),
+            SimEvent::Deliver(host, event) => self.deliver_if_current(host, event),
             SimEvent::DcsRequest { from, epoch, request_id, request } => {
                 self.on_dcs_request(from, epoch, request_id, &request)
             }

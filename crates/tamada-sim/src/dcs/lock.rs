@@ -104,9 +104,9 @@ impl Client {
     pub(super) fn renewed(&mut self, updates: &Updates, response: WriteReply<'_>) -> NextStep {
         match response.reply.found() {
             Some(found) if response.reply.succeeded => {
-                let heard = self.lock_held(found.modified);
+                let step = self.lock_held(found.modified);
                 self.own_keys.remember(updates, response.revision);
-                heard
+                step
             }
             Some(found) if !self.own_keys.is_me(found) => self.lock_held_by_other(),
             at => self.seize(at, Overwrite::OwnOrAbsent, updates.clone(), MAX_ATTEMPTS, response.now),
@@ -124,9 +124,9 @@ impl Client {
     ) -> NextStep {
         self.mark_if_indeterminate(response.earlier_attempt);
         if response.reply.succeeded {
-            let heard = self.lock_held(response.revision);
+            let step = self.lock_held(response.revision);
             self.own_keys.remember(updates, response.revision);
-            return heard;
+            return step;
         }
         match response.reply.found() {
             // An earlier attempt succeeded, but its response was lost.

@@ -38,9 +38,9 @@ impl PgModel {
         if let Some((timeline, files)) = reported.filter(|(timeline, files)| !files.fingerprints.contains_key(timeline))
         {
             let ancestors = (2..=timeline.number()).filter_map(Timeline::new);
-            let origins =
+            let fingerprints =
                 ancestors.filter_map(|timeline| Some((timeline, self.fingerprint_in(files, timeline)?))).collect();
-            self.node_mut(host).files_mut().expect("there were files").fingerprints = origins;
+            self.node_mut(host).files_mut().expect("there were files").fingerprints = fingerprints;
         }
         facts
     }

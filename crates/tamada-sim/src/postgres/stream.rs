@@ -136,10 +136,10 @@ impl PgModel {
 
     fn move_to_identical_promotion(&mut self, host: Host, upstream: Host) {
         let points = self.node(host).point().zip(self.node(upstream).point());
-        if let Some(twin) = points.and_then(|(own, remote)| self.wal.identical_promotion(own, remote))
+        if let Some(end) = points.and_then(|(own, remote)| self.wal.identical_promotion(own, remote))
             && let Some(files) = self.node_mut(host).files_mut()
         {
-            files.end = twin;
+            files.end = end;
         }
     }
 
