@@ -205,8 +205,8 @@ async fn dcs_model_conforms_with_lost_replies() {
         "a_bootstrap_begins_once",
         "sync_is_compared_swapped_and_deleted",
         "initialize_is_compared_and_swapped",
-        "the_bell_rings_for_what_concerns_a_member",
+        "relevant_changes_are_notified",
     ];
-    let compares_lock_version = ["acquiring_what_is_ours_succeeds", "the_bell_is_silent_about_the_leaders_own_status"];
+    let compares_lock_version = ["acquiring_twice_succeeds", "the_leaders_own_status_is_not_notified"];
     conforms(Model::new(Delivery::AnswerLost), &[&creates_a_key[..], &compares_lock_version].concat()).await;
 }
