@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs what a step needs, and only what is missing: scripts/need.sh make|compiler|rust|cluster|etcd3|linters|pip|kernel …
+# Installs what a step needs, and only what is missing: scripts/need.sh make|compiler|rust|cluster|etcd3|linters|patch|pip|kernel …
 #
 #   make      GNU make
 #   compiler  a C compiler and linker, for the Rust crates that contain C, and OpenSSL with its headers
@@ -7,6 +7,7 @@
 #   cluster   PostgreSQL, and the small tools of the demo and the tests
 #   etcd3     etcd, for `make demo DCS=etcd3` and the tests
 #   linters   shellcheck, and what installs Python's linters
+#   patch     GNU patch, for the mutants
 #   pip       Python's installer, which fetches Patroni for one test
 #   kernel    User-mode Linux, for the test of a kernel's watchdog; only where the distribution has it
 #
@@ -52,6 +53,7 @@ Then run this again."
 need() {
   case $1 in
     make) want make make ;;
+    patch) want patch patch ;;
     compiler)
       want cc gcc
       if ! [ -e /usr/include/stdio.h ]; then missing+=(libc6-dev); fi

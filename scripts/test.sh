@@ -80,5 +80,6 @@ step cargo fmt --all --check
 step cargo clippy --locked --workspace --all-targets -- -D warnings
 step scripts/lint-scripts.sh
 step cargo xtask tidy
+step scripts/mutants.sh --check
 step doc_tests
 run_tests   # last, so that its summary ends the output

@@ -31,7 +31,6 @@ use std::time::Duration;
 
 use tamada_model::{Cluster, Mono, Now, PostgresFacts, Request, Settings, SynchronousMode};
 
-use crate::plant::{Plant, is_planted};
 use crate::rules::synchronous;
 use crate::situations::decide;
 use crate::types::action::{DcsWrite, WriteOutcome};
@@ -218,7 +217,6 @@ impl Agent {
             Event::CommandDone => self.on_command_done(now, &mut effects),
             Event::MemberPublished => self.on_member_published(),
             Event::JobProgress { id, state, shut_down } => self.job_progress(id, state, shut_down),
-            Event::JobEnded { .. } if is_planted(Plant::JobEndLost) && !self.is_idle() => {}
             Event::JobEnded { id, end } => self.job_ended(id, end, now, &mut effects),
             Event::Checkpointed(done) => {
                 let checkpoint = if done { CheckpointAfterPromote::Done } else { CheckpointAfterPromote::Missing };
@@ -325,7 +323,6 @@ impl Agent {
 
     fn view<'a>(&'a self, observed: &'a Observation, now: Now) -> View<'a> {
         let now = match &observed.cluster {
-            DcsRead::Fresh { at, .. } if is_planted(Plant::OldViewReused) => Now { mono: *at, ..now },
             DcsRead::Fresh { .. } | DcsRead::Unreachable { .. } => now,
         };
         View {
@@ -346,13 +343,10 @@ impl Agent {
         now: Now,
         effects: &mut Vec<Effect>,
     ) {
-        if self.cycle.observation_stale && !is_planted(Plant::OvertakenLookCounts) {
+        if self.cycle.observation_stale {
             return self.observe(now, effects);
         }
         let cluster = match cluster {
-            Err(_) if is_planted(Plant::OutageIsEmptyCluster) => {
-                DcsRead::Fresh { at: sent_at, fact: Arc::new(Cluster::default()) }
-            }
             Ok(fact) => {
                 let last = self.dcs.last_read.as_ref().map(|last| last.requested_at);
                 let was_long_ago = last.is_none_or(|last| now.mono.since(last) >= self.setup.settings.lock_ttl());
@@ -406,8 +400,7 @@ impl Agent {
     /// For example, a probe finds PostgreSQL down while the start job runs, and the job's success arrives before the
     /// probe's result. Deciding on that result would release the lock for a start that did not fail.
     fn decide_and_act(&mut self, now: Now, effects: &mut Vec<Effect>) {
-        let observation_stale = self.cycle.observation_stale && !is_planted(Plant::OvertakenLookCounts);
-        if observation_stale || self.view_is_stale(now) {
+        if self.cycle.observation_stale || self.view_is_stale(now) {
             return self.observe(now, effects);
         }
         if self.serve_urgent(now, effects) {
@@ -443,9 +436,6 @@ impl Agent {
     // Meanwhile another member may have led and died; acting on the old view would retake the free lock without that
     // member's commits.
     fn view_is_stale(&self, now: Now) -> bool {
-        if is_planted(Plant::OldViewReused) || is_planted(Plant::PromotionUnchecked) {
-            return false;
-        }
         let max_age = self.setup.settings.retry_timeout + self.setup.settings.ttl / 10;
         match self.observed.as_ref().map(|observed| &observed.cluster) {
             Some(DcsRead::Fresh { at, .. }) => now.mono.since(*at) > max_age,

@@ -18,7 +18,6 @@
 //! | [`types`] | views, decisions, leases and the agent's state |
 
 pub mod agent;
-pub mod plant;
 pub mod rules;
 pub mod situations;
 pub mod types;

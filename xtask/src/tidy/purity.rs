@@ -31,12 +31,6 @@ const FORBIDDEN: &[(&str, &str)] = &[
     ("tracing", "what is to be told goes out in the report"),
 ];
 
-/// The simulator's planted faults are each thread's own. The file is compiled to nothing in whatever is shipped, which
-/// [`planted`] sees to.
-const FOR_THE_SIMULATOR: &[(&str, &str)] = &[("crates/tamada-core/src/plant.rs", "thread_local")];
-
-/// Who may switch the planted faults on.
-const SIMULATOR: &str = "crates/tamada-sim/Cargo.toml";
 const ITS_OWN: &str = "crates/tamada-core/Cargo.toml";
 
 pub fn check(tree: &Tree) -> Vec<Violation> {
@@ -51,19 +45,7 @@ pub fn check(tree: &Tree) -> Vec<Violation> {
     if let Some(manifest) = tree.text(ITS_OWN) {
         violations.extend(forbidden(ITS_OWN, manifest));
     }
-    violations.extend(planted(tree));
     violations
-}
-
-/// A core in which faults can be planted is for the simulator alone.
-fn planted(tree: &Tree) -> Vec<Violation> {
-    let why = "`planted` is for tamada-sim alone: nothing else may run a core in which faults can be planted";
-    tree.files("", "Cargo.toml")
-        .filter(|(path, _)| *path != SIMULATOR && *path != ITS_OWN)
-        .flat_map(|(path, text)| {
-            lines_with(text, "planted").into_iter().map(move |line| Violation::at(path, line, why))
-        })
-        .collect()
 }
 
 /// After `src/cases`: `.rs`, or a file below the folder.
@@ -75,7 +57,6 @@ fn forbidden(path: &str, text: &str) -> Vec<Violation> {
     let complain = |line, word: &str, why: &str| Violation::at(path, line, format!("`{word}` in the core: {why}"));
     FORBIDDEN
         .iter()
-        .filter(|(word, _)| !FOR_THE_SIMULATOR.contains(&(path, word)))
         .flat_map(|(word, why)| lines_with(text, word).into_iter().map(move |line| complain(line, word, why)))
         .collect()
 }
@@ -140,24 +121,6 @@ mod tests {
             ("crates/tamada-core/tests/it/main.rs", "use std::fs;"),
         ];
         assert!(violations(check, &files).is_empty());
-    }
-
-    #[test]
-    fn only_the_simulators_file_has_something_of_a_threads_own() {
-        let code = "thread_local! { static PLANTED: Cell<u8> = const { Cell::new(0) }; }";
-        assert!(violations(check, &[("crates/tamada-core/src/plant.rs", code)]).is_empty());
-        assert_eq!(violations(check, &[("crates/tamada-core/src/race.rs", code)]).len(), 1);
-        assert_eq!(violations(check, &[("crates/tamada-core/src/plant.rs", "use std::fs;")]).len(), 1);
-    }
-
-    #[test]
-    fn only_the_simulator_switches_planted_faults_on() {
-        let manifest = "[dependencies]\ntamada-core = { workspace = true, features = [\"planted\"] }";
-        assert!(violations(check, &[("crates/tamada-sim/Cargo.toml", manifest)]).is_empty());
-        for path in ["crates/tamada/Cargo.toml", "crates/tamada-testing/Cargo.toml", "Cargo.toml"] {
-            assert_eq!(violations(check, &[(path, manifest)]).len(), 1, "{path}");
-        }
-        assert!(violations(check, &[("crates/tamada-core/Cargo.toml", "[features]\nplanted = []")]).is_empty());
     }
 
     #[test]

@@ -8,7 +8,6 @@
 
 use tamada_model::{Mono, Now};
 
-use crate::plant::{Plant, is_planted};
 use crate::types::decision::Reason;
 use crate::types::fencing::FencingDevice;
 use crate::types::lease::HeldLease;
@@ -52,15 +51,12 @@ impl Agent {
 
     /// `None` keeps the current command, even one from the previous agent process.
     fn wanted_arm(&self) -> Option<Arm> {
-        if self.setup.settings.pause || is_planted(Plant::NoGivingUp) {
+        if self.setup.settings.pause {
             return Some(Arm::Off);
         }
         // Disarm whenever PostgreSQL cannot be writable, even with a lease. After a demotion during a DCS outage the
         // lease still runs out, and an armed guard would keep stopping the standby.
-        let may_be_writable = match is_planted(Plant::GuardToldLate) {
-            true => self.was_writable(),
-            false => self.may_be_writable(),
-        };
+        let may_be_writable = self.may_be_writable();
         // A deadline from the previous agent process is lifted only when PostgreSQL is not running: what looks like a
         // standby may be in the middle of a promotion that that process began. The price is that the guard may stop a
         // standby once.
@@ -78,9 +74,6 @@ impl Agent {
         }
         if let Some(lease) = self.state.write_lease() {
             return Some(Arm::Until { fence_at: lease.fence_at(), ends_at: lease.ends_at() });
-        }
-        if is_planted(Plant::GuardLetGo) {
-            return Some(Arm::Off);
         }
         self.state.has_released().then_some(Arm::Off)
     }

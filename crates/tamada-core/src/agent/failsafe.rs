@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use tamada_model::{Cluster, FailsafeMode, FailsafeRequest, MemberName, Mono, Now, Reply};
 
-use crate::plant::{Plant, is_planted};
 use crate::rules::failsafe::all_support_quorum_failsafe;
 use crate::types::failsafe::FailsafeAcks;
 use crate::types::lease::HeldLease;
@@ -84,9 +83,6 @@ impl Agent {
     /// acknowledgement, and promoting on it would create a second primary. That lock expires, or the primary sees it
     /// and demotes.
     pub(super) fn apply_failsafe_grant(&mut self, cluster: Arc<Cluster>, asked_at: Mono, now: Now) -> Arc<Cluster> {
-        if is_planted(Plant::PromiseBroken) {
-            return cluster;
-        }
         let grant = &mut self.state.failsafe.grant;
         grant.take_if(|grant| grant.until <= now.mono || grant.learn_published(&cluster, asked_at));
         let free = cluster.leader_name().is_none_or(|leader| *leader == self.setup.me.name);

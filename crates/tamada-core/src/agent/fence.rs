@@ -2,7 +2,6 @@
 
 use tamada_model::{Job, Now, Probe, Role};
 
-use crate::plant::{Plant, is_planted};
 use crate::types::decision::Note;
 use crate::types::state::RestartAs;
 
@@ -14,9 +13,6 @@ impl Agent {
         let Some(lease) = self.state.write_lease() else {
             return;
         };
-        if is_planted(Plant::NoGivingUp) {
-            return;
-        }
         let late = now.mono >= lease.fence_at() && self.fencing.fenced_lease != Some(lease.requested_at);
         if !late || self.state.has_released() || self.setup.settings.pause || !self.may_be_writable() {
             return;

@@ -2,7 +2,6 @@
 
 use tamada_model::{CloneSource, Job, JobEnd, Mono, Now, ShutdownPosition, State};
 
-use crate::plant::{Plant, is_planted};
 use crate::rules::requests;
 use crate::types::decision::Note;
 use crate::types::state::BootstrapAttempt;
@@ -25,7 +24,7 @@ pub struct RunningJob {
 
 impl Agent {
     pub(super) fn start(&mut self, job: Job, requested_by: Option<RequestId>, now: Now, effects: &mut Vec<Effect>) {
-        assert!(self.running.is_none() || is_planted(Plant::TwoJobs), "one long action at a time");
+        assert!(self.running.is_none(), "one long action at a time");
         let id = self.next_job;
         self.next_job += 1;
         if creates_cluster(&job) {

@@ -9,7 +9,6 @@ use tamada_model::{
     StopMode, SynchronousMode, SystemId, Upstream,
 };
 
-use crate::plant::{Plant, is_planted};
 use crate::rules::divergence::rewind::rewind_allowed;
 use crate::rules::switchover::request_for_now;
 use crate::rules::upstream::leads_standby_cluster;
@@ -163,13 +162,9 @@ fn actions(verdict: &Verdict, view: &View<'_>) -> Vec<Action> {
         Verdict::Acquire => acquire(view),
         Verdict::Promote(lease) => {
             // The decision required a valid lease; assert it again where the promotion starts.
-            let unchecked = is_planted(Plant::PromotionUnchecked);
-            assert!(unchecked || view.now.mono < lease.ends_at(), "promoting without a running lease");
+            assert!(view.now.mono < lease.ends_at(), "promoting without a running lease");
             let wait = view.settings.loop_wait.max(Duration::from_secs(1));
             vec![Action::Start(Job::Promote { wait })]
-        }
-        Verdict::Demote(mode) if mode.releases_key() && is_planted(Plant::ReleaseBeforeStop) => {
-            vec![Action::Dcs(DcsWrite::Release { last: None }), Action::Start(Job::Stop(stop(*mode, view)))]
         }
         Verdict::Demote(mode) => vec![Action::Start(Job::Stop(stop(*mode, view)))],
         Verdict::Release(last) => vec![Action::Dcs(DcsWrite::Release { last: *last })],

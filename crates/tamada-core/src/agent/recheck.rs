@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use tamada_model::{Cluster, MemberName, Mono, Now, PeerResponse};
 
-use crate::plant::{Plant, is_planted};
 use crate::types::decision::{Decision, Verdict};
 use crate::types::view::{DcsRead, Gathered, Observation};
 
@@ -61,7 +60,7 @@ impl Agent {
 }
 
 fn responses_were_slow(at: Mono, now: Now) -> bool {
-    now.mono.since(at) > RECHECK_AFTER && !is_planted(Plant::OldViewReused)
+    now.mono.since(at) > RECHECK_AFTER
 }
 
 fn no_leader_in_between(before: &Cluster, after: &Cluster) -> bool {

@@ -6,7 +6,6 @@ use tamada_model::{
     CloneSource, Cluster, CopiedSlots, Job, JobEnd, Live, Mono, Now, PendingNames, PostgresFacts, Upstream,
 };
 
-use crate::plant::{Plant, is_planted};
 use crate::rules::{bootstrap, slots};
 use crate::types::action::{DcsWrite, WriteOutcome};
 use crate::types::decision::{Exit, Note, Reason};
@@ -22,14 +21,11 @@ use super::{Agent, Effect};
 impl Agent {
     pub(super) fn update_from_cluster(&mut self, cluster: &Arc<Cluster>, now: Now) {
         let me = &self.setup.me.name;
-        let by_failsafe = cluster.is_unlocked() && self.state.leads_by_failsafe(now.mono) || saves_refusal(&self.setup);
+        let by_failsafe = cluster.is_unlocked() && self.state.leads_by_failsafe(now.mono);
         if cluster.leader_name() != Some(me) && !by_failsafe {
             self.state.lease = None;
         }
         self.state.race.another_has_led |= cluster.leader_name().is_some_and(|leader| leader != me);
-        if is_planted(Plant::ReadingRenews) {
-            self.state.lease = self.state.lease.map(|lease| HeldLease { requested_at: now.mono, ..lease });
-        }
         if cluster.is_unlocked() {
             self.state.leaderless.members.extend(cluster.members.clone());
             let request = || cluster.failover.as_ref().map(|request| request.version.clone());
@@ -143,7 +139,6 @@ impl Agent {
         if done {
             self.retry.failed_writes = 0;
         }
-        let asked_at = if is_planted(Plant::LeaseCountedFromAnswer) { now.mono } else { asked_at };
         let took = now.mono.since(asked_at);
         let lease = done
             .then_some(HeldLease { latency: took, ..HeldLease::from_dcs(asked_at, self.setup.settings.lock_ttl()) });
@@ -260,9 +255,6 @@ impl Agent {
                 self.state.failsafe.voters.forget();
                 self.state.lease = lease;
                 self.refresh_retained_slots(now, effects);
-            }
-            WriteOutcome::Indeterminate(_) if is_planted(Plant::UnclearRenewalCounts) => {
-                self.state.lease = Some(HeldLease::from_dcs(now.mono, self.setup.settings.lock_ttl()));
             }
             WriteOutcome::Conflict => self.state.lease = None,
             // The lease is not extended, but stays valid until its end.
@@ -415,10 +407,6 @@ impl Agent {
             }
         }
     }
-}
-
-fn saves_refusal(setup: &super::Setup) -> bool {
-    is_planted(Plant::RefusalSaved) && setup.settings.failsafe_mode.is_on()
 }
 
 fn sync_write_warning(outcome: &WriteOutcome) -> Option<Note> {

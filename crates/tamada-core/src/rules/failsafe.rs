@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use tamada_model::{Cluster, FailsafeRequest, FailsafeResponse, MemberName, PeerResponse};
 
-use crate::plant::{Plant, is_planted};
 use crate::rules::race::Candidacy;
 use crate::rules::switchover::predates_lock_loss;
 use crate::rules::{race, slots};
@@ -209,7 +208,7 @@ pub fn failsafe_may_be_active(view: &View<'_>, cluster: &Cluster) -> bool {
 fn earlier_grant_time_left(view: &View<'_>, cluster: &Cluster) -> Option<Duration> {
     let left = view.now.mono.until(view.state.failsafe.inherited_grant_until?);
     let matters = view.settings.failsafe_mode.is_on() || has_failsafe_key(cluster) || is_quorum_failsafe(cluster);
-    Some(left).filter(|left| matters && !left.is_zero() && !is_planted(Plant::PromiseBroken))
+    Some(left).filter(|left| matters && !left.is_zero())
 }
 
 /// This member cannot become the leader without a response from `name`.

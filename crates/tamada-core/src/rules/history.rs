@@ -3,8 +3,6 @@
 
 use tamada_model::{Cluster, HistoryEntry, HistoryFile, Lsn, MemberName, PotentialLoss, Timeline};
 
-use crate::plant::{Plant, is_planted};
-
 /// The update that the primary must make to the key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum HistoryUpdate {
@@ -20,9 +18,6 @@ pub enum HistoryUpdate {
 /// The timeline ID alone proves nothing. An unknown member may have been promoted to the same ID earlier, or this
 /// member itself before it was cloned again. IDs may also be skipped, if the member that began one has died.
 pub fn update_needed(cluster: &Cluster, timeline: Timeline, me: &MemberName, verified: bool) -> HistoryUpdate {
-    if is_planted(Plant::HistoryNotWritten) {
-        return HistoryUpdate::Nothing;
-    }
     let entries = entries_in_dcs(cluster);
     if timeline == Timeline::FIRST {
         return if entries.is_empty() { HistoryUpdate::Nothing } else { HistoryUpdate::Clear };

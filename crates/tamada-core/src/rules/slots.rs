@@ -13,7 +13,6 @@ use tamada_model::{
     Cluster, ConsumerHistory, Live, Member, MemberName, PgMajor, SlotConsumer, SlotPlace, SlotPlan, WantedSlot,
 };
 
-use crate::plant::{Plant, is_planted};
 use crate::rules::upstream;
 use crate::rules::upstream::Follower;
 use crate::types::state::Rewind;
@@ -97,7 +96,6 @@ fn required_history(view: &View<'_>, cluster: &Cluster, member: Option<&Member>)
     let reports_timeline =
         |member: &Member| member.timeline.is_some() && !(member.is_streaming() && leads(view, cluster));
     match member {
-        _ if is_planted(Plant::StrangersLetIn) => ConsumerHistory::Compatible,
         Some(member) if reports_timeline(member) || !view.state.divergence.was_standby_cluster => {
             member.fingerprint.map_or(ConsumerHistory::Compatible, ConsumerHistory::Fingerprint)
         }

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use tamada_model::{Cluster, FailoverKind, Job, Role, StopMode};
 
-use crate::plant::{Plant, is_planted};
 use crate::rules::switchover::{SuccessorQuery, Successors, find_successors, request_for_now};
 use crate::types::action::WriteOutcome;
 use crate::types::decision::{Decision, Housekeeping, Note, Reason, Step, Verdict};
@@ -55,9 +54,6 @@ pub enum Renewal {
 /// Returns `None` if the lease is valid and needs no renewal now. A renewal that succeeded, one that was refused and
 /// one with an unknown result are always handled separately.
 pub fn renew(view: &View<'_>) -> Option<Renewal> {
-    if is_planted(Plant::PromotionUnchecked) && !view.is_primary() && view.state.lease.is_some() {
-        return None;
-    }
     let lease_state = view.state.lease.map(|lease| lease.state(view.now.mono));
     match (&view.observed.gathered.renewal, lease_state) {
         (Some(WriteOutcome::Conflict), _) => Some(Renewal::Lost),

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use tamada_model::{Cluster, DataDir, DataDirInfo, Probe};
 
-use crate::plant::{Plant, is_planted};
 use crate::types::state::{Bootstrap, Demotion};
 use crate::types::view::{ActiveJob, DcsRead, JobView, View};
 
@@ -80,7 +79,7 @@ pub fn situation<'v>(view: &View<'v>) -> Situation<'v> {
         DcsRead::Fresh { fact, .. } => fact,
         DcsRead::Unreachable { error, .. } => return Situation::DcsUnreachable { error, busy },
     };
-    if let Some(active) = busy.filter(|_| !is_planted(Plant::TwoJobs)) {
+    if let Some(active) = busy {
         return Situation::Busy { cluster, active };
     }
     if let Some(demotion) = &view.state.demotion {

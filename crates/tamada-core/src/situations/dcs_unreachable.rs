@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use tamada_model::{Cluster, Job, MemberName, Role, Upstream};
 
-use crate::plant::{Plant, is_planted};
 use crate::rules::{bootstrap, failsafe, slots};
 use crate::types::decision::{Decision, Housekeeping, Note, Reason, Step, Verdict};
 use crate::types::failsafe::FailsafeAcks;
@@ -96,9 +95,6 @@ fn sync_slots(view: &View<'_>, cluster: &Cluster) -> Option<Housekeeping> {
 
 /// How much longer the primary may wait for the DCS; `None` if it must stop now.
 pub fn time_until_demotion(view: &View<'_>) -> Option<Duration> {
-    if is_planted(Plant::NoGivingUp) {
-        return Some(Duration::from_secs(1));
-    }
     let lease = view.state.write_lease()?;
     match lease.state(view.now.mono) {
         LeaseState::Held | LeaseState::Due => Some(view.now.mono.until(lease.demote_at())),

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use tamada_model::{Cluster, FailoverKind, FailoverRequest, Lsn, Role, ShutdownPosition, Versioned};
 
-use crate::plant::{Plant, is_planted};
 use crate::rules::fencing::{Fencing, fencing_status};
 use crate::rules::switchover::{SuccessorQuery, Successors, find_successors, request_for_now};
 use crate::types::decision::{Decision, Housekeeping, Note, Reason, Step, Verdict};
@@ -67,7 +66,6 @@ fn hand_over(view: &View<'_>, cluster: &Cluster, demotion: &Demotion) -> Step {
     let keeps_waiting = within_timeout || fencing_status(view) == Fencing::Pending;
     match find_successors(view, cluster, wanted) {
         Successors::Ask(fact) => Step::gather(fact),
-        Successors::No(notes) if is_planted(Plant::ReleaseWithoutSuccessor) => release(notes),
         Successors::Yes(found) => release(found.notes),
         Successors::No(notes) if keeps_waiting => {
             Decision::stay(Reason::WaitingForSuccessorsWal { needed: position.checkpoint })

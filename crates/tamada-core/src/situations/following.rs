@@ -7,7 +7,6 @@ use tamada_model::{
     Cluster, ConfiguredUpstream, Job, MemberName, PgMajor, Probe, RecoveryMatch, Role, StaleHistoryFile, Upstream,
 };
 
-use crate::plant::{Plant, is_planted};
 use crate::rules::divergence::follow_check::{
     FollowPermission, FormerUpstream, Target, detached_findings, former_upstream, may_follow, may_keep_following,
     reason_to_detach, target,
@@ -78,9 +77,6 @@ fn primary_without_lock(view: &View<'_>, leader: &MemberName) -> Step {
                 decision.with_task(Housekeeping::SetRole(Role::Primary)).into()
             }
         };
-    }
-    if is_planted(Plant::RefusalSaved) && view.settings.failsafe_mode.is_on() {
-        return super::dcs_unreachable::decide(view, "the lock is another's", None);
     }
     let reason = match view.state.race.lost {
         true => Reason::FollowingAfterLostRace { leader: leader.clone(), was_primary: true },

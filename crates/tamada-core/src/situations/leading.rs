@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use tamada_model::{Cluster, Lsn, Probe, Role, Timeline};
 
-use crate::plant::{Plant, is_planted};
 use crate::rules::fencing::{Fencing, fencing_status, pending_device};
 use crate::rules::history::HistoryUpdate;
 use crate::rules::race::Candidacy;
@@ -32,9 +31,8 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
     // A promotion in progress keeps the lock even in pause. PostgreSQL may replay for minutes and then become a
     // primary, by which time another member could have taken a released lock.
     let promotion_in_progress = view.is_promoting() && !is_named(view, cluster);
-    let pause = view.settings.pause && !is_planted(Plant::PauseIgnoredByRace);
     let source = view.settings.standby_cluster.as_ref();
-    if pause && !view.is_primary() && !promotion_in_progress && source.is_none() {
+    if view.settings.pause && !view.is_primary() && !promotion_in_progress && source.is_none() {
         return paused_standby(view, cluster);
     }
     // These checks precede a promotion, and a standby leader is not promoted.
@@ -47,8 +45,7 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
         Some(Renewal::Indeterminate(reason)) => return super::dcs_unreachable::decide(view, &reason, None),
         None => {}
     }
-    let unchecked = view.state.lease.filter(|_| is_planted(Plant::PromotionUnchecked));
-    let Some(lease) = view.state.valid_lease(view.now.mono).or(unchecked) else {
+    let Some(lease) = view.state.valid_lease(view.now.mono) else {
         return Decision::new(Verdict::Renew, Reason::LeaseDue).into();
     };
     let must_publish_first = is_unpublished(view) && view.timeline() != Some(Timeline::FIRST);
@@ -218,7 +215,7 @@ fn promote(view: &View<'_>, cluster: &Cluster, lease: HeldLease) -> Step {
         return Decision::stay(Reason::WaitingFor(watcher)).into();
     }
     let left = view.now.mono.until(lease.fence_at());
-    if left < MIN_LEASE_TO_PROMOTE && !is_planted(Plant::PromotionUnchecked) {
+    if left < MIN_LEASE_TO_PROMOTE {
         return Decision::stay(Reason::LeaseTooShortToPromote { left }).into();
     }
     if failsafe::is_unelected(view, cluster) && !view.settings.pause {

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use tamada_model::{FailsafeRequest, FailsafeResponse, MemberName, Mono};
 
-use crate::plant::{Plant, is_planted};
 use crate::types::lease::{Grantor, HeldLease};
 
 /// One round of `POST /failsafe`: the request, its recipients, and the timeout.
@@ -41,6 +40,6 @@ impl FailsafeAcks {
     pub fn lease(&self) -> Option<HeldLease> {
         let ttl = self.query.claim.ttl?;
         let lease = HeldLease { by: Grantor::Members, ..HeldLease::from_dcs(self.query.asked_at, ttl) };
-        (self.refusal().is_none() || is_planted(Plant::RefusalSaved)).then_some(lease)
+        self.refusal().is_none().then_some(lease)
     }
 }

@@ -6,7 +6,6 @@ use tamada_model::{
     RemoteMember, Role, StaleHistoryFile, Timeline, TimelineFingerprint, Upstream, UpstreamMember,
 };
 
-use crate::plant::{Plant, is_planted};
 use crate::rules::upstream;
 use crate::types::decision::{Decision, Fact, Note, Reason, Step};
 use crate::types::state::{Rewind, StateUpdate};
@@ -50,7 +49,7 @@ pub fn is_on_other_timeline(view: &View<'_>, cluster: &Cluster) -> bool {
 /// Otherwise a standby leader left on timeline 2 by an earlier promotion would wait unnoticed while the source is on
 /// timeline 1, and would mix two histories as soon as the source is promoted to its own timeline 2.
 fn is_not_streaming(view: &View<'_>) -> bool {
-    view.live().is_some_and(|live| !live.is_streaming()) && !is_planted(Plant::SourceUnasked)
+    view.live().is_some_and(|live| !live.is_streaming())
 }
 
 pub fn timeline_differs(view: &View<'_>, leaders: Option<Timeline>, origin: Option<TimelineFingerprint>) -> bool {
@@ -67,9 +66,6 @@ fn is_receiving(view: &View<'_>, leaders: Option<Timeline>) -> bool {
 
 /// Checks for divergence, and returns the remedy if one is needed.
 pub fn check_divergence(view: &View<'_>, cluster: &Cluster) -> DivergenceCheck {
-    if is_planted(Plant::RewindSkipped) {
-        return DivergenceCheck::None;
-    }
     match view.state.divergence.rewind {
         Rewind::Unchecked | Rewind::NotNeeded | Rewind::CheckNeeded | Rewind::Impossible if skips_check(view) => {
             DivergenceCheck::None

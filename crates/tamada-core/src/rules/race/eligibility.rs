@@ -2,7 +2,6 @@
 
 use tamada_model::{Cluster, MemberName, Timeline};
 
-use crate::plant::{Plant, is_planted};
 use crate::rules::divergence::shares_last_promotion;
 use crate::rules::fencing::{Fencing, fencing_status};
 use crate::rules::synchronous::election::sync_voters;
@@ -53,7 +52,7 @@ pub(super) fn running_primary(view: &View<'_>, cluster: &Cluster) -> Candidacy {
     // If the primary does not respond, the timeline of its last checkpoint is a lower bound.
     let checkpointed = view.present().and_then(|present| present.control.as_ref()?.checkpoint_timeline);
     match (view.timeline().or(checkpointed), cluster_timeline(cluster)) {
-        (Some(mine), Some(last)) if mine < last && !is_planted(Plant::RaceIgnoresTimeline) => Candidacy::Ineligible(
+        (Some(mine), Some(last)) if mine < last => Candidacy::Ineligible(
             Ineligible::TimelineBehindCluster { mine: Some(mine), cluster: last },
             vec![Note::warning(format!("My timeline {mine} is behind last known cluster timeline {last}"))],
         ),
@@ -95,7 +94,7 @@ fn check_forked_timeline(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy
         return None;
     }
     let left = fork_point(view.history(), cluster_tl)?.position;
-    let lacks_much = leader - left > view.settings.maximum_lag_on_failover && !is_planted(Plant::RaceIgnoresLag);
+    let lacks_much = leader - left > view.settings.maximum_lag_on_failover;
     let ineligible = Ineligible::ForkedBeforeLeadersPosition { mine, cluster: cluster_tl, left, leader };
     lacks_much.then(|| Candidacy::Ineligible(ineligible, vec![Note::info(LAG_EXCEEDED)]))
 }
@@ -135,7 +134,7 @@ pub fn check_lag(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> {
     };
     let allowed = view.settings.maximum_lag_on_failover;
     let leader = cluster.status.optime;
-    if leader - mine > allowed && !is_planted(Plant::RaceIgnoresLag) {
+    if leader - mine > allowed {
         return Some(Candidacy::Ineligible(
             Ineligible::LagsBehindLeader { mine, leader, allowed },
             vec![Note::info(LAG_EXCEEDED)],

@@ -10,7 +10,6 @@ mod votes;
 
 use tamada_model::{Cluster, Probe};
 
-use crate::plant::{Plant, is_planted};
 use crate::rules::synchronous::election::sync_voters;
 use crate::rules::{failsafe, switchover};
 use crate::types::decision::{Fact, Ineligible, Note};
@@ -76,10 +75,10 @@ pub fn candidacy(view: &View<'_>, cluster: &Cluster) -> Candidacy {
 }
 
 fn standby(view: &View<'_>, cluster: &Cluster) -> Candidacy {
-    if view.settings.pause && !is_planted(Plant::PauseIgnoredByRace) {
+    if view.settings.pause {
         return Candidacy::ineligible(Ineligible::Paused);
     }
-    if view.me.tags.nofailover() && !is_planted(Plant::NofailoverIgnored) {
+    if view.me.tags.nofailover() {
         return Candidacy::ineligible(Ineligible::NoFailover);
     }
     if view.state.divergence.rewind.needs_reinitialize() && !is_named(view, cluster) {

@@ -4,7 +4,6 @@ use std::cmp::Ordering;
 
 use tamada_model::{Cluster, LeaderTimeline, Lsn, PeerStatus, Timeline};
 
-use crate::plant::{Plant, is_planted};
 use crate::rules::divergence::timelines_collide;
 use crate::rules::synchronous::election::sync_voters;
 use crate::types::view::View;
@@ -38,7 +37,7 @@ pub fn own_effective_position(view: &View<'_>, cluster: &Cluster) -> Option<Lsn>
 /// A standby cluster follows its source's timelines, which the DCS keys do not describe.
 pub(super) fn checks_timeline(view: &View<'_>) -> bool {
     let is_primary_cluster = view.settings.standby_cluster.is_none();
-    view.settings.check_timeline && is_primary_cluster && !is_planted(Plant::RaceIgnoresTimeline)
+    view.settings.check_timeline && is_primary_cluster
 }
 
 /// A WAL position with its timeline.
@@ -99,9 +98,6 @@ pub(super) enum ByTimeline {
 /// A timeline that is in neither `/history` nor `/status` gives no advantage: it comes from a manual promotion, or from
 /// a leader that failed before publishing it. WAL past a switch point in `/history` is abandoned in any case.
 pub(super) fn compare_timelines(cluster: &Cluster, their: WalPoint, own: WalPoint) -> ByTimeline {
-    if is_planted(Plant::RaceIgnoresTimeline) {
-        return ByTimeline::Neither;
-    }
     let (Some(theirs), Some(mine)) = (their.timeline, own.timeline) else {
         return ByTimeline::Neither;
     };

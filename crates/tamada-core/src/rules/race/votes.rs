@@ -9,7 +9,6 @@ use tamada_model::{
     Cluster, Live, Member, MemberName, Members, PeerResponse, PeerStatus, Role, SynchronousMode, WalBytes, peer_timeout,
 };
 
-use crate::plant::{Plant, is_planted};
 use crate::rules::synchronous::election::sync_voters;
 use crate::rules::{failsafe, switchover, synchronous};
 use crate::types::decision::{Fact, Ineligible, Note};
@@ -36,9 +35,6 @@ pub fn health_check(view: &View<'_>, cluster: &Cluster, excluded: Option<&Member
     if let Some(candidacy) = check_timeline_behind(view, cluster).or_else(|| check_timeline_collision(view, cluster)) {
         return candidacy;
     }
-    if is_planted(Plant::RaceAsksNobody) {
-        return Candidacy::Eligible(Vec::new());
-    }
     let members = members_to_ask(view, cluster, excluded);
     let no_answers = BTreeMap::new();
     let answers = match (&view.observed.gathered.peers, peer_queries(view, cluster, &members)) {
@@ -47,11 +43,8 @@ pub fn health_check(view: &View<'_>, cluster: &Cluster, excluded: Option<&Member
         (None, peer_queries) => return Candidacy::Ask(Fact::Peers(peer_queries)),
     };
     let electorate = sync_voters(view, cluster);
-    let bound = electorate.filter(|voters| {
-        voters.is_quorum_failsafe()
-            && !failsafe::former_leader_is_inactive(answers, cluster)
-            && !is_planted(Plant::BoundVotesCount)
-    });
+    let bound = electorate
+        .filter(|voters| voters.is_quorum_failsafe() && !failsafe::former_leader_is_inactive(answers, cluster));
     let mut notes = Vec::new();
     let (mut votes, mut peer_is_ahead, mut peer_is_starting) = (0, false, false);
     for name in members.keys() {
@@ -62,7 +55,7 @@ pub fn health_check(view: &View<'_>, cluster: &Cluster, excluded: Option<&Member
                 // A standby that is still replaying local WAL after a restart under-reports its position, so it does
                 // not vote and is treated as starting. Patroni takes the report at face value, and after a power loss
                 // on all hosts can elect a member that lacks confirmed commits.
-                Vote::NotAhead if status.replays_local_wal && !is_planted(Plant::ReplayTakenForEnd) => {
+                Vote::NotAhead if status.replays_local_wal => {
                     notes.push(Note::info(format!("{name} still replays what it had, and has more than it says")));
                     peer_is_starting |= former_leader(view, cluster) != Some(name);
                 }
@@ -183,9 +176,6 @@ fn vote(
     mine: WalPoint,
     notes: &mut Vec<Note>,
 ) -> Vote {
-    if is_planted(Plant::RaceIgnoresAnswers) {
-        return Vote::None;
-    }
     let electorate = sync_voters(view, cluster);
     // A member outside `/sync` is queried only in case it is a primary.
     if status.in_recovery && electorate.is_some_and(|voters| !voters.includes(who)) {

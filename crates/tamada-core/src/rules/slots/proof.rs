@@ -20,8 +20,6 @@ use std::time::Duration;
 
 use tamada_model::{CopiedSlots, Live, Lsn, MemberName, Mono, Slot, Timeline};
 
-use crate::plant::{Plant, is_planted};
-
 /// Discarded when the postmaster restarts.
 #[derive(Clone, Default, Debug)]
 pub struct CopyProofs {
@@ -118,7 +116,7 @@ impl CopyProofs {
             return false;
         }
         let is_safe = self.learn_feedback(ours, leaders, feedback) && is_behind(ours, leaders, replayed);
-        if is_safe || is_planted(Plant::CopyBelieved) {
+        if is_safe {
             self.proofs.insert(ours.name.clone(), Proof::Done);
         }
         is_safe

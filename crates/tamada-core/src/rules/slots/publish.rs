@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 
 use tamada_model::{Cluster, Lsn, Mono, Slot, Status};
 
-use crate::plant::{Plant, is_planted};
 use crate::rules::divergence::timelines_collide;
 use crate::types::view::View;
 
@@ -58,8 +57,8 @@ pub fn may_advance_to(view: &View<'_>, cluster: &Cluster, slot: &str) -> Option<
     let may_have_diverged =
         view.state.divergence.rewind.is_pending() || view.state.divergence.rewind.needs_reinitialize();
     let is_on_ours = status.timeline.map_or(!may_have_diverged, |on| Some(on) == view.timeline()) && !collides;
-    let counts = is_on_ours && !view.is_primary() || is_planted(Plant::OldPositionsMoveSlots);
-    status.slots.get(slot).copied().filter(|_| counts && !is_planted(Plant::SlotsNeverMoved))
+    let counts = is_on_ours && !view.is_primary();
+    status.slots.get(slot).copied().filter(|_| counts)
 }
 
 fn position_of(slot: &Slot) -> Option<(&str, Lsn)> {

@@ -2,7 +2,6 @@
 
 use tamada_model::{Cluster, MemberName, SyncState, SynchronousMode};
 
-use crate::plant::{Plant, is_planted};
 use crate::types::decision::Ineligible;
 use crate::types::view::View;
 
@@ -60,14 +59,13 @@ impl SyncVoters<'_> {
     /// while there are synchronous standbys.
     pub fn excludes(&self, me: &MemberName, switchover: bool) -> Option<Ineligible> {
         let bound = !self.by_quorum || (switchover && !self.sync.standbys.is_empty());
-        (bound && !self.includes(me) && !is_planted(Plant::AnybodyElectable))
-            .then(|| Ineligible::NotSynchronous { standbys: self.sync.standbys.clone() })
+        (bound && !self.includes(me)).then(|| Ineligible::NotSynchronous { standbys: self.sync.standbys.clone() })
     }
 
     /// Checks the quorum. `not_ahead` counts the members in `/sync` that responded and have no more WAL than this
     /// member.
     pub fn check_votes(&self, me: &MemberName, not_ahead: usize, peer_is_ahead: bool) -> Option<Ineligible> {
-        if !self.by_quorum || (self.was_leader(me) && !peer_is_ahead) || is_planted(Plant::VotesNotCounted) {
+        if !self.by_quorum || (self.was_leader(me) && !peer_is_ahead) {
             return None;
         }
         // A candidate that is not a voter cannot count itself, and needs one more vote.

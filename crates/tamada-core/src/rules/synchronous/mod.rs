@@ -21,7 +21,6 @@ use tamada_model::{
     SynchronousMode, Versioned,
 };
 
-use crate::plant::{Plant, is_planted};
 use crate::rules::failsafe;
 use crate::types::decision::{Decision, Housekeeping, Note, Reason};
 use crate::types::state::StateUpdate;
@@ -128,7 +127,7 @@ pub fn next_step(view: &View<'_>, cluster: &Cluster) -> SyncStep {
             .filter(|_| way == SyncMethod::Quorum)
             .map(|timeline| LeaderTimeline { timeline, promoted_from: None }),
     };
-    let may_change = live.synchronous.may_change() && !is_planted(Plant::LateParameterForgotten);
+    let may_change = live.synchronous.may_change();
     if (may_change || state.parameter_not_applied()) && !state.key_is_safe() {
         return state.exclude_all_standbys().unwrap_or_default();
     }
@@ -170,7 +169,6 @@ pub fn before_promotion(view: &View<'_>, cluster: &Cluster) -> Option<SyncStep> 
     let is_strict = view.settings.synchronous_mode_strict;
     let step = match mode(view.settings) {
         SynchronousMode::Off => return None,
-        _ if is_planted(Plant::PromotedUnprepared) => return None,
         // Retry after one loop, since the disk may have been slow.
         _ if is_strict && state.parameter_not_applied() && so_far < view.settings.loop_wait => {
             return Some(SyncStep::default());

@@ -2,7 +2,6 @@
 
 use tamada_model::{MemberName, SyncMethod, SyncNames};
 
-use crate::plant::{Plant, is_planted};
 use crate::types::decision::Note;
 
 use super::candidates::Candidate;
@@ -25,7 +24,7 @@ impl SyncView<'_> {
             .map(|candidate| candidate.name.clone())
             .collect();
         let common = &in_key & &confirmed;
-        if common != in_key && !is_planted(Plant::ParameterLetsGoFirst) {
+        if common != in_key {
             let note = match picked.is_empty() || names != in_key {
                 true => Note::info(format!(
                     "Updating /sync key temporarily from {} to {}",

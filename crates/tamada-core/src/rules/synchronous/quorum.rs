@@ -16,8 +16,6 @@ use std::collections::BTreeSet;
 
 use tamada_model::MemberName;
 
-use crate::plant::{Plant, is_planted};
-
 pub type Names = BTreeSet<MemberName>;
 
 /// The current key and parameter, and the target.
@@ -60,11 +58,8 @@ impl Quorum {
         if self.is_safe() && is_right {
             return self.settled();
         }
-        if is_planted(Plant::QuorumLoweredFirst) && self.count > 0 && count > self.count {
-            return Some(self.lowered_first(count, sync));
-        }
         let is_allowed = self.is_safe() && sets_overlap(self.quorum, &self.voters, count, &sync);
-        match is_allowed || is_planted(Plant::ParameterUnchecked) {
+        match is_allowed {
             true => Some(Change::Parameter { count, sync }),
             false => Some(self.stricter_key(count, &sync)),
         }
@@ -92,15 +87,6 @@ impl Quorum {
         match (as_hard..more.len()).find(|quorum| is_safe_for_both(*quorum, &more)) {
             Some(quorum) => Change::Key { quorum, voters: more },
             None => Change::Key { quorum: 0, voters: Names::new() },
-        }
-    }
-
-    /// The mutant's order: it lowers the quorum before commits wait for more standbys.
-    fn lowered_first(&self, count: usize, sync: Names) -> Change {
-        let quorum = sync.len() - count;
-        match self.quorum == quorum && self.voters == sync {
-            true => Change::Parameter { count, sync },
-            false => Change::Key { quorum, voters: sync },
         }
     }
 

@@ -5,8 +5,6 @@ use std::collections::BTreeSet;
 
 use tamada_model::{Live, Lsn, MemberName, SyncNames};
 
-use crate::plant::{Plant, is_planted};
-
 /// What successive probes of PostgreSQL have established.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Proof {
@@ -33,7 +31,7 @@ impl Proof {
     /// Nothing is known while a change is pending: a value may come and go between two probes.
     pub fn observe(&mut self, live: &Live) {
         let now = &live.synchronous;
-        if now.may_change() && !is_planted(Plant::LateParameterForgotten) {
+        if now.may_change() {
             *self = Proof { awaits: true, ..Proof::default() };
             return;
         }
@@ -47,7 +45,7 @@ impl Proof {
         }
         let holds = now.names.holds_commits();
         self.sessions_notified = holds && (self.sessions_notified || !has_changed && now.checkpointer_idle);
-        self.in_force = !holds || !has_changed && self.sessions_notified || is_planted(Plant::ParameterBelieved);
+        self.in_force = !holds || !has_changed && self.sessions_notified;
         if live.is_primary() {
             self.observe_standbys(live);
         } else {
@@ -67,9 +65,7 @@ impl Proof {
             let Some(name) = listed.filter(|name| !self.ready.contains(*name)) else { continue };
             let counts = ["sync", "quorum", "potential"].contains(&sender.sync_state.as_str());
             match (self.since, now.confirmed_by(sender)) {
-                (Some(since), Some(confirmed))
-                    if counts && confirmed >= since || is_planted(Plant::UnconfirmedCounts) =>
-                {
+                (Some(since), Some(confirmed)) if counts && confirmed >= since => {
                     self.ready.insert(name.clone());
                 }
                 (_, _) => self.awaits = true,
