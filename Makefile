@@ -1,24 +1,22 @@
-# Six commands do everything on a fresh Debian or Ubuntu machine, as root or as a sudoer:
+# These targets install what they need on Debian or Ubuntu, as root or with sudo (see scripts/need.sh):
 #
-#   make demo   three members on loopback, until Ctrl-C
-#   make test   everything that must hold before a commit
-#   make chaos  whole clusters under faults, for twenty minutes, and a table of what came of it; SCENARIO=14: only that
-#   make soak   simulated clusters under faults, seed after seed, until Ctrl-C; SECONDS=600, SEEDS=100000, FIRST=1;
-#               TUNED=1 compiles the simulator twice, and half again as much is run in the hours after
-#   make mutants  checks that the simulator detects each deliberate bug in mutants/; MUTANT=name: only that one
-#   make upgrade-test  builds the first release, and moves a running cluster from it to this build, member by member
-#
-# The demo's members settle among themselves who leads; with DCS=etcd3 they ask an etcd that is started beside them.
-# What they install and why is written in scripts/need.sh.
+#   make demo          three members on loopback, until Ctrl-C; DCS=etcd3 uses etcd instead of the embedded store
+#   make test          everything that must pass before a commit
+#   make docs          the manual as a book, in target/book
+#   make chaos         real clusters under faults, for twenty minutes; SCENARIO=14 runs only that one
+#   make soak          simulated clusters under faults, until Ctrl-C; SECONDS=600, SEEDS=100000, FIRST=1;
+#                      TUNED=1 uses a profile-guided build, which is faster in long runs
+#   make mutants       checks that the simulator detects each deliberate bug in mutants/; MUTANT=name runs only that one
+#   make upgrade-test  builds the first release, and upgrades a running cluster from it, member by member
 
-.PHONY: help demo test chaos soak mutants upgrade-test rust rust-if-missing
+.PHONY: help demo test docs chaos soak mutants upgrade-test rust rust-if-missing
 .DEFAULT_GOAL := help
 
-# The store of the demo.
+# The demo's DCS.
 export DCS ?= raft
 
 help:
-	@sed -n 's/^# \{0,1\}//p' Makefile | head -n 12
+	@sed -n '/^$$/q; s/^# \{0,1\}//p' Makefile
 
 demo: rust-if-missing
 	@scripts/need.sh rust compiler cluster $(filter etcd3,$(DCS))
@@ -27,6 +25,10 @@ demo: rust-if-missing
 test: rust-if-missing
 	@scripts/need.sh rust compiler cluster etcd3 linters patch
 	@scripts/test.sh
+
+docs: rust-if-missing
+	@scripts/need.sh rust compiler
+	@scripts/docs.sh
 
 upgrade-test: rust-if-missing
 	@scripts/need.sh rust compiler cluster etcd3
@@ -45,7 +47,7 @@ mutants: rust-if-missing
 	@scripts/need.sh rust compiler patch
 	@scripts/mutants.sh $(MUTANT)
 
-# Only where there is none at all; one that is too old is named, and left to its owner.
+# Rust is installed only if it is missing. A version that is too old is reported, and not replaced.
 rust-if-missing:
 	@command -v cargo >/dev/null || [ -x "$${CARGO_HOME:-$$HOME/.cargo}/bin/cargo" ] || $(MAKE) --no-print-directory rust
 
