@@ -38,7 +38,7 @@ impl Levels {
         for (name, level) in &config.loggers {
             let parts = match loggers::modules_for(name) {
                 Some(parts) => parts.iter().map(|part| (*part).to_owned()).collect(),
-                None => vec![name.clone()],
+                None => vec![loggers::current_name(name).to_owned()],
             };
             rules.extend(parts.into_iter().map(|part| Rule { part, level: *level }));
         }

@@ -44,6 +44,36 @@ const NAMES: &[(&str, &[&str])] = &[
     ("patroni.request", &["tamada_api.client"]),
 ];
 
+/// Module names that release 0.1.0 accepted in `log.loggers`, and their current names.
+const RENAMED: &[(&str, &str)] = &[
+    ("tamada.claim", "tamada.data_dir_lock"),
+    ("tamada.guard.keep", "tamada.guard.supervisor"),
+    ("tamada.guard.keeper", "tamada.guard.controller"),
+    ("tamada.life", "tamada.runtime"),
+    ("tamada.log.names", "tamada.log.loggers"),
+    ("tamada.orphan", "tamada.orphaned_primary"),
+    ("tamada.store", "tamada.dcs"),
+    ("tamada_api.client.ask", "tamada_api.client.peers"),
+    ("tamada_api.server.rules", "tamada_api.server.policy"),
+    ("tamada_dcs.embedded.ask", "tamada_dcs.embedded.request"),
+    ("tamada_dcs.tree", "tamada_dcs.kv"),
+    ("tamada_postgres.inspect.origin", "tamada_postgres.inspect.timeline_fingerprint"),
+    ("tamada_postgres.look", "tamada_postgres.probe"),
+    ("tamada_raft.consensus.pulse", "tamada_raft.consensus.heartbeat"),
+    ("tamada_raft.disk.medium", "tamada_raft.disk.backend"),
+    ("tamada_raft.link", "tamada_raft.transport"),
+    ("tamada_raft.link.listener", "tamada_raft.transport.listener"),
+    ("tamada_raft.link.papers", "tamada_net.tls.cert_reload"),
+    ("tamada_raft.link.refusals", "tamada_raft.transport.refusals"),
+    ("tamada_raft.link.service", "tamada_raft.transport.service"),
+    ("tamada_raft.node.news", "tamada_raft.node.event_log"),
+];
+
+/// The current name of a module that may have been renamed.
+pub fn current_name(module: &str) -> &str {
+    RENAMED.iter().find(|(old, _)| *old == module).map_or(module, |(_, current)| current)
+}
+
 /// The modules for one of Patroni's loggers. `None` if the name is unknown or has no counterpart.
 pub fn modules_for(logger: &str) -> Option<&'static [&'static str]> {
     NAMES.iter().find(|(name, _)| *name == logger).map(|(_, parts)| *parts)
@@ -65,8 +95,8 @@ mod tests {
 
     /// `tamada_postgres.job.rewind` is `crates/tamada-postgres/src/job/rewind.rs` or `…/rewind/mod.rs`.
     fn file_of(part: &str) -> Vec<PathBuf> {
-        let part = if part == "tamada.log" { "tamada_log" } else { part };
-        let (name, path) = part.split_once('.').unwrap_or((part, ""));
+        let part = part.replace("tamada.log", "tamada_log").replace("tamada.guard", "tamada_fence.guard");
+        let (name, path) = part.split_once('.').unwrap_or((&part, ""));
         let crates = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("a folder of the workspace");
         let source = crates.join(name.replace('_', "-")).join("src");
         if path.is_empty() {
@@ -74,6 +104,13 @@ mod tests {
         }
         let path = path.replace('.', "/");
         vec![source.join(format!("{path}.rs")), source.join(format!("{path}/mod.rs"))]
+    }
+
+    #[test]
+    fn every_renamed_module_exists() {
+        for (old, _) in RENAMED {
+            assert!(file_of(current_name(old)).iter().any(|file| file.exists()), "{old}");
+        }
     }
 
     #[test]
