@@ -51,10 +51,10 @@ mkdir -p "$scratch/source"
 cp -r Cargo.toml Cargo.lock crates xtask "$scratch/source"
 cd "$scratch/source"
 
-# Most mutants fail at the first attempt, so the build time matters more than the simulator's speed.
+# Every mutant needs a build, and some need thousands of runs. Light optimization keeps both short.
 quick_cargo() { # COMMAND ARGUMENT...
   cargo "$1" --locked --quiet --config profile.dev.debug=false \
-    --config profile.dev.package.tamada-core.opt-level=0 --config profile.dev.package.tamada-sim.opt-level=0 "${@:2}"
+    --config profile.dev.package.tamada-core.opt-level=1 --config profile.dev.package.tamada-sim.opt-level=1 "${@:2}"
 }
 
 log=$scratch/log
