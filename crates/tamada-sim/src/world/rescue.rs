@@ -306,7 +306,7 @@ impl World {
             // because of a tag.
             Impasse::NoInitializeKey(_) => self.hosts().any(|host| self.members[host.0].agent().is_none()),
             Impasse::SystemIdMismatch(host) => {
-                self.members[host.0].agent().is_none() || reports(host, "another database")
+                self.members[host.0].agent().is_none() || reports(host, "another system ID")
             }
             Impasse::NoUsableData => {
                 let phrase = [
