@@ -526,6 +526,18 @@ pub struct PeerStatus {
 }
 
 impl PeerStatus {
+    /// Why the peer cannot be the target of a switchover or failover, in the words that follow "member x is".
+    /// `leaderless` is as for [`crate::Tags::may_be_named`].
+    pub fn promotion_obstacle(&self, leaderless: bool) -> Option<&'static str> {
+        if !self.tags.may_be_named(leaderless) {
+            Some("not allowed to promote")
+        } else if self.watchdog_failed {
+            Some("not watchdog capable")
+        } else {
+            None
+        }
+    }
+
     /// Whether the peer may be bound to a primary in failsafe mode.
     pub fn may_have_acked_failsafe(&self) -> bool {
         self.failsafe_active || self.failsafe_unknown

@@ -18,9 +18,9 @@ pub enum SyncMethod {
     /// Commits do not wait.
     #[default]
     Off,
-    /// `FIRST`: commits wait for the first `count` connected standbys in the list.
+    /// `FIRST`: the synchronous standbys are the first `count` connected ones in the list.
     Priority,
-    /// `ANY`: commits wait for any `count` standbys in the list.
+    /// `ANY`: a commit needs confirmations from any `count` standbys in the list.
     Quorum,
 }
 
@@ -69,7 +69,7 @@ impl SyncNames {
         }
     }
 
-    /// Whether commits wait for standbys.
+    /// Whether synchronous replication is active.
     pub fn holds_commits(&self) -> bool {
         self.method != SyncMethod::Off
     }

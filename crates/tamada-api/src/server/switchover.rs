@@ -196,9 +196,7 @@ fn ineligibility(answer: &PeerResponse, no_leader: bool) -> Option<&'static str>
         PeerResponse::Unreachable { .. } | PeerResponse::WithoutWal { .. } | PeerResponse::Starting => {
             Some("not reachable")
         }
-        PeerResponse::Answered(peer) if !peer.tags.may_be_named(no_leader) => Some("not allowed to promote"),
-        PeerResponse::Answered(peer) if peer.watchdog_failed => Some("not watchdog capable"),
-        PeerResponse::Answered(_) => None,
+        PeerResponse::Answered(peer) => peer.promotion_obstacle(no_leader),
     }
 }
 

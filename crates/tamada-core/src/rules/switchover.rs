@@ -345,7 +345,7 @@ fn ask_one(view: &View<'_>, cluster: &Cluster, name: &MemberName, member: &Arc<M
         };
     };
     match answers.get(name) {
-        Some(PeerResponse::Answered(status)) => match limitation(status) {
+        Some(PeerResponse::Answered(status)) => match status.promotion_obstacle(false) {
             None if is_switchover(cluster) && race::collides_with_cluster(cluster, status) => {
                 Health::Bad(ineligible_note(act, name, "on another timeline of the leader's number"))
             }
@@ -389,16 +389,6 @@ fn needs_votes(view: &View<'_>, cluster: &Cluster, name: &MemberName) -> bool {
 
 fn ineligible_note(act: &str, name: &MemberName, why: &str) -> Note {
     Note::warning(format!("{act}: member {name} is {why}"))
-}
-
-fn limitation(status: &PeerStatus) -> Option<&'static str> {
-    if status.tags.nofailover() {
-        Some("not allowed to promote")
-    } else if status.watchdog_failed {
-        Some("not watchdog capable")
-    } else {
-        None
-    }
 }
 
 /// Whether any member could take over.
@@ -522,7 +512,7 @@ fn why_ineligible(
             return Some("Member <x> is not reachable".into());
         }
     };
-    if let Some(why) = limitation(status) {
+    if let Some(why) = status.promotion_obstacle(false) {
         return Some(format!("Member <x> is {why}"));
     }
     if status.restored && is_switchover(cluster) && sync_voters(view, cluster).is_some() {

@@ -143,7 +143,7 @@ pub fn peer_queries(view: &View<'_>, cluster: &Cluster, members: &Members) -> BT
 
 /// The peer reports `nofailover` or an unusable watchdog, so it cannot veto.
 pub fn cannot_be_promoted(status: &PeerStatus) -> bool {
-    status.tags.nofailover() || status.watchdog_failed
+    status.promotion_obstacle(false).is_some()
 }
 
 /// A peer that is ineligible because of its timeline, or a timeline ID collision, cannot veto. In Patroni it can: with
