@@ -7,8 +7,8 @@
 //! observe ──► View ──► Situation ──► Decision ──► Plan ──► act ──► update state ──► publish
 //! ```
 //!
-//! The crate has three layers under the event loop. Each imports only from those below it, which `cargo xtask tidy`
-//! checks.
+//! The crate has three layers under the event loop. Each imports only from those below it, which a test in
+//! `layers.rs` checks.
 //!
 //! | Folder | Holds |
 //! |---|---|
@@ -24,6 +24,8 @@ pub mod types;
 
 #[cfg(test)]
 mod cases;
+#[cfg(test)]
+mod layers;
 
 pub use agent::plan::Plan;
 pub use agent::{Agent, Arm, Effect, Event, JobId, RequestId, Setup};
