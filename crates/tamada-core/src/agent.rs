@@ -160,7 +160,10 @@ struct Status {
     reason: Option<Reason>,
     /// The decision differed from the one before, or was due to be logged again.
     changed: bool,
+    /// The last status message. An intermediate step that has none leaves it unchanged.
     message: String,
+    /// `message` stems from a reason that needs no explanation in the log.
+    is_routine: bool,
     log_filter: LogFilter,
 }
 
@@ -462,6 +465,7 @@ impl Agent {
         });
         if let Some(status_message) = plan.status_message {
             self.status.message = status_message.clone();
+            self.status.is_routine = log_filter::is_routine(&decision.reason);
             if !awaits_write && changed {
                 effects.push(Effect::LogStatus(status_message));
             }

@@ -162,7 +162,6 @@ fn assemble(
         paused: checked.settings.pause,
         loop_wait: checked.settings.loop_wait,
         last_status: None,
-        last_explanation: String::new(),
         slots,
     };
     let (probes, probe_inbox) = mpsc::channel(CHANNEL_CAPACITY);

@@ -41,8 +41,6 @@ pub struct Executor {
     pub shutdown: watch::Sender<bool>,
     pub paused: bool,
     pub loop_wait: Duration,
-    /// The explanation that was logged last.
-    pub last_explanation: String,
     /// The status message that was logged last, and when.
     pub last_status: Option<(String, Mono)>,
     /// The latest slot plan. Background tasks apply it concurrently with the HA cycles.
@@ -84,8 +82,8 @@ impl Executor {
             }
             Effect::Log(note) => log(&note),
             Effect::LogStatus(status) => self.log_status(&status),
+            Effect::LogExplanation(text) => tracing::info!("Why: {text}"),
             Effect::PublishReport(mut report) => {
-                self.explain(&report);
                 Arc::make_mut(&mut report).keep_newer_facts(&self.reports.borrow());
                 self.reports.send_replace(report);
             }
@@ -121,16 +119,6 @@ impl Executor {
         }
         let pause = if self.paused { "PAUSE: " } else { "" };
         tracing::info!("{pause}{status}");
-    }
-
-    /// Logs the explanation of a status message when it changes, except for the `no action` messages of a healthy
-    /// member.
-    fn explain(&mut self, report: &Report) {
-        let news = report.explanation != self.last_explanation && report.explanation != report.status_message;
-        if news && !report.status_message.starts_with("no action") {
-            tracing::info!("Why: {}", report.explanation);
-        }
-        self.last_explanation.clone_from(&report.explanation);
     }
 
     fn start(&mut self, id: JobId, job: Job) {

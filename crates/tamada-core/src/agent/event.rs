@@ -99,6 +99,8 @@ pub enum Effect {
     Log(Note),
     /// Log the HA cycle's status message.
     LogStatus(String),
+    /// Log the `Why:` line that explains the status message.
+    LogExplanation(String),
     PublishReport(Arc<Report>),
     /// Write the member key; answered by [`Event::MemberPublished`].
     PublishMember {

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use tamada_model::Mono;
+use tamada_model::{Mono, Report};
 
-use crate::types::decision::{Note, Reason};
+use crate::types::decision::{InStandbyCluster, Note, Reason};
 
 #[derive(Debug, Default)]
 pub struct LogFilter {
@@ -13,6 +13,7 @@ pub struct LogFilter {
     last_message: Option<(Reason, String, Mono)>,
     last_without_message: Option<(Reason, Mono)>,
     notes: Vec<Note>,
+    last_explanation: String,
 }
 
 impl LogFilter {
@@ -36,6 +37,13 @@ impl LogFilter {
         !repeats
     }
 
+    /// Whether to log the report's explanation: once when it changes, unless the status is routine or says the same.
+    pub fn admits_explanation(&mut self, report: &Report, is_routine: bool) -> bool {
+        let changed = report.explanation != self.last_explanation;
+        self.last_explanation.clone_from(&report.explanation);
+        changed && !is_routine && report.explanation != report.status_message
+    }
+
     /// Whether to log a note that accompanies the status message.
     pub fn admits_note(&mut self, note: &Note, status_changed: bool) -> bool {
         let known = self.notes.contains(note);
@@ -44,6 +52,25 @@ impl LogFilter {
         }
         status_changed || !known
     }
+}
+
+/// Whether the member only keeps its role. Patroni logs `no action` then, and no `Why:` line follows.
+pub fn is_routine(reason: &Reason) -> bool {
+    matches!(
+        reason,
+        Reason::LeaderWithLock
+            | Reason::PromotionUnderWay
+            | Reason::Following { .. }
+            | Reason::Repointing { .. }
+            | Reason::DivergenceUnknown { .. }
+            | Reason::RewindFailed { .. }
+            | Reason::PausedWithoutUpstream { .. }
+            | Reason::InStandbyCluster(
+                InStandbyCluster::LeaderWithLock { .. }
+                    | InStandbyCluster::LeaderMayHaveDiverged { .. }
+                    | InStandbyCluster::Following { .. }
+            )
+    )
 }
 
 /// Whether the two reasons differ only in a countdown.

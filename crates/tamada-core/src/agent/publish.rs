@@ -1,4 +1,4 @@
-//! Publishes this member's report and member record.
+//! Publishes this member's report, member record and `Why:` line.
 
 use std::sync::Arc;
 
@@ -9,7 +9,11 @@ use super::{Agent, Effect, report};
 impl Agent {
     pub(super) fn publish_report(&mut self, now: Now, effects: &mut Vec<Effect>) {
         self.published.lease_end = self.state.lease.map(|lease| lease.ends_at());
-        effects.push(Effect::PublishReport(Arc::new(self.report(now))));
+        let report = self.report(now);
+        if self.status.log_filter.admits_explanation(&report, self.status.is_routine) {
+            effects.push(Effect::LogExplanation(report.explanation.clone()));
+        }
+        effects.push(Effect::PublishReport(Arc::new(report)));
     }
 
     /// Publishes at once, not at the end of the cycle, when the lease is lost or ends sooner than last published.

@@ -161,6 +161,7 @@ impl Agent {
                 self.status.reason = Some(Reason::InitializeLost);
                 let lost = status_message::status_message(&Reason::InitializeLost, self.setup.me.name.as_str());
                 self.status.message = lost.unwrap_or_default();
+                self.status.is_routine = false;
                 effects.push(Effect::LogStatus(self.status.message.clone()));
             }
             // A new `/initialize` key would belong to another bootstrap, whose timeout starts afresh.

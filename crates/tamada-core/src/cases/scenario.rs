@@ -352,6 +352,7 @@ impl Scenario {
             Effect::Reply(_, reply) => self.emit(format!("replies {}: {}", reply.status, body(reply.body))),
             Effect::Log(note) => self.emit(render::note(&note)),
             Effect::LogStatus(message) => self.emit(format!("says: {message}")),
+            Effect::LogExplanation(_) => {}
             Effect::PublishReport(report) => self.reported(report.lease_until),
             Effect::PublishMember { record, .. } => {
                 let text = render::member(&record);
