@@ -22,7 +22,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("tamada-raft", &["tamada-net", "tamada-testing"]),
     ("tamada-etcd", &["tamada-raft", "tamada-net", "tamada-testing"]),
     ("tamada-dcs", &["tamada-model", "tamada-wire", "tamada-raft", "tamada-etcd", "tamada-net", "tamada-testing"]),
-    ("tamada-postgres", &["tamada-model", "tamada-core", "tamada-net", "tamada-testing"]),
+    ("tamada-postgres", &["tamada-model", "tamada-net", "tamada-testing"]),
     ("tamada-api", &["tamada-model", "tamada-wire", "tamada-net", "tamada-testing"]),
     (
         "tamada-ctl",

@@ -2,7 +2,6 @@
 //! and the positions that the leader publishes in `slots/publish.rs`.
 
 mod permanent;
-mod proof;
 mod publish;
 mod when_to_copy;
 
@@ -21,7 +20,6 @@ use crate::types::view::View;
 use publish::may_advance_to;
 
 pub use permanent::configuration_errors;
-pub use proof::CopyProofs;
 pub use publish::{is_status_due, positions, slots_of_present, status};
 pub use when_to_copy::{copy, unproven};
 

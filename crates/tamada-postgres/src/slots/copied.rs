@@ -2,8 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tamada_core::rules::slots::CopyProofs;
-
+use tamada_model::CopyProofs;
 /// Reset when the postmaster changes.
 #[derive(Default)]
 pub(crate) struct SlotCopies {

@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_core::rules::slots::CopyProofs;
-use tamada_model::{ControlState, Lsn, Role, Slot, SlotPlan, State, SystemId, Timeline, TimelineFingerprint};
+use tamada_model::{
+    ControlState, CopyProofs, Lsn, Role, Slot, SlotPlan, State, SystemId, Timeline, TimelineFingerprint,
+};
 
 use super::commit::SyncNames;
 use super::job::RunningJob;

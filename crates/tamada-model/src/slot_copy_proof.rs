@@ -18,7 +18,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tamada_model::{CopiedSlots, Live, Lsn, MemberName, Mono, Slot, Timeline};
+use crate::{CopiedSlots, Live, Lsn, MemberName, Mono, Slot, Timeline};
 
 /// Discarded when the postmaster restarts.
 #[derive(Clone, Default, Debug)]
