@@ -381,7 +381,7 @@ impl Agent {
     }
 
     fn on_gathered(&mut self, asked: Gathered, now: Now, effects: &mut Vec<Effect>) {
-        asked.failsafe_acks.iter().for_each(|consents| self.on_failsafe_acks(consents, now));
+        asked.failsafe_acks.iter().for_each(|acks| self.on_failsafe_acks(acks, now));
         let Some(observed) = &mut self.observed else {
             return;
         };

@@ -80,7 +80,7 @@ pub fn report(inputs: &ReportInputs<'_>) -> Report {
 /// Until when this member leads in failsafe mode, or has acknowledged a primary that does.
 fn failsafe_active_until(state: &AgentState) -> Option<Mono> {
     let own = state.lease.filter(|lease| lease.by != Grantor::Dcs).map(|lease| lease.ends_at());
-    own.max(state.failsafe.grant.as_ref().map(|promise| promise.until))
+    own.max(state.failsafe.grant.as_ref().map(|grant| grant.until))
 }
 
 /// Until when the previous agent process may be bound by a failsafe acknowledgement.
@@ -136,7 +136,7 @@ fn action(job: &JobView) -> Option<String> {
 
 /// The state to show: the running job's, `crashed` if PostgreSQL exited unexpectedly, otherwise what the last job left.
 /// In pause the operator manages PostgreSQL, so a server that is down is `stopped`.
-pub fn shown_state(memory: &AgentState, seen: Option<&Observation>, job: &JobView, pause: bool) -> State {
+pub fn shown_state(agent: &AgentState, seen: Option<&Observation>, job: &JobView, pause: bool) -> State {
     if let JobView::Running { state: Some(state), .. } = job {
         return *state;
     }
@@ -147,7 +147,7 @@ pub fn shown_state(memory: &AgentState, seen: Option<&Observation>, job: &JobVie
         if pause && *job == JobView::Idle {
             return State::Stopped;
         }
-        if memory.postgres.crashed {
+        if agent.postgres.crashed {
             return State::Crashed;
         }
     }

@@ -38,7 +38,7 @@ impl Agent {
             let dues = [lease.renew_at(), lease.demote_at(), lease.ends_at()];
             wake = dues.into_iter().filter(|due| *due > last).fold(wake, Mono::min);
         }
-        if let Some(at) = self.state.demotion.as_ref().and_then(|step_down| step_down.released_at) {
+        if let Some(at) = self.state.demotion.as_ref().and_then(|demotion| demotion.released_at) {
             let due = Some(at + crate::situations::SUCCESSOR_TIMEOUT).filter(|due| *due > last);
             wake = due.map_or(wake, |due| wake.min(due));
         }

@@ -283,8 +283,8 @@ impl Agent {
         self.state.lease = None;
         self.state.race.won = false;
         self.state.start.outcome_pending = false;
-        if let Some(step_down) = &mut self.state.demotion {
-            step_down.released_at = Some(now.mono);
+        if let Some(demotion) = &mut self.state.demotion {
+            demotion.released_at = Some(now.mono);
         }
         effects.push(Effect::Log(Note::info("Leader key released")));
         let message = self
@@ -349,16 +349,16 @@ impl Agent {
                 self.exit(if asked { Exit::Requested } else { Exit::Failure }, effects);
             }
             Job::Stop(_) => {
-                let Some(step_down) = &mut self.state.demotion else { return };
-                step_down.failed = true;
+                let Some(demotion) = &mut self.state.demotion else { return };
+                demotion.failed = true;
                 // The stop will be retried, but without a lease PostgreSQL must not run until then.
                 if self.state.lease.is_none() && !self.setup.settings.pause && !matches!(end, JobEnd::Stopped(_)) {
                     effects.push(Effect::Fence);
                 }
                 if let JobEnd::Stopped(position) = end {
-                    step_down.failed = false;
-                    step_down.stopped = Some(*position);
-                    self.state.start.restart_as = match step_down.mode {
+                    demotion.failed = false;
+                    demotion.stopped = Some(*position);
+                    self.state.start.restart_as = match demotion.mode {
                         DemotionMode::Shutdown => RestartAs::Unspecified,
                         DemotionMode::Offline
                         | DemotionMode::StandbyCluster
