@@ -114,7 +114,7 @@ impl Context {
 
     /// The value of `--group`. It is required with Citus, because reading all groups at once is not implemented.
     pub fn group(&self, args: &Args) -> Result<Option<i64>, Failure> {
-        match args.integer(&GROUP) {
+        match args.integer(GROUP) {
             Some(group) => Ok(Some(group)),
             None if self.setup.citus_group().is_some() => {
                 Err(Failure::command("For Citus clusters the --group must me specified"))
@@ -125,7 +125,7 @@ impl Context {
 
     /// `--group`, by default the configured one.
     pub fn group_or_own(&self, args: &Args) -> Option<i64> {
-        args.integer(&GROUP).or(self.setup.citus_group())
+        args.integer(GROUP).or(self.setup.citus_group())
     }
 
     fn dcs(&mut self, scope: &str, group: Option<i64>) -> Result<Arc<dyn Dcs>, Failure> {

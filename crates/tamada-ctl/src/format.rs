@@ -23,7 +23,7 @@ pub enum Format {
 impl Format {
     /// The value of `--format`, which the parser has validated.
     pub fn from_args(args: &Args) -> Self {
-        match args.text(&FORMAT) {
+        match args.text(FORMAT) {
             Some("tsv") => Format::Tsv,
             Some("json") => Format::Json,
             Some("yaml" | "yml") => Format::Yaml,

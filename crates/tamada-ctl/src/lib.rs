@@ -29,7 +29,7 @@ pub use console::Console;
 pub use env::Env;
 pub use password::HiddenInput;
 
-use cli::Heard;
+use cli::Invocation;
 use context::{ChildHasTerminal, Context};
 use failure::Failure;
 use setup::Setup;
@@ -60,18 +60,24 @@ pub fn run(words: &[String], prog: &str, env: Env, mut console: Console) -> u8 {
 }
 
 async fn execute(words: &[String], prog: &str, env: Env, mut console: Console) -> u8 {
-    let (ctx, command, args) = match prepare(words, prog, &env) {
-        Ok(Heard::Said(said)) => said,
-        Ok(Heard::Help(page)) => {
-            console.print(page);
+    let Invocation { command, args } = match cli::parse(prog, words) {
+        Ok(invocation) => invocation,
+        Err(error) if error.use_stderr() => {
+            return finish(&mut console, Err(Failure::Usage(error.to_string().trim_end().to_owned())));
+        }
+        Err(help) => {
+            console.print(help.to_string().trim_end());
             return finish(&mut console, Ok(()));
         }
+    };
+    let setup = match Setup::load(&args, &env) {
+        Ok(setup) => setup,
         Err(failure) => return finish(&mut console, Err(failure)),
     };
     let child_has_terminal = ChildHasTerminal::default();
-    let mut ctx = Context::new(prog, console, env, ctx, child_has_terminal.clone());
+    let mut ctx = Context::new(prog, console, env, setup, child_has_terminal.clone());
     let outcome = tokio::select! {
-        outcome = commands::run(&mut ctx, command, &args) => outcome,
+        outcome = commands::run(&mut ctx, &command, &args) => outcome,
         () = interrupted(&child_has_terminal) => Err(Failure::Aborted),
     };
     finish(&mut ctx.console, outcome)
@@ -86,21 +92,6 @@ async fn interrupted(child_has_terminal: &ChildHasTerminal) {
         }
     }
     std::future::pending().await
-}
-
-type Said = (Setup, &'static cli::CommandSpec, cli::Args);
-
-/// The command line and the configuration, in the order in which their mistakes are told.
-fn prepare(words: &[String], prog: &str, env: &Env) -> Result<Heard<Said>, Failure> {
-    let (global, command, rest) = match cli::global(prog, words)? {
-        Heard::Said(said) => said,
-        Heard::Help(page) => return Ok(Heard::Help(page)),
-    };
-    let setup = Setup::load(&global, env)?;
-    match cli::subcommand(prog, command, &rest)? {
-        Heard::Said(args) => Ok(Heard::Said((setup, command, args))),
-        Heard::Help(page) => Ok(Heard::Help(page)),
-    }
 }
 
 fn finish(console: &mut Console, outcome: Result<(), Failure>) -> u8 {

@@ -19,7 +19,7 @@ pub enum RoleFilter {
 impl RoleFilter {
     /// The value of `--role`, which the parser has validated.
     pub fn from_args(args: &Args) -> Option<Self> {
-        Some(match args.text(&ROLE)? {
+        Some(match args.text(ROLE)? {
             "leader" => RoleFilter::Leader,
             "primary" => RoleFilter::Primary,
             "standby-leader" => RoleFilter::StandbyLeader,
@@ -41,7 +41,7 @@ impl RoleFilter {
 }
 
 pub fn refuse_role_with_member(args: &Args) -> Result<(), Failure> {
-    if args.flag(&ROLE) && args.flag(&MEMBER) {
+    if args.flag(ROLE) && args.flag(MEMBER) {
         return Err(Failure::command("--role and --member are mutually exclusive options"));
     }
     Ok(())

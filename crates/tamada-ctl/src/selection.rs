@@ -2,7 +2,7 @@
 
 use tamada_model::{Cluster, Member, MemberName};
 
-use crate::cli::{Args, FORCE, ROLE};
+use crate::cli::{Args, CLUSTER, FORCE, MEMBERS, ROLE};
 use crate::console::Confirmation;
 use crate::context::Context;
 use crate::failure::Failure;
@@ -25,14 +25,14 @@ pub async fn choose(
     role_label: &str,
 ) -> Result<Selection, Failure> {
     let group = ctx.group(args)?;
-    let scope = ctx.scope(args.argument(0))?;
+    let scope = ctx.scope(args.text(CLUSTER))?;
     let named = ctx.read(&scope, group).await?;
     let mut members = roles::members_with(&named.cluster, filter);
     if members.is_empty() {
         return Err(Failure::Command(format!("{scope} cluster doesn't have any members")));
     }
     members::show(&mut ctx.console, &named, Format::Pretty, Columns::AsNeeded);
-    let names = args.arguments(1);
+    let names = args.texts(MEMBERS);
     if !names.is_empty() {
         members.retain(|member| names.iter().any(|name| name == member.as_str()));
         if members.is_empty() {
@@ -44,7 +44,7 @@ pub async fn choose(
 
 /// Selects by `--role`; without it, any role matches.
 pub async fn choose_by_role(ctx: &mut Context, args: &Args) -> Result<Selection, Failure> {
-    let label = format!("'{}'", args.text(&ROLE).unwrap_or("any"));
+    let label = format!("'{}'", args.text(ROLE).unwrap_or("any"));
     choose(ctx, args, RoleFilter::from_args(args).unwrap_or(RoleFilter::Any), &label).await
 }
 
@@ -55,7 +55,7 @@ pub fn join_names(names: &[MemberName]) -> String {
 
 /// `--force` skips the prompt.
 pub async fn confirm(ctx: &mut Context, args: &Args, question: &str, refusal: &str) -> Result<(), Failure> {
-    if args.flag(&FORCE) {
+    if args.flag(FORCE) {
         return Ok(());
     }
     match ctx.console.confirm(question).await? {

@@ -28,7 +28,7 @@ impl Setup {
     /// Finds and reads the configuration. Global options override environment variables.
     pub fn load(global: &Args, env: &Env) -> Result<Self, Failure> {
         let environment = env.configuration();
-        let named = global.text(&CONFIG_FILE).or_else(|| env.get("PATRONICTL_CONFIG_FILE"));
+        let named = global.text(CONFIG_FILE).or_else(|| env.get("PATRONICTL_CONFIG_FILE"));
         let local = match named {
             Some(file) if std::fs::metadata(file).is_ok() => load(Some(Path::new(file)), environment),
             Some(file) => return Err(missing(file)),
@@ -38,11 +38,11 @@ impl Setup {
             }
         };
         let local = local.map_err(|failure| invalid_config(&failure.errors))?;
-        let dcs_url = global.text(&DCS_URL).or_else(|| env.get("DCS_URL")).map(str::to_owned);
+        let dcs_url = global.text(DCS_URL).or_else(|| env.get("DCS_URL")).map(str::to_owned);
         if let Some(url) = &dcs_url {
             dcs_from_url(url).map_err(Failure::Command)?;
         }
-        Ok(Self { local, dcs_url, insecure: global.flag(&INSECURE), checked: None })
+        Ok(Self { local, dcs_url, insecure: global.flag(INSECURE), checked: None })
     }
 
     pub fn scope(&self) -> Option<String> {

@@ -1,262 +1,225 @@
-//! Every command with its arguments and options (ctl.md 3–6).
+//! The definition of the command line. `--help` and `docs/reference/tamadactl.md` are generated from it.
 
-use super::grammar::{ArgumentSpec, CommandSpec, Group, Many, OptionSpec, Takes};
+use clap::{Arg, ArgAction, Command};
 
-const fn option(names: &'static [&'static str], takes: Takes, help: &'static str) -> OptionSpec {
-    OptionSpec { names, takes, help }
+use super::Kind;
+
+// The IDs of arguments and options. An option's ID is also its long name.
+pub const ADDRESS: &str = "ADDRESS";
+pub const CLUSTER: &str = "CLUSTER_NAME";
+pub const MEMBERS: &str = "MEMBER_NAMES";
+pub const FLUSH_TARGET: &str = "TARGET";
+pub const ANY: &str = "any";
+pub const APPLY: &str = "apply";
+pub const CANDIDATE: &str = "candidate";
+pub const COMMAND: &str = "command";
+pub const CONFIG_FILE: &str = "config-file";
+pub const DBNAME: &str = "dbname";
+pub const DCS_URL: &str = "dcs-url";
+pub const DELIMITER: &str = "delimiter";
+pub const EXTENDED: &str = "extended";
+pub const FILE: &str = "file";
+pub const FORCE: &str = "force";
+pub const FORMAT: &str = "format";
+pub const FROM_LEADER: &str = "from-leader";
+pub const GROUP: &str = "group";
+pub const HOST: &str = "host";
+pub const INSECURE: &str = "insecure";
+pub const LEADER: &str = "leader";
+pub const MEMBER: &str = "member";
+pub const PASSWORD: &str = "password";
+pub const PENDING: &str = "pending";
+pub const PG: &str = "pg";
+pub const PG_VERSION: &str = "pg-version";
+pub const PORT: &str = "port";
+pub const PRIMARY_SLOT_NAME: &str = "primary-slot-name";
+pub const QUIET: &str = "quiet";
+pub const REPLACE: &str = "replace";
+pub const RESTORE_COMMAND: &str = "restore-command";
+pub const ROLE: &str = "role";
+pub const SCHEDULED: &str = "scheduled";
+pub const SET: &str = "set";
+pub const TIMEOUT: &str = "timeout";
+pub const TIMESTAMP: &str = "timestamp";
+pub const USERNAME: &str = "username";
+pub const WAIT: &str = "wait";
+pub const WATCH: &str = "watch";
+pub const WATCH_TWO: &str = "W";
+
+/// All commands except `store` have the names and options of patronictl's.
+pub fn definition(prog: &str) -> Command {
+    let mut commands = [inspection(), member_actions(prog), cluster_actions(), vec![store()]].concat();
+    commands.sort_by(|a, b| a.get_name().cmp(b.get_name()));
+    let mut root = group_of("tamadactl", "Inspect and manage PostgreSQL clusters", commands)
+        .bin_name(prog)
+        .no_binary_name(true)
+        .args_override_self(true)
+        .disable_help_flag(true)
+        .disable_help_subcommand(true)
+        .args([
+            option(CONFIG_FILE, "FILE", "Read this configuration file").short('c'),
+            option(DCS_URL, "URL", "Use this DCS instead of the configured one").short('d').visible_alias("dcs"),
+            flag(INSECURE, "Do not verify the certificates of the members' REST APIs").short('k'),
+            flag("help", "Print help").action(ArgAction::Help).global(true).display_order(usize::MAX),
+        ]);
+    root.build();
+    root
 }
 
-pub const HELP: OptionSpec = option(&["--help"], Takes::Nothing, "Show this message and exit.");
-
-pub const CONFIG_FILE: OptionSpec = option(&["-c", "--config-file"], Takes::Text, "Read this configuration file");
-pub const DCS_URL: OptionSpec =
-    option(&["-d", "--dcs-url", "--dcs"], Takes::Text, "Use the store at this URL instead of the configured one");
-pub const INSECURE: OptionSpec =
-    option(&["-k", "--insecure"], Takes::Nothing, "Do not verify the certificates of REST APIs");
-
-pub const GROUP: OptionSpec = option(&["--group"], Takes::Integer, "Work on this Citus group");
-pub const FORMATS: &[&str] = &["pretty", "tsv", "json", "yaml", "yml"];
-pub const FORMAT: OptionSpec = option(&["--format", "-f"], Takes::OneOf(FORMATS), "Print in this format");
-pub const EXTENDED: OptionSpec = option(&["--extended", "-e"], Takes::Nothing, "Show the optional columns too");
-pub const TIMESTAMP: OptionSpec = option(&["--timestamp", "-t"], Takes::Nothing, "Print the time first");
-pub const WATCH_TWO: OptionSpec = option(&["-W"], Takes::Nothing, "Show again every 2 seconds");
-pub const WATCH: OptionSpec = option(&["-w", "--watch"], Takes::Float, "Show again every X seconds");
-
-pub const ROLES: &[&str] = &["leader", "primary", "standby-leader", "replica", "standby", "any"];
-pub const ROLE: OptionSpec = option(&["--role", "-r"], Takes::OneOf(ROLES), "Choose among members with this role");
-pub const MEMBER: OptionSpec = option(&["--member", "-m"], Takes::Text, "Choose this member");
-pub const FORCE: OptionSpec = option(&["--force"], Takes::Nothing, "Ask nothing, assume yes");
-pub const WAIT: OptionSpec = option(&["--wait"], Takes::Nothing, "Wait until it is done everywhere");
-
-pub const ANY: OptionSpec = option(&["--any"], Takes::Nothing, "Restart only one of them, picked at random");
-pub const SCHEDULED: OptionSpec = option(
-    &["--scheduled"],
-    Takes::Text,
-    "When to do it, for example 2030-01-31T04:00+01:00; without a zone: local time",
-);
-pub const PG_VERSION: OptionSpec =
-    option(&["--pg-version"], Takes::Text, "Restart only where PostgreSQL is older than this, e.g. 16.4");
-pub const PENDING: OptionSpec = option(&["--pending"], Takes::Nothing, "Restart only where a restart is pending");
-pub const TIMEOUT: OptionSpec =
-    option(&["--timeout"], Takes::Text, "Report failure, and let another member take over, if the start takes longer");
-pub const FROM_LEADER: OptionSpec = option(&["--from-leader"], Takes::Nothing, "Take the base backup from the leader");
-
-pub const LEADER: OptionSpec = option(&["--leader", "--primary"], Takes::Text, "Name of the present leader");
-pub const CANDIDATE: OptionSpec = option(&["--candidate"], Takes::Text, "Name of the member to become leader");
-
-pub const QUIET: OptionSpec = option(&["--quiet", "-q"], Takes::Nothing, "Do not show the difference");
-pub const SET: OptionSpec =
-    option(&["--set", "-s"], Takes::Texts, "KEY=VALUE with dots between levels; null removes. May be repeated");
-pub const PG: OptionSpec = option(&["--pg", "-p"], Takes::Texts, "Like -s postgresql.parameters.KEY=VALUE");
-pub const APPLY: OptionSpec = option(&["--apply"], Takes::Text, "Merge this YAML file; - is standard input");
-pub const REPLACE: OptionSpec =
-    option(&["--replace"], Takes::Text, "Put this YAML file in its place; - is standard input");
-
-pub const HOST: OptionSpec = option(&["--host"], Takes::Text, "Where to stream from; several hosts with commas");
-pub const PORT: OptionSpec = option(&["--port"], Takes::Integer, "Port of the server to stream from");
-pub const RESTORE_COMMAND: OptionSpec =
-    option(&["--restore-command"], Takes::Text, "Command that fetches WAL from the other cluster's archive");
-pub const PRIMARY_SLOT_NAME: OptionSpec =
-    option(&["--primary-slot-name"], Takes::Text, "Replication slot to use there; it must exist");
-
-pub const COMMAND: OptionSpec = option(&["--command", "-c"], Takes::Text, "Run this SQL");
-pub const FILE: OptionSpec = option(&["--file", "-f"], Takes::Text, "Run the SQL in this file; - is standard input");
-pub const QUERY_FORMAT: OptionSpec = option(&["--format"], Takes::Text, "Print as tsv (default), pretty, json or yaml");
-pub const DELIMITER: OptionSpec = option(&["--delimiter"], Takes::Text, "Column separator for tsv; default: tab");
-pub const USERNAME: OptionSpec = option(&["-U", "--username"], Takes::Text, "Connect as this database user");
-pub const PASSWORD: OptionSpec = option(&["--password"], Takes::Nothing, "Prompt for the password");
-pub const DBNAME: OptionSpec = option(&["-d", "--dbname"], Takes::Text, "Connect to this database");
-
-const fn argument(name: &'static str, many: Many) -> ArgumentSpec {
-    ArgumentSpec { name, many, takes: Takes::Text }
+fn inspection() -> Vec<Command> {
+    let clusters = || cluster().value_name("CLUSTER_NAMES").action(ArgAction::Append);
+    let member = || option(MEMBER, "NAME", "Select this member").short('m');
+    vec![
+        command("list", "List the members of a cluster", [clusters(), group(), format()]).args(watch()).args([
+            flag(EXTENDED, "Show all optional columns").short('e'),
+            flag(TIMESTAMP, "Print the current time first").short('t'),
+        ]),
+        command("topology", "List the members as a replication tree", [clusters(), group()]).args(watch()),
+        command("history", "List the past failovers and switchovers", [cluster(), group(), format()]),
+        command("show-config", "Print the dynamic configuration", [cluster(), group()]),
+        command("dsn", "Print the host and port of a member, by default the leader", [cluster(), group()])
+            .args([role(), member()]),
+        command("version", "Print the version of this tool and of the members", [group()])
+            .args([cluster().help("Also print the versions of this cluster's members"), members()]),
+        command("query", "Run SQL on a member, by default the leader", [cluster(), group(), role(), member()])
+            .args([
+                option(COMMAND, "SQL", "Run this SQL").short('c'),
+                option(FILE, "FILE", "Run the SQL in this file; - is standard input").short('f'),
+                option(DBNAME, "NAME", "The database; default: PGDATABASE, or the user name").short('d'),
+                option(USERNAME, "NAME", "The database user; default: PGUSER, or the system user").short('U'),
+                flag(PASSWORD, "Prompt for the password instead of using PGPASSWORD or ~/.pgpass"),
+                option(FORMAT, "FORMAT", "The output format: tsv (default), pretty, json or yaml"),
+                option(DELIMITER, "TEXT", "The column separator for tsv; default: a tab"),
+            ])
+            .args(watch()),
+    ]
 }
 
-const CLUSTERS: ArgumentSpec = argument("CLUSTER_NAMES", Many::Any);
-const THIS_CLUSTER: ArgumentSpec = argument("CLUSTER_NAME", Many::One);
-const A_CLUSTER: ArgumentSpec = argument("CLUSTER_NAME", Many::AtMostOne);
-const MEMBERS: ArgumentSpec = argument("MEMBER_NAMES", Many::Any);
-pub const FLUSH_TARGETS: &[&str] = &["restart", "switchover"];
-const FLUSH_TARGET: ArgumentSpec =
-    ArgumentSpec { name: "{restart|switchover}", many: Many::One, takes: Takes::OneOf(FLUSH_TARGETS) };
+fn member_actions(prog: &str) -> Vec<Command> {
+    let selection = || [required_cluster(), members(), group(), force()];
+    vec![
+        command("reload", "Make members read their configuration again", selection()).arg(role()),
+        command("restart", "Restart PostgreSQL on members, now or at a scheduled time", selection()).args([
+            role(),
+            scheduled(),
+            flag(ANY, "Restart only one of the selected members, chosen at random"),
+            flag(PENDING, "Restart only members with a pending restart"),
+            option(PG_VERSION, "VERSION", "Restart only members whose PostgreSQL is older than this, e.g. 16.4"),
+            option(TIMEOUT, "TIME", "Report failure, and allow a failover, if the start takes longer"),
+        ]),
+        command("reinit", "Delete a replica's data directory and take a new base backup", selection())
+            .mut_arg(MEMBERS, |arg| arg.help("The replicas; without any, the command prompts for one"))
+            .mut_arg(FORCE, |arg| arg.help("Do not prompt, and cancel any job that the member is running"))
+            .args([
+                flag(FROM_LEADER, "Take the base backup from the leader"),
+                flag(WAIT, "Wait until PostgreSQL runs on the new data"),
+            ]),
+        // clap cannot place an argument after a list that options may interrupt, so `parse` splits the target off.
+        command("flush", "Cancel scheduled restarts or a scheduled switchover", selection())
+            .override_usage(format!("{prog} flush [OPTIONS] <CLUSTER_NAME> [MEMBER_NAMES]... <restart|switchover>"))
+            .mut_arg(MEMBERS, |arg| arg.help("The members (default: all), followed by restart or switchover"))
+            .arg(role()),
+    ]
+}
 
-const ADDRESS: ArgumentSpec = argument("ADDRESS", Many::One);
+fn cluster_actions() -> Vec<Command> {
+    let candidate = || option(CANDIDATE, "NAME", "The member to promote");
+    let wait = || flag(WAIT, "Wait until all members have applied the change");
+    let setting = |id, help| option(id, "KEY=VALUE", help).action(ArgAction::Append);
+    vec![
+        command("switchover", "Make a replica the leader of a healthy cluster", [cluster(), group(), force()]).args([
+            option(LEADER, "NAME", "The current leader").visible_alias("primary"),
+            candidate(),
+            scheduled(),
+        ]),
+        command("failover", "Promote a replica, even if there is no leader", [cluster(), group(), force()])
+            .arg(candidate()),
+        command("pause", "Turn automatic failover off (maintenance mode)", [cluster(), group(), wait()]),
+        command("resume", "Turn automatic failover on again", [cluster(), group(), wait()]),
+        command("edit-config", "Change the dynamic configuration", [cluster(), group(), force()]).args([
+            setting(SET, "Set a key, with dots between levels; null removes it. Repeatable").short('s'),
+            setting(PG, "Short for -s postgresql.parameters.KEY=VALUE").short('p'),
+            option(APPLY, "FILE", "Merge this YAML file into the configuration; - is standard input"),
+            option(REPLACE, "FILE", "Replace the configuration with this YAML file; - is standard input"),
+            flag(QUIET, "Do not show the diff").short('q'),
+        ]),
+        command("demote-cluster", "Turn the cluster into a standby cluster", [cluster(), force()]).args([
+            option(HOST, "HOST", "The host to stream from; separate several with commas"),
+            option(PORT, "PORT", "The port to stream from").value_parser(Kind::Integer),
+            option(RESTORE_COMMAND, "COMMAND", "The command that fetches WAL from the source's archive"),
+            option(PRIMARY_SLOT_NAME, "NAME", "The replication slot to use on the source; it must exist"),
+        ]),
+        command("promote-cluster", "Turn a standby cluster into a primary cluster", [cluster(), force()]),
+        command("remove", "Delete a cluster's keys from the DCS", [required_cluster(), group(), format()]),
+    ]
+}
 
-pub const ALL: Group = Group { itself: &GLOBAL, commands: COMMANDS };
-pub const OF_THE_STORE: Group = Group { itself: &STORE, commands: STORE_COMMANDS };
+fn store() -> Command {
+    let address = || Arg::new(ADDRESS).value_parser(Kind::Text).required(true).help("The node's raft.self_addr");
+    let commands = vec![
+        command("add", "Add a node to the Raft cluster as a learner, without a vote", [address()]),
+        command("promote", "Make a learner a voter", [address()]),
+        command("recover", "Make this node the only voter after the majority is permanently lost", []),
+        command("remove", "Remove a node from the Raft cluster", [address(), force()]),
+        command("status", "List the Raft nodes, their leader and any warnings", [format()]).args(watch()),
+    ];
+    group_of("store", "Inspect and manage the embedded store", commands)
+}
 
-const GLOBAL: CommandSpec = CommandSpec {
-    name: "",
-    about: "See and steer PostgreSQL clusters.",
-    arguments: &[argument("COMMAND", Many::One), argument("ARGS", Many::Any)],
-    options: &[&CONFIG_FILE, &DCS_URL, &INSECURE, &HELP],
-};
+fn group_of(name: &'static str, about: &'static str, commands: Vec<Command>) -> Command {
+    Command::new(name).about(about).subcommands(commands).subcommand_required(true).arg_required_else_help(true)
+}
 
-pub const STORE: CommandSpec = CommandSpec {
-    name: "store",
-    about: "See and change the embedded store",
-    arguments: &[argument("COMMAND", Many::One), argument("ARGS", Many::Any)],
-    options: &[&HELP],
-};
+fn command<const N: usize>(name: &'static str, about: &'static str, args: [Arg; N]) -> Command {
+    Command::new(name).about(about).args(args)
+}
 
-pub const QUERY: CommandSpec = CommandSpec {
-    name: "query",
-    about: "Run SQL on a member, by default on the leader",
-    arguments: &[A_CLUSTER],
-    options: &[
-        &GROUP,
-        &QUERY_FORMAT,
-        &FILE,
-        &PASSWORD,
-        &USERNAME,
-        &WATCH_TWO,
-        &WATCH,
-        &ROLE,
-        &MEMBER,
-        &DELIMITER,
-        &COMMAND,
-        &DBNAME,
-        &HELP,
-    ],
-};
+fn flag(id: &'static str, help: &'static str) -> Arg {
+    Arg::new(id).long(id).help(help).action(ArgAction::SetTrue)
+}
 
-/// All but `store` are the original's too.
-pub const COMMANDS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "demote-cluster",
-        about: "Have the whole cluster follow another one",
-        arguments: &[A_CLUSTER],
-        options: &[&FORCE, &HOST, &PORT, &RESTORE_COMMAND, &PRIMARY_SLOT_NAME, &HELP],
-    },
-    CommandSpec {
-        name: "dsn",
-        about: "Print host and port of a member, the leader if none is chosen",
-        arguments: &[A_CLUSTER],
-        options: &[&ROLE, &MEMBER, &GROUP, &HELP],
-    },
-    CommandSpec {
-        name: "edit-config",
-        about: "Change the dynamic configuration",
-        arguments: &[A_CLUSTER],
-        options: &[&GROUP, &QUIET, &SET, &PG, &APPLY, &REPLACE, &FORCE, &HELP],
-    },
-    CommandSpec {
-        name: "failover",
-        about: "Make a replica the leader, whatever became of the old one",
-        arguments: &[A_CLUSTER],
-        options: &[&GROUP, &CANDIDATE, &FORCE, &HELP],
-    },
-    CommandSpec {
-        name: "flush",
-        about: "Drop what is scheduled",
-        arguments: &[THIS_CLUSTER, MEMBERS, FLUSH_TARGET],
-        options: &[&GROUP, &ROLE, &FORCE, &HELP],
-    },
-    CommandSpec {
-        name: "history",
-        about: "Show the past promotions",
-        arguments: &[A_CLUSTER],
-        options: &[&GROUP, &FORMAT, &HELP],
-    },
-    CommandSpec {
-        name: "list",
-        about: "Show the members of a cluster",
-        arguments: &[CLUSTERS],
-        options: &[&GROUP, &EXTENDED, &TIMESTAMP, &FORMAT, &WATCH_TWO, &WATCH, &HELP],
-    },
-    CommandSpec {
-        name: "pause",
-        about: "Switch automatic failover off",
-        arguments: &[A_CLUSTER],
-        options: &[&GROUP, &WAIT, &HELP],
-    },
-    CommandSpec {
-        name: "promote-cluster",
-        about: "Have a cluster that follows another one lead itself",
-        arguments: &[A_CLUSTER],
-        options: &[&FORCE, &HELP],
-    },
-    QUERY,
-    CommandSpec {
-        name: "reinit",
-        about: "Throw a replica's data away and copy it anew",
-        arguments: &[THIS_CLUSTER, MEMBERS],
-        options: &[&GROUP, &FORCE, &FROM_LEADER, &WAIT, &HELP],
-    },
-    CommandSpec {
-        name: "reload",
-        about: "Have members read their configuration again",
-        arguments: &[THIS_CLUSTER, MEMBERS],
-        options: &[&GROUP, &ROLE, &FORCE, &HELP],
-    },
-    CommandSpec {
-        name: "remove",
-        about: "Delete what the store knows of a cluster",
-        arguments: &[THIS_CLUSTER],
-        options: &[&GROUP, &FORMAT, &HELP],
-    },
-    CommandSpec {
-        name: "restart",
-        about: "Restart PostgreSQL, now or later",
-        arguments: &[THIS_CLUSTER, MEMBERS],
-        options: &[&GROUP, &ROLE, &ANY, &SCHEDULED, &PG_VERSION, &PENDING, &TIMEOUT, &FORCE, &HELP],
-    },
-    CommandSpec {
-        name: "resume",
-        about: "Switch automatic failover on again",
-        arguments: &[A_CLUSTER],
-        options: &[&GROUP, &WAIT, &HELP],
-    },
-    CommandSpec {
-        name: "show-config",
-        about: "Print the dynamic configuration",
-        arguments: &[A_CLUSTER],
-        options: &[&GROUP, &HELP],
-    },
-    STORE,
-    CommandSpec {
-        name: "switchover",
-        about: "Hand the leadership over to a replica, now or later",
-        arguments: &[A_CLUSTER],
-        options: &[&GROUP, &LEADER, &CANDIDATE, &SCHEDULED, &FORCE, &HELP],
-    },
-    CommandSpec {
-        name: "topology",
-        about: "Show who replicates from whom",
-        arguments: &[CLUSTERS],
-        options: &[&GROUP, &WATCH_TWO, &WATCH, &HELP],
-    },
-    CommandSpec {
-        name: "version",
-        about: "Print the version of this tool, and of members",
-        arguments: &[A_CLUSTER, MEMBERS],
-        options: &[&GROUP, &HELP],
-    },
-];
+/// As in patronictl, the next word is the value even if it starts with a hyphen.
+fn option(id: &'static str, value: &'static str, help: &'static str) -> Arg {
+    Arg::new(id).long(id).help(help).value_name(value).value_parser(Kind::Text).allow_hyphen_values(true)
+}
 
-const STORE_COMMANDS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "store add",
-        about: "Let a node join, as a copy without a vote",
-        arguments: &[ADDRESS],
-        options: &[&HELP],
-    },
-    CommandSpec { name: "store promote", about: "Give a copy a vote", arguments: &[ADDRESS], options: &[&HELP] },
-    CommandSpec {
-        name: "store recover",
-        about: "Go on with this node alone after the majority is lost for good",
-        arguments: &[],
-        options: &[&HELP],
-    },
-    CommandSpec {
-        name: "store remove",
-        about: "Take a node out, dead or alive",
-        arguments: &[ADDRESS],
-        options: &[&FORCE, &HELP],
-    },
-    CommandSpec {
-        name: "store status",
-        about: "Show the nodes of the store, who leads, and what is wrong",
-        arguments: &[],
-        options: &[&FORMAT, &WATCH_TWO, &WATCH, &HELP],
-    },
-];
+fn cluster() -> Arg {
+    Arg::new(CLUSTER).index(1).value_parser(Kind::Text).help("The cluster; default: the configured scope")
+}
+
+fn required_cluster() -> Arg {
+    cluster().required(true).help("The cluster")
+}
+
+fn members() -> Arg {
+    Arg::new(MEMBERS).index(2).value_parser(Kind::Text).action(ArgAction::Append).help("The members; default: all")
+}
+
+fn group() -> Arg {
+    option(GROUP, "NUMBER", "The Citus group").value_parser(Kind::Integer)
+}
+
+fn force() -> Arg {
+    flag(FORCE, "Do not prompt for confirmation or for missing values")
+}
+
+fn format() -> Arg {
+    let formats = Kind::OneOf(&["pretty", "tsv", "json", "yaml", "yml"]);
+    option(FORMAT, "FORMAT", "The output format; default: pretty").short('f').value_parser(formats)
+}
+
+fn role() -> Arg {
+    let roles = Kind::OneOf(&["leader", "primary", "standby-leader", "replica", "standby", "any"]);
+    option(ROLE, "ROLE", "Select members with this role").short('r').value_parser(roles)
+}
+
+fn scheduled() -> Arg {
+    option(SCHEDULED, "TIME", "Do it at this time, e.g. 2030-01-31T04:00+01:00; local time if it has no zone")
+}
+
+fn watch() -> [Arg; 2] {
+    [
+        option(WATCH, "SECONDS", "Repeat at this interval").short('w').value_parser(Kind::Float),
+        Arg::new(WATCH_TWO).short('W').help("Repeat every 2 seconds").action(ArgAction::SetTrue),
+    ]
+}

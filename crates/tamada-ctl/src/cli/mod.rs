@@ -1,15 +1,156 @@
-//! The command line: what may be written, what was written, and what is said about mistakes.
-//!
-//! The texts of usage errors and the order in which mistakes are noticed are what scripts and habits around the original
-//! know (ctl.md 1.3). A general parser speaks differently in every one of them, so the grammar is a table here and the
-//! parser that reads it is one small file.
+//! Parses the command line with clap. It accepts what patronictl accepts; help and usage errors are worded by clap.
 
 mod commands;
-mod grammar;
-mod help;
-mod parse;
-mod suggest;
+#[cfg(test)]
+mod reference;
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+
+use clap::builder::{PossibleValue, TypedValueParser};
+use clap::error::ErrorKind;
+use clap::parser::ValueSource;
+use clap::{Arg, ArgAction, Command};
 
 pub use commands::*;
-pub use grammar::CommandSpec;
-pub use parse::{Args, Heard, global, invalid_value, subcommand};
+
+/// A valid command line.
+pub struct Invocation {
+    /// `list`, `store add`
+    pub command: String,
+    pub args: Args,
+}
+
+/// The arguments and options that were given, global ones included, by ID.
+#[derive(Default)]
+pub struct Args(BTreeMap<String, Vec<String>>);
+
+impl Args {
+    pub fn flag(&self, id: &str) -> bool {
+        self.0.contains_key(id)
+    }
+
+    pub fn texts(&self, id: &str) -> &[String] {
+        self.0.get(id).map_or(&[], Vec::as_slice)
+    }
+
+    pub fn text(&self, id: &str) -> Option<&str> {
+        self.texts(id).last().map(String::as_str)
+    }
+
+    pub fn integer(&self, id: &str) -> Option<i64> {
+        self.text(id)?.trim().parse().ok()
+    }
+
+    pub fn float(&self, id: &str) -> Option<f64> {
+        self.text(id)?.trim().parse().ok()
+    }
+}
+
+/// The error is a usage error or the help page; `clap::Error::use_stderr` says which.
+pub fn parse(prog: &str, words: &[String]) -> Result<Invocation, clap::Error> {
+    let mut command = &mut definition(prog);
+    let words = without_separator_before_command(command, words);
+    let matches = command.try_get_matches_from_mut(words)?;
+    let (mut matches, mut path, mut args) = (&matches, Vec::new(), Args::default());
+    loop {
+        for arg in command.clone().get_arguments() {
+            let id = arg.get_id().as_str();
+            if matches.value_source(id) != Some(ValueSource::CommandLine) {
+                continue;
+            }
+            let mut texts = Vec::new();
+            if !matches!(arg.get_action(), ArgAction::SetTrue) {
+                for value in matches.get_many::<Checked>(id).into_iter().flatten() {
+                    texts.push(value.clone().map_err(|problem| command.error(ErrorKind::InvalidValue, problem))?);
+                }
+            }
+            args.0.insert(id.to_owned(), texts);
+        }
+        let Some((name, inner)) = matches.subcommand() else { break };
+        command = command.find_subcommand_mut(name).ok_or_else(|| clap::Error::new(ErrorKind::InvalidSubcommand))?;
+        matches = inner;
+        path.push(name);
+    }
+    if path == ["flush"] {
+        let target =
+            args.0.get_mut(MEMBERS).and_then(Vec::pop).filter(|word| word == "restart" || word == "switchover");
+        let missing = || command.error(ErrorKind::InvalidValue, "the last argument must be 'restart' or 'switchover'");
+        args.0.insert(FLUSH_TARGET.to_owned(), vec![target.ok_or_else(missing)?]);
+    }
+    Ok(Invocation { command: path.join(" "), args })
+}
+
+/// patronictl accepts `-- list`, but clap does not look for a command after `--`.
+fn without_separator_before_command(root: &Command, words: &[String]) -> Vec<String> {
+    let lacks_command = |error: clap::Error| {
+        matches!(error.kind(), ErrorKind::MissingSubcommand | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand)
+    };
+    let mut kept = Vec::new();
+    for word in words {
+        if word != "--" || !root.clone().try_get_matches_from(&kept).is_err_and(lacks_command) {
+            kept.push(word.clone());
+        }
+    }
+    kept
+}
+
+/// The type of a value.
+#[derive(Clone, Copy)]
+enum Kind {
+    Text,
+    Integer,
+    Float,
+    OneOf(&'static [&'static str]),
+}
+
+/// A value, or the message for an invalid one. The message is reported only after the whole line is parsed: as in
+/// patronictl, an invalid value is ignored if `--help` or a repetition of its option follows.
+type Checked = Result<String, String>;
+
+impl TypedValueParser for Kind {
+    type Value = Checked;
+
+    fn parse_ref(&self, _: &Command, arg: Option<&Arg>, value: &OsStr) -> Result<Checked, clap::Error> {
+        let text = value.to_string_lossy();
+        let expected = match self {
+            Kind::Integer if text.trim().parse::<i64>().is_err() => "an integer".to_owned(),
+            Kind::Float if text.trim().parse::<f64>().is_err() => "a number".to_owned(),
+            Kind::OneOf(choices) if !choices.contains(&&*text) => format!("one of {}", choices.join(", ")),
+            Kind::Text | Kind::Integer | Kind::Float | Kind::OneOf(_) => return Ok(Ok(text.into_owned())),
+        };
+        let arg = arg.map(Arg::to_string).unwrap_or_default();
+        Ok(Err(format!("invalid value '{text}' for '{arg}': expected {expected}")))
+    }
+
+    fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {
+        let Kind::OneOf(choices) = self else { return None };
+        Some(Box::new(choices.iter().copied().map(PossibleValue::new)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_forms_that_patronictl_accepts_are_accepted() {
+        for (line, expected) in [
+            ("list a -etfjson b", "list CLUSTER_NAME=a,b extended= format=json timestamp="),
+            ("list -f html --format=tsv -e -e", "list extended= format=tsv"),
+            ("list --group -1 -- -e --", "list CLUSTER_NAME=-e,-- group=-1"),
+            ("-c list -k -- list", "list config-file=list insecure="),
+            ("--dcs=x -- store -- status -W", "store status W= dcs-url=x"),
+            ("-c a -d b query -c --x -d -- -f -", "query command=--x config-file=a dbname=-- dcs-url=b file=-"),
+            ("switchover --primary a --scheduled=", "switchover leader=a scheduled="),
+            ("edit-config -s a=1 -p b=2 --set c=3", "edit-config pg=b=2 set=a=1,c=3"),
+            ("flush demo restart", "flush CLUSTER_NAME=demo MEMBER_NAMES= TARGET=restart"),
+            ("flush demo a --force b restart", "flush CLUSTER_NAME=demo MEMBER_NAMES=a,b TARGET=restart force="),
+        ] {
+            let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
+            let Invocation { command, args } = parse("tamadactl", &words).unwrap_or_else(|error| panic!("{error}"));
+            let args: String = args.0.iter().map(|(id, texts)| format!(" {id}={}", texts.join(","))).collect();
+            assert_eq!(command + &args, expected, "{line}");
+        }
+    }
+}

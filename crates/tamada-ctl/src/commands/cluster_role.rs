@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 use tamada_model::{Cluster, Member, MemberName, Role};
 use tokio::time::sleep;
 
-use crate::cli::{Args, HOST, PORT, PRIMARY_SLOT_NAME, RESTORE_COMMAND};
+use crate::cli::{Args, CLUSTER, HOST, PORT, PRIMARY_SLOT_NAME, RESTORE_COMMAND};
 use crate::clock;
 use crate::context::{Context, Request};
 use crate::failure::Failure;
@@ -51,16 +51,16 @@ impl Action {
 }
 
 pub async fn demote(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
-    let port = args.integer(&PORT).filter(|port| *port != 0).map(Value::from);
+    let port = args.integer(PORT).filter(|port| *port != 0).map(Value::from);
     let text = |option| args.text(option).filter(|text| !text.is_empty()).map(Value::from);
-    let (host, restore_command) = (text(&HOST), text(&RESTORE_COMMAND));
+    let (host, restore_command) = (text(HOST), text(RESTORE_COMMAND));
     if host.is_none() && port.is_none() && restore_command.is_none() {
         return Err(Failure::command("At least --host, --port or --restore-command should be specified"));
     }
     let settings = [
         ("host", host),
         ("port", port),
-        ("primary_slot_name", text(&PRIMARY_SLOT_NAME)),
+        ("primary_slot_name", text(PRIMARY_SLOT_NAME)),
         ("restore_command", restore_command),
     ];
     let source: Map<String, Value> =
@@ -73,7 +73,7 @@ pub async fn promote(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
 }
 
 async fn change_role(ctx: &mut Context, args: &Args, action: Action, patch: &Value) -> Result<(), Failure> {
-    let scope = ctx.scope(args.argument(0))?;
+    let scope = ctx.scope(args.text(CLUSTER))?;
     let named = ctx.read(&scope, None).await?;
     let (verb, noun) = (action.verb(), action.noun());
     let Some(leader) = named.cluster.leader_name().cloned() else {

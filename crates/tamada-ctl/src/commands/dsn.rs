@@ -2,17 +2,17 @@
 
 use tamada_model::{Member, MemberName};
 
-use crate::cli::{Args, MEMBER};
+use crate::cli::{Args, CLUSTER, MEMBER};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::roles::{self, RoleFilter};
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let wanted = RoleFilter::from_args(args);
-    let name = args.text(&MEMBER).map(MemberName::new);
+    let name = args.text(MEMBER).map(MemberName::new);
     roles::refuse_role_with_member(args)?;
     let group = ctx.group(args)?;
-    let scope = ctx.scope(args.argument(0))?;
+    let scope = ctx.scope(args.text(CLUSTER))?;
     let cluster = ctx.read(&scope, group).await?.cluster;
     let candidates = match name {
         Some(name) => vec![name],

@@ -16,7 +16,7 @@ use tamada_config::yaml;
 use tamada_dcs::WriteResult;
 use tamada_model::{Document, document};
 
-use crate::cli::{APPLY, Args, FORCE, PG, QUIET, REPLACE, SET};
+use crate::cli::{APPLY, Args, CLUSTER, FORCE, PG, QUIET, REPLACE, SET};
 use crate::console::Confirmation;
 use crate::context::{Context, require_done};
 use crate::failure::Failure;
@@ -24,7 +24,7 @@ use crate::members::NamedCluster;
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let group = ctx.group_or_own(args);
-    let scope = ctx.scope(args.argument(0))?;
+    let scope = ctx.scope(args.text(CLUSTER))?;
     let named = ctx.read(&scope, group).await?;
     let Some(before) = named.cluster.config.as_ref() else {
         return Err(Failure::Command(format!("The config key does not exist in the cluster {scope}")));
@@ -37,12 +37,12 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let Resolved { to_store, warnings, .. } = review_change(&before.value, &after, dcs);
     if after == written {
         warn(ctx, &warnings);
-        if !args.flag(&QUIET) {
+        if !args.flag(QUIET) {
             ctx.console.print("Not changed");
         }
         return Ok(());
     }
-    if !args.flag(&QUIET) {
+    if !args.flag(QUIET) {
         show_difference(ctx, &written, &after).await?;
     }
     warn(ctx, &warnings);
@@ -58,17 +58,17 @@ fn warn(ctx: &mut Context, warnings: &[String]) {
 
 /// Applies `--replace`, then `--apply`, then `-s` and `-p`. Without any of them, opens the editor.
 async fn changed(ctx: &mut Context, args: &Args, scope: &str, before: &Document) -> Result<Document, Failure> {
-    let settings = change::settings(&args.texts(&SET), &args.texts(&PG))?;
-    if settings.is_empty() && args.text(&APPLY).is_none() && args.text(&REPLACE).is_none() {
+    let settings = change::settings(args.texts(SET), args.texts(PG))?;
+    if settings.is_empty() && args.text(APPLY).is_none() && args.text(REPLACE).is_none() {
         return editor::edit(ctx, scope, before).await;
     }
     let mut after = before.clone();
-    if let Some(file) = args.text(&REPLACE) {
+    if let Some(file) = args.text(REPLACE) {
         let document = read(ctx, file).await?;
         after = Document::new();
         document::patch(&mut after, &document);
     }
-    if let Some(file) = args.text(&APPLY) {
+    if let Some(file) = args.text(APPLY) {
         let document = read(ctx, file).await?;
         document::patch(&mut after, &document);
     }
@@ -121,10 +121,10 @@ async fn show_difference(ctx: &mut Context, before: &Document, after: &Document)
 
 /// If the input came from standard input, there is no way to prompt, so `--force` is required.
 async fn confirm(ctx: &mut Context, args: &Args) -> Result<Confirmation, Failure> {
-    if args.flag(&FORCE) {
+    if args.flag(FORCE) {
         return Ok(Confirmation::Yes);
     }
-    if [&APPLY, &REPLACE].into_iter().any(|option| args.text(option) == Some("-")) {
+    if [APPLY, REPLACE].into_iter().any(|option| args.text(option) == Some("-")) {
         ctx.console.print("Use --force option to apply changes");
         return Ok(Confirmation::No);
     }

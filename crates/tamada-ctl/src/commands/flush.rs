@@ -5,7 +5,7 @@ use std::time::Duration;
 use hyper::Method;
 use tamada_model::{FailoverRequest, Member, MemberName};
 
-use crate::cli::Args;
+use crate::cli::{Args, CLUSTER, FLUSH_TARGET};
 use crate::clock;
 use crate::context::{Context, Request, require_done};
 use crate::failure::Failure;
@@ -17,7 +17,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     // The parser accepts only `restart` and `switchover`.
-    match args.argument(2) {
+    match args.text(FLUSH_TARGET) {
         Some("restart") => flush_restarts(ctx, args).await,
         Some(_) | None => flush_switchover(ctx, args).await,
     }
@@ -47,7 +47,7 @@ async fn flush_restarts(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
 
 async fn flush_switchover(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let group = ctx.group(args)?;
-    let scope = ctx.scope(args.argument(0))?;
+    let scope = ctx.scope(args.text(CLUSTER))?;
     let named = ctx.read(&scope, group).await?;
     let pending = named.cluster.failover.as_ref().filter(|request| request.value.scheduled_at.is_some());
     if pending.is_none() {

@@ -3,7 +3,7 @@
 use serde_json::Value;
 use tamada_wire::rest::history_document;
 
-use crate::cli::Args;
+use crate::cli::{Args, CLUSTER};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::format::{EmptyCells, Format, Sheet};
@@ -12,7 +12,7 @@ const COLUMNS: [&str; 5] = ["TL", "LSN", "Reason", "Timestamp", "New Leader"];
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let group = ctx.group_or_own(args);
-    let scope = ctx.scope(args.argument(0))?;
+    let scope = ctx.scope(args.text(CLUSTER))?;
     let cluster = ctx.read(&scope, group).await?.cluster;
     let entries = cluster.history.map(|history| history.value).unwrap_or_default();
     let document = history_document(&entries);

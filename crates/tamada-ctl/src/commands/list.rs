@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::cli::{Args, EXTENDED, TIMESTAMP, WATCH, WATCH_TWO};
+use crate::cli::{Args, CLUSTER, EXTENDED, TIMESTAMP, WATCH, WATCH_TWO};
 use crate::clock;
 use crate::context::Context;
 use crate::failure::Failure;
@@ -10,7 +10,7 @@ use crate::format::Format;
 use crate::members::{self, Columns};
 
 pub async fn list(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
-    let columns = if args.flag(&EXTENDED) { Columns::All } else { Columns::AsNeeded };
+    let columns = if args.flag(EXTENDED) { Columns::All } else { Columns::AsNeeded };
     show_clusters(ctx, args, Format::from_args(args), columns).await
 }
 
@@ -19,7 +19,7 @@ pub async fn topology(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
 }
 
 async fn show_clusters(ctx: &mut Context, args: &Args, format: Format, columns: Columns) -> Result<(), Failure> {
-    let scopes = match args.arguments(0) {
+    let scopes = match args.texts(CLUSTER) {
         [] => ctx.configured_scope().into_iter().collect::<Vec<_>>(),
         named => named.to_vec(),
     };
@@ -29,7 +29,7 @@ async fn show_clusters(ctx: &mut Context, args: &Args, format: Format, columns: 
     }
     let group = ctx.group(args)?;
     loop {
-        if args.flag(&TIMESTAMP) {
+        if args.flag(TIMESTAMP) {
             ctx.console.print(clock::timestamp());
         }
         for scope in &scopes {
@@ -45,8 +45,8 @@ async fn show_clusters(ctx: &mut Context, args: &Args, format: Format, columns: 
 
 /// The interval of `-w` or `-W`; `None` to print once.
 pub fn interval(args: &Args) -> Option<Duration> {
-    match args.float(&WATCH) {
+    match args.float(WATCH) {
         Some(seconds) if seconds > 0.0 => Duration::try_from_secs_f64(seconds).ok(),
-        Some(_) | None => args.flag(&WATCH_TWO).then_some(Duration::from_secs(2)),
+        Some(_) | None => args.flag(WATCH_TWO).then_some(Duration::from_secs(2)),
     }
 }

@@ -17,12 +17,12 @@ mod store;
 mod switchover;
 mod version;
 
-use crate::cli::{Args, CommandSpec};
+use crate::cli::Args;
 use crate::context::Context;
 use crate::failure::Failure;
 
-pub async fn run(ctx: &mut Context, command: &CommandSpec, args: &Args) -> Result<(), Failure> {
-    match command.name {
+pub async fn run(ctx: &mut Context, command: &str, args: &Args) -> Result<(), Failure> {
+    match command {
         "demote-cluster" => cluster_role::demote(ctx, args).await,
         "dsn" => dsn::run(ctx, args).await,
         "edit-config" => edit_config::run(ctx, args).await,
@@ -47,7 +47,7 @@ pub async fn run(ctx: &mut Context, command: &CommandSpec, args: &Args) -> Resul
         "switchover" => switchover::run(ctx, args, switchover::Action::Switchover).await,
         "topology" => list::topology(ctx, args).await,
         "version" => version::run(ctx, args).await,
-        // The table in `cli` is the only source of names.
+        // Reached only if `cli` defines a command that is missing here.
         unknown => Err(Failure::Command(format!("{unknown} is not available"))),
     }
 }

@@ -8,7 +8,7 @@ use tamada_api::client::Response;
 use tamada_model::MemberName;
 use tokio::time::sleep;
 
-use crate::cli::{Args, WAIT};
+use crate::cli::{Args, CLUSTER, WAIT};
 use crate::clock::Deadline;
 use crate::commands::flush::leader_first;
 use crate::commands::reload::loop_wait;
@@ -59,7 +59,7 @@ impl Action {
 
 pub async fn run(ctx: &mut Context, args: &Args, action: Action) -> Result<(), Failure> {
     let group = ctx.group_or_own(args);
-    let scope = ctx.scope(args.argument(0))?;
+    let scope = ctx.scope(args.text(CLUSTER))?;
     let named = ctx.read(&scope, group).await?;
     match (named.mode().pause, action) {
         (true, Action::Pause) => return Err(Failure::command("Cluster is already paused")),
@@ -86,12 +86,12 @@ async fn report(
     response: &Response,
 ) -> Result<(), Failure> {
     match (response.status, response.text()) {
-        (200, _) if args.flag(&WAIT) => wait_for_all(ctx, named, action).await?,
+        (200, _) if args.flag(WAIT) => wait_for_all(ctx, named, action).await?,
         (200, _) => print_success(ctx, action),
         (status, body) => {
             let verb = action.verb();
             ctx.console.print(format_args!("Failed: {verb} cluster management status code={status}, ({body})"));
-            if args.flag(&WAIT) {
+            if args.flag(WAIT) {
                 return Err(Failure::Reported);
             }
         }

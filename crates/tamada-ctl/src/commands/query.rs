@@ -7,7 +7,7 @@ use tamada_model::{Cluster, Member, MemberName};
 use tamada_postgres::{ConnInfo, PgError, ResultSet, Session};
 use tamada_wire::json;
 
-use crate::cli::{self, Args, COMMAND, DBNAME, DELIMITER, FILE, MEMBER, PASSWORD, QUERY_FORMAT, ROLE, USERNAME};
+use crate::cli::{Args, CLUSTER, COMMAND, DBNAME, DELIMITER, FILE, FORMAT, MEMBER, PASSWORD, ROLE, USERNAME};
 use crate::clock;
 use crate::commands::list::interval;
 use crate::console::Console;
@@ -29,9 +29,9 @@ enum QueryError {
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let sql = read_sql(ctx, args).await?;
-    let output = Output { format: format(args)?, delimiter: args.text(&DELIMITER).unwrap_or("\t") };
+    let output = Output { format: format(args)?, delimiter: args.text(DELIMITER).unwrap_or("\t") };
     let group = ctx.group(args)?;
-    let scope = ctx.scope(args.argument(0))?;
+    let scope = ctx.scope(args.text(CLUSTER))?;
     roles::refuse_role_with_member(args)?;
     let info = connection_parameters(ctx, args).await?;
     loop {
@@ -54,7 +54,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
 }
 
 async fn read_sql(ctx: &mut Context, args: &Args) -> Result<String, Failure> {
-    let (path, text) = match (args.text(&FILE), args.text(&COMMAND)) {
+    let (path, text) = match (args.text(FILE), args.text(COMMAND)) {
         (Some(_), Some(_)) => return Err(Failure::command("--file and --command are mutually exclusive options")),
         (None, None) => return Err(Failure::command("You need to specify either --command or --file")),
         (None, Some(sql)) => return Ok(sql.to_owned()),
@@ -64,13 +64,13 @@ async fn read_sql(ctx: &mut Context, args: &Args) -> Result<String, Failure> {
     text.map_err(|error| {
         let error = error.to_string();
         let reason = error.split(" (os error").next().unwrap_or_default();
-        cli::invalid_value(&ctx.prog, &cli::QUERY, &FILE, &format!("'{path}': {reason}"))
+        Failure::Usage(format!("Error: Invalid value for '--file': '{path}': {reason}"))
     })
 }
 
 /// patronictl runs the SQL and prints nothing when it does not know the format. That is refused before the SQL runs.
 fn format(args: &Args) -> Result<Format, Failure> {
-    match args.text(&QUERY_FORMAT).unwrap_or("tsv") {
+    match args.text(FORMAT).unwrap_or("tsv") {
         "tsv" => Ok(Format::Tsv),
         "pretty" | "topology" => Ok(Format::Pretty),
         "json" => Ok(Format::Json),
@@ -83,11 +83,11 @@ fn format(args: &Args) -> Result<Format, Failure> {
 
 async fn connection_parameters(ctx: &mut Context, args: &Args) -> Result<ConnInfo, Failure> {
     let mut info = ConnInfo::default();
-    info.set("user", args.text(&USERNAME).unwrap_or_default());
-    info.set("dbname", args.text(&DBNAME).unwrap_or_default());
+    info.set("user", args.text(USERNAME).unwrap_or_default());
+    info.set("dbname", args.text(DBNAME).unwrap_or_default());
     info.set("fallback_application_name", "Patroni ctl");
     info.set("connect_timeout", CONNECT_TIMEOUT_SECONDS);
-    if args.flag(&PASSWORD) {
+    if args.flag(PASSWORD) {
         info.set("password", ctx.console.prompt_password("Password").await?);
     }
     info.fill_from(|name| ctx.env.get(name).map(str::to_owned));
@@ -112,7 +112,7 @@ async fn execute(
 /// Connects to the first member, by name, that accepts the connection and really has the role.
 async fn connect(cluster: &Cluster, args: &Args, info: &ConnInfo) -> Result<Session, QueryError> {
     let role = RoleFilter::from_args(args).unwrap_or(RoleFilter::Leader);
-    let candidates = match args.text(&MEMBER) {
+    let candidates = match args.text(MEMBER) {
         Some(name) => vec![MemberName::new(name)],
         None => roles::members_with(cluster, role),
     };
@@ -147,7 +147,7 @@ async fn connect_with_role(info: &ConnInfo, role: RoleFilter) -> Result<Option<S
 fn describe(error: &QueryError, args: &Args) -> (String, String) {
     match error {
         QueryError::NoMember => {
-            let message = match (args.text(&MEMBER), args.text(&ROLE)) {
+            let message = match (args.text(MEMBER), args.text(ROLE)) {
                 (Some(member), _) => format!("No connection to member {member} is available"),
                 (None, Some(role)) => format!("No connection to role '{role}' is available"),
                 (None, None) => "No connection is available".to_owned(),

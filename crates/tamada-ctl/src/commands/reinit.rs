@@ -8,7 +8,7 @@ use hyper::Method;
 use serde_json::json;
 use tamada_model::MemberName;
 
-use crate::cli::{Args, FORCE, FROM_LEADER, WAIT};
+use crate::cli::{Args, FORCE, FROM_LEADER, MEMBERS, WAIT};
 use crate::console::Confirmation;
 use crate::context::{Context, Request};
 use crate::failure::Failure;
@@ -22,8 +22,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let Selection { named, members } = choose(ctx, args, RoleFilter::Replica, "replica").await?;
-    let chosen = match args.arguments(1) {
-        [] if args.flag(&FORCE) => Vec::new(),
+    let chosen = match args.texts(MEMBERS) {
+        [] if args.flag(FORCE) => Vec::new(),
         [] => vec![ask_member(ctx, members).await?],
         _ => members,
     };
@@ -35,14 +35,14 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let mut started = Vec::new();
     for name in &chosen {
         let member = selection::member(&named.cluster, name)?;
-        let watched = if args.flag(&WAIT) { Some(wait::Watched::new(ctx, name, member).await) } else { None };
+        let watched = if args.flag(WAIT) { Some(wait::Watched::new(ctx, name, member).await) } else { None };
         if reinitialize(ctx, args, &named, name, &mut outcomes).await? == Started::Yes {
             started.extend(watched);
         }
     }
     let completed = wait::until_finished(ctx, &named, started).await?;
     outcomes.finish()?;
-    if args.flag(&WAIT) && completed < chosen.len() {
+    if args.flag(WAIT) && completed < chosen.len() {
         return Err(Failure::Reported);
     }
     Ok(())
@@ -71,9 +71,9 @@ async fn reinitialize(
     name: &MemberName,
     outcomes: &mut Outcomes,
 ) -> Result<Started, Failure> {
-    let mut force = args.flag(&FORCE);
+    let mut force = args.flag(FORCE);
     loop {
-        let body = json!({"force": force, "from_leader": args.flag(&FROM_LEADER)});
+        let body = json!({"force": force, "from_leader": args.flag(FROM_LEADER)});
         let request =
             Request { method: Method::POST, path: "/reinitialize", body: Some(&body), timeout: REQUEST_TIMEOUT };
         let result = ctx.call(selection::member(&named.cluster, name)?, request).await;
@@ -83,7 +83,7 @@ async fn reinitialize(
             return Ok(Started::Yes);
         }
         outcomes.print_failure(&mut ctx.console, name, &response);
-        if args.flag(&FORCE) || !response.text().ends_with(" already in progress") {
+        if args.flag(FORCE) || !response.text().ends_with(" already in progress") {
             return Ok(Started::No);
         }
         match ctx.console.confirm("Do you want to cancel it and reinitialize anyway?").await? {

@@ -1,6 +1,6 @@
 //! `remove`: deletes a cluster's keys from the DCS, after up to three confirmations.
 
-use crate::cli::{Args, GROUP};
+use crate::cli::{Args, CLUSTER, GROUP};
 use crate::context::{Context, require_done};
 use crate::failure::Failure;
 use crate::format::Format;
@@ -9,8 +9,8 @@ use crate::members::{self, Columns, NamedCluster};
 const AWARE: &str = "Yes I am aware";
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
-    let group = ctx.group(args)?.or(args.integer(&GROUP));
-    let scope = ctx.scope(args.argument(0))?;
+    let group = ctx.group(args)?.or(args.integer(GROUP));
+    let scope = ctx.scope(args.text(CLUSTER))?;
     let named = ctx.read(&scope, group).await?;
     members::show(&mut ctx.console, &named, Format::from_args(args), Columns::AsNeeded);
     confirm(ctx, &named).await?;

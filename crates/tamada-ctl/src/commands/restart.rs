@@ -25,11 +25,11 @@ const CONDITIONS_NOT_MET: &str = "restart conditions are not satisfied";
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let Selection { named, members: mut chosen } = choose_by_role(ctx, args).await?;
-    if args.flag(&ANY) {
+    if args.flag(ANY) {
         chosen = pick_one(chosen);
     }
     let when = ask_when(ctx, args).await?;
-    if when == When::Now && args.flag(&PENDING) {
+    if when == When::Now && args.flag(PENDING) {
         chosen.retain(|name| named.cluster.members.get(name).is_some_and(|member| member.pending_restart));
     }
     confirm(ctx, args, &chosen, &when).await?;
@@ -49,9 +49,9 @@ fn pick_one(mut members: Vec<MemberName>) -> Vec<MemberName> {
 }
 
 async fn ask_when(ctx: &mut Context, args: &Args) -> Result<When, Failure> {
-    match args.text(&SCHEDULED) {
+    match args.text(SCHEDULED) {
         Some(text) => When::parse(text),
-        None if args.flag(&FORCE) => Ok(When::Now),
+        None if args.flag(FORCE) => Ok(When::Now),
         None => {
             let question = format!("When should the restart take place (e.g. {}) ", clock::in_an_hour());
             When::parse(&ctx.console.prompt_or(&question, "now").await?)
@@ -63,7 +63,7 @@ async fn confirm(ctx: &mut Context, args: &Args, chosen: &[MemberName], when: &W
     let members = join_names(chosen);
     let (question, refusal) = match when {
         When::Now => (format!("Are you sure you want to restart members {members}?"), "Aborted restart"),
-        When::At(_) if args.flag(&PENDING) => (
+        When::At(_) if args.flag(PENDING) => (
             "The nodes needing a restart will be identified at the scheduled time, and might be different from the ones \
              showing pending restart right now. Is this fine?"
                 .to_owned(),
@@ -80,9 +80,9 @@ async fn confirm(ctx: &mut Context, args: &Args, chosen: &[MemberName], when: &W
 
 /// An empty result means no version condition.
 async fn ask_version(ctx: &mut Context, args: &Args) -> Result<String, Failure> {
-    let version = match args.text(&PG_VERSION) {
+    let version = match args.text(PG_VERSION) {
         Some(version) => version.to_owned(),
-        None if args.flag(&FORCE) => String::new(),
+        None if args.flag(FORCE) => String::new(),
         None => {
             let question = "Restart if the PostgreSQL version is less than provided (e.g. 9.5.2) ";
             ctx.console.prompt_or(question, "").await?
@@ -109,7 +109,7 @@ fn check_version(version: &str) -> Result<(), Failure> {
 
 fn body(args: &Args, when: &When, version: String) -> Value {
     let mut body = Map::new();
-    if args.flag(&PENDING) {
+    if args.flag(PENDING) {
         body.insert("restart_pending".into(), true.into());
     }
     if !version.is_empty() {
@@ -118,7 +118,7 @@ fn body(args: &Args, when: &When, version: String) -> Value {
     if let Some(at) = when.iso() {
         body.insert("schedule".into(), at.into());
     }
-    if let Some(timeout) = args.text(&TIMEOUT) {
+    if let Some(timeout) = args.text(TIMEOUT) {
         body.insert("timeout".into(), timeout.into());
     }
     Value::Object(body)
@@ -136,7 +136,7 @@ async fn restart_each(
     let mut outcomes = Outcomes::of("restart");
     for (position, name) in chosen.iter().enumerate() {
         let member = selection::member(&named.cluster, name)?;
-        if args.flag(&FORCE) && scheduled && member.scheduled_restart.is_some() {
+        if args.flag(FORCE) && scheduled && member.scheduled_restart.is_some() {
             cancel_scheduled_restart(ctx, named, name).await?;
         }
         let timeout = request_timeout(args, named);
@@ -185,7 +185,7 @@ async fn cancel_scheduled_restart(ctx: &mut Context, named: &NamedCluster, name:
 /// The member responds only when PostgreSQL is up again or has failed to start.
 fn request_timeout(args: &Args, named: &NamedCluster) -> Duration {
     let configured = || named.config_in_force().get("primary_start_timeout").and_then(Value::as_u64);
-    let wanted = args.text(&TIMEOUT).and_then(|text| units::integer(text, Some("s")));
+    let wanted = args.text(TIMEOUT).and_then(|text| units::integer(text, Some("s")));
     let wanted = wanted.and_then(|seconds| u64::try_from(seconds).ok()).or_else(configured);
     wanted.map_or(START_TIMEOUT, Duration::from_secs).saturating_add(STOP_TIMEOUT)
 }

@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 use tamada_api::client::{CallError, Response};
 use tamada_model::{Cluster, FailoverRequest, MemberName};
 
-use crate::cli::{Args, CANDIDATE, FORCE, GROUP, LEADER, SCHEDULED};
+use crate::cli::{Args, CANDIDATE, CLUSTER, FORCE, GROUP, LEADER, SCHEDULED};
 use crate::clock::{self, When};
 use crate::commands::reload::loop_wait;
 use crate::context::{Context, Request, require_done};
@@ -66,9 +66,9 @@ pub async fn run(ctx: &mut Context, args: &Args, action: Action) -> Result<(), F
 
 /// With Citus configured and no `--group`, prompts for the group.
 async fn read_group(ctx: &mut Context, args: &Args) -> Result<NamedCluster, Failure> {
-    let scope = ctx.scope(args.argument(0))?;
+    let scope = ctx.scope(args.text(CLUSTER))?;
     let group = match ctx.group(args) {
-        Err(_) if args.integer(&GROUP).is_none() && !args.flag(&FORCE) => {
+        Err(_) if args.integer(GROUP).is_none() && !args.flag(FORCE) => {
             Some(ctx.console.prompt_number("Citus group").await?)
         }
         group => group?,
@@ -94,9 +94,9 @@ async fn make_plan(ctx: &mut Context, args: &Args, named: &NamedCluster, action:
 
 async fn choose_leader(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Result<MemberName, Failure> {
     let current = named.cluster.leader_name().ok_or_else(|| Failure::command("This cluster has no leader"))?;
-    let entered = match args.text(&LEADER) {
+    let entered = match args.text(LEADER) {
         Some(name) => name.to_owned(),
-        None if args.flag(&FORCE) => current.to_string(),
+        None if args.flag(FORCE) => current.to_string(),
         None => {
             let question = if named.mode().standby_cluster { "Standby Leader" } else { "Primary" };
             ctx.console.prompt_or(question, current.as_str()).await?
@@ -118,9 +118,9 @@ async fn choose_candidate(
     if candidates.is_empty() {
         return Err(Failure::Command(format!("No candidates found to {} to", action.name())));
     }
-    let entered = match args.text(&CANDIDATE) {
+    let entered = match args.text(CANDIDATE) {
         Some(name) => name.to_owned(),
-        None if args.flag(&FORCE) => String::new(),
+        None if args.flag(FORCE) => String::new(),
         None => {
             let quoted: Vec<String> = candidates.iter().map(|name| format!("'{name}'")).collect();
             ctx.console.prompt_or(&format!("Candidate [{}]", quoted.join(", ")), "").await?
@@ -172,9 +172,9 @@ fn is_asynchronous(named: &NamedCluster, candidate: &MemberName) -> bool {
 }
 
 async fn choose_time(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Result<When, Failure> {
-    let when = match args.text(&SCHEDULED) {
+    let when = match args.text(SCHEDULED) {
         Some(text) => When::parse(text)?,
-        None if args.flag(&FORCE) => When::Now,
+        None if args.flag(FORCE) => When::Now,
         None => {
             let question = format!("When should the switchover take place (e.g. {} ) ", clock::in_an_hour());
             When::parse(&ctx.console.prompt_or(&question, "now").await?)?

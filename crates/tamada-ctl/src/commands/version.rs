@@ -7,7 +7,7 @@ use serde_json::Value;
 use tamada_model::document::scalar_text;
 use tamada_model::{Member, PgVersion};
 
-use crate::cli::Args;
+use crate::cli::{Args, CLUSTER, MEMBERS};
 use crate::context::{Context, Request};
 use crate::failure::Failure;
 
@@ -18,11 +18,11 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     // `tamada ctl` reports itself as `tamadactl`.
     let name = if ctx.prog == "patronictl" { "patronictl" } else { "tamadactl" };
     ctx.console.print(format_args!("{name} version {}", env!("CARGO_PKG_VERSION")));
-    let Some(scope) = args.argument(0) else { return Ok(()) };
+    let Some(scope) = args.text(CLUSTER) else { return Ok(()) };
     let group = ctx.group(args)?;
     ctx.console.print("");
     let cluster = ctx.read(scope, group).await?.cluster;
-    let wanted = args.arguments(1);
+    let wanted = args.texts(MEMBERS);
     for (name, member) in &cluster.members {
         if member.api_url.is_none() || !(wanted.is_empty() || wanted.iter().any(|wanted| wanted == name.as_str())) {
             continue;

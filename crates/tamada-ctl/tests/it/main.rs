@@ -54,11 +54,12 @@ fn files(directory: &Path) -> Vec<PathBuf> {
 }
 
 fn check(etcd: &Etcd, file: &Path, recording: Recording) -> Option<String> {
-    let expected = fs::read_to_string(file).expect("a case is UTF-8");
+    let mut expected = fs::read_to_string(file).expect("a case is UTF-8");
     let name = file.file_stem().expect("a file with a name").to_string_lossy();
     let mut actual = runner::run_case(etcd, &name, &expected);
     if file.parent().is_some_and(|directory| directory.ends_with("patronictl")) {
-        actual = without_warnings(&actual);
+        actual = without_usage_text(&without_additions(&actual));
+        expected = without_usage_text(&expected);
     }
     if actual == expected {
         return None;
@@ -71,12 +72,25 @@ fn check(etcd: &Etcd, file: &Path, recording: Recording) -> Option<String> {
     Some(difference.unified_diff().context_radius(6).header(&file.display().to_string(), "what happened").to_string())
 }
 
-/// Patroni's `edit-config` prints no warnings and records no last valid values; `tamada/invalid-values.txt` covers
-/// both.
-fn without_warnings(output: &str) -> String {
+/// Usage errors are worded by clap, so only their exit code is compared; `tamada/usage.txt` covers the wording.
+fn without_usage_text(transcript: &str) -> String {
+    let mut lines: Vec<&str> = Vec::new();
+    for line in transcript.split_inclusive('\n') {
+        while line == "= 2\n" && lines.pop_if(|last| last.starts_with('!')).is_some() {}
+        lines.push(line);
+    }
+    lines.concat()
+}
+
+/// patronictl prints no warnings or hints, and records no last valid values. The cases in `tamada` cover them.
+fn without_additions(output: &str) -> String {
     let without_record = |line: &str| match line.split_once(r#","last_valid_values":{"#) {
         Some((before, record)) => format!("{before}{}", record.split_once('}').map_or("", |(_, after)| after)),
         None => line.to_owned(),
     };
-    output.split_inclusive('\n').filter(|line| !line.starts_with("! Warning: ")).map(without_record).collect()
+    output
+        .split_inclusive('\n')
+        .filter(|line| !line.starts_with("! Warning: ") && !line.starts_with("! Hint: "))
+        .map(without_record)
+        .collect()
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tamada_raft::MemberChange;
 
-use crate::cli::{Args, FORCE};
+use crate::cli::{ADDRESS, Args, FORCE};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::format::Format;
@@ -29,7 +29,7 @@ pub async fn promote(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
 pub async fn remove(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let nodes = ctx.store_with_majority().await?;
     let address = address(args);
-    if !args.flag(&FORCE) {
+    if !args.flag(FORCE) {
         show(ctx, &nodes, Format::Pretty);
         let question = format!("Please type the address to confirm that {address} is to be removed");
         if ctx.console.prompt(&question).await? != address {
@@ -48,5 +48,5 @@ async fn change(ctx: &mut Context, nodes: &NodeStatuses, change: MemberChange) -
 
 /// Host names are case-insensitive.
 fn address(args: &Args) -> String {
-    args.argument(0).unwrap_or_default().trim().to_lowercase()
+    args.text(ADDRESS).unwrap_or_default().trim().to_lowercase()
 }
