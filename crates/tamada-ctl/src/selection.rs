@@ -29,7 +29,14 @@ pub async fn choose(
     let named = ctx.read(&scope, group).await?;
     let mut members = roles::members_with(&named.cluster, filter);
     if members.is_empty() {
-        return Err(Failure::Command(format!("{scope} cluster doesn't have any members")));
+        let hint = match ctx.configured_scope() {
+            _ if !named.cluster.members.is_empty() => format!("no member has the role {role_label}"),
+            Some(own) if own != scope => {
+                format!("the first argument is the cluster name; the configured one is '{own}'")
+            }
+            Some(_) | None => format!("check that the cluster is named '{scope}' and that its agents are running"),
+        };
+        return Err(Failure::Command(format!("{scope} cluster doesn't have any members\nHint: {hint}")));
     }
     members::show(&mut ctx.console, &named, Format::Pretty, Columns::AsNeeded);
     let names = args.texts(MEMBERS);
