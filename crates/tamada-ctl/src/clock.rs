@@ -1,6 +1,6 @@
 //! Local timestamps for the terminal, and the time of a scheduled action.
 
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use tamada_model::Wall;
 use tamada_wire::time::{self, Parsed, ZonedTime};
@@ -9,49 +9,29 @@ use crate::failure::Failure;
 
 /// `2026-11-23 09:00:00`, as `list -t` prints it.
 pub fn timestamp() -> String {
-    seconds(now())
+    ZonedTime::local(now()).format("%Y-%m-%d %H:%M:%S")
 }
 
 /// `2026-11-23 09:00:00.12345`, with five digits as in patronictl.
 pub fn precise_timestamp() -> String {
-    let now = now();
-    format!("{}.{:05}", seconds(now), now.micros().rem_euclid(1_000_000) / 10)
+    ZonedTime::local(now()).format("%Y-%m-%d %H:%M:%S%.5f")
 }
 
 /// `2026-11-23 09:00:00,123`, for log lines.
 pub fn log_timestamp() -> String {
-    let now = now();
-    format!("{},{:03}", seconds(now), now.micros().rem_euclid(1_000_000) / 1000)
-}
-
-fn seconds(at: Wall) -> String {
-    ZonedTime::local(at).iso().chars().take(19).collect::<String>().replacen('T', " ", 1)
+    ZonedTime::local(now()).format("%Y-%m-%d %H:%M:%S,%3f")
 }
 
 /// One hour from now as `2026-11-23T10:00`, the example in prompts for a time.
 pub fn in_an_hour() -> String {
     let later = Wall::from_micros(now().micros() + 3_600_000_000);
-    ZonedTime::local(later).iso().chars().take(16).collect()
+    ZonedTime::local(later).format("%Y-%m-%dT%H:%M")
 }
 
 #[expect(clippy::disallowed_methods, reason = "the only place that reads the wall clock")]
 fn now() -> Wall {
     let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Wall::from_micros(i64::try_from(since_1970.as_micros()).unwrap_or(i64::MAX))
-}
-
-/// The end of what we are willing to wait.
-#[derive(Clone, Copy)]
-pub struct Deadline(Instant);
-
-impl Deadline {
-    pub fn after(patience: Duration) -> Self {
-        Self(Instant::now() + patience)
-    }
-
-    pub fn left(self) -> Duration {
-        self.0.saturating_duration_since(Instant::now())
-    }
 }
 
 /// When an action is to run.

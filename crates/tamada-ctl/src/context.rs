@@ -13,6 +13,7 @@ use serde_json::Value;
 use tamada_api::client::{Call, CallError, Client, Response};
 use tamada_dcs::{Dcs, DcsError, Freshness, WriteResult};
 use tamada_model::{Cluster, Member, RaftConfig};
+use tamada_net::clock::Deadline;
 use tamada_raft::transport::Security;
 use tamada_wire::json;
 use tokio::io::AsyncWriteExt;
@@ -20,7 +21,6 @@ use tokio::process::Command;
 use tokio::time::sleep;
 
 use crate::cli::{Args, GROUP};
-use crate::clock::Deadline;
 use crate::console::Console;
 use crate::env::Env;
 use crate::failure::Failure;

@@ -3,11 +3,13 @@
 //! DCS values are compact; REST bodies have a space after `,` and `:`. Both are pure ASCII, and floats have Python's
 //! format.
 
-use std::fmt::{self, Write};
+use std::fmt;
+use std::io::{self, Write};
 
-use serde_core::Deserializer;
 use serde_core::de::{MapAccess, Visitor};
-use serde_json::Value;
+use serde_core::{Deserializer, Serialize};
+use serde_json::ser::Formatter;
+use serde_json::{Number, Serializer, Value};
 use tamada_model::Document;
 use tamada_model::document::number_text;
 
@@ -16,16 +18,12 @@ const TEXT_CAPACITY: usize = 512;
 
 /// `{"a":1,"b":[2]}`, the form of DCS values.
 pub fn compact(value: &Value) -> String {
-    let mut out = String::with_capacity(TEXT_CAPACITY);
-    print(value, &COMPACT, &mut out);
-    out
+    to_string(|out| print(value, COMPACT, out))
 }
 
 /// `{"a": 1, "b": [2]}`, the form of REST bodies.
 pub fn spaced(value: &Value) -> String {
-    let mut out = String::with_capacity(TEXT_CAPACITY);
-    print(value, &SPACED, &mut out);
-    out
+    to_string(|out| print(value, SPACED, out))
 }
 
 /// The object in `bytes`; `None` for anything else.
@@ -65,69 +63,45 @@ impl<'de, T, F: FnMut(&mut T, &str, Value)> Visitor<'de> for Fold<T, F> {
 }
 
 /// Writes a compact object without building a map, for the keys that are written in every HA cycle.
-pub(crate) struct ObjectWriter(String);
+pub(crate) struct ObjectWriter<'a>(&'a mut Vec<u8>);
 
-impl ObjectWriter {
-    pub(crate) fn object(fill: impl FnOnce(&mut Self)) -> String {
-        let mut writer = Self(String::with_capacity(TEXT_CAPACITY));
-        writer.fill(fill);
-        writer.0
+impl ObjectWriter<'_> {
+    pub(crate) fn object(fill: impl FnOnce(&mut ObjectWriter)) -> String {
+        to_string(|out| ObjectWriter(out).fill(fill))
     }
 
-    fn fill(&mut self, fill: impl FnOnce(&mut Self)) {
-        self.0.push('{');
+    fn fill(&mut self, fill: impl FnOnce(&mut ObjectWriter)) {
+        self.0.push(b'{');
         fill(self);
-        self.0.push('}');
+        self.0.push(b'}');
     }
 
-    fn next(&mut self) {
-        if !self.0.ends_with('{') {
-            self.0.push_str(COMPACT.item);
+    fn key(&mut self, key: &str) {
+        if !self.0.ends_with(b"{") {
+            self.0.push(b',');
         }
+        print(key, COMPACT, self.0);
+        self.0.push(b':');
     }
 
-    /// The keys are literals that need no escaping.
-    fn key(&mut self, key: &'static str) {
-        self.next();
-        self.0.push('"');
-        self.0.push_str(key);
-        self.0.push('"');
-        self.0.push_str(COMPACT.key);
-    }
-
-    pub(crate) fn put(&mut self, key: &'static str, value: impl Into<Value>) {
+    pub(crate) fn put(&mut self, key: &str, value: impl Serialize) {
         self.key(key);
-        print(&value.into(), &COMPACT, &mut self.0);
+        print(value, COMPACT, self.0);
     }
 
-    /// Like `put`, for a key that may need escaping.
-    pub(crate) fn put_named(&mut self, name: &str, value: impl Into<Value>) {
-        self.next();
-        print_string(name, &mut self.0);
-        self.0.push_str(COMPACT.key);
-        print(&value.into(), &COMPACT, &mut self.0);
-    }
-
-    pub(crate) fn text(&mut self, key: &'static str, text: Option<&str>) {
-        if let Some(text) = text {
-            self.key(key);
-            print_string(text, &mut self.0);
-        }
-    }
-
-    pub(crate) fn inner(&mut self, key: &'static str, fill: impl FnOnce(&mut Self)) {
+    pub(crate) fn inner(&mut self, key: &str, fill: impl FnOnce(&mut ObjectWriter)) {
         self.key(key);
         self.fill(fill);
     }
 
-    pub(crate) fn put_some(&mut self, key: &'static str, value: Option<impl Into<Value>>) {
+    pub(crate) fn put_some(&mut self, key: &str, value: Option<impl Serialize>) {
         if let Some(value) = value {
             self.put(key, value);
         }
     }
 
     /// Writes `true`, or omits the key.
-    pub(crate) fn put_flag(&mut self, key: &'static str, flag: bool) {
+    pub(crate) fn put_flag(&mut self, key: &str, flag: bool) {
         self.put_some(key, flag.then_some(true));
     }
 }
@@ -165,77 +139,54 @@ impl Fields {
     }
 }
 
-struct Separators {
-    item: &'static str,
-    key: &'static str,
+/// The output of Python's `json.dumps` with these separators.
+struct PythonFormatter {
+    item: &'static [u8],
+    key: &'static [u8],
 }
 
-const COMPACT: Separators = Separators { item: ",", key: ":" };
-const SPACED: Separators = Separators { item: ", ", key: ": " };
+const COMPACT: PythonFormatter = PythonFormatter { item: b",", key: b":" };
+const SPACED: PythonFormatter = PythonFormatter { item: b", ", key: b": " };
 
-fn print(value: &Value, with: &Separators, out: &mut String) {
-    match value {
-        Value::Null => out.push_str("null"),
-        Value::Bool(true) => out.push_str("true"),
-        Value::Bool(false) => out.push_str("false"),
-        Value::Number(number) if number.is_f64() => out.push_str(&number_text(number)),
-        // Writing into a String cannot fail.
-        Value::Number(number) => drop(write!(out, "{number}")),
-        Value::String(text) => print_string(text, out),
-        Value::Array(items) => {
-            out.push('[');
-            for (i, item) in items.iter().enumerate() {
-                out.push_str(if i == 0 { "" } else { with.item });
-                print(item, with, out);
-            }
-            out.push(']');
+impl Formatter for PythonFormatter {
+    fn begin_array_value<W: Write + ?Sized>(&mut self, out: &mut W, first: bool) -> io::Result<()> {
+        if first { Ok(()) } else { out.write_all(self.item) }
+    }
+
+    fn begin_object_key<W: Write + ?Sized>(&mut self, out: &mut W, first: bool) -> io::Result<()> {
+        self.begin_array_value(out, first)
+    }
+
+    fn begin_object_value<W: Write + ?Sized>(&mut self, out: &mut W) -> io::Result<()> {
+        out.write_all(self.key)
+    }
+
+    fn write_f64<W: Write + ?Sized>(&mut self, out: &mut W, value: f64) -> io::Result<()> {
+        out.write_all(Number::from_f64(value).as_ref().map_or("null".into(), number_text).as_bytes())
+    }
+
+    /// serde_json escapes quotes, backslashes and control characters; Python also escapes everything after `~`.
+    fn write_string_fragment<W: Write + ?Sized>(&mut self, out: &mut W, text: &str) -> io::Result<()> {
+        if text.bytes().all(|byte| byte <= b'~') {
+            return out.write_all(text.as_bytes());
         }
-        Value::Object(object) => print_object(object, with, out),
+        text.encode_utf16().try_for_each(|unit| match u8::try_from(unit) {
+            Ok(byte @ ..=b'~') => out.write_all(&[byte]),
+            Ok(_) | Err(_) => write!(out, "\\u{unit:04x}"),
+        })
     }
 }
 
-fn print_object(object: &Document, with: &Separators, out: &mut String) {
-    out.push('{');
-    for (i, (key, item)) in object.iter().enumerate() {
-        out.push_str(if i == 0 { "" } else { with.item });
-        print_string(key, out);
-        out.push_str(with.key);
-        print(item, with, out);
-    }
-    out.push('}');
+fn print(value: impl Serialize, formatter: PythonFormatter, out: &mut Vec<u8>) {
+    // Writing to a `Vec` cannot fail, and all map keys in this crate are strings.
+    let _ = value.serialize(&mut Serializer::with_formatter(out, formatter));
 }
 
-fn print_string(text: &str, out: &mut String) {
-    out.push('"');
-    // All bytes are looked at, whatever the first is: that is faster.
-    let is_plain = |byte| matches!(byte, b' '..=b'~') && !matches!(byte, b'"' | b'\\');
-    if text.bytes().fold(true, |plain, byte| plain & is_plain(byte)) {
-        out.push_str(text);
-    } else {
-        print_escaped(text, out);
-    }
-    out.push('"');
-}
-
-fn print_escaped(text: &str, out: &mut String) {
-    for c in text.chars() {
-        match c {
-            '"' => out.push_str("\\\""),
-            '\\' => out.push_str("\\\\"),
-            '\n' => out.push_str("\\n"),
-            '\r' => out.push_str("\\r"),
-            '\t' => out.push_str("\\t"),
-            '\u{8}' => out.push_str("\\b"),
-            '\u{c}' => out.push_str("\\f"),
-            ' '..='~' => out.push(c),
-            other => {
-                for unit in other.encode_utf16(&mut [0; 2]) {
-                    // Writing into a String cannot fail.
-                    let _ = write!(out, "\\u{unit:04x}");
-                }
-            }
-        }
-    }
+fn to_string(write: impl FnOnce(&mut Vec<u8>)) -> String {
+    let mut out = Vec::with_capacity(TEXT_CAPACITY);
+    write(&mut out);
+    // The formatter writes only ASCII.
+    String::from_utf8(out).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -248,6 +199,11 @@ mod tests {
         let value = json!({"a": [1, true, null], "b": {"c": "x"}, "d": [], "e": {}});
         assert_eq!(compact(&value), r#"{"a":[1,true,null],"b":{"c":"x"},"d":[],"e":{}}"#);
         assert_eq!(spaced(&value), r#"{"a": [1, true, null], "b": {"c": "x"}, "d": [], "e": {}}"#);
+    }
+
+    #[test]
+    fn floats_have_pythons_format() {
+        assert_eq!(compact(&json!([30.0, 0.5, 1e16, 1e-5, -7])), "[30.0,0.5,1e+16,1e-05,-7]");
     }
 
     #[test]

@@ -28,12 +28,8 @@ impl ZonedTime {
 
     /// `2026-11-23T09:00:00.123456+01:00`; whole seconds without the fraction.
     pub fn iso(&self) -> String {
-        let civil = self.civil();
-        let fraction = match self.at.micros().rem_euclid(1_000_000) {
-            0 => String::new(),
-            micros => format!(".{micros:06}"),
-        };
-        format!("{}T{}{fraction}{}", date_text(civil.date()), time_text(civil), offset_text(self.offset))
+        let fraction = if self.at.micros() % 1_000_000 == 0 { "" } else { "%.6f" };
+        self.format(&format!("%Y-%m-%dT%H:%M:%S{fraction}%:z"))
     }
 
     /// The form for the failover key, the member key and REST.
@@ -41,8 +37,9 @@ impl ZonedTime {
         Schedule { text: self.iso(), at: Some(self.at) }
     }
 
-    fn civil(&self) -> DateTime {
-        self.offset.to_datetime(timestamp(self.at))
+    /// Formats the time with a `strftime` pattern.
+    pub fn format(&self, pattern: &str) -> String {
+        timestamp(self.at).to_zoned_datetime(TimeZone::fixed(self.offset)).strftime(pattern).to_string()
     }
 }
 
@@ -91,20 +88,12 @@ pub fn instant(text: &str) -> Option<Wall> {
 
 /// `2026-11-23 09:00:00.123456+00:00`, the form of PostgreSQL's timestamps in REST bodies.
 pub fn utc_text(at: Wall) -> String {
-    let civil = ZonedTime::utc(at).civil();
-    let micros = at.micros().rem_euclid(1_000_000);
-    format!("{} {}.{micros:06}+00:00", date_text(civil.date()), time_text(civil))
+    ZonedTime::utc(at).format("%Y-%m-%d %H:%M:%S%.6f%:z")
 }
 
 /// `Mon, 23 Nov 2026 09:00:00 GMT`, for the `Date` header.
 pub fn http_date(at: Wall) -> String {
-    const DAYS: [&str; 7] = ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"];
-    const MONTHS: [&str; 12] = ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
-    let civil = ZonedTime::utc(at).civil();
-    // Both are one of seven and one of twelve by type.
-    let day = DAYS[civil.weekday().to_monday_zero_offset() as usize];
-    let month = MONTHS[civil.month() as usize - 1];
-    format!("{day}, {:02} {month} {:04} {} GMT", civil.day(), civil.year(), time_text(civil))
+    ZonedTime::utc(at).format("%a, %d %b %Y %H:%M:%S GMT")
 }
 
 fn local_zone() -> TimeZone {
@@ -115,21 +104,6 @@ fn local_zone() -> TimeZone {
 fn timestamp(at: Wall) -> Timestamp {
     let end = if at.micros() < 0 { Timestamp::MIN } else { Timestamp::MAX };
     Timestamp::from_microsecond(at.micros()).unwrap_or(end)
-}
-
-fn date_text(date: Date) -> String {
-    format!("{:04}-{:02}-{:02}", date.year(), date.month(), date.day())
-}
-
-fn time_text(civil: DateTime) -> String {
-    format!("{:02}:{:02}:{:02}", civil.hour(), civil.minute(), civil.second())
-}
-
-fn offset_text(offset: Offset) -> String {
-    let seconds = offset.seconds();
-    let sign = if seconds < 0 { '-' } else { '+' };
-    let (hours, minutes) = (seconds.abs() / 3600, seconds.abs() / 60 % 60);
-    format!("{sign}{hours:02}:{minutes:02}")
 }
 
 fn parse_rfc2822(text: &str) -> Option<Parsed> {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use hyper::HeaderMap;
 use hyper::StatusCode;
 use hyper::header::AUTHORIZATION;
+use subtle::ConstantTimeEq;
 use tamada_model::Report;
 use tokio::time::timeout;
 
@@ -76,12 +77,9 @@ fn host(url: &str) -> Option<String> {
     tamada_model::host_and_port(url).map(|(host, _)| host)
 }
 
-pub(super) async fn resolve(host: &str, limit: Duration) -> Result<Vec<IpAddr>, String> {
-    match timeout(limit, tokio::net::lookup_host((host, 0))).await {
-        Ok(Ok(addresses)) => Ok(addresses.map(|address| address.ip()).collect()),
-        Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err(format!("no answer within {} seconds", limit.as_secs())),
-    }
+pub(super) async fn resolve(host: &str, limit: Duration) -> std::io::Result<Vec<IpAddr>> {
+    let addresses = timeout(limit, tokio::net::lookup_host((host, 0))).await??;
+    Ok(addresses.map(|address| address.ip()).collect())
 }
 
 fn check_password(policy: &Policy, headers: &HeaderMap) -> Result<(), ApiResponse> {
@@ -90,15 +88,9 @@ fn check_password(policy: &Policy, headers: &HeaderMap) -> Result<(), ApiRespons
         return Err(ApiResponse::unauthorized("no auth header received"));
     };
     match given.as_bytes().strip_prefix(b"Basic ") {
-        Some(given) if same_bytes(given, expected.as_bytes()) => Ok(()),
+        Some(given) if given.ct_eq(expected.as_bytes()).into() => Ok(()),
         Some(_) | None => Err(ApiResponse::unauthorized("not authenticated")),
     }
-}
-
-/// Compares in constant time.
-fn same_bytes(a: &[u8], b: &[u8]) -> bool {
-    let difference = a.iter().zip(b).fold(0, |all, (a, b)| all | std::hint::black_box(a ^ b));
-    a.len() == b.len() && difference == 0
 }
 
 /// A network or a single address. An IPv4-mapped IPv6 address, as a dual-stack socket reports it, is compared as IPv4.
@@ -186,13 +178,5 @@ mod tests {
         for name in ["example.org", "10.0.0.0/33", "10.0.0.0/x", "10.0.0.0/255.0.255.0", ""] {
             assert_eq!(Net::parse(name), None, "{name}");
         }
-    }
-
-    #[test]
-    fn same_bytes_compares_length_and_content() {
-        assert!(same_bytes(b"", b""));
-        assert!(same_bytes(b"abc", b"abc"));
-        assert!(!same_bytes(b"abc", b"abd"));
-        assert!(!same_bytes(b"abc", b"ab"));
     }
 }

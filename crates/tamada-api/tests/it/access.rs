@@ -19,7 +19,13 @@ async fn writes_require_the_password() {
     assert!(response.starts_with(head), "{response}");
     assert!(response.contains("GMT\r\nWww-Authenticate: Basic realm=\"Patroni\"\r\nContent-Type: text/html\r\n\r\n"));
     assert!(response.ends_with("\r\n\r\nno auth header received"), "{response}");
-    for wrong in ["Basic YWRtaW46d3Jvbmc=", "Basic ", "Bearer YWRtaW46czM6Y3JldA==", "YWRtaW46czM6Y3JldA=="] {
+    for wrong in [
+        "Basic YWRtaW46d3Jvbmc=",
+        "Basic ",
+        "Basic YWRtaW46czM6",
+        "Bearer YWRtaW46czM6Y3JldA==",
+        "YWRtaW46czM6Y3JldA==",
+    ] {
         let response = server.call_with("POST", "/reload", &format!("Authorization: {wrong}\r\n"), "").await;
         assert_eq!(response, "401 not authenticated", "{wrong}");
     }

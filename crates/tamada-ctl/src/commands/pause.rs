@@ -6,10 +6,10 @@ use hyper::Method;
 use serde_json::{Value, json};
 use tamada_api::client::Response;
 use tamada_model::MemberName;
+use tamada_net::clock::Deadline;
 use tokio::time::sleep;
 
 use crate::cli::{Args, CLUSTER, WAIT};
-use crate::clock::Deadline;
 use crate::commands::flush::leader_first;
 use crate::commands::reload::loop_wait;
 use crate::context::{Context, Request};

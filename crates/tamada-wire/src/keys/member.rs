@@ -99,12 +99,12 @@ pub fn member_json(member: &Member) -> String {
 
 fn put_member(member: &Member, fields: &mut ObjectWriter) {
     let position = |lsn: Option<Lsn>| lsn.filter(|lsn| !lsn.is_zero()).map(Lsn::bytes);
-    fields.text("conn_url", member.conn_url.as_deref());
-    fields.text("api_url", member.api_url.as_deref());
-    fields.text("state", member.state.as_deref());
-    fields.text("role", member.role.map(Role::text));
-    fields.text("version", member.version.as_deref());
-    fields.text("proxy_url", member.proxy_url.as_deref());
+    fields.put_some("conn_url", member.conn_url.as_deref());
+    fields.put_some("api_url", member.api_url.as_deref());
+    fields.put_some("state", member.state.as_deref());
+    fields.put_some("role", member.role.map(Role::text));
+    fields.put_some("version", member.version.as_deref());
+    fields.put_some("proxy_url", member.proxy_url.as_deref());
     fields.put_some("checkpoint_after_promote", member.checkpoint_after_promote);
     fields.put_some("tags", (!member.tags.0.is_empty()).then(|| member.tags.0.clone()));
     fields.put_flag("pending_restart", member.pending_restart);
@@ -112,7 +112,7 @@ fn put_member(member: &Member, fields: &mut ObjectWriter) {
     fields.put_some("xlog_location", position(member.xlog_location));
     fields.put_some("replay_lsn", position(member.replay_lsn));
     fields.put_some("receive_lsn", position(member.receive_lsn));
-    fields.text("replication_state", member.replication_state.as_deref());
+    fields.put_some("replication_state", member.replication_state.as_deref());
     fields.put_some("timeline", member.timeline.map(Timeline::number));
     fields.put_some("scheduled_restart", member.scheduled_restart.as_ref().map(scheduled_restart_object));
     fields.put_flag("pause", member.pause);

@@ -37,8 +37,7 @@ pub fn status_json(status: &Status) -> String {
     ObjectWriter::object(|object| {
         object.put("optime", status.optime.bytes());
         if !status.slots.is_empty() {
-            object
-                .inner("slots", |slots| status.slots.iter().for_each(|(name, lsn)| slots.put_named(name, lsn.bytes())));
+            object.inner("slots", |slots| status.slots.iter().for_each(|(name, lsn)| slots.put(name, lsn.bytes())));
         }
         if !status.retain_slots.is_empty() {
             let mut names = status.retain_slots.clone();
