@@ -33,6 +33,18 @@ fn change_facts(report: &mut Report, change: impl FnOnce(&mut PostgresFacts)) {
 }
 
 #[test]
+fn the_reference_lists_every_metric_with_its_type() {
+    let page =
+        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/metrics.md")).unwrap();
+    let metrics = metrics_text(&standby(), now());
+    let served: Vec<_> = metrics.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' ')).collect();
+    for (name, kind) in &served {
+        assert!(page.contains(&format!("| `{name}` | {kind} |")), "docs/reference/metrics.md lacks the {kind} {name}");
+    }
+    assert_eq!(page.matches("\n| `patroni_").count(), served.len(), "the page lists a metric that is not served");
+}
+
+#[test]
 fn golden_bodies() {
     check_sample("status-primary.json", &spaced(&status_document(&leader(), now())));
     check_sample("status-replica.json", &spaced(&status_document(&standby(), now())));
