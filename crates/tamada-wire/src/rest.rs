@@ -19,6 +19,6 @@ pub use cluster::{ClusterMode, cluster_document};
 pub use failsafe::{claim_json, parse_claim, parse_failsafe_reply};
 pub use history::history_document;
 pub use metrics::metrics_text;
-pub use peer::peer_answer;
+pub use peer::parse_peer_status;
 pub use status::status_document;
 pub use view::{ReportedState, StatusView, TimedFlags};

@@ -22,7 +22,7 @@ impl PeerRequests {
     pub async fn next(&mut self) -> Option<(MemberName, PeerResponse)> {
         loop {
             match self.0.join_next().await? {
-                Ok(answer) => return Some(answer),
+                Ok(result) => return Some(result),
                 // Only a panic ends the task this way. The member is missing from the results, which counts as
                 // unreachable.
                 Err(error) => warn!("a request to a member ended unexpectedly: {error}"),
@@ -38,8 +38,8 @@ impl Client {
         for (name, url) in urls {
             let (client, name, url) = (self.clone(), name.clone(), url.clone());
             requests.spawn(async move {
-                let answer = client.poll_peer(&name, &url, timeout).await;
-                (name, answer)
+                let result = client.poll_peer(&name, &url, timeout).await;
+                (name, result)
             });
         }
         PeerRequests(requests)
@@ -63,8 +63,8 @@ impl Client {
             });
         }
         let mut replies = BTreeMap::new();
-        while let Some(answer) = requests.join_next().await {
-            match answer {
+        while let Some(result) = requests.join_next().await {
+            match result {
                 Ok((name, reply)) => drop(replies.insert(name, reply)),
                 // Only a panic ends the task this way. A member that is missing from the result has not acknowledged.
                 Err(error) => warn!("a request to a member ended unexpectedly: {error}"),
@@ -92,7 +92,7 @@ impl Client {
         match self.get(url, timeout).await {
             Ok(response) => {
                 info!("Got response from {name} {url}: {}", response.text());
-                tamada_wire::rest::peer_answer(&response.body)
+                tamada_wire::rest::parse_peer_status(&response.body)
             }
             Err(error) => {
                 warn!("Request failed to {name}: GET {url} ({error})");

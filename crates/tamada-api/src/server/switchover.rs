@@ -68,8 +68,8 @@ impl<D: AgentHandle> Server<D> {
         let impossible = |text| ApiResponse::text(StatusCode::PRECONDITION_FAILED, text);
         let candidates = candidates(kind, request, report, cluster).map_err(impossible)?;
         let mut responses = self.agent.client().poll_peers(&candidates, PEER_TIMEOUT);
-        while let Some((name, answer)) = responses.next().await {
-            match ineligibility(&answer, cluster.is_unlocked()) {
+        while let Some((name, response)) = responses.next().await {
+            match ineligibility(&response, cluster.is_unlocked()) {
                 None => return Ok(()),
                 Some(ineligibility) => info!("Member {name} is {ineligibility}"),
             }
@@ -191,8 +191,8 @@ fn candidates(
 }
 
 /// Why a member cannot be promoted, as the words after "Member x is"; `None` if it can.
-fn ineligibility(answer: &PeerResponse, no_leader: bool) -> Option<&'static str> {
-    match answer {
+fn ineligibility(response: &PeerResponse, no_leader: bool) -> Option<&'static str> {
+    match response {
         PeerResponse::Unreachable { .. } | PeerResponse::WithoutWal { .. } | PeerResponse::Starting => {
             Some("not reachable")
         }

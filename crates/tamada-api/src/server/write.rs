@@ -25,7 +25,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 impl<D: AgentHandle> Server<D> {
     pub(super) async fn handle_write(&self, endpoint: Write, request: HttpRequest<Incoming>) -> ApiResponse {
         match self.dispatch(endpoint, request).await {
-            Ok(answer) | Err(answer) => answer,
+            Ok(response) | Err(response) => response,
         }
     }
 
@@ -168,15 +168,15 @@ mod tests {
         time::instant("2026-11-23T09:00:00+00:00").expect("a timestamp")
     }
 
-    fn refusal(answer: &ApiResponse) -> String {
-        match answer {
+    fn refusal(response: &ApiResponse) -> String {
+        match response {
             ApiResponse::Body { status, body, .. } => format!("{} {}", status.as_u16(), String::from_utf8_lossy(body)),
             ApiResponse::StatusOnly(_)
             | ApiResponse::Accepted(_)
             | ApiResponse::Unauthorized(_)
             | ApiResponse::ErrorPage(_)
             | ApiResponse::WithWarnings(..) => {
-                format!("{answer:?}")
+                format!("{response:?}")
             }
         }
     }
@@ -208,8 +208,8 @@ mod tests {
             (json!({"timeout": []}), wrong_timeout),
             (json!({"timeout": 5, "shape": 1, "role": "x"}), "400 Unknown filter for the scheduled restart: shape"),
         ] {
-            let answer = parse_restart(&fixture::object(fields.clone()), now()).expect_err("a refusal");
-            assert_eq!(refusal(&answer), expected, "{fields}");
+            let response = parse_restart(&fixture::object(fields.clone()), now()).expect_err("a refusal");
+            assert_eq!(refusal(&response), expected, "{fields}");
         }
     }
 

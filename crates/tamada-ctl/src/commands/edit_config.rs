@@ -134,8 +134,8 @@ async fn confirm(ctx: &mut Context, args: &Args) -> Result<Confirmation, Failure
 async fn write(ctx: &mut Context, named: &NamedCluster, after: &Document) -> Result<(), Failure> {
     let expected_version = named.cluster.config.as_ref().map(|config| config.version.clone());
     let after = after.clone();
-    let write = ctx.write(named, |store, timeout| {
-        Box::pin(async move { store.set_config(&after, expected_version.as_ref(), timeout).await })
+    let write = ctx.write(named, |dcs, timeout| {
+        Box::pin(async move { dcs.set_config(&after, expected_version.as_ref(), timeout).await })
     });
     match write.await? {
         WriteResult::Conflict => Err(Failure::command("Config modification aborted due to concurrent changes")),

@@ -146,7 +146,7 @@ impl World {
         let mut report = (**member.report.as_ref()?).clone();
         report.update_postgres(Arc::new(self.pg.facts(peer, now, None)));
         let body = json::compact(&rest::status_document(&report, now.mono));
-        Some(rest::peer_answer(body.as_bytes()))
+        Some(rest::parse_peer_status(body.as_bytes()))
     }
 }
 

@@ -8,7 +8,7 @@ use tamada_model::{Lsn, PeerResponse, PeerStatus, Role, Tags, Timeline};
 
 use crate::keys;
 
-pub fn peer_answer(body: &[u8]) -> PeerResponse {
+pub fn parse_peer_status(body: &[u8]) -> PeerResponse {
     let body: Value = match serde_json::from_slice(body) {
         Ok(body) => body,
         Err(error) => return PeerResponse::Unreachable { error: format!("the response is not JSON: {error}") },
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     fn summary(body: &str) -> String {
-        match peer_answer(body.as_bytes()) {
+        match parse_peer_status(body.as_bytes()) {
             PeerResponse::Unreachable { error: reason } | PeerResponse::WithoutWal { error: reason, .. } => reason,
             PeerResponse::Starting => "starting".to_owned(),
             PeerResponse::Answered(peer) => {
@@ -95,7 +95,7 @@ mod tests {
     #[test]
     fn tags_and_watchdog_come_from_the_top_level() {
         let body = r#"{"xlog":{"received_location":1},"tags":{"nofailover":true},"watchdog_failed":true}"#;
-        let PeerResponse::Answered(peer) = peer_answer(body.as_bytes()) else { panic!("no status") };
+        let PeerResponse::Answered(peer) = parse_peer_status(body.as_bytes()) else { panic!("no status") };
         assert!(peer.tags.nofailover() && peer.watchdog_failed);
     }
 }

@@ -60,7 +60,7 @@ fn golden_bodies() {
 fn the_status_document_round_trips_to_a_peer() {
     for report in [leader(), standby()] {
         let body = spaced(&status_document(&report, now()));
-        let PeerResponse::Answered(peer) = peer_answer(body.as_bytes()) else { panic!("no status: {body}") };
+        let PeerResponse::Answered(peer) = parse_peer_status(body.as_bytes()) else { panic!("no status: {body}") };
         assert_eq!(peer.in_recovery, report.name == "b".into());
         assert_eq!(peer.position, if peer.in_recovery { Lsn::new(67419744) } else { Lsn::ZERO });
         assert_eq!(peer.timeline, Timeline::new(5));
@@ -75,7 +75,7 @@ fn the_status_has_the_timeline_fingerprint() {
         change_facts(&mut report, |facts| facts.data = data_with(known, Vec::new()));
         assert_eq!(fields(&report, &["origin"]), json!([published]));
         let body = spaced(&status_document(&report, now()));
-        let PeerResponse::Answered(peer) = peer_answer(body.as_bytes()) else { panic!("no status: {body}") };
+        let PeerResponse::Answered(peer) = parse_peer_status(body.as_bytes()) else { panic!("no status: {body}") };
         assert_eq!(peer.fingerprint, known);
     }
 }
@@ -91,7 +91,7 @@ fn the_status_has_the_recent_timeline_history() {
     }
     change_facts(&mut report, |facts| facts.data = data_with(None, history.clone()));
     let body = spaced(&status_document(&report, now()));
-    let PeerResponse::Answered(peer) = peer_answer(body.as_bytes()) else { panic!("no status: {body}") };
+    let PeerResponse::Answered(peer) = parse_peer_status(body.as_bytes()) else { panic!("no status: {body}") };
     assert_eq!(peer.history, history[2..]);
 }
 
