@@ -18,7 +18,7 @@ pub fn check_value(kind: Kind, value: &Value) -> Result<(), String> {
     match kind {
         Kind::Section | Kind::Map => require(value.is_object(), "is not a dictionary (`key: value` lines below it)"),
         Kind::Text | Kind::Secret | Kind::Scalar | Kind::DataDir | Kind::BinDir | Kind::Binary => {
-            require(is_scalar(value), "is not a text")
+            require(is_scalar(value), "is not a string")
         }
         Kind::Bool | Kind::Truthy => require(boolean(value).is_some(), "is not a boolean (true or false)"),
         Kind::Integer(range) => integer(range, value),
@@ -27,7 +27,7 @@ pub fn check_value(kind: Kind, value: &Value) -> Result<(), String> {
             require(number(value).is_some_and(|seconds| seconds < MAX_SECONDS), "is not a number of seconds")
         }
         Kind::Choice(choices, _) => choice(choices, value),
-        Kind::Texts => require(value.is_string() || is_list_of_scalars(value), "is not a list of texts"),
+        Kind::Texts => require(value.is_string() || is_list_of_scalars(value), "is not a list of strings"),
         Kind::Names => require(value.is_string() || is_list_of_scalars(value), "is not a list of names"),
         Kind::Options => require(value.is_object() || is_list_of_options(value), "is not a list of options"),
         Kind::Maps => require(value.is_array(), "is not a list"),
@@ -36,7 +36,9 @@ pub fn check_value(kind: Kind, value: &Value) -> Result<(), String> {
         Kind::ConnectAddress { port } => address(value, port, "is not host:port, for example 10.0.0.1:8008"),
         Kind::Peer => peers(Some(2379), value),
         Kind::Peers { port } => peers(port, value),
-        Kind::LogFormat => require(value.is_string() || is_list_of_fields(value), "is not a text or a list of fields"),
+        Kind::LogFormat => {
+            require(value.is_string() || is_list_of_fields(value), "is not a string or a list of fields")
+        }
         Kind::WatchdogMode => watchdog_mode(value),
         Kind::SynchronousMode => bool_or_quorum(value, "is not one of off, on, quorum"),
         Kind::FailsafeMode => bool_or_quorum(value, "is not a boolean (true or false) or quorum"),
@@ -102,11 +104,11 @@ fn peers(default_port: Option<u16>, value: &Value) -> Result<(), String> {
         Value::String(text) => split_names(text),
         Value::Array(items) => items.iter().map(scalar_text).collect(),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::Object(_) => {
-            return Err("is not a list of host:port, or a text of them with commas".to_owned());
+            return Err("is not a list of host:port, or a comma-separated string of them".to_owned());
         }
     };
     match items.iter().find(|item| item.contains("://") || hosts_and_port(item, default_port).is_none()) {
-        Some(item) => Err(format!("`{}` in it is not host:port", redact::address(item))),
+        Some(item) => Err(format!("`{}` is not host:port", redact::address(item))),
         None => Ok(()),
     }
 }

@@ -275,7 +275,7 @@ impl Syntax {
 
     fn noun(self) -> &'static str {
         match self {
-            Syntax::Text => "a text",
+            Syntax::Text => "a string",
             Syntax::Integer => "an integer",
             Syntax::Real => "a number",
             Syntax::Bool => "a boolean",

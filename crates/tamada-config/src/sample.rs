@@ -149,10 +149,10 @@ fn bootstrap(document: &Document) -> Vec<String> {
     let Some(Value::Object(dcs)) = at(document, "bootstrap.dcs") else { return Vec::new() };
     let mut lines: Vec<String> = [
         "",
-        "# How a new cluster begins. Once the cluster exists, nothing in this section has any effect.",
+        "# Used only to create a new cluster. This section has no effect once the cluster exists.",
         "bootstrap:",
-        "  # Becomes the dynamic configuration, /<namespace>/<scope>/config in the store, which all members share.",
-        "  # To change it later use `edit-config`; a change here would go unnoticed.",
+        "  # Becomes the dynamic configuration, /<namespace>/<scope>/config in the DCS, which all members share.",
+        "  # Use `tamadactl edit-config` to change it later; changes made here are ignored.",
         "  dcs:",
     ]
     .map(str::to_owned)

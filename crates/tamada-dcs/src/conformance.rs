@@ -152,7 +152,7 @@ fn done(result: WriteResult) -> Result<KeyVersion, String> {
     match result {
         WriteResult::Done(version) => Ok(version),
         other @ (WriteResult::Conflict | WriteResult::Indeterminate(_) | WriteResult::Failed(_)) => {
-            Err(format!("not done: {other:?}"))
+            Err(format!("expected success: {other:?}"))
         }
     }
 }
@@ -161,7 +161,7 @@ fn conflict(result: WriteResult) -> CheckResult {
     match result {
         WriteResult::Conflict => Ok(()),
         other @ (WriteResult::Done(_) | WriteResult::Indeterminate(_) | WriteResult::Failed(_)) => {
-            Err(format!("not beaten: {other:?}"))
+            Err(format!("expected a conflict: {other:?}"))
         }
     }
 }
@@ -171,7 +171,7 @@ fn expect_eq<T: PartialEq + std::fmt::Debug>(what: &str, seen: T, expected: T) -
 }
 
 fn expect(what: &str, condition: bool) -> CheckResult {
-    if condition { Ok(()) } else { Err(format!("not so: {what}")) }
+    if condition { Ok(()) } else { Err(format!("condition not met: {what}")) }
 }
 
 async fn read_cluster(dcs: &Arc<dyn Dcs>) -> Result<Cluster, String> {

@@ -87,7 +87,9 @@ impl<T: KvBackend> KvDcs<T> {
             let result = result.await;
             match &result {
                 WriteResult::Done(_) | WriteResult::Conflict => {}
-                WriteResult::Indeterminate(reason) => error!("{name}: no clear answer from {}: {reason}", T::NAME),
+                WriteResult::Indeterminate(reason) => {
+                    error!("{name}: the outcome of the write to {} is unknown: {reason}", T::NAME)
+                }
                 WriteResult::Failed(reason) => error!("{name}: {reason}"),
             }
             result

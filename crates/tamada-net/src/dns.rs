@@ -45,7 +45,7 @@ impl Dns {
             match share.limit(resolve(*server, &question)).await {
                 Some(Ok(targets)) => return Ok(targets),
                 Some(Err(reason)) => last_error = format!("name server {server}: {reason}"),
-                None => last_error = format!("name server {server}: no answer in time"),
+                None => last_error = format!("name server {server}: timed out"),
             }
         }
         Err(last_error)
@@ -81,7 +81,7 @@ async fn resolve(server: SocketAddr, question: &[u8]) -> Result<Vec<SrvTarget>, 
     match parse_response(&answer)? {
         Some(targets) => Ok(targets),
         None => parse_response(&query_tcp(server, question).await.map_err(io)?)?
-            .ok_or_else(|| "answer cut short".to_owned()),
+            .ok_or_else(|| "the response over TCP is truncated".to_owned()),
     }
 }
 
@@ -113,14 +113,14 @@ async fn query_tcp(server: SocketAddr, question: &[u8]) -> std::io::Result<Vec<u
 
 /// `None` if the response is truncated.
 fn parse_response(answer: &[u8]) -> Result<Option<Vec<SrvTarget>>, String> {
-    let packet = Packet::parse(answer).map_err(|e| format!("not a DNS answer: {e}"))?;
+    let packet = Packet::parse(answer).map_err(|e| format!("invalid DNS response: {e}"))?;
     if packet.has_flags(PacketFlag::TRUNCATION) {
         return Ok(None);
     }
     match packet.rcode() {
         RCODE::NoError => {}
         RCODE::NameError => return Ok(Some(Vec::new())),
-        other => return Err(format!("answered {other:?}")),
+        other => return Err(format!("response code {other:?}")),
     }
     let mut found: Vec<_> = packet
         .answers

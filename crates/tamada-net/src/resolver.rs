@@ -40,7 +40,7 @@ impl Resolver {
             match share.limit(TcpStream::connect(SocketAddr::new(*address, port))).await {
                 Some(Ok(stream)) => return Ok(stream),
                 Some(Err(reason)) => last_error = reason.to_string(),
-                None => last_error = "no connection in time".to_owned(),
+                None => last_error = "connection timed out".to_owned(),
             }
         }
         self.invalidate(host);
@@ -67,7 +67,7 @@ impl Resolver {
         match &entry.last_error {
             _ if !entry.addresses.is_empty() => Ok(entry.addresses.clone()),
             Some(last_error) if ended => Err(format!("host {host}: {last_error}")),
-            Some(_) | None => Err(format!("host {host}: no answer from the resolver")),
+            Some(_) | None => Err(format!("host {host}: the name lookup timed out")),
         }
     }
 
@@ -135,6 +135,6 @@ mod tests {
         names.lock().insert("new".into(), CacheEntry { in_flight: Some(in_flight), ..CacheEntry::default() });
         let brief = || Deadline::after(Duration::from_millis(20));
         assert_eq!(names.addresses("node", brief()).await.unwrap(), vec![address]);
-        assert!(names.addresses("new", brief()).await.unwrap_err().contains("no answer from the resolver"));
+        assert!(names.addresses("new", brief()).await.unwrap_err().contains("the name lookup timed out"));
     }
 }

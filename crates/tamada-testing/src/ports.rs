@@ -65,14 +65,14 @@ mod tests {
         assert_eq!(ports.len(), 50);
         for port in ports {
             assert!(hold(port).is_none(), "{port} is held");
-            TcpListener::bind(("127.0.0.1", port)).expect("nobody listens there");
+            TcpListener::bind(("127.0.0.1", port)).expect("the port is free");
         }
     }
 
     #[test]
     fn a_port_in_use_is_not_given() {
         let port = free_port();
-        let _taken = TcpListener::bind(("127.0.0.1", port)).expect("nobody listens there");
+        let _taken = TcpListener::bind(("127.0.0.1", port)).expect("the port is free");
         assert!(!reserve(port));
     }
 
@@ -81,6 +81,6 @@ mod tests {
         let ports = candidates(&(32_768..=60_999));
         assert_eq!((ports.first(), ports.last()), (Some(&10_000), Some(&65_535)));
         assert!(!ports.iter().any(|port| (32_768..=60_999).contains(port)));
-        assert_eq!(candidates(&(1024..=65_535)).len(), 55_536, "better than nothing");
+        assert_eq!(candidates(&(1024..=65_535)).len(), 55_536, "falls back to all unprivileged ports");
     }
 }

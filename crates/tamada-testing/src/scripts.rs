@@ -11,8 +11,8 @@ use std::process::{Command, Stdio};
 pub fn write_script(path: &Path, text: &str) {
     let mut install = Command::new("install");
     install.args(["-m", "755", "/dev/stdin"]).arg(path).stdin(Stdio::piped());
-    let mut installing = install.spawn().expect("install belongs to every system");
-    let mut input = installing.stdin.take().expect("it was asked for");
+    let mut installing = install.spawn().expect("install(1) is available");
+    let mut input = installing.stdin.take().expect("stdin is piped");
     input.write_all(text.as_bytes()).expect("install reads to the end");
     drop(input);
     let ended = installing.wait().expect("it is our child");

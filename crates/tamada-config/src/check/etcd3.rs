@@ -51,7 +51,7 @@ pub fn endpoints(effective: &Document) -> Result<EtcdEndpoints, String> {
         (None, _) => listed_hosts(effective),
     };
     if hosts.is_empty() && srv.is_none() {
-        return Err("says nothing about where etcd is: give hosts, host, url, proxy or srv".to_owned());
+        return Err("has no address: set hosts, host, url, proxy or srv".to_owned());
     }
     Ok(EtcdEndpoints { srv, hosts })
 }

@@ -40,26 +40,33 @@ pub fn problems(effective: &Document) -> Vec<(&'static str, String)> {
     let raft = raft(effective);
     let mut problems = Vec::new();
     if raft.voters().is_empty() && text(effective, "raft.self_addr").is_none() {
-        let problem = "says nothing about where the store is: give self_addr for a voter of our own, partner_addrs for \
-                    the others, or both";
+        let problem = "has no address: set self_addr to run a voter on this member, partner_addrs for the other \
+         voters, or both";
         problems.push(("raft", problem.to_owned()));
     }
     if raft.voter.as_ref().is_some_and(|voter| is_wildcard(&voter.self_addr)) {
-        let problem = "is not where others can reach us: give an address of this host; to listen on all of them, say \
-                    `bind_addr: 0.0.0.0:2222` besides";
+        let problem = "is a wildcard address, which other voters cannot connect to: use an address of this host, and \
+         set raft.bind_addr to listen on all interfaces";
         problems.push(("raft.self_addr", problem.to_owned()));
     }
     if let Some(wildcard) = raft.partners.iter().find(|partner| is_wildcard(partner)) {
-        problems.push(("raft.partner_addrs", format!("`{wildcard}` in it is not the address of a host")));
+        problems.push((
+            "raft.partner_addrs",
+            format!("`{wildcard}` is a wildcard address; use the address of the voter's host"),
+        ));
     }
     if raft.etcd_addr.is_some() && raft.etcd_addr.as_deref() == raft.voter.as_ref().map(bind_address) {
-        problems.push(("raft.etcd_addr", "is where our voter listens: give it another port".to_owned()));
+        problems.push(("raft.etcd_addr", "is the address that the voter listens on: use another port".to_owned()));
     }
     if raft.voter.is_some() && raft.tls.cert.is_none() && (raft.tls.ca.is_some() || raft.tls.key.is_some()) {
-        problems.push(("raft.cert", "is missing: a voter that speaks TLS shows a certificate".to_owned()));
+        problems.push((
+            "raft.cert",
+            "is missing: a voter needs a certificate when raft.cacert or raft.key is set".to_owned(),
+        ));
     }
     if is_inside_postgres(&raft, effective) {
-        let problem = "lies inside postgresql.data_dir, which is emptied for a new clone: give a directory of its own";
+        let problem = "is inside postgresql.data_dir, which is deleted when the member is reinitialized: use a \
+         separate directory";
         problems.push(("raft.data_dir", problem.to_owned()));
     }
     problems
@@ -72,15 +79,15 @@ pub fn warnings(raft: &RaftConfig, effective: &Document) -> Vec<String> {
         (
             voters.is_multiple_of(2),
             format!(
-                "raft: {voters} voters survive the loss of no more of them than {} would; add or remove one, for \
-                 instance a voter without PostgreSQL (`tamada voter`)",
+                "raft: {voters} voters tolerate no more failures than {}; use an odd number, for example by adding a \
+                 voter without PostgreSQL (`tamada voter`)",
                 voters.saturating_sub(1)
             ),
         ),
         (
             raft.voter.is_some() && text(effective, "raft.data_dir").is_none(),
-            "raft.data_dir is not set: our voter keeps the store in the current directory, and will miss it when it is \
-             started in another one"
+            "raft.data_dir is not set: the voter keeps its data in the working directory, and will not find it if it \
+             is started in another one"
                 .to_owned(),
         ),
         (
@@ -89,7 +96,8 @@ pub fn warnings(raft: &RaftConfig, effective: &Document) -> Vec<String> {
         ),
         (
             raft.voter.is_some() && raft.password.is_none() && raft.tls.ca.is_none(),
-            "raft: neither password nor cacert is set: whoever can connect to our voter can read and write the store"
+            "raft: neither password nor cacert is set: any client that can connect to the voter can read and write \
+             the DCS"
                 .to_owned(),
         ),
     ];

@@ -43,23 +43,23 @@ pub fn missing_or_conflicting(local: &LocalConfig, effective: &Document) -> Vec<
             errors.push(error_at(local, path, format!("is missing: {what}")));
         }
     };
-    missing("name", "give this member a name that is unique in its cluster");
-    missing("scope", "give the name of the cluster");
-    missing("restapi.listen", "give the address of the REST API, for example 0.0.0.0:8008");
-    missing("postgresql.listen", "give the addresses of PostgreSQL, for example 0.0.0.0:5432");
-    missing("postgresql.data_dir", "give the data directory of PostgreSQL");
+    missing("name", "set a member name that is unique in the cluster");
+    missing("scope", "set the name of the cluster");
+    missing("restapi.listen", "set the address of the REST API, for example 0.0.0.0:8008");
+    missing("postgresql.listen", "set the listen address of PostgreSQL, for example 0.0.0.0:5432");
+    missing("postgresql.data_dir", "set the data directory of PostgreSQL");
     missing(
         "postgresql.authentication.replication",
-        "give the user for replication: `username`, and `password` if it has one",
+        "set the replication user's `username`, and its `password` if it has one",
     );
     if local.environment().get("HOME").is_none() {
-        missing("postgresql.pgpass", "HOME is not set, so give the path of the password file that we may write");
+        missing("postgresql.pgpass", "HOME is not set, so set the path of the password file that the agent writes");
     }
     errors.extend(incomplete_credentials(local, effective));
     errors.extend(name_is_reserved(local, effective));
     errors.extend(dcs_errors(local, effective));
     if at(effective, "citus.group").is_some() && at(effective, "citus.database").is_some() {
-        errors.push(error_at(local, "citus", "is not supported yet: remove the section".to_owned()));
+        errors.push(error_at(local, "citus", "is not supported: remove the section".to_owned()));
     }
     errors
 }
@@ -103,14 +103,14 @@ pub fn dcs_errors(local: &LocalConfig, effective: &Document) -> Vec<ValidationEr
         Some("raft") => raft::problems(effective),
         Some(dcs) => {
             let supported = SUPPORTED_DCS.join(" and ");
-            vec![(dcs, format!("is not supported yet: the stores that this version can use are {supported}"))]
+            vec![(dcs, format!("is not supported: the supported DCS sections are {supported}"))]
         }
     };
     problems.into_iter().map(|(path, problem)| error_at(local, path, problem)).collect()
 }
 
 fn no_dcs(local: &LocalConfig) -> ValidationError {
-    let problem = "no configuration store: give a section `raft` for the embedded one, with self_addr, partner_addrs \
-                   and data_dir, or say where another is, for example `etcd3: {hosts: 'a:2379,b:2379,c:2379'}`";
+    let problem = "no DCS is configured: add a `raft` section with self_addr, partner_addrs and data_dir for the \
+     embedded store, or an `etcd3` section, for example `etcd3: {hosts: 'a:2379,b:2379,c:2379'}`";
     ValidationError { path: String::new(), location: local.location(""), problem: problem.to_owned() }
 }

@@ -31,7 +31,7 @@ pub fn check_for_voter(local: &LocalConfig) -> Result<VoterSettings, Vec<Validat
     let raft = raft::raft(document);
     let Some(voter) = raft.voter.clone().filter(|_| errors.is_empty()) else {
         if errors.is_empty() {
-            let what = "is missing: give the address at which the other voters reach this one, for example \
+            let what = "is missing: set the address at which the other voters reach this one, for example \
                         `raft: {self_addr: '10.0.0.3:2222', partner_addrs: ['10.0.0.1:2222', '10.0.0.2:2222'], \
                         data_dir: /var/lib/tamada}`";
             errors.push(to_error(("raft.self_addr", what.to_owned())));

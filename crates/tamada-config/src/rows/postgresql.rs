@@ -5,23 +5,24 @@ use super::{Kind, Range, Row, both, local};
 const SECONDS: Kind = Kind::Integer(Range::from(0));
 
 pub(super) const ADDRESSES: &[Row] = &[
-    both("postgresql", Kind::Section, "How this member's PostgreSQL is run.").required(),
-    local("postgresql.listen", Kind::Listen { many: true }, "Addresses and port: `listen_addresses` and `port`.")
+    both("postgresql", Kind::Section, "Settings of this member's PostgreSQL.").required(),
+    local("postgresql.listen", Kind::Listen { many: true }, "Sets PostgreSQL's `listen_addresses` and `port`.")
         .required()
         .postgres_restart()
         .env("PATRONI_POSTGRESQL_LISTEN"),
     local(
         "postgresql.connect_address",
         Kind::ConnectAddress { port: Some(5432) },
-        "Address under which others reach this PostgreSQL.",
+        "Address at which other members and clients reach this PostgreSQL.",
     )
     .required()
-    .default("local address and port")
+    .default("postgresql.listen")
     .env("PATRONI_POSTGRESQL_CONNECT_ADDRESS"),
     local(
         "postgresql.proxy_address",
         Kind::ConnectAddress { port: Some(5432) },
-        "Address of a pooler before this PostgreSQL; published.",
+        "Address of a connection pooler in front of this PostgreSQL. Only published, as `proxy_url` in the member \
+         key.",
     )
     .env("PATRONI_POSTGRESQL_PROXY_ADDRESS"),
 ];
@@ -35,11 +36,15 @@ pub(super) const ROWS: &[Row] = &[
         .restart()
         .default("postgresql.data_dir")
         .env("PATRONI_POSTGRESQL_CONFIG_DIR"),
-    local("postgresql.pgpass", Kind::Scalar, "Password file that we write for libpq.")
-        .restart()
-        .default("~/pgpass")
-        .env("PATRONI_POSTGRESQL_PGPASS"),
-    both("postgresql.bin_name", Kind::Section, "Other names of PostgreSQL's programs.").restart(),
+    local(
+        "postgresql.pgpass",
+        Kind::Scalar,
+        "Password file that the agent writes for PostgreSQL and its programs. An existing file is overwritten.",
+    )
+    .restart()
+    .default("~/pgpass")
+    .env("PATRONI_POSTGRESQL_PGPASS"),
+    both("postgresql.bin_name", Kind::Section, "Alternative names of PostgreSQL's programs.").restart(),
     both("postgresql.bin_name.pg_ctl", Kind::Binary, "Name of pg_ctl.").restart().env("PATRONI_POSTGRESQL_BIN_PG_CTL"),
     both("postgresql.bin_name.initdb", Kind::Binary, "Name of initdb.").restart().env("PATRONI_POSTGRESQL_BIN_INITDB"),
     both("postgresql.bin_name.pg_controldata", Kind::Binary, "Name of pg_controldata.")
@@ -64,59 +69,121 @@ pub(super) const ROWS: &[Row] = &[
     both("postgresql.config_base_name", Kind::Scalar, "Name of the configuration file without `.conf`.")
         .restart()
         .default("postgresql"),
-    both("postgresql.database", Kind::Scalar, "Database for our own connections.").default("postgres"),
-    both("postgresql.krbsrvname", Kind::Scalar, "Kerberos service name for connections."),
+    both("postgresql.database", Kind::Scalar, "Database that the agent connects to.").default("postgres"),
+    both("postgresql.krbsrvname", Kind::Scalar, "libpq's `krbsrvname` for replication connections."),
     both(
         "postgresql.parameters",
         Kind::Map,
-        "Parameters of PostgreSQL; those that all members must share only in the store.",
+        "PostgreSQL parameters. Those that must be equal on all members can only be set in the dynamic configuration.",
     ),
-    local("postgresql.parameters.unix_socket_directories", Kind::Text, "Directories of the Unix socket.")
+    local("postgresql.parameters.unix_socket_directories", Kind::Text, "Directories of PostgreSQL's Unix sockets.")
         .postgres_restart(),
-    both("postgresql.parameters_primary", Kind::Map, "Parameters while primary."),
-    both("postgresql.parameters_replica", Kind::Map, "Parameters while replica."),
-    both("postgresql.parameters_standby_leader", Kind::Map, "Parameters while standby leader."),
-    both("postgresql.pg_hba", Kind::Texts, "Lines of pg_hba.conf; without them the file is left alone."),
-    both("postgresql.pg_hba_primary", Kind::Texts, "Lines of pg_hba.conf while primary."),
-    both("postgresql.pg_hba_replica", Kind::Texts, "Lines of pg_hba.conf while replica."),
-    both("postgresql.pg_hba_standby_leader", Kind::Texts, "Lines of pg_hba.conf while standby leader."),
-    both("postgresql.pg_ident", Kind::Texts, "Lines of pg_ident.conf; without them the file is left alone."),
-    both("postgresql.pg_ident_primary", Kind::Texts, "Lines of pg_ident.conf while primary."),
-    both("postgresql.pg_ident_replica", Kind::Texts, "Lines of pg_ident.conf while replica."),
-    both("postgresql.pg_ident_standby_leader", Kind::Texts, "Lines of pg_ident.conf while standby leader."),
-    both("postgresql.recovery_conf", Kind::Map, "Further recovery settings of a replica, such as `restore_command`."),
-    both("postgresql.create_replica_methods", Kind::Names, "Ways to make a replica, tried in order.")
-        .default("[basebackup]"),
+    both("postgresql.parameters_primary", Kind::Map, "Overrides of `parameters` on a primary."),
+    both("postgresql.parameters_replica", Kind::Map, "Overrides of `parameters` on a replica."),
+    both("postgresql.parameters_standby_leader", Kind::Map, "Overrides of `parameters` on a standby leader."),
+    both("postgresql.pg_hba", Kind::Texts, "Lines of pg_hba.conf. If unset, the file is not changed."),
+    both("postgresql.pg_hba_primary", Kind::Texts, "Replaces `pg_hba` on a primary."),
+    both("postgresql.pg_hba_replica", Kind::Texts, "Replaces `pg_hba` on a replica."),
+    both("postgresql.pg_hba_standby_leader", Kind::Texts, "Replaces `pg_hba` on a standby leader."),
+    both("postgresql.pg_ident", Kind::Texts, "Lines of pg_ident.conf. If unset, the file is not changed."),
+    both("postgresql.pg_ident_primary", Kind::Texts, "Replaces `pg_ident` on a primary."),
+    both("postgresql.pg_ident_replica", Kind::Texts, "Replaces `pg_ident` on a replica."),
+    both("postgresql.pg_ident_standby_leader", Kind::Texts, "Replaces `pg_ident` on a standby leader."),
+    both(
+        "postgresql.recovery_conf",
+        Kind::Map,
+        "Additional recovery settings of a replica, such as `restore_command`.",
+    ),
+    both(
+        "postgresql.create_replica_methods",
+        Kind::Names,
+        "Methods to create a replica, tried in order: `basebackup`, or the name of a custom method's section.",
+    )
+    .default("[basebackup]"),
     both("postgresql.create_replica_method", Kind::Names, "Old name of `create_replica_methods`."),
     both("postgresql.basebackup", Kind::Options, "Options of pg_basebackup."),
-    both("postgresql.callbacks", Kind::Section, "Commands to run after events, with action, role and scope."),
+    both(
+        "postgresql.callbacks",
+        Kind::Section,
+        "Commands that run after events. Their arguments are the event, the role and the scope.",
+    ),
     both("postgresql.callbacks.on_start", Kind::Scalar, "After PostgreSQL has started."),
     both("postgresql.callbacks.on_stop", Kind::Scalar, "After PostgreSQL has stopped."),
     both("postgresql.callbacks.on_restart", Kind::Scalar, "After PostgreSQL has restarted."),
-    both("postgresql.callbacks.on_reload", Kind::Scalar, "After PostgreSQL has read its configuration again."),
+    both("postgresql.callbacks.on_reload", Kind::Scalar, "After PostgreSQL has reloaded its configuration."),
     both("postgresql.callbacks.on_role_change", Kind::Scalar, "After the role has changed."),
-    both("postgresql.pre_promote", Kind::Scalar, "Command before a promotion; if it fails, the lock is released."),
-    both("postgresql.before_stop", Kind::Scalar, "Command before PostgreSQL is stopped."),
-    both("postgresql.pg_ctl_timeout", SECONDS, "Seconds to wait for start, stop and promotion.").default("60"),
-    both("postgresql.use_pg_rewind", Kind::Bool, "Bring back a diverged member by pg_rewind.").default("false"),
+    both(
+        "postgresql.pre_promote",
+        Kind::Scalar,
+        "Command that runs before a promotion. If it fails, the member releases the leader lock and is not promoted.",
+    ),
+    both(
+        "postgresql.before_stop",
+        Kind::Scalar,
+        "Command that runs before PostgreSQL is stopped. Its exit code is only logged.",
+    ),
+    both(
+        "postgresql.pg_ctl_timeout",
+        SECONDS,
+        "Seconds to wait for PostgreSQL to start, when no other timeout applies.",
+    )
+    .default("60"),
+    both(
+        "postgresql.use_pg_rewind",
+        Kind::Bool,
+        "Run pg_rewind on a member that has diverged from the leader. Needs `wal_log_hints` or data checksums.",
+    )
+    .default("false"),
     both("postgresql.rewind", Kind::Options, "Options of pg_rewind."),
-    both("postgresql.remove_data_directory_on_rewind_failure", Kind::Truthy, "Copy anew when pg_rewind fails.")
-        .default("false"),
+    both(
+        "postgresql.remove_data_directory_on_rewind_failure",
+        Kind::Truthy,
+        "Delete the data directory and reinitialize the member if pg_rewind fails.",
+    )
+    .default("false"),
     both(
         "postgresql.remove_data_directory_on_diverged_timelines",
         Kind::Truthy,
-        "Copy anew when the member has diverged and pg_rewind is not used.",
+        "Delete the data directory and reinitialize a diverged member if pg_rewind cannot be used or fails.",
     )
     .default("false"),
-    both("postgresql.use_unix_socket", Kind::Truthy, "Connect to the own PostgreSQL by its Unix socket.")
-        .default("false"),
-    both("postgresql.use_unix_socket_repl", Kind::Truthy, "The same for replication connections.").default("false"),
-    both("postgresql.<method>", Kind::Section, "A custom way to make a replica."),
-    both("postgresql.<method>.command", Kind::Scalar, "Command, with its arguments.").default("the name of the method"),
-    both("postgresql.<method>.keep_data", Kind::Truthy, "Leave the data directory before and after a failure.")
-        .default("false"),
-    both("postgresql.<method>.no_params", Kind::Truthy, "Do not add the four standard arguments.").default("false"),
-    both("postgresql.<method>.no_leader", Kind::Truthy, "Works without a running member.").default("false"),
+    both(
+        "postgresql.use_unix_socket",
+        Kind::Truthy,
+        "The agent connects to the local PostgreSQL through its Unix socket.",
+    )
+    .default("false"),
+    both(
+        "postgresql.use_unix_socket_repl",
+        Kind::Truthy,
+        "The agent's replication connections to the local PostgreSQL use its Unix socket.",
+    )
+    .default("false"),
+    both(
+        "postgresql.<method>",
+        Kind::Section,
+        "A custom method to create a replica. Its keys are passed to the command as `--key=value`.",
+    ),
+    both("postgresql.<method>.command", Kind::Scalar, "Command that creates the replica, with its arguments.")
+        .default("<method>"),
+    both(
+        "postgresql.<method>.keep_data",
+        Kind::Truthy,
+        "Do not empty the data directory before the command runs or after it fails.",
+    )
+    .default("false"),
+    both(
+        "postgresql.<method>.no_params",
+        Kind::Truthy,
+        "Do not add `--scope`, `--role`, `--datadir` and `--connstring`.",
+    )
+    .default("false"),
+    both(
+        "postgresql.<method>.no_leader",
+        Kind::Truthy,
+        "The method works without a running leader or replica, for example from a backup.",
+    )
+    .default("false"),
 ];
 
 macro_rules! user {
@@ -125,16 +192,16 @@ macro_rules! user {
             local(concat!("postgresql.authentication.", $user), Kind::Section, $help)$(.$refine())*,
             user!(name $user, $env).required(),
             user!(key $user, $env, "password", "PASSWORD", Kind::Secret, "Password."),
-            user!(key $user, $env, "sslmode", "SSLMODE", Kind::Scalar, "Whether TLS is used."),
-            user!(key $user, $env, "sslcert", "SSLCERT", Kind::Scalar, "Client certificate."),
-            user!(key $user, $env, "sslkey", "SSLKEY", Kind::Scalar, "Its key."),
-            user!(key $user, $env, "sslpassword", "SSLPASSWORD", Kind::Secret, "Password of that key; PostgreSQL 13."),
-            user!(key $user, $env, "sslrootcert", "SSLROOTCERT", Kind::Scalar, "Certificate authorities."),
-            user!(key $user, $env, "sslcrl", "SSLCRL", Kind::Scalar, "Revoked certificates."),
-            user!(key $user, $env, "sslcrldir", "SSLCRLDIR", Kind::Scalar, "Directory of them; PostgreSQL 14."),
-            user!(key $user, $env, "gssencmode", "GSSENCMODE", Kind::Scalar, "Whether GSS encrypts; PostgreSQL 12."),
-            user!(key $user, $env, "channel_binding", "CHANNEL_BINDING", Kind::Scalar, "PostgreSQL 13."),
-            user!(key $user, $env, "sslnegotiation", "SSLNEGOTIATION", Kind::Scalar, "PostgreSQL 17."),
+            user!(key $user, $env, "sslmode", "SSLMODE", Kind::Scalar, "libpq's `sslmode`."),
+            user!(key $user, $env, "sslcert", "SSLCERT", Kind::Scalar, "Client certificate file."),
+            user!(key $user, $env, "sslkey", "SSLKEY", Kind::Scalar, "Private key file."),
+            user!(key $user, $env, "sslpassword", "SSLPASSWORD", Kind::Secret, "Password of the key (PostgreSQL 13+)."),
+            user!(key $user, $env, "sslrootcert", "SSLROOTCERT", Kind::Scalar, "CA file, or `system`."),
+            user!(key $user, $env, "sslcrl", "SSLCRL", Kind::Scalar, "Certificate revocation list."),
+            user!(key $user, $env, "sslcrldir", "SSLCRLDIR", Kind::Scalar, "Directory of CRLs (PostgreSQL 14+)."),
+            user!(key $user, $env, "gssencmode", "GSSENCMODE", Kind::Scalar, "`disable` or `prefer` (PostgreSQL 12+)."),
+            user!(key $user, $env, "channel_binding", "CHANNEL_BINDING", Kind::Scalar, "As in libpq (PostgreSQL 13+)."),
+            user!(key $user, $env, "sslnegotiation", "SSLNEGOTIATION", Kind::Scalar, "As in libpq (PostgreSQL 17+)."),
         ]
     };
     (name $user:literal, $env:literal) => {
@@ -146,12 +213,15 @@ macro_rules! user {
     };
 }
 
-const REPLICATION: [Row; 13] = user!("replication", "REPLICATION", "Who streams and copies.", required);
-const SUPERUSER: [Row; 13] = user!("superuser", "SUPERUSER", "Who manages PostgreSQL.", required);
-const REWIND: [Row; 13] = user!("rewind", "REWIND", "Who runs pg_rewind; without it the superuser.",);
+const REPLICATION: [Row; 13] =
+    user!("replication", "REPLICATION", "The user for streaming replication and base backups.", required);
+const SUPERUSER: [Row; 13] =
+    user!("superuser", "SUPERUSER", "The superuser, with which the agent manages PostgreSQL.", required);
+const REWIND: [Row; 13] = user!("rewind", "REWIND", "The user for pg_rewind. If unset, the superuser is used.",);
 
 pub(super) const AUTHENTICATION: &[Row] = &{
-    let section = local("postgresql.authentication", Kind::Section, "How we log in to PostgreSQL.").required();
+    let section =
+        local("postgresql.authentication", Kind::Section, "The PostgreSQL users that the agent logs in as.").required();
     let mut rows = [section; 40];
     let mut at = 0;
     while at < 13 {

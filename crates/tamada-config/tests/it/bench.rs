@@ -49,7 +49,7 @@ scope: bench
 #[test]
 fn the_benchmark_configuration_is_valid() {
     let local = TempDir::new().load(BENCH);
-    let checked = check(&local, None).expect("no complaint");
+    let checked = check(&local, None).expect("the configuration is valid");
     assert_eq!(checked.warnings, Vec::<String>::new());
     assert_eq!(checked.settings.ttl, Duration::from_secs(5));
     assert_eq!(checked.settings.loop_wait, Duration::from_secs(1));
@@ -73,7 +73,7 @@ fn the_benchmark_configuration_is_valid() {
 #[test]
 fn tamadactl_accepts_it_too() {
     let local = TempDir::new().load(BENCH);
-    let checked = check_for_ctl(&local, None).expect("no complaint");
+    let checked = check_for_ctl(&local, None).expect("the configuration is valid");
     assert_eq!(checked.scope.as_deref(), Some("bench"));
     assert_eq!(checked.dcs_scope("other").base, "/service/other");
 }

@@ -63,9 +63,9 @@ fn certificates_and_users() {
 #[test]
 fn an_invalid_etcd3_section_is_refused() {
     let table = [
-        ("{}", "etcd3: says nothing about where etcd is: give hosts, host, url, proxy or srv"),
+        ("{}", "etcd3: has no address: set hosts, host, url, proxy or srv"),
         ("{url: 'h:2379'}", "etcd3: proxy or url is not a URL such as https://host:2379"),
-        ("{hosts: 'http://h:2379'}", "etcd3.hosts: `http://h:2379` in it is not host:port"),
+        ("{hosts: 'http://h:2379'}", "etcd3.hosts: `http://h:2379` is not host:port"),
         ("{hosts: a, protocol: ftp}", "etcd3: protocol must be http or https"),
     ];
     for (section, expected) in table {
@@ -87,7 +87,7 @@ fn tamadactl_needs_only_the_dcs() {
     let local = TempDir::new().load(
         "etcd3: {hosts: h}\nrestapi: {authentication: {username: u, password: p}, cafile: /ca}\nctl: {insecure: on}\n",
     );
-    let checked = check_for_ctl(&local, None).expect("enough for the tool");
+    let checked = check_for_ctl(&local, None).expect("enough for tamadactl");
     assert_eq!(checked.scope, None);
     assert_eq!(checked.namespace, "service");
     assert!(checked.ctl.insecure);
@@ -111,15 +111,12 @@ fn the_dcs_url_replaces_the_configured_dcs() {
             .collect::<Vec<_>>()
     };
     assert_eq!(messages("ftp://x"), ["Unknown dcs scheme: ftp"]);
-    assert!(
-        messages("x")[0]
-            .ends_with("etcd: is not supported yet: the stores that this version can use are etcd3 and raft")
-    );
+    assert!(messages("x")[0].ends_with("etcd: is not supported: the supported DCS sections are etcd3 and raft"));
 }
 
 #[test]
 fn tamadactl_reports_a_missing_dcs() {
     let local = tamada_config::load(None, crate::fixture::variables(&[])).expect("nothing");
     let messages = check_for_ctl(&local, None).expect_err("no store");
-    assert!(messages[0].to_string().starts_with("no configuration store"), "{}", messages[0]);
+    assert!(messages[0].to_string().starts_with("no DCS is configured"), "{}", messages[0]);
 }

@@ -9,17 +9,18 @@ fn all_missing_keys_are_reported_at_once() {
     assert_eq!(
         errors_of("log: {level: INFO}\n", None),
         [
-            "patroni.yml: name: is missing: give this member a name that is unique in its cluster",
-            "patroni.yml: scope: is missing: give the name of the cluster",
-            "patroni.yml: restapi.listen: is missing: give the address of the REST API, for example 0.0.0.0:8008",
-            "patroni.yml: postgresql.listen: is missing: give the addresses of PostgreSQL, for example 0.0.0.0:5432",
-            "patroni.yml: postgresql.data_dir: is missing: give the data directory of PostgreSQL",
-            "patroni.yml: postgresql.authentication.replication: is missing: give the user for replication: \
-             `username`, and `password` if it has one",
-            "patroni.yml: postgresql.pgpass: is missing: HOME is not set, so give the path of the password file that we \
-             may write",
-            "patroni.yml: no configuration store: give a section `raft` for the embedded one, with self_addr, \
-             partner_addrs and data_dir, or say where another is, for example \
+            "patroni.yml: name: is missing: set a member name that is unique in the cluster",
+            "patroni.yml: scope: is missing: set the name of the cluster",
+            "patroni.yml: restapi.listen: is missing: set the address of the REST API, for example 0.0.0.0:8008",
+            "patroni.yml: postgresql.listen: is missing: set the listen address of PostgreSQL, for example \
+             0.0.0.0:5432",
+            "patroni.yml: postgresql.data_dir: is missing: set the data directory of PostgreSQL",
+            "patroni.yml: postgresql.authentication.replication: is missing: set the replication user's `username`, \
+             and its `password` if it has one",
+            "patroni.yml: postgresql.pgpass: is missing: HOME is not set, so set the path of the password file that \
+             the agent writes",
+            "patroni.yml: no DCS is configured: add a `raft` section with self_addr, partner_addrs and data_dir for \
+             the embedded store, or an `etcd3` section, for example \
              `etcd3: {hosts: 'a:2379,b:2379,c:2379'}`",
         ]
     );
@@ -38,7 +39,7 @@ fn each_invalid_value_is_reported_with_its_line() {
             "patroni.yml:20: ctl.insecure: is not a boolean (true or false)",
             "patroni.yml:13: postgresql.proxy_address: is not host:port, for example 10.0.0.1:8008",
             "patroni.yml:12: postgresql.parameters: is not a dictionary (`key: value` lines below it)",
-            "patroni.yml:15: postgresql.pg_hba: is not a list of texts",
+            "patroni.yml:15: postgresql.pg_hba: is not a list of strings",
             "patroni.yml:11: postgresql.pg_ctl_timeout: is not an integer",
             "patroni.yml:14: postgresql.use_pg_rewind: is not a boolean (true or false)",
             "patroni.yml:19: watchdog.mode: is not one of off, automatic, required",
@@ -53,12 +54,10 @@ fn an_empty_configuration_gives_one_error() {
 
 #[test]
 fn a_missing_file_is_named() {
-    let local = load(Some("/nonexistent/patroni.yml".as_ref()), Environment::default()).expect("nothing to fail at");
+    let local = load(Some("/nonexistent/patroni.yml".as_ref()), Environment::default())
+        .expect("a missing file is reported by check");
     let messages = check(&local, None).expect_err("nothing there");
-    assert_eq!(
-        format_errors(&messages),
-        "Config is empty. /nonexistent/patroni.yml does not exist, and no variable says anything."
-    );
+    assert_eq!(format_errors(&messages), "configuration file /nonexistent/patroni.yml not found");
 }
 
 #[test]
@@ -82,9 +81,7 @@ fn an_unsupported_dcs_is_refused() {
         let text = with("").replace("etcd3: {hosts: 'e1:2379,e2:2379'}", &format!("{store}: {{host: h}}"));
         assert_eq!(
             errors_of(&text, None),
-            [format!(
-                "patroni.yml:3: {store}: is not supported yet: the stores that this version can use are etcd3 and raft"
-            )]
+            [format!("patroni.yml:3: {store}: is not supported: the supported DCS sections are etcd3 and raft")]
         );
     }
 }
@@ -92,7 +89,7 @@ fn an_unsupported_dcs_is_refused() {
 #[test]
 fn citus_is_refused() {
     let text = with("citus: {group: 0, database: d}\n");
-    assert_eq!(errors_of(&text, None), ["patroni.yml:11: citus: is not supported yet: remove the section"]);
+    assert_eq!(errors_of(&text, None), ["patroni.yml:11: citus: is not supported: remove the section"]);
 }
 
 #[test]
@@ -127,7 +124,7 @@ fn invalid_dynamic_values_are_skipped() {
 fn secrets_are_never_printed() {
     let text = with("").replace("{username: s}", "{username: s, password: [hunter2]}");
     let messages = errors_of(&text, None).join("\n");
-    assert!(messages.contains("postgresql.authentication.superuser.password: is not a text"), "{messages}");
+    assert!(messages.contains("postgresql.authentication.superuser.password: is not a string"), "{messages}");
     assert!(!messages.contains("hunter2"), "{messages}");
 }
 

@@ -99,6 +99,6 @@ pub fn dynamic(yaml: &str) -> CheckedConfig {
 /// The errors of an invalid file, which is named `patroni.yml` in them.
 pub fn errors_of(text: &str, dynamic: Option<&str>) -> Vec<String> {
     let dir = TempDir::new();
-    let errors = check(&dir.load(text), dynamic.map(document).as_ref()).expect_err("somebody complains");
+    let errors = check(&dir.load(text), dynamic.map(document).as_ref()).expect_err("the configuration is invalid");
     errors.iter().map(ValidationError::to_string).map(|line| dir.strip_path(&line)).collect()
 }

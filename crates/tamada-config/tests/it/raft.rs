@@ -69,26 +69,33 @@ fn an_unusable_section_is_refused() {
     let table = [
         (
             "password: p",
-            "raft: says nothing about where the store is: give self_addr for a voter of our own, partner_addrs for the \
-             others, or both",
+            "raft: has no address: set self_addr to run a voter on this member, partner_addrs for the other voters, \
+             or both",
         ),
         ("self_addr: 10.0.0.1", "raft.self_addr: is not host:port, for example 10.0.0.1:8008"),
-        ("self_addr: 'a:1', partner_addrs: [b]", "raft.partner_addrs: `b` in it is not host:port"),
+        ("self_addr: 'a:1', partner_addrs: [b]", "raft.partner_addrs: `b` is not host:port"),
         (
             "self_addr: '0.0.0.0:1'",
-            "raft.self_addr: is not where others can reach us: give an address of this host; to listen on all of them, \
-             say `bind_addr: 0.0.0.0:2222` besides",
+            "raft.self_addr: is a wildcard address, which other voters cannot connect to: use an address of this \
+             host, and set raft.bind_addr to listen on all interfaces",
         ),
-        ("self_addr: 'a:1', partner_addrs: '*:2'", "raft.partner_addrs: `*:2` in it is not the address of a host"),
+        (
+            "self_addr: 'a:1', partner_addrs: '*:2'",
+            "raft.partner_addrs: `*:2` is a wildcard address; use the address of the voter's host",
+        ),
         (
             "self_addr: 'a:1', bind_addr: ':2', etcd_addr: '*:2'",
-            "raft.etcd_addr: is where our voter listens: give it another port",
+            "raft.etcd_addr: is the address that the voter listens on: use another port",
         ),
         (
             "self_addr: 'a:1', data_dir: /data/raft",
-            "raft.data_dir: lies inside postgresql.data_dir, which is emptied for a new clone: give a directory of its own",
+            "raft.data_dir: is inside postgresql.data_dir, which is deleted when the member is reinitialized: use a \
+             separate directory",
         ),
-        ("self_addr: 'a:1', cacert: /ca", "raft.cert: is missing: a voter that speaks TLS shows a certificate"),
+        (
+            "self_addr: 'a:1', cacert: /ca",
+            "raft.cert: is missing: a voter needs a certificate when raft.cacert or raft.key is set",
+        ),
         ("self_addr: 'a:1', min_timeout: x", "raft.min_timeout: is not a number"),
     ];
     for (section, expected) in table {
@@ -102,15 +109,16 @@ fn questionable_settings_get_warnings() {
     assert_eq!(warnings(&format!("{THREE}, {good}")), Vec::<String>::new());
     assert_eq!(
         warnings(&format!("self_addr: 'a:1', partner_addrs: 'b:1', {good}")),
-        ["raft: 2 voters survive the loss of no more of them than 1 would; add or remove one, for instance a voter \
-          without PostgreSQL (`tamada voter`)"]
+        ["raft: 2 voters tolerate no more failures than 1; use an odd number, for example by adding a voter without \
+         PostgreSQL (`tamada voter`)"]
     );
     assert_eq!(
         warnings(THREE),
         [
-            "raft.data_dir is not set: our voter keeps the store in the current directory, and will miss it when it is \
-             started in another one",
-            "raft: neither password nor cacert is set: whoever can connect to our voter can read and write the store",
+            "raft.data_dir is not set: the voter keeps its data in the working directory, and will not find it if it \
+             is started in another one",
+            "raft: neither password nor cacert is set: any client that can connect to the voter can read and write \
+             the DCS",
         ]
     );
     assert_eq!(
@@ -124,7 +132,7 @@ fn the_first_dcs_in_alphabetical_order_wins() {
     let both = with("raft: {self_addr: 'a:1'}\n");
     assert!(matches!(checked(&both).dcs, DcsConfig::Etcd3(_)));
     let stray = with_raft(THREE) + "consul: {host: h}\n";
-    assert!(errors_of(&stray, None)[0].contains("consul: is not supported yet"));
+    assert!(errors_of(&stray, None)[0].contains("consul: is not supported"));
     let later = with_raft(THREE) + "zookeeper: {hosts: h}\n";
     assert!(matches!(checked(&later).dcs, DcsConfig::Raft(_)));
 }
@@ -143,7 +151,7 @@ fn ttl_can_be_half_a_second() {
 #[test]
 fn tamadactl_uses_every_voter() {
     let tool = |section: &str| check_for_ctl(&TempDir::new().load(&format!("raft: {{{section}}}\n")), None);
-    match tool(THREE).expect("enough for the tool").dcs {
+    match tool(THREE).expect("enough for tamadactl").dcs {
         DcsConfig::Raft(raft) => assert_eq!(raft.voters().len(), 3),
         other @ DcsConfig::Etcd3(_) => panic!("{other:?}"),
     }
@@ -161,7 +169,7 @@ fn a_voter_needs_its_own_section_only() {
     assert!(voter(&with(&section)).is_ok());
     let refused = |text: &str| format_errors(&voter(text).expect_err("not enough for a voter"));
     for too_little in ["scope: x", "raft: {partner_addrs: 'b:1'}"] {
-        assert!(refused(too_little).contains("raft.self_addr: is missing: give the address"), "{too_little}");
+        assert!(refused(too_little).contains("raft.self_addr: is missing: set the address"), "{too_little}");
     }
     assert!(refused("raft: {self_addr: here}\nlog: {max_queue_size: x}").contains("log.max_queue_size"));
 }

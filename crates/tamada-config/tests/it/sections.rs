@@ -112,7 +112,7 @@ fn the_password_file_defaults_to_the_home_directory() {
     let dir = TempDir::new();
     let file = dir.file("a.yml", &with("").replace("  pgpass: /tmp/pgpass\n", ""));
     let local = tamada_config::load(Some(&file), variables(&[("HOME", "/home/postgres")])).expect("valid YAML");
-    let checked = tamada_config::check(&local, None).expect("no complaint");
+    let checked = tamada_config::check(&local, None).expect("the configuration is valid");
     assert_eq!(checked.postgres.pgpass.to_str(), Some("/home/postgres/pgpass"));
 }
 

@@ -91,7 +91,11 @@ fn timing_is_corrected_with_a_warning() {
 fn a_standby_cluster_needs_a_source() {
     assert_eq!(dynamic("{standby_cluster: {primary_slot_name: s}}").settings.standby_cluster, None);
     assert_eq!(dynamic("{standby_cluster: null}").settings.standby_cluster, None);
-    assert_eq!(dynamic("{standby_cluster: {port: x, host: ''}}").settings.standby_cluster, None, "nor is that a place");
+    assert_eq!(
+        dynamic("{standby_cluster: {port: x, host: ''}}").settings.standby_cluster,
+        None,
+        "an invalid port is no source"
+    );
     let settings = dynamic(
         "{synchronous_mode: on, standby_cluster: {host: 'a,b', port: '5433', create_replica_methods: [x, basebackup]}}",
     )

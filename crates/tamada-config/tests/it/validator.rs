@@ -10,7 +10,7 @@ use crate::fixture::TempDir;
 /// Creates a `bin_dir` whose programs only print a version.
 fn bin_dir(dir: &TempDir) -> String {
     let directory = dir.path().join("bin");
-    std::fs::create_dir_all(&directory).expect("the scene is writable");
+    std::fs::create_dir_all(&directory).expect("the temporary directory is writable");
     for name in ["pg_ctl", "initdb", "pg_controldata", "pg_basebackup", "postgres", "pg_isready"] {
         let file = directory.join(name);
         write_script(&file, "#!/bin/sh\necho 'postgres (PostgreSQL) 15.7 (Debian)'\n");

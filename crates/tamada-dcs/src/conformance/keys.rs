@@ -141,7 +141,7 @@ pub async fn deleting_a_cluster_spares_one_with_a_longer_name(fixture: Fixture) 
     expect_eq("cluster", read_cluster(&a).await?, Cluster::default())?;
     let spared = read_cluster(&other).await?;
     expect(
-        "the namesake is untouched",
+        "the other cluster is untouched",
         spared.config.is_some() && spared.leader.is_some() && spared.members.len() == 1,
     )?;
     done(a.renew_leader(Renewal::default(), TIMEOUT).await)?;
@@ -155,10 +155,10 @@ pub async fn reads_never_go_back(fixture: Fixture) -> CheckResult {
     for n in 1..=30 {
         done(a.set_config(&config(n), None, TIMEOUT).await)?;
         let mine = a.read(Freshness::Monotonic, TIMEOUT).await.map_err(|e| e.to_string())?;
-        expect_eq("what we wrote", mine.config.map(|read| read.value), Some(config(n).into()))?;
+        expect_eq("the client's own write", mine.config.map(|read| read.value), Some(config(n).into()))?;
         let theirs = b.read(Freshness::Monotonic, TIMEOUT).await.map_err(|e| e.to_string())?;
         let seen = theirs.config.and_then(|read| read.value.get("loop_wait")?.as_u64()).unwrap_or(0);
-        expect("another's reading does not go back", last <= seen)?;
+        expect("another client's reads do not go back", last <= seen)?;
         last = seen;
     }
     Ok(())

@@ -17,7 +17,7 @@ pub async fn only_one_acquires(fixture: Fixture) -> CheckResult {
     conflict(b.acquire_leader(TIMEOUT).await)?;
     let cluster = read_cluster(&b).await?;
     expect_eq("leader", cluster.leader_name(), Some(&MemberName::from("a")))?;
-    expect_eq("stamp", cluster.leader.map(|leader| leader.version), Some(version))
+    expect_eq("version", cluster.leader.map(|leader| leader.version), Some(version))
 }
 
 pub async fn of_many_at_once_only_one_acquires(fixture: Fixture) -> CheckResult {
@@ -47,7 +47,7 @@ pub async fn renewing_and_acquiring_at_once_have_one_winner(fixture: Fixture) ->
 pub async fn acquiring_twice_succeeds(fixture: Fixture) -> CheckResult {
     let a = fixture.open("a");
     let first = done(a.acquire_leader(TIMEOUT).await)?;
-    expect_eq("stamp", done(a.acquire_leader(TIMEOUT).await)?, first)
+    expect_eq("version", done(a.acquire_leader(TIMEOUT).await)?, first)
 }
 
 /// A second process with the same member name can take the lock over only by renewing it.
@@ -112,7 +112,7 @@ pub async fn renewing_recreates_a_lock_that_vanished(fixture: Fixture) -> CheckR
     done(a.acquire_leader(TIMEOUT).await)?;
     fixture.wait_until("the lock is free", &a, |cluster| cluster.leader.is_none()).await?;
     let version = done(a.renew_leader(Renewal::default(), TIMEOUT).await)?;
-    expect_eq("stamp", read_cluster(&a).await?.leader.map(|leader| leader.version), Some(version))
+    expect_eq("version", read_cluster(&a).await?.leader.map(|leader| leader.version), Some(version))
 }
 
 /// The lease of the previous process expires, and must not take the key with it.

@@ -23,7 +23,7 @@ pub async fn touching_publishes_the_record(fixture: Fixture) -> CheckResult {
 pub async fn touching_again_changes_nothing(fixture: Fixture) -> CheckResult {
     let a = fixture.open("a");
     let first = done(a.touch_member(&member_record(1), TIMEOUT).await)?;
-    expect_eq("stamp", done(a.touch_member(&member_record(1), TIMEOUT).await)?, first)
+    expect_eq("version", done(a.touch_member(&member_record(1), TIMEOUT).await)?, first)
 }
 
 pub async fn a_dead_members_key_disappears(fixture: Fixture) -> CheckResult {

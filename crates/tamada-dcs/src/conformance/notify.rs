@@ -13,14 +13,14 @@ impl Fixture {
     /// Subscribes, and consumes the notification that is sent when the watch starts.
     async fn subscribe(&self, of: &Arc<dyn Dcs>) -> Result<Receiver<u64>, String> {
         let mut changes = of.changed();
-        self.expect_change("at its beginning", &mut changes).await?;
+        self.expect_change("when the watch started", &mut changes).await?;
         Ok(changes)
     }
 
     async fn expect_change(&self, when: &str, changes: &mut Receiver<u64>) -> CheckResult {
         tokio::select! {
-            changed = changes.changed() => changed.map_err(|_| "the bell is gone".to_owned()),
-            () = self.backend.sleep(TIMEOUT) => Err(format!("the bell did not ring {when}")),
+            changed = changes.changed() => changed.map_err(|_| "the notifier was dropped".to_owned()),
+            () = self.backend.sleep(TIMEOUT) => Err(format!("no change notification {when}")),
         }
     }
 }
@@ -29,7 +29,7 @@ pub async fn relevant_changes_are_notified(fixture: Fixture) -> CheckResult {
     let (a, b) = (fixture.open("a"), fixture.open("b"));
     let mut changes = fixture.subscribe(&b).await?;
     done(a.touch_member(&member_record(1), TIMEOUT).await)?;
-    fixture.expect_change("for a coming member", &mut changes).await?;
+    fixture.expect_change("for a new member", &mut changes).await?;
     done(a.begin_bootstrap(TIMEOUT).await)?;
     fixture.expect_change("for initialize", &mut changes).await?;
     done(a.acquire_leader(TIMEOUT).await)?;
@@ -45,7 +45,7 @@ pub async fn relevant_changes_are_notified(fixture: Fixture) -> CheckResult {
     done(a.renew_leader(Renewal { status, failsafe: None }, TIMEOUT).await)?;
     fixture.expect_change("for the leader's status", &mut changes).await?;
     done(a.delete_member(TIMEOUT).await)?;
-    fixture.expect_change("for a going member", &mut changes).await?;
+    fixture.expect_change("for a deleted member", &mut changes).await?;
     done(a.release_leader(None, TIMEOUT).await)?;
     fixture.expect_change("for a released lock", &mut changes).await
 }
@@ -59,7 +59,7 @@ pub async fn the_leaders_own_status_is_not_notified(fixture: Fixture) -> CheckRe
         done(a.renew_leader(Renewal { status, failsafe: None }, TIMEOUT).await)?;
     }
     tokio::select! {
-        _ = changes.changed() => Err("the bell rang".to_owned()),
+        _ = changes.changed() => Err("the leader was notified of its own status".to_owned()),
         () = fixture.backend.sleep(Duration::from_millis(300)) => Ok(()),
     }
 }

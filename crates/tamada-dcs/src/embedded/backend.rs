@@ -62,7 +62,7 @@ impl Embedded {
 }
 
 impl KvBackend for Embedded {
-    const NAME: &'static str = "the store";
+    const NAME: &'static str = "the embedded store";
 
     fn set_times(&self, times: DcsTimeouts) {
         *self.times.lock().unwrap_or_else(PoisonError::into_inner) = times;

@@ -116,7 +116,7 @@ impl Embedded {
             Err(RequestError::Refused(reason @ (Refusal::Full(_) | Refusal::TooLarge(_)), _))
                 if !pending.is_empty() =>
             {
-                warn!("could not write status: {reason}");
+                warn!("could not write the status key: {reason}");
                 *pending = PendingWrites::default();
                 self.confirm_and_write(pending, deadline).await
             }
@@ -172,7 +172,7 @@ impl Embedded {
                 Some(_) | None => {}
             }
         }
-        WriteResult::Failed(DcsError::Unreachable("the lock changes faster than we can look".to_owned()))
+        WriteResult::Failed(DcsError::Unreachable("the leader key changed during every attempt to write it".to_owned()))
     }
 
     async fn read_for_release(

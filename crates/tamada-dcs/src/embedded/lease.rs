@@ -90,7 +90,9 @@ impl Embedded {
             return Ok(held.id);
         }
         let Some(_one_at_a_time) = deadline.limit(self.lease.changing.lock()).await else {
-            return Err(RequestError::Failed(DcsError::Unreachable("still waiting for a lease".to_owned())));
+            return Err(RequestError::Failed(DcsError::Unreachable(
+                "timed out waiting for a concurrent lease grant".to_owned(),
+            )));
         };
         match self.lease.held() {
             Some(held) if usable(&held) => Ok(held.id),
@@ -142,7 +144,7 @@ impl Embedded {
             let grant = [Op::Grant { id, ttl }].into_iter().chain(rest(id));
             match self.submit_once(txn([], grant, []), deadline).await {
                 Ok(_) => {
-                    debug!("a lease of {ttl:?}");
+                    debug!("the embedded store granted a lease of {ttl:?}");
                     *self.lease.locked() = Some(Held { id, ttl, confirmed, pending: Pending::Nothing });
                     return Ok(id);
                 }
@@ -165,7 +167,7 @@ impl Embedded {
             Err(RequestError::Refused(Refusal::LeaseNotFound, _)) => self.lease.lost(lease),
             other => return other.map(|response| (lease, response)),
         }
-        error!("Our lease disappeared from the store. Will try to get a new one and retry attempt");
+        error!("this member's lease in the embedded store has expired; retrying with a new lease");
         let lease = self.ensure_lease(deadline).await.map_err(as_not_sent)?;
         let response = self.submit_under(lease, &request, deadline).await?;
         Ok((lease, response))

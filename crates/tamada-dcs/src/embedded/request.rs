@@ -84,7 +84,7 @@ impl Embedded {
                 }
                 (Err(RequestError::Failed(_)), Some(before)) => return Err(RequestError::Indeterminate(before)),
                 (Err(RequestError::Indeterminate(reason)), _) if deadline.left() > RETRY_PAUSE => {
-                    debug!("asking again: {reason}");
+                    debug!("retrying the request: {reason}");
                     unanswered = Some(reason);
                 }
                 (Err(error @ (RequestError::Failed(_) | RequestError::Indeterminate(_))), _) => return Err(error),
@@ -124,7 +124,11 @@ impl Embedded {
             .await
             .map_err(|reason| RequestError::Failed(dcs_error(reason)))?;
         if reply.revision < before {
-            warn!("the store tells an older history than before (revision {} after {before})", reply.revision);
+            warn!(
+                "the embedded store's revision went back from {before} to {} (restored from a backup?); continuing \
+             with its present data",
+                reply.revision
+            );
             self.reset_revision(reply.revision);
         }
         self.observe_revision(reply.revision);

@@ -125,7 +125,7 @@ async fn an_acquire_whose_reply_was_lost_moves_to_the_new_lease() {
     write_member_key(&a).await;
     assert_eq!(fixture.leader().await.as_deref(), Some("a"));
     done(a.renew(Renewal::default(), deadline()).await);
-    assert_eq!(fixture.client().lease(lease, LIMIT).await.expect("an answer"), None, "it was left");
+    assert_eq!(fixture.client().lease(lease, LIMIT).await.expect("an answer"), None, "the old lease was revoked");
 }
 
 #[tokio::test]
@@ -158,7 +158,7 @@ async fn a_delayed_release_does_not_delete_a_newer_lock() {
     let status = fixture.key("status").await;
     assert!(status.is_some());
     fixture.apply(late()).await.result.expect("not refused");
-    assert_eq!(fixture.key("status").await, status, "what was told since stands");
+    assert_eq!(fixture.key("status").await, status, "the newer status is kept");
 }
 
 /// The keys are never absent, so other members see neither a free lock nor a member that leaves.

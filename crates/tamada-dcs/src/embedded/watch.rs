@@ -36,9 +36,9 @@ impl Embedded {
                 }
                 self.listen(watch, sender).await;
             }
-            Err(StoreError::Unreachable(reason)) => debug!("no watch: {reason}"),
+            Err(StoreError::Unreachable(reason)) => debug!("could not start the watch: {reason}"),
             Err(StoreError::Refused(reason)) => {
-                debug!("no watch: {reason}");
+                debug!("could not start the watch: {reason}");
                 self.watched.store(0, Ordering::Relaxed);
             }
         }
@@ -61,7 +61,7 @@ impl Embedded {
                     return;
                 }
                 Err(WatchEnd::Compacted { oldest }) => {
-                    debug!("watch begins anew: what was before revision {oldest} is not kept");
+                    debug!("restarting the watch: revisions before {oldest} are compacted");
                     self.observe_revision(oldest);
                     self.watched.store(0, Ordering::Relaxed);
                     return;

@@ -71,9 +71,9 @@ impl KeyOps for Embedded {
         match self.submit(request, deadline).await {
             Ok(response) if response.reply.succeeded => done(&response),
             Ok(response) => match (response.maybe_applied_earlier, found(response.reply)) {
-                (true, Some(kv)) if kv.value == value.as_bytes() => {
-                    WriteResult::Indeterminate(format!("`{key}` exists now, and may have been created by us"))
-                }
+                (true, Some(kv)) if kv.value == value.as_bytes() => WriteResult::Indeterminate(format!(
+                    "`{key}` exists, but may have been created by an earlier attempt of this request"
+                )),
                 (true | false, _) => WriteResult::Conflict,
             },
             Err(error) => write_result(error),

@@ -63,8 +63,11 @@ impl Attempts {
 
     /// The error when the deadline has passed.
     pub fn end(self) -> RequestError {
-        let reason =
-            if self.errors.is_empty() { "no time left to ask etcd".to_owned() } else { self.errors.join("; ") };
+        let reason = if self.errors.is_empty() {
+            "the timeout expired before a request was sent to etcd".to_owned()
+        } else {
+            self.errors.join("; ")
+        };
         if self.maybe_done { RequestError::Indeterminate(reason) } else { RequestError::NotSent(reason) }
     }
 

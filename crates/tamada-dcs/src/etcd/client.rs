@@ -32,7 +32,7 @@ use crate::resolver::Resolver;
 
 /// A healthy node accepts a connection well within this time.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-const TIMED_OUT: &str = "no answer in time";
+const TIMED_OUT: &str = "timed out";
 const RESET: &str = "etcd was restored or replaced during the request";
 /// A connection without any response for this long is closed, and all its requests move to another node.
 const UNRESPONSIVE_AFTER: Duration = Duration::from_millis(800);
@@ -367,7 +367,7 @@ impl Client {
         let context = ResponseContext { before, consistency, source, voters, ttl: self.times().ttl, now: mono() };
         match locked(&self.response_filter).check(header, context) {
             Verdict::Accepted => Ok(()),
-            Verdict::Rejected(reason) => Err(format!("not believed: {reason}")),
+            Verdict::Rejected(reason) => Err(format!("response rejected: {reason}")),
             Verdict::Reset(reason) => {
                 warn!(
                     "etcd was restored from a snapshot, wiped or replaced ({endpoint}: {reason}); continuing with its present data"
@@ -388,7 +388,7 @@ impl Client {
             }
         }
         active.connection.close();
-        debug!("left {}: {reason}", active.endpoint);
+        debug!("closed the connection to {}: {reason}", active.endpoint);
         format!("{}: {reason}", active.endpoint)
     }
 
@@ -405,7 +405,7 @@ impl Client {
             Some(Ok(token)) => Ok(token),
             Some(Err(RequestError::Status(status, _))) => Err(self.classify_failure(active, None, *status)),
             Some(Err(error)) => Err(AttemptError::Final(error)),
-            None => Err(AttemptError::unsent(self.abandon(active, "no answer to the login in time"))),
+            None => Err(AttemptError::unsent(self.abandon(active, "the login timed out"))),
         }
     }
 
@@ -421,7 +421,7 @@ impl Client {
             return Ok(active);
         }
         let Some(_one_at_a_time) = timeout.limit(self.connecting.lock()).await else {
-            return Err(AttemptError::unsent("still connecting".to_owned()));
+            return Err(AttemptError::unsent("timed out waiting for a concurrent connection attempt".to_owned()));
         };
         if let Some(active) = self.usable().filter(another) {
             return Ok(active);
@@ -447,7 +447,7 @@ impl Client {
         let tls = if endpoint.https { Some(super::topology::load_tls(&self.tls, timeout).await?) } else { None };
         let limit = Deadline::after((timeout.left() / 2).min(CONNECT_TIMEOUT));
         let opened = limit.limit(Connection::open(endpoint, &self.names, tls.as_ref(), limit)).await;
-        let connection = opened.ok_or("no connection in time")??;
+        let connection = opened.ok_or("connection timed out")??;
         self.check_endpoint(endpoint, &connection, timeout).await?;
         let active = ActiveConnection { endpoint: endpoint.clone(), connection };
         *locked(&self.active) = Some(active.clone());
@@ -466,7 +466,7 @@ impl Client {
     ) -> Result<(), String> {
         let before = self.seen();
         match timeout.limit(connection.call(StatusRequest {}, None)).await {
-            Some(Ok(status)) if status.leader == 0 => Err("it knows no raft leader".to_owned()),
+            Some(Ok(status)) if status.leader == 0 => Err("the node has no raft leader".to_owned()),
             Some(Ok(status)) => {
                 self.version_check.warn_once(endpoint, &status.version);
                 match status.header().is_some_and(|header| locked(&self.response_filter).is_suspect(header)) {
@@ -479,7 +479,7 @@ impl Client {
                 false => self.probe(endpoint, connection, timeout).await,
             },
             Some(Err(status)) => Err(status.message().to_owned()),
-            None => Err("no answer in time".to_owned()),
+            None => Err("timed out".to_owned()),
         }
     }
 

@@ -72,7 +72,7 @@ impl Search<'_> {
             match share.limit(self.members(peer, share)).await {
                 Some(Ok(nodes)) => return Ok(nodes),
                 Some(Err(reason)) => last_error = Err(format!("{peer}: {reason}")),
-                None => last_error = Err(format!("{peer}: no answer in time")),
+                None => last_error = Err(format!("{peer}: timed out")),
             }
         }
         last_error
@@ -86,7 +86,7 @@ impl Search<'_> {
         stream.write_all(request.as_bytes()).await.map_err(|e| e.to_string())?;
         let mut reply = Vec::new();
         stream.take(MAX_MEMBER_LIST_BYTES).read_to_end(&mut reply).await.map_err(|e| e.to_string())?;
-        client_urls(&reply).ok_or_else(|| "it told no members".to_owned())
+        client_urls(&reply).ok_or_else(|| "the response is not a member list".to_owned())
     }
 }
 

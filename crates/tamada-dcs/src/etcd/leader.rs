@@ -197,7 +197,7 @@ impl Etcd {
                 // A full etcd refuses the write of `/status`. That must not cost the leader its lock, so fall back to a
                 // read.
                 Err(RequestError::Status(status, _)) => {
-                    warn!("could not write status: {}", describe(&status));
+                    warn!("could not write the status key: {}", describe(&status));
                     *pending = PendingWrites::default();
                 }
                 Err(error) => return Err(error),
@@ -259,7 +259,7 @@ impl Etcd {
         let (WriteResult::Done(_), true) = (&result, self.client.seen().raft_term != term) else { return result };
         match self.lease.ensure(&self.client, KeptAlive::Now, deadline).await {
             Ok(same) if same == lease => result,
-            Ok(_) => WriteResult::Indeterminate("our lease ended with the last leader of etcd's raft group".to_owned()),
+            Ok(_) => WriteResult::Indeterminate("the lease expired during a change of etcd's raft leader".to_owned()),
             Err(error) => WriteResult::Indeterminate(error.into_error().to_string()),
         }
     }

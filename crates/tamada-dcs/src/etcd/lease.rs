@@ -109,7 +109,7 @@ impl Lease {
     /// which expires.
     async fn grant(&self, client: &Client, seconds: i64, deadline: Deadline) -> Result<(), RequestError> {
         let Some(_one_at_a_time) = deadline.limit(self.granting.lock()).await else {
-            return Err(RequestError::NotSent("still waiting for a lease".to_owned()));
+            return Err(RequestError::NotSent("timed out waiting for a concurrent lease grant".to_owned()));
         };
         if self.held(seconds).is_some() {
             return Ok(());
@@ -120,7 +120,10 @@ impl Lease {
             return Err(RequestError::NotSent(format!("etcd granted no lease: {}", reply.error)));
         }
         if reply.ttl < seconds {
-            return Err(RequestError::Refused(format!("etcd grants {} s where the ttl is {seconds} s", reply.ttl)));
+            return Err(RequestError::Refused(format!(
+                "etcd granted a lease of {} s, but {seconds} s were requested",
+                reply.ttl
+            )));
         }
         debug!("etcd granted a lease of {} s, asked for {seconds} s", reply.ttl);
         *locked(&self.held) = Some(Held { id: LeaseId(reply.id), requested_seconds: seconds, confirmed });

@@ -43,7 +43,8 @@ impl Login {
         let password = self.password.as_ref().map_or("", Secret::expose).to_owned();
         let state = match connection.call(AuthenticateRequest { name: user.clone(), password }, None).await {
             Ok(reply) => State::LoggedIn(
-                Token::new(&reply.token).ok_or_else(|| RequestError::Refused(self.refusal("its token")))?,
+                Token::new(&reply.token)
+                    .ok_or_else(|| RequestError::Refused(self.refusal("the token is not a valid header value")))?,
             ),
             Err(status) if is_auth_off(&status) => State::NotNeeded,
             Err(status) if is_wrong_password(&status) => {
@@ -74,7 +75,7 @@ impl Login {
             Some(user) => format!(
                 "etcd refuses user \"{user}\" ({reason}); check etcd3.username, etcd3.password and the role of that user"
             ),
-            None => format!("etcd wants a user ({reason}); set etcd3.username and etcd3.password"),
+            None => format!("etcd requires authentication ({reason}); set etcd3.username and etcd3.password"),
         }
     }
 

@@ -85,7 +85,7 @@ impl Connection {
         let (sender, driver) = settings(Spawner(Arc::downgrade(&tasks)))
             .handshake(TokioIo::new(pipe))
             .await
-            .map_err(|e| format!("no HTTP/2: {}", chain(&e)))?;
+            .map_err(|e| format!("HTTP/2 handshake failed: {}", chain(&e)))?;
         tasks.spawn(async move { drop(driver.await) });
         Ok(Self { closing: Arc::default(), sender, origin, tasks, answered: Arc::new(Mutex::new(mono())) })
     }
@@ -204,7 +204,7 @@ pub async fn connect_stream(
     match tls {
         Some(tls) => match limit.limit(tls.connect(&endpoint.host, tcp)).await {
             Some(wrapped) => Ok(Box::new(wrapped.map_err(|e| e.to_string())?)),
-            None => Err("TLS: no answer in time".to_owned()),
+            None => Err("TLS: timed out".to_owned()),
         },
         None => Ok(Box::new(tcp)),
     }

@@ -90,7 +90,7 @@ impl Client {
                 let urls = voters.flat_map(|member| &member.client_urls);
                 locked(&self.endpoints).set_members(urls.filter_map(|url| Endpoint::parse(url)).collect());
             }
-            Err(error) => debug!("could not ask for etcd's members: {}", error.into_error()),
+            Err(error) => debug!("could not read etcd's member list: {}", error.into_error()),
         }
         locked(&self.discovery).fetching_members = false;
     }

@@ -32,7 +32,7 @@ async fn watch_once(etcd: &Etcd, sender: &ChangeSender) {
     let (active, mut replies) = match opened {
         Ok(opened) => opened,
         Err(reason) => {
-            debug!("no watch: {reason}");
+            debug!("could not start the watch: {reason}");
             return;
         }
     };

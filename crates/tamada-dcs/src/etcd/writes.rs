@@ -78,7 +78,9 @@ impl KeyOps for Etcd {
             Ok(response) => match last_op(&response.reply) {
                 LastOp::Put => done(response.reply.header.as_ref()),
                 LastOp::Found(kv) if response.maybe_applied_earlier && kv.value == value.as_bytes() => {
-                    WriteResult::Indeterminate(format!("`{relative}` exists now, and may have been created by us"))
+                    WriteResult::Indeterminate(format!(
+                        "`{relative}` exists, but may have been created by an earlier attempt of this request"
+                    ))
                 }
                 LastOp::Found(_) | LastOp::FoundNothing | LastOp::Deleted => WriteResult::Conflict,
             },
@@ -174,7 +176,7 @@ impl Etcd {
         self.lease.lost(lease);
         if deadline.has_passed() {
             error!("Our lease disappeared from Etcd. Deadline exceeded, giving up");
-            return Err(RequestError::NotSent("our lease disappeared from etcd".to_owned()));
+            return Err(RequestError::NotSent("this member's lease in etcd has expired".to_owned()));
         }
         error!("Our lease disappeared from Etcd. Will try to get a new one and retry attempt");
         let lease = self.lease.ensure(&self.client, kept_alive, deadline).await.map_err(as_not_sent)?;

@@ -11,7 +11,7 @@ pub use tamada_etcd_proto::LeaseRevokeRequest as Revoke;
 use tamada_etcd_proto::{Call, HasHeader, ResponseHeader};
 
 pub async fn call<C: Call>(port: u16, request: C) -> C::Answer {
-    try_call(port, request).await.expect("the server does as it is told")
+    try_call(port, request).await.expect("etcd accepts the request")
 }
 
 pub async fn try_call<C: Call>(port: u16, request: C) -> Result<C::Answer, tonic::Status> {

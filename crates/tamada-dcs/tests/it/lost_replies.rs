@@ -34,7 +34,7 @@ async fn new_fixture() -> Fixture {
 
 impl Fixture {
     async fn leader(&self) -> Option<String> {
-        let cluster = self.observer.read(Freshness::Linearizable, TIMEOUT).await.expect("the witness reads");
+        let cluster = self.observer.read(Freshness::Linearizable, TIMEOUT).await.expect("the observer reads");
         cluster.leader_name().map(ToString::to_string)
     }
 }
@@ -44,7 +44,7 @@ async fn an_acquire_whose_reply_was_lost_is_done() {
     let fixture = new_fixture().await;
     fixture.proxy.set_for_existing(Mode::DropReplyTo("unclear/leader"));
     let version = done(fixture.dcs.acquire_leader(TWO_ATTEMPTS).await);
-    let cluster = fixture.observer.read(Freshness::Linearizable, TIMEOUT).await.expect("the witness reads");
+    let cluster = fixture.observer.read(Freshness::Linearizable, TIMEOUT).await.expect("the observer reads");
     assert_eq!(cluster.leader.map(|leader| leader.version), Some(version));
 }
 
@@ -83,7 +83,7 @@ async fn a_swap_whose_reply_was_lost_is_done() {
     fixture.proxy.set_for_existing(Mode::DropReplyTo("unclear/config"));
     let document: Document = [("ttl".to_owned(), 30.into())].into_iter().collect();
     let version = done(fixture.dcs.set_config(&document, Some(&first), TWO_ATTEMPTS).await);
-    let config = fixture.observer.read(Freshness::Linearizable, TIMEOUT).await.expect("the witness reads").config;
+    let config = fixture.observer.read(Freshness::Linearizable, TIMEOUT).await.expect("the observer reads").config;
     assert_eq!(config.map(|read| (read.value, read.version)), Some((document.into(), version)));
 }
 
@@ -94,6 +94,6 @@ async fn a_bootstrap_whose_reply_was_lost_is_indeterminate() {
     fixture.proxy.set_for_existing(Mode::DropReplyTo("unclear/initialize"));
     let reply = fixture.dcs.begin_bootstrap(TWO_ATTEMPTS).await;
     assert!(matches!(reply, WriteResult::Indeterminate(_)), "{reply:?}");
-    let cluster = fixture.observer.read(Freshness::Linearizable, TIMEOUT).await.expect("the witness reads");
+    let cluster = fixture.observer.read(Freshness::Linearizable, TIMEOUT).await.expect("the observer reads");
     assert!(cluster.is_bootstrapping());
 }

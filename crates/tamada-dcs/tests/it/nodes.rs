@@ -137,7 +137,7 @@ async fn nothing_succeeds_without_a_majority() {
     );
     assert!(matches!(renewed, WriteResult::Indeterminate(_) | WriteResult::Failed(_)), "{renewed:?}");
     assert!(matches!(acquired, WriteResult::Indeterminate(_) | WriteResult::Failed(_)), "{acquired:?}");
-    read.expect_err("nothing can be read in order");
+    read.expect_err("a linearizable read needs a majority");
     assert!(mono().since(started) < brief + SLACK, "took {:?}", mono().since(started));
     nodes[1].thaw();
     nodes[2].thaw();

@@ -28,7 +28,7 @@ async fn write_often(dcs: &Arc<dyn Dcs>) {
 }
 
 async fn assert_locked_out(dcs: &Arc<dyn Dcs>) {
-    let error = leader(dcs).await.expect_err("the leader key is not believed yet");
+    let error = leader(dcs).await.expect_err("the leader key is not trusted yet");
     assert!(error.to_string().contains("waiting up to"), "{error}");
     assert!(matches!(dcs.acquire_leader(TIMEOUT).await, WriteResult::Failed(_)));
     assert!(matches!(dcs.renew_leader(Renewal::default(), TIMEOUT).await, WriteResult::Failed(_)));

@@ -43,7 +43,7 @@ pub fn done(result: WriteResult) -> KeyVersion {
     match result {
         WriteResult::Done(version) => version,
         other @ (WriteResult::Conflict | WriteResult::Indeterminate(_) | WriteResult::Failed(_)) => {
-            panic!("not done: {other:?}")
+            panic!("expected success: {other:?}")
         }
     }
 }
@@ -58,5 +58,8 @@ pub fn record(position: u64) -> Member {
 
 /// Waits for a change notification and consumes it.
 pub async fn expect_change(changes: &mut Receiver<u64>) {
-    tokio::time::timeout(LONG_TIMEOUT, changes.changed()).await.expect("the bell rings").expect("the bell is there");
+    tokio::time::timeout(LONG_TIMEOUT, changes.changed())
+        .await
+        .expect("a change is notified")
+        .expect("the notifier exists");
 }

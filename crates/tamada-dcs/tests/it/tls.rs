@@ -89,8 +89,11 @@ fn own_authority() -> CertificateParams {
 async fn refused(config: &Etcd3Config, expected: &str) {
     let started = mono();
     loop {
-        let reason =
-            open_a(config, "tls").read(Freshness::Linearizable, BRIEF).await.expect_err("not believed").to_string();
+        let reason = open_a(config, "tls")
+            .read(Freshness::Linearizable, BRIEF)
+            .await
+            .expect_err("the certificate is rejected")
+            .to_string();
         if reason.contains(expected) {
             return;
         }

@@ -91,12 +91,12 @@ async fn until(client: &Client, condition: impl Fn(&StoreStatus) -> bool) -> Sto
             }
         }
     };
-    tokio::time::timeout(LIMIT, waiting).await.expect("three voters find together")
+    tokio::time::timeout(LIMIT, waiting).await.expect("the voters form a cluster")
 }
 
 pub async fn done(client: &Client, txn: Txn) -> Outcome {
     match client.submit(txn, LIMIT).await {
         Submitted::Done(outcome) => outcome,
-        other @ (Submitted::Indeterminate(_) | Submitted::Failed(_)) => panic!("not done: {other:?}"),
+        other @ (Submitted::Indeterminate(_) | Submitted::Failed(_)) => panic!("expected success: {other:?}"),
     }
 }

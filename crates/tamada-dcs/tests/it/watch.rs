@@ -56,7 +56,7 @@ async fn a_dropped_client_stops_watching() {
     expect_change(&mut changes).await;
     drop(dcs);
     let end = tokio::time::timeout(LONG_TIMEOUT, changes.changed()).await.expect("the watch ends");
-    end.expect_err("nobody is left to ring");
+    end.expect_err("the notifier was dropped");
 }
 
 #[tokio::test]
@@ -81,7 +81,8 @@ async fn another_cluster_is_accepted_only_after_a_ttl() {
     // No write was sent to the rejected node.
     assert!(elsewhere.read(Freshness::Linearizable, TIMEOUT).await.expect("it answers").leader.is_none());
 
-    let cluster = dcs.read(Freshness::Linearizable, LONG_TIMEOUT).await.expect("it is the truth now");
+    let cluster =
+        dcs.read(Freshness::Linearizable, LONG_TIMEOUT).await.expect("the new cluster is accepted after a ttl");
     assert!(cluster.leader.is_none());
     done(dcs.renew_leader(Renewal::default(), TIMEOUT).await);
     done(dcs.touch_member(&record(1), TIMEOUT).await);
