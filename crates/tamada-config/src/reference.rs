@@ -1,93 +1,101 @@
-//! The page that lists every parameter, made from the rows.
+//! Generates `docs/reference/configuration.md` from the rows.
 
 use std::fmt::Write;
 
-use crate::rows::{self, Kind, Layer, Range, Requirement, Row};
+use crate::controlled::CONTROLLED;
+use crate::rows::{self, Kind, Layer, Range, Row};
 use crate::timing::Timer;
 
-/// Markdown, one table per section.
+const INTRODUCTION: &str = "\
+# Configuration reference
+
+<!-- Generated from crates/tamada-config/src/rows. Regenerate with: UPDATE_DOCS=1 cargo test -p tamada-config -->
+
+Every key that Tamada reads. [Configuration](../operate/configuration.md) explains how to validate and change them.
+
+| Column | Meaning |
+|---|---|
+| Key | The path in the YAML file, and the environment variable that overrides it. `<method>` is a name of your choice. |
+| Set in | *local*: the member's file or environment. *dynamic*: `tamadactl edit-config`, or `bootstrap.dcs` for a new cluster. *both*: either, and the local value wins. |
+| Takes effect | *reload*: on `tamadactl reload` or SIGHUP for a local key, at once for a dynamic one. *never*: the key is accepted for compatibility with Patroni and has no effect. |
+
+A member needs `name`, `scope`, `restapi.listen`, `postgresql.listen`, `postgresql.data_dir`,
+`postgresql.authentication.replication`, and either an `etcd3` or a `raft` section.
+";
+
+/// The page in Markdown, with one table per section.
 pub fn reference_markdown() -> String {
-    let mut page = String::from(
-        "# Configuration reference\n\n\
-         This page is generated from the rows in `tamada-config`.\n\n\
-         A part in angle brackets is a name of your choice. *Takes effect* says when a change is noticed: at a reload, \
-         when the agent or PostgreSQL is restarted, or only while a new cluster is made.\n",
-    );
-    for (title, about, layer) in CHAPTERS {
-        let _ = write!(page, "\n## {title}\n\n{about}\n");
-        let mut table = None;
-        for row in rows::all().filter(|row| row.layer == layer) {
-            if table != Some(table_of(row)) {
-                table = Some(table_of(row));
-                head(&mut page, table_of(row));
-            }
-            line(&mut page, row);
+    let mut tables: Vec<(&str, Vec<&Row>)> = vec![(MEMBER, Vec::new()), (CLUSTER, Vec::new())];
+    for row in rows::all() {
+        match tables.iter_mut().find(|(title, _)| *title == table_of(row)) {
+            Some((_, rows)) => rows.push(row),
+            None => tables.push((table_of(row), vec![row])),
         }
     }
+    let mut page = INTRODUCTION.to_owned();
+    for (title, rows) in tables {
+        let _ = write!(
+            page,
+            "\n## {title}\n\n| Key | Type | Default | Set in | Takes effect | Description |\n|---|---|---|---|---|---|\n"
+        );
+        rows.into_iter().for_each(|row| write_row(&mut page, row));
+    }
+    write_shared_parameters(&mut page);
     page
 }
 
-/// The section whose table holds the row; `None`: the root.
-fn table_of(row: &Row) -> Option<&'static str> {
-    match row.path.split_once('.') {
-        Some((section, _)) => Some(section),
-        None => (row.kind == Kind::Section).then_some(row.path),
+const MEMBER: &str = "Member";
+const CLUSTER: &str = "Cluster";
+
+/// The title of the table that holds the row.
+fn table_of(row: &Row) -> &'static str {
+    let section = row.path.split('.').next().unwrap_or_default();
+    match row.layer {
+        _ if row.is_unsupported() => "Unsupported sections",
+        _ if row.path.starts_with("postgresql.authentication") => "postgresql.authentication",
+        _ if section != row.path || row.kind == Kind::Section => section,
+        Layer::Dynamic => CLUSTER,
+        Layer::Local | Layer::Both => MEMBER,
     }
 }
 
-const CHAPTERS: [(&str, &str, Layer); 3] = [
-    ("One member", "In the member's files and environment variables only.", Layer::Local),
-    (
-        "One member or all",
-        "In the member's files, or for all members in the dynamic configuration; the files win.",
-        Layer::Both,
-    ),
-    (
-        "All members",
-        "In the dynamic configuration in the store. For a new cluster it is taken from `bootstrap.dcs`.",
-        Layer::Dynamic,
-    ),
-];
-
-fn head(page: &mut String, section: Option<&str>) {
-    let _ = write!(
-        page,
-        "\n### {}\n\n| Parameter | Variable | Values | Default | Takes effect | Meaning |\n|---|---|---|---|---|---|\n",
-        section.map_or_else(|| "General".to_owned(), |section| format!("`{section}`"))
-    );
-}
-
-fn line(page: &mut String, row: &Row) {
-    let code = |text: &str| if text.is_empty() { String::new() } else { format!("`{}`", text.replace('|', "\\|")) };
-    let needed = match row.requirement {
-        Requirement::Required => " **required**",
-        Requirement::OneOf(_) => " (one of these)",
-        Requirement::Optional | Requirement::AtMostOneOf(_) => "",
+fn write_row(page: &mut String, row: &Row) {
+    let variable = row.env.name().map(|name| format!("<br>`{name}`")).unwrap_or_default();
+    let default = if row.default.is_empty() { String::new() } else { format!("`{}`", row.default) };
+    let layer = match row.layer {
+        Layer::Local => "local",
+        Layer::Dynamic => "dynamic",
+        Layer::Both => "both",
     };
-    let _ = writeln!(
-        page,
-        "| {}{needed} | {} | {} | {} | {} | {} |",
-        code(row.path),
-        code(row.env.name().unwrap_or_default()),
-        values(row.kind),
-        code(row.default),
-        row.takes_effect,
-        row.help
-    );
+    let effect = if row.kind == Kind::Section || row.is_unsupported() { "" } else { &row.takes_effect.to_string() };
+    let (path, kind, help) = (row.path, type_name(row.kind), row.help);
+    let _ = writeln!(page, "| `{path}`{variable} | {kind} | {default} | {layer} | {effect} | {help} |");
 }
 
-fn values(kind: Kind) -> String {
-    let word = match kind {
+fn write_shared_parameters(page: &mut String) {
+    page.push_str(
+        "\n## Shared PostgreSQL parameters\n\n\
+         These parameters are equal on all members, and are read only from `postgresql.parameters` of the dynamic\n\
+         configuration. `listen_addresses` and `port` come from `postgresql.listen`, and `cluster_name` from `scope`.\n\n\
+         | Parameter | Default |\n|---|---|\n",
+    );
+    for (name, default) in CONTROLLED.iter().filter_map(|parameter| Some((parameter.name, parameter.default?))) {
+        let _ = writeln!(page, "| `{name}` | `{default}` |");
+    }
+}
+
+fn type_name(kind: Kind) -> String {
+    let name = match kind {
         Kind::Section => "section",
-        Kind::Text | Kind::Secret | Kind::Scalar => "text",
-        Kind::Bool | Kind::Truthy | Kind::TagBool => "true, false",
+        Kind::Text | Kind::Secret | Kind::Scalar | Kind::Binary => "string",
+        Kind::Bool | Kind::Truthy | Kind::TagBool => "boolean",
         Kind::Integer(range) => return integers(range),
         Kind::TagPriority => "integer from 0",
         Kind::Real { min, above: true } => return format!("number above {min}"),
         Kind::Real { min, above: false } => return format!("number from {min}"),
-        Kind::Seconds(beat) => return seconds(beat),
+        Kind::Seconds(timer) => return seconds(timer),
         Kind::Choice(choices, _) => return choices.join(", "),
-        Kind::Texts | Kind::Names => "list of texts",
+        Kind::Texts | Kind::Names => "list of strings",
         Kind::Options => "list of options, or a mapping",
         Kind::Map => "mapping",
         Kind::Maps => "list of mappings",
@@ -95,18 +103,17 @@ fn values(kind: Kind) -> String {
         Kind::Listen { many: true } => "host,host:port",
         Kind::Peers { .. } => "list of host:port",
         Kind::DataDir | Kind::BinDir => "directory",
-        Kind::Binary => "name of a program",
-        Kind::LogFormat => "pattern, or list of fields",
+        Kind::LogFormat => "string, or list of fields",
         Kind::WatchdogMode => "off, automatic, required",
         Kind::SynchronousMode => "off, on, quorum",
-        Kind::FailsafeMode => "boolean, quorum",
-        Kind::Anything => "anything",
+        Kind::FailsafeMode => "boolean, or quorum",
+        Kind::Anything => "any",
     };
-    word.to_owned()
+    name.to_owned()
 }
 
-fn seconds(beat: Timer) -> String {
-    let (usual, embedded) = (beat.min(None), beat.min(Some("raft")));
+fn seconds(timer: Timer) -> String {
+    let (usual, embedded) = (timer.min(None), timer.min(Some("raft")));
     let where_shorter = if embedded < usual { format!(" ({embedded} with `raft`)") } else { String::new() };
     format!("seconds from {usual}{where_shorter}, fractions allowed")
 }

@@ -14,7 +14,7 @@ use crate::local::LocalConfig;
 use crate::path::{at, text};
 use crate::probe::{self, ListenPorts, Programs};
 use crate::redact::{self, shown};
-use crate::rows::{self, Case, Kind, Layer, Range, Requirement, Row, SUPPORTED_DCS};
+use crate::rows::{self, Case, Kind, Layer, Range, Requirement, Row};
 
 /// One problem line.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -101,6 +101,8 @@ impl Validator<'_> {
     fn missing(&mut self, walk: &Walk<'_>, row: &Row, requirement: Requirement) {
         let is_required = match requirement {
             Requirement::Required => walk.layer == Layer::Local,
+            // The check at startup reports a missing DCS once; Patroni prints a line for each of the seven sections.
+            Requirement::OneOf("dcs") => false,
             Requirement::OneOf(_) => walk.present_in_group(row).is_empty(),
             Requirement::Optional | Requirement::AtMostOneOf(_) => false,
         };
@@ -125,7 +127,7 @@ impl Validator<'_> {
     fn value(&mut self, walk: &Walk<'_>, row: &Row, value: &Value) {
         let path = walk.path(row);
         match row.kind {
-            Kind::Section | Kind::Map if value.is_object() => self.inside(walk, row, &path),
+            Kind::Section | Kind::Map if value.is_object() => self.inside(walk, row),
             Kind::BinDir => self.bin_dir(walk, &path, value),
             Kind::Texts | Kind::Names => self.texts(&path, row.kind, value),
             Kind::Options => self.options(&path, value),
@@ -144,14 +146,10 @@ impl Validator<'_> {
         }
     }
 
-    fn inside(&mut self, walk: &Walk<'_>, row: &Row, path: &str) {
+    fn inside(&mut self, walk: &Walk<'_>, row: &Row) {
         if row.path == "bootstrap.dcs" {
             let Some(Value::Object(dcs)) = at(walk.root, row.path) else { return };
             return self.section(&Walk { root: dcs, layer: Layer::Dynamic, shown: "bootstrap.dcs." }, "");
-        }
-        if row.requirement == Requirement::OneOf("store") && !SUPPORTED_DCS.contains(&row.path) {
-            let problem = format!("is not supported yet, use {}", SUPPORTED_DCS.join(" or "));
-            return self.report(path, "", &problem);
         }
         self.section(walk, row.path);
     }

@@ -81,16 +81,16 @@ fn check_with(
     if stored.is_none() {
         errors.extend(initial_errors(local, &initial));
     }
-    let dynamic::Resolved { in_force: dynamic_in_force, warnings, .. } =
+    let dynamic::Resolved { in_force: dynamic_in_force, warnings: dynamic_warnings, .. } =
         dynamic::resolve(stored.unwrap_or(&initial), &Document::new());
-    let mut adjustments = local.warnings().to_vec();
-    adjustments.extend(keys::in_local(local, &dynamic_in_force));
-    adjustments.extend(warnings);
+    let mut warnings = local.warnings().to_vec();
+    warnings.extend(keys::in_local(local, &dynamic_in_force));
+    warnings.extend(dynamic_warnings);
     if stored.is_some() {
-        adjustments.extend(keys::in_dynamic(&dynamic_in_force, local.document()));
+        warnings.extend(keys::in_dynamic(&dynamic_in_force, local.document()));
     }
-    let mut effective = effective::effective(local.document(), &dynamic_in_force, &mut adjustments);
-    adjustments.extend(keys::local_overrides(local, &dynamic_in_force));
+    let mut effective = effective::effective(local.document(), &dynamic_in_force, &mut warnings);
+    warnings.extend(keys::local_overrides(local, &dynamic_in_force));
     errors.extend(required::missing_or_conflicting(local, &effective));
     errors.extend(restapi::problems(local, &effective));
     errors.extend(authentication::errors(local, &effective));
@@ -98,31 +98,31 @@ fn check_with(
         return Err(errors);
     }
     if let Some(start_values) = start_values {
-        start_values.restore(&mut effective, &mut adjustments);
+        start_values.restore(&mut effective, &mut warnings);
     }
     let (timing, corrections) = timing::timing(&dynamic_in_force, rows::chosen_dcs(&effective))?;
-    adjustments.extend(corrections);
-    let settings = settings::settings(&dynamic_in_force, &effective, timing, &mut adjustments);
+    warnings.extend(corrections);
+    let settings = settings::settings(&dynamic_in_force, &effective, timing, &mut warnings);
     let restapi = restapi::restapi(&effective);
-    adjustments.extend(restapi::warnings(&effective));
-    let postgres = postgres::postgres(&effective, &settings, local.environment(), &mut adjustments);
-    adjustments.extend(authentication::warnings(&effective));
+    warnings.extend(restapi::warnings(&effective));
+    let postgres = postgres::postgres(&effective, &settings, local.environment(), &mut warnings);
+    warnings.extend(authentication::warnings(&effective));
     let me = member::local_member(&effective, &restapi, &postgres);
-    adjustments.extend(member::tag_conflicts(&me));
-    adjustments.extend(member::name_warnings(&me.name));
+    warnings.extend(member::tag_conflicts(&me));
+    warnings.extend(member::name_warnings(&me.name));
     let dcs = dcs::dcs_config(&effective);
-    adjustments.extend(dcs::warnings(&dcs, &effective));
+    warnings.extend(dcs::warnings(&dcs, &effective));
     Ok(CheckedConfig {
         dcs,
         dcs_scope: dcs::scope(&effective, &settings),
         ctl: ctl::ctl(&effective),
-        log: log::log(&effective, &mut adjustments),
+        log: log::log(&effective, &mut warnings),
         watchdog: watchdog::watchdog(&effective),
         me,
         settings,
         postgres,
         restapi,
-        warnings: adjustments,
+        warnings,
         bootstrap_dcs: initial,
         start_values: start_values.cloned().unwrap_or_else(|| StartValues::of(&effective)),
     })

@@ -65,9 +65,10 @@ pub fn missing_or_conflicting(local: &LocalConfig, effective: &Document) -> Vec<
 }
 
 fn empty(local: &LocalConfig) -> ValidationError {
-    let hint =
-        local.missing().map(|file| format!(" {} does not exist, and no variable says anything.", file.display()));
-    let problem = format!("Config is empty.{}", hint.unwrap_or_default());
+    let problem = match local.missing() {
+        Some(file) => format!("configuration file {} not found", file.display()),
+        None => "Config is empty.".to_owned(),
+    };
     ValidationError { path: String::new(), location: local.location(""), problem }
 }
 

@@ -13,7 +13,7 @@ use tamada_model::{Document, units};
 use crate::error::{Location, ValidationError};
 use crate::local::LocalConfig;
 use crate::path::{at, is_scalar, section, text, texts};
-use crate::rows::{self, DCS_SECTIONS, Kind, Layer, Row, SUPPORTED_DCS, TakesEffect};
+use crate::rows::{self, Kind, Layer, Row, TakesEffect};
 use crate::{controlled, dynamic, redact};
 
 pub use nearest::nearest;
@@ -140,15 +140,13 @@ impl Search<'_> {
     }
 
     fn known(&mut self, row: &Row, path: String, value: &Value) {
-        let is_unsupported =
-            row.path == "citus" || DCS_SECTIONS.contains(&row.path) && !SUPPORTED_DCS.contains(&row.path);
         match (row.kind, value) {
             (_, Value::Null) => {}
             _ if !self.belongs_here(row) => self.report(path, wrong_layer(row)),
             // Generated files spell out the defaults, which must not cause warnings.
             _ if row.takes_effect == TakesEffect::Never && scalar_text(value) == row.default => {}
             _ if row.takes_effect == TakesEffect::Never => self.report(path, "has no effect in Tamada, ignored"),
-            _ if is_unsupported => self.report(path, "is not supported, ignored"),
+            _ if row.is_unsupported() => self.report(path, "is not supported, ignored"),
             _ if row.path == "bootstrap.dcs" => {}
             (Kind::Section, Value::Object(entries)) => self.section(entries, &path, row.path),
             (Kind::Integer(range), value) => {

@@ -3,9 +3,9 @@
 use super::{Kind, Range, Row, local};
 
 pub(super) const ROWS: &[Row] = &[
-    local("consul", Kind::Section, "Consul. Not supported.").one_of("store").restart(),
-    local("etcd", Kind::Section, "etcd's v2 API. Not supported; use `etcd3`.").one_of("store").restart(),
-    local("etcd3", Kind::Section, "Use etcd 3.4 or later as the DCS.").one_of("store").restart(),
+    local("consul", Kind::Section, "Consul. Not supported.").one_of("dcs").restart(),
+    local("etcd", Kind::Section, "etcd's v2 API. Not supported; use `etcd3`.").one_of("dcs").restart(),
+    local("etcd3", Kind::Section, "Use etcd 3.4 or later as the DCS.").one_of("dcs").restart(),
     local("etcd3.host", Kind::Peer, "Address of one etcd node. The others are discovered from its member list.")
         .one_of("etcd")
         .restart()
@@ -68,14 +68,14 @@ pub(super) const ROWS: &[Row] = &[
     local("etcd3.key_password", Kind::Secret, "Password of the private key.")
         .restart()
         .if_section("PATRONI_ETCD3_KEY_PASSWORD"),
-    local("exhibitor", Kind::Section, "Exhibitor. Not supported.").one_of("store").restart(),
-    local("kubernetes", Kind::Section, "Kubernetes objects. Not supported.").one_of("store").restart(),
+    local("exhibitor", Kind::Section, "Exhibitor. Not supported.").one_of("dcs").restart(),
+    local("kubernetes", Kind::Section, "Kubernetes objects. Not supported.").one_of("dcs").restart(),
     local(
         "raft",
         Kind::Section,
         "Use the embedded store as the DCS: the agents form a Raft cluster, and no etcd is needed.",
     )
-    .one_of("store")
+    .one_of("dcs")
     .restart(),
     local(
         "raft.self_addr",
@@ -135,7 +135,7 @@ pub(super) const ROWS: &[Row] = &[
         ..ignored("raft.connection_retry_time", "PATRONI_RAFT_CONNECTION_RETRY_TIME")
     },
     ignored("raft.leader_fallback_timeout", "PATRONI_RAFT_LEADER_FALLBACK_TIMEOUT"),
-    local("zookeeper", Kind::Section, "ZooKeeper. Not supported.").one_of("store").restart(),
+    local("zookeeper", Kind::Section, "ZooKeeper. Not supported.").one_of("dcs").restart(),
 ];
 
 /// A timeout of Patroni's Raft library. The embedded store does not use it.

@@ -292,6 +292,12 @@ impl Row {
         !self.path.contains('<')
     }
 
+    /// Whether the row belongs to a section that Patroni has and Tamada does not implement.
+    pub fn is_unsupported(&self) -> bool {
+        let section = self.path.split('.').next().unwrap_or_default();
+        section == "citus" || DCS_SECTIONS.contains(&section) && !SUPPORTED_DCS.contains(&section)
+    }
+
     pub fn is_local(&self) -> bool {
         match self.layer {
             Layer::Local | Layer::Both => true,

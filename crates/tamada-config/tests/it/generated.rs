@@ -36,6 +36,17 @@ fn the_reference_lists_every_row() {
         assert!(page.contains(&format!("| `{}`", row.path)), "{}", row.path);
         assert!(!row.help.is_empty(), "{} explains itself", row.path);
     }
-    assert_eq!(page.matches("### `restapi`").count(), 1, "one table per section");
-    assert_eq!(page.matches("### General").count(), 2, "the root of the file and of the dynamic configuration");
+    assert_eq!(page.matches("## restapi\n").count(), 1, "one table per section");
+}
+
+#[test]
+fn the_reference_page_is_up_to_date() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/configuration.md");
+    if std::env::var_os("UPDATE_DOCS").is_some() {
+        std::fs::write(path, reference_markdown()).expect("the page is writable");
+    }
+    assert!(
+        std::fs::read_to_string(path).is_ok_and(|page| page == reference_markdown()),
+        "docs/reference/configuration.md is stale; regenerate it with: UPDATE_DOCS=1 cargo test -p tamada-config"
+    );
 }

@@ -55,19 +55,7 @@ fn missing_keys_are_reported() {
     let local = load(None, Environment::default()).expect("nothing");
     assert_eq!(
         validate(&local, ListenPorts::MustBeFree).into_iter().map(|problem| problem.line).collect::<Vec<_>>(),
-        [
-            "name  is not defined.",
-            "scope  is not defined.",
-            "restapi  is not defined.",
-            "consul  is not defined.",
-            "etcd  is not defined.",
-            "etcd3  is not defined.",
-            "exhibitor  is not defined.",
-            "kubernetes  is not defined.",
-            "raft  is not defined.",
-            "zookeeper  is not defined.",
-            "postgresql  is not defined.",
-        ]
+        ["name  is not defined.", "scope  is not defined.", "restapi  is not defined.", "postgresql  is not defined.",]
     );
 }
 
@@ -130,10 +118,11 @@ fn each_kind_of_problem_has_its_text() {
 }
 
 #[test]
-fn an_unsupported_dcs_is_reported() {
+fn an_unsupported_dcs_is_an_error_without_a_note() {
     let dir = TempDir::new();
     let text = good(&dir).replace("etcd3: {url: 'http://h:1'}", "consul: {host: h}");
-    assert_eq!(problems(&dir, &text), ["consul  is not supported yet, use etcd3 or raft"]);
+    assert_eq!(problems(&dir, &text), [""; 0]);
+    assert!(crate::fixture::errors_of(&text, None).concat().contains("consul: is not supported"));
 }
 
 #[test]

@@ -126,10 +126,10 @@ async fn mutual_tls_works() {
 async fn a_self_signed_certificate_is_trusted_when_configured() {
     let certificates = Certificates::new("self");
     certificates.self_signed("server", own_authority());
-    certificates.self_signed("twin", own_authority());
+    certificates.self_signed("other", own_authority());
     let server = certificates.server("server", &[]);
     wait_until_serving(certificates.config(&server, "server", None)).await;
-    refused(&certificates.config(&server, "twin", None), "certificate verify failed").await;
+    refused(&certificates.config(&server, "other", None), "certificate verify failed").await;
 }
 
 #[tokio::test]
