@@ -11,11 +11,11 @@ use tamada_model::{
     Cluster, DcsTimeouts, Document, FailoverRequest, HistoryEntry, KeyVersion, Member, ShutdownPosition, Status,
     SyncState, SystemId,
 };
+use tamada_net::clock::Deadline;
 use tamada_wire::keys;
 use tokio::sync::watch;
 use tracing::{debug, error};
 
-use crate::clock::Deadline;
 use crate::notify::{ChangeNotifier, ChangeSender};
 use crate::{BoxFuture, Dcs, DcsError, Freshness, Renewal, WriteResult};
 

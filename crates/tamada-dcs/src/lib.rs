@@ -2,7 +2,6 @@
 //!
 //! This crate handles keys and leases. It knows nothing about PostgreSQL or about which member should be the leader.
 
-pub mod clock;
 #[cfg(feature = "conformance")]
 pub mod conformance;
 pub mod embedded;
@@ -16,8 +15,6 @@ mod tls;
 use std::sync::Arc;
 
 use tamada_model::{DcsConfig, DcsScope};
-use tamada_net::error_chain;
-pub use tamada_net::{dns, resolver};
 
 pub use port::{BoxFuture, Dcs, DcsError, Freshness, Renewal, WriteResult};
 

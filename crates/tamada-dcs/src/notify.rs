@@ -6,11 +6,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tamada_net::clock::mono;
 use tamada_wire::keys::{CONFIG, FAILOVER, INITIALIZE, LEADER, MEMBERS, STATUS, SYNC};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
-use crate::clock::mono;
 use crate::kv::KvBackend;
 use crate::local_state::LocalState;
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use tamada_model::Mono;
 use tokio::time::Instant;
 
 /// The instant by which an operation must finish.
@@ -31,6 +32,11 @@ impl Deadline {
 pub fn boottime() -> Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
     Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec as u32)
+}
+
+/// [`boottime`] as the type that leases are counted in.
+pub fn mono() -> Mono {
+    Mono::new(boottime())
 }
 
 /// Wall-clock seconds since 1970, for expiry times that other hosts check.

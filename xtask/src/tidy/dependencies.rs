@@ -17,7 +17,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("tamada-clock", &["tamada-model"]),
     ("tamada-log", &["tamada-model", "tamada-wire", "tamada-clock"]),
     ("tamada-fence", &["tamada-model", "tamada-core", "tamada-postgres", "tamada-clock"]),
-    ("tamada-net", &["tamada-testing"]),
+    ("tamada-net", &["tamada-model", "tamada-testing"]),
     ("tamada-config", &["tamada-model", "tamada-net", "tamada-testing"]),
     ("tamada-raft", &["tamada-net", "tamada-testing"]),
     ("tamada-etcd", &["tamada-raft", "tamada-net", "tamada-testing"]),

@@ -5,6 +5,7 @@
 //! also renewed the lease. The parent module explains how the lease protects against delayed writes.
 
 use tamada_model::ShutdownPosition;
+use tamada_net::clock::Deadline;
 use tamada_raft::{KeyValue, Keys, LeaseId, Op, Refusal, Revision, Txn};
 use tamada_wire::keys::{LEADER, STATUS, parse_status, status_json};
 use tracing::{info, warn};
@@ -14,7 +15,6 @@ use super::ops::{
     delete, found, get, has_value, is_absent, is_at, is_created_at, is_under, put, put_under, range, to_version, txn,
 };
 use super::request::{RequestError, as_not_sent, done, write_result};
-use crate::clock::Deadline;
 use crate::kv::LockOps;
 use crate::local_state::PendingWrites;
 use crate::{DcsError, Freshness, Renewal, WriteResult};

@@ -12,6 +12,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tamada_model::Mono;
+use tamada_net::clock::{Deadline, mono};
 use tamada_raft::{LeaseId, Op, OpReply, Refusal, Txn, TxnReply};
 use tamada_wire::keys::LEADER;
 use tracing::{debug, error};
@@ -20,7 +21,6 @@ use super::backend::Embedded;
 use super::ops::{has_value, is_under, move_under, txn};
 use super::request::{RETRY_PAUSE, RequestError, Response, as_not_sent};
 use crate::DcsError;
-use crate::clock::{Deadline, mono};
 
 #[derive(Default)]
 pub struct Lease {

@@ -6,12 +6,12 @@
 
 use std::time::Duration;
 
+use tamada_net::clock::Deadline;
 use tamada_raft::{Consistency, Outcome, RangeReply, Refusal, Revision, StoreError as Cause, Submitted, Txn, TxnReply};
 use tracing::{debug, warn};
 
 use super::backend::Embedded;
 use super::ops::to_version;
-use crate::clock::Deadline;
 use crate::{DcsError, Freshness, WriteResult};
 
 /// The pause between attempts. A Raft election lasts several of them.

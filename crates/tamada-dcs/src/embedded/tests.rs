@@ -5,13 +5,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tamada_model::{DcsScope, Lsn, MemberName, ShutdownPosition, Timeline};
+use tamada_net::clock::Deadline;
 use tamada_raft::transport::Security;
 use tamada_raft::{Client, KeyValue, Outcome, Refusal, Submitted, Txn, Voter, VoterConfig};
 use tamada_testing::free_port;
 
 use super::backend::Embedded;
 use super::ops::{put, range, txn};
-use crate::clock::Deadline;
 use crate::conformance::times;
 use crate::kv::{KeyOps, KvBackend, LockOps};
 use crate::local_state::PendingWrites;

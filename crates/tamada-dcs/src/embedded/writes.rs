@@ -1,6 +1,7 @@
 //! Reads from the embedded store, and writes of all keys except the leader lock.
 
 use tamada_model::{Cluster, KeyVersion};
+use tamada_net::clock::Deadline;
 use tamada_raft::{KeyValue, Keys, Op, Range, Txn};
 use tamada_wire::keys::{Entry, parse_cluster};
 
@@ -9,7 +10,6 @@ use super::ops::{
     delete, found, get, has_value, is_absent, is_at, is_under, put, put_under, revision, to_version, txn,
 };
 use super::request::{RequestError, done, write_result};
-use crate::clock::Deadline;
 use crate::kv::KeyOps;
 use crate::local_state::Published;
 use crate::{DcsError, Freshness, WriteResult};

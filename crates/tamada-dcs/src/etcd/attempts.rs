@@ -6,8 +6,9 @@
 
 use std::time::Duration;
 
+use tamada_net::clock::Deadline;
+
 use super::client::RequestError;
-use crate::clock::Deadline;
 
 /// The pause after the first round of failures. It doubles with each round.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);

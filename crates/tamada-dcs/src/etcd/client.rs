@@ -13,6 +13,9 @@ use std::time::Duration;
 
 use tamada_etcd_proto::{Call, HasHeader, RangeRequest, ResponseHeader, StatusRequest};
 use tamada_model::{DcsTimeouts, Etcd3Config, Mono};
+use tamada_net::clock::{Deadline, mono};
+use tamada_net::dns::Dns;
+use tamada_net::resolver::Resolver;
 use tamada_net::tls::{Reloading, TlsClient};
 use tonic::Status;
 use tracing::{debug, info, warn};
@@ -26,9 +29,6 @@ use super::stale_response::{Consistency, EndpointSource, Reset, ResponseContext,
 use super::topology::DiscoveryState;
 use super::version::VersionCheck;
 use crate::DcsError;
-use crate::clock::{Deadline, mono};
-use crate::dns::Dns;
-use crate::resolver::Resolver;
 
 /// A healthy node accepts a connection well within this time.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);

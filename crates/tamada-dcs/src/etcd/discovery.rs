@@ -1,14 +1,14 @@
 //! Finds etcd nodes through DNS SRV records.
 
 use serde_json::Value;
+use tamada_net::clock::Deadline;
+use tamada_net::dns::{Dns, SrvTarget};
+use tamada_net::resolver::Resolver;
 use tamada_net::tls::TlsClient;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::endpoints::Endpoint;
 use super::rpc::connect_stream;
-use crate::clock::Deadline;
-use crate::dns::{Dns, SrvTarget};
-use crate::resolver::Resolver;
 
 /// The SRV services, in the order in which they are tried. A peer address is queried for the members' client URLs.
 const SERVICES: [(&str, ServiceKind); 6] = [

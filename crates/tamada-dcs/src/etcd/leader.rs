@@ -6,6 +6,7 @@
 
 use tamada_etcd_proto::{KeyValue, Operation, PutRequest};
 use tamada_model::ShutdownPosition;
+use tamada_net::clock::Deadline;
 use tamada_wire::keys::{LEADER, STATUS, parse_status, status_json};
 use tracing::{info, warn};
 
@@ -17,7 +18,6 @@ use super::ops::{
     LastOp, delete, get, has_value, is_absent, is_at, is_created_at, last_op, put, put_under, range, to_version, txn,
 };
 use super::writes::{as_not_sent, done, is_ours, write_result};
-use crate::clock::Deadline;
 use crate::kv::LockOps;
 use crate::local_state::PendingWrites;
 use crate::{Renewal, WriteResult};

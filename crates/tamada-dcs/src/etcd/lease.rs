@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use tamada_etcd_proto::{LeaseGrantRequest, LeaseKeepAliveRequest};
 use tamada_model::Mono;
+use tamada_net::clock::{Deadline, mono};
 use tracing::{debug, error};
 
 use super::classify_error::is_lease_lost;
 use super::client::{Client, RequestError, locked};
-use crate::clock::{Deadline, mono};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LeaseId(pub i64);

@@ -11,6 +11,7 @@
 
 use tamada_etcd_proto::KeyValue;
 use tamada_model::Mono;
+use tamada_net::clock::{Deadline, mono};
 use tamada_wire::keys::LEADER;
 use tracing::warn;
 
@@ -21,7 +22,6 @@ use super::ops::{delete, is_at, put_under, range, txn};
 use super::stale_response::Reset;
 use super::writes::{as_not_sent, write_result};
 use crate::WriteResult;
-use crate::clock::{Deadline, mono};
 use crate::kv::KeyOps;
 
 /// What this member knew about the leader lock before a reset.

@@ -21,6 +21,9 @@ use prost::Message;
 use tamada_etcd_proto::{Call, LeaseKeepAliveRequest};
 use tamada_model::Mono;
 use tamada_net::Stream;
+use tamada_net::clock::{Deadline, mono};
+use tamada_net::error_chain::chain;
+use tamada_net::resolver::Resolver;
 use tamada_net::tls::TlsClient;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
@@ -30,9 +33,6 @@ use tonic::{Code, Status, Streaming};
 use tonic_prost::ProstCodec;
 
 use super::endpoints::Endpoint;
-use crate::clock::{Deadline, mono};
-use crate::error_chain::chain;
-use crate::resolver::Resolver;
 
 /// The ALPN protocol name.
 pub const HTTP2: &str = "h2";

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use tamada_etcd_proto::MemberListRequest;
 use tamada_model::{Mono, TlsFiles};
+use tamada_net::clock::{Deadline, mono};
 use tamada_net::tls::{Reloading, TlsClient};
 use tracing::debug;
 
 use super::client::{Client, configured, locked};
 use super::discovery::Search;
 use super::endpoints::Endpoint;
-use crate::clock::{Deadline, mono};
 use crate::tls;
 
 /// The member list is refreshed after this many ttl periods.

@@ -6,13 +6,13 @@
 use tamada_etcd_proto::{
     WATCH_PATH, WatchCreateRequest, WatchEvent, WatchEventKind, WatchRequest, WatchRequestKind, WatchResponse,
 };
+use tamada_net::clock::Deadline;
 use tracing::debug;
 
 use super::backend::Etcd;
 use super::client::ActiveConnection;
 use super::rpc::ResponseStream;
 use super::stale_response::Consistency;
-use crate::clock::Deadline;
 use crate::kv::WatchOps;
 use crate::notify::{ChangeSender, KeyEvent};
 

@@ -4,6 +4,7 @@ use tamada_etcd_proto::{
     Call, Compare, DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, RangeResponse, ResponseHeader, TxnRequest,
 };
 use tamada_model::{Cluster, KeyVersion};
+use tamada_net::clock::Deadline;
 use tamada_wire::keys::{Entry, parse_cluster};
 use tracing::error;
 
@@ -12,7 +13,6 @@ use super::classify_error::{describe, is_lease_lost};
 use super::client::{RequestError, Response, locked};
 use super::lease::{KeptAlive, LeaseId};
 use super::ops::{LastOp, delete, get, has_value, is_absent, is_at, last_op, put, revision, to_version, txn};
-use crate::clock::Deadline;
 use crate::kv::KeyOps;
 use crate::local_state::Published;
 use crate::{DcsError, Freshness, WriteResult};

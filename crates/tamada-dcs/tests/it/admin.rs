@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use prost::Message;
-use tamada_dcs::clock::Deadline;
 use tamada_dcs::etcd::endpoints::Endpoint;
 use tamada_dcs::etcd::rpc::Connection;
-use tamada_dcs::resolver::Resolver;
 pub use tamada_etcd_proto::LeaseRevokeRequest as Revoke;
 use tamada_etcd_proto::{Call, HasHeader, ResponseHeader};
+use tamada_net::clock::Deadline;
+use tamada_net::resolver::Resolver;
 
 pub async fn call<C: Call>(port: u16, request: C) -> C::Answer {
     try_call(port, request).await.expect("etcd accepts the request")

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_dcs::clock::mono;
 use tamada_dcs::conformance::{Backend, CHECKS};
 use tamada_dcs::{BoxFuture, Dcs};
+use tamada_net::clock::mono;
 
 use crate::admin::{self, Revoke};
 use crate::server::{self, Server};

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_dcs::clock::mono;
 use tamada_dcs::{Dcs, Freshness, Renewal, WriteResult};
 use tamada_etcd_proto::{MemberListRequest, StatusRequest};
+use tamada_net::clock::mono;
 
 use tamada_model::Document;
 

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_dcs::clock::mono;
 use tamada_dcs::conformance::times;
 use tamada_dcs::{Dcs, DcsError, Freshness, Renewal, WriteResult};
 use tamada_model::Document;
+use tamada_net::clock::mono;
 
 use crate::proxy::Proxy;
 use crate::server::{Server, from_debian, newest};

@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 
 use simple_dns::rdata::{RData, SRV};
 use simple_dns::{CLASS, Name, Packet, PacketFlag, ResourceRecord};
-use tamada_dcs::clock::Deadline;
-use tamada_dcs::dns::Dns;
 use tamada_dcs::etcd::discovery::Search;
-use tamada_dcs::resolver::Resolver;
+use tamada_net::clock::Deadline;
+use tamada_net::dns::Dns;
+use tamada_net::resolver::Resolver;
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use tamada_dcs::clock::mono;
 use tamada_dcs::{DcsError, Freshness, Renewal, WriteResult};
+use tamada_net::clock::mono;
 use tamada_testing::free_port;
 
 use crate::proxy::{Mode, Proxy};

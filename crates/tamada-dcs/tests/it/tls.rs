@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rcgen::{BasicConstraints, Certificate, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
-use tamada_dcs::clock::mono;
 use tamada_dcs::{DcsError, Freshness};
 use tamada_model::{Etcd3Config, TlsFiles};
+use tamada_net::clock::mono;
 
 use crate::server::{Server, ServerSpec, newest, wait_until_serving};
 use crate::support::{LONG_TIMEOUT, TIMEOUT, done, open_a};
