@@ -40,7 +40,7 @@ impl Setup {
         let local = local.map_err(|failure| invalid_config(&failure.errors))?;
         let dcs_url = global.text(DCS_URL).or_else(|| env.get("DCS_URL")).map(str::to_owned);
         if let Some(url) = &dcs_url {
-            dcs_from_url(url).map_err(Failure::Command)?;
+            dcs_from_url(url).map_err(|error| Failure::Command(error.to_string()))?;
         }
         Ok(Self { local, dcs_url, insecure: global.flag(INSECURE), checked: None })
     }

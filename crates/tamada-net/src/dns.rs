@@ -34,28 +34,42 @@ pub struct SrvTarget {
     pub port: u16,
 }
 
+#[derive(Debug, thiserror::Error)]
+pub enum DnsError {
+    #[error("{name} is not a valid DNS name: {reason}")]
+    InvalidName { name: String, reason: String },
+    #[error("could not read {RESOLV_CONF}: {0}")]
+    ResolvConf(std::io::Error),
+    #[error("no name server in {RESOLV_CONF}")]
+    NoServer,
+    /// The failure of the last server that was tried.
+    #[error("name server {server}: {reason}")]
+    Server { server: SocketAddr, reason: String },
+}
+
 impl Dns {
     /// The targets of the name's SRV records, by priority and weight. Empty if the name does not exist.
-    pub async fn srv(&self, name: &str, limit: Deadline) -> Result<Vec<SrvTarget>, String> {
-        let question = build_query(name).map_err(|e| format!("{name}: {e}"))?;
+    pub async fn srv(&self, name: &str, limit: Deadline) -> Result<Vec<SrvTarget>, DnsError> {
+        let question =
+            build_query(name).map_err(|e| DnsError::InvalidName { name: name.to_owned(), reason: e.to_string() })?;
         let servers = self.servers().await?;
-        let mut last_error = format!("no name server in {RESOLV_CONF}");
+        let mut last_error = DnsError::NoServer;
         for server in servers.iter().cycle().take(servers.len() * ROUNDS) {
             let share = Deadline::after(limit.left().min(QUERY_TIMEOUT));
             match share.limit(resolve(*server, &question)).await {
                 Some(Ok(targets)) => return Ok(targets),
-                Some(Err(reason)) => last_error = format!("name server {server}: {reason}"),
-                None => last_error = format!("name server {server}: timed out"),
+                Some(Err(reason)) => last_error = DnsError::Server { server: *server, reason },
+                None => last_error = DnsError::Server { server: *server, reason: "timed out".to_owned() },
             }
         }
         Err(last_error)
     }
 
-    async fn servers(&self) -> Result<Vec<SocketAddr>, String> {
+    async fn servers(&self) -> Result<Vec<SocketAddr>, DnsError> {
         match self {
             Dns::Servers(servers) => Ok(servers.clone()),
             Dns::System => {
-                let text = tokio::fs::read_to_string(RESOLV_CONF).await.map_err(|e| format!("{RESOLV_CONF}: {e}"))?;
+                let text = tokio::fs::read_to_string(RESOLV_CONF).await.map_err(DnsError::ResolvConf)?;
                 Ok(nameservers(&text))
             }
         }

@@ -16,6 +16,21 @@ use crate::clock::Deadline;
 /// How long the addresses of a name are cached, as in Patroni.
 const CACHE_TTL: Duration = Duration::from_secs(600);
 
+#[derive(Debug, thiserror::Error)]
+pub enum ConnectError {
+    #[error("could not resolve host {host}: {reason}")]
+    Lookup { host: String, reason: String },
+    #[error("could not resolve host {0}: the name lookup timed out")]
+    LookupTimeout(String),
+    #[error("host {0} has no address")]
+    NoAddress(String),
+    /// The error of the last address that was tried.
+    #[error(transparent)]
+    Io(std::io::Error),
+    #[error("connection timed out")]
+    Timeout,
+}
+
 #[derive(Clone, Default)]
 pub struct Resolver(Arc<Mutex<BTreeMap<String, CacheEntry>>>);
 
@@ -31,23 +46,23 @@ struct CacheEntry {
 
 impl Resolver {
     /// Tries the host's addresses in turn, each with an equal share of the remaining time.
-    pub async fn connect(&self, host: &str, port: u16, limit: Deadline) -> Result<TcpStream, String> {
+    pub async fn connect(&self, host: &str, port: u16, limit: Deadline) -> Result<TcpStream, ConnectError> {
         let addresses = self.addresses(host, limit).await?;
-        let mut last_error = format!("host {host} has no address");
+        let mut last_error = ConnectError::NoAddress(host.to_owned());
         for (tried, address) in addresses.iter().enumerate() {
             let shares = u32::try_from(addresses.len() - tried).unwrap_or(u32::MAX);
             let share = Deadline::after(limit.left() / shares);
             match share.limit(TcpStream::connect(SocketAddr::new(*address, port))).await {
                 Some(Ok(stream)) => return Ok(stream),
-                Some(Err(reason)) => last_error = reason.to_string(),
-                None => last_error = "connection timed out".to_owned(),
+                Some(Err(reason)) => last_error = ConnectError::Io(reason),
+                None => last_error = ConnectError::Timeout,
             }
         }
         self.invalidate(host);
         Err(last_error)
     }
 
-    async fn addresses(&self, host: &str, limit: Deadline) -> Result<Vec<IpAddr>, String> {
+    async fn addresses(&self, host: &str, limit: Deadline) -> Result<Vec<IpAddr>, ConnectError> {
         if let Ok(address) = host.parse() {
             return Ok(vec![address]);
         }
@@ -66,8 +81,8 @@ impl Resolver {
         let entry = names.entry(host.to_owned()).or_default();
         match &entry.last_error {
             _ if !entry.addresses.is_empty() => Ok(entry.addresses.clone()),
-            Some(last_error) if ended => Err(format!("host {host}: {last_error}")),
-            Some(_) | None => Err(format!("host {host}: the name lookup timed out")),
+            Some(reason) if ended => Err(ConnectError::Lookup { host: host.to_owned(), reason: reason.clone() }),
+            Some(_) | None => Err(ConnectError::LookupTimeout(host.to_owned())),
         }
     }
 
@@ -135,6 +150,6 @@ mod tests {
         names.lock().insert("new".into(), CacheEntry { in_flight: Some(in_flight), ..CacheEntry::default() });
         let brief = || Deadline::after(Duration::from_millis(20));
         assert_eq!(names.addresses("node", brief()).await.unwrap(), vec![address]);
-        assert!(names.addresses("new", brief()).await.unwrap_err().contains("the name lookup timed out"));
+        assert!(names.addresses("new", brief()).await.unwrap_err().to_string().contains("the name lookup timed out"));
     }
 }

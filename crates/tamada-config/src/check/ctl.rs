@@ -44,8 +44,9 @@ pub fn check_for_ctl(local: &LocalConfig, dcs_url: Option<&str>) -> Result<CtlSe
     let mut document = local.document().clone();
     crate::legacy::rewrite(&mut document);
     if let Some(url) = dcs_url {
-        let replaced = dcs_from_url(url)
-            .map_err(|problem| vec![ValidationError { path: String::new(), location: None, problem }])?;
+        let replaced = dcs_from_url(url).map_err(|error| {
+            vec![ValidationError { path: String::new(), location: None, problem: error.to_string() }]
+        })?;
         for dcs in rows::DCS_SECTIONS {
             document.shift_remove(dcs);
         }
@@ -91,15 +92,28 @@ pub fn ctl(document: &Document) -> CtlConfig {
 const SCHEMES: [(&str, u16); 5] =
     [("zookeeper", 2181), ("exhibitor", 8181), ("consul", 8500), ("etcd", 2379), ("etcd3", 2379)];
 
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum DcsUrlError {
+    #[error("Unknown dcs scheme: {0}")]
+    UnknownScheme(String),
+    /// Holds the URL without its credentials.
+    #[error("the port in the DCS url {0} is not a number")]
+    InvalidPort(String),
+}
+
 /// Converts `[scheme://][host][:port][/namespace]` into the equivalent configuration keys.
-pub fn dcs_from_url(url: &str) -> Result<Document, String> {
+pub fn dcs_from_url(url: &str) -> Result<Document, DcsUrlError> {
     let (scheme, rest) = match url.split_once("//") {
         Some((scheme, rest)) => (scheme.trim_end_matches(':').to_lowercase(), rest),
         None => (String::new(), url),
     };
     let (address, path) = rest.find('/').map_or((rest, ""), |at| rest.split_at(at));
     let (host, port) = crate::address::split(address);
-    let port = port.filter(|port| !port.is_empty()).map(str::parse).transpose().map_err(|_| bad_port(url))?;
+    let port = port
+        .filter(|port| !port.is_empty())
+        .map(str::parse)
+        .transpose()
+        .map_err(|_| DcsUrlError::InvalidPort(crate::redact::address(url)))?;
     let (scheme, default_port) = scheme_of(&scheme, port)?;
     let host = match host.rsplit('@').next().unwrap_or_default() {
         "" => "localhost",
@@ -113,15 +127,13 @@ pub fn dcs_from_url(url: &str) -> Result<Document, String> {
     Ok(document)
 }
 
-fn bad_port(url: &str) -> String {
-    format!("the port in the DCS url {} is not a number", crate::redact::address(url))
-}
-
-fn scheme_of(scheme: &str, port: Option<u16>) -> Result<(&'static str, u16), String> {
+fn scheme_of(scheme: &str, port: Option<u16>) -> Result<(&'static str, u16), DcsUrlError> {
     let mut schemes = SCHEMES.into_iter();
     match scheme {
         "" => Ok(schemes.find(|(_, default)| Some(*default) == port).unwrap_or(("etcd", 2379))),
-        scheme => schemes.find(|(name, _)| *name == scheme).ok_or_else(|| format!("Unknown dcs scheme: {scheme}")),
+        scheme => {
+            schemes.find(|(name, _)| *name == scheme).ok_or_else(|| DcsUrlError::UnknownScheme(scheme.to_owned()))
+        }
     }
 }
 
@@ -154,7 +166,7 @@ mod tests {
         for (url, expected) in table {
             assert_eq!(dcs_from_url(url).map(Value::Object), Ok(expected), "{url}");
         }
-        assert_eq!(dcs_from_url("raft://x"), Err("Unknown dcs scheme: raft".to_owned()));
+        assert_eq!(dcs_from_url("raft://x").unwrap_err().to_string(), "Unknown dcs scheme: raft");
         assert!(dcs_from_url("etcd3://x:y").is_err());
     }
 }

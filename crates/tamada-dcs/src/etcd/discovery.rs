@@ -46,7 +46,7 @@ impl Search<'_> {
                 Some(suffix) => format!("_{service}-{suffix}._tcp.{domain}"),
                 None => format!("_{service}._tcp.{domain}"),
             };
-            let found = self.dns.srv(&name, self.limit).await?;
+            let found = self.dns.srv(&name, self.limit).await.map_err(|e| e.to_string())?;
             let https = service.ends_with("-ssl");
             let named: Vec<_> =
                 found.into_iter().map(|SrvTarget { host, port }| Endpoint { https, host, port }).collect();

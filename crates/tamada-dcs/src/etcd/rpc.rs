@@ -199,7 +199,7 @@ pub async fn connect_stream(
     tls: Option<&TlsClient>,
     limit: Deadline,
 ) -> Result<Box<dyn Stream>, String> {
-    let tcp = names.connect(&endpoint.host, endpoint.port, limit).await?;
+    let tcp = names.connect(&endpoint.host, endpoint.port, limit).await.map_err(|e| e.to_string())?;
     tcp.set_nodelay(true).map_err(|e| e.to_string())?;
     match tls {
         Some(tls) => match limit.limit(tls.connect(&endpoint.host, tcp)).await {
