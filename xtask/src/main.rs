@@ -1,4 +1,4 @@
-//! Chores of the repository itself. Knows the files of the checkout; knows nothing about PostgreSQL.
+//! Development commands for this repository, run as `cargo xtask`.
 
 mod tidy;
 
@@ -6,11 +6,11 @@ use std::path::Path;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask is a folder of the workspace");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask is a directory of the workspace");
     match std::env::args().nth(1).as_deref() {
         Some("tidy") => tidy::run(root),
         Some(_) | None => {
-            eprintln!("cargo xtask tidy    what no compiler or linter checks: see xtask/src/tidy.rs");
+            eprintln!("usage: cargo xtask tidy    check crate dependencies, documentation links and file sizes");
             ExitCode::from(2)
         }
     }

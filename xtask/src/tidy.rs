@@ -1,29 +1,27 @@
-//! What can be checked is not asked for: the habits of this repository that neither compiler nor clippy can see.
+//! Checks the repository's rules that neither the compiler nor clippy can check.
 //!
-//! Each check is a function from the files' text to complaints, so that its tests can show it a tree that breaks the
-//! rule. They read text, not syntax: a little less exact than a parser, and instant to build.
+//! Each check is a function from the files to violations, so that its tests can give it a tree that breaks the rule.
+//! No check parses Rust: a rule that needs the syntax belongs in a `clippy.toml` or in `[workspace.lints]`.
 
 mod cases;
 mod dependencies;
 mod docs;
+mod lines;
 mod lints;
-mod purity;
-mod size;
-mod source;
 mod tree;
-mod words;
 
-use std::fmt;
 use std::path::Path;
 use std::process::ExitCode;
+use std::{fmt, io};
 
 use tree::Tree;
 
-/// One breach of one rule, with its place.
+const ARCHITECTURE: &str = "docs/design/architecture.md";
+
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Violation {
     path: String,
-    /// Counted from 1; 0 where the whole file is meant.
+    /// Counted from 1; 0 for a violation by the whole file.
     line: usize,
     message: String,
 }
@@ -49,33 +47,32 @@ impl fmt::Display for Violation {
 
 type Check = fn(&Tree) -> Vec<Violation>;
 
-const CHECKS: [Check; 7] =
-    [dependencies::check, purity::check, words::check, size::check, lints::check, docs::check, cases::check];
+const CHECKS: &[Check] = &[lines::check, lints::check, docs::check, cases::check];
 
 pub fn run(root: &Path) -> ExitCode {
-    let tree = match Tree::read(root) {
-        Ok(tree) => tree,
-        Err(error) => {
-            eprintln!("tidy could not read the checkout: {error}");
-            return ExitCode::FAILURE;
+    match check_all(root) {
+        Ok(violations) if violations.is_empty() => {
+            println!("tidy: no violations");
+            return ExitCode::SUCCESS;
         }
-    };
-    let mut violations: Vec<Violation> = CHECKS.iter().flat_map(|check| check(&tree)).collect();
-    violations.sort();
-    violations.iter().for_each(|violation| println!("{violation}"));
-    match violations.len() {
-        0 => {
-            println!("tidy: {} files, nothing to complain about", tree.len());
-            ExitCode::SUCCESS
+        Ok(violations) => {
+            violations.iter().for_each(|violation| println!("{violation}"));
+            println!("tidy: {} violations", violations.len());
         }
-        many => {
-            println!("tidy: {many} to mend");
-            ExitCode::FAILURE
-        }
+        Err(error) => eprintln!("tidy could not read the checkout: {error}"),
     }
+    ExitCode::FAILURE
 }
 
-/// For the checks' own tests: what they say about a tree of the given files.
+fn check_all(root: &Path) -> io::Result<Vec<Violation>> {
+    let tree = Tree::read(root)?;
+    let mut violations = dependencies::check(&tree, &dependencies::metadata(root)?);
+    violations.extend(CHECKS.iter().flat_map(|check| check(&tree)));
+    violations.sort();
+    Ok(violations)
+}
+
+/// Runs a check on a tree of the given paths and contents.
 #[cfg(test)]
 fn violations(check: Check, files: &[(&str, &str)]) -> Vec<String> {
     check(&Tree::of(files)).iter().map(Violation::to_string).collect()

@@ -1,78 +1,106 @@
-//! Documents that stay true: every crate says what it is for, links lead somewhere, and the files that
-//! docs/design/architecture.md sends its readers to exist.
+//! Checks the documentation: crate headers, links and their anchors, the book's table of contents, and the source paths
+//! in the architecture page.
 
-use super::Violation;
 use super::tree::Tree;
+use super::{ARCHITECTURE, Violation};
 
-const ARCHITECTURE: &str = "docs/design/architecture.md";
-/// Fewer words than this are no sentence.
-const SENTENCE_MIN: usize = 5;
+const SUMMARY: &str = "docs/SUMMARY.md";
+const MIN_HEADER_WORDS: usize = 5;
 
 pub fn check(tree: &Tree) -> Vec<Violation> {
-    [headers(tree), links(tree), places(tree)].concat()
+    [crate_headers(tree), broken_links(tree), unlisted_pages(tree), source_paths(tree)].concat()
 }
 
-fn headers(tree: &Tree) -> Vec<Violation> {
-    let roots = |name: &str| ["lib.rs", "main.rs"].map(|file| format!("crates/{name}/src/{file}"));
-    let paths = tree.crates().into_iter().flat_map(roots).chain(["xtask/src/main.rs".to_owned()]);
-    paths
-        .filter(|path| tree.text(path).is_some_and(|text| !says_its_purpose(text)))
-        .map(|path| Violation::about(&path, "does not begin with `//!` and a sentence about its purpose"))
+fn crate_headers(tree: &Tree) -> Vec<Violation> {
+    let roots = tree.files("", "/src/lib.rs").chain(tree.files("", "/src/main.rs"));
+    let words = |text: &str| Some(text.lines().next()?.strip_prefix("//!")?.split_whitespace().count());
+    roots
+        .filter(|(_, text)| words(text).is_none_or(|words| words < MIN_HEADER_WORDS))
+        .map(|(path, _)| Violation::about(path, "must begin with `//!` and a sentence about the crate's purpose"))
         .collect()
 }
 
-fn says_its_purpose(text: &str) -> bool {
-    let first = text.lines().next().and_then(|line| line.strip_prefix("//!"));
-    first.is_some_and(|sentence| sentence.split_whitespace().count() >= SENTENCE_MIN)
+/// The numbered lines of a page that are outside code blocks.
+fn prose(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    let mut in_code = false;
+    (1..).zip(text.lines()).filter(move |(_, line)| {
+        in_code ^= line.trim_start().starts_with("```");
+        !in_code
+    })
 }
 
-/// Markdown links to files; those to the web and to headings of the same page are not ours to follow.
-fn links(tree: &Tree) -> Vec<Violation> {
+/// The line and target of each link, except for those to other sites.
+fn links(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    let all = prose(text).flat_map(|(number, line)| {
+        line.split("](").skip(1).filter_map(move |rest| Some((number, rest.split_once(')')?.0)))
+    });
+    all.filter(|(_, target)| !target.contains("://"))
+}
+
+fn broken_links(tree: &Tree) -> Vec<Violation> {
     let mut violations = Vec::new();
     for (path, text) in tree.files("", ".md") {
-        for (number, line) in text.lines().enumerate() {
-            let targets = line.split("](").skip(1).filter_map(|rest| rest.split_once(')')).map(|(target, _)| target);
-            for target in targets.filter(|target| !target.contains("://") && !target.starts_with('#')) {
-                let file = target.split('#').next().unwrap_or(target);
-                if !tree.has(&resolved(path, file)) {
-                    violations.push(Violation::at(path, number + 1, format!("there is no {target}")));
-                }
+        for (line, target) in links(text) {
+            let (file, anchor) = target.split_once('#').unwrap_or((target, ""));
+            let file = if file.is_empty() { path.to_owned() } else { resolve(path, file) };
+            let page = tree.text(&file).filter(|_| file.ends_with(".md") && !anchor.is_empty());
+            if !tree.has(&file) {
+                violations.push(Violation::at(path, line, format!("broken link: {file} does not exist")));
+            } else if page.is_some_and(|page| !anchors(page).iter().any(|known| known == anchor)) {
+                violations.push(Violation::at(path, line, format!("broken link: {file} has no heading #{anchor}")));
             }
         }
     }
     violations
 }
 
-fn resolved(from: &str, target: &str) -> String {
-    let mut folder: Vec<&str> = from.split('/').collect();
-    folder.pop();
+/// The anchors of a page's headings, as GitHub and mdBook derive them. A repeated heading gets `-1`, `-2` and so on.
+fn anchors(text: &str) -> Vec<String> {
+    let mut anchors = Vec::new();
+    for (_, heading) in prose(text).filter(|(_, line)| line.starts_with('#')) {
+        let title = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+        let base: String = title.chars().filter(|c| c.is_alphanumeric() || ['-', '_'].contains(c)).collect();
+        let candidates = (0..).map(|n| if n == 0 { base.clone() } else { format!("{base}-{n}") });
+        let unused = candidates.into_iter().find(|anchor| !anchors.contains(anchor));
+        anchors.extend(unused);
+    }
+    anchors
+}
+
+/// The path from the repository's root of a link's target in the page `from`.
+fn resolve(from: &str, target: &str) -> String {
+    let mut parts: Vec<&str> = from.split('/').collect();
+    parts.pop();
     for step in target.split('/') {
         match step {
             "." | "" => {}
-            ".." => drop(folder.pop()),
-            name => folder.push(name),
+            ".." => drop(parts.pop()),
+            name => parts.push(name),
         }
     }
-    folder.join("/")
+    parts.join("/")
 }
 
-/// Paths in backticks that begin with one of our folders. A `*` or `…` in one makes it a pattern, not a place.
-fn places(tree: &Tree) -> Vec<Violation> {
-    let Some(text) = tree.text(ARCHITECTURE) else { return Vec::new() };
+/// mdBook leaves out a page that the summary does not list.
+fn unlisted_pages(tree: &Tree) -> Vec<Violation> {
+    let listed: Vec<_> = links(tree.text(SUMMARY).unwrap_or_default()).map(|(_, to)| resolve(SUMMARY, to)).collect();
+    tree.files("docs/", ".md")
+        .filter(|(path, _)| *path != SUMMARY && !listed.iter().any(|page| page == path))
+        .map(|(path, _)| Violation::about(path, format!("is not listed in {SUMMARY}")))
+        .collect()
+}
+
+/// Paths in backticks must exist. A path with `*`, `…` or a space is a pattern and is not checked.
+fn source_paths(tree: &Tree) -> Vec<Violation> {
+    let is_path = |text: &&str| {
+        ["crates/", "xtask/", "docs/"].iter().any(|top| text.starts_with(top)) && !text.contains(['*', '…', ' '])
+    };
     let mut violations = Vec::new();
-    for (number, line) in text.lines().enumerate() {
-        for place in line.split('`').skip(1).step_by(2).filter(|place| is_place(place)) {
-            if !tree.has(place) {
-                violations.push(Violation::at(ARCHITECTURE, number + 1, format!("there is no {place}")));
-            }
-        }
+    for (number, line) in (1..).zip(tree.text(ARCHITECTURE).unwrap_or_default().lines()) {
+        let missing = line.split('`').skip(1).step_by(2).filter(is_path).filter(|path| !tree.has(path));
+        violations.extend(missing.map(|path| Violation::at(ARCHITECTURE, number, format!("{path} does not exist"))));
     }
     violations
-}
-
-fn is_place(text: &str) -> bool {
-    let ours = ["crates/", "xtask/", "docs/"].iter().any(|folder| text.starts_with(folder));
-    ours && !text.contains(['*', '…', ' '])
 }
 
 #[cfg(test)]
@@ -81,34 +109,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_crate_says_what_it_is_for() {
-        let with = |text: &str| {
-            violations(check, &[("crates/tamada-x/Cargo.toml", ""), ("crates/tamada-x/src/lib.rs", text)]).len()
-        };
-        assert_eq!(with("//! Everything that touches the store.\n"), 0);
-        assert_eq!(with("//! Later.\n"), 1);
-        assert_eq!(with("pub mod x;\n"), 1);
+    fn a_crate_states_its_purpose() {
+        let count = |text: &str| violations(crate_headers, &[("crates/tamada-x/src/lib.rs", text)]).len();
+        assert_eq!(count("//! Everything that accesses the DCS.\n"), 0);
+        assert_eq!(count("//! Later.\n"), 1);
+        assert_eq!(count("pub mod x;\n"), 1);
     }
 
     #[test]
-    fn links_lead_somewhere() {
-        let page =
-            "[a](design/architecture.md#top) [b](../README.md) [c](https://example.org/x) [d](#here) [e](decisions/)";
-        let files =
-            [("docs/x.md", page), ("docs/design/architecture.md", ""), ("README.md", ""), ("docs/decisions/1.md", "")];
-        assert!(violations(check, &files).is_empty());
-        let found = violations(check, &[("docs/x.md", "see [gone](gone.md)")]);
-        assert_eq!(found, ["docs/x.md:1: there is no gone.md"]);
+    fn link_targets_and_anchors_must_exist() {
+        let other = ("README.md", "# The `ttl`, again\n```\n# comment\n```\n## Twice\n## Twice\n");
+        let found = |page: &str| violations(broken_links, &[("docs/x.md", page), other]);
+        let good =
+            "# Here\n[a](../README.md#the-ttl-again) [b](../README.md#twice-1) [c](https://h/x) [d](#here) [e](./)";
+        assert_eq!(found(good), [""; 0]);
+        assert_eq!(found("[a](gone.md)"), ["docs/x.md:1: broken link: docs/gone.md does not exist"]);
+        assert_eq!(found("[a](../README.md#comment)"), ["docs/x.md:1: broken link: README.md has no heading #comment"]);
+        assert_eq!(found("[a](#gone)").len(), 1);
     }
 
     #[test]
-    fn places_exist() {
-        let page = "`crates/tamada-x/src/lib.rs` and `crates/tamada-x/src/*.txt` and `text`";
-        let file = ("crates/tamada-x/src/lib.rs", "//! A crate to point to.");
-        assert!(violations(check, &[(ARCHITECTURE, page), file]).is_empty());
-        assert_eq!(
-            violations(check, &[(ARCHITECTURE, page)]),
-            ["docs/design/architecture.md:1: there is no crates/tamada-x/src/lib.rs"]
-        );
+    fn every_page_is_in_the_summary() {
+        let files = [(SUMMARY, "- [A](./start/a.md)"), ("docs/start/a.md", ""), ("docs/b.md", ""), ("README.md", "")];
+        assert_eq!(violations(unlisted_pages, &files), ["docs/b.md: is not listed in docs/SUMMARY.md"]);
+    }
+
+    #[test]
+    fn source_paths_must_exist() {
+        let page = (ARCHITECTURE, "`crates/x/lib.rs` and `crates/x/*.txt` and `text`");
+        assert!(violations(source_paths, &[page, ("crates/x/lib.rs", "")]).is_empty());
+        assert_eq!(violations(source_paths, &[page]), [format!("{ARCHITECTURE}:1: crates/x/lib.rs does not exist")]);
     }
 }

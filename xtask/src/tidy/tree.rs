@@ -5,8 +5,6 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use super::source::Source;
-
 /// The content of each file, by its path from the repository's root.
 pub struct Tree(BTreeMap<String, String>);
 
@@ -34,10 +32,6 @@ impl Tree {
         Self(files.iter().map(|(path, text)| (path.to_string(), text.to_string())).collect())
     }
 
-    pub fn len(&self) -> usize {
-        self.0.len()
-    }
-
     pub fn text(&self, path: &str) -> Option<&str> {
         self.0.get(path).map(String::as_str)
     }
@@ -51,20 +45,6 @@ impl Tree {
     pub fn files<'t>(&'t self, under: &'t str, ending: &'t str) -> impl Iterator<Item = (&'t str, &'t str)> {
         let wanted = move |path: &str| path.starts_with(under) && path.ends_with(ending);
         self.0.iter().filter(move |(path, _)| wanted(path)).map(|(path, text)| (path.as_str(), text.as_str()))
-    }
-
-    /// Rust files below a folder, prepared for looking at code only.
-    pub fn sources<'t>(&'t self, under: &'t str) -> impl Iterator<Item = Source<'t>> {
-        self.files(under, ".rs").map(|(path, text)| Source::new(path, text))
-    }
-
-    /// Names of the folders directly below `crates`.
-    pub fn crates(&self) -> Vec<&str> {
-        let manifests = self.files("crates/", "/Cargo.toml");
-        manifests
-            .filter_map(|(path, _)| path.strip_prefix("crates/")?.strip_suffix("/Cargo.toml"))
-            .filter(|name| !name.contains('/'))
-            .collect()
     }
 }
 

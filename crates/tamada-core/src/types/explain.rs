@@ -6,8 +6,8 @@ use tamada_model::{FailoverKind, Lsn, MemberName, Probe, Timeline, Upstream};
 use crate::types::decision::{InStandbyCluster, Ineligible, Missing, Reason, RewindResumes};
 
 /// Explains `reason` to an operator.
+#[allow(clippy::too_many_lines, reason = "a table with one row per variant")]
 pub fn explanation(reason: &Reason) -> String {
-    // tidy: a table, one row per variant
     match reason {
         Reason::LeaderWithLock => "we hold the lock, and PostgreSQL is primary".into(),
         Reason::AcquiredAsPrimary => "the lock was free, and PostgreSQL here is the primary that held it".into(),

@@ -5,8 +5,8 @@ use crate::types::decision::{InStandbyCluster, Reason};
 use crate::types::fencing::FencingDevice;
 
 /// The status message for `reason`; `None` for intermediate steps that Patroni does not log.
+#[allow(clippy::too_many_lines, reason = "a table with one row per variant")]
 pub fn status_message(reason: &Reason, me: &str) -> Option<String> {
-    // tidy: a table, one row per variant
     let text = match reason {
         Reason::LeaderWithLock | Reason::PromotionUnderWay => {
             format!("no action. I am ({me}), the leader with the lock")

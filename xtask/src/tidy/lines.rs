@@ -1,0 +1,77 @@
+//! Rules on Rust files that clippy has no lint for: the size of a file, and text that must not appear in a line.
+
+use super::Violation;
+use super::tree::Tree;
+
+/// Far above the usual size: a longer file has more than one job.
+const MAX_LINES: usize = 900;
+
+/// Attributes that switch a check off. Clippy's `ignore_without_reason` would allow an ignored test with a reason.
+const ATTRIBUTES: [&str; 2] = ["#[ignore", "allow(dead_code"];
+const COMMENT_MARKERS: [&str; 2] = ["FIXME", "XXX"];
+/// Tests may read a clock, and `disallowed-methods` cannot exempt them from one entry alone.
+const CLOCKS: [&str; 5] = ["Instant::now", "SystemTime::now", "Timestamp::now", "Zoned::now", "clock_gettime"];
+
+pub fn check(tree: &Tree) -> Vec<Violation> {
+    let files = tree.files("crates/", ".rs").flat_map(|(path, text)| forbidden_text(path, text));
+    let too_long = tree.files("", ".rs").filter(|(_, text)| text.lines().count() > MAX_LINES);
+    files.chain(too_long.map(|(path, _)| Violation::about(path, format!("has more than {MAX_LINES} lines")))).collect()
+}
+
+fn forbidden_text(path: &str, text: &str) -> Vec<Violation> {
+    let mut violations = Vec::new();
+    let mut may_read_clocks = ["/tests/", "/benches/", "/tests.rs", "/clock.rs"].iter().any(|part| path.contains(part));
+    for (index, line) in text.lines().enumerate() {
+        may_read_clocks |= line == "mod tests {";
+        let (code, comment) = line.split_once("// ").or_else(|| line.split_once("//! ")).unwrap_or((line, ""));
+        let mut forbid = |part: &str, words: &[&str], advice: &str| {
+            let found = words.iter().filter(|word| part.contains(**word));
+            violations.extend(found.map(|word| Violation::at(path, index + 1, format!("`{word}`: {advice}"))));
+        };
+        forbid(code, &ATTRIBUTES, "fix the code or the test, or remove it");
+        forbid(comment, &COMMENT_MARKERS, "fix it, or file an issue");
+        if !may_read_clocks {
+            forbid(code, &CLOCKS, "only a file named clock.rs may read a clock");
+        }
+        if path.starts_with("crates/tamada-core/") {
+            forbid(code, &["async fn", "async {", "async move", "async |"], "the core never waits");
+        }
+    }
+    violations
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::violations;
+    use super::*;
+
+    fn count(file: &str, text: &str) -> usize {
+        violations(check, &[(&format!("crates/tamada-{file}"), text)]).len()
+    }
+
+    #[test]
+    fn a_file_may_have_exactly_the_maximum_length() {
+        assert_eq!(count("x/src/lib.rs", &"\n".repeat(MAX_LINES)), 0);
+        assert_eq!(count("x/src/lib.rs", &"\n".repeat(MAX_LINES + 1)), 1);
+    }
+
+    #[test]
+    fn code_and_comments_have_their_own_forbidden_words() {
+        for word in ATTRIBUTES.into_iter().chain(CLOCKS).chain(["async fn"]) {
+            assert_eq!(count("core/src/lib.rs", word), 1, "{word}");
+            assert_eq!(count("core/src/lib.rs", &format!("/// {word}")), 0, "{word}");
+        }
+        for word in COMMENT_MARKERS {
+            assert_eq!(count("x/src/lib.rs", &format!("f(); // {word}")), 1, "{word}");
+            assert_eq!(count("x/src/lib.rs", &format!("f(\"{word}\");")), 0, "{word}");
+        }
+    }
+
+    #[test]
+    fn only_clock_rs_and_tests_may_read_a_clock() {
+        assert_eq!(count("x/src/clock.rs", "Instant::now()"), 0);
+        assert_eq!(count("x/tests/it/main.rs", "Instant::now()"), 0);
+        assert_eq!(count("x/src/lib.rs", "mod tests {\nInstant::now()"), 0);
+        assert_eq!(count("x/src/my_clock.rs", "Instant::now()"), 1);
+    }
+}
