@@ -25,9 +25,9 @@ pub struct ChangeNotifier {
 
 impl ChangeNotifier {
     /// Starts a task that watches the cluster's keys until the notifier is dropped.
-    pub fn start<T: KvBackend>(tree: Arc<T>) -> Self {
+    pub fn start<T: KvBackend>(backend: Arc<T>) -> Self {
         let (sender, receiver) = watch::channel(0);
-        let watcher = tokio::spawn(watch_forever(tree, ChangeSender(sender))).abort_handle();
+        let watcher = tokio::spawn(watch_forever(backend, ChangeSender(sender))).abort_handle();
         Self { receiver, watcher }
     }
 
@@ -42,11 +42,11 @@ impl Drop for ChangeNotifier {
     }
 }
 
-async fn watch_forever<T: KvBackend>(tree: Arc<T>, sender: ChangeSender) {
+async fn watch_forever<T: KvBackend>(backend: Arc<T>, sender: ChangeSender) {
     let mut pause = FIRST_PAUSE;
     loop {
         let started = mono();
-        tree.watch(&sender).await;
+        backend.watch(&sender).await;
         // Back off only if the watch keeps failing soon after it starts.
         pause = if mono().since(started) > LONGEST_PAUSE { FIRST_PAUSE } else { (pause * 2).min(LONGEST_PAUSE) };
         let jitter = pause.mul_f64(fastrand::f64() / 4.0);

@@ -1,1 +1,3 @@
+//! Integration tests of the TLS client and server.
+
 mod tls;
