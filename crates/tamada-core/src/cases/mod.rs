@@ -7,6 +7,8 @@
 //!
 //! `TAMADA_REWRITE_CASES=1 cargo test -p tamada-core cases` rewrites the expected output. Review the diff.
 
+#![expect(clippy::disallowed_methods, reason = "the test runner reads the case files and the environment")]
+
 pub mod fixture;
 pub mod parse;
 mod parse_postgres;
@@ -72,7 +74,6 @@ impl Block {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "a switch for whoever runs the test, not for the core")]
 fn update_mode() -> bool {
     std::env::var_os("TAMADA_REWRITE_CASES").is_some()
 }

@@ -5,7 +5,8 @@
 //! the configuration. The leader runs the production [`next_step`]. The search starts from a new cluster and from each
 //! promotion in `every_promotion.rs`.
 
-#![expect(clippy::disallowed_types, reason = "nobody goes through it in its order")]
+#![expect(clippy::disallowed_types, reason = "the hash set is never iterated")]
+#![expect(clippy::disallowed_methods, reason = "this test spreads its search over several threads")]
 
 use std::collections::HashSet;
 use std::ops::Range;
