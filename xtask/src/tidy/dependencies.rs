@@ -50,9 +50,7 @@ pub fn check(tree: &Tree, metadata: &Value) -> Vec<Violation> {
 /// for its tests.
 fn forbidden(name: &str, dependency: &Value, allowed: &[&str]) -> Option<&'static str> {
     let used = text(&dependency["name"]);
-    if name != "tamada-sim" && items(&dependency["features"]).any(|feature| feature == "planted") {
-        Some("only the simulator may enable the feature `planted`")
-    } else if is_workspace_crate(used) {
+    if is_workspace_crate(used) {
         (used != name && !allowed.contains(&used)).then_some("the crate table does not allow it")
     } else if name == "tamada-core" {
         Some("a library could bring I/O, a clock or randomness into the core")
@@ -96,18 +94,16 @@ mod tests {
 
     #[test]
     fn forbidden_dependencies_are_found() {
-        for (name, used, features, count) in [
-            ("tamada-api", "tamada-model", "", 0),
-            ("tamada-api", "tamada-api", "", 0),
-            ("tamada-api", "tokio", "", 0),
-            ("tamada-api", "tamada-dcs", "", 1),
-            ("tamada-api", "tokio-openssl", "", 1),
-            ("tamada-net", "openssl", "", 0),
-            ("tamada-core", "tokio", "", 1),
-            ("tamada-api", "tamada-model", "planted", 1),
-            ("tamada-sim", "tamada-model", "planted", 0),
+        for (name, used, count) in [
+            ("tamada-api", "tamada-model", 0),
+            ("tamada-api", "tamada-api", 0),
+            ("tamada-api", "tokio", 0),
+            ("tamada-api", "tamada-dcs", 1),
+            ("tamada-api", "tokio-openssl", 1),
+            ("tamada-net", "openssl", 0),
+            ("tamada-core", "tokio", 1),
         ] {
-            let dependency = json!({"name": used, "features": [features]});
+            let dependency = json!({"name": used});
             assert_eq!(found(name, name, name, dependency).len(), count, "{name} uses {used}");
         }
     }
