@@ -8,9 +8,9 @@ use std::path::Path;
 /// The content of each file, by its path from the repository's root.
 pub struct Tree(BTreeMap<String, String>);
 
-const FOLDERS: [&str; 5] = ["crates", "xtask", "docs", "scripts", "fixtures"];
+const FOLDERS: [&str; 6] = ["crates", "xtask", "docs", "scripts", "fixtures", "mutants"];
 /// Other files, such as certificates and dumps, are not read.
-const KINDS: [&str; 5] = ["rs", "toml", "md", "txt", "sh"];
+const KINDS: [&str; 6] = ["rs", "toml", "md", "txt", "sh", "patch"];
 
 impl Tree {
     pub fn read(root: &Path) -> io::Result<Self> {
