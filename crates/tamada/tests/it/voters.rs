@@ -44,7 +44,7 @@ fn status_lists_the_nodes_while_any_of_them_responds() {
     let (output, code) = cluster.store_command(&["status"]);
     assert_eq!(code, Some(1), "{output}");
     assert!(
-        output.contains(&address(&cluster, 2)) && output.contains("No majority of the store's voters is there"),
+        output.contains(&address(&cluster, 2)) && output.contains("No majority of the Raft voters is reachable"),
         "{output}"
     );
 
