@@ -162,8 +162,6 @@ struct Status {
     changed: bool,
     /// The last status message. An intermediate step that has none leaves it unchanged.
     message: String,
-    /// `message` stems from a reason that needs no explanation in the log.
-    is_routine: bool,
     log_filter: LogFilter,
 }
 
@@ -465,7 +463,6 @@ impl Agent {
         });
         if let Some(status_message) = plan.status_message {
             self.status.message = status_message.clone();
-            self.status.is_routine = log_filter::is_routine(&decision.reason);
             if !awaits_write && changed {
                 effects.push(Effect::LogStatus(status_message));
             }

@@ -174,14 +174,14 @@ mod tests {
             copied.compare(&slot(ours), &slot(leaders), feedback, Lsn::new(replayed));
             copied.is_proven("cdc")
         };
-        assert!(!proven(700, 700, None, 200), "the leader has not heard of us");
-        assert!(!proven(700, 710, Some(700), 200), "vacuum may have been there in between");
-        assert!(!proven(712, 720, Some(705), 200), "still");
-        assert!(!proven(712, 720, Some(711), 90), "its consumer has seen more than we have replayed");
+        assert!(!proven(700, 700, None, 200), "the leader has no feedback yet");
+        assert!(!proven(700, 710, Some(700), 200), "vacuum may have run before the feedback arrived");
+        assert!(!proven(712, 720, Some(705), 200), "the feedback is still too old");
+        assert!(!proven(712, 720, Some(711), 90), "the copy is ahead of local replay");
         assert!(proven(712, 720, Some(711), 200));
-        assert!(proven(712, 720, None, 200), "once is enough");
+        assert!(proven(712, 720, None, 200), "a proof is kept");
         copied.follow(&"b".into(), Some("me"));
-        assert!(!copied.is_proven("cdc"), "but for another leader");
+        assert!(!copied.is_proven("cdc"), "a new leader voids the proof");
     }
 
     #[test]
@@ -204,22 +204,22 @@ mod tests {
         copied.follow(&"a".into(), Some("me"));
         assert!(copied.is_proven("cdc"));
         copied.follow(&"a".into(), Some("x"));
-        assert!(!copied.is_proven("cdc") && copied.found().is_none(), "we cascade now");
+        assert!(!copied.is_proven("cdc") && copied.found().is_none(), "the feedback slot has changed");
         prove(&mut copied, "x");
         copied.record_probe(at_second(10, true, 1));
         copied.record_probe(at_second(20, false, 1));
         assert!(copied.is_proven("cdc"), "the leader may be gone for good");
         copied.record_probe(at_second(30, true, 1));
-        assert!(!copied.is_proven("cdc") && copied.found().is_none(), "somebody is heard again");
+        assert!(!copied.is_proven("cdc") && copied.found().is_none(), "streaming was interrupted");
         prove(&mut copied, "x");
         copied.record_probe(at_second(1830, true, 1));
-        assert!(!copied.is_proven("cdc"), "the leader may have forgotten us");
+        assert!(!copied.is_proven("cdc"), "the leader may have dropped the feedback slot");
         prove(&mut copied, "x");
         copied.record_probe(at_second(1840, true, 2));
-        assert!(!copied.is_proven("cdc"), "another has led");
+        assert!(!copied.is_proven("cdc"), "the timeline has changed");
         prove(&mut copied, "x");
         copied.record_probe(ProbeResult { from_archive: true, ..at_second(1850, false, 2) });
-        assert!(!copied.is_proven("cdc"), "nobody has spared anything for us");
+        assert!(!copied.is_proven("cdc"), "archive recovery sends no feedback");
     }
 
     #[test]

@@ -82,7 +82,7 @@ impl Executor {
             }
             Effect::Log(note) => log(&note),
             Effect::LogStatus(status) => self.log_status(&status),
-            Effect::LogExplanation(text) => tracing::info!("Why: {text}"),
+            Effect::LogExplanation(text) => text.lines().for_each(|line| tracing::info!("{line}")),
             Effect::PublishReport(mut report) => {
                 Arc::make_mut(&mut report).keep_newer_facts(&self.reports.borrow());
                 self.reports.send_replace(report);

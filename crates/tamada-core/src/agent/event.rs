@@ -99,7 +99,7 @@ pub enum Effect {
     Log(Note),
     /// Log the HA cycle's status message.
     LogStatus(String),
-    /// Log the `Why:` line that explains the status message.
+    /// Log the `Why:` and `Hint:` lines that explain the status message.
     LogExplanation(String),
     PublishReport(Arc<Report>),
     /// Write the member key; answered by [`Event::MemberPublished`].

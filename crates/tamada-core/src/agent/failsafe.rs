@@ -33,7 +33,7 @@ impl Agent {
         } else if self.may_be_leader(now) {
             Reply::text(500, "Running as a leader")
         } else if let Some(other) = self.other_lock_holder(&claim.name) {
-            Reply::text(500, format!("{other} has the lock"))
+            Reply::text(500, format!("{other} holds the leader lock"))
         } else {
             self.state.failsafe.last_acked = Some((claim.name.clone(), now.mono));
             let before = self.state.failsafe.grant.take();

@@ -21,7 +21,7 @@ impl Agent {
         self.state.start.restart_as = RestartAs::Standby;
         self.cycle.observation_stale = true;
         effects.push(Effect::Log(Note::error(
-            "The lease ends and could not be renewed in time: stopping PostgreSQL immediately",
+            "The leader lock is about to expire and could not be renewed: stopping PostgreSQL immediately",
         )));
         effects.push(Effect::Fence);
         // The running job might start PostgreSQL again.

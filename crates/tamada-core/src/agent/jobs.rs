@@ -24,7 +24,7 @@ pub struct RunningJob {
 
 impl Agent {
     pub(super) fn start(&mut self, job: Job, requested_by: Option<RequestId>, now: Now, effects: &mut Vec<Effect>) {
-        assert!(self.running.is_none(), "one long action at a time");
+        assert!(self.running.is_none(), "only one job runs at a time");
         let id = self.next_job;
         self.next_job += 1;
         if creates_cluster(&job) {
@@ -64,7 +64,7 @@ impl Agent {
         self.fencing.promotion_unobserved |= self.makes_primary(&running.job);
         match &end {
             JobEnd::Failed(why) => {
-                effects.push(Effect::Log(Note::error(format!("{} failed: {why}", running.job.text()))));
+                effects.push(Effect::Log(Note::error(format!("{} failed: {why}", self.state.job_name(&running.job)))));
                 self.back_off_after_job(&running.job, now);
             }
             JobEnd::Deferred(why) => {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tamada_model::{Mono, Report};
 
-use crate::types::decision::{InStandbyCluster, Note, Reason};
+use crate::types::decision::{Note, Reason};
 
 #[derive(Debug, Default)]
 pub struct LogFilter {
@@ -37,11 +37,11 @@ impl LogFilter {
         !repeats
     }
 
-    /// Whether to log the report's explanation: once when it changes, unless the status is routine or says the same.
-    pub fn admits_explanation(&mut self, report: &Report, is_routine: bool) -> bool {
+    /// Whether to log the report's explanation: once when it changes, unless it is empty.
+    pub fn admits_explanation(&mut self, report: &Report) -> bool {
         let changed = report.explanation != self.last_explanation;
         self.last_explanation.clone_from(&report.explanation);
-        changed && !is_routine && report.explanation != report.status_message
+        changed && !report.explanation.is_empty()
     }
 
     /// Whether to log a note that accompanies the status message.
@@ -52,25 +52,6 @@ impl LogFilter {
         }
         status_changed || !known
     }
-}
-
-/// Whether the member only keeps its role. Patroni logs `no action` then, and no `Why:` line follows.
-pub fn is_routine(reason: &Reason) -> bool {
-    matches!(
-        reason,
-        Reason::LeaderWithLock
-            | Reason::PromotionUnderWay
-            | Reason::Following { .. }
-            | Reason::Repointing { .. }
-            | Reason::DivergenceUnknown { .. }
-            | Reason::RewindFailed { .. }
-            | Reason::PausedWithoutUpstream { .. }
-            | Reason::InStandbyCluster(
-                InStandbyCluster::LeaderWithLock { .. }
-                    | InStandbyCluster::LeaderMayHaveDiverged { .. }
-                    | InStandbyCluster::Following { .. }
-            )
-    )
 }
 
 /// Whether the two reasons differ only in a countdown.

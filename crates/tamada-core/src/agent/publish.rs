@@ -10,7 +10,7 @@ impl Agent {
     pub(super) fn publish_report(&mut self, now: Now, effects: &mut Vec<Effect>) {
         self.published.lease_end = self.state.lease.map(|lease| lease.ends_at());
         let report = self.report(now);
-        if self.status.log_filter.admits_explanation(&report, self.status.is_routine) {
+        if self.status.log_filter.admits_explanation(&report) {
             effects.push(Effect::LogExplanation(report.explanation.clone()));
         }
         effects.push(Effect::PublishReport(Arc::new(report)));

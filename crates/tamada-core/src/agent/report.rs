@@ -67,12 +67,12 @@ pub fn report(inputs: &ReportInputs<'_>) -> Report {
         scheduled_restart: inputs.state.scheduled_restart.clone(),
         watchdog_failed: required_fencing_failed(inputs),
         guard: guard(inputs),
-        action: action(&inputs.job),
+        action: action(inputs.state, &inputs.job),
         next_cycle: inputs.next_cycle,
         status_message: inputs.status_message.to_owned(),
         explanation: inputs
             .reason
-            .map(|reason| explain::with_query_failure(reason, inputs.seen.map(|seen| &seen.postgres.probe)))
+            .map(|reason| explain::log_lines(reason, inputs.seen.map(|seen| &seen.postgres.probe), &inputs.setup.me))
             .unwrap_or_default(),
     }
 }
@@ -127,10 +127,10 @@ fn guard(inputs: &ReportInputs<'_>) -> Option<GuardStatus> {
     }
 }
 
-fn action(job: &JobView) -> Option<String> {
+fn action(state: &AgentState, job: &JobView) -> Option<String> {
     match job {
         JobView::Idle => None,
-        JobView::Running { job, .. } => Some(job.text()),
+        JobView::Running { job, .. } => Some(state.job_name(job)),
     }
 }
 

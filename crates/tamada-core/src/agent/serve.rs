@@ -21,7 +21,7 @@ impl Agent {
             let Some(seen) = self.observed.take_if(|_| pending.observed) else {
                 return self.pending.push_front(pending);
             };
-            let busy = self.running.as_ref().map(|running| running.job.text());
+            let busy = self.running.as_ref().map(|running| self.state.job_name(&running.job));
             let answer = requests::serve(&self.view(&seen, now), &pending.request, busy.as_deref());
             self.observed = Some(seen);
             let id = pending.id;

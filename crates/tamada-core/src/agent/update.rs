@@ -161,7 +161,6 @@ impl Agent {
                 self.status.reason = Some(Reason::InitializeLost);
                 let lost = status_message::status_message(&Reason::InitializeLost, self.setup.me.name.as_str());
                 self.status.message = lost.unwrap_or_default();
-                self.status.is_routine = false;
                 effects.push(Effect::LogStatus(self.status.message.clone()));
             }
             // A new `/initialize` key would belong to another bootstrap, whose timeout starts afresh.
@@ -276,7 +275,7 @@ impl Agent {
         match outcome {
             WriteOutcome::Done | WriteOutcome::Conflict => {}
             WriteOutcome::Indeterminate(error) | WriteOutcome::Failed(error) => {
-                self.log_once(Note::warning(format!("The leader lock could not be given back: {error}")), effects);
+                self.log_once(Note::warning(format!("The leader lock could not be released: {error}")), effects);
                 return;
             }
         }

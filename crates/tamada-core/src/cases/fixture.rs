@@ -305,7 +305,7 @@ impl Fixture {
                 }
                 Step::Decided(decision) => match (&decision.verdict, self.renewal.take()) {
                     (Verdict::Renew, Some(outcome)) => self.renewed(outcome, &mut seen.gathered),
-                    (_, _) => return render::decision(&decision, &plan(&decision, &view)),
+                    (_, _) => return render::decision(&decision, &plan(&decision, &view), &self.me),
                 },
             }
         }
@@ -405,7 +405,7 @@ impl Fixture {
                 return FailsafeResponse::Accepted { position: Some(status.position) };
             }
             Some(PeerResponse::Starting) => return FailsafeResponse::Accepted { position: None },
-            Some(PeerResponse::Answered(_)) => "it leads itself".to_owned(),
+            Some(PeerResponse::Answered(_)) => "Running as a leader".to_owned(),
             Some(PeerResponse::Unreachable { error: reason } | PeerResponse::WithoutWal { error: reason, .. }) => {
                 reason.clone()
             }

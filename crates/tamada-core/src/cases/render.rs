@@ -1,21 +1,22 @@
 //! Renders decisions and effects as the output lines of a text case.
 
 use tamada_model::{
-    CheckpointFirst, CloneSource, ConsumerHistory, Job, LeaderTimeline, Member, MemberName, SlotConsumer, SlotPlace,
-    SlotPlan, Status, Stop, StopMode, Upstream,
+    CheckpointFirst, CloneSource, ConsumerHistory, Job, LeaderTimeline, Me, Member, MemberName, SlotConsumer,
+    SlotPlace, SlotPlan, Status, Stop, StopMode, Upstream,
 };
 
 use crate::agent::plan::{Action, Plan, Then};
 use crate::types::action::{Command, DcsWrite, WriteOutcome};
 use crate::types::decision::{Decision, Fact, Note, NoteLevel, Verdict};
-use crate::types::explain::explanation;
+use crate::types::explain::{explanation, hint};
 
-pub fn decision(decision: &Decision, plan: &Plan) -> Vec<String> {
+pub fn decision(decision: &Decision, plan: &Plan, me: &Me) -> Vec<String> {
     let mut lines = vec![format!("{} because {:?}", verdict(&decision.verdict), decision.reason)];
     if let Some(message) = &plan.status_message {
         lines.push(format!("says: {message}"));
     }
-    lines.push(format!("why: {}", explanation(&decision.reason)));
+    lines.extend(explanation(&decision.reason).map(|why| format!("why: {why}")));
+    lines.extend(hint(&decision.reason, me).map(|hint| format!("hint: {hint}")));
     lines.extend(plan.notes.iter().map(note));
     lines.extend(plan.actions.iter().map(|act| format!("does: {}", self::act(act))));
     lines.extend(plan.housekeeping.iter().map(|act| format!("also: {}", self::act(act))));

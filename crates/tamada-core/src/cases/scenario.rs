@@ -323,7 +323,7 @@ impl Scenario {
                 return Some(Event::CommandDone);
             }
             Effect::Start(id, job) => {
-                assert!(self.job.is_none(), "one long action at a time");
+                assert!(self.job.is_none(), "only one job runs at a time");
                 self.job = Some(id);
                 if job.makes_primary() && !self.may_lead() {
                     self.emit("WITHOUT A LEASE");

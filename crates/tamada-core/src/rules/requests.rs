@@ -75,12 +75,12 @@ fn restart(view: &View<'_>, conditions: &RestartConditions, busy: Option<&str>) 
         return Response::Reply(in_progress(action));
     }
     let refused = match () {
-        () if would_become_a_primary(view) => Some("without the lock it must not start as primary"),
-        () if is_kept_down(view) => Some("its data is not the cluster's: reinitialize this member"),
+        () if would_become_a_primary(view) => Some("it would start as primary without the leader lock"),
+        () if is_kept_down(view) => Some("its data has diverged from the leader; reinitialize this member"),
         () => None,
     };
     if let Some(because) = refused {
-        let note = Note::warning(format!("not proceeding with the restart: PostgreSQL does not run, and {because}"));
+        let note = Note::warning(format!("not proceeding with the restart: PostgreSQL is not running, and {because}"));
         return Response::Note(Reply::text(503, "restart failed"), note);
     }
     Response::Restart(job(view, conditions))
@@ -118,7 +118,7 @@ fn reinitialize(view: &View<'_>, options: Reinitialize, busy: Option<&str>) -> R
         return Response::Reply(Reply::text(503, "Cluster has no leader, can not reinitialize"));
     };
     if !source_is_running(cluster, &source) {
-        return Response::Reply(Reply::text(503, "PostgreSQL of the leader does not run, can not reinitialize"));
+        return Response::Reply(Reply::text(503, "PostgreSQL is not running on the leader, can not reinitialize"));
     }
     match busy {
         Some(_) if options.force => Response::CancelFirst,

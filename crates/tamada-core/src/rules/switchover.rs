@@ -59,7 +59,7 @@ pub fn on_leader(view: &View<'_>, cluster: &Cluster) -> Handling {
     }
     if !leads && kind == FailoverKind::Switchover {
         return Handling::Wait(Note::info(
-            "switchover: waits until this leader is promoted; a manual failover would not",
+            "switchover: waiting until this leader has been promoted (a manual failover does not wait)",
         ));
     }
     match find_successors(
@@ -179,7 +179,7 @@ const LAST_WAL_TIMEOUT: Duration = Duration::from_secs(2);
 fn named_candidate(view: &View<'_>, cluster: &Cluster, request: &FailoverRequest) -> Candidacy {
     let mine = view.live().map(Live::wal_position).unwrap_or_default();
     if failsafe::is_quorum_failsafe(cluster) && predates_lock_loss(view, cluster) {
-        let late = "manual failover: it was asked for before we saw that nobody leads, so votes decide; ask again to do without";
+        let late = "manual failover: requested before the leader lock expired, so quorum votes are required; request it again to override";
         let notes = if request.leader.is_none() { vec![Note::warning(late)] } else { Vec::new() };
         return with_notes(notes, as_after_a_failure(view, cluster, None));
     }
@@ -347,7 +347,7 @@ fn ask_one(view: &View<'_>, cluster: &Cluster, name: &MemberName, member: &Arc<M
     match answers.get(name) {
         Some(PeerResponse::Answered(status)) => match status.promotion_obstacle(false) {
             None if is_switchover(cluster) && race::collides_with_cluster(cluster, status) => {
-                Health::Bad(ineligible_note(act, name, "on another timeline of the leader's number"))
+                Health::Bad(ineligible_note(act, name, "on a different timeline with the same ID as the leader's"))
             }
             None if lags(view, cluster, status) => Health::Bad(ineligible_note(act, name, "too far behind")),
             None if is_excluded(view, cluster, name) => Health::Bad(ineligible_note(act, name, "not synchronous")),
@@ -519,10 +519,10 @@ fn why_ineligible(
         return Some("Member <x> was restored from a backup, and has not caught up since".into());
     }
     if status.failsafe_active {
-        return Some("Member <x> still lets another lead without the store".into());
+        return Some("Member <x> is still bound to a primary in failsafe mode".into());
     }
     if has_other_wal(cluster, status, must_have) {
-        return Some("Member <x> has WAL that is not ours".into());
+        return Some("Member <x> has WAL that is not in this leader's history".into());
     }
     let lags = match must_have {
         Some(end) => status.position < end.lsn,

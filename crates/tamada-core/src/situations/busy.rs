@@ -40,7 +40,7 @@ pub fn holds_failsafe_lease(view: &View<'_>, cluster: &Cluster) -> bool {
     cluster.is_unlocked() && view.state.leads_by_failsafe(view.now.mono)
 }
 
-pub const LOCK_IS_FREE: &str = "the lock has run out, and is taken again in a moment";
+pub const LOCK_IS_FREE: &str = "the leader lock has expired and will be taken again";
 
 /// Why the lock holder cannot act as the leader yet.
 pub enum Renewal {
@@ -86,11 +86,11 @@ fn with_lock(view: &View<'_>, cluster: &Cluster, work: ActiveJob<'_>) -> Step {
             Successors::No(_) => {}
         }
     }
-    Decision::stay(Reason::LockRenewedDuring { action: work.job.text() }).into()
+    Decision::stay(Reason::LockRenewedDuring { action: view.state.job_name(work.job) }).into()
 }
 
 fn without_lock(view: &View<'_>, cluster: &Cluster, work: ActiveJob<'_>) -> Step {
-    let action = work.job.text();
+    let action = view.state.job_name(work.job);
     if view.state.bootstrap.stage.is_some() || view.settings.pause {
         return Decision::stay(Reason::ActionInProgress { action }).into();
     }
@@ -128,7 +128,7 @@ fn without_lock(view: &View<'_>, cluster: &Cluster, work: ActiveJob<'_>) -> Step
 /// PostgreSQL is being stopped. The lock is released as soon as pg_control says "shut down" and a standby has the
 /// shutdown checkpoint, so that a slow archiver does not prolong the outage. Until then the lock is renewed.
 pub fn stopping(view: &View<'_>, cluster: Option<&Arc<Cluster>>, work: Option<ActiveJob<'_>>) -> Step {
-    let action = work.map(|work| work.job.text()).unwrap_or_default();
+    let action = work.map(|work| view.state.job_name(work.job)).unwrap_or_default();
     let (Some(cluster), Some(demotion)) = (cluster, &view.state.demotion) else {
         return Decision::stay(Reason::ActionInProgress { action }).into();
     };

@@ -60,7 +60,7 @@ fn record_primary_role(view: &View<'_>) -> Option<Housekeeping> {
 /// Appends the member that refused the failsafe request, if any, to the DCS error.
 fn with_refusal(view: &View<'_>, reason: &str) -> String {
     match refusal(view) {
-        Some((who, why)) => format!("{reason}; {who} does not let us lead on: {why}"),
+        Some((who, why)) => format!("{reason}; {who} did not acknowledge the failsafe request: {why}"),
         None => reason.to_owned(),
     }
 }
@@ -128,16 +128,19 @@ fn may_continue_bootstrap(view: &View<'_>) -> bool {
 }
 
 /// A running job continues, unless it would leave a primary running past the lease.
-fn during_job(view: &View<'_>, because: &str, work: ActiveJob<'_>) -> Step {
+fn during_job(view: &View<'_>, reason: &str, work: ActiveJob<'_>) -> Step {
     let without_lease = work.makes_primary(view) && !view.settings.pause && time_until_demotion(view).is_none();
     if without_lease || (*work.job == Job::PostBootstrap && !may_continue_bootstrap(view)) {
-        let reason = Reason::DcsUnreachableLeaseEnding { reason: because.to_owned() };
-        return Decision::new(Verdict::CancelAndDemote(DemotionMode::Offline), reason).into();
+        return Decision::new(
+            Verdict::CancelAndDemote(DemotionMode::Offline),
+            Reason::DcsUnreachableLeaseEnding { reason: reason.to_owned() },
+        )
+        .into();
     }
     if let Some(step) = super::busy::escalate_stop(view, Some(work)) {
         return step;
     }
-    Decision::stay(Reason::DcsUnreachable { reason: because.to_owned() }).into()
+    Decision::stay(Reason::DcsUnreachable { reason: reason.to_owned() }).into()
 }
 
 /// After a demotion, restarts PostgreSQL as a standby without waiting for the DCS, so that clients can read. A demotion

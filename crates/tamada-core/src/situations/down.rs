@@ -16,7 +16,7 @@ use crate::rules::upstream;
 use crate::types::decision::{
     Decision, Fact, Housekeeping, InStandbyCluster, Note, Reason, RewindResumes, Step, Verdict,
 };
-use crate::types::explain::explanation;
+use crate::types::status_message::status_message;
 use crate::types::state::{DemotionMode, RestartAs, Rewind, StateUpdate};
 use crate::types::view::View;
 
@@ -141,7 +141,7 @@ fn with_lock(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Step 
             .update(StateUpdate::Rewind(Rewind::Unchecked))
             .update(StateUpdate::Recovering)
             .update(StateUpdate::StartTimeout(Some(timeout)))
-            .notes(control_note(present))
+            .notes(control_note(view, present))
             .into();
     }
     // A crashed former primary is started in recovery and then promoted, since its WAL is the newest in the cluster.
@@ -152,7 +152,7 @@ fn with_lock(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Step 
     Decision::run(job, Reason::StartingReadOnlyWithLock)
         .update(StateUpdate::Rewind(Rewind::Unchecked))
         .update(StateUpdate::Recovering)
-        .notes(control_note(present))
+        .notes(control_note(view, present))
         .into()
 }
 
@@ -232,7 +232,9 @@ fn start(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Start {
             return Start::Never(with_findings(Decision::stay(reason).into(), marks, notes));
         }
         FollowPermission::Allowed => (wanted, None),
-        FollowPermission::NotYet(reason) => (Upstream::None, Some(Note::info(explanation(&reason)))),
+        FollowPermission::NotYet(reason) => {
+            (Upstream::None, status_message(&reason, view.me.name.as_str()).map(Note::info))
+        }
     };
     let job = Job::StartStandby { upstream, role: upstream::role(view), timeout: None };
     let reason = match upstream::source(view, cluster).map(RemoteMember::name) {
@@ -241,7 +243,7 @@ fn start(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Start {
         None => Reason::StartingAsSecondary,
     };
     let decision = Decision::run(job, reason).update(StateUpdate::Recovering);
-    Start::Now(decision.notes(control_note(present)).notes(notes))
+    Start::Now(decision.notes(control_note(view, present)).notes(notes))
 }
 
 /// Runs crash recovery in single-user mode, once, on a primary that was not shut down cleanly, if pg_rewind may be
@@ -257,7 +259,7 @@ fn single_user(view: &View<'_>, present: &DataDirInfo) -> Option<Step> {
         return None;
     }
     let decision = Decision::run(Job::CrashRecovery, Reason::CrashRecovery).update(StateUpdate::CrashRecoveryTried);
-    Some(decision.notes(control_note(present)).into())
+    Some(decision.notes(control_note(view, present)).into())
 }
 
 /// Crash recovery is tried once. Rewound or cloned data recovers from its `backup_label` instead.

@@ -145,7 +145,7 @@ fn configure_upstream(
     match former_upstream(view, cluster, &target, *found) {
         FormerUpstream::Configured => detach_first(view, leader),
         FormerUpstream::StillStreaming => {
-            let reason = "WAL may still arrive from whom we followed before".to_owned();
+            let reason = "waiting for the WAL receiver of the previous upstream to stop".to_owned();
             steady_state(view, cluster, Reason::DivergenceUnknown { leader: leader.clone(), reason })
         }
         FormerUpstream::Gone => repoint_or_stay(view, cluster, leader, target, *found, reason),

@@ -33,9 +33,8 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
             let potential_loss = potential_loss(view, cluster);
             let has_changed = potential_loss != view.state.leader.potential_loss;
             let mut acquire = Decision::new(Verdict::Acquire, Reason::LockIsFree).notes(notes);
-            let note = potential_loss.as_ref().map(data_loss_note);
             acquire.updates.extend(has_changed.then_some(StateUpdate::PotentialLoss(potential_loss)));
-            acquire.notes(note).into()
+            acquire.into()
         }
         Candidacy::Ineligible(reason, notes) => when_ineligible(view, cluster, reason, notes),
     }
@@ -65,22 +64,6 @@ fn former_leader_has_no_more(view: &View<'_>, leader: Option<&MemberName>, mine:
         reports_all_wal && status.timeline == view.timeline() && (Lsn::new(1)..=mine).contains(&status.position)
     };
     leader == Some(&view.me.name) || matches!(answer, Some(PeerResponse::Answered(status)) if is_behind(status))
-}
-
-fn data_loss_note(potential_loss: &PotentialLoss) -> Note {
-    let PotentialLoss { from, last_reported: published, .. } = potential_loss;
-    match potential_loss.known_bytes() {
-        _ if published.is_zero() => {
-            Note::info(format!("Leading on from {from}; the last leader had not told yet where it was"))
-        }
-        0 => Note::info(format!(
-            "Leading on from {from}; the last leader had told {published}: of what it wrote since, we have what has arrived"
-        )),
-        bytes => Note::warning(format!(
-            "Leading on from {from}; the last leader had told {published}: {bytes} bytes of WAL are lost, and what it wrote after \
-             that"
-        )),
-    }
 }
 
 /// Adopts existing data when the DCS has no `initialize` key. A primary or a stopped instance writes its system ID. A
@@ -132,15 +115,15 @@ fn primary_failed_to_acquire(view: &View<'_>) -> Option<Step> {
     })
 }
 
-fn when_ineligible(view: &View<'_>, cluster: &Cluster, because: Ineligible, notes: Vec<Note>) -> Step {
+fn when_ineligible(view: &View<'_>, cluster: &Cluster, cause: Ineligible, notes: Vec<Note>) -> Step {
     let was_primary = view.is_primary() || (view.is_promoting() && !view.settings.pause);
-    let outlook = race_outlook(&because);
+    let outlook = race_outlook(&cause);
     if view.settings.pause && outlook != RaceOutlook::NamedButLagging {
-        return paused(view, was_primary, because, notes);
+        return paused(view, was_primary, cause, notes);
     }
-    let reason = match because {
+    let reason = match cause {
         Ineligible::NoFailover => Reason::NotAllowedToPromote { was_primary },
-        because => Reason::NotHealthiest { was_primary, reason: because },
+        cause => Reason::NotHealthiest { was_primary, reason: cause },
     };
     if was_primary {
         let verdict = Verdict::Demote(DemotionMode::ImmediateNoLock);

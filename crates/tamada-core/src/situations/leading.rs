@@ -102,18 +102,18 @@ fn pre_promote_failed(view: &View<'_>) -> Option<Step> {
 
 /// Gives up the lock if a required watchdog or guard is unavailable.
 pub fn without_fencing(view: &View<'_>) -> Option<Step> {
-    let Fencing::Missing(by, because) = fencing_status(view) else { return None };
+    let Fencing::Missing(by, error) = fencing_status(view) else { return None };
     if view.settings.pause {
         return None;
     }
     let was_primary = view.is_primary();
-    let reason = Reason::FencingUnavailable { by, reason: because.to_owned(), was_primary };
+    let reason = Reason::FencingUnavailable { by, reason: error.to_owned(), was_primary };
     let (verdict, what) = match was_primary {
         true => (Verdict::Demote(DemotionMode::Graceful), "Demoting self because"),
         false => (Verdict::Release(None), "Not promoting self because"),
     };
     // Patroni's status message for the watchdog already says this.
-    let note = (by == FencingDevice::Guard).then(|| Note::error(format!("{what} there is no guard")));
+    let note = (by == FencingDevice::Guard).then(|| Note::error(format!("{what} the required guard is unavailable")));
     Some(Decision::new(verdict, reason).notes(note).into())
 }
 
@@ -228,8 +228,30 @@ fn promote(view: &View<'_>, cluster: &Cluster, lease: HeldLease) -> Step {
     Decision::new(Verdict::Promote(lease), reason)
         .update(StateUpdate::RaceSettled)
         .update(StateUpdate::Promoting)
+        .notes(data_loss_note(view))
         .notes(slots::unproven(view))
         .into()
+}
+
+/// What this promotion may lose. The estimate is from the last leader race, and does not describe a later promotion.
+fn data_loss_note(view: &View<'_>) -> Option<Note> {
+    let loss = view
+        .state.leader.potential_loss
+        .as_ref()
+        .filter(|loss| view.state.race.won || Some(loss.from) == view.wal_position())?;
+    let (from, reported) = (loss.from, loss.last_reported);
+    let former = loss.leader.as_ref().map_or("the former leader".into(), |name| format!("the former leader {name}"));
+    let start = format!("promoting at {from}; {former}");
+    Some(match loss.known_bytes() {
+        _ if reported.is_zero() => {
+            Note::info(format!("{start} had not reported a position, and any later commits on it are lost"))
+        }
+        0 => Note::info(format!("{start} last reported {reported}, and any commits on it after {from} are lost")),
+        _ => Note::warning(format!(
+            "{start} last reported {reported}, so at least {} of WAL is lost",
+            crate::types::explain::size(reported - from)
+        )),
+    })
 }
 
 /// Repeats the promote request while PostgreSQL is still in recovery. A crash or restart during a long replay discards

@@ -101,7 +101,7 @@ fn fill(view: &View<'_>, cluster: &Cluster) -> Step {
         return Decision::run(job, Reason::CloneWithoutLeader).update(StateUpdate::Rewind(Default::default())).into();
     }
     let standby_cluster = view.settings.standby_cluster.is_some();
-    Decision::stay(Reason::WaitingForLeaderToBootstrap { standby_cluster, missing: missing(cluster) })
+    Decision::stay(Reason::WaitingForLeaderToBootstrap { standby_cluster, missing: missing(view, cluster) })
         .with_tasks(uninitialized(view))
         .into()
 }
@@ -118,10 +118,14 @@ fn uninitialized(view: &View<'_>) -> Option<Housekeeping> {
     (view.role() != Role::Uninitialized).then_some(Housekeeping::SetRole(Role::Uninitialized))
 }
 
-fn missing(cluster: &Cluster) -> Missing {
+fn missing(view: &View<'_>, cluster: &Cluster) -> Missing {
     match cluster.initialize.as_ref().map(|key| &key.value) {
         _ if !cluster.is_unlocked() => Missing::Address,
-        None => Missing::Cluster,
+        None if !view.me.may_bootstrap => Missing::Cluster { obstacle: "its configuration has no bootstrap section" },
+        None if view.me.tags.nofailover() => {
+            Missing::Cluster { obstacle: "it is tagged nofailover (or failover_priority 0)" }
+        }
+        None => Missing::Cluster { obstacle: "its required guard or watchdog is not available" },
         Some(Initialize::InProgress) => Missing::EndOfBootstrap,
         Some(Initialize::Done(_) | Initialize::Invalid(_)) => Missing::Leader,
     }

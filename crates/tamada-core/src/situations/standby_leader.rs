@@ -92,11 +92,15 @@ fn leader_reason(view: &View<'_>, source: &RemoteMember, reason: Reason) -> Reas
             | Role::Demoted
             | Role::Uninitialized => Reason::InStandbyCluster(InStandbyCluster::NewLeader { source, won_race }),
         },
-        Reason::DivergenceUnknown { .. } | Reason::RewindFailed { .. } => {
-            Reason::InStandbyCluster(InStandbyCluster::LeaderMayHaveDiverged {
-                source,
-                reason: crate::types::explain::explanation(&reason),
-            })
+        Reason::DivergenceUnknown { reason, .. } => {
+            let reason = format!("divergence check against {source}: {reason}");
+            Reason::InStandbyCluster(InStandbyCluster::LeaderMayHaveDiverged { source, reason })
+        }
+        Reason::RewindFailed { .. } => {
+            let reason = format!(
+                "this standby leader has diverged from {source}, and pg_rewind failed; switch over, then reinitialize this member"
+            );
+            Reason::InStandbyCluster(InStandbyCluster::LeaderMayHaveDiverged { source, reason })
         }
         reason => reason,
     }

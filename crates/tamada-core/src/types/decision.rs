@@ -501,7 +501,9 @@ pub enum Missing {
     Address,
     EndOfBootstrap,
     /// No cluster exists yet, and this member may not bootstrap one.
-    Cluster,
+    Cluster {
+        obstacle: &'static str,
+    },
     /// `/initialize` is missing, but another member has data.
     Identity {
         known_to: MemberName,

@@ -1,200 +1,263 @@
-//! The `Why:` line for each reason: what was compared, and what happens next. It is logged and reported next to the
-//! status message, whose wording is Patroni's.
+//! The `Why:` and `Hint:` log lines that follow a status message: the cause with its numbers, and what an operator can do.
 
-use tamada_model::{FailoverKind, Lsn, MemberName, Probe, Timeline, Upstream};
+use tamada_model::{FailoverKind, Lsn, Me, MemberName, Probe, Upstream, WalBytes};
 
 use crate::types::decision::{InStandbyCluster, Ineligible, Missing, Reason, RewindResumes};
 
-/// Explains `reason` to an operator.
+/// The cause of a decision; `None` if the status message says it all, or the step is routine.
 #[allow(clippy::too_many_lines, reason = "a table with one row per variant")]
-pub fn explanation(reason: &Reason) -> String {
-    match reason {
-        Reason::LeaderWithLock => "we hold the lock, and PostgreSQL is primary".into(),
-        Reason::AcquiredAsPrimary => "the lock was free, and PostgreSQL here is the primary that held it".into(),
-        Reason::PromotingAfterRace => "nobody who was asked is better placed, and the lock is ours now".into(),
+pub fn explanation(reason: &Reason) -> Option<String> {
+    let text = match reason {
+        Reason::LeaderWithLock
+        | Reason::AcquiredAsPrimary
+        | Reason::PromotingAfterRace
+        | Reason::PromotingWithLock
+        | Reason::PromotionUnderWay
+        | Reason::LeaseDue
+        | Reason::StatusChanged
+        | Reason::PositionUnpublished
+        | Reason::PreparingSyncReplication
+        | Reason::WaitingForOwnPromotion
+        | Reason::WaitingFor(_)
+        | Reason::Following { .. }
+        | Reason::PausedWithoutUpstream { ineligible: None }
+        | Reason::DetachingFromUpstream { .. }
+        | Reason::LockIsFree
+        | Reason::InitializeWon
+        | Reason::CloneFrom { .. }
+        | Reason::CloneWithoutLeader
+        | Reason::EmptyDataWhileLeader
+        | Reason::UnreadableDataWhileLeader
+        | Reason::ForeignSystemIdWhilePausedLeader
+        | Reason::RecoveryAfterBootstrap
+        | Reason::RunningPostBootstrap
+        | Reason::BootstrapDone
+        | Reason::StartingPrimaryAfterFailure
+        | Reason::StartingAsSecondary
+        | Reason::StartingReadOnlyWithLock
+        | Reason::StartFailed { .. }
+        | Reason::ActionInProgress { .. }
+        | Reason::LockRenewedDuring { .. }
+        | Reason::LostLeaderBeforePromote
+        | Reason::LostLockDuring { .. }
+        | Reason::LostLockWhileStarting
+        | Reason::StillStarting { .. }
+        | Reason::StartTimedOutButAlone
+        | Reason::Stopping { .. }
+        | Reason::ReleasingKey
+        | Reason::WaitingForSuccessor
+        | Reason::Demoted
+        | Reason::ShuttingDown
+        | Reason::ShuttingDownPaused => return None,
         Reason::LockWithoutElection => {
-            "the lock came late, after another has led or may have: giving it back for a new race".into()
+            "the request for the leader lock was applied late, and another member may have been the leader since".into()
         }
-        Reason::PromotingWithLock => "we hold the lock, and PostgreSQL is a standby".into(),
-        Reason::LeaseDue => "it is time to renew the lock".into(),
-        Reason::PreparingSyncReplication => {
-            "whom commits are to wait for is settled before this member leads, or they would wait for nobody".into()
+        Reason::PostgresUnresponsive { reason } => query_failure(reason),
+        Reason::RenewalRefused { .. } => "the leader lock has expired or belongs to another member".into(),
+        Reason::NotPrimaryWhilePaused => "the cluster is paused, so only a requested candidate is promoted".into(),
+        Reason::PrePromoteRefused => "after a pre_promote failure this member skips the leader race for one ttl".into(),
+        Reason::FencingUnavailable { by, reason, .. } => format!("the {by} is required but unavailable: {reason}"),
+        Reason::LeaseTooShortToPromote { left } => {
+            format!("only {left:.1?} of the leader lock's ttl is left; renewing it before promoting")
         }
-        Reason::StatusChanged => "the WAL position or the slots have changed since /status was written".into(),
-        Reason::PositionUnpublished => "PostgreSQL is a new primary: where it is, is published at once".into(),
-        Reason::PromotionUnderWay => "promotion was begun; PostgreSQL is not writable yet".into(),
-        Reason::PostgresUnresponsive { reason: because } => query_failure(because),
-        Reason::RenewalRefused { was_primary, paused } => refused(*was_primary, *paused).into(),
-        Reason::NotPrimaryWhilePaused => "in pause nobody is promoted unless named: a standby needs no lock".into(),
-        Reason::WaitingForOwnPromotion => "we were named as candidate; PostgreSQL is not primary yet".into(),
-        Reason::PrePromoteRefused => {
-            "pre_promote failed: the lock goes back, and we stay out of the race for ttl".into()
-        }
-        Reason::WaitingFor(watcher) => format!("a {watcher} is required, and ours is just starting"),
-        Reason::FencingUnavailable { by, reason: because, .. } => {
-            format!("a {by} is required, and there is none ({because}): another member must lead")
-        }
-        Reason::LeaseTooShortToPromote { left } => format!("only {left:.1?} of the lease are left: renewing first"),
-        Reason::RequestedDemotion { kind, to } => demotion(*kind, to.as_ref()),
-        Reason::Following { leader } => format!("{leader} holds the lock; our recovery configuration points to it"),
-        Reason::PausedWithoutUpstream { ineligible: None } => "paused, and there is nobody we should follow".into(),
+        Reason::RequestedDemotion { kind, to } => requested_demotion(*kind, to.as_ref()),
         Reason::PausedPrimaryWithoutLock { ineligible: None } => {
-            "another holds the lock; in pause what runs is left running, and the end of the pause will stop it".into()
+            "the cluster is paused; without the leader lock this primary is demoted when the cluster is resumed".into()
         }
-        Reason::PausedWithoutUpstream { ineligible: Some(because) }
-        | Reason::PausedPrimaryWithoutLock { ineligible: Some(because) } => {
-            format!("paused, and nobody leads. We do not: {}", ineligibility(because))
+        Reason::PausedWithoutUpstream { ineligible: Some(reason) }
+        | Reason::PausedPrimaryWithoutLock { ineligible: Some(reason) } => {
+            format!("the cluster has no leader, and {}", ineligibility(reason))
         }
-        Reason::PrimaryWithoutLock { leader } => format!("{leader} holds the lock: our writes would be lost"),
-        Reason::FollowingAfterLostRace { leader, .. } => format!("{leader} was faster to take the lock"),
-        Reason::DetachingFromUpstream { leader } => {
-            format!("{leader} leads: away from whom we followed before, so that what is here stands still for a look")
-        }
+        Reason::PrimaryWithoutLock { leader } => format!("{leader} holds the leader lock"),
+        Reason::FollowingAfterLostRace { leader, .. } => format!("{leader} took the leader lock first"),
         Reason::Repointing { leader, to, restart } => repointing(leader, to, *restart),
-        Reason::Diverged { from } => format!("our WAL went on after {from} left our timeline; rewinding to the fork"),
-        Reason::DivergedBeyondRewind => "our WAL left the leader's history and cannot be rewound: copying anew".into(),
-        Reason::DivergenceUnknown { reason: because, .. } => {
-            format!("cannot tell whether our data left the leader's history ({because}); looking again")
-        }
-        Reason::NotYetFollowing { leader, reason: because } => format!(
-            "cannot tell whether our data left the history of {leader} ({because}): not pointed at it yet; looking again"
-        ),
-        Reason::AheadOfLeadersFork { leader } => format!(
-            "{leader} leads on from before the end of our data: not pointed at it, because PostgreSQL would confirm commits \
-             that are not here. If no rewind comes, reinitialize this member"
-        ),
-        Reason::TimelineAheadOfLeader { leader, timeline } => format!(
-            "our timeline {timeline} left the history of {leader}, which may yet begin a {timeline} of its own: not pointed \
-             at it before a rewind. If none comes, reinitialize this member"
-        ),
-        Reason::TimelineIdCollision { leader, timeline } => format!(
-            "our timeline {timeline} is not that of {leader}, though the number is the same: PostgreSQL would mix them, \
-             and what is here cannot be rewound; it follows nobody until you reinitialize this member"
-        ),
-        Reason::RewindInterrupted(until) => interrupted_rewind(until),
-        Reason::WaitingForLeadersCheckpoint { leader } => {
-            format!("a rewind is needed; it begins once {leader} has finished its checkpoint after promotion")
-        }
-        Reason::CopyingSlots { leader, .. } => format!(
-            "permanent logical slots are missing or broken here; PostgreSQL restarts with copies of those of {leader}, so \
-             that their consumers could go on here after a failover"
-        ),
-        Reason::RewindFailed { leader } => {
-            format!("our WAL left the history of {leader}, and pg_rewind failed: reinitialize this member")
-        }
-        Reason::InStandbyCluster(because) => in_standby_cluster(because),
-        Reason::LockIsFree => "nobody holds the lock, and nobody who was asked is better placed".into(),
-        Reason::NotAllowedToPromote { .. } => ineligibility(&Ineligible::NoFailover),
-        Reason::NotHealthiest { reason: because, .. } => ineligibility(because),
-        Reason::RaceBackoff { seconds } => {
-            format!("primary_race_backoff: the old primary may only have lost the store; racing in {seconds} s")
-        }
-        Reason::LockNotObtained => {
-            "the store refused us the free lock: whoever gets it may write, so we must not".into()
-        }
-        Reason::DcsUnreachable { reason: because } => {
-            format!("the store does not answer ({because}); nothing changes until it does")
-        }
-        Reason::DcsUnreachableLeaseValid { reason: because, timeout: patience } => format!(
-            "the store does not answer ({because}); our lease still runs: giving up in {patience:.1?} unless it answers"
-        ),
-        Reason::DcsUnreachableLeaseEnding { reason: because } => format!(
-            "the store has not answered ({because}) and the lease is about to end; stopping before anybody else may lead"
-        ),
-        Reason::LeadingByFailsafe { reason: because } => format!(
-            "the store does not answer ({because}); all other members have promised not to lead, and are asked again in time"
-        ),
-        Reason::LeadingByFailsafeQuorum { reason: because } => format!(
-            "the store does not answer ({because}); so many have promised to elect nobody that the others cannot, and are \
-             asked again in time"
-        ),
-        Reason::DcsUnreachableRestartingReadOnly => {
-            "the store does not answer, and we led: readers get their data back".into()
-        }
-        Reason::InitializeWon => "there is no cluster yet, and this member makes it".into(),
-        Reason::InitializeLost => "another member makes the cluster; we clone from it when it leads".into(),
-        Reason::CloneFrom { source, .. } => format!("the data directory is empty: copying {source}"),
-        Reason::CloneWithoutLeader => {
-            "the data directory is empty, and a replica method needs no running member".into()
-        }
-        Reason::WaitingForLeaderToBootstrap { missing, .. } => self::missing(missing),
-        Reason::EmptyDataWhileLeader => "without data we cannot lead; another member must".into(),
-        Reason::UnreadableDataWhileLeader => "a leader must reach its data; another member must lead".into(),
-        Reason::DataUnreadable { reason: because } => {
-            format!("{because}; nothing is started or deleted until it can be read")
-        }
-        Reason::EmptyDataWhilePaused => "paused: the data directory is filled when the pause ends".into(),
-        Reason::InvalidSystemId => "pg_control could not be read; reinitialize this member to get a new copy".into(),
-        Reason::ForeignSystemId { theirs, ours } => format!(
-            "the cluster's system identifier is {theirs}, this data directory's is {ours}: it belongs to another \
-             cluster. Move it away, or correct scope"
-        ),
-        Reason::ForeignSystemIdWhilePausedLeader => "the data here belongs to another cluster: it must not lead".into(),
-        Reason::ReplicaInUninitializedCluster => "nobody knows which cluster this standby is a copy of".into(),
-        Reason::ClaimingInitialize => "the cluster has no identity yet: the data here gives it one".into(),
-        Reason::RecoveryAfterBootstrap => "the new cluster's data is still being recovered".into(),
-        Reason::RunningPostBootstrap => {
-            "the new cluster is writable; users and the post_bootstrap script follow".into()
-        }
-        Reason::BootstrapDone => "everything is prepared: the cluster's keys are written, and we lead".into(),
-        Reason::BootstrapAbandoned => {
-            "for a whole ttl nobody has been at the new cluster: its empty `initialize` goes, and all may race anew"
+        Reason::Diverged { from } => format!("this member has WAL past the point where the timeline of {from} forked"),
+        Reason::DivergedBeyondRewind => {
+            "this member has diverged from the leader, pg_rewind cannot repair it, and a remove_data_directory_on_* \
+             setting is on"
                 .into()
         }
-        Reason::ClusterInitialized => "the cluster is made, and our data is what it has: going on as a member".into(),
-        Reason::BootstrapFailed => "the new cluster could not be made; its data was moved aside to *.failed".into(),
-        Reason::FailingOverAfterCrash => "primary_start_timeout is 0, PostgreSQL is down, and another can lead".into(),
-        Reason::StartingPrimaryAfterFailure => "the lock is ours and PostgreSQL is down: starting it as it was".into(),
+        Reason::DivergenceUnknown { leader, reason } => format!("divergence check against {leader}: {reason}"),
+        Reason::NotYetFollowing { .. } => {
+            "PostgreSQL could mix two timeline histories if it followed unchecked; the check is retried".into()
+        }
+        Reason::AheadOfLeadersFork { leader } => {
+            format!("as a standby of {leader}, this member would confirm commits that it does not have")
+        }
+        Reason::TimelineAheadOfLeader { leader, timeline } => {
+            format!("{leader} may later create a different timeline {timeline}, and PostgreSQL would mix the two")
+        }
+        Reason::TimelineIdCollision { leader, .. } => format!(
+            "PostgreSQL would mix the two timelines if it followed {leader}, and no rewind is possible; this member has no \
+             upstream until it is reinitialized"
+        ),
+        Reason::RewindInterrupted(resumes) => interrupted_rewind(resumes),
+        Reason::WaitingForLeadersCheckpoint { leader } => {
+            format!("pg_rewind starts when {leader} has finished its checkpoint after promotion")
+        }
+        Reason::CopyingSlots { leader, .. } => format!(
+            "these permanent slots are missing or invalid on this member; PostgreSQL restarts to load copies from {leader}"
+        ),
+        Reason::RewindFailed { leader } => format!("this member has diverged from {leader}, and pg_rewind failed"),
+        Reason::InStandbyCluster(reason) => return in_standby_cluster(reason),
+        Reason::NotAllowedToPromote { .. } => ineligibility(&Ineligible::NoFailover),
+        Reason::NotHealthiest { reason, .. } => ineligibility(reason),
+        Reason::RaceBackoff { .. } => {
+            "primary_race_backoff gives the former leader time to retake the lock after a DCS outage".into()
+        }
+        Reason::LockNotObtained => "the DCS refused this primary the leader lock; another member may have it".into(),
+        Reason::DcsUnreachable { reason } => reason.clone(),
+        Reason::DcsUnreachableLeaseValid { reason, timeout } => {
+            format!("{reason}; this primary is demoted in {timeout:.1?} unless it can renew the leader lock")
+        }
+        Reason::DcsUnreachableLeaseEnding { reason } => {
+            format!("the leader lock is about to expire and could not be renewed: {reason}")
+        }
+        Reason::LeadingByFailsafe { reason } | Reason::LeadingByFailsafeQuorum { reason } => {
+            format!("the leader lock cannot be renewed: {reason}")
+        }
+        Reason::DcsUnreachableRestartingReadOnly => "restarting the demoted primary as a read-only standby".into(),
+        Reason::InitializeLost => "another member is bootstrapping the cluster; this member will clone from it".into(),
+        Reason::WaitingForLeaderToBootstrap { missing, .. } => self::missing(missing),
+        Reason::DataUnreadable { .. } => "PostgreSQL is not started until the data directory can be read".into(),
+        Reason::EmptyDataWhilePaused => "the cluster is paused, so this member does not bootstrap or clone".into(),
+        Reason::InvalidSystemId => "the system ID could not be read from pg_control".into(),
+        Reason::ForeignSystemId { theirs, ours } => {
+            format!("the cluster in the DCS has system ID {theirs}, and the local data directory has {ours}")
+        }
+        Reason::ReplicaInUninitializedCluster => {
+            "only a primary can register an existing cluster in the DCS; start the agent there first".into()
+        }
+        Reason::ClaimingInitialize => "no initialize key in the DCS: adopting the existing data directory".into(),
+        Reason::BootstrapAbandoned => "the member that began the bootstrap has not been seen for one ttl".into(),
+        Reason::ClusterInitialized => {
+            "the cluster is already initialized with this member's system ID; joining it as a regular member".into()
+        }
+        Reason::BootstrapFailed => "the bootstrap failed; the data directory is renamed to *.failed".into(),
+        Reason::FailingOverAfterCrash => "primary_start_timeout is 0, and another member can take over".into(),
         Reason::StartingBeforeRewind => {
-            "it crashed as a standby: started without an upstream, so that a rewind finds it cleanly stopped".into()
+            "pg_rewind needs a clean shutdown, so this crashed standby is first started without an upstream".into()
         }
-        Reason::StartingAsSecondary => "PostgreSQL is down and the lock is not ours: starting it as a standby".into(),
-        Reason::StartingReadOnlyWithLock => "the lock is ours: starting in recovery, then promoting".into(),
-        Reason::CrashRecovery => "it was not shut down cleanly, which a rewind, or nobody leading, requires".into(),
-        Reason::StartFailed { had_lock: true } => "PostgreSQL does not start here: another member must lead".into(),
-        Reason::StartFailed { had_lock: false } => {
-            "PostgreSQL does not start here; its log says why. Trying again".into()
+        Reason::CrashRecovery => "this former primary was not shut down cleanly".into(),
+        Reason::NotRunningWhilePaused { .. } => "the cluster is paused, so the agent does not start PostgreSQL".into(),
+        Reason::CrashRecoveryTooLong | Reason::StartTimedOut => {
+            "primary_start_timeout has passed, and another member can take over".into()
         }
-        Reason::NotRunningWhilePaused { had_lock: true } => "paused, and PostgreSQL is down: another may lead".into(),
-        Reason::NotRunningWhilePaused { had_lock: false } => "paused: what was stopped is not started".into(),
-        Reason::ActionInProgress { action } => format!("waiting for the end of: {action}"),
-        Reason::LockRenewedDuring { action } => format!("keeping the lock until the end of: {action}"),
-        Reason::LostLeaderBeforePromote => "the lock was lost before we were primary: giving up the promotion".into(),
-        Reason::LostLockDuring { action } => format!("the lock was lost during: {action}. It must not end as primary"),
-        Reason::CrashRecoveryTooLong => "primary_start_timeout is over, and another member can lead".into(),
-        Reason::StillStarting { seconds_left } => {
-            format!("PostgreSQL recovers; in {seconds_left} s another member takes over if one can")
-        }
-        Reason::StartTimedOutButAlone => "primary_start_timeout is over, but no other member could take over".into(),
-        Reason::StartTimedOut => "primary_start_timeout is over, and another member can lead".into(),
-        Reason::LostLockWhileStarting => "the lock is not ours: what is starting here must not become writable".into(),
-        Reason::Stopping { .. } => "PostgreSQL must not run here: stopping it before anything else".into(),
-        Reason::ReleasingKey => "PostgreSQL has stopped: the lock is for whoever takes over".into(),
         Reason::ShutDownButKept { needed, .. } => format!(
-            "PostgreSQL is shut down except for archiving; the lock is given away as soon as a standby has WAL up to \
-             {needed}, or the postmaster is gone"
+            "PostgreSQL has shut down and is still archiving; the leader lock is released when a standby has WAL up to \
+             {needed} or the postmaster exits"
         ),
-        Reason::WaitingForSuccessor => "the lock was given away; leaving the others a moment to take it".into(),
-        Reason::WaitingForSuccessorsWal { needed } => format!(
-            "PostgreSQL has stopped; the lock is given away as soon as a standby proves to have WAL up to {needed}"
-        ),
-        Reason::SwitchoverAbandoned { needed } => abandoned(*needed),
-        Reason::Demoted => "stepping down is over; what comes next is decided anew".into(),
-        Reason::ShuttingDown => "the agent was told to end: PostgreSQL stops first".into(),
-        Reason::ShuttingDownPaused => "the agent ends; paused, so PostgreSQL and the lock stay as they are".into(),
-        Reason::RestartInitiated => "the planned restart is due, and its conditions hold".into(),
+        Reason::WaitingForSuccessorsWal { needed } => {
+            format!("the leader lock is released when a standby has the shutdown checkpoint at {needed}")
+        }
+        Reason::SwitchoverAbandoned { needed: Some(needed) } => {
+            format!("no standby has the shutdown checkpoint at {needed}, so a switchover could lose commits")
+        }
+        Reason::SwitchoverAbandoned { needed: None } => {
+            "PostgreSQL did not shut down cleanly, so no successor is known to have all commits".into()
+        }
+        Reason::RestartInitiated => "the scheduled restart is due".into(),
+    };
+    Some(text)
+}
+
+/// The `Why:` and `Hint:` lines for a decision, each if there is one. A failed monitoring query is appended to the
+/// explanation, because it is usually the real cause.
+pub(crate) fn log_lines(reason: &Reason, probe: Option<&Probe>, me: &Me) -> String {
+    let failure = match probe {
+        Some(Probe::Failed { error }) if !matches!(reason, Reason::PostgresUnresponsive { .. }) => {
+            Some(query_failure(error))
+        }
+        Some(Probe::Failed { .. } | Probe::Skipped | Probe::Rejecting | Probe::Live(_)) | None => None,
+    };
+    let causes: Vec<String> = explanation(reason).into_iter().chain(failure).collect();
+    let why = (!causes.is_empty()).then(|| format!("Why: {}", causes.join("; ")));
+    let hint = hint(reason, me).map(|hint| format!("Hint: {hint}"));
+    why.into_iter().chain(hint).collect::<Vec<_>>().join("\n")
+}
+
+/// What an operator can do, where the agent cannot resolve the situation alone.
+pub fn hint(reason: &Reason, me: &Me) -> Option<String> {
+    let reinitialize = || format!("reinitialize this member: tamadactl reinit {} {}", me.scope, me.name);
+    match reason {
+        Reason::AheadOfLeadersFork { .. } | Reason::TimelineAheadOfLeader { .. } => {
+            Some(format!("if no pg_rewind follows, {}", reinitialize()))
+        }
+        Reason::TimelineIdCollision { .. }
+        | Reason::RewindFailed { .. }
+        | Reason::RewindInterrupted(RewindResumes::Never)
+        | Reason::InvalidSystemId => Some(reinitialize()),
+        Reason::NotHealthiest { reason, .. }
+        | Reason::PausedWithoutUpstream { ineligible: Some(reason) }
+        | Reason::PausedPrimaryWithoutLock { ineligible: Some(reason) } => hint_for_ineligible(reason, me),
+        Reason::ForeignSystemId { .. } => {
+            Some("correct scope or postgresql.data_dir, or move the data directory away to clone the leader".into())
+        }
+        Reason::StartFailed { .. } => Some("see the PostgreSQL log for the cause".into()),
+        Reason::WaitingForLeaderToBootstrap { missing: Missing::IdentityOfPublished { .. }, .. } => Some(format!(
+            "start a member that has the data. If all data is lost, remove the cluster from the DCS: tamadactl remove {}",
+            me.scope
+        )),
+        _ => None,
     }
 }
 
-/// The explanation, followed by the error of the monitoring query if that failed: it is usually the real cause.
-pub(crate) fn with_query_failure(reason: &Reason, answers: Option<&Probe>) -> String {
-    let explanation = explanation(reason);
-    match answers {
-        Some(Probe::Failed { error: because }) if !matches!(reason, Reason::PostgresUnresponsive { .. }) => {
-            format!("{explanation}; {}", query_failure(because))
+fn hint_for_ineligible(reason: &Ineligible, me: &Me) -> Option<String> {
+    let command = format!("tamadactl failover {} --candidate {}", me.scope, me.name);
+    let text = match reason {
+        Ineligible::TimelineBehindCluster { mine: Some(_), .. }
+        | Ineligible::TimelineForkDiffers { .. }
+        | Ineligible::TimelineFingerprintDiffers { .. }
+        | Ineligible::TimelineNotFromCluster { .. }
+        | Ineligible::ForkedBeforeLeadersPosition { .. }
+        | Ineligible::LagsBehindLeader { .. }
+        | Ineligible::SupersededBy { .. }
+        | Ineligible::NotSynchronous { .. }
+        | Ineligible::NotCaughtUpSinceClone
+        | Ineligible::QuorumNotReached { .. } => {
+            format!(
+                "if no other member takes over, start the former leader, or accept the loss with a manual failover: {command}"
+            )
         }
-        Some(Probe::Failed { .. } | Probe::Skipped | Probe::Rejecting | Probe::Live(_)) | None => explanation,
-    }
+        // The better member may need votes that it never gets, because it lacks WAL that only this member has.
+        Ineligible::OutrankedByTimeline { member, .. } | Ineligible::OutrankedByPosition { member, .. } => {
+            format!("if {member} does not take over, a manual failover loses the WAL that only {member} has: {command}")
+        }
+        Ineligible::NotInFailsafe { unreachable } => {
+            format!(
+                "if {unreachable} is down, request a manual failover now (an earlier one does not count): {command}"
+            )
+        }
+        Ineligible::NeedsReinitialize => format!(
+            "reinitialize this member once there is a leader, or name it in a manual failover if no other member has \
+             data: {command}"
+        ),
+        Ineligible::PrePromoteFailedRecently { .. }
+        | Ineligible::Starting
+        | Ineligible::ForeignSystemId
+        | Ineligible::TimelineBehindCluster { mine: None, .. }
+        | Ineligible::Paused
+        | Ineligible::NoFailover
+        | Ineligible::CandidateIsAnother { .. }
+        | Ineligible::PeerAckedFailsafe { .. }
+        | Ineligible::MayHaveAckedFailsafe { .. }
+        | Ineligible::FencingUnavailable { .. }
+        | Ineligible::PositionUnknown
+        | Ineligible::TimelineUnknown
+        | Ineligible::PrimaryAlive { .. }
+        | Ineligible::OthersMayBeBack { .. }
+        | Ineligible::OutrankedByPriority { .. }
+        | Ineligible::OldLeaderOfSwitchover { .. }
+        | Ineligible::BehindPublishedPosition { .. } => return None,
+    };
+    Some(text)
+}
+
+/// An amount of WAL in PostgreSQL's units.
+pub(crate) fn size(amount: WalBytes) -> String {
+    let bytes = amount.bytes();
+    let unit = [("GB", 1 << 30), ("MB", 1 << 20), ("kB", 1 << 10)].into_iter().find(|(_, unit)| bytes >= *unit);
+    unit.map_or_else(|| format!("{bytes} bytes"), |(name, unit)| format!("{:.1} {name}", bytes as f64 / unit as f64))
 }
 
 fn query_failure(error: &str) -> String {
@@ -202,255 +265,179 @@ fn query_failure(error: &str) -> String {
 }
 
 fn repointing(leader: &MemberName, to: &Upstream, restart: bool) -> String {
-    let whom = match to {
-        // By tag `replicatefrom`.
-        Upstream::Member(member) if member.name != *leader => member.name.as_str(),
-        Upstream::Member(_) | Upstream::Remote(_) | Upstream::None => "it",
-    };
-    let how = if restart { "needs a restart" } else { "by a reload" };
-    format!("{leader} leads: pointing to {whom} {how}")
+    let how = if restart { "restart" } else { "reload" };
+    match to {
+        Upstream::Member(member) if member.name != *leader => {
+            format!("changing the upstream to {} (tag replicatefrom) with a {how}", member.name)
+        }
+        Upstream::Member(_) | Upstream::Remote(_) => format!("changing the upstream to {leader} with a {how}"),
+        Upstream::None => format!("removing primary_conninfo with a {how}"),
+    }
 }
 
-fn in_standby_cluster(because: &InStandbyCluster) -> String {
-    match because {
-        InStandbyCluster::LeaderWithLock { source } => {
-            format!("we hold the lock of a standby cluster, and follow its source, {source}")
-        }
-        InStandbyCluster::NewLeader { source, .. } => {
-            format!("the lock of the standby cluster is ours: following its source, {source}, ourselves")
-        }
-        InStandbyCluster::LeaderMayHaveDiverged { reason: because, .. } => because.clone(),
-        InStandbyCluster::Following { leader } => {
-            format!("{leader} holds the lock of this standby cluster; our recovery configuration points to it")
-        }
-        InStandbyCluster::Primary { .. } => {
-            "`standby_cluster` is configured: this cluster follows another, and takes no writes itself".into()
-        }
-        InStandbyCluster::Bootstrapping { source } => {
-            format!("there is no cluster yet, and this member makes it as a copy of {source}")
-        }
-        InStandbyCluster::StartingAsLeader { source } => {
-            format!(
-                "PostgreSQL is down and the lock of the standby cluster is ours: starting it as a standby of {source}"
-            )
+fn in_standby_cluster(reason: &InStandbyCluster) -> Option<String> {
+    match reason {
+        InStandbyCluster::LeaderWithLock { .. } | InStandbyCluster::Following { .. } => None,
+        InStandbyCluster::LeaderMayHaveDiverged { reason, .. } => Some(reason.clone()),
+        InStandbyCluster::Primary { .. } => Some("standby_cluster is set in the dynamic configuration".into()),
+        InStandbyCluster::NewLeader { source, .. }
+        | InStandbyCluster::Bootstrapping { source }
+        | InStandbyCluster::StartingAsLeader { source } => {
+            Some(format!("this standby cluster replicates from {source}"))
         }
         InStandbyCluster::StartingFromSource { source } => {
-            format!("PostgreSQL is down and nobody leads the standby cluster: starting it as a standby of {source}")
+            Some(format!("the standby cluster has no leader, so this member replicates directly from {source}"))
         }
     }
 }
 
-fn refused(was_primary: bool, paused: bool) -> &'static str {
-    match (was_primary, paused) {
-        (true, true) => "the store says that the lock is not ours any more; in pause PostgreSQL is left running",
-        (true, false) => {
-            "the store says that the lock is not ours any more; whoever takes it may write, so we must not"
-        }
-        (false, _) => "the store says that the lock is not ours any more; following whoever takes it",
-    }
-}
-
-fn demotion(kind: FailoverKind, to: Option<&MemberName>) -> String {
+fn requested_demotion(kind: FailoverKind, to: Option<&MemberName>) -> String {
     let what = match kind {
         FailoverKind::Switchover => "a switchover",
         FailoverKind::ManualFailover => "a manual failover",
     };
     match to {
-        Some(to) => format!("{what} to {to} was asked for: stopping cleanly, then giving it the lock"),
-        None => format!("{what} was asked for: stopping cleanly, then leaving the lock to the others"),
+        Some(to) => format!("{what} to {to} was requested"),
+        None => format!("{what} to any eligible member was requested"),
     }
 }
 
-fn abandoned(needed: Option<Lsn>) -> String {
-    match needed {
-        None => "PostgreSQL did not stop cleanly: whoever took over might lack something, or cannot lead; this member \
-                 leads on"
-            .into(),
-        Some(needed) => format!(
-            "no standby has our WAL up to {needed}: giving the lock away would lose commits, so this member leads on"
-        ),
-    }
-}
-
-fn interrupted_rewind(until: &RewindResumes) -> String {
-    match until {
+fn interrupted_rewind(resumes: &RewindResumes) -> String {
+    let when = match resumes {
         RewindResumes::Never => {
-            "a pg_rewind ended half way, and another would not help; the files may be a mixture: reinitialize this member"
-                .into()
+            return "pg_rewind left the data directory inconsistent, and running it again would not help".into();
         }
-        RewindResumes::OnceLeaderIsPrimary { leader } => {
-            format!("a pg_rewind was cut short; rewinding again as soon as {leader} can be rewound from")
-        }
-        RewindResumes::OnceLeaderIsReachable { leader, reason: because } => {
-            format!("a pg_rewind was cut short; rewinding again as soon as {leader} can be rewound from ({because})")
-        }
-        RewindResumes::OnceThereIsALeader => "a pg_rewind was cut short; rewinding again as soon as another member leads".into(),
-    }
+        RewindResumes::OnceLeaderIsPrimary { leader } => format!("{leader} is a running primary"),
+        RewindResumes::OnceLeaderIsReachable { leader, reason } => format!("{leader} can be queried ({reason})"),
+        RewindResumes::OnceThereIsALeader => "another member is the leader".into(),
+    };
+    format!("pg_rewind was interrupted; it runs again when {when}")
 }
 
 fn missing(what: &Missing) -> String {
-    let text = match what {
-        Missing::Identity { known_to } => {
-            return format!(
-                "the key `initialize` is missing, but {known_to} has data: no new cluster is made beside it. Whoever leads \
-                 writes the key anew, and this member clones then"
-            );
-        }
-        Missing::IdentityOfPublished { position } => {
-            return format!(
-                "the key `initialize` is missing, but the key `status` tells of WAL up to {position}: no new cluster is \
-                 made beside it. Whoever has the data writes the key anew, and this member clones then. If all data is \
-                 lost, remove `status`, too"
-            );
-        }
+    match what {
+        Missing::Identity { known_to } => format!(
+            "the initialize key is missing, but {known_to} has data, so this member does not bootstrap; it clones when \
+             there is a leader"
+        ),
+        Missing::IdentityOfPublished { position } => format!(
+            "the initialize key is missing, but /status shows WAL up to {position}, so this member does not bootstrap; it \
+             clones when there is a leader"
+        ),
         Missing::EndOfBootstrap => {
-            "another member is making the cluster (key `initialize` is empty); we clone from it when it leads. If no \
-             member is doing so, remove the key"
-        }
-        Missing::Leader => {
-            "the cluster exists but has no leader, and this member has no data: it clones as soon as a member leads"
-        }
-        Missing::Address => "the leader has not told its address yet; this member clones as soon as it has",
-        Missing::Cluster => {
-            "there is no cluster yet, and this member may not make one (nofailover, no bootstrap section, or without a guard or watchdog that it requires): it clones \
-             as soon as another has"
-        }
-    };
-    text.to_owned()
-}
-
-/// Explains why this member may not take the lock.
-fn ineligibility(because: &Ineligible) -> String {
-    match because {
-        Ineligible::PrePromoteFailedRecently { seconds_left } => {
-            format!("our pre_promote script refused lately; back in the race in {seconds_left} s")
-        }
-        Ineligible::Starting => "PostgreSQL is still starting here".into(),
-        Ineligible::ForeignSystemId => "this data belongs to another cluster".into(),
-        Ineligible::TimelineBehindCluster { mine: Some(mine), cluster } => {
-            format!(
-                "our timeline {mine} is behind the cluster's {cluster}: leading would discard a promotion. A manual \
-                 failover to this member would accept that"
-            )
-        }
-        Ineligible::TimelineBehindCluster { mine: None, cluster } => {
-            format!("our timeline is unknown, the cluster's is {cluster}: leading might discard a promotion")
-        }
-        Ineligible::Paused => "the cluster is paused: nobody is promoted unless named".into(),
-        Ineligible::NoFailover => {
-            "tag nofailover (or failover_priority 0) forbids this member to lead: another must take the lock, or an \
-             operator take the tag away"
+            "another member is bootstrapping the cluster (the initialize key is empty); this member will clone from it"
                 .into()
         }
-        Ineligible::CandidateIsAnother { candidate } => format!("{candidate} was named and is able to lead: waiting for it"),
-        Ineligible::FencingUnavailable { by, reason: None } => format!("a {by} is required, and ours is just starting"),
-        Ineligible::FencingUnavailable { by, reason: Some(because) } => {
-            format!("a {by} is required, and there is none here ({because})")
-        }
-        Ineligible::PeerAckedFailsafe { member } => format!("{member} lets another lead without the store: waiting until that ends"),
-        Ineligible::NotInFailsafe { unreachable } => not_in_failsafe(unreachable),
-        Ineligible::MayHaveAckedFailsafe { unreachable, seconds_left } => may_have_acked_failsafe(unreachable, *seconds_left),
-        Ineligible::LagsBehindLeader { mine, leader, allowed } => format!(
-            "we have WAL up to {mine}, the leader last told {leader}: more than maximum_lag_on_failover ({allowed} \
-             bytes) would be lost. A manual failover to this member would accept that"
-        ),
-        Ineligible::PositionUnknown => "our WAL position is unknown (PostgreSQL does not answer)".into(),
-        Ineligible::SupersededBy { member } => superseded_by(member),
-        Ineligible::TimelineForkDiffers { mine, began, clusters } => format!(
-            "our timeline {mine} began at {began}, the last leader's at {clusters}: it is another of the same number, and \
-             leading would discard a promotion. A manual failover to this member would accept that"
-        ),
-        Ineligible::TimelineFingerprintDiffers { mine } => format!(
-            "our timeline {mine} and the last leader's of that number began at one place, and with another record each: \
-             leading would discard a promotion. A manual failover to this member would accept that"
-        ),
-        Ineligible::TimelineNotFromCluster { mine, cluster, left } => format!(
-            "our timeline {mine} does not come from the last leader's, {cluster}, which began at {left}: leading would \
-             discard a promotion. A manual failover to this member would accept that"
-        ),
-        Ineligible::ForkedBeforeLeadersPosition { mine, cluster, left, leader } => forked_before_leaders_position(*mine, *cluster, *left, *leader),
-        Ineligible::TimelineUnknown => "our timeline is unknown and check_timeline is on".into(),
-        Ineligible::PrimaryAlive { member } => format!("{member} still runs as primary: it stops, or takes its lock again"),
-        Ineligible::OthersMayBeBack { seconds_left } => {
-            format!("others who may have more are not back, or are just starting: waiting for them, {seconds_left} s")
-        }
-        Ineligible::NeedsReinitialize => {
-            "our data was found not to be the last leader's, and cannot be rewound: reinitialize this member, or name it \
-             in a manual failover if nobody else has any"
-                .into()
-        }
-        Ineligible::OutrankedByTimeline { member, theirs, mine } => {
-            format!("{member} is on timeline {theirs}, we are on {mine}, which was left: {}", waiting_for(member))
-        }
-        Ineligible::OutrankedByPosition { member, theirs, mine } => {
-            format!("{member} has WAL up to {theirs}, we up to {mine}: {}", waiting_for(member))
-        }
-        Ineligible::OutrankedByPriority { member, theirs, mine } => {
-            format!("{member} has the same WAL and failover_priority {theirs}, ours is {mine}: waiting for it to lead")
-        }
-        Ineligible::NotSynchronous { standbys } => not_synchronous(standbys),
-        Ineligible::NotCaughtUpSinceClone => NOT_CAUGHT_UP.into(),
-        Ineligible::QuorumNotReached { votes, needed } => format!(
-            "{votes} synchronous members are known to have no more than we, {needed} have to be: somebody who does not \
-             answer may have commits that we lack. A manual failover to this member, asked for since the leader was lost, \
-             would accept that"
-        ),
-        Ineligible::OldLeaderOfSwitchover { successors } => {
-            format!("the switchover was away from us, and others could lead: {successors}")
-        }
-        Ineligible::BehindPublishedPosition { mine, published } => {
-            format!(
-                "the former leader ended at {published}, we have WAL up to {mine}: the rest, or who has it, goes first"
-            )
+        Missing::Leader => "the cluster exists but has no leader to clone from".into(),
+        Missing::Address => "the leader has not published its address yet".into(),
+        Missing::Cluster { obstacle } => {
+            format!("the cluster does not exist yet, and this member cannot bootstrap it: {obstacle}")
         }
     }
 }
 
-fn not_synchronous(standbys: &[MemberName]) -> String {
-    let listed: Vec<&str> = standbys.iter().map(MemberName::as_str).collect();
-    format!(
-        "commits did not wait for us but for [{}]: one of these, or who led them, goes first. A manual failover to this member \
-         would accept what that loses",
-        listed.join(", ")
-    )
+const DISCARDS: &str = "promoting it would discard the former leader's timeline";
+
+/// Why this member does not take the leader lock.
+#[allow(clippy::too_many_lines, reason = "a table with one row per variant")]
+fn ineligibility(reason: &Ineligible) -> String {
+    match reason {
+        Ineligible::PrePromoteFailedRecently { seconds_left } => {
+            format!("this member's pre_promote script failed; it rejoins the leader race in {seconds_left} s")
+        }
+        Ineligible::Starting => "PostgreSQL is still starting on this member".into(),
+        Ineligible::ForeignSystemId => "this member's system ID is not the cluster's".into(),
+        Ineligible::TimelineBehindCluster { mine: Some(mine), cluster } => {
+            format!("this member is on timeline {mine} and the cluster on {cluster}; {DISCARDS}")
+        }
+        Ineligible::TimelineBehindCluster { mine: None, cluster } => {
+            format!("this member's timeline is unknown, and may be behind the cluster's timeline {cluster}")
+        }
+        Ineligible::Paused => "only a requested candidate is promoted while the cluster is paused".into(),
+        Ineligible::NoFailover => "this member is tagged nofailover (or failover_priority 0)".into(),
+        Ineligible::CandidateIsAnother { candidate } => format!("{candidate} is the requested candidate"),
+        Ineligible::FencingUnavailable { by, reason: None } => format!("the required {by} is still starting"),
+        Ineligible::FencingUnavailable { by, reason: Some(reason) } => {
+            format!("the {by} is required but unavailable: {reason}")
+        }
+        Ineligible::PeerAckedFailsafe { member } => {
+            format!("{member} reports a primary that is still running in failsafe mode")
+        }
+        Ineligible::NotInFailsafe { unreachable } => {
+            format!("this member is not in /failsafe, and {unreachable} may be running as primary in failsafe mode")
+        }
+        Ineligible::MayHaveAckedFailsafe { unreachable, seconds_left } => format!(
+            "the agent has just started, and {unreachable} may be running as primary in failsafe mode; waiting up to \
+             {seconds_left} s for it to respond"
+        ),
+        Ineligible::LagsBehindLeader { mine, leader, allowed } => {
+            format!(
+                "this member is {}; maximum_lag_on_failover is {}",
+                behind("the former leader", *mine, *leader),
+                size(*allowed)
+            )
+        }
+        Ineligible::PositionUnknown => "this member's WAL position is unknown".into(),
+        Ineligible::SupersededBy { member } => {
+            format!("{member} has been the leader since this member was, and may have commits that this member lacks")
+        }
+        Ineligible::TimelineForkDiffers { mine, began, clusters } => {
+            format!(
+                "this member's timeline {mine} forked at {began}, and the cluster's timeline {mine} at {clusters}; {DISCARDS}"
+            )
+        }
+        Ineligible::TimelineFingerprintDiffers { mine } => {
+            format!("this member's timeline {mine} and the cluster's come from different promotions; {DISCARDS}")
+        }
+        Ineligible::TimelineNotFromCluster { mine, cluster, left } => format!(
+            "this member's timeline {mine} does not descend from the cluster's timeline {cluster}, which forked at {left}; \
+             {DISCARDS}"
+        ),
+        Ineligible::ForkedBeforeLeadersPosition { mine, cluster, left, leader } => format!(
+            "this member's timeline {mine} forked from the cluster's timeline {cluster} at a point {}, which exceeds \
+             maximum_lag_on_failover",
+            behind("the former leader", *left, *leader)
+        ),
+        Ineligible::TimelineUnknown => "this member's timeline is unknown, and check_timeline is on".into(),
+        Ineligible::PrimaryAlive { member } => format!("{member} is still running as primary"),
+        Ineligible::OthersMayBeBack { seconds_left } => {
+            format!("waiting up to {seconds_left} s for members that are still starting and may have more WAL")
+        }
+        Ineligible::NeedsReinitialize => "this member has diverged from the former leader and cannot be rewound".into(),
+        Ineligible::OutrankedByTimeline { member, theirs, mine } => {
+            format!("{member} is on timeline {theirs}, and this member on the older timeline {mine}")
+        }
+        Ineligible::OutrankedByPosition { member, theirs, mine } => {
+            format!("this member is {}", behind(member.as_str(), *mine, *theirs))
+        }
+        Ineligible::OutrankedByPriority { member, theirs, mine } => {
+            format!("{member} has the same WAL position and a higher failover_priority ({theirs} > {mine})")
+        }
+        Ineligible::NotSynchronous { standbys } => {
+            let listed: Vec<&str> = standbys.iter().map(MemberName::as_str).collect();
+            format!(
+                "this member is not a synchronous standby (/sync lists [{}]) and may lack commits",
+                listed.join(", ")
+            )
+        }
+        Ineligible::NotCaughtUpSinceClone => {
+            "this member has not caught up since it was cloned or restored, and may lack commits that it had confirmed"
+                .into()
+        }
+        Ineligible::QuorumNotReached { votes, needed } => format!(
+            "this member has {votes} of the {needed} quorum votes that it needs; a synchronous standby that did not vote \
+             may have commits that it lacks"
+        ),
+        Ineligible::OldLeaderOfSwitchover { successors } => {
+            format!("this member is the former leader of a switchover, and {successors} other member(s) can take over")
+        }
+        Ineligible::BehindPublishedPosition { mine, published } => format!(
+            "the former leader stopped at {published} and this member is at {mine}; waiting for the remaining WAL, or for \
+             a member that has it"
+        ),
+    }
 }
 
-const NOT_CAUGHT_UP: &str = "our data was made anew, and has not caught up with a leader since: commits that waited for this \
-                         member may be missing. A manual failover to it would accept that";
-
-/// `member` has more WAL, but may never get enough votes if it lacks commits that only this member has. The hint covers
-/// that case.
-fn waiting_for(member: &MemberName) -> String {
-    format!(
-        "waiting for {member} to lead. If it never does, a manual failover to this member is possible, and loses what only {member} \
-         has"
-    )
-}
-
-fn forked_before_leaders_position(mine: Timeline, cluster: Timeline, left: Lsn, leader: Lsn) -> String {
-    format!(
-        "our timeline {mine} left the last leader's, {cluster}, at {left}, and that one told {leader}: more than \
-         maximum_lag_on_failover would be lost. A manual failover to this member would accept that"
-    )
-}
-
-fn not_in_failsafe(unreachable: &MemberName) -> String {
-    format!(
-        "the key /failsafe does not name us: {unreachable} may lead on without the store, and has not asked us; waiting for it to \
-         answer, or for a manual failover to this member that is asked for from now on"
-    )
-}
-
-fn superseded_by(member: &MemberName) -> String {
-    format!(
-        "{member} was elected since this member led, and may have acknowledged what we lack. A manual failover to this member \
-         would accept that"
-    )
-}
-
-fn may_have_acked_failsafe(unreachable: &MemberName, seconds_left: u64) -> String {
-    format!(
-        "this agent has just begun, and before that it may have let {unreachable} lead on without the store: waiting up to \
-         {seconds_left} s for it to answer"
-    )
+fn behind(whom: &str, mine: Lsn, theirs: Lsn) -> String {
+    format!("{} behind {whom} ({mine} < {theirs})", size(theirs - mine))
 }

@@ -13,7 +13,7 @@ pub fn status_message(reason: &Reason, me: &str) -> Option<String> {
         }
         Reason::AcquiredAsPrimary => "acquired session lock as a leader".into(),
         Reason::PromotingAfterRace => "promoted self to leader by acquiring session lock".into(),
-        Reason::LockWithoutElection => "released leader lock that came without an election".into(),
+        Reason::LockWithoutElection => "released leader lock because it was not won in the current leader race".into(),
         Reason::PromotingWithLock => "promoted self to leader because I had the session lock".into(),
         Reason::LeaseDue
         | Reason::PositionUnpublished
@@ -69,18 +69,24 @@ pub fn status_message(reason: &Reason, me: &str) -> Option<String> {
             "demoted self after trying and failing to obtain lock".into()
         }
         Reason::NotYetFollowing { leader, reason: because } => {
-            format!("waiting to follow {leader}: it is not known whether our data fits ({because})")
+            format!("waiting to follow {leader}: the divergence check is inconclusive ({because})")
         }
         Reason::AheadOfLeadersFork { leader } => {
-            format!("waiting for a rewind or a new copy: {leader} leads on from before the end of our data")
+            format!(
+                "waiting for pg_rewind or reinitialize: this member has WAL past the point where {leader} was promoted"
+            )
         }
         Reason::TimelineAheadOfLeader { leader, timeline } => {
-            format!("waiting for a rewind or a new copy: {leader} has not come to our timeline {timeline}")
+            format!(
+                "waiting for pg_rewind or reinitialize: timeline {timeline} of this member is not in the history of {leader}"
+            )
         }
         Reason::TimelineIdCollision { leader, timeline } => {
-            format!("waiting for a new copy: timeline {timeline} of {leader} is not ours")
+            format!(
+                "waiting for reinitialize: this member and {leader} have different timelines with the same ID {timeline}"
+            )
         }
-        Reason::RewindInterrupted(_) => "waiting for a rewind or a new copy".into(),
+        Reason::RewindInterrupted(_) => "waiting for pg_rewind or reinitialize".into(),
         Reason::Diverged { from } | Reason::WaitingForLeadersCheckpoint { leader: from } => {
             format!("running pg_rewind from {from}")
         }
@@ -178,7 +184,7 @@ pub fn status_message(reason: &Reason, me: &str) -> Option<String> {
         Reason::Stopping { mode } => format!("{} demotion in progress", mode.text()),
         Reason::WaitingForSuccessor => "waiting for a successor to take the leader lock".into(),
         Reason::WaitingForSuccessorsWal { .. } => "waiting for a successor to receive the last WAL".into(),
-        Reason::SwitchoverAbandoned { .. } => "no healthy members found, leading on".into(),
+        Reason::SwitchoverAbandoned { .. } => "switchover abandoned, restarting as primary".into(),
         Reason::ShuttingDown => "shutting down".into(),
         Reason::ShuttingDownPaused => "Leader key is not deleted and Postgresql is not stopped due paused state".into(),
         Reason::RestartInitiated => "restart initiated".into(),

@@ -142,7 +142,7 @@ impl World {
     /// Whether the member was a synchronous standby, was re-cloned since, and has not caught up.
     fn is_incomplete_reclone(&self, host: Host) -> bool {
         let lacks_some = self.timeline_and_end(host).is_none_or(|(_, end)| end < self.published());
-        self.reports(host, "our data was made anew") && lacks_some
+        self.reports(host, "has not caught up since it was cloned") && lacks_some
     }
 
     /// Whether another member is on a newer timeline that the last leader published. If that member is ineligible, no
@@ -244,9 +244,8 @@ impl World {
         let has_id_collision = wal.path(own).any(|(branch, _)| self.has_duplicate_id(wal.timeline(branch)));
         // After the cluster is promoted, there is no record of the history that the standby leader compared with.
         let has_diverged = self.current_history().map_or(self.script.has_remote_site, |led| !wal.is_ancestor(own, led));
-        let refuses = self.reports(host, "leading would discard a promotion");
-        let is_left_alone =
-            self.script.has_remote_site && self.reports(host, "it follows nobody until you reinitialize");
+        let refuses = self.reports(host, "would discard the former leader's timeline");
+        let is_left_alone = self.script.has_remote_site && self.reports(host, "no upstream until it is reinitialized");
         is_left_alone
             || has_id_collision && refuses
             || (has_id_collision || has_diverged) && self.reports(host, "name it in a manual failover")
@@ -290,7 +289,7 @@ impl World {
         let never = self.pg.never_streams(host, leader) || self.pg.targets_other_timeline(host, there);
         // The WAL that would show whether the member has diverged is gone.
         let has_id_collision = || self.pg.wal().branches().iter().any(|branch| self.has_duplicate_id(branch.timeline));
-        let is_unverifiable = self.reports(host, "what would show it is gone there") && has_id_collision();
+        let is_unverifiable = self.reports(host, "recycled the WAL to compare") && has_id_collision();
         let needs_copy = diverged || !self.pg.has_intact_data(host) || never || is_unverifiable;
         needs_copy.then_some(Impasse::NeedsReinit(host))
     }
@@ -310,14 +309,14 @@ impl World {
             }
             Impasse::NoUsableData => {
                 let phrase = [
-                    "pg_rewind was cut short",
+                    "pg_rewind was interrupted",
                     "reinitialize this member",
                     "the cluster exists but has no leader",
                     "If all data is lost",
                 ];
                 self.hosts().any(|host| phrase.iter().any(|phrase| reports(host, *phrase)))
             }
-            Impasse::Tagged(host) => reports(host, "forbids this member to lead"),
+            Impasse::Tagged(host) => reports(host, "this member is tagged nofailover"),
             Impasse::Behind(host) | Impasse::OnlyCopy(host) => {
                 let is_left_alone = self.script.has_remote_site && reports(host, "reinitialize this member");
                 is_left_alone || reports(host, "manual failover")

@@ -130,7 +130,7 @@ fn a_diverged_site_is_refused_until_it_is_reinitialized() {
 
     let port = south.members[0].postgres;
     north.configure(0, &json!({"standby_cluster": {"host": "127.0.0.1", "port": port}}));
-    wait("north logs that it has diverged", || north.log(0).contains("waiting for a new copy").then_some(()));
+    wait("north logs that it has diverged", || north.log(0).contains("waiting for reinitialize").then_some(()));
     assert_eq!(south.sql(0, "select count(*) from pg_stat_replication").as_deref(), Ok("0"));
 
     north.stop(0);

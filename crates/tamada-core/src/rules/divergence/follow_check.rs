@@ -156,7 +156,7 @@ impl<'v> UpstreamCheck<'v> {
                 }
                 DivergenceResult::Undetermined { meanwhile: Meanwhile::Follow, .. } => FollowPermission::Allowed,
                 // The cascading upstream may be the one that has diverged.
-                _ if self.cascades => not_yet("it has not come the way that we have".to_owned()),
+                _ if self.cascades => not_yet("its timeline history differs from this member's".to_owned()),
                 DivergenceResult::Undetermined { reason, meanwhile: Meanwhile::DoNotFollow } => not_yet(reason),
                 DivergenceResult::DivergedWithCollision(timeline) | DivergenceResult::BeyondRewind(timeline) => {
                     FollowPermission::Never(Reason::TimelineIdCollision { leader: leader.clone(), timeline })

@@ -70,7 +70,7 @@ pub fn classify_in_cluster(view: &View<'_>, facts: &Comparison) -> DivergenceRes
     let facts = with_published(view, facts);
     if let Some(timeline) = lost_evidence(view, &facts) {
         let reason = format!(
-            "our timeline {timeline} was another one, and what would show it is gone there; if this stays, reinitialize \
+            "timeline {timeline} differed from the leader's, which has since recycled the WAL to compare; if this persists, reinitialize \
              this member"
         );
         return DivergenceResult::Undetermined { reason, meanwhile: Meanwhile::DoNotFollow };
@@ -231,7 +231,7 @@ fn by_timeline_ids(facts: &Comparison) -> DivergenceResult {
 /// PostgreSQL needs this file too: no standby can switch to the timeline without it.
 fn no_history(timeline: Timeline) -> String {
     let file = format!("{:08X}.history", timeline.number());
-    format!("the leader does not show the history of its timeline {timeline}: is {file} in its pg_wal?")
+    format!("the leader did not return the history of timeline {timeline}; check that {file} is in its pg_wal")
 }
 
 fn by_fork(facts: &Comparison, history: &[(Timeline, Lsn)]) -> DivergenceResult {

@@ -8,7 +8,7 @@ use tamada_model::{
 
 use crate::rules::upstream;
 use crate::types::decision::{Decision, Fact, Note, Reason, Step};
-use crate::types::state::{Rewind, StateUpdate};
+use crate::types::state::{RestartAs, Rewind, StateUpdate};
 use crate::types::view::{CompareWith, View};
 
 use super::follow_check::may_have_timeline_collision;
@@ -167,8 +167,8 @@ fn remote(source: &RemoteMember) -> Option<Server> {
 fn compare_with_leader(view: &View<'_>, cluster: &Cluster) -> DivergenceCheck {
     let Some(leader) = reference_server(view, cluster) else {
         let reason = match upstream::source(view, cluster) {
-            Some(_) => "an archive cannot be asked",
-            None => "no leader that calls itself primary",
+            Some(_) => "a WAL archive cannot be compared with",
+            None => "the leader does not report the primary role yet",
         };
         return DivergenceCheck::Inconclusive(reason.into());
     };
@@ -201,8 +201,8 @@ fn compare_with_leader(view: &View<'_>, cluster: &Cluster) -> DivergenceCheck {
 
 fn diverged_message(view: &View<'_>, leader: &MemberName) -> String {
     match view.settings.pause {
-        true => format!("{leader} has gone another way"),
-        false => format!("{leader} has gone another way; if this stays, reinitialize this member"),
+        true => format!("this member has diverged from {leader}"),
+        false => format!("this member has diverged from {leader}; if this persists, reinitialize this member"),
     }
 }
 
@@ -297,7 +297,7 @@ fn rewindable(view: &View<'_>) -> Rewindable {
         Some(Divergence::Compared(facts)) => {
             match if with_source { classify(facts) } else { classify_in_cluster(view, facts) } {
                 DivergenceResult::NotDiverged if with_source && !view.has_unfinished_rewind() => {
-                    Rewindable::NotYet("the leader has not come as far as we have".into())
+                    Rewindable::NotYet("the standby leader has not caught up with this member yet".into())
                 }
                 DivergenceResult::BeyondRewind(_) => Rewindable::No,
                 DivergenceResult::Undetermined { reason, .. } => Rewindable::NotYet(reason),
@@ -402,7 +402,7 @@ pub fn start_before_rewind(view: &View<'_>) -> Option<Step> {
     }
     let job = Job::StartStandby { upstream: Upstream::None, role: Role::Replica, timeout: None };
     let decision = Decision::run(job, Reason::StartingBeforeRewind).update(StateUpdate::Recovering);
-    Some(decision.update(StateUpdate::CrashRecoveryTried).notes(control_note(present)).into())
+    Some(decision.update(StateUpdate::CrashRecoveryTried).notes(control_note(view, present)).into())
 }
 
 /// Whether pg_rewind, or removing the data directory instead, is allowed and possible.
@@ -410,9 +410,12 @@ pub fn rewind_allowed(view: &View<'_>) -> bool {
     view.postgres().can_rewind || view.settings.remove_data_directory_on_diverged_timelines
 }
 
-/// The full pg_controldata output, which helps to diagnose a failure.
-pub fn control_note(present: &DataDirInfo) -> Option<Note> {
+/// The full pg_controldata output, which helps to diagnose a failure. Omitted after a clean stop by the agent.
+pub fn control_note(view: &View<'_>, present: &DataDirInfo) -> Option<Note> {
     let control: &Control = present.control.as_ref()?;
+    if view.state.start.restart_as != RestartAs::Unspecified && control.state == ControlState::ShutDown {
+        return None;
+    }
     let lines: Vec<String> = control.lines.iter().map(|(key, value)| format!("  {key}: {value}")).collect();
     Some(Note::info(format!("pg_controldata:\n{}", lines.join("\n"))))
 }

@@ -24,7 +24,7 @@ pub(super) fn check_fencing(view: &View<'_>) -> Option<Candidacy> {
         Fencing::Missing(by, reason) => (by, Some(reason.to_owned())),
     };
     let warning = match by {
-        FencingDevice::Guard => "Guard is required and there is none",
+        FencingDevice::Guard => "The guard is required but unavailable",
         FencingDevice::Watchdog => "Watchdog device is not usable",
     };
     Some(Candidacy::Ineligible(Ineligible::FencingUnavailable { by, reason }, vec![Note::warning(warning)]))
@@ -187,12 +187,12 @@ fn check_switch_point(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> {
     let cluster_tl = cluster.timeline()?;
     let mine = view.timeline().filter(|mine| *mine >= cluster_tl)?;
     if mine > cluster_tl {
-        let note = Note::info(format!("My timeline {mine} does not come from the cluster's timeline {cluster_tl}"));
+        let note = Note::info(format!("My timeline {mine} does not descend from the cluster's timeline {cluster_tl}"));
         let ineligible = Ineligible::TimelineNotFromCluster { mine, cluster: cluster_tl, left: last.lsn };
         return Some(Candidacy::Ineligible(ineligible, vec![note]));
     }
     let (_, began) = view.history().last()?;
-    let note = Note::info(format!("My timeline {mine} began at {began}, the cluster's at {}", last.lsn));
+    let note = Note::info(format!("My timeline {mine} forked at {began}, the cluster's at {}", last.lsn));
     let ineligible = Ineligible::TimelineForkDiffers { mine, began: *began, clusters: last.lsn };
     Some(Candidacy::Ineligible(ineligible, vec![note]))
 }
@@ -209,6 +209,6 @@ fn check_fingerprint(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> {
         return None;
     }
     let mine = published.timeline;
-    let note = Note::info(format!("My timeline {mine} began at the same place as the cluster's, with another record"));
+    let note = Note::info(format!("My timeline {mine} has the same ID and fork point as the cluster's, but a different first record"));
     Some(Candidacy::Ineligible(Ineligible::TimelineFingerprintDiffers { mine }, vec![note]))
 }

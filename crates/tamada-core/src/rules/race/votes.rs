@@ -56,11 +56,11 @@ pub fn health_check(view: &View<'_>, cluster: &Cluster, excluded: Option<&Member
                 // not vote and is treated as starting. Patroni takes the report at face value, and after a power loss
                 // on all hosts can elect a member that lacks confirmed commits.
                 Vote::NotAhead if status.replays_local_wal => {
-                    notes.push(Note::info(format!("{name} still replays what it had, and has more than it says")));
+                    notes.push(Note::info(format!("No vote from {name}: it is still replaying local WAL and under-reports its position")));
                     peer_is_starting |= former_leader(view, cluster) != Some(name);
                 }
                 Vote::NotAhead if bound.is_some() && status.may_have_acked_failsafe() => {
-                    notes.push(Note::info(format!("No vote from {name}: it may let another lead without the store")));
+                    notes.push(Note::info(format!("No vote from {name}: it may have acknowledged a primary in failsafe mode")));
                 }
                 Vote::NotAhead if electorate.is_some_and(|voters| voters.is_quorum() && voters.includes(name)) => {
                     notes.push(Note::info(format!("Got quorum vote from {name}")));
@@ -152,7 +152,7 @@ fn peer_timeline_objection(view: &View<'_>, cluster: &Cluster, who: &MemberName,
     let is_primary_cluster = view.settings.standby_cluster.is_none();
     let is_checked = checks_timeline(view) || is_primary_cluster && switchover::is_planned(view, cluster);
     if is_checked && collides_with_cluster(cluster, status) {
-        return Some(Note::info(format!("{who} is on another timeline of the number of the cluster's")));
+        return Some(Note::info(format!("Ignoring {who}: its timeline has the cluster's ID but a different history")));
     }
     let theirs = status.timeline.filter(|theirs| !passes_check_timeline(view, cluster, Some(*theirs)))?;
     let last = cluster.timeline()?;
@@ -200,7 +200,7 @@ fn vote(
     let by_votes = electorate.is_some_and(|voters| voters.is_quorum());
     let Some(theirs) = peer_point(view, cluster, status) else {
         notes
-            .push(Note::info(format!("No vote from {who}: it does not tell where it left the last leader's timeline")));
+            .push(Note::info(format!("No vote from {who}: it does not report where it forked from the former leader's timeline")));
         return Vote::None;
     };
     // Positions on colliding timelines are not comparable: no vote and no veto.

@@ -59,7 +59,7 @@ pub fn unproven(view: &View<'_>) -> Option<Note> {
 fn repeated_copy_warning(copies: CopyBackoff, now: Mono) -> Note {
     let minutes = CopyBackoff::one_more(Some(copies), now).delay().as_secs() / 60;
     Note::warning(format!(
-        "Copies of logical slots that did not last: {}; after this one at least {minutes} min pass before the next",
+        "Copied logical slots became unusable {} time(s) in a row; the next copy after this one waits at least {minutes} min",
         copies.count
     ))
 }

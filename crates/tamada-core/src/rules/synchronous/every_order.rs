@@ -276,7 +276,7 @@ fn on_all_cores<T: Send>(states: Range<usize>, visit: impl Fn(&mut Leader, usize
             })
         };
         let threads: Vec<_> = states.clone().step_by(share).map(work).collect();
-        threads.into_iter().flat_map(|thread| thread.join().expect("it has said what is wrong")).collect()
+        threads.into_iter().flat_map(|thread| thread.join().expect("a worker thread panicked")).collect()
     })
 }
 
@@ -298,7 +298,7 @@ fn no_acknowledged_commit_is_lost_and_every_state_converges() {
     let states = reachable_states();
     assert!(states.len() > 50_000, "{}", states.len());
     for (at, (state, _)) in states.iter().enumerate() {
-        assert_eq!(state.unsafe_candidate(), None, "could lead:\n{}", path_to(&states, at));
+        assert_eq!(state.unsafe_candidate(), None, "electable without the commit:\n{}", path_to(&states, at));
     }
     let configs = all_configs();
     on_all_cores(0..states.len(), |leader, at| {
@@ -309,7 +309,7 @@ fn no_acknowledged_commit_is_lost_and_every_state_converges() {
             let lagging = if config.mode == SynchronousMode::On { 0 } else { turn / 8 / configs.len() % 8 };
             let context = || format!("{connected:03b} without {lagging:03b}, {config:?}:\n{}", path_to(&states, at));
             let end = leader.settle(&states[at].0, connected, lagging, config);
-            let end = end.unwrap_or_else(|| panic!("no end: {}", context()));
+            let end = end.unwrap_or_else(|| panic!("does not converge: {}", context()));
             check_converged(&end, connected, lagging, config)
                 .unwrap_or_else(|why| panic!("{why}: {end:?}\n{}", context()));
         }
@@ -326,11 +326,11 @@ fn check_converged(
     let (all, healthy) = (connected.count_ones(), (connected & !lagging).count_ones());
     if config.strict && all == 0 {
         let waits = end.parameter.holds_commits();
-        return if waits { Ok(()) } else { Err("commits do not wait for who may come") };
+        return if waits { Ok(()) } else { Err("strict mode does not block commits") };
     }
     let count = config.count.min(all);
     if healthy >= count && !end.is_confirmed_by(&end.parameter) {
-        return Err("commits wait for who lags");
+        return Err("a lagging standby blocks commits");
     }
     if healthy < all {
         return Ok(());
@@ -339,5 +339,5 @@ fn check_converged(
     let key = end.key.clone().unwrap_or_default();
     let is_as_configured = (end.parameter.count, end.parameter.names.len() as u32, key.quorum) == (count, named, votes);
     let key_matches = key.standbys.iter().eq(&end.parameter.names);
-    if is_as_configured && key_matches { Ok(()) } else { Err("not what was wished") }
+    if is_as_configured && key_matches { Ok(()) } else { Err("the final state does not match the settings") }
 }

@@ -289,7 +289,7 @@ impl SyncView<'_> {
     /// Empties the key's standby list, so that no other member is electable while commits may be asynchronous. `None`
     /// if it is empty already.
     fn exclude_all_standbys(&self) -> Option<SyncStep> {
-        let note = Note::warning("synchronous_standby_names is not in force: nobody else is synchronous");
+        let note = Note::warning("synchronous_standby_names has not taken effect: removing all standbys from /sync");
         (*self.key != self.ours(0, Names::new())).then(|| self.key(0, Names::new(), note))
     }
 
@@ -386,7 +386,7 @@ impl SyncView<'_> {
         if !state.is_safe() {
             let (voters, names) = (listed(&state.voters), self.parameter);
             step.notes.push(Note::warning(format!(
-                "Quorum and sync not guaranteed to overlap: of {voters} {} elect, and commits wait for {names}",
+                "Quorum and sync not guaranteed to overlap: /sync has standbys [{voters}] with quorum {}, and synchronous_standby_names is {names}",
                 state.quorum
             )));
         }
@@ -480,8 +480,8 @@ impl SyncView<'_> {
 
     fn note_of_binding(&self) -> Option<Note> {
         let text = match (self.key.binds_voters, self.binds_voters) {
-            (false, true) => "A quorum may let this leader go on without the store",
-            (true, false) => "All members have to agree if this leader is to go on without the store",
+            (false, true) => "Failsafe mode now needs acknowledgements from a quorum of members",
+            (true, false) => "Failsafe mode now needs acknowledgements from all members",
             (true, true) | (false, false) => return None,
         };
         Some(Note::info(text))

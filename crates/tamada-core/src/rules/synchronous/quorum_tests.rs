@@ -134,7 +134,7 @@ fn walk(mut state: Quorum, at_each: &mut dyn FnMut(&Quorum)) -> usize {
         assert!(overlap(&state), "{initial:?}\n{state:?}");
         at_each(&state);
     }
-    panic!("no end: {initial:?}\n{state:?}");
+    panic!("does not converge: {initial:?}\n{state:?}");
 }
 
 /// Checks the invariant by enumeration, independently of the arithmetic in [`sets_overlap`].

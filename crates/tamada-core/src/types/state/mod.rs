@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_model::{
-    Cluster, KeyVersion, Lsn, MemberName, Members, Mono, Now, PotentialLoss, ScheduledRestart, ShutdownPosition,
+    Cluster, Job, KeyVersion, Lsn, MemberName, Members, Mono, Now, PotentialLoss, ScheduledRestart, ShutdownPosition,
     SyncNames, Timeline,
 };
 
@@ -395,6 +395,12 @@ pub enum StateUpdate {
 }
 
 impl AgentState {
+    /// The job's name in the log. A start that follows the agent's own stop is not a restart after a failure.
+    pub fn job_name(&self, job: &Job) -> String {
+        let follows_demotion = self.start.restart_as == RestartAs::Standby && matches!(job, Job::StartStandby { .. });
+        if follows_demotion { "starting after demotion".into() } else { job.text() }
+    }
+
     /// Whether the lock was released during the current demotion. PostgreSQL accepts no more writes then, even if it
     /// still runs.
     pub fn has_released(&self) -> bool {

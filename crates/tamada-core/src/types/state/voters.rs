@@ -135,7 +135,7 @@ mod tests {
         let mut voters = voters();
         let lock = HeldLease::from_dcs(at(0), TTL);
         let lease = extend(&mut voters, lock, &acks_at(10, &["c"])).expect("c agrees");
-        let lease = extend(&mut voters, lease, &acks_at(32, &["c"])).expect("c has promised until 40");
+        let lease = extend(&mut voters, lease, &acks_at(32, &["c"])).expect("c's grant lasts until 40");
         assert_eq!(extend(&mut voters, lease, &acks_at(42, &["b"])), None, "b may have voted since 30");
         assert_eq!(extend(&mut voters, lease, &acks_at(63, &["c"])), None, "c was free from 62 on");
         voters.forget();
@@ -147,7 +147,7 @@ mod tests {
     fn one_report_of_another_leader_ends_the_lease() {
         let mut voters = voters();
         let mut acks = acks_at(10, &["b", "c"]);
-        acks.answers.insert("d".into(), FailsafeResponse::Contested { reason: "it leads itself".to_owned() });
+        acks.answers.insert("d".into(), FailsafeResponse::Contested { reason: "Running as a leader".to_owned() });
         assert_eq!(extend(&mut voters, HeldLease::from_dcs(at(0), TTL), &acks), None);
     }
 
