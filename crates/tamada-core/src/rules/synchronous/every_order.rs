@@ -8,14 +8,14 @@
 #![expect(clippy::disallowed_types, reason = "the hash set is never iterated")]
 #![expect(clippy::disallowed_methods, reason = "this test spreads its search over several threads")]
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, RwLock};
 use std::thread;
 
 use tamada_model::{
-    Cluster, Lsn, MemberName, PostgresFacts, RecoveryStatus, Settings, SyncMethod, SyncNames, SyncState,
-    SynchronousMode, Tags, Timeline, WalSender,
+    Cluster, Lsn, MemberName, PostgresFacts, RecoveryStatus, SyncMethod, SyncNames, SyncState, SynchronousMode, Tags,
+    Timeline, WalSender,
 };
 
 use crate::cases::fixture::{Fixture, versioned};
@@ -151,6 +151,32 @@ impl State {
     }
 }
 
+/// One HA cycle under every configuration: a probe, and at most one write.
+#[derive(PartialEq, Debug)]
+struct Cycle {
+    proof: Proof,
+    /// The distinct writes.
+    writes: Vec<Option<Write>>,
+    /// For each of [`all_configs`], its index in `writes`.
+    by_config: Vec<usize>,
+}
+
+type CycleCache = RwLock<HashMap<(State, StandbySet), Arc<Cycle>>>;
+
+impl Cycle {
+    fn outcome(&self, before: &State, write: usize) -> State {
+        let mut after = State {
+            key: before.key.clone(),
+            parameter: before.parameter.clone(),
+            former: if self.proof.is_in_force() { None } else { before.former.clone() },
+            proof: self.proof.clone(),
+            ..*before
+        };
+        after.apply(self.writes[write].clone());
+        after.acknowledge()
+    }
+}
+
 /// The leader, member a.
 pub struct Leader {
     pub fixture: Fixture,
@@ -174,23 +200,43 @@ impl Leader {
         Self { facts: Arc::new(fixture.facts.clone()), fixture, clusters }
     }
 
-    /// One HA cycle: a probe, and at most one write.
-    fn cycle(&mut self, state: &State, connected: StandbySet, config: Config) -> State {
-        let mut after = state.clone();
+    /// Probes PostgreSQL once, and decides for each configuration.
+    fn run_cycle(&mut self, state: &State, connected: StandbySet) -> Cycle {
+        let mut probed = state.clone();
         live(Arc::make_mut(&mut self.facts)).replication =
             members(connected).map(|index| state.sender(index)).collect();
-        self.probe(&mut after, RecoveryStatus::Primary { timeline: Timeline::FIRST, flushed: state.wal }, true);
-        let write = self.ask(&after, config, |view, cluster| next_step(view, cluster).write);
-        after.apply(write);
-        after.acknowledge()
+        self.probe(&mut probed, RecoveryStatus::Primary { timeline: Timeline::FIRST, flushed: state.wal }, true);
+        let (mut writes, mut by_config) = (Vec::new(), Vec::new());
+        for config in all_configs() {
+            let write = self.ask(&probed, config, |view, cluster| next_step(view, cluster).write);
+            let index = writes.iter().position(|known| *known == write).unwrap_or(writes.len());
+            if index == writes.len() {
+                writes.push(write);
+            }
+            by_config.push(index);
+        }
+        Cycle { proof: probed.proof, writes, by_config }
+    }
+
+    /// The same, computed once for all states that differ only in what the leader cannot observe.
+    fn cycle(&mut self, cache: &CycleCache, state: &State, connected: StandbySet) -> Arc<Cycle> {
+        let mut observable = State { former: None, acknowledged: false, ..state.clone() };
+        members(!connected).for_each(|index| observable.has[index] = BEFORE);
+        let key = (observable, connected);
+        if let Some(cycle) = cache.read().expect("no worker has panicked").get(&key) {
+            return Arc::clone(cycle);
+        }
+        let cycle = Arc::new(self.run_cycle(&key.0, connected));
+        cache.write().expect("no worker has panicked").insert(key, Arc::clone(&cycle));
+        cycle
     }
 
     /// Probes PostgreSQL, and updates the proof.
-    pub fn probe(&mut self, state: &mut State, standing: RecoveryStatus, checkpointer_heard: bool) {
+    pub fn probe(&mut self, state: &mut State, recovery: RecoveryStatus, checkpointer_idle: bool) {
         let live = live(Arc::make_mut(&mut self.facts));
         live.synchronous.names = state.parameter.clone();
-        live.synchronous.checkpointer_idle = checkpointer_heard;
-        live.recovery = standing;
+        live.synchronous.checkpointer_idle = checkpointer_idle;
+        live.recovery = recovery;
         state.proof.observe(live);
         if state.proof.is_in_force() {
             state.former = None;
@@ -207,13 +253,13 @@ impl Leader {
             job: JobView::Idle,
             gathered: Gathered::default(),
         };
-        let (synchronous_mode, synchronous_node_count) = (config.mode, config.count);
-        let synchronous_mode_strict = config.strict;
-        let settings =
-            Settings { synchronous_mode, synchronous_node_count, synchronous_mode_strict, ..Settings::default() };
+        let settings = &mut self.fixture.settings;
+        settings.synchronous_mode = config.mode;
+        settings.synchronous_node_count = config.count;
+        settings.synchronous_mode_strict = config.strict;
         let view = View {
             me: &self.fixture.me,
-            settings: &settings,
+            settings,
             dynamic: &self.fixture.dynamic,
             observed: &seen,
             state: &self.fixture.memory,
@@ -224,11 +270,19 @@ impl Leader {
 
     /// Runs HA cycles until nothing changes, with fixed connections and settings. The `lagging` standbys receive no
     /// more WAL.
-    fn settle(&mut self, from: &State, connected: StandbySet, lagging: StandbySet, config: Config) -> Option<State> {
+    fn settle(
+        &mut self,
+        cache: &CycleCache,
+        from: &State,
+        connected: StandbySet,
+        lagging: StandbySet,
+        config: usize,
+    ) -> Option<State> {
         let mut state = State { wal: AFTER, ..from.clone() };
         for _ in 0..12 {
             members(connected & !lagging).for_each(|index| state.has[index] = AFTER);
-            let next = self.cycle(&state, connected, config);
+            let cycle = self.cycle(cache, &state, connected);
+            let next = cycle.outcome(&state, cycle.by_config[config]);
             if next == state {
                 return Some(state);
             }
@@ -243,8 +297,7 @@ fn members(bits: StandbySet) -> impl Iterator<Item = usize> {
 }
 
 /// All reachable states, each with the index of its predecessor. An initial state is its own predecessor.
-fn reachable_states() -> Vec<(State, usize)> {
-    let configs = all_configs();
+fn reachable_states(cache: &CycleCache) -> Vec<(State, usize)> {
     let mut known = HashSet::new();
     let first = [State::first()].into_iter().chain(promotions()).filter(|state| known.insert(state.clone()));
     let mut states: Vec<(State, usize)> = first.enumerate().map(|(at, state)| (state, at)).collect();
@@ -252,10 +305,15 @@ fn reachable_states() -> Vec<(State, usize)> {
     while visited < states.len() {
         let found = on_all_cores(visited..states.len(), |leader, at| {
             let state = &states[at].0;
-            let cycles = (0..8).flat_map(|connected| configs.iter().map(move |config| (connected, *config)));
-            let cycles = cycles.map(|(connected, config)| leader.cycle(state, connected, config));
-            let next = state.events().chain(cycles).filter(|next| !known.contains(next));
-            next.map(|next| (next, at)).collect()
+            let mut next: Vec<State> = state.events().collect();
+            for connected in 0..8 {
+                let cycle = leader.cycle(cache, state, connected);
+                if at % 100 == 0 {
+                    assert_eq!(*cycle, leader.run_cycle(state, connected), "the cache hides an input: {state:?}");
+                }
+                next.extend((0..cycle.writes.len()).map(|write| cycle.outcome(state, write)));
+            }
+            next.into_iter().filter(|next| !known.contains(next)).map(|next| (next, at)).collect()
         });
         visited = states.len();
         states.extend(found.into_iter().filter(|(state, _)| known.insert(state.clone())));
@@ -269,10 +327,10 @@ fn on_all_cores<T: Send>(states: Range<usize>, visit: impl Fn(&mut Leader, usize
     let share = states.len().div_ceil(cores);
     thread::scope(|scope| {
         let work = |from: usize| {
-            let (part, look) = (from..states.end.min(from + share), &visit);
+            let (part, visit) = (from..states.end.min(from + share), &visit);
             scope.spawn(move || {
                 let mut leader = Leader::new();
-                part.flat_map(|at| look(&mut leader, at)).collect::<Vec<T>>()
+                part.flat_map(|at| visit(&mut leader, at)).collect::<Vec<T>>()
             })
         };
         let threads: Vec<_> = states.clone().step_by(share).map(work).collect();
@@ -295,7 +353,8 @@ fn path_to(states: &[(State, usize)], mut to: usize) -> String {
 
 #[test]
 fn no_acknowledged_commit_is_lost_and_every_state_converges() {
-    let states = reachable_states();
+    let cache = CycleCache::default();
+    let states = reachable_states(&cache);
     assert!(states.len() > 50_000, "{}", states.len());
     for (at, (state, _)) in states.iter().enumerate() {
         assert_eq!(state.unsafe_candidate(), None, "electable without the commit:\n{}", path_to(&states, at));
@@ -304,11 +363,12 @@ fn no_acknowledged_commit_is_lost_and_every_state_converges() {
     on_all_cores(0..states.len(), |leader, at| {
         // Each state gets five combinations, rotating through all of them.
         for turn in at * 5..at * 5 + 5 {
-            let (connected, config) = (turn % 8, configs[turn / 8 % configs.len()]);
+            let (connected, index) = (turn % 8, turn / 8 % configs.len());
+            let config = configs[index];
             // With `synchronous_mode: on`, commits wait for a lagging standby by design.
             let lagging = if config.mode == SynchronousMode::On { 0 } else { turn / 8 / configs.len() % 8 };
             let context = || format!("{connected:03b} without {lagging:03b}, {config:?}:\n{}", path_to(&states, at));
-            let end = leader.settle(&states[at].0, connected, lagging, config);
+            let end = leader.settle(&cache, &states[at].0, connected, lagging, index);
             let end = end.unwrap_or_else(|| panic!("does not converge: {}", context()));
             check_converged(&end, connected, lagging, config)
                 .unwrap_or_else(|why| panic!("{why}: {end:?}\n{}", context()));
