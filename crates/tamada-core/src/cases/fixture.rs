@@ -37,7 +37,7 @@ pub struct Fixture {
     pub divergence: BTreeMap<CompareWith, Divergence>,
     pub history_file: Option<Option<HistoryFile>>,
     pub renewal: Option<WriteOutcome>,
-    pub memory: AgentState,
+    pub state: AgentState,
     pub job: JobView,
     /// When this member's lease was requested; `None` if it holds none.
     pub lease: Option<Mono>,
@@ -83,7 +83,7 @@ impl Default for Fixture {
             divergence: BTreeMap::new(),
             history_file: None,
             renewal: None,
-            memory: AgentState::default(),
+            state: AgentState::default(),
             job: JobView::Idle,
             lease: None,
         }
@@ -106,8 +106,8 @@ impl Fixture {
             ("member", name) => self.set_peer(name, &mut tokens, false),
             ("initialize", "") => self.set_initialize(&mut tokens),
             ("request", "") => self.set_request(&mut tokens),
-            ("origin", "") => self.origin = Some(parse::fingerprint_or_none(&mut tokens)),
-            ("published", "origin") => {
+            ("fingerprint", "") => self.origin = Some(parse::fingerprint_or_none(&mut tokens)),
+            ("published", "fingerprint") => {
                 let origin = parse::fingerprint(&mut tokens);
                 self.cluster.status.timeline = Some(origin.timeline);
                 self.cluster.status.fingerprint = Some(origin);
@@ -137,14 +137,14 @@ impl Fixture {
             ("configured", "") => parse::configured(&mut tokens, &mut self.me),
             ("lease", "") => self.set_lease(&mut tokens),
             ("renewal", "") => self.renewal = Some(parse::outcome(&mut tokens)),
-            ("store", "") => self.dcs_error = (!tokens.eat("back")).then(|| tokens.rest().to_owned()),
+            ("dcs", "") => self.dcs_error = (!tokens.eat("back")).then(|| tokens.rest().to_owned()),
             ("upstream", "") => self.recovery = Some(parse::recovery(&mut tokens)),
             ("divergence", "") => self.set_divergence(CompareWith::Leader, &mut tokens),
             ("divergence", "from source") => self.set_divergence(CompareWith::Source, &mut tokens),
-            ("divergence", "from chosen") => self.set_divergence(CompareWith::CascadeUpstream, &mut tokens),
-            ("guard", "") => self.memory.guard = parse::guard(&mut tokens),
-            ("watchdog", "") => self.memory.watchdog = parse::watchdog(&mut tokens),
-            ("memory", "") => parse::memory(&mut tokens, &mut self.memory, self.now),
+            ("divergence", "from cascade upstream") => self.set_divergence(CompareWith::CascadeUpstream, &mut tokens),
+            ("guard", "") => self.state.guard = parse::guard(&mut tokens),
+            ("watchdog", "") => self.state.watchdog = parse::watchdog(&mut tokens),
+            ("state", "") => parse::state(&mut tokens, &mut self.state, self.now),
             ("job", "") => self.job = parse::job(&mut tokens, self.now),
             _ => panic!("do not understand: {line}"),
         }
@@ -191,7 +191,7 @@ impl Fixture {
     fn set_initialize(&mut self, tokens: &mut Tokens<'_>) {
         let value = match tokens.rest() {
             "absent" => None,
-            "underway" => Some(Initialize::InProgress),
+            "in progress" => Some(Initialize::InProgress),
             "invalid" => Some(Initialize::Invalid("x".into())),
             "another cluster" => Some(Initialize::Done(other_system_id())),
             "ours" => Some(Initialize::Done(our_system_id())),
@@ -213,7 +213,7 @@ impl Fixture {
                 request.leader = Some(tokens.member());
             } else if tokens.eat("to") {
                 request.candidate = Some(tokens.member());
-            } else if tokens.eat("anew") {
+            } else if tokens.eat("again") {
                 version = "8";
             } else {
                 request.scheduled_at = Some(parse::schedule(tokens, self.now));
@@ -262,20 +262,20 @@ impl Fixture {
 
     /// Returns the decision, or the facts that the core asks for and the fixture does not define.
     pub fn run(mut self) -> Vec<String> {
-        self.memory.divergence.was_standby_cluster |= self.settings.standby_cluster.is_some();
+        self.state.divergence.was_standby_cluster |= self.settings.standby_cluster.is_some();
         // A primary is assumed to have verified `/history` against its history file already.
         if let Some(RecoveryStatus::Primary { timeline, .. }) = self.facts.probe.live().map(|live| &live.recovery) {
-            self.memory.leader.history_verified =
-                self.memory.leader.history_verified.or(history::recorded_start(&self.cluster, *timeline));
+            self.state.leader.history_verified =
+                self.state.leader.history_verified.or(history::recorded_start(&self.cluster, *timeline));
         }
-        self.memory.lease = self.lease.map(|asked_at| HeldLease::from_dcs(asked_at, self.settings.lock_ttl()));
-        self.memory.race.cluster_with_leader = self.cluster_with_leader();
+        self.state.lease = self.lease.map(|asked_at| HeldLease::from_dcs(asked_at, self.settings.lock_ttl()));
+        self.state.race.cluster_with_leader = self.cluster_with_leader();
         let request = || self.cluster.failover.as_ref().map(|request| request.version.clone());
-        self.memory.leaderless.first_request.get_or_insert_with(request);
-        self.memory.failsafe.members.learn(&self.cluster, &self.me.name, self.settings.ttl, false, self.now.mono);
+        self.state.leaderless.first_request.get_or_insert_with(request);
+        self.state.failsafe.members.learn(&self.cluster, &self.me.name, self.settings.ttl, false, self.now.mono);
         // Two probes put the current `synchronous_standby_names` in force.
         for _ in 0..2 {
-            self.facts.probe.live().into_iter().for_each(|live| self.memory.sync.proof.observe(live));
+            self.facts.probe.live().into_iter().for_each(|live| self.state.sync.proof.observe(live));
         }
         let cluster = match &self.dcs_error {
             Some(reason) => DcsRead::Unreachable { since: self.now.mono, error: reason.clone() },
@@ -290,7 +290,7 @@ impl Fixture {
                 settings: &self.settings,
                 dynamic: &self.dynamic,
                 observed: &seen,
-                state: &self.memory,
+                state: &self.state,
                 now: self.now,
             };
             match decide(&view) {
@@ -309,7 +309,7 @@ impl Fixture {
                 },
             }
         }
-        vec!["asks for ever".to_owned()]
+        vec!["gathers facts forever".to_owned()]
     }
 
     /// The local PostgreSQL's facts, with the timeline history taken from the fixture's history file.
@@ -334,9 +334,9 @@ impl Fixture {
     fn renewed(&mut self, outcome: WriteOutcome, asked: &mut Gathered) {
         match outcome {
             WriteOutcome::Done => {
-                self.memory.lease = Some(HeldLease::from_dcs(self.now.mono, self.settings.lock_ttl()));
+                self.state.lease = Some(HeldLease::from_dcs(self.now.mono, self.settings.lock_ttl()));
             }
-            WriteOutcome::Conflict => self.memory.lease = None,
+            WriteOutcome::Conflict => self.state.lease = None,
             WriteOutcome::Indeterminate(_) | WriteOutcome::Failed(_) => {}
         }
         asked.renewal = Some(outcome);

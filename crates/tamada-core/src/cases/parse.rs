@@ -87,13 +87,13 @@ fn switches(tokens: &mut Tokens<'_>, settings: &mut Settings) -> bool {
     } else if tokens.eat("permanent logical slot") {
         let slot = PermanentSlot::Logical { database: "shop".into(), plugin: "pgoutput".into() };
         settings.permanent_slots.insert(tokens.word().into(), slot);
-    } else if tokens.eat("follows another cluster") {
+    } else if tokens.eat("is a standby cluster") {
         settings.standby_cluster =
             Some(RemoteMember { host: Some("source".into()), port: Some(5432), ..RemoteMember::default() });
     } else if tokens.eat("follows an archive") {
         let restore_command = Some("cp /archive/%f %p".into());
         settings.standby_cluster = Some(RemoteMember { restore_command, ..RemoteMember::default() });
-    } else if tokens.eat("leads itself") {
+    } else if tokens.eat("is a primary cluster") {
         settings.standby_cluster = None;
     } else if tokens.eat("no slots") {
         settings.use_slots = false;
@@ -133,13 +133,13 @@ pub fn sync(tokens: &mut Tokens<'_>) -> Option<Versioned<SyncState>> {
     while !tokens.is_empty() {
         if tokens.eat("quorum") {
             sync.quorum = tokens.number() as u32;
-        } else if tokens.eat("bound") {
+        } else if tokens.eat("quorum failsafe") {
             sync.binds_voters = true;
         } else if tokens.eat("tl") {
             let timeline = tokens.timeline();
             let promoted_from = tokens.eat("promoted from").then(|| tokens.lsn());
             sync.leader_timeline = Some(LeaderTimeline { timeline, promoted_from });
-        } else if !tokens.eat("nobody") {
+        } else if !tokens.eat("no standbys") {
             sync.standbys.push(tokens.member());
         }
     }
@@ -176,7 +176,7 @@ pub fn failsafe_request(tokens: &mut Tokens<'_>) -> FailsafeRequest {
 pub fn live(facts: &mut PostgresFacts) -> &mut Live {
     match &mut facts.probe {
         Probe::Live(live) => live,
-        other => panic!("our PostgreSQL has to be described before, and to answer: {other:?}"),
+        other => panic!("a `me:` line must first describe a running PostgreSQL: {other:?}"),
     }
 }
 
@@ -187,7 +187,7 @@ pub fn sync_parameter(tokens: &mut Tokens<'_>, facts: &mut PostgresFacts) {
     synchronous.checkpointer_idle = !tokens.eat("checkpointer busy");
     synchronous.pending = match tokens.eat("about to change") {
         true => PendingNames::BeingWritten,
-        false if tokens.eat("others unread") => PendingNames::NotReloaded,
+        false if tokens.eat("change not reloaded") => PendingNames::NotReloaded,
         false => PendingNames::Nothing,
     };
     if tokens.eat("wait for") {
@@ -225,7 +225,7 @@ pub fn guard(tokens: &mut Tokens<'_>) -> GuardState {
 /// `inactive`, `running`, or the error that makes the watchdog unusable.
 pub fn watchdog(tokens: &mut Tokens<'_>) -> WatchdogState {
     match tokens.rest() {
-        "resting" => WatchdogState::Inactive,
+        "inactive" => WatchdogState::Inactive,
         "running" => WatchdogState::Running,
         why => WatchdogState::Failed(why.to_owned()),
     }
@@ -235,9 +235,9 @@ pub fn outcome(tokens: &mut Tokens<'_>) -> WriteOutcome {
     match tokens.rest() {
         "done" => WriteOutcome::Done,
         "refused" => WriteOutcome::Conflict,
-        "unclear" => WriteOutcome::Indeterminate("no answer in time".into()),
+        "indeterminate" => WriteOutcome::Indeterminate("no answer in time".into()),
         "failed" => WriteOutcome::Failed("connection refused".into()),
-        other => panic!("a write ends done, refused, unclear or failed, not {other}"),
+        other => panic!("a write ends done, refused, indeterminate or failed, not {other}"),
     }
 }
 
@@ -256,12 +256,12 @@ pub fn fingerprint_or_none(tokens: &mut Tokens<'_>) -> Option<TimelineFingerprin
 
 pub fn recovery(tokens: &mut Tokens<'_>) -> RecoveryMatch {
     match tokens.rest() {
-        "fits" => RecoveryMatch::Same,
+        "matches" => RecoveryMatch::Same,
         "needs reload" => RecoveryMatch::Reload(ConfiguredUpstream::None),
-        "needs reload, asks another" => RecoveryMatch::Reload(ConfiguredUpstream::Another),
-        "needs reload, asks it" => RecoveryMatch::Reload(ConfiguredUpstream::Wanted),
+        "needs reload, follows another" => RecoveryMatch::Reload(ConfiguredUpstream::Another),
+        "needs reload, follows it" => RecoveryMatch::Reload(ConfiguredUpstream::Wanted),
         "needs restart" => RecoveryMatch::Restart,
-        other => panic!("the upstream fits, needs reload or needs restart, not {other}"),
+        other => panic!("the upstream matches, needs reload or needs restart, not {other}"),
     }
 }
 
@@ -288,22 +288,22 @@ pub fn schedule(tokens: &mut Tokens<'_>, now: Now) -> Schedule {
 /// - With the local timeline's fingerprint: `… fingerprint tl 2 a1`
 /// - Errors: `leader cannot be queried: no answer`, `local data cannot be read: no such file`
 pub fn divergence(tokens: &mut Tokens<'_>) -> Divergence {
-    if tokens.eat("leader cannot be asked:") {
+    if tokens.eat("leader cannot be queried:") {
         return Divergence::ReadError(ReadError::Leader(tokens.rest().to_owned()));
     }
-    if tokens.eat("ours cannot be read:") {
+    if tokens.eat("local data cannot be read:") {
         return Divergence::ReadError(ReadError::Local(tokens.rest().to_owned()));
     }
     let in_recovery = tokens.eat("standby");
-    assert!(in_recovery || tokens.eat("primary"), "are we a standby or a former primary?");
+    assert!(in_recovery || tokens.eat("primary"), "expected `standby` or `primary`");
     assert!(tokens.eat("tl"), "on which timeline?");
     let local_timeline = tokens.timeline();
     assert!(tokens.eat("at"), "at which position?");
     let local_lsn = tokens.lsn();
     let shutdown_checkpoint_end = tokens.eat("checkpoint ends").then(|| tokens.lsn());
     let newest_timeline = if tokens.eat("received tl") { tokens.timeline() } else { local_timeline };
-    let local_history = forks(tokens, "our history");
-    assert!(tokens.eat("leader"), "and the leader?");
+    let local_history = forks(tokens, "local history");
+    assert!(tokens.eat("leader"), "expected `leader`");
     let leader_unready = tokens.eat("in recovery").then(|| "the leader is still in recovery".to_owned());
     assert!(tokens.eat("tl"), "on which timeline is the leader?");
     let leader_timeline = tokens.timeline();
@@ -320,7 +320,7 @@ pub fn divergence(tokens: &mut Tokens<'_>) -> Divergence {
         leader_unready,
         stale_history_file: misled(tokens),
         common_timeline: last_wal(tokens),
-        local_fingerprint: tokens.eat("origin").then(|| fingerprint(tokens)),
+        local_fingerprint: tokens.eat("fingerprint").then(|| fingerprint(tokens)),
         shutdown_checkpoint_end,
     }))
 }
@@ -328,9 +328,9 @@ pub fn divergence(tokens: &mut Tokens<'_>) -> Divergence {
 /// `stale history file`, or `stale history file followed` if only a restart helps.
 fn misled(tokens: &mut Tokens<'_>) -> Option<StaleHistoryFile> {
     let kind = |tokens: &mut Tokens<'_>| {
-        if tokens.eat("for good") { StaleHistoryFile::Followed } else { StaleHistoryFile::Blocks }
+        if tokens.eat("followed") { StaleHistoryFile::Followed } else { StaleHistoryFile::Blocks }
     };
-    tokens.eat("misled").then(|| kind(tokens))
+    tokens.eat("stale history file").then(|| kind(tokens))
 }
 
 /// `same last WAL`, `other WAL on tl 2`
@@ -368,37 +368,37 @@ pub fn history_file(tokens: &mut Tokens<'_>) -> Option<HistoryFile> {
     Some(HistoryFile { timeline, lines, modified: "2026-07-23T12:00:00+00:00".into() })
 }
 
-pub fn memory(tokens: &mut Tokens<'_>, memory: &mut AgentState, now: Now) {
+pub fn state(tokens: &mut Tokens<'_>, state: &mut AgentState, now: Now) {
     while !tokens.is_empty() {
-        if !(flags(tokens, memory) || instants(tokens, memory, now) || states(tokens, memory, now)) {
+        if !(flags(tokens, state) || instants(tokens, state, now) || states(tokens, state, now)) {
             tokens.unexpected();
         }
     }
 }
 
-fn flags(tokens: &mut Tokens<'_>, memory: &mut AgentState) -> bool {
+fn flags(tokens: &mut Tokens<'_>, state: &mut AgentState) -> bool {
     let flag = if tokens.eat("crashed") {
-        &mut memory.postgres.crashed
+        &mut state.postgres.crashed
     } else if tokens.eat("recovering") {
-        &mut memory.start.outcome_pending
+        &mut state.start.outcome_pending
     } else if tokens.eat("crash recovery tried") {
-        &mut memory.start.crash_recovery_tried
+        &mut state.start.crash_recovery_tried
     } else if tokens.eat("pre_promote refused") {
-        &mut memory.leader.pre_promote_refused
+        &mut state.leader.pre_promote_refused
     } else if tokens.eat("won the race") {
-        &mut memory.race.won
+        &mut state.race.won
     } else if tokens.eat("lost the race") {
-        &mut memory.race.lost
-    } else if tokens.eat("leaving") {
-        &mut memory.exit.shutting_down
+        &mut state.race.lost
+    } else if tokens.eat("shutting down") {
+        &mut state.exit.shutting_down
     } else if tokens.eat("join aborted") {
-        &mut memory.exit.join_aborted
-    } else if tokens.eat("out of sight") {
-        &mut memory.bootstrap.may_be_superseded
-    } else if tokens.eat("release unclear") {
-        &mut memory.leader.release_indeterminate
-    } else if tokens.eat("sync key unclear") {
-        &mut memory.sync.key_indeterminate
+        &mut state.exit.join_aborted
+    } else if tokens.eat("bootstrap may seem abandoned") {
+        &mut state.bootstrap.may_be_superseded
+    } else if tokens.eat("release indeterminate") {
+        &mut state.leader.release_indeterminate
+    } else if tokens.eat("sync key indeterminate") {
+        &mut state.sync.key_indeterminate
     } else {
         return false;
     };
@@ -406,90 +406,89 @@ fn flags(tokens: &mut Tokens<'_>, memory: &mut AgentState) -> bool {
     true
 }
 
-fn instants(tokens: &mut Tokens<'_>, memory: &mut AgentState, now: Now) -> bool {
+fn instants(tokens: &mut Tokens<'_>, state: &mut AgentState, now: Now) -> bool {
     let ago = |tokens: &mut Tokens<'_>| {
         let since = now.mono - tokens.seconds();
         tokens.eat("ago");
         Some(since)
     };
-    if tokens.eat("gave the key back after pre_promote") {
-        memory.race.promotion_refused = ago(tokens);
+    if tokens.eat("released after pre_promote") {
+        state.race.promotion_refused = ago(tokens);
     } else if tokens.eat("asked for the lock") {
-        memory.bootstrap.requested_lease =
-            ago(tokens).map(|at| HeldLease::from_dcs(at, Settings::default().lock_ttl()));
-    } else if tokens.eat("saw the request come") {
-        memory.leaderless.first_request = Some(None);
+        state.bootstrap.requested_lease = ago(tokens).map(|at| HeldLease::from_dcs(at, Settings::default().lock_ttl()));
+    } else if tokens.eat("request came after lock loss") {
+        state.leaderless.first_request = Some(None);
     } else if tokens.eat("race open since") {
-        memory.leaderless.since = ago(tokens);
-    } else if tokens.eat("prepares for commits since") {
-        memory.leader.preparing_since = ago(tokens);
+        state.leaderless.since = ago(tokens);
+    } else if tokens.eat("preparing sync since") {
+        state.leader.preparing_since = ago(tokens);
     } else if tokens.eat("starting since") {
-        memory.start.since = ago(tokens);
+        state.start.since = ago(tokens);
     } else if tokens.eat("start timeout") {
-        memory.start.timeout = Some(tokens.seconds());
+        state.start.timeout = Some(tokens.seconds());
     } else if tokens.eat("slots copied") {
         let count = tokens.number() as u32;
         assert!(tokens.eat("times, last"), "slots were copied `2 times, last 30 s ago`");
-        memory.slot_copies.backoff = ago(tokens).map(|last| CopyBackoff { count, last });
-        memory.slot_copies.names.insert("cdc".to_owned());
-    } else if tokens.eat("commits were to wait for") {
-        memory.sync.names_requested = Some((SyncNames::parse(tokens.rest()), now.mono));
+        state.slot_copies.backoff = ago(tokens).map(|last| CopyBackoff { count, last });
+        state.slot_copies.names.insert("cdc".to_owned());
+    } else if tokens.eat("sync names requested") {
+        state.sync.names_requested = Some((SyncNames::parse(tokens.rest()), now.mono));
     } else if tokens.eat("was at") {
-        memory.postgres.previous_wal = Some(tokens.lsn());
+        state.postgres.previous_wal = Some(tokens.lsn());
     } else {
         return false;
     }
     true
 }
 
-fn states(tokens: &mut Tokens<'_>, memory: &mut AgentState, now: Now) -> bool {
+fn states(tokens: &mut Tokens<'_>, state: &mut AgentState, now: Now) -> bool {
     if tokens.eat("rewind") {
-        memory.divergence.rewind = match tokens.word() {
+        state.divergence.rewind = match tokens.word() {
             "suspected" => Rewind::CheckNeeded,
             "needed" => Rewind::Needed,
             "unneeded" => Rewind::NotNeeded,
             "done" => Rewind::Done,
             "failed" => Rewind::Failed,
-            "useless" => Rewind::Impossible,
+            "impossible" => Rewind::Impossible,
             other => panic!("a rewind cannot be {other}"),
         };
     } else if tokens.eat("bootstrap") {
-        memory.bootstrap.stage = Some(match tokens.word() {
+        state.bootstrap.stage = Some(match tokens.word() {
             "begun" => Bootstrap::Creating,
             "failed" => Bootstrap::Failed,
             "prepared" => Bootstrap::Prepared,
             other => panic!("a bootstrap cannot be {other}"),
         });
         let unseen = if tokens.eat("unseen for") { tokens.seconds() } else { Duration::ZERO };
-        memory.bootstrap.last_visible = Some(now.mono - unseen);
-        let is_foreign = tokens.eat("beside another");
-        memory.bootstrap.initialize_version = Some(versioned(()).version).filter(|_| !is_foreign);
+        state.bootstrap.last_visible = Some(now.mono - unseen);
+        let is_foreign = tokens.eat("with a foreign key");
+        state.bootstrap.initialize_version = Some(versioned(()).version).filter(|_| !is_foreign);
     } else if tokens.eat("saw") {
-        memory.leaderless.members.insert(tokens.member(), Arc::default());
+        state.leaderless.members.insert(tokens.member(), Arc::default());
     } else if tokens.eat("restored a backup") {
-        memory.postgres.caught_up = CaughtUp::NotSinceRestored;
-    } else if tokens.eat("was copied") {
-        memory.postgres.caught_up = CaughtUp::NotSinceCloned;
+        state.postgres.caught_up = CaughtUp::NotSinceRestored;
+    } else if tokens.eat("was cloned") {
+        state.postgres.caught_up = CaughtUp::NotSinceCloned;
     } else if tokens.eat("has caught up") {
-        memory.postgres.caught_up = CaughtUp::Yes;
-    } else if tokens.eat("comes back") {
-        memory.start.restart_as = match tokens.word() {
+        state.postgres.caught_up = CaughtUp::Yes;
+    } else if tokens.eat("restarts as") {
+        state.start.restart_as = match tokens.word() {
             "standby" => RestartAs::Standby,
             "leader" => RestartAs::Leader,
             other => panic!("PostgreSQL does not come back as {other}"),
         };
-    } else if tokens.eat("history told of tl") {
-        memory.leader.history_verified = Some((tokens.timeline(), Lsn::ZERO));
+    } else if tokens.eat("history verified for tl") {
+        state.leader.history_verified = Some((tokens.timeline(), Lsn::ZERO));
     } else if tokens.eat("checkpoint") {
-        memory.leader.checkpoint = match tokens.word() {
+        state.leader.checkpoint = match tokens.word() {
             "asked" => CheckpointAfterPromote::Requested,
             "done" => CheckpointAfterPromote::Done,
             other => panic!("a checkpoint cannot be {other}"),
         };
-    } else if tokens.eat("step-down") {
-        step_down(tokens, memory, now);
+    } else if tokens.eat("demotion") {
+        step_down(tokens, state, now);
     } else if tokens.eat("restart planned") {
-        memory.scheduled_restart = Some(ScheduledRestart {
+        state.scheduled_restart = Some(ScheduledRestart {
             schedule: schedule(tokens, now),
             conditions: conditions(tokens),
             postmaster_start_time: Some(started()),
@@ -519,7 +518,7 @@ pub fn conditions(tokens: &mut Tokens<'_>) -> RestartConditions {
 }
 
 /// `graceful, stopped at 0/5060, released 1 s ago`
-fn step_down(tokens: &mut Tokens<'_>, memory: &mut AgentState, now: Now) {
+fn step_down(tokens: &mut Tokens<'_>, state: &mut AgentState, now: Now) {
     let mode = match tokens.word() {
         "offline" => DemotionMode::Offline,
         "graceful" => DemotionMode::Graceful,
@@ -527,10 +526,10 @@ fn step_down(tokens: &mut Tokens<'_>, memory: &mut AgentState, now: Now) {
         "immediate" => DemotionMode::Immediate,
         "immediate-nolock" => DemotionMode::ImmediateNoLock,
         "shutdown" => DemotionMode::Shutdown,
-        other => panic!("no way to step down: {other}"),
+        other => panic!("unknown demotion mode: {other}"),
     };
-    memory.apply(&StateUpdate::Demoting(mode), now);
-    let step_down = memory.demotion.as_mut().expect("we have just begun to step down");
+    state.apply(&StateUpdate::Demoting(mode), now);
+    let step_down = state.demotion.as_mut().expect("the demotion has just been recorded");
     loop {
         if tokens.eat("stopped at") {
             step_down.stopped = Some(Some(shutdown_position(tokens)));

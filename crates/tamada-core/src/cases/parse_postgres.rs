@@ -142,7 +142,7 @@ impl LocalPostgres {
             ("primary", Condition::Primary),
             ("standby", Condition::Standby),
             ("starting", Condition::Starting),
-            ("silent", Condition::Unresponsive),
+            ("unreachable", Condition::Unresponsive),
             ("down", Condition::Down),
         ];
         for (word, condition) in conditions {
@@ -216,13 +216,13 @@ impl LocalPostgres {
             self.backup_label = true;
         } else if tokens.eat("recovery configured") {
             self.recovery_configured = true;
-        } else if tokens.eat("cut-short rewind") {
+        } else if tokens.eat("interrupted rewind") {
             self.unfinished_rewind = true;
         } else if tokens.eat("history files up to tl") {
             self.newest_timeline = Some(tokens.timeline());
-        } else if tokens.eat("received origin") {
+        } else if tokens.eat("received fingerprint") {
             self.received_origin = Some(parse::fingerprint(tokens));
-        } else if tokens.eat("origin") {
+        } else if tokens.eat("fingerprint") {
             self.origin = Some(parse::fingerprint(tokens));
         } else if tokens.eat("version") {
             self.major = tokens.number() as u32;
@@ -375,7 +375,7 @@ pub fn peer(name: &MemberName, tokens: &mut Tokens<'_>) -> Peer {
         if tokens.eat("primary") {
             (record.role, status.in_recovery) = (Some(Role::Primary), false);
         } else if tokens.eat("standby") {
-        } else if tokens.eat("silent") {
+        } else if tokens.eat("unreachable") {
             unreachable = true;
         } else if tokens.eat("starting") {
             starting = true;
@@ -385,19 +385,19 @@ pub fn peer(name: &MemberName, tokens: &mut Tokens<'_>) -> Peer {
             record.state = Some(State::Stopped.text().into());
         } else if tokens.eat("watchdog failed") {
             status.watchdog_failed = true;
-        } else if tokens.eat("lets another lead") {
+        } else if tokens.eat("failsafe active") {
             status.failsafe_active = true;
         } else if tokens.eat("replayed to") {
             status.replayed = tokens.lsn();
-        } else if tokens.eat("binds its vote") {
+        } else if tokens.eat("supports quorum failsafe") {
             record.binds_its_vote = true;
-        } else if tokens.eat("reads its own WAL") {
+        } else if tokens.eat("replays local WAL") {
             status.replays_local_wal = true;
         } else if tokens.eat("restored a backup") {
             status.restored = true;
-        } else if tokens.eat("may have let another lead") {
+        } else if tokens.eat("failsafe unknown") {
             status.failsafe_unknown = true;
-        } else if tokens.eat("origin") {
+        } else if tokens.eat("fingerprint") {
             status.fingerprint = Some(parse::fingerprint(tokens));
             record.fingerprint = status.fingerprint;
         } else if tokens.eat("left tl") {

@@ -13,19 +13,19 @@ use crate::types::explain::{explanation, hint};
 pub fn decision(decision: &Decision, plan: &Plan, me: &Me) -> Vec<String> {
     let mut lines = vec![format!("{} because {:?}", verdict(&decision.verdict), decision.reason)];
     if let Some(message) = &plan.status_message {
-        lines.push(format!("says: {message}"));
+        lines.push(format!("status: {message}"));
     }
     lines.extend(explanation(&decision.reason).map(|why| format!("why: {why}")));
     lines.extend(hint(&decision.reason, me).map(|hint| format!("hint: {hint}")));
     lines.extend(plan.notes.iter().map(note));
-    lines.extend(plan.actions.iter().map(|act| format!("does: {}", self::act(act))));
-    lines.extend(plan.housekeeping.iter().map(|act| format!("also: {}", self::act(act))));
+    lines.extend(plan.actions.iter().map(|act| format!("action: {}", self::act(act))));
+    lines.extend(plan.housekeeping.iter().map(|act| format!("housekeeping: {}", self::act(act))));
     if plan.then == Then::ObserveAgain {
-        lines.push("then: looks again".into());
+        lines.push("then: next cycle at once".into());
     }
     if !plan.updates.is_empty() {
         let marks: Vec<String> = plan.updates.iter().map(|mark| format!("{mark:?}")).collect();
-        lines.push(format!("remembers: {}", marks.join(", ")));
+        lines.push(format!("state updates: {}", marks.join(", ")));
     }
     lines
 }
@@ -67,11 +67,15 @@ pub fn fact(fact: &Fact) -> String {
                 questions.iter().map(|question| format!("{} (for {:?})", question.name, question.timeout)).collect();
             each.join(", ")
         }
-        Fact::RecoveryMatch(to) => format!("whether the recovery configuration fits following {}", upstream(to)),
-        Fact::Divergence(_, from) => format!("whether our data left the history of {}", upstream(from)),
-        Fact::TimelineFingerprint(timeline) => format!("what timeline {timeline} of ours began with"),
+        Fact::RecoveryMatch(to) => format!("whether the recovery configuration follows {}", upstream(to)),
+        Fact::Divergence(_, from) => format!("whether the local data has diverged from {}", upstream(from)),
+        Fact::TimelineFingerprint(timeline) => format!("what timeline {timeline} has as fingerprint"),
         Fact::Failsafe(question) => {
-            format!("whether [{}] let us lead on (for {:?})", names(question.members.keys()), question.timeout)
+            format!(
+                "whether [{}] acknowledge the failsafe request (for {:?})",
+                names(question.members.keys()),
+                question.timeout
+            )
         }
         Fact::HistoryFile(timeline) => format!("for the local history file of timeline {timeline}"),
     }
@@ -96,7 +100,7 @@ pub fn act(act: &Action) -> String {
         Action::Start(job) => self::job(job),
         Action::Cancel => "cancel the running job".into(),
         Action::Fence => "kill PostgreSQL at once".into(),
-        Action::Exit(how) => format!("leave {how:?}"),
+        Action::Exit(how) => format!("exit {how:?}"),
     }
 }
 
@@ -108,10 +112,10 @@ pub fn write(write: &DcsWrite) -> String {
             let failsafe = failsafe.iter().map(|members| format!(", failsafe [{}]", names(members.keys())));
             format!("renew the lock{}", status.chain(failsafe).collect::<String>())
         }
-        DcsWrite::Take => "take the lock whoever holds it".into(),
-        DcsWrite::Release { last: None } => "give the lock back".into(),
+        DcsWrite::Take => "take the lock unconditionally".into(),
+        DcsWrite::Release { last: None } => "release the lock".into(),
         DcsWrite::Release { last: Some(last) } => {
-            format!("give the lock back with last position {} on tl {}", last.publish, last.timeline)
+            format!("release the lock with last position {} on tl {}", last.publish, last.timeline)
         }
         DcsWrite::BeginBootstrap => "create an empty initialize key".into(),
         DcsWrite::SetInitialize { id, expected_version: Some(_) } => format!("write {id} to the initialize key"),
@@ -172,10 +176,10 @@ pub fn command(command: &Command) -> String {
         Command::FireRoleChange(role) => format!("callback on_role_change {}", role.text()),
         Command::FireOnStart => "callback on_start".into(),
         Command::ResumeReplay => "resume WAL replay".into(),
-        Command::MoveHistoryFilesAside => "put misleading history files aside".into(),
+        Command::MoveHistoryFilesAside => "move stale history files aside".into(),
         Command::SyncSlots(plan) => format!("slots: {}", slots(plan)),
-        Command::SetSyncNames(names) if names.holds_commits() => format!("commits wait for {names}"),
-        Command::SetSyncNames(_) => "commits wait for nobody".into(),
+        Command::SetSyncNames(names) if names.holds_commits() => format!("set synchronous_standby_names to {names}"),
+        Command::SetSyncNames(_) => "clear synchronous_standby_names".into(),
         Command::CheckpointAfterPromote => "begin a checkpoint".into(),
     }
 }
@@ -183,7 +187,9 @@ pub fn command(command: &Command) -> String {
 fn history_condition(history_condition: ConsumerHistory) -> String {
     match history_condition {
         ConsumerHistory::Compatible => String::new(),
-        ConsumerHistory::Fingerprint(origin) => format!(" if tl {} began with {:x}", origin.timeline, origin.checksum),
+        ConsumerHistory::Fingerprint(origin) => {
+            format!(" if tl {} has fingerprint {:x}", origin.timeline, origin.checksum)
+        }
         ConsumerHistory::Unknown => " if it is there".to_owned(),
     }
 }
@@ -207,9 +213,9 @@ fn slots(plan: &SlotPlan) -> String {
         .collect();
     let unknown = if plan.keep_unknown { ", unknown ones stay" } else { "" };
     let ignored = plan.ignore.iter().filter_map(|slot| slot.get("name")?.as_str());
-    let ignored: String = ignored.map(|name| format!(", {name} is not ours")).collect();
+    let ignored: String = ignored.map(|name| format!(", {name} is ignored")).collect();
     // Slots left over from a time as primary are dropped once another member is the leader.
-    let kept = if plan.place == SlotPlace::Primary || plan.has_leader { "" } else { ", a primary's stay" };
+    let kept = if plan.place == SlotPlace::Primary || plan.has_leader { "" } else { ", a former primary's slots stay" };
     format!("[{}]{unknown}{ignored}{kept}{}", each.join(", "), logical_slots(plan))
 }
 
@@ -274,8 +280,8 @@ fn stop(stop: &Stop) -> String {
         CheckpointFirst::Yes => " after a checkpoint",
         CheckpointFirst::No => "",
     };
-    let limit = stop.timeout.map_or(String::new(), |timeout| format!(", harder after {timeout:?}"));
-    let report = if stop.report_shutdown { ", telling when its WAL has ended" } else { "" };
+    let limit = stop.timeout.map_or(String::new(), |timeout| format!(", immediate after {timeout:?}"));
+    let report = if stop.report_shutdown { ", reporting the shutdown checkpoint" } else { "" };
     format!("stop PostgreSQL {mode}{checkpoint}{limit}{report} ({})", stop.purpose)
 }
 
@@ -292,7 +298,7 @@ pub fn outcome(outcome: &WriteOutcome) -> &'static str {
     match outcome {
         WriteOutcome::Done => "done",
         WriteOutcome::Conflict => "refused",
-        WriteOutcome::Indeterminate(_) => "no clear answer",
+        WriteOutcome::Indeterminate(_) => "indeterminate",
         WriteOutcome::Failed(_) => "failed",
     }
 }
@@ -306,7 +312,7 @@ pub fn member(record: &Member) -> String {
         text += &format!(" tl {timeline}");
     }
     if let Some(origin) = record.fingerprint {
-        text += &format!(", tl {} began with {:x}", origin.timeline, origin.checksum);
+        text += &format!(", tl {} has fingerprint {:x}", origin.timeline, origin.checksum);
     }
     if record.checkpoint_after_promote == Some(false) {
         text += ", checkpoint after promotion not done";

@@ -102,7 +102,7 @@ impl Scenario {
                     group = vec![what];
                 }
                 (None, Some(what)) => group.push(what),
-                (None, None) => panic!("a story goes on with `then` and `and`: {line}"),
+                (None, None) => panic!("a scenario continues with `then` and `and`: {line}"),
             }
         }
         self.apply_group(&group);
@@ -131,24 +131,24 @@ impl Scenario {
         let (key, tokens) = line.split_once(": ").unwrap_or((line, ""));
         let mut tokens = Tokens::new(tokens);
         match key {
-            "bell" => Some(Event::Wake),
+            "notification" => Some(Event::Wake),
             "guard" => Some(Event::Guard(parse::guard(&mut tokens))),
             "watchdog" => Some(Event::Watchdog(parse::watchdog(&mut tokens))),
             "shutdown" => Some(Event::Shutdown),
             "job ends" => {
                 let Some(id) = self.job.take() else {
-                    self.emit("NO JOB RUNS THAT COULD END");
+                    self.emit("NO JOB IS RUNNING");
                     return None;
                 };
                 Some(Event::JobEnded { id, end: job_end(&mut tokens) })
             }
-            "job says" => self.progress(&mut tokens),
+            "job reports" => self.progress(&mut tokens),
             "checkpoint ends" => Some(Event::Checkpointed(tokens.eat("done"))),
             "operator" => {
                 self.requests += 1;
                 Some(Event::Request(self.requests, self.request(&mut tokens)))
             }
-            "claim" => {
+            "failsafe request" => {
                 self.requests += 1;
                 Some(Event::Request(self.requests, Request::Failsafe(parse::failsafe_request(&mut tokens))))
             }
@@ -165,22 +165,22 @@ impl Scenario {
                 self.reload_is_lost = tokens.eat("do nothing");
                 None
             }
-            "the guard is watched" => {
+            "show guard commands" => {
                 self.shows_guard_commands = true;
                 None
             }
-            "reports are watched" => {
+            "show reports" => {
                 self.reports = Some(None);
                 None
             }
-            "looks are slow" => {
+            "probes are slow" => {
                 self.delayed_probes = Some(VecDeque::new());
                 None
             }
-            "the look ends" => {
+            "the probe ends" => {
                 let seen = self.delayed_probes.as_mut().and_then(VecDeque::pop_front);
                 if seen.is_none() {
-                    self.emit("NO LOOK IS UNDER WAY");
+                    self.emit("NO PROBE IS IN FLIGHT");
                 }
                 seen
             }
@@ -191,7 +191,7 @@ impl Scenario {
             "the answers come" => {
                 let answers = self.delayed_answers.as_mut().and_then(VecDeque::pop_front);
                 if answers.is_none() {
-                    self.emit("NOBODY WAS ASKED");
+                    self.emit("NO QUERY IS IN FLIGHT");
                 }
                 answers
             }
@@ -210,7 +210,7 @@ impl Scenario {
 
     fn progress(&mut self, tokens: &mut Tokens<'_>) -> Option<Event> {
         let Some(id) = self.job else {
-            self.emit("NO JOB RUNS THAT COULD SAY ANYTHING");
+            self.emit("NO JOB IS RUNNING");
             return None;
         };
         if tokens.eat("shut down at") {
@@ -240,7 +240,7 @@ impl Scenario {
     }
 
     fn agent(&mut self) -> &mut Agent {
-        self.agent.as_mut().expect("the story has begun")
+        self.agent.as_mut().expect("the scenario has started")
     }
 
     /// Advances the clock, and wakes the agent at each time that it asked for.
@@ -284,7 +284,7 @@ impl Scenario {
                 events.extend(self.execute(effect));
             }
         }
-        self.emit("NEVER RESTS");
+        self.emit("BUSY LOOP");
     }
 
     fn emit(&mut self, line: impl Into<String>) {
@@ -315,7 +315,7 @@ impl Scenario {
             }
             Effect::Dcs { write, .. } => {
                 let outcome = self.write(&write);
-                self.emit(format!("store: {}: {}", render::write(&write), render::outcome(&outcome)));
+                self.emit(format!("dcs: {}: {}", render::write(&write), render::outcome(&outcome)));
                 return Some(Event::WriteDone(outcome));
             }
             Effect::Command(command) => {
@@ -346,12 +346,12 @@ impl Scenario {
             }
             Effect::Guard(arm) => self.command_guard(arm),
             Effect::GuardAtMost(lease) if self.shows_guard_commands => {
-                self.emit(format!("what our predecessor told the guard ends within {:?}", lease.ttl));
+                self.emit(format!("the previous agent's guard deadline is capped at {:?}", lease.ttl));
             }
             Effect::GuardAtMost(_) => {}
             Effect::Reply(_, reply) => self.emit(format!("replies {}: {}", reply.status, body(reply.body))),
             Effect::Log(note) => self.emit(render::note(&note)),
-            Effect::LogStatus(message) => self.emit(format!("says: {message}")),
+            Effect::LogStatus(message) => self.emit(format!("status: {message}")),
             Effect::LogExplanation(_) => {}
             Effect::PublishReport(report) => self.reported(report.lease_until),
             Effect::PublishMember { record, .. } => {
@@ -366,7 +366,7 @@ impl Scenario {
             }
             Effect::Exit(how) => {
                 self.exited = true;
-                self.emit(format!("leaves {how:?}"));
+                self.emit(format!("exit {how:?}"));
             }
         }
         None
@@ -386,7 +386,7 @@ impl Scenario {
             self.emit("NO GUARD FOR A PRIMARY");
         }
         if self.shows_guard_commands && armed != self.guarded {
-            self.emit(if armed { "the guard is armed" } else { "the guard rests" });
+            self.emit(if armed { "the guard is armed" } else { "the guard is disarmed" });
         }
         self.guarded = armed;
     }
@@ -402,7 +402,7 @@ impl Scenario {
         }
         self.reports = Some(lease_until);
         let left = |until: Mono| format!("for {} s", until.since(self.fixture.now.mono).as_secs_f64());
-        self.emit(format!("reports that it leads {}", lease_until.map_or("no more".into(), left)));
+        self.emit(format!("reports a lease {}", lease_until.map_or("no more".into(), left)));
     }
 
     fn observed(&self) -> Event {
@@ -542,7 +542,7 @@ fn job_end(tokens: &mut Tokens<'_>) -> JobEnd {
         JobEnd::PrePromoteRefused
     } else if tokens.eat("cancelled") {
         JobEnd::Cancelled
-    } else if tokens.eat("not now because") {
+    } else if tokens.eat("deferred because") {
         JobEnd::Deferred(tokens.rest().to_owned())
     } else if tokens.eat("failed because") {
         JobEnd::Failed(tokens.rest().to_owned())

@@ -16,8 +16,8 @@ use crate::rules::upstream;
 use crate::types::decision::{
     Decision, Fact, Housekeeping, InStandbyCluster, Note, Reason, RewindResumes, Step, Verdict,
 };
-use crate::types::status_message::status_message;
 use crate::types::state::{DemotionMode, RestartAs, Rewind, StateUpdate};
+use crate::types::status_message::status_message;
 use crate::types::view::View;
 
 use super::busy::{Renewal, renew};

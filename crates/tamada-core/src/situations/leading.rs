@@ -236,7 +236,9 @@ fn promote(view: &View<'_>, cluster: &Cluster, lease: HeldLease) -> Step {
 /// What this promotion may lose. The estimate is from the last leader race, and does not describe a later promotion.
 fn data_loss_note(view: &View<'_>) -> Option<Note> {
     let loss = view
-        .state.leader.potential_loss
+        .state
+        .leader
+        .potential_loss
         .as_ref()
         .filter(|loss| view.state.race.won || Some(loss.from) == view.wal_position())?;
     let (from, reported) = (loss.from, loss.last_reported);

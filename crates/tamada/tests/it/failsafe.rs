@@ -75,7 +75,8 @@ fn with_quorum_failsafe_the_primary_survives_the_loss_of_a_member() {
     let (mut cluster, leader) = in_failsafe_mode();
     cluster.configure(leader, &json!({"failsafe_mode": "quorum", "synchronous_mode": "quorum"}));
     wait("both standbys are in the quorum", || {
-        let is_logged = cluster.log(leader).contains("Failsafe mode now needs acknowledgements from a quorum of members");
+        let is_logged =
+            cluster.log(leader).contains("Failsafe mode now needs acknowledgements from a quorum of members");
         (is_logged && cluster.listed("/quorum").count() == 2).then_some(())
     });
     cluster.kill_host((leader + 1) % 3);

@@ -26,11 +26,11 @@ const EVENTS: &[&str] = &[
     "leader: none",
     "leader: none",
     "leader: c",
-    "store: etcd did not answer",
-    "store: back",
-    "store: back",
+    "dcs: etcd did not answer",
+    "dcs: back",
+    "dcs: back",
     "writes: failed",
-    "writes: unclear",
+    "writes: indeterminate",
     "writes: done",
     "writes: done",
     "request: switchover from a to b",
@@ -47,32 +47,32 @@ const EVENTS: &[&str] = &[
     "operator: plan restart in 4 s",
     "peer b: standby tl 1 at 0/5000",
     "peer b: standby tl 1 at 0/9000",
-    "peer b: silent",
+    "peer b: unreachable",
     "peer c: primary tl 3 at 0/6000",
     "peer c: standby tl 1 at 0/5000",
-    "peer c: silent gone",
-    "upstream: fits",
+    "peer c: unreachable gone",
+    "upstream: matches",
     "upstream: needs reload",
-    "upstream: needs reload, asks another",
+    "upstream: needs reload, follows another",
     "upstream: needs restart",
-    "divergence: leader cannot be asked: it does not answer",
+    "divergence: leader cannot be queried: it does not answer",
     "divergence: standby tl 1 at 0/5000 leader tl 3 history 1 at 0/5000",
     "divergence: standby tl 1 at 0/5100 leader tl 3 history 1 at 0/5000",
     "initialize: absent",
     "initialize: ours",
-    "bell",
-    "claim: b",
+    "notification",
+    "failsafe request: b",
     "crash",
     "hang",
     "wake up",
-    "looks are slow",
-    "the look ends",
-    "the look ends",
-    "the look ends",
+    "probes are slow",
+    "the probe ends",
+    "the probe ends",
+    "the probe ends",
 ];
 
 /// The cluster becomes a standby cluster, or is promoted again.
-const STANDBY_CLUSTER_EVENTS: &[&str] = &["settings: follows another cluster", "settings: leads itself"];
+const STANDBY_CLUSTER_EVENTS: &[&str] = &["settings: is a standby cluster", "settings: is a primary cluster"];
 
 /// The initial states; each is combined with one line of `SETTINGS`.
 const INITIAL_STATES: &[&[&str]] = &[
@@ -139,11 +139,11 @@ impl Scenario {
         self.output.push(format!("> {event}"));
         match event {
             "crash" if !self.is_down() => self.crash(),
-            "hang" if !self.is_down() && !self.is_primary() => self.set_postgres("silent"),
+            "hang" if !self.is_down() && !self.is_primary() => self.set_postgres("unreachable"),
             "wake up" if !self.is_down() && !self.is_primary() => self.set_postgres("standby tl 1 at 0/5000"),
             "crash" | "hang" | "wake up" => return,
-            "looks are slow" if self.delayed_probes.is_some() => return,
-            "the look ends" if self.delayed_probes.as_ref().is_none_or(VecDeque::is_empty) => return,
+            "probes are slow" if self.delayed_probes.is_some() => return,
+            "the probe ends" if self.delayed_probes.as_ref().is_none_or(VecDeque::is_empty) => return,
             _ => return self.apply_group(&[event]),
         }
         self.deliver(Event::Wake);
@@ -182,15 +182,15 @@ impl Scenario {
         self.cancelling = false;
         let end = match rng.below(10) {
             _ if succeed => self.complete_job(&job),
-            0 | 1 => JobEnd::Failed("by chance".into()),
+            0 | 1 => JobEnd::Failed("injected".into()),
             2 => JobEnd::Cancelled,
             3 if self.is_down() && matches!(job, Job::StartPrimary { .. }) => {
                 self.set_postgres("starting role primary");
                 JobEnd::StillStarting
             }
-            4 if matches!(job, Job::Rewind { .. }) => JobEnd::Deferred("by chance".into()),
+            4 if matches!(job, Job::Rewind { .. }) => JobEnd::Deferred("injected".into()),
             5 if matches!(job, Job::Rewind { .. }) => {
-                self.set_postgres("down in archive recovery cut-short rewind");
+                self.set_postgres("down in archive recovery interrupted rewind");
                 JobEnd::Failed("half way".into())
             }
             6 if matches!(job, Job::Promote { .. }) => JobEnd::PrePromoteRefused,
@@ -207,13 +207,13 @@ impl Scenario {
         }
         self.delayed_probes = None;
         for event in [
-            "store: back",
+            "dcs: back",
             "writes: done",
             "settings: not paused",
             "request: none",
-            "peer b: silent",
-            "peer c: silent",
-            "upstream: fits",
+            "peer b: unreachable",
+            "peer c: unreachable",
+            "upstream: matches",
             "initialize: ours",
             "divergence: standby tl 1 at 0/5000 leader tl 1",
         ] {
@@ -262,12 +262,12 @@ fn random_events_in_a_standby_cluster_end_with_a_leader() {
     for seed in 0..120 {
         let mut rng = Rng(seed * 7919 + 23);
         let mut scenario = run_random(seed, &mut rng, STANDBY_CLUSTER_EVENTS);
-        scenario.inject("settings: follows another cluster");
+        scenario.inject("settings: is a standby cluster");
         scenario.heal(&mut rng);
         let leads = scenario.fixture.cluster.leader_name() == Some(&scenario.fixture.me.name);
         let follows = !scenario.is_primary() && scenario.fixture.facts.role == Role::StandbyLeader;
         assert!((leads && follows) || scenario.exited, "seed {seed} is no standby leader:\n{}", scenario.output_tail());
-        scenario.inject("settings: leads itself");
+        scenario.inject("settings: is a primary cluster");
         scenario.heal(&mut rng);
         assert!(scenario.is_primary() || scenario.exited, "seed {seed} is not promoted:\n{}", scenario.output_tail());
     }
@@ -287,7 +287,7 @@ fn run_random(seed: u64, rng: &mut Rng, extra_events: &[&str]) -> Scenario {
         unleased_since = scenario.is_writable_without_lease().then(|| unleased_since.unwrap_or(now));
         let too_long = unleased_since.is_some_and(|since| now.since(since) > Duration::from_millis(1500));
         assert!(!too_long, "seed {seed}: a primary without lease:\n{}", scenario.output_tail());
-        for violation in ["NEVER RESTS", "WITHOUT A LEASE", "WITHOUT A GUARD", "NO GUARD FOR A PRIMARY", "NO ANSWER"] {
+        for violation in ["BUSY LOOP", "WITHOUT A LEASE", "WITHOUT A GUARD", "NO GUARD FOR A PRIMARY", "NO ANSWER"] {
             assert!(!scenario.output_tail().contains(violation), "seed {seed}:\n{}", scenario.output_tail());
         }
     }
@@ -299,7 +299,7 @@ fn random_start(rng: &mut Rng) -> Scenario {
     scenario.is_random = true;
     let initial_state = INITIAL_STATES[rng.below(INITIAL_STATES.len() as u64) as usize];
     let always = [
-        "upstream: fits",
+        "upstream: matches",
         "peer b: standby tl 1 at 0/5000",
         "peer c: standby tl 1 at 0/5000",
         "divergence: standby tl 1 at 0/5000 leader tl 1",

@@ -209,6 +209,8 @@ fn check_fingerprint(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> {
         return None;
     }
     let mine = published.timeline;
-    let note = Note::info(format!("My timeline {mine} has the same ID and fork point as the cluster's, but a different first record"));
+    let note = Note::info(format!(
+        "My timeline {mine} has the same ID and fork point as the cluster's, but a different first record"
+    ));
     Some(Candidacy::Ineligible(Ineligible::TimelineFingerprintDiffers { mine }, vec![note]))
 }

@@ -60,7 +60,9 @@ pub fn health_check(view: &View<'_>, cluster: &Cluster, excluded: Option<&Member
                     peer_is_starting |= former_leader(view, cluster) != Some(name);
                 }
                 Vote::NotAhead if bound.is_some() && status.may_have_acked_failsafe() => {
-                    notes.push(Note::info(format!("No vote from {name}: it may have acknowledged a primary in failsafe mode")));
+                    notes.push(Note::info(format!(
+                        "No vote from {name}: it may have acknowledged a primary in failsafe mode"
+                    )));
                 }
                 Vote::NotAhead if electorate.is_some_and(|voters| voters.is_quorum() && voters.includes(name)) => {
                     notes.push(Note::info(format!("Got quorum vote from {name}")));
@@ -199,8 +201,9 @@ fn vote(
     }
     let by_votes = electorate.is_some_and(|voters| voters.is_quorum());
     let Some(theirs) = peer_point(view, cluster, status) else {
-        notes
-            .push(Note::info(format!("No vote from {who}: it does not report where it forked from the former leader's timeline")));
+        notes.push(Note::info(format!(
+            "No vote from {who}: it does not report where it forked from the former leader's timeline"
+        )));
         return Vote::None;
     };
     // Positions on colliding timelines are not comparable: no vote and no veto.

@@ -246,7 +246,7 @@ impl Leader {
     pub fn ask<T>(&mut self, state: &State, config: Config, ask: impl FnOnce(&View<'_>, &Cluster) -> T) -> T {
         let cluster = &mut self.clusters[config.preferred.map_or(0, |index| index + 1)];
         cluster.sync = state.key.clone().map(versioned);
-        self.fixture.memory.sync.proof = state.proof.clone();
+        self.fixture.state.sync.proof = state.proof.clone();
         let seen = Observation {
             cluster: DcsRead::Unreachable { since: self.fixture.now.mono, error: String::new() },
             postgres: Arc::clone(&self.facts),
@@ -262,7 +262,7 @@ impl Leader {
             settings,
             dynamic: &self.fixture.dynamic,
             observed: &seen,
-            state: &self.fixture.memory,
+            state: &self.fixture.state,
             now: self.fixture.now,
         };
         ask(&view, cluster)

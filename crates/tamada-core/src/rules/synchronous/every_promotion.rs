@@ -64,7 +64,7 @@ impl Leader {
     fn promote(&mut self, inherited: &State, checkpointer: Checkpointer, config: Config) -> State {
         let is_idle = checkpointer == Checkpointer::Idle;
         let mut state = inherited.clone();
-        self.fixture.memory.leader.preparing_since = (!is_idle).then(|| self.fixture.now.mono - super::PREPARE_TIMEOUT);
+        self.fixture.state.leader.preparing_since = (!is_idle).then(|| self.fixture.now.mono - super::PREPARE_TIMEOUT);
         for _ in 0..12 {
             assert_eq!(state.unsafe_candidate(), None, "{checkpointer:?}, {config:?}:\n{inherited:?}\n{state:?}");
             // In strict mode the promotion waits for the checkpointer.
