@@ -50,9 +50,9 @@ fn scenario_cases() {
 }
 
 fn run_decision_case(question: &[&str]) -> Vec<String> {
-    let mut scene = Fixture::default();
-    question.iter().for_each(|line| scene.apply(line));
-    scene.run()
+    let mut fixture = Fixture::default();
+    question.iter().for_each(|line| fixture.apply(line));
+    fixture.run()
 }
 
 /// One block of a case file.

@@ -133,7 +133,7 @@ pub fn sync(tokens: &mut Tokens<'_>) -> Option<Versioned<SyncState>> {
     while !tokens.is_empty() {
         if tokens.eat("quorum") {
             sync.quorum = tokens.number() as u32;
-        } else if tokens.eat("quorum failsafe") {
+        } else if tokens.eat("binds voters") {
             sync.binds_voters = true;
         } else if tokens.eat("tl") {
             let timeline = tokens.timeline();
@@ -529,17 +529,17 @@ fn step_down(tokens: &mut Tokens<'_>, state: &mut AgentState, now: Now) {
         other => panic!("unknown demotion mode: {other}"),
     };
     state.apply(&StateUpdate::Demoting(mode), now);
-    let step_down = state.demotion.as_mut().expect("the demotion has just been recorded");
+    let demotion = state.demotion.as_mut().expect("the demotion has just been recorded");
     loop {
         if tokens.eat("stopped at") {
-            step_down.stopped = Some(Some(shutdown_position(tokens)));
+            demotion.stopped = Some(Some(shutdown_position(tokens)));
         } else if tokens.eat("stopped") {
-            step_down.stopped = Some(None);
+            demotion.stopped = Some(None);
         } else if tokens.eat("released") {
-            step_down.released_at = Some(now.mono - tokens.seconds());
+            demotion.released_at = Some(now.mono - tokens.seconds());
             tokens.eat("ago");
         } else if tokens.eat("waiting for a successor until") {
-            step_down.successor_until = Some(now.mono + tokens.seconds());
+            demotion.successor_until = Some(now.mono + tokens.seconds());
         } else {
             return;
         }

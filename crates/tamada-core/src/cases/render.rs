@@ -24,8 +24,8 @@ pub fn decision(decision: &Decision, plan: &Plan, me: &Me) -> Vec<String> {
         lines.push("then: next cycle at once".into());
     }
     if !plan.updates.is_empty() {
-        let marks: Vec<String> = plan.updates.iter().map(|mark| format!("{mark:?}")).collect();
-        lines.push(format!("state updates: {}", marks.join(", ")));
+        let updates: Vec<String> = plan.updates.iter().map(|update| format!("{update:?}")).collect();
+        lines.push(format!("state updates: {}", updates.join(", ")));
     }
     lines
 }
@@ -219,7 +219,7 @@ fn slots(plan: &SlotPlan) -> String {
     format!("[{}]{unknown}{ignored}{kept}{}", each.join(", "), logical_slots(plan))
 }
 
-/// `, logical [cdc at 0/5000], hot_standby_feedback, heard by a as b`
+/// `, logical [cdc at 0/5000], hot_standby_feedback through b on a`
 fn logical_slots(plan: &SlotPlan) -> String {
     let each: Vec<String> = plan
         .logical

@@ -117,12 +117,12 @@ fn check_named_candidate(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy
     if !is_unlisted(view, cluster, &view.me.name) && !is_quorum_failsafe(cluster) {
         return None;
     }
-    let alive = |who| Ineligible::PrimaryAlive { member: who };
+    let alive = |peer| Ineligible::PrimaryAlive { member: peer };
     unless_all(not_known_to_lead, view, cluster, alive).or_else(|| {
         let grants_failsafe =
             |answer: &PeerResponse| matches!(answer, PeerResponse::Answered(status) if status.failsafe_active);
-        let (who, _) = view.observed.gathered.peers.as_ref()?.iter().find(|(_, answer)| grants_failsafe(answer))?;
-        Some(Candidacy::ineligible(Ineligible::PeerAckedFailsafe { member: who.clone() }))
+        let (peer, _) = view.observed.gathered.peers.as_ref()?.iter().find(|(_, answer)| grants_failsafe(answer))?;
+        Some(Candidacy::ineligible(Ineligible::PeerAckedFailsafe { member: peer.clone() }))
     })
 }
 

@@ -34,7 +34,9 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>, stage: Bootstrap) -> Step
         },
         // PostgreSQL may have been stopped while the DCS was unreachable. It is started again once the lock is taken.
         Bootstrap::Prepared => match view.system_id() {
-            Some(_) if let Some(upkeep) = synchronous::before_first_commits(view) => upkeep.before_leading().into(),
+            Some(_) if let Some(sync_step) = synchronous::before_first_commits(view) => {
+                sync_step.before_leading().into()
+            }
             Some(id) => Decision::new(Verdict::FinishBootstrap(id), Reason::BootstrapDone)
                 .update(StateUpdate::RequestingLock(HeldLease::from_dcs(view.now.mono, view.settings.lock_ttl())))
                 .into(),

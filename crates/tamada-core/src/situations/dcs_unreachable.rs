@@ -60,7 +60,7 @@ fn record_primary_role(view: &View<'_>) -> Option<Housekeeping> {
 /// Appends the member that refused the failsafe request, if any, to the DCS error.
 fn with_refusal(view: &View<'_>, reason: &str) -> String {
     match refusal(view) {
-        Some((who, why)) => format!("{reason}; {who} did not acknowledge the failsafe request: {why}"),
+        Some((peer, why)) => format!("{reason}; {peer} did not acknowledge the failsafe request: {why}"),
         None => reason.to_owned(),
     }
 }
@@ -85,8 +85,8 @@ fn slots_from_acks(view: &View<'_>) -> Option<Housekeeping> {
 }
 
 fn slots_from_failsafe_request(view: &View<'_>) -> Option<Housekeeping> {
-    let (promise, before) = (view.state.failsafe.grant.as_ref()?, view.state.race.cluster_with_leader.as_ref()?);
-    (view.now.mono < promise.until).then(|| sync_slots(view, &promise.as_leader_of(before, None))).flatten()
+    let (grant, before) = (view.state.failsafe.grant.as_ref()?, view.state.race.cluster_with_leader.as_ref()?);
+    (view.now.mono < grant.until).then(|| sync_slots(view, &grant.as_leader_of(before, None))).flatten()
 }
 
 fn sync_slots(view: &View<'_>, cluster: &Cluster) -> Option<Housekeeping> {

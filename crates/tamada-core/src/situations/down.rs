@@ -64,12 +64,12 @@ fn ignoring_last_start(step: Step) -> Step {
 /// stopped: as a standby, or as the primary if the switchover was abandoned. A standby leader also restarts after a
 /// rewind, because no other member may take the lock in pause and the cluster would receive no WAL.
 fn paused(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Step {
-    let comes_back = view.state.start.restart_as;
+    let restart_as = view.state.start.restart_as;
     let rewind = view.state.divergence.rewind;
     let to_be_rewound = rewind == Rewind::Done || (rewind.is_pending() && rewind_allowed(view));
     let resumes_following =
-        view.settings.standby_cluster.is_some() && (to_be_rewound || comes_back == RestartAs::Standby);
-    if view.has_lock() && (comes_back == RestartAs::Leader || resumes_following) {
+        view.settings.standby_cluster.is_some() && (to_be_rewound || restart_as == RestartAs::Standby);
+    if view.has_lock() && (restart_as == RestartAs::Leader || resumes_following) {
         return if view.state.start.outcome_pending {
             start_failed(view)
         } else {
@@ -79,7 +79,7 @@ fn paused(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Step {
     if view.has_lock() {
         return Decision::new(Verdict::Release(None), Reason::NotRunningWhilePaused { had_lock: true }).into();
     }
-    if to_be_rewound || comes_back == RestartAs::Standby { as_standby(view, cluster, present) } else { not_running() }
+    if to_be_rewound || restart_as == RestartAs::Standby { as_standby(view, cluster, present) } else { not_running() }
 }
 
 fn not_running() -> Step {
@@ -228,8 +228,8 @@ fn start(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Start {
     let (upstream, notes) = match may_follow(view, cluster, &wanted) {
         FollowPermission::Ask(fact) => return Start::Ask(fact),
         FollowPermission::Never(reason) => {
-            let (marks, notes) = detached_findings(view);
-            return Start::Never(with_findings(Decision::stay(reason).into(), marks, notes));
+            let (updates, notes) = detached_findings(view);
+            return Start::Never(with_findings(Decision::stay(reason).into(), updates, notes));
         }
         FollowPermission::Allowed => (wanted, None),
         FollowPermission::NotYet(reason) => {

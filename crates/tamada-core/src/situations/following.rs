@@ -30,7 +30,9 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
     }
     // A scheduled restart applies to standbys too.
     match restart::scheduled_step(view) {
-        ScheduledRestartStep::NoRestart(marks, notes) => with_findings(as_standby(view, cluster, leader), marks, notes),
+        ScheduledRestartStep::NoRestart(updates, notes) => {
+            with_findings(as_standby(view, cluster, leader), updates, notes)
+        }
         ScheduledRestartStep::Restart(restart) => Step::Decided(*restart),
     }
 }
@@ -203,8 +205,8 @@ fn repoint_or_stay(
             stay_detached(view, cluster, reason)
         }
         (FollowPermission::Never(reason), _) => {
-            let (marks, notes) = detached_findings(view);
-            with_findings(remove_upstream(view, reason), marks, notes)
+            let (updates, notes) = detached_findings(view);
+            with_findings(remove_upstream(view, reason), updates, notes)
         }
     }
 }
@@ -245,13 +247,13 @@ fn without_upstream(view: &View<'_>, cluster: &Cluster, reason: Reason) -> Step 
 
 /// Keeps PostgreSQL without an upstream until it is reinitialized or the leader changes.
 fn detach_until_reinit(view: &View<'_>, cluster: &Cluster, reason: Reason) -> Step {
-    let (marks, notes) = detached_findings(view);
-    with_findings(without_upstream(view, cluster, reason), marks, notes)
+    let (updates, notes) = detached_findings(view);
+    with_findings(without_upstream(view, cluster, reason), updates, notes)
 }
 
 fn stay_detached(view: &View<'_>, cluster: &Cluster, reason: Reason) -> Step {
-    let (marks, notes) = detached_findings(view);
-    with_findings(steady_state(view, cluster, reason), marks, notes)
+    let (updates, notes) = detached_findings(view);
+    with_findings(steady_state(view, cluster, reason), updates, notes)
 }
 
 fn steady_state(view: &View<'_>, cluster: &Cluster, reason: Reason) -> Step {

@@ -207,11 +207,11 @@ fn race_outlook(reason: &Ineligible) -> RaceOutlook {
 }
 
 /// In pause PostgreSQL is neither stopped nor given a new upstream.
-fn paused(view: &View<'_>, was_primary: bool, unfit: Ineligible, notes: Vec<Note>) -> Step {
-    let unfit = Some(unfit);
+fn paused(view: &View<'_>, was_primary: bool, ineligible: Ineligible, notes: Vec<Note>) -> Step {
+    let ineligible = Some(ineligible);
     let (reason, role) = match was_primary {
-        true => (Reason::PausedPrimaryWithoutLock { ineligible: unfit }, Role::Primary),
-        false => (Reason::PausedWithoutUpstream { ineligible: unfit }, Role::Replica),
+        true => (Reason::PausedPrimaryWithoutLock { ineligible }, Role::Primary),
+        false => (Reason::PausedWithoutUpstream { ineligible }, Role::Replica),
     };
     let mut decision = Decision::stay(reason).notes(notes);
     if view.role() != role && view.live().is_some() && !view.is_promoting() {

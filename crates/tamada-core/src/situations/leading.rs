@@ -160,7 +160,7 @@ pub fn requested(view: &View<'_>, cluster: &Arc<Cluster>) -> Requested {
         Handling::Nothing => Requested::Continue(Vec::new(), Vec::new()),
         Handling::Wait(note) => Requested::Continue(Vec::new(), vec![note]),
         Handling::Ask(fact) => Requested::Decided(Step::gather(fact)),
-        Handling::Drop(chore, notes) => Requested::Continue(vec![chore], notes),
+        Handling::Drop(task, notes) => Requested::Continue(vec![task], notes),
         Handling::Demote { kind, to, notes } => {
             let verdict = Verdict::Demote(DemotionMode::Graceful);
             Requested::Decided(Decision::new(verdict, Reason::RequestedDemotion { kind, to }).notes(notes).into())
@@ -221,8 +221,8 @@ fn promote(view: &View<'_>, cluster: &Cluster, lease: HeldLease) -> Step {
     if failsafe::is_unelected(view, cluster) && !view.settings.pause {
         return Decision::new(Verdict::Release(None), Reason::LockWithoutElection).into();
     }
-    if let Some(upkeep) = synchronous::before_promotion(view, cluster) {
-        return upkeep.before_leading().into();
+    if let Some(sync_step) = synchronous::before_promotion(view, cluster) {
+        return sync_step.before_leading().into();
     }
     let reason = if view.state.race.won { Reason::PromotingAfterRace } else { Reason::PromotingWithLock };
     Decision::new(Verdict::Promote(lease), reason)
@@ -273,8 +273,8 @@ fn promote_again(view: &View<'_>, lease: HeldLease) -> Step {
 }
 
 pub fn lead(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
-    let (marks, notes) = match restart::scheduled_step(view) {
-        ScheduledRestartStep::NoRestart(marks, notes) => (marks, notes),
+    let (updates, notes) = match restart::scheduled_step(view) {
+        ScheduledRestartStep::NoRestart(updates, notes) => (updates, notes),
         ScheduledRestartStep::Restart(restart) => return Step::Decided(*restart),
     };
     if let Some(fact) = history_file_needed(view, cluster) {
@@ -287,7 +287,7 @@ pub fn lead(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
     let mut decision =
         Decision::stay(reason).update(StateUpdate::RaceSettled).with_tasks(housekeeping(view, cluster)).notes(notes);
     decision.notes.extend(slots::configuration_errors(view, cluster));
-    decision.updates.extend(marks);
+    decision.updates.extend(updates);
     // A manually promoted member has taken the lock. Its history is now the reference for the others.
     if view.state.divergence.rewind.needs_reinitialize() {
         decision = decision.update(StateUpdate::Rewind(Rewind::Unchecked));
@@ -384,8 +384,8 @@ fn history_update(view: &View<'_>, cluster: &Cluster) -> Option<Housekeeping> {
         HistoryUpdate::RewriteFrom(_) => {
             let file = view.observed.gathered.history_file.as_ref()?.as_ref()?;
             let keep = view.settings.max_timelines_history;
-            let at_stake = view.state.leader.potential_loss.as_ref();
-            Some(Housekeeping::WriteHistory(history::rewritten(cluster, file, &view.me.name, keep, at_stake)))
+            let potential_loss = view.state.leader.potential_loss.as_ref();
+            Some(Housekeeping::WriteHistory(history::rewritten(cluster, file, &view.me.name, keep, potential_loss)))
         }
     }
 }

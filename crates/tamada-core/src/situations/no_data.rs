@@ -69,7 +69,7 @@ fn evidence_of_existing_cluster(view: &View<'_>, cluster: &Cluster) -> Option<Mi
     let sync = cluster.sync.iter().filter(|_| cluster.is_unlocked());
     let mut listed = sync.flat_map(|sync| sync.value.leader.iter().chain(&sync.value.standbys));
     let known = member_with_data(view, cluster).or_else(|| listed.find(|name| **name != view.me.name));
-    let known = known.map(|who| Missing::Identity { known_to: who.clone() });
+    let known = known.map(|peer| Missing::Identity { known_to: peer.clone() });
     let published = cluster.status.optime;
     let was_published = cluster.is_unlocked() && !published.is_zero();
     known.or_else(|| was_published.then_some(Missing::IdentityOfPublished { position: published }))

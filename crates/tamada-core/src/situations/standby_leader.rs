@@ -27,9 +27,9 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>, source: &RemoteMember) ->
     }
     match restart::scheduled_step(view) {
         ScheduledRestartStep::Restart(restart) => Step::Decided(*restart),
-        ScheduledRestartStep::NoRestart(marks, notes) => {
+        ScheduledRestartStep::NoRestart(updates, notes) => {
             let step = following::as_standby(view, cluster, &source.name());
-            with_findings(as_leader(view, cluster, source, step), marks, notes)
+            with_findings(as_leader(view, cluster, source, step), updates, notes)
         }
     }
 }
@@ -62,15 +62,13 @@ fn as_leader(view: &View<'_>, cluster: &Cluster, source: &RemoteMember, step: St
             // A standby leader checks in every cycle in which it is not streaming, so it needs no extra cycles.
             decision
                 .updates
-                .retain(|mark| *mark != StateUpdate::SuspectDivergence || decision.verdict != Verdict::Stay);
+                .retain(|update| *update != StateUpdate::SuspectDivergence || decision.verdict != Verdict::Stay);
             if decision.verdict != Verdict::Stay {
                 return decision.into();
             }
             match history_update(view, cluster) {
                 HistoryUpdate::Ask(fact) => Step::gather(fact),
-                HistoryUpdate::Known(chore) => {
-                    decision.with_tasks(housekeeping(view, cluster)).with_tasks(chore).into()
-                }
+                HistoryUpdate::Known(task) => decision.with_tasks(housekeeping(view, cluster)).with_tasks(task).into(),
             }
         }
     }
@@ -130,8 +128,8 @@ fn history_update(view: &View<'_>, cluster: &Cluster) -> HistoryUpdate {
 
 /// Restores missing DCS keys, and deletes a `/sync` key left from the time as a primary cluster.
 fn housekeeping(view: &View<'_>, cluster: &Cluster) -> Vec<Housekeeping> {
-    let mut chores = leading::repair_keys(view, cluster);
+    let mut tasks = leading::repair_keys(view, cluster);
     let stale = cluster.sync.as_ref().filter(|sync| sync.value.leader.is_some());
-    chores.extend(stale.map(|sync| Housekeeping::DeleteSync(sync.version.clone())));
-    chores
+    tasks.extend(stale.map(|sync| Housekeeping::DeleteSync(sync.version.clone())));
+    tasks
 }

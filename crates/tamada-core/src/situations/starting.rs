@@ -42,9 +42,9 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
     if !left.is_zero() || view.settings.pause {
         return match leading::requested(view, cluster) {
             Requested::Decided(step) => step,
-            Requested::Continue(chores, notes) => {
+            Requested::Continue(tasks, notes) => {
                 let waiting = Decision::stay(Reason::StillStarting { seconds_left: left.as_secs() });
-                leading::with_housekeeping(waiting.into(), chores, notes)
+                leading::with_housekeeping(waiting.into(), tasks, notes)
             }
         };
     }

@@ -381,11 +381,11 @@ pub fn removal_after_failure(view: &View<'_>, cluster: &Cluster) -> Option<Step>
 
 /// Adds state updates and log notes to a step. The updates go first, so that the step's own, such as a new divergence
 /// check after changing the upstream, take precedence.
-pub fn with_findings(step: Step, marks: Vec<StateUpdate>, notes: Vec<Note>) -> Step {
+pub fn with_findings(step: Step, updates: Vec<StateUpdate>, notes: Vec<Note>) -> Step {
     match step {
         Step::Gather(facts) => Step::Gather(facts),
         Step::Decided(mut decision) => {
-            decision.updates.splice(0..0, marks);
+            decision.updates.splice(0..0, updates);
             decision.notes(notes).into()
         }
     }

@@ -39,8 +39,8 @@ pub(super) fn running_primary(view: &View<'_>, cluster: &Cluster) -> Candidacy {
     if view.settings.pause && !system_id_matches(view, cluster) {
         return Candidacy::ineligible(Ineligible::ForeignSystemId);
     }
-    if let Some(who) = later_leader(view, cluster) {
-        return Candidacy::ineligible(Ineligible::SupersededBy { member: who.clone() });
+    if let Some(peer) = later_leader(view, cluster) {
+        return Candidacy::ineligible(Ineligible::SupersededBy { member: peer.clone() });
     }
     // Compare fingerprints too: while this host was suspended right after its promotion, another member may have been
     // promoted to the same timeline ID. Skip that while the lease is valid, since no other member can have been the

@@ -56,7 +56,9 @@ pub fn health_check(view: &View<'_>, cluster: &Cluster, excluded: Option<&Member
                 // not vote and is treated as starting. Patroni takes the report at face value, and after a power loss
                 // on all hosts can elect a member that lacks confirmed commits.
                 Vote::NotAhead if status.replays_local_wal => {
-                    notes.push(Note::info(format!("No vote from {name}: it is still replaying local WAL and under-reports its position")));
+                    notes.push(Note::info(format!(
+                        "No vote from {name}: it is still replaying local WAL and under-reports its position"
+                    )));
                     peer_is_starting |= former_leader(view, cluster) != Some(name);
                 }
                 Vote::NotAhead if bound.is_some() && status.may_have_acked_failsafe() => {
@@ -97,8 +99,8 @@ pub fn members_to_ask(view: &View<'_>, cluster: &Cluster, excluded: Option<&Memb
     let mut members = view.state.race.cluster_with_leader.as_ref().map(|old| old.members.clone()).unwrap_or_default();
     members.extend(view.state.leaderless.members.clone());
     // `/failsafe` may list a primary on a failsafe lease whose member key has expired.
-    let electors = cluster.failsafe.as_ref().filter(|_| failsafe::failsafe_may_be_active(view, cluster));
-    for (name, api_url) in electors.into_iter().flatten() {
+    let failsafe_listed = cluster.failsafe.as_ref().filter(|_| failsafe::failsafe_may_be_active(view, cluster));
+    for (name, api_url) in failsafe_listed.into_iter().flatten() {
         let known_by_name = || Arc::new(Member { api_url: Some(api_url.clone()), ..Member::default() });
         members.entry(name.clone()).or_insert_with(known_by_name);
     }
@@ -107,7 +109,7 @@ pub fn members_to_ask(view: &View<'_>, cluster: &Cluster, excluded: Option<&Memb
     let electorate = sync_voters(view, cluster);
     let votes = electorate.is_some_and(|voters| voters.is_quorum());
     // A member in `/failsafe` may be a failsafe leader, whatever its tags are now.
-    let may_be_failsafe_leader = |name: &MemberName| electors.is_some_and(|known| known.contains_key(name));
+    let may_be_failsafe_leader = |name: &MemberName| failsafe_listed.is_some_and(|known| known.contains_key(name));
     // A failsafe leader has not asked an unlisted member, so that member queries all listed ones. `/sync` is no guide
     // here, since it may be from an earlier leader.
     let is_unlisted = failsafe::is_unlisted(view, cluster, &view.me.name);
@@ -150,15 +152,15 @@ pub fn cannot_be_promoted(status: &PeerStatus) -> bool {
 
 /// A peer that is ineligible because of its timeline, or a timeline ID collision, cannot veto. In Patroni it can: with
 /// `check_timeline`, a member with more WAL on an old timeline blocks the race forever.
-fn peer_timeline_objection(view: &View<'_>, cluster: &Cluster, who: &MemberName, status: &PeerStatus) -> Option<Note> {
+fn peer_timeline_objection(view: &View<'_>, cluster: &Cluster, peer: &MemberName, status: &PeerStatus) -> Option<Note> {
     let is_primary_cluster = view.settings.standby_cluster.is_none();
     let is_checked = checks_timeline(view) || is_primary_cluster && switchover::is_planned(view, cluster);
     if is_checked && collides_with_cluster(cluster, status) {
-        return Some(Note::info(format!("Ignoring {who}: its timeline has the cluster's ID but a different history")));
+        return Some(Note::info(format!("Ignoring {peer}: its timeline has the cluster's ID but a different history")));
     }
     let theirs = status.timeline.filter(|theirs| !passes_check_timeline(view, cluster, Some(*theirs)))?;
     let last = cluster.timeline()?;
-    Some(Note::info(format!("Timeline {theirs} of {who} is behind last known cluster timeline {last}")))
+    Some(Note::info(format!("Timeline {theirs} of {peer} is behind last known cluster timeline {last}")))
 }
 
 /// What a peer's response means for this member's candidacy.
@@ -173,36 +175,36 @@ enum Vote {
 fn vote(
     view: &View<'_>,
     cluster: &Cluster,
-    who: &MemberName,
+    peer: &MemberName,
     status: &PeerStatus,
     mine: WalPoint,
     notes: &mut Vec<Note>,
 ) -> Vote {
     let electorate = sync_voters(view, cluster);
     // A member outside `/sync` is queried only in case it is a primary.
-    if status.in_recovery && electorate.is_some_and(|voters| !voters.includes(who)) {
+    if status.in_recovery && electorate.is_some_and(|voters| !voters.includes(peer)) {
         return Vote::None;
     }
     // Data restored from a backup may lack what the member had confirmed, so its position proves nothing.
     if status.in_recovery && electorate.is_some() && status.restored {
-        notes.push(Note::info(format!("No vote from {who}: it was restored from a backup")));
+        notes.push(Note::info(format!("No vote from {peer}: it was restored from a backup")));
         return Vote::None;
     }
     if cannot_be_promoted(status) {
-        return vote_of_ineligible(view, cluster, who, status, mine);
+        return vote_of_ineligible(view, cluster, peer, status, mine);
     }
     if !status.in_recovery {
-        notes.push(Note::warning(format!("Primary ({who}) is still alive")));
-        return Vote::Veto(Ineligible::PrimaryAlive { member: who.clone() });
+        notes.push(Note::warning(format!("Primary ({peer}) is still alive")));
+        return Vote::Veto(Ineligible::PrimaryAlive { member: peer.clone() });
     }
-    if let Some(note) = peer_timeline_objection(view, cluster, who, status) {
+    if let Some(note) = peer_timeline_objection(view, cluster, peer, status) {
         notes.push(note);
-        return vote_of_ineligible(view, cluster, who, status, mine);
+        return vote_of_ineligible(view, cluster, peer, status, mine);
     }
     let by_votes = electorate.is_some_and(|voters| voters.is_quorum());
     let Some(theirs) = peer_point(view, cluster, status) else {
         notes.push(Note::info(format!(
-            "No vote from {who}: it does not report where it forked from the former leader's timeline"
+            "No vote from {peer}: it does not report where it forked from the former leader's timeline"
         )));
         return Vote::None;
     };
@@ -212,14 +214,14 @@ fn vote(
     }
     match compare_timelines(cluster, theirs, mine) {
         ByTimeline::Theirs { theirs, mine } => {
-            notes.push(Note::info(format!("Timeline {theirs} of {who} is newer than my timeline {mine}")));
-            return Vote::Veto(Ineligible::OutrankedByTimeline { member: who.clone(), theirs, mine });
+            notes.push(Note::info(format!("Timeline {theirs} of {peer} is newer than my timeline {mine}")));
+            return Vote::Veto(Ineligible::OutrankedByTimeline { member: peer.clone(), theirs, mine });
         }
         ByTimeline::Mine => return vote_from_older_timeline(view, cluster, status, theirs, mine),
         ByTimeline::Neither => {}
     }
     let has_more = theirs.position > mine.position;
-    if has_more && electorate.is_some_and(|voters| voters.was_leader(who)) {
+    if has_more && electorate.is_some_and(|voters| voters.was_leader(peer)) {
         notes.push(Note::info("Ignoring the former leader being ahead of us"));
         return Vote::Ahead;
     }
@@ -228,16 +230,16 @@ fn vote(
         return Vote::Ahead;
     }
     if theirs.position > mine.position + lag_tolerance(view) {
-        notes.push(Note::info(format!("Wal position of {who} is ahead of my wal position")));
+        notes.push(Note::info(format!("Wal position of {peer} is ahead of my wal position")));
         let (theirs, mine) = (theirs.position, mine.position);
-        return Vote::Veto(Ineligible::OutrankedByPosition { member: who.clone(), theirs, mine });
+        return Vote::Veto(Ineligible::OutrankedByPosition { member: peer.clone(), theirs, mine });
     }
     if status.position.is_zero() {
         return Vote::None;
     }
-    let may_outrank = electorate.is_none_or(|voters| !voters.is_quorum() || voters.includes(who));
+    let may_outrank = electorate.is_none_or(|voters| !voters.is_quorum() || voters.includes(peer));
     let may_outrank = may_outrank && theirs.position == mine.position;
-    let outranked = || outranked_by_priority(view, cluster, who, status, notes);
+    let outranked = || outranked_by_priority(view, cluster, peer, status, notes);
     match may_outrank.then(outranked).flatten() {
         Some(ineligible) => Vote::Veto(ineligible),
         // A peer on a later timeline may have commits that this member lacks, even at a lower LSN.
@@ -261,11 +263,11 @@ fn lag_tolerance(view: &View<'_>) -> WalBytes {
 fn vote_of_ineligible(
     view: &View<'_>,
     cluster: &Cluster,
-    who: &MemberName,
+    peer: &MemberName,
     status: &PeerStatus,
     mine: WalPoint,
 ) -> Vote {
-    let votes = sync_voters(view, cluster).is_some_and(|voters| voters.is_quorum() && voters.includes(who));
+    let votes = sync_voters(view, cluster).is_some_and(|voters| voters.is_quorum() && voters.includes(peer));
     let collides = collides_with_cluster(cluster, status) || collides_with_local(view, status);
     if !votes || !status.in_recovery || status.position.is_zero() || collides {
         return Vote::None;
@@ -304,7 +306,7 @@ fn vote_from_older_timeline(
 fn outranked_by_priority(
     view: &View<'_>,
     cluster: &Cluster,
-    who: &MemberName,
+    peer: &MemberName,
     status: &PeerStatus,
     notes: &mut Vec<Note>,
 ) -> Option<Ineligible> {
@@ -313,16 +315,16 @@ fn outranked_by_priority(
     if own >= theirs {
         return None;
     }
-    if former_leader(view, cluster) == Some(who) {
+    if former_leader(view, cluster) == Some(peer) {
         notes.push(Note::info(format!(
-            "Ignoring former leader {who} having priority {theirs} higher than this nodes {own} priority"
+            "Ignoring former leader {peer} having priority {theirs} higher than this nodes {own} priority"
         )));
         return None;
     }
     notes.push(Note::info(format!(
-        "{who} has equally tolerable WAL position and priority {theirs}, while this node has priority {own}"
+        "{peer} has equally tolerable WAL position and priority {theirs}, while this node has priority {own}"
     )));
-    Some(Ineligible::OutrankedByPriority { member: who.clone(), theirs, mine: own })
+    Some(Ineligible::OutrankedByPriority { member: peer.clone(), theirs, mine: own })
 }
 
 fn former_leader<'a>(view: &'a View<'_>, cluster: &'a Cluster) -> Option<&'a MemberName> {

@@ -14,8 +14,8 @@ pub fn status(view: &View<'_>, cluster: &Cluster) -> Option<Status> {
     let (optime, slots) = (view.wal_position()?, positions(view)?);
     // Keep the published fingerprint of the current timeline. A restarted agent cannot compute it once the WAL is
     // recycled.
-    let origins = [view.fingerprint(), cluster.status.fingerprint];
-    let origin = origins.into_iter().flatten().find(|origin| Some(origin.timeline) == view.timeline());
+    let fingerprints = [view.fingerprint(), cluster.status.fingerprint];
+    let origin = fingerprints.into_iter().flatten().find(|origin| Some(origin.timeline) == view.timeline());
     // A standby leader may have received WAL on a later timeline than it has replayed, so it publishes no timeline.
     let timeline = view.timeline().filter(|_| view.is_primary());
     Some(Status { optime, slots, retain_slots: retained(view, cluster), timeline, fingerprint: origin, ended: false })

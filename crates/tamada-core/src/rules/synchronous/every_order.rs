@@ -59,7 +59,7 @@ pub struct Config {
 
 pub fn all_configs() -> Vec<Config> {
     let config = |mode, preferred| (1..=3).map(move |count| Config { mode, count, preferred, strict: false });
-    let by_name = [None, Some(0), Some(1), Some(2)].into_iter().flat_map(|who| config(SynchronousMode::On, who));
+    let by_name = [None, Some(0), Some(1), Some(2)].into_iter().flat_map(|peer| config(SynchronousMode::On, peer));
     let strict = [SynchronousMode::Quorum, SynchronousMode::On].map(|mode| Config {
         mode,
         count: 1,
@@ -365,7 +365,7 @@ fn no_acknowledged_commit_is_lost_and_every_state_converges() {
         for turn in at * 5..at * 5 + 5 {
             let (connected, index) = (turn % 8, turn / 8 % configs.len());
             let config = configs[index];
-            // With `synchronous_mode: on`, commits wait for a lagging standby by design.
+            // With `synchronous_mode: on`, a lagging standby blocks commits by design.
             let lagging = if config.mode == SynchronousMode::On { 0 } else { turn / 8 / configs.len() % 8 };
             let context = || format!("{connected:03b} without {lagging:03b}, {config:?}:\n{}", path_to(&states, at));
             let end = leader.settle(&cache, &states[at].0, connected, lagging, index);

@@ -69,13 +69,13 @@ impl Leader {
             assert_eq!(state.unsafe_candidate(), None, "{checkpointer:?}, {config:?}:\n{inherited:?}\n{state:?}");
             // In strict mode the promotion waits for the checkpointer.
             self.probe(&mut state, RecoveryStatus::Standby(Box::default()), is_idle || config.strict);
-            let Some(upkeep) = self.ask(&state, config, before_promotion) else {
+            let Some(sync_step) = self.ask(&state, config, before_promotion) else {
                 // `/sync` must record the promotion, because a's standbys move to a new timeline.
                 let course = state.key.as_ref().and_then(|key| key.leader_timeline);
                 assert!(course.is_none_or(|course| course.promoted_from.is_some()), "{inherited:?}\n{state:?}");
                 return state;
             };
-            state.apply(upkeep.write);
+            state.apply(sync_step.write);
         }
         panic!("never promoted: {checkpointer:?}, {config:?}:\n{inherited:?}\n{state:?}");
     }
