@@ -336,7 +336,7 @@ impl World {
     pub(super) fn trace_reasons(&mut self) {
         for member in &self.members {
             let reason = member.report.as_ref().map_or("no report", |report| &report.explanation);
-            self.trace.record(self.now, Some(member.host), || format!("why: {reason}"));
+            self.trace.record(self.now, Some(member.host), || reason.replace('\n', " "));
         }
     }
 
