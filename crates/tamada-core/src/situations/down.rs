@@ -141,7 +141,7 @@ fn with_lock(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Step 
             .update(StateUpdate::Rewind(Rewind::Unchecked))
             .update(StateUpdate::Recovering)
             .update(StateUpdate::StartTimeout(Some(timeout)))
-            .notes(control_note(view, present))
+            .notes(control_note(present))
             .into();
     }
     // A crashed former primary is started in recovery and then promoted, since its WAL is the newest in the cluster.
@@ -152,7 +152,7 @@ fn with_lock(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Step 
     Decision::run(job, Reason::StartingReadOnlyWithLock)
         .update(StateUpdate::Rewind(Rewind::Unchecked))
         .update(StateUpdate::Recovering)
-        .notes(control_note(view, present))
+        .notes(control_note(present))
         .into()
 }
 
@@ -243,7 +243,7 @@ fn start(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Start {
         None => Reason::StartingAsSecondary,
     };
     let decision = Decision::run(job, reason).update(StateUpdate::Recovering);
-    Start::Now(decision.notes(control_note(view, present)).notes(notes))
+    Start::Now(decision.notes(control_note(present)).notes(notes))
 }
 
 /// Runs crash recovery in single-user mode, once, on a primary that was not shut down cleanly, if pg_rewind may be
@@ -259,7 +259,7 @@ fn single_user(view: &View<'_>, present: &DataDirInfo) -> Option<Step> {
         return None;
     }
     let decision = Decision::run(Job::CrashRecovery, Reason::CrashRecovery).update(StateUpdate::CrashRecoveryTried);
-    Some(decision.notes(control_note(view, present)).into())
+    Some(decision.notes(control_note(present)).into())
 }
 
 /// Crash recovery is tried once. Rewound or cloned data recovers from its `backup_label` instead.

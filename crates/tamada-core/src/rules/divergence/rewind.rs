@@ -8,7 +8,7 @@ use tamada_model::{
 
 use crate::rules::upstream;
 use crate::types::decision::{Decision, Fact, Note, Reason, Step};
-use crate::types::state::{RestartAs, Rewind, StateUpdate};
+use crate::types::state::{Rewind, StateUpdate};
 use crate::types::view::{CompareWith, View};
 
 use super::follow_check::may_have_timeline_collision;
@@ -402,7 +402,7 @@ pub fn start_before_rewind(view: &View<'_>) -> Option<Step> {
     }
     let job = Job::StartStandby { upstream: Upstream::None, role: Role::Replica, timeout: None };
     let decision = Decision::run(job, Reason::StartingBeforeRewind).update(StateUpdate::Recovering);
-    Some(decision.update(StateUpdate::CrashRecoveryTried).notes(control_note(view, present)).into())
+    Some(decision.update(StateUpdate::CrashRecoveryTried).notes(control_note(present)).into())
 }
 
 /// Whether pg_rewind, or removing the data directory instead, is allowed and possible.
@@ -410,10 +410,10 @@ pub fn rewind_allowed(view: &View<'_>) -> bool {
     view.postgres().can_rewind || view.settings.remove_data_directory_on_diverged_timelines
 }
 
-/// The full pg_controldata output, which helps to diagnose a failure. Omitted after a clean stop by the agent.
-pub fn control_note(view: &View<'_>, present: &DataDirInfo) -> Option<Note> {
+/// The full pg_controldata output, which helps to diagnose a crash. It is not logged after a clean shutdown.
+pub fn control_note(present: &DataDirInfo) -> Option<Note> {
     let control: &Control = present.control.as_ref()?;
-    if view.state.start.restart_as != RestartAs::Unspecified && control.state == ControlState::ShutDown {
+    if matches!(control.state, ControlState::ShutDown | ControlState::ShutDownInRecovery) {
         return None;
     }
     let lines: Vec<String> = control.lines.iter().map(|(key, value)| format!("  {key}: {value}")).collect();
