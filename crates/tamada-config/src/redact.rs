@@ -31,7 +31,8 @@ pub fn address(text: &str) -> String {
     text.rsplit_once('@').map_or_else(|| text.to_owned(), |(_, host)| format!("{HIDDEN}@{host}"))
 }
 
-/// A key up to the first character that no key has: `{password:secret}` lacks a space, so all of it is the key.
+/// A key for a message, cut at the first character that is not valid in a key. YAML parses `{password:secret}`, which
+/// lacks a space after the colon, as one key that includes the password.
 pub fn key(key: &str) -> String {
     let is_in_key = |c: &char| c.is_alphanumeric() || ['_', '-', '.'].contains(c);
     let name: String = key.chars().take_while(is_in_key).take(MAX_QUOTED_LENGTH).collect();

@@ -31,8 +31,8 @@ const WALSENDER_TIMEOUT: Duration = Duration::from_millis(100);
 impl Postgres {
     /// Sets `synchronous_standby_names`, and returns when the server shows the new value.
     ///
-    /// A value that could not be written is dropped, not retried. Otherwise an unrelated later write could make c
-    /// synchronous while `/sync` names b again, and b could be promoted without commits that only c has.
+    /// A value that could not be written is dropped, not retried. Otherwise an unrelated later write could make one
+    /// standby synchronous while `/sync` names another, which could then be promoted without acknowledged commits.
     ///
     /// # Errors
     /// The server is not running or cannot be queried, the file cannot be written, or `ALTER SYSTEM` overrides the
@@ -96,8 +96,8 @@ impl Postgres {
 
     /// The value to write. Until the core decides otherwise, it is the one already in the file.
     ///
-    /// Writing an empty value after a restart would turn synchronous replication off while `/sync` still names b, and b
-    /// could then be promoted without acknowledged commits.
+    /// Writing an empty value after a restart would turn synchronous replication off while `/sync` still names a
+    /// standby, which could then be promoted without acknowledged commits.
     pub(crate) async fn sync_names(&self) -> Result<String, PgError> {
         let decided = self.shared().sync_names.clone();
         if let Some(names) = decided {

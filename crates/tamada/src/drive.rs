@@ -139,7 +139,8 @@ impl Driver {
         }
     }
 
-    /// The leader completes a `/config` that another tool wrote. A failed write is repeated in the next HA cycle.
+    /// If another tool wrote invalid values to `/config`, the leader records the last valid ones there, so that all
+    /// members use the same values. A failed write is repeated in the next HA cycle.
     fn record_last_valid_values(&self) {
         let is_leader = self.executor.leader.as_ref() == Some(&self.executor.name);
         let Some(config) = self.configuration.to_store().filter(|_| is_leader).cloned() else { return };

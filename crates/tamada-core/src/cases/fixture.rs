@@ -33,6 +33,7 @@ pub struct Fixture {
     pub former: Members,
     pub former_leader: Option<MemberName>,
     pub recovery: Option<RecoveryMatch>,
+    /// The local timeline's fingerprint. The outer `None` means that the case does not define it.
     pub origin: Option<Option<TimelineFingerprint>>,
     pub divergence: BTreeMap<CompareWith, Divergence>,
     pub history_file: Option<Option<HistoryFile>>,
@@ -273,7 +274,7 @@ impl Fixture {
         let request = || self.cluster.failover.as_ref().map(|request| request.version.clone());
         self.state.leaderless.first_request.get_or_insert_with(request);
         self.state.failsafe.members.learn(&self.cluster, &self.me.name, self.settings.ttl, false, self.now.mono);
-        // Two probes put the current `synchronous_standby_names` in force.
+        // The core relies on a `synchronous_standby_names` value only after two probes have shown it.
         for _ in 0..2 {
             self.facts.probe.live().into_iter().for_each(|live| self.state.sync.proof.observe(live));
         }

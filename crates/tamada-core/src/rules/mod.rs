@@ -1,4 +1,4 @@
-//! The middle layer: pure functions of a view, each answering one question for the situations above.
+//! The HA rules: pure functions of a `View`, one topic per module. The code in `situations` calls them to decide.
 
 pub mod bootstrap;
 pub mod divergence;

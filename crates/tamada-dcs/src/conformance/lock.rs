@@ -173,7 +173,7 @@ pub async fn renewing_also_writes_status_and_failsafe(fixture: Fixture) -> Check
     done(a.renew_leader(Renewal { status: Some(status(101)), failsafe: None }, TIMEOUT).await)?;
     let cluster = read_cluster(&b).await?;
     expect_eq("position", cluster.status.optime, Lsn::new(101))?;
-    expect("failsafe is left as it was", cluster.failsafe.is_some())
+    expect("a renewal without a topology keeps /failsafe", cluster.failsafe.is_some())
 }
 
 /// Another leader may have overwritten `/status` meanwhile, so the cache of the last write must not suppress the write.

@@ -1,7 +1,7 @@
 //! Runs a program that fills the data directory: initdb, pg_basebackup or a custom method.
 //!
-//! Marker files say that the directory is incomplete for as long as the program runs, so that an interrupted copy is never
-//! started.
+//! Marker files flag the directory as incomplete while the program runs, so that PostgreSQL is never started on the
+//! result of an interrupted run. "Copy" in this file means any such run, including initdb.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -113,6 +113,7 @@ impl Postgres {
         Ok(layout)
     }
 
+    /// Clears the old data, unless the method has `keep_data`, and returns the directories that the program writes to.
     async fn make_room(
         &self,
         mut layout: Layout,
@@ -199,7 +200,7 @@ pub(super) fn write_marker(markers: &Markers) {
     }
 }
 
-/// The data directory is complete.
+/// Removes the markers, which declares the data directory complete.
 fn erase_markers(data_dir: &std::path::Path, markers: &Markers) -> Result<(), PgError> {
     markers::unmark_inside(data_dir).map_err(PgError::file("removing the marker in", data_dir))?;
     markers.erase(Marker::Copy);

@@ -48,7 +48,7 @@ impl Model {
     }
 
     fn keys(&self) -> &Version {
-        self.versions.last().expect("the first is empty, but there")
+        self.versions.last().expect("the initial empty version is never removed")
     }
 
     pub fn keys_of(&self, lease: LeaseId) -> BTreeSet<Bytes> {

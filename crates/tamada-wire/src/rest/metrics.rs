@@ -18,7 +18,7 @@ const HAS_REPLICATION_STATE: u32 = 90_600;
 pub fn metrics_text(report: &Report, now: Mono) -> String {
     let view = StatusView::new(report, now);
     let mut page = Page::new(report);
-    page.gauge("patroni_version", "Version without dots, two digits each part.", version_digits());
+    page.gauge("patroni_version", "Compatible Patroni version, two digits per part, no dots.", version_digits());
     page.gauge("patroni_postgres_running", "Whether PostgreSQL runs.", flag(view.is_running()));
     put_postgres(&view, &mut page);
     put_cluster(&view, &mut page);
