@@ -28,7 +28,8 @@ pub struct Member {
     pub timeline: Option<Timeline>,
     pub scheduled_restart: Option<ScheduledRestart>,
     pub pause: bool,
-    /// The member runs with `failsafe_mode: quorum`, and withholds its vote while it has acknowledged a primary.
+    /// The member runs with `failsafe_mode: quorum`, and does not vote in a leader race while its acknowledgement of a
+    /// primary's `POST /failsafe` is valid.
     pub binds_its_vote: bool,
     /// The WAL that it lost in a failover. Patroni ignores this field.
     pub discarded: Option<Discarded>,
@@ -249,7 +250,7 @@ impl Tags {
         self.0.get(key).map(|value| scalar_text(value).trim().parse::<i64>().unwrap_or(1))
     }
 
-    /// The boolean of a pair like `nofailover`/`failover_priority`: an explicit boolean key wins over the priority.
+    /// Whether a tag like `nofailover` applies: its own value if it is set, else whether the priority is 0 or less.
     fn excluded(&self, boolean_key: &str, priority_key: &str) -> bool {
         match self.0.get(boolean_key) {
             Some(value) => truthy(value),
@@ -335,7 +336,7 @@ impl Tags {
 /// Parameters that wait for a restart: name → (value in force, value wanted).
 pub type PendingRestart = BTreeMap<String, ChangedValue>;
 
-/// Configuration that is wanted and not in force, for another reason than a restart: parameter or file name → reason.
+/// Configuration that could not be applied, apart from pending restarts: parameter or file name → reason.
 pub type PendingConfiguration = BTreeMap<String, String>;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

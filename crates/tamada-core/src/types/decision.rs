@@ -131,6 +131,7 @@ impl From<Decision> for Step {
 /// What to do. A cycle makes at most one change that affects leadership.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Verdict {
+    /// Change nothing.
     Stay,
     /// Renew the lock, then decide again with the outcome.
     Renew,
@@ -238,6 +239,7 @@ pub enum Reason {
     PromotingWithLock,
     /// The lock names this member, which was not elected for it (`failsafe_mode: quorum`).
     LockWithoutElection,
+    /// The leader lock must be renewed before anything else is decided.
     LeaseDue,
     // Just promoted: `/status` still shows the former leader's position.
     PositionUnpublished,
@@ -434,6 +436,7 @@ pub enum Reason {
     StillStarting {
         seconds_left: u64,
     },
+    // `primary_start_timeout` has passed, but no other member can take over.
     StartTimedOutButAlone,
     StartTimedOut,
     LostLockWhileStarting,
@@ -586,6 +589,7 @@ pub enum Ineligible {
     PrimaryAlive {
         member: MemberName,
     },
+    // Members that are still starting may have more WAL.
     OthersMayBeBack {
         seconds_left: u64,
     },
@@ -626,6 +630,8 @@ pub enum Ineligible {
     },
 }
 
+/// Whether the next HA cycle should start right after this task, without waiting for `loop_wait`.
+///
 /// Each step of synchronous replication depends on the result of the previous one, and other members wait for a new
 /// role to appear in the member key.
 pub fn needs_immediate_cycle(task: &Housekeeping) -> bool {

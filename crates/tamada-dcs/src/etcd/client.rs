@@ -209,7 +209,8 @@ impl Client {
                 }
                 Err(AttemptError::NextEndpoint { reason, maybe_done }) => {
                     attempts.failed(reason, maybe_done);
-                    // After a restore the leader's lease is running out, so a conflict is confirmed without delay.
+                    // Skip the pause if the response suggests that etcd was restored. The next attempt must confirm
+                    // that quickly, because the leader's lease is running out.
                     if locked(&self.response_filter).unconfirmed_conflicts() <= conflicts {
                         attempts.pause().await;
                     }

@@ -47,6 +47,7 @@ pub(crate) struct RunningJob {
 }
 
 impl RunningJob {
+    /// Whether a base backup is among the remaining tasks.
     pub fn copies(&self) -> bool {
         self.remaining.iter().any(|task| matches!(task, Task::Copy { .. }))
     }
@@ -69,6 +70,7 @@ pub(crate) enum Task {
     CheckEmpty,
     /// Checks that the source accepts connections before any data is removed.
     FindSource(Host),
+    /// Takes a base backup. `by` is the job to which a removal of existing data is attributed.
     Copy {
         from: Option<Host>,
         by: Remover,
@@ -140,6 +142,7 @@ pub(crate) enum Activity {
     Stopping {
         stop: Stop,
         callbacks: Callbacks,
+        /// An immediate shutdown (SIGQUIT) has been requested.
         quit: bool,
     },
     Starting,
