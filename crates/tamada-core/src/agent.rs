@@ -323,9 +323,6 @@ impl Agent {
     }
 
     fn view<'a>(&'a self, observed: &'a Observation, now: Now) -> View<'a> {
-        let now = match &observed.cluster {
-            DcsRead::Fresh { .. } | DcsRead::Unreachable { .. } => now,
-        };
         View {
             me: &self.setup.me,
             settings: &self.setup.settings,

@@ -1,5 +1,7 @@
 //! Tests that each layer of this crate imports only from itself and the layers below it.
 
+#![expect(clippy::disallowed_methods, reason = "this test reads the source files")]
+
 use std::fs;
 use std::path::Path;
 

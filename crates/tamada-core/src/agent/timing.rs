@@ -82,7 +82,7 @@ impl Agent {
                 | Reason::WaitingForSuccessor
                 | Reason::WaitingForLeadersCheckpoint { .. }
                 | Reason::WaitingForLeaderToBootstrap { .. }
-                | Reason::StartTimedOutButAlone
+                | Reason::StartTimedOutNoCandidate
                 | Reason::DivergenceUnknown { .. }
                 | Reason::NotYetFollowing { .. }
                 | Reason::AheadOfLeadersFork { .. }

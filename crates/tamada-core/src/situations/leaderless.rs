@@ -194,7 +194,7 @@ fn race_outlook(reason: &Ineligible) -> RaceOutlook {
         | Ineligible::PositionUnknown
         | Ineligible::TimelineUnknown
         | Ineligible::PrimaryAlive { .. }
-        | Ineligible::OthersMayBeBack { .. }
+        | Ineligible::PeersMayReturn { .. }
         | Ineligible::NeedsReinitialize
         | Ineligible::OutrankedByTimeline { .. }
         | Ineligible::OutrankedByPosition { .. }

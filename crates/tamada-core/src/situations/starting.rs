@@ -61,7 +61,7 @@ fn timed_out(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
             .into(),
         Successors::No(notes) => match &view.settings.standby_cluster {
             Some(source) => standby_leader::decide(view, cluster, source),
-            None => Decision::stay(Reason::StartTimedOutButAlone).notes(notes).into(),
+            None => Decision::stay(Reason::StartTimedOutNoCandidate).notes(notes).into(),
         },
     }
 }

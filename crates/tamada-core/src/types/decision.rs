@@ -437,7 +437,7 @@ pub enum Reason {
         seconds_left: u64,
     },
     // `primary_start_timeout` has passed, but no other member can take over.
-    StartTimedOutButAlone,
+    StartTimedOutNoCandidate,
     StartTimedOut,
     LostLockWhileStarting,
     // Demotion and shutdown.
@@ -590,7 +590,7 @@ pub enum Ineligible {
         member: MemberName,
     },
     // Members that are still starting may have more WAL.
-    OthersMayBeBack {
+    PeersMayReturn {
         seconds_left: u64,
     },
     // The local data has diverged beyond a rewind. The member leads only if an operator names it.

@@ -42,7 +42,7 @@ pub fn explanation(reason: &Reason) -> Option<String> {
         | Reason::LostLockDuring { .. }
         | Reason::LostLockWhileStarting
         | Reason::StillStarting { .. }
-        | Reason::StartTimedOutButAlone
+        | Reason::StartTimedOutNoCandidate
         | Reason::Stopping { .. }
         | Reason::ReleasingKey
         | Reason::WaitingForSuccessor
@@ -245,7 +245,7 @@ fn hint_for_ineligible(reason: &Ineligible, me: &Me) -> Option<String> {
         | Ineligible::PositionUnknown
         | Ineligible::TimelineUnknown
         | Ineligible::PrimaryAlive { .. }
-        | Ineligible::OthersMayBeBack { .. }
+        | Ineligible::PeersMayReturn { .. }
         | Ineligible::OutrankedByPriority { .. }
         | Ineligible::OldLeaderOfSwitchover { .. }
         | Ineligible::BehindPublishedPosition { .. } => return None,
@@ -400,7 +400,7 @@ fn ineligibility(reason: &Ineligible) -> String {
         ),
         Ineligible::TimelineUnknown => "this member's timeline is unknown, and check_timeline is on".into(),
         Ineligible::PrimaryAlive { member } => format!("{member} is still running as primary"),
-        Ineligible::OthersMayBeBack { seconds_left } => {
+        Ineligible::PeersMayReturn { seconds_left } => {
             format!("waiting up to {seconds_left} s for members that are still starting and may have more WAL")
         }
         Ineligible::NeedsReinitialize => "this member has diverged from the former leader and cannot be rewound".into(),

@@ -176,7 +176,7 @@ pub fn status_message(reason: &Reason, me: &str) -> Option<String> {
         Reason::StillStarting { seconds_left } => {
             format!("PostgreSQL is still starting up, {seconds_left} seconds until timeout")
         }
-        Reason::StartTimedOutButAlone => {
+        Reason::StartTimedOutNoCandidate => {
             "primary start has timed out, but continuing to wait because failover is not possible".into()
         }
         Reason::StartTimedOut => "stopped PostgreSQL because of startup timeout".into(),

@@ -304,7 +304,7 @@ impl Postgres {
             Ok(())
         });
         if let Err(error) = saved.await {
-            tracing::warn!("Could not keep copies of the configuration: {}", error.with_causes());
+            tracing::warn!("could not write the .backup copies of the configuration files: {}", error.with_causes());
         }
     }
 }

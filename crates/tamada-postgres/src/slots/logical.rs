@@ -275,7 +275,7 @@ impl Postgres {
         let data_dir = self.data_dir();
         let is_here = self.files_quick(move |_| Ok(has_wal(&data_dir, needed, segment_size))).await?;
         Ok((!is_here).then(|| {
-            format!("it needs WAL from {needed}, which this member no longer has; waiting for its consumer to advance")
+            format!("the slot needs WAL from {needed}, which this member no longer has; waiting for it to advance")
         }))
     }
 

@@ -289,7 +289,7 @@ impl World {
         let never = self.pg.never_streams(host, leader) || self.pg.targets_other_timeline(host, there);
         // The WAL that would show whether the member has diverged is gone.
         let has_id_collision = || self.pg.wal().branches().iter().any(|branch| self.has_duplicate_id(branch.timeline));
-        let is_unverifiable = self.reports(host, "recycled the WAL to compare") && has_id_collision();
+        let is_unverifiable = self.reports(host, "showed it has been recycled") && has_id_collision();
         let needs_copy = diverged || !self.pg.has_intact_data(host) || never || is_unverifiable;
         needs_copy.then_some(Impasse::NeedsReinit(host))
     }

@@ -70,7 +70,7 @@ pub fn classify_in_cluster(view: &View<'_>, facts: &Comparison) -> DivergenceRes
     let facts = with_published(view, facts);
     if let Some(timeline) = lost_evidence(view, &facts) {
         let reason = format!(
-            "timeline {timeline} differed from the leader's, which has since recycled the WAL to compare; if this persists, reinitialize \
+            "timeline {timeline} differed from the leader's, and the WAL that showed it has been recycled; if this persists, reinitialize \
              this member"
         );
         return DivergenceResult::Undetermined { reason, meanwhile: Meanwhile::DoNotFollow };

@@ -101,7 +101,7 @@ fn standby(view: &View<'_>, cluster: &Cluster) -> Candidacy {
         return ineligible;
     }
     if let Some(seconds_left) = waits_for_others(view, cluster) {
-        return Candidacy::ineligible(Ineligible::OthersMayBeBack { seconds_left });
+        return Candidacy::ineligible(Ineligible::PeersMayReturn { seconds_left });
     }
     health_check(view, cluster, None)
 }

@@ -82,7 +82,7 @@ pub fn health_check(view: &View<'_>, cluster: &Cluster, excluded: Option<&Member
     // synchronous mode or in a switchover, where an eligible member has all commits.
     let may_lack = electorate.is_none() && excluded.is_none();
     if let Some(seconds_left) = grace_seconds_left(view).filter(|_| peer_is_starting && may_lack) {
-        return Candidacy::Ineligible(Ineligible::OthersMayBeBack { seconds_left }, notes);
+        return Candidacy::Ineligible(Ineligible::PeersMayReturn { seconds_left }, notes);
     }
     match electorate.and_then(|voters| voters.check_votes(&view.me.name, votes, peer_is_ahead)) {
         Some(ineligible) => Candidacy::Ineligible(ineligible, notes),
