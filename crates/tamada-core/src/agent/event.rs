@@ -99,8 +99,6 @@ pub enum Effect {
     Log(Note),
     /// Log the HA cycle's status message.
     LogStatus(String),
-    /// Log the `Why:` and `Hint:` lines that explain the status message.
-    LogExplanation(String),
     PublishReport(Arc<Report>),
     /// Write the member key; answered by [`Event::MemberPublished`].
     PublishMember {
@@ -108,4 +106,6 @@ pub enum Effect {
         timeout: Duration,
     },
     Exit(Exit),
+    /// Log the `Why:` and `Hint:` lines that explain the status message.
+    LogExplanation(String),
 }
