@@ -234,7 +234,7 @@ fn a_member_without_its_required_guard_gives_up_the_lock() {
     signal(wait_for_guard(&cluster, old, None), Signal::KILL);
     assert_eq!(wait("the other member is the primary", || cluster.leader().filter(|at| *at == new)), new);
     wait("nothing is lost", || (cluster.sql(new, "select count(*) from t").ok()? == "1").then_some(()));
-    assert!(cluster.log(old).contains("Demoting self because there is no guard"), "{}", cluster.log(old));
+    assert!(cluster.log(old).contains("demoting self because there is no guard"), "{}", cluster.log(old));
     wait("the former leader streams", || (cluster.status(old)?["replication_state"] == "streaming").then_some(()));
     let status = cluster.status(old).expect("it answers");
     assert_eq!((&status["guard"], &status["watchdog_failed"]), (&"failed".into(), &true.into()));
