@@ -23,7 +23,7 @@ demo: rust-if-missing
 	@scripts/demo.sh
 
 test: rust-if-missing
-	@scripts/need.sh rust compiler cluster etcd3 linters patch
+	@scripts/need.sh rust compiler cluster etcd3 backup linters patch
 	@scripts/test.sh
 
 docs: rust-if-missing

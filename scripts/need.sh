@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# Installs what a step needs, and only what is missing: scripts/need.sh make|compiler|rust|cluster|etcd3|linters|patch|pip|kernel …
+# Installs what a step needs, and only what is missing: scripts/need.sh make|compiler|rust|cluster|etcd3|backup|linters|patch|pip|kernel …
 #
 #   make      GNU make
 #   compiler  a C compiler and linker, for the Rust crates that contain C, and OpenSSL with its headers
 #   rust      checks that Rust is there and says how to get it: not from the distribution, which is too old
 #   cluster   PostgreSQL, and the small tools of the demo and the tests
 #   etcd3     etcd, for `make demo DCS=etcd3` and the tests
+#   backup    pgBackRest, for the tests
 #   linters   shellcheck, and what installs Python's linters
 #   patch     GNU patch, for the mutants
 #   pip       Python's installer, which fetches Patroni for one test
@@ -65,6 +66,7 @@ need() {
       ;;
     rust) check_rust ;;
     etcd3) want_etcd ;;
+    backup) want pgbackrest pgbackrest ;;
     pip) if ! python3 -m pip --version >/dev/null 2>&1; then missing+=(python3-pip); fi ;;
     linters)
       want shellcheck shellcheck
@@ -80,7 +82,7 @@ need() {
       want ip iproute2
       if ! [ -e /usr/share/zoneinfo/Europe/Berlin ]; then missing+=(tzdata); fi
       ;;
-    *) fail "need.sh: unknown argument '$1'; expected make, compiler, rust, cluster, etcd3, linters, pip or kernel." ;;
+    *) fail "need.sh: unknown argument '$1'; expected make, compiler, rust, cluster, etcd3, backup, linters, pip or kernel." ;;
   esac
 }
 

@@ -59,6 +59,10 @@ pub struct Member {
     pub name: String,
     pub rest: u16,
     pub postgres: u16,
+    /// Entries of `postgresql.parameters` in its configuration file, in YAML's flow style.
+    pub parameters: String,
+    /// Further top-level sections of that file.
+    pub sections: String,
     agent: Option<Child>,
 }
 
@@ -151,6 +155,8 @@ impl TestCluster {
                 name: char::from(b'a' + i as u8).to_string(),
                 rest: free_port(),
                 postgres: free_port(),
+                parameters: "unix_socket_directories: ''".to_owned(),
+                sections: String::new(),
                 agent: None,
             })
             .collect();
@@ -209,10 +215,11 @@ impl TestCluster {
         let (bin, dcs) = (pg_bin().display().to_string(), self.dcs.section(&self.base, Some(index)));
         let source = self.source.iter().map(|source| format!("    standby_cluster: {{{source}}}\n"));
         let source = source.collect::<String>();
+        let (parameters, sections) = (&member.parameters, &member.sections);
         let text = format!(
             "scope: test\nname: {name}\n\
              restapi: {{listen: '{host}:{rest}', connect_address: '{host}:{rest}'}}\n\
-             {dcs}\n\
+             {dcs}\n{sections}\
              bootstrap:\n  dcs:\n    ttl: {ttl}\n    loop_wait: {loop_wait}\n    retry_timeout: {retry_timeout}\n{source}    \
              postgresql:\n      use_pg_rewind: true\n      parameters: {{max_connections: 50, shared_buffers: 16MB, wal_keep_size: 64MB}}\n\
              \x20 initdb: [{{encoding: UTF8}}, data-checksums]\n\
@@ -222,7 +229,7 @@ impl TestCluster {
              'host replication all samenet trust']\n  \
              authentication:\n    superuser: {{username: postgres, password: x}}\n    \
              replication: {{username: replicator, password: y}}\n    rewind: {{username: rewinder, password: z}}\n  \
-             parameters: {{unix_socket_directories: '', fsync: 'off'}}\n  basebackup: [{{checkpoint: fast}}]\n\
+             parameters: {{{parameters}, fsync: 'off'}}\n  basebackup: [{{checkpoint: fast}}]\n\
              {extra}\n"
         );
         fs::write(self.config(index), text).expect("the test directory is writable");

@@ -5,6 +5,7 @@ pub mod cable;
 pub mod machine;
 pub mod namespaces;
 pub mod network;
+pub mod pgbackrest;
 
 use cable::{Cable, Impairment};
 use machine::Machine;
