@@ -208,6 +208,15 @@ pub struct PostgresConfig {
     pub bootstrap: BootstrapConfig,
 }
 
+impl PostgresConfig {
+    /// Whether a replica method needs no running member. `no_master` is the name of `no_leader` before Patroni 4.
+    pub fn works_without_leader(&self, method: &str) -> bool {
+        let section = self.methods.get(method).filter(|_| method != "basebackup");
+        let flag = section.and_then(|section| section.get("no_leader").or_else(|| section.get("no_master")));
+        flag.is_some_and(crate::document::truthy)
+    }
+}
+
 /// The `bootstrap` section without its `dcs` part.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct BootstrapConfig {

@@ -133,6 +133,9 @@ fn known(key: &str, major: PgMajor) -> bool {
 }
 
 fn escape(value: &str) -> String {
+    if value.is_empty() {
+        return "''".to_owned();
+    }
     let mut escaped = String::with_capacity(value.len());
     for c in value.chars() {
         if c == '\'' || c == '\\' || c.is_ascii_whitespace() {

@@ -71,6 +71,14 @@ fn escape(text: &str) -> String {
     text.replace('\\', r"\\").replace(':', r"\:")
 }
 
+/// Makes a program take its password from `file`, if there is one. libpq would prefer an inherited `PGPASSWORD`, which
+/// may be another user's.
+pub(crate) fn pass_to(command: &mut tokio::process::Command, file: Option<&Path>) {
+    if let Some(file) = file {
+        command.env("PGPASSFILE", file).env_remove("PGPASSWORD");
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

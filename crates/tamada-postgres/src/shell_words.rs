@@ -41,6 +41,17 @@ fn double_quoted(chars: &mut std::str::Chars<'_>, word: &mut String) -> Option<(
     }
 }
 
+/// The first word that only a shell would interpret. `None` if the words run a shell with `-c`.
+pub(crate) fn needs_shell(words: &[String]) -> Option<&str> {
+    let runs_shell = words.iter().any(|word| word.ends_with("sh"))
+        && words.iter().any(|word| word.starts_with('-') && !word.starts_with("--") && word.ends_with('c'));
+    let is_syntax = |word: &&str| {
+        let is_operator = word.starts_with(['|', '&', '<', '>']) || word.starts_with("2>") || word.ends_with(';');
+        is_operator || word.contains(['$', '`']) || word.starts_with('~') || word.contains("=~/")
+    };
+    words.iter().map(String::as_str).find(is_syntax).filter(|_| !runs_shell)
+}
+
 /// Removes the quotes from a value that is quoted as a whole: `'a b'` → `a b`.
 pub(crate) fn unquote(value: &str) -> String {
     match split(value).as_deref() {
@@ -58,6 +69,19 @@ mod tests {
         assert_eq!(split(r#"cp 'a b' "c \" d" e\ f ''"#).unwrap(), ["cp", "a b", r#"c " d"#, "e f", ""]);
         assert_eq!(split("  one  ").unwrap(), ["one"]);
         assert!(split("never 'closed").is_none());
+    }
+
+    #[test]
+    fn shell_syntax_outside_a_shell_is_found() {
+        for (line, expected) in [
+            ("pgbackrest --stanza=$STANZA restore", Some("--stanza=$STANZA")),
+            ("restore --config=~/conf", Some("--config=~/conf")),
+            ("restore && touch done", Some("&&")),
+            ("/bin/bash -ec 'restore $X | tee log'", None),
+            (r#"pgbackrest --target="2025-09-24 12:00:00 +00" restore"#, None),
+        ] {
+            assert_eq!(needs_shell(&split(line).unwrap()), expected, "{line}");
+        }
     }
 
     #[test]

@@ -26,6 +26,7 @@ use crate::disk::Disk;
 use crate::inspect::local_wal::ReplayProgress;
 use crate::markers::Markers;
 use crate::process::postmaster::Postmaster;
+use crate::process::tool_run::CurrentRun;
 use crate::process::watched::ProcessHandle;
 use crate::slots::SlotCopies;
 use crate::tools::Tools;
@@ -102,6 +103,8 @@ pub(crate) struct SharedState {
     pub custom_bootstrap: Option<CustomBootstrap>,
     /// The storage layout before the last bootstrap or copy began; taken when that is rolled back.
     pub copy_layout: Option<crate::storage::Layout>,
+    /// The program that is copying or restoring the data directory.
+    pub current_run: CurrentRun,
     /// The callback to run when the starting server is ready. Cleared when it runs.
     pub pending_callback: Option<Callback>,
     /// From `pg_control`; cleared when the data is removed or replaced. If stale, a wrong system identifier is
@@ -201,6 +204,7 @@ impl Postgres {
             bootstrapping: false,
             custom_bootstrap: None,
             copy_layout: None,
+            current_run: CurrentRun::default(),
             pending_callback: None,
             system_id: None,
             control: None,

@@ -9,6 +9,7 @@ mod failsafe;
 mod history;
 mod metrics;
 mod peer;
+mod progress;
 mod status;
 mod view;
 
@@ -20,5 +21,6 @@ pub use failsafe::{claim_json, parse_claim, parse_failsafe_reply};
 pub use history::history_document;
 pub use metrics::metrics_text;
 pub use peer::parse_peer_status;
+pub use progress::{parse_progress, progress_document};
 pub use status::status_document;
 pub use view::{ReportedState, StatusView, TimedFlags};

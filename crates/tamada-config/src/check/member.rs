@@ -4,7 +4,7 @@ use tamada_model::document::scalar_text;
 use tamada_model::{Document, Me, MemberName, PostgresConfig, RestApiConfig, Tags};
 
 use crate::address::{authority, hosts_and_port};
-use crate::path::{flag, section, text};
+use crate::path::{section, text};
 
 pub fn local_member(effective: &Document, restapi: &RestApiConfig, postgres: &PostgresConfig) -> Me {
     let conn_url = |host: &str, port: u16| format!("postgres://{}/{}", authority(host, port), postgres.database);
@@ -21,7 +21,7 @@ pub fn local_member(effective: &Document, restapi: &RestApiConfig, postgres: &Po
         has_leaderless_method: postgres
             .create_replica_methods
             .iter()
-            .any(|method| works_without_leader(effective, method)),
+            .any(|method| postgres.works_without_leader(method)),
     }
 }
 
@@ -29,10 +29,6 @@ fn api_url(restapi: &RestApiConfig) -> String {
     let scheme = if restapi.tls.cert.is_some() { "https" } else { "http" };
     let (host, port) = &restapi.connect_address;
     format!("{scheme}://{}/patroni", authority(host, *port))
-}
-
-fn works_without_leader(effective: &Document, method: &str) -> bool {
-    method != "basebackup" && flag(effective, &format!("postgresql.{method}.no_leader"))
 }
 
 /// Warnings about a member name that PostgreSQL or the `/sync` key cannot hold as it is.

@@ -184,6 +184,7 @@ pub(super) const ROWS: &[Row] = &[
         "The method works without a running leader or replica, for example from a backup.",
     )
     .default("false"),
+    both("postgresql.<method>.no_master", Kind::Truthy, "Old name of `no_leader`. It is never passed to the command."),
 ];
 
 macro_rules! user {

@@ -6,6 +6,7 @@ use serde_json::Value;
 use tamada_model::document::{boolean, scalar_text, truthy};
 use tamada_model::{Document, PgMajor, PostgresConfig, RemoteMember, Upstream};
 
+use crate::client::defaults;
 use crate::dsn::{self, Dsn};
 use crate::pgpass;
 
@@ -168,6 +169,11 @@ fn set_primary_conninfo(
     let passwords = pgpass::lines(server, &config.replication);
     if !passwords.is_empty() {
         conninfo.set("passfile", config.pgpass.display().to_string());
+        // The WAL receiver inherits the agent's environment. libpq prefers a password from there to the file, unless
+        // the connection string has an empty one.
+        if defaults::from_environment().contains_key("password") || defaults::service_name().is_some() {
+            conninfo.set("password", "");
+        }
     }
     parameters.insert("primary_conninfo".into(), conninfo.text(major));
     passwords

@@ -5,6 +5,7 @@ pub(crate) mod data_dir;
 pub(crate) mod history;
 pub(crate) mod local_wal;
 pub(crate) mod monitor;
+pub(crate) mod recovery_log;
 pub(crate) mod replication_commands;
 pub(crate) mod timeline_fingerprint;
 pub(crate) mod wal_sample;

@@ -6,36 +6,37 @@ use super::JobHandle;
 use super::clone::Source;
 use super::fill::Filler;
 use crate::options::{Options, Program, options, tablespace_mapping_option};
+use crate::pgpass;
 use crate::process::child;
+use crate::process::tool_run::ToolExit;
 use crate::storage::staging::{Destinations, Targets};
 use crate::tools::Tool;
 use crate::{PgError, Postgres};
 
-const ATTEMPTS: u8 = 2;
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 impl Postgres {
+    /// Makes two attempts.
     pub(super) async fn basebackup(&self, source: &Source, handle: &JobHandle) -> Result<(), PgError> {
         let options = options(&self.config().basebackup, Program::BaseBackup(self.0.program_version.major()));
         options.errors.iter().for_each(|error| tracing::error!("{error}"));
-        for attempt in 1..=ATTEMPTS {
-            let code = self.try_basebackup(source, &options, handle).await?;
-            if code == 0 {
-                return Ok(());
-            }
-            tracing::error!("Error when fetching backup: pg_basebackup exited with code={code}");
-            if attempt < ATTEMPTS {
-                tracing::warn!("Trying again in 5 seconds");
-                tokio::select! {
-                    () = tokio::time::sleep(RETRY_DELAY) => {}
-                    () = handle.cancel.cancelled() => return Err(PgError::Cancelled),
-                }
-            }
+        if self.try_basebackup(source, &options, handle).await?.is_success() {
+            return Ok(());
         }
-        Err(PgError::Misconfigured("pg_basebackup failed twice; see its output in the agent's log".to_owned()))
+        tracing::warn!("Trying again in 5 seconds");
+        tokio::select! {
+            () = tokio::time::sleep(RETRY_DELAY) => {}
+            () = handle.cancel.cancelled() => return Err(PgError::Cancelled),
+        }
+        self.try_basebackup(source, &options, handle).await?.into_result()
     }
 
-    async fn try_basebackup(&self, source: &Source, options: &Options, handle: &JobHandle) -> Result<i32, PgError> {
+    async fn try_basebackup(
+        &self,
+        source: &Source,
+        options: &Options,
+        handle: &JobHandle,
+    ) -> Result<ToolExit, PgError> {
         let destinations = Destinations {
             wal_dir: options.wal_dir(),
             mapping: options.tablespace_mapping(),
@@ -48,9 +49,15 @@ impl Postgres {
             command.args(targets.mapping.iter().map(|(from, to)| tablespace_mapping_option(from, to)));
             command.arg(format!("--dbname={}", source.dsn)).args(&options.args);
             command.args(targets.wal_dir.as_ref().map(|directory| format!("--waldir={}", directory.display())));
-            command.envs(source.passfile.as_ref().map(|file| ("PGPASSFILE", file)));
+            // pg_basebackup refuses to report progress without an estimate.
+            command.args((!options.args.iter().any(|arg| arg == "--no-estimate-size")).then_some("--progress"));
+            pgpass::pass_to(&mut command, source.passfile.as_deref());
             command
         };
-        self.run_replica_method(Filler::Tool, &destinations, command, handle).await
+        let exit = self.run_replica_method(Filler::Tool, &destinations, command, handle).await?;
+        if !exit.is_success() {
+            tracing::error!("Error when fetching backup: pg_basebackup exited with code={}", exit.code);
+        }
+        Ok(exit)
     }
 }

@@ -4,9 +4,10 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 use tamada_model::document::{boolean, scalar_text, truthy};
-use tamada_model::{Document, PostgresConfig, Role, Secret, State};
+use tamada_model::{Document, Role, Secret, State};
 
 use super::fill::Filler;
+use super::method_command::MethodCommand;
 use super::remove::immediately;
 use super::start::Start;
 use super::stop::RunCallback;
@@ -16,7 +17,6 @@ use crate::configure::{files, recovery};
 use crate::inspect::data_dir::{self, Files};
 use crate::options::{Program, options};
 use crate::process::child;
-use crate::shell_words;
 use crate::storage::staging::{Destinations, Targets};
 use crate::supervisor::CustomBootstrap;
 use crate::tools::Tool;
@@ -28,7 +28,7 @@ impl Postgres {
         self.shared().bootstrapping = true;
         let config = self.config();
         let state = match &config.bootstrap.method {
-            Some((_, section)) => self.custom_bootstrap(section, handle).await?,
+            Some((name, section)) => self.custom_bootstrap(name, section, handle).await?,
             None => self.initdb(handle).await?,
         };
         self.files(files::prepare_first_start).await?;
@@ -99,20 +99,13 @@ impl Postgres {
             command.arg("-D").arg(&targets.data_dir);
             command
         };
-        match self.fill_directory(Filler::Tool, &destinations, command, handle).await? {
-            0 => Ok(()),
-            code => Err(PgError::Exited {
-                tool: "initdb".to_owned(),
-                code: code.to_string(),
-                detail: "see its output in the agent's log".to_owned(),
-            }),
-        }
+        self.fill_directory("running", Filler::Tool, &destinations, command, |_| Ok(()), handle).await?.into_result()
     }
 
     /// Runs the custom bootstrap method, and returns the state for the first start.
-    async fn custom_bootstrap(&self, section: &Document, handle: &JobHandle) -> Result<State, PgError> {
+    async fn custom_bootstrap(&self, name: &str, section: &Document, handle: &JobHandle) -> Result<State, PgError> {
         self.enter_state(State::CustomBootstrap, handle);
-        let done = self.run_custom_bootstrap(section, handle).await;
+        let done = self.run_custom_bootstrap(name, section, handle).await;
         if done.is_err() {
             self.enter_state(State::CustomBootstrapFailed, handle);
         }
@@ -128,26 +121,13 @@ impl Postgres {
         Ok(State::BootstrapStarting)
     }
 
-    async fn run_custom_bootstrap(&self, section: &Document, handle: &JobHandle) -> Result<(), PgError> {
+    async fn run_custom_bootstrap(&self, name: &str, section: &Document, handle: &JobHandle) -> Result<(), PgError> {
         let config = self.config();
-        let line = section.get("command").map(scalar_text).unwrap_or_default();
-        let args = shell_words::split(&line).unwrap_or_default();
-        let Some((program, first)) = args.split_first() else {
-            return Err(PgError::Misconfigured(format!(
-                "the bootstrap command `{line}` is empty or has an unclosed quote"
-            )));
-        };
-        let args: Vec<String> = first.iter().cloned().chain(custom_args(&config, section)).collect();
-        tracing::info!("Running custom bootstrap script: {program} {}", args.join(" "));
-        let command = child::with_args(tokio::process::Command::new(program), &args);
-        match self.fill_directory(Filler::Script, &Destinations::default(), |_| command, handle).await? {
-            0 => Ok(()),
-            code => Err(PgError::Exited {
-                tool: line,
-                code: code.to_string(),
-                detail: "the custom bootstrap failed".to_owned(),
-            }),
-        }
+        let standard = vec![("scope", config.scope.clone()), ("datadir", config.data_dir.display().to_string())];
+        let method = MethodCommand::for_bootstrap(name, section, standard)?;
+        let (label, destinations) = ("Running custom bootstrap script", Destinations::default());
+        let command = |_: &Targets| method.command();
+        method.result(self.fill_directory(label, Filler::Script, &destinations, command, |_| Ok(()), handle).await?)
     }
 
     /// Writes the method's `recovery_conf`, keeps the recovery configuration that it left, or removes it.
@@ -180,18 +160,6 @@ fn custom_bootstrap_options(section: &Document) -> CustomBootstrap {
     let promotes = value("recovery_target_action").is_some_and(|action| scalar_text(action) == "promote")
         || value("pause_at_recovery_target").and_then(boolean) == Some(false);
     CustomBootstrap { keeps_recovery, without_hot_standby: keeps_recovery || promotes }
-}
-
-/// `--scope` and `--datadir`, then an option for every key that the agent does not interpret.
-fn custom_args(config: &PostgresConfig, section: &Document) -> Vec<String> {
-    let no_params = section.get("no_params").is_some_and(truthy);
-    let standard = [format!("--scope={}", config.scope), format!("--datadir={}", config.data_dir.display())].map(Some);
-    let reserved = ["command", "no_params", "keep_existing_recovery_conf", "recovery_conf", "scope", "datadir"];
-    let others = section
-        .iter()
-        .filter(|(key, _)| !reserved.contains(&key.as_str()))
-        .map(|(key, value)| format!("--{key}={}", scalar_text(value)));
-    standard.into_iter().flatten().filter(|_| !no_params).chain(others).collect()
 }
 
 /// A temporary file for initdb's `--pwfile`, removed when dropped.

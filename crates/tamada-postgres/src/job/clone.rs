@@ -86,7 +86,7 @@ impl Postgres {
     /// remove the only copy.
     async fn check_source_reachable(&self, source: &CloneSource, methods: &[String]) -> Result<(), PgError> {
         let CloneSource::Member { member, .. } = source else { return Ok(()) };
-        if methods.iter().any(|method| self.works_without_leader(method)) {
+        if methods.iter().any(|method| self.config().works_without_leader(method)) {
             return Ok(());
         }
         self.connect_replication_to(&member.host, member.port).await.map(drop)
@@ -128,15 +128,9 @@ impl Postgres {
             CloneSource::Remote(remote) if remote.host.is_some() => methods,
             CloneSource::Member { .. } => methods,
             CloneSource::WithoutLeader | CloneSource::Remote(_) => {
-                methods.into_iter().filter(|method| self.works_without_leader(method)).collect()
+                methods.into_iter().filter(|method| config.works_without_leader(method)).collect()
             }
         }
-    }
-
-    fn works_without_leader(&self, method: &str) -> bool {
-        let config = self.config();
-        let section = config.methods.get(method).filter(|_| method != "basebackup");
-        section.and_then(|section| section.get("no_leader")).is_some_and(tamada_model::document::truthy)
     }
 
     /// Tries each method until one succeeds.

@@ -6,19 +6,26 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use tamada_model::PostgresConfig;
+use tamada_net::clock::boottime;
 use tokio::process::Command;
 use tokio::sync::oneshot;
 
 use super::JobHandle;
+use crate::configure::files;
 use crate::inspect::data_dir;
 use crate::markers::{self, Marker, Markers};
-use crate::process::child;
+use crate::process::orphans;
+use crate::process::pid_file::{self, PidFile};
+use crate::process::tool_run::ToolExit;
 use crate::storage::staging::{Destinations, Targets};
-use crate::storage::{Layout, preserve};
+use crate::storage::{self, Layout, preserve};
 use crate::{PgError, Postgres};
 
 const MARK_INTERVAL: Duration = Duration::from_millis(20);
 const MARK_TIMEOUT: Duration = Duration::from_secs(60);
+const MEASURE_INTERVAL: Duration = Duration::from_secs(2);
+const ORPHAN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What the program expects to find in the data directory.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -32,60 +39,98 @@ pub(super) enum Filler {
 }
 
 impl Postgres {
-    /// Runs a replica method and returns its exit code. A failure is cleaned up.
+    /// Runs a replica method. A failure is cleaned up.
     pub(super) async fn run_replica_method(
         &self,
         filler: Filler,
         destinations: &Destinations,
         command: impl FnOnce(&Targets) -> Command,
         handle: &JobHandle,
-    ) -> Result<i32, PgError> {
-        let ended = self.fill_directory(filler, destinations, command, handle).await;
-        if !matches!(ended, Ok(0)) {
+    ) -> Result<ToolExit, PgError> {
+        let ended = self.fill_directory("running", filler, destinations, command, |_| Ok(()), handle).await;
+        if !ended.as_ref().is_ok_and(ToolExit::is_success) {
             self.clean_up_copy(filler).await?;
         }
         ended
     }
 
-    /// Returns the program's exit code. After a failure its files are still there.
+    /// Runs the program, whose command line follows `label` in the log. After a failure its files are still there.
+    /// After a success, `finish` runs while the directory still counts as incomplete.
     pub(super) async fn fill_directory(
         &self,
+        label: &str,
         filler: Filler,
         destinations: &Destinations,
         command: impl FnOnce(&Targets) -> Command,
+        finish: impl FnOnce(&PostgresConfig) -> Result<(), PgError> + Send + 'static,
         handle: &JobHandle,
-    ) -> Result<i32, PgError> {
+    ) -> Result<ToolExit, PgError> {
         self.shared().copy_layout = None;
         if handle.cancel.is_cancelled() {
             return Err(PgError::Cancelled);
+        }
+        if filler == Filler::ScriptKeepingData {
+            self.remove_stale_pid_file().await?;
         }
         let layout = self.begin_copy(filler, destinations.clone()).await?;
         let run = async {
             let (layout, targets) = self.make_room(layout, filler, destinations.clone()).await?;
             let started = |group| self.0.markers.record_process_group(Marker::Copy, group);
-            let code =
-                self.with_inner_marker(child::run_reporting_group(command(&targets), &handle.cancel, started)).await?;
-            Ok::<_, PgError>((code, layout, targets))
+            let exit = tokio::select! {
+                exit = self.with_inner_marker(self.run_tool(label, command(&targets), &handle.cancel, started)) => exit?,
+                // With `keep_data`, the size of the directory says nothing about the progress.
+                never = self.keep_measuring(), if filler == Filler::Script => match never {},
+            };
+            Ok::<_, PgError>((exit, layout, targets))
         };
         let ended = run.await;
         let markers = self.0.markers.clone();
         self.files(move |config| {
-            if !matches!(ended, Ok((0, ..))) {
+            if !ended.as_ref().is_ok_and(|(exit, ..)| exit.is_success()) {
                 markers.kill_leftover_processes(Marker::Copy);
             }
             preserve::restore(&markers)?;
-            let (code, layout, targets) = ended?;
-            if code == 0 {
+            let (exit, layout, targets) = ended?;
+            if exit.is_success() {
                 markers::mark_inside(&targets.data_dir);
                 layout.unstage(&targets)?;
                 layout.complete()?;
+                finish(config)?;
                 erase_markers(&config.data_dir, &markers)?;
                 markers.erase(Marker::Rewind);
                 markers.erase(Marker::RewindSource);
             }
-            Ok(code)
+            Ok(exit)
         })
         .await
+    }
+
+    /// Fails if a server uses the data directory. The pid file of one that has crashed is removed, because pgBackRest
+    /// refuses to restore beside it.
+    async fn remove_stale_pid_file(&self) -> Result<(), PgError> {
+        let file = self.files(|config| Ok(pid_file::read(&config.data_dir).map(PidFile::resolved))).await?;
+        if file.is_none() {
+            return Ok(());
+        }
+        if self.discover().await?.is_some() || !orphans::wait_gone(file, ORPHAN_TIMEOUT).await {
+            let data_dir = self.data_dir();
+            return Err(PgError::Misconfigured(format!("PostgreSQL is still running in {data_dir:?}: stop it first")));
+        }
+        self.files(|config| files::remove(&pid_file::path(&config.data_dir))).await
+    }
+
+    /// Measures the data directory, for a script that reports no progress.
+    async fn keep_measuring(&self) -> Infallible {
+        let mut pause = MEASURE_INTERVAL;
+        loop {
+            tokio::time::sleep(pause).await;
+            let (data_dir, begin) = (self.data_dir(), boottime());
+            if let Ok(bytes) = self.0.disk.polls.run(MARK_TIMEOUT, move || storage::size_of_cluster(&data_dir)).await {
+                self.record_size(bytes);
+            }
+            // Reading a directory of many files must not slow down the copy.
+            pause = MEASURE_INTERVAL.max(boottime().saturating_sub(begin) * 20);
+        }
     }
 
     /// Records the layout and writes the markers. Nothing is removed yet.
@@ -145,7 +190,7 @@ impl Postgres {
 
     /// Removes what a failed or cancelled copy wrote. With `keep_data` nothing is removed: data that the method has not
     /// changed is usable again, and changed data waits for the next attempt.
-    async fn clean_up_copy(&self, filler: Filler) -> Result<(), PgError> {
+    pub(super) async fn clean_up_copy(&self, filler: Filler) -> Result<(), PgError> {
         let Some(mut layout) = self.shared().copy_layout.take() else { return Ok(()) };
         let (markers, major) = (self.0.markers.clone(), self.0.program_version.major());
         self.files(move |config| {

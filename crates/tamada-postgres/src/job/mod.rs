@@ -12,6 +12,7 @@ mod discarded;
 mod fill;
 mod follow;
 mod handle;
+mod method_command;
 mod post_bootstrap;
 mod promote;
 mod remove;

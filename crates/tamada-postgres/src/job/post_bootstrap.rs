@@ -86,9 +86,8 @@ impl Postgres {
         command.arg(dsn.text(self.major())).env("PGOPTIONS", "-c synchronous_commit=local -c statement_timeout=0");
         // A script may ignore its argument and connect to localhost.
         let lines = pgpass::lines(&pgpass::Server { host: &format!("{host},localhost"), port }, &config.superuser);
-        if self.files(move |config| write_passwords(config, &lines)).await? {
-            command.env("PGPASSFILE", &config.pgpass);
-        }
+        let has_password = self.files(move |config| write_passwords(config, &lines)).await?;
+        pgpass::pass_to(&mut command, has_password.then_some(config.pgpass.as_path()));
         match child::run(command, &handle.cancel).await {
             Ok(0) => Ok(()),
             Ok(code) => Err(PgError::Misconfigured(format!("post_init script {line} returned non-zero code {code}"))),

@@ -296,7 +296,7 @@ impl Postgres {
                 Ok((written, pid_file::stale_pid(&config.data_dir, &program)))
             })
             .await?;
-        command.envs(has_password.then_some(("PGPASSFILE", &config.pgpass)));
+        pgpass::pass_to(&mut command, has_password.then_some(config.pgpass.as_path()));
         // pg_rewind may run a single-user server for crash recovery.
         command.envs(stale_pid.map(|pid| ("PG_GRANDPARENT_PID", pid.to_string())));
         command.arg("-D").arg(&config.data_dir).args(["--source-server", &dsn]);

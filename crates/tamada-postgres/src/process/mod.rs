@@ -3,9 +3,12 @@
 pub(crate) mod child;
 pub(crate) mod launch;
 pub(crate) mod orphans;
+pub(crate) mod pasteable;
 pub(crate) mod pid_file;
 pub(crate) mod postmaster;
 pub(crate) mod primary;
 pub(crate) mod secrets;
 pub(crate) mod table;
+mod tool_output;
+pub(crate) mod tool_run;
 pub(crate) mod watched;

@@ -1,4 +1,4 @@
-//! Detects whether a `keep_data` method changed the cluster's data before it failed.
+//! Detects whether a `keep_data` method changed the cluster's data before it failed, and measures that data.
 
 use std::fs;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -13,15 +13,26 @@ const MAX_DEPTH: u8 = 6;
 /// A hash over the name, inode, size and modification time of every data, WAL and tablespace file.
 pub(super) fn of(data_dir: &Path) -> u64 {
     let entries = tree::entries_named(data_dir, ownership::is_cluster_data).unwrap_or_default();
-    entries.iter().map(|entry| hash(entry, MAX_DEPTH)).fold(0, u64::wrapping_add)
+    entries.iter().map(|entry| sum(entry, MAX_DEPTH, hash)).fold(0, u64::wrapping_add)
 }
 
-fn hash(path: &Path, depth: u8) -> u64 {
+/// The bytes in all data, WAL and tablespace files.
+pub(crate) fn size_of_cluster(data_dir: &Path) -> u64 {
+    let entries = tree::entries_named(data_dir, ownership::is_cluster_data).unwrap_or_default();
+    entries.iter().map(|entry| sum(entry, MAX_DEPTH, |_, file| file.len())).fold(0, u64::wrapping_add)
+}
+
+/// Adds up `value` over the files below `path`.
+fn sum(path: &Path, depth: u8, value: fn(&Path, &fs::Metadata) -> u64) -> u64 {
     let Ok(metadata) = fs::metadata(path) else { return 0 };
     if metadata.is_dir() && depth > 0 {
         let entries = tree::entries(path).unwrap_or_default();
-        return entries.iter().map(|entry| hash(entry, depth - 1)).fold(0, u64::wrapping_add);
+        return entries.iter().map(|entry| sum(entry, depth - 1, value)).fold(0, u64::wrapping_add);
     }
+    value(path, &metadata)
+}
+
+fn hash(path: &Path, metadata: &fs::Metadata) -> u64 {
     let mut hasher = DefaultHasher::new();
     (path, metadata.ino(), metadata.len(), metadata.mtime(), metadata.mtime_nsec()).hash(&mut hasher);
     hasher.finish()

@@ -18,6 +18,7 @@ use tamada_model::PostgresConfig;
 use crate::PgError;
 use crate::inspect::data_dir;
 use crate::markers::{self, Marker, Markers};
+pub(crate) use fingerprint::size_of_cluster;
 pub(crate) use layout::Layout;
 
 /// Repairs what an agent that was killed during a copy or a rewind left behind. Runs once, when the agent starts.

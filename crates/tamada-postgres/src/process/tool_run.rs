@@ -1,0 +1,188 @@
+//! Runs a program that copies or restores data. Logs its command line and its output, and tracks its progress.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use tamada_model::{Mono, Progress};
+use tamada_net::clock::mono;
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
+use tokio::net::unix::pipe;
+use tokio::process::Command;
+
+use super::tool_output::{self, Line};
+use super::{child, pasteable};
+use crate::job::CancelToken;
+use crate::{PgError, Postgres};
+
+const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// The output ends later than the program only if that has left a process behind.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+const KEPT_LINES: usize = 20;
+/// A longer line is split.
+const MAX_LINE_LENGTH: u64 = 4096;
+/// pgBackRest reports its progress only at the level `detail`. An option on its command line takes precedence.
+const PGBACKREST_LEVEL: &str = "PGBACKREST_LOG_LEVEL_CONSOLE";
+
+/// How a program ended.
+#[derive(Debug)]
+pub(crate) struct ToolExit {
+    pub program: String,
+    /// The exit code, or minus the signal that ended it.
+    pub code: i32,
+    /// The end of its output, with secrets masked.
+    pub last_lines: Vec<String>,
+}
+
+impl ToolExit {
+    pub fn is_success(&self) -> bool {
+        self.code == 0
+    }
+
+    /// # Errors
+    /// The program failed. The error quotes its first error message, or else its last line.
+    pub fn into_result(self) -> Result<(), PgError> {
+        if self.is_success() {
+            return Ok(());
+        }
+        let is_error = |line: &&String| ["ERROR: ", "error: ", "FATAL: "].iter().any(|level| line.contains(level));
+        let quoted = self.last_lines.iter().find(is_error).or(self.last_lines.last());
+        let detail = quoted.cloned().unwrap_or_else(|| "it printed nothing".to_owned());
+        Err(PgError::Exited { tool: self.program, code: self.code.to_string(), detail })
+    }
+}
+
+/// The state of the program that is running.
+#[derive(Clone)]
+struct Run(Arc<Mutex<RunState>>);
+
+/// Refers to a [`Run`] until that ends.
+#[derive(Default)]
+pub(crate) struct CurrentRun(Weak<Mutex<RunState>>);
+
+struct RunState {
+    program: String,
+    started: Mono,
+    bytes: Option<u64>,
+    percent: Option<u8>,
+    last_lines: VecDeque<String>,
+}
+
+impl Postgres {
+    /// The progress of the program that is copying or restoring the data directory, if there is one.
+    pub fn progress(&self) -> Option<Progress> {
+        self.current_run().map(|run| run.progress())
+    }
+
+    /// Takes the size of the data directory as the progress of a program that reports none.
+    pub(crate) fn record_size(&self, bytes: u64) {
+        if let Some(run) = self.current_run() {
+            let mut state = run.state();
+            state.bytes = if state.percent.is_none() { Some(bytes) } else { state.bytes };
+        }
+    }
+
+    fn current_run(&self) -> Option<Run> {
+        self.shared().current_run.0.upgrade().map(Run)
+    }
+
+    /// Runs the program until it exits or is cancelled. `label` precedes its command line in the log, and `started`
+    /// gets its process group.
+    pub(crate) async fn run_tool(
+        &self,
+        label: &str,
+        mut command: Command,
+        cancel: &CancelToken,
+        started: impl FnOnce(i32),
+    ) -> Result<ToolExit, PgError> {
+        tracing::info!("{label}: {}", pasteable::command_line(&command));
+        let program = Path::new(command.as_std().get_program()).file_name().unwrap_or_default();
+        let program = program.to_string_lossy().into_owned();
+        if program == "pgbackrest" && std::env::var_os(PGBACKREST_LEVEL).is_none() {
+            command.env(PGBACKREST_LEVEL, "detail");
+        }
+        let output = capture(&mut command).map_err(|source| PgError::NotRun { tool: program.clone(), source })?;
+        let run = Run::new(program.clone());
+        self.shared().current_run = CurrentRun(Arc::downgrade(&run.0));
+        // The task outlives this call if it must, so that a process which the program left behind can still write.
+        let relay = tokio::spawn(run.clone().relay(output));
+        let code = tokio::select! {
+            code = child::run_reporting_group(command, cancel, started) => code,
+            never = run.log_progress() => match never {},
+        };
+        let _ = tokio::time::timeout(DRAIN_TIMEOUT, relay).await;
+        self.shared().current_run = CurrentRun::default();
+        let exit = ToolExit { program, code: code?, last_lines: run.state().last_lines.drain(..).collect() };
+        if exit.is_success() {
+            tracing::info!("finished {}", run.progress());
+        } else if !tracing::enabled!(tracing::Level::INFO) {
+            exit.last_lines.iter().for_each(|line| tracing::error!("{}: {line}", exit.program));
+        }
+        Ok(exit)
+    }
+}
+
+/// Sends stdout and stderr through one pipe, which keeps their order.
+fn capture(command: &mut Command) -> io::Result<pipe::Receiver> {
+    let (reader, writer) = io::pipe()?;
+    command.stdout(writer.try_clone()?).stderr(writer);
+    pipe::Receiver::from_owned_fd(reader.into())
+}
+
+impl Run {
+    fn new(program: String) -> Self {
+        let state = RunState { program, started: mono(), bytes: None, percent: None, last_lines: VecDeque::new() };
+        Self(Arc::new(Mutex::new(state)))
+    }
+
+    fn state(&self) -> MutexGuard<'_, RunState> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn progress(&self) -> Progress {
+        let state = self.state();
+        let elapsed = mono().since(state.started);
+        Progress { program: state.program.clone(), bytes: state.bytes, percent: state.percent, elapsed }
+    }
+
+    async fn log_progress(&self) -> Infallible {
+        loop {
+            tokio::time::sleep(PROGRESS_LOG_INTERVAL).await;
+            tracing::info!("progress of {}", self.progress());
+        }
+    }
+
+    async fn relay(self, output: pipe::Receiver) {
+        let (mut output, mut line) = (BufReader::new(output), Vec::new());
+        while (&mut output).take(MAX_LINE_LENGTH).read_until(b'\n', &mut line).await.is_ok_and(|length| length > 0) {
+            String::from_utf8_lossy(&line).split('\r').for_each(|part| self.state().read(part));
+            line.clear();
+        }
+    }
+}
+
+impl RunState {
+    fn read(&mut self, line: &str) {
+        match tool_output::classify(line) {
+            Line::CopiedInAll { bytes, percent } => (self.bytes, self.percent) = (Some(bytes), Some(percent.min(100))),
+            Line::CopiedFile { bytes, percent } => {
+                // Until the first report, `bytes` may hold the size of the directory.
+                let before = self.percent.and(self.bytes).unwrap_or_default();
+                (self.bytes, self.percent) = (Some(before.saturating_add(bytes)), Some(percent.min(100)));
+            }
+            Line::Detail(detail) => tracing::debug!("{}: {}", self.program, pasteable::mask(detail)),
+            Line::Message("") => {}
+            Line::Message(message) => {
+                let message = pasteable::mask(message);
+                tracing::info!("{}: {}", self.program, message.trim_start_matches(&format!("{}: ", self.program)));
+                if self.last_lines.len() == KEPT_LINES {
+                    self.last_lines.pop_front();
+                }
+                self.last_lines.push_back(message);
+            }
+        }
+    }
+}
