@@ -68,6 +68,8 @@ fn switches(tokens: &mut Tokens<'_>, settings: &mut Settings) -> bool {
         settings.guard = GuardMode::Required;
     } else if tokens.eat("synchronous_mode on") {
         settings.synchronous_mode = SynchronousMode::On;
+    } else if tokens.eat("synchronous_mode off") {
+        settings.synchronous_mode = SynchronousMode::Off;
     } else if tokens.eat("synchronous_mode quorum") {
         settings.synchronous_mode = SynchronousMode::Quorum;
     } else if tokens.eat("synchronous_mode_strict") {

@@ -41,6 +41,10 @@ pub struct Scenario {
     delayed_probes: Option<VecDeque<Event>>,
     /// The same for the facts that a decision asks for.
     delayed_answers: Option<VecDeque<Event>>,
+    /// The same for the results of member key writes.
+    delayed_member_writes: Option<VecDeque<Event>>,
+    /// Whether the output shows the timeline on which a rewind expects its source.
+    shows_rewind_timelines: bool,
     output: Vec<String>,
     record: String,
     slots: String,
@@ -67,6 +71,8 @@ impl Scenario {
             reload_is_lost: false,
             delayed_probes: None,
             delayed_answers: None,
+            delayed_member_writes: None,
+            shows_rewind_timelines: false,
             output: Vec::new(),
             record: String::new(),
             slots: String::new(),
@@ -183,6 +189,26 @@ impl Scenario {
                     self.emit("NO PROBE IS IN FLIGHT");
                 }
                 seen
+            }
+            "member writes are slow" => {
+                self.delayed_member_writes = Some(VecDeque::new());
+                None
+            }
+            "the member write ends" => self.delayed_member_writes.take().and_then(|mut writes| writes.pop_front()),
+            "the previous agent armed the guard" => {
+                self.guarded = true;
+                None
+            }
+            "a peer requests the status" => {
+                let now = self.fixture.now;
+                let mut report = self.agent().report(now);
+                report.update_postgres(Arc::new(self.fixture.postgres()));
+                self.emit(format!("reports the state {}", report.state.text()));
+                None
+            }
+            "show rewind timelines" => {
+                self.shows_rewind_timelines = true;
+                None
             }
             "answers are slow" => {
                 self.delayed_answers = Some(VecDeque::new());
@@ -333,6 +359,9 @@ impl Scenario {
                 }
                 self.running_job = Some(job.clone());
                 self.emit(format!("job: {}", render::job(&job)));
+                if let (Job::Rewind { timeline: Some(timeline), .. }, true) = (&job, self.shows_rewind_timelines) {
+                    self.emit(format!("only if the source is still on timeline {timeline}"));
+                }
             }
             Effect::Cancel(_) => {
                 self.cancelling = true;
@@ -362,7 +391,10 @@ impl Scenario {
                 }
                 let name = self.fixture.me.name.clone();
                 self.fixture.cluster.members.insert(name, Arc::from(record));
-                return Some(Event::MemberPublished);
+                match &mut self.delayed_member_writes {
+                    Some(writes) => writes.push_back(Event::MemberPublished),
+                    None => return Some(Event::MemberPublished),
+                }
             }
             Effect::Exit(how) => {
                 self.exited = true;
