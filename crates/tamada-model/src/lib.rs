@@ -1,6 +1,7 @@
 //! The data types that all crates share: names, WAL positions, the DCS keys, facts about PostgreSQL and validated
 //! settings. This crate has no I/O, no clock and no wire formats (those are in `tamada-wire`).
 
+pub mod backup;
 pub mod cluster;
 pub mod controlled;
 pub mod document;
@@ -22,6 +23,7 @@ pub mod time;
 pub mod units;
 pub mod version;
 
+pub use backup::*;
 pub use cluster::*;
 pub use document::Document;
 pub use failsafe::*;

@@ -206,6 +206,18 @@ pub struct PostgresConfig {
     pub retry_timeout: Duration,
     pub synchronous_mode: SynchronousMode,
     pub bootstrap: BootstrapConfig,
+    pub pgbackrest: Option<PgBackRestConfig>,
+}
+
+/// The `backup.pgbackrest` section. It names a program to run, so only the local configuration can set it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PgBackRestConfig {
+    pub stanza: String,
+    pub program: PathBuf,
+    /// `None`: pgBackRest's default.
+    pub config: Option<PathBuf>,
+    /// `None`: the first repository.
+    pub repo: Option<u32>,
 }
 
 impl PostgresConfig {

@@ -27,6 +27,7 @@ mod job;
 mod keywords;
 mod markers;
 mod options;
+mod pgbackrest;
 mod pgpass;
 mod probe;
 mod process;

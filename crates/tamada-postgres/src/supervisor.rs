@@ -49,6 +49,8 @@ pub(crate) struct Inner {
     pub heartbeat: Mutex<Option<(i32, Client)>>,
     /// Held during the monitoring query, so that a health check and the HA cycle take turns on the kept connection.
     pub monitoring: tokio::sync::Mutex<()>,
+    /// Held while the pgBackRest repository is read.
+    pub reading_repository: tokio::sync::Mutex<()>,
     /// The number of running jobs. While there is one, probes do not change the role or state.
     pub jobs: Arc<AtomicUsize>,
     config: RwLock<Arc<PostgresConfig>>,
@@ -240,6 +242,7 @@ impl Postgres {
             postmaster: watch::Sender::new(None),
             heartbeat: Mutex::new(None),
             monitoring: tokio::sync::Mutex::new(()),
+            reading_repository: tokio::sync::Mutex::new(()),
             jobs: Arc::default(),
             config: RwLock::new(Arc::new(config)),
             senders: watch::Sender::new(Vec::new()),

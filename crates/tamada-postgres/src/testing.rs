@@ -48,6 +48,7 @@ pub(crate) fn config() -> PostgresConfig {
         pg_ctl_timeout: Duration::from_secs(60),
         retry_timeout: Duration::from_secs(10),
         synchronous_mode: SynchronousMode::Off,
+        pgbackrest: None,
         bootstrap: BootstrapConfig::default(),
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tamada_model::document::{scalar_text, truthy};
-use tamada_model::{BootstrapConfig, Document, MemberName, PostgresConfig, Settings};
+use tamada_model::{BootstrapConfig, Document, MemberName, PgBackRestConfig, PostgresConfig, Settings};
 
 use super::authentication::credentials;
 use crate::address::hosts_and_port;
@@ -86,7 +86,19 @@ pub fn postgres(
         retry_timeout: settings.retry_timeout,
         synchronous_mode: settings.synchronous_mode,
         bootstrap: bootstrap(effective),
+        pgbackrest: pgbackrest(effective),
     }
+}
+
+/// Paths are made absolute, because PostgreSQL runs the `restore_command` in the data directory.
+fn pgbackrest(effective: &Document) -> Option<PgBackRestConfig> {
+    let program = file(effective, "backup.pgbackrest.program").unwrap_or_else(|| "pgbackrest".into());
+    Some(PgBackRestConfig {
+        stanza: text(effective, "backup.pgbackrest.stanza")?,
+        program: if program.components().count() > 1 { absolute(&program) } else { program },
+        config: file(effective, "backup.pgbackrest.config").map(|path| absolute(&path)),
+        repo: integer(effective, "backup.pgbackrest.repo", None).and_then(|repo| repo.try_into().ok()),
+    })
 }
 
 /// The host name that the agent uses to connect to its own PostgreSQL.

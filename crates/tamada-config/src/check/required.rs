@@ -52,6 +52,9 @@ pub fn missing_or_conflicting(local: &LocalConfig, effective: &Document) -> Vec<
         "postgresql.authentication.replication",
         "set the replication user's `username`, and its `password` if it has one",
     );
+    if at(effective, "backup.pgbackrest").is_some() {
+        missing("backup.pgbackrest.stanza", "set the name of the cluster's pgBackRest stanza");
+    }
     if local.environment().get("HOME").is_none() {
         missing("postgresql.pgpass", "HOME is not set, so set the path of the password file that the agent writes");
     }

@@ -241,6 +241,19 @@ pub(super) const CITUS: &[Row] = &[
         .env("PATRONI_CITUS_GROUP"),
 ];
 
+pub(super) const BACKUP: &[Row] = &[
+    local("backup", Kind::Section, "The backup tool behind `tamadactl backups` and `tamadactl pitr`."),
+    local("backup.pgbackrest", Kind::Section, "pgBackRest, which runs as the agent's user."),
+    local("backup.pgbackrest.stanza", Kind::Text, "The stanza of this cluster.").required(),
+    local("backup.pgbackrest.program", Kind::Text, "Its path, or a name to look for in `PATH`.").default("pgbackrest"),
+    local("backup.pgbackrest.config", Kind::Text, "pgBackRest's configuration file, if it is not the default one."),
+    local(
+        "backup.pgbackrest.repo",
+        Kind::Integer(Range::from(1).typed()),
+        "The number of the repository to list and to restore from; by default the first.",
+    ),
+];
+
 pub(super) const GUARD: &[Row] = &[
     local(
         "guard",

@@ -114,6 +114,7 @@ pub fn config(name: &str) -> (PostgresConfig, PathBuf) {
         pg_ctl_timeout: TIMEOUT,
         retry_timeout: Duration::from_secs(10),
         synchronous_mode: SynchronousMode::Off,
+        pgbackrest: None,
         bootstrap: BootstrapConfig {
             method: None,
             initdb: json!([{"encoding": "UTF8"}, {"auth": "scram-sha-256"}, "no-sync"]),

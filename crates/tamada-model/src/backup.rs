@@ -1,0 +1,184 @@
+//! The contents of a pgBackRest repository, and the targets to which it can be restored.
+
+mod coverage;
+mod ranges;
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
+
+use crate::{Lsn, SystemId, Timeline, Wall};
+
+pub use coverage::{Coverage, Uncovered};
+pub use ranges::{RestorableRange, WalEnd};
+
+/// Where a point-in-time recovery stops.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum RecoveryTarget {
+    Time(Wall),
+    Lsn(Lsn),
+    /// A restore point, created with `pg_create_restore_point`.
+    Name(String),
+}
+
+impl fmt::Display for RecoveryTarget {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            RecoveryTarget::Time(time) => f.write_str(&time.utc()),
+            RecoveryTarget::Lsn(lsn) => write!(f, "LSN {lsn}"),
+            RecoveryTarget::Name(name) => write!(f, "restore point \"{name}\""),
+        }
+    }
+}
+
+/// What the operator asks for. The backup and the timeline are chosen if they are not given.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RestoreRequest {
+    pub target: RecoveryTarget,
+    pub set: Option<String>,
+    pub timeline: Option<Timeline>,
+}
+
+/// Everything that a restore needs, so that a repeated restore has the same result.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RestorePlan {
+    pub target: RecoveryTarget,
+    /// The label of the backup.
+    pub backup: String,
+    /// The `recovery_target_timeline`.
+    pub timeline: Timeline,
+}
+
+/// How far a recovery has come.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct RecoveryPoint {
+    pub lsn: Lsn,
+    /// `None` if no transaction has ended since the backup began.
+    pub last_commit: Option<Wall>,
+}
+
+/// What one repository holds of a stanza's current database. Backups from before a `stanza-upgrade` are left out.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Catalog {
+    pub stanza: String,
+    /// The number of the repository.
+    pub repo: u32,
+    pub system_id: SystemId,
+    pub segment_size: SegmentSize,
+    /// The oldest first.
+    pub backups: Vec<Backup>,
+    /// In the order of their timelines.
+    pub branches: Vec<Branch>,
+    /// In the order of timeline and position.
+    pub wal: Vec<WalRun>,
+}
+
+/// How much of a repository to read.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CatalogDepth {
+    /// Leaves [`Catalog::branches`] and [`Catalog::wal`] empty, which is much faster.
+    BackupsOnly,
+    WithArchive,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum CatalogError {
+    NotConfigured,
+    /// The text quotes pgBackRest.
+    Unreadable(String),
+}
+
+impl fmt::Display for CatalogError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            CatalogError::NotConfigured => f.write_str(
+                "no pgBackRest stanza is configured: set backup.pgbackrest.stanza in the member's configuration file, \
+                 and reload it",
+            ),
+            CatalogError::Unreadable(why) => write!(f, "cannot read the pgBackRest repository: {why}"),
+        }
+    }
+}
+
+impl std::error::Error for CatalogError {}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Backup {
+    pub label: String,
+    /// `full`, `diff` or `incr`.
+    pub kind: String,
+    pub start: Wall,
+    /// pgBackRest rounds it down to whole seconds.
+    pub stop: Wall,
+    pub start_lsn: Lsn,
+    pub stop_lsn: Lsn,
+    pub timeline: Timeline,
+    /// The size of the restored database, in bytes.
+    pub size: u64,
+}
+
+/// The beginning of a timeline, from its history file.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Branch {
+    pub timeline: Timeline,
+    pub parent: Timeline,
+    pub at: Lsn,
+    /// Whether recovery stopped at a target, which abandons the rest of the parent. A failover continues the parent.
+    pub is_restore: bool,
+    /// When the history file was archived. `None` if only a descendant's file mentions this timeline.
+    pub archived_at: Option<Wall>,
+}
+
+/// Consecutive archived segments of one timeline.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct WalRun {
+    pub timeline: Timeline,
+    pub start: Lsn,
+    pub end: Lsn,
+    /// When the last segment was archived, rounded down to whole seconds.
+    pub archived_at: Wall,
+    pub tail: WalTail,
+}
+
+/// What was found by reading the last segments of a run. That is tried only for runs that end a restorable range.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct WalTail {
+    /// The switch record, if the last segment was ended early.
+    pub switch: Option<Lsn>,
+    /// The last commit or abort record. PostgreSQL compares a target time with nothing else.
+    pub last_commit: Option<(Lsn, Wall)>,
+}
+
+/// The size of a WAL segment, which determines the names of the segment files.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SegmentSize(u64);
+
+impl SegmentSize {
+    pub const DEFAULT: Self = Self(16 << 20);
+
+    /// `None` unless it is a power of two from 1 MB to 1 GB.
+    pub fn new(bytes: u64) -> Option<Self> {
+        (bytes.is_power_of_two() && (1 << 20..=1 << 30).contains(&bytes)).then_some(Self(bytes))
+    }
+
+    pub fn bytes(self) -> u64 {
+        self.0
+    }
+
+    /// The start of the segment that contains `lsn`.
+    pub fn start_of(self, lsn: Lsn) -> Lsn {
+        Lsn::new(lsn.bytes() - lsn.bytes() % self.0)
+    }
+
+    /// The name of the segment that contains `lsn`.
+    pub fn file_name(self, timeline: Timeline, lsn: Lsn) -> String {
+        format!("{:08X}{:08X}{:08X}", timeline.number(), lsn.bytes() >> 32, (lsn.bytes() & 0xFFFF_FFFF) / self.0)
+    }
+
+    /// The timeline and the start of the segment with this name.
+    pub fn parse_file_name(self, name: &str) -> Option<(Timeline, Lsn)> {
+        let part = |index: usize| u32::from_str_radix(name.get(index * 8..index * 8 + 8)?, 16).ok();
+        let offset = u32::try_from(u64::from(part(2)?) * self.0).ok().filter(|_| name.len() == 24)?;
+        Some((Timeline::new(part(0)?)?, Lsn::new(u64::from(part(1)?) << 32 | u64::from(offset))))
+    }
+}

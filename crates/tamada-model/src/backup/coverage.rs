@@ -1,0 +1,308 @@
+//! Chooses the backup and the timeline for a recovery target, or explains why the target cannot be reached.
+
+use std::fmt;
+
+use super::ranges::{Ancestry, Stretch};
+use super::{Backup, Catalog, RecoveryTarget, RestorePlan, RestoreRequest, WalEnd};
+use crate::{SystemId, Timeline, Wall};
+
+/// How a target is reached.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Coverage {
+    pub plan: RestorePlan,
+    pub backup: Backup,
+    /// What only the replay can show, as a sentence for the operator.
+    pub caveat: Option<String>,
+}
+
+/// Why a target cannot be reached. The text says what to do.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Uncovered {
+    OtherSystem {
+        stanza: String,
+        of_stanza: SystemId,
+        of_cluster: SystemId,
+    },
+    InTheFuture {
+        target: Wall,
+        now: Wall,
+    },
+    NoBackup {
+        stanza: String,
+    },
+    UnknownTimeline {
+        timeline: Timeline,
+        newest: Timeline,
+    },
+    NoBackupOnTimeline(Timeline),
+    UnknownSet(String),
+    SetOnOtherBranch {
+        backup: Box<Backup>,
+        timeline: Timeline,
+    },
+    SetTooLate {
+        target: RecoveryTarget,
+        backup: Box<Backup>,
+    },
+    BeforeFirstBackup {
+        target: RecoveryTarget,
+        backup: Box<Backup>,
+    },
+    /// The WAL that was written during the backup has expired or was never archived.
+    BackupLacksWal {
+        backup: String,
+        segment: String,
+    },
+    Gap {
+        target: RecoveryTarget,
+        backup: String,
+        segment: String,
+    },
+    /// The coverage holds once the missing WAL is archived.
+    BeyondArchive {
+        coverage: Box<Coverage>,
+        end: Box<WalEnd>,
+        is_abandoned: bool,
+    },
+}
+
+impl Catalog {
+    /// `cluster` is the system identifier in the DCS, if there is one.
+    pub fn cover(&self, request: &RestoreRequest, cluster: Option<SystemId>, now: Wall) -> Result<Coverage, Uncovered> {
+        let target = &request.target;
+        self.check_system(cluster)?;
+        if let RecoveryTarget::Time(target) = *target
+            && target > now
+        {
+            return Err(Uncovered::InTheFuture { target, now });
+        }
+        if self.backups.is_empty() {
+            return Err(Uncovered::NoBackup { stanza: self.stanza.clone() });
+        }
+        let timeline = self.choose_timeline(request)?;
+        let ancestry = self.ancestry(timeline);
+        let stretches = self.stretches(&ancestry);
+        let backup = match &request.set {
+            Some(label) => self.check_set(label, target, timeline, &ancestry)?,
+            None => self.choose_backup(target, timeline, &ancestry, &stretches)?,
+        };
+        let Some(Stretch { end, .. }) = stretches.iter().find(|stretch| stretch.includes(backup)) else {
+            let segment = self.segment_name(&ancestry, backup.start_lsn);
+            return Err(Uncovered::BackupLacksWal { backup: backup.label.clone(), segment });
+        };
+        let plan = RestorePlan { target: target.clone(), backup: backup.label.clone(), timeline };
+        let coverage = Coverage { plan, backup: backup.clone(), caveat: caveat(target, backup, end) };
+        match &end.gap {
+            _ if may_reach(end, target) => Ok(coverage),
+            Some(segment) => {
+                Err(Uncovered::Gap { target: target.clone(), backup: backup.label.clone(), segment: segment.clone() })
+            }
+            None => Err(Uncovered::BeyondArchive {
+                coverage: Box::new(coverage),
+                end: Box::new(end.clone()),
+                is_abandoned: timeline != self.newest_timeline(),
+            }),
+        }
+    }
+
+    pub fn check_system(&self, cluster: Option<SystemId>) -> Result<(), Uncovered> {
+        match cluster.filter(|cluster| *cluster != self.system_id) {
+            Some(of_cluster) => {
+                Err(Uncovered::OtherSystem { stanza: self.stanza.clone(), of_stanza: self.system_id, of_cluster })
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// An LSN or a name can exist on several timelines, and means the newest one. A time is unambiguous.
+    fn choose_timeline(&self, request: &RestoreRequest) -> Result<Timeline, Uncovered> {
+        let newest = self.newest_timeline();
+        match (request.timeline, &request.target) {
+            (Some(timeline), _) if self.timelines().contains(&timeline) => Ok(timeline),
+            (Some(timeline), _) => Err(Uncovered::UnknownTimeline { timeline, newest }),
+            (None, RecoveryTarget::Time(time)) => Ok(self.timeline_at(*time)),
+            (None, RecoveryTarget::Lsn(_) | RecoveryTarget::Name(_)) => Ok(newest),
+        }
+    }
+
+    fn check_set(
+        &self,
+        label: &str,
+        target: &RecoveryTarget,
+        timeline: Timeline,
+        ancestry: &Ancestry,
+    ) -> Result<&Backup, Uncovered> {
+        let backup = self.backups.iter().find(|backup| backup.label == label);
+        let backup = backup.ok_or_else(|| Uncovered::UnknownSet(label.to_owned()))?;
+        if !may_precede(backup, target) {
+            return Err(Uncovered::SetTooLate { target: target.clone(), backup: Box::new(backup.clone()) });
+        }
+        if !ancestry.includes(backup) {
+            return Err(Uncovered::SetOnOtherBranch { backup: Box::new(backup.clone()), timeline });
+        }
+        Ok(backup)
+    }
+
+    /// The newest backup before the target. The position of a name is unknown, so it gets the oldest backup from which
+    /// the replay reaches the newest WAL.
+    fn choose_backup(
+        &self,
+        target: &RecoveryTarget,
+        timeline: Timeline,
+        ancestry: &Ancestry,
+        stretches: &[Stretch],
+    ) -> Result<&Backup, Uncovered> {
+        let candidates = || self.backups.iter().filter(|backup| ancestry.includes(backup));
+        let first = candidates().next().ok_or(Uncovered::NoBackupOnTimeline(timeline))?;
+        match target {
+            RecoveryTarget::Time(_) | RecoveryTarget::Lsn(_) => {
+                candidates().rfind(|backup| may_precede(backup, target)).ok_or_else(|| Uncovered::BeforeFirstBackup {
+                    target: target.clone(),
+                    backup: Box::new(first.clone()),
+                })
+            }
+            RecoveryTarget::Name(_) => {
+                let oldest_in = |stretch: &Stretch| candidates().find(|backup| stretch.includes(backup));
+                Ok(stretches.iter().rev().find_map(oldest_in).unwrap_or(first))
+            }
+        }
+    }
+}
+
+impl Backup {
+    /// The first time that is certain to be after the backup. A recovery cannot stop earlier.
+    pub fn earliest_target(&self) -> Wall {
+        end_of_second(self.stop)
+    }
+}
+
+fn end_of_second(time: Wall) -> Wall {
+    Wall::from_micros((time.seconds() + 1).saturating_mul(1_000_000))
+}
+
+fn may_precede(backup: &Backup, target: &RecoveryTarget) -> bool {
+    match target {
+        RecoveryTarget::Time(time) => backup.earliest_target() <= *time,
+        RecoveryTarget::Lsn(lsn) => backup.stop_lsn <= *lsn,
+        RecoveryTarget::Name(_) => true,
+    }
+}
+
+/// PostgreSQL recognizes a target time by the first transaction that ends after it, and an LSN by the first record that
+/// starts at or after it.
+fn may_reach(end: &WalEnd, target: &RecoveryTarget) -> bool {
+    match target {
+        RecoveryTarget::Time(time) => *time < end.tail.last_commit.map_or(end_of_second(end.archived_at), |(_, at)| at),
+        RecoveryTarget::Lsn(lsn) => end.tail.switch.map_or(*lsn < end.lsn, |switch| *lsn <= switch),
+        RecoveryTarget::Name(_) => true,
+    }
+}
+
+fn caveat(target: &RecoveryTarget, backup: &Backup, end: &WalEnd) -> Option<String> {
+    match target {
+        RecoveryTarget::Time(_) if end.tail.last_commit.is_none() => Some(format!(
+            "The time of the last archived commit is unknown; WAL was archived until {}. The recovery fails if no \
+             transaction ended between the target and then.",
+            end.archived_at.utc()
+        )),
+        RecoveryTarget::Time(_) | RecoveryTarget::Lsn(_) => None,
+        RecoveryTarget::Name(name) => Some(format!(
+            "The repository does not list restore points. The recovery stops at the first one named \"{name}\" after \
+             {}, and fails if there is none until {}.",
+            backup.stop.utc(),
+            end.archived_at.utc()
+        )),
+    }
+}
+
+impl fmt::Display for Uncovered {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Uncovered::OtherSystem { stanza, of_stanza, of_cluster } => write!(
+                f,
+                "stanza {stanza} holds backups of system ID {of_stanza}, but the cluster has {of_cluster}. Correct \
+                 backup.pgbackrest.stanza; after a major upgrade, run `pgbackrest stanza-upgrade` and take a backup"
+            ),
+            Uncovered::InTheFuture { target, now } => {
+                write!(f, "the target {} is in the future: it is now {}", target.utc(), now.utc())
+            }
+            Uncovered::NoBackup { stanza } => {
+                write!(f, "stanza {stanza} has no backup. Take one with `pgbackrest --stanza={stanza} backup`")
+            }
+            Uncovered::UnknownTimeline { timeline, newest } => {
+                write!(f, "the repository has no timeline {timeline}; its newest is {newest}")
+            }
+            Uncovered::NoBackupOnTimeline(timeline) => {
+                write!(f, "no backup leads to timeline {timeline}. {SEE_RANGES}")
+            }
+            Uncovered::UnknownSet(label) => {
+                write!(f, "the repository has no backup \"{label}\". `tamadactl backups` lists the backups")
+            }
+            Uncovered::SetOnOtherBranch { backup, timeline } => write!(
+                f,
+                "backup {} ended at {} on timeline {}, which is not in the history of timeline {timeline}. Choose \
+                 another backup or timeline",
+                backup.label, backup.stop_lsn, backup.timeline
+            ),
+            Uncovered::SetTooLate { target, backup } => write!(
+                f,
+                "backup {} reaches back to {}, and the target {target} is earlier. Choose an older backup, or omit --set",
+                backup.label,
+                earliest(backup, target)
+            ),
+            Uncovered::BeforeFirstBackup { target, backup } => write!(
+                f,
+                "the target {target} is before the end of the oldest backup, {}. The earliest possible target is {}",
+                backup.label,
+                earliest(backup, target)
+            ),
+            Uncovered::BackupLacksWal { backup, segment } => write!(
+                f,
+                "the archive lacks WAL that was written during backup {backup}, which began in segment {segment}. \
+                 {SEE_RANGES}"
+            ),
+            Uncovered::Gap { target, backup, segment } => write!(
+                f,
+                "WAL segment {segment} is missing from the archive, between backup {backup} and the target {target}. \
+                 {SEE_RANGES}"
+            ),
+            Uncovered::BeyondArchive { coverage, end, is_abandoned } => {
+                beyond_archive(f, &coverage.plan, end, *is_abandoned)
+            }
+        }
+    }
+}
+
+impl std::error::Error for Uncovered {}
+
+const SEE_RANGES: &str = "`tamadactl backups` shows what can be restored";
+
+/// The earliest target of the same kind that the backup allows.
+fn earliest(backup: &Backup, target: &RecoveryTarget) -> RecoveryTarget {
+    match target {
+        RecoveryTarget::Time(_) | RecoveryTarget::Name(_) => RecoveryTarget::Time(backup.earliest_target()),
+        RecoveryTarget::Lsn(_) => RecoveryTarget::Lsn(backup.stop_lsn),
+    }
+}
+
+fn beyond_archive(f: &mut fmt::Formatter<'_>, plan: &RestorePlan, end: &WalEnd, is_abandoned: bool) -> fmt::Result {
+    let RestorePlan { target, timeline, .. } = plan;
+    write!(f, "the target {target} is beyond the archive of timeline {timeline}: ")?;
+    match (target, end.tail.last_commit) {
+        (RecoveryTarget::Time(_), Some((lsn, time))) => {
+            let option = if is_abandoned { format!(" --target-timeline {timeline}") } else { String::new() };
+            write!(
+                f,
+                "its last commit is at {}, and a recovery needs a commit after the target. To restore all archived \
+                 commits, use --target-lsn {lsn}{option}",
+                time.utc()
+            )
+        }
+        (RecoveryTarget::Time(_) | RecoveryTarget::Name(_), _) => {
+            write!(f, "its last segment was archived at {}. Choose an earlier target", end.archived_at.utc())
+        }
+        (RecoveryTarget::Lsn(_), _) => {
+            write!(f, "its WAL ends at {}. Choose an earlier target", end.tail.switch.unwrap_or(end.lsn))
+        }
+    }
+}

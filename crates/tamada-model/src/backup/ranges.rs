@@ -1,0 +1,156 @@
+//! Follows the archived WAL across timelines, to find what can be replayed without a gap.
+
+use std::collections::BTreeSet;
+
+use super::{Backup, Catalog, WalRun, WalTail};
+use crate::{Lsn, Timeline, Wall};
+
+/// The targets from the end of a backup to the end of the WAL that follows it without a gap.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RestorableRange {
+    /// The `recovery_target_timeline` for these targets.
+    pub timeline: Timeline,
+    pub first_backup: Backup,
+    pub end: WalEnd,
+}
+
+/// Where a replay runs out of WAL.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct WalEnd {
+    /// The timeline of the last segment.
+    pub timeline: Timeline,
+    /// The end of the last segment.
+    pub lsn: Lsn,
+    pub archived_at: Wall,
+    pub tail: WalTail,
+    /// The name of the next segment, if it is missing although later ones exist.
+    pub gap: Option<String>,
+}
+
+impl WalEnd {
+    /// The last LSN that is known to be a valid target, or else the end of the last segment.
+    pub fn last_lsn(&self) -> Lsn {
+        self.tail.switch.or(self.tail.last_commit.map(|(lsn, _)| lsn)).unwrap_or(self.lsn)
+    }
+}
+
+/// A timeline and its ancestors, the oldest first, each with the position at which it begins.
+pub(super) struct Ancestry(Vec<(Timeline, Lsn)>);
+
+impl Ancestry {
+    /// Whether the backup ended before the ancestry left the backup's timeline.
+    pub fn includes(&self, backup: &Backup) -> bool {
+        let index = self.0.iter().position(|(timeline, _)| *timeline == backup.timeline);
+        index.is_some_and(|index| self.0.get(index + 1).is_none_or(|(_, next)| backup.stop_lsn <= *next))
+    }
+}
+
+/// WAL without a gap, possibly of several timelines.
+pub(super) struct Stretch {
+    start: Lsn,
+    pub end: WalEnd,
+}
+
+impl Stretch {
+    /// Whether this has the WAL that makes the backup consistent.
+    pub fn includes(&self, backup: &Backup) -> bool {
+        self.start <= backup.start_lsn && backup.stop_lsn <= self.end.lsn
+    }
+}
+
+impl Catalog {
+    /// The restorable ranges, ordered by timeline and position. There are several after a restore or with a gap.
+    pub fn ranges(&self) -> Vec<RestorableRange> {
+        let last_timelines = self.timelines().into_iter().filter(|timeline| self.continuation(*timeline) == *timeline);
+        let ranges_of = |timeline| {
+            let ancestry = self.ancestry(timeline);
+            self.stretches(&ancestry).into_iter().filter_map(move |stretch| {
+                let backup =
+                    self.backups.iter().find(|backup| ancestry.includes(backup) && stretch.includes(backup))?;
+                Some(RestorableRange { timeline, first_backup: backup.clone(), end: stretch.end })
+            })
+        };
+        last_timelines.flat_map(ranges_of).collect()
+    }
+
+    /// The highest timeline in the repository.
+    pub fn newest_timeline(&self) -> Timeline {
+        self.timelines().last().copied().unwrap_or(Timeline::FIRST)
+    }
+
+    pub(super) fn timelines(&self) -> BTreeSet<Timeline> {
+        let of_branches = self.branches.iter().flat_map(|branch| [branch.parent, branch.timeline]);
+        let of_backups = self.backups.iter().map(|backup| backup.timeline);
+        of_branches.chain(of_backups).chain(self.wal.iter().map(|run| run.timeline)).collect()
+    }
+
+    /// The timeline to replay for the database as it was at `time`, even if a later restore has abandoned that state.
+    pub(super) fn timeline_at(&self, time: Wall) -> Timeline {
+        let begun = self.branches.iter().filter(|branch| branch.archived_at.is_some_and(|at| at <= time));
+        let backed_up = self.backups.iter().filter(|backup| backup.start <= time).map(|backup| backup.timeline);
+        let current = begun.map(|branch| branch.timeline).chain(backed_up).max();
+        self.continuation(current.or(self.timelines().first().copied()).unwrap_or(Timeline::FIRST))
+    }
+
+    /// The newest timeline that descends from `timeline` through failovers and switchovers only.
+    ///
+    /// Recovery needs it even for a target on `timeline` itself, because after a failover the last segment exists only
+    /// on the new timeline.
+    fn continuation(&self, timeline: Timeline) -> Timeline {
+        let mut reached = BTreeSet::from([timeline]);
+        for branch in &self.branches {
+            if !branch.is_restore && reached.contains(&branch.parent) {
+                reached.insert(branch.timeline);
+            }
+        }
+        reached.last().copied().unwrap_or(timeline)
+    }
+
+    pub(super) fn ancestry(&self, timeline: Timeline) -> Ancestry {
+        let (mut timelines, mut current) = (Vec::new(), timeline);
+        // A parent has a lower ID than its child, so one pass finds all ancestors.
+        for branch in self.branches.iter().rev() {
+            if branch.timeline == current {
+                timelines.push((current, branch.at));
+                current = branch.parent;
+            }
+        }
+        timelines.push((current, Lsn::ZERO));
+        timelines.reverse();
+        Ancestry(timelines)
+    }
+
+    pub(super) fn stretches(&self, ancestry: &Ancestry) -> Vec<Stretch> {
+        let mut stretches: Vec<Stretch> = Vec::new();
+        for run in self.runs_along(ancestry) {
+            let WalRun { timeline, mut start, end: lsn, archived_at, tail } = run;
+            if let Some(adjacent) = stretches.pop_if(|previous| previous.end.lsn == start) {
+                start = adjacent.start;
+            } else if let Some(previous) = stretches.last_mut() {
+                previous.end.gap = Some(self.segment_name(ancestry, previous.end.lsn));
+            }
+            stretches.push(Stretch { start, end: WalEnd { timeline, lsn, archived_at, tail, gap: None } });
+        }
+        stretches
+    }
+
+    /// The segments that a recovery reads. The segment in which a timeline begins is read from that timeline.
+    fn runs_along(&self, ancestry: &Ancestry) -> Vec<WalRun> {
+        let mut runs = Vec::new();
+        for (index, (timeline, begin)) in ancestry.0.iter().enumerate() {
+            let from = self.segment_size.start_of(*begin);
+            let until = ancestry.0.get(index + 1).map(|(_, next)| self.segment_size.start_of(*next));
+            for run in self.wal.iter().filter(|run| run.timeline == *timeline) {
+                let (start, end) = (run.start.max(from), until.map_or(run.end, |until| run.end.min(until)));
+                let tail = if end == run.end { run.tail } else { WalTail::default() };
+                runs.extend((start < end).then_some(WalRun { start, end, tail, ..*run }));
+            }
+        }
+        runs
+    }
+
+    pub(super) fn segment_name(&self, ancestry: &Ancestry, lsn: Lsn) -> String {
+        let owner = ancestry.0.iter().rfind(|(_, begin)| self.segment_size.start_of(*begin) <= lsn);
+        self.segment_size.file_name(owner.map_or(Timeline::FIRST, |(timeline, _)| *timeline), lsn)
+    }
+}

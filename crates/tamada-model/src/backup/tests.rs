@@ -1,0 +1,210 @@
+//! In these catalogs segment `n` holds what was written in minute `n` after the epoch.
+
+use super::*;
+
+const SEGMENT: u64 = 16 << 20;
+
+fn timeline(number: u32) -> Timeline {
+    Timeline::new(number).unwrap()
+}
+
+fn lsn(segment: u64, offset: u64) -> Lsn {
+    Lsn::new(segment * SEGMENT + offset)
+}
+
+fn time(minute: u64, second: u64) -> Wall {
+    Wall::from_micros((minute * 60 + second) as i64 * 1_000_000)
+}
+
+fn backup(label: &str, on: u32, segment: u64) -> Backup {
+    Backup {
+        label: label.to_owned(),
+        kind: "full".to_owned(),
+        start: time(segment, 0),
+        stop: time(segment, 10),
+        start_lsn: lsn(segment, 0x28),
+        stop_lsn: lsn(segment, 0x100),
+        timeline: timeline(on),
+        size: 1,
+    }
+}
+
+fn run(on: u32, first: u64, last: u64) -> WalRun {
+    let tail = WalTail { switch: Some(lsn(last, 0x900)), last_commit: Some((lsn(last, 0x800), time(last, 30))) };
+    WalRun { timeline: timeline(on), start: lsn(first, 0), end: lsn(last + 1, 0), archived_at: time(last, 50), tail }
+}
+
+fn catalog(backups: Vec<Backup>, branches: Vec<Branch>, wal: Vec<WalRun>) -> Catalog {
+    let system_id = SystemId::parse("7000000001").unwrap();
+    Catalog { stanza: "main".into(), repo: 1, system_id, segment_size: SegmentSize::DEFAULT, backups, branches, wal }
+}
+
+fn plain() -> Catalog {
+    catalog(vec![backup("A", 1, 2), backup("B", 1, 5)], vec![], vec![run(1, 1, 9)])
+}
+
+fn branch(child: u32, parent: u32, segment: u64, is_restore: bool, minute: u64) -> Branch {
+    let archived_at = Some(time(minute, 20));
+    Branch { timeline: timeline(child), parent: timeline(parent), at: lsn(segment, 0x500), is_restore, archived_at }
+}
+
+/// A failover in minute 7. In minute 20 a restore goes back to minute 3, and backup C follows in minute 25.
+fn restored() -> Catalog {
+    let backups =
+        [backup("A", 1, 2), backup("B", 1, 5), Backup { start: time(25, 0), stop: time(25, 10), ..backup("C", 3, 4) }];
+    let tail = WalTail { last_commit: Some((lsn(6, 0x800), time(27, 30))), ..run(3, 3, 6).tail };
+    let wal = vec![run(1, 1, 6), run(2, 7, 9), WalRun { archived_at: time(27, 50), tail, ..run(3, 3, 6) }];
+    catalog(backups.into(), vec![branch(2, 1, 7, false, 7), branch(3, 1, 3, true, 20)], wal)
+}
+
+fn at(minute: u64, second: u64) -> RestoreRequest {
+    to(RecoveryTarget::Time(time(minute, second)))
+}
+
+fn at_lsn(segment: u64, offset: u64) -> RestoreRequest {
+    to(RecoveryTarget::Lsn(lsn(segment, offset)))
+}
+
+fn at_name() -> RestoreRequest {
+    to(RecoveryTarget::Name("release".to_owned()))
+}
+
+fn to(target: RecoveryTarget) -> RestoreRequest {
+    RestoreRequest { target, set: None, timeline: None }
+}
+
+fn from(set: &str, request: RestoreRequest) -> RestoreRequest {
+    RestoreRequest { set: Some(set.to_owned()), ..request }
+}
+
+fn on(number: u32, request: RestoreRequest) -> RestoreRequest {
+    RestoreRequest { timeline: Some(timeline(number)), ..request }
+}
+
+/// `expected` is the start of the error, or of the backup, the timeline and the caveat. A `…` matches any text.
+#[track_caller]
+fn check(catalog: &Catalog, request: RestoreRequest, expected: &str) {
+    let outcome = match catalog.cover(&request, Some(plain().system_id), time(60, 0)) {
+        Ok(Coverage { plan, caveat, .. }) => {
+            format!("{} on {}{}", plan.backup, plan.timeline, caveat.map_or(".".into(), |text| format!(", {text}")))
+        }
+        Err(error) => error.to_string(),
+    };
+    let mut parts = expected.split('…');
+    let rest = outcome.strip_prefix(parts.next().unwrap());
+    assert!(rest.is_some_and(|rest| parts.all(|part| rest.contains(part))), "{outcome}");
+}
+
+fn ranges(catalog: &Catalog) -> Vec<String> {
+    let text = |RestorableRange { timeline, first_backup, end }| {
+        format!(
+            "{timeline}: {} to {}{}",
+            first_backup.label,
+            end.last_lsn(),
+            end.gap.map_or(String::new(), |gap| format!(" before {gap}"))
+        )
+    };
+    catalog.ranges().into_iter().map(text).collect()
+}
+
+#[test]
+fn the_newest_backup_that_ended_before_the_target_is_chosen() {
+    check(&plain(), at(5, 10), "A on 1.");
+    check(&plain(), at(5, 11), "B on 1.");
+    check(&plain(), at_lsn(5, 0xFF), "A on 1.");
+    check(&plain(), at_lsn(5, 0x100), "B on 1.");
+    check(&plain(), from("A", at(8, 0)), "A on 1.");
+    assert_eq!(ranges(&plain()), ["1: A to 0/9000900"]);
+}
+
+#[test]
+fn impossible_requests_are_refused() {
+    check(&plain(), at(2, 10), "the target 1970-01-01 00:02:10+00 is before…backup, A…is 1970-01-01 00:02:11+00");
+    check(&plain(), at_lsn(1, 0), "the target LSN 0/1000000 is before…is LSN 0/2000100");
+    check(&plain(), at(61, 0), "the target 1970-01-01 01:01:00+00 is in the future");
+    check(&plain(), from("Z", at(8, 0)), "the repository has no backup \"Z\"");
+    check(&plain(), from("B", at(4, 0)), "backup B reaches back to 1970-01-01 00:05:11+00");
+    check(&plain(), on(2, at(4, 0)), "the repository has no timeline 2");
+    check(&Catalog { backups: vec![], ..plain() }, at(4, 0), "stanza main has no backup");
+    let other = Catalog { system_id: SystemId::parse("7000000002").unwrap(), ..plain() };
+    check(&other, at(4, 0), "stanza main holds backups of system ID 7000000002, but the cluster has 7000000001");
+    assert!(other.cover(&at(4, 0), None, time(60, 0)).is_ok(), "an empty DCS has no system ID to compare");
+}
+
+#[test]
+fn a_time_needs_a_later_commit_and_an_lsn_a_record() {
+    check(&plain(), at(9, 29), "B on 1.");
+    check(&plain(), at(9, 30), "the target…beyond…last commit is at 1970-01-01 00:09:30+00…--target-lsn 0/9000800");
+    check(&plain(), at_lsn(9, 0x900), "B on 1.");
+    check(&plain(), at_lsn(9, 0x901), "the target…beyond…ends at 0/9000900");
+}
+
+#[test]
+fn without_the_last_commit_the_archive_time_is_the_limit() {
+    let unread = Catalog { wal: vec![WalRun { tail: WalTail::default(), ..run(1, 1, 9) }], ..plain() };
+    check(&unread, at(9, 50), "B on 1, The time of the last archived commit is unknown");
+    check(&unread, at(9, 51), "the target…beyond…archived at 1970-01-01 00:09:50+00");
+    check(&unread, at_lsn(9, 0xFFFF), "B on 1.");
+    check(&unread, at_lsn(10, 0), "the target…beyond…ends at 0/A000000");
+}
+
+#[test]
+fn a_gap_ends_a_range_until_the_next_backup() {
+    let holed = Catalog { wal: vec![run(1, 1, 3), run(1, 5, 9)], ..plain() };
+    check(&holed, at(3, 0), "A on 1.");
+    check(&holed, at(4, 30), "WAL segment 000000010000000000000004 is missing…backup A");
+    check(&holed, at_lsn(5, 0), "WAL segment 000000010000000000000004 is missing");
+    check(&holed, from("A", at(8, 0)), "WAL segment 000000010000000000000004 is missing");
+    check(&holed, at(8, 0), "B on 1.");
+    assert_eq!(ranges(&holed), ["1: A to 0/3000900 before 000000010000000000000004", "1: B to 0/9000900"]);
+
+    let expired = Catalog { wal: vec![run(1, 5, 9)], ..plain() };
+    check(&expired, at(3, 0), "the archive lacks WAL…backup A…000000010000000000000002");
+    assert_eq!(ranges(&expired), ["1: B to 0/9000900"]);
+}
+
+#[test]
+fn a_name_gets_the_oldest_backup_that_reaches_the_newest_wal() {
+    check(&plain(), at_name(), "A on 1, The repository does not list restore points");
+    check(&plain(), from("B", at_name()), "B on 1, …after 1970-01-01 00:05:10+00");
+    check(&Catalog { wal: vec![run(1, 1, 3), run(1, 5, 9)], ..plain() }, at_name(), "B on 1,");
+}
+
+#[test]
+fn a_time_means_the_timeline_that_was_written_then() {
+    check(&restored(), at(2, 30), "A on 2.");
+    check(&restored(), at(6, 40), "B on 2.");
+    check(&restored(), at(8, 0), "B on 2.");
+    check(&restored(), at(15, 0), "the target…beyond the archive of timeline 2…0/9000800 --target-timeline 2");
+    check(&restored(), at(21, 0), "A on 3.");
+    check(&restored(), at(26, 0), "C on 3.");
+    check(&restored(), from("B", at(21, 0)), "backup B…not in the history of timeline 3");
+    assert_eq!(ranges(&restored()), ["2: A to 0/9000900", "3: A to 0/6000900"]);
+}
+
+#[test]
+fn an_lsn_or_a_name_means_the_newest_timeline_unless_one_is_given() {
+    check(&restored(), at_lsn(6, 0), "C on 3.");
+    check(&restored(), at_lsn(8, 0), "the target…beyond the archive of timeline 3");
+    check(&restored(), on(2, at_lsn(6, 0)), "B on 2.");
+    check(&restored(), at_name(), "A on 3,");
+    let expired = Catalog { backups: restored().backups.split_off(2), ..restored() };
+    check(&expired, on(2, at_name()), "no backup leads to timeline 2");
+}
+
+#[test]
+fn the_segment_in_which_a_timeline_begins_must_come_from_that_timeline() {
+    let holed = Catalog { branches: vec![branch(2, 1, 7, false, 7)], wal: vec![run(1, 1, 7), run(2, 8, 9)], ..plain() };
+    check(&holed, at(9, 0), "WAL segment 000000020000000000000007 is missing");
+}
+
+#[test]
+fn segment_names_depend_on_the_segment_size() {
+    let (position, large) = (Lsn::parse("2/C4000028").unwrap(), SegmentSize::new(64 << 20).unwrap());
+    assert_eq!(SegmentSize::DEFAULT.file_name(timeline(10), position), "0000000A00000002000000C4");
+    assert_eq!(large.file_name(timeline(10), position), "0000000A0000000200000031");
+    assert_eq!(large.parse_file_name("0000000A0000000200000031"), Some((timeline(10), large.start_of(position))));
+    assert_eq!(large.parse_file_name("0000000A00000002000000C4"), None);
+    assert_eq!(large.parse_file_name("0000000A0000000200000031.partial"), None);
+    assert_eq!(SegmentSize::new(0), None);
+}

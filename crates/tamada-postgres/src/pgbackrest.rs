@@ -1,0 +1,93 @@
+//! Reads a pgBackRest repository: its backups, its archived WAL, and the last commit in that WAL.
+//!
+//! Everything is read through pgBackRest, so remote, compressed and encrypted repositories work as local ones do.
+
+mod archive;
+mod info;
+mod tail;
+
+use std::time::Duration;
+
+use serde_json::Value;
+use tamada_model::{Catalog, CatalogDepth, CatalogError, PgBackRestConfig};
+use tamada_net::clock::Deadline;
+
+use crate::process::child;
+use crate::{PgError, Postgres};
+
+/// An object store may need this long to list a large archive.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+impl Postgres {
+    /// Reads the repository. Calls take turns, so that many requests cannot start many processes.
+    pub async fn backup_catalog(&self, depth: CatalogDepth) -> Result<Catalog, CatalogError> {
+        let config = self.config().pgbackrest.clone().ok_or(CatalogError::NotConfigured)?;
+        let deadline = Deadline::after(TIMEOUT);
+        let read = async {
+            let _turn = tokio::time::timeout(TIMEOUT, self.0.reading_repository.lock()).await;
+            self.read_catalog(Repository { config, deadline }, depth).await
+        };
+        read.await.map_err(|error| match error {
+            PgError::TimedOut(_) => {
+                CatalogError::Unreadable(format!("pgBackRest did not finish within {} s", TIMEOUT.as_secs()))
+            }
+            error => CatalogError::Unreadable(error.with_causes()),
+        })
+    }
+
+    async fn read_catalog(&self, mut repository: Repository, depth: CatalogDepth) -> Result<Catalog, PgError> {
+        let (mut catalog, archive_id) = info::parse(&repository.json(&["info"]).await?, &repository.config.stanza)?;
+        if depth == CatalogDepth::WithArchive {
+            repository.config.repo = Some(catalog.repo);
+            archive::read(&repository, &archive_id, &mut catalog).await?;
+            self.read_tails(&repository, &mut catalog).await;
+        }
+        Ok(catalog)
+    }
+}
+
+/// The options that every pgBackRest command gets.
+pub(crate) fn options(config: &PgBackRestConfig) -> Vec<String> {
+    let file = config.config.iter().map(|path| format!("--config={}", path.display()));
+    let repo = config.repo.iter().map(|repo| format!("--repo={repo}"));
+    file.chain([format!("--stanza={}", config.stanza)]).chain(repo).collect()
+}
+
+/// Runs the commands of one reading, which share a deadline.
+struct Repository {
+    config: PgBackRestConfig,
+    deadline: Deadline,
+}
+
+impl Repository {
+    /// Returns the output of a command, which is the first argument.
+    async fn run(&self, arguments: &[&str]) -> Result<String, PgError> {
+        if self.deadline.has_passed() {
+            return Err(PgError::TimedOut(TIMEOUT));
+        }
+        let mut command = child::command(&self.config.program);
+        // The operator's configuration may send log lines to stdout, where they would mix with the output.
+        command.args(options(&self.config)).args(["--log-level-console=off", "--log-level-stderr=error"]);
+        command.args(arguments);
+        let output = child::output(command, self.deadline.left()).await?;
+        if output.ok() {
+            return Ok(output.stdout);
+        }
+        Err(PgError::Exited {
+            tool: format!("pgbackrest {}", arguments.first().copied().unwrap_or_default()),
+            code: output.code.to_string(),
+            detail: one_line(if output.stderr.is_empty() { &output.stdout } else { &output.stderr }),
+        })
+    }
+
+    async fn json(&self, arguments: &[&str]) -> Result<Value, PgError> {
+        let output = self.run(&[arguments, &["--output=json"]].concat()).await?;
+        serde_json::from_str(&output).map_err(|error| {
+            PgError::Misconfigured(format!("the output of {} is not JSON: {error}", self.config.program.display()))
+        })
+    }
+}
+
+fn one_line(text: &str) -> String {
+    text.split_whitespace().collect::<Vec<_>>().join(" ")
+}

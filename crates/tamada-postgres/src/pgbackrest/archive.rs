@@ -1,0 +1,106 @@
+//! Lists the archived segments and reads the timeline history files. `pgbackrest info` names only the lowest and the
+//! highest segment, which shows neither gaps nor abandoned timelines.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use serde_json::Value;
+use tamada_model::{Branch, Catalog, Lsn, SegmentSize, Timeline, WalBytes, WalRun, WalTail, Wall};
+
+use super::{Repository, info};
+use crate::PgError;
+use crate::inspect::history;
+
+/// The reason in a history file after a promotion at the end of the WAL. PostgreSQL does not translate it.
+const NO_TARGET: &str = "no recovery target specified";
+
+pub(super) async fn read(repository: &Repository, archive_id: &str, catalog: &mut Catalog) -> Result<(), PgError> {
+    let directory = format!("archive/{}/{archive_id}", catalog.stanza);
+    let listing = repository.json(&["repo-ls", "--recurse", &directory]).await?;
+    catalog.wal = runs(&listing, catalog.segment_size);
+
+    let archived: BTreeMap<Timeline, Wall> = files(&listing)
+        .filter(|(name, _)| name.ends_with(".history"))
+        .filter_map(|(name, time)| Some((history::timeline_of(Path::new(name))?, time)))
+        .collect();
+    let mut known = BTreeMap::new();
+    // A history file describes all ancestors, so only the newest one and those of abandoned timelines are fetched.
+    for timeline in archived.keys().rev() {
+        if !known.contains_key(timeline) {
+            let text = repository.run(&["repo-get", &format!("{directory}/{}", history::file_name(*timeline))]).await?;
+            for branch in branches(*timeline, &text, &archived) {
+                known.entry(branch.timeline).or_insert(branch);
+            }
+        }
+    }
+    catalog.branches = known.into_values().collect();
+    Ok(())
+}
+
+/// The name and the modification time of each file in the output of `repo-ls`.
+fn files(listing: &Value) -> impl Iterator<Item = (&str, Wall)> {
+    let entries = listing.as_object().into_iter().flatten().filter(|(_, entry)| entry["type"] == "file");
+    entries.filter_map(|(path, entry)| Some((path.rsplit('/').next()?, info::time(&entry["time"])?)))
+}
+
+fn runs(listing: &Value, size: SegmentSize) -> Vec<WalRun> {
+    // A segment is stored as NAME-CHECKSUM, with the extension of its compression. An upload in progress ends in `.tmp`.
+    let segments: BTreeMap<(Timeline, Lsn), Wall> = files(listing)
+        .filter(|(name, _)| !name.ends_with(".tmp"))
+        .filter_map(|(name, time)| Some((size.parse_file_name(name.split_once('-')?.0)?, time)))
+        .collect();
+    let mut runs: Vec<WalRun> = Vec::new();
+    for ((timeline, start), archived_at) in segments {
+        let end = start + WalBytes::new(size.bytes());
+        let start = runs.pop_if(|run| (run.timeline, run.end) == (timeline, start)).map_or(start, |run| run.start);
+        runs.push(WalRun { timeline, start, end, archived_at, tail: WalTail::default() });
+    }
+    runs
+}
+
+/// Each line of a history file ends one timeline. The next line, or the file's name, gives its child.
+fn branches(timeline: Timeline, text: &str, archived: &BTreeMap<Timeline, Wall>) -> Vec<Branch> {
+    let lines = history::lines(text);
+    let children = lines.iter().skip(1).map(|(child, ..)| *child).chain([timeline.number()]);
+    let branch = |((parent, at, reason), child): (&(u32, Lsn, String), u32)| {
+        let (parent, timeline) = (Timeline::new(*parent)?, Timeline::new(child)?);
+        let (is_restore, archived_at) = (reason.trim() != NO_TARGET, archived.get(&timeline).copied());
+        Some(Branch { timeline, parent, at: *at, is_restore, archived_at })
+    };
+    lines.iter().zip(children).filter_map(branch).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_complete_segments_form_runs() {
+        let names = [
+            "0000000100000000/0000000100000000000000FF-2c31.lz4",
+            "0000000100000001/000000010000000100000000-6ec8",
+            "0000000100000001/000000010000000100000000.00000028.backup",
+            "0000000100000001/000000010000000100000001-d6af.lz4.pgbackrest.tmp",
+            "0000000100000001/000000010000000100000002-d6af.lz4",
+            "0000000100000001/000000010000000100000003.partial-d6af.lz4",
+            "00000002.history",
+            "0000000200000001/000000020000000100000003-d6af.lz4",
+        ];
+        let listing: Value =
+            names.into_iter().zip(0..).map(|(name, time)| (name, json!({"type": "file", "time": time}))).collect();
+        let text = |run: WalRun| format!("{} {}-{} at {}", run.timeline, run.start, run.end, run.archived_at.seconds());
+        let runs: Vec<String> = runs(&listing, SegmentSize::DEFAULT).into_iter().map(text).collect();
+        assert_eq!(runs, ["1 0/FF000000-1/1000000 at 1", "1 1/2000000-1/3000000 at 4", "2 1/3000000-1/4000000 at 7"]);
+    }
+
+    #[test]
+    fn a_history_file_tells_restores_from_failovers() {
+        let text = "1\t0/40000A0\tno recovery target specified\n\n2\t0/5000100\tbefore 2025-09-24 12:00:01.5+00\n\n";
+        let found = branches(Timeline::new(4).unwrap(), text, &BTreeMap::new());
+        let found: Vec<_> =
+            found.iter().map(|branch| (branch.parent.number(), branch.timeline.number(), branch.is_restore)).collect();
+        assert_eq!(found, [(1, 2, false), (2, 4, true)]);
+    }
+}

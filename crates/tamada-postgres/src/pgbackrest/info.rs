@@ -1,0 +1,130 @@
+//! Parses the output of `pgbackrest info --output=json`.
+
+use serde_json::Value;
+use tamada_model::{Backup, Catalog, Lsn, SegmentSize, SystemId, Wall};
+
+use super::one_line;
+use crate::PgError;
+
+// The status codes of a repository. `info` exits with 0 whatever they are.
+const OK: u64 = 0;
+const NO_STANZA_PATH: u64 = 1;
+const NO_BACKUP: u64 = 2;
+const NO_STANZA_DATA: u64 = 3;
+
+/// Returns the backups of the stanza's current database in the first repository, and the ID of its archive.
+pub(super) fn parse(info: &Value, stanza: &str) -> Result<(Catalog, String), PgError> {
+    let (info, status) = (&info[0], &info[0]["repo"][0]["status"]);
+    let unexpected = || "`pgbackrest info` lacks expected fields; pgBackRest 2.38 or newer is needed".to_owned();
+    let parsed = match status["code"].as_u64() {
+        Some(OK | NO_BACKUP) => catalog(info, stanza).ok_or_else(unexpected),
+        Some(NO_STANZA_PATH | NO_STANZA_DATA) => Err(format!(
+            "it has no stanza {stanza}: correct backup.pgbackrest.stanza, or run `pgbackrest --stanza={stanza} \
+             stanza-create`"
+        )),
+        Some(_) => Err(one_line(status["message"].as_str().unwrap_or_default())),
+        None => Err(unexpected()),
+    };
+    parsed.map_err(PgError::Misconfigured)
+}
+
+fn catalog(info: &Value, stanza: &str) -> Option<(Catalog, String)> {
+    let repo = info["repo"][0]["key"].as_u64()?;
+    let databases = info["db"].as_array()?.iter().filter(|database| database["repo-key"] == repo);
+    let database = databases.max_by_key(|database| database["id"].as_u64())?;
+    let is_current =
+        |entry: &&Value| entry["database"]["repo-key"] == repo && entry["database"]["id"] == database["id"];
+    // Offline backups, and those of old pgBackRest versions, have no positions.
+    let has_positions = |entry: &&Value| entry["lsn"]["start"].is_string();
+    let entries: Vec<&Value> = info["backup"].as_array()?.iter().filter(is_current).filter(has_positions).collect();
+    let segment_size = segment_size(&entries)?;
+    let catalog = Catalog {
+        stanza: stanza.to_owned(),
+        repo: repo.try_into().ok()?,
+        system_id: SystemId::parse(&database["system-id"].as_u64()?.to_string())?,
+        segment_size,
+        backups: entries.iter().map(|entry| backup(entry, segment_size)).collect::<Option<_>>()?,
+        branches: Vec::new(),
+        wal: Vec::new(),
+    };
+    let archive_id = info["archive"].as_array()?.iter().find(is_current).and_then(|archive| archive["id"].as_str());
+    Some((catalog, archive_id?.to_owned()))
+}
+
+/// pgBackRest does not report the size. It follows from the position and the segment at which each backup starts.
+fn segment_size(entries: &[&Value]) -> Option<SegmentSize> {
+    let fits = |size: SegmentSize, entry: &Value| {
+        let (_, start) = size.parse_file_name(entry["archive"]["start"].as_str()?)?;
+        Some(start == size.start_of(lsn(&entry["lsn"]["start"])?))
+    };
+    let mut sizes = [SegmentSize::DEFAULT].into_iter().chain((20..=30).filter_map(|bits| SegmentSize::new(1 << bits)));
+    sizes.find(|size| entries.iter().all(|entry| fits(*size, entry) == Some(true)))
+}
+
+fn backup(entry: &Value, segment_size: SegmentSize) -> Option<Backup> {
+    Some(Backup {
+        label: entry["label"].as_str()?.to_owned(),
+        kind: entry["type"].as_str()?.to_owned(),
+        start: time(&entry["timestamp"]["start"])?,
+        stop: time(&entry["timestamp"]["stop"])?,
+        start_lsn: lsn(&entry["lsn"]["start"])?,
+        stop_lsn: lsn(&entry["lsn"]["stop"])?,
+        timeline: segment_size.parse_file_name(entry["archive"]["start"].as_str()?)?.0,
+        size: entry["info"]["size"].as_u64()?,
+    })
+}
+
+fn lsn(value: &Value) -> Option<Lsn> {
+    Lsn::parse(value.as_str()?)
+}
+
+/// pgBackRest gives times in seconds since 1970.
+pub(super) fn time(value: &Value) -> Option<Wall> {
+    Some(Wall::from_micros(value.as_i64()?.checked_mul(1_000_000)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn entry(label: &str, repo: u32, database: u32, segment: &str, lsn: &str) -> Value {
+        json!({
+            "label": label, "type": "full", "database": {"id": database, "repo-key": repo}, "info": {"size": 1},
+            "archive": {"start": segment}, "lsn": {"start": lsn, "stop": lsn}, "timestamp": {"start": 1, "stop": 2},
+        })
+    }
+
+    #[test]
+    fn only_the_current_database_of_the_first_repository_is_read() {
+        let database = |repo, id, system: u64| json!({"repo-key": repo, "id": id, "system-id": system});
+        let archive = |id, name| json!({"database": {"id": id, "repo-key": 1}, "id": name});
+        let info = json!([{
+            "repo": [{"key": 1, "status": {"code": 0}}, {"key": 2, "status": {"code": 99}}],
+            "db": [database(1, 1, 7000000001), database(1, 2, 7000000002), database(2, 3, 7000000003)],
+            "archive": [archive(1, "15-1"), archive(2, "17-2")],
+            "backup": [
+                entry("before the upgrade", 1, 1, "000000010000000000000002", "0/2000028"),
+                entry("current", 1, 2, "000000030000000100000002", "1/8000028"),
+                entry("elsewhere", 2, 2, "000000030000000100000003", "1/C000028"),
+            ],
+        }]);
+        let (catalog, archive_id) = parse(&info, "main").unwrap();
+        assert_eq!((catalog.system_id.to_string().as_str(), archive_id.as_str()), ("7000000002", "17-2"));
+        let [backup] = catalog.backups.as_slice() else { panic!("{catalog:?}") };
+        assert_eq!((backup.label.as_str(), backup.timeline.number()), ("current", 3));
+        assert_eq!(catalog.segment_size.bytes(), 64 << 20);
+    }
+
+    #[test]
+    fn the_status_of_the_repository_is_an_error() {
+        let error = |status| parse(&json!([{"repo": [{"key": 1, "status": status}]}]), "main").unwrap_err().to_string();
+        assert!(error(json!({"code": 1})).starts_with("it has no stanza main"));
+        assert_eq!(
+            error(json!({"code": 99, "message": "[HostConnectError] no\n  route"})),
+            "[HostConnectError] no route"
+        );
+        assert!(error(Value::Null).contains("2.38 or newer"));
+    }
+}

@@ -1,0 +1,250 @@
+//! The body of `GET /tamada/backups`, a restore plan as JSON, and recovery targets as the operator types them.
+
+use std::fmt;
+
+use serde_json::{Value, json};
+use tamada_model::{
+    Backup, Branch, Catalog, Lsn, RecoveryTarget, RestorableRange, RestorePlan, SegmentSize, SystemId, Timeline,
+    WalRun, WalTail, Wall,
+};
+
+use crate::time::{self, Parsed, ZonedTime};
+
+/// PostgreSQL's limit for the name of a restore point.
+const MAX_NAME_BYTES: usize = 63;
+
+/// Why a text is not a recovery target. Each variant carries the text.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum InvalidTarget {
+    NoZone(String),
+    NotATime(String),
+    NotAnLsn(String),
+    NotAName(String),
+}
+
+impl fmt::Display for InvalidTarget {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            InvalidTarget::NoZone(text) => {
+                write!(f, "the time {text:?} has no zone. Add the offset from UTC, as in \"2030-01-31 12:00:00+00\"")
+            }
+            InvalidTarget::NotATime(text) => {
+                write!(f, "{text:?} is not a time. Write it with its offset from UTC, as in \"2030-01-31 12:00:00+00\"")
+            }
+            InvalidTarget::NotAnLsn(text) => write!(f, "{text:?} is not an LSN. Write it as in 0/3000060"),
+            InvalidTarget::NotAName(text) => write!(
+                f,
+                "{text:?} is not the name of a restore point, which has 1 to {MAX_NAME_BYTES} bytes and no control \
+                 characters"
+            ),
+        }
+    }
+}
+
+impl std::error::Error for InvalidTarget {}
+
+/// A zone is required, because the operator, the agent and PostgreSQL may each have another one.
+pub fn time_target(text: &str) -> Result<RecoveryTarget, InvalidTarget> {
+    match time::parse(text) {
+        Parsed::Zoned(time) => Ok(RecoveryTarget::Time(time.at)),
+        Parsed::Unzoned(_) => Err(InvalidTarget::NoZone(text.to_owned())),
+        Parsed::Invalid => Err(InvalidTarget::NotATime(text.to_owned())),
+    }
+}
+
+pub fn lsn_target(text: &str) -> Result<RecoveryTarget, InvalidTarget> {
+    Lsn::parse(text).map(RecoveryTarget::Lsn).ok_or_else(|| InvalidTarget::NotAnLsn(text.to_owned()))
+}
+
+pub fn name_target(text: &str) -> Result<RecoveryTarget, InvalidTarget> {
+    let is_valid = (1..=MAX_NAME_BYTES).contains(&text.len()) && !text.contains(char::is_control);
+    if is_valid { Ok(RecoveryTarget::Name(text.to_owned())) } else { Err(InvalidTarget::NotAName(text.to_owned())) }
+}
+
+pub fn plan_json(plan: &RestorePlan) -> Value {
+    let (key, target) = match &plan.target {
+        RecoveryTarget::Time(at) => ("target_time", iso(*at)),
+        RecoveryTarget::Lsn(lsn) => ("target_lsn", lsn.to_string()),
+        RecoveryTarget::Name(name) => ("target_name", name.clone()),
+    };
+    json!({key: target, "set": plan.backup, "timeline": plan.timeline.number()})
+}
+
+pub fn parse_plan(value: &Value) -> Option<RestorePlan> {
+    let target = match ["target_time", "target_lsn", "target_name"].map(|key| value[key].as_str()) {
+        [Some(time), None, None] => time_target(time),
+        [None, Some(lsn), None] => lsn_target(lsn),
+        [None, None, Some(name)] => name_target(name),
+        _ => return None,
+    };
+    Some(RestorePlan { target: target.ok()?, backup: text(&value["set"])?, timeline: timeline(&value["timeline"])? })
+}
+
+/// `ranges` is derived from the other fields.
+pub fn catalog_json(catalog: &Catalog) -> Value {
+    json!({
+        "stanza": catalog.stanza,
+        "repo": catalog.repo,
+        "system_id": catalog.system_id.to_string(),
+        "backups": catalog.backups.iter().map(backup_json).collect::<Value>(),
+        "ranges": catalog.ranges().iter().map(range_json).collect::<Value>(),
+        "wal_segment_size": catalog.segment_size.bytes(),
+        "timelines": catalog.branches.iter().map(branch_json).collect::<Value>(),
+        "wal": catalog.wal.iter().map(run_json).collect::<Value>(),
+    })
+}
+
+pub fn parse_catalog(value: &Value) -> Option<Catalog> {
+    Some(Catalog {
+        stanza: text(&value["stanza"])?,
+        repo: value["repo"].as_u64()?.try_into().ok()?,
+        system_id: SystemId::parse(value["system_id"].as_str()?)?,
+        segment_size: SegmentSize::new(value["wal_segment_size"].as_u64()?)?,
+        backups: list(&value["backups"], parse_backup)?,
+        branches: list(&value["timelines"], parse_branch)?,
+        wal: list(&value["wal"], parse_run)?,
+    })
+}
+
+fn backup_json(backup: &Backup) -> Value {
+    json!({
+        "label": backup.label,
+        "type": backup.kind,
+        "start": iso(backup.start),
+        "stop": iso(backup.stop),
+        "start_lsn": backup.start_lsn.to_string(),
+        "stop_lsn": backup.stop_lsn.to_string(),
+        "timeline": backup.timeline.number(),
+        "size": backup.size,
+    })
+}
+
+fn parse_backup(value: &Value) -> Option<Backup> {
+    Some(Backup {
+        label: text(&value["label"])?,
+        kind: text(&value["type"])?,
+        start: instant(&value["start"])?,
+        stop: instant(&value["stop"])?,
+        start_lsn: lsn(&value["start_lsn"])?,
+        stop_lsn: lsn(&value["stop_lsn"])?,
+        timeline: timeline(&value["timeline"])?,
+        size: value["size"].as_u64()?,
+    })
+}
+
+fn range_json(RestorableRange { timeline, first_backup, end }: &RestorableRange) -> Value {
+    json!({
+        "timeline": timeline.number(),
+        "from": iso(first_backup.earliest_target()),
+        "from_lsn": first_backup.stop_lsn.to_string(),
+        "last_commit": end.tail.last_commit.map(|(_, at)| iso(at)),
+        "to_lsn": end.last_lsn().to_string(),
+        "archived_at": iso(end.archived_at),
+        "missing_segment": end.gap,
+    })
+}
+
+fn branch_json(branch: &Branch) -> Value {
+    json!({
+        "timeline": branch.timeline.number(),
+        "parent": branch.parent.number(),
+        "lsn": branch.at.to_string(),
+        "restore": branch.is_restore,
+        "archived_at": branch.archived_at.map(iso),
+    })
+}
+
+fn parse_branch(value: &Value) -> Option<Branch> {
+    Some(Branch {
+        timeline: timeline(&value["timeline"])?,
+        parent: timeline(&value["parent"])?,
+        at: lsn(&value["lsn"])?,
+        is_restore: value["restore"].as_bool()?,
+        archived_at: instant(&value["archived_at"]),
+    })
+}
+
+fn run_json(run: &WalRun) -> Value {
+    json!({
+        "timeline": run.timeline.number(),
+        "start_lsn": run.start.to_string(),
+        "end_lsn": run.end.to_string(),
+        "archived_at": iso(run.archived_at),
+        "switch_lsn": run.tail.switch.map(|lsn| lsn.to_string()),
+        "last_commit": run.tail.last_commit.map(|(_, at)| iso(at)),
+        "last_commit_lsn": run.tail.last_commit.map(|(lsn, _)| lsn.to_string()),
+    })
+}
+
+fn parse_run(value: &Value) -> Option<WalRun> {
+    let last_commit = lsn(&value["last_commit_lsn"]).zip(instant(&value["last_commit"]));
+    Some(WalRun {
+        timeline: timeline(&value["timeline"])?,
+        start: lsn(&value["start_lsn"])?,
+        end: lsn(&value["end_lsn"])?,
+        archived_at: instant(&value["archived_at"])?,
+        tail: WalTail { switch: lsn(&value["switch_lsn"]), last_commit },
+    })
+}
+
+fn iso(at: Wall) -> String {
+    ZonedTime::utc(at).iso()
+}
+
+fn list<T>(value: &Value, parse: fn(&Value) -> Option<T>) -> Option<Vec<T>> {
+    value.as_array()?.iter().map(parse).collect()
+}
+
+fn text(value: &Value) -> Option<String> {
+    value.as_str().map(str::to_owned)
+}
+
+fn instant(value: &Value) -> Option<Wall> {
+    time::instant(value.as_str()?)
+}
+
+fn lsn(value: &Value) -> Option<Lsn> {
+    Lsn::parse(value.as_str()?)
+}
+
+fn timeline(value: &Value) -> Option<Timeline> {
+    Timeline::new(value.as_u64()?.try_into().ok()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_sample_catalog_survives_parsing() {
+        let sample: Value = serde_json::from_str(include_str!("../samples/backups.json")).unwrap();
+        assert_eq!(catalog_json(&parse_catalog(&sample).unwrap()), sample);
+        assert_eq!(parse_catalog(&json!({"state": "running"})), None);
+    }
+
+    #[test]
+    fn plans_survive_parsing() {
+        for target in [time_target("2025-09-24 14:00:00.000001 +02"), lsn_target("1/A0"), name_target("it's")] {
+            let plan =
+                RestorePlan { target: target.unwrap(), backup: "20250924-110000F".into(), timeline: Timeline::FIRST };
+            assert_eq!(parse_plan(&plan_json(&plan)), Some(plan));
+        }
+        assert_eq!(parse_plan(&json!({"target_lsn": "0/1", "target_name": "x", "set": "s", "timeline": 1})), None);
+    }
+
+    #[test]
+    fn invalid_targets_are_refused() {
+        assert!(matches!(time_target("2025-09-24 12:00:00"), Err(InvalidTarget::NoZone(_))));
+        assert!(matches!(time_target("yesterday"), Err(InvalidTarget::NotATime(_))));
+        assert!(lsn_target("3000060").is_err());
+        assert!(["", "a\nb", &"x".repeat(64)].into_iter().all(|name| name_target(name).is_err()));
+    }
+
+    #[test]
+    fn utc_text_of_the_model_agrees_with_jiff() {
+        for day in -800..60_000 {
+            let at = Wall::from_micros(day * 86_400_000_000 + day * day * 7 % 86_400_000_000);
+            assert_eq!(time::instant(&at.utc()), Some(at), "{}", at.utc());
+        }
+    }
+}
