@@ -18,6 +18,7 @@ mod response;
 mod route;
 mod switchover;
 mod tls;
+mod why;
 mod write;
 
 use std::net::SocketAddr;

@@ -29,7 +29,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_model::{Cluster, Mono, Now, PostgresFacts, Request, Settings, SynchronousMode};
+use tamada_model::{Cluster, Diagnosis, Mono, Now, PostgresFacts, Request, Settings, SynchronousMode};
 
 use crate::rules::synchronous;
 use crate::situations::decide;
@@ -48,6 +48,7 @@ use report::LastRead;
 
 pub use arm::Arm;
 pub use event::{Effect, Event, JobId, RequestId, Setup};
+pub use log_filter::REPEAT_EXPLANATION;
 
 #[derive(Debug, Default)]
 enum Stage {
@@ -162,6 +163,10 @@ struct Status {
     changed: bool,
     /// The last status message. An intermediate step that has none leaves it unchanged.
     message: String,
+    /// `None` until the first decision.
+    diagnosis: Option<Diagnosis>,
+    /// The first diagnosis that makes the agent exit. It is logged again at the exit.
+    fatal: Option<Diagnosis>,
     log_filter: LogFilter,
 }
 
@@ -506,13 +511,18 @@ impl Agent {
                 Action::Start(job) => self.start(job, None, now, effects),
                 Action::Cancel => self.cancel(effects),
                 Action::Fence => effects.push(Effect::Fence),
-                Action::Exit(how) => self.exit(how, effects),
+                Action::Exit(how) => {
+                    self.update_diagnosis(now);
+                    self.exit(how, effects);
+                }
             }
         }
     }
 
     fn exit(&mut self, how: Exit, effects: &mut Vec<Effect>) {
         self.exited = true;
+        let fatal = self.status.fatal.as_ref().filter(|_| how == Exit::Failure);
+        effects.extend(fatal.map(|fatal| Effect::LogExplanation(fatal.log_lines())));
         effects.push(Effect::Exit(how));
     }
 

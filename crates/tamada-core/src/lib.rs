@@ -28,7 +28,7 @@ mod cases;
 mod layers;
 
 pub use agent::plan::Plan;
-pub use agent::{Agent, Arm, Effect, Event, JobId, RequestId, Setup};
+pub use agent::{Agent, Arm, Effect, Event, JobId, REPEAT_EXPLANATION, RequestId, Setup};
 pub use situations::classify::{Situation, situation};
 pub use types::action::{Command, DcsWrite, WriteOutcome};
 pub use types::decision::{

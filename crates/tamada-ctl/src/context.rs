@@ -12,7 +12,7 @@ use hyper::Method;
 use serde_json::Value;
 use tamada_api::client::{Call, CallError, Client, Response};
 use tamada_dcs::{Dcs, DcsError, Freshness, WriteResult};
-use tamada_model::{Cluster, Member, RaftConfig};
+use tamada_model::{Cluster, Member, MemberName, RaftConfig};
 use tamada_net::clock::Deadline;
 use tamada_raft::transport::Security;
 use tamada_wire::json;
@@ -148,6 +148,34 @@ impl Context {
         Ok(NamedCluster { scope: scope.to_owned(), group, cluster })
     }
 
+    /// Reads the cluster's keys without retrying. The inner error says why the DCS could not be read.
+    pub async fn read_once(
+        &mut self,
+        scope: &str,
+        group: Option<i64>,
+        timeout: Duration,
+    ) -> Result<Result<NamedCluster, String>, Failure> {
+        let read = self.dcs(scope, group)?.read(Freshness::Linearizable, timeout).await;
+        Ok(read
+            .map(|cluster| NamedCluster { scope: scope.to_owned(), group, cluster })
+            .map_err(|error| error.to_string()))
+    }
+
+    /// The other clusters in the namespace; none if they cannot be listed, as with credentials for one cluster only.
+    pub async fn other_clusters(&mut self, scope: &str, group: Option<i64>, timeout: Duration) -> Vec<String> {
+        let Ok(dcs) = self.dcs(scope, group) else { return Vec::new() };
+        dcs.other_clusters(timeout).await.unwrap_or_default()
+    }
+
+    /// The name and `api_url` of the member that the configuration file describes, if it is one of this cluster.
+    pub fn local_member(&mut self, scope: &str) -> Option<(MemberName, String)> {
+        self.setup.local_member().filter(|_| self.setup.scope().as_deref() == Some(scope))
+    }
+
+    pub fn rest_client(&mut self) -> Result<Client, Failure> {
+        Ok(Client::new(&self.setup.ctl()?))
+    }
+
     pub async fn read_again(&mut self, named: &NamedCluster) -> Result<NamedCluster, Failure> {
         self.read(&named.scope, named.group).await
     }
@@ -224,7 +252,7 @@ pub struct Request<'a> {
 }
 
 /// Replaces the path of `api_url`.
-fn endpoint(api_url: &str, path: &str) -> Option<String> {
+pub fn endpoint(api_url: &str, path: &str) -> Option<String> {
     let (scheme, rest) = api_url.split_once("://")?;
     let host = rest.split(['/', '?', '#']).next().filter(|host| !host.is_empty())?;
     Some(format!("{scheme}://{host}{path}"))

@@ -10,7 +10,7 @@ use tamada_config::{
 };
 use tamada_dcs::embedded::security;
 use tamada_dcs::{Dcs, DcsError};
-use tamada_model::{CtlConfig, DcsConfig, RaftConfig};
+use tamada_model::{CtlConfig, DcsConfig, MemberName, RaftConfig};
 use tamada_raft::transport::Security;
 
 use crate::cli::{Args, CONFIG_FILE, DCS_URL, INSECURE};
@@ -60,6 +60,10 @@ impl Setup {
         let mut ctl = self.checked()?.ctl.clone();
         ctl.insecure |= insecure;
         Ok(ctl)
+    }
+
+    pub fn local_member(&mut self) -> Option<(MemberName, String)> {
+        self.checked().ok()?.member.clone()
     }
 
     /// A DCS client for one cluster, or for one of its Citus groups.

@@ -30,6 +30,7 @@ pub trait LockOps {
 /// The operations on all other keys. Key names are relative to the cluster's prefix.
 pub trait KeyOps {
     fn read(&self, freshness: Freshness, deadline: Deadline) -> impl Future<Output = Result<Cluster, DcsError>> + Send;
+    fn other_clusters(&self, deadline: Deadline) -> impl Future<Output = Result<Vec<String>, DcsError>> + Send;
     /// Writes the member key under the lease, unless it already has this value.
     fn touch(&self, value: String, deadline: Deadline) -> impl Future<Output = WriteResult> + Send;
     fn delete_member(&self, deadline: Deadline) -> impl Future<Output = WriteResult> + Send;
@@ -125,6 +126,10 @@ impl<T: KvBackend> Dcs for KvDcs<T> {
             }
             cluster
         })
+    }
+
+    fn other_clusters(&self, timeout: Duration) -> BoxFuture<'_, Result<Vec<String>, DcsError>> {
+        Box::pin(self.backend.other_clusters(Deadline::after(timeout)))
     }
 
     fn acquire_leader(&self, timeout: Duration) -> BoxFuture<'_, WriteResult> {

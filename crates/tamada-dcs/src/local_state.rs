@@ -11,6 +11,9 @@ use tamada_wire::keys::{Entry, FAILSAFE, STATUS, member_key, status_json};
 
 use crate::Renewal;
 
+/// How many keys of a namespace are searched for other clusters.
+pub const NAMESPACE_SEARCH_LIMIT: u16 = 10_000;
+
 /// The key prefix of one cluster.
 #[derive(Clone, Debug)]
 pub struct Keys {
@@ -39,6 +42,18 @@ impl Keys {
             *last += 1;
         }
         (start, end)
+    }
+
+    /// The prefix one level up, which all clusters of the namespace share.
+    pub fn namespace(&self) -> Self {
+        Self::new(self.prefix.trim_end_matches('/').rsplit_once('/').map_or("", |(namespace, _)| namespace))
+    }
+
+    /// The other clusters that have an `initialize` key among `keys`.
+    pub fn other_clusters<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> Vec<String> {
+        let namespace = self.namespace();
+        let others = keys.filter(|key| self.relative(key).is_none());
+        others.filter_map(|key| Some(namespace.relative(key)?.strip_suffix("/initialize")?.to_owned())).collect()
     }
 }
 

@@ -60,6 +60,12 @@ pub struct Renewal {
 pub trait Dcs: Send + Sync {
     fn read(&self, freshness: Freshness, timeout: Duration) -> BoxFuture<'_, Result<Cluster, DcsError>>;
 
+    /// The names of the other clusters that share this one's namespace, for the message about a mistyped name.
+    fn other_clusters(&self, timeout: Duration) -> BoxFuture<'_, Result<Vec<String>, DcsError>> {
+        let _ = timeout;
+        Box::pin(std::future::ready(Ok(Vec::new())))
+    }
+
     /// Creates `/leader` with this member's name, under its lease. Also `Done` if the key already has this name and
     /// lease. The same name under another lease (a duplicate name, or this member before a restart) is a `Conflict`; a
     /// renewal takes such a key over.

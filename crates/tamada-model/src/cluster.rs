@@ -80,6 +80,12 @@ impl Cluster {
         self.leader_name().and_then(|name| self.member(name))
     }
 
+    /// The slot names of the members whose keys have expired, and whose slots the last leader retained.
+    pub fn absent_members(&self) -> impl Iterator<Item = &str> {
+        let is_present = |slot: &str| self.members.keys().any(|name| name.slot_name() == slot);
+        self.status.retain_slots.iter().map(String::as_str).filter(move |slot| !is_present(slot))
+    }
+
     /// The last history entry's timeline + 1; 1 for an empty history; unknown without the key. This is a lower bound,
     /// because a promotion may skip IDs.
     pub fn timeline(&self) -> Option<Timeline> {

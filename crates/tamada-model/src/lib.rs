@@ -4,6 +4,7 @@
 pub mod backup;
 pub mod cluster;
 pub mod controlled;
+pub mod diagnosis;
 pub mod document;
 pub mod failsafe;
 pub mod job;
@@ -25,6 +26,7 @@ pub mod version;
 
 pub use backup::*;
 pub use cluster::*;
+pub use diagnosis::*;
 pub use document::Document;
 pub use failsafe::*;
 pub use job::*;

@@ -93,6 +93,11 @@ impl SystemId {
         }
         text.parse().ok().map(Self)
     }
+
+    /// When initdb ran: it puts the seconds since 1970 into the upper half of the identifier.
+    pub fn created(self) -> crate::Wall {
+        crate::Wall::from_micros(i64::from((self.0 >> 32) as u32) * 1_000_000)
+    }
 }
 
 impl fmt::Display for SystemId {

@@ -75,6 +75,16 @@ impl WalBytes {
     pub fn bytes(self) -> u64 {
         self.0
     }
+
+    /// The amount in PostgreSQL's units: `7.3 MB`.
+    pub fn pretty(self) -> String {
+        let bytes = self.0;
+        let unit = [("GB", 1 << 30), ("MB", 1 << 20), ("kB", 1 << 10)].into_iter().find(|(_, unit)| bytes >= *unit);
+        unit.map_or_else(
+            || format!("{bytes} bytes"),
+            |(name, unit)| format!("{:.1} {name}", bytes as f64 / unit as f64),
+        )
+    }
 }
 
 impl fmt::Display for WalBytes {

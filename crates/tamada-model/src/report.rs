@@ -52,8 +52,7 @@ pub struct Report {
     pub next_cycle: Mono,
     /// The last cycle's status message.
     pub status_message: String,
-    /// The `Why:` and `Hint:` lines for the last decision; empty if the status message says it all.
-    pub explanation: String,
+    pub diagnosis: crate::Diagnosis,
 }
 
 /// The guard's status in REST responses and metrics.

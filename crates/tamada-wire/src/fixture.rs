@@ -122,7 +122,10 @@ fn report(name: &str, role: Role, facts: PostgresFacts) -> Report {
         action: None,
         next_cycle: now(),
         status_message: "no action. I am (a), the leader with the lock".into(),
-        explanation: String::new(),
+        diagnosis: tamada_model::Diagnosis::new(
+            tamada_model::Code::Leading,
+            tamada_model::Now { mono: now() - Duration::from_secs(600), wall: wall("2026-11-23 09:00:10+00:00") },
+        ),
     }
 }
 

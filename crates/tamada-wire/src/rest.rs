@@ -12,6 +12,7 @@ mod peer;
 mod progress;
 mod status;
 mod view;
+mod why;
 
 #[cfg(test)]
 mod tests;
@@ -24,3 +25,4 @@ pub use peer::parse_peer_status;
 pub use progress::{parse_progress, progress_document};
 pub use status::status_document;
 pub use view::{ReportedState, StatusView, TimedFlags};
+pub use why::{MemberWhy, WhyDocument, api_urls};

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use tamada_clock as clock;
 use tamada_config::CheckedConfig;
-use tamada_core::HeldLease;
+use tamada_core::{HeldLease, REPEAT_EXPLANATION};
 use tamada_dcs::{DcsError, Freshness};
 use tamada_log as log;
-use tamada_model::Cluster;
+use tamada_model::{Cluster, Code, Mono};
 use tamada_postgres::Postgres;
 
 use crate::configuration::Configuration;
@@ -27,8 +27,8 @@ pub struct DcsWait<'a> {
     log: &'a log::Handle,
     /// The longest lease under which a primary that is found running may still accept writes.
     lease: HeldLease,
-    /// The error that was logged last, so that it is not repeated every second.
-    logged: Option<String>,
+    /// The error that was logged last, and when, so that it is repeated once a minute and not every second.
+    logged: Option<(String, Mono)>,
 }
 
 impl<'a> DcsWait<'a> {
@@ -107,18 +107,27 @@ impl<'a> DcsWait<'a> {
                 return Err(FatalError(message));
             }
             DcsError::Refused(message) if self.time_left().is_zero() => return Err(self.fail(message).await),
-            DcsError::Refused(message) | DcsError::Unreachable(message) if self.logged.as_ref() == Some(&message) => {}
+            DcsError::Refused(message) | DcsError::Unreachable(message) if self.was_just_logged(&message) => {}
             DcsError::Refused(message) => {
                 tracing::error!("{message}");
-                self.logged = Some(message);
+                self.logged = Some((message, clock::now().mono));
             }
             DcsError::Unreachable(message) => {
                 tracing::warn!("Can not get cluster from dcs: {message}");
                 tracing::info!("waiting on {}", self.checked().dcs.name());
-                self.logged = Some(message);
+                let code = Code::DcsUnreachable;
+                tracing::info!(
+                    "Why: PostgreSQL and the REST API are started only after the DCS has been read [{code}]"
+                );
+                self.logged = Some((message, clock::now().mono));
             }
         }
         Ok(())
+    }
+
+    fn was_just_logged(&self, message: &str) -> bool {
+        let is_recent = |at: &Mono| clock::now().mono.since(*at) < REPEAT_EXPLANATION;
+        self.logged.as_ref().is_some_and(|(last, at)| last == message && is_recent(at))
     }
 
     /// For an agent that will never be able to use the DCS: stops a running primary before the agent exits.

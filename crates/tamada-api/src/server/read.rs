@@ -27,7 +27,7 @@ impl<D: AgentHandle> Server<D> {
                         self.refresher.refresh(&self.agent, Freshness::of_health_check).await
                     }
                     Read::Metrics => self.refresher.refresh(&self.agent, Freshness::of_metrics).await,
-                    Read::Liveness | Read::Cluster | Read::History | Read::Config | Read::Failsafe => {}
+                    Read::Liveness | Read::Cluster | Read::History | Read::Config | Read::Failsafe | Read::Why => {}
                 }
                 self.handle_read(endpoint, &request)
             }
@@ -66,6 +66,7 @@ impl<D: AgentHandle> Server<D> {
             Read::History => history(&report),
             Read::Config => config(&report),
             Read::Failsafe => failsafe(&report),
+            Read::Why => super::why::respond(&report, now),
             Read::Metrics => {
                 let body = rest::metrics_text(&report, now.mono).into();
                 ApiResponse::Body { status: StatusCode::OK, content_type: ContentType::Metrics, body }

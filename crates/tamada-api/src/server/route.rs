@@ -25,6 +25,7 @@ pub(super) enum Read {
     Config,
     Metrics,
     Failsafe,
+    Why,
 }
 
 /// Write endpoints are subject to access control.
@@ -47,6 +48,7 @@ impl Route {
     pub fn of(method: &Method, path: &str) -> Self {
         let segment = path.trim_start_matches('/').split('/').next().unwrap_or_default();
         let write = match (method.as_str(), segment) {
+            ("GET", "tamada") if path.trim_matches('/') == "tamada/why" => return Route::Read(Read::Why),
             ("GET", segment) => return Route::Read(Read::of(segment)),
             ("HEAD" | "OPTIONS", _) => return Route::HealthStatusOnly,
             ("PATCH", "config") => Write::PatchConfig,
@@ -93,6 +95,7 @@ mod tests {
             ("GET", "/patroni/x", Route::Read(Read::Status)),
             ("GET", "//cluster", Route::Read(Read::Cluster)),
             ("GET", "/switchover", Route::Read(Read::Health)),
+            ("GET", "/tamada/why", Route::Read(Read::Why)),
             ("HEAD", "/liveness", Route::HealthStatusOnly),
             ("OPTIONS", "/primary", Route::HealthStatusOnly),
             ("PATCH", "/config", Route::Write(Write::PatchConfig)),

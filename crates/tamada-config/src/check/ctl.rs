@@ -24,6 +24,8 @@ pub struct CtlSettings {
     pub ctl: CtlConfig,
     /// `citus.group`
     pub group: Option<i64>,
+    /// The name and `api_url` of the member that the file describes, if it is an agent's.
+    pub member: Option<(MemberName, String)>,
     retry_timeout: Duration,
 }
 
@@ -65,8 +67,15 @@ pub fn check_for_ctl(local: &LocalConfig, dcs_url: Option<&str>) -> Result<CtlSe
         dcs: dcs::dcs_config(&document),
         ctl: ctl(&document),
         group: integer(&document, "citus.group", None),
+        member: member(&document),
         retry_timeout: timing::DEFAULT.retry_timeout,
     })
+}
+
+fn member(document: &Document) -> Option<(MemberName, String)> {
+    let (name, restapi) = (text(document, "name")?, super::restapi::restapi(document));
+    let (host, _) = &restapi.connect_address;
+    (!host.is_empty()).then(|| (MemberName::new(name), super::member::api_url(&restapi)))
 }
 
 fn is_used_by_ctl(path: &str) -> bool {

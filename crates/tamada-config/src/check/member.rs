@@ -25,7 +25,7 @@ pub fn local_member(effective: &Document, restapi: &RestApiConfig, postgres: &Po
     }
 }
 
-fn api_url(restapi: &RestApiConfig) -> String {
+pub(super) fn api_url(restapi: &RestApiConfig) -> String {
     let scheme = if restapi.tls.cert.is_some() { "https" } else { "http" };
     let (host, port) = &restapi.connect_address;
     format!("{scheme}://{}/patroni", authority(host, *port))

@@ -65,6 +65,7 @@ impl Agent {
         match &end {
             JobEnd::Failed(why) => {
                 effects.push(Effect::Log(Note::error(format!("{} failed: {why}", self.state.job_name(&running.job)))));
+                self.state.record_failure(&running.job, why);
                 self.back_off_after_job(&running.job, now);
             }
             JobEnd::Deferred(why) => {
@@ -75,6 +76,9 @@ impl Agent {
             JobEnd::PrePromoteRefused | JobEnd::Cancelled => {}
         }
         self.update_from_job_end(&running.job, &end, effects);
+        if matches!(end, JobEnd::Done | JobEnd::StillStarting) {
+            self.state.forget_failure();
+        }
     }
 
     pub(super) fn job_view(&self) -> JobView {

@@ -3,9 +3,12 @@
 
 use std::time::Duration;
 
-use tamada_model::{Mono, Report};
+use tamada_model::Mono;
 
 use crate::types::decision::{Note, Reason};
+
+/// An explanation that stays true is logged again after this time, so that the end of the log always has it.
+pub const REPEAT_EXPLANATION: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub struct LogFilter {
@@ -13,7 +16,7 @@ pub struct LogFilter {
     last_message: Option<(Reason, String, Mono)>,
     last_without_message: Option<(Reason, Mono)>,
     notes: Vec<Note>,
-    last_explanation: String,
+    last_explanation: Option<(String, Mono)>,
 }
 
 impl LogFilter {
@@ -37,11 +40,15 @@ impl LogFilter {
         !repeats
     }
 
-    /// Whether to log the report's explanation: once when it changes, unless it is empty.
-    pub fn admits_explanation(&mut self, report: &Report) -> bool {
-        let changed = report.explanation != self.last_explanation;
-        self.last_explanation.clone_from(&report.explanation);
-        changed && !report.explanation.is_empty()
+    /// Whether to log the `Why:` and `Hint:` lines: at once when more than their numbers change, else once a minute.
+    pub fn admits_explanation(&mut self, lines: &str, now: Mono) -> bool {
+        let repeats = self.last_explanation.as_ref().is_some_and(|(last, at)| {
+            now.since(*at) < REPEAT_EXPLANATION && without_numbers(last).eq(without_numbers(lines))
+        });
+        if !repeats {
+            self.last_explanation = Some((lines.to_owned(), now));
+        }
+        !repeats && !lines.is_empty()
     }
 
     /// Whether to log a note that accompanies the status message.
@@ -60,5 +67,33 @@ fn counts_down(last: &Reason, now: &Reason) -> bool {
         (Reason::StillStarting { .. }, Reason::StillStarting { .. })
         | (Reason::RaceBackoff { .. }, Reason::RaceBackoff { .. }) => true,
         (_, _) => false,
+    }
+}
+
+/// The words of a text, except countdowns, sizes and WAL positions. A name such as `db2` is not a number.
+fn without_numbers(text: &str) -> impl Iterator<Item = &str> {
+    let is_number = |word: &str| word.starts_with(|c: char| c.is_ascii_digit());
+    text.split([' ', '(', ')']).filter(move |word| !is_number(word))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn explanations_repeat_once_a_minute_and_when_they_change() {
+        let mut filter = LogFilter::default();
+        for (second, lines, is_logged) in [
+            (0, "Why: 9.0 MB behind db1 (0/10 < 0/90)", true),
+            (10, "Why: 8.5 MB behind db1 (0/18 < 0/90)", false),
+            (59, "Why: 8.5 MB behind db1 (0/18 < 0/90)", false),
+            (60, "Why: 8.5 MB behind db1 (0/18 < 0/90)", true),
+            (61, "Why: 8.5 MB behind db2 (0/18 < 0/90)", true),
+            (62, "", false),
+            (63, "Why: 8.5 MB behind db2 (0/18 < 0/90)", true),
+        ] {
+            let now = Mono::new(Duration::from_secs(second));
+            assert_eq!(filter.admits_explanation(lines, now), is_logged, "at {second} s");
+        }
     }
 }

@@ -2,18 +2,37 @@
 
 use std::sync::Arc;
 
-use tamada_model::{Member, Now, Report};
+use tamada_model::{Code, Diagnosis, Member, Now, Report, Severity};
+
+use crate::types::explain::diagnose;
 
 use super::{Agent, Effect, report};
 
 impl Agent {
     pub(super) fn publish_report(&mut self, now: Now, effects: &mut Vec<Effect>) {
         self.published.lease_end = self.state.lease.map(|lease| lease.ends_at());
+        self.update_diagnosis(now);
         let report = self.report(now);
-        if self.status.log_filter.admits_explanation(&report) {
-            effects.push(Effect::LogExplanation(report.explanation.clone()));
+        let lines = report.diagnosis.log_lines();
+        if !self.exited && self.status.log_filter.admits_explanation(&lines, now.mono) {
+            effects.push(Effect::LogExplanation(lines));
         }
         effects.push(Effect::PublishReport(Arc::new(report)));
+    }
+
+    /// Explains the last decision. `since` is kept for as long as the code stays the same.
+    pub(super) fn update_diagnosis(&mut self, now: Now) {
+        let decided = self.status.reason.as_ref().zip(self.observed.as_deref());
+        let Some(mut diagnosis) = decided.and_then(|(reason, seen)| diagnose(reason, &self.view(seen, now))) else {
+            return;
+        };
+        if let Some(last) = self.status.diagnosis.as_ref().filter(|last| last.code == diagnosis.code) {
+            diagnosis.since = last.since;
+        }
+        if diagnosis.code.severity() == Severity::Fatal {
+            self.status.fatal.get_or_insert_with(|| diagnosis.clone());
+        }
+        self.status.diagnosis = Some(diagnosis);
     }
 
     /// Publishes at once, not at the end of the cycle, when the lease is lost or ends sooner than last published.
@@ -40,7 +59,7 @@ impl Agent {
             last_read: self.dcs.last_read.as_ref(),
             job: self.job_view(),
             armed: self.fencing.armed,
-            reason: self.status.reason.as_ref(),
+            diagnosis: self.status.diagnosis.clone().unwrap_or_else(|| Diagnosis::new(Code::AgentStarting, now)),
             status_message: &self.status.message,
             next_cycle: now.mono + self.cycle_interval(),
         })

@@ -4,13 +4,11 @@
 use std::sync::Arc;
 
 use tamada_model::{
-    AgentVersion, Cluster, DataDir, FailsafeMode, GuardMode, GuardStatus, Job, Live, Lsn, Member, Mono, PostgresFacts,
-    Probe, Process, Report, Role, State, SynchronousMode, Tags, Timeline, TimelineFingerprint, Wall,
+    AgentVersion, Cluster, DataDir, Diagnosis, FailsafeMode, GuardMode, GuardStatus, Job, Live, Lsn, Member, Mono,
+    PostgresFacts, Probe, Process, Report, Role, State, SynchronousMode, Tags, Timeline, TimelineFingerprint, Wall,
 };
 
 use crate::rules::failsafe;
-use crate::types::decision::Reason;
-use crate::types::explain;
 use crate::types::fencing::{GuardState, WatchdogState};
 use crate::types::lease::Grantor;
 use crate::types::state::{AgentState, Bootstrap, CaughtUp, CheckpointAfterPromote};
@@ -33,7 +31,7 @@ pub struct ReportInputs<'a> {
     pub last_read: Option<&'a LastRead>,
     pub job: JobView,
     pub armed: Option<Arm>,
-    pub reason: Option<&'a Reason>,
+    pub diagnosis: Diagnosis,
     pub status_message: &'a str,
     pub next_cycle: Mono,
 }
@@ -70,10 +68,7 @@ pub fn report(inputs: &ReportInputs<'_>) -> Report {
         action: action(inputs.state, &inputs.job),
         next_cycle: inputs.next_cycle,
         status_message: inputs.status_message.to_owned(),
-        explanation: inputs
-            .reason
-            .map(|reason| explain::log_lines(reason, inputs.seen.map(|seen| &seen.postgres.probe), &inputs.setup.me))
-            .unwrap_or_default(),
+        diagnosis: inputs.diagnosis.clone(),
     }
 }
 

@@ -63,6 +63,7 @@ impl Agent {
         if runs && self.running.is_none() {
             if postgres.probe.live().is_some() {
                 self.state.start = StartAttempt::default();
+                self.state.forget_failure();
                 if self.state.divergence.rewind == Rewind::Done {
                     self.state.divergence.rewind = Rewind::Unchecked;
                 }

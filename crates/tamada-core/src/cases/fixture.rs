@@ -306,7 +306,7 @@ impl Fixture {
                 }
                 Step::Decided(decision) => match (&decision.verdict, self.renewal.take()) {
                     (Verdict::Renew, Some(outcome)) => self.renewed(outcome, &mut seen.gathered),
-                    (_, _) => return render::decision(&decision, &plan(&decision, &view), &self.me),
+                    (_, _) => return render::decision(&decision, &plan(&decision, &view), &view),
                 },
             }
         }

@@ -1,22 +1,27 @@
 //! Renders decisions and effects as the output lines of a text case.
 
 use tamada_model::{
-    CheckpointFirst, CloneSource, ConsumerHistory, Job, LeaderTimeline, Me, Member, MemberName, SlotConsumer,
+    CheckpointFirst, CloneSource, ConsumerHistory, Job, LeaderTimeline, Member, MemberName, Severity, SlotConsumer,
     SlotPlace, SlotPlan, Status, Stop, StopMode, Upstream,
 };
 
 use crate::agent::plan::{Action, Plan, Then};
 use crate::types::action::{Command, DcsWrite, WriteOutcome};
 use crate::types::decision::{Decision, Fact, Note, NoteLevel, Verdict};
-use crate::types::explain::{explanation, hint};
+use crate::types::explain::diagnose;
+use crate::types::view::View;
 
-pub fn decision(decision: &Decision, plan: &Plan, me: &Me) -> Vec<String> {
+pub fn decision(decision: &Decision, plan: &Plan, view: &View<'_>) -> Vec<String> {
     let mut lines = vec![format!("{} because {:?}", verdict(&decision.verdict), decision.reason)];
     if let Some(message) = &plan.status_message {
         lines.push(format!("status: {message}"));
     }
-    lines.extend(explanation(&decision.reason).map(|why| format!("why: {why}")));
-    lines.extend(hint(&decision.reason, me).map(|hint| format!("hint: {hint}")));
+    if let Some(diagnosis) = diagnose(&decision.reason, view) {
+        let code = diagnosis.code;
+        assert!(diagnosis.cause.is_some() || code.severity() < Severity::Warning, "{code} has no cause: {lines:?}");
+        lines.extend(diagnosis.cause.map(|cause| format!("why: {cause} [{code}]")));
+        lines.extend(diagnosis.hint.map(|hint| format!("hint: {hint}")));
+    }
     lines.extend(plan.notes.iter().map(note));
     lines.extend(plan.actions.iter().map(|act| format!("action: {}", self::act(act))));
     lines.extend(plan.housekeeping.iter().map(|act| format!("housekeeping: {}", self::act(act))));

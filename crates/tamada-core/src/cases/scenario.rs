@@ -52,6 +52,7 @@ pub struct Scenario {
     guarded: bool,
     /// Whether arming and disarming the guard appear in the output.
     shows_guard_commands: bool,
+    shows_explanations: bool,
     /// The lease end in the last published report, if reports appear in the output.
     reports: Option<Option<Mono>>,
 }
@@ -78,6 +79,7 @@ impl Scenario {
             slots: String::new(),
             guarded: false,
             shows_guard_commands: false,
+            shows_explanations: false,
             reports: None,
         }
     }
@@ -138,6 +140,10 @@ impl Scenario {
         let mut tokens = Tokens::new(tokens);
         match key {
             "notification" => Some(Event::Wake),
+            "show explanations" => {
+                self.shows_explanations = true;
+                None
+            }
             "guard" => Some(Event::Guard(parse::guard(&mut tokens))),
             "watchdog" => Some(Event::Watchdog(parse::watchdog(&mut tokens))),
             "shutdown" => Some(Event::Shutdown),
@@ -381,6 +387,7 @@ impl Scenario {
             Effect::Reply(_, reply) => self.emit(format!("replies {}: {}", reply.status, body(reply.body))),
             Effect::Log(note) => self.emit(render::note(&note)),
             Effect::LogStatus(message) => self.emit(format!("status: {message}")),
+            Effect::LogExplanation(lines) if self.shows_explanations => lines.lines().for_each(|line| self.emit(line)),
             Effect::LogExplanation(_) => {}
             Effect::PublishReport(report) => self.reported(report.lease_until),
             Effect::PublishMember { record, .. } => {

@@ -251,7 +251,7 @@ fn data_loss_note(view: &View<'_>) -> Option<Note> {
         0 => Note::info(format!("{start} last reported {reported}, and any commits on it after {from} are lost")),
         _ => Note::warning(format!(
             "{start} last reported {reported}, so at least {} of WAL is lost",
-            crate::types::explain::size(reported - from)
+            (reported - from).pretty()
         )),
     })
 }

@@ -1,12 +1,20 @@
 //! The status message that each HA cycle logs. The wording is Patroni's, because operators and Patroni's acceptance
-//! tests search for it. The `Why:` line that follows it comes from `explain.rs`.
+//! tests search for it. The `Why:` line that follows it comes from `explain`.
 
 use crate::types::decision::{InStandbyCluster, Reason};
 use crate::types::fencing::FencingDevice;
 
 /// The status message for `reason`; `None` for intermediate steps that Patroni does not log.
-#[allow(clippy::too_many_lines, reason = "a table with one row per variant")]
 pub fn status_message(reason: &Reason, me: &str) -> Option<String> {
+    with_lock(reason, me)
+        .or_else(|| with_leader(reason, me))
+        .or_else(|| without_leader(reason, me))
+        .or_else(|| without_data(reason, me))
+        .or_else(|| in_transition(reason))
+}
+
+/// This member holds the lock.
+fn with_lock(reason: &Reason, me: &str) -> Option<String> {
     let text = match reason {
         Reason::LeaderWithLock | Reason::PromotionUnderWay => {
             format!("no action. I am ({me}), the leader with the lock")
@@ -15,16 +23,6 @@ pub fn status_message(reason: &Reason, me: &str) -> Option<String> {
         Reason::PromotingAfterRace => "promoted self to leader by acquiring session lock".into(),
         Reason::LockWithoutElection => "released leader lock because it was not won in the current leader race".into(),
         Reason::PromotingWithLock => "promoted self to leader because I had the session lock".into(),
-        Reason::LeaseDue
-        | Reason::PositionUnpublished
-        | Reason::StatusChanged
-        | Reason::PreparingSyncReplication
-        | Reason::DetachingFromUpstream { .. }
-        | Reason::LockIsFree
-        | Reason::ClaimingInitialize
-        | Reason::ClusterInitialized
-        | Reason::Demoted
-        | Reason::ReleasingKey => return None,
         Reason::PostgresUnresponsive { .. } => "Error communicating with PostgreSQL. Will try again later".into(),
         Reason::RenewalRefused { paused: true, was_primary: true } => {
             "continue to run as primary after failing to update leader lock in DCS".into()
@@ -52,6 +50,14 @@ pub fn status_message(reason: &Reason, me: &str) -> Option<String> {
             "released leader lock because there is no guard".into()
         }
         Reason::RequestedDemotion { kind, .. } => format!("{}: demoting myself", kind.full_name()),
+        _ => return None,
+    };
+    Some(text)
+}
+
+/// Another member holds the lock, or the cluster is paused.
+fn with_leader(reason: &Reason, me: &str) -> Option<String> {
+    let text = match reason {
         Reason::Following { leader }
         | Reason::Repointing { leader, .. }
         | Reason::DivergenceUnknown { leader, .. }
@@ -94,6 +100,14 @@ pub fn status_message(reason: &Reason, me: &str) -> Option<String> {
             format!("Copying logical slots ['{}'] from the primary", slots.join("', '"))
         }
         Reason::DivergedBeyondRewind => "reinitializing due to diverged timelines".into(),
+        _ => return None,
+    };
+    Some(text)
+}
+
+/// No member holds the lock, or the DCS is unreachable.
+fn without_leader(reason: &Reason, me: &str) -> Option<String> {
+    let text = match reason {
         Reason::NotAllowedToPromote { was_primary: false } => {
             "following a different leader because I am not allowed to promote".into()
         }
@@ -119,6 +133,14 @@ pub fn status_message(reason: &Reason, me: &str) -> Option<String> {
         Reason::DcsUnreachableLeaseEnding { .. } => {
             "demoted self because DCS is not accessible and I was a leader".into()
         }
+        _ => return None,
+    };
+    Some(text)
+}
+
+/// The data directory is empty, unreadable or from another cluster.
+fn without_data(reason: &Reason, me: &str) -> Option<String> {
+    let text = match reason {
         Reason::InitializeWon => "trying to bootstrap a new cluster".into(),
         Reason::InitializeLost => "failed to acquire initialize lock".into(),
         Reason::CloneFrom { source, is_leader } => {
@@ -153,6 +175,14 @@ pub fn status_message(reason: &Reason, me: &str) -> Option<String> {
         Reason::BootstrapFailed | Reason::BootstrapAbandoned => {
             "removing initialize key after failed attempt to bootstrap the cluster".into()
         }
+        _ => return None,
+    };
+    Some(text)
+}
+
+/// PostgreSQL is down, starting or stopping.
+fn in_transition(reason: &Reason) -> Option<String> {
+    let text = match reason {
         Reason::FailingOverAfterCrash => "stopped PostgreSQL to fail over after a crash".into(),
         Reason::StartingPrimaryAfterFailure => "starting primary after failure".into(),
         Reason::StartingAsSecondary | Reason::StartingBeforeRewind => "starting as a secondary".into(),
@@ -188,6 +218,7 @@ pub fn status_message(reason: &Reason, me: &str) -> Option<String> {
         Reason::ShuttingDown => "shutting down".into(),
         Reason::ShuttingDownPaused => "Leader key is not deleted and Postgresql is not stopped due paused state".into(),
         Reason::RestartInitiated => "restart initiated".into(),
+        _ => return None,
     };
     Some(text)
 }

@@ -41,6 +41,7 @@ pub const SCHEDULED: &str = "scheduled";
 pub const SET: &str = "set";
 pub const TIMEOUT: &str = "timeout";
 pub const TIMESTAMP: &str = "timestamp";
+pub const URL: &str = "url";
 pub const USERNAME: &str = "username";
 pub const WAIT: &str = "wait";
 pub const WATCH: &str = "watch";
@@ -76,6 +77,16 @@ fn inspection() -> Vec<Command> {
         ]),
         command("topology", "List the members as a replication tree", [clusters(), group()]).args(watch()),
         command("history", "List the past failovers and switchovers", [cluster(), group(), format()]),
+        command("why", "Explain what each member is doing, and what would help", [cluster(), members(), group()]).args(
+            [
+                format().value_parser(Kind::OneOf(&["pretty", "json", "yaml", "yml"])),
+                option(
+                    URL,
+                    "URL",
+                    "If the DCS is down, ask this REST API for the members; default: the configured member's",
+                ),
+            ],
+        ),
         command("show-config", "Print the dynamic configuration", [cluster(), group()]),
         command("dsn", "Print the host and port of a member, by default the leader", [cluster(), group()])
             .args([role(), member()]),

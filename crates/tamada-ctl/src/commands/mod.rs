@@ -16,6 +16,7 @@ mod show_config;
 mod store;
 mod switchover;
 mod version;
+mod why;
 
 use crate::cli::Args;
 use crate::context::Context;
@@ -47,6 +48,7 @@ pub async fn run(ctx: &mut Context, command: &str, args: &Args) -> Result<(), Fa
         "switchover" => switchover::run(ctx, args, switchover::Action::Switchover).await,
         "topology" => list::topology(ctx, args).await,
         "version" => version::run(ctx, args).await,
+        "why" => why::run(ctx, args).await,
         // Reached only if `cli` defines a command that is missing here.
         unknown => Err(Failure::Command(format!("{unknown} is not available"))),
     }

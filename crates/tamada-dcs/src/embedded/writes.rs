@@ -2,7 +2,7 @@
 
 use tamada_model::{Cluster, KeyVersion};
 use tamada_net::clock::Deadline;
-use tamada_raft::{KeyValue, Keys, Op, Range, Txn};
+use tamada_raft::{KeyValue, Keys, Op, Part, Range, Txn};
 use tamada_wire::keys::{Entry, parse_cluster};
 
 use super::backend::Embedded;
@@ -11,7 +11,7 @@ use super::ops::{
 };
 use super::request::{RequestError, done, write_result};
 use crate::kv::KeyOps;
-use crate::local_state::Published;
+use crate::local_state::{NAMESPACE_SEARCH_LIMIT, Published};
 use crate::{DcsError, Freshness, WriteResult};
 
 impl KeyOps for Embedded {
@@ -22,6 +22,14 @@ impl KeyOps for Embedded {
         let entries: Vec<_> = kvs.iter().filter_map(|kv| self.entry(kv)).collect();
         self.local.forget_overwritten(&entries);
         Ok(parse_cluster(entries))
+    }
+
+    async fn other_clusters(&self, deadline: Deadline) -> Result<Vec<String>, DcsError> {
+        let ((from, to), limit) = (self.local.keys.namespace().whole_range(), NAMESPACE_SEARCH_LIMIT.into());
+        let range = Range { limit, part: Part::KeysOnly, ..Range::of(Keys::Between(from.into(), to.into())) };
+        let found = self.read_ranges(vec![range], Freshness::Linearizable, deadline).await;
+        let kvs = found.map_err(RequestError::into_error)?.pop().unwrap_or_default().kvs;
+        Ok(self.local.keys.other_clusters(kvs.iter().map(|kv| &kv.key[..])))
     }
 
     async fn touch(&self, value: String, deadline: Deadline) -> WriteResult {

@@ -14,7 +14,7 @@ use super::client::{RequestError, Response, locked};
 use super::lease::{KeptAlive, LeaseId};
 use super::ops::{LastOp, delete, get, has_value, is_absent, is_at, last_op, put, revision, to_version, txn};
 use crate::kv::KeyOps;
-use crate::local_state::Published;
+use crate::local_state::{NAMESPACE_SEARCH_LIMIT, Published};
 use crate::{DcsError, Freshness, WriteResult};
 
 impl KeyOps for Etcd {
@@ -31,6 +31,13 @@ impl KeyOps for Etcd {
         let entries: Vec<_> = kvs.iter().filter_map(|kv| self.entry(kv)).collect();
         self.local.forget_overwritten(&entries);
         Ok(parse_cluster(entries))
+    }
+
+    async fn other_clusters(&self, deadline: Deadline) -> Result<Vec<String>, DcsError> {
+        let ((key, range_end), limit) = (self.local.keys.namespace().whole_range(), NAMESPACE_SEARCH_LIMIT.into());
+        let request = RangeRequest { key, range_end, limit, keys_only: true, ..RangeRequest::default() };
+        let kvs = self.client.call(request, deadline).await.map_err(RequestError::into_error)?.reply.kvs;
+        Ok(self.local.keys.other_clusters(kvs.iter().map(|kv| &kv.key[..])))
     }
 
     async fn touch(&self, value: String, deadline: Deadline) -> WriteResult {

@@ -163,7 +163,7 @@ mod tests {
     fn status_message_does_not_exempt_a_member() {
         let (invariant, mut world) = without_a();
         let mut report = (**world.members[C.0].report.as_ref().expect("the agent has published a report")).clone();
-        report.explanation = "reinitialize this member".to_owned();
+        report.diagnosis.hint = Some("reinitialize this member".to_owned());
         world.members[C.0].report = Some(report.into());
         assert!(invariant.check_new_holder(B, &world).is_err());
     }

@@ -271,7 +271,7 @@ impl World {
     }
 
     fn reports(&self, host: Host, phrase: &str) -> bool {
-        self.members[host.0].report.as_ref().is_some_and(|report| report.explanation.contains(phrase))
+        self.members[host.0].report.as_ref().is_some_and(|report| report.diagnosis.log_lines().contains(phrase))
     }
 
     /// The impasse of a replica that has diverged or is about to and cannot be rewound, needs WAL that the leader has
@@ -335,7 +335,7 @@ impl World {
     /// Adds each member's own explanation to the trace.
     pub(super) fn trace_reasons(&mut self) {
         for member in &self.members {
-            let reason = member.report.as_ref().map_or("no report", |report| &report.explanation);
+            let reason = member.report.as_ref().map_or("no report".to_owned(), |report| report.diagnosis.log_lines());
             self.trace.record(self.now, Some(member.host), || reason.replace('\n', " "));
         }
     }
@@ -478,7 +478,7 @@ mod tests {
         world.freeze_agents();
         for member in &mut world.members {
             let mut report = (**member.report.as_ref().expect("the agent has published a report")).clone();
-            report.explanation = "reinitialize this member, or name it in a manual failover".to_owned();
+            report.diagnosis.hint = Some("reinitialize this member, or name it in a manual failover".to_owned());
             member.report = Some(report.into());
         }
         world.dcs.delete_raw("leader", world.now);

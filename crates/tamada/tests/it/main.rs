@@ -47,3 +47,4 @@ mod tls_warnings;
 mod upgrade;
 mod voters;
 mod watchdog;
+mod why;

@@ -52,6 +52,16 @@ pub struct AgentState {
     pub scheduled_restart: Option<ScheduledRestart>,
     /// The cluster was paused at the last read. The end of a pause resets the divergence check.
     pub was_paused: bool,
+    /// For the diagnosis only. Cleared when a job succeeds or PostgreSQL runs, unless the failure still has an effect.
+    pub last_failure: Option<JobFailure>,
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub struct JobFailure {
+    pub job: Job,
+    pub error: String,
+    /// How many jobs of this kind have failed in a row.
+    pub attempts: u32,
 }
 
 /// State for the time in which this member holds the lock. The fields end at different steps of a promotion or
@@ -399,6 +409,19 @@ impl AgentState {
     pub fn job_name(&self, job: &Job) -> String {
         let follows_demotion = self.start.restart_as == RestartAs::Standby && matches!(job, Job::StartStandby { .. });
         if follows_demotion { "starting after demotion".into() } else { job.text() }
+    }
+
+    pub fn record_failure(&mut self, job: &Job, error: &str) {
+        let same_kind = |last: &JobFailure| std::mem::discriminant(&last.job) == std::mem::discriminant(job);
+        let attempts = self.last_failure.take().filter(same_kind).map_or(1, |last| last.attempts.saturating_add(1));
+        self.last_failure = Some(JobFailure { job: job.clone(), error: error.to_owned(), attempts });
+    }
+
+    /// A failed bootstrap or rewind is kept, because PostgreSQL may run after it without the problem being solved.
+    pub fn forget_failure(&mut self) {
+        if self.bootstrap.stage != Some(Bootstrap::Failed) && self.divergence.rewind != Rewind::Failed {
+            self.last_failure = None;
+        }
     }
 
     /// Whether the lock was released during the current demotion. PostgreSQL accepts no more writes then, even if it

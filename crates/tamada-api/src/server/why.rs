@@ -1,0 +1,47 @@
+//! `GET /tamada/why`: the diagnosis in the agent's last report.
+
+use hyper::StatusCode;
+use tamada_model::{Code, Diagnosis, Mono, Now, Report, Wall, rough_duration};
+use tamada_wire::rest::WhyDocument;
+
+use super::response::ApiResponse;
+
+pub(super) fn respond(report: &Report, now: Now) -> ApiResponse {
+    let diagnosis = stalled(report, now).unwrap_or_else(|| report.diagnosis.clone());
+    ApiResponse::json(StatusCode::OK, &WhyDocument::new(report, &diagnosis, now.mono).to_json())
+}
+
+/// The REST thread outlives an HA cycle that hangs, and must not present that cycle's last diagnosis as current.
+fn stalled(report: &Report, now: Now) -> Option<Diagnosis> {
+    let overdue = Some(now.mono.since(report.next_cycle)).filter(|overdue| *overdue >= report.ttl)?;
+    Some(Diagnosis {
+        cause: Some(format!(
+            "the HA cycle is overdue by {}; its last code was {}",
+            rough_duration(overdue),
+            report.diagnosis.code
+        )),
+        hint: Some("check this host's disks and load, and restart the agent if it does not recover".into()),
+        ..Diagnosis::new(Code::AgentStalled, earlier(now, report.next_cycle))
+    })
+}
+
+fn earlier(now: Now, mono: Mono) -> Now {
+    let micros = i64::try_from(now.mono.since(mono).as_micros()).unwrap_or_default();
+    Now { mono, wall: Wall::from_micros(now.wall.micros() - micros) }
+}
+
+#[cfg(test)]
+mod tests {
+    use tamada_wire::fixture;
+
+    use super::*;
+
+    #[test]
+    fn a_cycle_that_is_overdue_by_one_ttl_replaces_the_diagnosis() {
+        let report = fixture::leader();
+        let after = |overdue| stalled(&report, Now { mono: report.next_cycle + overdue, ..Now::default() });
+        assert_eq!(after(report.ttl / 2), None);
+        let lines = after(report.ttl).unwrap().log_lines();
+        assert!(lines.starts_with("Why: the HA cycle is overdue by 30 s; its last code was leading [agent-stalled]"));
+    }
+}

@@ -1,0 +1,72 @@
+//! Explanations for a member that holds the lock, loses it or gives it up, and for an unreachable DCS.
+
+use tamada_model::{FailoverKind, MemberName};
+
+use crate::types::decision::Reason;
+use crate::types::view::View;
+
+use super::{Text, race, resume, why};
+
+const CHECK_DCS: &str = "start the DCS nodes, or repair the network to them; check with `tamadactl store status` or \
+                         `etcdctl endpoint status`";
+
+pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
+    Some(match reason {
+        Reason::LockWithoutElection => {
+            why("the request for the leader lock was applied late, and another member may have been the leader since")
+        }
+        Reason::RenewalRefused { .. }
+        | Reason::LostLeaderBeforePromote
+        | Reason::LostLockDuring { .. }
+        | Reason::LostLockWhileStarting => match view.cluster().and_then(|cluster| cluster.leader_name()) {
+            Some(leader) if *leader != view.me.name => why(format!("{leader} holds the leader lock")),
+            Some(_) | None => why("the leader lock has expired or belongs to another member"),
+        },
+        Reason::PrimaryWithoutLock { leader } => why(format!("{leader} holds the leader lock")),
+        Reason::NotPrimaryWhilePaused => {
+            why("the cluster is paused, so only a requested candidate is promoted").hint(resume(view))
+        }
+        Reason::PrePromoteRefused => {
+            why("after a pre_promote failure this member skips the leader race for one ttl").hint(race::FIX_PRE_PROMOTE)
+        }
+        Reason::FencingUnavailable { by, reason, .. } => race::fencing_unavailable(*by, reason),
+        Reason::LeaseTooShortToPromote { left } => {
+            why(format!("only {left:.1?} of the leader lock's ttl is left; renewing it before promoting"))
+        }
+        Reason::RequestedDemotion { kind, to } => why(requested_demotion(*kind, to.as_ref())),
+        Reason::ShutDownButKept { needed, .. } => why(format!(
+            "PostgreSQL has shut down and is still archiving; the leader lock is released when a standby has WAL up to \
+             {needed} or the postmaster exits"
+        )),
+        Reason::WaitingForSuccessorsWal { needed } => {
+            why(format!("the leader lock is released when a standby has the shutdown checkpoint at {needed}"))
+        }
+        Reason::SwitchoverAbandoned { needed: Some(needed) } => {
+            why(format!("no standby has the shutdown checkpoint at {needed}, so a switchover could lose commits"))
+        }
+        Reason::SwitchoverAbandoned { needed: None } => {
+            why("PostgreSQL did not shut down cleanly, so no successor is known to have all commits")
+        }
+        Reason::DcsUnreachable { reason } => why(reason).hint(CHECK_DCS),
+        Reason::DcsUnreachableLeaseValid { reason, timeout } => {
+            why(format!("{reason}; this primary is demoted in {timeout:.1?} unless it can renew the leader lock"))
+                .hint(CHECK_DCS)
+        }
+        Reason::DcsUnreachableLeaseEnding { reason } => {
+            why(format!("the leader lock is about to expire and could not be renewed: {reason}")).hint(CHECK_DCS)
+        }
+        Reason::LeadingByFailsafe { reason } | Reason::LeadingByFailsafeQuorum { reason } => {
+            why(format!("the leader lock cannot be renewed: {reason}")).hint(CHECK_DCS)
+        }
+        Reason::DcsUnreachableRestartingReadOnly => why("restarting the demoted primary as a read-only standby"),
+        _ => return None,
+    })
+}
+
+fn requested_demotion(kind: FailoverKind, to: Option<&MemberName>) -> String {
+    let what = kind.full_name();
+    match to {
+        Some(to) => format!("a {what} to {to} was requested"),
+        None => format!("a {what} to any eligible member was requested"),
+    }
+}

@@ -1,0 +1,98 @@
+//! Explains a decision: its stable code, the cause with names and numbers, and what an operator can do.
+//!
+//! `code.rs` has the exhaustive match over [`Reason`]. The texts are in one file per group of situations. The text cases
+//! fail for a warning that has no cause.
+
+mod code;
+mod data;
+mod leader;
+mod postgres;
+mod race;
+mod replica;
+
+use tamada_model::{Cluster, Code, Diagnosis, Lsn, MemberName, Probe, Severity};
+
+use crate::types::decision::Reason;
+use crate::types::view::View;
+
+/// The diagnosis, as of now; `None` for an intermediate step, during which the previous diagnosis stays true.
+pub fn diagnose(reason: &Reason, view: &View<'_>) -> Option<Diagnosis> {
+    let code = code::of(reason, view)?;
+    let tables = [leader::explain, replica::explain, race::explain, data::explain, postgres::explain];
+    let text = || tables.iter().find_map(|explain| explain(reason, view));
+    let (code, text) = match postgres::retried_failure(view).filter(|_| code.severity() == Severity::Info) {
+        Some((code, text)) => (code, Some(text)),
+        None => (code, text()),
+    };
+    let (cause, hint) = text.map_or((None, None), |text| (Some(text.cause), text.hint));
+    let mut diagnosis = Diagnosis { code, since: view.now, cause, hint };
+    if !matches!(reason, Reason::PostgresUnresponsive { .. }) {
+        add_query_failure(&mut diagnosis, view);
+    }
+    Some(diagnosis)
+}
+
+/// A failed monitoring query is usually the real cause, and a member that has one is not healthy.
+fn add_query_failure(diagnosis: &mut Diagnosis, view: &View<'_>) {
+    let Probe::Failed { error } = &view.postgres().probe else { return };
+    let Text { cause, hint } = postgres::query_failure(error);
+    diagnosis.cause = Some(diagnosis.cause.iter().chain([&cause]).cloned().collect::<Vec<_>>().join("; "));
+    if diagnosis.code.severity() == Severity::Ok {
+        (diagnosis.code, diagnosis.hint) = (Code::PostgresUnresponsive, hint);
+    }
+}
+
+/// The texts of a `Why:` and a `Hint:` line.
+struct Text {
+    cause: String,
+    hint: Option<String>,
+}
+
+fn why(cause: impl Into<String>) -> Text {
+    Text { cause: cause.into(), hint: None }
+}
+
+impl Text {
+    fn hint(self, hint: impl Into<String>) -> Self {
+        Self { hint: Some(hint.into()), ..self }
+    }
+}
+
+fn behind(whom: &str, mine: Lsn, theirs: Lsn) -> String {
+    format!("{} behind {whom} ({mine} < {theirs})", (theirs - mine).pretty())
+}
+
+fn list<'n>(names: impl IntoIterator<Item = &'n MemberName>) -> String {
+    names.into_iter().map(MemberName::as_str).collect::<Vec<_>>().join(", ")
+}
+
+fn reinitialize(view: &View<'_>) -> String {
+    format!("reinitialize this member: tamadactl reinit {} {}", view.me.scope, view.me.name)
+}
+
+fn resume(view: &View<'_>) -> String {
+    format!("when the maintenance is over: tamadactl resume {}", view.me.scope)
+}
+
+fn ask(member: &MemberName, view: &View<'_>) -> String {
+    format!("tamadactl why {} {member}", view.me.scope)
+}
+
+/// The last member that held the lock, if this agent saw it or a key names it.
+fn former_leader<'a>(view: &View<'a>) -> Option<&'a MemberName> {
+    let seen = view.state.race.cluster_with_leader.as_deref().and_then(Cluster::leader_name);
+    let cluster = view.cluster();
+    seen.or_else(|| cluster?.sync.as_ref()?.value.leader.as_ref())
+        .or_else(|| cluster?.history.as_ref()?.value.last()?.new_leader.as_ref())
+}
+
+/// The members to start when the cluster lacks a leader: the former leader or else, because no key names the leader of
+/// the first timeline, the absent members. `None` if no other member is known.
+fn members_to_start(view: &View<'_>) -> Option<String> {
+    if let Some(leader) = former_leader(view).filter(|leader| **leader != view.me.name) {
+        return Some(leader.to_string());
+    }
+    let own = view.me.name.slot_name();
+    let absent: Vec<&str> = view.cluster()?.absent_members().filter(|slot| *slot != own).collect();
+    (!absent.is_empty()).then(|| absent.join(" and "))
+}

@@ -1,0 +1,253 @@
+//! Explanations for a member that does not take the free lock.
+
+use tamada_model::{Lsn, MemberName, PeerResponse, Timeline, WalBytes};
+
+use crate::types::decision::{Ineligible, Reason};
+use crate::types::fencing::FencingDevice;
+use crate::types::state::CaughtUp;
+use crate::types::view::View;
+
+use super::{Text, ask, behind, data, former_leader, list, members_to_start, postgres, resume, why};
+
+pub(super) const FIX_PRE_PROMOTE: &str = "fix postgresql.pre_promote; its output and exit code are in the agent's log";
+const DISCARDS: &str = "promoting it would discard the former leader's timeline";
+
+pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
+    Some(match reason {
+        Reason::PausedWithoutUpstream { .. } | Reason::PausedPrimaryWithoutLock { .. }
+            if let Some(text) = data::changed_system_id(view) =>
+        {
+            text
+        }
+        Reason::PausedWithoutUpstream { ineligible: None } => {
+            why("the cluster is paused, so the agent does not change this member's upstream").hint(resume(view))
+        }
+        Reason::PausedPrimaryWithoutLock { ineligible: None } => {
+            why("the cluster is paused; without the leader lock this primary is demoted when the cluster is resumed")
+        }
+        Reason::PausedWithoutUpstream { ineligible: Some(reason) }
+        | Reason::PausedPrimaryWithoutLock { ineligible: Some(reason) }
+        | Reason::NotHealthiest { reason, .. } => without_leader(reason, view),
+        Reason::NotAllowedToPromote { .. } => without_leader(&Ineligible::NoFailover, view),
+        Reason::FollowingAfterLostRace { leader, .. } => why(format!("{leader} took the leader lock first")),
+        Reason::RaceBackoff { .. } => {
+            why("primary_race_backoff gives the former leader time to retake the lock after a DCS outage")
+        }
+        Reason::LockNotObtained => why("the DCS refused this primary the leader lock; another member may have it"),
+        Reason::LockIsFree => {
+            why(format!("the leader lock could not be taken: {}", view.state.leaderless.acquire_failed.as_ref()?))
+        }
+        _ => return None,
+    })
+}
+
+/// Patroni's status message speaks of "a different leader", so the cause first says that there is none.
+fn without_leader(reason: &Ineligible, view: &View<'_>) -> Text {
+    Text { cause: format!("the cluster has no leader, and {}", cause(reason, view)), hint: hint(reason, view) }
+}
+
+fn cause(reason: &Ineligible, view: &View<'_>) -> String {
+    use Ineligible as I;
+    match reason {
+        I::PrePromoteFailedRecently { seconds_left } => {
+            format!("this member's pre_promote script failed; it rejoins the leader race in {seconds_left} s")
+        }
+        I::Starting => format!("PostgreSQL is still starting on this member{}", postgres::consistency_point(view)),
+        I::ForeignSystemId => "this member's system ID is not the cluster's".into(),
+        I::Paused => "only a requested candidate is promoted while the cluster is paused".into(),
+        I::NoFailover => "this member is tagged nofailover (or failover_priority 0)".into(),
+        I::CandidateIsAnother { candidate } => format!("{candidate} is the requested candidate"),
+        I::FencingUnavailable { by, reason: None } => format!("the required {by} is still starting"),
+        I::FencingUnavailable { by, reason: Some(reason) } => fencing_unavailable(*by, reason).cause,
+        I::PeerAckedFailsafe { member } => format!("{member} reports a primary that is still running in failsafe mode"),
+        I::NotInFailsafe { unreachable } => not_in_failsafe(unreachable, view),
+        I::MayHaveAckedFailsafe { unreachable, seconds_left } => format!(
+            "the agent has just started, and {unreachable} may be running as primary in failsafe mode; waiting up to \
+             {seconds_left} s for it to respond"
+        ),
+        I::LagsBehindLeader { mine, leader, allowed } => lag(*mine, *leader, *allowed, view),
+        I::PositionUnknown => "this member's WAL position is unknown".into(),
+        I::SupersededBy { member } => {
+            format!("{member} has been the leader since this member was, and may have commits that this member lacks")
+        }
+        I::TimelineBehindCluster { mine: Some(mine), cluster } => timeline_behind(*mine, *cluster, view),
+        I::TimelineBehindCluster { mine: None, cluster } => {
+            format!("this member's timeline is unknown, and may be behind the cluster's timeline {cluster}")
+        }
+        I::TimelineForkDiffers { mine, began, clusters } => format!(
+            "this member's timeline {mine} forked at {began}, and the cluster's timeline {mine} at {clusters}; {DISCARDS}"
+        ),
+        I::TimelineFingerprintDiffers { mine } => {
+            format!("this member's timeline {mine} and the cluster's come from different promotions; {DISCARDS}")
+        }
+        I::TimelineNotFromCluster { mine, cluster, left } => format!(
+            "this member's timeline {mine} does not descend from the cluster's timeline {cluster}, which forked at {left}; \
+             {DISCARDS}"
+        ),
+        I::ForkedBeforeLeadersPosition { mine, cluster, left, leader } => format!(
+            "this member's timeline {mine} forked from the cluster's timeline {cluster} at a point {}, which exceeds \
+             maximum_lag_on_failover",
+            behind("the former leader", *left, *leader)
+        ),
+        I::TimelineUnknown => "this member's timeline is unknown, and check_timeline is on".into(),
+        I::PrimaryAlive { member } => format!("{member} is still running as primary"),
+        I::PeersMayReturn { seconds_left } => {
+            format!(
+                "this member waits up to {seconds_left} s for members that are still starting and may have more WAL"
+            )
+        }
+        I::NeedsReinitialize => "this member has diverged from the former leader and cannot be rewound".into(),
+        I::OutrankedByTimeline { member, theirs, mine } => {
+            format!("{member} is on timeline {theirs}, and this member on the older timeline {mine}")
+        }
+        I::OutrankedByPosition { member, theirs, mine } => {
+            format!("this member is {}", behind(member.as_str(), *mine, *theirs))
+        }
+        I::OutrankedByPriority { member, theirs, mine } => {
+            format!("{member} has the same WAL position and a higher failover_priority ({theirs} > {mine})")
+        }
+        I::NotSynchronous { standbys } => {
+            format!("this member is not a synchronous standby (/sync lists [{}]) and may lack commits", list(standbys))
+        }
+        I::NotCaughtUpSinceClone => {
+            "this member has not caught up since it was cloned or restored, and may lack commits that it had confirmed"
+                .into()
+        }
+        I::QuorumNotReached { votes, needed } => format!(
+            "this member has {votes} of the {needed} quorum votes that it needs; a synchronous standby that did not vote \
+             may have commits that it lacks{}",
+            peers(view)
+        ),
+        I::OldLeaderOfSwitchover { successors } => {
+            format!("this member is the former leader of a switchover, and {successors} other member(s) can take over")
+        }
+        I::BehindPublishedPosition { mine, published } => format!(
+            "the former leader stopped at {published} and this member is at {mine}; waiting for the remaining WAL, or for \
+             a member that has it"
+        ),
+    }
+}
+
+fn hint(reason: &Ineligible, view: &View<'_>) -> Option<String> {
+    use Ineligible as I;
+    let failover = format!("tamadactl failover {} --candidate {}", view.me.scope, view.me.name);
+    let start = || format!("start {}", members_to_start(view).unwrap_or_else(|| "the former leader".into()));
+    let start_or_lose = |loss: String| {
+        format!(
+            "if no other member takes over, {}, or accept the loss of {loss} with a manual failover: {failover}",
+            start()
+        )
+    };
+    Some(match reason {
+        I::LagsBehindLeader { .. } | I::ForkedBeforeLeadersPosition { .. } if was_restored(view) => format!(
+            "if the restore was meant to go back in time, confirm it with a manual failover: {failover}. Otherwise {}",
+            start()
+        ),
+        I::LagsBehindLeader { mine, leader, .. } | I::ForkedBeforeLeadersPosition { left: mine, leader, .. } => {
+            start_or_lose(format!("at least {} of WAL", (*leader - *mine).pretty()))
+        }
+        I::TimelineBehindCluster { mine: Some(_), .. }
+        | I::TimelineForkDiffers { .. }
+        | I::TimelineFingerprintDiffers { .. }
+        | I::TimelineNotFromCluster { .. }
+        | I::SupersededBy { .. } => start_or_lose("the commits on the former leader's timeline".into()),
+        I::NotSynchronous { .. } | I::NotCaughtUpSinceClone | I::QuorumNotReached { .. } => {
+            start_or_lose(known_loss(view).unwrap_or_else(|| "any commits that this member lacks".into()))
+        }
+        // The better member may need votes that it never gets, because it lacks WAL that only this member has.
+        I::OutrankedByTimeline { member, .. } | I::OutrankedByPosition { member, .. } => format!(
+            "if {member} does not take over, see `{}`; a manual failover loses the WAL that only {member} has: {failover}",
+            ask(member, view)
+        ),
+        I::NotInFailsafe { unreachable } => {
+            format!(
+                "if {unreachable} is down, request a manual failover now (an earlier one does not count): {failover}"
+            )
+        }
+        I::NeedsReinitialize => format!(
+            "reinitialize this member once there is a leader, or name it in a manual failover if no other member has \
+             data: {failover}"
+        ),
+        I::Starting => format!("if this lasts, the WAL that this member needs is elsewhere: {}", start()),
+        I::PrimaryAlive { member } => format!("to see why {member} does not take the lock: {}", ask(member, view)),
+        I::Paused => format!("{}. To promote this member now: {failover}", resume(view)),
+        I::NoFailover => format!("{}, or remove the tag and reload this member", start()),
+        I::PrePromoteFailedRecently { .. } => FIX_PRE_PROMOTE.into(),
+        I::FencingUnavailable { by, reason } => return fencing_unavailable(*by, reason.as_ref()?).hint,
+        I::TimelineBehindCluster { mine: None, .. } | I::TimelineUnknown => {
+            "the agent reads the timeline over a local replication connection; check that pg_hba allows it".into()
+        }
+        I::ForeignSystemId
+        | I::CandidateIsAnother { .. }
+        | I::PeerAckedFailsafe { .. }
+        | I::MayHaveAckedFailsafe { .. }
+        | I::PositionUnknown
+        | I::PeersMayReturn { .. }
+        | I::OutrankedByPriority { .. }
+        | I::OldLeaderOfSwitchover { .. }
+        | I::BehindPublishedPosition { .. } => return None,
+    })
+}
+
+/// Whether this agent restored the data from a backup, so that `/status` may show a position from before the restore.
+pub(super) fn was_restored(view: &View<'_>) -> bool {
+    view.state.postgres.caught_up == CaughtUp::NotSinceRestored
+}
+
+fn lag(mine: Lsn, leader: Lsn, allowed: WalBytes, view: &View<'_>) -> String {
+    let whom = match former_leader(view) {
+        _ if was_restored(view) => "the position that /status has from before its restore".into(),
+        Some(name) if *name == view.me.name => "the position that it published as the leader".into(),
+        Some(name) => format!("the former leader {name}"),
+        None => "the former leader".to_owned(),
+    };
+    format!("this member is {}; maximum_lag_on_failover is {}", behind(&whom, mine, leader), allowed.pretty())
+}
+
+fn known_loss(view: &View<'_>) -> Option<String> {
+    let (mine, published) = (view.wal_position()?, view.cluster()?.status.optime);
+    (mine < published).then(|| format!("at least {} of WAL", (published - mine).pretty()))
+}
+
+fn timeline_behind(mine: Timeline, cluster: Timeline, view: &View<'_>) -> String {
+    let last = view.cluster().and_then(|cluster| cluster.history.as_ref()?.value.last());
+    let promotion = last.and_then(|last| last.new_leader.as_ref().zip(last.at.as_ref()));
+    let promotion = promotion.map(|(leader, at)| format!(" (last promotion: {leader} at {at})")).unwrap_or_default();
+    format!("this member is on timeline {mine} and the cluster on {cluster}{promotion}; {DISCARDS}")
+}
+
+fn not_in_failsafe(unreachable: &MemberName, view: &View<'_>) -> String {
+    let listed = view.cluster().and_then(|cluster| cluster.failsafe.as_ref());
+    format!(
+        "this member is not in /failsafe [{}], and {unreachable} may be running as primary in failsafe mode",
+        list(listed.into_iter().flat_map(|members| members.keys()))
+    )
+}
+
+pub(super) fn fencing_unavailable(by: FencingDevice, reason: &str) -> Text {
+    why(format!("the {by} is required but unavailable: {reason}")).hint(match by {
+        FencingDevice::Watchdog => {
+            "make watchdog.device writable for the agent's user and reload, or change watchdog.mode"
+        }
+        FencingDevice::Guard => "remove what keeps the guard from starting; the agent retries by itself",
+    })
+}
+
+/// What each queried member answered in this cycle, in parentheses; empty if none was queried.
+pub(super) fn peers(view: &View<'_>) -> String {
+    let describe = |(name, response): (&MemberName, &PeerResponse)| match response {
+        PeerResponse::Unreachable { error } => format!("{name} is unreachable: {error}"),
+        PeerResponse::Starting => format!("{name} is starting"),
+        PeerResponse::WithoutWal { .. } => format!("{name} reports no WAL position"),
+        PeerResponse::Answered(status) if !status.in_recovery => format!("{name} is running as primary"),
+        PeerResponse::Answered(status) => match (status.promotion_obstacle(false), view.cluster()) {
+            (Some(obstacle), _) => format!("{name} is {obstacle}"),
+            (None, Some(cluster)) if status.position < cluster.status.optime => {
+                format!("{name} is {}", behind("/status", status.position, cluster.status.optime))
+            }
+            (None, _) => format!("{name} is at {}", status.position),
+        },
+    };
+    let each: Vec<String> = view.observed.gathered.peers.iter().flatten().map(describe).collect();
+    if each.is_empty() { String::new() } else { format!(" ({})", each.join("; ")) }
+}

@@ -1,0 +1,97 @@
+//! Explanations for a member that follows the leader or a standby cluster's source, or has diverged from it.
+
+use tamada_model::{Job, MemberName, Upstream};
+
+use crate::types::decision::{InStandbyCluster, Reason, RewindResumes};
+use crate::types::view::View;
+
+use super::{Text, reinitialize, why};
+
+const CHECK_CONNECTION: &str = "if this lasts, check the replication user, its password and pg_hba on both servers";
+
+pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
+    let unless_rewound = || format!("if no pg_rewind follows, {}", reinitialize(view));
+    Some(match reason {
+        Reason::Repointing { leader, to, restart } => why(repointing(leader, to, *restart)),
+        Reason::Diverged { from } => {
+            why(format!("this member has WAL past the point where the timeline of {from} forked"))
+        }
+        Reason::DivergedBeyondRewind => why(
+            "this member has diverged from the leader, pg_rewind cannot repair it, and a remove_data_directory_on_* \
+             setting is on",
+        ),
+        Reason::DivergenceUnknown { leader, reason } => {
+            why(format!("divergence check against {leader}: {reason}")).hint(CHECK_CONNECTION)
+        }
+        Reason::NotYetFollowing { .. } => {
+            why("PostgreSQL could mix two timeline histories if it followed unchecked; the check is retried")
+        }
+        Reason::AheadOfLeadersFork { leader } => {
+            why(format!("as a standby of {leader}, this member would confirm commits that it does not have"))
+                .hint(unless_rewound())
+        }
+        Reason::TimelineAheadOfLeader { leader, timeline } => {
+            why(format!("{leader} may later create a different timeline {timeline}, and PostgreSQL would mix the two"))
+                .hint(unless_rewound())
+        }
+        Reason::TimelineIdCollision { leader, .. } => why(format!(
+            "PostgreSQL would mix the two timelines if it followed {leader}, and no rewind is possible; this member has no \
+             upstream until it is reinitialized"
+        ))
+        .hint(reinitialize(view)),
+        Reason::RewindInterrupted(resumes) => interrupted_rewind(resumes, view),
+        Reason::WaitingForLeadersCheckpoint { leader } => {
+            why(format!("pg_rewind starts when {leader} has finished its checkpoint after promotion"))
+        }
+        Reason::CopyingSlots { leader, .. } => why(format!(
+            "these permanent slots are missing or invalid on this member; PostgreSQL restarts to load copies from {leader}"
+        )),
+        Reason::RewindFailed { leader } => {
+            let failure = view.state.last_failure.as_ref().filter(|failure| matches!(failure.job, Job::Rewind { .. }));
+            let error = failure.map(|failure| format!(": {}", failure.error)).unwrap_or_default();
+            why(format!("this member has diverged from {leader}, and pg_rewind failed{error}")).hint(reinitialize(view))
+        }
+        Reason::InStandbyCluster(reason) => return in_standby_cluster(reason),
+        _ => return None,
+    })
+}
+
+fn repointing(leader: &MemberName, to: &Upstream, restart: bool) -> String {
+    let how = if restart { "restart" } else { "reload" };
+    match to {
+        Upstream::Member(member) if member.name != *leader => {
+            format!("changing the upstream to {} (tag replicatefrom) with a {how}", member.name)
+        }
+        Upstream::Member(_) | Upstream::Remote(_) => format!("changing the upstream to {leader} with a {how}"),
+        Upstream::None => format!("removing primary_conninfo with a {how}"),
+    }
+}
+
+fn interrupted_rewind(resumes: &RewindResumes, view: &View<'_>) -> Text {
+    let when = match resumes {
+        RewindResumes::Never => {
+            return why("pg_rewind left the data directory inconsistent, and running it again would not help")
+                .hint(reinitialize(view));
+        }
+        RewindResumes::OnceLeaderIsPrimary { leader } => format!("{leader} is a running primary"),
+        RewindResumes::OnceLeaderIsReachable { leader, reason } => format!("{leader} can be queried ({reason})"),
+        RewindResumes::OnceThereIsALeader => "another member is the leader".into(),
+    };
+    why(format!("pg_rewind was interrupted; it runs again when {when}"))
+}
+
+fn in_standby_cluster(reason: &InStandbyCluster) -> Option<Text> {
+    Some(match reason {
+        InStandbyCluster::LeaderWithLock { .. } | InStandbyCluster::Following { .. } => return None,
+        InStandbyCluster::LeaderMayHaveDiverged { reason, .. } => why(reason),
+        InStandbyCluster::Primary { .. } => why("standby_cluster is set in the dynamic configuration"),
+        InStandbyCluster::NewLeader { source, .. }
+        | InStandbyCluster::Bootstrapping { source }
+        | InStandbyCluster::StartingAsLeader { source } => {
+            why(format!("this standby cluster replicates from {source}"))
+        }
+        InStandbyCluster::StartingFromSource { source } => {
+            why(format!("the standby cluster has no leader, so this member replicates directly from {source}"))
+        }
+    })
+}

@@ -1,0 +1,90 @@
+//! `why`: prints what each member is doing, since when, the cause, and what would help.
+
+mod infer;
+mod survey;
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tamada_config::yaml;
+use tamada_model::{Code, rough_duration};
+use tamada_wire::json;
+use tamada_wire::rest::MemberWhy;
+use tamada_wire::time::ZonedTime;
+
+use crate::cli::{Args, CLUSTER, MEMBERS, URL};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::format::Format;
+
+use survey::Survey;
+
+/// What is wrong with the cluster as a whole.
+struct Problem {
+    code: Code,
+    cause: String,
+    hint: String,
+}
+
+pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
+    let (scope, group) = (ctx.scope(args.text(CLUSTER))?, ctx.group(args)?);
+    let wanted = args.texts(MEMBERS);
+    let survey = Survey::take(ctx, &scope, group, wanted, args.text(URL)).await?;
+    let members = infer::members(&survey, wanted)?;
+    let problem = infer::problem(&survey, &ctx.prog);
+    match Format::from_args(args) {
+        Format::Json => ctx.console.print(json::spaced(&document(&survey, problem.as_ref(), &members))),
+        Format::Yaml => ctx.console.print(yaml::dump(&document(&survey, problem.as_ref(), &members))),
+        Format::Pretty | Format::Topology | Format::Tsv => {
+            let paragraphs = [summary(&survey, problem.as_ref())].into_iter().chain(members.iter().map(paragraph));
+            ctx.console.print(paragraphs.collect::<Vec<_>>().join("\n\n"));
+        }
+    }
+    if members.is_empty() { Err(Failure::Reported) } else { Ok(()) }
+}
+
+fn document(survey: &Survey, problem: Option<&Problem>, members: &[MemberWhy]) -> Value {
+    let problem =
+        problem.map(|Problem { code, cause, hint }| json!({"code": code.text(), "cause": cause, "hint": hint}));
+    json!({
+        "cluster": survey.scope,
+        "leader": survey.cluster().and_then(|cluster| cluster.leader_name()).map(|leader| leader.as_str()),
+        "paused": survey.dcs.as_ref().ok().map(|named| named.mode().pause),
+        "problem": problem,
+        "members": members.iter().map(MemberWhy::to_json).collect::<Value>(),
+    })
+}
+
+fn summary(survey: &Survey, problem: Option<&Problem>) -> String {
+    let mut text = format!("Cluster {}: ", survey.scope);
+    match &survey.dcs {
+        Ok(named) => {
+            text += &named.cluster.leader_name().map_or("no leader".into(), |leader| format!("the leader is {leader}"));
+            if named.mode().pause {
+                text += "; paused, so there is no automatic failover";
+            }
+        }
+        Err(_) => text += "the leader is unknown",
+    }
+    if let Some(Problem { code, cause, hint }) = problem {
+        text += &format!("\n  Why:    {cause} [{code}]\n  Hint:   {hint}");
+    }
+    text
+}
+
+fn paragraph(member: &MemberWhy) -> String {
+    let mut text = member.name.clone();
+    let facts: Vec<&str> = member.role.iter().chain(&member.state).map(String::as_str).collect();
+    if !facts.is_empty() {
+        text += &format!(" ({})", facts.join(", "));
+    }
+    text += &format!(": {}", member.code);
+    if let Some((since, seconds)) = member.since.zip(member.seconds) {
+        let since = ZonedTime::local(since).format("%Y-%m-%d %H:%M:%S");
+        text += &format!(" for {}, since {since}", rough_duration(Duration::from_secs(seconds)));
+    }
+    for (label, line) in [("Status:", &member.status), ("Why:", &member.cause), ("Hint:", &member.hint)] {
+        text.extend(line.iter().map(|line| format!("\n  {label:<7} {line}")));
+    }
+    text
+}

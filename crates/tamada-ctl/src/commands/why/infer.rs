@@ -1,0 +1,148 @@
+//! Diagnoses what no agent reports: members that run Patroni, do not respond or are absent, and the cluster as a whole.
+
+use serde_json::Value;
+use tamada_model::{Cluster, Code, Lsn, Member, MemberName};
+use tamada_wire::rest::MemberWhy;
+
+use crate::failure::Failure;
+
+use super::Problem;
+use super::survey::{Response, Survey};
+
+/// The diagnoses of the wanted members, or of all, by name.
+pub fn members(survey: &Survey, wanted: &[String]) -> Result<Vec<MemberWhy>, Failure> {
+    let is_listed = |slot: &str| survey.members.keys().any(|name| name.slot_name() == slot);
+    let absent: Vec<&str> =
+        survey.cluster().into_iter().flat_map(Cluster::absent_members).filter(|slot| !is_listed(slot)).collect();
+    let mut members: Vec<MemberWhy> =
+        survey.members.iter().filter_map(|(name, response)| of_response(name, response, survey)).collect();
+    if wanted.is_empty() {
+        members.extend(absent.iter().copied().map(absent_member));
+    }
+    for name in wanted.iter().map(MemberName::new).filter(|name| !survey.members.contains_key(name)) {
+        if absent.contains(&name.slot_name().as_str()) {
+            members.push(absent_member(name.as_str()));
+        } else if !survey.members.is_empty() || !absent.is_empty() {
+            let known: Vec<&str> = survey.members.keys().map(MemberName::as_str).chain(absent).collect();
+            let (scope, known) = (&survey.scope, known.join(", "));
+            return Err(Failure::Command(format!("Cluster {scope} has no member {name}; its members are: {known}")));
+        }
+    }
+    members.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(members)
+}
+
+pub fn problem(survey: &Survey, prog: &str) -> Option<Problem> {
+    let scope = &survey.scope;
+    let cluster = match &survey.dcs {
+        Ok(named) => &named.cluster,
+        Err(error) if survey.members.is_empty() => {
+            let first = survey.first_member_error.iter().map(|error| format!("; {error}")).collect::<String>();
+            return Some(Problem {
+                code: Code::DcsUnreachable,
+                cause: format!("the DCS cannot be read ({error}), and no member listed the others{first}"),
+                hint: format!("start the DCS, or name a running member: {prog} why {scope} --url http://HOST:8008"),
+            });
+        }
+        Err(error) => {
+            return Some(Problem {
+                code: Code::DcsUnreachable,
+                cause: format!("the DCS cannot be read ({error})"),
+                hint: "start the DCS nodes, or repair the network to them. The members below answered directly".into(),
+            });
+        }
+    };
+    if !cluster.members.is_empty() {
+        return None;
+    }
+    let (cause, hint) = match &survey.other_clusters[..] {
+        _ if !survey.members.is_empty() => (
+            format!("the DCS has no member keys of cluster {scope}, although an agent of that cluster responds"),
+            "compare the namespace and the DCS addresses in this configuration with the agent's".into(),
+        ),
+        _ if cluster.initialize.is_some() => {
+            (format!("cluster {scope} exists in the DCS, but no agent is running"), "start the agents".into())
+        }
+        [] => (
+            format!("the DCS has no cluster {scope}, and no other in this namespace"),
+            "start the agents, or check the namespace and the DCS addresses. Keys written with etcd's v2 API are not \
+             visible"
+                .into(),
+        ),
+        others @ [first, ..] => (
+            format!("the DCS has no cluster {scope}; this namespace has: {}", others.join(", ")),
+            format!("the first argument is the cluster's name, as in: {prog} why {first}"),
+        ),
+    };
+    Some(Problem { code: Code::NoMembers, cause, hint })
+}
+
+fn of_response(name: &MemberName, response: &Response, survey: &Survey) -> Option<MemberWhy> {
+    Some(match response {
+        Response::Why(document) => document.member.clone(),
+        Response::Status(status) => of_status(name, status, survey),
+        Response::Unreachable(error) => unreachable(name, error, survey.cluster()),
+        Response::NotQueried => return None,
+    })
+}
+
+fn diagnosis(name: &str, code: Code) -> MemberWhy {
+    let severity = code.severity().text().to_owned();
+    MemberWhy { name: name.to_owned(), code: code.text().to_owned(), severity, ..MemberWhy::default() }
+}
+
+/// A status document shows whether a member is healthy, and some facts if it is not.
+fn of_status(name: &MemberName, status: &Value, survey: &Survey) -> MemberWhy {
+    let text = |key: &str| status[key].as_str().map(str::to_owned);
+    let (role, state) = (text("role"), text("replication_state").or_else(|| text("state")));
+    let cluster = survey.cluster();
+    let is_running = status["state"] == "running";
+    let may_lead = matches!(role.as_deref(), Some("primary" | "master" | "standby_leader"));
+    let code = match cluster.map(Cluster::leader_name) {
+        None if status["failsafe_mode_is_active"] == true && may_lead => Code::FailsafeLeading,
+        Some(Some(leader)) if leader == name && is_running && may_lead => Code::Leading,
+        Some(Some(leader)) if leader != name && state.as_deref() == Some("streaming") => Code::Following,
+        Some(_) | None => Code::NoDiagnosis,
+    };
+    let why = MemberWhy { role, state, ..diagnosis(name.as_str(), code) };
+    if code != Code::NoDiagnosis {
+        return why;
+    }
+    let mut cause = "this member runs Patroni or an older Tamada, which does not report its reasons".to_owned();
+    let position = ["location", "received_location", "replayed_location"].map(|key| status["xlog"][key].as_u64());
+    let published = cluster.map(|cluster| cluster.status.optime);
+    if let Some((mine, published)) = position.into_iter().max().flatten().map(Lsn::new).zip(published)
+        && mine < published
+    {
+        let lag = (published - mine).pretty();
+        cause += &format!("; it is {lag} behind the last leader's position ({mine} < {published})");
+    }
+    MemberWhy { cause: Some(cause), hint: Some(format!("read the agent's log on {name}")), ..why }
+}
+
+fn unreachable(name: &MemberName, error: &str, cluster: Option<&Cluster>) -> MemberWhy {
+    let last_key = |member: &Member| {
+        let role = member.role.map_or("member", |role| role.text());
+        format!(
+            "; its member key, which lasts for up to one ttl, shows a {role} that is {}",
+            member.state.as_deref().unwrap_or("unknown")
+        )
+    };
+    let key = cluster.and_then(|cluster| cluster.member(name)).map(last_key).unwrap_or_default();
+    MemberWhy {
+        cause: Some(format!("{error}{key}")),
+        hint: Some(format!(
+            "check the host, the network and the agent's log on {name}. An agent opens its REST API only after it has read \
+             the DCS once"
+        )),
+        ..diagnosis(name.as_str(), Code::AgentUnreachable)
+    }
+}
+
+fn absent_member(name: &str) -> MemberWhy {
+    MemberWhy {
+        cause: Some("its member key has expired, and the last leader retained its replication slot".into()),
+        hint: Some(format!("start the agent on {name}; if it runs, its log says why it cannot reach the DCS")),
+        ..diagnosis(name, Code::MemberAbsent)
+    }
+}

@@ -1,0 +1,165 @@
+//! Finds a cluster's members and queries them, within three seconds whatever is down.
+//!
+//! The DCS lists the members. If it does not answer, one member lists those that it saw last: the one at `--url`, or
+//! else the one that the configuration file describes.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde_json::Value;
+use tamada_api::client::Client;
+use tamada_model::{Cluster, MemberName};
+use tamada_wire::rest::{WhyDocument, api_urls};
+use tokio::task::JoinSet;
+
+use crate::context::{Context, endpoint};
+use crate::failure::Failure;
+use crate::members::NamedCluster;
+
+/// The time for each of two rounds: the DCS together with the first member, and then all members at once.
+const ROUND: Duration = Duration::from_millis(1300);
+
+pub struct Survey {
+    pub scope: String,
+    /// `Err`: why the DCS could not be read.
+    pub dcs: Result<NamedCluster, String>,
+    pub members: BTreeMap<MemberName, Response>,
+    /// Why the first member gave no list, if the DCS gave none either.
+    pub first_member_error: Option<String>,
+    /// The other clusters in the namespace. They are read only if this one has no members.
+    pub other_clusters: Vec<String>,
+}
+
+#[derive(Clone)]
+pub enum Response {
+    Why(Box<WhyDocument>),
+    /// The status document of Patroni, or of a Tamada that does not know the path.
+    Status(Value),
+    Unreachable(String),
+    /// The command line names other members.
+    NotQueried,
+}
+
+impl Response {
+    /// The scope and the name that the responding agent reports.
+    fn identity(&self) -> Option<(&str, &str)> {
+        match self {
+            Response::Why(document) => Some((&document.scope, &document.member.name)),
+            Response::Status(status) => status["patroni"]["scope"].as_str().zip(status["patroni"]["name"].as_str()),
+            Response::Unreachable(_) | Response::NotQueried => None,
+        }
+    }
+}
+
+impl Survey {
+    pub async fn take(
+        ctx: &mut Context,
+        scope: &str,
+        group: Option<i64>,
+        wanted: &[String],
+        url: Option<&str>,
+    ) -> Result<Self, Failure> {
+        if let Some(url) = url.filter(|url| endpoint(url, "").is_none()) {
+            return Err(Failure::Command(format!("--url {url} is not a URL such as http://db1:8008")));
+        }
+        let client = ctx.rest_client()?;
+        let local = ctx.local_member(scope);
+        let first_url = url.map(str::to_owned).or_else(|| local.as_ref().map(|(_, url)| url.clone()));
+        let first = first_url.map(|url| tokio::spawn(ask_for_members(client.clone(), url, scope.to_owned())));
+        let dcs = ctx.read_once(scope, group, ROUND).await?;
+        let (members, other_clusters) = Default::default();
+        let mut survey = Self { scope: scope.to_owned(), dcs, members, first_member_error: None, other_clusters };
+
+        let mut urls: BTreeMap<MemberName, Option<String>> = BTreeMap::new();
+        let listed = survey.cluster().into_iter().flat_map(|cluster| &cluster.members);
+        urls.extend(listed.map(|(name, member)| (name.clone(), member.api_url.clone())));
+        if let Some(first) = first.filter(|_| urls.is_empty()) {
+            match first.await.unwrap_or_else(|error| Err(error.to_string())) {
+                Ok(known) => urls.extend(known.into_iter().map(|(name, url)| (name, Some(url)))),
+                Err(error) => survey.first_member_error = Some(error),
+            }
+        }
+        if urls.is_empty() && survey.dcs.is_ok() {
+            survey.other_clusters = ctx.other_clusters(scope, group, ROUND).await;
+        }
+        // The local agent may be running although its key has expired, because it cannot reach the DCS.
+        if let Some((name, url)) = local.filter(|_| !urls.is_empty()) {
+            urls.entry(name).or_insert(Some(url));
+        }
+        survey.ask_all(&client, urls, wanted).await;
+        Ok(survey)
+    }
+
+    pub fn cluster(&self) -> Option<&Cluster> {
+        self.dcs.as_ref().ok().map(|named| &named.cluster)
+    }
+
+    async fn ask_all(&mut self, client: &Client, urls: BTreeMap<MemberName, Option<String>>, wanted: &[String]) {
+        let mut requests = JoinSet::new();
+        for (name, url) in urls {
+            if !wanted.is_empty() && !wanted.iter().any(|wanted| wanted == name.as_str()) {
+                self.members.insert(name, Response::NotQueried);
+                continue;
+            }
+            let client = client.clone();
+            requests.spawn(async move {
+                let response = match url {
+                    Some(url) => expecting(&name, &url, ask(&client, &url).await),
+                    None => Response::Unreachable("its member key has no api_url".into()),
+                };
+                (name, response)
+            });
+        }
+        self.members.extend(requests.join_all().await);
+    }
+}
+
+/// Another agent may have taken over the address, and its diagnosis must not be shown under this name.
+fn expecting(name: &MemberName, url: &str, response: Response) -> Response {
+    match response.identity() {
+        Some((scope, other)) if other != name.as_str() => {
+            Response::Unreachable(format!("{url} is answered by member {other} of cluster {scope}"))
+        }
+        Some(_) | None => response,
+    }
+}
+
+/// The member at `url`, and the members that it knows. Patroni lists them only in failsafe mode.
+async fn ask_for_members(client: Client, url: String, scope: String) -> Result<BTreeMap<MemberName, String>, String> {
+    let deadline = tokio::time::Instant::now() + ROUND;
+    let response = ask(&client, &url).await;
+    let mut members = match &response {
+        Response::Why(document) => document.members.clone(),
+        Response::Status(_) => {
+            let listed = tokio::time::timeout_at(deadline, get(&client, &url, "/failsafe")).await;
+            listed.ok().and_then(Result::ok).as_ref().map(api_urls).unwrap_or_default()
+        }
+        Response::Unreachable(error) => return Err(error.clone()),
+        Response::NotQueried => BTreeMap::new(),
+    };
+    match response.identity() {
+        Some((theirs, name)) if theirs == scope => members.insert(MemberName::new(name), url),
+        Some((theirs, name)) => return Err(format!("{url} is answered by member {name} of cluster {theirs}")),
+        None => return Err(format!("the response of {url} names no member")),
+    };
+    Ok(members)
+}
+
+async fn ask(client: &Client, api_url: &str) -> Response {
+    match get(client, api_url, "/tamada/why").await {
+        Ok(body) => match WhyDocument::parse(&body) {
+            Some(document) => Response::Why(Box::new(document)),
+            None if body.get("state").is_some() => Response::Status(body),
+            None => Response::Unreachable(format!("the response of {api_url} is not a member's status")),
+        },
+        Err(error) => Response::Unreachable(error),
+    }
+}
+
+/// The status code is ignored, because Patroni answers an unknown path with 503 and its status document.
+async fn get(client: &Client, api_url: &str, path: &str) -> Result<Value, String> {
+    let url = endpoint(api_url, path).ok_or_else(|| format!("its api_url {api_url} is not a URL"))?;
+    let response = client.get(&url, ROUND).await.map_err(|error| format!("GET {url} failed: {error}"))?;
+    serde_json::from_slice(&response.body)
+        .map_err(|_| format!("the response to GET {url} (status {}) is not JSON", response.status))
+}
