@@ -94,6 +94,27 @@ impl Cluster {
             Some(entry) => Timeline::new(entry.timeline.saturating_add(1)),
         }
     }
+
+    /// Where the cluster switched away from `timeline`, according to `/history`.
+    pub fn switch_point(&self, timeline: Timeline) -> Option<Lsn> {
+        self.history.as_ref()?.value.iter().find(|entry| entry.timeline == timeline.number()).map(|entry| entry.lsn)
+    }
+
+    /// Caps a position at the point where the cluster left that timeline. WAL past that point has diverged: it makes
+    /// the LSN high without containing any of the later leader's commits.
+    pub fn effective_position(&self, timeline: Option<Timeline>, position: Lsn) -> Lsn {
+        timeline.and_then(|timeline| self.switch_point(timeline)).map_or(position, |left| position.min(left))
+    }
+
+    /// The timeline with this fingerprint has the ID of the cluster's, but comes from another promotion.
+    pub fn collides_with(&self, fingerprint: Option<TimelineFingerprint>) -> bool {
+        self.status.fingerprint.zip(fingerprint).is_some_and(|(ours, theirs)| ours.collides_with(theirs))
+    }
+
+    /// `/failsafe` lists members, but not this one.
+    pub fn failsafe_omits(&self, name: &MemberName) -> bool {
+        self.failsafe.as_ref().is_some_and(|members| !members.is_empty() && !members.contains_key(name))
+    }
 }
 
 /// The `initialize` key.
@@ -222,6 +243,13 @@ impl Status {
 pub struct TimelineFingerprint {
     pub timeline: Timeline,
     pub checksum: u32,
+}
+
+impl TimelineFingerprint {
+    /// Two different timelines have the same ID.
+    pub fn collides_with(self, other: Self) -> bool {
+        self.timeline == other.timeline && self.checksum != other.checksum
+    }
 }
 
 /// One promotion, or one line of a timeline history file.

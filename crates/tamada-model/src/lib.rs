@@ -2,6 +2,7 @@
 //! settings. This crate has no I/O, no clock and no wire formats (those are in `tamada-wire`).
 
 pub mod backup;
+pub mod candidate;
 pub mod cluster;
 pub mod controlled;
 pub mod diagnosis;
@@ -25,6 +26,7 @@ pub mod units;
 pub mod version;
 
 pub use backup::*;
+pub use candidate::*;
 pub use cluster::*;
 pub use diagnosis::*;
 pub use document::Document;

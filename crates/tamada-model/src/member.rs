@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use crate::document::{boolean, scalar_text, truthy};
-use crate::{AgentVersion, Discarded, Document, Lsn, MemberName, Timeline, TimelineFingerprint, Wall};
+use crate::{AgentVersion, Discarded, Document, Lsn, MemberName, Obstacle, Timeline, TimelineFingerprint, Wall};
 
 /// A `members/<name>` record as read. Fields that were absent or malformed are `None`.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -269,11 +269,13 @@ impl Tags {
     /// The value of `nofailover` that a member publishes when its data has diverged, as opposed to a configured tag.
     pub const NEEDS_REINITIALIZE: &str = "needs a new copy";
 
-    /// Whether an operator may name this member as the candidate. Without a leader, even diverged data may be chosen,
+    /// Why an operator may not name this member as the candidate. Without a leader, even diverged data may be chosen,
     /// which loses the commits that only other members have.
-    pub fn may_be_named(&self, leaderless: bool) -> bool {
-        let needs_copy = || self.0.get("nofailover").is_some_and(|value| value == Self::NEEDS_REINITIALIZE);
-        !self.nofailover() || leaderless && needs_copy()
+    pub fn promotion_obstacle(&self, leaderless: bool) -> Option<Obstacle> {
+        if self.0.get("nofailover").is_some_and(|value| value == Self::NEEDS_REINITIALIZE) {
+            return (!leaderless).then_some(Obstacle::NeedsReinitialize);
+        }
+        self.nofailover().then_some(Obstacle::NoFailover)
     }
 
     /// 0 for `nofailover`; 1 unless configured.

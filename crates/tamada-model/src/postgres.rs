@@ -526,16 +526,10 @@ pub struct PeerStatus {
 }
 
 impl PeerStatus {
-    /// Why the peer cannot be the target of a switchover or failover, in the words that follow "member x is".
-    /// `leaderless` is as for [`crate::Tags::may_be_named`].
-    pub fn promotion_obstacle(&self, leaderless: bool) -> Option<&'static str> {
-        if !self.tags.may_be_named(leaderless) {
-            Some("not allowed to promote")
-        } else if self.watchdog_failed {
-            Some("not watchdog capable")
-        } else {
-            None
-        }
+    /// Why the peer cannot be promoted, whatever WAL it has. `leaderless` is as for
+    /// [`crate::Tags::promotion_obstacle`].
+    pub fn promotion_obstacle(&self, leaderless: bool) -> Option<crate::Obstacle> {
+        self.tags.promotion_obstacle(leaderless).or(self.watchdog_failed.then_some(crate::Obstacle::WatchdogFailed))
     }
 
     /// Whether the peer may be bound to a primary in failsafe mode.

@@ -4,14 +4,16 @@
 //! Patroni polls the DCS once per second for the outcome. This server watches the agent's reports, so it responds as
 //! soon as this member sees the new leader.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::StatusCode;
 use serde_json::Value;
-use tamada_model::document::{scalar_text, truthy};
+use tamada_model::document::{boolean, scalar_text, truthy};
 use tamada_model::{
-    Cluster, Document, FailoverKind, FailoverRequest, MemberName, Mono, PeerResponse, Report, Request, Wall,
+    CandidateRule, Cluster, Document, FailoverKind, FailoverRequest, Live, Member, MemberName, Mono, Obstacle,
+    PeerResponse, Report, Request, RequiredWal, SyncState, WalBytes, Wall,
 };
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -51,11 +53,28 @@ impl<D: AgentHandle> Server<D> {
             limit: 2 * report.loop_wait.max(Duration::from_secs(10)),
         };
         let reports = self.agent.reports();
-        self.write(request).await?;
-        match immediate {
-            false => Ok(ApiResponse::text(StatusCode::ACCEPTED, format!("{} scheduled", title(kind)))),
-            true => Ok(pending.outcome(reports, self.agent.now().mono).await),
+        self.write(request.clone()).await?;
+        if !immediate {
+            return Ok(ApiResponse::text(StatusCode::ACCEPTED, format!("{} scheduled", title(kind))));
         }
+        let (status, text) = match pending.outcome(reports, self.agent.now().mono).await {
+            Outcome::NewLeader(leader) => (StatusCode::OK, pending.success(&leader)),
+            Outcome::Withdrawn => (StatusCode::SERVICE_UNAVAILABLE, self.explain_failure(&request, &cluster).await),
+            Outcome::Pending => (StatusCode::SERVICE_UNAVAILABLE, pending.unknown()),
+        };
+        Ok(ApiResponse::text(status, text))
+    }
+
+    /// The leader does not publish why it dropped a request, so its rule is applied again to new responses.
+    async fn explain_failure(&self, request: &FailoverRequest, cluster: &Cluster) -> String {
+        let report = self.agent.report();
+        let members = candidates(request.kind(), request, &report, cluster).unwrap_or_default();
+        let mut requests = self.agent.client().poll_peers(&members, PEER_TIMEOUT);
+        let mut responses = BTreeMap::new();
+        while let Some((name, response)) = requests.next().await {
+            responses.insert(name, response);
+        }
+        with_reasons(&format!("{} failed", title(request.kind())), request, &report, cluster, &responses)
     }
 
     async fn check_feasible(
@@ -67,14 +86,18 @@ impl<D: AgentHandle> Server<D> {
     ) -> Result<(), ApiResponse> {
         let impossible = |text| ApiResponse::text(StatusCode::PRECONDITION_FAILED, text);
         let candidates = candidates(kind, request, report, cluster).map_err(impossible)?;
-        let mut responses = self.agent.client().poll_peers(&candidates, PEER_TIMEOUT);
-        while let Some((name, response)) = responses.next().await {
-            match ineligibility(&response, cluster.is_unlocked()) {
-                None => return Ok(()),
-                Some(ineligibility) => info!("Member {name} is {ineligibility}"),
+        let mut requests = self.agent.client().poll_peers(&candidates, PEER_TIMEOUT);
+        let mut responses = BTreeMap::new();
+        while let Some((name, response)) = requests.next().await {
+            match CandidateRule::new(cluster).obstacle_in_response(Some(&response)) {
+                // The last two may pass before the request is handled, or not apply to a manual failover.
+                None | Some(Obstacle::BoundByFailsafe | Obstacle::OtherHistory) => return Ok(()),
+                Some(obstacle) => info!("{}", obstacle.log_line(&name)),
             }
+            responses.insert(name, response);
         }
-        Err(impossible(format!("{} is not possible: no good candidates have been found", kind.short_name())))
+        let refusal = format!("{} is not possible: no good candidates have been found", kind.short_name());
+        Err(impossible(with_reasons(&refusal, request, report, cluster, &responses)))
     }
 
     async fn write(&self, request: FailoverRequest) -> Result<(), ApiResponse> {
@@ -163,41 +186,90 @@ fn candidates(
     cluster: &Cluster,
 ) -> Result<Vec<(MemberName, String)>, String> {
     let synchronous_only = report.is_synchronous_mode && !report.is_quorum_mode;
-    let is_synchronous = |name: &MemberName| cluster.sync.as_ref().is_some_and(|sync| sync.value.lists(name));
+    let is_named = request.candidate.is_some();
     let not_possible = |why: &str| format!("{} is not possible: {why}", kind.short_name());
     if request.leader.is_some() && request.leader.as_ref() != cluster.leader_name() {
         return Err("leader name does not match".into());
     }
-    let names: Vec<&MemberName> = match &request.candidate {
-        Some(candidate) => {
-            if kind == FailoverKind::Switchover && synchronous_only && !is_synchronous(candidate) {
-                return Err("candidate name does not match with sync_standby".into());
-            }
-            let name = cluster.members.get_key_value(candidate).map(|(name, _)| name);
-            vec![name.ok_or("candidate does not exists")?]
-        }
-        None if synchronous_only => cluster.members.keys().filter(|name| is_synchronous(name)).collect(),
-        None => cluster.members.keys().filter(|name| Some(*name) != cluster.leader_name()).collect(),
+    let no_standbys = SyncState::default();
+    let sync = cluster.sync.as_ref().map_or(&no_standbys, |sync| &sync.value);
+    let rule = CandidateRule {
+        leader: cluster.leader_name().filter(|_| !is_named && !synchronous_only),
+        listed_in: (synchronous_only && kind == FailoverKind::Switchover).then_some(sync),
+        ..CandidateRule::new(cluster)
     };
-    if names.is_empty() && synchronous_only {
-        return Err(not_possible("can not find sync_standby"));
+    match &request.candidate {
+        Some(name) if rule.listed_in.is_some_and(|sync| !sync.lists(name)) => {
+            return Err("candidate name does not match with sync_standby".into());
+        }
+        Some(name) if !cluster.members.contains_key(name) => return Err("candidate does not exists".into()),
+        None if synchronous_only && !cluster.members.keys().any(|name| sync.lists(name)) => {
+            return Err(not_possible("can not find sync_standby"));
+        }
+        Some(_) | None => {}
     }
-    let url = |name: &MemberName| cluster.members.get(name).and_then(|member| member.api_url.clone());
-    let with_url: Vec<_> = names.into_iter().filter_map(|name| Some((name.clone(), url(name)?))).collect();
-    if with_url.is_empty() && request.candidate.is_none() && !synchronous_only {
+    // The tags are taken from the member's response, which is newer than its key.
+    let is_tag = |obstacle| matches!(obstacle, Obstacle::NoFailover | Obstacle::NeedsReinitialize);
+    let with_url: Vec<_> = requested_members(request, cluster)
+        .filter(|(name, member)| rule.obstacles_in_keys(name, member).all(is_tag))
+        .filter_map(|(name, member)| Some((name.clone(), member.api_url.clone()?)))
+        .collect();
+    if with_url.is_empty() && !is_named && !synchronous_only {
         return Err(not_possible("cluster does not have members except leader"));
     }
     Ok(with_url)
 }
 
-/// Why a member cannot be promoted, as the words after "Member x is"; `None` if it can.
-fn ineligibility(response: &PeerResponse, no_leader: bool) -> Option<&'static str> {
-    match response {
-        PeerResponse::Unreachable { .. } | PeerResponse::WithoutWal { .. } | PeerResponse::Starting => {
-            Some("not reachable")
-        }
-        PeerResponse::Answered(peer) => peer.promotion_obstacle(no_leader),
+/// The named candidate, or all members if the request names none.
+fn requested_members<'a>(
+    request: &'a FailoverRequest,
+    cluster: &'a Cluster,
+) -> impl Iterator<Item = (&'a MemberName, &'a Arc<Member>)> {
+    cluster.members.iter().filter(|(name, _)| request.candidate.as_ref().is_none_or(|named| named == *name))
+}
+
+/// The rule that the leader applies, as far as this member's report shows it. Without a leader, a named candidate is
+/// promoted whatever WAL it has.
+fn leaders_rule<'a>(kind: FailoverKind, report: &Report, cluster: &'a Cluster) -> CandidateRule<'a> {
+    if cluster.is_unlocked() {
+        return CandidateRule::new(cluster);
     }
+    let is_synchronous = report.is_synchronous_mode && !report.is_standby_cluster && kind == FailoverKind::Switchover;
+    let sync = cluster.sync.as_ref().map(|sync| &sync.value).filter(|sync| is_synchronous && sync.leader.is_some());
+    let live = report.postgres.as_ref().and_then(|facts| facts.probe.live());
+    let own = live.filter(|live| live.is_primary()).map(Live::wal_position).unwrap_or_default();
+    let check_timeline = cluster.config.as_ref().and_then(|config| config.value.get("check_timeline"));
+    CandidateRule {
+        listed_in: sync,
+        checks_restored: sync.is_some(),
+        checks_timeline: check_timeline.and_then(boolean).unwrap_or(false),
+        is_standby_cluster: report.is_standby_cluster,
+        wal: RequiredWal::Near {
+            leader: cluster.status.optime.max(own),
+            maximum_lag: WalBytes::new(report.maximum_lag_on_failover),
+        },
+        ..CandidateRule::new(cluster)
+    }
+}
+
+/// Adds a line for each member that could have been the candidate.
+fn with_reasons(
+    first_line: &str,
+    request: &FailoverRequest,
+    report: &Report,
+    cluster: &Cluster,
+    responses: &BTreeMap<MemberName, PeerResponse>,
+) -> String {
+    let rule = leaders_rule(request.kind(), report, cluster);
+    let mut lines = vec![first_line.to_owned()];
+    for (name, member) in requested_members(request, cluster) {
+        match rule.obstacle(name, member, responses.get(name)) {
+            Some(Obstacle::IsLeader) if request.candidate.is_none() => {}
+            Some(obstacle) => lines.push(format!("{name} {obstacle}")),
+            None => lines.push(format!("{name} is a candidate now; the leader's log says why it did not take over")),
+        }
+    }
+    lines.join("\n")
 }
 
 /// A request that is in the failover key and has no outcome yet.
@@ -218,14 +290,10 @@ enum Outcome {
 }
 
 impl PendingRequest {
-    async fn outcome(&self, mut reports: watch::Receiver<Arc<Report>>, written_at: Mono) -> ApiResponse {
+    /// `Pending` if there is no outcome in time.
+    async fn outcome(&self, mut reports: watch::Receiver<Arc<Report>>, written_at: Mono) -> Outcome {
         let ended = timeout(self.limit, self.wait_for_outcome(&mut reports, written_at)).await;
-        let (status, text) = match ended {
-            Ok(Some(Outcome::NewLeader(leader))) => (StatusCode::OK, self.success(&leader)),
-            Ok(Some(Outcome::Withdrawn)) => (StatusCode::SERVICE_UNAVAILABLE, format!("{} failed", title(self.kind))),
-            Ok(Some(Outcome::Pending) | None) | Err(_) => (StatusCode::SERVICE_UNAVAILABLE, self.unknown()),
-        };
-        ApiResponse::text(status, text)
+        ended.ok().flatten().unwrap_or(Outcome::Pending)
     }
 
     /// Returns `None` if the agent publishes no more reports.
@@ -279,7 +347,6 @@ fn capitalized(word: &str) -> String {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use tamada_model::{PeerStatus, Tags};
     use tamada_wire::fixture;
 
     use super::*;
@@ -396,26 +463,17 @@ mod tests {
     }
 
     #[test]
-    fn unreachable_or_tagged_peers_are_ineligible() {
-        let peer = |status| PeerResponse::Answered(Box::new(status));
-        let tagged = |value: Value| {
-            let tags = Tags(fixture::object(json!({"nofailover": value})));
-            peer(PeerStatus { tags, ..PeerStatus::default() })
-        };
-        assert_eq!(ineligibility(&PeerResponse::Unreachable { error: String::new() }, false), Some("not reachable"));
-        let no_watchdog = PeerStatus { watchdog_failed: true, ..PeerStatus::default() };
-        assert_eq!(ineligibility(&peer(no_watchdog), false), Some("not watchdog capable"));
-        assert_eq!(ineligibility(&peer(PeerStatus::default()), false), None);
-        // A member that is waiting to be reinitialized may be named only while there is no leader.
-        let refusal = Some("not allowed to promote");
-        for (value, no_leader, expected) in [
-            (json!(true), false, refusal),
-            (json!(true), true, refusal),
-            (json!(Tags::NEEDS_REINITIALIZE), false, refusal),
-            (json!(Tags::NEEDS_REINITIALIZE), true, None),
-        ] {
-            assert_eq!(ineligibility(&tagged(value), no_leader), expected);
-        }
+    fn a_failure_names_each_members_obstacle() {
+        let mut cluster = fixture::three_members();
+        cluster.status.optime = tamada_model::Lsn::new(0x4000_0000);
+        let request = FailoverRequest { leader: Some("a".into()), ..FailoverRequest::default() };
+        let responses = BTreeMap::from([("b".into(), PeerResponse::Answered(Box::default()))]);
+        let report = Report { maximum_lag_on_failover: 1 << 20, ..fixture::leader() };
+        let text = with_reasons("Switchover failed", &request, &report, &cluster, &responses);
+        let lines: Vec<&str> = text.lines().collect();
+        let lags = "b is 1.0 GB behind the leader (0/0 < 0/40000000); maximum_lag_on_failover is 1.0 MB";
+        assert_eq!(lines[..2], ["Switchover failed", lags]);
+        assert!(lines.len() == 3 && lines[2].starts_with("c "), "{text}");
     }
 
     fn pending(kind: FailoverKind, candidate: Option<&str>) -> PendingRequest {

@@ -93,7 +93,8 @@ async fn a_request_removed_without_a_new_leader_has_failed() {
     let request = written(server.reply_to_next(Reply::text(200, "")).await);
     server.publish(report_after_read(cluster(&peer), Some("a"), Some(request), Duration::from_millis(10)));
     server.publish(report_after_read(cluster(&peer), Some("a"), None, Duration::from_secs(2)));
-    assert_eq!(response_of(pending).await, "503 Switchover failed");
+    let response = response_of(pending).await;
+    assert!(response.starts_with("503 Switchover failed\nb is "), "{response}");
 }
 
 #[tokio::test]
@@ -120,15 +121,17 @@ async fn a_failed_dcs_write_is_reported() {
 async fn a_switchover_without_an_eligible_candidate_is_refused() {
     let none = "412 switchover is not possible: no good candidates have been found";
     let nofailover = Tags(fixture::object(json!({"nofailover": true})));
-    for peer in [
-        start(Report { tags: nofailover, ..fixture::standby() }),
-        start(Report { watchdog_failed: true, ..fixture::standby() }),
-        start(Report { state: tamada_model::State::Stopped, ..fixture::standby() }),
+    for (peer, reason) in [
+        (start(Report { tags: nofailover, ..fixture::standby() }), "b is tagged nofailover"),
+        (start(Report { watchdog_failed: true, ..fixture::standby() }), "b cannot use its required watchdog"),
+        (start(Report { state: tamada_model::State::Stopped, ..fixture::standby() }), "b reports no WAL position"),
     ] {
         let server = start(leader_report(cluster(&peer)));
-        assert_eq!(server.call("POST", "/switchover", r#"{"leader": "a"}"#).await, none);
+        let response = server.call("POST", "/switchover", r#"{"leader": "a"}"#).await;
+        assert!(response.starts_with(&format!("{none}\n{reason}")) && response.lines().count() == 3, "{response}");
         let unreachable = r#"{"leader": "a", "candidate": "c"}"#;
-        assert_eq!(server.call("POST", "/switchover", unreachable).await, none);
+        let response = server.call("POST", "/switchover", unreachable).await;
+        assert!(response.starts_with(&format!("{none}\nc does not respond on its REST API (")), "{response}");
     }
     let peer = start(fixture::standby());
     let server = start(leader_report(cluster(&peer)));

@@ -128,8 +128,7 @@ fn check_named_candidate(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy
 
 /// `/failsafe` does not list the member, so a failsafe leader may not have asked it.
 pub fn is_unlisted(view: &View<'_>, cluster: &Cluster, name: &MemberName) -> bool {
-    let is_missing = |members: &BTreeMap<_, _>| !members.is_empty() && !members.contains_key(name);
-    view.settings.failsafe_mode.is_on() && cluster.failsafe.as_ref().is_some_and(is_missing)
+    view.settings.failsafe_mode.is_on() && cluster.failsafe_omits(name)
 }
 
 fn unless_all(

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_model::{
-    Cluster, FailoverKind, FailoverRequest, Live, Lsn, Member, MemberName, Members, PeerResponse, PeerStatus,
-    ShutdownPosition, Timeline, Versioned, WalBytes,
+    CandidateRule, Cluster, FailoverKind, FailoverRequest, Live, Lsn, MAX_SHUTDOWN_RECORD, Member, MemberName, Members,
+    PeerResponse, PeerStatus, RequiredWal, Timeline, Versioned, WalBytes, WalEnd,
 };
 
 use crate::rules::race::Candidacy;
@@ -355,7 +355,7 @@ fn ask_one(view: &View<'_>, cluster: &Cluster, name: &MemberName, member: &Arc<M
                 Health::Bad(ineligible_note(act, name, "not elected"))
             }
             None => Health::Good,
-            Some(why) => Health::Bad(ineligible_note(act, name, why)),
+            Some(obstacle) => Health::Bad(Note::warning(format!("{act}: member {name} {}", obstacle.summary()))),
         },
         Some(PeerResponse::Unreachable { .. } | PeerResponse::WithoutWal { .. } | PeerResponse::Starting) | None => {
             Health::Bad(ineligible_note(act, name, "not reachable"))
@@ -414,21 +414,12 @@ pub struct SuccessorQuery<'a> {
     pub kind: FailoverKind,
 }
 
-/// The end of a stopped leader's WAL.
-#[derive(Clone, Copy, Debug)]
-pub struct WalEnd {
-    pub timeline: Option<Timeline>,
-    pub lsn: Lsn,
-}
-
-impl From<ShutdownPosition> for WalEnd {
-    fn from(position: ShutdownPosition) -> Self {
-        WalEnd { timeline: Some(position.timeline), lsn: position.checkpoint }
-    }
-}
-
 pub fn find_successors(view: &View<'_>, cluster: &Cluster, wanted: SuccessorQuery<'_>) -> Successors {
-    let candidates = candidates(view, cluster, wanted.candidate);
+    let rule = candidate_rule(view, cluster, wanted.must_have);
+    let mut candidates: Members = cluster.members.clone();
+    candidates.retain(|name, member| {
+        wanted.candidate.is_none_or(|named| named == name) && rule.obstacles_in_keys(name, member).next().is_none()
+    });
     if candidates.is_empty() {
         let note = Note::warning(format!("{}: candidates list is empty", wanted.kind.full_name()));
         return Successors::No(vec![note]);
@@ -439,9 +430,9 @@ pub fn find_successors(view: &View<'_>, cluster: &Cluster, wanted: SuccessorQuer
     let mut notes = Vec::new();
     let mut successors = 0;
     for name in candidates.keys() {
-        match why_ineligible(view, cluster, answers.get(name), wanted.must_have) {
+        match rule.obstacle_in_response(answers.get(name)) {
             None => successors += 1,
-            Some(why) => notes.push(Note::info(why.replace("<x>", name.as_str()))),
+            Some(obstacle) => notes.push(Note::info(obstacle.log_line(name))),
         }
     }
     if let Some(note) = quorum_missed(view, cluster, wanted, successors) {
@@ -458,23 +449,25 @@ fn quorum_missed(view: &View<'_>, cluster: &Cluster, wanted: SuccessorQuery<'_>,
         .then(|| Note::info(format!("Quorum requirement {} can not be reached", voters.quorum())))
 }
 
-/// The possible successors, or only the requested one. In synchronous mode a switchover is limited to the members in
-/// `/sync`, but a manual failover is not.
-fn candidates(view: &View<'_>, cluster: &Cluster, named: Option<&MemberName>) -> Members {
-    let mut members = cluster.members.clone();
+/// What this member requires of a successor. In synchronous mode a switchover is limited to the members in `/sync`, but
+/// a manual failover is not.
+fn candidate_rule<'a>(view: &'a View<'_>, cluster: &'a Cluster, must_have: Option<WalEnd>) -> CandidateRule<'a> {
     let failover =
         cluster.failover.as_ref().is_some_and(|request| request.value.kind() == FailoverKind::ManualFailover);
-    let electorate = sync_voters(view, cluster).filter(|_| !failover);
-    let is_free = cluster.leader_name().is_none();
-    members.retain(|name, member| {
-        *name != view.me.name
-            && electorate.is_none_or(|voters| voters.lists(name))
-            && !member.tags.nofailover()
-            && member.api_url.is_some()
-            && named.is_none_or(|named| named == name)
-            && !(is_free && failsafe::is_unlisted(view, cluster, name))
-    });
-    members
+    let is_synchronous = sync_voters(view, cluster).is_some();
+    let maximum_lag = view.settings.maximum_lag_on_failover;
+    CandidateRule {
+        cluster,
+        leader: Some(&view.me.name),
+        accepts_diverged: false,
+        listed_in: cluster.sync.as_ref().map(|sync| &sync.value).filter(|_| is_synchronous && !failover),
+        checks_failsafe: cluster.is_unlocked() && view.settings.failsafe_mode.is_on(),
+        checks_restored: is_synchronous && is_switchover(cluster),
+        checks_timeline: view.settings.check_timeline,
+        is_standby_cluster: view.settings.standby_cluster.is_some(),
+        wal: must_have
+            .map_or(RequiredWal::Near { leader: leaders_position(view, cluster), maximum_lag }, RequiredWal::All),
+    }
 }
 
 /// The position against which a successor's lag is measured. A primary uses its current position, since the published
@@ -482,62 +475,4 @@ fn candidates(view: &View<'_>, cluster: &Cluster, named: Option<&MemberName>) ->
 fn leaders_position(view: &View<'_>, cluster: &Cluster) -> Lsn {
     let own = view.live().filter(|live| live.is_primary()).map(Live::wal_position);
     cluster.status.optime.max(own.unwrap_or_default())
-}
-
-/// An upper bound on the WAL from the start of the shutdown checkpoint: one record of about 120 bytes, and possibly a
-/// page header. A member with more WAL has it from another timeline.
-const MAX_SHUTDOWN_RECORD: u64 = 512;
-
-/// A successor of a stopped leader must be on the same timeline and must not have more WAL than the leader. A member
-/// that was promoted manually, or that diverged on an earlier timeline, can have a higher LSN and none of the last
-/// commits.
-///
-/// A standby reports a new timeline with a short delay, so a switchover right after a promotion may be abandoned.
-fn has_other_wal(cluster: &Cluster, status: &PeerStatus, must_have: Option<WalEnd>) -> bool {
-    let elsewhere = |end: WalEnd| status.timeline.zip(end.timeline).is_some_and(|(theirs, ours)| theirs != ours);
-    let has_more = |end: WalEnd| status.position > end.lsn + WalBytes::new(MAX_SHUTDOWN_RECORD);
-    race::collides_with_cluster(cluster, status) || must_have.is_some_and(|end| elsewhere(end) || has_more(end))
-}
-
-/// `None` if the peer can take over; otherwise the log line, with `<x>` in place of its name.
-fn why_ineligible(
-    view: &View<'_>,
-    cluster: &Cluster,
-    answer: Option<&PeerResponse>,
-    must_have: Option<WalEnd>,
-) -> Option<String> {
-    let status = match answer {
-        Some(PeerResponse::Answered(status)) => status,
-        Some(PeerResponse::Unreachable { .. } | PeerResponse::WithoutWal { .. } | PeerResponse::Starting) | None => {
-            return Some("Member <x> is not reachable".into());
-        }
-    };
-    if let Some(why) = status.promotion_obstacle(false) {
-        return Some(format!("Member <x> is {why}"));
-    }
-    if status.restored && is_switchover(cluster) && sync_voters(view, cluster).is_some() {
-        return Some("Member <x> was restored from a backup, and has not caught up since".into());
-    }
-    if status.failsafe_active {
-        return Some("Member <x> is still bound to a primary in failsafe mode".into());
-    }
-    if has_other_wal(cluster, status, must_have) {
-        return Some("Member <x> has WAL that is not in this leader's history".into());
-    }
-    let lags = match must_have {
-        Some(end) => status.position < end.lsn,
-        None => {
-            let position = race::effective_position(view, cluster, status.timeline, status.position);
-            leaders_position(view, cluster) - position > view.settings.maximum_lag_on_failover
-        }
-    };
-    if lags {
-        return Some("Member <x> exceeds maximum replication lag".into());
-    }
-    if !race::passes_check_timeline(view, cluster, status.timeline) {
-        let theirs = status.timeline.map_or(0, |timeline| timeline.number());
-        let last = cluster.timeline().map_or(0, |timeline| timeline.number());
-        return Some(format!("Timeline {theirs} of member <x> is behind the cluster timeline {last}"));
-    }
-    None
 }

@@ -3,12 +3,14 @@
 //! After all prompts and checks, one request goes to the leader, or to the candidate if there is no leader. If that
 //! request gets no response, the failover key is written to the DCS directly.
 
+mod potential_loss;
+
 use std::time::Duration;
 
 use hyper::Method;
 use serde_json::{Map, Value};
 use tamada_api::client::{CallError, Response};
-use tamada_model::{Cluster, FailoverRequest, MemberName};
+use tamada_model::{CandidateRule, Cluster, FailoverRequest, MemberName, Obstacle};
 
 use crate::cli::{Args, CANDIDATE, CLUSTER, FORCE, GROUP, LEADER, SCHEDULED};
 use crate::clock::{self, When};
@@ -116,6 +118,11 @@ async fn choose_candidate(
 ) -> Result<Option<MemberName>, Failure> {
     let candidates = candidates(&named.cluster);
     if candidates.is_empty() {
+        for (name, obstacle) in obstacles(&named.cluster) {
+            if let Some(obstacle) = obstacle.filter(|obstacle| *obstacle != Obstacle::IsLeader) {
+                ctx.console.print_error(&format!("Warning: {name} {obstacle}"));
+            }
+        }
         return Err(Failure::Command(format!("No candidates found to {} to", action.name())));
     }
     let entered = match args.text(CANDIDATE) {
@@ -134,6 +141,11 @@ async fn choose_candidate(
     }
     let candidate = MemberName::new(&entered);
     check_candidate(named, &candidate, &candidates)?;
+    if action == Action::Failover {
+        for line in potential_loss::describe(named, &candidate) {
+            ctx.console.print_error(&format!("Warning: {line}"));
+        }
+    }
     if action == Action::Failover && is_asynchronous(named, &candidate) {
         let question = format!("Are you sure you want to failover to the asynchronous node {candidate}?");
         selection::confirm(ctx, args, &question, "Aborting failover").await?;
@@ -141,14 +153,16 @@ async fn choose_candidate(
     Ok(Some(candidate))
 }
 
-/// All members other than the leader whose tags allow promotion.
+/// Each member, with the reason why it cannot be named. A missing `api_url` is left to the leader to refuse.
+fn obstacles(cluster: &Cluster) -> impl Iterator<Item = (&MemberName, Option<Obstacle>)> {
+    let rule = CandidateRule::new(cluster);
+    cluster.members.iter().map(move |(name, member)| {
+        (name, rule.obstacles_in_keys(name, member).find(|obstacle| *obstacle != Obstacle::NoApiUrl))
+    })
+}
+
 fn candidates(cluster: &Cluster) -> Vec<MemberName> {
-    let no_leader = cluster.is_unlocked();
-    let eligible = cluster
-        .members
-        .iter()
-        .filter(|(name, member)| cluster.leader_name() != Some(*name) && member.tags.may_be_named(no_leader));
-    eligible.map(|(name, _)| name.clone()).collect()
+    obstacles(cluster).filter(|(_, obstacle)| obstacle.is_none()).map(|(name, _)| name.clone()).collect()
 }
 
 fn check_candidate(named: &NamedCluster, candidate: &MemberName, eligible: &[MemberName]) -> Result<(), Failure> {

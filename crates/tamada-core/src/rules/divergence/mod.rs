@@ -135,7 +135,7 @@ pub fn shares_last_promotion(view: &View<'_>, cluster: &Cluster) -> Option<bool>
 
 /// The two timelines have the same ID but different first records.
 pub fn timelines_collide(one: Option<TimelineFingerprint>, other: Option<TimelineFingerprint>) -> bool {
-    one.zip(other).is_some_and(|(one, other)| one.timeline == other.timeline && one != other)
+    one.zip(other).is_some_and(|(one, other)| one.collides_with(other))
 }
 
 pub fn classify(facts: &Comparison) -> DivergenceResult {

@@ -20,9 +20,7 @@ use eligibility::{check_fencing, is_named, running_primary};
 
 pub use backoff::{backoff, pre_promote_backoff};
 pub use eligibility::{check_lag, check_timeline_collision};
-pub use timelines::{
-    cluster_timeline, collides_with_cluster, effective_position, own_effective_position, passes_check_timeline,
-};
+pub use timelines::{cluster_timeline, collides_with_cluster, effective_position, own_effective_position};
 pub use votes::{health_check, members_to_ask, peer_queries};
 
 /// Whether this member may take the free lock.

@@ -15,18 +15,12 @@ pub fn cluster_timeline(cluster: &Cluster) -> Option<Timeline> {
     cluster.timeline().max(published)
 }
 
-/// Caps a position at the point where the cluster left that timeline. WAL past that point has diverged: it makes the
-/// LSN high without containing any of the later leader's commits. A standby cluster is exempt, because `/history` does
-/// not describe its source.
+/// See [`Cluster::effective_position`]. A standby cluster is exempt, because `/history` does not describe its source.
 pub fn effective_position(view: &View<'_>, cluster: &Cluster, timeline: Option<Timeline>, position: Lsn) -> Lsn {
-    let left = timeline.and_then(|timeline| switch_point(cluster, timeline));
-    left.filter(|_| view.settings.standby_cluster.is_none()).map_or(position, |left| position.min(left))
-}
-
-/// Where the cluster switched away from `timeline`, according to `/history`.
-pub(super) fn switch_point(cluster: &Cluster, timeline: Timeline) -> Option<Lsn> {
-    let known = &cluster.history.as_ref()?.value;
-    known.iter().find(|entry| entry.timeline == timeline.number()).map(|entry| entry.lsn)
+    match view.settings.standby_cluster {
+        None => cluster.effective_position(timeline, position),
+        Some(_) => position,
+    }
 }
 
 /// This member's effective position; `None` if PostgreSQL cannot be queried.
@@ -105,7 +99,7 @@ pub(super) fn compare_timelines(cluster: &Cluster, their: WalPoint, own: WalPoin
     // A position counts only up to its timeline's switch point, and not at all if that point is unknown.
     let is_abandoned = |timeline, position, others| {
         let is_superseded = |left| position > left && others >= left;
-        cluster_tl > Some(timeline) && switch_point(cluster, timeline).is_none_or(is_superseded)
+        cluster_tl > Some(timeline) && cluster.switch_point(timeline).is_none_or(is_superseded)
     };
     // The comparison must be symmetric, or two members defer to each other forever.
     match theirs.cmp(&mine) {
@@ -119,7 +113,7 @@ pub(super) fn compare_timelines(cluster: &Cluster, their: WalPoint, own: WalPoin
 
 /// The peer's timeline has the cluster's ID but another fingerprint.
 pub fn collides_with_cluster(cluster: &Cluster, status: &PeerStatus) -> bool {
-    timelines_collide(cluster.status.fingerprint, status.fingerprint)
+    cluster.collides_with(status.fingerprint)
 }
 
 /// The peer's timeline has the local ID but another fingerprint.
@@ -128,7 +122,7 @@ pub(super) fn collides_with_local(view: &View<'_>, status: &PeerStatus) -> bool 
 }
 
 /// Whether a peer on this timeline passes `check_timeline`.
-pub fn passes_check_timeline(view: &View<'_>, cluster: &Cluster, theirs: Option<Timeline>) -> bool {
+pub(super) fn passes_check_timeline(view: &View<'_>, cluster: &Cluster, theirs: Option<Timeline>) -> bool {
     let checks = view.settings.check_timeline && view.settings.standby_cluster.is_none();
     !checks || cluster.timeline().is_none_or(|last| theirs.is_some_and(|theirs| theirs >= last))
 }

@@ -19,7 +19,7 @@ use super::backoff::grace_seconds_left;
 use super::eligibility::{check_timeline_behind, check_timeline_collision, is_named};
 use super::timelines::{
     ByTimeline, WalPoint, acknowledged_point, checks_timeline, cluster_timeline, collides_with_cluster,
-    collides_with_local, compare_timelines, passes_check_timeline, peer_point, switch_point,
+    collides_with_local, compare_timelines, passes_check_timeline, peer_point,
 };
 
 /// Queries the other members and compares this member with them. `excluded` is not queried: the former leader in a
@@ -298,7 +298,7 @@ fn vote_from_older_timeline(
     if !voters.includes(&view.me.name) && mine.timeline < cluster_timeline(cluster) {
         return Vote::Ahead;
     }
-    let left = theirs.timeline.and_then(|theirs| switch_point(cluster, theirs));
+    let left = theirs.timeline.and_then(|theirs| cluster.switch_point(theirs));
     let is_abandoned = left.is_some_and(|left| status.replayed > left);
     if theirs.position > mine.position && !is_abandoned { Vote::Ahead } else { Vote::NotAhead }
 }

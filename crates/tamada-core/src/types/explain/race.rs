@@ -241,7 +241,7 @@ pub(super) fn peers(view: &View<'_>) -> String {
         PeerResponse::WithoutWal { .. } => format!("{name} reports no WAL position"),
         PeerResponse::Answered(status) if !status.in_recovery => format!("{name} is running as primary"),
         PeerResponse::Answered(status) => match (status.promotion_obstacle(false), view.cluster()) {
-            (Some(obstacle), _) => format!("{name} is {obstacle}"),
+            (Some(obstacle), _) => format!("{name} {}", obstacle.summary()),
             (None, Some(cluster)) if status.position < cluster.status.optime => {
                 format!("{name} is {}", behind("/status", status.position, cluster.status.optime))
             }

@@ -1,0 +1,51 @@
+//! What a manual failover to a candidate would lose, according to the positions in the DCS.
+
+use tamada_model::{Lsn, Member, MemberName};
+
+use crate::members::NamedCluster;
+
+/// The warnings to show before the confirmation. A cluster that has never published a position gets none.
+pub fn describe(named: &NamedCluster, candidate: &MemberName) -> Vec<String> {
+    let cluster = &named.cluster;
+    let published = cluster.leader_member().and_then(|leader| leader.xlog_location).unwrap_or_default();
+    let last_known = cluster.status.optime.max(published);
+    if last_known.is_zero() {
+        return Vec::new();
+    }
+    let Some(own) = cluster.member(candidate).and_then(|member| position(named, member)) else {
+        return vec![format!(
+            "{candidate} has published no WAL position, so the loss is unknown; the primary's last known position is \
+             {last_known}"
+        )];
+    };
+    let behind = format!(
+        "{candidate} is {} behind the primary's last known position ({own} < {last_known})",
+        (last_known - own).pretty()
+    );
+    let loss = match cluster.leader_name() {
+        Some(_) if own >= last_known => return Vec::new(),
+        Some(leader) => Some(format!("{behind}. If {leader} is down, the commits in that WAL are lost")),
+        None if own < last_known => Some(format!("{behind}. The commits in that WAL, and any later ones, are lost")),
+        None if cluster.status.ended => None,
+        None => Some(format!(
+            "{candidate} ({own}) has the primary's last known position ({last_known}). Any later commits that it did \
+             not receive are lost"
+        )),
+    };
+    loss.into_iter().chain(member_with_more(named, candidate, own)).collect()
+}
+
+fn member_with_more(named: &NamedCluster, candidate: &MemberName, own: Lsn) -> Option<String> {
+    let cluster = &named.cluster;
+    let others = cluster.members.iter().filter(|(name, _)| Some(*name) != cluster.leader_name());
+    let (most, name) = others.filter_map(|(name, member)| Some((position(named, member)?, name))).max()?;
+    (most > own).then(|| format!("{name} has {} more WAL than {candidate} ({most} > {own})", (most - own).pretty()))
+}
+
+fn position(named: &NamedCluster, member: &Member) -> Option<Lsn> {
+    let position = member.xlog_location.max(member.receive_lsn).max(member.replay_lsn)?;
+    Some(match named.mode().standby_cluster {
+        true => position,
+        false => named.cluster.effective_position(member.timeline, position),
+    })
+}
