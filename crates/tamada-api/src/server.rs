@@ -5,6 +5,7 @@
 
 mod access;
 mod agent_handle;
+mod backups;
 mod body;
 mod connection;
 mod health;
@@ -30,7 +31,7 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tracing::{error, info, warn};
 
-pub use agent_handle::{AgentHandle, ReplyFuture};
+pub use agent_handle::{AgentHandle, CatalogFuture, ReplyFuture};
 pub use listen::{ListenError, Listener};
 
 use connection::Connections;

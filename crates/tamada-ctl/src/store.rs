@@ -206,7 +206,7 @@ fn seconds(time: Duration, format: Format) -> Value {
 }
 
 /// `1.5 MiB` in a table, otherwise bytes.
-fn size(bytes: u64, format: Format) -> Value {
+pub fn size(bytes: u64, format: Format) -> Value {
     if format.is_table() { format!("{:.1} MiB", bytes as f64 / 1_048_576.0).into() } else { bytes.into() }
 }
 

@@ -4,9 +4,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use tamada_api::client::Client;
-use tamada_api::server::{AgentHandle, ReplyFuture};
+use tamada_api::server::{AgentHandle, CatalogFuture, ReplyFuture};
 use tamada_clock as clock;
-use tamada_model::{Now, Reply, Report, Request, Timeline};
+use tamada_model::{CatalogDepth, Now, Reply, Report, Request, Timeline};
+use tamada_postgres::Postgres;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::gather::ProbeRequest;
@@ -21,6 +22,7 @@ pub struct ChannelHandle {
     /// Requests for a new probe of PostgreSQL. Each completes when the report contains the result.
     pub probes: mpsc::Sender<ProbeRequest>,
     pub client: Client,
+    pub postgres: Postgres,
 }
 
 impl AgentHandle for ChannelHandle {
@@ -52,6 +54,11 @@ impl AgentHandle for ChannelHandle {
                 let _ = receiver.await;
             }
         })
+    }
+
+    fn backups(&self, depth: CatalogDepth) -> CatalogFuture {
+        let postgres = self.postgres.clone();
+        Box::pin(async move { postgres.backup_catalog(depth).await })
     }
 
     fn now(&self) -> Now {

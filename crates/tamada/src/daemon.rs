@@ -166,7 +166,7 @@ fn assemble(
     };
     let (probes, probe_inbox) = mpsc::channel(CHANNEL_CAPACITY);
     tokio::spawn(gather::probe_on_demand(executor.postgres.clone(), probe_inbox, executor.reports.clone()));
-    let handle = ChannelHandle { reports: latest, requests, probes, client };
+    let handle = ChannelHandle { reports: latest, requests, probes, client, postgres: executor.postgres.clone() };
     serve_rest(listener, restapi_config, handle)?;
     init::notify_ready();
     Ok((

@@ -4,13 +4,15 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use tamada_model::{Now, Reply, Report, Request, Timeline};
+use tamada_model::{Catalog, CatalogDepth, CatalogError, Now, Reply, Report, Request, Timeline};
 use tokio::sync::watch;
 
 use crate::client::Client;
 
 /// The agent's reply to a request.
 pub type ReplyFuture = Pin<Box<dyn Future<Output = Reply> + Send>>;
+
+pub type CatalogFuture = Pin<Box<dyn Future<Output = Result<Catalog, CatalogError>> + Send>>;
 
 /// The server reads the agent's published reports and submits requests to it.
 pub trait AgentHandle: Clone + Send + Sync + 'static {
@@ -29,6 +31,11 @@ pub trait AgentHandle: Clone + Send + Sync + 'static {
     fn refresh_status(&self, leader_timeline: Option<Timeline>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         let _ = leader_timeline;
         Box::pin(std::future::ready(()))
+    }
+
+    /// Reads the pgBackRest repository, which takes up to a minute.
+    fn backups(&self, _depth: CatalogDepth) -> CatalogFuture {
+        Box::pin(std::future::ready(Err(CatalogError::NotConfigured)))
     }
 
     fn now(&self) -> Now;

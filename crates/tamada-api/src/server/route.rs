@@ -6,6 +6,8 @@ use hyper::Method;
 pub(super) enum Route {
     Read(Read),
     Write(Write),
+    /// A read that runs pgBackRest.
+    Backups,
     /// HEAD and OPTIONS: only the status code of the health check.
     HealthStatusOnly,
     /// 501
@@ -49,6 +51,7 @@ impl Route {
         let segment = path.trim_start_matches('/').split('/').next().unwrap_or_default();
         let write = match (method.as_str(), segment) {
             ("GET", "tamada") if path.trim_matches('/') == "tamada/why" => return Route::Read(Read::Why),
+            ("GET", "tamada") if path.trim_matches('/') == "tamada/backups" => return Route::Backups,
             ("GET", segment) => return Route::Read(Read::of(segment)),
             ("HEAD" | "OPTIONS", _) => return Route::HealthStatusOnly,
             ("PATCH", "config") => Write::PatchConfig,

@@ -76,6 +76,8 @@ fn inspection() -> Vec<Command> {
             flag(TIMESTAMP, "Print the current time first").short('t'),
         ]),
         command("topology", "List the members as a replication tree", [clusters(), group()]).args(watch()),
+        command("backups", "List the pgBackRest backups and what can be restored", [cluster(), group(), format()])
+            .arg(option(MEMBER, "NAME", "Ask this member; default: the first that can read the repository").short('m')),
         command("history", "List the past failovers and switchovers", [cluster(), group(), format()]),
         command("why", "Explain what each member is doing, and what would help", [cluster(), members(), group()]).args(
             [

@@ -1,5 +1,6 @@
 //! Dispatches to the commands, each of which has its own file.
 
+mod backups;
 mod cluster_role;
 mod dsn;
 mod edit_config;
@@ -24,6 +25,7 @@ use crate::failure::Failure;
 
 pub async fn run(ctx: &mut Context, command: &str, args: &Args) -> Result<(), Failure> {
     match command {
+        "backups" => backups::run(ctx, args).await,
         "demote-cluster" => cluster_role::demote(ctx, args).await,
         "dsn" => dsn::run(ctx, args).await,
         "edit-config" => edit_config::run(ctx, args).await,

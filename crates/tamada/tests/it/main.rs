@@ -19,6 +19,7 @@ macro_rules! over_each_store {
     };
 }
 
+mod backups;
 mod chaos;
 mod cluster;
 mod command_line;

@@ -1,0 +1,129 @@
+//! `backups`: lists the pgBackRest backups and the ranges that can be restored, as a member sees them.
+
+use std::time::Duration;
+
+use hyper::Method;
+use serde_json::Value;
+use tamada_config::yaml;
+use tamada_model::{Backup, Catalog, CatalogDepth, Cluster, Member, MemberName, RestorableRange, Uncovered};
+use tamada_wire::backups::{catalog_json, parse_catalog};
+use tamada_wire::json;
+
+use crate::cli::{Args, CLUSTER, MEMBER};
+use crate::context::{Context, Request};
+use crate::failure::Failure;
+use crate::format::{EmptyCells, Format, Sheet};
+use crate::selection;
+
+/// A member gives pgBackRest a minute.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(70);
+
+pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
+    let scope = ctx.scope(args.text(CLUSTER))?;
+    let cluster = ctx.read(&scope, ctx.group_or_own(args)).await?.cluster;
+    let catalog = fetch_from_any(ctx, &cluster, args.text(MEMBER)).await?;
+    if let Err(error) = catalog.check_system(cluster.system_id()) {
+        ctx.console.warn(error);
+    }
+    match Format::from_args(args) {
+        Format::Json => ctx.console.print(json::spaced(&catalog_json(&catalog))),
+        Format::Yaml => ctx.console.print(yaml::dump(&catalog_json(&catalog))),
+        Format::Tsv => backups(&catalog, Format::Tsv).print(&mut ctx.console, Format::Tsv),
+        Format::Pretty | Format::Topology if catalog.backups.is_empty() => {
+            ctx.console.print(Uncovered::NoBackup { stanza: catalog.stanza });
+        }
+        format @ (Format::Pretty | Format::Topology) => {
+            backups(&catalog, format).print(&mut ctx.console, format);
+            ranges(&catalog).print(&mut ctx.console, format);
+        }
+    }
+    Ok(())
+}
+
+/// Asks the named member, or else the leader and then the others. The failure has each distinct reason once.
+async fn fetch_from_any(ctx: &Context, cluster: &Cluster, named: Option<&str>) -> Result<Catalog, Failure> {
+    let mut members: Vec<_> = cluster.members.iter().collect();
+    if let Some(name) = named.map(MemberName::new) {
+        selection::member(cluster, &name)?;
+        members.retain(|(other, _)| **other == name);
+    }
+    members.sort_by_key(|(name, _)| cluster.leader_name() != Some(name));
+    let mut failures: Vec<(Vec<MemberName>, String)> = Vec::new();
+    for (name, member) in members {
+        match fetch(ctx, member, CatalogDepth::WithArchive).await {
+            Ok(catalog) => return Ok(catalog),
+            Err(reason) => match failures.iter_mut().find(|(_, known)| *known == reason) {
+                Some((names, _)) => names.push(name.clone()),
+                None => failures.push((vec![name.clone()], reason)),
+            },
+        }
+    }
+    if failures.is_empty() {
+        return Err(Failure::command("The cluster has no member that could read the repository. Start an agent"));
+    }
+    let lines = failures.iter().map(|(names, reason)| format!("{}: {reason}", selection::join_names(names)));
+    Err(Failure::Command(lines.collect::<Vec<_>>().join("\n")))
+}
+
+/// Reads the repository through a member. The error is a message that does not name the member.
+pub(super) async fn fetch(ctx: &Context, member: &Member, depth: CatalogDepth) -> Result<Catalog, String> {
+    let path = match depth {
+        CatalogDepth::BackupsOnly => "/tamada/backups?archive=false",
+        CatalogDepth::WithArchive => "/tamada/backups",
+    };
+    let request = Request { method: Method::GET, path, body: None, timeout: REQUEST_TIMEOUT };
+    let response = ctx.call(member, request).await.map_err(|error| error.to_string())?;
+    let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+    parse_catalog(&body).ok_or_else(|| match body["error"].as_str() {
+        Some(error) => error.to_owned(),
+        // Patroni treats an unknown path as a health check.
+        None if body["patroni"].is_object() => "it runs Patroni or an older Tamada, which cannot list backups".into(),
+        None => format!("unexpected response with status {}", response.status),
+    })
+}
+
+fn backups(catalog: &Catalog, format: Format) -> Sheet {
+    let row = |backup: &Backup| {
+        vec![
+            backup.label.as_str().into(),
+            backup.kind.as_str().into(),
+            backup.stop.utc().into(),
+            backup.timeline.number().into(),
+            backup.stop_lsn.to_string().into(),
+            crate::store::size(backup.size, format),
+        ]
+    };
+    Sheet {
+        title: Some(format!("Backups: stanza {}, repo{}", catalog.stanza, catalog.repo)),
+        columns: vec!["Backup", "Type", "Finished", "TL", "LSN", "Size"],
+        rows: catalog.backups.iter().map(row).collect(),
+        empty: EmptyCells::Kept,
+    }
+}
+
+fn ranges(catalog: &Catalog) -> Sheet {
+    let row = |RestorableRange { timeline, first_backup, end }: RestorableRange| {
+        let (from, last_commit) = (first_backup.earliest_target(), end.tail.last_commit.map(|(_, at)| at));
+        let gap = end.gap.as_ref().map(|segment| format!("{segment} is missing"));
+        let notes = [
+            gap,
+            (timeline != catalog.newest_timeline()).then(|| "abandoned by a restore".to_owned()),
+            last_commit.is_none().then(|| "last commit unknown".to_owned()),
+            last_commit.is_some_and(|at| at <= from).then(|| "no commit since the backup".to_owned()),
+        ];
+        vec![
+            timeline.number().into(),
+            from.utc().into(),
+            last_commit.unwrap_or(end.archived_at).max(from).utc().into(),
+            first_backup.stop_lsn.to_string().into(),
+            end.last_lsn().to_string().into(),
+            notes.into_iter().flatten().collect::<Vec<_>>().join("\n").into(),
+        ]
+    };
+    Sheet {
+        title: Some("Restorable".to_owned()),
+        columns: vec!["TL", "From", "Until", "From LSN", "To LSN", "Note"],
+        rows: catalog.ranges().into_iter().map(row).collect(),
+        empty: EmptyCells::Kept,
+    }
+}

@@ -1,0 +1,69 @@
+//! `tamadactl backups`, with a real pgBackRest repository.
+
+use std::fs;
+
+use serde_json::{Value, json};
+use tamada_model::{Catalog, RestoreRequest, Uncovered};
+use tamada_wire::backups::{parse_catalog, time_target};
+
+use crate::cluster::{TestCluster, wait};
+use crate::dcs::DcsKind;
+use crate::testbed::pgbackrest;
+
+#[track_caller]
+fn assert_backups(cluster: &TestCluster, code: i32, expected: &[&str]) {
+    let (output, exit) = cluster.ctl(0, &["backups"]);
+    assert!(exit == Some(code) && expected.iter().all(|text| output.contains(text)), "{exit:?}: {output}");
+}
+
+fn catalog(cluster: &TestCluster) -> Catalog {
+    let (output, _) = cluster.ctl(0, &["backups", "-f", "json"]);
+    let json: Value = serde_json::from_str(&output).unwrap_or_else(|_| panic!("{output}"));
+    parse_catalog(&json).unwrap()
+}
+
+/// The backup that is chosen for a time.
+fn cover(catalog: &Catalog, time: &str) -> Result<String, Uncovered> {
+    let request = RestoreRequest { target: time_target(time).unwrap(), set: None, timeline: None };
+    let coverage = catalog.cover(&request, None, tamada_clock::now().wall)?;
+    assert_eq!(coverage.caveat, None);
+    Ok(coverage.plan.backup)
+}
+
+#[test]
+fn backups_and_restorable_ranges_are_listed() {
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 1);
+    pgbackrest::configure(&mut cluster);
+    cluster.start(0);
+    cluster.wait_for_cluster(0);
+    assert_backups(&cluster, 1, &["a: cannot read the pgBackRest repository: it has no stanza test"]);
+    pgbackrest::create_stanza(&cluster, 0);
+    assert_backups(&cluster, 0, &["stanza test has no backup"]);
+
+    let full = pgbackrest::backup(&cluster, 0, "full");
+    let before_commit = pgbackrest::now(&cluster, 0);
+    cluster.sql(0, "create table t()").unwrap();
+    let after_commit = pgbackrest::now(&cluster, 0);
+    pgbackrest::archive_wal(&cluster, 0);
+    // This segment is archived after both times, and has no commit.
+    let lost = pgbackrest::archive_wal(&cluster, 0);
+    let listed = catalog(&cluster);
+    assert_eq!(cover(&listed, &before_commit), Ok(full.clone()));
+    assert!(matches!(cover(&listed, &after_commit), Err(Uncovered::BeyondArchive { .. })), "{listed:?}");
+
+    let incremental = pgbackrest::backup(&cluster, 0, "incr");
+    fs::remove_file(pgbackrest::archived_segment(&cluster, &lost).unwrap()).unwrap();
+    assert_backups(&cluster, 0, &[&format!("| {full} "), &incremental, "| incr |", &format!("{lost} is missing")]);
+    assert!(matches!(cover(&catalog(&cluster), &after_commit), Err(Uncovered::Gap { segment, .. }) if segment == lost));
+
+    let config = fs::read_to_string(pgbackrest::config(&cluster, 0)).unwrap();
+    fs::write(pgbackrest::config(&cluster, 0), config.replace("/repo\n", "/a.yml\n")).unwrap();
+    assert_backups(&cluster, 1, &["cannot read the pgBackRest repository: ", "/a.yml/backup"]);
+
+    cluster.configure(0, &json!({"backup": {"pgbackrest": {"stanza": "test"}}}));
+    cluster.members[0].sections.clear();
+    cluster.write_configuration(0, "");
+    cluster.post(0, "/reload", "");
+    wait("only the file configures pgBackRest", || (cluster.get(0, "/tamada/backups")?.0 == 409).then_some(()));
+    assert_backups(&cluster, 1, &["a: no pgBackRest stanza is configured"]);
+}
