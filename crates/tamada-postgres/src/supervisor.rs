@@ -136,6 +136,8 @@ pub(crate) struct SharedState {
     pub sync_names: Option<SyncNames>,
     /// The recovery parameters last wanted; written with every postgresql.conf.
     pub recovery: BTreeMap<String, String>,
+    /// The postmaster's options for a point-in-time recovery; set only while that job starts the server.
+    pub recovery_options: Vec<String>,
     pub recovery_cache: RecoveryCache,
     /// The WAL receiver at the last probe; cleared when the upstream is changed.
     pub receiver: Option<WalReceiver>,
@@ -219,6 +221,7 @@ impl Postgres {
             conf_is_unknown: true,
             sync_names: None,
             recovery: BTreeMap::new(),
+            recovery_options: Vec::new(),
             recovery_cache: RecoveryCache::default(),
             receiver: None,
             slots: None,

@@ -224,7 +224,7 @@ impl Postgres {
     }
 
     /// Restores the configuration files that the copy lacks, and removes a trigger file that it brought along.
-    async fn after_copy(&self) -> Result<(), PgError> {
+    pub(super) async fn after_copy(&self) -> Result<(), PgError> {
         self.files(|config| {
             files::restore_backups(config)?;
             files::remove_trigger(config)

@@ -17,6 +17,7 @@ mod post_bootstrap;
 mod promote;
 mod remove;
 mod restart;
+mod restore;
 mod rewind;
 pub(crate) mod stale_histories;
 mod start;

@@ -126,7 +126,7 @@ impl Postgres {
     }
 
     /// Writes the configuration files and creates the directories. Returns the parameters for the command line.
-    async fn prepare(&self, config: &Arc<PostgresConfig>, role: Role) -> Result<Parameters, PgError> {
+    pub(super) async fn prepare(&self, config: &Arc<PostgresConfig>, role: Role) -> Result<Parameters, PgError> {
         let _config_lock = self.lock_config().await?;
         if !role.is_primary() {
             // A standby does not use synchronous replication.
@@ -213,6 +213,7 @@ impl Postgres {
         let mut args = vec!["-D".to_owned(), data_dir.display().to_string()];
         args.push(format!("--config-file={}", self.conf_path().display()));
         args.extend(controlled::command_line(parameters));
+        args.extend(self.shared().recovery_options.iter().cloned());
         let program = self.tools().file_name(Tool::Postgres).to_owned();
         let stale_pid = self.files(move |config| Ok(pid_file::stale_pid(&config.data_dir, &program))).await?;
         if let Some(pid) = stale_pid {

@@ -18,6 +18,7 @@ mod libpq;
 mod member_names;
 mod pending_restart;
 mod promote;
+mod restore;
 mod rewind;
 mod rewind_idle_primary;
 mod session;

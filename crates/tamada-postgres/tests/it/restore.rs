@@ -1,0 +1,117 @@
+//! Point-in-time recovery from a real pgBackRest repository.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use tamada_model::*;
+use tamada_postgres::{JobHandle, PgError, Postgres};
+
+use crate::node::{Node, TIMEOUT};
+
+/// The name of the configuration file needs quoting for the shell and for `restore_command`.
+fn use_repository(config: &mut PostgresConfig, dir: &Path, repository: &Path) {
+    let (file, dir, repository) = (dir.join("back rest %f.conf"), dir.display(), repository.display());
+    let text = format!(
+        "[global]\nrepo1-path={repository}\nrepo1-bundle=y\ncompress-type=lz4\nstart-fast=y\nlog-level-file=off\n\
+         lock-path={dir}/lock\nspool-path={dir}/spool\n[test]\npg1-path={dir}/data\npg1-port={}\npg1-user=postgres\n\
+         pg1-socket-path={dir}\n",
+        config.port
+    );
+    fs::write(&file, text).unwrap();
+    let archive_command = format!("pgbackrest --config=\"{dir}/back rest %%f.conf\" --stanza=test archive-push %p");
+    config.parameters.insert("archive_mode".into(), "on".into());
+    config.parameters.insert("archive_command".into(), archive_command.into());
+    let rules = ["local all all trust", "host all all 127.0.0.1/32 trust", "host replication all 127.0.0.1/32 trust"];
+    config.pg_hba = Some(rules.map(str::to_owned).into());
+    config.pgbackrest =
+        Some(PgBackRestConfig { stanza: "test".into(), program: "pgbackrest".into(), config: Some(file), repo: None });
+}
+
+fn pgbackrest(node: &Node, command: &str) {
+    let config = node.config.pgbackrest.as_ref().and_then(|tool| tool.config.as_ref()).unwrap();
+    let mut pgbackrest = Command::new("pgbackrest");
+    pgbackrest.current_dir(node.dir()).arg(format!("--config={}", config.display())).args(["--stanza=test", command]);
+    let output = pgbackrest.output().expect("pgbackrest is installed; see make test");
+    assert!(output.status.success(), "{output:?}");
+}
+
+async fn now(node: &Node) -> Wall {
+    let micros = node.sql("SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::bigint").await;
+    Wall::from_micros(micros.unwrap().parse().unwrap())
+}
+
+async fn plan(node: &Node, target: RecoveryTarget) -> RestorePlan {
+    let catalog = node.postgres.backup_catalog(CatalogDepth::WithArchive).await.unwrap();
+    catalog.cover(&RestoreRequest { target, set: None, timeline: None }, None, now(node).await).unwrap().plan
+}
+
+async fn restore(postgres: &Postgres, plan: &RestorePlan) -> Result<JobEnd, PgError> {
+    let handle = JobHandle::new(State::Running);
+    tokio::time::timeout(TIMEOUT, postgres.restore_to_target(plan, &handle)).await.unwrap()
+}
+
+async fn rows(node: &Node) -> String {
+    node.sql("SELECT string_agg(n::text, ' ' ORDER BY n) FROM t").await.unwrap()
+}
+
+#[tokio::test]
+async fn a_cluster_goes_back_in_time_and_forth_again() {
+    let mut a = Node::primary_with("a", |config, dir| use_repository(config, dir, &dir.join("repo"))).await;
+    let b = Node::with("b", |config, dir| use_repository(config, dir, &a.dir().join("repo"))).await;
+    pgbackrest(&a, "stanza-create");
+    pgbackrest(&a, "backup");
+    a.sql("CREATE TABLE t AS SELECT 1 AS n FROM pg_sleep(1)").await;
+    let first = now(&a).await;
+    a.sql("INSERT INTO t VALUES (2)").await;
+    let second = now(&a).await;
+    a.sql("INSERT INTO t VALUES (3)").await;
+    // This switches to the next segment and waits for the archiver.
+    pgbackrest(&a, "check");
+    let (to_name, to_first) =
+        (plan(&a, RecoveryTarget::Name("it's missing".into())).await, plan(&a, RecoveryTarget::Time(first)).await);
+
+    let error = restore(&a.postgres, &to_name).await.unwrap_err().to_string();
+    assert!(error.starts_with("the archive ends before the recovery target \"it's missing\""), "{error}");
+    assert!(a.config.data_dir.join("global/pg_control").exists());
+
+    // Dropping the job kills pgBackRest, as the death of the agent does.
+    let restoring = async {
+        while a.config.data_dir.join("global/pg_control").exists() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::select! {
+        end = restore(&a.postgres, &to_first) => panic!("pg_control was never missing: {end:?}"),
+        () = restoring => {}
+    }
+    a.postgres = a.restarted_agent().await;
+    assert_eq!(restore(&a.postgres, &to_first).await.unwrap(), JobEnd::Done);
+    assert_eq!(rows(&a).await, "1");
+    assert!(a.postgres.recovery_point().await.unwrap().last_commit.is_some_and(|commit| commit < first));
+
+    let paused = a.pid();
+    a.postgres = a.restarted_agent().await;
+    assert_eq!(restore(&a.postgres, &to_first).await.unwrap(), JobEnd::Done);
+    assert_eq!(a.pid(), paused, "a server that is paused at the target is kept");
+    assert_eq!(a.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    a.until("it is a primary", Node::is_primary).await;
+    assert!(!(a.read("postgresql.conf") + &a.read("postgresql.auto.conf")).contains("\nrecovery_target"));
+    a.sql("INSERT INTO t VALUES (4)").await;
+
+    a.make_slot(&b).await;
+    let (upstream, handle) = (a.upstream(), JobHandle::new(State::Stopped));
+    let early = b.postgres.restore_as_standby(&to_first, &upstream, &handle).await.unwrap();
+    assert!(matches!(&early, JobEnd::Deferred(why) if why.contains("segment of timeline 2")), "{early:?}");
+    pgbackrest(&a, "check");
+    assert_eq!(b.postgres.restore_as_standby(&to_first, &upstream, &handle).await.unwrap(), JobEnd::Done);
+    a.sql("INSERT INTO t VALUES (5)").await;
+    b.replays_all_of(&a).await;
+    assert_eq!(rows(&b).await, "1 4 5");
+
+    let to_second = plan(&a, RecoveryTarget::Time(second)).await;
+    assert_eq!(to_second.timeline, Timeline::FIRST, "the first restore has abandoned that time");
+    assert_eq!(restore(&b.postgres, &to_second).await.unwrap(), JobEnd::Done);
+    assert_eq!(rows(&b).await, "1 2");
+}
