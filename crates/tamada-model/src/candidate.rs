@@ -44,19 +44,19 @@ pub enum RequiredWal {
         maximum_lag: WalBytes,
     },
     /// All WAL of the stopped leader, and no other.
-    All(WalEnd),
+    All(FinalPosition),
 }
 
 /// The end of a stopped leader's WAL.
 #[derive(Clone, Copy, Debug)]
-pub struct WalEnd {
+pub struct FinalPosition {
     pub timeline: Option<Timeline>,
     pub lsn: Lsn,
 }
 
-impl From<ShutdownPosition> for WalEnd {
+impl From<ShutdownPosition> for FinalPosition {
     fn from(position: ShutdownPosition) -> Self {
-        WalEnd { timeline: Some(position.timeline), lsn: position.checkpoint }
+        FinalPosition { timeline: Some(position.timeline), lsn: position.checkpoint }
     }
 }
 
@@ -281,7 +281,7 @@ mod tests {
     #[test]
     fn a_successor_of_a_stopped_leader_has_exactly_its_wal() {
         let cluster = cluster();
-        let wal = RequiredWal::All(WalEnd { timeline: Timeline::new(2), lsn: Lsn::new(0x3000) });
+        let wal = RequiredWal::All(FinalPosition { timeline: Timeline::new(2), lsn: Lsn::new(0x3000) });
         let rule = CandidateRule { wal, ..CandidateRule::new(&cluster) };
         assert_eq!(verdict(rule, "b", standby(2, 0x3078)), "candidate");
         assert_eq!(verdict(rule, "b", standby(2, 0x2FF0)), "lacks the leader's last 16 bytes of WAL (0/2FF0 < 0/3000)");

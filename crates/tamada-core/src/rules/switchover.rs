@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_model::{
-    CandidateRule, Cluster, FailoverKind, FailoverRequest, Live, Lsn, MAX_SHUTDOWN_RECORD, Member, MemberName, Members,
-    PeerResponse, PeerStatus, RequiredWal, Timeline, Versioned, WalBytes, WalEnd,
+    CandidateRule, Cluster, FailoverKind, FailoverRequest, FinalPosition, Live, Lsn, MAX_SHUTDOWN_RECORD, Member,
+    MemberName, Members, PeerResponse, PeerStatus, RequiredWal, Timeline, Versioned, WalBytes,
 };
 
 use crate::rules::race::Candidacy;
@@ -314,13 +314,13 @@ fn without_candidate(view: &View<'_>, cluster: &Cluster, request: &FailoverReque
 
 /// The WAL that a successor needs in order to win while this former leader is reachable. A member that lacks the
 /// published position queries the former leader, as does every member under quorum commit, and loses if it is behind.
-fn wal_required_of_successor(view: &View<'_>, cluster: &Cluster) -> Option<WalEnd> {
+fn wal_required_of_successor(view: &View<'_>, cluster: &Cluster) -> Option<FinalPosition> {
     let own = view.live().map(Live::wal_position)?;
     let by_votes = sync_voters(view, cluster).is_some_and(|voters| voters.is_quorum());
     let published = cluster.status.optime;
     // The rest of the shutdown checkpoint record follows the published position, and no successor needs it.
     let ended = (published..=published + WalBytes::new(MAX_SHUTDOWN_RECORD)).contains(&own);
-    Some(WalEnd { timeline: view.timeline(), lsn: if ended && !by_votes { published } else { own } })
+    Some(FinalPosition { timeline: view.timeline(), lsn: if ended && !by_votes { published } else { own } })
 }
 
 fn as_after_a_failure(view: &View<'_>, cluster: &Cluster, excluded: Option<&MemberName>) -> Candidacy {
@@ -410,7 +410,7 @@ pub struct Found {
 pub struct SuccessorQuery<'a> {
     pub candidate: Option<&'a MemberName>,
     /// The WAL that a successor must have; `None`: `maximum_lag_on_failover` applies.
-    pub must_have: Option<WalEnd>,
+    pub must_have: Option<FinalPosition>,
     pub kind: FailoverKind,
 }
 
@@ -451,7 +451,7 @@ fn quorum_missed(view: &View<'_>, cluster: &Cluster, wanted: SuccessorQuery<'_>,
 
 /// What this member requires of a successor. In synchronous mode a switchover is limited to the members in `/sync`, but
 /// a manual failover is not.
-fn candidate_rule<'a>(view: &'a View<'_>, cluster: &'a Cluster, must_have: Option<WalEnd>) -> CandidateRule<'a> {
+fn candidate_rule<'a>(view: &'a View<'_>, cluster: &'a Cluster, must_have: Option<FinalPosition>) -> CandidateRule<'a> {
     let failover =
         cluster.failover.as_ref().is_some_and(|request| request.value.kind() == FailoverKind::ManualFailover);
     let is_synchronous = sync_voters(view, cluster).is_some();
