@@ -149,6 +149,7 @@ codes! {
     StartTimedOut "start-timed-out" Warning,
     PostgresUnresponsive "postgres-unresponsive" Warning,
     JobFailed "job-failed" Warning,
+    NotStreaming "not-streaming" Warning,
     DivergenceUnknown "divergence-unknown" Warning,
     Diverged "diverged" Warning,
     RewindFailed "rewind-failed" Warning,

@@ -93,6 +93,11 @@ impl Agent {
         if self.state.slot_copies.backoff.is_none() {
             self.state.slot_copies = SlotCopies::default();
         }
+        let gets_no_wal =
+            postgres.probe.live().is_some_and(|live| !live.is_primary() && live.replication_state().is_none());
+        let has_leader = self.cluster().is_some_and(|cluster| !cluster.is_unlocked());
+        let since = self.state.postgres.without_wal_since.unwrap_or(now.mono);
+        self.state.postgres.without_wal_since = (gets_no_wal && has_leader).then_some(since);
         self.state.postgres.previous_wal = self.state.postgres.wal;
         if let Some(live) = postgres.probe.live() {
             self.state.postgres.wal = Some(live.wal_position());

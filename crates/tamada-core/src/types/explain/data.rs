@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tamada_model::{DataDir, Role, State, SystemId, rough_duration};
+use tamada_model::{DataDir, RemoteMember, Role, State, SystemId, rough_duration};
 
 use crate::types::decision::{Missing, Reason};
 use crate::types::view::View;
@@ -126,8 +126,10 @@ fn bootstrap_failed(view: &View<'_>) -> Text {
         None => "PostgreSQL stopped during the bootstrap".into(),
     };
     let fix = match &view.settings.standby_cluster {
-        Some(source) => format!("check that the source {} accepts replication connections", source.name()),
-        None => "correct the cause".into(),
+        Some(RemoteMember { host: Some(host), port, .. }) => {
+            format!("check that the source {host}:{} accepts replication connections", port.unwrap_or(5432))
+        }
+        Some(_) | None => "correct the cause".into(),
     };
     why(cause).hint(format!(
         "{fix}, and start the agent again. Any data is kept in a directory named *.failed, which the next failure replaces"

@@ -58,7 +58,9 @@ pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
         Reason::LeadingByFailsafe { reason } | Reason::LeadingByFailsafeQuorum { reason } => {
             why(format!("the leader lock cannot be renewed: {reason}")).hint(CHECK_DCS)
         }
-        Reason::DcsUnreachableRestartingReadOnly => why("restarting the demoted primary as a read-only standby"),
+        Reason::DcsUnreachableRestartingReadOnly => {
+            why("restarting the demoted primary as a read-only standby").hint(CHECK_DCS)
+        }
         _ => return None,
     })
 }

@@ -20,7 +20,12 @@ pub fn diagnose(reason: &Reason, view: &View<'_>) -> Option<Diagnosis> {
     let code = code::of(reason, view)?;
     let tables = [leader::explain, replica::explain, race::explain, data::explain, postgres::explain];
     let text = || tables.iter().find_map(|explain| explain(reason, view));
-    let (code, text) = match postgres::retried_failure(view).filter(|_| code.severity() == Severity::Info) {
+    let hidden_problem = match code.severity() {
+        Severity::Ok => replica::not_streaming(view),
+        Severity::Info => postgres::retried_failure(view),
+        Severity::Warning | Severity::Fatal => None,
+    };
+    let (code, text) = match hidden_problem {
         Some((code, text)) => (code, Some(text)),
         None => (code, text()),
     };

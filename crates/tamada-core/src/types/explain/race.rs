@@ -1,6 +1,6 @@
 //! Explanations for a member that does not take the free lock.
 
-use tamada_model::{Lsn, MemberName, PeerResponse, Timeline, WalBytes};
+use tamada_model::{Live, LocalWal, Lsn, MemberName, PeerResponse, Timeline, WalBytes};
 
 use crate::types::decision::{Ineligible, Reason};
 use crate::types::fencing::FencingDevice;
@@ -140,8 +140,8 @@ fn hint(reason: &Ineligible, view: &View<'_>) -> Option<String> {
     };
     Some(match reason {
         I::LagsBehindLeader { .. } | I::ForkedBeforeLeadersPosition { .. } if was_restored(view) => format!(
-            "if the restore was meant to go back in time, confirm it with a manual failover: {failover}. Otherwise {}",
-            start()
+            "if a restore was meant to go back in time, confirm it with a manual failover: {failover}. Otherwise start a \
+             member that has the later WAL"
         ),
         I::LagsBehindLeader { mine, leader, .. } | I::ForkedBeforeLeadersPosition { left: mine, leader, .. } => {
             start_or_lose(format!("at least {} of WAL", (*leader - *mine).pretty()))
@@ -189,15 +189,19 @@ fn hint(reason: &Ineligible, view: &View<'_>) -> Option<String> {
     })
 }
 
-/// Whether this agent restored the data from a backup, so that `/status` may show a position from before the restore.
+/// Whether a member that lags behind `/status` went back in time: this agent restored it from a backup, or it published
+/// that position itself and has replayed all its WAL.
 pub(super) fn was_restored(view: &View<'_>) -> bool {
+    let has_replayed =
+        view.live().and_then(Live::standby).is_some_and(|standby| standby.local_wal == LocalWal::Replayed);
     view.state.postgres.caught_up == CaughtUp::NotSinceRestored
+        || has_replayed && former_leader(view) == Some(&view.me.name)
 }
 
 fn lag(mine: Lsn, leader: Lsn, allowed: WalBytes, view: &View<'_>) -> String {
     let whom = match former_leader(view) {
-        _ if was_restored(view) => "the position that /status has from before its restore".into(),
         Some(name) if *name == view.me.name => "the position that it published as the leader".into(),
+        _ if was_restored(view) => "the position that /status has from before its restore".into(),
         Some(name) => format!("the former leader {name}"),
         None => "the former leader".to_owned(),
     };

@@ -1,13 +1,18 @@
 //! Explanations for a member that follows the leader or a standby cluster's source, or has diverged from it.
 
-use tamada_model::{Job, MemberName, Upstream};
+use std::time::Duration;
+
+use tamada_model::{Code, Job, MemberName, Upstream};
 
 use crate::types::decision::{InStandbyCluster, Reason, RewindResumes};
 use crate::types::view::View;
 
-use super::{Text, reinitialize, why};
+use super::{Text, behind, reinitialize, why};
 
 const CHECK_CONNECTION: &str = "if this lasts, check the replication user, its password and pg_hba on both servers";
+
+/// Three of PostgreSQL's attempts to connect, at the default `wal_retrieve_retry_interval`.
+const RECONNECT_TIME: Duration = Duration::from_secs(15);
 
 pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
     let unless_rewound = || format!("if no pg_rewind follows, {}", reinitialize(view));
@@ -54,6 +59,19 @@ pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
         Reason::InStandbyCluster(reason) => return in_standby_cluster(reason),
         _ => return None,
     })
+}
+
+/// A standby that the agent has nothing to do for, but that receives no WAL.
+pub(super) fn not_streaming(view: &View<'_>) -> Option<(Code, Text)> {
+    view.state.postgres.without_wal_since.filter(|since| view.now.mono.since(*since) >= RECONNECT_TIME)?;
+    let positions = view.wal_position().zip(view.cluster().map(|cluster| cluster.status.optime));
+    let lag = positions.filter(|(mine, leader)| mine < leader);
+    let lag = lag.map(|(mine, leader)| format!(", and is {}", behind("the leader", mine, leader))).unwrap_or_default();
+    let text = why(format!("PostgreSQL does not stream from its upstream{lag}")).hint(
+        "the WAL receiver's error is in PostgreSQL's log; check the replication password, and pg_hba and \
+         max_wal_senders on the upstream",
+    );
+    Some((Code::NotStreaming, text))
 }
 
 fn repointing(leader: &MemberName, to: &Upstream, restart: bool) -> String {

@@ -167,6 +167,8 @@ pub struct ProbeHistory {
     pub previous_wal: Option<Lsn>,
     /// In synchronous mode, a member that has not caught up may lack commits although `/sync` lists it.
     pub caught_up: CaughtUp,
+    /// Since when this standby has had no source of WAL although there is a leader. For the diagnosis only.
+    pub without_wal_since: Option<Mono>,
 }
 
 /// The check whether the local data has diverged from the leader's history.

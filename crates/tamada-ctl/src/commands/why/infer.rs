@@ -23,7 +23,8 @@ pub fn members(survey: &Survey, wanted: &[String]) -> Result<Vec<MemberWhy>, Fai
         if absent.contains(&name.slot_name().as_str()) {
             members.push(absent_member(name.as_str()));
         } else if !survey.members.is_empty() || !absent.is_empty() {
-            let known: Vec<&str> = survey.members.keys().map(MemberName::as_str).chain(absent).collect();
+            let mut known: Vec<&str> = survey.members.keys().map(MemberName::as_str).chain(absent).collect();
+            known.sort_unstable();
             let (scope, known) = (&survey.scope, known.join(", "));
             return Err(Failure::Command(format!("Cluster {scope} has no member {name}; its members are: {known}")));
         }
