@@ -168,6 +168,7 @@ struct Status {
     /// The first diagnosis that makes the agent exit. It is logged again at the exit.
     fatal: Option<Diagnosis>,
     log_filter: LogFilter,
+    failed_reinitialize: Option<tamada_model::FailedReinitialize>,
 }
 
 #[derive(Debug, Default)]

@@ -257,6 +257,12 @@ fn footer(document: &Value) -> Vec<String> {
         lines.push(format!(" Switchover scheduled at: {}", part("at").unwrap_or_default()));
         lines.extend(["from", "to"].into_iter().filter_map(|key| Some(format!("{key:>24}: {}", part(key)?))));
     }
+    let scope = document.get("scope").map(scalar_text).unwrap_or_default();
+    for member in items(document).map(Member).filter(|member| !member.text("stuck").is_empty()) {
+        let name = member.text("name");
+        lines.push(format!(" {name} cannot catch up: {}", member.text("stuck")));
+        lines.push(format!("   Reinitialize it: tamadactl reinit {scope} {name}"));
+    }
     lines
 }
 

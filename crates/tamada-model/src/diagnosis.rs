@@ -154,6 +154,7 @@ codes! {
     Diverged "diverged" Warning,
     RewindFailed "rewind-failed" Warning,
     RewindInterrupted "rewind-interrupted" Warning,
+    WalRemoved "wal-removed" Warning,
 
     // What an agent cannot say about itself.
     AgentStalled "agent-stalled" Warning,

@@ -36,6 +36,8 @@ pub struct Member {
     /// Its timeline's fingerprint, published while that timeline may differ from the leader's. Patroni ignores this
     /// field.
     pub fingerprint: Option<TimelineFingerprint>,
+    /// Why the standby can never catch up by itself. Patroni ignores this field.
+    pub stuck: Option<String>,
     /// The DCS session or lease that keeps the key alive, if the DCS has one.
     pub session: Option<String>,
 }

@@ -301,6 +301,10 @@ impl Live {
         }
     }
 
+    pub fn stuck(&self) -> Option<&Stuck> {
+        self.standby()?.stuck.as_ref()
+    }
+
     pub fn is_streaming(&self) -> bool {
         self.replication_state() == Some("streaming")
     }
@@ -329,6 +333,29 @@ pub struct Standby {
     pub receiver: Option<WalReceiver>,
     /// From `IDENTIFY_SYSTEM` on a local replication connection; cached while it equals the leader's.
     pub timeline: Option<Timeline>,
+    /// Replay has stopped, and the upstream has refused to send the next WAL.
+    pub stuck: Option<Stuck>,
+}
+
+/// Why a standby can never catch up by itself. `error` is the upstream's message.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Stuck {
+    WalRemoved { error: String, has_archive: bool },
+    Diverged { error: String },
+}
+
+impl fmt::Display for Stuck {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Stuck::WalRemoved { error, has_archive: false } => {
+                write!(f, "the upstream no longer has the next WAL ({error}), and there is no restore_command")
+            }
+            Stuck::WalRemoved { error, has_archive: true } => {
+                write!(f, "the upstream no longer has the next WAL ({error}), and restore_command does not deliver it")
+            }
+            Stuck::Diverged { error } => write!(f, "the data has diverged from the upstream ({error})"),
+        }
+    }
 }
 
 /// Whether a standby has replayed the WAL that it had at startup. Until then it under-reports its position: it accepts

@@ -48,11 +48,21 @@ pub struct Report {
     pub guard: Option<GuardStatus>,
     /// The name of the running job.
     pub action: Option<String>,
+    /// The last reinitialization, if it failed and the data has not been replaced since.
+    pub failed_reinitialize: Option<FailedReinitialize>,
     /// When the next cycle is due at the latest; `/liveness` checks it.
     pub next_cycle: Mono,
     /// The last cycle's status message.
     pub status_message: String,
     pub diagnosis: crate::Diagnosis,
+}
+
+/// Why and when a reinitialization failed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct FailedReinitialize {
+    /// The message of PostgreSQL or the tool, if there was one.
+    pub error: String,
+    pub at: Wall,
 }
 
 /// The guard's status in REST responses and metrics.

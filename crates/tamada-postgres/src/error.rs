@@ -42,6 +42,10 @@ pub enum PgError {
     /// The operation is impossible in the current configuration or state; the message says why.
     #[error("{0}")]
     Misconfigured(String),
+    /// The postmaster exited before it accepted connections. `quote` is its `FATAL` message, and `changed` names the
+    /// parameters and files that differ from the last successful start.
+    #[error("PostgreSQL exited during startup{}", start_details(.quote.as_deref(), .changed))]
+    StartFailed { quote: Option<String>, changed: Vec<String> },
     /// The slot advanced while its files were read. A retry may succeed.
     #[error("replication slot {0} advanced while it was being copied")]
     SlotMoved(String),
@@ -49,6 +53,14 @@ pub enum PgError {
     Thread(#[source] io::Error),
     #[error("cancelled")]
     Cancelled,
+}
+
+fn start_details(quote: Option<&str>, changed: &[String]) -> String {
+    let cause = quote.map_or("; see its log for the cause".to_owned(), |quote| format!(": {quote}"));
+    match changed {
+        [] => cause,
+        names => format!("{cause} (changed since the last successful start: {})", names.join(", ")),
+    }
 }
 
 impl PgError {

@@ -191,6 +191,7 @@ impl Postgres {
         shared.fingerprint = None;
         shared.history = None;
         shared.discarded = None;
+        shared.standstill = None;
     }
 
     /// Runs pg_controldata and caches the result. Does nothing while a replica is being created.
@@ -258,6 +259,7 @@ impl Postgres {
             // A hung postmaster accepts no new connections, while the kept one still responds.
             let result = deadline.limit(self.standby_timeline(leader)).await;
             standby.timeline = result.unwrap_or_else(|| self.shared().timeline);
+            standby.stuck = self.check_catch_up(standby, tamada_model::Mono::new(boottime()));
             self.shared().slot_copies.proofs.observe(live, tamada_model::Mono::new(boottime()));
         }
         answers
@@ -352,7 +354,7 @@ impl Postgres {
     }
 
     /// pg_rewind must be enabled and installed, and the cluster needs `wal_log_hints` or data checksums.
-    async fn can_rewind(&self, deadline: Deadline) -> bool {
+    pub(crate) async fn can_rewind(&self, deadline: Deadline) -> bool {
         if !self.config().use_pg_rewind {
             return false;
         }

@@ -23,6 +23,7 @@ use crate::configure::reload::ReloadState;
 use crate::configure::upstream::RecoveryCache;
 use crate::configure::validate::Validator;
 use crate::disk::Disk;
+use crate::inspect::catch_up::Standstill;
 use crate::inspect::local_wal::ReplayProgress;
 use crate::markers::Markers;
 use crate::process::postmaster::Postmaster;
@@ -124,6 +125,8 @@ pub(crate) struct SharedState {
     pub history: Option<(Timeline, Vec<(Timeline, Lsn)>)>,
     /// If stale, a standby that has just started is taken for one that has reached the end of its WAL.
     pub replay: ReplayProgress,
+    /// Replaced when the replay position moves. If stale, a standby is reported as unable to catch up.
+    pub standstill: Option<Standstill>,
     /// Where the running server listens; set at start and at adoption.
     pub addresses: Addresses,
     /// The parameters last written to `postgresql.conf`.
@@ -216,6 +219,7 @@ impl Postgres {
             fingerprint: None,
             history: None,
             replay: ReplayProgress::default(),
+            standstill: None,
             addresses: Addresses::new(&config, sockets(&config)),
             parameters: BTreeMap::new(),
             conf_is_unknown: true,

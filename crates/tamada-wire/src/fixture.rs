@@ -120,6 +120,7 @@ fn report(name: &str, role: Role, facts: PostgresFacts) -> Report {
         potential_loss: None,
         guard: None,
         action: None,
+        failed_reinitialize: None,
         next_cycle: now(),
         status_message: "no action. I am (a), the leader with the lock".into(),
         diagnosis: tamada_model::Diagnosis::new(

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use tamada_model::{Cluster, Document, Initialize, KeyVersion, MemberName, SystemId, Versioned};
 
 pub(crate) use member::{discarded_object, reasons_object};
-pub use member::{member_json, parse_member, scheduled_restart_object};
+pub use member::{member_json, parse_member, parse_reasons, scheduled_restart_object};
 pub use values::{
     config_json, failover_json, failsafe_document, history_json, parse_failover, parse_history, parse_status,
     parse_sync, status_json, sync_json,

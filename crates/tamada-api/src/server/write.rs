@@ -21,6 +21,7 @@ use super::{AgentHandle, Server};
 
 /// The agent's own timeouts are all shorter, so this one expires only if the agent hangs.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl<D: AgentHandle> Server<D> {
     pub(super) async fn handle_write(&self, endpoint: Write, request: HttpRequest<Incoming>) -> ApiResponse {
@@ -76,13 +77,26 @@ impl<D: AgentHandle> Server<D> {
     /// The response to an immediate restart has no timeout: it is sent when the restart has ended.
     async fn restart(&self, fields: &Document) -> Result<ApiResponse, ApiResponse> {
         match parse_restart(fields, self.agent.now().wall)? {
-            (conditions, None) => Ok(self.agent.submit(Request::Restart(conditions)).await.into()),
+            (conditions, None) => {
+                let mut reply = self.agent.submit(Request::Restart(conditions)).await;
+                if reply.status == StatusCode::OK {
+                    reply.warnings.extend(self.configuration_not_in_force().await);
+                }
+                Ok(reply.into())
+            }
             (_, Some(_)) if self.agent.report().pause => {
                 let text = "Can't schedule restart in the paused state";
                 Err(ApiResponse::text(StatusCode::INTERNAL_SERVER_ERROR, text))
             }
             (conditions, Some(schedule)) => Ok(self.submit(Request::ScheduleRestart(conditions, schedule)).await),
         }
+    }
+
+    /// A restart succeeds also when PostgreSQL could only be started with the previous value of a parameter.
+    async fn configuration_not_in_force(&self) -> Vec<String> {
+        // After a timeout the last report is used.
+        let _ = timeout(PROBE_TIMEOUT, self.agent.refresh_status(None)).await;
+        self.agent.report().postgres.iter().flat_map(|facts| facts.pending_configuration.values().cloned()).collect()
     }
 }
 

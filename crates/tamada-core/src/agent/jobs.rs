@@ -1,6 +1,6 @@
 //! Starts, tracks and cancels jobs. At most one job runs at a time.
 
-use tamada_model::{CloneSource, Job, JobEnd, Mono, Now, ShutdownPosition, State};
+use tamada_model::{CloneSource, FailedReinitialize, Job, JobEnd, Mono, Now, ShutdownPosition, State};
 
 use crate::rules::requests;
 use crate::types::decision::Note;
@@ -58,6 +58,7 @@ impl Agent {
         if let Some(requested_by) = running.requested_by {
             effects.push(Effect::Reply(requested_by, requests::restart_reply(&end)));
         }
+        self.track_reinitialize(&running.job, &end, now);
         self.state.postgres.was_running = false;
         self.cycle.requested = true;
         self.cycle.observation_stale = true;
@@ -78,6 +79,19 @@ impl Agent {
         self.update_from_job_end(&running.job, &end, effects);
         if matches!(end, JobEnd::Done | JobEnd::StillStarting) {
             self.state.forget_failure();
+        }
+    }
+
+    /// A failed reinitialization may be followed by a start on the old data, which a caller would take for success.
+    fn track_reinitialize(&mut self, job: &Job, end: &JobEnd, now: Now) {
+        match (job, end) {
+            (Job::Reinitialize { .. }, JobEnd::Failed(error) | JobEnd::Deferred(error)) => {
+                self.status.failed_reinitialize = Some(FailedReinitialize { error: error.clone(), at: now.wall });
+            }
+            (Job::Reinitialize { .. } | Job::Clone { .. }, JobEnd::Done | JobEnd::StillStarting) => {
+                self.status.failed_reinitialize = None;
+            }
+            (_, _) => {}
         }
     }
 

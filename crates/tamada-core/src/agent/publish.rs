@@ -60,6 +60,7 @@ impl Agent {
             job: self.job_view(),
             armed: self.fencing.armed,
             diagnosis: self.status.diagnosis.clone().unwrap_or_else(|| Diagnosis::new(Code::AgentStarting, now)),
+            failed_reinitialize: self.status.failed_reinitialize.as_ref(),
             status_message: &self.status.message,
             next_cycle: now.mono + self.cycle_interval(),
         })

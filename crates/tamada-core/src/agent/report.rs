@@ -4,8 +4,9 @@
 use std::sync::Arc;
 
 use tamada_model::{
-    AgentVersion, Cluster, DataDir, Diagnosis, FailsafeMode, GuardMode, GuardStatus, Job, Live, Lsn, Member, Mono,
-    PostgresFacts, Probe, Process, Report, Role, State, SynchronousMode, Tags, Timeline, TimelineFingerprint, Wall,
+    AgentVersion, Cluster, DataDir, Diagnosis, FailedReinitialize, FailsafeMode, GuardMode, GuardStatus, Job, Live,
+    Lsn, Member, Mono, PostgresFacts, Probe, Process, Report, Role, State, SynchronousMode, Tags, Timeline,
+    TimelineFingerprint, Wall,
 };
 
 use crate::rules::failsafe;
@@ -32,6 +33,7 @@ pub struct ReportInputs<'a> {
     pub job: JobView,
     pub armed: Option<Arm>,
     pub diagnosis: Diagnosis,
+    pub failed_reinitialize: Option<&'a FailedReinitialize>,
     pub status_message: &'a str,
     pub next_cycle: Mono,
 }
@@ -66,6 +68,7 @@ pub fn report(inputs: &ReportInputs<'_>) -> Report {
         watchdog_failed: required_fencing_failed(inputs),
         guard: guard(inputs),
         action: action(inputs.state, &inputs.job),
+        failed_reinitialize: inputs.failed_reinitialize.cloned(),
         next_cycle: inputs.next_cycle,
         status_message: inputs.status_message.to_owned(),
         diagnosis: inputs.diagnosis.clone(),
@@ -200,6 +203,7 @@ fn add_wal(record: &mut Member, seen: &Observation) {
     };
     record.xlog_location = known(live.wal_position());
     record.replication_state = live.replication_state().map(str::to_owned);
+    record.stuck = live.stuck().map(ToString::to_string);
     record.timeline = match &live.recovery {
         tamada_model::RecoveryStatus::Primary { timeline, .. } => Some(*timeline),
         tamada_model::RecoveryStatus::Standby(standby) => {

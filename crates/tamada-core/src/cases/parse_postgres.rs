@@ -4,7 +4,7 @@
 use tamada_model::{
     ChangedValue, Control, ControlState, CopiedSlots, DataDir, DataDirInfo, Discarded, Live, Lsn, Me, Member,
     MemberName, Mono, PeerResponse, PeerStatus, PgMajor, PgVersion, PostgresFacts, Probe, Process, RecoveryStatus,
-    Role, Slot, Standby, State, SystemId, Tags, Timeline, TimelineFingerprint, WalReceiver, Wall,
+    Role, Slot, Standby, State, Stuck, SystemId, Tags, Timeline, TimelineFingerprint, WalReceiver, Wall,
 };
 
 use super::parse;
@@ -69,6 +69,7 @@ struct Extra {
     streaming: Option<Option<Timeline>>,
     from_archive: bool,
     replay_paused: bool,
+    stuck: Option<Stuck>,
     slots: Vec<Slot>,
 }
 
@@ -181,6 +182,12 @@ impl LocalPostgres {
             self.live.from_archive = true;
         } else if tokens.eat("replay paused") {
             self.live.replay_paused = true;
+        } else if tokens.eat("next WAL removed") {
+            let error = "requested WAL segment 000000040000000000000001 has already been removed".into();
+            self.live.stuck = Some(Stuck::WalRemoved { error, has_archive: self.live.from_archive });
+        } else if tokens.eat("not in upstream's history") {
+            let error = "requested starting point 0/5000 on timeline 4 is not in this server's history".into();
+            self.live.stuck = Some(Stuck::Diverged { error });
         } else if tokens.eat("checkpoint on tl") {
             self.control_timeline = Some(tokens.timeline());
         } else if tokens.eat("misses logical slot") {
@@ -314,6 +321,7 @@ impl LocalPostgres {
             received: Some(self.at),
             replayed: Some(self.at),
             replay_paused: self.live.replay_paused,
+            stuck: self.live.stuck.clone(),
             receiver,
             timeline: self.timeline,
             ..Standby::default()

@@ -80,8 +80,11 @@ fn restart(view: &View<'_>, conditions: &RestartConditions, busy: Option<&str>) 
         () => None,
     };
     if let Some(because) = refused {
-        let note = Note::warning(format!("not proceeding with the restart: PostgreSQL is not running, and {because}"));
-        return Response::Note(Reply::text(503, "restart failed"), note);
+        let cause = format!("PostgreSQL is not running, and {because}");
+        return Response::Note(
+            restart_failed(&cause),
+            Note::warning(format!("not proceeding with the restart: {cause}")),
+        );
     }
     Response::Restart(job(view, conditions))
 }
@@ -152,10 +155,12 @@ pub fn restart_reply(end: &JobEnd) -> Reply {
     match end {
         JobEnd::Done => Reply::text(200, "restarted successfully"),
         JobEnd::StillStarting => Reply::text(503, "postgres is still starting"),
-        JobEnd::Stopped(_)
-        | JobEnd::PrePromoteRefused
-        | JobEnd::Cancelled
-        | JobEnd::Failed(_)
-        | JobEnd::Deferred(_) => Reply::text(503, "restart failed"),
+        JobEnd::Failed(cause) | JobEnd::Deferred(cause) => restart_failed(cause),
+        JobEnd::Stopped(_) | JobEnd::PrePromoteRefused | JobEnd::Cancelled => Reply::text(503, "restart failed"),
     }
+}
+
+/// The first line is Patroni's whole response.
+fn restart_failed(cause: &str) -> Reply {
+    Reply::text(503, format!("restart failed\n{cause}"))
 }

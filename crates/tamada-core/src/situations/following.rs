@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use tamada_model::{
-    Cluster, ConfiguredUpstream, Job, MemberName, PgMajor, Probe, RecoveryMatch, Role, StaleHistoryFile, Upstream,
+    Cluster, ConfiguredUpstream, Job, Live, MemberName, PgMajor, Probe, RecoveryMatch, Role, StaleHistoryFile, Upstream,
 };
 
 use crate::rules::divergence::follow_check::{
@@ -269,7 +269,9 @@ fn steady_state(view: &View<'_>, cluster: &Cluster, reason: Reason) -> Step {
     if let Some(copy) = plan.as_ref().filter(|_| is_healthy).and_then(|plan| slots::copy(view, cluster, plan)) {
         return copy.into();
     }
-    let mut decision = Decision::stay(reason).update(StateUpdate::RaceSettled);
+    let reason = unless_stuck(view, reason);
+    let warning = stuck_warning(view, &reason);
+    let mut decision = Decision::stay(reason).update(StateUpdate::RaceSettled).notes(warning);
     let role = upstream::role(view);
     if view.role() != role && view.live().is_some() && !view.is_promoting() {
         decision = decision.with_task(Housekeeping::SetRole(role));
@@ -291,6 +293,36 @@ fn steady_state(view: &View<'_>, cluster: &Cluster, reason: Reason) -> Step {
         decision = decision.with_task(Housekeeping::FireOnStart);
     }
     decision.into()
+}
+
+/// A replica that can never catch up does not report that it follows. It keeps its upstream, because the WAL may yet
+/// appear in the archive or on another leader.
+fn unless_stuck(view: &View<'_>, reason: Reason) -> Reason {
+    let cause = view.live().and_then(Live::stuck).filter(|_| !view.has_lock());
+    match (cause, reason) {
+        (
+            Some(cause),
+            Reason::Following { leader }
+            | Reason::DivergenceUnknown { leader, .. }
+            | Reason::InStandbyCluster(InStandbyCluster::Following { leader }),
+        ) => Reason::CannotCatchUp { leader, cause: cause.clone() },
+        (_, reason) => reason,
+    }
+}
+
+/// The status message has level INFO, so an alert on warnings would miss it.
+fn stuck_warning(view: &View<'_>, reason: &Reason) -> Vec<Note> {
+    let (leader, cause) = match reason {
+        Reason::CannotCatchUp { leader, cause } => (leader, cause.to_string()),
+        Reason::RewindFailed { leader } if !view.has_lock() => {
+            (leader, "the data has diverged, and pg_rewind failed".to_owned())
+        }
+        _ => return Vec::new(),
+    };
+    let (scope, name) = (&view.me.scope, &view.me.name);
+    vec![Note::warning(format!(
+        "this member cannot catch up with {leader}: {cause}; reinitialize it: tamadactl reinit {scope} {name}"
+    ))]
 }
 
 /// PostgreSQL 14 and later pause replay when a parameter is lower than on the primary. Replay is resumed once it has

@@ -462,6 +462,11 @@ pub enum Reason {
     ShuttingDown,
     ShuttingDownPaused,
     RestartInitiated,
+    // The standby follows its upstream, which refuses to send the next WAL.
+    CannotCatchUp {
+        leader: MemberName,
+        cause: tamada_model::Stuck,
+    },
 }
 
 /// The reasons that are specific to a standby cluster.

@@ -58,11 +58,11 @@ fn with_lock(reason: &Reason, me: &str) -> Option<String> {
 /// Another member holds the lock, or the cluster is paused.
 fn with_leader(reason: &Reason, me: &str) -> Option<String> {
     let text = match reason {
-        Reason::Following { leader }
-        | Reason::Repointing { leader, .. }
-        | Reason::DivergenceUnknown { leader, .. }
-        | Reason::RewindFailed { leader } => {
+        Reason::Following { leader } | Reason::Repointing { leader, .. } | Reason::DivergenceUnknown { leader, .. } => {
             format!("no action. I am ({me}), a secondary, and following a leader ({leader})")
+        }
+        Reason::RewindFailed { leader } | Reason::CannotCatchUp { leader, .. } => {
+            format!("waiting for reinitialize: this member receives no WAL from the leader ({leader})")
         }
         Reason::InStandbyCluster(because) => in_standby_cluster(because, me),
         Reason::PausedWithoutUpstream { .. } => format!("no action. I am ({me})"),

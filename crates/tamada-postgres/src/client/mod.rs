@@ -16,7 +16,7 @@ mod tls;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Buf as _, BytesMut};
 use postgres_protocol::message::backend::{ErrorFields, Message};
 use postgres_protocol::message::frontend;
 use tamada_model::{PgVersion, Secret};
@@ -101,6 +101,25 @@ impl Client {
         Ok(sets.into_iter().next().and_then(|rows| rows.into_iter().next()).unwrap_or_default())
     }
 
+    /// Sends `START_REPLICATION`, and closes the connection when WAL arrives or the timeline has no more.
+    pub async fn await_first_wal(mut self, command: &str) -> Result<(), PgError> {
+        let timeout = self.timeout.unwrap_or(crate::connect::CONNECT_TIMEOUT);
+        let mut request = BytesMut::new();
+        frontend::query(command, &mut request).map_err(|error| unreachable(&self.at, error))?;
+        let result = async {
+            self.send(&request).await?;
+            loop {
+                match self.receive().await? {
+                    Message::ErrorResponse(body) => return Err(server_error(&self.at, body.fields())),
+                    Message::CopyData(body) if body.data().starts_with(b"w") => return Ok(()),
+                    Message::CopyDone | Message::ReadyForQuery(_) => return Ok(()),
+                    _ => {}
+                }
+            }
+        };
+        tokio::time::timeout(timeout, result).await.unwrap_or(Err(PgError::TimedOut(timeout)))
+    }
+
     async fn read_results(&mut self) -> Result<Vec<Rows>, PgError> {
         let mut sets: Vec<Rows> = Vec::new();
         let mut server_failure = None;
@@ -139,6 +158,9 @@ impl Client {
 
     async fn receive(&mut self) -> Result<Message, PgError> {
         loop {
+            if self.buffer.starts_with(COPY_BOTH_RESPONSE) {
+                self.buffer.advance(COPY_BOTH_RESPONSE.len());
+            }
             if let Some(message) = Message::parse(&mut self.buffer).map_err(|error| unreachable(&self.at, error))? {
                 return Ok(message);
             }
@@ -162,6 +184,9 @@ async fn blocking<T: Send + 'static>(read: impl FnOnce() -> T + Send + 'static) 
 fn unreachable(at: &str, why: impl ToString) -> PgError {
     PgError::Unreachable { at: at.to_owned(), why: why.to_string() }
 }
+
+/// The message with which a replication stream begins. `postgres-protocol` does not parse it.
+const COPY_BOTH_RESPONSE: &[u8] = b"W\0\0\0\x07\0\0\0";
 
 /// "cannot_connect_now": starting up, shutting down, in recovery without hot standby.
 const CANNOT_CONNECT_NOW: &str = "57P03";

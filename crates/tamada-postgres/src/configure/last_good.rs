@@ -28,8 +28,8 @@ pub(crate) struct Record {
 pub(crate) struct LastGood {
     pub record: Record,
     is_loaded: bool,
-    /// Name → the value that stops the server at start; `None` if removing the parameter does.
-    blocked_parameters: BTreeMap<String, Option<String>>,
+    /// Name → the value that stops the server at start (`None` if removing the parameter does), and PostgreSQL's message.
+    blocked_parameters: BTreeMap<String, (Option<String>, String)>,
     /// The text that the server cannot load, and why.
     blocked_access: BTreeMap<AccessFile, (String, String)>,
 }
@@ -39,8 +39,8 @@ impl LastGood {
         self.record.access.get(&file)
     }
 
-    pub fn block_parameter(&mut self, name: String, value: Option<String>) {
-        self.blocked_parameters.insert(name, value);
+    pub fn block_parameter(&mut self, name: String, value: Option<String>, cause: String) {
+        self.blocked_parameters.insert(name, (value, cause));
     }
 
     /// Returns whether that text was not blocked yet.
@@ -61,7 +61,7 @@ impl LastGood {
     /// Replaces blocked values by those of the last start, and returns the reasons.
     pub fn replace_blocked(&self, parameters: &mut Parameters) -> PendingConfiguration {
         let mut problems = PendingConfiguration::new();
-        for (name, blocked) in &self.blocked_parameters {
+        for (name, (blocked, cause)) in &self.blocked_parameters {
             if parameters.get(name) != blocked.as_ref() {
                 continue;
             }
@@ -71,8 +71,8 @@ impl LastGood {
             let [blocked, good] =
                 [blocked.as_ref(), good].map(|value| value.map_or("unset".to_owned(), |value| format!("= '{value}'")));
             let reason = format!(
-                "PostgreSQL does not start with {name} {blocked} (its log has the cause); using {name} {good}, as at \
-                 the last successful start"
+                "PostgreSQL does not start with {name} {blocked}, so it runs with {name} {good}, as at the last \
+                 successful start ({cause})"
             );
             problems.insert(name.clone(), reason);
         }

@@ -1,5 +1,6 @@
 //! Read-only inspection of the data directory, `pg_control`, the WAL and a running server.
 
+pub(crate) mod catch_up;
 pub(crate) mod control;
 pub(crate) mod data_dir;
 pub(crate) mod history;

@@ -95,6 +95,7 @@ fn standby(row: &Row) -> Standby {
         local_wal: row.get(2).map_or(LocalWal::Replayed, local_wal::from_wait_event),
         receiver: row.get(9).map(|_| receiver(row)),
         timeline: None,
+        stuck: None,
     }
 }
 

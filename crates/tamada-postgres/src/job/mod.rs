@@ -21,6 +21,7 @@ mod restore;
 mod rewind;
 pub(crate) mod stale_histories;
 mod start;
+mod start_failure;
 mod start_fallback;
 mod stop;
 

@@ -13,6 +13,7 @@ use std::time::Duration;
 use tamada_model::{PendingRestart, PostgresConfig, Role, State, SyncNames};
 use tamada_net::clock::Deadline;
 
+use super::start_failure::{CapturedOutput, READABLE_OUTPUT};
 use super::{JobHandle, Outcome};
 use crate::callbacks::Callback;
 use crate::configure::parameters::{Parameters, raise_to_minimums};
@@ -77,6 +78,7 @@ impl Postgres {
     pub(super) async fn start_once(
         &self,
         role: Role,
+        output: Option<&CapturedOutput>,
         deadline: Deadline,
         handle: &JobHandle,
     ) -> Result<Started, PgError> {
@@ -84,7 +86,7 @@ impl Postgres {
         if !role.is_primary() {
             self.put_histories_aside_for_start().await?;
         }
-        let postmaster = self.launch(&parameters, deadline, handle).await?;
+        let postmaster = self.launch(&parameters, output, deadline, handle).await?;
         self.await_ready(&postmaster, deadline, handle).await
     }
 
@@ -183,6 +185,7 @@ impl Postgres {
     async fn launch(
         &self,
         parameters: &Parameters,
+        output: Option<&CapturedOutput>,
         deadline: Deadline,
         handle: &JobHandle,
     ) -> Result<Arc<Postmaster>, PgError> {
@@ -197,7 +200,11 @@ impl Postgres {
             tracing::info!("PostgreSQL start cancelled.");
             return Err(PgError::Cancelled);
         }
-        let launch = self.launch_command(parameters).await?;
+        let mut launch = self.launch_command(parameters).await?;
+        if let Some(output) = output {
+            launch.args.extend(READABLE_OUTPUT.map(str::to_owned));
+            launch.stderr = output.writer().ok();
+        }
         let program = launch.program.display().to_string();
         let pid = launch::launch(&launch).map_err(|source| PgError::NotRun { tool: program, source })?;
         tracing::info!("postmaster pid={pid}");
@@ -219,11 +226,11 @@ impl Postgres {
         if let Some(pid) = stale_pid {
             tracing::info!("Telling pg_ctl that it is safe to ignore postmaster.pid for process {pid}");
         }
-        Ok(Launch { program: self.tools().path(Tool::Postgres), args, ignore_pid: stale_pid })
+        Ok(Launch { program: self.tools().path(Tool::Postgres), args, ignore_pid: stale_pid, stderr: None })
     }
 
     fn early_exit_error(&self) -> PgError {
-        PgError::Misconfigured("PostgreSQL exited during startup; see its log for the cause".to_owned())
+        PgError::StartFailed { quote: None, changed: Vec::new() }
     }
 
     /// Waits until the pid file says "ready", the postmaster exits, or the deadline passes.

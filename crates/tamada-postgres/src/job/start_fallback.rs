@@ -1,16 +1,18 @@
 //! Starts the server with values from its last successful start when it does not start with the wanted ones.
 //!
 //! The wanted configuration reaches every member, so a value that only fails at start would stop them all, one restart
-//! or crash at a time. PostgreSQL's message goes to its log, so the cause is found by trying: each changed value is
+//! or crash at a time. PostgreSQL's message rarely names the parameter, so each changed value is
 //! reverted alone, then all together. The reverted values stay blocked until the next start or forced reload.
 
 use std::time::Duration;
 
-use tamada_model::Role;
+use tamada_model::{CheckpointFirst, Role, Stop, StopMode};
 use tamada_net::clock::Deadline;
 
 use super::JobHandle;
 use super::start::Started;
+use super::start_failure::CapturedOutput;
+use super::stop::RunCallback;
 use crate::configure::access::AccessFile;
 use crate::configure::parameters::Parameters;
 use crate::{PgError, Postgres};
@@ -25,6 +27,22 @@ enum Change {
     Hba(String),
 }
 
+/// The result of a start that was repeated to read its output.
+enum Repeated {
+    /// With PostgreSQL's message, if it was found.
+    Failed(Option<String>),
+    Started,
+}
+
+impl Change {
+    fn name(&self) -> &str {
+        match self {
+            Change::Parameter(name, _) => name,
+            Change::Hba(_) => AccessFile::Hba.name(),
+        }
+    }
+}
+
 impl Postgres {
     pub(super) async fn start_or_fall_back(
         &self,
@@ -33,23 +51,70 @@ impl Postgres {
         handle: &JobHandle,
     ) -> Result<Started, PgError> {
         self.shared().last_good.unblock();
-        let early = Deadline::after(EARLY);
-        let first = self.start_once(role, deadline, handle).await;
-        if !is_failure(&first) || early.has_passed() {
+        let (early, log_before) = (Deadline::after(EARLY), self.log_position().await);
+        let first = self.start_once(role, None, deadline, handle).await;
+        if !is_failure(&first) {
             return first;
         }
-        for reverted in attempts(self.changes_since_last_start(role).await) {
-            if deadline.has_passed() || self.postmaster().is_some() {
+        let (is_early, has_exited) = (!early.has_passed(), matches!(first, Err(PgError::StartFailed { .. })));
+        let mut quote = if has_exited { self.collected_fatal_message(log_before).await } else { None };
+        let mut changes = self.changes_since_last_start(role).await;
+        let changed = changes.iter().map(|change| change.name().to_owned()).collect();
+        changes.retain(|change| is_early && self.can_prevent_start(change));
+        let may_retry = || !deadline.has_passed() && self.postmaster().is_none();
+        let mut attempts = attempts(changes);
+        if has_exited && is_early && quote.is_none() && may_retry() {
+            match self.repeat_with_captured_output(role, deadline, handle).await? {
+                Repeated::Failed(message) => {
+                    quote = message;
+                    attempts.retain(|reverted| !reverted.is_empty());
+                }
+                Repeated::Started if attempts.is_empty() => attempts.push(Vec::new()),
+                Repeated::Started => {}
+            }
+        }
+        for reverted in attempts {
+            if !may_retry() {
                 break;
             }
-            self.block(reverted);
-            let ended = self.start_once(role, deadline, handle).await;
+            self.block(reverted, quote.as_deref());
+            let ended = self.start_once(role, None, deadline, handle).await;
             if !is_failure(&ended) {
                 return ended;
             }
         }
         self.shared().last_good.unblock();
-        first
+        if has_exited { Err(PgError::StartFailed { quote, changed }) } else { first }
+    }
+
+    /// A server that starts this time is stopped again, because its log would be lost.
+    async fn repeat_with_captured_output(
+        &self,
+        role: Role,
+        deadline: Deadline,
+        handle: &JobHandle,
+    ) -> Result<Repeated, PgError> {
+        let Ok(output) = CapturedOutput::new() else { return Ok(Repeated::Failed(None)) };
+        tracing::warn!("PostgreSQL failed to start; starting it once more to read its error");
+        let (state, log_before) = (self.state(), self.log_position().await);
+        let ended = self.start_once(role, Some(&output), Deadline::after(deadline.left().min(EARLY)), handle).await;
+        if is_failure(&ended) {
+            return Ok(Repeated::Failed(match output.fatal_message() {
+                None => self.collected_fatal_message(log_before).await,
+                found => found,
+            }));
+        }
+        let stop = Stop {
+            mode: StopMode::Fast,
+            checkpoint: CheckpointFirst::No,
+            timeout: Some(EARLY),
+            report_shutdown: false,
+            purpose: "restart".to_owned(),
+        };
+        self.stop(&stop, RunCallback::No, handle).await?;
+        ended?;
+        self.enter_state(state, handle);
+        Ok(Repeated::Started)
     }
 
     async fn changes_since_last_start(&self, role: Role) -> Vec<Change> {
@@ -63,33 +128,35 @@ impl Postgres {
         let mut names: Parameters = good.parameters.clone();
         names.extend(wanted.clone());
         let differs = |name: &String| !good.parameters.is_empty() && good.parameters.get(name) != wanted.get(name);
-        let parameters = names.into_keys().filter(|name| differs(name) && self.can_prevent_start(name));
+        let parameters = names.into_keys().filter(|name| differs(name) && name != "synchronous_standby_names");
         let parameters = parameters.map(|name| Change::Parameter(name.clone(), wanted.get(&name).cloned()));
         parameters.chain(hba.map(|(_, text)| Change::Hba(text))).collect()
     }
 
     /// The listen address is never reverted, because the member advertises the wanted one.
-    fn can_prevent_start(&self, name: &str) -> bool {
+    fn can_prevent_start(&self, change: &Change) -> bool {
+        let Change::Parameter(name, _) = change else { return true };
+        let name = name.as_str();
         let is_read_at_start = name.starts_with("ssl")
             || ["log_directory", "log_filename", "dynamic_library_path", "min_wal_size", "max_wal_size"]
                 .contains(&name);
         (is_read_at_start || self.0.validator.needs_restart(name)) && !["listen_addresses", "port"].contains(&name)
     }
 
-    fn block(&self, changes: Vec<Change>) {
+    fn block(&self, changes: Vec<Change>, quote: Option<&str>) {
         let last_good = &mut self.shared().last_good;
         last_good.unblock();
-        let mut names = Vec::new();
+        let cause = quote.unwrap_or("its log has the cause");
+        let names: Vec<String> = changes.iter().map(|change| change.name().to_owned()).collect();
         for change in changes {
             match change {
-                Change::Parameter(name, value) => {
-                    names.push(name.clone());
-                    last_good.block_parameter(name, value);
-                }
+                Change::Parameter(name, value) => last_good.block_parameter(name, value, cause.to_owned()),
                 Change::Hba(text) => {
-                    names.push(AccessFile::Hba.name().to_owned());
-                    let reason = "PostgreSQL does not start with it (its log has the cause)".to_owned();
-                    last_good.block_access(AccessFile::Hba, text, reason);
+                    last_good.block_access(
+                        AccessFile::Hba,
+                        text,
+                        format!("PostgreSQL does not start with it ({cause})"),
+                    );
                 }
             }
         }

@@ -13,6 +13,7 @@
 //! fork and the exec. The code in between uses setsid, a raw clone, write and `_exit`, none of which allocates or
 //! locks.
 
+use std::fs::File;
 use std::io::{self, PipeReader, Read as _};
 use std::os::fd::AsRawFd as _;
 use std::os::unix::process::CommandExt as _;
@@ -25,6 +26,8 @@ pub(crate) struct Launch {
     pub args: Vec<String>,
     /// An unrelated process with the pid that is in `postmaster.pid`, which PostgreSQL must ignore.
     pub ignore_pid: Option<i32>,
+    /// `None`: the agent's standard error.
+    pub stderr: Option<File>,
 }
 
 /// Starts the postmaster and returns its pid. Fails if the program cannot be executed.
@@ -32,6 +35,9 @@ pub(crate) fn launch(launch: &Launch) -> io::Result<i32> {
     let (reader, writer) = io::pipe()?;
     let mut command = Command::new(&launch.program);
     command.args(&launch.args).stdin(Stdio::null());
+    if let Some(file) = &launch.stderr {
+        command.stderr(file.try_clone()?);
+    }
     environment(&mut command, launch.ignore_pid);
     let fd = writer.as_raw_fd();
     // SAFETY: the closure runs between fork and exec and makes only async-signal-safe system calls on its own stack.

@@ -185,6 +185,7 @@ impl PgModel {
 
     fn standby(&self, host: Host, node: &Node, recovery: &Recovery, leader: Option<Timeline>) -> Standby {
         Standby {
+            stuck: None,
             received: recovery.received,
             replayed: Some(recovery.replayed),
             replayed_at: recovery.replayed_at.map(Self::wall_at),

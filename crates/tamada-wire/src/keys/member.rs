@@ -37,6 +37,7 @@ fn read_field(member: &mut Member, key: &str, value: Value) {
         "pause" => member.pause = truthy(&value),
         "failsafe_quorum" => member.binds_its_vote = truthy(&value),
         "discarded" => member.discarded = parse_discarded(&value),
+        "stuck" => member.stuck = text(value),
         "origin" => member.fingerprint = parse_fingerprint(&value),
         _ => {}
     }
@@ -71,7 +72,8 @@ fn parse_timeline(value: &Value) -> Option<Timeline> {
     u32::try_from(value.as_u64()?).ok().and_then(Timeline::new)
 }
 
-fn parse_reasons(value: &Value) -> PendingRestart {
+/// The `pending_restart_reason` field of the member key and the status document.
+pub fn parse_reasons(value: &Value) -> PendingRestart {
     let text = |value: Option<&Value>| value.map(scalar_text).unwrap_or_default();
     let reason = |value: &Value| ChangedValue { old: text(value.get("old_value")), new: text(value.get("new_value")) };
     let Value::Object(reasons) = value else { return PendingRestart::new() };
@@ -118,6 +120,7 @@ fn put_member(member: &Member, fields: &mut ObjectWriter) {
     fields.put_flag("pause", member.pause);
     fields.put_flag("failsafe_quorum", member.binds_its_vote);
     fields.put_some("discarded", member.discarded.as_ref().map(discarded_object));
+    fields.put_some("stuck", member.stuck.as_deref());
     fields.put_some("origin", member.fingerprint.map(fingerprint_object));
 }
 

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use tamada_model::document::{boolean, scalar_text, truthy};
-use tamada_model::{Cluster, Document, FailoverRequest, Lsn, Member, MemberName, Report, Schedule, Timeline};
+use tamada_model::{Cluster, Document, FailoverRequest, Lsn, Member, MemberName, Obstacle, Report, Schedule, Timeline};
 
 use crate::json::Fields;
 use crate::{keys, time};
@@ -88,8 +88,17 @@ fn member_document(cluster: &Cluster, mode: ClusterMode, name: &MemberName, memb
     fields.put_some("tags", (!member.tags.0.is_empty()).then(|| member.tags.0.clone()));
     if cluster.leader_name() != Some(name) {
         put_positions(cluster.status.optime, member, &mut fields);
+        fields.put_some("stuck", stuck(member));
     }
     fields.into_value()
+}
+
+/// A member whose rewind has failed or is impossible says so with its `nofailover` tag.
+fn stuck(member: &Member) -> Option<&str> {
+    let has_diverged = member.tags.promotion_obstacle(false) == Some(Obstacle::NeedsReinitialize);
+    has_diverged
+        .then_some("the data has diverged from the leader, and pg_rewind has not repaired it")
+        .or(member.stuck.as_deref())
 }
 
 fn role(cluster: &Cluster, mode: ClusterMode, name: &MemberName) -> &'static str {

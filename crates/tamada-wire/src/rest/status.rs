@@ -1,7 +1,9 @@
 //! The status document: the body of `GET /patroni` and of every health check.
 
 use serde_json::{Value, json};
-use tamada_model::{AgentVersion, GuardStatus, Live, LocalWal, Lsn, Mono, Report, Standby, Timeline, WalSender};
+use tamada_model::{
+    AgentVersion, FailedReinitialize, GuardStatus, Live, LocalWal, Lsn, Mono, Report, Standby, Timeline, WalSender,
+};
 
 use super::{StatusView, TimedFlags};
 use crate::json::Fields;
@@ -32,6 +34,7 @@ fn put_postgres(view: &StatusView, live: &Live, fields: &mut Fields) {
     fields.put_some("origin", view.fingerprint().map(keys::fingerprint_object));
     fields.put_flag("reads_own_wal", view.standby().is_some_and(|standby| standby.local_wal != LocalWal::Replayed));
     fields.put_some("replication_state", view.replication_state());
+    fields.put_some("stuck", live.stuck().map(ToString::to_string));
     if !live.replication.is_empty() {
         fields.put("replication", live.replication.iter().map(wal_sender).collect::<Value>());
     }
@@ -88,6 +91,8 @@ fn put_member(report: &Report, fields: &mut Fields) {
     let pending = report.postgres.as_ref().map(|facts| &facts.pending_configuration);
     fields.put_some("pending_configuration", pending.filter(|items| !items.is_empty()).map(|items| json!(items)));
     fields.put_some("scheduled_restart", report.scheduled_restart.as_ref().map(scheduled_restart));
+    let failure = |failure: &FailedReinitialize| json!({"error": failure.error, "at": time::utc_text(failure.at)});
+    fields.put_some("failed_reinitialize", report.failed_reinitialize.as_ref().map(failure));
     fields.put_flag("watchdog_failed", report.watchdog_failed);
     fields.put_flag("restored", report.restored);
     let discarded = report.postgres.as_ref().and_then(|facts| facts.discarded.as_ref());

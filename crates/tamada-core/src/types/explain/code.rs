@@ -1,6 +1,6 @@
 //! The stable code of each reason. Where one reason has causes with different cures, the view tells them apart.
 
-use tamada_model::{CloneSource, Code, Job};
+use tamada_model::{CloneSource, Code, Job, Stuck};
 
 use crate::types::decision::{InStandbyCluster, Ineligible, Missing, Reason};
 use crate::types::view::{JobView, View};
@@ -29,6 +29,8 @@ pub(super) fn of(reason: &Reason, view: &View<'_>) -> Option<Code> {
         R::TimelineIdCollision { .. } => Code::Diverged,
         R::RewindInterrupted(_) => Code::RewindInterrupted,
         R::RewindFailed { .. } => Code::RewindFailed,
+        R::CannotCatchUp { cause: Stuck::WalRemoved { .. }, .. } => Code::WalRemoved,
+        R::CannotCatchUp { cause: Stuck::Diverged { .. }, .. } => Code::Diverged,
         R::InStandbyCluster(reason) => in_standby_cluster(reason),
         // No member holds the lock.
         R::LockIsFree => Code::TakingLock,

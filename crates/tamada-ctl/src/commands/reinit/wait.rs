@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use hyper::Method;
 use serde_json::Value;
+use tamada_model::document::scalar_text;
 use tamada_model::{Member, MemberName, State};
 use tokio::time::sleep;
 
@@ -24,6 +25,8 @@ pub struct Watched {
     name: MemberName,
     /// `postmaster_start_time` before the request, if PostgreSQL was running.
     old_start_time: Option<Value>,
+    /// `failed_reinitialize` before the request.
+    old_failure: Option<Value>,
     idle_polls: u32,
     unanswered_polls: u32,
 }
@@ -38,8 +41,10 @@ enum Progress {
 impl Watched {
     /// Must be called before the request is sent.
     pub async fn new(ctx: &Context, name: &MemberName, member: &Member) -> Self {
-        let old_start_time = status(ctx, member).await.and_then(|status| start_time(&status).cloned());
-        Self { name: name.clone(), old_start_time, idle_polls: 0, unanswered_polls: 0 }
+        let status = status(ctx, member).await;
+        let old_start_time = status.as_ref().and_then(start_time).cloned();
+        let old_failure = status.as_ref().and_then(failure).cloned();
+        Self { name: name.clone(), old_start_time, old_failure, idle_polls: 0, unanswered_polls: 0 }
     }
 
     fn observe(&mut self, status: Option<&Value>) -> Progress {
@@ -51,6 +56,9 @@ impl Watched {
             return Progress::Working;
         };
         self.unanswered_polls = 0;
+        if let Some(failure) = status.and_then(failure).filter(|failure| self.old_failure.as_ref() != Some(failure)) {
+            return Progress::Failed(scalar_text(&failure["error"]));
+        }
         let same_server = self.old_start_time.is_some() && status.and_then(start_time) == self.old_start_time.as_ref();
         let is = |state: State| text == state.text();
         if is(State::Running) && !same_server {
@@ -112,6 +120,10 @@ pub async fn until_finished(
 async fn status(ctx: &Context, member: &Member) -> Option<Value> {
     let request = Request { method: Method::GET, path: "/patroni", body: None, timeout: POLL_TIMEOUT };
     serde_json::from_slice(&ctx.call(member, request).await.ok()?.body).ok()
+}
+
+fn failure(status: &Value) -> Option<&Value> {
+    status.get("failed_reinitialize")
 }
 
 fn start_time(status: &Value) -> Option<&Value> {

@@ -1,0 +1,158 @@
+//! Finds PostgreSQL's own explanation of a failed start.
+//!
+//! The postmaster inherits the agent's standard error and outlives the agent, so the agent cannot read its output.
+//! Messages that reached the logging collector are read from its file. Earlier ones, and all of them without a
+//! collector, are obtained by repeating the start with the output captured.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
+
+use crate::Postgres;
+
+/// The most output that is captured, or read from the end of a log file.
+const MAX_OUTPUT: u64 = 1 << 20;
+/// The collector may write its last lines after the postmaster has exited.
+const COLLECTOR_POLLS: u32 = 20;
+const COLLECTOR_POLL_INTERVAL: Duration = Duration::from_millis(25);
+
+/// The options that make a repeated start log in the form that [`fatal_message`] reads.
+pub(super) const READABLE_OUTPUT: [&str; 3] =
+    ["--log_destination=stderr", "--lc_messages=C", "--log_min_messages=warning"];
+
+/// A file in memory that takes the place of standard error. It cannot grow, so a server that keeps it does no harm.
+pub(super) struct CapturedOutput(File);
+
+impl CapturedOutput {
+    pub fn new() -> io::Result<Self> {
+        let file = File::from(memfd_create("postmaster-stderr", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)?);
+        file.set_len(MAX_OUTPUT)?;
+        fcntl_add_seals(&file, SealFlags::GROW)?;
+        Ok(Self(file))
+    }
+
+    pub fn writer(&self) -> io::Result<File> {
+        self.0.try_clone()
+    }
+
+    pub fn fatal_message(&self) -> Option<String> {
+        fatal_message(read_from(&self.0, 0).ok()?.trim_end_matches('\0'))
+    }
+}
+
+/// The end of the logging collector's file at one moment.
+#[derive(Clone, PartialEq)]
+pub(super) struct LogPosition {
+    /// Each collector writes `current_logfiles` when it starts.
+    announced_at: SystemTime,
+    path: PathBuf,
+    length: u64,
+}
+
+impl Postgres {
+    /// `None` if no collector has written a file in the `stderr` format.
+    pub(super) async fn log_position(&self) -> Option<LogPosition> {
+        self.files_quick(|config| Ok(log_position(&config.data_dir))).await.ok()?
+    }
+
+    /// The fatal message that a collector started after `before` has written.
+    pub(super) async fn collected_fatal_message(&self, before: Option<LogPosition>) -> Option<String> {
+        let now = self.log_position().await?;
+        let from = match before {
+            Some(before) if before.announced_at == now.announced_at => return None,
+            Some(before) if before.path == now.path && before.length <= now.length => before.length,
+            Some(_) | None => 0,
+        };
+        for _ in 0..COLLECTOR_POLLS {
+            let path = now.path.clone();
+            let read = self.files_quick(move |_| Ok(File::open(path).and_then(|file| read_from(&file, from))));
+            if let Some(message) = fatal_message(&read.await.ok()?.ok()?) {
+                return Some(message);
+            }
+            tokio::time::sleep(COLLECTOR_POLL_INTERVAL).await;
+        }
+        None
+    }
+}
+
+fn log_position(data_dir: &Path) -> Option<LogPosition> {
+    let list = data_dir.join("current_logfiles");
+    let path = data_dir.join(fs::read_to_string(&list).ok()?.lines().find_map(|line| line.strip_prefix("stderr "))?);
+    let length = fs::metadata(&path).ok()?.len();
+    Some(LogPosition { announced_at: fs::metadata(list).ok()?.modified().ok()?, path, length })
+}
+
+fn read_from(file: &File, from: u64) -> io::Result<String> {
+    let end = file.metadata()?.len();
+    let from = from.clamp(end.saturating_sub(MAX_OUTPUT), end);
+    let mut bytes = vec![0; (end - from) as usize];
+    file.read_exact_at(&mut bytes, from)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// These end a client's session or a WAL receiver, not the server.
+const NOT_THE_CAUSE: [&str; 6] = [
+    "the database system is ",
+    "terminating ",
+    "could not connect to the primary",
+    "could not receive data from WAL stream",
+    "could not start WAL streaming",
+    "streaming replication receiver ",
+];
+
+/// These only sum up; the cause is in the `LOG` line before them.
+const SUMMARIES: [&str; 3] = ["configuration file ", "could not load ", "could not create any "];
+
+/// The last `FATAL` or `PANIC` message of the last start, with its `DETAIL` and `HINT`, on one line and without
+/// `log_line_prefix`.
+fn fatal_message(output: &str) -> Option<String> {
+    let output = output.rfind("starting PostgreSQL").map_or(output, |at| &output[at..]);
+    let lines: Vec<(&str, &str)> = output.lines().filter_map(severity_and_text).collect();
+    let at = lines.iter().rposition(|(severity, text)| {
+        ["FATAL", "PANIC"].contains(severity) && !NOT_THE_CAUSE.iter().any(|start| text.starts_with(start))
+    })?;
+    let is_summary = SUMMARIES.iter().any(|start| lines[at].1.starts_with(start)) && !lines[at].1.contains(": ");
+    let cause = lines[..at].iter().rfind(|(severity, _)| is_summary && *severity == "LOG");
+    let details = lines[at + 1..].iter().take_while(|(severity, _)| ["DETAIL", "HINT"].contains(severity));
+    let quoted = [&lines[at]].into_iter().chain(details).chain(cause);
+    Some(quoted.map(|(severity, text)| format!("{severity}: {text}")).collect::<Vec<_>>().join(" | "))
+}
+
+/// PostgreSQL puts two spaces after the severity.
+fn severity_and_text(line: &str) -> Option<(&str, &str)> {
+    let (prefix, text) = line.split_once(":  ")?;
+    let known = ["FATAL", "PANIC", "ERROR", "WARNING", "LOG", "DETAIL", "HINT"];
+    Some((known.into_iter().find(|severity| prefix.ends_with(severity))?, text.trim()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_cause_is_found_among_other_messages() {
+        let output = "\
+            10:00:00 [1] FATAL:  an earlier start\n\
+            10:00:01 [2] LOG:  starting PostgreSQL 15.8\n\
+            10:00:01 [3] FATAL:  recovery aborted because of insufficient parameter settings\n\
+            10:00:01 [3] DETAIL:  max_connections = 50 is a lower setting than on the primary server.\n\
+            10:00:01 [4] FATAL:  the database system is starting up\n\
+            10:00:01 [4] DETAIL:  Consistent recovery state has not been yet reached.\n\
+            10:00:01 [2] LOG:  database system is shut down\n";
+        let expected = "FATAL: recovery aborted because of insufficient parameter settings | DETAIL: max_connections \
+                        = 50 is a lower setting than on the primary server.";
+        assert_eq!(fatal_message(output).as_deref(), Some(expected));
+        assert_eq!(fatal_message("FATAL:  an earlier start\nLOG:  starting PostgreSQL 15.8\n"), None);
+    }
+
+    #[test]
+    fn a_summary_is_quoted_with_its_cause() {
+        let output = "LOG:  invalid connection type \"hots\"\nCONTEXT:  line 1\nFATAL:  could not load pg_hba.conf\n";
+        let expected = "FATAL: could not load pg_hba.conf | LOG: invalid connection type \"hots\"";
+        assert_eq!(fatal_message(output).as_deref(), Some(expected));
+    }
+}
