@@ -17,6 +17,7 @@ pub mod postgres;
 pub mod progress;
 pub mod report;
 pub mod request;
+pub mod restart_parameters;
 pub mod settings;
 pub mod slot_copy_proof;
 pub mod slots;

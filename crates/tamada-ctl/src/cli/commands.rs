@@ -37,6 +37,7 @@ pub const QUIET: &str = "quiet";
 pub const REPLACE: &str = "replace";
 pub const RESTORE_COMMAND: &str = "restore-command";
 pub const ROLE: &str = "role";
+pub const ROLLING: &str = "rolling";
 pub const SCHEDULED: &str = "scheduled";
 pub const SET: &str = "set";
 pub const TIMEOUT: &str = "timeout";
@@ -117,6 +118,8 @@ fn member_actions(prog: &str) -> Vec<Command> {
             scheduled(),
             flag(ANY, "Restart only one of the selected members, chosen at random"),
             flag(PENDING, "Restart only members with a pending restart"),
+            flag(ROLLING, "Apply all pending restarts in the right order, with a switchover where possible")
+                .conflicts_with_all([MEMBERS, ROLE, ANY, SCHEDULED, PG_VERSION]),
             option(PG_VERSION, "VERSION", "Restart only members whose PostgreSQL is older than this, e.g. 16.4"),
             option(TIMEOUT, "TIME", "Report failure, and allow a failover, if the start takes longer"),
         ]),

@@ -6,6 +6,7 @@ mod change;
 mod diff;
 mod editor;
 mod pager;
+mod restart_hint;
 
 use std::fs::File;
 use std::path::Path;
@@ -49,7 +50,13 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     if confirm(ctx, args).await? == Confirmation::No {
         return Ok(());
     }
-    write(ctx, &named, &to_store).await
+    write(ctx, &named, &to_store).await?;
+    let group = group.map(|group| format!(" --group {group}")).unwrap_or_default();
+    let command = format!("{} restart {scope}{group} --rolling", ctx.prog);
+    if let Some(hint) = restart_hint::describe(&before.value, &to_store, &command) {
+        ctx.console.print_error(&format!("Hint: {hint}"));
+    }
+    Ok(())
 }
 
 fn warn(ctx: &mut Context, warnings: &[String]) {

@@ -1,5 +1,7 @@
 //! `restart`: restarts PostgreSQL on members, now or at a scheduled time, optionally under conditions.
 
+mod rolling;
+
 use std::time::Duration;
 
 use hyper::Method;
@@ -7,7 +9,7 @@ use serde_json::{Map, Value};
 use tamada_api::client::Response;
 use tamada_model::{MemberName, units};
 
-use crate::cli::{ANY, Args, FORCE, PENDING, PG_VERSION, SCHEDULED, TIMEOUT};
+use crate::cli::{ANY, Args, FORCE, PENDING, PG_VERSION, ROLLING, SCHEDULED, TIMEOUT};
 use crate::clock::{self, When};
 use crate::context::{Context, Request};
 use crate::failure::Failure;
@@ -24,6 +26,9 @@ const START_TIMEOUT: Duration = Duration::from_secs(300);
 const CONDITIONS_NOT_MET: &str = "restart conditions are not satisfied";
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
+    if args.flag(ROLLING) {
+        return rolling::run(ctx, args).await;
+    }
     let Selection { named, members: mut chosen } = choose_by_role(ctx, args).await?;
     if args.flag(ANY) {
         chosen = pick_one(chosen);
@@ -145,7 +150,12 @@ async fn restart_each(
         let response = outcomes.record(&mut ctx.console, name, result);
         if let Some(response) = &response {
             match response.status {
-                200 => ctx.console.print(format_args!("Success: restart on member {name}")),
+                200 => {
+                    ctx.console.print(format_args!("Success: restart on member {name}"));
+                    for warning in response.headers.get_all("tamada-warning") {
+                        ctx.console.print_error(&format!("Warning: {name}: {}", warning.to_str().unwrap_or_default()));
+                    }
+                }
                 202 => ctx.console.print(format_args!("Success: restart scheduled on member {name}")),
                 409 => ctx.console.print(format_args!("Failed: another restart is already scheduled on member {name}")),
                 _ => outcomes.print_failure(&mut ctx.console, name, response),
@@ -184,10 +194,14 @@ async fn cancel_scheduled_restart(ctx: &mut Context, named: &NamedCluster, name:
 
 /// The member responds only when PostgreSQL is up again or has failed to start.
 fn request_timeout(args: &Args, named: &NamedCluster) -> Duration {
+    start_timeout(args, named).saturating_add(STOP_TIMEOUT)
+}
+
+fn start_timeout(args: &Args, named: &NamedCluster) -> Duration {
     let configured = || named.config_in_force().get("primary_start_timeout").and_then(Value::as_u64);
     let wanted = args.text(TIMEOUT).and_then(|text| units::integer(text, Some("s")));
     let wanted = wanted.and_then(|seconds| u64::try_from(seconds).ok()).or_else(configured);
-    wanted.map_or(START_TIMEOUT, Duration::from_secs).saturating_add(STOP_TIMEOUT)
+    wanted.map_or(START_TIMEOUT, Duration::from_secs)
 }
 
 #[cfg(test)]

@@ -244,8 +244,7 @@ async fn request(ctx: &Context, named: &NamedCluster, plan: &Plan) -> Result<Res
     let member = target.and_then(|name| cluster.members.get(name));
     let member = member.ok_or_else(|| CallError::Impossible("the leader or candidate has no member key".to_owned()))?;
     let body = body(plan);
-    // The member waits up to twice `max(loop_wait, 10 s)` for the outcome.
-    let timeout = Duration::from_secs(2 * loop_wait(named).max(10) + 20);
+    let timeout = request_timeout(named);
     let call = |path| Request { method: Method::POST, path, body: Some(&body), timeout };
     let response = ctx.call(member, call(plan.action.path())).await?;
     // Old Patroni versions have `/failover` but no `/switchover`.
@@ -254,6 +253,11 @@ async fn request(ctx: &Context, named: &NamedCluster, plan: &Plan) -> Result<Res
         return ctx.call(member, call("/failover")).await;
     }
     Ok(response)
+}
+
+/// The member waits up to twice `max(loop_wait, 10 s)` for the outcome.
+pub(super) fn request_timeout(named: &NamedCluster) -> Duration {
+    Duration::from_secs(2 * loop_wait(named).max(10) + 20)
 }
 
 fn body(plan: &Plan) -> Value {

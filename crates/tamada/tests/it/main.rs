@@ -33,6 +33,7 @@ mod faults;
 mod guard;
 mod guard_identity;
 mod losses;
+mod maintenance;
 mod mixed;
 mod processes;
 mod readme;

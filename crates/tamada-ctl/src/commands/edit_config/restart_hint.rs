@@ -1,0 +1,42 @@
+//! Says which restart a change of the dynamic configuration needs.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+use tamada_config::dynamic;
+use tamada_model::document::scalar_text;
+use tamada_model::restart_parameters::{LimitChange, needs_restart};
+use tamada_model::{ChangedValue, Document, controlled};
+
+/// `None` if no built-in parameter that needs a restart has changed. `command` applies the change.
+pub fn describe(before: &Document, after: &Document, command: &str) -> Option<String> {
+    let (before, after) = (parameters(before), parameters(after));
+    let value = |of: &BTreeMap<String, String>, name: &str| of.get(name).cloned().unwrap_or_default();
+    let changes: BTreeMap<&str, ChangedValue> = (before.keys().chain(after.keys()))
+        .filter(|name| needs_restart(name) && before.get(*name) != after.get(*name))
+        .map(|name| (name.as_str(), ChangedValue { old: value(&before, name), new: value(&after, name) }))
+        .collect();
+    if changes.is_empty() {
+        return None;
+    }
+    let has = |wanted| changes.iter().any(|(name, change)| LimitChange::of(name, change) == Some(wanted));
+    let order = match (has(LimitChange::Raised), has(LimitChange::Lowered)) {
+        (true, true) => "the replicas, then the primary, then the replicas again",
+        (true, false) => "the replicas first, then the primary",
+        (false, true) => "the primary first, then the replicas",
+        (false, false) => "every member, in any order",
+    };
+    let names = changes.into_keys().collect::<Vec<_>>().join(", ");
+    Some(format!("the change of {names} needs a restart of {order}. To do that: {command}"))
+}
+
+/// The parameters as members use them: with defaults, and without the values that they refuse.
+fn parameters(config: &Document) -> BTreeMap<String, String> {
+    let config = dynamic::in_force(config);
+    let given = config.get("postgresql").and_then(|section| section.get("parameters")).and_then(Value::as_object);
+    let accepted = given.into_iter().flatten().filter_map(|(name, value)| {
+        let value = controlled::find(name).map_or_else(|| Some(value.clone()), |row| row.accept(value))?;
+        Some((name.to_lowercase(), value))
+    });
+    controlled::defaults().into_iter().chain(accepted).map(|(name, value)| (name, scalar_text(&value))).collect()
+}

@@ -1,0 +1,347 @@
+//! `restart --rolling`: applies the pending restarts one member at a time, and stops at the first failure.
+//!
+//! The command keeps no state. Its plan follows from what is pending, so a second run continues an interrupted one.
+
+mod plan;
+mod status;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use hyper::Method;
+use serde_json::{Value, json};
+use tamada_api::client::Response;
+use tamada_model::document::boolean;
+use tamada_model::restart_parameters::LimitChange;
+use tamada_model::{CandidateRule, MemberName, PendingRestart};
+use tamada_net::clock::Deadline;
+use tokio::time::sleep;
+
+use crate::cli::{Args, TIMEOUT};
+use crate::commands::reload::loop_wait;
+use crate::commands::switchover;
+use crate::context::{Context, Request};
+use crate::failure::Failure;
+use crate::format::Format;
+use crate::members::{self, Columns, NamedCluster};
+use crate::outcome::describe_call_error;
+use crate::selection::{self, Selection};
+use plan::{Pass, Pending, Step};
+use status::Status;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The time that a member needs to reload a configuration that it has read, and to find what is pending.
+const RELOAD_TIME: Duration = Duration::from_secs(1);
+
+/// `primary_start_timeout` may be 0, to fail over at once after a crash.
+const MIN_TIMEOUT: Duration = Duration::from_secs(60);
+
+type Statuses = BTreeMap<MemberName, Status>;
+
+pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
+    let Selection { named, .. } = selection::choose_by_role(ctx, args).await?;
+    let refused = |reason| Failure::Command(format!("No member was restarted: {reason}"));
+    let leader = undisturbed_leader(&named).map_err(refused)?.clone();
+    let before = settled_statuses(ctx, &named).await.map_err(refused)?;
+    let pending = pending(&before);
+    let steps = plan::plan(&named, &leader, &pending);
+    if steps.is_empty() {
+        ctx.console.print("No restart is pending");
+        return Ok(());
+    }
+    show_plan(ctx, &named, &leader, &pending, &steps);
+    let question = format!("Are you sure you want to restart cluster {} in this order?", named.scope);
+    selection::confirm(ctx, args, &question, "Aborted restart").await?;
+    let rolling = Rolling { args, named: &named, leader: &leader, before };
+    for (number, step) in (1..).zip(&steps) {
+        ctx.console.print(format_args!("Step {number} of {}: {}", steps.len(), step.describe(&leader)));
+        ctx.console.flush();
+        rolling.perform(ctx, step).await.map_err(|reason| {
+            Failure::Command(format!(
+                "Stopped at step {number} of {}: {reason}\nHint: correct the cause and run the command again; it \
+                 continues with what is still pending",
+                steps.len()
+            ))
+        })?;
+    }
+    ctx.console.print("Success: the pending restarts are applied");
+    let now = ctx.read_again(&named).await?;
+    members::show(&mut ctx.console, &now, Format::Pretty, Columns::AsNeeded);
+    Ok(())
+}
+
+/// In pause no member would replace a leader whose restart fails. A switchover would replace a scheduled one.
+fn undisturbed_leader(named: &NamedCluster) -> Result<&MemberName, String> {
+    if named.mode().pause {
+        return Err("the cluster is paused; resume it, or restart the members by name".to_owned());
+    }
+    if named.cluster.failover.is_some() {
+        return Err(
+            "a switchover or failover is requested; wait for it, or cancel it with the flush command".to_owned()
+        );
+    }
+    named.cluster.leader_name().ok_or_else(|| "the cluster has no leader".to_owned())
+}
+
+async fn statuses(ctx: &Context, named: &NamedCluster) -> Result<Statuses, String> {
+    let mut statuses = Statuses::new();
+    for name in named.cluster.members.keys() {
+        let status = Status::of_running(ctx, named, name).await;
+        statuses.insert(name.clone(), status.map_err(|problem| format!("{name} {problem}"))?);
+    }
+    Ok(statuses)
+}
+
+fn pending(statuses: &Statuses) -> Pending {
+    statuses.iter().filter_map(|(name, status)| Some((name.clone(), status.pending_restart()?))).collect()
+}
+
+/// Right after `edit-config`, some members may not have read the change. Unless all of them report the same pending
+/// restart, this waits for their next HA cycle.
+async fn settled_statuses(ctx: &mut Context, named: &NamedCluster) -> Result<Statuses, String> {
+    let first = statuses(ctx, named).await?;
+    let changes: Vec<_> = first.values().map(Status::pending_restart).collect();
+    if changes.iter().all(|change| change.is_some() && *change == changes[0]) {
+        return Ok(first);
+    }
+    ctx.console.print("Waiting until every member has read the configuration");
+    ctx.console.flush();
+    for (name, old) in &first {
+        let has_read = |now: &Status| now.dcs_last_seen() != old.dcs_last_seen();
+        let check = |now: &Status| has_read(now).then_some(()).ok_or_else(|| "has not read the DCS".to_owned());
+        wait_for(ctx, named, name, Duration::from_secs(2 * loop_wait(named) + 10), check).await?;
+    }
+    sleep(RELOAD_TIME).await;
+    statuses(ctx, named).await
+}
+
+/// Polls until the member is running and passes `check`, whose error is in the words that follow the member's name.
+async fn wait_for(
+    ctx: &Context,
+    named: &NamedCluster,
+    name: &MemberName,
+    timeout: Duration,
+    check: impl Fn(&Status) -> Result<(), String>,
+) -> Result<Status, String> {
+    let deadline = Deadline::after(timeout);
+    loop {
+        match Status::of_running(ctx, named, name).await.and_then(|status| check(&status).map(|()| status)) {
+            Ok(status) => return Ok(status),
+            Err(problem) if deadline.has_passed() => {
+                return Err(format!("after {} s, {name} {problem}", timeout.as_secs()));
+            }
+            Err(_) => sleep(POLL_INTERVAL).await,
+        }
+    }
+}
+
+fn show_plan(ctx: &mut Context, named: &NamedCluster, leader: &MemberName, pending: &Pending, steps: &[Step]) {
+    for (name, changes) in pending {
+        let changes: Vec<_> =
+            changes.iter().map(|(name, value)| format!("{name}: {}->{}", value.old, value.new)).collect();
+        ctx.console.print(format_args!("Pending on {name}: {}", changes.join(", ")));
+    }
+    ctx.console.print("Plan:");
+    for (number, step) in (1..).zip(steps) {
+        ctx.console.print(format_args!("  {number}. {}", step.describe(leader)));
+    }
+    if steps.iter().any(|step| matches!(step, Step::Leader(_))) {
+        ctx.console.print_error(&format!("Warning: the cluster accepts no writes while {leader} restarts"));
+    }
+    if named.mode().synchronous && steps.iter().any(|step| matches!(step, Step::Replica(..))) {
+        let is_strict = named.config_in_force().get("synchronous_mode_strict").and_then(boolean).unwrap_or(false);
+        let until =
+            if is_strict { "it is back or another replica replaces it" } else { "the leader replaces or drops it" };
+        ctx.console
+            .print_error(&format!("Warning: when a synchronous standby restarts, commits may wait until {until}"));
+    }
+}
+
+/// A rolling restart in progress. Errors are the reason for stopping.
+struct Rolling<'a> {
+    args: &'a Args,
+    named: &'a NamedCluster,
+    /// The leader at the beginning. Only the last step replaces it.
+    leader: &'a MemberName,
+    before: Statuses,
+}
+
+impl Rolling<'_> {
+    async fn perform(&self, ctx: &mut Context, step: &Step) -> Result<(), String> {
+        self.read_unchanged_cluster(ctx).await?;
+        match step {
+            Step::Replica(name, pass) => {
+                if *pass == Pass::AfterLowering {
+                    self.wait_for_replay(ctx, name).await?;
+                }
+                let status = self.restart(ctx, name).await?;
+                self.check_applied(name, &status, *pass)?;
+                self.wait_for_catch_up(ctx, name, self.leader).await
+            }
+            Step::Leader(_) => {
+                self.check_replicas_have_raised(ctx).await?;
+                let status = self.restart(ctx, self.leader).await?;
+                self.check_applied(self.leader, &status, Pass::Only)?;
+                self.wait_for_replicas(ctx, self.leader).await
+            }
+            Step::Switchover => {
+                self.check_replicas_have_raised(ctx).await?;
+                let old = self.status(ctx, self.leader).await?;
+                let successor = self.switch_over(ctx).await?;
+                let status = self.wait_for_new_postmaster(ctx, self.leader, &old).await?;
+                self.check_applied(self.leader, &status, Pass::Only)?;
+                self.wait_for_replicas(ctx, &successor).await
+            }
+        }
+    }
+
+    async fn read(&self, ctx: &mut Context) -> Result<NamedCluster, String> {
+        ctx.read_again(self.named).await.map_err(|failure| match failure {
+            Failure::Command(reason) | Failure::Usage(reason) => reason,
+            Failure::Reported | Failure::Aborted => "the DCS could not be read".to_owned(),
+        })
+    }
+
+    /// The plan holds only for the leader and the configuration that it was made for.
+    async fn read_unchanged_cluster(&self, ctx: &mut Context) -> Result<NamedCluster, String> {
+        let now = self.read(ctx).await?;
+        match undisturbed_leader(&now)? {
+            leader if leader != self.leader => Err(format!("{leader} has replaced {} as the leader", self.leader)),
+            _ if now.config_in_force() != self.named.config_in_force() => {
+                Err("the dynamic configuration has changed since the plan was made".to_owned())
+            }
+            _ => Ok(now),
+        }
+    }
+
+    async fn status(&self, ctx: &Context, name: &MemberName) -> Result<Status, String> {
+        Status::of_running(ctx, self.named, name).await.map_err(|problem| format!("{name} {problem}"))
+    }
+
+    fn timeout(&self) -> Duration {
+        super::start_timeout(self.args, self.named).max(MIN_TIMEOUT)
+    }
+
+    async fn post(
+        &self,
+        ctx: &Context,
+        name: &MemberName,
+        path: &str,
+        body: &Value,
+        timeout: Duration,
+    ) -> Result<Response, String> {
+        let member = self.named.cluster.member(name).ok_or_else(|| format!("{name} has left the cluster"))?;
+        let result = ctx.call(member, Request { method: Method::POST, path, body: Some(body), timeout }).await;
+        result.map_err(|error| format!("{name} did not respond to POST {path} ({})", describe_call_error(error)))
+    }
+
+    /// Returns the status of the restarted server.
+    async fn restart(&self, ctx: &Context, name: &MemberName) -> Result<Status, String> {
+        let old = self.status(ctx, name).await?;
+        let body = self.args.text(TIMEOUT).map_or_else(|| json!({}), |timeout| json!({"timeout": timeout}));
+        let response = self.post(ctx, name, "/restart", &body, super::request_timeout(self.args, self.named)).await?;
+        if response.status != 200 {
+            return Err(format!("{name} responded with status {}: {}", response.status, response.text()));
+        }
+        self.wait_for_new_postmaster(ctx, name, &old).await
+    }
+
+    async fn wait_for_new_postmaster(&self, ctx: &Context, name: &MemberName, old: &Status) -> Result<Status, String> {
+        let is_new = |now: &Status| !now.started_at().is_null() && now.started_at() != old.started_at();
+        let check = |now: &Status| is_new(now).then_some(()).ok_or_else(|| "has not restarted".to_owned());
+        wait_for(ctx, self.named, name, self.timeout(), check).await
+    }
+
+    /// A member that cannot start with a new value starts with the old one. The next member would fail in the same way.
+    fn check_applied(&self, name: &MemberName, status: &Status, pass: Pass) -> Result<(), String> {
+        let wanted = self.before.get(name).and_then(Status::pending_restart).unwrap_or_default();
+        if let Some(reason) = wanted.keys().find_map(|parameter| status.refusal_of(parameter)) {
+            return Err(format!("{name} is running, but without the change. {reason}"));
+        }
+        let mut left: PendingRestart = status.pending_restart().unwrap_or_default();
+        left.retain(|parameter, change| {
+            pass != Pass::BeforeLowering || LimitChange::of(parameter, change) != Some(LimitChange::Lowered)
+        });
+        match left.first_key_value() {
+            None => Ok(()),
+            Some((parameter, change)) => Err(format!(
+                "{name} was restarted, but still has {parameter} = {} instead of {}",
+                change.old, change.new
+            )),
+        }
+    }
+
+    /// A replica that the plan does not cover, such as one that has just joined, would stop replaying.
+    async fn check_replicas_have_raised(&self, ctx: &mut Context) -> Result<(), String> {
+        let now = self.read(ctx).await?;
+        let pending = pending(&statuses(ctx, &now).await?);
+        match pending.iter().find(|(name, changes)| *name != self.leader && plan::has(changes, LimitChange::Raised)) {
+            Some((name, _)) => Err(format!("{name} does not run with the raised limits yet")),
+            None => Ok(()),
+        }
+    }
+
+    async fn wait_for_replay(&self, ctx: &Context, name: &MemberName) -> Result<(), String> {
+        let needed = self.status(ctx, self.leader).await?.replayed();
+        let check = |now: &Status| match now.replayed() {
+            replayed if replayed < needed => Err(format!("has replayed up to {replayed}, and needs {needed}")),
+            _ => Ok(()),
+        };
+        wait_for(ctx, self.named, name, self.timeout(), check).await.map(drop)
+    }
+
+    /// Waits until a replica that was streaming does so again, and has the WAL that the leader has now.
+    async fn wait_for_catch_up(&self, ctx: &Context, name: &MemberName, leader: &MemberName) -> Result<(), String> {
+        if name != self.leader && !self.before.get(name).is_some_and(Status::is_streaming) {
+            return Ok(());
+        }
+        let needed = wait_for(ctx, self.named, leader, self.timeout(), |_| Ok(())).await?.replayed();
+        let check = |now: &Status| match now.position() {
+            _ if !now.is_streaming() => Err("is not streaming".to_owned()),
+            position if position < needed => Err(format!("is {} behind {leader}", (needed - position).pretty())),
+            _ => Ok(()),
+        };
+        wait_for(ctx, self.named, name, self.timeout(), check).await.map(drop)
+    }
+
+    async fn wait_for_replicas(&self, ctx: &Context, leader: &MemberName) -> Result<(), String> {
+        for name in self.before.keys().filter(|name| *name != leader) {
+            self.wait_for_catch_up(ctx, name, leader).await?;
+        }
+        Ok(())
+    }
+
+    /// Names no candidate, so that positions and `failover_priority` decide. Returns the new leader.
+    async fn switch_over(&self, ctx: &mut Context) -> Result<MemberName, String> {
+        self.wait_for_synchronous_candidate(ctx).await?;
+        let (body, timeout) = (json!({"leader": self.leader.as_str()}), switchover::request_timeout(self.named));
+        let response = self.post(ctx, self.leader, "/switchover", &body, timeout).await?;
+        if response.status != 200 {
+            return Err(format!("{} responded with status {}: {}", self.leader, response.status, response.text()));
+        }
+        ctx.console.print(response.text());
+        ctx.console.flush();
+        self.read(ctx).await?.cluster.leader_name().cloned().ok_or_else(|| "the cluster has no leader".to_owned())
+    }
+
+    /// The leader removes a restarting standby from `/sync`, and lists it again one or two HA cycles after its return.
+    async fn wait_for_synchronous_candidate(&self, ctx: &mut Context) -> Result<(), String> {
+        let deadline = Deadline::after(self.timeout());
+        while self.named.mode().synchronous {
+            let leader = self.status(ctx, self.leader).await?;
+            let NamedCluster { cluster, .. } = self.read_unchanged_cluster(ctx).await?;
+            let sync = cluster.sync.as_ref().map(|sync| sync.value.clone()).unwrap_or_default();
+            let rule = CandidateRule { listed_in: Some(&sync), ..CandidateRule::new(&cluster) };
+            let mut candidates =
+                cluster.members.iter().filter(|(name, key)| rule.obstacles_in_keys(name, key).next().is_none());
+            if candidates.any(|(name, _)| leader.has_synchronous_standby(name)) {
+                break;
+            }
+            if deadline.has_passed() {
+                return Err(format!("after {} s, no synchronous standby can take over", self.timeout().as_secs()));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+}
