@@ -10,6 +10,7 @@ mod body;
 mod connection;
 mod health;
 mod listen;
+mod pitr;
 mod policy;
 mod probe;
 mod query;

@@ -608,6 +608,7 @@ fn log_before_write(write: &DcsWrite, essential: bool) -> Option<Note> {
         | DcsWrite::SetConfig(_)
         | DcsWrite::SetHistory(_)
         | DcsWrite::SetSync { .. }
-        | DcsWrite::DeleteSync(_) => None,
+        | DcsWrite::DeleteSync(_)
+        | DcsWrite::SetPitr { .. } => None,
     }
 }

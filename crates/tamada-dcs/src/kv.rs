@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tamada_model::{
-    Cluster, DcsTimeouts, Document, FailoverRequest, HistoryEntry, KeyVersion, Member, ShutdownPosition, Status,
+    Cluster, DcsTimeouts, Document, FailoverRequest, HistoryEntry, KeyVersion, Member, Pitr, ShutdownPosition, Status,
     SyncState, SystemId,
 };
 use tamada_net::clock::Deadline;
@@ -224,6 +224,16 @@ impl<T: KvBackend> Dcs for KvDcs<T> {
     fn set_status(&self, status: &Status, timeout: Duration) -> BoxFuture<'_, WriteResult> {
         let value = keys::status_json(status);
         self.write("write_status", self.backend.put(keys::STATUS, value, None, Deadline::after(timeout)))
+    }
+
+    fn set_pitr(
+        &self,
+        pitr: &Pitr,
+        expected_version: Option<&KeyVersion>,
+        timeout: Duration,
+    ) -> BoxFuture<'_, WriteResult> {
+        let value = keys::pitr_json(pitr);
+        self.write("set_pitr", self.compare_and_swap(keys::PITR, value, expected_version.cloned(), timeout))
     }
 
     fn delete_cluster(&self, timeout: Duration) -> BoxFuture<'_, WriteResult> {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_net::clock::mono;
-use tamada_wire::keys::{CONFIG, FAILOVER, INITIALIZE, LEADER, MEMBERS, STATUS, SYNC};
+use tamada_wire::keys::{CONFIG, FAILOVER, INITIALIZE, LEADER, MEMBERS, PITR, STATUS, SYNC};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
@@ -84,7 +84,7 @@ impl ChangeSender {
 
 fn is_relevant(local: &LocalState, key: &[u8], event: KeyEvent) -> bool {
     match local.keys.relative(key) {
-        Some(LEADER | CONFIG | FAILOVER | SYNC | INITIALIZE) => true,
+        Some(LEADER | CONFIG | FAILOVER | SYNC | INITIALIZE | PITR) => true,
         Some(STATUS) => !local.is_leading(),
         // Only a member that joins or leaves wakes the agent. Updates of a member key are read in the next HA cycle.
         Some(key) => key.starts_with(MEMBERS) && event != KeyEvent::Changed,

@@ -9,7 +9,7 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use tamada_model::{
-    Cluster, DcsTimeouts, Document, FailoverRequest, HistoryEntry, KeyVersion, Member, ShutdownPosition, Status,
+    Cluster, DcsTimeouts, Document, FailoverRequest, HistoryEntry, KeyVersion, Member, Pitr, ShutdownPosition, Status,
     SyncState, SystemId,
 };
 
@@ -119,13 +119,20 @@ pub trait Dcs: Send + Sync {
     fn delete_sync(&self, expected_version: &KeyVersion, timeout: Duration) -> BoxFuture<'_, WriteResult>;
     fn set_history(&self, history: &[HistoryEntry], timeout: Duration) -> BoxFuture<'_, WriteResult>;
     fn set_status(&self, status: &Status, timeout: Duration) -> BoxFuture<'_, WriteResult>;
+    /// Writes `/pitr` if it has `expected_version`. With `None`, the key must be absent.
+    fn set_pitr(
+        &self,
+        pitr: &Pitr,
+        expected_version: Option<&KeyVersion>,
+        timeout: Duration,
+    ) -> BoxFuture<'_, WriteResult>;
 
     /// Deletes all keys of this cluster (`tamadactl remove`).
     fn delete_cluster(&self, timeout: Duration) -> BoxFuture<'_, WriteResult>;
 
-    /// Notifies when `/leader`, `/config`, `/failover`, `/sync` or `/initialize` changes, when a member key is created
-    /// or deleted, when `/status` changes (except on the leader), and when the watch is restarted. The notification
-    /// carries no data; the receiver reads the cluster.
+    /// Notifies when `/leader`, `/config`, `/failover`, `/sync`, `/initialize` or `/pitr` changes, when a member key is
+    /// created or deleted, when `/status` changes (except on the leader), and when the watch is restarted. The
+    /// notification carries no data; the receiver reads the cluster.
     ///
     /// The first call starts the watch and must be made inside a Tokio runtime. The watch ends when the client is
     /// dropped.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::{Document, Lsn, Member, MemberName, ShutdownPosition, SystemId, Timeline, Wall};
+use crate::{Document, Lsn, Member, MemberName, Pitr, ShutdownPosition, SystemId, Timeline, Wall};
 
 /// The version of a key in the DCS (in etcd, `mod_revision`). It is compared for equality only: a conditional write
 /// carries the version that was read.
@@ -44,6 +44,8 @@ pub struct Cluster {
     /// `None`: no or unreadable history. `Some([])`: the cluster is on its first timeline.
     pub history: Option<Versioned<Vec<HistoryEntry>>>,
     pub failsafe: Option<BTreeMap<MemberName, String>>,
+    /// The latest point-in-time recovery.
+    pub pitr: Option<Versioned<Pitr>>,
 }
 
 /// The member keys. Records are large and change one at a time, so copies of the map share them.
@@ -61,6 +63,11 @@ impl Cluster {
     /// A member has begun a bootstrap and not finished it.
     pub fn is_bootstrapping(&self) -> bool {
         self.initialize.as_ref().is_some_and(|key| key.value == Initialize::InProgress)
+    }
+
+    /// The point-in-time recovery in progress.
+    pub fn active_pitr(&self) -> Option<&Versioned<Pitr>> {
+        self.pitr.as_ref().filter(|key| key.value.phase.is_active())
     }
 
     pub fn is_unlocked(&self) -> bool {

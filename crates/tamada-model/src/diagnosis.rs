@@ -156,6 +156,14 @@ codes! {
     RewindInterrupted "rewind-interrupted" Warning,
     WalRemoved "wal-removed" Warning,
 
+    // Point-in-time recovery.
+    Pitr "pitr" Info,
+    PitrWaiting "pitr-waiting" Warning,
+    PitrAtTarget "pitr-at-target" Warning,
+    PitrFailed "pitr-failed" Warning,
+    UnfinishedRestore "unfinished-restore" Warning,
+    PredatesPitr "predates-pitr" Warning,
+
     // What an agent cannot say about itself.
     AgentStalled "agent-stalled" Warning,
     AgentUnreachable "agent-unreachable" Warning,

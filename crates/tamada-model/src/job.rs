@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::{LogicalSlot, Lsn, MemberName, Role, Timeline};
+use crate::{LogicalSlot, Lsn, MemberName, PitrJob, Role, Timeline};
 
 /// The server from which a standby receives WAL.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -88,6 +88,8 @@ pub enum Job {
     AbandonBootstrap,
     /// Remove the data directory after a failed rewind, if the configuration allows that.
     RemoveData,
+    /// A step of a point-in-time recovery.
+    Pitr(Box<PitrJob>),
 }
 
 impl Job {
@@ -104,6 +106,7 @@ impl Job {
         match self {
             Job::Promote { .. } | Job::StartPrimary { .. } => EndsWith::Primary,
             Job::Stop(_) => EndsWith::NoServer,
+            Job::Pitr(job) if job.runs_on_primary() => EndsWith::Primary,
             Job::Bootstrap
             | Job::PostBootstrap
             | Job::Clone { .. }
@@ -115,7 +118,8 @@ impl Job {
             | Job::CrashRecovery
             | Job::Rewind { .. }
             | Job::AbandonBootstrap
-            | Job::RemoveData => EndsWith::Other,
+            | Job::RemoveData
+            | Job::Pitr(_) => EndsWith::Other,
         }
     }
 
@@ -143,6 +147,7 @@ impl Job {
             Job::Stop(stop) => stop.purpose.clone(),
             Job::AbandonBootstrap => "abandoning failed bootstrap".into(),
             Job::RemoveData => "removing data directory".into(),
+            Job::Pitr(job) => job.text(),
         }
     }
 }

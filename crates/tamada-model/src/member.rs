@@ -38,6 +38,10 @@ pub struct Member {
     pub fingerprint: Option<TimelineFingerprint>,
     /// Why the standby can never catch up by itself. Patroni ignores this field.
     pub stuck: Option<String>,
+    /// The member knows the `pitr` key, and has a `backup` section.
+    pub supports_pitr: bool,
+    /// The point-in-time recovery for which the member has stopped PostgreSQL.
+    pub stopped_for_pitr: Option<u64>,
     /// The DCS session or lease that keeps the key alive, if the DCS has one.
     pub session: Option<String>,
 }

@@ -134,6 +134,8 @@ pub struct DataDirInfo {
     /// A `pg_rewind` was interrupted, so the files may be inconsistent. The start jobs refuse to run PostgreSQL until
     /// the data is rewound again or cloned.
     pub unfinished_rewind: bool,
+    /// A point-in-time recovery has overwritten the data, and has not been completed on this member.
+    pub unfinished_restore: bool,
     /// The newest timeline with a history file in `pg_wal`, counting as PostgreSQL does: without gaps from the timeline
     /// in pg_control. A standby switches to it even before it has replayed any of it. `None`: unknown.
     pub newest_timeline: Option<Timeline>,

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::{Document, FailoverRequest, FailsafeRequest, Lsn, RestartConditions, Schedule};
+use crate::{Document, FailoverRequest, FailsafeRequest, Lsn, PitrRequest, RestartConditions, Schedule};
 
 /// A request that needs the agent; health checks read the [`crate::Report`] instead. The REST server has already
 /// checked its syntax.
@@ -22,6 +22,8 @@ pub enum Request {
     Reload,
     /// Sent by a primary that cannot reach the DCS.
     Failsafe(FailsafeRequest),
+    /// Write the `pitr` key.
+    Pitr(PitrRequest),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

@@ -21,6 +21,8 @@ pub struct Me {
     pub may_bootstrap: bool,
     /// A configured replica method works without a running member.
     pub has_leaderless_method: bool,
+    /// The configuration has a `backup` section.
+    pub has_backups: bool,
 }
 
 /// The settings that decisions depend on, from the dynamic and the local configuration.

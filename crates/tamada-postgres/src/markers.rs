@@ -32,6 +32,8 @@ pub(crate) enum Marker {
     Layout,
     /// The host's files that were moved out of a program's way, as JSON.
     Preserved,
+    /// A point-in-time recovery has overwritten the data, and has not been completed.
+    UnfinishedRestore,
 }
 
 impl Marker {
@@ -42,6 +44,7 @@ impl Marker {
             Marker::RewindSource => "rewind-source",
             Marker::Layout => "copy-layout",
             Marker::Preserved => "preserved-list",
+            Marker::UnfinishedRestore => "pitr-underway",
         }
     }
 }

@@ -96,6 +96,7 @@ impl Postgres {
             backup_label: contents.backup_label,
             recovery_configured: contents.recovery_configured,
             unfinished_rewind: contents.unfinished_rewind,
+            unfinished_restore: contents.unfinished_restore,
             newest_timeline,
             history: Vec::new(),
             fingerprint: None,

@@ -4,6 +4,7 @@
 //! therefore treats a malformed value as absent or empty, and ignores unknown fields.
 
 mod member;
+mod pitr;
 #[cfg(test)]
 mod tests;
 mod values;
@@ -14,6 +15,7 @@ use tamada_model::{Cluster, Document, Initialize, KeyVersion, MemberName, System
 
 pub(crate) use member::{discarded_object, reasons_object};
 pub use member::{member_json, parse_member, parse_reasons, scheduled_restart_object};
+pub use pitr::{parse_pitr, pitr_json, pitr_object};
 pub use values::{
     config_json, failover_json, failsafe_document, history_json, parse_failover, parse_history, parse_status,
     parse_sync, status_json, sync_json,
@@ -32,6 +34,7 @@ pub const FAILOVER: &str = "failover";
 pub const SYNC: &str = "sync";
 pub const HISTORY: &str = "history";
 pub const FAILSAFE: &str = "failsafe";
+pub const PITR: &str = "pitr";
 
 /// `members/<name>`
 pub fn member_key(name: &MemberName) -> String {
@@ -75,6 +78,7 @@ pub fn parse_cluster<'a>(entries: impl IntoIterator<Item = Entry<'a>>) -> Cluste
             SYNC => cluster.sync = Some(entry.versioned(parse_sync(entry.value))),
             HISTORY => cluster.history = parse_history(entry.value).map(|history| entry.versioned(history)),
             FAILSAFE => cluster.failsafe = parse_failsafe(entry.value),
+            PITR => cluster.pitr = parse_pitr(entry.value).map(|pitr| entry.versioned(pitr)),
             other => {
                 if let Some(name) = other.strip_prefix(MEMBERS).filter(|name| !name.is_empty()) {
                     let mut member = parse_member(entry.value);

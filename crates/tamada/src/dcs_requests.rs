@@ -20,7 +20,8 @@ pub async fn write(store: &dyn Dcs, dcs: &str, request: &Request, timeout: Durat
         | Request::CancelScheduledRestart
         | Request::Reinitialize(_)
         | Request::Reload
-        | Request::Failsafe(_) => return None,
+        | Request::Failsafe(_)
+        | Request::Pitr(_) => return None,
     })
 }
 

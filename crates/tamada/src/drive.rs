@@ -17,7 +17,7 @@ use crate::configuration::{Change, Configuration};
 use crate::execute::Executor;
 use crate::signals::{Signal, Signals};
 use crate::timer::BootTimer;
-use crate::{dcs_requests, init};
+use crate::{dcs_requests, init, pitr_requests};
 
 pub struct Driver {
     pub agent: Agent,
@@ -218,6 +218,12 @@ impl Driver {
             | Request::Failsafe(_) => {
                 self.executor.replies.insert(id, reply_to);
                 self.handle(Event::Request(id, request))
+            }
+            Request::Pitr(request) => {
+                let (store, settings) = (self.executor.dcs.clone(), self.agent.settings().clone());
+                // The client may have disconnected; the write stands.
+                tokio::spawn(async move { reply_to.send(pitr_requests::write(&*store, &request, &settings).await) });
+                None
             }
             Request::SetFailover(_) | Request::ClearFailover | Request::PatchConfig(_) | Request::PutConfig(_) => {
                 let (store, events) = (self.executor.dcs.clone(), self.executor.events.clone());

@@ -308,7 +308,8 @@ fn initial_state(job: &Job, current: State) -> State {
         | Job::CrashRecovery
         | Job::Rewind { .. }
         | Job::AbandonBootstrap
-        | Job::RemoveData => current,
+        | Job::RemoveData
+        | Job::Pitr(_) => current,
     }
 }
 
@@ -344,6 +345,7 @@ async fn write_to_dcs(dcs: &dyn Dcs, write: DcsWrite, timeout: Duration) -> Writ
         }
         DcsWrite::SetSync { sync, expected_version } => dcs.set_sync(&sync, expected_version.as_ref(), timeout).await,
         DcsWrite::DeleteSync(expected_version) => dcs.delete_sync(&expected_version, timeout).await,
+        DcsWrite::SetPitr { pitr, expected_version } => dcs.set_pitr(&pitr, Some(&expected_version), timeout).await,
         DcsWrite::SetHistory(history) => dcs.set_history(&history, timeout).await,
     };
     match result {

@@ -15,6 +15,7 @@ mod gather;
 mod generate_config;
 mod init;
 mod orphaned_primary;
+mod pitr_requests;
 mod runtime;
 mod signals;
 mod timer;

@@ -43,6 +43,7 @@ pub(super) enum Write {
     CancelSwitchover,
     Failover,
     Failsafe,
+    Pitr,
 }
 
 impl Route {
@@ -64,6 +65,7 @@ impl Route {
             ("DELETE", "switchover") => Write::CancelSwitchover,
             ("POST", "failover") => Write::Failover,
             ("POST", "failsafe") => Write::Failsafe,
+            ("POST", "tamada") if path.trim_matches('/') == "tamada/pitr" => Write::Pitr,
             _ => return Route::Unsupported,
         };
         Route::Write(write)

@@ -49,6 +49,7 @@ impl<D: AgentHandle> Server<D> {
                 let fields = body::read(request, Presence::Required).await?;
                 return self.change_leader(FailoverKind::ManualFailover, &fields).await;
             }
+            Write::Pitr => return self.pitr(&body::read(request, Presence::Required).await?).await,
             Write::CancelSwitchover => Request::ClearFailover,
             Write::Failsafe if !self.agent.report().failsafe_mode => {
                 return Err(ApiResponse::ErrorPage(StatusCode::BAD_GATEWAY));

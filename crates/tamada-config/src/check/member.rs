@@ -22,6 +22,7 @@ pub fn local_member(effective: &Document, restapi: &RestApiConfig, postgres: &Po
             .create_replica_methods
             .iter()
             .any(|method| postgres.works_without_leader(method)),
+        has_backups: postgres.pgbackrest.is_some(),
     }
 }
 

@@ -32,6 +32,8 @@ impl Agent {
             Reply::page(503)
         } else if self.may_be_leader(now) {
             Reply::text(500, "Running as a leader")
+        } else if self.state.pitr.stopped_for.is_some() {
+            Reply::text(500, "stopped for a point-in-time recovery")
         } else if let Some(other) = self.other_lock_holder(&claim.name) {
             Reply::text(500, format!("{other} holds the leader lock"))
         } else {

@@ -79,7 +79,9 @@ pub fn plan(decision: &Decision, view: &View<'_>) -> Plan {
         | Verdict::ClaimInitialize(_)
         | Verdict::Run(_)
         | Verdict::Repoint { .. }
-        | Verdict::Exit(_) => {}
+        | Verdict::Exit(_)
+        | Verdict::SetPitr { .. }
+        | Verdict::Cancel => {}
     }
     // A divergence check is pointless if the member may neither rewind nor be cloned again.
     plan.updates.retain(|update| *update != StateUpdate::SuspectDivergence || rewind_allowed(view));
@@ -105,6 +107,7 @@ fn then(decision: &Decision) -> Then {
         | Verdict::Release(_)
         | Verdict::FinishBootstrap(_)
         | Verdict::ClearInitialize
+        | Verdict::SetPitr { .. }
         | Verdict::ClaimInitialize(_) => Then::ObserveAgain,
         Verdict::Stay if ends_a_stage(&decision.reason) || decision.housekeeping.iter().any(needs_immediate_cycle) => Then::ObserveAgain,
         Verdict::Stay
@@ -116,6 +119,7 @@ fn then(decision: &Decision) -> Then {
         | Verdict::AbandonBootstrap
         | Verdict::Run(_)
         | Verdict::CancelAndDemote(_)
+        | Verdict::Cancel
         | Verdict::Exit(_) => Then::Wait,
     }
 }
@@ -184,6 +188,10 @@ fn actions(verdict: &Verdict, view: &View<'_>) -> Vec<Action> {
             vec![Action::Command(Command::Repoint { upstream: upstream.clone(), role: *role })]
         }
         Verdict::Exit(how) => vec![Action::Exit(*how)],
+        Verdict::SetPitr { pitr, expected_version } => {
+            vec![Action::Dcs(DcsWrite::SetPitr { pitr: pitr.clone(), expected_version: expected_version.clone() })]
+        }
+        Verdict::Cancel => vec![Action::Cancel],
     }
 }
 

@@ -60,7 +60,8 @@ pub fn report(inputs: &ReportInputs<'_>) -> Report {
         potential_loss: inputs.state.leader.potential_loss.clone().filter(|_| inputs.state.lease.is_some()),
         failsafe_active_until: failsafe_active_until(inputs.state),
         failsafe_unknown_until: failsafe_unknown_until(inputs),
-        restored: inputs.state.postgres.caught_up == CaughtUp::NotSinceRestored,
+        restored: inputs.state.postgres.caught_up == CaughtUp::NotSinceRestored
+            || inputs.seen.and_then(|seen| seen.postgres.data.present()).is_some_and(|data| data.unfinished_restore),
         maximum_lag_on_failover: settings.maximum_lag_on_failover.bytes(),
         tags: effective_tags(inputs.setup, inputs.state),
         system_id: inputs.seen.and_then(system_id),
@@ -175,6 +176,8 @@ pub fn member(setup: &Setup, state: &AgentState, seen: &Observation, job: &JobVi
         binds_its_vote: setup.settings.failsafe_mode == FailsafeMode::Quorum,
         discarded: facts.discarded,
         fingerprint: published_fingerprint(state, facts),
+        supports_pitr: me.has_backups,
+        stopped_for_pitr: state.pitr.stopped_for.filter(|_| !facts.process.is_running()),
         ..Member::default()
     };
     if publishes_wal(state, job) {

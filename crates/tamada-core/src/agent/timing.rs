@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use tamada_model::{CloneSource, Job, Mono, Now, Wall};
+use tamada_model::{CloneSource, Job, Mono, Now, PitrPhase, Wall};
 
 use crate::rules::synchronous::PREPARE_TIMEOUT;
 use crate::types::decision::Reason;
+use crate::types::pitr::PitrStatus;
 
 use super::Agent;
 
@@ -98,12 +99,21 @@ impl Agent {
                 | Reason::PostgresUnresponsive { .. },
             ) => Duration::from_secs(1),
             Some(Reason::ActionInProgress { .. }) if self.state.demotion.is_some() => Duration::from_secs(1),
+            // No event announces a change of another member's key, or the end of a step of the promotion.
+            Some(Reason::Pitr(PitrStatus::WaitingForMembers { .. })) => Duration::from_millis(200),
+            Some(_) if self.is_promoting_after_pitr() => Duration::from_millis(200),
+            Some(Reason::Pitr(_)) => Duration::from_secs(1),
             Some(_) if self.state.sync.proof.awaits() => Duration::from_millis(200),
             Some(Reason::Following { .. }) if self.awaits_slot_copy() => Duration::from_millis(500),
             Some(_) if self.state.divergence.rewind.is_pending() => Duration::from_secs(1),
             Some(_) => loop_wait,
         };
         interval.min(loop_wait)
+    }
+
+    fn is_promoting_after_pitr(&self) -> bool {
+        let pitr = self.cluster().and_then(|cluster| cluster.active_pitr());
+        self.state.lease.is_some() && pitr.is_some_and(|key| key.value.phase == PitrPhase::Promoting)
     }
 
     /// A logical slot is to be copied as soon as this standby streams, and no event announces that.
@@ -151,7 +161,7 @@ impl Agent {
         let again_after = match job {
             // The bootstrap is abandoned, so that another member can try.
             Job::Clone { source: CloneSource::Remote(_), .. } => return,
-            Job::Clone { .. } | Job::Reinitialize { .. } | Job::Rewind { .. } => {
+            Job::Clone { .. } | Job::Reinitialize { .. } | Job::Rewind { .. } | Job::Pitr(_) => {
                 2u32.pow(self.retry.failed_jobs.min(6))
             }
             Job::Bootstrap | Job::PostBootstrap | Job::AbandonBootstrap => return,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tamada_model::{
-    CloneSource, Cluster, CopiedSlots, Job, JobEnd, Live, Mono, Now, PendingNames, PostgresFacts, Upstream,
+    CloneSource, Cluster, CopiedSlots, Job, JobEnd, Live, Mono, Now, PendingNames, PitrJob, PostgresFacts, Upstream,
 };
 
 use crate::rules::{bootstrap, slots};
@@ -34,6 +34,7 @@ impl Agent {
             self.state.leaderless = Leaderless::default();
         }
         self.invalidate_outdated_rewind(cluster);
+        self.state.pitr.stopped_for.take_if(|_| cluster.active_pitr().is_none());
         self.track_bootstrap(cluster, now.mono);
         self.state.divergence.was_standby_cluster |= self.setup.settings.standby_cluster.is_some();
         let abandoned = self.state.bootstrap.stage.is_none() && bootstrap::is_abandoned(cluster);
@@ -176,6 +177,8 @@ impl Agent {
             | DcsWrite::ClearFailover(_)
             | DcsWrite::SetFailover { .. }
             | DcsWrite::SetHistory(_) => {}
+            DcsWrite::SetPitr { .. } if done => effects.push(Effect::LogStatus(self.status.message.clone())),
+            DcsWrite::SetPitr { .. } => {}
             DcsWrite::SetSync { .. } | DcsWrite::DeleteSync(_) => {
                 self.state.sync.key_indeterminate = match outcome {
                     WriteOutcome::Done | WriteOutcome::Conflict => false,
@@ -384,6 +387,7 @@ impl Agent {
                 self.update_from_rewind(end);
             }
             Job::CrashRecovery => {}
+            Job::Pitr(job) => self.update_from_pitr_job(job, end),
             // A standby cluster skips `post_bootstrap`: its users come from the source.
             Job::Clone { source: CloneSource::Remote(_), .. } if self.state.bootstrap.stage.is_some() => {
                 let ok = matches!(end, JobEnd::Done | JobEnd::StillStarting);
@@ -444,6 +448,18 @@ impl Agent {
         let promoted_since = self.state.divergence.rewound_to.is_some_and(|then| leaders > Some(then));
         if self.state.divergence.rewind == Rewind::Done && (from_another || promoted_since) {
             self.state.divergence.rewind = Rewind::CheckNeeded;
+        }
+    }
+
+    fn update_from_pitr_job(&mut self, job: &PitrJob, end: &JobEnd) {
+        match job {
+            PitrJob::ArchiveWal { .. } | PitrJob::Restore { .. } | PitrJob::Finish => {
+                self.state.pitr.job_end = Some(end.clone());
+            }
+            PitrJob::RestoreStandby { .. } => {
+                self.state.pitr.standby_restore_failed = matches!(end, JobEnd::Failed(_) | JobEnd::Deferred(_));
+                self.state.postgres.caught_up = CaughtUp::NotSinceRestored;
+            }
         }
     }
 

@@ -60,6 +60,7 @@ impl Default for Fixture {
             proxy_url: None,
             may_bootstrap: true,
             has_leaderless_method: false,
+            has_backups: false,
         };
         let config: Document = [("ttl".to_owned(), 30.into())].into_iter().collect();
         let cluster = Cluster {
@@ -146,6 +147,7 @@ impl Fixture {
             ("guard", "") => self.state.guard = parse::guard(&mut tokens),
             ("watchdog", "") => self.state.watchdog = parse::watchdog(&mut tokens),
             ("state", "") => parse::state(&mut tokens, &mut self.state, self.now),
+            ("pitr", "") => super::pitr::parse(&mut tokens, self),
             ("job", "") => self.job = parse::job(&mut tokens, self.now),
             _ => panic!("do not understand: {line}"),
         }

@@ -12,6 +12,7 @@
 pub mod fixture;
 pub mod parse;
 mod parse_postgres;
+pub mod pitr;
 mod render;
 mod scenario;
 mod tokens;

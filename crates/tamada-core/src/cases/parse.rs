@@ -588,6 +588,7 @@ fn named_job(tokens: &mut Tokens<'_>) -> Job {
         ("clone", Job::Clone { source: source.clone(), then_follow: then_follow.clone() }),
         ("reinitialize", Job::Reinitialize { source, then_follow: then_follow.clone(), only_basebackup: false }),
         ("rewind", Job::Rewind { from: then_follow, timeline: None, from_agent_can_be_trusted: true }),
+        ("restore", Job::Pitr(Box::new(super::pitr::restore()))),
         ("crash recovery", Job::CrashRecovery),
         ("bootstrap", Job::Bootstrap),
         ("post_bootstrap", Job::PostBootstrap),

@@ -40,6 +40,7 @@ struct LocalPostgres {
     backup_label: bool,
     recovery_configured: bool,
     unfinished_rewind: bool,
+    unfinished_restore: bool,
     newest_timeline: Option<Timeline>,
     origin: Option<TimelineFingerprint>,
     received_origin: Option<TimelineFingerprint>,
@@ -91,6 +92,7 @@ pub fn local_postgres(tokens: &mut Tokens<'_>, me: &mut Me) -> PostgresFacts {
         backup_label: false,
         recovery_configured: false,
         unfinished_rewind: false,
+        unfinished_restore: false,
         newest_timeline: None,
         origin: None,
         received_origin: None,
@@ -180,6 +182,8 @@ impl LocalPostgres {
             self.live.streaming = Some(None);
         } else if tokens.eat("from archive") {
             self.live.from_archive = true;
+        } else if tokens.eat("unfinished restore") {
+            self.unfinished_restore = true;
         } else if tokens.eat("replay paused") {
             self.live.replay_paused = true;
         } else if tokens.eat("next WAL removed") {
@@ -352,6 +356,7 @@ impl LocalPostgres {
             backup_label: self.backup_label,
             recovery_configured: self.recovery_configured,
             unfinished_rewind: self.unfinished_rewind,
+            unfinished_restore: self.unfinished_restore,
             newest_timeline,
             fingerprint: self.origin,
             received_fingerprint: self.received_origin,
@@ -389,6 +394,8 @@ pub fn peer(name: &MemberName, tokens: &mut Tokens<'_>) -> Peer {
             starting = true;
         } else if tokens.eat("gone") {
             gone = true;
+        } else if tokens.eat("stopped for recovery") {
+            record.stopped_for_pitr = Some(tokens.number());
         } else if tokens.eat("stopped") {
             record.state = Some(State::Stopped.text().into());
         } else if tokens.eat("watchdog failed") {

@@ -40,6 +40,7 @@ fn verdict(verdict: &Verdict) -> String {
         Verdict::Promote(_) => "Promote".into(),
         Verdict::Run(_) => "Run".into(),
         Verdict::Repoint { .. } => "Repoint".into(),
+        Verdict::SetPitr { .. } => "SetPitr".into(),
         Verdict::Stay
         | Verdict::Renew
         | Verdict::Acquire
@@ -51,6 +52,7 @@ fn verdict(verdict: &Verdict) -> String {
         | Verdict::ClearInitialize
         | Verdict::ClaimInitialize(_)
         | Verdict::CancelAndDemote(_)
+        | Verdict::Cancel
         | Verdict::Exit(_) => format!("{verdict:?}"),
     }
 }
@@ -152,6 +154,7 @@ pub fn write(write: &DcsWrite) -> String {
             format!("write the sync key {read}: {leader} with [{}]{quorum}{course}", standbys.join(", "))
         }
         DcsWrite::DeleteSync(expected_version) => format!("delete the sync key read as {}", expected_version.as_str()),
+        DcsWrite::SetPitr { pitr, .. } => format!("write the pitr key: {}", super::pitr::render(pitr)),
         DcsWrite::SetHistory(entries) => {
             let each: Vec<String> = entries
                 .iter()
@@ -273,6 +276,7 @@ pub fn job(job: &Job) -> String {
         Job::Stop(stop) => self::stop(stop),
         Job::AbandonBootstrap => "stop PostgreSQL and move its data aside".into(),
         Job::RemoveData => "remove the data directory".into(),
+        Job::Pitr(job) => job.text(),
     }
 }
 

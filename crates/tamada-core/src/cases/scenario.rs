@@ -505,6 +505,9 @@ impl Scenario {
             DcsWrite::DeleteSync(expected_version) => {
                 cluster.sync.as_ref().is_some_and(|sync| sync.version == *expected_version)
             }
+            DcsWrite::SetPitr { expected_version, .. } => {
+                cluster.pitr.as_ref().is_some_and(|key| key.version == *expected_version)
+            }
             DcsWrite::Take | DcsWrite::SetConfig(_) | DcsWrite::SetHistory(_) => true,
         };
         if !accepted {
@@ -531,6 +534,7 @@ impl Scenario {
             DcsWrite::SetFailover { request, .. } => cluster.failover = Some(versioned(request.clone())),
             DcsWrite::SetSync { sync, .. } => cluster.sync = Some(versioned(sync.clone())),
             DcsWrite::DeleteSync(_) => cluster.sync = None,
+            DcsWrite::SetPitr { pitr, .. } => cluster.pitr = Some(versioned((**pitr).clone())),
             DcsWrite::SetHistory(entries) => cluster.history = Some(versioned(entries.clone())),
         }
         WriteOutcome::Done

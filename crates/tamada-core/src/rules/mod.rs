@@ -5,6 +5,7 @@ pub mod divergence;
 pub mod failsafe;
 pub mod fencing;
 pub mod history;
+pub mod pitr;
 pub mod race;
 pub mod requests;
 pub mod restart;

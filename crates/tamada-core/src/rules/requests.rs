@@ -50,7 +50,8 @@ pub fn serve(view: &View<'_>, request: &Request, busy: Option<&str>) -> Response
         | Request::PatchConfig(_)
         | Request::PutConfig(_)
         | Request::Reload
-        | Request::Failsafe(_) => Response::Reply(Reply::page(501)),
+        | Request::Failsafe(_)
+        | Request::Pitr(_) => Response::Reply(Reply::page(501)),
     }
 }
 
@@ -62,6 +63,8 @@ fn unfinished_operation(view: &View<'_>) -> Option<&'static str> {
         Some("demotion")
     } else if view.state.bootstrap.stage.is_some() {
         Some("bootstrap")
+    } else if view.cluster().is_some_and(|cluster| cluster.active_pitr().is_some()) {
+        Some("point-in-time recovery")
     } else {
         None
     }
@@ -75,6 +78,7 @@ fn restart(view: &View<'_>, conditions: &RestartConditions, busy: Option<&str>) 
         return Response::Reply(in_progress(action));
     }
     let refused = match () {
+        () if view.has_unfinished_restore() => Some("its data is an unfinished restore"),
         () if would_become_a_primary(view) => Some("it would start as primary without the leader lock"),
         () if is_kept_down(view) => Some("its data has diverged from the leader; reinitialize this member"),
         () => None,

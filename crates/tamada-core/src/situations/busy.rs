@@ -86,6 +86,9 @@ fn with_lock(view: &View<'_>, cluster: &Cluster, work: ActiveJob<'_>) -> Step {
             Successors::No(_) => {}
         }
     }
+    if let Some(step) = super::pitr::cancel_obsolete_job(view, cluster, work) {
+        return step;
+    }
     Decision::stay(Reason::LockRenewedDuring { action: view.state.job_name(work.job) }).into()
 }
 
@@ -97,6 +100,9 @@ fn without_lock(view: &View<'_>, cluster: &Cluster, work: ActiveJob<'_>) -> Step
     let demotion = Verdict::CancelAndDemote(DemotionMode::ImmediateNoLock);
     match work.job {
         Job::Promote { .. } => Decision::new(demotion, Reason::LostLeaderBeforePromote).into(),
+        Job::Pitr(_) if work.job.makes_primary() => Decision::new(demotion, Reason::LostLockDuring { action }).into(),
+        Job::Pitr(_) => super::pitr::cancel_obsolete_job(view, cluster, work)
+            .unwrap_or_else(|| Decision::stay(Reason::ActionInProgress { action }).into()),
         Job::StartPrimary { .. } | Job::Restart { .. } if view.role().is_primary() => {
             let note = Note::info(format!("Demoting primary during {action}"));
             Decision::new(demotion, Reason::LostLockDuring { action }).note(note).into()
@@ -203,6 +209,7 @@ fn is_fast_stop_in_progress(work: &ActiveJob<'_>) -> bool {
         | Job::CrashRecovery
         | Job::Rewind { .. }
         | Job::AbandonBootstrap
-        | Job::RemoveData => false,
+        | Job::RemoveData
+        | Job::Pitr(_) => false,
     }
 }

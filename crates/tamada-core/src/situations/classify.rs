@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use tamada_model::{Cluster, DataDir, DataDirInfo, Probe};
+use tamada_model::{Cluster, DataDir, DataDirInfo, Pitr, Probe, Versioned};
 
 use crate::types::state::{Bootstrap, Demotion};
 use crate::types::view::{ActiveJob, DcsRead, JobView, View};
@@ -33,6 +33,15 @@ pub enum Situation<'v> {
     Bootstrapping {
         cluster: &'v Arc<Cluster>,
         stage: Bootstrap,
+    },
+    /// A point-in-time recovery of the cluster is in progress.
+    Pitr {
+        cluster: &'v Arc<Cluster>,
+        key: &'v Versioned<Pitr>,
+    },
+    /// A restore has overwritten the data, and was aborted or interrupted.
+    UnfinishedRestore {
+        cluster: &'v Arc<Cluster>,
     },
     NoData {
         cluster: &'v Arc<Cluster>,
@@ -88,11 +97,17 @@ pub fn situation<'v>(view: &View<'v>) -> Situation<'v> {
     if let Some(stage) = view.state.bootstrap.stage {
         return Situation::Bootstrapping { cluster, stage };
     }
+    if let Some(key) = cluster.active_pitr() {
+        return Situation::Pitr { cluster, key };
+    }
+    if view.has_unfinished_restore() {
+        return Situation::UnfinishedRestore { cluster };
+    }
     idle_situation(view, cluster)
 }
 
 /// With no job or operation in progress, classifies by the data directory, then by PostgreSQL, then by the lock.
-fn idle_situation<'v>(view: &View<'v>, cluster: &'v Arc<Cluster>) -> Situation<'v> {
+pub(super) fn idle_situation<'v>(view: &View<'v>, cluster: &'v Arc<Cluster>) -> Situation<'v> {
     let present = match &view.observed.postgres.data {
         DataDir::Empty => return Situation::NoData { cluster, unreadable: None },
         DataDir::Unreadable(error) => return Situation::NoData { cluster, unreadable: Some(error) },

@@ -180,7 +180,8 @@ fn race_outlook(reason: &Ineligible) -> RaceOutlook {
         | Ineligible::TimelineFingerprintDiffers { .. }
         | Ineligible::TimelineNotFromCluster { .. }
         | Ineligible::ForkedBeforeLeadersPosition { .. } => RaceOutlook::OnAnotherTimeline,
-        Ineligible::PrePromoteFailedRecently { .. }
+        Ineligible::PredatesRecovery { .. }
+        | Ineligible::PrePromoteFailedRecently { .. }
         | Ineligible::Starting
         | Ineligible::ForeignSystemId
         | Ineligible::TimelineBehindCluster { .. }

@@ -137,7 +137,7 @@ fn is_named(view: &View<'_>, cluster: &Cluster) -> bool {
 }
 
 /// The DCS refused the renewal: the lock is no longer this member's.
-fn lost(view: &View<'_>) -> Step {
+pub fn lost(view: &View<'_>) -> Step {
     let reason = Reason::RenewalRefused { was_primary: view.is_primary(), paused: view.settings.pause };
     let error = Note::error("failed to update leader lock");
     if view.is_primary() && !view.settings.pause {

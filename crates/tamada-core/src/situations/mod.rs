@@ -10,6 +10,7 @@ mod following;
 mod leaderless;
 mod leading;
 mod no_data;
+mod pitr;
 mod shutdown;
 mod standby_leader;
 mod starting;
@@ -23,12 +24,18 @@ use classify::{Situation, situation};
 
 /// A pure function: the same view gives the same step, whatever started the cycle.
 pub fn decide(view: &View<'_>) -> Step {
-    match situation(view) {
+    dispatch(view, situation(view))
+}
+
+fn dispatch(view: &View<'_>, situation: Situation<'_>) -> Step {
+    match situation {
         Situation::ShuttingDown { cluster, busy } => shutdown::decide(view, cluster, busy),
         Situation::DcsUnreachable { error: reason, busy } => dcs_unreachable::decide(view, reason, busy),
         Situation::Busy { cluster, active: work } => busy::decide(view, cluster, work),
         Situation::Demoting { cluster, demotion } => demoting::decide(view, cluster, demotion),
         Situation::Bootstrapping { cluster, stage } => bootstrapping::decide(view, cluster, stage),
+        Situation::Pitr { cluster, key } => pitr::decide(view, cluster, key),
+        Situation::UnfinishedRestore { cluster } => pitr::unfinished_restore(view, cluster),
         Situation::NoData { cluster, unreadable } => no_data::decide(view, cluster, unreadable),
         Situation::SystemIdMismatch { identity } => system_id_mismatch::decide(view, identity),
         Situation::Down { cluster, present } => down::decide(view, cluster, present),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tamada_model::{
-    Document, FailoverRequest, HistoryEntry, KeyVersion, MemberName, Role, ShutdownPosition, SlotPlan, Status,
+    Document, FailoverRequest, HistoryEntry, KeyVersion, MemberName, Pitr, Role, ShutdownPosition, SlotPlan, Status,
     SyncNames, SyncState, SystemId, Upstream,
 };
 
@@ -39,6 +39,10 @@ pub enum DcsWrite {
         expected_version: Option<KeyVersion>,
     },
     DeleteSync(KeyVersion),
+    SetPitr {
+        pitr: Box<Pitr>,
+        expected_version: KeyVersion,
+    },
 }
 
 impl DcsWrite {
@@ -55,7 +59,8 @@ impl DcsWrite {
             | DcsWrite::SetFailover { .. }
             | DcsWrite::SetHistory(_)
             | DcsWrite::SetSync { .. }
-            | DcsWrite::DeleteSync(_) => false,
+            | DcsWrite::DeleteSync(_)
+            | DcsWrite::SetPitr { .. } => false,
         }
     }
 }

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_model::{
-    Document, FailoverKind, HistoryEntry, Job, KeyVersion, Lsn, MemberName, Role, ShutdownPosition, SlotPlan,
+    Document, FailoverKind, HistoryEntry, Job, KeyVersion, Lsn, MemberName, Pitr, Role, ShutdownPosition, SlotPlan,
     SyncNames, SyncState, SystemId, Timeline, Upstream, WalBytes,
 };
 
 use crate::types::failsafe::FailsafeQuery;
 use crate::types::fencing::FencingDevice;
 use crate::types::lease::HeldLease;
+use crate::types::pitr::PitrStatus;
 use crate::types::state::{DemotionMode, StateUpdate};
 use crate::types::view::{CompareWith, PeerQuery};
 
@@ -161,6 +162,13 @@ pub enum Verdict {
         role: Role,
     },
     Exit(Exit),
+    /// Move a point-in-time recovery to its next phase.
+    SetPitr {
+        pitr: Box<Pitr>,
+        expected_version: KeyVersion,
+    },
+    /// Cancel the running job, and leave PostgreSQL as it is.
+    Cancel,
 }
 
 /// How the process exits.
@@ -467,6 +475,7 @@ pub enum Reason {
         leader: MemberName,
         cause: tamada_model::Stuck,
     },
+    Pitr(PitrStatus),
 }
 
 /// The reasons that are specific to a standby cluster.
@@ -632,6 +641,10 @@ pub enum Ineligible {
     BehindPublishedPosition {
         mine: Lsn,
         published: Lsn,
+    },
+    /// The local data has not reached the timeline that a point-in-time recovery began.
+    PredatesRecovery {
+        timeline: Timeline,
     },
 }
 

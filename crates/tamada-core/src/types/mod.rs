@@ -6,6 +6,7 @@ pub mod explain;
 pub mod failsafe;
 pub mod fencing;
 pub mod lease;
+pub mod pitr;
 pub mod state;
 pub mod status_message;
 pub mod view;

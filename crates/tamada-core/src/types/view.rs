@@ -171,6 +171,11 @@ impl<'a> View<'a> {
         self.cluster().and_then(|cluster| cluster.leader_name()) == Some(&self.me.name)
     }
 
+    /// The data was overwritten by a point-in-time recovery that has not been completed on this member.
+    pub fn has_unfinished_restore(&self) -> bool {
+        self.present().is_some_and(|present| present.unfinished_restore)
+    }
+
     /// A `pg_rewind` was interrupted, so the data directory may be inconsistent.
     pub fn has_unfinished_rewind(&self) -> bool {
         self.present().is_some_and(|present| present.unfinished_rewind)

@@ -1,6 +1,6 @@
 //! The definition of the command line. `--help` and `docs/reference/tamadactl.md` are generated from it.
 
-use clap::{Arg, ArgAction, Command};
+use clap::{Arg, ArgAction, ArgGroup, Command};
 
 use super::Kind;
 
@@ -9,6 +9,7 @@ pub const ADDRESS: &str = "ADDRESS";
 pub const CLUSTER: &str = "CLUSTER_NAME";
 pub const MEMBERS: &str = "MEMBER_NAMES";
 pub const FLUSH_TARGET: &str = "TARGET";
+pub const ABORT: &str = "abort";
 pub const ANY: &str = "any";
 pub const APPLY: &str = "apply";
 pub const CANDIDATE: &str = "candidate";
@@ -17,6 +18,7 @@ pub const CONFIG_FILE: &str = "config-file";
 pub const DBNAME: &str = "dbname";
 pub const DCS_URL: &str = "dcs-url";
 pub const DELIMITER: &str = "delimiter";
+pub const DRY_RUN: &str = "dry-run";
 pub const EXTENDED: &str = "extended";
 pub const FILE: &str = "file";
 pub const FORCE: &str = "force";
@@ -36,10 +38,16 @@ pub const PRIMARY_SLOT_NAME: &str = "primary-slot-name";
 pub const QUIET: &str = "quiet";
 pub const REPLACE: &str = "replace";
 pub const RESTORE_COMMAND: &str = "restore-command";
+pub const RESUME: &str = "resume";
 pub const ROLE: &str = "role";
 pub const ROLLING: &str = "rolling";
 pub const SCHEDULED: &str = "scheduled";
 pub const SET: &str = "set";
+pub const SKIP_ARCHIVING: &str = "skip-archiving";
+pub const TARGET_LSN: &str = "target-lsn";
+pub const TARGET_NAME: &str = "target-name";
+pub const TARGET_TIME: &str = "target-time";
+pub const TARGET_TIMELINE: &str = "target-timeline";
 pub const TIMEOUT: &str = "timeout";
 pub const TIMESTAMP: &str = "timestamp";
 pub const URL: &str = "url";
@@ -50,7 +58,7 @@ pub const WATCH_TWO: &str = "W";
 
 /// All commands except `store` have the names and options of patronictl's.
 pub fn definition(prog: &str) -> Command {
-    let mut commands = [inspection(), member_actions(prog), cluster_actions(), vec![store()]].concat();
+    let mut commands = [inspection(), member_actions(prog), cluster_actions(), vec![pitr(), store()]].concat();
     commands.sort_by(|a, b| a.get_name().cmp(b.get_name()));
     let mut root = group_of("tamadactl", "Inspect and manage PostgreSQL clusters", commands)
         .bin_name(prog)
@@ -168,6 +176,30 @@ fn cluster_actions() -> Vec<Command> {
         command("promote-cluster", "Turn a standby cluster into a primary cluster", [cluster(), force()]),
         command("remove", "Delete a cluster's keys from the DCS", [required_cluster(), group(), format()]),
     ]
+}
+
+fn pitr() -> Command {
+    let for_new = |arg: Arg| arg.conflicts_with_all([RESUME, ABORT]);
+    command("pitr", "Take the cluster back to an earlier point in time", [cluster(), group(), force()])
+        .mut_arg(FORCE, |arg| arg.help("Do not prompt, neither before the restore nor before the promotion"))
+        .args([
+            option(TARGET_TIME, "TIME", "Recover up to this time, with its zone, e.g. '2030-01-31 04:00:00+01'"),
+            option(TARGET_LSN, "LSN", "Recover up to this WAL position"),
+            option(TARGET_NAME, "NAME", "Recover up to this restore point"),
+            flag(RESUME, "Follow the recovery in progress, and confirm or retry it"),
+            flag(ABORT, "End the recovery in progress, and return to the data of the other members"),
+        ])
+        .group(ArgGroup::new("action").args([TARGET_TIME, TARGET_LSN, TARGET_NAME, RESUME, ABORT]).required(true))
+        .args(
+            [
+                option(MEMBER, "NAME", "The member to restore and promote; default: the leader").short('m'),
+                option(SET, "BACKUP", "The backup to restore; default: the last one before the target"),
+                option(TARGET_TIMELINE, "NUMBER", "The timeline of the target").value_parser(Kind::Integer),
+                flag(SKIP_ARCHIVING, "Go ahead even if the primary cannot archive its last WAL"),
+                flag(DRY_RUN, "Only check the target and print the plan"),
+            ]
+            .map(for_new),
+        )
 }
 
 fn store() -> Command {

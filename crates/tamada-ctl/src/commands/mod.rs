@@ -8,6 +8,7 @@ mod flush;
 mod history;
 mod list;
 mod pause;
+mod pitr;
 mod query;
 mod reinit;
 mod reload;
@@ -34,6 +35,7 @@ pub async fn run(ctx: &mut Context, command: &str, args: &Args) -> Result<(), Fa
         "history" => history::run(ctx, args).await,
         "list" => list::list(ctx, args).await,
         "pause" => pause::run(ctx, args, pause::Action::Pause).await,
+        "pitr" => pitr::run(ctx, args).await,
         "promote-cluster" => cluster_role::promote(ctx, args).await,
         "query" => query::run(ctx, args).await,
         "reinit" => reinit::run(ctx, args).await,

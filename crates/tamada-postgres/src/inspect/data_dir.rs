@@ -24,6 +24,7 @@ pub(crate) struct Contents {
     pub backup_label: bool,
     pub recovery_configured: bool,
     pub unfinished_rewind: bool,
+    pub unfinished_restore: bool,
     pub pid_file: Option<PidFile>,
 }
 
@@ -37,6 +38,7 @@ pub(crate) fn scan(data_dir: &Path, markers: &markers::Markers) -> Files {
             backup_label: data_dir.join("backup_label").exists(),
             recovery_configured: recovery_configured(data_dir),
             unfinished_rewind: markers.find(Marker::Rewind).is_some(),
+            unfinished_restore: markers.find(Marker::UnfinishedRestore).is_some(),
             pid_file: pid_file::read(data_dir),
         })),
     }

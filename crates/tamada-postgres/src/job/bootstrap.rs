@@ -31,6 +31,7 @@ impl Postgres {
             Some((name, section)) => self.custom_bootstrap(name, section, handle).await?,
             None => self.initdb(handle).await?,
         };
+        self.end_restore().await?;
         self.files(files::prepare_first_start).await?;
         let role = if self.recovery_configured().await? { Role::Replica } else { Role::Primary };
         let start = Start { role, timeout: None, callback: Some(Callback::OnStart), state };

@@ -107,6 +107,7 @@ impl Postgres {
     }
 
     async fn start_copy(&self, source: &CloneSource, upstream: &Upstream, handle: &JobHandle) -> Outcome {
+        self.end_restore().await?;
         self.after_copy().await?;
         let role = match source {
             CloneSource::Remote(_) => Role::StandbyLeader,

@@ -13,6 +13,7 @@ mod fill;
 mod follow;
 mod handle;
 mod method_command;
+mod pitr;
 mod post_bootstrap;
 mod promote;
 mod remove;
@@ -75,6 +76,7 @@ impl Postgres {
             Job::Stop(stop) => self.stop_job(&stop, handle).await,
             Job::AbandonBootstrap => self.abandon_bootstrap(handle).await,
             Job::RemoveData => self.remove_data(handle).await,
+            Job::Pitr(job) => self.run_pitr_job(&job, handle).await,
         }
     }
 

@@ -105,6 +105,7 @@ impl Client {
                 self.compare_and_swap(SYNC, &keys::sync_json(sync), expected_version.as_ref(), now)
             }
             DcsWrite::DeleteSync(expected_version) => self.delete(SYNC, expected_version, now),
+            DcsWrite::SetPitr { .. } => unreachable!("no simulated operator requests a point-in-time recovery"),
             DcsWrite::SetHistory(history) => self.put(HISTORY, &keys::history_json(history), None, now),
         }
     }

@@ -80,6 +80,7 @@ impl PgModel {
             backup_label: files.backup_label,
             recovery_configured: files.standby_signal,
             unfinished_rewind: files.unfinished_rewind.is_some(),
+            unfinished_restore: false,
             newest_timeline: Some(self.wal.timeline(files.newest)),
             history: reported_timeline(answers)
                 .and_then(|timeline| self.history_branch(files, timeline))

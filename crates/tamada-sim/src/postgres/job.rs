@@ -188,7 +188,8 @@ impl PgModel {
             | Job::CrashRecovery
             | Job::Rewind { .. }
             | Job::AbandonBootstrap
-            | Job::RemoveData => false,
+            | Job::RemoveData
+            | Job::Pitr(_) => false,
         };
         let work = RunningJob {
             id,
@@ -246,6 +247,7 @@ impl PgModel {
                 vec![Task::Stop(immediate_stop(), Callbacks::Skip), Task::Remove(Remover::AbandonBootstrap)]
             }
             Job::RemoveData => vec![Task::Stop(immediate_stop(), Callbacks::Skip), Task::Remove(Remover::RemoveData)],
+            Job::Pitr(_) => unreachable!("no simulated operator requests a point-in-time recovery"),
         }
     }
 

@@ -35,6 +35,7 @@ pub(super) fn new_member(host: Host, clock: Clock, tags: Tags, script: &Script) 
         proxy_url: None,
         may_bootstrap: true,
         has_leaderless_method: false,
+        has_backups: false,
     };
     let dynamic = initial_config(script);
     let settings = settings(&dynamic);
@@ -464,7 +465,8 @@ fn cue_of(host: Host, job: &Job) -> Cue {
         | Job::CrashRecovery
         | Job::Rewind { .. }
         | Job::AbandonBootstrap
-        | Job::RemoveData => Cue::StartsJob(host),
+        | Job::RemoveData
+        | Job::Pitr(_) => Cue::StartsJob(host),
     }
 }
 

@@ -39,6 +39,8 @@ fn read_field(member: &mut Member, key: &str, value: Value) {
         "discarded" => member.discarded = parse_discarded(&value),
         "stuck" => member.stuck = text(value),
         "origin" => member.fingerprint = parse_fingerprint(&value),
+        "pitr" => member.supports_pitr = truthy(&value),
+        "stopped_for_pitr" => member.stopped_for_pitr = value.as_u64(),
         _ => {}
     }
 }
@@ -122,6 +124,8 @@ fn put_member(member: &Member, fields: &mut ObjectWriter) {
     fields.put_some("discarded", member.discarded.as_ref().map(discarded_object));
     fields.put_some("stuck", member.stuck.as_deref());
     fields.put_some("origin", member.fingerprint.map(fingerprint_object));
+    fields.put_flag("pitr", member.supports_pitr);
+    fields.put_some("stopped_for_pitr", member.stopped_for_pitr);
 }
 
 /// The `discarded` field of the member key and the status document.

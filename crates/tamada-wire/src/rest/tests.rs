@@ -103,6 +103,7 @@ fn data_with(origin: Option<TimelineFingerprint>, history: Vec<(Timeline, Lsn)>)
         backup_label: false,
         recovery_configured: false,
         unfinished_rewind: false,
+        unfinished_restore: false,
         newest_timeline: None,
         history,
         fingerprint: origin,

@@ -35,6 +35,7 @@ mod guard_identity;
 mod losses;
 mod maintenance;
 mod mixed;
+mod pitr;
 mod processes;
 mod readme;
 mod refusals;

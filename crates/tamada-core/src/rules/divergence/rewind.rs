@@ -6,7 +6,7 @@ use tamada_model::{
     RemoteMember, Role, StaleHistoryFile, Timeline, TimelineFingerprint, Upstream, UpstreamMember,
 };
 
-use crate::rules::upstream;
+use crate::rules::{pitr, upstream};
 use crate::types::decision::{Decision, Fact, Note, Reason, Step};
 use crate::types::state::{Rewind, StateUpdate};
 use crate::types::view::{CompareWith, View};
@@ -236,6 +236,9 @@ pub fn remedy_for_divergence(view: &View<'_>, cluster: &Cluster) -> Remedy {
     if view.settings.pause && cluster.is_unlocked() {
         return Remedy::None;
     }
+    if pitr::predated(view).is_some() {
+        return pitr::rejoin(view, cluster).filter(|_| !view.settings.pause).into();
+    }
     if !view.postgres().can_rewind && !view.has_unfinished_rewind() {
         return reinitialize_if_allowed(view, cluster).into();
     }
@@ -407,7 +410,9 @@ pub fn start_before_rewind(view: &View<'_>) -> Option<Step> {
 
 /// Whether pg_rewind, or removing the data directory instead, is allowed and possible.
 pub fn rewind_allowed(view: &View<'_>) -> bool {
-    view.postgres().can_rewind || view.settings.remove_data_directory_on_diverged_timelines
+    view.postgres().can_rewind
+        || view.settings.remove_data_directory_on_diverged_timelines
+        || pitr::predated(view).is_some()
 }
 
 /// The full pg_controldata output, which helps to diagnose a crash. It is not logged after a clean shutdown.

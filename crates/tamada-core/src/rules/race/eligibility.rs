@@ -15,7 +15,7 @@ use super::Candidacy;
 use super::timelines::{checks_timeline, cluster_timeline, fork_point, own_effective_position};
 
 /// A member without its required guard or watchdog is ineligible, even a primary that wants its lock back.
-pub(super) fn check_fencing(view: &View<'_>) -> Option<Candidacy> {
+pub fn check_fencing(view: &View<'_>) -> Option<Candidacy> {
     let (by, reason) = match fencing_status(view) {
         _ if view.settings.pause => return None,
         Fencing::Sufficient => return None,

@@ -11,15 +11,15 @@ mod votes;
 use tamada_model::{Cluster, Probe};
 
 use crate::rules::synchronous::election::sync_voters;
-use crate::rules::{failsafe, switchover};
+use crate::rules::{failsafe, pitr, switchover};
 use crate::types::decision::{Fact, Ineligible, Note};
 use crate::types::view::View;
 
 use backoff::waits_for_others;
-use eligibility::{check_fencing, is_named, running_primary};
+use eligibility::{is_named, running_primary};
 
 pub use backoff::{backoff, pre_promote_backoff};
-pub use eligibility::{check_lag, check_timeline_collision};
+pub use eligibility::{check_fencing, check_lag, check_timeline_collision};
 pub use timelines::{cluster_timeline, collides_with_cluster, effective_position, own_effective_position};
 pub use votes::{health_check, members_to_ask, peer_queries};
 
@@ -39,6 +39,9 @@ impl Candidacy {
 
 /// Applies the eligibility checks in order.
 pub fn candidacy(view: &View<'_>, cluster: &Cluster) -> Candidacy {
+    if let Some(recovery) = pitr::predated(view) {
+        return Candidacy::ineligible(Ineligible::PredatesRecovery { timeline: recovery.timeline });
+    }
     if let Some(seconds_left) = pre_promote_backoff(view) {
         return Candidacy::Ineligible(
             Ineligible::PrePromoteFailedRecently { seconds_left },

@@ -3,6 +3,7 @@
 use tamada_model::{CloneSource, Code, Job, Stuck};
 
 use crate::types::decision::{InStandbyCluster, Ineligible, Missing, Reason};
+use crate::types::pitr::PitrStatus;
 use crate::types::view::{JobView, View};
 
 /// `None` for an intermediate step.
@@ -75,6 +76,7 @@ pub(super) fn of(reason: &Reason, view: &View<'_>) -> Option<Code> {
         R::ShutDownButKept { .. } | R::WaitingForSuccessor | R::WaitingForSuccessorsWal { .. } => stopping(view),
         R::SwitchoverAbandoned { .. } => Code::SwitchoverAbandoned,
         R::ShuttingDown | R::ShuttingDownPaused => Code::ShuttingDown,
+        R::Pitr(status) => pitr(status),
     })
 }
 
@@ -108,6 +110,19 @@ fn ineligible(reason: &Ineligible, view: &View<'_>) -> Code {
         I::OutrankedByPriority { .. } => Code::OtherPriority,
         I::NotSynchronous { .. } => Code::NotSynchronous,
         I::QuorumNotReached { .. } => Code::NoQuorum,
+        I::PredatesRecovery { .. } => Code::PredatesPitr,
+    }
+}
+
+fn pitr(status: &PitrStatus) -> Code {
+    use PitrStatus as P;
+    match status {
+        P::Entering(_) | P::ArchivingWal | P::WaitingForLeader { .. } | P::Stopping | P::Restoring => Code::Pitr,
+        P::Cancelling | P::Finishing | P::Rejoining { .. } => Code::Pitr,
+        P::Stopped { .. } | P::WaitingForMembers { .. } | P::MayNotLead(_) | P::ClusterPaused => Code::PitrWaiting,
+        P::AtTarget => Code::PitrAtTarget,
+        P::Failed { .. } => Code::PitrFailed,
+        P::UnfinishedRestore => Code::UnfinishedRestore,
     }
 }
 
@@ -156,6 +171,7 @@ fn running_job(view: &View<'_>) -> Option<Code> {
         Job::CrashRecovery => Code::CrashRecovery,
         Job::Rewind { .. } => Code::Rewinding,
         Job::Stop(_) => stopping(view),
+        Job::Pitr(_) => Code::Pitr,
         Job::AbandonBootstrap => return None,
     })
 }

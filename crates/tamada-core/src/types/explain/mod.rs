@@ -6,6 +6,7 @@
 mod code;
 mod data;
 mod leader;
+mod pitr;
 mod postgres;
 mod race;
 mod replica;
@@ -18,7 +19,7 @@ use crate::types::view::View;
 /// The diagnosis, as of now; `None` for an intermediate step, during which the previous diagnosis stays true.
 pub fn diagnose(reason: &Reason, view: &View<'_>) -> Option<Diagnosis> {
     let code = code::of(reason, view)?;
-    let tables = [leader::explain, replica::explain, race::explain, data::explain, postgres::explain];
+    let tables = [leader::explain, replica::explain, race::explain, data::explain, postgres::explain, pitr::explain];
     let text = || tables.iter().find_map(|explain| explain(reason, view));
     let hidden_problem = match code.severity() {
         Severity::Ok => replica::not_streaming(view),

@@ -46,7 +46,7 @@ fn without_leader(reason: &Ineligible, view: &View<'_>) -> Text {
     Text { cause: format!("the cluster has no leader, and {}", cause(reason, view)), hint: hint(reason, view) }
 }
 
-fn cause(reason: &Ineligible, view: &View<'_>) -> String {
+pub(super) fn cause(reason: &Ineligible, view: &View<'_>) -> String {
     use Ineligible as I;
     match reason {
         I::PrePromoteFailedRecently { seconds_left } => {
@@ -109,6 +109,9 @@ fn cause(reason: &Ineligible, view: &View<'_>) -> String {
         I::NotSynchronous { standbys } => {
             format!("this member is not a synchronous standby (/sync lists [{}]) and may lack commits", list(standbys))
         }
+        I::PredatesRecovery { timeline } => {
+            format!("this member's data is from before the point-in-time recovery that began timeline {timeline}")
+        }
         I::NotCaughtUpSinceClone => {
             "this member has not caught up since it was cloned or restored, and may lack commits that it had confirmed"
                 .into()
@@ -151,6 +154,9 @@ fn hint(reason: &Ineligible, view: &View<'_>) -> Option<String> {
         | I::TimelineFingerprintDiffers { .. }
         | I::TimelineNotFromCluster { .. }
         | I::SupersededBy { .. } => start_or_lose("the commits on the former leader's timeline".into()),
+        I::PredatesRecovery { .. } => {
+            format!("start a member that has the restored data, or restore again: tamadactl pitr {}", view.me.scope)
+        }
         I::NotSynchronous { .. } | I::NotCaughtUpSinceClone | I::QuorumNotReached { .. } => {
             start_or_lose(known_loss(view).unwrap_or_else(|| "any commits that this member lacks".into()))
         }

@@ -17,6 +17,7 @@ use tamada_model::{
 
 use crate::types::fencing::{GuardState, WatchdogState};
 use crate::types::lease::{Grantor, HeldLease};
+use crate::types::pitr::PitrState;
 
 use copy_backoff::CopyBackoff;
 use failsafe::{FailsafeGrant, FailsafeMembers};
@@ -45,6 +46,7 @@ pub struct AgentState {
     pub sync: SyncReplicationState,
     pub failsafe: FailsafeState,
     pub slot_copies: SlotCopies,
+    pub pitr: PitrState,
     pub exit: ExitState,
     pub guard: GuardState,
     pub watchdog: WatchdogState,
@@ -292,7 +294,7 @@ pub enum DemotionMode {
     Immediate,
     /// The lock is already lost.
     ImmediateNoLock,
-    /// The agent is shutting down.
+    /// The agent is shutting down, or the cluster stops for a point-in-time recovery.
     Shutdown,
 }
 
@@ -404,6 +406,10 @@ pub enum StateUpdate {
     DropScheduledRestart,
     SyncNamesRequested(SyncNames),
     CopyingSlots,
+    /// PostgreSQL is stopped for a point-in-time recovery, and what was known about its data no longer applies. Carries
+    /// the recovery's ID if the member key is to announce that.
+    StoppedForPitr(Option<u64>),
+    PitrJobStarted(KeyVersion),
 }
 
 impl AgentState {
@@ -506,6 +512,14 @@ impl AgentState {
                 self.slot_copies.backoff = Some(CopyBackoff::one_more(self.slot_copies.backoff, now.mono))
             }
             StateUpdate::DropScheduledRestart => self.scheduled_restart = None,
+            StateUpdate::StoppedForPitr(id) => {
+                self.pitr = PitrState { stopped_for: *id, ..PitrState::default() };
+                self.start = StartAttempt::default();
+                self.divergence.rewind = Rewind::Unchecked;
+            }
+            StateUpdate::PitrJobStarted(version) => {
+                self.pitr = PitrState { job_for: Some(version.clone()), ..PitrState::default() };
+            }
         }
     }
 

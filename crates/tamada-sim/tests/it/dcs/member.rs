@@ -207,6 +207,16 @@ impl Dcs for Member {
         self.write(|client, now| client.put(STATUS, &status_json(status), None, now))
     }
 
+    fn set_pitr(
+        &self,
+        pitr: &tamada_model::Pitr,
+        expected_version: Option<&KeyVersion>,
+        _timeout: Duration,
+    ) -> BoxFuture<'_, WriteResult> {
+        let value = tamada_wire::keys::pitr_json(pitr);
+        self.write(|client, now| client.put(tamada_wire::keys::PITR, &value, expected_version, now))
+    }
+
     fn delete_cluster(&self, _timeout: Duration) -> BoxFuture<'_, WriteResult> {
         self.write(Client::delete_cluster)
     }

@@ -1,0 +1,212 @@
+//! Decides on an operator's requests about a point-in-time recovery. Each yields the next value of the `pitr` key, which
+//! the caller writes by compare-and-swap.
+
+use std::fmt;
+
+use tamada_model::{Cluster, MemberName, Pitr, PitrPhase, PitrRequest, PitrStart, Role, Settings};
+
+use crate::rules::race::cluster_timeline;
+
+/// Why a request is refused. Nothing has been changed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum PitrRefusal {
+    Paused,
+    StandbyCluster,
+    NotInitialized,
+    UnknownMember(MemberName),
+    NoFailover(MemberName),
+    Unsupported(MemberName),
+    /// The current recovery is in a phase that does not allow the request.
+    WrongPhase(PitrPhase),
+    /// The request names a recovery that is not the active one.
+    NotActive(u64),
+    /// The restored member may already accept writes.
+    BeingPromoted(MemberName),
+    NoDataToReturnTo(MemberName),
+}
+
+impl fmt::Display for PitrRefusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Paused => {
+                f.write_str("the cluster is paused, so the agents may not stop PostgreSQL; resume it first")
+            }
+            Self::StandbyCluster => {
+                f.write_str("this is a standby cluster, whose data comes from its source; restore the source instead")
+            }
+            Self::NotInitialized => {
+                f.write_str("the cluster is not initialized; create it from a backup with bootstrap.method instead")
+            }
+            Self::UnknownMember(member) => write!(f, "{member} has no member key in the DCS; start its agent"),
+            Self::NoFailover(member) => {
+                write!(f, "{member} is tagged nofailover and may not become the primary; choose another member")
+            }
+            Self::Unsupported(member) => write!(
+                f,
+                "{member} cannot take part: it runs Patroni or an older Tamada, or has no backup section; upgrade or \
+                 configure it, or stop it"
+            ),
+            Self::WrongPhase(phase) => write!(
+                f,
+                "a point-in-time recovery is in phase \"{}\"; follow it with --resume, or end it with --abort",
+                phase.text()
+            ),
+            Self::NotActive(id) => write!(f, "point-in-time recovery {id} has ended or was replaced"),
+            Self::BeingPromoted(member) => {
+                write!(f, "{member} is being promoted and may have accepted writes; follow the recovery with --resume")
+            }
+            Self::NoDataToReturnTo(member) => write!(
+                f,
+                "the data of {member} is overwritten, and no other member with data is present; start one, or choose \
+                 another target"
+            ),
+        }
+    }
+}
+
+/// The value of the `pitr` key after the request.
+///
+/// # Errors
+///
+/// The request is not possible in this cluster, or not now.
+pub fn next_pitr(request: &PitrRequest, cluster: &Cluster, settings: &Settings) -> Result<Pitr, PitrRefusal> {
+    let active = |id: u64| {
+        cluster.active_pitr().map(|key| &key.value).filter(|pitr| pitr.id == id).ok_or(PitrRefusal::NotActive(id))
+    };
+    let advance = |id, from, to| {
+        let pitr = active(id)?;
+        if pitr.phase != from {
+            return Err(PitrRefusal::WrongPhase(pitr.phase));
+        }
+        Ok(Pitr { error: None, ..pitr.in_phase(to) })
+    };
+    match request {
+        PitrRequest::Start(request) => start(request, cluster, settings),
+        PitrRequest::Promote { id } => advance(*id, PitrPhase::AtTarget, PitrPhase::Confirmed),
+        PitrRequest::Retry { id } => advance(*id, PitrPhase::Failed, PitrPhase::Stopping),
+        PitrRequest::Abort { id } => abort(active(*id)?, cluster),
+    }
+}
+
+fn start(request: &PitrStart, cluster: &Cluster, settings: &Settings) -> Result<Pitr, PitrRefusal> {
+    if settings.pause {
+        return Err(PitrRefusal::Paused);
+    }
+    if settings.standby_cluster.is_some() {
+        return Err(PitrRefusal::StandbyCluster);
+    }
+    cluster.system_id().ok_or(PitrRefusal::NotInitialized)?;
+    let member = cluster.member(&request.member).ok_or_else(|| PitrRefusal::UnknownMember(request.member.clone()))?;
+    if member.tags.nofailover() {
+        return Err(PitrRefusal::NoFailover(request.member.clone()));
+    }
+    if let Some((name, _)) = cluster.members.iter().find(|(_, member)| !member.supports_pitr) {
+        return Err(PitrRefusal::Unsupported(name.clone()));
+    }
+    let replaced = cluster.active_pitr().map(|key| &key.value);
+    if let Some(pitr) = replaced.filter(|pitr| !may_be_replaced(pitr, cluster)) {
+        return Err(PitrRefusal::WrongPhase(pitr.phase));
+    }
+    let last = cluster.pitr.as_ref().map(|key| &key.value);
+    let timelines = cluster.members.values().map(|member| member.timeline);
+    let timelines = timelines.chain([cluster_timeline(cluster), replaced.map(|pitr| pitr.last_timeline)]);
+    let archives = request.archive_wal && replaced.is_none() && !cluster.is_unlocked();
+    Ok(Pitr {
+        id: last.map_or(1, |pitr| pitr.id + 1),
+        member: request.member.clone(),
+        plan: request.plan.clone(),
+        phase: if archives { PitrPhase::Archiving } else { PitrPhase::Stopping },
+        last_timeline: timelines.flatten().fold(request.archived_timeline, Ord::max),
+        overwritten: replaced.map(|pitr| pitr.overwritten.clone()).unwrap_or_default(),
+        reached: None,
+        error: None,
+        completed: last.and_then(|pitr| pitr.completed.clone()),
+    })
+}
+
+/// Another target or member may be chosen when the recovery waits for the operator, or its member is gone.
+fn may_be_replaced(pitr: &Pitr, cluster: &Cluster) -> bool {
+    let is_gone = cluster.is_unlocked() && cluster.member(&pitr.member).is_none();
+    is_gone || matches!(pitr.phase, PitrPhase::AtTarget | PitrPhase::Failed)
+}
+
+fn abort(pitr: &Pitr, cluster: &Cluster) -> Result<Pitr, PitrRefusal> {
+    let has_led = !cluster.is_unlocked() || cluster_timeline(cluster) > Some(pitr.last_timeline);
+    if pitr.phase == PitrPhase::Promoting && has_led {
+        return Err(PitrRefusal::BeingPromoted(pitr.member.clone()));
+    }
+    let mut intact = cluster.members.iter().filter(|(name, _)| !pitr.overwritten.contains(name));
+    match pitr.overwritten.last() {
+        Some(member) if !intact.any(|(_, member)| member.role != Some(Role::Uninitialized)) => {
+            Err(PitrRefusal::NoDataToReturnTo(member.clone()))
+        }
+        Some(_) | None => Ok(pitr.in_phase(PitrPhase::Aborted)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use tamada_model::Timeline;
+
+    use super::*;
+    use crate::cases::fixture::Fixture;
+
+    /// A cluster of a and b, which both support a recovery.
+    fn cluster(lines: &[&str]) -> Fixture {
+        let mut fixture = Fixture::default();
+        ["member a: primary tl 4 at 0/5000", "member b: standby"].iter().for_each(|line| fixture.apply(line));
+        fixture.cluster.members.values_mut().for_each(|member| Arc::make_mut(member).supports_pitr = true);
+        lines.iter().for_each(|line| fixture.apply(line));
+        fixture
+    }
+
+    fn start(member: &str, fixture: &Fixture) -> Result<Pitr, PitrRefusal> {
+        let (member, plan) = (member.into(), crate::cases::pitr::plan());
+        let start = PitrStart { member, plan, archived_timeline: Timeline::FIRST, archive_wal: true, dry_run: false };
+        next_pitr(&PitrRequest::Start(Box::new(start)), &fixture.cluster, &fixture.settings)
+    }
+
+    #[test]
+    fn a_start_is_refused() {
+        for (line, refusal) in [
+            ("settings: paused", PitrRefusal::Paused),
+            ("settings: is a standby cluster", PitrRefusal::StandbyCluster),
+            ("initialize: in progress", PitrRefusal::NotInitialized),
+            ("member b: gone", PitrRefusal::UnknownMember("b".into())),
+            ("member b: standby nofailover", PitrRefusal::NoFailover("b".into())),
+            ("member c: standby", PitrRefusal::Unsupported("c".into())),
+            ("pitr: a restoring", PitrRefusal::WrongPhase(PitrPhase::Restoring)),
+        ] {
+            assert_eq!(start("b", &cluster(&[line])), Err(refusal), "{line}");
+        }
+    }
+
+    #[test]
+    fn a_new_recovery_keeps_what_earlier_ones_have_established() {
+        let pitr = start("b", &cluster(&["pitr: a completed", "leader: a"])).unwrap();
+        assert_eq!((pitr.id, pitr.phase, pitr.last_timeline.number()), (2, PitrPhase::Archiving, 4));
+        assert!(pitr.completed.is_some());
+
+        let mut failed = cluster(&["pitr: a failed"]);
+        failed.cluster.pitr.as_mut().unwrap().value.overwritten = vec!["a".into()];
+        let pitr = start("b", &failed).unwrap();
+        assert_eq!((pitr.phase, pitr.overwritten), (PitrPhase::Stopping, vec!["a".into()]));
+    }
+
+    #[test]
+    fn an_abort_needs_the_old_data_and_no_promotion() {
+        let abort = |id, lines: &[&str]| {
+            let mut fixture = cluster(lines);
+            fixture.cluster.pitr.as_mut().unwrap().value.overwritten = vec!["b".into()];
+            next_pitr(&PitrRequest::Abort { id }, &fixture.cluster, &fixture.settings).map(|pitr| pitr.phase)
+        };
+        let promoted = Err(PitrRefusal::BeingPromoted("b".into()));
+        assert_eq!(abort(1, &["pitr: b promoting"]), Ok(PitrPhase::Aborted));
+        assert_eq!(abort(1, &["pitr: b promoting", "leader: b"]), promoted);
+        assert_eq!(abort(1, &["pitr: b promoting", "published: 0/4000 on tl 3"]), promoted);
+        assert_eq!(abort(1, &["pitr: b failed", "member a: gone"]), Err(PitrRefusal::NoDataToReturnTo("b".into())));
+        assert_eq!(abort(2, &["pitr: b failed"]), Err(PitrRefusal::NotActive(2)));
+    }
+}

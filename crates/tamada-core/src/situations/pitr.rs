@@ -1,0 +1,274 @@
+//! A point-in-time recovery is in progress, or has left restored data behind. There is no leader race: every member
+//! stops, the chosen one is restored, and only that one may take the lock.
+//!
+//! Each decision follows from the `pitr` key and from what this cycle has observed, so any process may be killed at any
+//! step. `docs/design/point-in-time-recovery.md` has the safety argument.
+
+use std::sync::Arc;
+
+use tamada_model::{
+    CheckpointFirst, Cluster, CompletedPitr, Job, JobEnd, Live, MemberName, Pitr, PitrJob, PitrPhase, RecoveryPoint,
+    Role, Stop, StopMode, Versioned,
+};
+
+use crate::rules::race::{self, Candidacy, cluster_timeline};
+use crate::rules::{failsafe, pitr};
+use crate::types::decision::{Decision, Housekeeping, Ineligible, Reason, Step, Verdict};
+use crate::types::pitr::PitrStatus;
+use crate::types::state::{CheckpointAfterPromote, DemotionMode, StateUpdate};
+use crate::types::view::{ActiveJob, View};
+
+use super::busy::{Renewal, renew};
+use super::classify::idle_situation;
+
+type Key = Versioned<Pitr>;
+
+pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>, key: &Key) -> Step {
+    let is_chosen = key.value.member == view.me.name;
+    match key.value.phase {
+        PitrPhase::Archiving => archiving(view, cluster, key),
+        _ if view.settings.pause => keep_lock(view).unwrap_or_else(|| stay(PitrStatus::ClusterPaused)),
+        PitrPhase::Stopping => stopping(view, cluster, key),
+        _ if !is_chosen => stay_stopped(view, key),
+        PitrPhase::Promoting => promoting(view, cluster, key),
+        // `pg_wal_replay_resume()` promotes a server that is paused at its target.
+        _ if view.is_primary() || view.has_lock() => stop(view).unwrap_or_else(|| stay(PitrStatus::Stopping)),
+        PitrPhase::Restoring => restoring(view, cluster, key),
+        PitrPhase::AtTarget | PitrPhase::Confirmed if !view.is_running() => restore_again(key),
+        PitrPhase::AtTarget => stay(PitrStatus::AtTarget),
+        PitrPhase::Confirmed => confirmed(cluster, key),
+        PitrPhase::Failed => stay(PitrStatus::Failed { error: key.value.error.clone().unwrap_or_default() }),
+        PitrPhase::Completed | PitrPhase::Aborted => as_usual(view, cluster),
+    }
+}
+
+/// The data directory holds a restore that no active recovery accounts for. It is never started.
+pub fn unfinished_restore(view: &View<'_>, cluster: &Cluster) -> Step {
+    if view.settings.pause {
+        return keep_lock(view).unwrap_or_else(|| stay(PitrStatus::ClusterPaused));
+    }
+    stop(view).or_else(|| pitr::rejoin(view, cluster)).unwrap_or_else(|| stay(PitrStatus::UnfinishedRestore))
+}
+
+/// Cancels the running job if the `pitr` key has changed since it was started.
+pub fn cancel_obsolete_job(view: &View<'_>, cluster: &Cluster, work: ActiveJob<'_>) -> Option<Step> {
+    let Job::Pitr(job) = work.job else { return None };
+    let is_obsolete = match **job {
+        PitrJob::ArchiveWal { .. } | PitrJob::Restore { .. } | PitrJob::Finish => {
+            cluster.pitr.as_ref().map(|key| &key.version) != view.state.pitr.job_for.as_ref()
+        }
+        PitrJob::RestoreStandby { .. } => false,
+    };
+    is_obsolete.then(|| decision(Verdict::Cancel, PitrStatus::Cancelling).into())
+}
+
+/// The primary stops only after its last WAL is in the archive, so a failing `archive_command` causes no outage.
+fn archiving(view: &View<'_>, cluster: &Arc<Cluster>, key: &Key) -> Step {
+    let next = || enter(key, key.value.in_phase(PitrPhase::Stopping)).into();
+    if cluster.is_unlocked() && key.value.member == view.me.name && !view.is_primary() {
+        return next();
+    }
+    if !view.has_lock() || view.settings.pause || !view.live().is_some_and(Live::is_primary) {
+        return if view.has_unfinished_restore() { unfinished_restore(view, cluster) } else { as_usual(view, cluster) };
+    }
+    keep_lock(view).unwrap_or_else(|| match job_end(view, key) {
+        Some(JobEnd::Done) => next(),
+        Some(JobEnd::Failed(error)) => {
+            let error = Some(format!("on {}: {error}", view.me.name));
+            enter(key, Pitr { error, ..key.value.in_phase(PitrPhase::Aborted) }).into()
+        }
+        _ => run(key, PitrJob::ArchiveWal { plan: key.value.plan.clone() }, PitrStatus::ArchivingWal),
+    })
+}
+
+fn stopping(view: &View<'_>, cluster: &Cluster, key: &Key) -> Step {
+    let other_leader = cluster.leader_name().filter(|leader| **leader != view.me.name);
+    if let Some(leader) = other_leader.filter(|_| !view.is_primary() && !view.is_promoting()) {
+        return stay(PitrStatus::WaitingForLeader { leader: leader.clone() });
+    }
+    if key.value.member != view.me.name {
+        return stay_stopped(view, key);
+    }
+    stop(view).or_else(|| obstacle(view, cluster, &key.value)).unwrap_or_else(|| {
+        let mut next = key.value.in_phase(PitrPhase::Restoring);
+        next.overwritten.retain(|member| *member != view.me.name);
+        next.overwritten.push(view.me.name.clone());
+        // There may have been a failover since the request.
+        next.last_timeline = cluster_timeline(cluster).unwrap_or(next.last_timeline).max(next.last_timeline);
+        enter(key, next).update(StateUpdate::StoppedForPitr(None)).into()
+    })
+}
+
+/// Stops PostgreSQL, and then publishes that in the member key.
+fn stay_stopped(view: &View<'_>, key: &Key) -> Step {
+    if let Some(step) = stop(view) {
+        return step;
+    }
+    // The previous agent process may have acknowledged a primary that does not need every member's acknowledgement.
+    let may_have_granted = view.state.failsafe.inherited_grant_until.is_some_and(|until| view.now.mono < until);
+    let must_wait = may_have_granted && view.cluster().is_some_and(|cluster| absent_quorum_leader(cluster).is_some());
+    decision(Verdict::Stay, PitrStatus::Stopped { member: key.value.member.clone() })
+        .update(StateUpdate::StoppedForPitr((!must_wait).then_some(key.value.id)))
+        .with_tasks(view.role().is_primary().then_some(Housekeeping::SetRole(Role::Demoted)))
+        .into()
+}
+
+/// The next step towards a stopped PostgreSQL and a released lock; `None` when both hold.
+fn stop(view: &View<'_>) -> Option<Step> {
+    let verdict = match (view.is_running(), view.has_lock()) {
+        (false, false) => return None,
+        (false, true) => Verdict::Release(None),
+        (true, true) => match keep_lock(view) {
+            Some(step) => return Some(step),
+            None => Verdict::Demote(DemotionMode::Shutdown),
+        },
+        (true, false) if view.is_primary() || view.is_promoting() => Verdict::Demote(DemotionMode::ImmediateNoLock),
+        (true, false) => Verdict::Run(Job::Stop(Stop {
+            mode: StopMode::Fast,
+            checkpoint: CheckpointFirst::No,
+            timeout: None,
+            report_shutdown: false,
+            purpose: "stop for a point-in-time recovery".into(),
+        })),
+    };
+    Some(decision(verdict, PitrStatus::Stopping).into())
+}
+
+/// Renews the lock if this member holds it and that is due; `None` if nothing else has to be done first.
+fn keep_lock(view: &View<'_>) -> Option<Step> {
+    Some(match renew(view).filter(|_| view.has_lock())? {
+        Renewal::Ask(step) => step,
+        Renewal::Indeterminate(reason) => super::dcs_unreachable::decide(view, &reason, None),
+        Renewal::Lost => super::leading::lost(view),
+    })
+}
+
+/// What keeps the chosen member from overwriting its data, or from taking the lock: another member may still be a
+/// primary, or this one may not be.
+fn obstacle(view: &View<'_>, cluster: &Cluster, pitr: &Pitr) -> Option<Step> {
+    if let Some(leader) = cluster.leader_name() {
+        return Some(stay(PitrStatus::WaitingForLeader { leader: leader.clone() }));
+    }
+    let has_stopped = |name: &MemberName| {
+        *name == view.me.name || cluster.member(name).is_some_and(|member| member.stopped_for_pitr == Some(pitr.id))
+    };
+    // An absent leader may be running on the acknowledgements of its synchronous standbys.
+    let voters = absent_quorum_leader(cluster).into_iter().flatten();
+    let mut members: Vec<_> = cluster.members.keys().chain(voters).filter(|name| !has_stopped(name)).cloned().collect();
+    members.sort();
+    members.dedup();
+    if !members.is_empty() {
+        return Some(stay(PitrStatus::WaitingForMembers { members }));
+    }
+    if let Some(seconds_left) = race::pre_promote_backoff(view) {
+        return Some(stay(PitrStatus::MayNotLead(Ineligible::PrePromoteFailedRecently { seconds_left })));
+    }
+    match race::check_fencing(view).or_else(|| failsafe::check_failsafe_leader(view, cluster))? {
+        Candidacy::Ask(fact) => Some(Step::gather(fact)),
+        Candidacy::Ineligible(cause, _) => Some(stay(PitrStatus::MayNotLead(cause))),
+        Candidacy::Eligible(_) => None,
+    }
+}
+
+/// With `failsafe_mode: quorum`, the synchronous standbys of a last leader that has no member key.
+fn absent_quorum_leader(cluster: &Cluster) -> Option<&[MemberName]> {
+    let sync = &cluster.sync.as_ref()?.value;
+    (sync.binds_voters && cluster.member(sync.leader.as_ref()?).is_none()).then_some(&sync.standbys)
+}
+
+fn restoring(view: &View<'_>, cluster: &Cluster, key: &Key) -> Step {
+    let replayed = view
+        .live()
+        .and_then(Live::standby)
+        .and_then(|standby| standby.replayed.map(|lsn| RecoveryPoint { lsn, last_commit: standby.replayed_at }));
+    match (job_end(view, key), replayed) {
+        (Some(JobEnd::Failed(error)), _) => {
+            enter(key, Pitr { error: Some(error.clone()), ..key.value.in_phase(PitrPhase::Failed) }).into()
+        }
+        (Some(JobEnd::Done), reached @ Some(_)) => {
+            enter(key, Pitr { reached, ..key.value.in_phase(PitrPhase::AtTarget) }).into()
+        }
+        (Some(JobEnd::Done), None) if view.is_running() => stay(PitrStatus::Restoring),
+        _ => {
+            let last_timeline = key.value.last_timeline;
+            let last_timeline = cluster_timeline(cluster).map_or(last_timeline, |timeline| timeline.max(last_timeline));
+            run(key, PitrJob::Restore { plan: key.value.plan.clone(), last_timeline }, PitrStatus::Restoring)
+        }
+    }
+}
+
+/// The restored server has stopped before its promotion. An ordinary start would replay past the target.
+fn restore_again(key: &Key) -> Step {
+    enter(key, Pitr { reached: None, ..key.value.in_phase(PitrPhase::Restoring) }).into()
+}
+
+/// Removes the keys that describe the abandoned history and would bind the next primary. That primary rewrites
+/// `/status`, `/history` and `/failsafe` itself.
+fn confirmed(cluster: &Cluster, key: &Key) -> Step {
+    let next = key.value.in_phase(PitrPhase::Promoting);
+    let Some(sync) = &cluster.sync else { return enter(key, next).into() };
+    decision(Verdict::Stay, PitrStatus::Entering(next.phase))
+        .with_task(Housekeeping::DeleteSync(sync.version.clone()))
+        .into()
+}
+
+/// Takes the lock without a race. The ordinary rules then promote PostgreSQL, and restart it if it crashes afterwards.
+fn promoting(view: &View<'_>, cluster: &Arc<Cluster>, key: &Key) -> Step {
+    let on_disk = view.present().and_then(|present| present.control.as_ref()?.timeline());
+    if !view.is_running() && on_disk <= Some(key.value.last_timeline) {
+        return stop(view).unwrap_or_else(|| restore_again(key));
+    }
+    if view.has_lock() {
+        return complete(view, cluster, key).unwrap_or_else(|| as_usual(view, cluster));
+    }
+    match cluster.leader_name() {
+        None if view.is_primary() || !view.is_running() => as_usual(view, cluster),
+        Some(_) if view.is_primary() || view.is_promoting() => {
+            decision(Verdict::Demote(DemotionMode::ImmediateNoLock), PitrStatus::Stopping).into()
+        }
+        Some(_) | None => obstacle(view, cluster, &key.value).unwrap_or_else(|| {
+            Decision::new(Verdict::Acquire, Reason::LockIsFree).update(StateUpdate::PotentialLoss(None)).into()
+        }),
+    }
+}
+
+/// Lets the other members return once the restored primary has published its timeline; `None` until then.
+fn complete(view: &View<'_>, cluster: &Cluster, key: &Key) -> Option<Step> {
+    let is_settled =
+        view.live().is_some_and(Live::is_primary) && view.state.leader.checkpoint == CheckpointAfterPromote::Done;
+    let timeline = view.timeline().filter(|timeline| is_settled && cluster.status.timeline == Some(*timeline))?;
+    let completed = Some(CompletedPitr { plan: key.value.plan.clone(), system_id: view.system_id()?, timeline });
+    Some(keep_lock(view).unwrap_or_else(|| match view.has_unfinished_restore() {
+        true => run(key, PitrJob::Finish, PitrStatus::Finishing),
+        false => enter(key, Pitr { completed, ..key.value.in_phase(PitrPhase::Completed) }).into(),
+    }))
+}
+
+/// The decision that this member would make without a recovery.
+fn as_usual(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
+    super::dispatch(view, idle_situation(view, cluster))
+}
+
+/// How the job for this version of the key has ended.
+fn job_end<'v>(view: &View<'v>, key: &Key) -> Option<&'v JobEnd> {
+    view.state.pitr.job_end.as_ref().filter(|_| view.state.pitr.job_for.as_ref() == Some(&key.version))
+}
+
+fn run(key: &Key, job: PitrJob, status: PitrStatus) -> Step {
+    decision(Verdict::Run(Job::Pitr(Box::new(job))), status)
+        .update(StateUpdate::PitrJobStarted(key.version.clone()))
+        .into()
+}
+
+fn enter(key: &Key, next: Pitr) -> Decision {
+    let status = PitrStatus::Entering(next.phase);
+    decision(Verdict::SetPitr { pitr: Box::new(next), expected_version: key.version.clone() }, status)
+}
+
+fn stay(status: PitrStatus) -> Step {
+    decision(Verdict::Stay, status).into()
+}
+
+fn decision(verdict: Verdict, status: PitrStatus) -> Decision {
+    Decision::new(verdict, Reason::Pitr(status))
+}

@@ -1,0 +1,162 @@
+//! `pitr`: takes the whole cluster back to an earlier point in time.
+//!
+//! The agents do the work, and keep its state in the DCS. This command only requests, watches and confirms, so it may be
+//! interrupted at any time.
+
+mod follow;
+mod plan;
+
+use std::time::Duration;
+
+use hyper::Method;
+use serde_json::{Value, json};
+use tamada_api::client::CallError;
+use tamada_model::{Member, MemberName, Pitr, PitrPhase};
+use tamada_wire::keys::parse_pitr;
+
+use crate::cli::{
+    ABORT, Args, CLUSTER, DRY_RUN, MEMBER, RESUME, SET, SKIP_ARCHIVING, TARGET_LSN, TARGET_NAME, TARGET_TIME,
+    TARGET_TIMELINE,
+};
+use crate::context::{Context, Request};
+use crate::failure::Failure;
+use crate::format::Format;
+use crate::members::{self, Columns, NamedCluster};
+use crate::outcome::describe_call_error;
+use crate::selection::{self, join_names};
+
+/// The member reads the backup repository before it responds.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(180);
+
+pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
+    let group = ctx.group(args)?;
+    let scope = ctx.scope(args.text(CLUSTER))?;
+    let named = ctx.read(&scope, group).await?;
+    if !args.flag(RESUME) && !args.flag(ABORT) {
+        return start(ctx, args, &named).await;
+    }
+    let pitr = active(&named)?;
+    if args.flag(ABORT) {
+        return abort(ctx, args, &named, pitr).await;
+    }
+    ctx.console.print(format_args!("Point-in-time recovery of {} to {}", pitr.member, pitr.plan.target));
+    if pitr.phase == PitrPhase::Failed {
+        ctx.console.print(format_args!("The restore has failed: {}", pitr.error.as_deref().unwrap_or_default()));
+        selection::confirm(ctx, args, "Try it again?", "Aborted; the members stay stopped").await?;
+        change(ctx, &named, pitr, "retry").await?;
+    }
+    follow::to_the_end(ctx, args, &named, pitr.id).await
+}
+
+fn active(named: &NamedCluster) -> Result<&Pitr, Failure> {
+    match named.cluster.pitr.as_ref().map(|key| &key.value) {
+        Some(pitr) if pitr.phase.is_active() => Ok(pitr),
+        Some(Pitr { plan, phase, .. }) => Err(Failure::Command(format!(
+            "No point-in-time recovery is in progress; the last one, to {}, was {}",
+            plan.target,
+            phase.text()
+        ))),
+        None => Err(Failure::command("No point-in-time recovery is in progress")),
+    }
+}
+
+async fn start(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Result<(), Failure> {
+    let (name, member) = chosen_member(args, named)?;
+    if !member.supports_pitr {
+        return Err(Failure::Command(format!(
+            "{name} cannot be restored: it runs Patroni or an older Tamada, or its configuration has no backup section"
+        )));
+    }
+    let mut request = json!({
+        "action": "start",
+        "target_time": args.text(TARGET_TIME),
+        "target_lsn": args.text(TARGET_LSN),
+        "target_name": args.text(TARGET_NAME),
+        "set": args.text(SET),
+        "timeline": args.integer(TARGET_TIMELINE),
+        "archive_wal": !args.flag(SKIP_ARCHIVING),
+        "dry_run": true,
+    });
+    let (pitr, response) = post(ctx, name, member, &request).await?;
+    members::show(&mut ctx.console, named, Format::Pretty, Columns::AsNeeded);
+    ctx.console.print(plan::describe(named, &pitr, &response));
+    if args.flag(DRY_RUN) {
+        ctx.console.print("Dry run: nothing was changed.");
+        return Ok(());
+    }
+    let question = format!("Are you sure you want to stop cluster {} and restore {name}?", named.scope);
+    selection::confirm(ctx, args, &question, "Aborted point-in-time recovery").await?;
+    // The plan that was shown is carried out, even if another backup has ended meanwhile.
+    request["set"] = json!(pitr.plan.backup);
+    request["timeline"] = json!(pitr.plan.timeline.number());
+    request["dry_run"] = json!(false);
+    let (pitr, _) = post(ctx, name, member, &request).await?;
+    follow::to_the_end(ctx, args, named, pitr.id).await
+}
+
+/// `--member`; by default the member that is already being restored, or else the leader.
+fn chosen_member<'c>(args: &Args, named: &'c NamedCluster) -> Result<(&'c MemberName, &'c Member), Failure> {
+    let cluster = &named.cluster;
+    let names: Vec<MemberName> = cluster.members.keys().cloned().collect();
+    let choices = match names.as_slice() {
+        [] => format!("cluster {} has no members; start their agents", named.scope),
+        names => format!("the members are {}", join_names(names)),
+    };
+    let default = cluster.active_pitr().map(|key| &key.value.member).or(cluster.leader_name());
+    let Some(name) = args.text(MEMBER).map(MemberName::new).or(default.cloned()) else {
+        return Err(Failure::Command(format!("There is no leader, so --member is required; {choices}")));
+    };
+    let found = cluster.members.get_key_value(&name).map(|(name, member)| (name, member.as_ref()));
+    found.ok_or_else(|| Failure::Command(format!("{name} is not a member; {choices}")))
+}
+
+async fn abort(ctx: &mut Context, args: &Args, named: &NamedCluster, pitr: &Pitr) -> Result<(), Failure> {
+    let question = format!("Are you sure you want to abort the recovery of {} to {}?", pitr.member, pitr.plan.target);
+    selection::confirm(ctx, args, &question, "The recovery was not aborted").await?;
+    let pitr = change(ctx, named, pitr, "abort").await?;
+    ctx.console.print("The recovery is aborted. The members start with the data that they had before.");
+    if !pitr.overwritten.is_empty() {
+        let names = join_names(&pitr.overwritten);
+        ctx.console
+            .print(format_args!("The data of {names} was overwritten, and is replaced once there is a primary."));
+    }
+    follow::until_members_run(ctx, named).await
+}
+
+/// Sends the request to the first member that can be reached, because any member can write the key.
+async fn change(ctx: &Context, named: &NamedCluster, pitr: &Pitr, action: &str) -> Result<Pitr, Failure> {
+    let body = json!({"action": action, "id": pitr.id});
+    let mut errors = Vec::new();
+    for (name, member) in named.cluster.members.iter().filter(|(_, member)| member.supports_pitr) {
+        match ctx.call(member, request(&body)).await {
+            Ok(response) => return accepted(name, &response).map(|(pitr, _)| pitr),
+            Err(CallError::Impossible(reason) | CallError::Unreachable(reason)) => {
+                errors.push(format!("; {name}: {reason}"));
+            }
+            Err(error @ CallError::Unanswered(_)) => return Err(no_response(name, error)),
+        }
+    }
+    Err(Failure::Command(format!("No member can be reached; start an agent{}", errors.concat())))
+}
+
+async fn post(ctx: &Context, name: &MemberName, member: &Member, body: &Value) -> Result<(Pitr, Value), Failure> {
+    accepted(name, &ctx.call(member, request(body)).await.map_err(|error| no_response(name, error))?)
+}
+
+fn request(body: &Value) -> Request<'_> {
+    Request { method: Method::POST, path: "/tamada/pitr", body: Some(body), timeout: REQUEST_TIMEOUT }
+}
+
+fn no_response(name: &MemberName, error: CallError) -> Failure {
+    Failure::Command(format!("No response from {name}: {}", describe_call_error(error)))
+}
+
+/// The new value of the `pitr` key, and the whole response.
+fn accepted(name: &MemberName, response: &tamada_api::client::Response) -> Result<(Pitr, Value), Failure> {
+    let parsed = parse_pitr(&response.body).zip(serde_json::from_slice(&response.body).ok());
+    match response.status {
+        200 => parsed.ok_or_else(|| Failure::Command(format!("The response of {name} is not understood"))),
+        401 => Err(Failure::Command(format!("{name} refuses the credentials; set ctl.authentication"))),
+        _ => Err(Failure::Command(response.text().to_string())),
+    }
+}

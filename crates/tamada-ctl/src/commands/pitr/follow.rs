@@ -1,0 +1,191 @@
+//! Follows a point-in-time recovery through its phases, and asks before the promotion.
+
+use std::time::Duration;
+
+use hyper::Method;
+use serde_json::Value;
+use tamada_model::{Cluster, Lsn, Member, MemberName, Pitr, PitrPhase, Role};
+use tamada_net::clock::Deadline;
+use tamada_wire::rest::parse_progress;
+use tokio::time::sleep;
+
+use crate::cli::{Args, FORCE};
+use crate::console::Confirmation;
+use crate::context::{Context, Request};
+use crate::failure::Failure;
+use crate::format::Format;
+use crate::members::{self, Columns, NamedCluster};
+use crate::selection::join_names;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// A restore may take days, so it has no timeout; its progress is printed at this interval.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+/// How long the command waits in any other phase, and for the members to run again. The agents carry on regardless.
+const PHASE_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Returns when the recovery is complete, or needs a decision that the operator has not made.
+pub async fn to_the_end(ctx: &mut Context, args: &Args, named: &NamedCluster, id: u64) -> Result<(), Failure> {
+    let command = format!("{} pitr {}", ctx.prog, named.scope);
+    let choices = format!("continue with: {command} --resume; or go back with: {command} --abort");
+    let mut shown = String::new();
+    let (mut deadline, mut next_progress) = (Deadline::after(PHASE_TIMEOUT), Deadline::after(PROGRESS_INTERVAL));
+    loop {
+        let named = ctx.read_again(named).await?;
+        let pitr = named.cluster.pitr.as_ref().map(|key| &key.value).filter(|pitr| pitr.id == id);
+        let pitr = pitr.ok_or_else(|| Failure::command("Another request has replaced this recovery"))?;
+        let step = step(&named.cluster, pitr);
+        if step != shown {
+            print(ctx, &step);
+            (shown, deadline) = (step, Deadline::after(PHASE_TIMEOUT));
+        }
+        let error = pitr.error.as_deref();
+        match (pitr.phase, named.cluster.member(&pitr.member)) {
+            (PitrPhase::Completed, _) => {
+                until_members_run(ctx, &named).await?;
+                print(ctx, "The recovery is complete. Take a new backup now.");
+                return Ok(());
+            }
+            (PitrPhase::Aborted, _) => {
+                return Err(error.map_or(Failure::Reported, |error| {
+                    Failure::Command(format!(
+                        "{error}\nHint: the cluster still runs; --skip-archiving uses only the WAL that is archived"
+                    ))
+                }));
+            }
+            (PitrPhase::Failed, _) => {
+                let error = error.unwrap_or_default();
+                return Err(Failure::Command(format!(
+                    "{error}\nHint: the members stay stopped; run the command with another target; or {choices}"
+                )));
+            }
+            (_, None) => {
+                let member = &pitr.member;
+                return Err(Failure::Command(format!("The agent of {member} is gone\nHint: start it, and {choices}")));
+            }
+            (PitrPhase::AtTarget, Some(member)) => {
+                if !wants_promotion(ctx, args, pitr, member).await? {
+                    return Err(Failure::Command(format!("{} was not promoted\nHint: {choices}", pitr.member)));
+                }
+                super::change(ctx, &named, pitr, "promote").await?;
+            }
+            (PitrPhase::Restoring, Some(member)) if next_progress.has_passed() => {
+                next_progress = Deadline::after(PROGRESS_INTERVAL);
+                if let Some(progress) = progress(ctx, member).await {
+                    print(ctx, &format!("  {progress}"));
+                }
+            }
+            (phase, Some(_)) if phase != PitrPhase::Restoring && deadline.has_passed() => {
+                return Err(Failure::Command(format!(
+                    "The recovery has been in phase \"{}\" for {} s\nHint: see why with: {} why {}; then {choices}",
+                    phase.text(),
+                    PHASE_TIMEOUT.as_secs(),
+                    ctx.prog,
+                    named.scope
+                )));
+            }
+            (_, Some(_)) => {}
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// What is happening now.
+fn step(cluster: &Cluster, pitr: &Pitr) -> String {
+    let member = &pitr.member;
+    match pitr.phase {
+        PitrPhase::Archiving => "Archiving the last WAL".into(),
+        PitrPhase::Stopping => {
+            let stopped = Some(pitr.id);
+            let others =
+                cluster.members.iter().filter(|(name, other)| *name != member && other.stopped_for_pitr != stopped);
+            let names: Vec<MemberName> = others.map(|(name, _)| name.clone()).collect();
+            match cluster.leader_name() {
+                Some(leader) => format!("Stopping the leader {leader}"),
+                None if names.is_empty() => "The other members have stopped".into(),
+                None => format!("Waiting for {} to stop", join_names(&names)),
+            }
+        }
+        PitrPhase::Restoring => format!("Restoring backup {} on {member}, and replaying WAL", pitr.plan.backup),
+        PitrPhase::AtTarget => match pitr.reached {
+            Some(point) => match point.last_commit {
+                Some(at) => format!("{member} has paused at {}; its last transaction ended at {}", point.lsn, at.utc()),
+                None => format!("{member} has paused at {}", point.lsn),
+            },
+            None => format!("{member} has paused at the target"),
+        },
+        PitrPhase::Confirmed | PitrPhase::Promoting => format!("Promoting {member}"),
+        PitrPhase::Completed => match &pitr.completed {
+            Some(completed) => format!("{member} is the primary, on timeline {}", completed.timeline),
+            None => format!("{member} is the primary"),
+        },
+        PitrPhase::Failed => format!("The restore on {member} has failed"),
+        PitrPhase::Aborted => "The recovery was aborted".into(),
+    }
+}
+
+async fn wants_promotion(ctx: &mut Context, args: &Args, pitr: &Pitr, member: &Member) -> Result<bool, Failure> {
+    if args.flag(FORCE) {
+        return Ok(true);
+    }
+    if let Some((host, port)) = member.address() {
+        ctx.console.print(format_args!("You can check the data now, read-only: psql -h {host} -p {port}"));
+    }
+    let question = format!("Promote {}, and discard the later transactions on all members?", pitr.member);
+    Ok(ctx.console.confirm(&question).await? == Confirmation::Yes)
+}
+
+/// How far the restore, or else the replay, has come.
+async fn progress(ctx: &Context, member: &Member) -> Option<String> {
+    let get = async |path: &'static str| -> Option<Value> {
+        let request = Request { method: Method::GET, path, body: None, timeout: STATUS_TIMEOUT };
+        serde_json::from_slice(&ctx.call(member, request).await.ok()?.body).ok()
+    };
+    if let Some(progress) = parse_progress(&get("/tamada/progress").await?) {
+        return Some(progress.to_string());
+    }
+    let status = get("/patroni").await?;
+    let lsn = Lsn::new(status["xlog"]["replayed_location"].as_u64()?);
+    Some(match status["xlog"]["replayed_timestamp"].as_str() {
+        Some(at) => format!("replayed up to {lsn}, {at}"),
+        None => format!("replayed up to {lsn}"),
+    })
+}
+
+/// Waits for a primary that all other members follow, and prints the cluster.
+pub async fn until_members_run(ctx: &mut Context, named: &NamedCluster) -> Result<(), Failure> {
+    let deadline = Deadline::after(PHASE_TIMEOUT);
+    let mut shown = String::new();
+    loop {
+        let named = ctx.read_again(named).await?;
+        let awaited = awaited(&named.cluster);
+        let Some(what) = awaited.as_ref().filter(|_| !deadline.has_passed()) else {
+            members::show(&mut ctx.console, &named, Format::Pretty, Columns::AsNeeded);
+            if let Some(what) = awaited {
+                print(ctx, &format!("The agents still wait for {what}; see: {} why {}", ctx.prog, named.scope));
+            }
+            return if named.cluster.is_unlocked() { Err(Failure::Reported) } else { Ok(()) };
+        };
+        if *what != shown {
+            print(ctx, &format!("Waiting for {what}"));
+            shown.clone_from(what);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn awaited(cluster: &Cluster) -> Option<String> {
+    let primary = cluster.leader_member().filter(|leader| leader.is_running() && leader.role == Some(Role::Primary));
+    let Some((leader, primary)) = cluster.leader_name().zip(primary) else { return Some("a primary".into()) };
+    let follows = |member: &Member| {
+        member.is_running() && member.timeline == primary.timeline && (member.is_streaming() || member.tags.nostream())
+    };
+    let others = cluster.members.iter().filter(|(name, member)| *name != leader && !follows(member));
+    let names: Vec<MemberName> = others.map(|(name, _)| name.clone()).collect();
+    (!names.is_empty()).then(|| format!("{} to follow {leader}", join_names(&names)))
+}
+
+fn print(ctx: &mut Context, line: &str) {
+    ctx.console.print(line);
+    ctx.console.flush();
+}

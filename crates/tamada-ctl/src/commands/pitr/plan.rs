@@ -1,0 +1,57 @@
+//! Describes a point-in-time recovery before it starts: its steps, and what is lost.
+
+use serde_json::Value;
+use tamada_model::{MemberName, Pitr, PitrPhase, RecoveryTarget, Role, WalBytes};
+use tamada_wire::time;
+
+use crate::members::NamedCluster;
+use crate::selection::join_names;
+
+/// `response` is the member's response to the dry run.
+pub fn describe(named: &NamedCluster, pitr: &Pitr, response: &Value) -> String {
+    let (cluster, member, target) = (&named.cluster, &pitr.member, &pitr.plan.target);
+    let leader = cluster.leader_member().filter(|leader| leader.is_running() && leader.role == Some(Role::Primary));
+    let archives = cluster.leader_name().filter(|_| leader.is_some() && pitr.phase == PitrPhase::Archiving);
+    let others: Vec<MemberName> = cluster.members.keys().filter(|name| *name != member).cloned().collect();
+    let backup = &response["backup"];
+
+    let mut steps = Vec::from_iter(archives.map(|leader| format!("{leader} archives its last WAL.")));
+    steps.push("PostgreSQL stops on all members.".to_owned());
+    steps.push(format!(
+        "{member} restores backup {} ({}, {}, ended {}) over its data.",
+        pitr.plan.backup,
+        backup["type"].as_str().unwrap_or_default(),
+        WalBytes::new(backup["size"].as_u64().unwrap_or_default()).pretty(),
+        backup["stop"].as_str().and_then(time::instant).map(|at| at.utc()).unwrap_or_default(),
+    ));
+    steps.push(format!("{member} replays timeline {} up to {target}, and pauses there.", pitr.plan.timeline));
+    steps.push(format!("After your confirmation, {member} becomes the primary."));
+    if !others.is_empty() {
+        steps.push(format!("The same backup is restored on {}, to follow {member}.", join_names(&others)));
+    }
+
+    let mut lines = vec![format!("Point-in-time recovery of cluster {} to {target}:", named.scope)];
+    lines.extend(steps.iter().zip(1..).map(|(step, number)| format!("  {number}. {step}")));
+    let position = leader.and_then(|leader| leader.xlog_location).unwrap_or_default().max(cluster.status.optime);
+    let amount = match target {
+        RecoveryTarget::Lsn(lsn) if *lsn < position => {
+            format!(", about {} of WAL", (position - *lsn).pretty())
+        }
+        RecoveryTarget::Lsn(_) | RecoveryTarget::Time(_) | RecoveryTarget::Name(_) => String::new(),
+    };
+    lines.push(format!("Lost: every transaction after {target}{amount}. The cluster was last at {position}."));
+    let is_intact = |name: &&MemberName| {
+        !pitr.overwritten.contains(name)
+            && cluster.member(name).is_some_and(|member| member.role != Some(Role::Uninitialized))
+    };
+    let intact: Vec<MemberName> = others.iter().filter(is_intact).cloned().collect();
+    lines.push(match intact.as_slice() {
+        [] => "No other member has the present data, so the recovery cannot be aborted once the restore begins.".into(),
+        names => format!("Until the promotion, --abort returns to the data of {}.", join_names(names)),
+    });
+    if archives.is_none() && cluster.active_pitr().is_none() {
+        lines.push(format!("WAL that is not archived cannot be replayed, and the restore deletes it on {member}."));
+    }
+    lines.extend(response["caveat"].as_str().map(str::to_owned));
+    lines.join("\n")
+}
