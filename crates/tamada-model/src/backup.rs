@@ -53,7 +53,7 @@ pub struct RestorePlan {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RecoveryPoint {
     pub lsn: Lsn,
-    /// `None` if no transaction has ended since the backup began.
+    /// `None` if the running server has replayed no commit; it starts from the last restartpoint.
     pub last_commit: Option<Wall>,
 }
 

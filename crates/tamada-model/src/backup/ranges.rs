@@ -107,11 +107,14 @@ impl Catalog {
     }
 
     pub(super) fn ancestry(&self, timeline: Timeline) -> Ancestry {
-        let (mut timelines, mut current) = (Vec::new(), timeline);
+        let (mut timelines, mut current) = (Vec::<(Timeline, Lsn)>::new(), timeline);
         // A parent has a lower ID than its child, so one pass finds all ancestors.
         for branch in self.branches.iter().rev() {
             if branch.timeline == current {
-                timelines.push((current, branch.at));
+                // A recovery that stops before its target timeline begins still names that timeline as its parent.
+                if timelines.last().is_none_or(|(_, later)| branch.at <= *later) {
+                    timelines.push((current, branch.at));
+                }
                 current = branch.parent;
             }
         }

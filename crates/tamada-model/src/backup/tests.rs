@@ -193,6 +193,15 @@ fn an_lsn_or_a_name_means_the_newest_timeline_unless_one_is_given() {
 }
 
 #[test]
+fn a_parent_that_begins_after_its_child_is_skipped() {
+    let branches = vec![branch(2, 1, 7, false, 7), branch(3, 2, 3, true, 20)];
+    let catalog = Catalog { branches, ..restored() };
+    check(&catalog, at(21, 0), "A on 3.");
+    check(&catalog, at(8, 0), "B on 2.");
+    assert_eq!(ranges(&catalog), ranges(&restored()));
+}
+
+#[test]
 fn the_segment_in_which_a_timeline_begins_must_come_from_that_timeline() {
     let holed = Catalog { branches: vec![branch(2, 1, 7, false, 7)], wal: vec![run(1, 1, 7), run(2, 8, 9)], ..plain() };
     check(&holed, at(9, 0), "WAL segment 000000020000000000000007 is missing");
