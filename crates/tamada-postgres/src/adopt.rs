@@ -103,7 +103,11 @@ impl Postgres {
 
     async fn adopt_configuration(&self, live: &Live) -> Result<(), PgError> {
         if live.standby().is_some() && self.shared().recovery.is_empty() {
-            let active = self.query_active_settings().await?;
+            let mut active = self.query_active_settings().await?;
+            // The options of a point-in-time recovery must not reach the file, and through it later backups.
+            if active.get("recovery_target_action").is_some_and(|action| action.from_command_line) {
+                active.clear();
+            }
             let set = active.into_iter().filter(|(_, current)| !current.value.is_empty());
             self.shared().recovery = set.map(|(name, current)| (name, current.value)).collect();
         }

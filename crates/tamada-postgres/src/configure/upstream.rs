@@ -26,6 +26,7 @@ pub(crate) struct ActiveSetting {
     pub needs_restart: bool,
     /// Set in a file that is neither postgresql.conf nor postgresql.auto.conf.
     pub from_other_file: bool,
+    pub from_command_line: bool,
 }
 
 pub(crate) type ActiveSettings = BTreeMap<String, ActiveSetting>;
@@ -157,7 +158,7 @@ impl Postgres {
 
     pub(crate) async fn query_active_settings(&self) -> Result<ActiveSettings, PgError> {
         let mut client = self.connect_locally("heartbeat", StatementTimeout::Short).await?;
-        let sql = "SELECT name, setting, context, sourcefile FROM pg_settings \
+        let sql = "SELECT name, setting, context, sourcefile, source FROM pg_settings \
                    WHERE name LIKE 'recovery\\_target%' OR name IN ('archive_cleanup_command', 'primary_conninfo', \
                    'primary_slot_name', 'promote_trigger_file', 'recovery_end_command', 'recovery_min_apply_delay', \
                    'restore_command')";
@@ -169,7 +170,8 @@ impl Postgres {
                 name != "postgresql.auto.conf" && Some(name) != conf.file_name()
             });
             let needs_restart = row.get(2) == Some("postmaster");
-            (row.text(0), ActiveSetting { value: row.text(1), needs_restart, from_other_file })
+            let from_command_line = row.get(4) == Some("command line");
+            (row.text(0), ActiveSetting { value: row.text(1), needs_restart, from_other_file, from_command_line })
         };
         Ok(rows.iter().map(active_settings).collect())
     }
@@ -295,7 +297,7 @@ mod tests {
             .iter()
             .map(|(name, value, needs_restart)| {
                 let current =
-                    ActiveSetting { value: (*value).into(), needs_restart: *needs_restart, from_other_file: false };
+                    ActiveSetting { value: (*value).into(), needs_restart: *needs_restart, ..ActiveSetting::default() };
                 ((*name).to_owned(), current)
             })
             .collect()
