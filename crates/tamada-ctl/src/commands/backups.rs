@@ -44,8 +44,10 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
 async fn fetch_from_any(ctx: &Context, cluster: &Cluster, named: Option<&str>) -> Result<Catalog, Failure> {
     let mut members: Vec<_> = cluster.members.iter().collect();
     if let Some(name) = named.map(MemberName::new) {
-        selection::member(cluster, &name)?;
         members.retain(|(other, _)| **other == name);
+        if members.is_empty() {
+            return Err(Failure::Command(format!("The cluster has no member {name}")));
+        }
     }
     members.sort_by_key(|(name, _)| cluster.leader_name() != Some(name));
     let mut failures: Vec<(Vec<MemberName>, String)> = Vec::new();
@@ -94,7 +96,7 @@ fn backups(catalog: &Catalog, format: Format) -> Sheet {
         ]
     };
     Sheet {
-        title: Some(format!("Backups: stanza {}, repo{}", catalog.stanza, catalog.repo)),
+        title: Some(format!(" Backups: stanza {}, repo{} ", catalog.stanza, catalog.repo)),
         columns: vec!["Backup", "Type", "Finished", "TL", "LSN", "Size"],
         rows: catalog.backups.iter().map(row).collect(),
         empty: EmptyCells::Kept,
@@ -121,7 +123,7 @@ fn ranges(catalog: &Catalog) -> Sheet {
         ]
     };
     Sheet {
-        title: Some("Restorable".to_owned()),
+        title: Some(" Restorable ".to_owned()),
         columns: vec!["TL", "From", "Until", "From LSN", "To LSN", "Note"],
         rows: catalog.ranges().into_iter().map(row).collect(),
         empty: EmptyCells::Kept,

@@ -7,15 +7,28 @@ use crate::format::Format;
 use crate::members::{self, Columns, NamedCluster};
 
 const AWARE: &str = "Yes I am aware";
+/// A cluster is usually removed while its agents are stopped, and each agent is a voter of the embedded store.
+const VOTER_HINT: &str = "Hint: to run the embedded store without the agents, start `tamada voter FILE` with the \
+                          member's configuration file on a majority of the hosts.";
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let group = ctx.group(args)?.or(args.integer(GROUP));
     let scope = ctx.scope(args.text(CLUSTER))?;
-    let named = ctx.read(&scope, group).await?;
+    let named = match ctx.read(&scope, group).await {
+        Ok(named) => named,
+        Err(Failure::Command(reason)) if lacks_voters(ctx).await => {
+            return Err(Failure::Command(format!("{reason}\n{VOTER_HINT}")));
+        }
+        Err(failure) => return Err(failure),
+    };
     members::show(&mut ctx.console, &named, Format::from_args(args), Columns::AsNeeded);
     confirm(ctx, &named).await?;
     let written = ctx.write(&named, |dcs, timeout| dcs.delete_cluster(timeout)).await?;
     require_done(written, "Removing the cluster")
+}
+
+async fn lacks_voters(ctx: &mut Context) -> bool {
+    ctx.store_statuses().await.is_ok_and(|nodes| nodes.of_majority().is_none() && nodes.refusal().is_none())
 }
 
 async fn confirm(ctx: &mut Context, named: &NamedCluster) -> Result<(), Failure> {

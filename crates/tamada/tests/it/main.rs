@@ -34,6 +34,7 @@ mod guard;
 mod guard_identity;
 mod losses;
 mod maintenance;
+mod major_upgrade;
 mod mixed;
 mod pitr;
 mod processes;

@@ -1,0 +1,108 @@
+//! The procedure of `docs/operate/major-upgrade.md`, with pg_upgrade.
+//!
+//! `stanza-upgrade` is not run, because the pgBackRest of Debian 12 does not know PostgreSQL 17.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Child;
+
+use serde_json::json;
+
+use crate::cluster::{TestCluster, pg_bin, signal, wait};
+use crate::dcs::TestDcs;
+use crate::testbed::pgbackrest;
+
+over_each_store! {
+    a_cluster_is_upgraded_with_pg_upgrade: 2,
+}
+
+const PRIMARY: usize = 0;
+const REPLICA: usize = 1;
+
+fn run(cluster: &TestCluster, program: &Path, arguments: &[&str]) {
+    let output = cluster.command(program).args(arguments).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+}
+
+/// `None` unless PostgreSQL 17 is installed, and the other tests use an older version.
+fn new_programs() -> Option<PathBuf> {
+    let version = std::process::Command::new(pg_bin().join("pg_ctl")).arg("--version").output().unwrap().stdout;
+    let major = String::from_utf8(version).unwrap().split([' ', '.']).find_map(|word| word.parse::<u32>().ok());
+    std::env::var_os("TAMADA_TEST_PG17_BIN").filter(|_| major.unwrap() < 17).map(PathBuf::from)
+}
+
+/// Runs the member's voter without its agent, if the cluster has the embedded store.
+fn start_voter(cluster: &TestCluster, member: usize) -> Option<Child> {
+    let TestDcs::Embedded(_) = cluster.dcs else { return None };
+    let mut command = cluster.command(&cluster.base.join("tamada"));
+    command.arg("voter").arg(cluster.config(member)).stderr(cluster.log_file(&format!("voter-{member}")));
+    Some(cluster.testbed.machine(member).spawn(command).unwrap())
+}
+
+fn stop_voter(voter: Option<Child>) {
+    if let Some(mut voter) = voter {
+        signal(voter.id(), rustix::process::Signal::TERM);
+        wait("the voter ends", || voter.try_wait().unwrap());
+    }
+}
+
+fn upgrade_data(cluster: &TestCluster, programs: &Path) {
+    let (data, new) = (cluster.data_dir(PRIMARY), cluster.base.join("new"));
+    let (old_text, new_text) = (data.to_str().unwrap(), new.to_str().unwrap());
+    run(cluster, &programs.join("initdb"), &["-N", "-k", "-E", "UTF8", "-U", "postgres", "-D", new_text]);
+    let (old_programs, port) = (pg_bin(), cluster.members[PRIMARY].postgres.to_string());
+    let places = ["-b", old_programs.to_str().unwrap(), "-d", old_text, "-D", new_text, "-p", &port, "-P", &port];
+    run(cluster, &programs.join("pg_upgrade"), &[&places[..], &["-U", "postgres", "-N"]].concat());
+    run(
+        cluster,
+        Path::new("cp"),
+        &[&format!("{old_text}/patroni.dynamic.json"), &format!("{old_text}/pg_hba.conf"), new_text],
+    );
+    for member in [PRIMARY, REPLICA] {
+        fs::rename(cluster.data_dir(member), cluster.data_dir(member).with_extension("old")).unwrap();
+        let config = fs::read_to_string(cluster.config(member)).unwrap();
+        let config = config.replace(old_programs.to_str().unwrap(), programs.to_str().unwrap());
+        fs::write(cluster.config(member), config).unwrap();
+    }
+    fs::rename(new, data).unwrap();
+}
+
+fn a_cluster_is_upgraded_with_pg_upgrade(mut cluster: TestCluster) {
+    let Some(programs) = new_programs() else {
+        return eprintln!("skipped: TAMADA_TEST_PG17_BIN is not set, or PostgreSQL is not older than 17");
+    };
+    pgbackrest::configure(&mut cluster);
+    let voter = start_voter(&cluster, REPLICA);
+    cluster.start(PRIMARY);
+    cluster.wait_for_cluster(0);
+    pgbackrest::create_stanza(&cluster, PRIMARY);
+    stop_voter(voter);
+    cluster.start(REPLICA);
+    cluster.wait_for_cluster(1);
+    cluster.sql(PRIMARY, "create table kept as select 42 as answer").unwrap();
+    cluster.configure(PRIMARY, &json!({"postgresql": {"parameters": {"work_mem": "7MB"}}}));
+    wait("the change is in force", || (cluster.sql(PRIMARY, "show work_mem").ok()? == "7MB").then_some(()));
+    let config = cluster.ctl(PRIMARY, &["show-config"]);
+
+    cluster.stop(REPLICA);
+    let replica_voter = start_voter(&cluster, REPLICA);
+    cluster.stop(PRIMARY);
+    let primary_voter = start_voter(&cluster, PRIMARY);
+    upgrade_data(&cluster, &programs);
+    // The last answer is needed only if the leader lock could not be released.
+    let (output, code) = cluster.ctl_with(&cluster.config(PRIMARY), &["remove", "test"], "test\nYes I am aware\na\n");
+    assert_eq!(code, Some(0), "{output}");
+
+    stop_voter(primary_voter);
+    cluster.start(PRIMARY);
+    assert_eq!(cluster.wait_for_cluster(0), PRIMARY);
+    let (output, _) = cluster.ctl(PRIMARY, &["backups"]);
+    assert!(output.contains("run `pgbackrest stanza-upgrade`"), "{output}");
+
+    stop_voter(replica_voter);
+    cluster.start(REPLICA);
+    assert_eq!(cluster.wait_for_cluster(1), PRIMARY);
+    let upgraded = "select answer, current_setting('server_version_num')::int / 10000 from kept";
+    assert_eq!(cluster.sql(REPLICA, upgraded).unwrap(), "42|17");
+    assert_eq!(cluster.ctl(PRIMARY, &["show-config"]), config);
+}
