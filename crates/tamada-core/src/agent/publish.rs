@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tamada_model::{Code, Diagnosis, Member, Now, Report, Severity};
 
+use crate::rules::catch_up;
 use crate::types::explain::diagnose;
 
 use super::{Agent, Effect, report};
@@ -68,7 +69,11 @@ impl Agent {
 
     pub(super) fn member_record(&self) -> Option<Member> {
         let seen = self.observed.as_ref()?;
-        Some(report::member(&self.setup, &self.state, seen, &self.job_view()))
+        let mut record = report::member(&self.setup, &self.state, seen, &self.job_view());
+        let reason = self.status.reason.as_ref();
+        let obstacle = reason.and_then(|reason| catch_up::obstacle(reason, &seen.postgres, &self.setup.settings));
+        record.stuck = record.stuck.or(obstacle.map(|(_, cause)| cause));
+        Some(record)
     }
 
     /// The member record to write when the agent exits.

@@ -1,6 +1,7 @@
 //! The HA rules: pure functions of a `View`, one topic per module. The code in `situations` calls them to decide.
 
 pub mod bootstrap;
+pub mod catch_up;
 pub mod divergence;
 pub mod failsafe;
 pub mod fencing;

@@ -15,7 +15,7 @@ use crate::rules::divergence::rewind::{
     DivergenceCheck, check_divergence, has_not_diverged, is_on_other_timeline, stale_history_file, with_findings,
 };
 use crate::rules::restart::ScheduledRestartStep;
-use crate::rules::{restart, slots, upstream};
+use crate::rules::{catch_up, restart, slots, upstream};
 use crate::types::decision::{Decision, Fact, Housekeeping, InStandbyCluster, Note, Reason, Step, Verdict};
 use crate::types::state::{DemotionMode, Rewind, StateUpdate};
 use crate::types::view::View;
@@ -312,13 +312,8 @@ fn unless_stuck(view: &View<'_>, reason: Reason) -> Reason {
 
 /// The status message has level INFO, so an alert on warnings would miss it.
 fn stuck_warning(view: &View<'_>, reason: &Reason) -> Vec<Note> {
-    let (leader, cause) = match reason {
-        Reason::CannotCatchUp { leader, cause } => (leader, cause.to_string()),
-        Reason::RewindFailed { leader } if !view.has_lock() => {
-            (leader, "the data has diverged, and pg_rewind failed".to_owned())
-        }
-        _ => return Vec::new(),
-    };
+    let cause = catch_up::obstacle(reason, view.postgres(), view.settings).filter(|_| !view.has_lock());
+    let Some((leader, cause)) = cause else { return Vec::new() };
     let (scope, name) = (&view.me.scope, &view.me.name);
     vec![Note::warning(format!(
         "this member cannot catch up with {leader}: {cause}; reinitialize it: tamadactl reinit {scope} {name}"

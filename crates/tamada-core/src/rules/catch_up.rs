@@ -1,0 +1,22 @@
+//! Which decisions mean that a replica stays behind until an operator reinitializes it.
+
+use tamada_model::{MemberName, PostgresFacts, Settings};
+
+use crate::types::decision::Reason;
+
+/// The leader, and why this member can never catch up with it. `None` while the agent may still repair the data.
+pub fn obstacle<'r>(
+    reason: &'r Reason,
+    facts: &PostgresFacts,
+    settings: &Settings,
+) -> Option<(&'r MemberName, String)> {
+    let has_remedy = facts.can_rewind || settings.remove_data_directory_on_diverged_timelines;
+    match reason {
+        Reason::CannotCatchUp { leader, cause } => Some((leader, cause.to_string())),
+        Reason::RewindFailed { leader } => Some((leader, "the data has diverged, and pg_rewind failed".into())),
+        Reason::AheadOfLeadersFork { leader } if !has_remedy => {
+            Some((leader, "the data has diverged, and pg_rewind is not enabled or cannot be used".into()))
+        }
+        _ => None,
+    }
+}
