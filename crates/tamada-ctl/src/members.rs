@@ -261,7 +261,7 @@ fn footer(document: &Value) -> Vec<String> {
     for member in items(document).map(Member).filter(|member| !member.text("stuck").is_empty()) {
         let name = member.text("name");
         lines.push(format!(" {name} cannot catch up: {}", member.text("stuck")));
-        lines.push(format!("   Reinitialize it: tamadactl reinit {scope} {name}"));
+        lines.push(format!("   What to do: tamadactl why {scope} {name}"));
     }
     lines
 }

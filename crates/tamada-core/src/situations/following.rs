@@ -17,6 +17,7 @@ use crate::rules::divergence::rewind::{
 use crate::rules::restart::ScheduledRestartStep;
 use crate::rules::{catch_up, restart, slots, upstream};
 use crate::types::decision::{Decision, Fact, Housekeeping, InStandbyCluster, Note, Reason, Step, Verdict};
+use crate::types::explain::catch_up_remedy;
 use crate::types::state::{DemotionMode, Rewind, StateUpdate};
 use crate::types::view::View;
 
@@ -312,12 +313,15 @@ fn unless_stuck(view: &View<'_>, reason: Reason) -> Reason {
 
 /// The status message has level INFO, so an alert on warnings would miss it.
 fn stuck_warning(view: &View<'_>, reason: &Reason) -> Vec<Note> {
-    let cause = catch_up::obstacle(reason, view.postgres(), view.settings).filter(|_| !view.has_lock());
-    let Some((leader, cause)) = cause else { return Vec::new() };
-    let (scope, name) = (&view.me.scope, &view.me.name);
-    vec![Note::warning(format!(
-        "this member cannot catch up with {leader}: {cause}; reinitialize it: tamadactl reinit {scope} {name}"
-    ))]
+    let stuck = view.live().and_then(Live::stuck);
+    let text = match (view.has_lock(), catch_up::obstacle(reason, view.postgres(), view.settings)) {
+        (false, Some((leader, cause))) => {
+            Some(format!("this member cannot catch up with {leader}: {cause}; {}", catch_up_remedy(stuck, view)))
+        }
+        (false, None) => None,
+        (true, _) => stuck.map(|cause| format!("this standby leader cannot catch up with its source: {cause}")),
+    };
+    text.map(Note::warning).into_iter().collect()
 }
 
 /// PostgreSQL 14 and later pause replay when a parameter is lower than on the primary. Replay is resumed once it has

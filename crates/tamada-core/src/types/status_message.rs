@@ -62,7 +62,7 @@ fn with_leader(reason: &Reason, me: &str) -> Option<String> {
             format!("no action. I am ({me}), a secondary, and following a leader ({leader})")
         }
         Reason::RewindFailed { leader } | Reason::CannotCatchUp { leader, .. } => {
-            format!("waiting for reinitialize: this member receives no WAL from the leader ({leader})")
+            format!("not replicating: this member receives no WAL from the leader ({leader})")
         }
         Reason::InStandbyCluster(because) => in_standby_cluster(because, me),
         Reason::PausedWithoutUpstream { .. } => format!("no action. I am ({me})"),

@@ -13,6 +13,7 @@ use std::time::{Duration, SystemTime};
 use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
 
 use crate::Postgres;
+use crate::process::pasteable;
 
 /// The most output that is captured, or read from the end of a log file.
 const MAX_OUTPUT: u64 = 1 << 20;
@@ -119,7 +120,16 @@ fn fatal_message(output: &str) -> Option<String> {
     let cause = lines[..at].iter().rfind(|(severity, _)| is_summary && *severity == "LOG");
     let details = lines[at + 1..].iter().take_while(|(severity, _)| ["DETAIL", "HINT"].contains(severity));
     let quoted = [&lines[at]].into_iter().chain(details).chain(cause);
-    Some(quoted.map(|(severity, text)| format!("{severity}: {text}")).collect::<Vec<_>>().join(" | "))
+    Some(
+        quoted.map(|(severity, text)| format!("{severity}: {}", without_secrets(text))).collect::<Vec<_>>().join(" | "),
+    )
+}
+
+/// The message is shown without authentication, and PostgreSQL quotes whole commands, such as `ssl_passphrase_command`.
+fn without_secrets(text: &str) -> String {
+    let command = text.split_once("command \"").and_then(|(before, rest)| Some((before, rest.rsplit_once('"')?.1)));
+    let text = command.map_or(text.to_owned(), |(before, after)| format!("{before}command \"…\"{after}"));
+    pasteable::mask(&text)
 }
 
 /// PostgreSQL puts two spaces after the severity.
@@ -147,6 +157,13 @@ mod tests {
                         = 50 is a lower setting than on the primary server.";
         assert_eq!(fatal_message(output).as_deref(), Some(expected));
         assert_eq!(fatal_message("FATAL:  an earlier start\nLOG:  starting PostgreSQL 15.8\n"), None);
+    }
+
+    #[test]
+    fn secrets_are_not_quoted() {
+        let output = "FATAL:  command \"echo \"hunter2\"\" failed\nDETAIL:  host=a password=hunter2\n";
+        let message = fatal_message(output).unwrap();
+        assert!(message.starts_with("FATAL: command \"…\" failed") && !message.contains("hunter2"), "{message}");
     }
 
     #[test]

@@ -69,8 +69,13 @@ impl Postgres {
                     quote = message;
                     attempts.retain(|reverted| !reverted.is_empty());
                 }
-                Repeated::Started if attempts.is_empty() => attempts.push(Vec::new()),
-                Repeated::Started => {}
+                // The agent has stopped a server that works, so it starts it again even after the deadline.
+                Repeated::Started => {
+                    let ended = self.start_once(role, None, Deadline::after(deadline.left().max(EARLY)), handle).await;
+                    if !is_failure(&ended) {
+                        return ended;
+                    }
+                }
             }
         }
         for reverted in attempts {

@@ -88,17 +88,15 @@ fn member_document(cluster: &Cluster, mode: ClusterMode, name: &MemberName, memb
     fields.put_some("tags", (!member.tags.0.is_empty()).then(|| member.tags.0.clone()));
     if cluster.leader_name() != Some(name) {
         put_positions(cluster.status.optime, member, &mut fields);
-        fields.put_some("stuck", stuck(member));
     }
+    fields.put_some("stuck", stuck(member));
     fields.into_value()
 }
 
 /// A member whose rewind has failed or is impossible says so with its `nofailover` tag.
 fn stuck(member: &Member) -> Option<&str> {
     let has_diverged = member.tags.promotion_obstacle(false) == Some(Obstacle::NeedsReinitialize);
-    has_diverged
-        .then_some("the data has diverged from the leader, and pg_rewind has not repaired it")
-        .or(member.stuck.as_deref())
+    member.stuck.as_deref().or(has_diverged.then_some("the data has diverged, and pg_rewind has not repaired it"))
 }
 
 fn role(cluster: &Cluster, mode: ClusterMode, name: &MemberName) -> &'static str {

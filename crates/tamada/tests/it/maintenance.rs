@@ -75,6 +75,14 @@ fn a_rolling_restart_raises_and_lowers_limits() {
     assert_eq!(cluster.postmaster(1), postmaster);
     assert_contains(&ctl(&cluster, "restart test a --force", 0), &["Success", "Warning: a: PostgreSQL does not start"]);
 
+    cluster.sql(1, "alter role replicator nologin").unwrap();
+    cluster.sql(1, "select pg_terminate_backend(pid, 60000) from pg_stat_replication").unwrap();
+    wait("a does not stream", || cluster.status(0)?["replication_state"].is_null().then_some(()));
+    assert_contains(
+        &ctl(&cluster, "restart test --rolling --force", 1),
+        &["No member was restarted", "a is not streaming"],
+    );
+
     ctl(&cluster, "pause", 0);
     assert_contains(&ctl(&cluster, "restart test --rolling --force", 1), &["the cluster is paused"]);
 }

@@ -11,7 +11,7 @@ mod postgres;
 mod race;
 mod replica;
 
-use tamada_model::{Cluster, Code, Diagnosis, Lsn, MemberName, Probe, Severity};
+use tamada_model::{Cluster, Code, Diagnosis, Lsn, MemberName, Probe, Severity, Stuck};
 
 use crate::types::decision::Reason;
 use crate::types::view::View;
@@ -74,6 +74,20 @@ fn list<'n>(names: impl IntoIterator<Item = &'n MemberName>) -> String {
 
 fn reinitialize(view: &View<'_>) -> String {
     format!("reinitialize this member: tamadactl reinit {} {}", view.me.scope, view.me.name)
+}
+
+/// A reinitialization deletes the data, so it is the last resort while an archive may only be unreachable.
+pub fn catch_up_remedy(stuck: Option<&Stuck>, view: &View<'_>) -> String {
+    match stuck {
+        Some(Stuck::WalRemoved { has_archive: true, .. }) => format!(
+            "repair restore_command (its error is in PostgreSQL's log); only if the archive lacks the file, {}",
+            reinitialize(view)
+        ),
+        Some(Stuck::WalRemoved { has_archive: false, .. }) => reinitialize(view),
+        Some(Stuck::Diverged { .. }) | None => {
+            format!("to discard the commits that only it has, {}", reinitialize(view))
+        }
+    }
 }
 
 fn resume(view: &View<'_>) -> String {

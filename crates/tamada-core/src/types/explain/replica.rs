@@ -56,7 +56,7 @@ pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
             let error = failure.map(|failure| format!(": {}", failure.error)).unwrap_or_default();
             why(format!("this member has diverged from {leader}, and pg_rewind failed{error}")).hint(reinitialize(view))
         }
-        Reason::CannotCatchUp { cause, .. } => why(cause.to_string()).hint(reinitialize(view)),
+        Reason::CannotCatchUp { cause, .. } => why(cause.to_string()).hint(super::catch_up_remedy(Some(cause), view)),
         Reason::InStandbyCluster(reason) => return in_standby_cluster(reason),
         _ => return None,
     })

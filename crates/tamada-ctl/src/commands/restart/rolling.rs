@@ -35,6 +35,8 @@ const RELOAD_TIME: Duration = Duration::from_secs(1);
 
 /// `primary_start_timeout` may be 0, to fail over at once after a crash.
 const MIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// Longer than the default `wal_retrieve_retry_interval`.
+const RECONNECT_TIME: Duration = Duration::from_secs(6);
 
 type Statuses = BTreeMap<MemberName, Status>;
 
@@ -49,6 +51,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         ctx.console.print("No restart is pending");
         return Ok(());
     }
+    check_streaming(ctx, &named, &leader).await.map_err(refused)?;
     show_plan(ctx, &named, &leader, &pending, &steps);
     let question = format!("Are you sure you want to restart cluster {} in this order?", named.scope);
     selection::confirm(ctx, args, &question, "Aborted restart").await?;
@@ -113,6 +116,22 @@ async fn settled_statuses(ctx: &mut Context, named: &NamedCluster) -> Result<Sta
     }
     sleep(RELOAD_TIME).await;
     statuses(ctx, named).await
+}
+
+/// An earlier run may have left a replica that runs but does not stream. The next one would end in the same state.
+async fn check_streaming(ctx: &Context, named: &NamedCluster, leader: &MemberName) -> Result<(), String> {
+    let problem = || format!("is not streaming; see: {} why {}", ctx.prog, named.scope);
+    for name in streaming_replicas(named, leader) {
+        wait_for(ctx, named, name, RECONNECT_TIME, |now| now.is_streaming().then_some(()).ok_or_else(problem)).await?;
+    }
+    Ok(())
+}
+
+/// The members that are meant to stream while `leader` leads.
+fn streaming_replicas<'a>(named: &'a NamedCluster, leader: &'a MemberName) -> impl Iterator<Item = &'a MemberName> {
+    let replicas =
+        named.cluster.members.iter().filter(move |(name, member)| *name != leader && !member.tags.nostream());
+    replicas.map(|(name, _)| name)
 }
 
 /// Polls until the member is running and passes `check`, whose error is in the words that follow the member's name.
@@ -284,15 +303,17 @@ impl Rolling<'_> {
     async fn wait_for_replay(&self, ctx: &Context, name: &MemberName) -> Result<(), String> {
         let needed = self.status(ctx, self.leader).await?.replayed();
         let check = |now: &Status| match now.replayed() {
-            replayed if replayed < needed => Err(format!("has replayed up to {replayed}, and needs {needed}")),
+            replayed if replayed < needed => Err(format!(
+                "has replayed up to {replayed}, and needs {needed}; with recovery_min_apply_delay, give a longer --timeout"
+            )),
             _ => Ok(()),
         };
         wait_for(ctx, self.named, name, self.timeout(), check).await.map(drop)
     }
 
-    /// Waits until a replica that was streaming does so again, and has the WAL that the leader has now.
+    /// Waits until a replica streams again, and has the WAL that the leader has now.
     async fn wait_for_catch_up(&self, ctx: &Context, name: &MemberName, leader: &MemberName) -> Result<(), String> {
-        if name != self.leader && !self.before.get(name).is_some_and(Status::is_streaming) {
+        if !streaming_replicas(self.named, leader).any(|replica| replica == name) {
             return Ok(());
         }
         let needed = wait_for(ctx, self.named, leader, self.timeout(), |_| Ok(())).await?.replayed();

@@ -59,7 +59,8 @@ pub fn plan(named: &NamedCluster, leader: &MemberName, pending: &Pending) -> Vec
         Some(changes) if lowers(changes) => [
             restarts(Pass::BeforeLowering, &raises),
             vec![Step::Leader(InPlace::LowersLimit)],
-            restarts(Pass::AfterLowering, &|changes| lowers(changes) || !raises(changes)),
+            restarts(Pass::Only, &|changes| !lowers(changes) && !raises(changes)),
+            restarts(Pass::AfterLowering, &lowers),
         ]
         .concat(),
         Some(_) => {
