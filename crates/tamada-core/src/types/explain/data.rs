@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tamada_model::{DataDir, RemoteMember, Role, State, SystemId, rough_duration};
+use tamada_model::{DataDir, MemberName, RemoteMember, Role, State, SystemId, rough_duration};
 
 use crate::types::decision::{Missing, Reason};
 use crate::types::view::View;
@@ -55,6 +55,11 @@ fn waiting(missing: &Missing, view: &View<'_>) -> Text {
     let remove = format!("tamadactl remove {}", view.me.scope);
     let start = || members_to_start(view).unwrap_or_else(|| "a member that has the data".into());
     match missing {
+        // A backup is usually older than that member's data, so neither a restore nor a new cluster is offered.
+        Missing::Leader if let Some(member) = running_member_with_data(view) => why(format!(
+            "the data directory is empty, and there is no leader to clone from; {member} has data, but has not taken over"
+        ))
+        .hint(format!("this member clones the next leader. To see why {member} does not lead: {}", ask(member, view))),
         Missing::Leader => {
             let id = view.cluster().and_then(|cluster| cluster.system_id());
             let key = id.map_or("is invalid".into(), |id| format!("has system ID {}", with_age(id, view)));
@@ -100,6 +105,11 @@ fn waiting(missing: &Missing, view: &View<'_>) -> Text {
             ))
         }
     }
+}
+
+fn running_member_with_data<'a>(view: &View<'a>) -> Option<&'a MemberName> {
+    let mut others = view.cluster()?.members.iter().filter(|(name, _)| **name != view.me.name);
+    others.find(|(_, member)| member.role.is_some_and(|role| role != Role::Uninitialized)).map(|(name, _)| name)
 }
 
 /// A member that has just begun a bootstrap shows it in its key only after a cycle.

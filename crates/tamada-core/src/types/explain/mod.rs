@@ -107,9 +107,10 @@ fn former_leader<'a>(view: &View<'a>) -> Option<&'a MemberName> {
 }
 
 /// The members to start when the cluster lacks a leader: the former leader or else, because no key names the leader of
-/// the first timeline, the absent members. `None` if no other member is known.
+/// the first timeline, the absent members. `None` if no member is known to be down.
 fn members_to_start(view: &View<'_>) -> Option<String> {
-    if let Some(leader) = former_leader(view).filter(|leader| **leader != view.me.name) {
+    let is_down = |name: &&MemberName| **name != view.me.name && view.cluster().and_then(|c| c.member(name)).is_none();
+    if let Some(leader) = former_leader(view).filter(is_down) {
         return Some(leader.to_string());
     }
     let own = view.me.name.slot_name();

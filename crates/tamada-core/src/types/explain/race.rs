@@ -1,6 +1,6 @@
 //! Explanations for a member that does not take the free lock.
 
-use tamada_model::{Live, LocalWal, Lsn, MemberName, PeerResponse, Timeline, WalBytes};
+use tamada_model::{Live, LocalWal, Lsn, MemberName, PeerResponse, Role, Timeline, WalBytes};
 
 use crate::types::decision::{Ineligible, Reason};
 use crate::types::fencing::FencingDevice;
@@ -134,11 +134,12 @@ pub(super) fn cause(reason: &Ineligible, view: &View<'_>) -> String {
 fn hint(reason: &Ineligible, view: &View<'_>) -> Option<String> {
     use Ineligible as I;
     let failover = format!("tamadactl failover {} --candidate {}", view.me.scope, view.me.name);
-    let start = || format!("start {}", members_to_start(view).unwrap_or_else(|| "the former leader".into()));
+    let start = || without_loss(view);
     let start_or_lose = |loss: String| {
         format!(
-            "if no other member takes over, {}, or accept the loss of {loss} with a manual failover: {failover}",
-            start()
+            "if no other member takes over, {}, or accept the loss of {loss} with a manual failover: {failover}{}",
+            start(),
+            better_candidate(view).map(|name| format!(". A failover to {name} loses less")).unwrap_or_default()
         )
     };
     Some(match reason {
@@ -193,6 +194,33 @@ fn hint(reason: &Ineligible, view: &View<'_>) -> Option<String> {
         | I::OldLeaderOfSwitchover { .. }
         | I::BehindPublishedPosition { .. } => return None,
     })
+}
+
+/// The way to a leader that loses no commits. The former leader may be running already, in recovery or without its data.
+fn without_loss(view: &View<'_>) -> String {
+    let check = |name: &MemberName| format!("check why {name} does not lead (`{}`)", ask(name, view));
+    let others = || {
+        let members = view.cluster().into_iter().flat_map(|cluster| &cluster.members);
+        members.filter(|(name, _)| **name != view.me.name)
+    };
+    if let Some((leader, _)) = others().find(|(name, _)| Some(*name) == former_leader(view)) {
+        return check(leader);
+    }
+    match (members_to_start(view), others().find(|(_, member)| member.role == Some(Role::Uninitialized))) {
+        (Some(absent), _) => format!("start {absent}"),
+        (None, Some((empty, _))) => check(empty),
+        (None, None) => "start the former leader".into(),
+    }
+}
+
+/// The replica on this member's timeline that has the most WAL according to its key, if that is more than this member's.
+fn better_candidate<'a>(view: &View<'a>) -> Option<&'a MemberName> {
+    let mine = view.wal_position()?;
+    let ahead = view.cluster()?.members.iter().filter(|(name, member)| {
+        let may_lead = **name != view.me.name && member.role == Some(Role::Replica) && !member.tags.nofailover();
+        may_lead && member.timeline == view.timeline() && member.xlog_location > Some(mine)
+    });
+    ahead.max_by_key(|(_, member)| member.xlog_location).map(|(name, _)| name)
 }
 
 /// Whether a member that lags behind `/status` went back in time: this agent restored it from a backup, or it published
