@@ -1,6 +1,7 @@
 //! `tamadactl why`, and the log, in the situations that leave operators of two-node clusters stuck.
 
 use std::fs;
+use std::time::Duration;
 
 use serde_json::Value;
 
@@ -10,23 +11,27 @@ use crate::dcs::DcsKind;
 const A: usize = 0;
 const B: usize = 1;
 
-/// The output of `why -f json`, with this member's configuration.
-fn why(cluster: &TestCluster, index: usize) -> Value {
-    let (text, _) = cluster.ctl(index, &["why", "-f", "json"]);
-    serde_json::from_str(text.lines().next().unwrap_or_default()).unwrap_or_else(|_| panic!("not JSON: {text}"))
+/// Repeats `why` until one run has this exit code and prints all `parts`. On a busy machine any single run may reach its
+/// own timeouts, or meet a step in between.
+fn wait_for_why(cluster: &TestCluster, index: usize, arguments: &[&str], exit_code: i32, parts: &[&str]) {
+    let mut last = String::new();
+    wait(&format!("why {arguments:?} exits with {exit_code} and prints {parts:?}"), || {
+        let (text, code) = cluster.ctl(index, &[&["why"], arguments].concat());
+        if text != last {
+            println!("{text}");
+        }
+        last = text;
+        (code == Some(exit_code) && parts.iter().all(|part| last.contains(part))).then_some(())
+    });
 }
 
-/// Waits until `why` shows these codes for a and b, and returns its output for people.
-fn wait_for_codes(cluster: &TestCluster, index: usize, codes: [&str; 2]) -> String {
+/// Waits until `why -f json` shows these codes for a and b, and returns its output.
+fn wait_for_codes(cluster: &TestCluster, index: usize, codes: [&str; 2]) -> Value {
     wait(&format!("why shows {codes:?}"), || {
-        let members = &why(cluster, index)["members"];
-        (members[A]["code"] == codes[A] && members[B]["code"] == codes[B]).then_some(())
-    });
-    let started = clock();
-    let (text, code) = cluster.ctl(index, &["why"]);
-    println!("{text}(in {:?})\n", started.elapsed());
-    assert_eq!(code, Some(0), "{text}");
-    text
+        let (text, _) = cluster.ctl(index, &["why", "-f", "json"]);
+        let found: Value = serde_json::from_str(text.lines().next()?).ok()?;
+        [A, B].into_iter().all(|member| found["members"][member]["code"] == codes[member]).then_some(found)
+    })
 }
 
 fn assert_has(text: &str, parts: &[&str]) {
@@ -55,10 +60,11 @@ fn after_a_crash_of_both_hosts_the_replica_names_the_member_to_start() {
     wait_for_codes(&cluster, B, ["member-absent"; 2]);
 
     cluster.start(B);
-    let text = wait_for_codes(&cluster, B, ["member-absent", "lag"]);
+    wait_for_codes(&cluster, B, ["member-absent", "lag"]);
+    wait_for_why(&cluster, B, &["test", "a"], 0, &["retained its replication slot a"]);
     let cure =
         ["MB behind the former leader", "start a, or accept the loss of at least", "failover test --candidate b"];
-    assert_has(&text, &cure);
+    wait_for_why(&cluster, B, &[], 0, &cure);
     let logged = |line| wait("the log has the line", || Some(cluster.log(B)).filter(|log| log.contains(line)));
     assert_has(&logged("--candidate b"), &["because i am not the healthiest node", "[lag]", cure[1]]);
 
@@ -67,14 +73,13 @@ fn after_a_crash_of_both_hosts_the_replica_names_the_member_to_start() {
     assert_eq!(cluster.sql(A, "select count(*) from t").unwrap(), "100000");
 
     cluster.dcs.kill();
-    let text = wait_for_codes(&cluster, B, ["dcs-unreachable"; 2]);
-    assert_has(&text, &["the leader is unknown", "the DCS cannot be read", "Status: DCS is not accessible"]);
+    wait_for_codes(&cluster, B, ["dcs-unreachable"; 2]);
+    let outage = ["the leader is unknown", "the DCS cannot be read", "Status: DCS is not accessible"];
+    wait_for_why(&cluster, B, &[], 0, &outage);
     cluster.kill_host(B);
-    let (text, code) = cluster.ctl(B, &["why"]);
-    assert!(code == Some(1) && text.contains("--url"), "{text}");
-    let (text, code) =
-        cluster.ctl(B, &["why", "test", "a", "--url", &format!("http://127.0.0.1:{}", cluster.members[A].rest)]);
-    assert!(code == Some(0) && text.contains("): dcs-unreachable for"), "{text}");
+    wait_for_why(&cluster, B, &[], 1, &["--url"]);
+    let url = format!("http://127.0.0.1:{}", cluster.members[A].rest);
+    wait_for_why(&cluster, B, &["test", "a", "--url", &url], 0, &["): dcs-unreachable for"]);
 }
 
 #[test]
@@ -83,26 +88,35 @@ fn a_silent_host_and_wiped_data_directories_are_explained() {
     cluster.start_all();
     let leader = cluster.wait_for_cluster(1);
     let replica = 1 - leader;
-    wait_for_codes(&cluster, A, [A, B].map(|index| if index == leader { "leading" } else { "following" }));
-    let (text, code) = cluster.ctl(A, &["why", "tset"]);
-    assert!(code == Some(1) && text.contains("this namespace has: test [no-members]"), "{text}");
+    let codes = |of_replica: &'static str| [A, B].map(|index| if index == leader { "leading" } else { of_replica });
+    wait_for_codes(&cluster, A, codes("following"));
+    wait_for_why(&cluster, A, &["tset"], 1, &["this namespace has: test [no-members]"]);
+
+    assert_eq!(cluster.ctl(A, &["pause"]).1, Some(0));
+    wait_for_why(&cluster, A, &[], 0, &["; paused since 2", "so there is no automatic failover"]);
+    assert_eq!(cluster.ctl(A, &["resume"]).1, Some(0));
+    wait("no member is paused", || {
+        let found = wait_for_codes(&cluster, A, codes("following"));
+        [A, B].into_iter().all(|member| found["members"][member]["paused_since"].is_null()).then_some(())
+    });
 
     // The kernel still accepts the connections of a frozen agent, so only a timeout ends the request.
     cluster.freeze_agent(replica);
     let started = clock();
-    let found = why(&cluster, leader);
-    println!("with a silent host: {:?}", started.elapsed());
+    cluster.ctl(leader, &["why"]);
+    let elapsed = started.elapsed();
+    wait_for_codes(&cluster, leader, codes("agent-unreachable"));
     cluster.thaw_agent(replica);
-    assert_eq!(found["members"][replica]["code"], "agent-unreachable", "{found}");
+    assert!(elapsed < Duration::from_secs(10), "why took {elapsed:?} with a silent host");
 
     for index in [replica, leader] {
         assert_eq!(cluster.stop(index), Some(0));
         fs::remove_dir_all(cluster.data_dir(index)).unwrap();
     }
     cluster.start_all();
-    let text = wait_for_codes(&cluster, A, ["no-leader-to-clone"; 2]);
+    wait_for_codes(&cluster, A, ["no-leader-to-clone"; 2]);
     let ways_out = ["the initialize key in the DCS has system ID", "(1) start", "no_leader", "tamadactl remove test"];
-    assert_has(&text, &ways_out);
+    wait_for_why(&cluster, A, &[], 0, &ways_out);
     let log = wait("the log has the hint", || Some(cluster.log(A)).filter(|log| log.contains(ways_out[3])));
     assert_has(&log, &["waiting for leader to bootstrap", "[no-leader-to-clone]"]);
 
