@@ -26,6 +26,8 @@ pub struct Report {
     pub ttl: Duration,
     pub loop_wait: Duration,
     pub pause: bool,
+    /// When this agent first read the current pause, which may have begun before the agent started.
+    pub paused_since: Option<Wall>,
     pub is_standby_cluster: bool,
     pub is_synchronous_mode: bool,
     pub is_quorum_mode: bool,

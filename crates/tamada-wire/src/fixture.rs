@@ -105,6 +105,7 @@ fn report(name: &str, role: Role, facts: PostgresFacts) -> Report {
         ttl: Duration::from_secs(30),
         loop_wait: Duration::from_secs(10),
         pause: false,
+        paused_since: None,
         is_standby_cluster: false,
         is_synchronous_mode: false,
         is_quorum_mode: false,

@@ -67,7 +67,7 @@ impl<D: AgentHandle> Server<D> {
             Read::History => history(&report),
             Read::Config => config(&report),
             Read::Failsafe => failsafe(&report),
-            Read::Why => super::why::respond(&report, now),
+            Read::Why => super::why::respond(&report, None, now),
             Read::Metrics => {
                 let body = rest::metrics_text(&report, now.mono).into();
                 ApiResponse::Body { status: StatusCode::OK, content_type: ContentType::Metrics, body }

@@ -1,14 +1,14 @@
 //! `GET /tamada/why`: the diagnosis in the agent's last report.
 
 use hyper::StatusCode;
-use tamada_model::{Code, Diagnosis, Mono, Now, Report, Wall, rough_duration};
+use tamada_model::{Code, Diagnosis, Mono, Now, Progress, Report, Wall, rough_duration};
 use tamada_wire::rest::WhyDocument;
 
 use super::response::ApiResponse;
 
-pub(super) fn respond(report: &Report, now: Now) -> ApiResponse {
+pub(super) fn respond(report: &Report, progress: Option<Progress>, now: Now) -> ApiResponse {
     let diagnosis = stalled(report, now).unwrap_or_else(|| report.diagnosis.clone());
-    ApiResponse::json(StatusCode::OK, &WhyDocument::new(report, &diagnosis, now.mono).to_json())
+    ApiResponse::json(StatusCode::OK, &WhyDocument::new(report, &diagnosis, progress, now.mono).to_json())
 }
 
 /// The REST thread outlives an HA cycle that hangs, and must not present that cycle's last diagnosis as current.

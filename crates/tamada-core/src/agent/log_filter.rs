@@ -10,6 +10,8 @@ use crate::types::decision::{Note, Reason};
 /// An explanation that stays true is logged again after this time, so that the end of the log always has it.
 pub const REPEAT_EXPLANATION: Duration = Duration::from_secs(60);
 
+const REMIND_OF_PAUSE: Duration = Duration::from_secs(24 * 60 * 60);
+
 #[derive(Debug, Default)]
 pub struct LogFilter {
     /// The last decision that had a status message, and the last one that had none.
@@ -17,6 +19,7 @@ pub struct LogFilter {
     last_without_message: Option<(Reason, Mono)>,
     notes: Vec<Note>,
     last_explanation: Option<(String, Mono)>,
+    last_pause_reminder: Option<Mono>,
 }
 
 impl LogFilter {
@@ -51,6 +54,16 @@ impl LogFilter {
         !repeats && !lines.is_empty()
     }
 
+    /// Whether a day has passed since the pause began, and since the last reminder.
+    pub fn admits_pause_reminder(&mut self, paused_since: Mono, now: Mono) -> bool {
+        let last = self.last_pause_reminder.map_or(paused_since, |last| last.max(paused_since));
+        let is_due = now.since(last) >= REMIND_OF_PAUSE;
+        if is_due {
+            self.last_pause_reminder = Some(now);
+        }
+        is_due
+    }
+
     /// Whether to log a note that accompanies the status message.
     pub fn admits_note(&mut self, note: &Note, status_changed: bool) -> bool {
         let known = self.notes.contains(note);
@@ -79,6 +92,17 @@ fn without_numbers(text: &str) -> impl Iterator<Item = &str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_pause_is_logged_after_each_full_day() {
+        let mut filter = LogFilter::default();
+        let at = |hour: u64| Mono::new(Duration::from_secs(hour * 3600));
+        for (since, hour, is_logged) in
+            [(1, 24, false), (1, 25, true), (1, 48, false), (1, 49, true), (70, 80, false), (70, 94, true)]
+        {
+            assert_eq!(filter.admits_pause_reminder(at(since), at(hour)), is_logged, "at {hour} h");
+        }
+    }
 
     #[test]
     fn explanations_repeat_once_a_minute_and_when_they_change() {

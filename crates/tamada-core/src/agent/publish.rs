@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use tamada_model::{Code, Diagnosis, Member, Now, Report, Severity};
+use tamada_model::{Code, Diagnosis, Member, Now, Report, Severity, rough_duration};
 
 use crate::rules::catch_up;
+use crate::types::decision::Note;
 use crate::types::explain::diagnose;
 
 use super::{Agent, Effect, report};
@@ -18,7 +19,21 @@ impl Agent {
         if !self.exited && self.status.log_filter.admits_explanation(&lines, now.mono) {
             effects.push(Effect::LogExplanation(lines));
         }
+        effects.extend(self.pause_reminder(now).map(Effect::Log));
         effects.push(Effect::PublishReport(Arc::new(report)));
+    }
+
+    /// A pause that is forgotten goes unnoticed until a failover does not happen.
+    fn pause_reminder(&mut self, now: Now) -> Option<Note> {
+        let since = self.state.paused_since?.mono;
+        self.status.log_filter.admits_pause_reminder(since, now.mono).then(|| {
+            Note::warning(format!(
+                "The cluster has been paused for at least {}, and has no automatic failover. To end the pause: tamadactl \
+                 resume {}",
+                rough_duration(now.mono.since(since)),
+                self.setup.me.scope
+            ))
+        })
     }
 
     /// Explains the last decision. `since` is kept for as long as the code stays the same.

@@ -53,6 +53,7 @@ pub fn report(inputs: &ReportInputs<'_>) -> Report {
         ttl: settings.ttl,
         loop_wait: settings.loop_wait,
         pause: settings.pause,
+        paused_since: inputs.state.paused_since.map(|since| since.wall),
         is_standby_cluster: settings.standby_cluster.is_some(),
         is_synchronous_mode: settings.synchronous_mode != SynchronousMode::Off,
         is_quorum_mode: settings.synchronous_mode == SynchronousMode::Quorum,

@@ -45,12 +45,9 @@ impl Agent {
         }
         self.state.divergence.leader_timeline = cluster.leader_member().and_then(|leader| leader.timeline);
         if self.setup.settings.pause {
-            self.state.was_paused = true;
-        } else if self.state.was_paused {
-            self.state.was_paused = false;
-            if !self.state.divergence.rewind.needs_reinitialize() {
-                self.state.divergence.rewind = Rewind::Unchecked;
-            }
+            self.state.paused_since.get_or_insert(now);
+        } else if self.state.paused_since.take().is_some() && !self.state.divergence.rewind.needs_reinitialize() {
+            self.state.divergence.rewind = Rewind::Unchecked;
         }
     }
 
@@ -94,11 +91,10 @@ impl Agent {
         if self.state.slot_copies.backoff.is_none() {
             self.state.slot_copies = SlotCopies::default();
         }
-        let gets_no_wal =
-            postgres.probe.live().is_some_and(|live| !live.is_primary() && live.replication_state().is_none());
+        let is_disconnected = postgres.probe.live().is_some_and(|live| !live.is_primary() && !live.is_streaming());
         let has_leader = self.cluster().is_some_and(|cluster| !cluster.is_unlocked());
-        let since = self.state.postgres.without_wal_since.unwrap_or(now.mono);
-        self.state.postgres.without_wal_since = (gets_no_wal && has_leader).then_some(since);
+        let since = self.state.postgres.not_streaming_since.unwrap_or(now.mono);
+        self.state.postgres.not_streaming_since = (is_disconnected && has_leader).then_some(since);
         self.state.postgres.previous_wal = self.state.postgres.wal;
         if let Some(live) = postgres.probe.live() {
             self.state.postgres.wal = Some(live.wal_position());

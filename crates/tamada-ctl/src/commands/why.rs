@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tamada_config::yaml;
-use tamada_model::{Code, rough_duration};
+use tamada_model::{Code, Wall, rough_duration};
 use tamada_wire::json;
 use tamada_wire::rest::MemberWhy;
 use tamada_wire::time::ZonedTime;
@@ -36,7 +36,8 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         Format::Json => ctx.console.print(json::spaced(&document(&survey, problem.as_ref(), &members))),
         Format::Yaml => ctx.console.print(yaml::dump(&document(&survey, problem.as_ref(), &members))),
         Format::Pretty | Format::Topology | Format::Tsv => {
-            let paragraphs = [summary(&survey, problem.as_ref())].into_iter().chain(members.iter().map(paragraph));
+            let paragraphs =
+                [summary(&survey, problem.as_ref(), &members)].into_iter().chain(members.iter().map(paragraph));
             ctx.console.print(paragraphs.collect::<Vec<_>>().join("\n\n"));
         }
     }
@@ -55,13 +56,16 @@ fn document(survey: &Survey, problem: Option<&Problem>, members: &[MemberWhy]) -
     })
 }
 
-fn summary(survey: &Survey, problem: Option<&Problem>) -> String {
+fn summary(survey: &Survey, problem: Option<&Problem>, members: &[MemberWhy]) -> String {
     let mut text = format!("Cluster {}: ", survey.scope);
     match &survey.dcs {
         Ok(named) => {
             text += &named.cluster.leader_name().map_or("no leader".into(), |leader| format!("the leader is {leader}"));
             if named.mode().pause {
-                text += "; paused, so there is no automatic failover";
+                // The DCS does not record when a key was written, so the agent that has run longest knows best.
+                let since = members.iter().filter_map(|member| member.paused_since).min_by_key(|at| at.micros());
+                let since = since.map(|since| format!(" since {} or earlier", local_time(since))).unwrap_or_default();
+                text += &format!("; paused{since}, so there is no automatic failover");
             }
         }
         Err(_) => text += "the leader is unknown",
@@ -80,11 +84,36 @@ fn paragraph(member: &MemberWhy) -> String {
     }
     text += &format!(": {}", member.code);
     if let Some((since, seconds)) = member.since.zip(member.seconds) {
-        let since = ZonedTime::local(since).format("%Y-%m-%d %H:%M:%S");
+        let since = local_time(since);
         text += &format!(" for {}, since {since}", rough_duration(Duration::from_secs(seconds)));
     }
-    for (label, line) in [("Status:", &member.status), ("Why:", &member.cause), ("Hint:", &member.hint)] {
+    let progress = member.progress.as_ref().map(ToString::to_string);
+    for (label, line) in
+        [("Status:", &member.status), ("Copy:", &progress), ("Why:", &member.cause), ("Hint:", &member.hint)]
+    {
         text.extend(line.iter().map(|line| format!("\n  {label:<7} {line}")));
     }
     text
+}
+
+fn local_time(at: Wall) -> String {
+    ZonedTime::local(at).format("%Y-%m-%d %H:%M:%S")
+}
+
+#[cfg(test)]
+mod tests {
+    use tamada_model::Progress;
+    use tamada_wire::rest::WhyDocument;
+
+    use super::*;
+
+    #[test]
+    fn the_progress_in_a_response_is_printed() {
+        let elapsed = Duration::from_secs(200);
+        let progress = Some(Progress { program: "pg_basebackup".into(), bytes: None, percent: Some(42), elapsed });
+        let member = MemberWhy { name: "b".into(), code: "cloning".into(), progress, ..MemberWhy::default() };
+        let body = WhyDocument { member, scope: "test".into(), members: [].into() }.to_json();
+        let received = WhyDocument::parse(&body).unwrap();
+        assert_eq!(paragraph(&received.member), "b: cloning\n  Copy:   pg_basebackup: 42%, 0:03:20 elapsed");
+    }
 }

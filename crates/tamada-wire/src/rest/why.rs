@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
-use tamada_model::{Diagnosis, MemberName, Mono, Report, Wall};
+use tamada_model::{Diagnosis, MemberName, Mono, Progress, Report, Wall};
 
-use super::StatusView;
+use super::{StatusView, parse_progress, progress_document};
 use crate::json::Fields;
 use crate::time::{self, ZonedTime};
 
@@ -24,6 +24,10 @@ pub struct MemberWhy {
     pub seconds: Option<u64>,
     pub cause: Option<String>,
     pub hint: Option<String>,
+    /// Of the program that copies or restores the data directory, if one runs.
+    pub progress: Option<Progress>,
+    /// When the member's agent first read the current pause.
+    pub paused_since: Option<Wall>,
 }
 
 impl MemberWhy {
@@ -45,6 +49,8 @@ impl MemberWhy {
         fields.put("seconds", self.seconds);
         fields.put("cause", self.cause.as_deref());
         fields.put("hint", self.hint.as_deref());
+        fields.put("progress", progress_document(self.progress.as_ref())["progress"].take());
+        fields.put("paused_since", self.paused_since.map(whole_seconds));
         fields
     }
 }
@@ -59,7 +65,7 @@ pub struct WhyDocument {
 }
 
 impl WhyDocument {
-    pub fn new(report: &Report, diagnosis: &Diagnosis, now: Mono) -> Self {
+    pub fn new(report: &Report, diagnosis: &Diagnosis, progress: Option<Progress>, now: Mono) -> Self {
         let view = StatusView::new(report, now);
         let member = MemberWhy {
             name: report.name.to_string(),
@@ -72,6 +78,8 @@ impl WhyDocument {
             seconds: Some(now.since(diagnosis.since.mono).as_secs()),
             cause: diagnosis.cause.clone(),
             hint: diagnosis.hint.clone(),
+            progress,
+            paused_since: report.paused_since,
         };
         let members = report.cluster.iter().flat_map(|cluster| &cluster.members);
         let members = members.filter_map(|(name, member)| Some((name.clone(), member.api_url.clone()?))).collect();
@@ -100,6 +108,8 @@ impl WhyDocument {
             seconds: body.get("seconds").and_then(Value::as_u64),
             cause: text("cause"),
             hint: text("hint"),
+            progress: parse_progress(body),
+            paused_since: text("paused_since").and_then(|since| time::instant(&since)),
         };
         Some(Self { member, scope: text("scope")?, members: body.get("members").map(api_urls).unwrap_or_default() })
     }

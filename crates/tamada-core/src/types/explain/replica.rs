@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tamada_model::{Code, Job, MemberName, Upstream};
 
+use crate::rules::upstream;
 use crate::types::decision::{InStandbyCluster, Reason, RewindResumes};
 use crate::types::view::View;
 
@@ -62,17 +63,34 @@ pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
     })
 }
 
-/// A standby that the agent has nothing to do for, but that receives no WAL.
+/// A standby that the agent has nothing to do for, but that does not stream. An archive is enough only for a member that
+/// is not meant to stream.
 pub(super) fn not_streaming(view: &View<'_>) -> Option<(Code, Text)> {
-    view.state.postgres.without_wal_since.filter(|since| view.now.mono.since(*since) >= RECONNECT_TIME)?;
+    view.state.postgres.not_streaming_since.filter(|since| view.now.mono.since(*since) >= RECONNECT_TIME)?;
+    let has_archive = !view.live()?.restore_command.is_empty();
+    if has_archive && !should_stream(view) {
+        return None;
+    }
     let positions = view.wal_position().zip(view.cluster().map(|cluster| cluster.status.optime));
     let lag = positions.filter(|(mine, leader)| mine < leader);
     let lag = lag.map(|(mine, leader)| format!(", and is {}", behind("the leader", mine, leader))).unwrap_or_default();
-    let text = why(format!("PostgreSQL does not stream from its upstream{lag}")).hint(
-        "the WAL receiver's error is in PostgreSQL's log; check the replication password, and pg_hba and \
-         max_wal_senders on the upstream",
-    );
+    let (archive, unless) = match has_archive {
+        true => ("; its only source of WAL is restore_command", "unless it is still catching up from the archive, "),
+        false => ("", ""),
+    };
+    let text = why(format!("PostgreSQL does not stream from its upstream{lag}{archive}")).hint(format!(
+        "{unless}the WAL receiver's error is in PostgreSQL's log; check the replication password, and pg_hba and \
+         max_wal_senders on the upstream"
+    ));
     Some((Code::NotStreaming, text))
+}
+
+fn should_stream(view: &View<'_>) -> bool {
+    view.cluster().is_some_and(|cluster| match upstream::wanted(view, cluster) {
+        Upstream::Member(_) => true,
+        Upstream::Remote(source) => source.host.is_some(),
+        Upstream::None => false,
+    })
 }
 
 fn repointing(leader: &MemberName, to: &Upstream, restart: bool) -> String {

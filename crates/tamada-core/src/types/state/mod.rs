@@ -52,8 +52,8 @@ pub struct AgentState {
     pub watchdog: WatchdogState,
     /// Set by an operator; cleared when the restart is done, cancelled, stale, or preceded by another restart.
     pub scheduled_restart: Option<ScheduledRestart>,
-    /// The cluster was paused at the last read. The end of a pause resets the divergence check.
-    pub was_paused: bool,
+    /// When this agent first read the current pause. The end of a pause resets the divergence check.
+    pub paused_since: Option<Now>,
     /// For the diagnosis only. Cleared when a job succeeds or PostgreSQL runs, unless the failure still has an effect.
     pub last_failure: Option<JobFailure>,
 }
@@ -169,8 +169,8 @@ pub struct ProbeHistory {
     pub previous_wal: Option<Lsn>,
     /// In synchronous mode, a member that has not caught up may lack commits although `/sync` lists it.
     pub caught_up: CaughtUp,
-    /// Since when this standby has had no source of WAL although there is a leader. For the diagnosis only.
-    pub without_wal_since: Option<Mono>,
+    /// Since when this standby has not streamed although there is a leader. For the diagnosis only.
+    pub not_streaming_since: Option<Mono>,
 }
 
 /// The check whether the local data has diverged from the leader's history.

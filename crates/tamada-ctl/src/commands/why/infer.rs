@@ -1,7 +1,7 @@
 //! Diagnoses what no agent reports: members that run Patroni, do not respond or are absent, and the cluster as a whole.
 
 use serde_json::Value;
-use tamada_model::{Cluster, Code, Lsn, Member, MemberName};
+use tamada_model::{Cluster, Code, Lsn, Member, MemberName, Severity};
 use tamada_wire::rest::MemberWhy;
 
 use crate::failure::Failure;
@@ -17,11 +17,11 @@ pub fn members(survey: &Survey, wanted: &[String]) -> Result<Vec<MemberWhy>, Fai
     let mut members: Vec<MemberWhy> =
         survey.members.iter().filter_map(|(name, response)| of_response(name, response, survey)).collect();
     if wanted.is_empty() {
-        members.extend(absent.iter().copied().map(absent_member));
+        members.extend(absent.iter().map(|slot| absent_member(slot, survey)));
     }
     for name in wanted.iter().map(MemberName::new).filter(|name| !survey.members.contains_key(name)) {
         if absent.contains(&name.slot_name().as_str()) {
-            members.push(absent_member(name.as_str()));
+            members.push(absent_member(name.as_str(), survey));
         } else if !survey.members.is_empty() || !absent.is_empty() {
             let mut known: Vec<&str> = survey.members.keys().map(MemberName::as_str).chain(absent).collect();
             known.sort_unstable();
@@ -43,6 +43,15 @@ pub fn problem(survey: &Survey, prog: &str) -> Option<Problem> {
                 code: Code::DcsUnreachable,
                 cause: format!("the DCS cannot be read ({error}), and no member listed the others{first}"),
                 hint: format!("start the DCS, or name a running member: {prog} why {scope} --url http://HOST:8008"),
+            });
+        }
+        Err(error) if let Some(member) = survey.members.iter().find_map(healthy_member) => {
+            return Some(Problem {
+                code: Code::DcsUnreachable,
+                cause: format!("this command cannot read the DCS ({error}), but {member} could in its last cycle"),
+                hint: "try again; if only this command fails, check the DCS addresses and credentials in its \
+                       configuration"
+                    .into(),
             });
         }
         Err(error) => {
@@ -78,6 +87,10 @@ pub fn problem(survey: &Survey, prog: &str) -> Option<Problem> {
     Some(Problem { code: Code::NoMembers, cause, hint })
 }
 
+fn healthy_member<'a>((name, response): (&'a MemberName, &Response)) -> Option<&'a MemberName> {
+    matches!(response, Response::Why(document) if document.member.severity == Severity::Ok.text()).then_some(name)
+}
+
 fn of_response(name: &MemberName, response: &Response, survey: &Survey) -> Option<MemberWhy> {
     Some(match response {
         Response::Why(document) => document.member.clone(),
@@ -106,6 +119,11 @@ fn of_status(name: &MemberName, status: &Value, survey: &Survey) -> MemberWhy {
         Some(_) | None => Code::NoDiagnosis,
     };
     let why = MemberWhy { role, state, ..diagnosis(name.as_str(), code) };
+    if code == Code::FailsafeLeading {
+        let cause = "this primary continues in failsafe mode, because it cannot renew the leader lock".into();
+        let hint = "start the DCS nodes, or repair the network to them".into();
+        return MemberWhy { cause: Some(cause), hint: Some(hint), ..why };
+    }
     if code != Code::NoDiagnosis {
         return why;
     }
@@ -116,7 +134,8 @@ fn of_status(name: &MemberName, status: &Value, survey: &Survey) -> MemberWhy {
         && mine < published
     {
         let lag = (published - mine).pretty();
-        cause += &format!("; it is {lag} behind the last leader's position ({mine} < {published})");
+        let leader = if cluster.is_some_and(Cluster::is_unlocked) { "former leader" } else { "leader" };
+        cause += &format!("; it is {lag} behind the {leader} ({mine} < {published})");
     }
     MemberWhy { cause: Some(cause), hint: Some(format!("read the agent's log on {name}")), ..why }
 }
@@ -140,10 +159,55 @@ fn unreachable(name: &MemberName, error: &str, cluster: Option<&Cluster>) -> Mem
     }
 }
 
-fn absent_member(name: &str) -> MemberWhy {
+fn absent_member(name: &str, survey: &Survey) -> MemberWhy {
+    let slot = MemberName::new(name).slot_name();
+    let retained = survey.cluster().and_then(|cluster| {
+        let (position, leader) = (*cluster.status.slots.get(&slot)?, cluster.status.optime);
+        (position < leader).then(|| format!(", which holds back at least {} of WAL", (leader - position).pretty()))
+    });
+    let retained = retained.unwrap_or_default();
     MemberWhy {
-        cause: Some("its member key has expired, and the last leader retained its replication slot".into()),
+        cause: Some(format!(
+            "its member key has expired, and the last leader retained its replication slot {slot}{retained}"
+        )),
         hint: Some(format!("start the agent on {name}; if it runs, its log says why it cannot reach the DCS")),
         ..diagnosis(name, Code::MemberAbsent)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use tamada_wire::rest::WhyDocument;
+
+    use super::*;
+
+    fn without_dcs(response: Response) -> Survey {
+        Survey {
+            scope: "test".into(),
+            dcs: Err("timeout".into()),
+            members: [(MemberName::new("a"), response)].into(),
+            first_member_error: None,
+            other_clusters: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn the_dcs_is_blamed_only_if_no_member_is_healthy() {
+        let hint = |code| {
+            let document = WhyDocument { member: diagnosis("a", code), scope: "test".into(), members: [].into() };
+            problem(&without_dcs(Response::Why(Box::new(document))), "tamadactl").unwrap().hint
+        };
+        assert!(hint(Code::Leading).starts_with("try again"));
+        assert!(hint(Code::DcsUnreachable).starts_with("start the DCS nodes"));
+    }
+
+    #[test]
+    fn a_patroni_member_without_the_dcs_has_a_cause_and_a_hint() {
+        for (is_failsafe, code) in [(true, "failsafe-leading"), (false, "no-diagnosis")] {
+            let status = json!({"state": "running", "role": "primary", "failsafe_mode_is_active": is_failsafe});
+            let Ok(found) = members(&without_dcs(Response::Status(status)), &[]) else { panic!("no members") };
+            assert!(found[0].code == code && found[0].cause.is_some() && found[0].hint.is_some(), "{found:?}");
+        }
     }
 }
