@@ -62,9 +62,9 @@ pub fn report(inputs: &ReportInputs<'_>) -> Report {
         failsafe_active_until: failsafe_active_until(inputs.state),
         failsafe_unknown_until: failsafe_unknown_until(inputs),
         restored: inputs.state.postgres.caught_up == CaughtUp::NotSinceRestored
-            || inputs.seen.and_then(|seen| seen.postgres.data.present()).is_some_and(|data| data.unfinished_restore),
+            || inputs.seen.is_some_and(has_unfinished_restore),
         maximum_lag_on_failover: settings.maximum_lag_on_failover.bytes(),
-        tags: effective_tags(inputs.setup, inputs.state),
+        tags: effective_tags(inputs.setup, inputs.state, inputs.seen),
         system_id: inputs.seen.and_then(system_id),
         scheduled_restart: inputs.state.scheduled_restart.clone(),
         watchdog_failed: required_fencing_failed(inputs),
@@ -93,6 +93,10 @@ fn failsafe_unknown_until(inputs: &ReportInputs<'_>) -> Option<Mono> {
     let binds = inputs.last_read.is_none_or(|reading| failsafe::is_quorum_failsafe(&reading.cluster));
     let matters = binds || settings.failsafe_mode == FailsafeMode::Quorum;
     matters.then(|| inputs.state.failsafe.inherited_grant_until.unwrap_or(inputs.next_cycle + settings.ttl))
+}
+
+fn has_unfinished_restore(seen: &Observation) -> bool {
+    seen.postgres.data.present().is_some_and(|present| present.unfinished_restore)
 }
 
 fn system_id(seen: &Observation) -> Option<tamada_model::SystemId> {
@@ -168,7 +172,7 @@ pub fn member(setup: &Setup, state: &AgentState, seen: &Observation, job: &JobVi
         state: Some(shown_state(state, Some(seen), job, setup.settings.pause).text().to_owned()),
         role: Some(facts.role),
         version: Some(AgentVersion::COMPATIBLE.to_owned()),
-        tags: effective_tags(setup, state),
+        tags: effective_tags(setup, state, Some(seen)),
         checkpoint_after_promote: checkpoint(state, facts.role),
         pending_restart: !facts.pending_restart.is_empty(),
         pending_restart_reason: facts.pending_restart.clone(),
@@ -239,10 +243,15 @@ fn known(lsn: Lsn) -> Option<Lsn> {
 
 /// A member that must be reinitialized publishes `nofailover`. Its diverged WAL may have the highest position, and the
 /// other candidates would wait for it forever.
-fn effective_tags(setup: &Setup, state: &AgentState) -> Tags {
+///
+/// Restored data that has not been promoted publishes `noloadbalance`, because clients would read the past.
+fn effective_tags(setup: &Setup, state: &AgentState, seen: Option<&Observation>) -> Tags {
     let mut tags = setup.me.tags.published();
     if state.divergence.rewind.needs_reinitialize() && !setup.me.tags.nofailover() {
         tags.insert("nofailover".to_owned(), Tags::NEEDS_REINITIALIZE.into());
+    }
+    if seen.is_some_and(has_unfinished_restore) {
+        tags.insert("noloadbalance".to_owned(), true.into());
     }
     Tags(tags)
 }

@@ -453,7 +453,8 @@ impl Agent {
                 self.state.pitr.job_end = Some(end.clone());
             }
             PitrJob::RestoreStandby { .. } => {
-                self.state.pitr.standby_restore_failed = matches!(end, JobEnd::Failed(_) | JobEnd::Deferred(_));
+                let failures = &mut self.state.pitr.failed_standby_restores;
+                *failures = if matches!(end, JobEnd::Failed(_) | JobEnd::Deferred(_)) { *failures + 1 } else { 0 };
                 self.state.postgres.caught_up = CaughtUp::NotSinceRestored;
             }
         }

@@ -20,11 +20,12 @@ pub fn restore() -> PitrJob {
 }
 
 /// `a restoring`: recovery 1, of member a, in that phase. The last timeline before it is 2, and a completed one began
-/// timeline 3. `job started`, `job done` or `job failed` may follow.
+/// timeline 3. `overwritten`, and `job started`, `job done` or `job failed` may follow.
 pub fn parse(tokens: &mut Tokens<'_>, fixture: &mut Fixture) {
     let member = tokens.member();
     let phase = if tokens.eat("at target") { Some(PitrPhase::AtTarget) } else { PitrPhase::parse(tokens.word()) };
     let phase = phase.unwrap_or_else(|| tokens.unexpected());
+    let overwritten = Vec::from_iter(tokens.eat("overwritten").then(|| member.clone()));
     let timeline = |number| Timeline::new(number).expect("it is not 0");
     let system_id = fixture.cluster.system_id().expect("the cluster is initialized");
     let completed = Some(CompletedPitr { plan: plan(), system_id, timeline: timeline(3) });
@@ -34,7 +35,7 @@ pub fn parse(tokens: &mut Tokens<'_>, fixture: &mut Fixture) {
         plan: plan(),
         phase,
         last_timeline: timeline(2),
-        overwritten: Vec::new(),
+        overwritten,
         reached: None,
         error: (phase == PitrPhase::Failed).then(|| "no space left".into()),
         completed: completed.filter(|_| phase == PitrPhase::Completed),
@@ -49,7 +50,9 @@ pub fn parse(tokens: &mut Tokens<'_>, fixture: &mut Fixture) {
             _ => tokens.unexpected(),
         };
     }
-    state.standby_restore_failed = tokens.eat("restore of the standby failed");
+    if tokens.eat("failed restores") {
+        state.failed_standby_restores = tokens.number() as u32;
+    }
 }
 
 pub fn render(pitr: &Pitr) -> String {

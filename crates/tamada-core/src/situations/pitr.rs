@@ -64,19 +64,18 @@ pub fn cancel_obsolete_job(view: &View<'_>, cluster: &Cluster, work: ActiveJob<'
 
 /// The primary stops only after its last WAL is in the archive, so a failing `archive_command` causes no outage.
 fn archiving(view: &View<'_>, cluster: &Arc<Cluster>, key: &Key) -> Step {
-    let next = || enter(key, key.value.in_phase(PitrPhase::Stopping)).into();
+    let abort =
+        |error: String| enter(key, Pitr { error: Some(error), ..key.value.in_phase(PitrPhase::Aborted) }).into();
+    // The chosen member may now have the only copy of the WAL that leads to the target.
     if cluster.is_unlocked() && key.value.member == view.me.name && !view.is_primary() {
-        return next();
+        return abort("the leader was lost before its last WAL was archived".into());
     }
     if !view.has_lock() || view.settings.pause || !view.live().is_some_and(Live::is_primary) {
         return if view.has_unfinished_restore() { unfinished_restore(view, cluster) } else { as_usual(view, cluster) };
     }
     keep_lock(view).unwrap_or_else(|| match job_end(view, key) {
-        Some(JobEnd::Done) => next(),
-        Some(JobEnd::Failed(error)) => {
-            let error = Some(format!("on {}: {error}", view.me.name));
-            enter(key, Pitr { error, ..key.value.in_phase(PitrPhase::Aborted) }).into()
-        }
+        Some(JobEnd::Done) => enter(key, key.value.in_phase(PitrPhase::Stopping)).into(),
+        Some(JobEnd::Failed(error)) => abort(format!("on {}: {error}", view.me.name)),
         _ => run(key, PitrJob::ArchiveWal { plan: key.value.plan.clone() }, PitrStatus::ArchivingWal),
     })
 }
@@ -183,7 +182,12 @@ fn restoring(view: &View<'_>, cluster: &Cluster, key: &Key) -> Step {
         .and_then(|standby| standby.replayed.map(|lsn| RecoveryPoint { lsn, last_commit: standby.replayed_at }));
     match (job_end(view, key), replayed) {
         (Some(JobEnd::Failed(error)), _) => {
-            enter(key, Pitr { error: Some(error.clone()), ..key.value.in_phase(PitrPhase::Failed) }).into()
+            let mut next = Pitr { error: Some(error.clone()), ..key.value.in_phase(PitrPhase::Failed) };
+            // A restore that fails before it changes a file removes its marker again.
+            if view.present().is_some_and(|present| !present.unfinished_restore) {
+                next.overwritten.retain(|member| *member != view.me.name);
+            }
+            enter(key, next).into()
         }
         (Some(JobEnd::Done), reached @ Some(_)) => {
             enter(key, Pitr { reached, ..key.value.in_phase(PitrPhase::AtTarget) }).into()
@@ -215,8 +219,15 @@ fn confirmed(cluster: &Cluster, key: &Key) -> Step {
 /// Takes the lock without a race. The ordinary rules then promote PostgreSQL, and restart it if it crashes afterwards.
 fn promoting(view: &View<'_>, cluster: &Arc<Cluster>, key: &Key) -> Step {
     let on_disk = view.present().and_then(|present| present.control.as_ref()?.timeline());
-    if !view.is_running() && on_disk <= Some(key.value.last_timeline) {
-        return stop(view).unwrap_or_else(|| restore_again(key));
+    match on_disk {
+        _ if view.is_running() => {}
+        Some(timeline) if timeline > key.value.last_timeline => {}
+        Some(_) => return stop(view).unwrap_or_else(|| restore_again(key)),
+        // The data may have been promoted, and may hold the only copy of new commits.
+        None => {
+            let reason = "pg_control cannot be read, so it is unknown whether the restored data was promoted".into();
+            return stop(view).unwrap_or_else(|| Decision::stay(Reason::DataUnreadable { reason }).into());
+        }
     }
     if view.has_lock() {
         return complete(view, cluster, key).unwrap_or_else(|| as_usual(view, cluster));

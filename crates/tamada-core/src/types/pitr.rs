@@ -13,8 +13,8 @@ pub struct PitrState {
     pub job_for: Option<KeyVersion>,
     /// How that job ended.
     pub job_end: Option<JobEnd>,
-    /// The backup could not be restored for a replica, so the member clones the leader instead.
-    pub standby_restore_failed: bool,
+    /// How often in a row the backup could not be restored for a replica.
+    pub failed_standby_restores: u32,
 }
 
 /// This member's part in a point-in-time recovery.

@@ -35,11 +35,18 @@ impl Postgres {
         match job {
             PitrJob::ArchiveWal { plan } => until_cancelled(self.archive_and_check(plan), handle).await,
             PitrJob::Restore { plan, last_timeline } => {
-                if self.begin_restore().await? {
+                let control = self.control_file().await?;
+                let was_unmarked = self.begin_restore().await?;
+                if was_unmarked {
                     // A crashed primary has complete segments that the restore would delete.
                     self.archive_ready(handle).await;
                 }
-                let end = self.restore_to_target(plan, handle).await?;
+                let end = self.restore_to_target(plan, handle).await;
+                // pgBackRest removes pg_control before it changes any other file, and writes the backup's last.
+                if end.is_err() && was_unmarked && control.is_some() && self.control_file().await? == control {
+                    self.end_restore().await?;
+                }
+                let end = end?;
                 let last = *last_timeline;
                 self.files(move |config| {
                     reserve_timelines(&config.data_dir, last)
@@ -65,6 +72,10 @@ impl Postgres {
                 Ok(end)
             }
         }
+    }
+
+    async fn control_file(&self) -> Result<Option<Vec<u8>>, PgError> {
+        self.files(|config| Ok(fs::read(config.data_dir.join("global/pg_control")).ok())).await
     }
 
     /// Writes the marker. Returns whether the data was unmarked until now.

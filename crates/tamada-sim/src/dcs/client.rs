@@ -105,7 +105,9 @@ impl Client {
                 self.compare_and_swap(SYNC, &keys::sync_json(sync), expected_version.as_ref(), now)
             }
             DcsWrite::DeleteSync(expected_version) => self.delete(SYNC, expected_version, now),
-            DcsWrite::SetPitr { .. } => unreachable!("no simulated operator requests a point-in-time recovery"),
+            DcsWrite::SetPitr { pitr, expected_version } => {
+                self.compare_and_swap(keys::PITR, &keys::pitr_json(pitr), Some(expected_version), now)
+            }
             DcsWrite::SetHistory(history) => self.put(HISTORY, &keys::history_json(history), None, now),
         }
     }
@@ -155,7 +157,7 @@ impl Client {
     }
 
     /// Writes a key if it still has the expected version. With `None` the key must not exist.
-    fn compare_and_swap(
+    pub fn compare_and_swap(
         &mut self,
         key: &'static str,
         value: &str,

@@ -27,12 +27,12 @@ fn cluster_with_backup(kind: DcsKind, members: usize, settings: &serde_json::Val
 }
 
 /// Makes the member run pgBackRest through a script. While the file `hold` exists, a restore damages the data as an
-/// interrupted one would, creates the file `held`, and waits.
+/// interrupted one would, creates the file `held`, and waits. While `refuse` exists, a restore fails at once.
 fn gate_restores(cluster: &mut TestCluster, index: usize) {
     let (base, data_dir) = (cluster.base.display().to_string(), cluster.data_dir(index));
     let script = cluster.base.join(format!("pgbackrest-{index}.sh"));
     let text = format!(
-        "#!/bin/sh\ncase \" $* \" in *' restore '*)\n  while [ -e {base}/hold ]; do\n    \
+        "#!/bin/sh\ncase \" $* \" in *' restore '*)\n  [ -e {base}/refuse ] && exit 1\n  while [ -e {base}/hold ]; do\n    \
          rm -f {}/global/pg_control; touch {base}/held; sleep 0.1\n  done\nesac\nexec pgbackrest \"$@\"\n",
         data_dir.display()
     );
@@ -177,6 +177,7 @@ fn two_members_go_back_in_time_and_forward_again() {
     expect(pitr(&cluster, &at_target, "y\nn\n"), 1, &["has paused at", "was not promoted"]);
     assert_eq!(rows(&cluster, primary).as_deref(), Some("1,2"));
     assert_eq!((cluster.leader(), cluster.postmaster(replica)), (None, None));
+    assert_eq!(cluster.listed("/read-only").chain(cluster.listed("/replica")).count(), 0);
     expect(pitr(&cluster, &["--resume"], "y\n"), 0, &["is the primary, on timeline 2"]);
     assert_eq!(cluster.wait_for_cluster(1), primary);
     insert(&cluster, primary, 5);
@@ -270,6 +271,12 @@ fn failed_recoveries_lose_nothing_and_lost_data_is_restored() {
     expect(pitr(&cluster, &["--target-name", "nowhere", "--force"], ""), 1, &["archive_command fails"]);
     assert_eq!(cluster.postmaster(primary), postmaster);
     set_archive_command("reset archive_command");
+
+    // A restore that fails before it changes a file leaves the data usable.
+    fs::write(cluster.base.join("refuse"), "").expect("the test directory is writable");
+    expect(pitr(&cluster, &["--target-name", "nowhere", "--force"], ""), 1, &["has failed"]);
+    assert!(!cluster.data_dir(primary).with_added_extension("pitr-underway").exists());
+    fs::remove_file(cluster.base.join("refuse")).expect("it was just written");
 
     // A target that the replay does not find leaves the choice to the operator.
     expect(pitr(&cluster, &["--target-name", "nowhere", "--force"], ""), 1, &["has failed", "another target"]);

@@ -15,6 +15,8 @@ use crate::types::pitr::PitrStatus;
 use crate::types::state::{Rewind, StateUpdate};
 use crate::types::view::View;
 
+const MAX_RESTORE_ATTEMPTS: u32 = 3;
+
 /// The last completed recovery, unless the cluster has left its history since: by a major upgrade, or as a standby
 /// cluster.
 fn completed<'c>(view: &View<'_>, cluster: &'c Cluster) -> Option<&'c CompletedPitr> {
@@ -36,7 +38,7 @@ pub fn predated<'v>(view: &View<'v>) -> Option<&'v CompletedPitr> {
 /// recovery, so the `remove_data_directory_on_*` settings do not apply.
 ///
 /// After a completed recovery, its backup is restored by delta. pg_rewind would need WAL from before the target, which
-/// is usually recycled, and a replica method may choose a backup of the abandoned history. If the restore fails,
+/// is usually recycled, and a replica method may choose a backup of the abandoned history. If the restore keeps failing,
 /// pg_basebackup is used.
 pub fn rejoin(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
     cluster.leader_member().filter(|leader| leader.is_running() && leader.role == Some(Role::Primary))?;
@@ -45,7 +47,7 @@ pub fn rejoin(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
     let upstream = Upstream::Member(leader.clone());
     let source = CloneSource::Member { member: leader, is_leader: true };
     let job = match completed(view, cluster) {
-        Some(completed) if !view.state.pitr.standby_restore_failed => {
+        Some(completed) if view.state.pitr.failed_standby_restores < MAX_RESTORE_ATTEMPTS => {
             Job::Pitr(Box::new(PitrJob::RestoreStandby { plan: completed.plan.clone(), upstream }))
         }
         completed => Job::Reinitialize { source, then_follow: upstream, only_basebackup: completed.is_some() },

@@ -53,11 +53,14 @@ impl fmt::Display for PitrRefusal {
             ),
             Self::NotActive(id) => write!(f, "point-in-time recovery {id} has ended or was replaced"),
             Self::BeingPromoted(member) => {
-                write!(f, "{member} is being promoted and may have accepted writes; follow the recovery with --resume")
+                write!(
+                    f,
+                    "{member} is being promoted and may have accepted writes; use --resume, or start a new recovery"
+                )
             }
             Self::NoDataToReturnTo(member) => write!(
                 f,
-                "the data of {member} is overwritten, and no other member with data is present; start one, or choose \
+                "the data of {member} is overwritten, and no other member has data and may lead; start one, or choose \
                  another target"
             ),
         }
@@ -124,20 +127,23 @@ fn start(request: &PitrStart, cluster: &Cluster, settings: &Settings) -> Result<
     })
 }
 
-/// Another target or member may be chosen when the recovery waits for the operator, or its member is gone.
+/// Another target or member may be chosen when the recovery waits for the operator, or its member is gone or cannot
+/// be promoted.
 fn may_be_replaced(pitr: &Pitr, cluster: &Cluster) -> bool {
-    let is_gone = cluster.is_unlocked() && cluster.member(&pitr.member).is_none();
-    is_gone || matches!(pitr.phase, PitrPhase::AtTarget | PitrPhase::Failed)
+    let is_stuck = pitr.phase == PitrPhase::Promoting || cluster.member(&pitr.member).is_none();
+    (is_stuck && cluster.is_unlocked()) || matches!(pitr.phase, PitrPhase::AtTarget | PitrPhase::Failed)
 }
 
 fn abort(pitr: &Pitr, cluster: &Cluster) -> Result<Pitr, PitrRefusal> {
-    let has_led = !cluster.is_unlocked() || cluster_timeline(cluster) > Some(pitr.last_timeline);
-    if pitr.phase == PitrPhase::Promoting && has_led {
+    // A free lock proves nothing here: the member may take it at any moment, or may have led and died.
+    if pitr.phase == PitrPhase::Promoting {
         return Err(PitrRefusal::BeingPromoted(pitr.member.clone()));
     }
     let mut intact = cluster.members.iter().filter(|(name, _)| !pitr.overwritten.contains(name));
     match pitr.overwritten.last() {
-        Some(member) if !intact.any(|(_, member)| member.role != Some(Role::Uninitialized)) => {
+        Some(member)
+            if !intact.any(|(_, member)| member.role != Some(Role::Uninitialized) && !member.tags.nofailover()) =>
+        {
             Err(PitrRefusal::NoDataToReturnTo(member.clone()))
         }
         Some(_) | None => Ok(pitr.in_phase(PitrPhase::Aborted)),
@@ -202,10 +208,9 @@ mod tests {
             fixture.cluster.pitr.as_mut().unwrap().value.overwritten = vec!["b".into()];
             next_pitr(&PitrRequest::Abort { id }, &fixture.cluster, &fixture.settings).map(|pitr| pitr.phase)
         };
-        let promoted = Err(PitrRefusal::BeingPromoted("b".into()));
-        assert_eq!(abort(1, &["pitr: b promoting"]), Ok(PitrPhase::Aborted));
-        assert_eq!(abort(1, &["pitr: b promoting", "leader: b"]), promoted);
-        assert_eq!(abort(1, &["pitr: b promoting", "published: 0/4000 on tl 3"]), promoted);
+        assert_eq!(abort(1, &["pitr: b confirmed"]), Ok(PitrPhase::Aborted));
+        assert_eq!(abort(1, &["pitr: b promoting"]), Err(PitrRefusal::BeingPromoted("b".into())));
+        assert!(abort(1, &["pitr: b failed", "member a: standby nofailover"]).is_err());
         assert_eq!(abort(1, &["pitr: b failed", "member a: gone"]), Err(PitrRefusal::NoDataToReturnTo("b".into())));
         assert_eq!(abort(2, &["pitr: b failed"]), Err(PitrRefusal::NotActive(2)));
     }

@@ -49,7 +49,7 @@ pub async fn to_the_end(ctx: &mut Context, args: &Args, named: &NamedCluster, id
             (PitrPhase::Aborted, _) => {
                 return Err(error.map_or(Failure::Reported, |error| {
                     Failure::Command(format!(
-                        "{error}\nHint: the cluster still runs; --skip-archiving uses only the WAL that is archived"
+                        "{error}\nHint: nothing was stopped; --skip-archiving uses only the WAL that is archived"
                     ))
                 }));
             }

@@ -1,7 +1,7 @@
 //! Describes a point-in-time recovery before it starts: its steps, and what is lost.
 
 use serde_json::Value;
-use tamada_model::{MemberName, Pitr, PitrPhase, RecoveryTarget, Role, WalBytes};
+use tamada_model::{Cluster, Member, MemberName, Pitr, PitrPhase, RecoveryTarget, Role, WalBytes};
 use tamada_wire::time;
 
 use crate::members::NamedCluster;
@@ -40,18 +40,39 @@ pub fn describe(named: &NamedCluster, pitr: &Pitr, response: &Value) -> String {
         RecoveryTarget::Lsn(_) | RecoveryTarget::Time(_) | RecoveryTarget::Name(_) => String::new(),
     };
     lines.push(format!("Lost: every transaction after {target}{amount}. The cluster was last at {position}."));
-    let is_intact = |name: &&MemberName| {
-        !pitr.overwritten.contains(name)
-            && cluster.member(name).is_some_and(|member| member.role != Some(Role::Uninitialized))
-    };
-    let intact: Vec<MemberName> = others.iter().filter(is_intact).cloned().collect();
-    lines.push(match intact.as_slice() {
-        [] => "No other member has the present data, so the recovery cannot be aborted once the restore begins.".into(),
-        names => format!("Until the promotion, --abort returns to the data of {}.", join_names(names)),
-    });
+    lines.push(way_back(cluster, pitr, leader));
     if archives.is_none() && cluster.active_pitr().is_none() {
         lines.push(format!("WAL that is not archived cannot be replayed, and the restore deletes it on {member}."));
     }
     lines.extend(response["caveat"].as_str().map(str::to_owned));
     lines.join("\n")
+}
+
+/// The members to whose data an abort would return. While there is a primary, only those that follow it count.
+fn way_back(cluster: &Cluster, pitr: &Pitr, primary: Option<&Member>) -> String {
+    let has_present_data = |member: &Member| match primary {
+        Some(primary) => {
+            member.role == Some(Role::Primary) || (member.is_streaming() && member.timeline == primary.timeline)
+        }
+        None => member.role != Some(Role::Uninitialized),
+    };
+    let mut members = Vec::new();
+    for (name, member) in &cluster.members {
+        if *name == pitr.member
+            || pitr.overwritten.contains(name)
+            || member.tags.nofailover()
+            || !has_present_data(member)
+        {
+            continue;
+        }
+        members.push(match member.xlog_location.map(|position| cluster.status.optime - position) {
+            Some(lag) if lag.bytes() == 0 => name.to_string(),
+            Some(lag) => format!("{name} ({} behind)", lag.pretty()),
+            None => format!("{name} (position unknown)"),
+        });
+    }
+    match members.as_slice() {
+        [] => "No other member has the present data and may lead, so --abort cannot return to it.".into(),
+        members => format!("Until the promotion, --abort returns to the data of {}.", members.join(", ")),
+    }
 }

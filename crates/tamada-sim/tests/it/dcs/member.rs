@@ -214,7 +214,7 @@ impl Dcs for Member {
         _timeout: Duration,
     ) -> BoxFuture<'_, WriteResult> {
         let value = tamada_wire::keys::pitr_json(pitr);
-        self.write(|client, now| client.put(tamada_wire::keys::PITR, &value, expected_version, now))
+        self.write(|client, now| client.compare_and_swap(tamada_wire::keys::PITR, &value, expected_version, now))
     }
 
     fn delete_cluster(&self, _timeout: Duration) -> BoxFuture<'_, WriteResult> {
