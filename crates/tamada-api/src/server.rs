@@ -32,7 +32,7 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tracing::{error, info, warn};
 
-pub use agent_handle::{AgentHandle, CatalogFuture, ReplyFuture};
+pub use agent_handle::{AgentHandle, CatalogFuture, Inquiry, ReplyFuture};
 pub use listen::{ListenError, Listener};
 
 use connection::Connections;

@@ -5,8 +5,8 @@
 //! holds the last valid one under [`LAST_VALID`], and every reader comes to the same result.
 
 use serde_json::Value;
-use tamada_model::Document;
 use tamada_model::document::truthy;
+use tamada_model::{Document, Settings};
 
 use crate::accept::check_value;
 use crate::path::{at, remove, section, set};
@@ -32,6 +32,14 @@ pub struct Resolved {
 /// The values in force, computed from `/config` alone.
 pub fn in_force(stored: &Document) -> Document {
     resolve(stored, &Document::new()).in_force
+}
+
+/// The settings of a member whose own file overrides nothing, and the warnings about adjusted timeouts. `dcs` is the
+/// name of the DCS section.
+pub fn shared_settings(in_force: &Document, dcs: &str) -> (Settings, Vec<String>) {
+    let (timing, adjustments) = timing::timing(in_force, Some(dcs)).unwrap_or((timing::DEFAULT, Vec::new()));
+    let effective = effective::effective(&Document::new(), in_force, &mut Vec::new());
+    (check::settings(in_force, &effective, timing, &mut Vec::new()), adjustments)
 }
 
 /// `previous` was in force before; it supplies the values that `stored` has no record of.

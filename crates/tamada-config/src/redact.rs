@@ -38,3 +38,41 @@ pub fn key(key: &str) -> String {
     let name: String = key.chars().take_while(is_in_key).take(MAX_QUOTED_LENGTH).collect();
     if name.len() == key.len() { name } else { name + HIDDEN }
 }
+
+/// Stands for a secret in a list of settings.
+pub const MASK: &str = "********";
+
+/// The value of a key that the operator chose, masked if the name suggests a secret.
+pub fn masked_entry(name: &str, value: &Value) -> Value {
+    let name = name.to_lowercase();
+    let endings = ["pass", "pwd", "passwd", "password", "passphrase", "token", "key", "auth", "authorization"];
+    let is_secret =
+        name.contains("secret") || name.contains("credential") || endings.iter().any(|ending| name.ends_with(ending));
+    if is_secret { MASK.into() } else { masked(value) }
+}
+
+/// A value without the secrets that commands, connection strings and URLs may hold.
+pub fn masked(value: &Value) -> Value {
+    match value {
+        Value::Null | Value::Bool(_) | Value::Number(_) => value.clone(),
+        Value::String(text) => masked_text(text).into(),
+        Value::Array(items) => items.iter().map(masked).collect(),
+        Value::Object(entries) => entries.iter().map(|(name, value)| (key(name), masked_entry(name, value))).collect(),
+    }
+}
+
+/// Quoting differs between shells, libpq and `pg_hba.conf`, so the end of a secret is not searched for: the text is cut
+/// at the first word that may hold one or introduce one.
+fn masked_text(text: &str) -> String {
+    let is_suspect = |word: &str| {
+        let word = word.to_lowercase();
+        let names_secret = ["pass", "pwd", "credential", "secret", "token", "key", "authorization"]
+            .iter()
+            .any(|part| word.contains(part));
+        let has_credentials = word.rsplit_once('@').is_some_and(|(user, _)| user.contains(':'));
+        has_credentials || names_secret && (word.contains(['=', ':']) || !is_single_word(text))
+    };
+    let words = text.split_inclusive(char::is_whitespace);
+    let kept: String = words.take_while(|word| !is_suspect(word)).collect();
+    if kept.len() == text.len() { kept } else { kept + MASK }
+}

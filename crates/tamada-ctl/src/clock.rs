@@ -29,7 +29,7 @@ pub fn in_an_hour() -> String {
 }
 
 #[expect(clippy::disallowed_methods, reason = "the only place that reads the wall clock")]
-fn now() -> Wall {
+pub fn now() -> Wall {
     let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Wall::from_micros(i64::try_from(since_1970.as_micros()).unwrap_or(i64::MAX))
 }

@@ -12,7 +12,7 @@ use hyper::Method;
 use serde_json::Value;
 use tamada_api::client::{Call, CallError, Client, Response};
 use tamada_dcs::{Dcs, DcsError, Freshness, WriteResult};
-use tamada_model::{Cluster, Member, MemberName, RaftConfig};
+use tamada_model::{Cluster, DcsConfig, Member, MemberName, RaftConfig};
 use tamada_net::clock::Deadline;
 use tamada_raft::transport::Security;
 use tamada_wire::json;
@@ -86,6 +86,10 @@ impl Context {
         self.setup.scope()
     }
 
+    pub fn dcs_config(&mut self) -> Result<DcsConfig, Failure> {
+        self.setup.dcs_config()
+    }
+
     /// The `raft` section, and the credentials for connecting to its nodes.
     pub fn embedded_store(&mut self) -> Result<(RaftConfig, Security), Failure> {
         self.setup.embedded_store()
@@ -142,10 +146,15 @@ impl Context {
     pub async fn read(&mut self, scope: &str, group: Option<i64>) -> Result<NamedCluster, Failure> {
         let dcs = self.dcs(scope, group)?;
         let cluster = self.read_with_retries(&*dcs).await?;
+        self.prepare_client()?;
+        Ok(NamedCluster { scope: scope.to_owned(), group, cluster })
+    }
+
+    fn prepare_client(&mut self) -> Result<(), Failure> {
         if self.client.is_none() {
             self.client = Some(Client::new(&self.setup.ctl()?));
         }
-        Ok(NamedCluster { scope: scope.to_owned(), group, cluster })
+        Ok(())
     }
 
     /// Reads the cluster's keys without retrying. The inner error says why the DCS could not be read.
@@ -155,6 +164,7 @@ impl Context {
         group: Option<i64>,
         timeout: Duration,
     ) -> Result<Result<NamedCluster, String>, Failure> {
+        self.prepare_client()?;
         let read = self.dcs(scope, group)?.read(Freshness::Linearizable, timeout).await;
         Ok(read
             .map(|cluster| NamedCluster { scope: scope.to_owned(), group, cluster })

@@ -10,6 +10,8 @@ pub enum Failure {
     Command(String),
     /// The action failed, and standard output already says why.
     Reported,
+    /// `doctor` has printed a critical finding.
+    Critical,
     /// A prompt was interrupted, or standard input ended.
     Aborted,
 }
@@ -21,7 +23,7 @@ impl Failure {
 
     pub fn exit_code(&self) -> u8 {
         match self {
-            Failure::Usage(_) => 2,
+            Failure::Usage(_) | Failure::Critical => 2,
             Failure::Command(_) | Failure::Reported | Failure::Aborted => 1,
         }
     }
@@ -30,7 +32,7 @@ impl Failure {
         match self {
             Failure::Usage(text) => console.print_error(text),
             Failure::Command(message) => console.print_error(&format!("Error: {message}")),
-            Failure::Reported => {}
+            Failure::Reported | Failure::Critical => {}
             Failure::Aborted => console.print_error("Aborted!"),
         }
     }

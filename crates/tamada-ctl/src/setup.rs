@@ -78,6 +78,10 @@ impl Setup {
         })
     }
 
+    pub fn dcs_config(&mut self) -> Result<DcsConfig, Failure> {
+        Ok(self.checked()?.dcs.clone())
+    }
+
     /// The `raft` section. Fails if another DCS is configured.
     pub fn embedded_store(&mut self) -> Result<(RaftConfig, Security), Failure> {
         match &self.checked()?.dcs {

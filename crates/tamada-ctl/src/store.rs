@@ -91,6 +91,17 @@ impl NodeStatuses {
         })
     }
 
+    /// Why this node does not count towards a majority now.
+    pub fn problem_of(&self, address: &str) -> Option<String> {
+        match (self.responses().find(|status| status.address == address), self.by_address.get(address)) {
+            (Some(status), _) | (None, Some(Ok(status))) => {
+                (!status.quorum).then(|| "it is not in contact with a majority".to_owned())
+            }
+            (None, Some(Err(error))) => Some(error.to_string().trim_start_matches(&format!("{address}: ")).to_owned()),
+            (None, None) => Some("it was not queried".to_owned()),
+        }
+    }
+
     /// `10.0.0.3:2222: connection refused`, for each node that returned no status.
     pub fn unreachable(&self) -> Vec<String> {
         self.by_address.values().filter_map(|result| Some(result.as_ref().err()?.to_string())).collect()

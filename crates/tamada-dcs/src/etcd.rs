@@ -16,6 +16,7 @@ mod ops;
 mod restore;
 pub mod rpc;
 mod stale_response;
+pub mod survey;
 mod topology;
 mod version;
 mod watch;

@@ -8,6 +8,7 @@ mod cert_reload;
 mod client;
 mod context;
 mod error;
+mod expiry;
 mod host_name;
 #[cfg(lazy_openssl)]
 mod library;
@@ -20,5 +21,6 @@ pub use cert_reload::{FromFiles, Reloading};
 pub use client::{ClientOptions, Roots, TlsClient, Verify};
 pub use context::{Identity, TlsVersion};
 pub use error::{HandshakeError, LoadError, PeerAlert};
+pub use expiry::expiry_times;
 pub use server::{ClientAuth, ServerOptions, TlsServer};
 pub use stream::TlsStream;

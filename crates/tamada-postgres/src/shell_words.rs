@@ -2,7 +2,7 @@
 //! are not expanded.
 
 /// `a 'b c' "d \" e" f\ g` → four words. `None` when a quote is not closed.
-pub(crate) fn split(line: &str) -> Option<Vec<String>> {
+pub fn split(line: &str) -> Option<Vec<String>> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
     let mut chars = line.chars();

@@ -4,10 +4,12 @@
 //! samples in `samples/`. The crate does no network I/O and reads no clock.
 
 pub mod backups;
+pub mod diagnostics;
 #[cfg(any(test, feature = "fixture"))]
 pub mod fixture;
 pub mod json;
 pub mod keys;
+pub mod record;
 pub mod rest;
 pub mod time;
 pub mod url;

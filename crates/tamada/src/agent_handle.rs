@@ -4,12 +4,13 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use tamada_api::client::Client;
-use tamada_api::server::{AgentHandle, CatalogFuture, ReplyFuture};
+use tamada_api::server::{AgentHandle, CatalogFuture, Inquiry, ReplyFuture};
 use tamada_clock as clock;
 use tamada_model::{CatalogDepth, Now, Reply, Report, Request, Timeline};
 use tamada_postgres::Postgres;
 use tokio::sync::{mpsc, oneshot, watch};
 
+use crate::diagnostics::Collector;
 use crate::gather::ProbeRequest;
 
 /// A request and the channel for its reply.
@@ -21,6 +22,7 @@ pub struct ChannelHandle {
     pub requests: mpsc::Sender<PendingRequest>,
     /// Requests for a new probe of PostgreSQL. Each completes when the report contains the result.
     pub probes: mpsc::Sender<ProbeRequest>,
+    pub diagnostics: Arc<Collector>,
     pub client: Client,
     pub postgres: Postgres,
 }
@@ -59,6 +61,11 @@ impl AgentHandle for ChannelHandle {
     fn backups(&self, depth: CatalogDepth) -> CatalogFuture {
         let postgres = self.postgres.clone();
         Box::pin(async move { postgres.backup_catalog(depth).await })
+    }
+
+    fn inquire(&self, inquiry: Inquiry) -> Pin<Box<dyn Future<Output = Option<serde_json::Value>> + Send>> {
+        let (diagnostics, report) = (self.diagnostics.clone(), self.report());
+        Box::pin(async move { Some(diagnostics.answer(inquiry, &report).await) })
     }
 
     fn now(&self) -> Now {

@@ -7,23 +7,24 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use tamada_config::dynamic::{Resolved, resolve};
-use tamada_config::{CheckedConfig, Environment, LoadError, LocalConfig, StartValues, ValidationError};
+use tamada_config::{CheckedConfig, Environment, Layers, LoadError, LocalConfig, StartValues, ValidationError};
 use tamada_core::Setup;
 use tamada_model::{Document, KeyVersion, Versioned, document};
+use tokio::sync::watch;
 
 use crate::tls_files;
 
 const CACHE_FILE: &str = "patroni.dynamic.json";
 
 pub struct Configuration {
-    local: LocalConfig,
-    /// The values in force: an invalid value in `/config` has been replaced by the last valid one.
-    dynamic: Document,
+    /// An invalid value in `/config` has been replaced by the last valid one here.
+    layers: Arc<Layers>,
+    /// The same for the REST thread.
+    published: watch::Sender<Arc<Layers>>,
     /// `/config` with its record of last valid values brought up to date, if the DCS lacks that.
     to_store: Option<Versioned<Document>>,
     /// The version of `/config` that was checked last, so that each version is checked once.
     checked_version: Option<KeyVersion>,
-    checked: CheckedConfig,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -57,23 +58,36 @@ impl Configuration {
         let checked = tamada_config::check(&local, None)
             .map_err(|errors| ConfigError::Invalid(errors, tamada_config::ignored_keys(&local, &Document::new())))?;
         tls_files::check(&checked, None)?;
-        let dynamic = checked.bootstrap_dcs.clone();
-        let mut configuration = Self { local, dynamic, to_store: None, checked_version: None, checked };
-        if let Some(cached) = read_cache(&configuration.checked.postgres.data_dir) {
-            let cached = resolve(&cached, &configuration.dynamic).in_force;
-            if let Ok(checked) = tamada_config::check(&configuration.local, Some(&cached)) {
-                (configuration.dynamic, configuration.checked) = (cached, checked);
+        let mut layers = Layers { local, dynamic: checked.bootstrap_dcs.clone(), checked };
+        if let Some(cached) = read_cache(&layers.checked.postgres.data_dir) {
+            let cached = resolve(&cached, &layers.dynamic).in_force;
+            if let Ok(checked) = tamada_config::check(&layers.local, Some(&cached)) {
+                (layers.dynamic, layers.checked) = (cached, checked);
             }
         }
-        Ok(configuration)
+        let layers = Arc::new(layers);
+        Ok(Self { published: watch::Sender::new(layers.clone()), layers, to_store: None, checked_version: None })
+    }
+
+    pub fn layers(&self) -> watch::Receiver<Arc<Layers>> {
+        self.published.subscribe()
+    }
+
+    fn replace(&mut self, layers: Layers) {
+        self.layers = Arc::new(layers);
+        self.published.send_replace(self.layers.clone());
     }
 
     pub fn checked(&self) -> &CheckedConfig {
-        &self.checked
+        &self.layers.checked
     }
 
     pub fn setup(&self) -> Setup {
-        Setup { me: self.checked.me.clone(), settings: self.checked.settings.clone(), dynamic: self.dynamic.clone() }
+        Setup {
+            me: self.layers.checked.me.clone(),
+            settings: self.layers.checked.settings.clone(),
+            dynamic: self.layers.dynamic.clone(),
+        }
     }
 
     /// Applies `/config` if its version has changed.
@@ -82,11 +96,11 @@ impl Configuration {
             return Change::Unchanged;
         }
         self.checked_version = Some(config.version.clone());
-        let Resolved { in_force, to_store, warnings } = resolve(&config.value, &self.dynamic);
+        let Resolved { in_force, to_store, warnings } = resolve(&config.value, &self.layers.dynamic);
         warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         self.to_store =
             (to_store != *config.value).then(|| Versioned { version: config.version.clone(), value: to_store });
-        if document::same(&Value::Object(self.dynamic.clone()), &Value::Object(in_force.clone())) {
+        if document::same(&Value::Object(self.layers.dynamic.clone()), &Value::Object(in_force.clone())) {
             return Change::Unchanged;
         }
         self.adopt(in_force)
@@ -98,13 +112,12 @@ impl Configuration {
     }
 
     fn adopt(&mut self, dynamic: Document) -> Change {
-        match tamada_config::check_running(&self.local, &dynamic, &self.checked.start_values) {
+        match tamada_config::check_running(&self.layers.local, &dynamic, &self.layers.checked.start_values) {
             Ok(checked) => {
-                let logged: HashSet<_> = self.checked.warnings.iter().collect();
+                let logged: HashSet<_> = self.layers.checked.warnings.iter().collect();
                 let new = checked.warnings.iter().filter(|warning| !logged.contains(warning));
                 new.for_each(|warning| tracing::warn!("{warning}"));
-                self.dynamic = dynamic;
-                self.checked = checked;
+                self.replace(Layers { local: self.layers.local.clone(), dynamic, checked });
                 Change::Changed
             }
             Err(errors) => {
@@ -132,31 +145,35 @@ impl Configuration {
     }
 
     fn reload_keeping(&mut self, kept: impl FnOnce(&LocalConfig, &StartValues) -> StartValues) -> Change {
-        let local = match self.local.reload() {
+        let local = match self.layers.local.reload() {
             None => return Change::Unchanged,
             Some(Ok(local)) => local,
             Some(Err(failure)) => {
-                let path = self.local.path().map(Path::to_path_buf).unwrap_or_default();
+                let path = self.layers.local.path().map(Path::to_path_buf).unwrap_or_default();
                 tracing::error!("Failed to reload config_file={}: {failure}", path.display());
                 return Change::Unchanged;
             }
         };
-        if self.local.has_same_content(&local) && self.local.warnings() == local.warnings() {
+        if self.layers.local.has_same_content(&local) && self.layers.local.warnings() == local.warnings() {
             tracing::info!("No local configuration items changed.");
             self.log_tls_warnings();
             return Change::Unchanged;
         }
-        match tamada_config::check_running(&local, &self.dynamic, &kept(&local, &self.checked.start_values)) {
-            Ok(checked) if let Err(error) = tls_files::check(&checked, Some(&self.checked)) => {
+        match tamada_config::check_running(
+            &local,
+            &self.layers.dynamic,
+            &kept(&local, &self.layers.checked.start_values),
+        ) {
+            Ok(checked) if let Err(error) = tls_files::check(&checked, Some(&self.layers.checked)) => {
                 tracing::error!(
                     "Exception when reloading local configuration: {error}; the previous one stays in force"
                 );
                 Change::Unchanged
             }
             Ok(checked) => {
-                self.local = local;
-                self.checked = checked;
+                self.replace(Layers { local, dynamic: self.layers.dynamic.clone(), checked });
                 self.log_adjustments();
+                self.log_outdated_bootstrap();
                 Change::Changed
             }
             Err(errors) => {
@@ -170,23 +187,29 @@ impl Configuration {
     }
 
     pub fn log_adjustments(&self) {
-        for line in &self.checked.warnings {
+        for line in &self.layers.checked.warnings {
             tracing::warn!("{line}");
         }
         self.log_tls_warnings();
     }
 
+    pub fn log_outdated_bootstrap(&self) {
+        if let Some(line) = self.layers.outdated_bootstrap().filter(|_| self.checked_version.is_some()) {
+            tracing::info!("{line}");
+        }
+    }
+
     fn log_tls_warnings(&self) {
-        tls_files::warnings(&self.checked).iter().for_each(|warning| tracing::warn!("{warning}"));
+        tls_files::warnings(&self.layers.checked).iter().for_each(|warning| tracing::warn!("{warning}"));
     }
 
     fn cache_file(&self) -> PathBuf {
-        self.checked.postgres.data_dir.join(CACHE_FILE)
+        self.layers.checked.postgres.data_dir.join(CACHE_FILE)
     }
 
     /// Writes the cache file on another thread, because the disk may hang.
     pub fn save_cache(&self) {
-        let (file, text) = (self.cache_file(), Value::Object(self.dynamic.clone()).to_string());
+        let (file, text) = (self.cache_file(), Value::Object(self.layers.dynamic.clone()).to_string());
         tokio::task::spawn_blocking(move || {
             if let Err(error) = write_cache(&file, &text) {
                 tracing::warn!("could not write {}: {error}", file.display());

@@ -24,6 +24,7 @@ use crate::agent_handle::ChannelHandle;
 use crate::configuration::Configuration;
 use crate::dcs::{EmbeddedNode, OpenDcs};
 use crate::dcs_wait::DcsWait;
+use crate::diagnostics::Collector;
 use crate::drive::Driver;
 use crate::execute::Executor;
 use crate::runtime::{self, FatalError};
@@ -107,6 +108,7 @@ async fn prepare(
     let was_paused = configuration.checked().settings.pause;
     if let Some(config) = &cluster.config {
         configuration.update_from_dcs(config);
+        configuration.log_outdated_bootstrap();
     }
     let checked = configuration.checked();
     let client = Client::for_agent(&checked.ctl);
@@ -166,7 +168,9 @@ fn assemble(
     };
     let (probes, probe_inbox) = mpsc::channel(CHANNEL_CAPACITY);
     tokio::spawn(gather::probe_on_demand(executor.postgres.clone(), probe_inbox, executor.reports.clone()));
-    let handle = ChannelHandle { reports: latest, requests, probes, client, postgres: executor.postgres.clone() };
+    let diagnostics = Arc::new(Collector::new(executor.postgres.clone(), client.clone(), configuration.layers()));
+    let handle =
+        ChannelHandle { reports: latest, requests, probes, diagnostics, client, postgres: executor.postgres.clone() };
     serve_rest(listener, restapi_config, handle)?;
     init::notify_ready();
     Ok((

@@ -9,6 +9,7 @@ mod data_dir_lock;
 mod dcs;
 mod dcs_requests;
 mod dcs_wait;
+mod diagnostics;
 mod drive;
 mod execute;
 mod gather;

@@ -4,6 +4,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use serde_json::Value;
 use tamada_model::{Catalog, CatalogDepth, CatalogError, Now, Reply, Report, Request, Timeline};
 use tokio::sync::watch;
 
@@ -13,6 +14,17 @@ use crate::client::Client;
 pub type ReplyFuture = Pin<Box<dyn Future<Output = Reply> + Send>>;
 
 pub type CatalogFuture = Pin<Box<dyn Future<Output = Result<Catalog, CatalogError>> + Send>>;
+
+/// A document that the agent collects on request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Inquiry {
+    /// The diagnostics that any client may read.
+    Diagnostics,
+    /// The diagnostics with the facts that would help an attacker.
+    FullDiagnostics,
+    /// The effective configuration.
+    Settings,
+}
 
 /// The server reads the agent's published reports and submits requests to it.
 pub trait AgentHandle: Clone + Send + Sync + 'static {
@@ -36,6 +48,12 @@ pub trait AgentHandle: Clone + Send + Sync + 'static {
     /// Reads the pgBackRest repository, which takes up to a minute.
     fn backups(&self, _depth: CatalogDepth) -> CatalogFuture {
         Box::pin(std::future::ready(Err(CatalogError::NotConfigured)))
+    }
+
+    /// Collects a document within a few seconds. `None` if this handle has none.
+    fn inquire(&self, inquiry: Inquiry) -> Pin<Box<dyn Future<Output = Option<Value>> + Send>> {
+        let _ = inquiry;
+        Box::pin(std::future::ready(None))
     }
 
     fn now(&self) -> Now;

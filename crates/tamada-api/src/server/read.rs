@@ -13,7 +13,7 @@ use super::query::Query;
 use super::refresh::Freshness;
 use super::response::{ApiResponse, ContentType, ResponseBody};
 use super::route::{Read, Route};
-use super::{AgentHandle, Server, access, health, probe};
+use super::{AgentHandle, Inquiry, Server, access, health, probe};
 
 impl<D: AgentHandle> Server<D> {
     pub(super) async fn respond(&self, peer: access::Peer, request: Request<Incoming>) -> Response<ResponseBody> {
@@ -31,6 +31,7 @@ impl<D: AgentHandle> Server<D> {
                 }
                 self.handle_read(endpoint, &request)
             }
+            Route::Diagnostics => self.inquire(Inquiry::Diagnostics).await,
             Route::HealthStatusOnly => {
                 self.refresher.refresh(&self.agent, Freshness::of_health_check).await;
                 ApiResponse::StatusOnly(self.health(&request).0)
@@ -72,6 +73,13 @@ impl<D: AgentHandle> Server<D> {
                 let body = rest::metrics_text(&report, now.mono).into();
                 ApiResponse::Body { status: StatusCode::OK, content_type: ContentType::Metrics, body }
             }
+        }
+    }
+
+    pub(super) async fn inquire(&self, inquiry: Inquiry) -> ApiResponse {
+        match self.agent.inquire(inquiry).await {
+            Some(document) => ApiResponse::json(StatusCode::OK, &document),
+            None => ApiResponse::ErrorPage(StatusCode::NOT_IMPLEMENTED),
         }
     }
 

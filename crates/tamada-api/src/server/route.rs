@@ -1,6 +1,9 @@
 //! Maps a method and path to an endpoint.
 
 use hyper::Method;
+use tamada_wire::diagnostics::{DIAGNOSTICS_PATH, SETTINGS_PATH};
+
+use super::Inquiry;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Route {
@@ -8,6 +11,8 @@ pub(super) enum Route {
     Write(Write),
     /// A read that runs pgBackRest.
     Backups,
+    /// `GET /tamada/diagnostics`, which is not served from the report.
+    Diagnostics,
     /// HEAD and OPTIONS: only the status code of the health check.
     HealthStatusOnly,
     /// 501
@@ -42,6 +47,8 @@ pub(super) enum Write {
     Switchover,
     CancelSwitchover,
     Failover,
+    /// Changes nothing, but reveals what only operators should know.
+    Inquire(Inquiry),
     Failsafe,
     Pitr,
 }
@@ -53,6 +60,7 @@ impl Route {
         let write = match (method.as_str(), segment) {
             ("GET", "tamada") if path.trim_matches('/') == "tamada/why" => return Route::Read(Read::Why),
             ("GET", "tamada") if path.trim_matches('/') == "tamada/backups" => return Route::Backups,
+            ("GET", _) if path == DIAGNOSTICS_PATH => return Route::Diagnostics,
             ("GET", segment) => return Route::Read(Read::of(segment)),
             ("HEAD" | "OPTIONS", _) => return Route::HealthStatusOnly,
             ("PATCH", "config") => Write::PatchConfig,
@@ -66,6 +74,8 @@ impl Route {
             ("POST", "failover") => Write::Failover,
             ("POST", "failsafe") => Write::Failsafe,
             ("POST", "tamada") if path.trim_matches('/') == "tamada/pitr" => Write::Pitr,
+            ("POST", _) if path == DIAGNOSTICS_PATH => Write::Inquire(Inquiry::FullDiagnostics),
+            ("POST", _) if path == SETTINGS_PATH => Write::Inquire(Inquiry::Settings),
             _ => return Route::Unsupported,
         };
         Route::Write(write)

@@ -50,6 +50,7 @@ impl<D: AgentHandle> Server<D> {
                 return self.change_leader(FailoverKind::ManualFailover, &fields).await;
             }
             Write::Pitr => return self.pitr(&body::read(request, Presence::Required).await?).await,
+            Write::Inquire(inquiry) => return Ok(self.inquire(inquiry).await),
             Write::CancelSwitchover => Request::ClearFailover,
             Write::Failsafe if !self.agent.report().failsafe_mode => {
                 return Err(ApiResponse::ErrorPage(StatusCode::BAD_GATEWAY));

@@ -33,6 +33,7 @@ use crate::{dynamic, effective, keys, rows, timing};
 
 pub use ctl::{CtlSettings, DcsUrlError, check_for_ctl, dcs_from_url};
 pub use required::RESERVED_NAME;
+pub use settings::settings;
 pub use slots::permanent as permanent_slots;
 pub use voter::{VoterSettings, check_for_voter};
 

@@ -51,8 +51,20 @@ fn finding(path: impl Into<String>, problem: impl Into<String>) -> Finding {
     Finding { path: path.into(), problem: problem.into() }
 }
 
+fn is_set(document: &Document, path: &str) -> bool {
+    at(document, path).is_some_and(|value| truthy(value) || value.is_number())
+}
+
+/// Whether another key is read instead of this one: a key that overrides it or, if it is not set, an alternative.
+pub fn is_superseded(document: &Document, path: &str) -> bool {
+    OVERRIDES.iter().any(|(winner, losers)| match *winner == path {
+        true => !is_set(document, path) && losers.iter().any(|loser| is_set(document, loser)),
+        false => losers.contains(&path) && is_set(document, winner),
+    })
+}
+
 fn overridden(document: &Document) -> Vec<Finding> {
-    let is_set = |path: &str| at(document, path).is_some_and(|value| truthy(value) || value.is_number());
+    let is_set = |path: &str| is_set(document, path);
     let mut findings = Vec::new();
     for (winner, losers) in OVERRIDES.iter().filter(|(winner, _)| is_set(winner)) {
         let ignored = losers.iter().filter(|loser| is_set(loser));

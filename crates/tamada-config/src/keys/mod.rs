@@ -16,6 +16,7 @@ use crate::path::{at, is_scalar, section, text, texts};
 use crate::rows::{self, Kind, Layer, Row, TakesEffect};
 use crate::{controlled, dynamic, redact};
 
+pub use ineffective::is_superseded;
 pub use nearest::nearest;
 
 /// More warnings than this mean the wrong file, and would flood the log.

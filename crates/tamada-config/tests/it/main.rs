@@ -11,6 +11,7 @@ mod files;
 mod fixture;
 mod generated;
 mod ignored_keys;
+mod layers;
 mod limits;
 mod merging;
 mod raft;

@@ -19,6 +19,7 @@ pub const DBNAME: &str = "dbname";
 pub const DCS_URL: &str = "dcs-url";
 pub const DELIMITER: &str = "delimiter";
 pub const DRY_RUN: &str = "dry-run";
+pub const EFFECTIVE: &str = "effective";
 pub const EXTENDED: &str = "extended";
 pub const FILE: &str = "file";
 pub const FORCE: &str = "force";
@@ -26,8 +27,10 @@ pub const FORMAT: &str = "format";
 pub const FROM_LEADER: &str = "from-leader";
 pub const GROUP: &str = "group";
 pub const HOST: &str = "host";
+pub const IGNORE: &str = "ignore";
 pub const INSECURE: &str = "insecure";
 pub const LEADER: &str = "leader";
+pub const MAX_BACKUP_AGE: &str = "max-backup-age";
 pub const MEMBER: &str = "member";
 pub const PASSWORD: &str = "password";
 pub const PENDING: &str = "pending";
@@ -98,7 +101,17 @@ fn inspection() -> Vec<Command> {
                 ),
             ],
         ),
-        command("show-config", "Print the dynamic configuration", [cluster(), group()]),
+        command("show-config", "Print the dynamic configuration", [cluster(), group()]).args([
+            option(EFFECTIVE, "MEMBER", "Print each setting of this member (default: the leader) with its origin")
+                .num_args(0..=1)
+                .allow_hyphen_values(false),
+            format().requires(EFFECTIVE).help("The output format of --effective; default: pretty"),
+        ]),
+        command("doctor", "Check a running cluster, and print findings with remedies", [cluster(), group(), format()])
+            .args([
+                option(IGNORE, "CODE", "Do not count findings with this code. Repeatable").action(ArgAction::Append),
+                option(MAX_BACKUP_AGE, "TIME", "Warn if the last backup is older, e.g. 8d; default: 48h"),
+            ]),
         command("dsn", "Print the host and port of a member, by default the leader", [cluster(), group()])
             .args([role(), member()]),
         command("version", "Print the version of this tool and of the members", [group()])

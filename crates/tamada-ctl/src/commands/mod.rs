@@ -2,6 +2,7 @@
 
 mod backups;
 mod cluster_role;
+mod doctor;
 mod dsn;
 mod edit_config;
 mod flush;
@@ -28,6 +29,7 @@ pub async fn run(ctx: &mut Context, command: &str, args: &Args) -> Result<(), Fa
     match command {
         "backups" => backups::run(ctx, args).await,
         "demote-cluster" => cluster_role::demote(ctx, args).await,
+        "doctor" => doctor::run(ctx, args).await,
         "dsn" => dsn::run(ctx, args).await,
         "edit-config" => edit_config::run(ctx, args).await,
         "failover" => switchover::run(ctx, args, switchover::Action::Failover).await,

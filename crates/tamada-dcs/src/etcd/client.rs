@@ -75,7 +75,7 @@ pub struct Client {
     pub(super) myself: Weak<Client>,
     pub(super) dns: Dns,
     pub(super) names: Resolver,
-    tls: Reloading<TlsClient>,
+    pub(super) tls: Reloading<TlsClient>,
     pub(super) endpoints: Mutex<Endpoints>,
     pub(super) discovery: Mutex<DiscoveryState>,
     active: Mutex<Option<ActiveConnection>>,
@@ -85,7 +85,7 @@ pub struct Client {
     /// A key that this member may read, for checking a node.
     probe_key: Vec<u8>,
     version_check: VersionCheck,
-    login: Login,
+    pub(super) login: Login,
     times: Mutex<DcsTimeouts>,
 }
 

@@ -28,7 +28,7 @@ impl VersionCheck {
 }
 
 /// The release to upgrade to; `None` if this one is not affected, or is not a version number.
-fn fixed_in(version: &str) -> Option<&'static str> {
+pub(super) fn fixed_in(version: &str) -> Option<&'static str> {
     // The embedded store's etcd endpoint reports the protocol version that it implements, and does not have the bug.
     if version.contains("+tamada") {
         return None;

@@ -2,8 +2,8 @@
 //!
 //! Linked as usual, libssl and libcrypto cost every process about 0.5 MiB of relocated pages before any call, and a
 //! member is two processes of 4 MiB in all. So OpenSSL is called through a jump table (see `build.rs`), which [`load`]
-//! fills. No OpenSSL function may run before that: every use starts in `context::builder`, and no other crate depends
-//! on `openssl`.
+//! fills. No OpenSSL function may run before that: every use starts in `context::builder` or `expiry_times`, and no
+//! other crate depends on `openssl`.
 
 use std::ffi::{CStr, c_void};
 use std::sync::{Mutex, PoisonError};

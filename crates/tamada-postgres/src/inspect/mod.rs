@@ -9,5 +9,6 @@ pub(crate) mod monitor;
 pub(crate) mod recovery_log;
 pub(crate) mod replication_commands;
 pub(crate) mod timeline_fingerprint;
+pub(crate) mod upkeep;
 pub(crate) mod wal_sample;
 pub(crate) mod waldump;

@@ -26,6 +26,7 @@ mod command_line;
 mod configuration;
 mod dcs;
 mod dcs_outage;
+mod doctor;
 mod embedded;
 mod everyday;
 mod failsafe;

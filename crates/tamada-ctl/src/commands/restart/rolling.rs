@@ -217,7 +217,7 @@ impl Rolling<'_> {
     async fn read(&self, ctx: &mut Context) -> Result<NamedCluster, String> {
         ctx.read_again(self.named).await.map_err(|failure| match failure {
             Failure::Command(reason) | Failure::Usage(reason) => reason,
-            Failure::Reported | Failure::Aborted => "the DCS could not be read".to_owned(),
+            Failure::Reported | Failure::Critical | Failure::Aborted => "the DCS could not be read".to_owned(),
         })
     }
 

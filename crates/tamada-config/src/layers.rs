@@ -1,0 +1,272 @@
+//! Explains a running agent's configuration: each value with the layer that decided it, and what has no effect.
+//!
+//! The values come from the same merge as the agent's settings. This file only finds out where each was written.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+use tamada_model::Document;
+use tamada_model::document::{same, scalar_text};
+
+use crate::check::CheckedConfig;
+use crate::error::Location;
+use crate::local::LocalConfig;
+use crate::path::{at, section};
+use crate::rows::{self, Kind, Layer, Row, TakesEffect};
+use crate::{controlled, dynamic, effective, keys, redact};
+
+const PARAMETERS: &str = "postgresql.parameters";
+
+/// Sections whose defaults mean nothing unless the section exists.
+const OPTIONAL_FEATURES: [&str; 2] = ["backup", "standby_cluster"];
+
+/// An agent's inputs, and what it made of them.
+#[derive(Clone)]
+pub struct Layers {
+    pub local: LocalConfig,
+    /// The values in force, without invalid ones.
+    pub dynamic: Document,
+    pub checked: CheckedConfig,
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub struct Setting {
+    pub key: String,
+    /// Secrets are masked.
+    pub value: Value,
+    pub origin: Origin,
+    pub note: Option<String>,
+}
+
+/// What decided a value.
+#[derive(Clone, PartialEq, Debug)]
+pub enum Origin {
+    Default,
+    Written(Location),
+    /// Computed from this key.
+    Derived(&'static str),
+    /// The value at the agent's start, which a reload could not change.
+    Start,
+}
+
+impl Origin {
+    pub fn layer(&self) -> &'static str {
+        match self {
+            Origin::Default => "default",
+            Origin::Written(Location::Dynamic) => "dynamic",
+            Origin::Written(Location::File { .. }) => "file",
+            Origin::Written(Location::Variable { .. }) => "environment",
+            Origin::Derived(_) => "derived",
+            Origin::Start => "start",
+        }
+    }
+
+    pub fn source(&self) -> Option<String> {
+        match self {
+            Origin::Default | Origin::Written(Location::Dynamic) | Origin::Start => None,
+            Origin::Written(location @ (Location::File { .. } | Location::Variable { .. })) => {
+                Some(location.to_string())
+            }
+            Origin::Derived(key) => Some((*key).to_owned()),
+        }
+    }
+}
+
+impl Layers {
+    /// Every setting in force, sorted by key.
+    pub fn settings(&self) -> Vec<Setting> {
+        let merged = effective::effective(self.local.document(), &self.dynamic, &mut Vec::new());
+        let mut running = merged.clone();
+        self.checked.start_values.restore(&mut running, &mut Vec::new());
+        let mut walk = Walk { layers: self, merged: &merged, running: &running, found: BTreeMap::new() };
+        for row in rows::all() {
+            if walk.is_obeyed(row) {
+                walk.row(row);
+            }
+        }
+        walk.free_form_sections();
+        walk.computed_values();
+        walk.found.into_values().collect()
+    }
+
+    /// The warnings about keys and values that are not in force. `stored` is `/config` as written.
+    pub fn ignored(&self, stored: Option<&Document>) -> Vec<String> {
+        let mut warnings = self.local.warnings().to_vec();
+        warnings.extend(keys::in_local(&self.local, &self.dynamic));
+        warnings.extend(stored.map(|stored| dynamic::resolve(stored, &self.dynamic).warnings).unwrap_or_default());
+        warnings.extend(keys::in_dynamic(&self.dynamic, self.local.document()));
+        let mut merged = effective::effective(self.local.document(), &self.dynamic, &mut warnings);
+        self.checked.start_values.restore(&mut merged, &mut warnings);
+        warnings
+    }
+
+    /// Names the keys of `bootstrap.dcs` whose values are not those of the dynamic configuration.
+    pub fn outdated_bootstrap(&self) -> Option<String> {
+        let mut differing = Vec::new();
+        differences(&self.checked.bootstrap_dcs, Some(&self.dynamic), "", &mut differing);
+        let place = self.local.location("bootstrap.dcs").map(|location| format!("{location}: ")).unwrap_or_default();
+        (!differing.is_empty()).then(|| {
+            format!(
+                "{place}bootstrap.dcs applies only to a new cluster, and differs from the dynamic configuration in {}; \
+                 change those with tamadactl edit-config",
+                differing.join(", ")
+            )
+        })
+    }
+}
+
+fn differences(initial: &Document, current: Option<&Document>, prefix: &str, differing: &mut Vec<String>) {
+    for (key, value) in initial.iter().filter(|(_, value)| !value.is_null()) {
+        let (path, now) = (format!("{prefix}{}", redact::key(key)), current.and_then(|current| current.get(key)));
+        match value {
+            Value::Object(inner) => differences(inner, now.and_then(Value::as_object), &(path + "."), differing),
+            _ if now.is_some_and(|now| is_equal(value, now)) => {}
+            _ => differing.push(path),
+        }
+    }
+}
+
+/// `100` and `'100'` are the same setting.
+fn is_equal(a: &Value, b: &Value) -> bool {
+    same(a, b) || scalar_text(a) == scalar_text(b)
+}
+
+/// Only keys that have a row or are in a free-form section are visited, so a misspelt `pasword` is never shown.
+struct Walk<'a> {
+    layers: &'a Layers,
+    /// The layers as they are now.
+    merged: &'a Document,
+    /// The same with the values that the agent keeps from its start.
+    running: &'a Document,
+    found: BTreeMap<String, Setting>,
+}
+
+impl Walk<'_> {
+    fn add(&mut self, key: String, value: Value, origin: Origin, note: Option<String>) {
+        self.found.insert(key.clone(), Setting { key, value, origin, note });
+    }
+
+    fn document_of(&self, row: &Row) -> &Document {
+        if row.layer == Layer::Dynamic { &self.layers.dynamic } else { self.running }
+    }
+
+    fn is_obeyed(&self, row: &Row) -> bool {
+        let top = row.path.split('.').next().unwrap_or_default();
+        let is_other_dcs = rows::DCS_SECTIONS.contains(&top) && rows::chosen_dcs(self.running) != Some(top);
+        let is_unused_feature = OPTIONAL_FEATURES.contains(&top) && at(self.document_of(row), top).is_none();
+        row.is_literal()
+            && !is_unused_feature
+            && row.kind != Kind::Section
+            && row.section() != PARAMETERS
+            && row.takes_effect != TakesEffect::Never
+            && !row.is_unsupported()
+            && !is_other_dcs
+            && !keys::is_superseded(self.document_of(row), row.path)
+    }
+
+    fn row(&mut self, row: &Row) {
+        match at(self.document_of(row), row.path).cloned() {
+            Some(Value::Object(entries)) if row.kind == Kind::Map => self.entries(row.path, &entries, row.layer),
+            Some(value) => {
+                let shown = if row.kind == Kind::Secret { redact::MASK.into() } else { redact::masked(&value) };
+                let (origin, note) = self.origin(row.section(), row.key(), row.layer);
+                self.add(row.path.to_owned(), shown, origin, note);
+            }
+            None if row.default.is_empty() => {}
+            None => self.default(row),
+        }
+    }
+
+    /// Some defaults are the value of another key.
+    fn default(&mut self, row: &Row) {
+        match rows::all().find(|other| other.path == row.default && other.path.contains('.')) {
+            Some(other) => {
+                if let Some(value) = at(self.running, other.path).map(redact::masked) {
+                    self.add(row.path.to_owned(), value, Origin::Derived(other.path), None);
+                }
+            }
+            None => {
+                let value = serde_json::from_str(row.default).unwrap_or_else(|_| row.default.into());
+                self.add(row.path.to_owned(), value, Origin::Default, None);
+            }
+        }
+    }
+
+    fn entries(&mut self, section: &str, entries: &Document, layer: Layer) {
+        for (key, value) in entries.iter().filter(|(_, value)| !value.is_null()) {
+            let (origin, note) = match controlled::find(key) {
+                Some(parameter) if section == PARAMETERS => {
+                    let is_set = written(&self.layers.dynamic, section, key).and_then(|set| parameter.accept(set.1));
+                    (is_set.map_or(Origin::Default, |_| Origin::Written(Location::Dynamic)), None)
+                }
+                Some(_) if section.starts_with(PARAMETERS) => continue,
+                Some(_) | None => self.origin(section, key, layer),
+            };
+            self.add(format!("{section}.{}", redact::key(key)), redact::masked_entry(key, value), origin, note);
+        }
+    }
+
+    /// Tags, and the options of the custom methods in use.
+    fn free_form_sections(&mut self) {
+        let postgres = &self.layers.checked.postgres;
+        let replica_methods = postgres.methods.keys().map(|name| (format!("postgresql.{name}"), Layer::Both));
+        let bootstrap = postgres.bootstrap.method.iter().map(|(name, _)| (format!("bootstrap.{name}"), Layer::Local));
+        for (path, layer) in replica_methods.chain(bootstrap).chain([("tags".to_owned(), Layer::Local)]) {
+            if let Some(entries) = section(self.running, &path) {
+                self.entries(&path, entries, layer);
+            }
+        }
+    }
+
+    /// Parameters that follow from other keys, and timeouts that were adjusted.
+    fn computed_values(&mut self) {
+        let CheckedConfig { postgres, settings, .. } = &self.layers.checked;
+        for (name, value, source) in [
+            ("listen_addresses", Value::from(postgres.listen_addresses.as_str()), "postgresql.listen"),
+            ("port", postgres.port.into(), "postgresql.listen"),
+            ("cluster_name", postgres.scope.as_str().into(), "scope"),
+        ] {
+            self.add(format!("{PARAMETERS}.{name}"), value, Origin::Derived(source), None);
+        }
+        let timers =
+            [("ttl", settings.ttl), ("loop_wait", settings.loop_wait), ("retry_timeout", settings.retry_timeout)];
+        for (key, time) in timers {
+            let Some(setting) = self.found.get_mut(key) else { continue };
+            let written = scalar_text(&setting.value);
+            let Ok(change) = written.trim().parse().map(|seconds: f64| time.as_secs_f64() - seconds) else { continue };
+            if change.abs() >= 0.001 {
+                setting.value =
+                    if time.subsec_nanos() == 0 { time.as_secs().into() } else { time.as_secs_f64().into() };
+                let rule = if change > 0.0 { "the minimum" } else { "loop_wait + 2*retry_timeout <= ttl" };
+                setting.note = Some(format!("adjusted from {written} for {rule}"));
+            }
+        }
+    }
+
+    fn origin(&self, section: &str, key: &str, layer: Layer) -> (Origin, Option<String>) {
+        let path = |key: &str| if section.is_empty() { key.to_owned() } else { format!("{section}.{key}") };
+        let value = |document| written(document, section, key).map(|(_, value)| value);
+        if layer != Layer::Dynamic && value(self.running) != value(self.merged) {
+            return (Origin::Start, Some("has changed since; restart the agent to apply that".to_owned()));
+        }
+        let shared = value(&self.layers.dynamic).filter(|_| layer != Layer::Local);
+        match (written(self.layers.local.document(), section, key).filter(|_| layer != Layer::Dynamic), shared) {
+            (None, Some(_)) => (Origin::Written(Location::Dynamic), None),
+            // With neither, the key has an old name, and the location is that of its section.
+            (own, shared) => {
+                let location = self.layers.local.location(&path(own.map_or(key, |(name, _)| name)));
+                let hides = own.zip(shared).is_some_and(|((_, own), shared)| !is_equal(own, shared));
+                let note = hides.then(|| "overrides the dynamic configuration".to_owned());
+                (location.map_or(Origin::Default, Origin::Written), note)
+            }
+        }
+    }
+}
+
+/// A key as it is spelt in the document, and its value. Parameter names are case-insensitive, and may contain dots.
+fn written<'d>(document: &'d Document, path: &str, key: &str) -> Option<(&'d str, &'d Value)> {
+    let entries = if path.is_empty() { document } else { section(document, path)? };
+    let matches = |name: &str| name == key || path == PARAMETERS && name.eq_ignore_ascii_case(key);
+    let (name, value) = entries.iter().rfind(|(name, value)| matches(name) && !value.is_null())?;
+    Some((name, value))
+}

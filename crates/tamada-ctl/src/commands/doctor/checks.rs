@@ -1,0 +1,108 @@
+//! The list of checks. Each adds its findings, and returns the message that is shown if there are none.
+
+mod configuration;
+mod data;
+mod dcs;
+mod failover;
+mod hosts;
+mod members;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use tamada_wire::diagnostics::{Diagnostics, Host, Restricted, Server};
+
+use super::finding::{Findings, Outcome};
+use super::observe::{ClusterFacts, DcsNodes, Diagnosed, MemberFacts, Observed, elapsed};
+
+/// The thresholds that the operator may choose.
+#[derive(Clone, Copy)]
+pub struct Limits {
+    pub backup_age: Duration,
+}
+
+/// What a check of the cluster works with.
+struct Input<'a> {
+    scope: &'a str,
+    dcs: &'a DcsNodes,
+    cluster: &'a ClusterFacts,
+    limits: Limits,
+}
+
+type Check = fn(&Input<'_>, &mut Findings) -> String;
+
+const CLUSTER_CHECKS: &[(&str, Check)] = &[
+    ("members", members::states),
+    ("pause", members::pause),
+    ("failover", failover::failover),
+    ("network", members::network),
+    ("clocks", hosts::clocks),
+    ("fencing", hosts::fencing),
+    ("timing", configuration::timing),
+    ("restarts", configuration::restarts),
+    ("settings", configuration::settings),
+    ("archiving", data::archiving),
+    ("backups", data::backups),
+    ("slots", data::slots),
+    ("disks", hosts::disks),
+    ("certificates", hosts::certificates),
+    ("access", configuration::access),
+];
+
+pub fn run(observed: &Observed, limits: Limits) -> Vec<Outcome> {
+    let mut findings = Findings::new("dcs");
+    let passed = dcs::dcs(observed, &mut findings);
+    let mut outcomes = findings.or_passed(passed);
+    for (name, check) in CLUSTER_CHECKS {
+        let mut findings = Findings::new(name);
+        let passed = match &observed.cluster {
+            Ok(cluster) => check(&Input { scope: &observed.scope, dcs: &observed.dcs, cluster, limits }, &mut findings),
+            Err(_) => {
+                findings.not_checked("the DCS cannot be read");
+                String::new()
+            }
+        };
+        outcomes.extend(findings.or_passed(passed));
+    }
+    outcomes
+}
+
+impl<'a> Input<'a> {
+    fn leader(&self) -> Option<&'a MemberFacts> {
+        self.cluster.members.iter().find(|member| Some(&member.name) == self.cluster.keys.leader_name())
+    }
+
+    /// One part of each member's diagnostics. A member that lacks it is recorded as not checked, so that a check cannot
+    /// pass for want of facts.
+    fn each<T>(&self, findings: &mut Findings, part: fn(&'a Diagnosed) -> Result<T, String>) -> Vec<(&'a str, T)> {
+        if self.cluster.members.is_empty() {
+            findings.not_checked("the cluster has no members");
+        }
+        let mut parts = Vec::new();
+        for member in &self.cluster.members {
+            match member.diagnostics.as_ref().map_err(String::clone).and_then(part) {
+                Ok(part) => parts.push((member.name.as_str(), part)),
+                Err(reason) => findings.not_checked_on(member.name.as_str(), &reason),
+            }
+        }
+        parts
+    }
+}
+
+fn facts(member: &Diagnosed) -> Result<&Diagnostics, String> {
+    Ok(&member.facts)
+}
+
+fn host(member: &Diagnosed) -> Result<&Host, String> {
+    member.facts.host.as_ref().map_err(String::clone)
+}
+
+fn server(member: &Diagnosed) -> Result<&Server, String> {
+    member.facts.server.as_ref().map_err(|error| format!("its agent cannot query PostgreSQL: {error}"))
+}
+
+fn restricted(member: &Diagnosed) -> Result<&Restricted, String> {
+    let refused = "this caller may not write to its REST API; use ctl.authentication from an allowed host";
+    member.facts.restricted.as_ref().ok_or_else(|| refused.to_owned())
+}

@@ -1,0 +1,84 @@
+//! The checks for configuration that is not in force as written, or that leaves the cluster open.
+
+use super::{Input, facts, restricted};
+use crate::commands::doctor::finding::{Code, Findings, Status};
+
+pub fn timing(input: &Input<'_>, findings: &mut Findings) -> String {
+    let settings = &input.cluster.settings;
+    let [ttl, loop_wait, retry_timeout] =
+        [settings.ttl, settings.loop_wait, settings.retry_timeout].map(|time| time.as_secs_f64());
+    let in_force = format!("ttl={ttl}, loop_wait={loop_wait} and retry_timeout={retry_timeout}");
+    if !input.cluster.adjustments.is_empty() {
+        let message = format!("members run with {in_force}: {}", input.cluster.adjustments.join("; "));
+        let hint = format!(
+            "raise ttl, or store these values: tamadactl edit-config {} -s ttl={ttl} -s loop_wait={loop_wait} -s \
+             retry_timeout={retry_timeout}",
+            input.scope
+        );
+        findings.add(Status::Warning, Code::TimingAdjusted, message).hint(hint);
+    }
+    format!("{in_force} needed no adjustment")
+}
+
+pub fn restarts(input: &Input<'_>, findings: &mut Findings) -> String {
+    if input.cluster.members.is_empty() {
+        findings.not_checked("the cluster has no members");
+    }
+    for member in input.cluster.members.iter().filter(|member| member.key.pending_restart) {
+        let (name, reasons) = (member.name.as_str(), &member.key.pending_restart_reason);
+        let changes: Vec<_> =
+            reasons.iter().map(|(key, value)| format!("{key}: {}->{}", value.old, value.new)).collect();
+        let changes = if changes.is_empty() { String::new() } else { format!(" ({})", changes.join(", ")) };
+        findings
+            .add(Status::Warning, Code::RestartPending, format!("PostgreSQL on {name} needs a restart{changes}"))
+            .on(name)
+            .hint(format!("tamadactl restart {} --rolling", input.scope));
+    }
+    "no restart is pending".to_owned()
+}
+
+pub fn settings(input: &Input<'_>, findings: &mut Findings) -> String {
+    for (name, facts) in input.each(findings, facts) {
+        for unapplied in &facts.unapplied {
+            let message = format!("{name} could not apply {unapplied}");
+            findings
+                .add(Status::Warning, Code::SettingNotApplied, message)
+                .on(name)
+                .hint("correct or remove the value");
+        }
+        match &facts.host {
+            Err(reason) => findings.not_checked_on(name, reason),
+            Ok(host) => {
+                for method in &host.methods_without_program {
+                    let message = format!("{name} cannot run the command of the replica method {method}");
+                    let hint = format!("install the program, or correct postgresql.{method}.command");
+                    findings.add(Status::Warning, Code::ReplicaMethodMissing, message).on(name).hint(hint);
+                }
+            }
+        }
+        if facts.restricted.is_none() {
+            findings.not_checked_on(name, "ignored keys are shown only to a caller that may write to its REST API");
+        }
+        for ignored in facts.restricted.iter().flat_map(|restricted| &restricted.ignored_settings) {
+            let hint = format!("tamadactl show-config {} --effective {name}", input.scope);
+            findings.add(Status::Warning, Code::SettingIgnored, format!("{name}: {ignored}")).on(name).hint(hint);
+        }
+    }
+    "no member ignores a key or has failed to apply one".to_owned()
+}
+
+pub fn access(input: &Input<'_>, findings: &mut Findings) -> String {
+    for (name, restricted) in input.each(findings, restricted) {
+        if restricted.rest_is_open {
+            let message = format!("any client of the REST API of {name} can change the configuration and run commands");
+            let hint = "set restapi.authentication on every member, and send SIGHUP to the agents";
+            findings.add(Status::Warning, Code::RestApiOpen, message).on(name).hint(hint);
+        }
+        if let Some(weakness) = &restricted.raft_weakness {
+            let hint = "stop all nodes, and start them with one password from openssl rand -hex 32; or use TLS";
+            findings.add(Status::Warning, Code::RaftPasswordWeak, format!("{name}: {weakness}")).on(name).hint(hint);
+        }
+    }
+    let store = if input.dcs.is_embedded { ", and the embedded store has a strong password or TLS" } else { "" };
+    format!("every REST API restricts write requests{store}")
+}

@@ -1,0 +1,63 @@
+//! The check of the DCS: its majority, redundancy, alarms and version.
+
+use std::collections::BTreeSet;
+
+use crate::commands::doctor::finding::{Code, Findings, Status};
+use crate::commands::doctor::observe::{DcsNodes, Observed};
+
+pub fn dcs(observed: &Observed, findings: &mut Findings) -> String {
+    let dcs = &observed.dcs;
+    let inspect = if dcs.is_embedded { "tamadactl store status" } else { "etcdctl endpoint status --cluster" };
+    if let Err(error) = &observed.cluster {
+        findings.add(Status::Critical, Code::DcsUnreachable, format!("the DCS cannot be read: {error}")).hint(format!(
+            "without a majority of the DCS there is no failover, and no primary unless failsafe_mode is on; see \
+             {inspect}"
+        ));
+    }
+    let (total, healthy) = (dcs.nodes.len(), dcs.nodes.iter().filter(|node| node.problem.is_none()).count());
+    let count = format!("{healthy} of {total} {} are healthy", if dcs.lists_voters { "voters" } else { "endpoints" });
+    for node in &dcs.nodes {
+        let Some(problem) = &node.problem else { continue };
+        findings
+            .add(Status::Warning, Code::DcsNodeDown, format!("DCS node {}: {problem}; {count}", node.address))
+            .hint(format!("start that node or repair the network to it; see {inspect}"));
+    }
+    for alarm in &dcs.alarms {
+        match dcs.is_embedded {
+            true => drop(findings.add(Status::Warning, Code::DcsAlarm, alarm)),
+            false => findings
+                .add(Status::Critical, Code::DcsAlarm, format!("etcd node {alarm}"))
+                .hint("etcd refuses writes while an alarm is raised; remove the cause, then run etcdctl alarm disarm"),
+        }
+    }
+    if let Ok(cluster) = &observed.cluster {
+        redundancy(dcs, cluster.settings.failsafe_mode.is_on(), findings);
+    }
+    let outdated: BTreeSet<_> = dcs.nodes.iter().filter_map(|node| node.version.as_ref().zip(node.fixed_in)).collect();
+    for (version, fixed_in) in outdated {
+        let message = format!("etcd {version} can revoke a live lease when its Raft leader stalls");
+        findings.add(Status::Warning, Code::EtcdOutdated, message).hint(format!("upgrade etcd to {fixed_in} or later"));
+    }
+    let versions: BTreeSet<_> = dcs.nodes.iter().filter_map(|node| node.version.as_deref()).collect();
+    match dcs.is_embedded {
+        true => format!("the embedded store: {count}"),
+        false => format!("etcd {}: {count}", Vec::from_iter(versions).join(", ")),
+    }
+}
+
+fn redundancy(dcs: &DcsNodes, has_failsafe_mode: bool, findings: &mut Findings) {
+    let voters = dcs.nodes.len();
+    if !dcs.lists_voters {
+        return findings.not_checked("the number of voters is unknown, because the DCS's member list is not available");
+    }
+    if voters < 3 {
+        let (status, effect) = match has_failsafe_mode {
+            true => (Status::Note, "stops failovers; failsafe_mode keeps the primary running"),
+            false => (Status::Warning, "makes the cluster read-only"),
+        };
+        let plural = if voters == 1 { "" } else { "s" };
+        findings
+            .add(status, Code::DcsNotRedundant, format!("the DCS has {voters} voter{plural}: losing one {effect}"))
+            .hint("run three voters on separate hosts");
+    }
+}

@@ -1,0 +1,132 @@
+//! Predicts the outcome of the leader race if the leader's host failed now.
+
+use std::net::IpAddr;
+
+use tamada_model::{CandidateRule, PeerResponse, PeerStatus, RequiredWal, SyncState, SynchronousMode, host_and_port};
+
+use super::Input;
+use crate::commands::doctor::finding::{Code, Findings, Status};
+use crate::commands::doctor::observe::MemberFacts;
+
+/// Why there would be no failover, and what to do.
+struct Impossible {
+    reason: String,
+    hint: String,
+}
+
+pub fn failover(input: &Input<'_>, findings: &mut Findings) -> String {
+    let Some(leader) = input.leader() else {
+        findings.not_checked("there is no leader");
+        return String::new();
+    };
+    let name = &leader.name;
+    match successors(input, leader) {
+        Ok(successors) => format!("if {name} failed now, {} would be promoted", successors.join(" or ")),
+        Err(Impossible { reason, hint }) => {
+            let message = format!("if {name} failed now, no member would be promoted: {reason}");
+            findings.add(Status::Warning, Code::FailoverImpossible, message).hint(hint);
+            String::new()
+        }
+    }
+}
+
+/// The candidates with the most WAL and, among those, the highest `failover_priority`.
+fn successors<'a>(input: &Input<'a>, leader: &MemberFacts) -> Result<Vec<&'a str>, Impossible> {
+    let (scope, cluster) = (input.scope, input.cluster);
+    if cluster.settings.pause {
+        return Err(Impossible { reason: "the cluster is paused".into(), hint: format!("tamadactl resume {scope}") });
+    }
+    let mut others = cluster.members.iter().filter(|member| member.name != leader.name);
+    if let Some(primary) = others.find(|member| answer(member).is_some_and(|peer| !peer.in_recovery)) {
+        let reason = format!("{} already runs as a primary", primary.name);
+        return Err(Impossible { reason, hint: format!("tamadactl why {scope} {}", primary.name) });
+    }
+    let rule = rule(input);
+    let (mut candidates, mut reasons) = (Vec::new(), Vec::new());
+    for member in cluster.members.iter().filter(|member| member.name != leader.name) {
+        let name = member.name.as_str();
+        let reads_dcs = member.diagnostics.as_ref().map_or(true, |diagnosed| diagnosed.facts.reads_dcs);
+        match rule.obstacle(&member.name, &member.key, Some(&member.status)) {
+            Some(obstacle) => reasons.push(format!("{name} {obstacle}")),
+            None if !reads_dcs => reasons.push(format!("{name} cannot read the DCS")),
+            None => {
+                candidates.extend(answer(member).map(|peer| ((peer.position, peer.tags.failover_priority()), name)))
+            }
+        }
+    }
+    let Some(best) = candidates.iter().map(|(rank, _)| *rank).max() else {
+        return Err(match reasons.is_empty() {
+            true => Impossible { reason: "there is no replica".into(), hint: "add a second member".into() },
+            false => Impossible { reason: reasons.join("; "), hint: format!("tamadactl why {scope}") },
+        });
+    };
+    check_votes(input)?;
+    check_dcs_majority(input, leader)?;
+    Ok(candidates.into_iter().filter(|(rank, _)| *rank == best).map(|(_, name)| name).collect())
+}
+
+fn answer(member: &MemberFacts) -> Option<&PeerStatus> {
+    match &member.status {
+        PeerResponse::Answered(status) => Some(status),
+        PeerResponse::Unreachable { .. } | PeerResponse::Starting | PeerResponse::WithoutWal { .. } => None,
+    }
+}
+
+/// `/sync`, if it restricts the race.
+fn sync_state<'a>(input: &Input<'a>) -> Option<&'a SyncState> {
+    let sync = &input.cluster.keys.sync.as_ref()?.value;
+    (input.cluster.settings.synchronous_mode != SynchronousMode::Off && sync.leader.is_some()).then_some(sync)
+}
+
+/// As in the race, lag does not count in synchronous mode or in a standby cluster. Under quorum commit a member need not
+/// be in `/sync`, because the votes decide.
+fn rule<'a>(input: &Input<'a>) -> CandidateRule<'a> {
+    let (keys, settings, sync) = (&input.cluster.keys, &input.cluster.settings, sync_state(input));
+    let is_standby_cluster = settings.standby_cluster.is_some();
+    CandidateRule {
+        listed_in: sync.filter(|_| settings.synchronous_mode == SynchronousMode::On),
+        checks_failsafe: settings.failsafe_mode.is_on(),
+        checks_restored: sync.is_some(),
+        checks_timeline: settings.check_timeline,
+        is_standby_cluster,
+        wal: match sync.is_some() || is_standby_cluster {
+            true => RequiredWal::Any,
+            false => RequiredWal::Near { leader: keys.status.optime, maximum_lag: settings.maximum_lag_on_failover },
+        },
+        ..CandidateRule::new(keys)
+    }
+}
+
+/// Under quorum commit, `quorum + 1` standbys of `/sync` must take part: only then does one of them have every commit.
+fn check_votes(input: &Input<'_>) -> Result<(), Impossible> {
+    let by_quorum = input.cluster.settings.synchronous_mode == SynchronousMode::Quorum;
+    let Some(sync) = sync_state(input).filter(|_| by_quorum) else { return Ok(()) };
+    let listed = input.cluster.members.iter().filter(|member| sync.lists(&member.name));
+    let (voters, needed) = (listed.filter_map(answer).filter(|peer| !peer.restored).count(), sync.quorum as usize + 1);
+    if voters >= needed {
+        return Ok(());
+    }
+    let reason = format!("quorum commit needs {needed} of the standbys in /sync, and {voters} can vote");
+    Err(Impossible { reason, hint: format!("tamadactl why {}", input.scope) })
+}
+
+/// The voters on the leader's host fail with it. A loopback address does not identify a host.
+fn check_dcs_majority(input: &Input<'_>, leader: &MemberFacts) -> Result<(), Impossible> {
+    let host_of = |url: &str| host_and_port(url).map(|(host, _)| host);
+    let is_loopback = |host: &String| host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+    let host = leader.key.api_url.as_deref().and_then(host_of).filter(|host| !is_loopback(host));
+    let own_voter = leader.diagnostics.as_ref().ok().and_then(|diagnosed| diagnosed.facts.voter.as_deref());
+    let fails_too = |address: &str| {
+        let url = if address.contains("://") { address.to_owned() } else { format!("raft://{address}") };
+        own_voter == Some(address) || host.is_some() && host_of(&url) == host
+    };
+    let nodes = &input.dcs.nodes;
+    let left = nodes.iter().filter(|node| node.problem.is_none() && !fails_too(&node.address)).count();
+    if !input.dcs.lists_voters || left > nodes.len() / 2 {
+        return Ok(());
+    }
+    Err(Impossible {
+        reason: format!("without its host, {left} of {} DCS voters would be left, which is no majority", nodes.len()),
+        hint: "run three healthy DCS voters on separate hosts".to_owned(),
+    })
+}

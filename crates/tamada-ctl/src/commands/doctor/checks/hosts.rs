@@ -1,0 +1,134 @@
+//! The checks of each member's host: clock, fencing, disks and certificates.
+
+use std::time::Duration;
+
+use tamada_model::{GuardStatus, WalBytes, rough_duration};
+use tamada_wire::diagnostics::{Certificate, Space};
+use tamada_wire::time::ZonedTime;
+
+use super::{Input, elapsed, host};
+use crate::commands::doctor::finding::{Code, Findings, Status};
+use crate::commands::doctor::observe::Diagnosed;
+
+const MAX_SKEW_SECONDS: f64 = 1.0;
+const DISK_WARNING_PERCENT: u64 = 90;
+const DISK_CRITICAL_PERCENT: u64 = 97;
+const CERTIFICATE_WARNING: Duration = Duration::from_secs(21 * 86_400);
+const CERTIFICATE_CRITICAL: Duration = Duration::from_secs(3 * 86_400);
+
+/// The bounds on how far a member's clock is ahead of this host's, in seconds. As in NTP, the request arrived after it
+/// was sent, and so did the response. A slow network widens the bounds, and never looks like skew.
+fn clock_offset(member: &Diagnosed) -> Result<(f64, f64), String> {
+    let facts = &member.facts;
+    Ok((facts.sent_at.seconds_from(member.answered_at), facts.received_at.seconds_from(member.requested_at)))
+}
+
+pub fn clocks(input: &Input<'_>, findings: &mut Findings) -> String {
+    let offsets = input.each(findings, clock_offset);
+    let ahead = offsets.iter().map(|(name, (least, _))| (*name, *least)).max_by(|a, b| a.1.total_cmp(&b.1));
+    let behind = offsets.iter().map(|(name, (_, most))| (*name, *most)).min_by(|a, b| a.1.total_cmp(&b.1));
+    if let Some(((ahead, least), (behind, most))) = ahead.zip(behind)
+        && least - most > MAX_SKEW_SECONDS
+    {
+        let message = format!("the clock of {ahead} is at least {:.1} s ahead of that of {behind}", least - most);
+        let hint = "run NTP on every host; scheduled actions and recovery target times depend on the clocks";
+        findings.add(Status::Warning, Code::ClockSkew, message).hint(hint);
+    }
+    format!("no two members' clocks were found to differ by more than {MAX_SKEW_SECONDS} s")
+}
+
+pub fn fencing(input: &Input<'_>, findings: &mut Findings) -> String {
+    let mut without_watchdog = Vec::new();
+    let members = input.each(findings, |member| Ok((member.facts.guard.as_deref(), &host(member)?.watchdog)));
+    for (name, (guard, watchdog)) in members {
+        let has_watchdog = watchdog.as_ref().is_some_and(|watchdog| watchdog.problem.is_none());
+        if guard == Some(GuardStatus::Failed.text()) {
+            let message = format!("the guard of {name} could not be started");
+            findings.add(Status::Warning, Code::GuardFailed, message).on(name).hint("its agent's log has the reason");
+        } else if guard.is_none() && !has_watchdog {
+            let message =
+                format!("{name} has neither guard nor watchdog: if its agent hangs, its primary stays writable");
+            findings.add(Status::Warning, Code::NoFencing, message).on(name).hint("remove guard.mode: off, and reload");
+        }
+        if let Some(watchdog) = watchdog.as_ref().filter(|watchdog| watchdog.required)
+            && let Some(problem) = &watchdog.problem
+        {
+            let message = format!("{name} cannot be leader: it cannot use the watchdog {}: {problem}", watchdog.device);
+            let hint = "load a watchdog driver (modprobe softdog), and let the agent's user write to the device";
+            findings.add(Status::Warning, Code::WatchdogUnusable, message).on(name).hint(hint);
+        }
+        without_watchdog.extend((!has_watchdog).then_some(name));
+    }
+    match without_watchdog.is_empty() {
+        true => "every member has a watchdog device".to_owned(),
+        false => format!("the guard runs on the members without a watchdog device: {}", without_watchdog.join(", ")),
+    }
+}
+
+/// Rounded up, as by `df`.
+fn percent_used(space: &Space) -> u64 {
+    space.used_bytes.saturating_mul(100).div_ceil(space.used_bytes.saturating_add(space.free_bytes).max(1))
+}
+
+pub fn disks(input: &Input<'_>, findings: &mut Findings) -> String {
+    let mut fullest = 0;
+    for (name, host) in input.each(findings, host) {
+        for volume in &host.volumes {
+            let space = match &volume.space {
+                Ok(space) => space,
+                Err(error) => {
+                    findings.not_checked_on(name, &format!("{}: {error}", volume.path));
+                    continue;
+                }
+            };
+            let (percent, free) = (percent_used(space), WalBytes::new(space.free_bytes).pretty());
+            fullest = fullest.max(percent);
+            let status = match percent {
+                DISK_CRITICAL_PERCENT.. => Status::Critical,
+                DISK_WARNING_PERCENT.. => Status::Warning,
+                _ => continue,
+            };
+            let message = format!("the file system of {} on {name} is {percent}% full ({free} free)", volume.path);
+            let hint = "free or add space; never delete files in pg_wal, but look at slots and archiving";
+            findings.add(status, Code::DiskSpaceLow, message).on(name).hint(hint);
+        }
+    }
+    format!("the fullest file system is {fullest}% full")
+}
+
+pub fn certificates(input: &Input<'_>, findings: &mut Findings) -> String {
+    let mut first: Option<Duration> = None;
+    for (name, (host, now)) in input.each(findings, |member| Ok((host(member)?, member.facts.sent_at))) {
+        for Certificate { setting, file, expires_at } in &host.certificates {
+            let expires_at = match expires_at {
+                Ok(expires_at) => *expires_at,
+                Err(error) => {
+                    let message = format!("{setting} of {name}: {error}");
+                    let hint = "correct the path, or let the agent's user read the file";
+                    findings.add(Status::Warning, Code::CertificateUnreadable, message).on(name).hint(hint);
+                    continue;
+                }
+            };
+            let left = elapsed(now, expires_at);
+            first = Some(first.map_or(left, |first| first.min(left)));
+            if left < CERTIFICATE_WARNING {
+                let status = if left < CERTIFICATE_CRITICAL { Status::Critical } else { Status::Warning };
+                let when = if left.is_zero() {
+                    "has expired".to_owned()
+                } else {
+                    format!("expires in {}", rough_duration(left))
+                };
+                let date = ZonedTime::utc(expires_at).format("%Y-%m-%d %H:%M UTC");
+                let message = format!("{setting} of {name}, {file}, {when} ({date})");
+                let hint = match setting.starts_with("ssl_") {
+                    true => format!("replace the file, then run SELECT pg_reload_conf() on {name}"),
+                    false => "replace the file under the same name; the next connection uses it".to_owned(),
+                };
+                findings.add(status, Code::CertificateExpiring, message).on(name).hint(hint);
+            }
+        }
+    }
+    first.map_or("no certificate is in use".to_owned(), |left| {
+        format!("the first certificate expires in {}", rough_duration(left))
+    })
+}

@@ -1,0 +1,120 @@
+//! The checks of the members' states and of the network between them.
+
+use tamada_model::{PeerResponse, PeerStatus};
+
+use super::{Input, facts};
+use crate::commands::doctor::finding::{Code, Findings, Status};
+use crate::commands::doctor::observe::MemberFacts;
+
+pub fn states(input: &Input<'_>, findings: &mut Findings) -> String {
+    let (scope, keys) = (input.scope, &input.cluster.keys);
+    if keys.members.is_empty() {
+        findings
+            .add(Status::Critical, Code::NoMembers, format!("the DCS lists no member of a cluster named {scope}"))
+            .hint("check the cluster's name and namespace, and start the agents");
+        return String::new();
+    }
+    if let Some(pitr) = keys.active_pitr().map(|key| &key.value) {
+        let message = format!("the point-in-time recovery of {} to {} has not finished", pitr.member, pitr.plan.target);
+        findings.add(Status::Critical, Code::Pitr, message).hint(format!("tamadactl why {scope}"));
+    } else if keys.is_unlocked() {
+        let message = "no member holds the leader lock";
+        findings.add(Status::Critical, Code::NoLeader, message).hint(format!("tamadactl why {scope}"));
+    }
+    // The leader keeps the slot of a member whose key has expired for `member_slots_ttl`.
+    for slot in keys.absent_members() {
+        findings
+            .add(Status::Warning, Code::MemberAbsent, format!("the member that used the slot {slot} has disappeared"))
+            .hint("start its agent; if it was removed on purpose, this ends after member_slots_ttl");
+    }
+    input.cluster.members.iter().for_each(|member| state(input, member, findings));
+    let leader = keys.leader_name().map(ToString::to_string).unwrap_or_default();
+    format!("{leader} is the leader, and every member is running ({} in all)", keys.members.len())
+}
+
+fn state(input: &Input<'_>, member: &MemberFacts, findings: &mut Findings) {
+    let name = member.name.as_str();
+    let is_leader = input.cluster.keys.leader_name() == Some(&member.name);
+    let status = if is_leader { Status::Critical } else { Status::Warning };
+    let why = format!("tamadactl why {} {name}", input.scope);
+    match &member.status {
+        PeerResponse::Unreachable { error } => findings
+            .add(status, Code::AgentUnreachable, format!("the REST API of {name} does not respond: {error}"))
+            .on(name)
+            .hint("check that its agent runs, and that this host can reach its restapi.connect_address"),
+        PeerResponse::Starting | PeerResponse::WithoutWal { .. } => {
+            let state = member.key.state.as_deref().filter(|_| !member.key.is_running()).unwrap_or("not responding");
+            let message = format!("PostgreSQL on {name} is not running ({state})");
+            findings.add(status, Code::PostgresNotRunning, message).on(name).hint(why);
+        }
+        PeerResponse::Answered(peer) if peer.in_recovery => standby(input, member, peer, findings),
+        PeerResponse::Answered(_) if !is_leader => findings
+            .add(Status::Critical, Code::OtherPrimary, format!("{name} runs as a primary without the leader lock"))
+            .on(name)
+            .hint(format!("see {why} before you resume or restart anything: a demotion may discard its commits")),
+        PeerResponse::Answered(_) => {}
+    }
+}
+
+fn standby(input: &Input<'_>, member: &MemberFacts, peer: &PeerStatus, findings: &mut Findings) {
+    let name = member.name.as_str();
+    let why = format!("tamadactl why {} {name}", input.scope);
+    let should_stream = match (input.cluster.keys.leader_name(), &input.cluster.settings.standby_cluster) {
+        (Some(leader), None) if *leader == member.name => {
+            let message = format!("the leader {name} is in recovery, so the cluster accepts no writes");
+            return findings.add(Status::Critical, Code::LeaderInRecovery, message).on(name).hint(why);
+        }
+        (Some(leader), Some(source)) if *leader == member.name => source.host.is_some(),
+        (leader, _) => leader.is_some() && !member.key.tags.nostream(),
+    };
+    let replication = peer.body["replication_state"].as_str();
+    if let Some(cause) = peer.body["stuck"].as_str() {
+        let message = format!("{name} cannot catch up by itself: {cause}");
+        findings.add(Status::Warning, Code::NotStreaming, message).on(name).hint(why);
+    } else if should_stream && replication != Some("streaming") {
+        let state = replication.map(|state| format!(" ({state})")).unwrap_or_default();
+        let message = format!("{name} does not stream WAL{state}");
+        findings.add(Status::Warning, Code::NotStreaming, message).on(name).hint(why);
+    }
+    // A point-in-time recovery pauses at its target, and must not be resumed by hand.
+    if peer.body["xlog"]["paused"] == true && input.cluster.keys.active_pitr().is_none() {
+        let hint = format!("PostgreSQL's log on {name} says whether a parameter or pg_wal_replay_pause() paused it");
+        findings
+            .add(Status::Warning, Code::ReplayPaused, format!("WAL replay is paused on {name}"))
+            .on(name)
+            .hint(hint);
+    }
+}
+
+pub fn pause(input: &Input<'_>, findings: &mut Findings) -> String {
+    if input.cluster.settings.pause {
+        let message = "the cluster is paused: there is no automatic failover, and PostgreSQL is not restarted";
+        findings.add(Status::Warning, Code::Paused, message).hint(format!("tamadactl resume {}", input.scope));
+    }
+    "the cluster is not paused".to_owned()
+}
+
+pub fn network(input: &Input<'_>, findings: &mut Findings) -> String {
+    for (name, facts) in input.each(findings, facts) {
+        if !facts.reads_dcs {
+            let message = format!("{name} has not been able to read the DCS for longer than ttl");
+            let hint = format!("tamadactl why {} {name}", input.scope);
+            findings.add(Status::Warning, Code::DcsUnreachableFromMember, message).on(name).hint(hint);
+        }
+        for other in input.cluster.members.iter().map(|member| member.name.as_str()).filter(|other| *other != name) {
+            let Some(peer) = facts.peers.iter().find(|peer| peer.member == other) else {
+                findings.not_checked_on(name, &format!("it has not seen {other} in the DCS yet"));
+                continue;
+            };
+            let ports =
+                [("the REST API", "restapi", &peer.rest_error), ("PostgreSQL", "postgresql", &peer.postgres_error)];
+            for (service, section, error) in ports {
+                let Some(error) = error else { continue };
+                let message = format!("{name} cannot reach {service} of {other}: {error}");
+                let hint = format!("check {section}.connect_address of {other}, and the firewall between the hosts");
+                findings.add(Status::Warning, Code::PeerUnreachable, message).on(name).hint(hint);
+            }
+        }
+    }
+    "every member reaches the DCS, and the REST API and PostgreSQL of every other member".to_owned()
+}

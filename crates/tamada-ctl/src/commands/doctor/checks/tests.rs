@@ -1,0 +1,281 @@
+//! Each test changes a healthy cluster in one way, and names all findings that must result.
+
+use serde_json::json;
+use tamada_model::{
+    Cluster, FailsafeMode, Initialize, KeyVersion, Lsn, Member, PeerResponse, PeerStatus, Settings, SyncState,
+    SynchronousMode, SystemId, Tags, Versioned, Wall,
+};
+use tamada_wire::diagnostics::{ArchiveBacklog, Certificate, Peer, Slot, Space, Volume};
+
+use super::*;
+use crate::commands::doctor::finding::{Code, Status};
+use crate::commands::doctor::observe::{DcsNode, Repository};
+
+const NAMES: [&str; 3] = ["a", "b", "c"];
+const POSITION: u64 = 0x900_0000;
+const DAY: i64 = 86_400;
+const NONE: [&str; 0] = [];
+
+fn at(seconds: i64) -> Wall {
+    Wall::from_micros((1_700_000_000 + seconds) * 1_000_000)
+}
+
+fn versioned<T>(value: T) -> Option<Versioned<T>> {
+    Some(Versioned { version: KeyVersion::new("1"), value })
+}
+
+fn repository(system_id: &str, age_in_days: Option<u64>) -> Result<Repository, String> {
+    let last_backup_age = age_in_days.map(|days| Duration::from_secs(days * 86_400));
+    Ok(Repository::Read { stanza: "main".to_owned(), system_id: SystemId::parse(system_id).unwrap(), last_backup_age })
+}
+
+fn member(name: &str) -> MemberFacts {
+    let peer = |name: &str| Peer { member: name.to_owned(), rest_error: None, postgres_error: None };
+    let facts = Diagnostics {
+        member: name.to_owned(),
+        received_at: at(0),
+        sent_at: at(0),
+        reads_dcs: true,
+        voter: None,
+        peers: NAMES.map(peer).into(),
+        guard: Some("armed".to_owned()),
+        unapplied: Vec::new(),
+        server: Ok(Server { archives: name == "a", failed_archive: None, max_wal_bytes: 1 << 30, slots: Vec::new() }),
+        host: Ok(Host {
+            volumes: Vec::new(),
+            certificates: Vec::new(),
+            watchdog: None,
+            methods_without_program: Vec::new(),
+            archive_backlog: Ok(ArchiveBacklog { files: 0, oldest_at: None }),
+        }),
+        restricted: Some(Restricted { rest_is_open: false, raft_weakness: None, ignored_settings: Vec::new() }),
+    };
+    let body = json!({"replication_state": "streaming"});
+    let status = PeerStatus { in_recovery: name != "a", position: Lsn::new(POSITION), body, ..PeerStatus::default() };
+    MemberFacts {
+        name: name.into(),
+        key: Member { api_url: Some(format!("http://{name}:8008/patroni")), ..Member::default() },
+        status: PeerResponse::Answered(Box::new(status)),
+        diagnostics: Ok(Diagnosed { facts, requested_at: at(0), answered_at: at(0) }),
+        repository: repository("7000000001", Some(1)),
+    }
+}
+
+/// `a` is the leader. etcd runs on the members' hosts.
+struct Case(Observed);
+
+impl Case {
+    fn healthy() -> Self {
+        let members: Vec<_> = NAMES.map(member).into();
+        let mut keys = Cluster { leader: versioned("a".into()), ..Cluster::default() };
+        keys.members = members.iter().map(|member| (member.name.clone(), member.key.clone().into())).collect();
+        keys.initialize = versioned(Initialize::Done(SystemId::parse("7000000001").unwrap()));
+        keys.status.optime = Lsn::new(POSITION);
+        let nodes = NAMES.map(|name| DcsNode { address: format!("http://{name}:2379"), ..DcsNode::default() }).into();
+        Self(Observed {
+            scope: "main".to_owned(),
+            dcs: DcsNodes { lists_voters: true, nodes, ..DcsNodes::default() },
+            cluster: Ok(ClusterFacts { keys, settings: Settings::default(), adjustments: Vec::new(), members }),
+        })
+    }
+
+    fn cluster(&mut self) -> &mut ClusterFacts {
+        self.0.cluster.as_mut().unwrap()
+    }
+
+    fn diagnosed(&mut self, index: usize) -> &mut Diagnosed {
+        self.cluster().members[index].diagnostics.as_mut().unwrap()
+    }
+
+    fn host(&mut self, index: usize) -> &mut Host {
+        self.diagnosed(index).facts.host.as_mut().unwrap()
+    }
+
+    fn server(&mut self, index: usize) -> &mut Server {
+        self.diagnosed(index).facts.server.as_mut().unwrap()
+    }
+
+    fn status(&mut self, index: usize) -> &mut PeerStatus {
+        let PeerResponse::Answered(status) = &mut self.cluster().members[index].status else { panic!("no status") };
+        status
+    }
+
+    fn outcomes(&self) -> Vec<Outcome> {
+        run(&self.0, Limits { backup_age: Duration::from_secs(2 * 86_400) })
+    }
+
+    fn findings(&self) -> Vec<String> {
+        let line = |outcome: &Outcome| Some(format!("{} {}", outcome.status.text(), outcome.code?.text()));
+        self.outcomes().iter().filter_map(line).collect()
+    }
+
+    fn message(&self, check: &str) -> String {
+        self.outcomes().into_iter().find(|outcome| outcome.check == check).unwrap().message
+    }
+}
+
+fn findings(change: impl FnOnce(&mut Case)) -> Vec<String> {
+    let mut case = Case::healthy();
+    change(&mut case);
+    case.findings()
+}
+
+#[test]
+fn a_check_that_lacks_facts_does_not_pass() {
+    let passed = |case: &Case| -> Vec<&str> {
+        case.outcomes().iter().filter(|outcome| outcome.status == Status::Ok).map(|outcome| outcome.check).collect()
+    };
+    let mut case = Case::healthy();
+    assert_eq!(passed(&case).len(), CLUSTER_CHECKS.len() + 1);
+    case.cluster().members[2].diagnostics = Err("it runs Patroni".to_owned());
+    case.cluster().members[2].repository = Err("it runs Patroni".to_owned());
+    assert_eq!(passed(&case), ["dcs", "members", "pause", "failover", "timing", "restarts"]);
+    case.0.cluster = Err("timed out".to_owned());
+    assert_eq!(passed(&case), NONE);
+}
+
+#[test]
+fn the_successor_has_the_most_wal_and_then_the_highest_priority() {
+    let mut case = Case::healthy();
+    assert_eq!(case.message("failover"), "if a failed now, b or c would be promoted");
+    case.status(2).tags = Tags([("failover_priority".to_owned(), json!(5))].into_iter().collect());
+    assert_eq!(case.message("failover"), "if a failed now, c would be promoted");
+    case.status(2).position = Lsn::new(POSITION - (8 << 20));
+    assert_eq!(case.message("failover"), "if a failed now, b would be promoted");
+    case.diagnosed(1).facts.reads_dcs = false;
+    assert!(case.message("failover").contains("b cannot read the DCS; c is 8.0 MB behind the leader"));
+}
+
+#[test]
+fn synchronous_mode_needs_the_standbys_in_the_sync_key() {
+    let sync =
+        |quorum, standbys| versioned(SyncState { leader: Some("a".into()), quorum, standbys, ..SyncState::default() });
+    let mut case = Case::healthy();
+    case.cluster().settings.synchronous_mode = SynchronousMode::On;
+    case.cluster().keys.sync = sync(0, vec!["c".into()]);
+    case.status(2).position = Lsn::new(POSITION - (8 << 20));
+    assert_eq!(case.message("failover"), "if a failed now, c would be promoted");
+    case.cluster().settings.synchronous_mode = SynchronousMode::Quorum;
+    case.cluster().keys.sync = sync(1, vec!["b".into(), "c".into()]);
+    assert_eq!(case.message("failover"), "if a failed now, b would be promoted");
+    case.cluster().members[2].status = PeerResponse::Starting;
+    assert!(case.message("failover").ends_with("needs 2 of the standbys in /sync, and 1 can vote"));
+}
+
+#[test]
+fn the_dcs_must_survive_the_leaders_host() {
+    let down = |index: usize| findings(|case| case.0.dcs.nodes[index].problem = Some("refused".to_owned()));
+    assert_eq!(down(0), ["warning dcs-node-down"]);
+    assert_eq!(down(1), ["warning dcs-node-down", "warning failover-impossible"]);
+    let mut case = Case::healthy();
+    case.0.dcs.nodes = vec![DcsNode { address: "http://elsewhere:2379".to_owned(), ..DcsNode::default() }];
+    assert_eq!(case.findings(), ["warning dcs-not-redundant"]);
+    case.cluster().settings.failsafe_mode = FailsafeMode::All;
+    assert_eq!(case.findings(), ["note dcs-not-redundant"]);
+}
+
+#[test]
+fn etcds_alarms_and_faulty_releases_are_found() {
+    assert_eq!(findings(|case| case.0.dcs.alarms.push("NOSPACE".to_owned())), ["critical dcs-alarm"]);
+    let outdated = |node: &mut DcsNode| (node.version, node.fixed_in) = (Some("3.5.9".to_owned()), Some("3.5.13"));
+    assert_eq!(findings(|case| case.0.dcs.nodes.iter_mut().for_each(outdated)), ["warning etcd-outdated"]);
+}
+
+#[test]
+fn members_that_are_missing_cut_off_or_not_streaming_are_found() {
+    let retained = vec!["b".to_owned(), "d".to_owned()];
+    assert_eq!(findings(|case| case.cluster().keys.status.retain_slots = retained), ["warning member-absent"]);
+    assert_eq!(findings(|case| case.status(1).body = json!({})), ["warning not-streaming"]);
+    assert_eq!(findings(|case| case.cluster().keys.leader = None), ["critical no-leader", "unknown not-checked"]);
+    assert_eq!(findings(|case| case.diagnosed(1).facts.guard = Some("failed".to_owned())), ["warning guard-failed"]);
+    let mut case = Case::healthy();
+    case.diagnosed(1).facts.peers[2].postgres_error = Some("refused".to_owned());
+    assert_eq!(case.message("network"), "b cannot reach PostgreSQL of c: refused");
+}
+
+#[test]
+fn the_roles_must_match_the_leader_lock() {
+    let second_primary = findings(|case| case.status(1).in_recovery = false);
+    assert_eq!(second_primary, ["critical other-primary", "warning failover-impossible"]);
+    assert_eq!(findings(|case| case.status(0).in_recovery = true), ["critical leader-in-recovery"]);
+    assert_eq!(findings(|case| case.status(1).body["xlog"] = json!({"paused": true})), ["warning replay-paused"]);
+    assert_eq!(findings(|case| case.status(1).body["stuck"] = json!("no WAL")), ["warning not-streaming"]);
+}
+
+#[test]
+fn delay_is_not_taken_for_clock_skew() {
+    let mut case = Case::healthy();
+    let slow = case.diagnosed(1);
+    (slow.facts.received_at, slow.facts.sent_at, slow.answered_at) = (at(3), at(5), at(5));
+    assert_eq!(case.findings(), NONE);
+    let late = case.diagnosed(2);
+    (late.facts.received_at, late.facts.sent_at) = (at(-4), at(-4));
+    assert!(case.message("clocks").ends_with("is at least 4.0 s ahead of that of c"));
+}
+
+#[test]
+fn disks_and_certificates_have_two_thresholds() {
+    let disk = |used_bytes: u64| {
+        let space = Ok(Space { used_bytes, free_bytes: 100 - used_bytes });
+        findings(|case| case.host(1).volumes.push(Volume { path: "/data".to_owned(), space }))
+    };
+    assert_eq!([89, 90, 97].map(|used| disk(used).concat()), ["", "warning disk-space-low", "critical disk-space-low"]);
+    let certificate = |expires_at| {
+        let certificate = Certificate { setting: "raft.cert".to_owned(), file: "a.crt".to_owned(), expires_at };
+        findings(|case| case.host(1).certificates.push(certificate)).concat()
+    };
+    let expected =
+        ["", "warning certificate-expiring", "critical certificate-expiring", "critical certificate-expiring"];
+    assert_eq!([21, 20, 2, -1].map(|days| certificate(Ok(at(days * DAY)))), expected);
+    assert_eq!(certificate(Err("no such file".to_owned())), "warning certificate-unreadable");
+}
+
+#[test]
+fn archiving_is_judged_by_the_files_that_wait() {
+    let archiving = |failed: bool, waited: Option<i64>| {
+        findings(|case| {
+            case.server(0).failed_archive = failed.then(|| "000000010000000000000009".to_owned());
+            case.host(0).archive_backlog =
+                Ok(ArchiveBacklog { files: 1, oldest_at: waited.map(|seconds| at(-seconds)) });
+        })
+    };
+    assert_eq!(archiving(false, Some(10)), NONE);
+    assert_eq!(archiving(true, None), NONE);
+    assert_eq!(archiving(true, Some(10)), ["warning archiving-fails"]);
+    assert_eq!(archiving(false, Some(301)), ["critical archiving-fails"]);
+}
+
+#[test]
+fn the_newest_backup_of_this_cluster_counts() {
+    let with = |repositories: [Result<Repository, String>; 3]| {
+        findings(|case| {
+            case.cluster().members.iter_mut().zip(repositories).for_each(|(member, new)| member.repository = new)
+        })
+    };
+    let (ours, absent) = (|days| repository("7000000001", days), || Ok(Repository::NotConfigured));
+    assert_eq!(with([absent(), ours(Some(9)), ours(Some(2))]), NONE);
+    assert_eq!(with([absent(), ours(Some(3)), ours(Some(3))]), ["warning backup-too-old"]);
+    assert_eq!(with([absent(), absent(), ours(None)]), ["warning backup-too-old"]);
+    assert_eq!(with([absent(), absent(), absent()]), ["note backups-not-configured"]);
+    assert_eq!(with([absent(), absent(), repository("7000000002", Some(0))]), ["critical backup-repository-unusable"]);
+}
+
+#[test]
+fn the_slot_of_a_member_is_not_to_be_dropped() {
+    let mut case = Case::healthy();
+    let slot = |name: &str, lost| Slot { name: name.to_owned(), active: false, retained_bytes: 2 << 30, lost };
+    case.server(0).slots = vec![slot("b", false), slot("etl", true)];
+    assert_eq!(case.findings(), ["warning slot-retains-wal", "warning slot-lost"]);
+    let hints: Vec<_> = case.outcomes().into_iter().filter_map(|outcome| outcome.hint).collect();
+    assert!(hints[0] == "tamadactl why main b" && hints[1].contains("pg_drop_replication_slot('etl')"), "{hints:?}");
+    case.cluster().keys.status.retain_slots = vec!["etl".to_owned()];
+    assert!(!format!("{:?}", case.outcomes()).contains("pg_drop_replication_slot"));
+}
+
+#[test]
+fn the_manual_has_a_row_for_each_code() {
+    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operate/doctor.md")).unwrap();
+    for code in Code::ALL {
+        assert!(page.contains(&format!("| `{}` |", code.text())), "{} is missing", code.text());
+    }
+}

@@ -1,0 +1,171 @@
+//! The results of checks. Scripts rely on the codes, so a released code keeps its name and meaning. A state
+//! that `why` also reports has the same code there.
+
+use serde_json::{Value, json};
+
+/// The worst comes first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Status {
+    /// The cluster is down, or will be without action.
+    Critical,
+    Warning,
+    /// The check could not be made.
+    Unknown,
+    /// Worth knowing, and often intended.
+    Note,
+    /// The operator has accepted the finding with `--ignore`.
+    Ignored,
+    Ok,
+}
+
+impl Status {
+    pub fn text(self) -> &'static str {
+        match self {
+            Status::Critical => "critical",
+            Status::Warning => "warning",
+            Status::Unknown => "unknown",
+            Status::Note => "note",
+            Status::Ignored => "ignored",
+            Status::Ok => "ok",
+        }
+    }
+
+    /// The status of a cluster whose worst result has this one.
+    pub fn verdict(self) -> Status {
+        match self {
+            Status::Critical => Status::Critical,
+            Status::Warning | Status::Unknown => Status::Warning,
+            Status::Note | Status::Ignored | Status::Ok => Status::Ok,
+        }
+    }
+}
+
+macro_rules! codes {
+    ($($variant:ident = $text:literal,)*) => {
+        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+        pub enum Code {
+            $($variant,)*
+        }
+
+        impl Code {
+            pub const ALL: &[Code] = &[$(Code::$variant,)*];
+
+            pub fn text(self) -> &'static str {
+                match self {
+                    $(Code::$variant => $text,)*
+                }
+            }
+        }
+    };
+}
+
+codes! {
+    DcsUnreachable = "dcs-unreachable",
+    DcsNodeDown = "dcs-node-down",
+    DcsNotRedundant = "dcs-not-redundant",
+    DcsAlarm = "dcs-alarm",
+    EtcdOutdated = "etcd-outdated",
+    NoMembers = "no-members",
+    NoLeader = "no-leader",
+    MemberAbsent = "member-absent",
+    AgentUnreachable = "agent-unreachable",
+    PostgresNotRunning = "postgres-not-running",
+    NotStreaming = "not-streaming",
+    OtherPrimary = "other-primary",
+    LeaderInRecovery = "leader-in-recovery",
+    ReplayPaused = "replay-paused",
+    Pitr = "pitr",
+    Paused = "paused",
+    FailoverImpossible = "failover-impossible",
+    PeerUnreachable = "peer-unreachable",
+    DcsUnreachableFromMember = "dcs-unreachable-from-member",
+    ClockSkew = "clock-skew",
+    GuardFailed = "guard-failed",
+    NoFencing = "no-fencing",
+    WatchdogUnusable = "watchdog-unusable",
+    TimingAdjusted = "timing-adjusted",
+    RestartPending = "restart-pending",
+    SettingIgnored = "setting-ignored",
+    SettingNotApplied = "setting-not-applied",
+    ReplicaMethodMissing = "replica-method-missing",
+    ArchivingFails = "archiving-fails",
+    ArchivingOff = "archiving-off",
+    BackupsNotConfigured = "backups-not-configured",
+    BackupRepositoryUnusable = "backup-repository-unusable",
+    BackupTooOld = "backup-too-old",
+    SlotRetainsWal = "slot-retains-wal",
+    SlotLost = "slot-lost",
+    DiskSpaceLow = "disk-space-low",
+    CertificateExpiring = "certificate-expiring",
+    CertificateUnreadable = "certificate-unreadable",
+    RestApiOpen = "rest-api-open",
+    RaftPasswordWeak = "raft-password-weak",
+    NotChecked = "not-checked",
+}
+
+/// A finding, or the statement that a check has passed.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Outcome {
+    pub check: &'static str,
+    pub status: Status,
+    /// `None` for a check that has passed.
+    pub code: Option<Code>,
+    pub member: Option<String>,
+    pub message: String,
+    pub hint: Option<String>,
+}
+
+impl Outcome {
+    pub fn on(&mut self, member: &str) -> &mut Self {
+        self.member = Some(member.to_owned());
+        self
+    }
+
+    pub fn hint(&mut self, hint: impl Into<String>) {
+        self.hint = Some(hint.into());
+    }
+
+    pub fn to_json(&self) -> Value {
+        json!({
+            "check": self.check,
+            "status": self.status.text(),
+            "code": self.code.map(Code::text),
+            "member": self.member,
+            "message": self.message,
+            "hint": self.hint,
+        })
+    }
+}
+
+/// The findings of one check.
+pub struct Findings {
+    check: &'static str,
+    outcomes: Vec<Outcome>,
+}
+
+impl Findings {
+    pub fn new(check: &'static str) -> Self {
+        Self { check, outcomes: Vec::new() }
+    }
+
+    pub fn add(&mut self, status: Status, code: Code, message: impl Into<String>) -> &mut Outcome {
+        let (check, message) = (self.check, message.into());
+        self.outcomes.push_mut(Outcome { check, status, code: Some(code), member: None, message, hint: None })
+    }
+
+    pub fn not_checked(&mut self, reason: &str) {
+        self.add(Status::Unknown, Code::NotChecked, format!("not checked: {reason}"));
+    }
+
+    pub fn not_checked_on(&mut self, member: &str, reason: &str) {
+        self.add(Status::Unknown, Code::NotChecked, format!("not checked on {member}: {reason}")).on(member);
+    }
+
+    /// A check has passed only if it has no finding. A part that could not be checked is a finding.
+    pub fn or_passed(self, message: String) -> Vec<Outcome> {
+        if !self.outcomes.is_empty() {
+            return self.outcomes;
+        }
+        vec![Outcome { check: self.check, status: Status::Ok, code: None, member: None, message, hint: None }]
+    }
+}

@@ -1,0 +1,201 @@
+//! Gathers what the checks need. The DCS nodes and the members are queried concurrently, and no request is repeated, so
+//! any number of silent hosts delays the result by a few seconds only.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use hyper::Method;
+use serde_json::Value;
+use tamada_api::client::Response;
+use tamada_dcs::embedded::security;
+use tamada_dcs::etcd::survey::survey;
+use tamada_model::{Cluster, DcsConfig, Etcd3Config, Member, MemberName, PeerResponse, Settings, SystemId, Wall};
+use tamada_wire::backups::parse_catalog;
+use tamada_wire::diagnostics::{DIAGNOSTICS_PATH, Diagnostics};
+use tamada_wire::record::Json;
+use tamada_wire::rest::parse_peer_status;
+
+use crate::clock;
+use crate::context::{Context, Request};
+use crate::failure::Failure;
+use crate::store::NodeStatuses;
+
+const DCS_TIMEOUT: Duration = Duration::from_secs(4);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+/// A member waits up to 4 s for its peers, PostgreSQL and its disks.
+const DIAGNOSTICS_TIMEOUT: Duration = Duration::from_secs(6);
+/// The repository may be an object store far away. Only members that respond are asked for it.
+const BACKUPS_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub struct Observed {
+    pub scope: String,
+    pub dcs: DcsNodes,
+    /// Or why the DCS could not be read.
+    pub cluster: Result<ClusterFacts, String>,
+}
+
+#[derive(Default)]
+pub struct DcsNodes {
+    pub is_embedded: bool,
+    /// Whether `nodes` are exactly the voters. Otherwise they are the configured addresses.
+    pub lists_voters: bool,
+    pub nodes: Vec<DcsNode>,
+    pub alarms: Vec<String>,
+}
+
+#[derive(Default)]
+pub struct DcsNode {
+    pub address: String,
+    /// Why the node does not count towards the majority.
+    pub problem: Option<String>,
+    /// etcd's version.
+    pub version: Option<String>,
+    /// The release to upgrade to, if this one can revoke a live lease.
+    pub fixed_in: Option<&'static str>,
+}
+
+pub struct ClusterFacts {
+    pub keys: Cluster,
+    pub settings: Settings,
+    /// How members adjust `ttl`, `loop_wait` and `retry_timeout`.
+    pub adjustments: Vec<String>,
+    pub members: Vec<MemberFacts>,
+}
+
+pub struct MemberFacts {
+    pub name: MemberName,
+    pub key: Member,
+    /// The response to `GET /patroni`.
+    pub status: PeerResponse,
+    pub diagnostics: Result<Diagnosed, String>,
+    pub repository: Result<Repository, String>,
+}
+
+/// What a member finds in its pgBackRest repository.
+pub enum Repository {
+    NotConfigured,
+    /// The text quotes pgBackRest.
+    Unreadable(String),
+    Read {
+        stanza: String,
+        system_id: SystemId,
+        last_backup_age: Option<Duration>,
+    },
+}
+
+pub struct Diagnosed {
+    pub facts: Diagnostics,
+    /// This host's clock around the request.
+    pub requested_at: Wall,
+    pub answered_at: Wall,
+}
+
+pub async fn observe(ctx: &mut Context, scope: &str, group: Option<i64>) -> Result<Observed, Failure> {
+    let config = ctx.dcs_config()?;
+    let (dcs, cluster) = tokio::join!(dcs_nodes(&config), cluster(ctx, scope, group, config.name()));
+    Ok(Observed { scope: scope.to_owned(), dcs, cluster: cluster? })
+}
+
+async fn dcs_nodes(config: &DcsConfig) -> DcsNodes {
+    match config {
+        DcsConfig::Etcd3(etcd) => etcd_nodes(etcd).await,
+        DcsConfig::Raft(raft) => raft_nodes(&NodeStatuses::gather(raft.voters(), security(raft)).await, raft.voters()),
+    }
+}
+
+async fn etcd_nodes(config: &Etcd3Config) -> DcsNodes {
+    let survey = survey(config, DCS_TIMEOUT).await;
+    let mut dcs = DcsNodes { lists_voters: survey.lists_voters, ..DcsNodes::default() };
+    for (address, status) in survey.nodes {
+        dcs.nodes.push(match status {
+            Ok(status) => {
+                dcs.alarms.extend(status.alarms.iter().map(|alarm| format!("{address}: {}", alarm.trim())));
+                DcsNode { address, problem: None, version: Some(status.version), fixed_in: status.fixed_in }
+            }
+            Err(problem) => DcsNode { address, problem: Some(problem), ..DcsNode::default() },
+        });
+    }
+    dcs
+}
+
+fn raft_nodes(statuses: &NodeStatuses, configured: Vec<String>) -> DcsNodes {
+    let members = statuses.of_majority().map(|status| status.members.iter().filter(|member| member.voter));
+    let voters = members.map(|voters| voters.map(|voter| voter.address.clone()).collect());
+    let lists_voters = voters.is_some();
+    let node = |address: String| DcsNode { problem: statuses.problem_of(&address), address, ..DcsNode::default() };
+    let nodes = voters.unwrap_or(configured).into_iter().map(node).collect();
+    let mut alarms: Vec<String> = statuses.responses().flat_map(|status| status.warnings.clone()).collect();
+    alarms.sort();
+    alarms.dedup();
+    DcsNodes { is_embedded: true, lists_voters, nodes, alarms }
+}
+
+async fn cluster(
+    ctx: &mut Context,
+    scope: &str,
+    group: Option<i64>,
+    dcs: &str,
+) -> Result<Result<ClusterFacts, String>, Failure> {
+    let named = match ctx.read_once(scope, group, DCS_TIMEOUT).await? {
+        Ok(named) => named,
+        Err(error) => return Ok(Err(error)),
+    };
+    let (settings, adjustments) = tamada_config::dynamic::shared_settings(&named.config_in_force(), dcs);
+    let members = join_all(named.cluster.members.iter().map(|(name, key)| member(ctx, name, key))).await;
+    Ok(Ok(ClusterFacts { keys: named.cluster, settings, adjustments, members }))
+}
+
+async fn member(ctx: &Context, name: &MemberName, key: &Member) -> MemberFacts {
+    let (status, diagnostics) = match send(ctx, key, Method::GET, "/patroni", STATUS_TIMEOUT).await {
+        Ok(response) => (parse_peer_status(&response.body), diagnose(ctx, name, key).await),
+        Err(error) => (PeerResponse::Unreachable { error }, Err("its REST API does not respond".to_owned())),
+    };
+    let repository = match &diagnostics {
+        Ok(diagnosed) => repository(ctx, key, diagnosed.facts.sent_at).await,
+        Err(reason) => Err(reason.clone()),
+    };
+    MemberFacts { name: name.clone(), key: key.clone(), status, diagnostics, repository }
+}
+
+/// `now` is the member's own time.
+async fn repository(ctx: &Context, key: &Member, now: Wall) -> Result<Repository, String> {
+    let response = send(ctx, key, Method::GET, "/tamada/backups?archive=false", BACKUPS_TIMEOUT).await?;
+    let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+    match (response.status, parse_catalog(&body), body["error"].as_str()) {
+        (200, Some(catalog), _) => Ok(Repository::Read {
+            last_backup_age: catalog.backups.last().map(|backup| elapsed(backup.stop, now)),
+            system_id: catalog.system_id,
+            stanza: catalog.stanza,
+        }),
+        (409, _, _) => Ok(Repository::NotConfigured),
+        (502, _, Some(error)) => Ok(Repository::Unreadable(error.to_owned())),
+        (status, _, _) => Err(format!("its response (status {status}) holds no list of backups")),
+    }
+}
+
+/// Zero if `earlier` is not earlier.
+pub fn elapsed(earlier: Wall, later: Wall) -> Duration {
+    Duration::from_micros(later.micros().saturating_sub(earlier.micros()).try_into().unwrap_or(0))
+}
+
+/// `POST` also returns the restricted facts. A caller that may not write gets the rest with `GET`.
+async fn diagnose(ctx: &Context, name: &MemberName, key: &Member) -> Result<Diagnosed, String> {
+    let mut requested_at = clock::now();
+    let mut response = send(ctx, key, Method::POST, DIAGNOSTICS_PATH, DIAGNOSTICS_TIMEOUT).await?;
+    if matches!(response.status, 401 | 403) {
+        requested_at = clock::now();
+        response = send(ctx, key, Method::GET, DIAGNOSTICS_PATH, DIAGNOSTICS_TIMEOUT).await?;
+    }
+    let answered_at = clock::now();
+    let facts = serde_json::from_slice(&response.body).ok().and_then(|body| Diagnostics::from_json(&body));
+    match facts {
+        Some(facts) if facts.member == name.as_str() => Ok(Diagnosed { facts, requested_at, answered_at }),
+        Some(facts) => Err(format!("its api_url leads to the member {}", facts.member)),
+        None if response.status == 501 => Err("it runs Patroni or an older Tamada".to_owned()),
+        None => Err(format!("its response (status {}) holds no diagnostics", response.status)),
+    }
+}
+
+async fn send(ctx: &Context, key: &Member, method: Method, path: &str, timeout: Duration) -> Result<Response, String> {
+    ctx.call(key, Request { method, path, body: None, timeout }).await.map_err(|error| error.to_string())
+}

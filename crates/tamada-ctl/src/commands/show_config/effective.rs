@@ -1,0 +1,91 @@
+//! `show-config --effective`: prints the settings that one member's agent runs with, and where each comes from.
+
+use std::time::Duration;
+
+use hyper::Method;
+use serde_json::Value;
+use tamada_config::yaml;
+use tamada_model::MemberName;
+use tamada_wire::diagnostics::{SETTINGS_PATH, Setting, Settings};
+use tamada_wire::json;
+use tamada_wire::record::Json;
+
+use crate::cli::{Args, EFFECTIVE};
+use crate::context::{Context, Request};
+use crate::failure::Failure;
+use crate::format::{EmptyCells, Format, Sheet};
+use crate::members::NamedCluster;
+use crate::selection::join_names;
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+pub async fn show(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Result<(), Failure> {
+    let settings = fetch(ctx, named, args.text(EFFECTIVE).map(MemberName::new)).await?;
+    match Format::from_args(args) {
+        Format::Json => ctx.console.print(json::spaced(&settings.to_json())),
+        Format::Yaml => ctx.console.print(yaml::dump(&settings.to_json())),
+        Format::Tsv => {
+            sheet(&settings).print(&mut ctx.console, Format::Tsv);
+            settings.ignored.iter().for_each(|line| ctx.console.warn(line));
+        }
+        Format::Pretty | Format::Topology => ctx.console.print(text(&settings)),
+    }
+    Ok(())
+}
+
+async fn fetch(ctx: &Context, named: &NamedCluster, wanted: Option<MemberName>) -> Result<Settings, Failure> {
+    let (scope, cluster) = (&named.scope, &named.cluster);
+    let members = match join_names(&cluster.members.keys().cloned().collect::<Vec<_>>()) {
+        names if names.is_empty() => "it has no members".to_owned(),
+        names => format!("its members are {names}"),
+    };
+    let name = wanted.or_else(|| cluster.leader_name().cloned()).ok_or_else(|| {
+        Failure::Command(format!("Cluster {scope} has no leader, so name a member after --effective; {members}"))
+    })?;
+    let member = cluster.member(&name);
+    let member = member.ok_or_else(|| Failure::Command(format!("Cluster {scope} has no member {name}; {members}")))?;
+    let request = Request { method: Method::POST, path: SETTINGS_PATH, body: None, timeout: TIMEOUT };
+    let response = ctx.call(member, request).await;
+    let response = response.map_err(|error| Failure::Command(format!("{name} does not respond: {error}")))?;
+    let settings = serde_json::from_slice(&response.body).ok().and_then(|body| Settings::from_json(&body));
+    settings.ok_or_else(|| {
+        Failure::Command(match response.status {
+            401 | 403 => format!(
+                "{name} refused the request ({}); it needs the same credentials and address as a restart",
+                response.text().trim()
+            ),
+            501 => format!("{name} runs Patroni or an older Tamada, which cannot report its settings"),
+            status => format!("The response of {name} (status {status}) holds no settings"),
+        })
+    })
+}
+
+/// A string is printed without quotes, unless it is empty or would break the line.
+fn value_text(value: &Value) -> String {
+    match value.as_str() {
+        Some(text) if !text.is_empty() && !text.contains(char::is_control) => text.to_owned(),
+        Some(_) | None => json::spaced(value),
+    }
+}
+
+/// Lines, and not a table, because one long value would widen every row.
+fn text(settings: &Settings) -> String {
+    let line = |Setting { key, value, layer, source, note }: &Setting| {
+        let source = source.as_ref().map(|source| format!(" {source}")).unwrap_or_default();
+        let note = note.as_ref().map(|note| format!("; {note}")).unwrap_or_default();
+        format!("{:64}  # {layer}{source}{note}", format!("{key} = {}", value_text(value)))
+    };
+    let mut lines = vec![format!("# The settings of {}", settings.member)];
+    lines.extend(settings.settings.iter().map(line));
+    lines.extend(settings.ignored.iter().map(|line| format!("# Not in force: {line}")));
+    lines.join("\n")
+}
+
+fn sheet(settings: &Settings) -> Sheet {
+    let row = |Setting { key, value, layer, source, note }: &Setting| {
+        let [source, note] = [source, note].map(|text| text.clone().unwrap_or_default());
+        [key.clone(), value_text(value), layer.clone(), source, note].map(Value::from).into()
+    };
+    let columns = vec!["key", "value", "layer", "source", "note"];
+    Sheet { title: None, columns, rows: settings.settings.iter().map(row).collect(), empty: EmptyCells::Kept }
+}

@@ -1,0 +1,27 @@
+//! When the certificates in a file expire.
+
+use std::path::Path;
+
+use openssl::asn1::Asn1Time;
+use openssl::x509::X509;
+use tamada_model::Wall;
+
+use super::error::{LoadError, reason};
+
+/// The end of validity of each certificate in a PEM file; at least one. Reads the file, and so may block.
+pub fn expiry_times(file: &Path) -> Result<Vec<Wall>, LoadError> {
+    let unusable = |reason: String| LoadError::file("certificate file", file, reason);
+    let pem = std::fs::read(file).map_err(|error| unusable(error.to_string()))?;
+    #[cfg(lazy_openssl)]
+    super::library::load()?;
+    let certificates = X509::stack_from_pem(&pem).map_err(|stack| unusable(reason(&stack)))?;
+    if certificates.is_empty() {
+        return Err(unusable("it holds no certificate".to_owned()));
+    }
+    let epoch = Asn1Time::from_unix(0)?;
+    let expiry = |certificate: &X509| {
+        let since = epoch.diff(certificate.not_after())?;
+        Ok(Wall::from_micros((i64::from(since.days) * 86_400 + i64::from(since.secs)) * 1_000_000))
+    };
+    certificates.iter().map(expiry).collect()
+}

@@ -1,0 +1,66 @@
+//! Facts about archiving, slots and TLS files that only `tamadactl doctor` needs. They are read on request, on a
+//! connection of their own, so they cannot delay a probe.
+
+use std::path::PathBuf;
+
+use crate::client::Client;
+use crate::connect::StatementTimeout;
+use crate::{PgError, Postgres};
+
+const SERVER: &str = "SELECT current_setting('archive_mode') = 'always' \
+        OR current_setting('archive_mode') = 'on' AND NOT pg_is_in_recovery(), \
+    CASE WHEN last_failed_time > coalesce(last_archived_time, '-infinity') THEN last_failed_wal END, \
+    pg_size_bytes(current_setting('max_wal_size')) FROM pg_catalog.pg_stat_archiver";
+
+/// `wal_status` exists from PostgreSQL 13.
+const SLOTS: &str = "SELECT slot_name, active, \
+    pg_wal_lsn_diff(CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END, \
+        restart_lsn), \
+    to_json(slot) ->> 'wal_status' = 'lost' FROM pg_catalog.pg_replication_slots AS slot ORDER BY 1";
+
+const TLS_FILES: &str = "SELECT name, setting FROM pg_catalog.pg_settings \
+    WHERE name IN ('ssl_cert_file', 'ssl_ca_file') AND setting <> '' AND current_setting('ssl')::boolean";
+
+pub struct Upkeep {
+    /// Whether `archive_mode` makes this server archive WAL in its present role.
+    pub archives: bool,
+    /// The WAL file of the last attempt to archive, if that attempt failed.
+    pub failed_archive: Option<String>,
+    pub max_wal_bytes: u64,
+    pub slots: Vec<SlotUsage>,
+    /// The certificate files in use, by parameter.
+    pub tls_files: Vec<(String, PathBuf)>,
+}
+
+pub struct SlotUsage {
+    pub name: String,
+    pub active: bool,
+    pub retained_bytes: u64,
+    pub lost: bool,
+}
+
+impl Postgres {
+    pub async fn upkeep(&self) -> Result<Upkeep, PgError> {
+        let mut client = self.connect_locally("diagnostics", StatementTimeout::Short).await?;
+        let server = client.query_row(SERVER).await?;
+        let tls_files = client.query(TLS_FILES).await?.concat();
+        Ok(Upkeep {
+            archives: server.boolean(0),
+            failed_archive: server.get(1).map(str::to_owned),
+            max_wal_bytes: server.number(2).unwrap_or_default(),
+            slots: slots(&mut client).await?,
+            tls_files: tls_files.iter().map(|row| (row.text(0), self.data_dir().join(row.text(1)))).collect(),
+        })
+    }
+}
+
+async fn slots(client: &mut Client) -> Result<Vec<SlotUsage>, PgError> {
+    let slots = client.query(SLOTS).await?.into_iter().flatten().map(|row| SlotUsage {
+        name: row.text(0),
+        active: row.boolean(1),
+        // A slot without a position, or ahead of a standby's replay, retains nothing.
+        retained_bytes: row.number(2).unwrap_or(0),
+        lost: row.boolean(3),
+    });
+    Ok(slots.collect())
+}

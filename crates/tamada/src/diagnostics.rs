@@ -1,0 +1,141 @@
+//! Collects the facts for `tamadactl doctor` and `show-config --effective`.
+//!
+//! This runs on the REST thread, and shares no connection or thread with the HA cycle. Any client may request the
+//! diagnostics, so one collection runs at a time, and requests that arrive meanwhile share its result.
+
+mod exposure;
+mod host;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tamada_api::client::Client;
+use tamada_api::server::Inquiry;
+use tamada_clock as clock;
+use tamada_config::Layers;
+use tamada_model::{DcsConfig, Member, MemberName, Mono, Report};
+use tamada_postgres::{Postgres, Upkeep};
+use tamada_wire::diagnostics::{Diagnostics, Peer, Server, Setting, Settings, Slot};
+use tamada_wire::record::Json;
+use tokio::net::TcpStream;
+use tokio::sync::{Mutex, watch};
+use tokio::time::timeout;
+
+/// For each other member, and for PostgreSQL. With the timeout of the host's files, a response takes at most 4 s.
+const TIMEOUT: Duration = Duration::from_secs(2);
+const TIMED_OUT: &str = "no response within 2 s";
+/// A result is reused for this long, so that a loop of requests cannot keep PostgreSQL and the other members busy.
+const REUSE: Duration = Duration::from_secs(1);
+
+pub struct Collector {
+    postgres: Postgres,
+    client: Client,
+    layers: watch::Receiver<Arc<Layers>>,
+    host: host::Inspector,
+    /// The last collection, and when it ended.
+    last: Mutex<Option<(Mono, Diagnostics)>>,
+}
+
+impl Collector {
+    pub fn new(postgres: Postgres, client: Client, layers: watch::Receiver<Arc<Layers>>) -> Self {
+        Self { postgres, client, layers, host: host::Inspector::default(), last: Mutex::default() }
+    }
+
+    pub async fn answer(&self, inquiry: Inquiry, report: &Report) -> serde_json::Value {
+        let layers = self.layers.borrow().clone();
+        let received = clock::now();
+        let restricted = match inquiry {
+            Inquiry::Settings => return settings(&layers, report).to_json(),
+            Inquiry::Diagnostics => None,
+            Inquiry::FullDiagnostics => Some(exposure::restricted(&layers, report)),
+        };
+        let mut last = self.last.lock().await;
+        let mut collected = match last.as_ref().filter(|(ended, _)| *ended + REUSE > received.mono) {
+            Some((_, collected)) => collected.clone(),
+            None => {
+                let collected = self.collect(&layers, report).await;
+                *last = Some((clock::now().mono, collected.clone()));
+                collected
+            }
+        };
+        if let (Inquiry::Diagnostics, Ok(host)) = (inquiry, &mut collected.host) {
+            exposure::hide_paths(host);
+        }
+        Diagnostics { received_at: received.wall, sent_at: clock::now().wall, restricted, ..collected }.to_json()
+    }
+
+    async fn collect(&self, layers: &Arc<Layers>, report: &Report) -> Diagnostics {
+        let now = clock::now();
+        let members = report.cluster.iter().flat_map(|cluster| &cluster.members);
+        let peers = members.filter(|(name, _)| **name != report.name).map(|(name, member)| self.reach(name, member));
+        let local = async {
+            let upkeep = match timeout(TIMEOUT, self.postgres.upkeep()).await {
+                Ok(result) => result.map_err(|error| error.to_string()),
+                Err(_) => Err(TIMED_OUT.to_owned()),
+            };
+            let tls_files = upkeep.as_ref().map(|upkeep| upkeep.tls_files.clone()).unwrap_or_default();
+            (upkeep.map(server), self.host.inspect(layers.clone(), tls_files).await)
+        };
+        let (peers, (server, host)) = tokio::join!(join_all(peers), local);
+        let unapplied = report.postgres.iter().flat_map(|facts| &facts.pending_configuration);
+        Diagnostics {
+            member: report.name.to_string(),
+            received_at: now.wall,
+            sent_at: now.wall,
+            reads_dcs: report.is_fresh(now.mono),
+            voter: match &layers.checked.dcs {
+                DcsConfig::Raft(raft) => raft.voter.as_ref().map(|voter| voter.self_addr.clone()),
+                DcsConfig::Etcd3(_) => None,
+            },
+            peers,
+            guard: report.guard.map(|guard| guard.text().to_owned()),
+            unapplied: unapplied.map(|(name, reason)| format!("{name}: {reason}")).collect(),
+            server,
+            host,
+            restricted: None,
+        }
+    }
+
+    /// Connects as this member would in a leader race, and as a replica of that member would.
+    async fn reach(&self, name: &MemberName, member: &Member) -> Peer {
+        let rest = async {
+            match &member.api_url {
+                Some(url) => self.client.get(url, TIMEOUT).await.err().map(|error| error.to_string()),
+                None => Some("it publishes no api_url".to_owned()),
+            }
+        };
+        let postgres = async {
+            let address = member.address().filter(|_| member.is_running())?;
+            match timeout(TIMEOUT, TcpStream::connect(address)).await {
+                Ok(connected) => connected.err().map(|error| error.to_string()),
+                Err(_) => Some(TIMED_OUT.to_owned()),
+            }
+        };
+        let (rest_error, postgres_error) = tokio::join!(rest, postgres);
+        Peer { member: name.to_string(), rest_error, postgres_error }
+    }
+}
+
+fn server(Upkeep { archives, failed_archive, max_wal_bytes, slots, .. }: Upkeep) -> Server {
+    let slots = slots.into_iter().map(|slot| Slot {
+        name: slot.name,
+        active: slot.active,
+        retained_bytes: slot.retained_bytes,
+        lost: slot.lost,
+    });
+    Server { archives, failed_archive, max_wal_bytes, slots: slots.collect() }
+}
+
+fn settings(layers: &Layers, report: &Report) -> Settings {
+    let settings = layers.settings().into_iter().map(|setting| Setting {
+        layer: setting.origin.layer().to_owned(),
+        source: setting.origin.source(),
+        key: setting.key,
+        value: setting.value,
+        note: setting.note,
+    });
+    let mut ignored = layers.ignored(exposure::stored_config(report));
+    ignored.extend(layers.outdated_bootstrap());
+    Settings { member: report.name.to_string(), settings: settings.collect(), ignored }
+}

@@ -1,0 +1,94 @@
+//! The diagnostics that would help an attacker. They describe a secret, and never contain one.
+
+use std::collections::BTreeSet;
+
+use tamada_config::Layers;
+use tamada_model::{DcsConfig, Document, RaftConfig, Report, RestApiConfig, VerifyClient};
+use tamada_wire::diagnostics::{Host, Restricted};
+
+/// Without TLS, a recorded handshake lets an attacker test passwords offline.
+const MIN_PASSWORD_LENGTH: usize = 16;
+const MIN_DISTINCT_CHARACTERS: usize = 6;
+const PASSWORDS_IN_THE_MANUAL: [&str; 2] = ["replace this secret", "a-long-random-string"];
+
+pub fn restricted(layers: &Layers, report: &Report) -> Restricted {
+    Restricted {
+        rest_is_open: is_open(&layers.checked.restapi),
+        raft_weakness: match &layers.checked.dcs {
+            DcsConfig::Raft(raft) => weakness(raft),
+            DcsConfig::Etcd3(_) => None,
+        },
+        ignored_settings: layers.ignored(stored_config(report)),
+    }
+}
+
+/// Removes the host's paths, and the errors that quote them, for a caller that may not write.
+pub fn hide_paths(host: &mut Host) {
+    let hidden = || "(path hidden)".to_owned();
+    host.volumes.iter_mut().for_each(|volume| volume.path = hidden());
+    host.watchdog.iter_mut().for_each(|watchdog| watchdog.device = hidden());
+    for certificate in &mut host.certificates {
+        certificate.file = hidden();
+        if let Err(error) = &mut certificate.expires_at {
+            *error = "the file cannot be loaded".to_owned();
+        }
+    }
+}
+
+/// `/config` as written, with its invalid values.
+pub fn stored_config(report: &Report) -> Option<&Document> {
+    Some(&*report.cluster.as_ref()?.config.as_ref()?.value)
+}
+
+fn is_open(restapi: &RestApiConfig) -> bool {
+    let needs_certificate = restapi.tls.cert.is_some() && restapi.verify_client != VerifyClient::None;
+    let has_allowlist = !restapi.allowlist.is_empty() || restapi.allowlist_include_members;
+    let is_everywhere = |entry: &String| entry.trim().ends_with("/0") || entry.trim().ends_with("/0.0.0.0");
+    let checks_address = has_allowlist && !restapi.allowlist.iter().any(is_everywhere);
+    restapi.authentication.is_none() && !needs_certificate && !checks_address
+}
+
+/// With `cacert`, every client needs a certificate, so the password does not matter.
+fn weakness(raft: &RaftConfig) -> Option<String> {
+    if raft.tls.ca.is_some() {
+        return None;
+    }
+    let Some(password) = raft.password.as_ref().map(|password| password.expose()) else {
+        return Some("neither raft.password nor raft.cacert is set".to_owned());
+    };
+    if password.chars().count() < MIN_PASSWORD_LENGTH {
+        Some(format!("raft.password is shorter than {MIN_PASSWORD_LENGTH} characters"))
+    } else if password.chars().collect::<BTreeSet<_>>().len() < MIN_DISTINCT_CHARACTERS {
+        Some(format!("raft.password has fewer than {MIN_DISTINCT_CHARACTERS} different characters"))
+    } else {
+        PASSWORDS_IN_THE_MANUAL.contains(&password).then(|| "raft.password is the manual's example".to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tamada_model::{Secret, TlsFiles};
+
+    use super::*;
+
+    #[test]
+    fn guessable_raft_passwords_are_weak() {
+        let with = |password: &str| RaftConfig { password: Some(Secret::new(password)), ..RaftConfig::default() };
+        for weak in [RaftConfig::default(), with("Xq3-91kd"), with(&"ab".repeat(20)), with("replace this secret")] {
+            assert!(weakness(&weak).is_some());
+            let tls = TlsFiles { ca: Some("ca.crt".into()), ..TlsFiles::default() };
+            assert_eq!(weakness(&RaftConfig { tls, ..weak }), None);
+        }
+        assert_eq!(weakness(&with("0f9c2d71b6e84a35")), None);
+    }
+
+    #[test]
+    fn verify_client_protects_only_with_tls() {
+        let mut restapi = RestApiConfig { verify_client: VerifyClient::Optional, ..RestApiConfig::default() };
+        assert!(is_open(&restapi));
+        restapi.tls.cert = Some("member.crt".into());
+        assert!(!is_open(&restapi));
+        assert!(is_open(&RestApiConfig { allowlist: vec!["0.0.0.0/0".into()], ..RestApiConfig::default() }));
+        assert!(!is_open(&RestApiConfig { allowlist_include_members: true, ..RestApiConfig::default() }));
+    }
+}

@@ -1,0 +1,139 @@
+//! The diagnostics that come from the host's file systems: free space, certificates, the watchdog device and the WAL
+//! that waits to be archived.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustix::fs::Access;
+use tamada_config::{CheckedConfig, Layers};
+use tamada_model::{DcsConfig, PostgresConfig, Wall, WatchdogConfig, WatchdogMode};
+use tamada_net::tls::expiry_times;
+use tamada_wire::diagnostics::{ArchiveBacklog, Certificate, Host, Space, Volume, Watchdog};
+use tokio::sync::Mutex;
+
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A volume that hangs keeps the thread that reads it, so there is only one such thread.
+#[derive(Default)]
+pub struct Inspector(Arc<Mutex<()>>);
+
+impl Inspector {
+    /// `postgres_files` are PostgreSQL's certificate files, by parameter.
+    pub async fn inspect(&self, layers: Arc<Layers>, postgres_files: Vec<(String, PathBuf)>) -> Result<Host, String> {
+        let inspect = async {
+            let turn = self.0.clone().lock_owned().await;
+            let read = tokio::task::spawn_blocking(move || {
+                let _turn = turn;
+                let config = &layers.checked;
+                Host {
+                    volumes: volumes(config),
+                    certificates: certificates(config, postgres_files),
+                    watchdog: watchdog(&config.watchdog),
+                    methods_without_program: methods_without_program(&config.postgres),
+                    archive_backlog: archive_backlog(&config.postgres.data_dir).map_err(|error| error.to_string()),
+                }
+            });
+            read.await.map_err(|error| error.to_string())
+        };
+        let timed_out = |_| Err(format!("a file system did not respond within {} s", TIMEOUT.as_secs()));
+        tokio::time::timeout(TIMEOUT, inspect).await.unwrap_or_else(timed_out)
+    }
+}
+
+/// One entry for each file system that holds the data, the WAL, a tablespace or the voter's store.
+fn volumes(config: &CheckedConfig) -> Vec<Volume> {
+    let data_dir = &config.postgres.data_dir;
+    let mut paths = vec![data_dir.clone(), data_dir.join("pg_wal")];
+    paths.extend(fs::read_dir(data_dir.join("pg_tblspc")).into_iter().flatten().flatten().map(|entry| entry.path()));
+    if let DcsConfig::Raft(raft) = &config.dcs {
+        paths.extend(raft.voter.as_ref().map(|voter| voter.data_dir.clone()));
+    }
+    let (mut devices, mut volumes) = (Vec::new(), Vec::new());
+    // A directory that does not exist yet will be on the file system of its nearest parent.
+    for path in paths.iter().map(|path| path.ancestors().find(|path| path.exists()).unwrap_or(path)) {
+        let device = fs::metadata(path).ok().map(|metadata| metadata.dev());
+        if device.is_some() && devices.contains(&device) {
+            continue;
+        }
+        devices.push(device);
+        let space = rustix::fs::statvfs(path).map_err(|error| error.to_string()).map(|status| Space {
+            used_bytes: status.f_blocks.saturating_sub(status.f_bfree).saturating_mul(status.f_frsize),
+            free_bytes: status.f_bavail.saturating_mul(status.f_frsize),
+        });
+        volumes.push(Volume { path: path.display().to_string(), space });
+    }
+    volumes
+}
+
+fn certificates(config: &CheckedConfig, postgres_files: Vec<(String, PathBuf)>) -> Vec<Certificate> {
+    let (dcs_keys, dcs_files) = match &config.dcs {
+        DcsConfig::Etcd3(etcd) => (["etcd3.cert", "etcd3.cacert"], &etcd.tls),
+        DcsConfig::Raft(raft) => (["raft.cert", "raft.cacert"], &raft.tls),
+    };
+    let sections = [
+        (["restapi.certfile", "restapi.cafile"], &config.restapi.tls),
+        (["ctl.certfile", "ctl.cacert"], &config.ctl.tls),
+        (dcs_keys, dcs_files),
+    ];
+    let own = sections.into_iter().flat_map(|([cert, ca], files)| [(cert, &files.cert, false), (ca, &files.ca, true)]);
+    let own = own.filter_map(|(setting, file, is_ca)| Some((setting, file.as_ref()?, is_ca)));
+    let of_postgres = postgres_files.iter().map(|(name, file)| (name.as_str(), file, name == "ssl_ca_file"));
+    let mut certificates: Vec<Certificate> = Vec::new();
+    for (setting, path, is_ca) in own.chain(of_postgres) {
+        let file = path.display().to_string();
+        if certificates.iter().any(|known| known.file == file) {
+            continue;
+        }
+        // A chain needs all of its certificates. A CA file may keep expired roots beside their successors.
+        let deciding = if is_ca { Ord::max } else { Ord::min };
+        let times = expiry_times(path).map_err(|error| error.to_string());
+        let expires_at = times.map(|times| times.into_iter().reduce(deciding).unwrap_or_default());
+        certificates.push(Certificate { setting: setting.to_owned(), file, expires_at });
+    }
+    certificates
+}
+
+/// Opening the device would start its timer, so only the permission is checked.
+fn watchdog(config: &WatchdogConfig) -> Option<Watchdog> {
+    (config.mode != WatchdogMode::Off).then(|| Watchdog {
+        device: config.device.display().to_string(),
+        required: config.mode == WatchdogMode::Required,
+        problem: rustix::fs::access(&config.device, Access::WRITE_OK).err().map(|error| error.to_string()),
+    })
+}
+
+fn methods_without_program(config: &PostgresConfig) -> Vec<String> {
+    let is_executable = |path: &Path| path.is_file() && rustix::fs::access(path, Access::EXEC_OK).is_ok();
+    let search_path = std::env::var_os("PATH").unwrap_or_default();
+    let is_found = |program: &str| match program.contains('/') {
+        true => is_executable(Path::new(program)),
+        false => std::env::split_paths(&search_path).any(|directory| is_executable(&directory.join(program))),
+    };
+    let lacking = config.methods.iter().filter(|(name, section)| {
+        // The default command is the method's name.
+        let command = section.get("command").and_then(|command| command.as_str()).unwrap_or(name);
+        !tamada_postgres::split_command(command).is_some_and(|words| words.first().is_some_and(|word| is_found(word)))
+    });
+    lacking.map(|(name, _)| name.clone()).collect()
+}
+
+/// `pg_stat_archiver` does not count a command that was killed or not found, but the `.ready` files show every failure.
+fn archive_backlog(data_dir: &Path) -> io::Result<ArchiveBacklog> {
+    let mut backlog = ArchiveBacklog { files: 0, oldest_at: None };
+    for entry in fs::read_dir(data_dir.join("pg_wal/archive_status"))? {
+        let path = entry?.path();
+        // The archiver may have renamed the file since.
+        if path.extension().is_some_and(|extension| extension == "ready")
+            && let Ok(metadata) = fs::metadata(&path)
+        {
+            let ready_at = Wall::from_micros(metadata.mtime().saturating_mul(1_000_000));
+            backlog.files += 1;
+            backlog.oldest_at = Some(backlog.oldest_at.map_or(ready_at, |oldest| oldest.min(ready_at)));
+        }
+    }
+    Ok(backlog)
+}
