@@ -88,8 +88,9 @@ impl Client {
         if call.body.is_some() {
             headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         }
-        // GET endpoints need no authentication, so the password is not sent to them.
-        if let Some(value) = authentication.filter(|_| call.method != Method::GET).and_then(|auth| basic(&auth)) {
+        // The password is sent only where it is needed: to writes, and to the listing of the WAL archive.
+        let needs_password = call.method != Method::GET || call.url.ends_with("/tamada/backups");
+        if let Some(value) = authentication.filter(|_| needs_password).and_then(|auth| basic(&auth)) {
             headers.insert(AUTHORIZATION, value);
         }
         let body = call.body.unwrap_or_default().into();

@@ -12,7 +12,7 @@ use serde_json::Value;
 use tamada_model::{Catalog, CatalogDepth, CatalogError, PgBackRestConfig};
 use tamada_net::clock::Deadline;
 
-use crate::process::child;
+use crate::process::{child, pasteable};
 use crate::{PgError, Postgres};
 
 /// An object store may need this long to list a large archive.
@@ -23,8 +23,12 @@ impl Postgres {
     pub async fn backup_catalog(&self, depth: CatalogDepth) -> Result<Catalog, CatalogError> {
         let config = self.config().pgbackrest.clone().ok_or(CatalogError::NotConfigured)?;
         let deadline = Deadline::after(TIMEOUT);
+        let lock = match depth {
+            CatalogDepth::BackupsOnly => &self.0.listing_backups,
+            CatalogDepth::WithArchive => &self.0.reading_archive,
+        };
         let read = async {
-            let _turn = tokio::time::timeout(TIMEOUT, self.0.reading_repository.lock()).await;
+            let _turn = tokio::time::timeout(TIMEOUT, lock.lock()).await;
             self.read_catalog(Repository { config, deadline }, depth).await
         };
         read.await.map_err(|error| match error {
@@ -88,6 +92,7 @@ impl Repository {
     }
 }
 
+/// A message of pgBackRest on one line, with secrets masked.
 fn one_line(text: &str) -> String {
-    text.split_whitespace().collect::<Vec<_>>().join(" ")
+    pasteable::mask(&text.split_whitespace().collect::<Vec<_>>().join(" "))
 }

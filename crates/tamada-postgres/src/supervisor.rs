@@ -50,8 +50,10 @@ pub(crate) struct Inner {
     pub heartbeat: Mutex<Option<(i32, Client)>>,
     /// Held during the monitoring query, so that a health check and the HA cycle take turns on the kept connection.
     pub monitoring: tokio::sync::Mutex<()>,
-    /// Held while the pgBackRest repository is read.
-    pub reading_repository: tokio::sync::Mutex<()>,
+    /// Held while pgBackRest lists only the backups, which any REST client may ask for.
+    pub listing_backups: tokio::sync::Mutex<()>,
+    /// Held while pgBackRest reads the WAL archive too.
+    pub reading_archive: tokio::sync::Mutex<()>,
     /// The number of running jobs. While there is one, probes do not change the role or state.
     pub jobs: Arc<AtomicUsize>,
     config: RwLock<Arc<PostgresConfig>>,
@@ -249,7 +251,8 @@ impl Postgres {
             postmaster: watch::Sender::new(None),
             heartbeat: Mutex::new(None),
             monitoring: tokio::sync::Mutex::new(()),
-            reading_repository: tokio::sync::Mutex::new(()),
+            listing_backups: tokio::sync::Mutex::new(()),
+            reading_archive: tokio::sync::Mutex::new(()),
             jobs: Arc::default(),
             config: RwLock::new(Arc::new(config)),
             senders: watch::Sender::new(Vec::new()),

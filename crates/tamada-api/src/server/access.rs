@@ -1,4 +1,5 @@
-//! Access control for write endpoints: allowlist, client certificate, password. Read endpoints are open to all.
+//! Access control for write endpoints: allowlist, client certificate, password. Read endpoints are open to all,
+//! except for the listing of the WAL archive.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -38,6 +39,26 @@ pub(super) async fn check(
     change: Write,
 ) -> Result<(), ApiResponse> {
     let checks_address = if change == Write::Failsafe { policy.lists_addresses() } else { policy.has_allowlist() };
+    check_client(policy, report, peer, headers, checks_address).await
+}
+
+/// The same for a read that is as costly as a write.
+pub(super) async fn check_costly_read(
+    policy: &Policy,
+    report: &Report,
+    peer: Peer,
+    headers: &HeaderMap,
+) -> Result<(), ApiResponse> {
+    check_client(policy, report, peer, headers, policy.has_allowlist()).await
+}
+
+async fn check_client(
+    policy: &Policy,
+    report: &Report,
+    peer: Peer,
+    headers: &HeaderMap,
+    checks_address: bool,
+) -> Result<(), ApiResponse> {
     if checks_address && !policy.allows(peer.address.ip()) && !is_member(policy, report, peer.address.ip()).await {
         return Err(ApiResponse::text(StatusCode::FORBIDDEN, "Access is denied"));
     }

@@ -1,20 +1,28 @@
 //! `GET /tamada/backups`: the contents of the pgBackRest repository.
 
-use hyper::StatusCode;
+use hyper::{HeaderMap, StatusCode};
 use serde_json::json;
 use tamada_model::{CatalogDepth, CatalogError};
 use tamada_wire::backups::catalog_json;
 
 use super::query::Query;
 use super::response::ApiResponse;
-use super::{AgentHandle, Server};
+use super::{AgentHandle, Server, access};
 
 impl<D: AgentHandle> Server<D> {
-    pub(super) async fn backups(&self, query: &Query) -> ApiResponse {
+    /// Reading the archive downloads WAL, and a point-in-time recovery waits for its turn to do that. So it is subject
+    /// to access control.
+    pub(super) async fn backups(&self, peer: access::Peer, query: Query, headers: &HeaderMap) -> ApiResponse {
         let depth = match query.get("archive") {
             Some("false") => CatalogDepth::BackupsOnly,
             Some(_) | None => CatalogDepth::WithArchive,
         };
+        if depth == CatalogDepth::WithArchive {
+            let (policy, report) = (self.policy(), self.agent.report());
+            if let Err(refusal) = access::check_costly_read(&policy, &report, peer, headers).await {
+                return refusal;
+            }
+        }
         let (status, body) = match self.agent.backups(depth).await {
             Ok(catalog) => (StatusCode::OK, catalog_json(&catalog)),
             Err(error @ CatalogError::NotConfigured) => (StatusCode::CONFLICT, json!({"error": error.to_string()})),

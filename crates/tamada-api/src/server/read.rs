@@ -36,7 +36,7 @@ impl<D: AgentHandle> Server<D> {
                 self.refresher.refresh(&self.agent, Freshness::of_health_check).await;
                 ApiResponse::StatusOnly(self.health(&request).0)
             }
-            Route::Backups => self.backups(&Query::parse(request.uri().query())).await,
+            Route::Backups => self.backups(peer, Query::parse(request.uri().query()), request.headers()).await,
             Route::Unsupported => ApiResponse::ErrorPage(StatusCode::NOT_IMPLEMENTED),
             Route::Write(endpoint) => {
                 let report = self.agent.report();

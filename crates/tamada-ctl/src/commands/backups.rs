@@ -80,6 +80,9 @@ pub(super) async fn fetch(ctx: &Context, member: &Member, depth: CatalogDepth) -
         Some(error) => error.to_owned(),
         // Patroni treats an unknown path as a health check.
         None if body["patroni"].is_object() => "it runs Patroni or an older Tamada, which cannot list backups".into(),
+        None if matches!(response.status, 401 | 403) => {
+            format!("{}: the listing needs the same access as a write", String::from_utf8_lossy(&response.body).trim())
+        }
         None => format!("unexpected response with status {}", response.status),
     })
 }

@@ -2,11 +2,11 @@
 
 use std::fs;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 use tamada_model::{Catalog, RestoreRequest, Uncovered};
 use tamada_wire::backups::{parse_catalog, time_target};
 
-use crate::cluster::{TestCluster, wait};
+use crate::cluster::{TestCluster, signal, wait};
 use crate::dcs::DcsKind;
 use crate::testbed::pgbackrest;
 
@@ -34,11 +34,16 @@ fn cover(catalog: &Catalog, time: &str) -> Result<String, Uncovered> {
 fn backups_and_restorable_ranges_are_listed() {
     let mut cluster = TestCluster::new(DcsKind::Etcd, 1);
     pgbackrest::configure(&mut cluster);
+    let config = fs::read_to_string(cluster.config(0)).unwrap();
+    let with_password = config.replace("restapi: {", "restapi: {authentication: {username: u, password: p}, ");
+    fs::write(cluster.config(0), with_password).unwrap();
     cluster.start(0);
     cluster.wait_for_cluster(0);
     assert_backups(&cluster, 1, &["a: cannot read the pgBackRest repository: it has no stanza test"]);
     pgbackrest::create_stanza(&cluster, 0);
     assert_backups(&cluster, 0, &["stanza test has no backup"]);
+    assert_eq!(cluster.get(0, "/tamada/backups").unwrap().0, 401);
+    wait("the backups are listed", || (cluster.get(0, "/tamada/backups?archive=false")?.0 == 200).then_some(()));
 
     let full = pgbackrest::backup(&cluster, 0, "full");
     let before_commit = pgbackrest::now(&cluster, 0);
@@ -60,10 +65,10 @@ fn backups_and_restorable_ranges_are_listed() {
     fs::write(pgbackrest::config(&cluster, 0), config.replace("/repo\n", "/a.yml\n")).unwrap();
     assert_backups(&cluster, 1, &["cannot read the pgBackRest repository: ", "/a.yml/backup"]);
 
-    cluster.configure(0, &json!({"backup": {"pgbackrest": {"stanza": "test"}}}));
+    assert_eq!(cluster.ctl(0, &["edit-config", "--force", "-s", "backup.pgbackrest.stanza=test"]).1, Some(0));
     cluster.members[0].sections.clear();
     cluster.write_configuration(0, "");
-    cluster.post(0, "/reload", "");
+    signal(cluster.members[0].agent_pid().unwrap(), rustix::process::Signal::HUP);
     wait("only the file configures pgBackRest", || (cluster.get(0, "/tamada/backups")?.0 == 409).then_some(()));
     assert_backups(&cluster, 1, &["a: no pgBackRest stanza is configured"]);
 }
