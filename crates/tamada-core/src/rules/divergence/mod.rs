@@ -185,7 +185,11 @@ fn before_leader_promotion(facts: &Comparison, collision: Collision) -> Meanwhil
         (Collision::SameId(_), _) | (_, CommonTimeline::Other(_)) => Meanwhile::DoNotFollow,
         (Collision::Unknown, _) if facts.newest_timeline > facts.leader_timeline => Meanwhile::DoNotFollow,
         // The leader may already be a primary that cannot be queried.
-        (Collision::Unknown, _) if by_timeline_ids(facts) == DivergenceResult::Diverged => Meanwhile::DoNotFollow,
+        (Collision::Unknown, _)
+            if matches!(by_timeline_ids(facts), DivergenceResult::Diverged | DivergenceResult::BeyondRewind(_)) =>
+        {
+            Meanwhile::DoNotFollow
+        }
         (Collision::Unknown, CommonTimeline::Same | CommonTimeline::Unknown) => Meanwhile::Follow,
     }
 }
@@ -242,6 +246,12 @@ fn by_fork(facts: &Comparison, history: &[(Timeline, Lsn)]) -> DivergenceResult 
     let Some((_, fork)) = fork else {
         return DivergenceResult::Diverged;
     };
+    // A recovery to a point before an earlier promotion leaves that promotion in the history file, and adds a lower
+    // switch point after it. WAL beyond the lower one is not the leader's, but PostgreSQL and pg_rewind take it to be.
+    let mut later = history.iter().filter(|(parent, _)| *parent > facts.local_timeline);
+    if later.any(|(_, switch_point)| switch_point < fork && facts.local_lsn > *switch_point) {
+        return DivergenceResult::BeyondRewind(facts.local_timeline);
+    }
     let diverged = if facts.in_recovery {
         facts.local_lsn > *fork
     } else {
