@@ -80,6 +80,15 @@ impl Console {
         }
     }
 
+    /// Replaces the current line of a terminal; an empty text clears it. Wrapping is off meanwhile, because only one
+    /// row is replaced.
+    pub fn show_progress(&mut self, text: &str) {
+        if self.terminal {
+            self.write(&format!("\r\x1b[K\x1b[?7l{text}\x1b[?7h"));
+            self.flush();
+        }
+    }
+
     pub fn flush(&mut self) {
         self.broken |= self.out.flush().is_err();
     }

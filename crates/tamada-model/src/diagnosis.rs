@@ -112,6 +112,7 @@ codes! {
     SystemIdChanged "system-id-changed" Warning,
     SystemIdMismatch "system-id-mismatch" Fatal,
     ReplicaWithoutCluster "replica-without-cluster" Fatal,
+    RecoveryStopped "recovery-stopped" Warning,
     BootstrapFailed "bootstrap-failed" Fatal,
     StandbyBootstrapFailed "standby-bootstrap-failed" Fatal,
 

@@ -136,6 +136,8 @@ pub struct DataDirInfo {
     pub unfinished_rewind: bool,
     /// A point-in-time recovery has overwritten the data, and has not been completed on this member.
     pub unfinished_restore: bool,
+    /// `None` if the configuration has no custom bootstrap method.
+    pub bootstrap_method: Option<BootstrapMethod>,
     /// The newest timeline with a history file in `pg_wal`, counting as PostgreSQL does: without gaps from the timeline
     /// in pg_control. A standby switches to it even before it has replayed any of it. `None`: unknown.
     pub newest_timeline: Option<Timeline>,
@@ -146,6 +148,34 @@ pub struct DataDirInfo {
     pub fingerprint: Option<TimelineFingerprint>,
     /// The fingerprint of a later timeline, whose WAL a running standby has received but not replayed.
     pub received_fingerprint: Option<TimelineFingerprint>,
+}
+
+/// The configured `bootstrap.method`, and what it has to do with the existing data.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct BootstrapMethod {
+    pub name: String,
+    pub status: MethodStatus,
+    /// `Some` while the bootstrap waits for the operator.
+    pub stopped_recovery: Option<StoppedRecovery>,
+}
+
+/// Why the recovery of restored data has stopped without a promotion, and what the operator can do.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct StoppedRecovery {
+    pub cause: String,
+    pub hint: String,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum MethodStatus {
+    /// It lacks `keep_data`.
+    NeedsEmptyDirectory,
+    /// It has `keep_data`, and has not run on this data.
+    Due,
+    /// A method has restored this data, and the recovery or `post_bootstrap` has not finished.
+    Unfinished,
+    /// This data descends from what it restored.
+    AlreadyRun,
 }
 
 impl Control {

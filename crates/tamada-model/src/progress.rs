@@ -3,6 +3,8 @@
 use std::fmt;
 use std::time::Duration;
 
+use crate::WalBytes;
+
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Progress {
     /// The program's file name, such as `pg_basebackup`.
@@ -19,7 +21,7 @@ impl fmt::Display for Progress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: ", self.program)?;
         if let Some(bytes) = self.bytes {
-            write!(f, "{}, ", size(bytes))?;
+            write!(f, "{}, ", WalBytes::new(bytes).pretty())?;
         }
         if let Some(percent) = self.percent {
             write!(f, "{percent}%, ")?;
@@ -27,9 +29,4 @@ impl fmt::Display for Progress {
         let seconds = self.elapsed.as_secs();
         write!(f, "{}:{:02}:{:02} elapsed", seconds / 3600, seconds / 60 % 60, seconds % 60)
     }
-}
-
-fn size(bytes: u64) -> String {
-    let unit = [("GB", 1 << 30), ("MB", 1 << 20), ("kB", 1 << 10)].into_iter().find(|(_, unit)| bytes >= *unit);
-    unit.map_or_else(|| format!("{bytes} bytes"), |(name, unit)| format!("{:.1} {name}", bytes as f64 / unit as f64))
 }

@@ -8,6 +8,7 @@ use tamada_net::clock::Deadline;
 use crate::address::Addresses;
 use crate::configure::files;
 use crate::inspect::data_dir::{self, Files};
+use crate::markers::Marker;
 use crate::{PgError, Postgres};
 
 /// A server that does not respond within this time is adopted anyway; later probes keep trying to reach it.
@@ -25,6 +26,7 @@ impl Postgres {
         match self.0.disk.probes.run(TIMEOUT, scan).await {
             Ok(Files::Present(contents)) => {
                 self.shared().major = contents.major;
+                self.warn_of_fixed_target();
                 if let Err(error) = self.adopt_files(contents.recovery_configured, contents.pid_file.is_some()).await {
                     tracing::warn!("cannot read the existing configuration files: {}", error.with_causes());
                 }
@@ -41,6 +43,9 @@ impl Postgres {
     /// connections.
     async fn adopt_files(&self, is_standby: bool, has_started: bool) -> Result<(), PgError> {
         self.load_last_good().await?;
+        let markers = self.0.markers.clone();
+        let kept = self.files_quick(move |_| Ok(markers.read(Marker::RestoreCommand))).await?;
+        self.shared().kept_restore_command = kept;
         if is_standby || has_started {
             let own = self.files_quick(files::read_agent_conf).await?;
             let mut recovery = own.map(|own| own.recovery).unwrap_or_default();

@@ -13,6 +13,7 @@
 
 mod address;
 mod adopt;
+mod bootstrap_record;
 mod callbacks;
 mod client;
 mod configure;

@@ -34,6 +34,8 @@ pub(crate) enum Marker {
     Preserved,
     /// A point-in-time recovery has overwritten the data, and has not been completed.
     UnfinishedRestore,
+    /// The `restore_command` that came with the data. It stays until the data is replaced.
+    RestoreCommand,
 }
 
 impl Marker {
@@ -45,6 +47,7 @@ impl Marker {
             Marker::Layout => "copy-layout",
             Marker::Preserved => "preserved-list",
             Marker::UnfinishedRestore => "pitr-underway",
+            Marker::RestoreCommand => "restore-command",
         }
     }
 }
@@ -159,8 +162,9 @@ pub(crate) fn unmark_inside(data_dir: &Path) -> io::Result<()> {
 
 fn write_durably(path: &Path, text: &str) -> io::Result<()> {
     use std::io::Write as _;
+    use std::os::unix::fs::OpenOptionsExt as _;
     let new = path.with_added_extension("new");
-    let mut file = fs::File::create(&new)?;
+    let mut file = fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
     fs::rename(new, path)?;

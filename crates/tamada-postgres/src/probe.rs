@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tamada_model::{
-    DataDir, DataDirInfo, Live, Lsn, PendingNames, PostgresFacts, Probe, Process, RecoveryStatus, State, Timeline,
-    TimelineFingerprint,
+    BootstrapMethod, DataDir, DataDirInfo, Live, Lsn, PendingNames, PostgresFacts, Probe, Process, RecoveryStatus,
+    State, Timeline, TimelineFingerprint,
 };
 use tamada_net::clock::{Deadline, boottime};
 
@@ -17,7 +17,7 @@ use crate::inspect::{control, history, monitor, replication_commands, timeline_f
 use crate::process::pid_file::Status;
 use crate::process::postmaster::Postmaster;
 use crate::tools::Tool;
-use crate::{PgError, Postgres};
+use crate::{PgError, Postgres, bootstrap_record};
 
 /// The fingerprint is read from two small files.
 const FINGERPRINT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -42,17 +42,20 @@ impl Postgres {
         let (config, markers) = (self.config(), self.0.markers.clone());
         // The disk gets at most half of the time, so that a hung volume leaves some for the server.
         let watched = self.shared().schedule.watched();
-        let read = move || (data_dir::scan(&config.data_dir, &markers), converge::fingerprint(&watched));
+        let read = move || {
+            let files = data_dir::scan(&config.data_dir, &markers);
+            ((files, bootstrap_record::method(&config)), converge::fingerprint(&watched))
+        };
         let read = self.0.disk.probes.run(options.timeout / 2, read).await;
         let fingerprint = read.as_ref().ok().map(|(_, fingerprint)| *fingerprint);
         let files = read.map(|(files, _)| files);
         let (data, process, status) = match files {
-            Ok(Files::Present(contents)) => self.probe_existing_data(*contents, deadline).await,
-            Ok(Files::Empty) => {
+            Ok((Files::Present(contents), method)) => self.probe_existing_data(*contents, method, deadline).await,
+            Ok((Files::Empty, _)) => {
                 self.forget_data();
                 (DataDir::Empty, self.known_process(), Status::Unknown)
             }
-            Ok(Files::Unreadable(why)) => (DataDir::Unreadable(why), self.known_process(), Status::Unknown),
+            Ok((Files::Unreadable(why), _)) => (DataDir::Unreadable(why), self.known_process(), Status::Unknown),
             Err(error) => (DataDir::Unreadable(error.to_string()), self.known_process(), Status::Unknown),
         };
         let answers = self.query_server(status, options.leader_timeline, deadline).await;
@@ -79,7 +82,12 @@ impl Postgres {
         }
     }
 
-    async fn probe_existing_data(&self, contents: Contents, deadline: Deadline) -> (DataDir, Process, Status) {
+    async fn probe_existing_data(
+        &self,
+        contents: Contents,
+        bootstrap_method: Option<BootstrapMethod>,
+        deadline: Deadline,
+    ) -> (DataDir, Process, Status) {
         self.shared().major = contents.major;
         let postmaster = self.track_postmaster(contents.pid_file.as_ref());
         let fresh = postmaster.is_none();
@@ -97,6 +105,8 @@ impl Postgres {
             recovery_configured: contents.recovery_configured,
             unfinished_rewind: contents.unfinished_rewind,
             unfinished_restore: contents.unfinished_restore,
+            bootstrap_method: bootstrap_method
+                .map(|method| BootstrapMethod { stopped_recovery: shared.stopped_recovery.clone(), ..method }),
             newest_timeline,
             history: Vec::new(),
             fingerprint: None,
@@ -227,7 +237,7 @@ impl Postgres {
             State::Stopping => return Probe::Skipped,
             // The pid file shows that the server is starting; a connection would only add an error to its log.
             State::Starting | State::BootstrapStarting | State::Restarting
-                if status == Status::Starting || status == Status::Unknown =>
+                if matches!(status, Status::Starting | Status::Standby | Status::Unknown) =>
             {
                 return Probe::Rejecting;
             }

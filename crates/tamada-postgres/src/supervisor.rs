@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tamada_model::{
     Control, Discarded, Lsn, MemberName, PendingRestart, PgMajor, PgVersion, PostgresConfig, Role, Slot, State,
-    SyncNames, SystemId, Timeline, TimelineFingerprint, WalReceiver,
+    StoppedRecovery, SyncNames, SystemId, Timeline, TimelineFingerprint, WalReceiver,
 };
 use tokio::sync::{OwnedMutexGuard, watch};
 
@@ -106,6 +106,8 @@ pub(crate) struct SharedState {
     /// Set when a custom bootstrap method has finished; cleared at the end of `post_bootstrap` or when the bootstrap is
     /// abandoned.
     pub custom_bootstrap: Option<CustomBootstrap>,
+    /// Set while a custom bootstrap waits for the operator.
+    pub stopped_recovery: Option<StoppedRecovery>,
     /// The storage layout before the last bootstrap or copy began; taken when that is rolled back.
     pub copy_layout: Option<crate::storage::Layout>,
     /// The program that is copying or restoring the data directory.
@@ -143,6 +145,8 @@ pub(crate) struct SharedState {
     pub recovery: BTreeMap<String, String>,
     /// The postmaster's options for a point-in-time recovery; set only while that job starts the server.
     pub recovery_options: Vec<String>,
+    /// The `restore_command` that came with the data; read at adoption and whenever the upstream is set.
+    pub kept_restore_command: Option<String>,
     pub recovery_cache: RecoveryCache,
     /// The WAL receiver at the last probe; cleared when the upstream is changed.
     pub receiver: Option<WalReceiver>,
@@ -176,6 +180,8 @@ pub(crate) struct SharedState {
 pub(crate) struct CustomBootstrap {
     pub keeps_recovery: bool,
     pub without_hot_standby: bool,
+    /// The server logs to a file from which the agent learns how the recovery ends.
+    pub captures_log: bool,
 }
 
 impl SharedState {
@@ -212,6 +218,7 @@ impl Postgres {
             callback_called: false,
             bootstrapping: false,
             custom_bootstrap: None,
+            stopped_recovery: None,
             copy_layout: None,
             current_run: CurrentRun::default(),
             pending_callback: None,
@@ -228,6 +235,7 @@ impl Postgres {
             sync_names: None,
             recovery: BTreeMap::new(),
             recovery_options: Vec::new(),
+            kept_restore_command: None,
             recovery_cache: RecoveryCache::default(),
             receiver: None,
             slots: None,

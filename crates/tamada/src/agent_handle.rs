@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tamada_api::client::Client;
 use tamada_api::server::{AgentHandle, CatalogFuture, Inquiry, ReplyFuture};
 use tamada_clock as clock;
-use tamada_model::{CatalogDepth, Now, Reply, Report, Request, Timeline};
+use tamada_model::{CatalogDepth, Now, Progress, Reply, Report, Request, Timeline};
 use tamada_postgres::Postgres;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -66,6 +66,10 @@ impl AgentHandle for ChannelHandle {
     fn inquire(&self, inquiry: Inquiry) -> Pin<Box<dyn Future<Output = Option<serde_json::Value>> + Send>> {
         let (diagnostics, report) = (self.diagnostics.clone(), self.report());
         Box::pin(async move { Some(diagnostics.answer(inquiry, &report).await) })
+    }
+
+    fn progress(&self) -> Option<Progress> {
+        self.postgres.progress()
     }
 
     fn now(&self) -> Now {

@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use serde_json::Value;
-use tamada_model::{Catalog, CatalogDepth, CatalogError, Now, Reply, Report, Request, Timeline};
+use tamada_model::{Catalog, CatalogDepth, CatalogError, Now, Progress, Reply, Report, Request, Timeline};
 use tokio::sync::watch;
 
 use crate::client::Client;
@@ -54,6 +54,11 @@ pub trait AgentHandle: Clone + Send + Sync + 'static {
     fn inquire(&self, inquiry: Inquiry) -> Pin<Box<dyn Future<Output = Option<Value>> + Send>> {
         let _ = inquiry;
         Box::pin(std::future::ready(None))
+    }
+
+    /// How far a running clone or restore has come. It changes between HA cycles, so it is not part of the report.
+    fn progress(&self) -> Option<Progress> {
+        None
     }
 
     fn now(&self) -> Now;

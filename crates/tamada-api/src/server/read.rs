@@ -28,6 +28,7 @@ impl<D: AgentHandle> Server<D> {
                     }
                     Read::Metrics => self.refresher.refresh(&self.agent, Freshness::of_metrics).await,
                     Read::Liveness | Read::Cluster | Read::History | Read::Config | Read::Failsafe | Read::Why => {}
+                    Read::Progress => {}
                 }
                 self.handle_read(endpoint, &request)
             }
@@ -63,6 +64,9 @@ impl<D: AgentHandle> Server<D> {
             Read::Status => {
                 let body = self.status.body(&report, now);
                 ApiResponse::Body { status: StatusCode::OK, content_type: ContentType::Json, body }
+            }
+            Read::Progress => {
+                ApiResponse::json(StatusCode::OK, &rest::progress_document(self.agent.progress().as_ref()))
             }
             Read::Cluster => cluster(&report, &view),
             Read::History => history(&report),

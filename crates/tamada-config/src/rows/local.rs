@@ -219,6 +219,13 @@ pub(super) const BOOTSTRAP: &[Row] = &[
     .bootstrap(),
     local("bootstrap.<method>.command", Kind::Scalar, "Command that creates the data directory, with its arguments.")
         .bootstrap(),
+    local(
+        "bootstrap.<method>.keep_data",
+        Kind::Truthy,
+        "If the DCS has no cluster, run the command over existing data, once. Nothing is removed after a failure.",
+    )
+    .bootstrap()
+    .default("false"),
     local("bootstrap.<method>.no_params", Kind::Truthy, "Do not add `--scope` and `--datadir`.")
         .bootstrap()
         .default("false"),

@@ -2,9 +2,10 @@
 //! member key and REST API show it.
 
 use tamada_model::{
-    ChangedValue, Control, ControlState, CopiedSlots, DataDir, DataDirInfo, Discarded, Live, Lsn, Me, Member,
-    MemberName, Mono, PeerResponse, PeerStatus, PgMajor, PgVersion, PostgresFacts, Probe, Process, RecoveryStatus,
-    Role, Slot, Standby, State, Stuck, SystemId, Tags, Timeline, TimelineFingerprint, WalReceiver, Wall,
+    BootstrapMethod, ChangedValue, Control, ControlState, CopiedSlots, DataDir, DataDirInfo, Discarded, Live, Lsn, Me,
+    Member, MemberName, MethodStatus, Mono, PeerResponse, PeerStatus, PgMajor, PgVersion, PostgresFacts, Probe,
+    Process, RecoveryStatus, Role, Slot, Standby, State, StoppedRecovery, Stuck, SystemId, Tags, Timeline,
+    TimelineFingerprint, WalReceiver, Wall,
 };
 
 use super::parse;
@@ -41,6 +42,8 @@ struct LocalPostgres {
     recovery_configured: bool,
     unfinished_rewind: bool,
     unfinished_restore: bool,
+    bootstrap_method: Option<MethodStatus>,
+    recovery_stopped: bool,
     newest_timeline: Option<Timeline>,
     origin: Option<TimelineFingerprint>,
     received_origin: Option<TimelineFingerprint>,
@@ -93,6 +96,8 @@ pub fn local_postgres(tokens: &mut Tokens<'_>, me: &mut Me) -> PostgresFacts {
         recovery_configured: false,
         unfinished_rewind: false,
         unfinished_restore: false,
+        bootstrap_method: None,
+        recovery_stopped: false,
         newest_timeline: None,
         origin: None,
         received_origin: None,
@@ -229,6 +234,9 @@ impl LocalPostgres {
             self.recovery_configured = true;
         } else if tokens.eat("interrupted rewind") {
             self.unfinished_rewind = true;
+        } else if tokens.eat("method") {
+            self.bootstrap_method = Some(method_status(tokens));
+            self.recovery_stopped = tokens.eat("and stopped");
         } else if tokens.eat("history files up to tl") {
             self.newest_timeline = Some(tokens.timeline());
         } else if tokens.eat("received fingerprint") {
@@ -357,6 +365,13 @@ impl LocalPostgres {
             recovery_configured: self.recovery_configured,
             unfinished_rewind: self.unfinished_rewind,
             unfinished_restore: self.unfinished_restore,
+            bootstrap_method: self.bootstrap_method.map(|status| BootstrapMethod {
+                name: "restore".into(),
+                status,
+                stopped_recovery: self
+                    .recovery_stopped
+                    .then(|| StoppedRecovery { cause: "the target was reached".into(), hint: "promote it".into() }),
+            }),
             newest_timeline,
             fingerprint: self.origin,
             received_fingerprint: self.received_origin,
@@ -479,4 +494,14 @@ fn discarded(tokens: &mut Tokens<'_>) -> Discarded {
     let from = tokens.lsn();
     tokens.eat("to");
     Discarded { timeline, from, to: tokens.lsn(), transactions }
+}
+
+fn method_status(tokens: &mut Tokens<'_>) -> MethodStatus {
+    let statuses = [
+        ("due", MethodStatus::Due),
+        ("unfinished", MethodStatus::Unfinished),
+        ("has run", MethodStatus::AlreadyRun),
+        ("needs an empty directory", MethodStatus::NeedsEmptyDirectory),
+    ];
+    statuses.into_iter().find(|(words, _)| tokens.eat(words)).expect("the status of a bootstrap method").1
 }

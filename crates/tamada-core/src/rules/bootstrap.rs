@@ -1,4 +1,4 @@
-//! Detects a bootstrap that was abandoned.
+//! When a bootstrap runs over existing data, and when one was abandoned.
 //!
 //! If the member that created the empty `/initialize` key is killed during initdb, the key never expires, and all
 //! members would wait for a leader forever.
@@ -9,9 +9,45 @@
 
 use std::time::Duration;
 
-use tamada_model::{Cluster, Me, Member, Members, Mono, Role, Settings, State};
+use tamada_model::{Cluster, DataDir, DataDirInfo, Me, Member, Members, MethodStatus, Mono, Role, Settings, State};
 
 use crate::types::view::View;
+
+/// Whether the existing data is the input of a bootstrap, and must not be adopted as the cluster's.
+///
+/// A method with `keep_data` overwrites only data that this agent found stopped and has never run. Otherwise the loss
+/// of the DCS under a working cluster would take that cluster back in time.
+pub fn continues_with_data(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> bool {
+    let Some(method) = &present.bootstrap_method else { return false };
+    let has_no_cluster = cluster.is_unlocked() && cluster.system_id().is_none();
+    let is_wanted = match method.status {
+        MethodStatus::Unfinished => true,
+        MethodStatus::Due => !view.is_running() && !view.postgres().callback_called,
+        MethodStatus::NeedsEmptyDirectory | MethodStatus::AlreadyRun => false,
+    };
+    is_wanted && has_no_cluster && !view.settings.pause && view.settings.standby_cluster.is_none()
+}
+
+/// Why the configured method is not run when the existing data is adopted. The operator may expect a restore.
+pub fn skipped_method(view: &View<'_>) -> Option<String> {
+    let DataDir::DataDirInfo(present) = &view.postgres().data else { return None };
+    let method = present.bootstrap_method.as_ref().filter(|_| view.settings.standby_cluster.is_none())?;
+    let name = &method.name;
+    let (cause, remedy) = match method.status {
+        MethodStatus::NeedsEmptyDirectory => {
+            ("the data directory has data", format!("set bootstrap.{name}.keep_data: true or empty the directory"))
+        }
+        MethodStatus::AlreadyRun => {
+            ("it has already run on this data", "remove the file tamada.bootstrap from the data directory".to_owned())
+        }
+        MethodStatus::Due => ("PostgreSQL is running", "stop PostgreSQL".to_owned()),
+        MethodStatus::Unfinished => return None,
+    };
+    Some(format!(
+        "bootstrap.method {name} was NOT run because {cause}, and the existing data is used as it is. To restore: stop \
+         the agent, {remedy}, remove the cluster from the DCS, and start the agent"
+    ))
+}
 
 /// `/initialize` is empty, and no member's key shows a bootstrap in progress.
 pub fn is_abandoned(cluster: &Cluster) -> bool {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use tamada_model::{Cluster, DataDir, DataDirInfo, Pitr, Probe, Versioned};
 
+use crate::rules::bootstrap;
 use crate::types::state::{Bootstrap, Demotion};
 use crate::types::view::{ActiveJob, DcsRead, JobView, View};
 
@@ -46,6 +47,10 @@ pub enum Situation<'v> {
     NoData {
         cluster: &'v Arc<Cluster>,
         unreadable: Option<&'v str>,
+    },
+    /// No cluster exists, and `bootstrap.method` is to restore over the data or to finish its recovery.
+    BootstrapWithData {
+        cluster: &'v Arc<Cluster>,
     },
     /// The system identifier is unknown, or belongs to another cluster.
     SystemIdMismatch {
@@ -113,6 +118,9 @@ pub(super) fn idle_situation<'v>(view: &View<'v>, cluster: &'v Arc<Cluster>) -> 
         DataDir::Unreadable(error) => return Situation::NoData { cluster, unreadable: Some(error) },
         DataDir::DataDirInfo(present) => present,
     };
+    if bootstrap::continues_with_data(view, cluster, present) {
+        return Situation::BootstrapWithData { cluster };
+    }
     if let Some(identity) = identity(view, present, cluster) {
         return Situation::SystemIdMismatch { identity };
     }

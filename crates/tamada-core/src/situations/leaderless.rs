@@ -12,7 +12,7 @@ use tamada_model::{Cluster, Live, Lsn, MemberName, PeerResponse, PeerStatus, Pot
 use crate::rules::divergence::rewind::{timeline_differs, with_findings};
 use crate::rules::race::{Candidacy, backoff, candidacy, cluster_timeline, own_effective_position};
 use crate::rules::switchover::request_for_now;
-use crate::rules::{synchronous, upstream};
+use crate::rules::{bootstrap, synchronous, upstream};
 use crate::types::decision::{Decision, Exit, Housekeeping, Ineligible, Note, Reason, Step, Verdict};
 use crate::types::state::{DemotionMode, Rewind, StateUpdate};
 use crate::types::view::View;
@@ -90,7 +90,8 @@ pub fn claim_initialize(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
                 .into(),
         );
     }
-    Some(Decision::new(Verdict::ClaimInitialize(id), Reason::ClaimingInitialize).into())
+    let skipped = bootstrap::skipped_method(view).map(Note::error);
+    Some(Decision::new(Verdict::ClaimInitialize(id), Reason::ClaimingInitialize).notes(skipped).into())
 }
 
 /// A running primary gets one attempt to retake a free lock, and then stops, unless it holds a failsafe lease. While

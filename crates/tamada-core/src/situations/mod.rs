@@ -37,6 +37,7 @@ fn dispatch(view: &View<'_>, situation: Situation<'_>) -> Step {
         Situation::Pitr { cluster, key } => pitr::decide(view, cluster, key),
         Situation::UnfinishedRestore { cluster } => pitr::unfinished_restore(view, cluster),
         Situation::NoData { cluster, unreadable } => no_data::decide(view, cluster, unreadable),
+        Situation::BootstrapWithData { cluster } => no_data::bootstrap_with_data(view, cluster),
         Situation::SystemIdMismatch { identity } => system_id_mismatch::decide(view, identity),
         Situation::Down { cluster, present } => down::decide(view, cluster, present),
         Situation::Starting { cluster } => starting::decide(view, cluster),

@@ -75,23 +75,38 @@ fn evidence_of_existing_cluster(view: &View<'_>, cluster: &Cluster) -> Option<Mi
     known.or_else(|| was_published.then_some(Missing::IdentityOfPublished { position: published }))
 }
 
-/// Bootstraps, clones or waits, in that order of preference.
-fn fill(view: &View<'_>, cluster: &Cluster) -> Step {
+/// Data that a bootstrap is to overwrite or recover counts as none, except that nothing is cloned over it. A server that
+/// runs here was left by an interrupted bootstrap.
+pub fn bootstrap_with_data(view: &View<'_>, cluster: &Cluster) -> Step {
+    if view.is_running() {
+        let mode = DemotionMode::ImmediateNoLock;
+        return Decision::new(Verdict::Demote(mode), Reason::Stopping { mode }).into();
+    }
+    create_cluster(view, cluster).unwrap_or_else(|| wait(view, cluster))
+}
+
+/// Begins a bootstrap or prepares one, or waits because a cluster seems to exist.
+fn create_cluster(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
     let may_create = view.me.may_bootstrap && !view.me.tags.nofailover();
     if let Some(missing) = evidence_of_existing_cluster(view, cluster) {
-        return Decision::stay(Reason::WaitingForLeaderToBootstrap { standby_cluster: false, missing })
-            .with_tasks(uninitialized(view))
-            .into();
+        let reason = Reason::WaitingForLeaderToBootstrap { standby_cluster: false, missing };
+        return Some(Decision::stay(reason).with_tasks(uninitialized(view)).into());
     }
     if cluster.is_unlocked() && cluster.initialize.is_none() && may_create && may_lead(view) {
         let reason = match &view.settings.standby_cluster {
             Some(source) => Reason::InStandbyCluster(InStandbyCluster::Bootstrapping { source: source.name() }),
             None => Reason::InitializeWon,
         };
-        return Decision::new(Verdict::BeginBootstrap, reason).into();
+        return Some(Decision::new(Verdict::BeginBootstrap, reason).into());
     }
-    if may_create && bootstrap::should_clear_initialize(view, cluster) {
-        return Decision::new(Verdict::ClearInitialize, Reason::BootstrapAbandoned).into();
+    let clears = may_create && bootstrap::should_clear_initialize(view, cluster);
+    clears.then(|| Decision::new(Verdict::ClearInitialize, Reason::BootstrapAbandoned).into())
+}
+
+/// Bootstraps, clones or waits, in that order of preference.
+fn fill(view: &View<'_>, cluster: &Cluster) -> Step {
+    if let Some(step) = create_cluster(view, cluster) {
+        return step;
     }
     if let Some(source) = upstream::clone_source(view, cluster) {
         return clone_from(view, cluster, source);
@@ -100,6 +115,10 @@ fn fill(view: &View<'_>, cluster: &Cluster) -> Step {
         let job = Job::Clone { source: CloneSource::WithoutLeader, then_follow: upstream::archive(view) };
         return Decision::run(job, Reason::CloneWithoutLeader).update(StateUpdate::Rewind(Default::default())).into();
     }
+    wait(view, cluster)
+}
+
+fn wait(view: &View<'_>, cluster: &Cluster) -> Step {
     let standby_cluster = view.settings.standby_cluster.is_some();
     Decision::stay(Reason::WaitingForLeaderToBootstrap { standby_cluster, missing: missing(view, cluster) })
         .with_tasks(uninitialized(view))

@@ -1,5 +1,6 @@
 //! `reinit`: replicas delete their data directory and take a new base backup.
 
+mod progress_bar;
 mod wait;
 
 use std::time::Duration;

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use tamada_model::PostgresConfig;
 
 use super::access::AccessFile;
+use super::auto_conf;
 use super::parameters::Parameters;
 use super::recovery::{self, Recovery, Signal};
 use crate::PgError;
@@ -87,7 +88,7 @@ fn read_conf(config: &PostgresConfig) -> Result<String, PgError> {
 }
 
 /// The lines that [`setting`] writes; the last one for a name wins.
-fn assignments(text: &str) -> Parameters {
+pub(super) fn assignments(text: &str) -> Parameters {
     let assignment = |line: &str| {
         let (name, value) = line.strip_suffix('\'')?.split_once(" = '")?;
         let parts: Vec<String> = value.split("\\\\").map(|part| part.replace("''", "'").replace("\\n", "\n")).collect();
@@ -140,7 +141,17 @@ pub(crate) fn clean_auto_conf(config: &PostgresConfig) -> Result<(), PgError> {
         !recovery::is_recovery_parameter(&name.to_ascii_lowercase())
     };
     let kept: String = text.lines().filter(is_kept).flat_map(|line| [line, "\n"]).collect();
-    if kept == text { Ok(()) } else { write(config, &path, &kept) }
+    if kept == text {
+        return Ok(());
+    }
+    let removed: Vec<String> = auto_conf::recovery_settings(config).into_keys().collect();
+    if !removed.is_empty() {
+        tracing::info!(
+            "removing {} from postgresql.auto.conf: the agent manages recovery settings",
+            removed.join(", ")
+        );
+    }
+    write(config, &path, &kept)
 }
 
 pub(crate) fn write_access(config: &PostgresConfig, texts: &[(AccessFile, String)]) -> Result<(), PgError> {
@@ -341,7 +352,7 @@ fn write_new(config: &PostgresConfig, path: &Path, text: &str) -> io::Result<()>
     let mode = if inside { file_mode(&config.data_dir) } else { 0o666 };
     let mut file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&new)?;
     // Without fsync the file may be empty after a power failure. The agent rewrites all other files at the next start.
-    let needs_fsync = path.ends_with("postgresql.auto.conf");
+    let needs_fsync = path.ends_with("postgresql.auto.conf") || path.ends_with("tamada.bootstrap");
     let written = file.write_all(text.as_bytes()).and_then(|()| if needs_fsync { file.sync_all() } else { Ok(()) });
     let written = written.and_then(|()| fs::rename(&new, path));
     if written.is_err() {

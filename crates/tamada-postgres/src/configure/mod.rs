@@ -1,6 +1,7 @@
 //! PostgreSQL's configuration: parameters, `pg_hba.conf` and `pg_ident.conf`, recovery settings, and their files.
 
 pub(crate) mod access;
+pub(crate) mod auto_conf;
 pub(crate) mod compare;
 pub(crate) mod controlled;
 pub(crate) mod converge;

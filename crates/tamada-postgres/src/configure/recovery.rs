@@ -53,9 +53,15 @@ fn is_known(name: &str, major: PgMajor) -> bool {
         .any(|row| row.name == name && row.from <= major && row.removed_in.is_none_or(|removed_in| major < removed_in))
 }
 
-/// Set to empty on a standby, so that a recovery target in an included file cannot stop or promote it.
-const NO_TARGET: [&str; 5] =
+/// The parameters that set a recovery target. They are set to empty on a standby, so that a target in an included file
+/// cannot stop or promote it.
+pub(crate) const TARGETS: [&str; 5] =
     ["recovery_target", "recovery_target_lsn", "recovery_target_name", "recovery_target_time", "recovery_target_xid"];
+
+/// The recovery target among these settings.
+pub(crate) fn target(settings: &BTreeMap<String, String>) -> Option<(&String, &String)> {
+    settings.iter().find(|(name, value)| TARGETS.contains(&name.as_str()) && !value.is_empty())
+}
 
 /// Which signal file goes with the parameters.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -81,7 +87,7 @@ pub(crate) fn for_standby(config: &PostgresConfig, upstream: &Upstream, major: P
         !name.starts_with("recovery_target") && name != "primary_conninfo" && name != "primary_slot_name"
     });
     parameters.insert("recovery_target_timeline".into(), "latest".into());
-    parameters.extend(NO_TARGET.map(|name| (name.to_owned(), String::new())));
+    parameters.extend(TARGETS.map(|name| (name.to_owned(), String::new())));
     let mut passwords = Vec::new();
     match upstream {
         // A standby leader that is detached from its source for a divergence check keeps its apply delay. Otherwise it

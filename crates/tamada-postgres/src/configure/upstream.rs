@@ -68,6 +68,9 @@ impl Postgres {
             _ => !value.contains('\0'),
         };
         let mut shared = self.shared();
+        if let Some(command) = shared.kept_restore_command.clone() {
+            wanted.parameters.entry("restore_command".into()).or_insert(command);
+        }
         let mut problems = BTreeMap::new();
         wanted.parameters.retain(|name, value| {
             if is_valid(name, value) {

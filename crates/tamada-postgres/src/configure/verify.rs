@@ -224,8 +224,12 @@ impl ServerView {
             let entry = self.last_entry(name).filter(|entry| entry.file.ends_with("postgresql.auto.conf"))?;
             let differs = *value != entry.value && !self.settings.get(name)?.equal(value, &entry.value);
             differs.then(|| {
+                let remedy = match name.as_str() {
+                    "listen_addresses" | "port" | "cluster_name" | "hot_standby" => String::new(),
+                    _ => format!("; to adopt it: tamadactl edit-config -p {name}={}", entry.value),
+                };
                 format!(
-                    "ALTER SYSTEM SET {name} = '{}' has no effect: the agent passes '{value}' on the command line",
+                    "ALTER SYSTEM SET {name} = '{}' has no effect: the agent passes '{value}' on the command line{remedy}",
                     entry.value
                 )
             })

@@ -1,40 +1,38 @@
-//! Bootstraps a new cluster: initdb or a custom method, then the first start.
+//! Bootstraps a new cluster: initdb and the first start, or else `custom_bootstrap.rs`.
 
 use std::path::{Path, PathBuf};
 
-use serde_json::Value;
-use tamada_model::document::{boolean, scalar_text, truthy};
-use tamada_model::{Document, Role, Secret, State};
+use tamada_model::{Role, Secret, State};
 
 use super::fill::Filler;
-use super::method_command::MethodCommand;
 use super::remove::immediately;
 use super::start::Start;
 use super::stop::RunCallback;
 use super::{JobHandle, Outcome};
 use crate::callbacks::Callback;
-use crate::configure::{files, recovery};
+use crate::configure::files;
 use crate::inspect::data_dir::{self, Files};
 use crate::options::{Program, options};
 use crate::process::child;
 use crate::storage::staging::{Destinations, Targets};
-use crate::supervisor::CustomBootstrap;
 use crate::tools::Tool;
 use crate::{PgError, Postgres};
 
 impl Postgres {
     pub(super) async fn bootstrap(&self, handle: &JobHandle) -> Outcome {
-        self.check_empty(handle).await?;
         self.shared().bootstrapping = true;
-        let config = self.config();
-        let state = match &config.bootstrap.method {
-            Some((name, section)) => self.custom_bootstrap(name, section, handle).await?,
-            None => self.initdb(handle).await?,
-        };
+        if self.config().bootstrap.method.is_some() {
+            self.shared().copy_layout = None;
+            return self.custom_bootstrap(handle).await;
+        }
+        self.check_empty(handle).await?;
+        self.enter_state(State::InitDb, handle);
+        self.run_initdb(handle).await.inspect_err(|_| self.enter_state(State::InitDbFailed, handle))?;
+        self.reread_version().await?;
         self.end_restore().await?;
         self.files(files::prepare_first_start).await?;
-        let role = if self.recovery_configured().await? { Role::Replica } else { Role::Primary };
-        let start = Start { role, timeout: None, callback: Some(Callback::OnStart), state };
+        let start =
+            Start { role: Role::Primary, timeout: None, callback: Some(Callback::OnStart), state: State::Starting };
         self.start(start, handle).await.map(Into::into)
     }
 
@@ -55,22 +53,6 @@ impl Postgres {
             self.stop(&immediately(Some(self.config().retry_timeout)), RunCallback::No, handle).await?;
         }
         Ok(())
-    }
-
-    async fn recovery_configured(&self) -> Result<bool, PgError> {
-        self.files(|config| Ok(data_dir::recovery_configured(&config.data_dir))).await
-    }
-
-    /// Runs initdb, and returns the state for the first start.
-    async fn initdb(&self, handle: &JobHandle) -> Result<State, PgError> {
-        self.enter_state(State::InitDb, handle);
-        let done = self.run_initdb(handle).await;
-        if done.is_err() {
-            self.enter_state(State::InitDbFailed, handle);
-        }
-        done?;
-        self.reread_version().await?;
-        Ok(State::Starting)
     }
 
     async fn run_initdb(&self, handle: &JobHandle) -> Result<(), PgError> {
@@ -103,64 +85,12 @@ impl Postgres {
         self.fill_directory("running", Filler::Tool, &destinations, command, |_| Ok(()), handle).await?.into_result()
     }
 
-    /// Runs the custom bootstrap method, and returns the state for the first start.
-    async fn custom_bootstrap(&self, name: &str, section: &Document, handle: &JobHandle) -> Result<State, PgError> {
-        self.enter_state(State::CustomBootstrap, handle);
-        let done = self.run_custom_bootstrap(name, section, handle).await;
-        if done.is_err() {
-            self.enter_state(State::CustomBootstrapFailed, handle);
-        }
-        done?;
-        self.files(|config| {
-            files::restore_backups(config)?;
-            files::remove_trigger(config)
-        })
-        .await?;
-        self.reread_version().await?;
-        self.configure_target(section).await?;
-        self.shared().custom_bootstrap = Some(custom_bootstrap_options(section));
-        Ok(State::BootstrapStarting)
-    }
-
-    async fn run_custom_bootstrap(&self, name: &str, section: &Document, handle: &JobHandle) -> Result<(), PgError> {
-        let config = self.config();
-        let standard = vec![("scope", config.scope.clone()), ("datadir", config.data_dir.display().to_string())];
-        let method = MethodCommand::for_bootstrap(name, section, standard)?;
-        let (label, destinations) = ("Running custom bootstrap script", Destinations::default());
-        let command = |_: &Targets| method.command();
-        method.result(self.fill_directory(label, Filler::Script, &destinations, command, |_| Ok(()), handle).await?)
-    }
-
-    /// Writes the method's `recovery_conf`, keeps the recovery configuration that it left, or removes it.
-    async fn configure_target(&self, section: &Document) -> Result<(), PgError> {
-        if let Some(conf) = section.get("recovery_conf").and_then(Value::as_object) {
-            let wanted = recovery::to_target(&self.config(), conf, self.major());
-            let written = wanted.clone();
-            self.files(move |config| files::write_recovery(config, &written)).await?;
-            self.shared().recovery = wanted.parameters;
-            return Ok(());
-        }
-        let keep = section.get("keep_existing_recovery_conf").is_some_and(truthy);
-        if keep { Ok(()) } else { self.files(files::remove_recovery).await }
-    }
-
     pub(super) async fn reread_version(&self) -> Result<(), PgError> {
         self.forget_data();
         let major = self.files(|config| Ok(data_dir::major(&config.data_dir))).await?;
         self.shared().major = major;
         Ok(())
     }
-}
-
-/// A recovery that ends by itself runs without `hot_standby`, so that it does not stop at a parameter that the source
-/// raised.
-fn custom_bootstrap_options(section: &Document) -> CustomBootstrap {
-    let keeps_recovery = section.get("keep_existing_recovery_conf").is_some_and(truthy);
-    let conf = section.get("recovery_conf").and_then(Value::as_object);
-    let value = |key: &str| conf.and_then(|conf| conf.get(key));
-    let promotes = value("recovery_target_action").is_some_and(|action| scalar_text(action) == "promote")
-        || value("pause_at_recovery_target").and_then(boolean) == Some(false);
-    CustomBootstrap { keeps_recovery, without_hot_standby: keeps_recovery || promotes }
 }
 
 /// A temporary file for initdb's `--pwfile`, removed when dropped.

@@ -20,7 +20,7 @@ use crate::process::pid_file::{self, PidFile};
 use crate::process::tool_run::ToolExit;
 use crate::storage::staging::{Destinations, Targets};
 use crate::storage::{self, Layout, preserve};
-use crate::{PgError, Postgres};
+use crate::{PgError, Postgres, bootstrap_record};
 
 const MARK_INTERVAL: Duration = Duration::from_millis(20);
 const MARK_TIMEOUT: Duration = Duration::from_secs(60);
@@ -47,7 +47,8 @@ impl Postgres {
         command: impl FnOnce(&Targets) -> Command,
         handle: &JobHandle,
     ) -> Result<ToolExit, PgError> {
-        let ended = self.fill_directory("running", filler, destinations, command, |_| Ok(()), handle).await;
+        let finish = bootstrap_record::protect_replica;
+        let ended = self.fill_directory("running", filler, destinations, command, finish, handle).await;
         if !ended.as_ref().is_ok_and(ToolExit::is_success) {
             self.clean_up_copy(filler).await?;
         }
@@ -95,6 +96,7 @@ impl Postgres {
                 markers::mark_inside(&targets.data_dir);
                 layout.unstage(&targets)?;
                 layout.complete()?;
+                markers.erase(Marker::RestoreCommand);
                 finish(config)?;
                 erase_markers(&config.data_dir, &markers)?;
                 markers.erase(Marker::Rewind);

@@ -7,7 +7,7 @@ use tamada_model::{Role, State, Upstream};
 use super::start::Start;
 use super::{JobHandle, Outcome};
 use crate::callbacks::Callback;
-use crate::configure::files;
+use crate::configure::{auto_conf, files};
 use crate::{PgError, Postgres};
 
 impl Postgres {
@@ -57,6 +57,9 @@ impl Postgres {
 
     /// Writes the signal file and the password file, and keeps the parameters for the next `postgresql.conf`.
     pub(crate) async fn write_recovery(&self, upstream: &Upstream) -> Result<(), PgError> {
+        let markers = self.0.markers.clone();
+        let kept = self.files(move |config| auto_conf::keep_restore_command(config, &markers)).await?;
+        self.shared().kept_restore_command = kept;
         let wanted = self.wanted_recovery(upstream);
         let written = wanted.clone();
         self.files(move |config| files::write_recovery(config, &written)).await?;

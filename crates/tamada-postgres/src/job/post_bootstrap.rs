@@ -18,7 +18,7 @@ use crate::dsn;
 use crate::pgpass;
 use crate::process::child;
 use crate::shell_words;
-use crate::{PgError, Postgres};
+use crate::{PgError, Postgres, bootstrap_record};
 
 impl Postgres {
     pub(super) async fn post_bootstrap(&self, handle: &JobHandle) -> Outcome {
@@ -101,8 +101,10 @@ impl Postgres {
 
     /// Replaces the temporary `trust` rules with the real `pg_hba.conf`, and removes the recovery configuration.
     async fn finish_custom_bootstrap(&self, handle: &JobHandle) -> Result<(), PgError> {
+        let logs_to_file = self.captures_recovery_log();
         self.shared().custom_bootstrap = None;
         self.shared().recovery.clear();
+        self.warn_of_fixed_target();
         let config = self.config();
         let parameters = self.wanted_parameters(&config, Role::Primary).await?;
         let own_hba = parameters.contains_key("hba_file");
@@ -115,12 +117,13 @@ impl Postgres {
             files::write_access(config, &access)
         })
         .await?;
-        if own_hba || !self.shared().pending_restart.is_empty() || self.needs_restart(&parameters).await {
+        if own_hba || logs_to_file || !self.shared().pending_restart.is_empty() || self.needs_restart(&parameters).await
+        {
             self.restart_without_callback(handle).await
         } else {
             self.signal_reload().await?;
             self.close_connections();
-            Ok(())
+            self.files(bootstrap_record::close).await
         }
     }
 

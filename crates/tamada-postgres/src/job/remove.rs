@@ -17,11 +17,11 @@ impl Postgres {
         self.stop(&immediately(None), RunCallback::No, handle).await?;
         let (markers, major) = (self.0.markers.clone(), self.0.program_version.major());
         let wrote_trust = self.shared().custom_bootstrap.is_some();
-        // Without a layout the bootstrap never began to write, and the directory's contents are not its own.
+        // Without a layout the data stays: the bootstrap never began to write, has `keep_data`, or can be continued.
         let layout = self.shared().copy_layout.take();
         self.files(move |config| {
-            let Some(mut layout) = layout else { return Ok(()) };
             let restored = if wrote_trust { files::restore_hba(config) } else { Ok(()) };
+            let Some(mut layout) = layout else { return restored };
             layout.save(&markers);
             write_marker(&markers);
             if let Err(error) = restored.and(layout.keep_for_diagnosis(major)) {

@@ -14,19 +14,19 @@ use tamada_model::{PendingRestart, PostgresConfig, Role, State, SyncNames};
 use tamada_net::clock::Deadline;
 
 use super::start_failure::{CapturedOutput, READABLE_OUTPUT};
-use super::{JobHandle, Outcome};
+use super::{JobHandle, Outcome, recovery_watch};
 use crate::callbacks::Callback;
 use crate::configure::parameters::{Parameters, raise_to_minimums};
 use crate::configure::reload::CONF;
 use crate::configure::{controlled, converge, files};
-use crate::inspect::data_dir;
+use crate::inspect::{data_dir, recovery_log};
 use crate::markers::Marker;
 use crate::process::launch::{self, Launch};
 use crate::process::pid_file::{self, PidFile, Status};
 use crate::process::postmaster::Postmaster;
 use crate::process::{orphans, table};
 use crate::tools::Tool;
-use crate::{PgError, Postgres};
+use crate::{PgError, Postgres, bootstrap_record};
 
 /// The outcome of a start that did not fail.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -167,7 +167,11 @@ impl Postgres {
             files::write_conf(config, &written, &recovery)?;
             match custom {
                 Some(custom) => files::write_trust(config, custom.keeps_recovery)?,
-                None => files::clean_auto_conf(config).and_then(|()| files::write_access(config, &access))?,
+                None => {
+                    bootstrap_record::close(config)?;
+                    files::clean_auto_conf(config)?;
+                    files::write_access(config, &access)?;
+                }
             }
             Ok(converge::fingerprint(&files::loaded_by_server(config)))
         });
@@ -226,7 +230,18 @@ impl Postgres {
         if let Some(pid) = stale_pid {
             tracing::info!("Telling pg_ctl that it is safe to ignore postmaster.pid for process {pid}");
         }
-        Ok(Launch { program: self.tools().path(Tool::Postgres), args, ignore_pid: stale_pid, stderr: None })
+        let mut stderr = None;
+        if self.captures_recovery_log() {
+            args.extend(recovery_log::SERVER_OPTIONS.map(str::to_owned));
+            let open =
+                |config: &PostgresConfig| recovery_watch::open_for_server(&bootstrap_record::recovery_log(config));
+            stderr = Some(self.files(open).await?);
+        }
+        Ok(Launch { program: self.tools().path(Tool::Postgres), args, ignore_pid: stale_pid, stderr })
+    }
+
+    pub(super) fn captures_recovery_log(&self) -> bool {
+        self.shared().custom_bootstrap.is_some_and(|custom| custom.captures_log)
     }
 
     fn early_exit_error(&self) -> PgError {

@@ -53,7 +53,8 @@ impl Postgres {
         self.shared().last_good.unblock();
         let (early, log_before) = (Deadline::after(EARLY), self.log_position().await);
         let first = self.start_once(role, None, deadline, handle).await;
-        if !is_failure(&first) {
+        // The job that follows a recovery finds the cause itself.
+        if !is_failure(&first) || self.captures_recovery_log() {
             return first;
         }
         let (is_early, has_exited) = (!early.has_passed(), matches!(first, Err(PgError::StartFailed { .. })));

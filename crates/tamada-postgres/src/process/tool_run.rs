@@ -118,7 +118,7 @@ impl Postgres {
         let exit = ToolExit { program, code: code?, last_lines: run.state().last_lines.drain(..).collect() };
         if exit.is_success() {
             tracing::info!("finished {}", run.progress());
-        } else if !tracing::enabled!(tracing::Level::INFO) {
+        } else if !tracing::event_enabled!(tracing::Level::INFO) {
             exit.last_lines.iter().for_each(|line| tracing::error!("{}: {line}", exit.program));
         }
         Ok(exit)

@@ -81,6 +81,7 @@ impl PgModel {
             recovery_configured: files.standby_signal,
             unfinished_rewind: files.unfinished_rewind.is_some(),
             unfinished_restore: false,
+            bootstrap_method: None,
             newest_timeline: Some(self.wal.timeline(files.newest)),
             history: reported_timeline(answers)
                 .and_then(|timeline| self.history_branch(files, timeline))

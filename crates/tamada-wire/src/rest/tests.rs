@@ -104,6 +104,7 @@ fn data_with(origin: Option<TimelineFingerprint>, history: Vec<(Timeline, Lsn)>)
         recovery_configured: false,
         unfinished_rewind: false,
         unfinished_restore: false,
+        bootstrap_method: None,
         newest_timeline: None,
         history,
         fingerprint: origin,

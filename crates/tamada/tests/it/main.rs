@@ -40,6 +40,7 @@ mod mixed;
 mod pitr;
 mod processes;
 mod readme;
+mod recipes;
 mod refusals;
 mod rest_tls;
 mod slots;

@@ -142,7 +142,8 @@ fn bootstrap_failed(view: &View<'_>) -> Text {
         Some(_) | None => "correct the cause".into(),
     };
     why(cause).hint(format!(
-        "{fix}, and start the agent again. Any data is kept in a directory named *.failed, which the next failure replaces"
+        "{fix}, and start the agent again. Any data stays in place if it can be used again, and otherwise moves to a \
+         directory named *.failed, which the next failure replaces"
     ))
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tamada_model::{Code, ControlState, Job};
+use tamada_model::{Code, ControlState, DataDir, Job, StoppedRecovery};
 
 use crate::types::decision::Reason;
 use crate::types::state::JobFailure;
@@ -28,6 +28,10 @@ pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
         Reason::CrashRecovery => why(crashed_primary(view)),
         Reason::ActionInProgress { .. } | Reason::LockRenewedDuring { .. } => match &view.observed.job {
             JobView::Running { job: Job::CrashRecovery, .. } => why(crashed_primary(view)),
+            JobView::Running { job: Job::Bootstrap, .. } => {
+                let stopped = stopped_recovery(view)?;
+                why(&stopped.cause).hint(&stopped.hint)
+            }
             JobView::Running { .. } | JobView::Idle => return None,
         },
         Reason::StartFailed { .. } => {
@@ -114,4 +118,9 @@ pub(super) fn consistency_point(view: &View<'_>) -> String {
     let control = view.present().and_then(|present| present.control.as_ref());
     let point = control.map(|control| control.min_recovery_end).filter(|lsn| !lsn.is_zero());
     point.map(|lsn| format!("; it accepts connections when it has replayed the WAL up to {lsn}")).unwrap_or_default()
+}
+
+pub(super) fn stopped_recovery<'v>(view: &'v View<'_>) -> Option<&'v StoppedRecovery> {
+    let DataDir::DataDirInfo(present) = &view.postgres().data else { return None };
+    present.bootstrap_method.as_ref()?.stopped_recovery.as_ref()
 }

@@ -6,8 +6,10 @@ use hyper::Method;
 use serde_json::Value;
 use tamada_model::document::scalar_text;
 use tamada_model::{Member, MemberName, State};
+use tamada_wire::rest::parse_progress;
 use tokio::time::sleep;
 
+use super::progress_bar;
 use crate::context::{Context, Request};
 use crate::failure::Failure;
 use crate::members::NamedCluster;
@@ -90,10 +92,15 @@ pub async fn until_finished(
         ctx.console.print(format_args!("Waiting for reinitialize to complete on: {}", join_names(&names)));
         ctx.console.flush();
         let finished = 'polling: loop {
+            show_progress(ctx, named, &names).await?;
             sleep(POLL_INTERVAL).await;
             for (position, (member, name)) in watched.iter_mut().zip(&names).enumerate() {
                 let status = status(ctx, selection::member(&named.cluster, name)?).await;
-                match member.observe(status.as_ref()) {
+                let progress = member.observe(status.as_ref());
+                if !matches!(progress, Progress::Working) {
+                    ctx.console.show_progress("");
+                }
+                match progress {
                     Progress::Working => continue,
                     Progress::Completed => {
                         ctx.console.print(format_args!("Reinitialize is completed on: {name}"));
@@ -117,8 +124,26 @@ pub async fn until_finished(
     Ok(completed)
 }
 
+/// Only on a terminal, so that the output of scripts stays as it is. Patroni and older members report no progress.
+async fn show_progress(ctx: &mut Context, named: &NamedCluster, names: &[MemberName]) -> Result<(), Failure> {
+    if !ctx.console.is_terminal() {
+        return Ok(());
+    }
+    let mut copies = Vec::new();
+    for name in names {
+        let document = get(ctx, selection::member(&named.cluster, name)?, "/tamada/progress").await;
+        copies.extend(document.as_ref().and_then(parse_progress).map(|progress| (name.clone(), progress)));
+    }
+    ctx.console.show_progress(&progress_bar::line(&copies));
+    Ok(())
+}
+
 async fn status(ctx: &Context, member: &Member) -> Option<Value> {
-    let request = Request { method: Method::GET, path: "/patroni", body: None, timeout: POLL_TIMEOUT };
+    get(ctx, member, "/patroni").await
+}
+
+async fn get(ctx: &Context, member: &Member, path: &'static str) -> Option<Value> {
+    let request = Request { method: Method::GET, path, body: None, timeout: POLL_TIMEOUT };
     serde_json::from_slice(&ctx.call(member, request).await.ok()?.body).ok()
 }
 

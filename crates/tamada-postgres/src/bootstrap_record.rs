@@ -1,0 +1,130 @@
+//! Records which custom bootstrap method produced the data, and whether its recovery has finished.
+//!
+//! The record is a file inside the data directory. So it lasts exactly as long as the data, even where only that
+//! directory is persistent, and every copy of the data inherits it.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::PathBuf;
+
+use tamada_model::document::truthy;
+use tamada_model::{BootstrapMethod, Document, MethodStatus, PostgresConfig};
+
+use crate::PgError;
+use crate::configure::files;
+
+const UNFINISHED: &str = "unfinished";
+const DONE: &str = "done";
+
+/// Holds the stage and the digest of the method's section.
+fn path(config: &PostgresConfig) -> PathBuf {
+    config.data_dir.join("tamada.bootstrap")
+}
+
+/// PostgreSQL's log during the recovery.
+pub(crate) fn recovery_log(config: &PostgresConfig) -> PathBuf {
+    config.data_dir.join("tamada.recovery.log")
+}
+
+/// The operator creates this file to promote a recovery that has stopped.
+pub(crate) fn promote_file(config: &PostgresConfig) -> PathBuf {
+    config.data_dir.join("tamada.promote")
+}
+
+pub(crate) fn keeps_data(section: &Document) -> bool {
+    section.get("keep_data").is_some_and(truthy)
+}
+
+/// Identifies what a method restores. The order of the keys and `keep_data` have no part in that.
+pub(crate) fn digest(section: &Document) -> String {
+    let keys: BTreeMap<_, _> = section.iter().filter(|(key, _)| *key != "keep_data").collect();
+    let text: String = keys.into_iter().map(|(key, value)| format!("{key}={value}\n")).collect();
+    format!("{:08x}", crc32fast::hash(text.as_bytes()))
+}
+
+fn read(config: &PostgresConfig) -> Option<(String, String)> {
+    let text = fs::read_to_string(path(config)).ok()?;
+    text.trim().split_once(' ').map(|(stage, digest)| (stage.to_owned(), digest.to_owned()))
+}
+
+/// The digest of the method whose recovery has not finished.
+pub(crate) fn unfinished(config: &PostgresConfig) -> Option<String> {
+    read(config).filter(|(stage, _)| stage == UNFINISHED).map(|(_, digest)| digest)
+}
+
+/// What the configured method has to do with the data that is present. A record that exists and cannot be read counts
+/// as the method's, so that a fault never overwrites data.
+pub(crate) fn method(config: &PostgresConfig) -> Option<BootstrapMethod> {
+    let (name, section) = config.bootstrap.method.as_ref()?;
+    let status = match read(config) {
+        Some((stage, _)) if stage == UNFINISHED => MethodStatus::Unfinished,
+        Some((_, recorded)) if recorded == digest(section) => MethodStatus::AlreadyRun,
+        None if path(config).try_exists().unwrap_or(true) => MethodStatus::AlreadyRun,
+        Some(_) | None if keeps_data(section) => MethodStatus::Due,
+        Some(_) | None => MethodStatus::NeedsEmptyDirectory,
+    };
+    Some(BootstrapMethod { name: name.clone(), status, stopped_recovery: None })
+}
+
+/// Records that the method's command has succeeded.
+pub(crate) fn begin(config: &PostgresConfig, section: &Document) -> Result<(), PgError> {
+    files::remove(&promote_file(config))?;
+    write(config, UNFINISHED, &digest(section))
+}
+
+/// Ends an unfinished bootstrap, because it is complete or the data now belongs to an existing cluster.
+pub(crate) fn close(config: &PostgresConfig) -> Result<(), PgError> {
+    let Some(digest) = unfinished(config) else { return Ok(()) };
+    files::restore_hba(config)?;
+    files::remove(&promote_file(config))?;
+    files::remove(&recovery_log(config))?;
+    write(config, DONE, &digest)
+}
+
+/// A new replica is never overwritten by the method that its configuration has now. It may have been restored from a
+/// backup that is older than the record.
+pub(crate) fn protect_replica(config: &PostgresConfig) -> Result<(), PgError> {
+    close(config)?;
+    match &config.bootstrap.method {
+        Some((_, section)) if keeps_data(section) => write(config, DONE, &digest(section)),
+        Some(_) | None => Ok(()),
+    }
+}
+
+fn write(config: &PostgresConfig, stage: &str, digest: &str) -> Result<(), PgError> {
+    let path = path(config);
+    files::write(config, &path, &format!("{stage} {digest}\n"))?;
+    fs::File::open(&config.data_dir).and_then(|directory| directory.sync_all()).map_err(PgError::file("writing", &path))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_method_overwrites_data_once() {
+        let mut config = crate::testing::config();
+        config.data_dir = std::env::temp_dir().join(format!("tamada-record-{}", std::process::id()));
+        fs::create_dir_all(&config.data_dir).unwrap();
+        let with = |section: &Value| {
+            let mut config = config.clone();
+            config.bootstrap.method = Some(("restore".into(), section.as_object().unwrap().clone()));
+            config
+        };
+        let status = |section: &Value| method(&with(section)).unwrap().status;
+        let (first, second) = (json!({"command": "a", "keep_data": true}), json!({"command": "b", "keep_data": true}));
+        assert_eq!(status(&json!({"command": "a"})), MethodStatus::NeedsEmptyDirectory);
+        assert_eq!(status(&first), MethodStatus::Due);
+        begin(&config, first.as_object().unwrap()).unwrap();
+        assert_eq!((status(&first), status(&second)), (MethodStatus::Unfinished, MethodStatus::Unfinished));
+        close(&config).unwrap();
+        assert_eq!((status(&first), status(&second)), (MethodStatus::AlreadyRun, MethodStatus::Due));
+        protect_replica(&with(&second)).unwrap();
+        assert_eq!(status(&second), MethodStatus::AlreadyRun);
+        fs::write(path(&config), "").unwrap();
+        assert_eq!(status(&first), MethodStatus::AlreadyRun);
+        fs::remove_dir_all(&config.data_dir).unwrap();
+    }
+}
