@@ -136,7 +136,7 @@ pub struct DataDirInfo {
     pub unfinished_rewind: bool,
     /// A point-in-time recovery has overwritten the data, and has not been completed on this member.
     pub unfinished_restore: bool,
-    /// `None` if the configuration has no custom bootstrap method.
+    /// `None` if no custom bootstrap method is configured or unfinished.
     pub bootstrap_method: Option<BootstrapMethod>,
     /// The newest timeline with a history file in `pg_wal`, counting as PostgreSQL does: without gaps from the timeline
     /// in pg_control. A standby switches to it even before it has replayed any of it. `None`: unknown.
@@ -174,7 +174,7 @@ pub enum MethodStatus {
     Due,
     /// A method has restored this data, and the recovery or `post_bootstrap` has not finished.
     Unfinished,
-    /// This data descends from what it restored.
+    /// It has restored this data, or PostgreSQL has run on the data while it was configured.
     AlreadyRun,
 }
 

@@ -9,7 +9,7 @@ use crate::address::Addresses;
 use crate::configure::files;
 use crate::inspect::data_dir::{self, Files};
 use crate::markers::Marker;
-use crate::{PgError, Postgres};
+use crate::{PgError, Postgres, bootstrap_record};
 
 /// A server that does not respond within this time is adopted anyway; later probes keep trying to reach it.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -27,6 +27,8 @@ impl Postgres {
             Ok(Files::Present(contents)) => {
                 self.shared().major = contents.major;
                 self.warn_of_fixed_target();
+                let unfinished = self.files_quick(|config| Ok(bootstrap_record::unfinished(config))).await;
+                self.shared().adopted_unfinished_bootstrap = matches!(unfinished, Ok(Some(_)));
                 if let Err(error) = self.adopt_files(contents.recovery_configured, contents.pid_file.is_some()).await {
                     tracing::warn!("cannot read the existing configuration files: {}", error.with_causes());
                 }
@@ -77,6 +79,10 @@ impl Postgres {
     async fn adopt_running(&self, recovery_configured: bool) {
         self.refresh_control(Deadline::after(TIMEOUT)).await;
         self.adopt_addresses().await;
+        let is_unfinished = self.shared().adopted_unfinished_bootstrap;
+        if !is_unfinished && let Err(error) = self.files_quick(bootstrap_record::record_use).await {
+            tracing::warn!("cannot record that bootstrap.method must not overwrite this data: {}", error.with_causes());
+        }
         let Some(postmaster) = self.postmaster() else { return };
         let result = tokio::time::timeout(TIMEOUT, self.query_once(&postmaster)).await;
         match result.unwrap_or(Err(PgError::TimedOut(TIMEOUT))) {

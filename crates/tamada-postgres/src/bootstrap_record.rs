@@ -55,7 +55,10 @@ pub(crate) fn unfinished(config: &PostgresConfig) -> Option<String> {
 /// What the configured method has to do with the data that is present. A record that exists and cannot be read counts
 /// as the method's, so that a fault never overwrites data.
 pub(crate) fn method(config: &PostgresConfig) -> Option<BootstrapMethod> {
-    let (name, section) = config.bootstrap.method.as_ref()?;
+    let Some((name, section)) = &config.bootstrap.method else {
+        let status = unfinished(config).map(|_| MethodStatus::Unfinished)?;
+        return Some(BootstrapMethod { name: String::new(), status, stopped_recovery: None });
+    };
     let status = match read(config) {
         Some((stage, _)) if stage == UNFINISHED => MethodStatus::Unfinished,
         Some((_, recorded)) if recorded == digest(section) => MethodStatus::AlreadyRun,
@@ -81,9 +84,9 @@ pub(crate) fn close(config: &PostgresConfig) -> Result<(), PgError> {
     write(config, DONE, &digest)
 }
 
-/// A new replica is never overwritten by the method that its configuration has now. It may have been restored from a
-/// backup that is older than the record.
-pub(crate) fn protect_replica(config: &PostgresConfig) -> Result<(), PgError> {
+/// Data that serves a cluster is never overwritten by the method that is configured meanwhile. Otherwise a forgotten
+/// section would take the cluster back in time when the DCS is lost.
+pub(crate) fn record_use(config: &PostgresConfig) -> Result<(), PgError> {
     close(config)?;
     match &config.bootstrap.method {
         Some((_, section)) if keeps_data(section) => write(config, DONE, &digest(section)),
@@ -93,7 +96,9 @@ pub(crate) fn protect_replica(config: &PostgresConfig) -> Result<(), PgError> {
 
 fn write(config: &PostgresConfig, stage: &str, digest: &str) -> Result<(), PgError> {
     let path = path(config);
-    files::write(config, &path, &format!("{stage} {digest}\n"))?;
+    if !files::write_changed(config, &path, &format!("{stage} {digest}\n"))? {
+        return Ok(());
+    }
     fs::File::open(&config.data_dir).and_then(|directory| directory.sync_all()).map_err(PgError::file("writing", &path))
 }
 
@@ -121,7 +126,7 @@ mod tests {
         assert_eq!((status(&first), status(&second)), (MethodStatus::Unfinished, MethodStatus::Unfinished));
         close(&config).unwrap();
         assert_eq!((status(&first), status(&second)), (MethodStatus::AlreadyRun, MethodStatus::Due));
-        protect_replica(&with(&second)).unwrap();
+        record_use(&with(&second)).unwrap();
         assert_eq!(status(&second), MethodStatus::AlreadyRun);
         fs::write(path(&config), "").unwrap();
         assert_eq!(status(&first), MethodStatus::AlreadyRun);

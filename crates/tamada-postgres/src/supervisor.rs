@@ -106,6 +106,9 @@ pub(crate) struct SharedState {
     /// Set when a custom bootstrap method has finished; cleared at the end of `post_bootstrap` or when the bootstrap is
     /// abandoned.
     pub custom_bootstrap: Option<CustomBootstrap>,
+    /// The agent found a custom bootstrap unfinished, and has not started a server since. The recovery settings of the
+    /// running one must stay in place.
+    pub adopted_unfinished_bootstrap: bool,
     /// Set while a custom bootstrap waits for the operator.
     pub stopped_recovery: Option<StoppedRecovery>,
     /// The storage layout before the last bootstrap or copy began; taken when that is rolled back.
@@ -218,6 +221,7 @@ impl Postgres {
             callback_called: false,
             bootstrapping: false,
             custom_bootstrap: None,
+            adopted_unfinished_bootstrap: false,
             stopped_recovery: None,
             copy_layout: None,
             current_run: CurrentRun::default(),

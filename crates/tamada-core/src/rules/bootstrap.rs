@@ -37,9 +37,10 @@ pub fn skipped_method(view: &View<'_>) -> Option<String> {
         MethodStatus::NeedsEmptyDirectory => {
             ("the data directory has data", format!("set bootstrap.{name}.keep_data: true or empty the directory"))
         }
-        MethodStatus::AlreadyRun => {
-            ("it has already run on this data", "remove the file tamada.bootstrap from the data directory".to_owned())
-        }
+        MethodStatus::AlreadyRun => (
+            "this data has already been in use with that section",
+            "remove the file tamada.bootstrap from the data directory".to_owned(),
+        ),
         MethodStatus::Due => ("PostgreSQL is running", "stop PostgreSQL".to_owned()),
         MethodStatus::Unfinished => return None,
     };

@@ -105,6 +105,10 @@ pub fn situation<'v>(view: &View<'v>) -> Situation<'v> {
     if let Some(key) = cluster.active_pitr() {
         return Situation::Pitr { cluster, key };
     }
+    let data = &view.observed.postgres.data;
+    if matches!(data, DataDir::DataDirInfo(present) if bootstrap::continues_with_data(view, cluster, present)) {
+        return Situation::BootstrapWithData { cluster };
+    }
     if view.has_unfinished_restore() {
         return Situation::UnfinishedRestore { cluster };
     }
@@ -118,9 +122,6 @@ pub(super) fn idle_situation<'v>(view: &View<'v>, cluster: &'v Arc<Cluster>) -> 
         DataDir::Unreadable(error) => return Situation::NoData { cluster, unreadable: Some(error) },
         DataDir::DataDirInfo(present) => present,
     };
-    if bootstrap::continues_with_data(view, cluster, present) {
-        return Situation::BootstrapWithData { cluster };
-    }
     if let Some(identity) = identity(view, present, cluster) {
         return Situation::SystemIdMismatch { identity };
     }

@@ -123,6 +123,9 @@ impl Postgres {
     /// One round. `changing_sync_names` ends with the write, so that the verification does not hold up the HA cycle.
     pub(crate) async fn converge(&self, changing_sync_names: Option<InProgress>) {
         self.shared().schedule.due = Some(Deadline::after(FULL_CHECK));
+        if self.shared().adopted_unfinished_bootstrap {
+            return;
+        }
         // New values are checked before the lock is taken: a change of the synchronous standbys must not wait for that.
         drop(self.valid_parameters(&self.config(), self.role()).await);
         if let Err(error) = self.apply().await {

@@ -16,7 +16,7 @@ use crate::options::{Program, options};
 use crate::process::child;
 use crate::storage::staging::{Destinations, Targets};
 use crate::tools::Tool;
-use crate::{PgError, Postgres};
+use crate::{PgError, Postgres, bootstrap_record};
 
 impl Postgres {
     pub(super) async fn bootstrap(&self, handle: &JobHandle) -> Outcome {
@@ -25,6 +25,16 @@ impl Postgres {
             self.shared().copy_layout = None;
             return self.custom_bootstrap(handle).await;
         }
+        let markers = self.0.markers.clone();
+        self.files(move |config| match bootstrap_record::unfinished(config) {
+            Some(_) if data_dir::is_complete(&config.data_dir, &markers) => Err(PgError::Misconfigured(format!(
+                "{:?} holds a restore whose recovery has not finished: put bootstrap.method back, or delete \
+                 tamada.bootstrap there to use the data without its recovery target",
+                config.data_dir
+            ))),
+            Some(_) | None => Ok(()),
+        })
+        .await?;
         self.check_empty(handle).await?;
         self.enter_state(State::InitDb, handle);
         self.run_initdb(handle).await.inspect_err(|_| self.enter_state(State::InitDbFailed, handle))?;

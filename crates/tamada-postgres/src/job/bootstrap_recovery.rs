@@ -11,7 +11,7 @@ use super::remove::immediately;
 use super::start::Start;
 use super::stop::RunCallback;
 use crate::callbacks::Callback;
-use crate::configure::{auto_conf, recovery};
+use crate::configure::{auto_conf, files, recovery};
 use crate::inspect::data_dir;
 use crate::inspect::recovery_log::RecoveryEnd;
 use crate::process::pasteable;
@@ -36,7 +36,7 @@ impl Postgres {
         handle: &JobHandle,
     ) -> Result<Recovered, PgError> {
         self.warn_without_promotion(name, section).await?;
-        let mut was_retried = false;
+        let mut accepted = None;
         loop {
             let mut watch = self.watch_recovery(bootstrap_record::recovery_log(&self.config())).await?;
             let ended = self.recover(&mut watch, handle).await;
@@ -44,6 +44,13 @@ impl Postgres {
                 self.shared().copy_layout = None;
             }
             let Some(end) = ended? else { return Ok(Recovered::Promoted) };
+            // More WAL may have reached the archive since the operator accepted its end. The target is given up only if
+            // a new attempt misses it too, or the recovery would run past it.
+            if end == RecoveryEnd::TargetBeyondWal && accepted == Some(end) {
+                self.configure_promotion(true, handle).await?;
+                accepted = None;
+                continue;
+            }
             let cause = watch.log.explain().unwrap_or_default();
             let cause = format!("the restored data is kept, and not promoted: {cause}");
             match end {
@@ -57,10 +64,10 @@ impl Postgres {
             if let Some(recovered) = decision? {
                 return Ok(recovered);
             }
-            // More WAL may have reached the archive. The target is given up only if a new attempt misses it too, or
-            // the recovery would run past it.
-            let without_target = std::mem::replace(&mut was_retried, true) && end == RecoveryEnd::TargetBeyondWal;
-            self.configure_promotion(without_target, handle).await?;
+            // The request answers this stop only. Another stop needs another request.
+            self.files(|config| files::remove(&bootstrap_record::promote_file(config))).await?;
+            accepted = Some(end);
+            self.configure_promotion(false, handle).await?;
         }
     }
 

@@ -47,7 +47,7 @@ impl Postgres {
         command: impl FnOnce(&Targets) -> Command,
         handle: &JobHandle,
     ) -> Result<ToolExit, PgError> {
-        let finish = bootstrap_record::protect_replica;
+        let finish = bootstrap_record::record_use;
         let ended = self.fill_directory("running", filler, destinations, command, finish, handle).await;
         if !ended.as_ref().is_ok_and(ToolExit::is_success) {
             self.clean_up_copy(filler).await?;

@@ -168,7 +168,7 @@ impl Postgres {
             match custom {
                 Some(custom) => files::write_trust(config, custom.keeps_recovery)?,
                 None => {
-                    bootstrap_record::close(config)?;
+                    bootstrap_record::record_use(config)?;
                     files::clean_auto_conf(config)?;
                     files::write_access(config, &access)?;
                 }
@@ -180,6 +180,7 @@ impl Postgres {
             crate::address::Addresses::new(config, parameters.get("unix_socket_directories").map(String::as_str));
         let mut shared = self.shared();
         shared.addresses = addresses;
+        shared.adopted_unfinished_bootstrap = false;
         (shared.reload.written, shared.reload.loaded) = (texts, Some(loaded));
         shared.launched_with = Some(wanted.clone());
         shared.record_written(wanted);

@@ -156,8 +156,13 @@ fn existing_data_is_overwritten_only_with_keep_data_and_only_once() {
 
     cluster.sql(0, "insert into t values (4)").unwrap();
     cluster.stop(1);
+    // Another section has never run, but the data is in use while it is configured.
+    cluster.stop(0);
+    set_method(&cluster, 0, &command, &["keep_data: true"]);
+    cluster.start(0);
+    cluster.wait_for_cluster(0);
     restart_with_empty_dcs(&mut cluster);
-    logged(&cluster, 0, "was NOT run because it has already");
+    logged(&cluster, 0, "was NOT run because this data has already been in use");
     cluster.wait_for_cluster(0);
     assert_eq!(rows(&cluster, 0), "1 2 4");
 }
@@ -181,7 +186,7 @@ fn a_recovery_that_stops_keeps_its_data_and_waits() {
     signal(cluster.members[0].agent_pid().unwrap(), Signal::HUP);
     assert!(logged(&cluster, 0, "without a promotion").contains("--target-action=promote"));
     logged(&cluster, 0, "was reached (replay stopped before commit");
-    cluster.kill_host(0);
+    cluster.kill_agent(0);
     cluster.start(0);
     logged(&cluster, 0, "has already restored the data");
     assert_eq!(cluster.leader(), None);
