@@ -72,7 +72,7 @@ impl<D: AgentHandle> Server<D> {
             Read::History => history(&report),
             Read::Config => config(&report),
             Read::Failsafe => failsafe(&report),
-            Read::Why => super::why::respond(&report, None, now),
+            Read::Why => super::why::respond(&report, self.agent.progress(), now),
             Read::Metrics => {
                 let body = rest::metrics_text(&report, now.mono).into();
                 ApiResponse::Body { status: StatusCode::OK, content_type: ContentType::Metrics, body }

@@ -226,6 +226,7 @@ fn a_clone_reports_progress_and_ignores_an_inherited_password() {
         || Some(serde_json::from_str::<Value>(&cluster.get(1, "/tamada/progress")?.1).ok()?["progress"].take());
     let midway = wait("a part is copied", || progress().filter(|progress| progress["percent"].as_u64() > Some(0)));
     assert!(midway["program"] == "pg_basebackup" && midway["bytes"].as_u64() > Some(0), "{midway}");
+    wait("why shows the progress", || cluster.ctl(0, &["why"]).0.contains("Copy:   pg_basebackup: ").then_some(()));
     cluster.wait_for_cluster(1);
     assert_eq!(progress(), Some(Value::Null));
     assert!(!cluster.log(1).contains("password authentication failed"));
