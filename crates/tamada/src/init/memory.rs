@@ -22,4 +22,4 @@ pub fn tune_allocator() {
 
 /// Other C libraries need no tuning.
 #[cfg(not(target_env = "gnu"))]
-pub fn slim_memory() {}
+pub fn tune_allocator() {}
