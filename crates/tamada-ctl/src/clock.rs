@@ -1,7 +1,5 @@
 //! Local timestamps for the terminal, and the time of a scheduled action.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use tamada_model::Wall;
 use tamada_wire::time::{self, Parsed, ZonedTime};
 
@@ -28,10 +26,8 @@ pub fn in_an_hour() -> String {
     ZonedTime::local(later).format("%Y-%m-%dT%H:%M")
 }
 
-#[expect(clippy::disallowed_methods, reason = "the only place that reads the wall clock")]
 pub fn now() -> Wall {
-    let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Wall::from_micros(i64::try_from(since_1970.as_micros()).unwrap_or(i64::MAX))
+    tamada_clock::now().wall
 }
 
 /// When an action is to run.

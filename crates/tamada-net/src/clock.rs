@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tamada_model::Mono;
+pub use tamada_clock::{boottime, mono};
 use tokio::time::Instant;
 
 /// The instant by which an operation must finish.
@@ -28,20 +28,7 @@ impl Deadline {
     }
 }
 
-/// The time since boot on `CLOCK_BOOTTIME`, which never steps and keeps running while the host is suspended.
-pub fn boottime() -> Duration {
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-    Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec as u32)
-}
-
-/// [`boottime`] as the type that leases are counted in.
-pub fn mono() -> Mono {
-    Mono::new(boottime())
-}
-
 /// Wall-clock seconds since 1970, for expiry times that other hosts check.
 pub fn unix_seconds() -> u64 {
-    #[expect(clippy::disallowed_methods, reason = "the wall clock is the only clock that hosts share")]
-    let now = std::time::SystemTime::now();
-    now.duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_secs()
+    u64::try_from(tamada_clock::now().wall.micros() / 1_000_000).unwrap_or(0)
 }

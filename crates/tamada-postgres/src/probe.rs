@@ -9,7 +9,7 @@ use tamada_model::{
     BootstrapMethod, DataDir, DataDirInfo, Live, Lsn, PendingNames, PostgresFacts, Probe, Process, RecoveryStatus,
     State, Timeline, TimelineFingerprint,
 };
-use tamada_net::clock::{Deadline, boottime};
+use tamada_net::clock::{Deadline, mono};
 
 use crate::configure::converge;
 use crate::inspect::data_dir::{self, Contents, Files};
@@ -67,7 +67,7 @@ impl Postgres {
         let can_rewind = self.can_rewind(deadline).await;
         let shared = self.shared();
         PostgresFacts {
-            observed_at: tamada_model::Mono::new(boottime()),
+            observed_at: mono(),
             data,
             process,
             probe: answers,
@@ -270,8 +270,8 @@ impl Postgres {
             // A hung postmaster accepts no new connections, while the kept one still responds.
             let result = deadline.limit(self.standby_timeline(leader)).await;
             standby.timeline = result.unwrap_or_else(|| self.shared().timeline);
-            standby.stuck = self.check_catch_up(standby, tamada_model::Mono::new(boottime()));
-            self.shared().slot_copies.proofs.observe(live, tamada_model::Mono::new(boottime()));
+            standby.stuck = self.check_catch_up(standby, mono());
+            self.shared().slot_copies.proofs.observe(live, mono());
         }
         answers
     }
@@ -316,7 +316,7 @@ impl Postgres {
         };
         self.keep_heartbeat(postmaster.pid, client);
         if let RecoveryStatus::Standby(standby) = &mut live.recovery {
-            self.check_local_wal(standby, tamada_model::Mono::new(boottime())).await;
+            self.check_local_wal(standby, mono()).await;
         }
         let mut shared = self.shared();
         shared.server_version = Some(live.server_version);
