@@ -7,6 +7,7 @@ use std::time::Duration;
 use hyper::HeaderMap;
 use hyper::StatusCode;
 use hyper::header::AUTHORIZATION;
+use ipnet::{IpNet, Ipv4Net};
 use subtle::ConstantTimeEq;
 use tamada_model::Report;
 use tokio::time::timeout;
@@ -117,54 +118,29 @@ fn check_password(policy: &Policy, headers: &HeaderMap) -> Result<(), ApiRespons
 /// A network or a single address. An IPv4-mapped IPv6 address, as a dual-stack socket reports it, is compared as IPv4.
 /// Patroni refuses such clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Net {
-    address: IpAddr,
-    prefix: u32,
-}
+pub(super) struct Net(IpNet);
 
 impl From<IpAddr> for Net {
     fn from(address: IpAddr) -> Self {
-        Self { address: address.to_canonical(), prefix: u128::BITS }
+        Self(address.to_canonical().into())
     }
 }
 
 impl Net {
     /// `10.0.0.0/8`, `10.0.0.0/255.0.0.0`, `10.0.0.1`, `fd00::/8`; `None` for a host name.
     pub fn parse(text: &str) -> Option<Self> {
-        let text = text.trim();
-        let (address, prefix) = text.split_once('/').map_or((text, None), |(address, prefix)| (address, Some(prefix)));
-        let address: IpAddr = address.parse().ok()?;
-        let longest = if address.is_ipv4() { 32 } else { 128 };
-        let prefix = prefix.map_or(Some(longest), |prefix| {
-            prefix
-                .parse()
-                .ok()
-                .or_else(|| netmask_bits(prefix).filter(|_| address.is_ipv4()))
-                .filter(|bits| *bits <= longest)
-        })?;
-        Some(Self { address, prefix })
+        let Some((address, prefix)) = text.trim().split_once('/') else {
+            return text.trim().parse::<IpAddr>().ok().map(|address| Self(address.into()));
+        };
+        match prefix.parse() {
+            Ok(bits) => IpNet::new(address.parse().ok()?, bits).ok().map(Self),
+            Err(_) => Some(Self(Ipv4Net::with_netmask(address.parse().ok()?, prefix.parse().ok()?).ok()?.into())),
+        }
     }
 
     pub fn contains(&self, other: IpAddr) -> bool {
-        match (self.address, other.to_canonical()) {
-            (IpAddr::V4(net), IpAddr::V4(other)) => {
-                let shift = 32 - self.prefix.min(32);
-                u64::from(net.to_bits()) >> shift == u64::from(other.to_bits()) >> shift
-            }
-            (IpAddr::V6(net), IpAddr::V6(other)) => {
-                let shift = 128 - self.prefix.min(128);
-                let beginning = |bits: u128| bits.checked_shr(shift).unwrap_or(0);
-                beginning(net.to_bits()) == beginning(other.to_bits())
-            }
-            (IpAddr::V4(_), IpAddr::V6(_)) | (IpAddr::V6(_), IpAddr::V4(_)) => false,
-        }
+        self.0.contains(&other.to_canonical())
     }
-}
-
-/// `255.255.0.0` is 16 bits.
-fn netmask_bits(netmask: &str) -> Option<u32> {
-    let mask = netmask.parse::<std::net::Ipv4Addr>().ok()?.to_bits();
-    (mask.leading_ones() == mask.count_ones()).then_some(mask.leading_ones())
 }
 
 fn same_address(a: IpAddr, b: IpAddr) -> bool {
