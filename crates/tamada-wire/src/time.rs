@@ -5,7 +5,8 @@
 //! and the REST API refuses it.
 
 use jiff::Timestamp;
-use jiff::civil::{Date, DateTime, Time};
+use jiff::civil::DateTime;
+use jiff::fmt::temporal::Pieces;
 use jiff::tz::{Offset, TimeZone};
 use tamada_model::{Schedule, Wall};
 
@@ -113,98 +114,26 @@ fn parse_rfc2822(text: &str) -> Option<Parsed> {
 }
 
 fn parse_year_first(text: &str) -> Option<Parsed> {
-    let mut cursor = Cursor(text);
-    let date = read_date(&mut cursor)?;
-    let time = if cursor.skip_separator() { read_time(&mut cursor)? } else { Time::midnight() };
-    cursor.skip_blanks();
-    let civil = DateTime::from_parts(date, time);
-    if cursor.0.is_empty() {
-        return Some(Parsed::Unzoned(LocalTime(civil)));
-    }
-    let offset = read_offset(&mut cursor)?;
-    let instant = offset.to_timestamp(civil).ok().filter(|_| cursor.0.is_empty())?;
-    Some(Parsed::Zoned(ZonedTime { at: Wall::from_micros(instant.as_microsecond()), offset }))
+    let iso = to_iso_8601(text);
+    let pieces = Pieces::parse(&iso).ok().filter(|pieces| pieces.time_zone_annotation().is_none())?;
+    let civil = pieces.date().to_datetime(pieces.time().unwrap_or_default());
+    let Some(offset) = pieces.to_numeric_offset() else { return Some(Parsed::Unzoned(LocalTime(civil))) };
+    let at = Wall::from_micros(offset.to_timestamp(civil).ok()?.as_microsecond());
+    Some(Parsed::Zoned(ZonedTime { at, offset }))
 }
 
-fn read_date(cursor: &mut Cursor) -> Option<Date> {
-    let year = cursor.digits(4)?;
-    let separator = ['-', '/'].into_iter().find(|c| cursor.skip(*c));
-    let month = cursor.digits(2)?;
-    if let Some(separator) = separator
-        && !cursor.skip(separator)
-    {
-        return None;
-    }
-    let day = cursor.digits(2)?;
-    Date::new(i16::try_from(year).ok()?, i8::try_from(month).ok()?, i8::try_from(day).ok()?).ok()
-}
-
-fn read_time(cursor: &mut Cursor) -> Option<Time> {
-    let hour = cursor.digits(2)?;
-    let colons = cursor.skip(':');
-    let minute = cursor.digits(2)?;
-    let has_seconds = if colons { cursor.skip(':') } else { cursor.starts_with_digit() };
-    let second = if has_seconds { cursor.digits(2)? } else { 0 };
-    let nanos = if has_seconds && (cursor.skip('.') || cursor.skip(',')) { cursor.fraction()? * 1000 } else { 0 };
-    let part = |n: u32| i8::try_from(n).ok();
-    Time::new(part(hour)?, part(minute)?, part(second)?, i32::try_from(nanos).ok()?).ok()
-}
-
-fn read_offset(cursor: &mut Cursor) -> Option<Offset> {
-    for utc in ["Z", "z", "UTC", "GMT"] {
-        if let Some(rest) = cursor.0.strip_prefix(utc) {
-            cursor.0 = rest;
-            return Some(Offset::UTC);
-        }
-    }
-    let sign = if cursor.skip('+') { 1 } else { cursor.skip('-').then_some(-1)? };
-    let hours = cursor.digits(2)?;
-    let minutes = if cursor.skip(':') || cursor.starts_with_digit() { cursor.digits(2)? } else { 0 };
-    if minutes > 59 {
-        return None;
-    }
-    Offset::from_seconds(sign * i32::try_from(hours * 3600 + minutes * 60).ok()?).ok()
-}
-
-/// The input that is not parsed yet.
-struct Cursor<'a>(&'a str);
-
-impl Cursor<'_> {
-    fn skip(&mut self, c: char) -> bool {
-        let rest = self.0.strip_prefix(c);
-        self.0 = rest.unwrap_or(self.0);
-        rest.is_some()
-    }
-
-    fn skip_blanks(&mut self) {
-        self.0 = self.0.trim_start_matches(' ');
-    }
-
-    /// Skips `T`, or spaces that are followed by a digit.
-    fn skip_separator(&mut self) -> bool {
-        let blanks = self.0.starts_with(' ');
-        self.skip_blanks();
-        if blanks { self.starts_with_digit() } else { self.skip('T') || self.skip('t') }
-    }
-
-    fn starts_with_digit(&self) -> bool {
-        self.0.starts_with(|c: char| c.is_ascii_digit())
-    }
-
-    fn digits(&mut self, count: usize) -> Option<u32> {
-        let digits = self.0.get(..count).filter(|digits| digits.bytes().all(|b| b.is_ascii_digit()))?;
-        self.0 = &self.0[count..];
-        digits.parse().ok()
-    }
-
-    /// Microseconds; further digits are dropped.
-    fn fraction(&mut self) -> Option<u32> {
-        let end = self.0.find(|c: char| !c.is_ascii_digit()).unwrap_or(self.0.len());
-        let (digits, rest) = self.0.split_at(end);
-        self.0 = rest;
-        let kept = &digits[..end.min(6)];
-        (!kept.is_empty()).then(|| format!("{kept:0<6}").parse().ok())?
-    }
+/// Rewrites what is accepted beyond ISO 8601: slashes in the date, spaces around the time, `UTC` and `GMT`, a zone
+/// without a time, and a fraction of any length.
+fn to_iso_8601(text: &str) -> String {
+    let text = text.replace('/', "-").replace("UTC", "Z").replace("GMT", "Z");
+    let date_length = if text.get(4..5) == Some("-") { 10 } else { 8 };
+    let Some((date, rest)) = text.split_at_checked(date_length) else { return text };
+    let rest = rest.strip_prefix(['T', 't']).unwrap_or(rest.trim_start());
+    let (time, zone) = rest.split_at(rest.find(['+', '-', 'Z', 'z']).unwrap_or(rest.len()));
+    let time = time.trim_end();
+    let microseconds = time.find(['.', ',']).and_then(|point| time.get(..point + 7));
+    let time = microseconds.filter(|kept| time[kept.len()..].bytes().all(|byte| byte.is_ascii_digit())).unwrap_or(time);
+    format!("{date}T{}{zone}", if time.is_empty() { "00:00" } else { time })
 }
 
 #[cfg(test)]
@@ -229,6 +158,11 @@ mod tests {
             ("2030/01/01 10:30:00 UTC", "2030-01-01T10:30:00+00:00"),
             ("2026-11-23 09:00:00.123456+00", "2026-11-23T09:00:00.123456+00:00"),
             ("Mon, 23 Nov 2026 09:00:00 +0100", "2026-11-23T09:00:00+01:00"),
+            ("2030-01-01  10:30:00,12345678901 z", "2030-01-01T10:30:00.123456+00:00"),
+            ("2030-01-01 -05", "2030-01-01T00:00:00-05:00"),
+            ("2030-01-01T1030+0100", "2030-01-01T10:30:00+01:00"),
+            ("20300101 10:30GMT", "2030-01-01T10:30:00+00:00"),
+            ("2030-01-01T10:30[Europe/Paris]", "unreadable"),
             ("2030-01-01T10:30:00", "unzoned 2030-01-01T10:30:00"),
             ("2030-01-01", "unzoned 2030-01-01T00:00:00"),
             ("02/03/2026 10:00 UTC", "unreadable"),
