@@ -194,22 +194,5 @@ pub fn escalate_stop(view: &View<'_>, work: Option<ActiveJob<'_>>) -> Option<Ste
 
 /// A fast shutdown that has not written its shutdown checkpoint yet.
 fn is_fast_stop_in_progress(work: &ActiveJob<'_>) -> bool {
-    match work.job {
-        Job::Stop(stop) => stop.mode == StopMode::Fast && work.shut_down.is_none(),
-        Job::Bootstrap
-        | Job::PostBootstrap
-        | Job::Clone { .. }
-        | Job::Reinitialize { .. }
-        | Job::StartPrimary { .. }
-        | Job::StartStandby { .. }
-        | Job::ChangeUpstream { .. }
-        | Job::Restart { .. }
-        | Job::CopySlots { .. }
-        | Job::Promote { .. }
-        | Job::CrashRecovery
-        | Job::Rewind { .. }
-        | Job::AbandonBootstrap
-        | Job::RemoveData
-        | Job::Pitr(_) => false,
-    }
+    matches!(work.job, Job::Stop(stop) if stop.mode == StopMode::Fast) && work.shut_down.is_none()
 }

@@ -234,14 +234,6 @@ impl Client {
         WriteOutcome::Indeterminate(why)
     }
 
-    /// The request could not be sent.
-    pub fn on_send_failure(&mut self, request: &Request) -> WriteOutcome {
-        match request.message().earlier_attempt {
-            EarlierAttempt::Nothing => WriteOutcome::Failed("the DCS is unreachable".to_owned()),
-            EarlierAttempt::MaybeDone => self.on_timeout(request),
-        }
-    }
-
     fn on_reply(&mut self, step: &Step, response: WriteReply<'_>) -> NextStep {
         match step {
             Step::Read => unreachable!("a read is answered with a cluster"),

@@ -132,15 +132,6 @@ impl PgModel {
         self.catch_up(host);
     }
 
-    /// `pg_wal_replay_pause()` or `pg_wal_replay_resume()`.
-    pub fn pause_replay(&mut self, host: Host, paused: bool, now: Moment) {
-        self.now = now;
-        if let Some(recovery) = self.node_mut(host).recovery_mut() {
-            recovery.paused = paused;
-        }
-        self.catch_up(host);
-    }
-
     /// Removes all WAL before the last checkpoint. A member that needs it can neither stream from here nor be rewound.
     pub fn lose_wal(&mut self, host: Host) {
         if let Some(files) = self.node_mut(host).files_mut() {

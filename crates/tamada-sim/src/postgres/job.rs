@@ -173,24 +173,7 @@ enum Progress {
 
 impl PgModel {
     pub(super) fn begin_job(&mut self, host: Host, id: JobId, job: &Job) {
-        let is_stop = match job {
-            Job::Stop(_) => true,
-            Job::Bootstrap
-            | Job::PostBootstrap
-            | Job::Clone { .. }
-            | Job::Reinitialize { .. }
-            | Job::StartPrimary { .. }
-            | Job::StartStandby { .. }
-            | Job::ChangeUpstream { .. }
-            | Job::Restart { .. }
-            | Job::CopySlots { .. }
-            | Job::Promote { .. }
-            | Job::CrashRecovery
-            | Job::Rewind { .. }
-            | Job::AbandonBootstrap
-            | Job::RemoveData
-            | Job::Pitr(_) => false,
-        };
+        let is_stop = matches!(job, Job::Stop(_));
         let work = RunningJob {
             id,
             activity: Activity::Nothing,
