@@ -161,7 +161,7 @@ fn scenarios(number: Option<u64>) -> ExitCode {
     for scenario in scenario::all().filter(|scenario| number.is_none_or(|number| u64::from(scenario.number) == number))
     {
         let failure = scenario::run(scenario);
-        let result = failure.as_ref().map_or("ok".to_owned(), |(_, violation)| format!("VIOLATION: {violation}"));
+        let result = failure.as_ref().map_or("kept".to_owned(), |(_, violation)| format!("BROKEN: {violation}"));
         println!("{:>3}  {}: {result}", scenario.number, scenario.description);
         if let Some((script, _)) = failure {
             code = ExitCode::FAILURE;
