@@ -177,8 +177,12 @@ impl Node {
     }
 
     /// Relays the request through each of `raft.partner_addrs` in turn.
+    ///
+    /// A node without data counts as refused only if all partners refuse it. At the first start, one partner with a wrong
+    /// password would otherwise make every correctly configured agent exit.
     async fn via_partners(&self, request: &Request, deadline: Duration, sent: &Sent) -> Result<Reply, Failure> {
         let mut failure = unreachable(self.unavailable_reason());
+        let mut refusals = 0;
         for (tried, address) in self.config.partner_addrs.iter().enumerate() {
             let left = deadline.saturating_sub(clock::boottime());
             let time_limit = left / u32::try_from(self.config.partner_addrs.len() - tried).unwrap_or(u32::MAX);
@@ -187,7 +191,12 @@ impl Node {
             match self.peers.at(address).run(&envelope).await {
                 Ok(Err(Failure::Store(StoreError::Unreachable(reason)))) => failure = unreachable(reason),
                 Ok(response) => return response,
-                Err(CallError::Refused(reason)) => return Err(Failure::Store(StoreError::Refused(reason))),
+                Err(CallError::Refused(reason)) => {
+                    refusals += 1;
+                    if refusals == self.config.partner_addrs.len() || !self.is_empty() {
+                        return Err(Failure::Store(StoreError::Refused(reason)));
+                    }
+                }
                 Err(CallError::Lost(reason)) if request.is_write() => return Err(Failure::Indeterminate(reason)),
                 Err(CallError::Lost(reason) | CallError::NotSent(reason)) => failure = unreachable(reason),
             }

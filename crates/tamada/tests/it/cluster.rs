@@ -268,6 +268,14 @@ impl TestCluster {
         self.members[index].agent = Some(self.testbed.machine(index).spawn(command).expect("the binary was copied"));
     }
 
+    /// Runs only this member's voter, in place of its agent.
+    pub fn start_as_voter(&mut self, index: usize) {
+        let mut command = self.command(&self.base.join("tamada"));
+        command.arg("voter").arg(self.config(index)).stderr(self.log_file(&self.members[index].name));
+        in_own_session(&mut command);
+        self.members[index].agent = Some(self.testbed.machine(index).spawn(command).expect("the binary was copied"));
+    }
+
     pub fn start_all(&mut self) {
         for index in 0..self.members.len() {
             self.start(index);

@@ -119,6 +119,27 @@ fn a_primary_whose_new_agent_the_store_refuses_is_stopped_unless_paused() {
     wait("the other member is the primary", || cluster.leader().filter(|index| *index == other));
 }
 
+#[test]
+fn at_the_first_start_only_the_agent_with_the_wrong_password_exits() {
+    let mut cluster = TestCluster::new(DcsKind::Embedded { witnesses: 1 }, 2);
+    let right = fs::read_to_string(cluster.config(1)).expect("it was written");
+    let wrong = right.replace("password: word", "password: another");
+    // A voter stays up when it is refused, unlike an agent.
+    fs::write(cluster.config(1), &wrong).expect("the test directory is writable");
+    cluster.start_as_voter(1);
+    wait("b is refused", || cluster.log(1).contains("raft.password differs").then_some(()));
+    cluster.start(0);
+    wait("a waits for the store", || cluster.log(0).contains("waiting on").then_some(()));
+    assert!(cluster.log(0).contains("raft.password differs"), "{}", cluster.log(0));
+
+    cluster.stop(1);
+    cluster.start(1);
+    assert_eq!(cluster.wait_for_exit(1), Some(1));
+    fs::write(cluster.config(1), right).expect("the test directory is writable");
+    cluster.start(1);
+    cluster.wait_for_cluster(1);
+}
+
 /// Removes the local voter from the configuration, and sets a wrong password.
 fn with_wrong_password(config: &str) -> String {
     let (head, rest) = config.split_once(", self_addr: ").expect("it has a voter");
