@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# What `make test` runs once everything is installed: format, lints, tidy, tests; the test runner has the last word.
+# What `make test` runs once everything is installed: format, tidy, then the tests with the linters beside them.
 #
 # The tests start real PostgreSQL and etcd servers, on free ports and in temporary directories. PostgreSQL refuses to
 # run as root; as root the tests therefore start it as the user `postgres`. That user cannot enter a checkout below
@@ -77,9 +77,25 @@ say "PostgreSQL: $("$TAMADA_TEST_PG_BIN/postgres" --version), $TAMADA_TEST_PG_BI
 if [ -z "${TAMADA_TEST_PG17_BIN:-}" ]; then find_postgres_17; fi
 say "etcd:       $(etcd --version | head -n 1)"
 step cargo fmt --all --check
-step cargo clippy --locked --workspace --all-targets -- -D warnings
-step scripts/lint-scripts.sh
 step cargo xtask tidy
 step scripts/mutants.sh --check
+step cargo test --locked --workspace --lib --bins --tests --no-run
 step doc_tests
-run_tests   # last, so that its summary ends the output
+
+# The tests leave processor time unused, so the linters run beside them at idle priority.
+lints_log=$(mktemp)
+trap 'rm -f "$lints_log"' EXIT
+(
+  chrt --idle --pid 0 "$BASHPID"
+  step scripts/lint-scripts.sh
+  step cargo clippy --locked --workspace --all-targets -- -D warnings
+) >"$lints_log" 2>&1 &
+lints=$!
+
+result=0
+run_tests || result=$?
+if ! wait "$lints"; then
+  cat "$lints_log"
+  fail "The linters failed; their output is above."
+fi
+exit "$result"
