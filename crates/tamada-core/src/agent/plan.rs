@@ -214,20 +214,19 @@ fn failsafe(view: &View<'_>) -> Option<BTreeMap<MemberName, String>> {
     }
 }
 
-/// The winner clears the `/failover` key. In pause, the candidate stays in it until it is a primary.
+/// The winner clears the `/failover` key. In pause the candidate stays in it until it is a primary, because a paused
+/// standby that the key does not name releases the lock.
 fn acquire(view: &View<'_>) -> Vec<Action> {
-    let mut actions = vec![Action::Dcs(DcsWrite::Acquire)];
     let request = view.cluster().and_then(|cluster| cluster.failover.as_ref());
-    actions.extend(request.map(|request| {
-        let value = &request.value;
-        if view.settings.pause && value.leader.is_some() && value.candidate.is_some() {
-            let reduced = FailoverRequest { leader: None, ..value.clone() };
-            Action::Dcs(DcsWrite::SetFailover { request: reduced, expected_version: request.version.clone() })
-        } else {
-            Action::Dcs(DcsWrite::ClearFailover(request.version.clone()))
+    let update = request.and_then(|request| {
+        if !view.settings.pause || request.value.candidate.is_none() {
+            return Some(DcsWrite::ClearFailover(request.version.clone()));
         }
-    }));
-    actions
+        let without_leader = FailoverRequest { leader: None, ..request.value.clone() };
+        let expected_version = request.version.clone();
+        request.value.leader.is_some().then_some(DcsWrite::SetFailover { request: without_leader, expected_version })
+    });
+    [DcsWrite::Acquire].into_iter().chain(update).map(Action::Dcs).collect()
 }
 
 /// A standby cluster is bootstrapped by cloning its source.

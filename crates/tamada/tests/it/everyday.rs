@@ -44,6 +44,9 @@ fn bootstrap_switchover_restart_reinit_and_pause(mut cluster: TestCluster) {
 
     let (output, code) = cluster.ctl(0, &["pause", "--wait"]);
     assert_eq!(code, Some(0), "{output}");
+    let (output, code) = cluster.ctl(0, &["failover", "--candidate", &cluster.members[leader].name, "--force"]);
+    assert_eq!(code, Some(0), "{output}");
+    wait("a manual failover promotes in pause", || cluster.sql(leader, "insert into t values (2)").ok());
     let (output, code) = cluster.ctl(0, &["resume", "--wait"]);
     assert_eq!(code, Some(0), "{output}");
 }
