@@ -10,7 +10,6 @@ use crate::Document;
 use crate::document::scalar_text;
 use crate::units;
 
-/// One controlled parameter.
 pub struct Controlled {
     pub name: &'static str,
     /// `None` if the parameter has no default.

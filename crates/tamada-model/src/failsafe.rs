@@ -24,7 +24,7 @@ pub struct FailsafeRequest {
 pub enum FailsafeResponse {
     /// `position`: the member's WAL position, if it sent one.
     Accepted { position: Option<Lsn> },
-    /// Also stands for a missing response.
+    /// The member declined, or did not respond.
     Refused { reason: String },
     /// The member is a leader itself, or knows that another member holds the lock.
     Contested { reason: String },

@@ -92,7 +92,8 @@ impl GuardStatus {
 }
 
 impl Report {
-    /// Takes in facts about PostgreSQL that are newer than those of the last HA cycle.
+    /// Takes in a probe that is newer than the last HA cycle, including its state. Otherwise a standby whose cycle
+    /// waits for the DCS would still report `starting`, and a candidate would ignore its WAL position.
     pub fn update_postgres(&mut self, postgres: Arc<PostgresFacts>) {
         self.state = match (&postgres.probe, postgres.state) {
             (Probe::Live(_), state) => state,

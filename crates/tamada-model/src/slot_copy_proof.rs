@@ -4,9 +4,9 @@
 //! vacuum, and the leader retains only what its own slots and the standbys' feedback require. A slot that has lost rows
 //! still looks healthy, and decodes wrongly.
 //!
-//! - A copy is proven once the feedback `catalog_xmin` on the leader is no older than what the leader's own slot needed
-//!   when the feedback began, and no newer than what the copy needs. Before that, vacuum may have removed rows between
-//!   the copy and the first feedback.
+//! - The standby's feedback sets the `catalog_xmin` of its physical slot on the leader. The copied slot is proven once
+//!   that value is no older than the original slot's `catalog_xmin` when feedback began, and no newer than the copy's.
+//!   Before that, vacuum may have removed rows between the copy and the first feedback.
 //! - A copy that is ahead of the leader's slot or of local replay is not proven. A former leader's slot can be ahead,
 //!   and would skip the changes that its successor wrote below that position.
 //! - A proof holds only while feedback reaches the leader without interruption and through the same slot. It survives
@@ -44,7 +44,7 @@ const MAX_PROBE_GAP: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Copy, Debug)]
 enum Proof {
-    /// The `catalog_xmin` of the leader's own slot when feedback was first seen.
+    /// Not proven yet. `first` is the original slot's `catalog_xmin` when feedback was first seen.
     Begun {
         first: u32,
     },

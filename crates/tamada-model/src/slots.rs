@@ -29,8 +29,8 @@ pub struct WantedSlot {
     pub history: ConsumerHistory,
 }
 
-/// The history of a slot's consumer. PostgreSQL compares only timeline IDs, and would let a standby stream that has a
-/// different timeline with the same ID. Withholding the slot prevents that.
+/// Whether a slot may be created for its consumer. PostgreSQL compares only timeline IDs, and would let a standby
+/// stream that has a different timeline with the same ID. Withholding the slot prevents that.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum ConsumerHistory {
     /// The consumer shares the local history, or checks for divergence itself before it connects.
@@ -65,8 +65,7 @@ impl ConsumerHistory {
 /// Where a slot's consumer streams from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SlotConsumer {
-    /// From this server, which advances the slot. Also a consumer that should, but streams from elsewhere because it
-    /// cannot connect.
+    /// From this server, so streaming advances the slot. Also a consumer that is meant to, but cannot connect.
     Here,
     /// From another server. The agent advances the slot, so that the consumer can switch to this server later.
     Elsewhere,
@@ -84,7 +83,7 @@ pub struct LogicalSlot {
     pub lsn: Option<Lsn>,
 }
 
-/// Logical slots are made on a primary, and copied to its standbys.
+/// The local server's role: a primary creates logical slots, and a standby copies their files from the leader.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum SlotPlace {
     #[default]

@@ -69,7 +69,6 @@ impl SyncNames {
         }
     }
 
-    /// Whether synchronous replication is active.
     pub fn holds_commits(&self) -> bool {
         self.method != SyncMethod::Off
     }
@@ -103,6 +102,7 @@ pub struct Synchronous {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum PendingNames {
+    /// No change is pending.
     #[default]
     Nothing,
     /// The agent is about to write a new value.

@@ -1,8 +1,8 @@
 //! Creates and advances physical replication slots, and drops unwanted slots of any type.
 //!
-//! A slot retains WAL for an absent member. Without it the member may have to be cloned again; a surplus slot fills the
-//! disk. So the slots are made equal to the core's plan, except those in `ignore_slots`. Logical slots are created and
-//! advanced in `slots/logical.rs`, because that may take long.
+//! Without its slot, an absent member may lose WAL and have to be cloned again; a surplus slot fills the disk. So the
+//! slots are made equal to the core's plan, except those in `ignore_slots`. Logical slots are created and advanced in
+//! `slots/logical.rs`, because that may take long.
 
 mod copied;
 mod logical;
@@ -18,7 +18,6 @@ use crate::{PgError, Postgres};
 
 pub(crate) use copied::SlotCopies;
 
-/// What has to be done to one slot.
 #[derive(Clone, Debug, PartialEq)]
 enum SlotAction {
     Create(String, ConsumerHistory),
@@ -130,8 +129,8 @@ impl Postgres {
         }
     }
 
-    /// Forces `hot_standby_feedback` on, overriding the configuration, or ends that. A running job writes the file
-    /// itself.
+    /// Forces `hot_standby_feedback` on, or returns it to its configured value. Skipped while a job runs, because the
+    /// job writes the configuration file.
     async fn enforce_feedback(&self, on: bool) -> Result<(), PgError> {
         let before = self.needs_feedback().await;
         if before != on && self.is_busy() {
@@ -205,7 +204,7 @@ fn drop_reason(plan: &SlotPlan, slot: &Slot) -> Option<String> {
         }
         _ if plan.keep_unknown => None,
         None => Some(format!("unknown replication slot '{name}'")),
-        // The consumer would continue from a new slot without noticing the gap.
+        // Keep even a lost slot: its consumer would continue from a new one without noticing the gap.
         Some(_) if slot.logical && plan.place == SlotPlace::Primary => None,
         Some(_) if slot.is_lost() => Some(format!("replication slot '{name}' with wal_status=lost")),
         Some(_) => None,
@@ -250,7 +249,7 @@ fn matches(matcher: &Document, slot: &Slot) -> bool {
     })
 }
 
-/// An active slot cannot be dropped; the next HA cycle tries again.
+/// Returns whether the slot is gone. An active slot cannot be dropped; the next HA cycle tries again.
 async fn drop_slot(client: &mut Client, name: &str) -> Result<bool, PgError> {
     let sql = format!(
         "SELECT active, CASE WHEN NOT active THEN pg_drop_replication_slot(slot_name) END FROM pg_replication_slots \

@@ -24,7 +24,6 @@ enum Backend {
     Remote(RemoteClient),
 }
 
-/// The result of a write.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Submitted {
     /// The write is committed, with this outcome.
@@ -46,7 +45,6 @@ pub enum StoreError {
     Refused(String),
 }
 
-/// The consistency that a read requires.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Consistency {
     /// Reflects every write that was acknowledged before the read began.

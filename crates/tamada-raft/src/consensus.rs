@@ -69,7 +69,6 @@ type StorageError = openraft::StorageError<u64>;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Batch(pub Vec<Command>);
 
-/// The address of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub(crate) struct NodeAddr {
     /// `host:port`.

@@ -45,7 +45,6 @@ pub(crate) struct Keyspace {
     invited: BTreeSet<String>,
 }
 
-/// The effect of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Applied {
     pub outcome: Outcome,

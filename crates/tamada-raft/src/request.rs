@@ -60,7 +60,6 @@ pub(crate) enum Hop {
     Last,
 }
 
-/// A [`Request`] with its timeout and forwarding state.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct RequestEnvelope {
     pub request: Request,

@@ -68,6 +68,7 @@ const PASSWORD_SALT: &[u8] = b"tamada store link: password";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
+    /// Any Raft node, including a learner.
     Voter,
     Client,
 }
@@ -101,7 +102,6 @@ struct Secret {
     key: OnceLock<[u8; 32]>,
 }
 
-/// Why a request failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CallError {
     /// The request certainly did not reach the peer.

@@ -12,7 +12,6 @@ use bytes::Bytes;
 pub type Revision = u64;
 pub type LeaseId = i64;
 
-/// A single key or a range of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Keys {
     One(Bytes),

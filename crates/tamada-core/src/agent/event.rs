@@ -29,7 +29,6 @@ pub struct Setup {
     pub dynamic: Document,
 }
 
-/// An input to the agent.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Event {
     /// Something may have changed: run an HA cycle.
@@ -42,6 +41,7 @@ pub enum Event {
         cluster: Result<Arc<Cluster>, String>,
         postgres: Arc<PostgresFacts>,
     },
+    /// The facts that [`Effect::Gather`] requested.
     Gathered(Box<Gathered>),
     /// The DCS write in flight has ended.
     WriteDone(WriteOutcome),
@@ -61,10 +61,9 @@ pub enum Event {
     /// The checkpoint after promotion ended; true when pg_control shows the current timeline.
     Checkpointed(bool),
     Request(RequestId, Request),
+    /// The configuration has changed.
     Setup(Box<Setup>),
-    /// The guard's state has changed.
     Guard(GuardState),
-    /// The kernel watchdog's state has changed.
     Watchdog(WatchdogState),
     Shutdown,
 }
@@ -93,7 +92,7 @@ pub enum Effect {
     Fence,
     /// Pass this to the guard and the watchdog before carrying out any later effect.
     Guard(Arm),
-    /// Keep the guard deadline of the previous agent process, but no longer than this lease.
+    /// Shorten the guard deadline that the previous agent process left to this lease, if it is later.
     GuardAtMost(HeldLease),
     Reply(RequestId, Reply),
     Log(Note),

@@ -47,7 +47,7 @@ impl Agent {
         }
     }
 
-    /// The facts with which a new cycle starts: the previous responses if a recheck confirmed them, otherwise none.
+    /// The peers' earlier responses if the second read confirms them, otherwise no facts.
     pub(super) fn reusable_responses(&mut self, cluster: &DcsRead<Arc<Cluster>>) -> Gathered {
         match (std::mem::take(&mut self.cycle.recheck), cluster) {
             (Recheck::Reading(before, peers), DcsRead::Fresh { fact, .. }) if no_leader_in_between(&before, fact) => {

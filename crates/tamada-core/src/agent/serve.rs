@@ -56,8 +56,8 @@ impl Agent {
         }
     }
 
-    /// Serves a request that cancelled a job before the agent starts a job of its own. Returns whether a job was
-    /// started.
+    /// If a request has cancelled a job, serves it before the agent can start another. Returns whether it started a
+    /// job.
     pub(super) fn serve_urgent(&mut self, now: Now, effects: &mut Vec<Effect>) -> bool {
         let idle = self.running.is_none();
         let Some(pending) = self.pending.front_mut().filter(|pending| idle && pending.urgent) else {

@@ -74,8 +74,8 @@ fn has_others(members: &Members, me: &Me) -> bool {
     members.keys().any(|name| *name != me.name)
 }
 
-/// The member key lasts as long as the lock. It was written one `loop_wait` before it was last read, and its last
-/// renewal may be older still. One `ttl` after it expires, the others may consider the bootstrap abandoned.
+/// How long after its key was last seen a member may be taken for gone. The key has the lock's TTL, of which up to one
+/// `loop_wait` and one renewal interval had already passed at that read. The others then wait one more `ttl`.
 fn abandonment_timeout(settings: &Settings) -> Duration {
     let lasts = settings.lock_ttl() - settings.dcs_timeouts().member_renewal_interval();
     (lasts + settings.ttl).saturating_sub(settings.loop_wait).max(settings.ttl)
@@ -89,7 +89,6 @@ pub fn may_be_taken_over(view: &View<'_>) -> bool {
     unseen && has_others(&view.state.leaderless.members, view.me)
 }
 
-/// Whether this member is the one to delete the abandoned `/initialize` key.
 pub fn should_clear_initialize(view: &View<'_>, cluster: &Cluster) -> bool {
     let long =
         view.state.bootstrap_abandoned_since.is_some_and(|since| view.now.mono.since(since) >= view.settings.ttl);

@@ -9,7 +9,6 @@ use tamada_model::GuardMode;
 use crate::types::fencing::{FencingDevice, GuardState, WatchdogState};
 use crate::types::view::View;
 
-/// Whether the required fencing devices are available.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fencing<'v> {
     Sufficient,

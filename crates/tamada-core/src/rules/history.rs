@@ -3,7 +3,6 @@
 
 use tamada_model::{Cluster, HistoryEntry, HistoryFile, Lsn, MemberName, PotentialLoss, Timeline};
 
-/// The update that the primary must make to the key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum HistoryUpdate {
     Nothing,
@@ -13,10 +12,10 @@ pub enum HistoryUpdate {
     RewriteFrom(Timeline),
 }
 
-/// The last entry is accepted only if it names this member and was `verified` against the local history file.
+/// The key is rewritten unless its last entry names this member and was `verified` against the local history file.
 ///
-/// The timeline ID alone proves nothing. An unknown member may have been promoted to the same ID earlier, or this
-/// member itself before it was cloned again. IDs may also be skipped, if the member that began one has died.
+/// The timeline ID alone proves nothing. Another member, or this one before it was reinitialized, may have been
+/// promoted to the same ID. A promotion also skips the ID of a timeline whose primary has died.
 pub fn update_needed(cluster: &Cluster, timeline: Timeline, me: &MemberName, verified: bool) -> HistoryUpdate {
     let entries = entries_in_dcs(cluster);
     if timeline == Timeline::FIRST {
@@ -35,7 +34,7 @@ pub fn update_needed(cluster: &Cluster, timeline: Timeline, me: &MemberName, ver
     }
 }
 
-/// The LSN at which `timeline` began, assuming that the key's last entry is about it.
+/// The LSN at which `timeline` began, if the key's last entry records the promotion to it.
 pub fn recorded_start(cluster: &Cluster, timeline: Timeline) -> Option<(Timeline, Lsn)> {
     entries_in_dcs(cluster).last().map(|last| (timeline, last.lsn))
 }
@@ -46,8 +45,8 @@ pub fn matches_file(cluster: &Cluster, file: &HistoryFile) -> bool {
     told == file.lines.last().map(|(timeline, lsn, _)| (*timeline, *lsn))
 }
 
-/// The entries of the local history file. The last one gets the file's time, this member's name and the potential data
-/// loss; older ones keep the details that the key already has.
+/// The entries of the local history file, at most the last `keep` (0: all). The last one gets the file's time, this
+/// member's name and the potential data loss; older ones keep the details that the key already has.
 pub fn rewritten(
     cluster: &Cluster,
     file: &HistoryFile,

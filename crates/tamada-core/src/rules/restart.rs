@@ -33,7 +33,6 @@ fn timeout(view: &View<'_>, conditions: &RestartConditions) -> Duration {
     conditions.timeout_seconds.map_or(view.settings.primary_start_timeout, Duration::from_secs)
 }
 
-/// What to do about the scheduled restart.
 enum Planned {
     Nothing,
     Later(Note),
@@ -41,7 +40,6 @@ enum Planned {
     Restart(Duration, Note),
 }
 
-/// What the scheduled restart contributes to this cycle.
 pub enum ScheduledRestartStep {
     Restart(Box<Decision>),
     NoRestart(Vec<StateUpdate>, Vec<Note>),

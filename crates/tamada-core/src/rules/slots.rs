@@ -85,11 +85,11 @@ fn of_members(view: &View<'_>, cluster: &Cluster) -> BTreeMap<String, WantedSlot
     wanted
 }
 
-/// The history that a member must have to get its slot. A member that reports another fingerprint gets none, which
-/// keeps PostgreSQL from reconnecting by itself and mixing two timelines with the same ID.
+/// The condition for creating a member's slot. No slot is created if the member's timeline fingerprint differs from the
+/// local one. Without a slot its PostgreSQL cannot reconnect and mix two timelines with the same ID.
 ///
-/// In a cluster that is or was a standby cluster, the local history may have been rewound, so a member must report its
-/// timeline first. A member key that still says "streaming" predates that rewind and does not count.
+/// In a cluster that is or was a standby cluster, the local data may have been rewound, so a member must report its
+/// timeline first. The leader ignores a member key that still says "streaming", because it predates that rewind.
 fn required_history(view: &View<'_>, cluster: &Cluster, member: Option<&Member>) -> ConsumerHistory {
     let reports_timeline =
         |member: &Member| member.timeline.is_some() && !(member.is_streaming() && leads(view, cluster));
@@ -122,8 +122,9 @@ fn leads(view: &View<'_>, cluster: &Cluster) -> bool {
     cluster.leader_name() == Some(&view.me.name)
 }
 
-/// Members tagged to replicate from this one stream from it. On the leader, so do all members that do not cascade.
-/// Without slot retention that includes a cascading member that is not streaming, since it may fall back to the leader.
+/// Whether `member` should stream from this server: its `replicatefrom` names this member, or this member is the leader
+/// and `member` has no usable cascading upstream. If `member_slots_ttl` is 0, the leader also counts every member that
+/// is not streaming, since it may fall back to the leader.
 fn streams_from_us(view: &View<'_>, cluster: &Cluster, name: &MemberName, member: &Member) -> bool {
     let is_upstream = member.tags.replicatefrom().as_ref() == Some(&view.me.name);
     if leads(view, cluster) {
@@ -136,7 +137,6 @@ fn streams_from_us(view: &View<'_>, cluster: &Cluster, name: &MemberName, member
     }
 }
 
-/// PostgreSQL is streaming, and is on the leader's timeline.
 fn streams_on_leader_timeline(view: &View<'_>, cluster: &Cluster) -> bool {
     let leaders = cluster.leader_member().and_then(|leader| leader.timeline);
     view.live().is_some_and(Live::is_streaming) && leaders.is_none_or(|leaders| Some(leaders) == view.timeline())
@@ -160,8 +160,8 @@ fn retains_member_slots(view: &View<'_>) -> bool {
     can_advance_slots(view) && !view.settings.member_slots_ttl.is_zero()
 }
 
-/// With retention, every possible leader keeps a slot for each member. A `nofailover` member keeps slots only for its
-/// cascading replicas.
+/// If `member_slots_ttl` is set, every possible leader keeps a slot for each member. A `nofailover` member keeps slots
+/// only for its cascading replicas.
 fn keeps_for_others(view: &View<'_>, member: &Member) -> bool {
     retains_member_slots(view)
         && (!view.me.tags.nofailover() || member.tags.replicatefrom().as_ref() == Some(&view.me.name))

@@ -31,7 +31,6 @@ pub fn after_clone(view: &View<'_>, cluster: &Cluster) -> Upstream {
     }
 }
 
-/// The properties of a member that determine its upstream.
 pub struct Follower<'a> {
     pub name: &'a MemberName,
     pub tags: &'a Tags,
@@ -82,8 +81,8 @@ pub fn archive(view: &View<'_>) -> Upstream {
     archive.map_or(Upstream::None, |archive| Upstream::Remote(archive.into()))
 }
 
-/// The standby cluster's source, if this member follows it directly: as the standby leader, or while there is no
-/// leader.
+/// The remote server or archive in `standby_cluster`, if this member follows it directly: as the standby leader, or
+/// while there is no leader.
 pub fn source<'v>(view: &View<'v>, cluster: &Cluster) -> Option<&'v RemoteMember> {
     let alone = cluster.is_unlocked() && !view.settings.pause;
     let leads = cluster.leader_name() == Some(&view.me.name);
@@ -95,7 +94,6 @@ pub fn changes_by_reload(view: &View<'_>) -> bool {
     view.present().and_then(|present| present.major).is_none_or(|major| major >= PgMajor::of(13))
 }
 
-/// The role of a standby on this member.
 pub fn role(view: &View<'_>) -> Role {
     match leads_standby_cluster(view) {
         true => Role::StandbyLeader,
@@ -107,7 +105,7 @@ pub fn leads_standby_cluster(view: &View<'_>) -> bool {
     view.settings.standby_cluster.is_some() && view.has_lock()
 }
 
-/// The leader as a rewind source; `None` if it is this member, or has no address.
+/// The leader's address; `None` if the leader is this member, or has no address.
 pub fn leader(view: &View<'_>, cluster: &Cluster) -> Option<UpstreamMember> {
     cluster.leader_name().filter(|name| **name != view.me.name).and_then(|name| member(cluster, name))
 }

@@ -101,7 +101,6 @@ enum LockState {
     NotUnderLease(Option<KeyValue>),
 }
 
-/// Which locks may be overwritten.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Overwrite {
     OwnOrFree,
@@ -260,7 +259,6 @@ impl Embedded {
     }
 }
 
-/// The lock's owner, and the write of `/status` for a release.
 struct ReleaseState {
     at: LockOwner,
     /// The write, and the revision of the value that it replaces.

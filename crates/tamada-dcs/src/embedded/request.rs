@@ -51,7 +51,6 @@ pub fn done(response: &Response) -> WriteResult {
     WriteResult::Done(to_version(response.revision))
 }
 
-/// The result of a write that ended in an error.
 pub fn write_result(error: RequestError) -> WriteResult {
     match error {
         RequestError::Indeterminate(reason) => WriteResult::Indeterminate(reason),

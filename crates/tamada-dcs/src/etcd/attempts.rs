@@ -62,7 +62,7 @@ impl Attempts {
         self.maybe_done
     }
 
-    /// The error when the deadline has passed.
+    /// The error to return once the deadline has passed.
     pub fn end(self) -> RequestError {
         let reason = if self.errors.is_empty() {
             "the timeout expired before a request was sent to etcd".to_owned()

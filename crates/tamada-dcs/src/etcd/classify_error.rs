@@ -4,7 +4,6 @@ use tonic::{Code, Status};
 
 use super::rpc::is_unsent;
 
-/// What to do about a failed call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ErrorClass {
     /// The request was not applied. Another node may serve it.
@@ -56,7 +55,6 @@ pub fn describe(status: &Status) -> String {
     format!("etcd answered: {message}")
 }
 
-/// Whether authentication is disabled in etcd.
 pub fn is_auth_off(status: &Status) -> bool {
     status.message().contains("authentication is not enabled")
 }

@@ -28,7 +28,6 @@ enum ServiceKind {
     Peers,
 }
 
-/// The parameters of one SRV search.
 pub struct Search<'a> {
     pub dns: &'a Dns,
     pub names: &'a Resolver,

@@ -56,7 +56,6 @@ impl Endpoints {
         self.rotation.first()
     }
 
-    /// How many nodes there are to try.
     pub fn count(&self) -> usize {
         self.rotation.len()
     }

@@ -1,8 +1,7 @@
 //! The leader lock in etcd: the `leader` key, with the member's name as its value, under the member's lease.
 //!
-//! The holder counts the ttl from the start of the operation. So `Done` is returned only after a grant or keepalive
-//! that was sent during the operation. A key created under a lease that was renewed 9 s earlier would expire 9 s before
-//! its holder expects.
+//! The holder counts the ttl from the start of the operation, so `Done` requires a grant or keepalive that was sent
+//! during the operation. If the last keepalive was 9 s earlier, the key would expire 9 s before its holder expects.
 
 use tamada_etcd_proto::{KeyValue, Operation, PutRequest};
 use tamada_model::ShutdownPosition;
@@ -285,5 +284,6 @@ impl Etcd {
 enum LockState {
     Ours(KeyValue),
     Other,
+    /// The key is missing, or has this member's name under another lease.
     NotUnderLease,
 }

@@ -5,8 +5,8 @@
 //!
 //! * The member whose lease is still running writes its name into the key, and stays primary.
 //! * Any other member uses etcd again as soon as the key names the leader that it knew.
-//! * Failing that, it waits until every old lease has expired. It never takes a restored key with its own name for the
-//!   lock, because it would be promoted without a leader race.
+//! * Otherwise it waits until every old lease has expired. It deletes a restored key that has its own name, because
+//!   treating that as the lock would promote it without a leader race.
 //! * A member that waits keeps its member key alive, so that the leader race after the wait includes it.
 
 use tamada_etcd_proto::KeyValue;
@@ -27,7 +27,7 @@ use crate::kv::KeyOps;
 /// What this member knew about the leader lock before a reset.
 #[derive(Default)]
 pub struct KnownLock {
-    /// The epoch in which the rest was recorded.
+    /// The last reset (`Reset::epoch`) after which the lock was recovered.
     epoch: u64,
     leader: Option<Vec<u8>>,
     /// The end of this member's lease on the lock.
@@ -120,8 +120,8 @@ impl Etcd {
         Ok(self.client.call(request, deadline).await?.reply.succeeded)
     }
 
-    /// The agent does not write its member key while reads fail. A candidate waits only briefly for a member without a
-    /// key, and could be promoted although that member has more WAL.
+    /// Rewrites the member key, which the agent does not do while reads fail. A candidate waits only briefly for a
+    /// member without a key, and could be promoted although that member has more WAL.
     async fn keep_member_key(&self, leader_key: Option<&KeyValue>, deadline: Deadline) {
         let Some(record) = locked(&self.member_record).clone() else { return };
         // A restored leader key has to expire, so its lease is not renewed.

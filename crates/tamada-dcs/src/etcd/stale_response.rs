@@ -4,8 +4,8 @@
 //! other data. The client therefore remembers cluster ID, Raft term and revision, and rejects a response that conflicts
 //! with them; the caller tries another node.
 //!
-//! When the whole of etcd was restored, wiped or replaced, every node conflicts, and the client has to start over. It
-//! does so in two cases. Only linearizable responses count for either, because only they prove a quorum:
+//! When the whole of etcd was restored, wiped or replaced, every node conflicts, and the client has to forget what it
+//! saw (a reset). It does so in two cases. Only linearizable responses count, because only they prove a quorum:
 //!
 //! * A majority of etcd's members serves the new data. The old cluster then has no quorum and renews no lease any more.
 //!   Leases that it granted may still run: `restore.rs` deals with them.
@@ -44,7 +44,6 @@ pub struct Reset {
     pub old_leases_end: Mono,
 }
 
-/// The consistency of a request, which determines whether its response may have an old revision.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Consistency {
     /// The revision cannot be older than any that was seen before the request was sent.
@@ -53,14 +52,12 @@ pub enum Consistency {
     Serializable,
 }
 
-/// Where the endpoint's address comes from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EndpointSource {
     Configured,
     MemberList,
 }
 
-/// What is needed to check one response.
 #[derive(Clone, Copy, Debug)]
 pub struct ResponseContext {
     /// The state when the request was sent. Responses to concurrent requests may arrive in any order.

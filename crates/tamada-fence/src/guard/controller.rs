@@ -28,7 +28,7 @@ pub struct GuardController {
     postgres: Postgres,
     /// As configured, with its symbolic links.
     data_dir: PathBuf,
-    /// An earlier agent's deadline from before this instant is not taken over.
+    /// A deadline left by an earlier agent is ignored if its lease ended before this instant.
     obsolete_before: Mono,
     /// The name from `postgresql.bin_name.postgres`; empty if it is not set.
     program: OsString,
@@ -129,8 +129,8 @@ impl GuardController {
         }
     }
 
-    /// Waits for the core's first command, because until then the previous agent's guard may be all that prevents two
-    /// primaries.
+    /// Does nothing before the core's first command, because until then the previous agent's guard may be all that
+    /// prevents two primaries.
     fn switch_off(&mut self) {
         if let Some(session) = self.session.take_if(|_| self.last_arm.is_some()) {
             session.task.abort();

@@ -70,7 +70,6 @@ impl AgentProcess {
     }
 }
 
-/// What the guard does after it has applied a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Next {
     Wait,
@@ -87,7 +86,7 @@ enum FenceResult {
 }
 
 impl Fencer {
-    /// Applies the current command. Only after that may this guard be recorded as active.
+    /// Acknowledges the current command and sets the timer. Only after that may this guard be recorded as active.
     pub fn take_over(&mut self) -> Option<Command> {
         let command = self.shm.command()?;
         self.agent.follow(command.agent);

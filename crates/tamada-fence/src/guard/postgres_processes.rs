@@ -42,7 +42,6 @@ struct Matcher {
     namespace: Option<Box<[u8]>>,
 }
 
-/// Which processes get a signal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Targets {
     /// Those whose parent is not a server process. They stop their own children.
@@ -74,7 +73,6 @@ pub enum Remaining {
     Possibly,
 }
 
-/// The result of signalling one process.
 enum Delivery {
     Sent(Option<ProcessHandle>),
     /// The process exists, but the signal could not be sent.
@@ -108,7 +106,7 @@ impl PostgresProcesses {
         })
     }
 
-    /// Includes this postmaster from now on. `None` if it is included already.
+    /// Adds this postmaster to the targets, and checks that it can be signalled. `None` if it is a target already.
     pub fn identify(&mut self, postmaster: Process) -> Option<Identification> {
         (self.matcher.postmaster.replace(postmaster) != Some(postmaster)).then(|| {
             let permitted = Pid::from_raw(postmaster.pid).is_some_and(|pid| test_kill_process(pid).is_ok());
@@ -116,7 +114,6 @@ impl PostgresProcesses {
         })
     }
 
-    /// The number of server processes.
     pub fn count(&mut self) -> u32 {
         let mut count = 0;
         self.for_each(Targets::All, |_, _| count += 1);
@@ -143,8 +140,8 @@ impl PostgresProcesses {
         SignalResult { found, signalled, first, coverage }
     }
 
-    /// The named postmaster comes first if it is to stop its children. Otherwise it comes last, because its children
-    /// may be recognisable only while it is their parent.
+    /// For SIGQUIT the postmaster that the agent named comes first, and stops its children. For SIGKILL it comes last,
+    /// because its children may be recognisable only while it is their parent.
     fn for_each(&mut self, targets: Targets, mut act: impl FnMut(&Matcher, i32)) -> Coverage {
         let named = self.matcher.postmaster.filter(|postmaster| postmaster.is_running()).map(|process| process.pid);
         let (first, last) = match targets {

@@ -38,7 +38,6 @@ const ACK: usize = 24;
 const POSTMASTER: usize = 32;
 const IDENTIFICATION: usize = 40;
 
-/// What a command tells the guard to do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Action {
     Disarm,
@@ -60,7 +59,6 @@ pub struct Command {
     pub agent: Process,
 }
 
-/// The guard's acknowledgement.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Ack {
     /// The number of the last command that the guard received.
@@ -69,7 +67,7 @@ pub struct Ack {
     pub fenced: u64,
 }
 
-/// The guard's reply to the postmaster record.
+/// The guard's check of the postmaster that the agent named.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Identification {
     pub postmaster: Process,
@@ -84,7 +82,6 @@ pub struct SharedMemory {
     boot: u64,
 }
 
-/// The format of the mapped file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Format {
     Current,

@@ -32,7 +32,7 @@ const FIRST_POLL: Duration = Duration::from_millis(4);
 /// The delay between two attempts to start a guard.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 
-/// The state that the supervisor shares with the writer of commands.
+/// State shared within the agent, between the supervisor and the writer of commands.
 #[derive(Clone, Debug, Default)]
 pub struct Channel {
     /// The number of the last command written.
@@ -62,7 +62,6 @@ pub struct Supervisor {
     pub reported: Option<GuardState>,
 }
 
-/// The active guard.
 struct Guard {
     process: Arc<ProcessHandle>,
     data_dir: PathBuf,

@@ -60,7 +60,7 @@ struct Running {
     device: Device,
     /// The timeout that the device reported last, in seconds.
     timeout: u32,
-    /// The configured timeout at the time it was last set.
+    /// The timeout that the configuration required at the last update.
     wanted: u32,
     /// The end of the lease that the last keepalive was sent for.
     ends_at: Mono,
@@ -87,8 +87,8 @@ impl Times {
         Self { ttl: settings.ttl, lock_ttl: settings.lock_ttl(), loop_wait: settings.loop_wait }
     }
 
-    /// `ttl` minus the safety margin, in whole seconds, but at least the time until the leader demotes itself. The time
-    /// that it then needs to disconnect its clients is covered by one more keepalive within the same lease.
+    /// `ttl` minus the safety margin, in whole seconds, but at least the time until the leader demotes itself. `None`
+    /// selects that minimum. An extra keepalive covers the time that PostgreSQL then needs to disconnect its clients.
     fn timeout(&self, margin: Option<u32>) -> u32 {
         let ttl = u32::try_from(self.ttl.as_secs()).unwrap_or(u32::MAX);
         margin.map_or(0, |margin| ttl.saturating_sub(margin)).clamp(self.min_timeout(), self.max_timeout())
@@ -104,8 +104,8 @@ impl Times {
         (self.lock_ttl.as_secs_f64().ceil() as u32).saturating_sub(1)
     }
 
-    /// How long PostgreSQL stays writable after the request for a lease that is then not renewed: at most until it is
-    /// fenced, shortly before the lease ends.
+    /// How long PostgreSQL may stay writable after the last successful renewal was sent: until the demotion has
+    /// disconnected its clients, and at most until it is fenced.
     fn writable_for(&self) -> Duration {
         let lease = HeldLease::from_dcs(Mono::default(), self.lock_ttl);
         let gives_up_at = lease.demote_at();

@@ -14,7 +14,6 @@ use crate::tools::{Tool, Tools};
 /// pg_controldata reads one small file. If it takes longer, the disk hangs.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The parsed output of pg_controldata.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ControlData {
     pub system_id: Option<SystemId>,

@@ -43,8 +43,8 @@ impl ReplayProgress {
 impl Postgres {
     /// If replay has stalled, checks the WAL files for more records. If that check fails, more WAL is assumed to exist.
     ///
-    /// Without it, a standby that has replayed everything and hangs on an unreachable archive (after a site-wide power
-    /// failure, for example) would seem to be reading forever, and would never vote in the leader race.
+    /// Otherwise a standby that has replayed everything and hangs on an unreachable archive (after a site-wide power
+    /// failure, say) would seem to be replaying forever, and its position would never count in the leader race.
     pub(crate) async fn check_local_wal(&self, standby: &mut Standby, now: Mono) {
         let is_stalled = self.shared().replay.is_stalled(standby, now);
         if is_stalled && self.is_end_of_wal(standby.replayed.unwrap_or_default()).await.unwrap_or(false) {

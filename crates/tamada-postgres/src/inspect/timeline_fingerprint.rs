@@ -3,8 +3,9 @@
 //! Two members may be promoted at the same position to the same timeline ID, with identical history files. Their first
 //! records still differ, because each contains a timestamp.
 //!
-//! PostgreSQL eventually removes that WAL, so the fingerprints are saved in the data directory. Base backups and
-//! pg_rewind copy the file, so it always describes the data next to it.
+//! PostgreSQL eventually removes that WAL, so the fingerprints are saved in the data directory. Otherwise a former
+//! primary with its own timeline 2 could not tell it from the cluster's, and could be elected on its higher LSN. Base
+//! backups and pg_rewind copy the file, so it always describes the data next to it.
 
 use std::fs::{self, File};
 use std::io::{Read as _, Seek as _, SeekFrom};

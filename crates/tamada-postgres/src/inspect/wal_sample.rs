@@ -12,7 +12,6 @@ use tamada_model::{Lsn, Timeline, WalBytes};
 /// Large enough for several records, small enough to fetch cheaply.
 const LENGTH: usize = 8 * 1024;
 
-/// A range of bytes from one WAL segment.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct WalSample {
     pub offset: usize,
@@ -34,7 +33,7 @@ impl SegmentPosition {
         Some(Self { number: last / segment_size, segment_size, length })
     }
 
-    /// Up to and including the byte at that position.
+    /// The segment that holds `position`; `length` includes that byte.
     pub(crate) fn at(position: Lsn, segment_size: u64) -> Option<Self> {
         Self::before(position + WalBytes::new(1), segment_size)
     }

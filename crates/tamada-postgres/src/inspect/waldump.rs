@@ -20,7 +20,6 @@ const SEGMENT_HEADER: u64 = 40;
 /// `XLogPageHeaderData`, the header of every other page.
 const PAGE_HEADER: u64 = 24;
 
-/// One line of pg_waldump's output.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Record {
     manager: String,
@@ -31,14 +30,15 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    /// The record may continue after the header of the next page.
+    /// The end position, including a page header that the record spans. `page` is the page size.
     pub(crate) fn end(&self, page: u64) -> Lsn {
         let fits = self.lsn.bytes() % page + self.length <= page;
         self.lsn + WalBytes::new(self.length + if fits { 0 } else { PAGE_HEADER })
     }
 }
 
-/// The shutdown checkpoint and what to publish as the last position. `None` unless pg_control says "shut down".
+/// The shutdown checkpoint, and the last position to publish: the segment switch just before it if there is one,
+/// otherwise the checkpoint itself. `None` unless pg_control says "shut down".
 pub(crate) async fn shutdown_position(tools: &Tools, data_dir: &Path, control: &Control) -> Option<ShutdownPosition> {
     let timeline = control.checkpoint_timeline.filter(|_| control.state == ControlState::ShutDown)?;
     let checkpoint = control.checkpoint;

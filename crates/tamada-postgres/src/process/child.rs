@@ -19,7 +19,6 @@ use crate::job::CancelToken;
 /// How long a cancelled program may take to clean up.
 const GRACE: Duration = Duration::from_secs(10);
 
-/// A program's exit code and output.
 #[derive(Debug, Clone)]
 pub(crate) struct Output {
     /// The exit code, or minus the signal that ended it.

@@ -29,7 +29,6 @@ impl Postmaster {
         self.process.is_alive()
     }
 
-    /// Resolves when the process has ended.
     pub async fn exited(&self) {
         self.process.exited().await;
     }
@@ -39,7 +38,7 @@ impl Postmaster {
         tokio::time::timeout(timeout, self.exited()).await.is_ok()
     }
 
-    /// As [`Watched::signal`].
+    /// As [`ProcessHandle::signal`].
     pub fn signal(&self, signal: Signal) -> std::io::Result<()> {
         self.process.signal(signal)
     }

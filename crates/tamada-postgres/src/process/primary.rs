@@ -1,5 +1,5 @@
-//! A running primary, found and stopped with nothing but its data directory: for an agent that cannot start, and may have
-//! neither a valid configuration nor PostgreSQL's programs.
+//! Finds and stops a running primary from its data directory alone. An agent that cannot start uses this, since it may
+//! have neither a valid configuration nor PostgreSQL's programs.
 
 use std::fs;
 use std::io;

@@ -31,7 +31,6 @@ fn parse(pid: i32, text: &str) -> Option<Stat> {
     Some(Stat { pid, parent, group, zombie, start_ticks })
 }
 
-/// All processes.
 pub(crate) fn all() -> Vec<Stat> {
     let Ok(entries) = fs::read_dir("/proc") else { return Vec::new() };
     entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()).filter_map(stat).collect()

@@ -53,7 +53,6 @@ impl ProcessHandle {
         }
     }
 
-    /// Resolves when the process has ended.
     pub async fn exited(&self) {
         match &self.watch {
             Watch::Fd(fd) => {

@@ -1,4 +1,5 @@
-//! Permanent logical slots: creates them on a primary, and advances and verifies their copies on standbys.
+//! Permanent logical slots: creates them on a primary. A standby has "copies", made from the leader's slot files, which
+//! this module advances and verifies.
 //!
 //! Creating a slot waits for running transactions, and advancing one decodes all WAL in between. So this work runs in
 //! the background in separate sessions, and a promotion cancels it.
@@ -57,7 +58,7 @@ impl Postgres {
         self.shared().slot_copies.proofs.found().map(|found| found.to_copy.clone()).unwrap_or_default()
     }
 
-    /// Returns whether a slot was created.
+    /// Returns whether any was created.
     async fn create_logical_slots(&self, plan: &SlotPlan, existing: &[Slot]) -> Result<bool, PgError> {
         self.shared().slot_copies.proofs.start_over();
         let mut created = false;
@@ -130,7 +131,7 @@ impl Postgres {
         };
         let pid = client.query_row("SELECT pg_backend_pid()").await?.number(0);
         for to in steps(at, known) {
-            // A server that is being promoted is left alone.
+            // The running job may be a promotion.
             if self.is_busy() {
                 return Ok(());
             }

@@ -29,7 +29,7 @@ impl Layout {
             let Some(directory) = ownership::link_target(&link).map(|target| tree::resolved(&target)) else { continue };
             match keep(&directory, &self.external_files(&directory, major)?) {
                 Some(kept) => tree::link(&kept, &link)?,
-                // The next bootstrap uses the directory, so the failed one must not lead there.
+                // The next bootstrap uses the directory, so the kept files must not link to it.
                 None => tree::remove(&link)?,
             }
         }

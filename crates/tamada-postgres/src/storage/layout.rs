@@ -1,7 +1,8 @@
-//! Where the cluster's files lie on this host, and the removal of those files.
+//! Where PostgreSQL's files lie on this host, and their removal. A "copy" is any job that fills the data directory: a
+//! clone, a restore or initdb. The "host's" files are those that it must keep, such as `lost+found` and certificates.
 //!
-//! The layout is written to a marker file before anything is removed. An agent that starts after an interrupted copy
-//! reads it, because the links that led to the WAL and the tablespaces may be gone by then.
+//! The layout is saved in a marker file before anything is removed, because an interrupted copy may have lost the links
+//! to the WAL and the tablespaces.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -32,7 +33,7 @@ pub(crate) struct Layout {
     pub(super) wal_dirs: BTreeSet<PathBuf>,
     /// Tablespace locations whose subdirectory for this major version is this member's.
     pub(super) tablespaces: BTreeSet<PathBuf>,
-    /// The state of the data before a `keep_data` method ran, if the data was complete.
+    /// A hash of the data before a `keep_data` replica method ran, if the data was complete.
     fingerprint: Option<u64>,
     /// The failed copy has been removed, so whatever is in the data directory belongs to the host.
     rolled_back: bool,
@@ -78,7 +79,7 @@ impl Layout {
         self.tablespaces.extend(links.iter().map(|(_, location)| tree::resolved(location)));
     }
 
-    /// Gives up the directories in which another running server keeps files with the same names as this member's.
+    /// Excludes from removal the directories in which another running server keeps files with the same names.
     pub fn exclude_shared(&mut self, major: PgMajor) {
         if self.wal_dirs.is_empty() && self.tablespaces.is_empty() {
             return;
@@ -214,7 +215,7 @@ impl Layout {
         self.save(markers);
     }
 
-    /// Gives a complete copy the host's layout and the permissions that PostgreSQL requires.
+    /// After a successful copy, restores the `pg_wal` link and sets the permissions that PostgreSQL requires.
     pub fn complete(&self) -> Result<(), PgError> {
         if !self.data_dir.join("PG_VERSION").exists() {
             let data_dir = &self.data_dir;

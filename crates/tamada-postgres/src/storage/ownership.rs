@@ -55,7 +55,7 @@ pub(super) fn is_tablespace_data(name: &str, major: PgMajor) -> bool {
     name.starts_with(&format!("PG_{major}_"))
 }
 
-/// The names in the data directory that a new copy does not replace: `lost+found`, hidden files, links, mount points and
+/// The names in the data directory that a clone or restore keeps: `lost+found`, hidden files, links, mount points and
 /// the files that the configuration refers to.
 pub(super) fn host_entries(config: &PostgresConfig) -> Result<BTreeSet<String>, PgError> {
     let configured: Vec<PathBuf> = configured_paths(config).collect();

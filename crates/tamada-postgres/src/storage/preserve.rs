@@ -1,4 +1,4 @@
-//! Moves the host's files out of the way of a program, and puts them back afterwards.
+//! Moves files that are not PostgreSQL's out of the way of pg_rewind or a custom method, and puts them back.
 //!
 //! pg_rewind deletes or overwrites every file that differs from the source's, and a custom method expects an empty
 //! directory. The files wait in `<data_dir>.preserved`. A marker file lists them, so that the next agent puts them back if
@@ -19,11 +19,11 @@ use crate::markers::{Marker, Markers};
 /// An entry up to this size may be a configuration file or a script that pg_rewind's own server processes read.
 const SMALL: u64 = 1024 * 1024;
 
-/// The original path of each entry, and where it waits.
+/// The original and the temporary path of each entry.
 type Moves = Vec<(PathBuf, PathBuf)>;
 
-/// Sets aside everything in the data, WAL and tablespace directories that is not the cluster's. Small entries of the data
-/// directory are replaced with a copy meanwhile.
+/// Sets aside everything in the data, WAL and tablespace directories that is not PostgreSQL's. Small entries of the
+/// data directory leave a temporary duplicate behind.
 pub(crate) fn before_rewind(data_dir: &Path, major: PgMajor, markers: &Markers) -> Result<(), PgError> {
     restore_interrupted(markers)?;
     let mut entries = tree::entries_named(data_dir, |name| !ownership::is_managed(name))?;
@@ -108,7 +108,7 @@ fn listed(markers: &Markers) -> Option<Moves> {
 /// Puts back what an interrupted job set aside. An entry that has taken one of the names since may be the operator's, so
 /// it is moved to `<data_dir>.preserved` instead of being removed.
 pub(crate) fn restore_interrupted(markers: &Markers) -> Result<(), PgError> {
-    // `tree::copy` keeps both, so the temporary copies that `before_rewind` made compare as equal.
+    // `tree::copy` keeps time and size, so the duplicates that `before_rewind` made compare as equal.
     let time_and_size = |path: &Path| {
         (fs::metadata(path).and_then(|metadata| metadata.modified()).ok(), tree::size(&tree::resolved(path)))
     };

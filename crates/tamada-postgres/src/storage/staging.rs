@@ -1,7 +1,7 @@
 //! Where initdb and pg_basebackup write.
 //!
-//! Both refuse a directory that is not empty, even if it holds only `lost+found`. In such a data, WAL or tablespace
-//! directory they write to a subdirectory, whose contents are moved up when the copy is complete.
+//! Both refuse a directory that is not empty, even if it holds only `lost+found`. They then write to a staging
+//! subdirectory of the data, WAL or tablespace directory, whose contents are moved up when they have finished.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -62,7 +62,8 @@ impl Layout {
         Ok(())
     }
 
-    /// Records the destinations that hold no cluster yet: any cluster files there after a failure are the copy's.
+    /// Records the destinations that hold no PostgreSQL files yet, so that any found there after a failure may be
+    /// removed.
     pub fn claim(&mut self, destinations: &Destinations, major: PgMajor) {
         let wal_dir = destinations.wal_dir.as_ref().filter(|directory| matches!(self.foreign_wal(directory), Ok(None)));
         self.wal_dirs.extend(wal_dir.map(|directory| tree::resolved(directory)));
@@ -84,7 +85,7 @@ impl Layout {
         Ok(files.into_iter().next().filter(|_| !includes(&self.tablespaces, location)))
     }
 
-    /// From the source's location to this host's: the configured one, else the one that the tablespace had here.
+    /// Maps each tablespace location of the source to this host's: the configured one, else the one that it had here.
     fn tablespace_locations(&self, destinations: &Destinations) -> BTreeMap<PathBuf, PathBuf> {
         let local = self.tablespace_links.values().map(|location| (location.clone(), location.clone()));
         let by_oid = destinations
@@ -109,7 +110,7 @@ impl Layout {
         }
     }
 
-    /// Moves a complete copy out of the staging directories. The host's files win over the copy's.
+    /// Moves the new files out of the staging directories. Existing files of the host are not overwritten.
     pub fn unstage(&self, targets: &Targets) -> Result<(), PgError> {
         let root = &targets.data_dir;
         for link in tree::entries(&root.join("pg_tblspc"))?.into_iter().chain([root.join("pg_wal")]) {

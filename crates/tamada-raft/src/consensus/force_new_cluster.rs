@@ -16,7 +16,6 @@ use super::{Membership, NodeAddr, SnapshotMeta, StoredMembership, entry, next_in
 use crate::disk::{Change, Disk, Identity, Item};
 use crate::{Command, Revision};
 
-/// The new cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct NewCluster {
     pub cluster: u64,

@@ -12,12 +12,11 @@
 //!    openraft sends nothing during that time. With slow disks everywhere, each leader would be replaced in turn. This
 //!    stops after `DISK_TIMEOUT`, so a leader with a dead disk is replaced.
 //! 5. **The leader also sends heartbeats to a follower that has not acknowledged the last entries**, because openraft
-//!    sends it nothing else while they are in flight. Likewise a candidate sends heartbeats while it writes its vote. A
-//!    node that waits for its own disk does not advance its timer, since a campaign would wait for the same disk.
+//!    sends it nothing else while they are in flight. A candidate sends them while it waits for the fsync of its vote.
+//!    A node that waits for its own disk does not advance its timer, since a campaign would wait for that disk too.
 //! 6. **A leader without a quorum stops its heartbeats, and marks its other messages** ([`Quorum`]). Followers process
-//!    these messages but do not reset their timers. Counterexample with five nodes: only one node reaches all others,
-//!    the leader included. No election can succeed without that node, and it would deny every pre-vote while the
-//!    leader's heartbeats reach it.
+//!    these messages but do not reset their timers. Suppose that of five nodes only x reaches the others, including the
+//!    leader. Every election needs x, which would deny every pre-vote while the leader's heartbeats reach it.
 //!
 //! The election timeout grows with each failed election.
 //!
@@ -91,7 +90,7 @@ pub(crate) struct Ticker {
 pub(crate) trait TickerNetwork {
     /// Returns whether the voter grants the pre-vote. A timeout counts as a denial.
     fn request_pre_vote(&self, voter: u64, addr: NodeAddr, pre_vote: PreVote) -> impl Future<Output = bool> + Send;
-    /// Sends a heartbeat for this vote, without waiting for the reply.
+    /// Does not wait for the reply. `vote` is openraft's name for the sender's term and node ID.
     fn send_heartbeat(&self, voter: u64, addr: &NodeAddr, vote: Vote<u64>);
 }
 
@@ -104,14 +103,12 @@ struct ElectionTimer {
     timeout: Duration,
 }
 
-/// This node's role, as far as timers are concerned.
 enum Role {
     Leader,
     /// Has requested votes and is waiting for the result.
     Candidate(Membership),
     Follower(Membership),
     SoleVoter,
-    /// Not a voter.
     Learner,
 }
 

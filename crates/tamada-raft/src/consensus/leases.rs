@@ -11,9 +11,9 @@
 //! 4. If the leader fails, its successor has every committed renewal and counts from its own T2. Nothing is handed
 //!    over: every voter keeps these timers, and only the leader acts on them.
 //!
-//! Counting from when the entry is applied would be equally safe, but would delay a failover. If this process did not
-//! receive the renewal itself, it grants the full TTL again. An entry found on disk at startup counts from when it is
-//! applied, and a lease in a snapshot from when the snapshot is installed.
+//! Counting from when the entry is applied would be equally safe, but would delay a failover. A renewal whose receive
+//! time is unknown gets the full TTL again: an entry found on disk at startup counts from when it is applied, and a
+//! lease in a snapshot from when the snapshot is installed.
 //!
 //! A new leader may propose an expiry while a renewal is in its log but not yet applied. That expiry is harmless: it
 //! follows the renewal in the log and names the index of the older renewal, so `Keyspace` ignores it.
@@ -33,8 +33,8 @@ use crate::{Expiry, LeaseId};
 pub(super) struct ReceiveTimes(Arc<Mutex<BTreeMap<u64, Duration>>>);
 
 impl ReceiveTimes {
-    /// Records the receive time of `count` entries. Earlier records from `first` on are dropped, because those entries
-    /// were truncated.
+    /// Records the receive time of the entries appended from index `first` on. Older records of those indexes are
+    /// dropped, because their entries were truncated.
     pub(super) fn note(&self, first: u64, timer: usize, now: Duration) {
         let mut times = self.locked();
         drop(times.split_off(&first));

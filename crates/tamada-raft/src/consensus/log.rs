@@ -7,9 +7,9 @@
 //! Entries and votes are on disk before openraft is notified. Truncation, purging and the commit index are written with
 //! the next write instead, because losing them in a crash only restores an earlier valid state.
 //!
-//! A committed vote for this node itself is loaded as uncommitted, so a restarted leader must be elected again in a new
-//! term. Otherwise it would lead at once with a possibly stale commit index, and reads could miss writes that it had
-//! acknowledged.
+//! openraft marks a vote as "committed" once a majority has granted it. This node's own is loaded without that mark, so
+//! a restarted leader must be elected again in a new term. Otherwise it would lead at once with a possibly stale commit
+//! index, and reads could miss writes that it had acknowledged.
 
 use std::collections::VecDeque;
 use std::fmt::Debug;

@@ -27,7 +27,6 @@ struct GateState {
     pending_purge: Option<LogId<u64>>,
 }
 
-/// Whether a snapshot should be written.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum SnapshotAction {
     Write,

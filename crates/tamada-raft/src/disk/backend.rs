@@ -26,7 +26,6 @@ use crate::clock;
 /// Space is freed by an operator or by log rotation, so half a second is frequent enough.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The state of the disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Health {
     Ok,

@@ -4,8 +4,8 @@
 //! commit that was never acknowledged. But the same happens if a bit of an acknowledged vote is corrupted, and a
 //! restored backup of the file opens without error too. The voter would then vote a second time in the same term.
 //!
-//! Each commit therefore has a number. `store.seen` holds the number of the last synced commit, and is written after
-//! the fsync and before the acknowledgement. A store that is behind that number has lost an acknowledged write.
+//! Each redb commit therefore has a number. `store.seen` holds the number of the last synced commit, and is written
+//! after the fsync and before the acknowledgement. A store that is behind that number has lost an acknowledged write.
 //!
 //! `store.seen` itself is not synced, because that would double the time of every write, as would redb's two-phase
 //! commit. A power failure may lose the check, but not the data.

@@ -1,8 +1,8 @@
 //! Bootstraps a new Raft cluster, or joins an existing one.
 //!
-//! A cluster is bootstrapped only when *all* partners have answered, all are empty, and all have the same member list.
-//! The node with the smallest address does it. A node with an empty disk cannot tell whether it is new or has lost its
-//! data, so a weaker rule could create a second cluster, and with it a second primary.
+//! A cluster is bootstrapped only when *all* partners (`raft.partner_addrs`) have answered, are empty, and have the
+//! same member list. The node with the smallest address does it. A node with an empty disk cannot tell whether it is
+//! new or has lost its data, so a weaker rule could create a second cluster, and with it a second primary.
 //!
 //! If any partner has data, an empty node asks to join under its new node ID. `members` describes how it replaces its
 //! old ID.
@@ -163,7 +163,7 @@ impl Node {
         }
     }
 
-    /// Checks the partners that are not members of this cluster, since they may belong to another one.
+    /// Fails if a partner that is not a member refuses this node, because it may belong to another Raft cluster.
     async fn check_non_members(&self) -> Result<(), JoinError> {
         for address in self.config.partner_addrs.iter().filter(|address| self.member_at(address).is_none()) {
             if let Err(CallError::Refused(reason)) =

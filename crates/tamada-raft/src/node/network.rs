@@ -121,7 +121,6 @@ pub(super) async fn run_ticker(node: Arc<Node>) {
     node.ticker.clone().run(Voters(node)).await;
 }
 
-/// The ticker's view of the other voters.
 struct Voters(Arc<Node>);
 
 impl TickerNetwork for Voters {

@@ -30,7 +30,6 @@ pub struct VoterConfig {
     pub security: Security,
 }
 
-/// Why a node could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The data directory cannot be used. The message says why, and what to do.
@@ -44,7 +43,7 @@ pub enum StartError {
     Panicked,
 }
 
-/// A running node. Dropping it stops the node.
+/// A running node, which may also be a learner. Dropping it stops the node.
 pub struct Voter {
     client: Client,
     ended: watch::Receiver<Option<String>>,

@@ -1,9 +1,9 @@
 //! Decides whether a standby may be configured to follow an upstream. PostgreSQL's own checks are not enough.
 //!
 //! **Diverged data never follows the leader.** Suppose a crashes with WAL up to 900, and c is promoted at 500 with a as
-//! its synchronous standby. a is admitted until the end of the segment that holds the fork, and confirms 900 before it
-//! notices the divergence. c then acknowledges commits up to 900 that no standby has. PostgreSQL 15 repeats this every
-//! 5 s.
+//! its synchronous standby. c lets a stream until the end of the segment that holds the fork, and a reports 900 as
+//! flushed before it notices the divergence. c then acknowledges commits up to 900 that no standby has. PostgreSQL 15
+//! repeats this every 5 s.
 //!
 //! **Data beyond the first timeline is compared before it follows a leader**, whether or not pg_rewind is allowed. Two
 //! promotions can choose the same timeline ID (see [`crate::rules::divergence`]), and PostgreSQL would stream and mix the two
@@ -35,13 +35,12 @@ use super::{DivergenceResult, Meanwhile, classify_in_cluster, rewind};
 pub enum FollowPermission {
     Allowed,
     Ask(Fact),
-    /// Not until more is known.
+    /// Not now. The check is repeated, and a rewind or the leader's promotion may change the result.
     NotYet(Reason),
-    /// Not with this data.
+    /// A timeline ID collides with the leader's.
     Never(Reason),
 }
 
-/// The state of the previous upstream of a standby that is about to follow a new one.
 pub enum FormerUpstream {
     Configured,
     /// It is no longer configured, but WAL may still arrive from it.
@@ -80,7 +79,8 @@ pub fn may_follow(view: &View<'_>, cluster: &Cluster, upstream: &Upstream) -> Fo
         (Some(found @ Divergence::ReadError(ReadError::Local(_))), false) if view.is_running() => {
             check.permission(view, found)
         }
-        // The comparison may be more recent than the known local timeline.
+        // No check was required, but this cycle made one. It may be newer than the known local timeline, so a collision
+        // counts.
         (Some(found), false) => match check.permission(view, found) {
             FollowPermission::Never(reason) => FollowPermission::Never(reason),
             FollowPermission::Allowed | FollowPermission::Ask(_) | FollowPermission::NotYet(_) => {
@@ -90,7 +90,7 @@ pub fn may_follow(view: &View<'_>, cluster: &Cluster, upstream: &Upstream) -> Fo
     }
 }
 
-/// Uses a comparison that this cycle has already made. Requests one only if the local timeline is not the leader's.
+/// For a standby that already follows `upstream`. Requests a divergence check only if the timelines differ.
 pub fn may_keep_following(view: &View<'_>, cluster: &Cluster, upstream: &Upstream) -> FollowPermission {
     let differs = matches!(upstream, Upstream::Member(_)) && is_on_other_timeline(view, cluster);
     match UpstreamCheck::at(view, cluster, upstream) {
@@ -209,9 +209,9 @@ pub fn may_have_timeline_collision(view: &View<'_>) -> bool {
     [view.timeline().or(recorded), present.newest_timeline] != [Some(Timeline::FIRST); 2]
 }
 
-/// The state updates and notes for a standby that stays detached until it is reinitialized. No check remains pending,
-/// since one is made before any new upstream is followed. A rewind that succeeded without effect is recorded as failed,
-/// because pg_rewind would miss the divergence again.
+/// Records that a standby stays without an upstream until it is reinitialized. No divergence check stays pending, since
+/// one precedes every change of upstream. A rewind that reported success but left the divergence is recorded as failed,
+/// because pg_rewind would miss it again.
 pub fn detached_findings(view: &View<'_>) -> (Vec<StateUpdate>, Vec<Note>) {
     let settled = match view.state.divergence.rewind {
         Rewind::Failed => Vec::new(),

@@ -73,8 +73,8 @@ pub fn logical(view: &View<'_>, cluster: &Cluster, wanted: &BTreeMap<String, Wan
         .collect()
 }
 
-/// On a primary the consumers advance the slots, and the position is only used to report the gap when a slot is
-/// recreated.
+/// The published position of the slot's consumer. A standby advances its slot to it. A primary only uses it to report
+/// the gap when it recreates the slot.
 fn consumer_position(view: &View<'_>, cluster: &Cluster, name: &str) -> Option<Lsn> {
     if view.is_primary() {
         return cluster.status.slots.get(name).copied();
@@ -138,7 +138,6 @@ fn cascade_path(cluster: &Cluster, from: Follower<'_>) -> Option<Vec<MemberName>
     None
 }
 
-/// Error notes for slot names that conflict.
 pub fn configuration_errors(view: &View<'_>, cluster: &Cluster) -> Vec<Note> {
     if !view.settings.use_slots {
         return Vec::new();

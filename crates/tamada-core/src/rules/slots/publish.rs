@@ -31,8 +31,8 @@ pub fn is_status_due(view: &View<'_>, cluster: &Cluster, last_renewal: Mono) -> 
     !same_slots || view.now.mono.since(last_renewal) >= view.settings.loop_wait / 10
 }
 
-/// The slot positions to publish. With retention these are all slots, plus this member's own, which the next leader
-/// needs; otherwise only the permanent slots. `None` if PostgreSQL cannot be queried.
+/// The slot positions to publish: all slots plus one for this member, which the next leader needs. If
+/// `member_slots_ttl` is 0, only the permanent slots. `None` if PostgreSQL cannot be queried.
 pub fn positions(view: &View<'_>) -> Option<BTreeMap<String, Lsn>> {
     let (live, optime) = (view.live()?, view.wal_position()?);
     let own = view.me.name.slot_name();

@@ -1,8 +1,9 @@
 //! Decides when a standby copies logical slots from the leader.
 //!
-//! PostgreSQL cannot create them in recovery and reads them only at startup, so each copy costs a restart. A slot that
-//! keeps being invalidated would disconnect the standby's clients in every loop. Repeated copies therefore back off
-//! exponentially, until all slots have lasted for the current delay. The first copy of a slot is not delayed.
+//! The agent copies a slot's files, because PostgreSQL cannot create the slot in recovery. PostgreSQL reads them only
+//! at startup, so each copy costs a restart, and a slot that keeps being invalidated would disconnect clients in every
+//! loop. Repeated copies therefore back off exponentially, until all slots have stayed valid for the current delay. The
+//! first copy of a slot is not delayed.
 
 use tamada_model::{Cluster, Job, LogicalSlot, Mono, SlotPlace, SlotPlan};
 
@@ -31,8 +32,8 @@ pub fn copy(view: &View<'_>, cluster: &Cluster, plan: &SlotPlan) -> Option<Decis
     Some(Decision::run(Job::CopySlots { from, slots }, reason).update(StateUpdate::CopyingSlots).notes(warning))
 }
 
-/// The standby is streaming, and no failover is pending. It does not restart during a failsafe grant either, because a
-/// leader without the DCS cannot choose another synchronous standby.
+/// A standby does not restart while it has acknowledged a failsafe leader, because a leader without the DCS cannot
+/// choose another synchronous standby. It must also be streaming, with no failover pending.
 fn may_restart(view: &View<'_>, cluster: &Cluster) -> bool {
     streams_on_leader_timeline(view, cluster)
         && !view.settings.pause
@@ -40,9 +41,8 @@ fn may_restart(view: &View<'_>, cluster: &Cluster) -> bool {
         && view.state.failsafe.grant.is_none()
 }
 
-/// Warns at promotion about logical slots that are not proven safe. That includes copies not yet compared with the
-/// leader. It also includes a leader's own slots after a restart, because another member may have been the leader
-/// without updating `/history`.
+/// Warns at promotion about logical slots that were not verified against the leader's. That includes a former leader's
+/// own slots after a restart, because another member may have been the leader without updating `/history`.
 pub fn unproven(view: &View<'_>) -> Option<Note> {
     let found = view.postgres().copied_slots.as_ref();
     let is_unproven = |name: &String| found.is_none_or(|found| found.unverified.contains(name));
@@ -55,7 +55,6 @@ pub fn unproven(view: &View<'_>) -> Option<Note> {
     })
 }
 
-/// Explains the repeated restarts to the operator.
 fn repeated_copy_warning(copies: CopyBackoff, now: Mono) -> Note {
     let minutes = CopyBackoff::one_more(Some(copies), now).delay().as_secs() / 60;
     Note::warning(format!(

@@ -64,8 +64,8 @@ fn is_eligible(member: &Member) -> bool {
     member.is_running() && !member.tags.nosync()
 }
 
-/// The member streams from the primary only until it returns to its `replicatefrom` upstream, which can be synchronous
-/// in its place.
+/// Whether the member's `replicatefrom` chain leads to an eligible standby that streams from this primary. The member
+/// will return to that upstream, which can be synchronous in its place.
 fn cascades(view: &View<'_>, cluster: &Cluster, live: &Live, member: &Member) -> bool {
     let mut upstream = member.tags.replicatefrom();
     // The bound ends the loop if the cascade has a cycle.

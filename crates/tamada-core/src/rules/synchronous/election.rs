@@ -28,7 +28,6 @@ pub fn sync_voters<'c>(view: &View<'_>, cluster: &'c Cluster) -> Option<SyncVote
 }
 
 impl SyncVoters<'_> {
-    /// See [`SyncState::includes`].
     pub fn includes(&self, name: &MemberName) -> bool {
         self.sync.includes(name)
     }
@@ -45,12 +44,11 @@ impl SyncVoters<'_> {
         self.sync.quorum as usize
     }
 
-    /// Whether a candidate needs a quorum of votes.
     pub fn is_quorum(&self) -> bool {
         self.by_quorum
     }
 
-    /// A member with a failsafe grant does not vote.
+    /// A member that has acknowledged a failsafe leader does not vote.
     pub fn is_quorum_failsafe(&self) -> bool {
         self.sync.binds_voters
     }

@@ -1,9 +1,10 @@
 //! Synchronous replication: keeps `synchronous_standby_names` (the parameter) and `/sync` (the key) consistent. The
 //! parameter decides which standbys confirm commits, and the key which members can be elected.
 //!
-//! The two are written separately, and the leader may fail in between. The invariant holds after every write: each
-//! electable member, or a member whose vote it needs, confirms every commit. An HA cycle makes at most one of the two
-//! writes, and derives it from the current values of both.
+//! The two are written separately, and the leader may fail in between. After every write, each electable member, or a
+//! member whose vote it needs, confirms every commit. A "vote" is a member's status response in the leader race that
+//! shows it is not ahead of the candidate. An HA cycle makes at most one of the two writes, and derives it from the
+//! current values of both.
 
 mod candidates;
 pub mod election;
@@ -29,14 +30,12 @@ use crate::types::view::View;
 use candidates::Candidate;
 use quorum::{Names, Quorum};
 
-/// The next write for synchronous replication, with its log notes.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct SyncStep {
     pub write: Option<Write>,
     pub notes: Vec<Note>,
 }
 
-/// The next write.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Write {
     Key {
@@ -84,7 +83,6 @@ pub fn active<'c>(settings: &Settings, cluster: &'c Cluster) -> Option<&'c SyncS
     sync.filter(|_| mode(settings) != SynchronousMode::Off)
 }
 
-/// The key, the parameter and the candidates, as seen in this cycle.
 struct SyncView<'a> {
     view: &'a View<'a>,
     key: &'a SyncState,
@@ -93,7 +91,7 @@ struct SyncView<'a> {
     candidates: Vec<Candidate<'a>>,
     /// How many standbys a commit shall wait for.
     wanted: usize,
-    /// Whether the key should say that a member with a failsafe grant does not vote.
+    /// Whether the key should enable quorum failsafe: a member that has acknowledged a failsafe leader does not vote.
     binds_voters: bool,
     /// The timeline to record in the key.
     course: Option<LeaderTimeline>,
@@ -141,7 +139,8 @@ pub fn next_step(view: &View<'_>, cluster: &Cluster) -> SyncStep {
     state.after_key_is_certain(state.reconcile(way)).rate_limited(view)
 }
 
-/// The write that must precede the promotion of a standby that holds the lock; `None` if the promotion can start.
+/// What must precede the promotion of a standby that holds the lock: a write, or a wait (a step without a write).
+/// `None` if the promotion can start.
 ///
 /// The new primary's commits must be synchronous from the first one. Under quorum commit the parameter is set first, to
 /// enough standbys to overlap any election by the old key, and then the key. In priority mode the key is written first.
@@ -184,7 +183,7 @@ pub fn before_promotion(view: &View<'_>, cluster: &Cluster) -> Option<SyncStep> 
         // After a time as a standby the parameter has to come into force again, like a new value.
         None if state.is_key_indeterminate() => Some(state.rewrite_key()),
         None if view.state.sync.proof.is_in_force() => None,
-        // The key is written next.
+        // The key still names another leader and is written next, so it needs no extra rewrite.
         Some(Write::Parameter(_)) if key.leader.as_ref() != Some(&view.me.name) => Some(step),
         Some(_) | None => Some(state.after_key_is_certain(step)),
     }
@@ -204,8 +203,8 @@ fn course_before(view: &View<'_>, key: &SyncState) -> Option<LeaderTimeline> {
     by_quorum.then_some(LeaderTimeline { timeline, promoted_from: Some(from) })
 }
 
-/// The same for a newly bootstrapped primary that has no lock yet. In strict mode even its first commit waits for a
-/// standby.
+/// Like [`before_promotion`], for a newly bootstrapped primary that has no lock yet. In strict mode even its first
+/// commit waits for a standby.
 pub fn before_first_commits(view: &View<'_>) -> Option<SyncStep> {
     let way = match mode(view.settings) {
         SynchronousMode::Off => return None,
@@ -257,8 +256,8 @@ impl SyncStep {
 }
 
 impl SyncView<'_> {
-    /// Another value was set within the last loop and did not apply: the file could not be written, or another setting
-    /// overrides it.
+    /// The value requested within the last `loop_wait` is not in effect: the file could not be written, or another
+    /// setting overrides it.
     fn parameter_not_applied(&self) -> bool {
         let asked = self.view.state.sync.names_requested.as_ref();
         asked.is_some_and(|(names, at)| {
@@ -281,7 +280,6 @@ impl SyncView<'_> {
         quorum::sets_overlap(self.key.quorum as usize, &self.key_standbys(), parameter.count as usize, &parameter.names)
     }
 
-    /// The standbys in the key.
     fn key_standbys(&self) -> Names {
         self.key.standbys.iter().cloned().collect()
     }
@@ -343,7 +341,7 @@ impl SyncView<'_> {
         self.priority()
     }
 
-    /// Strict mode without candidates: commits block instead of becoming asynchronous.
+    /// In strict mode without an eligible standby, commits block instead of becoming asynchronous.
     fn strict(&self, way: SyncMethod) -> Option<SyncStep> {
         if !self.view.settings.synchronous_mode_strict || !self.candidates.is_empty() {
             return None;
@@ -422,7 +420,7 @@ impl SyncView<'_> {
     /// commits.
     fn preset_for_quorum(&self) -> SyncStep {
         let (electing, others) = self.predecessors();
-        // This member is part of every such election anyway.
+        // This member has all its own commits, so its place in the old key needs no standby.
         let ourselves = usize::from(electing.len() > others.len());
         let count = electing.len().saturating_sub(self.key.quorum as usize + ourselves);
         let least = usize::from(self.view.settings.synchronous_mode_strict);

@@ -1,12 +1,13 @@
 //! Quorum commit: computes the next write of `synchronous_standby_names` (the parameter) or `/sync` (the key).
 //!
-//! A commit is acknowledged when `count` of the `sync` standbys have it. A candidate needs `quorum` other voters that
-//! are not ahead of it. No commit is lost as long as every acknowledging set overlaps every electing set. Any write may
-//! be the leader's last, so each one preserves that invariant:
+//! A commit is acknowledged when `count` of the `sync` standbys have it. The `voters` are the standbys in the key, and
+//! a candidate needs responses from `quorum` other voters that are not ahead of it. No commit is lost as long as every
+//! acknowledging set overlaps every electing set. Any write may be the leader's last, so each one preserves that
+//! invariant:
 //!
 //! 1. Set the parameter to its target, if the key allows that.
-//! 2. Otherwise make elections stricter first: remove absent voters, or add the new standbys and raise the quorum by as
-//!    many or by what the new parameter needs. If neither is safe, remove all voters.
+//! 2. Otherwise make elections stricter first: remove absent voters, or add the new standbys and raise the quorum by
+//!    their number, or further if the new parameter needs that. If neither is safe, remove all voters.
 //! 3. Once the parameter is right, list the same standbys in the key, and lower the quorum as they catch up.
 //!
 //! Patroni uses a longer list of cases, which can get stuck and can elect a member that lacks a commit.
@@ -18,13 +19,12 @@ use tamada_model::MemberName;
 
 pub type Names = BTreeSet<MemberName>;
 
-/// The current key and parameter, and the target.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Quorum {
-    /// The key.
+    /// `quorum` and `voters` are the current key.
     pub quorum: usize,
     pub voters: Names,
-    /// The parameter.
+    /// `count` and `sync` are the current parameter.
     pub count: usize,
     pub sync: Names,
     /// The standbys that can be synchronous now.
@@ -35,7 +35,6 @@ pub struct Quorum {
     pub wanted: usize,
 }
 
-/// One write.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Change {
     /// Write the key, with this member as leader.

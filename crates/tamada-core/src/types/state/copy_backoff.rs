@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tamada_model::Mono;
 
-/// Consecutive copies that were soon invalidated.
+/// Counts the consecutive times that slots were copied and soon became unusable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CopyBackoff {
     pub count: u32,

@@ -19,13 +19,13 @@ pub struct FailsafeMembers {
 #[derive(Clone, PartialEq, Debug)]
 struct FailsafeMember {
     api_url: String,
-    /// When its member key was last seen, or the DCS was last unreachable.
+    /// When its member key was last seen. Reset after a DCS outage.
     seen: Mono,
 }
 
 impl FailsafeMembers {
-    /// A member whose key has expired stays in `/failsafe` for one TTL of DCS availability. It is still asked for
-    /// another TTL, during which an earlier write that lists it may arrive.
+    /// A member whose key has expired stays in `/failsafe` for one TTL; time in which the DCS was unreachable does not
+    /// count. It gets `POST /failsafe` for one more TTL, because a delayed write of `/failsafe` may still list it.
     ///
     /// Patroni drops it at once. After a long DCS outage all member keys have expired, so the leader would list only
     /// itself, and no member could replace it if it then failed.
@@ -67,7 +67,7 @@ impl FailsafeMembers {
     }
 }
 
-/// This member's commitment to a failsafe leader not to take the lock.
+/// This member's acknowledgement of `POST /failsafe`: it does not take the lock before `until`.
 #[derive(Clone, PartialEq, Debug)]
 pub struct FailsafeGrant {
     pub to: FailsafeRequest,

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 
 use tamada_model::{Live, Lsn, MemberName, SyncNames};
 
-/// What successive probes of PostgreSQL have established.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Proof {
     /// The parameter at the last probe.
@@ -15,13 +14,14 @@ pub struct Proof {
     in_force: bool,
     /// The WAL position when the parameter came into force. `None` before that, and on a standby.
     since: Option<Lsn>,
+    /// The listed standbys that have confirmed WAL up to `since`.
     ready: BTreeSet<MemberName>,
     /// The parameter is not in force yet, or a listed standby is still catching up.
     awaits: bool,
 }
 
 impl Proof {
-    /// Updates the proof from a probe.
+    /// Called after each probe.
     ///
     /// A parameter that was empty comes into force only when the checkpointer has processed the reload, because only
     /// the checkpointer tells sessions to wait. It can be busy for seconds, during which commits are asynchronous

@@ -1,8 +1,9 @@
 //! `failsafe_mode: quorum`: how many acks a failsafe leader needs under quorum commit.
 //!
-//! Enough members must acknowledge that the rest cannot elect a leader by the `/sync` key. One failed member then does
-//! not stop the primary. This relies on each member reporting its grant during a leader race, so that its vote is not
-//! counted. `docs/design/failsafe.md` has the safety argument.
+//! The voters are the standbys in `/sync`, whose responses a candidate needs in the leader race. Enough of them must
+//! acknowledge that the rest cannot elect a leader, so one failed member does not stop the primary. A member reports
+//! its acknowledgement (its grant) during a leader race, and is then not counted. `docs/design/failsafe.md` has the
+//! safety argument.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +12,6 @@ use tamada_model::{FailsafeResponse, MemberName, Mono, SyncState};
 use crate::types::failsafe::FailsafeAcks;
 use crate::types::lease::{Grantor, HeldLease};
 
-/// The members that could elect another leader, and the grants that keep them from it.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Voters {
     /// From the confirmed value of `/sync`. With an outdated value too few acks would be required.
