@@ -81,7 +81,7 @@ pub enum Job {
     /// Run crash recovery in single-user mode, which leaves a crashed primary cleanly shut down.
     CrashRecovery,
     /// Run `pg_rewind`, unless the source has left `timeline`, on which it was during the divergence check.
-    Rewind { from: Upstream, timeline: Option<Timeline>, from_agent_can_be_trusted: bool },
+    Rewind { from: Upstream, timeline: Option<Timeline>, source_has_checkpointed: bool },
     /// Stop. Later cycles decide on the rest of a demotion.
     Stop(Stop),
     /// After a failed bootstrap: stop immediately and rename the data directory.

@@ -30,7 +30,7 @@ pub struct Member {
     pub pause: bool,
     /// The member runs with `failsafe_mode: quorum`, and does not vote in a leader race while its acknowledgement of a
     /// primary's `POST /failsafe` is valid.
-    pub binds_its_vote: bool,
+    pub supports_quorum_failsafe: bool,
     /// The WAL that it lost in a failover. Patroni ignores this field.
     pub discarded: Option<Discarded>,
     /// Its timeline's fingerprint, published while that timeline may differ from the leader's. Patroni ignores this

@@ -79,7 +79,7 @@ impl CopyProofs {
     }
 
     /// Discards all proofs, because the upstream has changed or no copies are needed.
-    pub fn start_over(&mut self) {
+    pub fn discard_proofs(&mut self) {
         *self = Self { last_probe: self.last_probe, ..Self::default() };
     }
 
@@ -87,7 +87,7 @@ impl CopyProofs {
     pub fn follow(&mut self, leader: &MemberName, feedback_slot: Option<&str>) {
         let feedback_path = Some((leader.clone(), feedback_slot.map(str::to_owned)));
         if self.feedback_path != feedback_path {
-            self.start_over();
+            self.discard_proofs();
             self.feedback_path = feedback_path;
         }
     }
@@ -105,7 +105,7 @@ impl CopyProofs {
         let unbroken = before.is_some_and(|before| before.streamed && seen.at.since(before.at) <= MAX_PROBE_GAP);
         let same_leader = before.is_some_and(|before| before.timeline == seen.timeline);
         if !same_leader || seen.from_archive || (seen.streamed && !unbroken) {
-            self.start_over();
+            self.discard_proofs();
         }
     }
 
@@ -225,7 +225,7 @@ mod tests {
     #[test]
     fn a_comparison_begun_before_an_upstream_change_proves_nothing() {
         let mut copied = following_a();
-        copied.start_over();
+        copied.discard_proofs();
         copied.compare(&slot(700), &slot(700), Some(700), Lsn::new(200));
         copied.conclude(CopiedSlots::default());
         assert!(!copied.is_proven("cdc") && copied.found().is_none());

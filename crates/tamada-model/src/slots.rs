@@ -9,7 +9,7 @@ pub struct SlotPlan {
     pub wanted: Vec<WantedSlot>,
     /// Permanent logical slots.
     pub logical: Vec<LogicalSlot>,
-    pub place: SlotPlace,
+    pub place: SlotServerRole,
     /// The cluster has a leader, or is a standby cluster, so slots left over from a time as primary are obsolete.
     pub has_leader: bool,
     /// Do not drop unlisted slots (in pause).
@@ -85,7 +85,7 @@ pub struct LogicalSlot {
 
 /// The local server's role: a primary creates logical slots, and a standby copies their files from the leader.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub enum SlotPlace {
+pub enum SlotServerRole {
     #[default]
     Primary,
     Standby {

@@ -10,7 +10,9 @@ pub(crate) mod slot_files;
 
 use postgres_protocol::escape::escape_literal;
 use tamada_model::document::scalar_text;
-use tamada_model::{ConsumerHistory, Document, Lsn, Slot, SlotConsumer, SlotPlace, SlotPlan, Timeline, WantedSlot};
+use tamada_model::{
+    ConsumerHistory, Document, Lsn, Slot, SlotConsumer, SlotPlan, SlotServerRole, Timeline, WantedSlot,
+};
 
 use crate::client::Client;
 use crate::inspect::monitor;
@@ -62,9 +64,9 @@ impl Postgres {
     }
 
     /// Returns whether a new slot was created.
-    async fn perform(&self, client: &mut Client, action: SlotAction, place: &SlotPlace) -> Result<bool, PgError> {
+    async fn perform(&self, client: &mut Client, action: SlotAction, place: &SlotServerRole) -> Result<bool, PgError> {
         match action {
-            SlotAction::Create(name, came_by) => match self.is_on_our_history(came_by).await? {
+            SlotAction::Create(name, consumer_history) => match self.is_compatible_consumer(consumer_history).await? {
                 true => self.create(client, &name).await,
                 false => {
                     self.warn_about_slot(
@@ -91,12 +93,12 @@ impl Postgres {
         }
     }
 
-    async fn is_on_our_history(&self, came_by: ConsumerHistory) -> Result<bool, PgError> {
-        let local = match came_by {
+    async fn is_compatible_consumer(&self, consumer_history: ConsumerHistory) -> Result<bool, PgError> {
+        let local = match consumer_history {
             ConsumerHistory::Fingerprint(theirs) => self.timeline_fingerprint(theirs.timeline).await?,
             ConsumerHistory::Compatible | ConsumerHistory::Unknown => None,
         };
-        Ok(came_by.is_compatible(|_| local, self.latest_timeline()))
+        Ok(consumer_history.is_compatible(|_| local, self.latest_timeline()))
     }
 
     fn latest_timeline(&self) -> Option<Timeline> {
@@ -205,7 +207,7 @@ fn drop_reason(plan: &SlotPlan, slot: &Slot) -> Option<String> {
         _ if plan.keep_unknown => None,
         None => Some(format!("unknown replication slot '{name}'")),
         // Keep even a lost slot: its consumer would continue from a new one without noticing the gap.
-        Some(_) if slot.logical && plan.place == SlotPlace::Primary => None,
+        Some(_) if slot.logical && plan.place == SlotServerRole::Primary => None,
         Some(_) if slot.is_lost() => Some(format!("replication slot '{name}' with wal_status=lost")),
         Some(_) => None,
     }
@@ -214,7 +216,7 @@ fn drop_reason(plan: &SlotPlan, slot: &Slot) -> Option<String> {
 /// PostgreSQL 17 synchronizes failover slots from the primary, but not while the standby has an unsynced one of the
 /// same name. On a standby leader such a slot would retain WAL forever.
 fn is_former_primarys_failover_slot(plan: &SlotPlan) -> bool {
-    plan.place != SlotPlace::Primary && plan.has_leader && !plan.keep_unknown
+    plan.place != SlotServerRole::Primary && plan.has_leader && !plan.keep_unknown
 }
 
 fn kind(slot: &Slot) -> String {
@@ -277,10 +279,10 @@ async fn drop_slot(client: &mut Client, name: &str) -> Result<bool, PgError> {
 /// A plan made for a standby advances nothing once the server is a primary. Example: a plan to advance a backup's slot
 /// to 500 is delayed, this member is promoted at 400 and writes past 500, and the backup then needs the new WAL from
 /// 400 on.
-async fn advance(client: &mut Client, name: &str, to: Lsn, place: &SlotPlace) -> Result<(), PgError> {
+async fn advance(client: &mut Client, name: &str, to: Lsn, place: &SlotServerRole) -> Result<(), PgError> {
     let guard = match place {
-        SlotPlace::Primary => "",
-        SlotPlace::Standby { .. } => "WHERE pg_is_in_recovery()",
+        SlotServerRole::Primary => "",
+        SlotServerRole::Standby { .. } => "WHERE pg_is_in_recovery()",
     };
     let sql = format!("SELECT pg_replication_slot_advance({}, '{to}') {guard}", escape_literal(name));
     match client.query(&sql).await {
@@ -343,7 +345,7 @@ mod tests {
         let lost = Slot { wal_status: Some("lost".into()), ..logical("cdc", "pgoutput") };
         let mut plan = SlotPlan { logical: vec![wanted_logical("cdc")], ..SlotPlan::default() };
         assert!(names(&plan, std::slice::from_ref(&lost)).is_empty());
-        plan.place = SlotPlace::Standby { leader: None, feedback_slot: None };
+        plan.place = SlotServerRole::Standby { leader: None, feedback_slot: None };
         assert_eq!(names(&plan, &[lost]), ["cdc"]);
     }
 
@@ -361,7 +363,7 @@ mod tests {
         let mut plan = SlotPlan::default();
         assert!(names(&plan, &existing).is_empty());
         // A former primary keeps the slot while there is no leader, because it may be promoted again.
-        plan.place = SlotPlace::Standby { leader: None, feedback_slot: None };
+        plan.place = SlotServerRole::Standby { leader: None, feedback_slot: None };
         assert!(names(&plan, &existing).is_empty());
         // With a leader, the slot would block the synchronized one, or would never advance.
         plan.has_leader = true;

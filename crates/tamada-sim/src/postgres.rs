@@ -127,7 +127,7 @@ pub enum PgEvent {
     /// A data directory was removed.
     Removed {
         host: Host,
-        by: Remover,
+        by: RemovedBy,
         had: Point,
     },
     /// pg_rewind discarded the WAL past the fork point.
@@ -187,7 +187,7 @@ impl PgEvent {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Remover {
+pub enum RemovedBy {
     Clone,
     Reinitialize,
     AbandonBootstrap,

@@ -73,7 +73,7 @@ impl Executor {
                 self.guard.publish(arm);
                 self.watchdog.publish(arm);
             }
-            Effect::GuardAtMost(lease) => self.guard.bound_predecessor(lease),
+            Effect::GuardAtMost(lease) => self.guard.cap_inherited_deadline(lease),
             Effect::Reply(id, reply) => {
                 if let Some(reply_to) = self.replies.remove(&id) {
                     // The client may have disconnected.

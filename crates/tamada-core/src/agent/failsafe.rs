@@ -86,7 +86,7 @@ impl Agent {
     /// and demotes.
     pub(super) fn apply_failsafe_grant(&mut self, cluster: Arc<Cluster>, asked_at: Mono, now: Now) -> Arc<Cluster> {
         let grant = &mut self.state.failsafe.grant;
-        grant.take_if(|grant| grant.until <= now.mono || grant.learn_published(&cluster, asked_at));
+        grant.take_if(|grant| grant.until <= now.mono || grant.is_ended_by_status(&cluster, asked_at));
         let free = cluster.leader_name().is_none_or(|leader| *leader == self.setup.me.name);
         match grant {
             Some(grant) if free => {
@@ -97,10 +97,10 @@ impl Agent {
     }
 
     /// Also records until when an acknowledgement by the previous agent process may be binding.
-    pub(super) fn update_failsafe_members(&mut self, cluster: &Cluster, was_unread: bool, now: Now) {
+    pub(super) fn update_failsafe_members(&mut self, cluster: &Cluster, after_dcs_outage: bool, now: Now) {
         let ttl = self.setup.settings.ttl;
         self.state.failsafe.inherited_grant_until.get_or_insert(now.mono + ttl);
-        self.state.failsafe.members.learn(cluster, &self.setup.me.name, ttl, was_unread, now.mono);
+        self.state.failsafe.members.learn(cluster, &self.setup.me.name, ttl, after_dcs_outage, now.mono);
         let sync = cluster.sync.as_ref().map(|sync| &sync.value).filter(|_| all_support_quorum_failsafe(cluster));
         self.state.failsafe.voters.learn_key(sync, &self.setup.me.name);
     }

@@ -178,7 +178,7 @@ pub fn member(setup: &Setup, state: &AgentState, seen: &Observation, job: &JobVi
         pending_restart_reason: facts.pending_restart.clone(),
         scheduled_restart: state.scheduled_restart.clone(),
         pause: setup.settings.pause,
-        binds_its_vote: setup.settings.failsafe_mode == FailsafeMode::Quorum,
+        supports_quorum_failsafe: setup.settings.failsafe_mode == FailsafeMode::Quorum,
         discarded: facts.discarded,
         fingerprint: published_fingerprint(state, facts),
         supports_pitr: me.has_backups,

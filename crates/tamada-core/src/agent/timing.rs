@@ -71,7 +71,7 @@ impl Agent {
                 Reason::StillStarting { .. }
                 | Reason::PromotionUnderWay
                 | Reason::RecoveryAfterBootstrap
-                | Reason::ShutDownButKept { .. },
+                | Reason::ShutDownAwaitingStandby { .. },
             ) => Duration::from_millis(200),
             Some(
                 Reason::DcsUnreachable { .. }

@@ -314,7 +314,7 @@ impl Agent {
             return;
         };
         if let DcsRead::Fresh { fact, .. } = &seen.cluster {
-            for slot in slots::slots_of_present(&self.view(&seen, now), fact) {
+            for slot in slots::current_member_slots(&self.view(&seen, now), fact) {
                 self.state.leader.retained_slots.insert(slot, now.mono);
             }
         }

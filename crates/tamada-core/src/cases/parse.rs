@@ -587,7 +587,7 @@ fn named_job(tokens: &mut Tokens<'_>) -> Job {
         ("start standby", Job::StartStandby { upstream: then_follow.clone(), role: Role::Replica, timeout: None }),
         ("clone", Job::Clone { source: source.clone(), then_follow: then_follow.clone() }),
         ("reinitialize", Job::Reinitialize { source, then_follow: then_follow.clone(), only_basebackup: false }),
-        ("rewind", Job::Rewind { from: then_follow, timeline: None, from_agent_can_be_trusted: true }),
+        ("rewind", Job::Rewind { from: then_follow, timeline: None, source_has_checkpointed: true }),
         ("restore", Job::Pitr(Box::new(super::pitr::restore()))),
         ("crash recovery", Job::CrashRecovery),
         ("bootstrap", Job::Bootstrap),

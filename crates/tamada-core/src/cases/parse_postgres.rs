@@ -420,7 +420,7 @@ pub fn peer(name: &MemberName, tokens: &mut Tokens<'_>) -> Peer {
         } else if tokens.eat("replayed to") {
             status.replayed = tokens.lsn();
         } else if tokens.eat("supports quorum failsafe") {
-            record.binds_its_vote = true;
+            record.supports_quorum_failsafe = true;
         } else if tokens.eat("replays local WAL") {
             status.replays_local_wal = true;
         } else if tokens.eat("restored a backup") {

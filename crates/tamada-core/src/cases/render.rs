@@ -2,7 +2,7 @@
 
 use tamada_model::{
     CheckpointFirst, CloneSource, ConsumerHistory, Job, LeaderTimeline, Member, MemberName, Severity, SlotConsumer,
-    SlotPlace, SlotPlan, Status, Stop, StopMode, Upstream,
+    SlotPlan, SlotServerRole, Status, Stop, StopMode, Upstream,
 };
 
 use crate::agent::plan::{Action, Plan, Then};
@@ -223,7 +223,8 @@ fn slots(plan: &SlotPlan) -> String {
     let ignored = plan.ignore.iter().filter_map(|slot| slot.get("name")?.as_str());
     let ignored: String = ignored.map(|name| format!(", {name} is ignored")).collect();
     // Slots left over from a time as primary are dropped once another member is the leader.
-    let kept = if plan.place == SlotPlace::Primary || plan.has_leader { "" } else { ", a former primary's slots stay" };
+    let kept =
+        if plan.place == SlotServerRole::Primary || plan.has_leader { "" } else { ", a former primary's slots stay" };
     format!("[{}]{unknown}{ignored}{kept}{}", each.join(", "), logical_slots(plan))
 }
 
@@ -237,10 +238,10 @@ fn logical_slots(plan: &SlotPlan) -> String {
     let logical = if each.is_empty() { String::new() } else { format!(", logical [{}]", each.join(", ")) };
     let feedback = match &plan.place {
         _ if !plan.feedback => String::new(),
-        SlotPlace::Standby { leader: Some(leader), feedback_slot: Some(slot) } => {
+        SlotServerRole::Standby { leader: Some(leader), feedback_slot: Some(slot) } => {
             format!(", hot_standby_feedback through {slot} on {}", leader.name)
         }
-        SlotPlace::Standby { .. } | SlotPlace::Primary => ", hot_standby_feedback".into(),
+        SlotServerRole::Standby { .. } | SlotServerRole::Primary => ", hot_standby_feedback".into(),
     };
     format!("{logical}{feedback}")
 }
@@ -269,8 +270,8 @@ pub fn job(job: &Job) -> String {
         }
         Job::Promote { wait } => format!("promote, waiting {wait:?} for it to be writable"),
         Job::CrashRecovery => "crash recovery in single-user mode".into(),
-        Job::Rewind { from, from_agent_can_be_trusted: true, .. } => format!("pg_rewind from {}", upstream(from)),
-        Job::Rewind { from, from_agent_can_be_trusted: false, .. } => {
+        Job::Rewind { from, source_has_checkpointed: true, .. } => format!("pg_rewind from {}", upstream(from)),
+        Job::Rewind { from, source_has_checkpointed: false, .. } => {
             format!("pg_rewind from {} after a checkpoint there", upstream(from))
         }
         Job::Stop(stop) => self::stop(stop),

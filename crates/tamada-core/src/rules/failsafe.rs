@@ -89,7 +89,7 @@ pub fn check_failsafe_leader(view: &View<'_>, cluster: &Cluster) -> Option<Candi
 /// primary. The previous agent process may have acknowledged a failsafe request.
 fn check_earlier_grant(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> {
     let seconds_left = earlier_grant_time_left(view, cluster)?.as_secs_f64().ceil() as u64;
-    unless_all(does_not_lead, view, cluster, |unconfirmed| Ineligible::MayHaveAckedFailsafe {
+    ineligible_unless_all_peers(does_not_lead, view, cluster, |unconfirmed| Ineligible::MayHaveAckedFailsafe {
         unreachable: unconfirmed,
         seconds_left,
     })
@@ -103,7 +103,7 @@ fn check_unlisted(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> {
     let is_missing = is_unlisted(view, cluster, &view.me.name);
     is_missing
         .then(|| {
-            unless_all(does_not_lead, view, cluster, |unconfirmed| Ineligible::NotInFailsafe {
+            ineligible_unless_all_peers(does_not_lead, view, cluster, |unconfirmed| Ineligible::NotInFailsafe {
                 unreachable: unconfirmed,
             })
         })
@@ -118,7 +118,7 @@ fn check_named_candidate(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy
         return None;
     }
     let alive = |peer| Ineligible::PrimaryAlive { member: peer };
-    unless_all(not_known_to_lead, view, cluster, alive).or_else(|| {
+    ineligible_unless_all_peers(not_known_to_lead, view, cluster, alive).or_else(|| {
         let grants_failsafe =
             |answer: &PeerResponse| matches!(answer, PeerResponse::Answered(status) if status.failsafe_active);
         let (peer, _) = view.observed.gathered.peers.as_ref()?.iter().find(|(_, answer)| grants_failsafe(answer))?;
@@ -131,7 +131,7 @@ pub fn is_unlisted(view: &View<'_>, cluster: &Cluster, name: &MemberName) -> boo
     view.settings.failsafe_mode.is_on() && cluster.failsafe_omits(name)
 }
 
-fn unless_all(
+fn ineligible_unless_all_peers(
     is_harmless: impl Fn(Option<&PeerResponse>) -> bool,
     view: &View<'_>,
     cluster: &Cluster,
@@ -163,7 +163,7 @@ fn has_failsafe_key(cluster: &Cluster) -> bool {
 
 /// Every member withholds its vote in the leader race while it has a failsafe grant.
 pub fn all_support_quorum_failsafe(cluster: &Cluster) -> bool {
-    cluster.members.values().all(|member| member.binds_its_vote)
+    cluster.members.values().all(|member| member.supports_quorum_failsafe)
 }
 
 /// `/sync` says that a member with a failsafe grant does not vote. This holds whatever the configuration says.

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tamada_model::{
-    Cluster, ConsumerHistory, Live, Member, MemberName, PgMajor, SlotConsumer, SlotPlace, SlotPlan, WantedSlot,
+    Cluster, ConsumerHistory, Live, Member, MemberName, PgMajor, SlotConsumer, SlotPlan, SlotServerRole, WantedSlot,
 };
 
 use crate::rules::upstream;
@@ -20,7 +20,7 @@ use crate::types::view::View;
 use publish::may_advance_to;
 
 pub use permanent::configuration_errors;
-pub use publish::{is_status_due, positions, slots_of_present, status};
+pub use publish::{current_member_slots, is_status_due, positions, status};
 pub use when_to_copy::{copy, unproven};
 
 /// `None` if `/config` is missing, or if slots are disabled and none exist.
@@ -45,21 +45,21 @@ pub fn plan(view: &View<'_>, cluster: &Cluster) -> Option<Arc<SlotPlan>> {
     Some(Arc::new(plan))
 }
 
-fn place(view: &View<'_>, cluster: &Cluster) -> SlotPlace {
+fn place(view: &View<'_>, cluster: &Cluster) -> SlotServerRole {
     if view.is_primary() {
-        return SlotPlace::Primary;
+        return SlotServerRole::Primary;
     }
     let feedback_slot = permanent::feedback_member(view, cluster).map(|name| name.slot_name());
-    SlotPlace::Standby { leader: upstream::leader(view, cluster), feedback_slot }
+    SlotServerRole::Standby { leader: upstream::leader(view, cluster), feedback_slot }
 }
 
 fn of_members(view: &View<'_>, cluster: &Cluster) -> BTreeMap<String, WantedSlot> {
     let mut wanted: BTreeMap<String, WantedSlot> = BTreeMap::new();
     let leader_is_old = is_old(cluster.leader_member());
     for (name, member) in others(view, cluster) {
-        let user = match streams_from_us(view, cluster, name, member) {
+        let user = match should_stream_from_here(view, cluster, name, member) {
             true => SlotConsumer::Here,
-            false if keeps_for_others(view, member) => SlotConsumer::Elsewhere,
+            false if retains_slot_for(view, member) => SlotConsumer::Elsewhere,
             false => continue,
         };
         let slot = name.slot_name();
@@ -73,7 +73,7 @@ fn of_members(view: &View<'_>, cluster: &Cluster) -> BTreeMap<String, WantedSlot
             WantedSlot { name: slot, consumer: user, lsn, history: required_history(view, cluster, Some(member)) },
         );
     }
-    for slot in kept_for_absent(view, cluster) {
+    for slot in absent_member_slots(view, cluster) {
         let away = WantedSlot {
             name: slot.clone(),
             consumer: SlotConsumer::Absent,
@@ -104,7 +104,7 @@ fn required_history(view: &View<'_>, cluster: &Cluster, member: Option<&Member>)
 
 /// The slots of absent members to retain: those in `/status`, and those that this member will publish with its next
 /// renewal as the leader.
-fn kept_for_absent<'a>(view: &View<'a>, cluster: &'a Cluster) -> impl Iterator<Item = &'a String> {
+fn absent_member_slots<'a>(view: &View<'a>, cluster: &'a Cluster) -> impl Iterator<Item = &'a String> {
     let keeps = retains_member_slots(view) && !view.me.tags.nofailover();
     let own = view.me.name.slot_name();
     let ours = view.state.leader.retained_slots.keys().filter(|_| view.state.lease.is_some());
@@ -125,7 +125,7 @@ fn leads(view: &View<'_>, cluster: &Cluster) -> bool {
 /// Whether `member` should stream from this server: its `replicatefrom` names this member, or this member is the leader
 /// and `member` has no usable cascading upstream. If `member_slots_ttl` is 0, the leader also counts every member that
 /// is not streaming, since it may fall back to the leader.
-fn streams_from_us(view: &View<'_>, cluster: &Cluster, name: &MemberName, member: &Member) -> bool {
+fn should_stream_from_here(view: &View<'_>, cluster: &Cluster, name: &MemberName, member: &Member) -> bool {
     let is_upstream = member.tags.replicatefrom().as_ref() == Some(&view.me.name);
     if leads(view, cluster) {
         let is_not_streaming = !member.is_streaming();
@@ -162,7 +162,7 @@ fn retains_member_slots(view: &View<'_>) -> bool {
 
 /// If `member_slots_ttl` is set, every possible leader keeps a slot for each member. A `nofailover` member keeps slots
 /// only for its cascading replicas.
-fn keeps_for_others(view: &View<'_>, member: &Member) -> bool {
+fn retains_slot_for(view: &View<'_>, member: &Member) -> bool {
     retains_member_slots(view)
         && (!view.me.tags.nofailover() || member.tags.replicatefrom().as_ref() == Some(&view.me.name))
 }

@@ -25,7 +25,7 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>, work: ActiveJob<'_>) -> S
     }
     if let Some(step) = renew(view) {
         return match step {
-            Renewal::Ask(step) => step,
+            Renewal::Send(step) => step,
             Renewal::Lost => without_lock(view, cluster, work),
             Renewal::Indeterminate(reason) => super::dcs_unreachable::decide(view, &reason, Some(work)),
         };
@@ -44,7 +44,7 @@ pub const LOCK_IS_FREE: &str = "the leader lock has expired and will be taken ag
 
 /// Why the lock holder cannot act as the leader yet.
 pub enum Renewal {
-    Ask(Step),
+    Send(Step),
     /// The DCS says that the lock is not this member's.
     Lost,
     /// The renewal failed, or its result is unknown.
@@ -61,11 +61,11 @@ pub fn renew(view: &View<'_>) -> Option<Renewal> {
             Some(Renewal::Indeterminate(reason.clone()))
         }
         (None, Some(LeaseState::Held)) if view.state.leads_by_failsafe(view.now.mono) => {
-            Some(Renewal::Ask(Decision::new(Verdict::Renew, Reason::LeaseDue).into()))
+            Some(Renewal::Send(Decision::new(Verdict::Renew, Reason::LeaseDue).into()))
         }
         (Some(WriteOutcome::Done), _) | (None, Some(LeaseState::Held)) => None,
         (None, None | Some(LeaseState::Due | LeaseState::Ending | LeaseState::Expired)) => {
-            Some(Renewal::Ask(Decision::new(Verdict::Renew, Reason::LeaseDue).into()))
+            Some(Renewal::Send(Decision::new(Verdict::Renew, Reason::LeaseDue).into()))
         }
     }
 }
@@ -143,7 +143,7 @@ pub fn stopping(view: &View<'_>, cluster: Option<&Arc<Cluster>>, work: Option<Ac
         return escalate_stop(view, work).unwrap_or_else(|| Decision::stay(Reason::ActionInProgress { action }).into());
     }
     match renew(view) {
-        Some(Renewal::Ask(step)) => return step,
+        Some(Renewal::Send(step)) => return step,
         Some(Renewal::Lost | Renewal::Indeterminate(_)) => {
             return escalate_stop(view, work)
                 .unwrap_or_else(|| Decision::stay(Reason::ActionInProgress { action }).into());
@@ -163,7 +163,7 @@ pub fn stopping(view: &View<'_>, cluster: Option<&Arc<Cluster>>, work: Option<Ac
             .with_task(Housekeeping::SetRole(Role::Demoted))
             .into(),
         Successors::No(notes) => {
-            let reason = Reason::ShutDownButKept { action, needed: position.checkpoint };
+            let reason = Reason::ShutDownAwaitingStandby { action, needed: position.checkpoint };
             Decision::stay(reason).notes(notes).into()
         }
     }

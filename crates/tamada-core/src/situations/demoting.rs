@@ -40,7 +40,7 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>, demotion: &Demotion) -> S
 /// primary, still under the lock. Patroni releases the lock anyway and loses commits.
 fn hand_over(view: &View<'_>, cluster: &Cluster, demotion: &Demotion) -> Step {
     match renew(view) {
-        Some(Renewal::Ask(step)) => return step,
+        Some(Renewal::Send(step)) => return step,
         Some(Renewal::Indeterminate(reason)) => return Decision::stay(Reason::DcsUnreachable { reason }).into(),
         Some(Renewal::Lost) => return end(view),
         None => {}

@@ -42,7 +42,7 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>, present: &DataDirInfo) ->
 /// The lock names this member. Renews it before starting anything.
 fn renew_then_start(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Step {
     match renew(view) {
-        Some(Renewal::Ask(step)) => step,
+        Some(Renewal::Send(step)) => step,
         Some(Renewal::Indeterminate(reason)) => Decision::stay(Reason::DcsUnreachable { reason }).into(),
         // The lock is lost: start as a standby.
         Some(Renewal::Lost) => as_standby(view, cluster, present),

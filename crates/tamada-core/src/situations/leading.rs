@@ -40,7 +40,7 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
         return step;
     }
     match renew(view) {
-        Some(Renewal::Ask(step)) => return step,
+        Some(Renewal::Send(step)) => return step,
         Some(Renewal::Lost) => return lost(view),
         Some(Renewal::Indeterminate(reason)) => return super::dcs_unreachable::decide(view, &reason, None),
         None => {}

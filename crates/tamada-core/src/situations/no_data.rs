@@ -72,7 +72,7 @@ fn evidence_of_existing_cluster(view: &View<'_>, cluster: &Cluster) -> Option<Mi
     let known = known.map(|peer| Missing::Identity { known_to: peer.clone() });
     let published = cluster.status.optime;
     let was_published = cluster.is_unlocked() && !published.is_zero();
-    known.or_else(|| was_published.then_some(Missing::IdentityOfPublished { position: published }))
+    known.or_else(|| was_published.then_some(Missing::InitializeButStatusRemains { position: published }))
 }
 
 /// Data that a bootstrap is to overwrite or recover counts as none, except that nothing is cloned over it. A server that

@@ -136,7 +136,7 @@ fn stop(view: &View<'_>) -> Option<Step> {
 /// Renews the lock if this member holds it and that is due; `None` if nothing else has to be done first.
 fn keep_lock(view: &View<'_>) -> Option<Step> {
     Some(match renew(view).filter(|_| view.has_lock())? {
-        Renewal::Ask(step) => step,
+        Renewal::Send(step) => step,
         Renewal::Indeterminate(reason) => super::dcs_unreachable::decide(view, &reason, None),
         Renewal::Lost => super::leading::lost(view),
     })

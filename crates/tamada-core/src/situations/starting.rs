@@ -22,7 +22,7 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
         return without_lock(view, cluster);
     }
     match renew(view) {
-        Some(Renewal::Ask(step)) => return step,
+        Some(Renewal::Send(step)) => return step,
         Some(Renewal::Lost) if !view.settings.pause => {
             let verdict = Verdict::Demote(DemotionMode::ImmediateNoLock);
             return Decision::new(verdict, Reason::LostLockWhileStarting)

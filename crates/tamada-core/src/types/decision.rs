@@ -454,7 +454,7 @@ pub enum Reason {
     },
     ReleasingKey,
     // The shutdown checkpoint is written, the postmaster is still archiving, and no standby has all WAL yet.
-    ShutDownButKept {
+    ShutDownAwaitingStandby {
         action: String,
         needed: Lsn,
     },
@@ -526,7 +526,7 @@ pub enum Missing {
         known_to: MemberName,
     },
     /// `/initialize` is missing, but `/status` has a former leader's position.
-    IdentityOfPublished {
+    InitializeButStatusRemains {
         position: Lsn,
     },
 }

@@ -197,7 +197,7 @@ fn in_transition(reason: &Reason) -> Option<String> {
         }
         Reason::NotRunningWhilePaused { had_lock: false } => "postgres is not running".into(),
         Reason::ActionInProgress { action } => format!("{action} in progress"),
-        Reason::LockRenewedDuring { action } | Reason::ShutDownButKept { action, .. } => {
+        Reason::LockRenewedDuring { action } | Reason::ShutDownAwaitingStandby { action, .. } => {
             format!("updated leader lock during {action}")
         }
         Reason::LostLeaderBeforePromote => "lost leader before promote".into(),

@@ -111,7 +111,7 @@ impl GuardController {
     }
 
     /// Shortens the previous agent's deadline to that of `lease`, if it is later.
-    pub fn bound_predecessor(&mut self, lease: HeldLease) {
+    pub fn cap_inherited_deadline(&mut self, lease: HeldLease) {
         if let Some(session) = self.session.as_ref().filter(|_| self.last_arm.is_none()) {
             session.writer.shorten(lease);
         }

@@ -195,7 +195,7 @@ impl Postgres {
         shared.role = role;
         // The receiver still shows the old upstream; the next probe shows the new one.
         shared.receiver = None;
-        shared.slot_copies.proofs.start_over();
+        shared.slot_copies.proofs.discard_proofs();
         // The agent's files are in place from now on, whether or not a callback is configured.
         shared.callback_called = true;
         drop(shared);

@@ -42,12 +42,12 @@ impl Record {
 pub(crate) async fn shutdown_position(tools: &Tools, data_dir: &Path, control: &Control) -> Option<ShutdownPosition> {
     let timeline = control.checkpoint_timeline.filter(|_| control.state == ControlState::ShutDown)?;
     let checkpoint = control.checkpoint;
-    let before = switch_before(tools, data_dir, timeline, checkpoint).await;
+    let before = preceding_segment_switch(tools, data_dir, timeline, checkpoint).await;
     Some(ShutdownPosition { timeline, checkpoint, publish: before.unwrap_or(checkpoint) })
 }
 
 /// With archiving PostgreSQL switches to a new segment just before the shutdown checkpoint.
-async fn switch_before(tools: &Tools, data_dir: &Path, timeline: Timeline, checkpoint: Lsn) -> Option<Lsn> {
+async fn preceding_segment_switch(tools: &Tools, data_dir: &Path, timeline: Timeline, checkpoint: Lsn) -> Option<Lsn> {
     let record = record(tools, data_dir, timeline, checkpoint).await?;
     let description = record.description.to_lowercase();
     if record.manager != "XLOG" || !description.starts_with("checkpoint") || !description.ends_with("shutdown") {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::JobHandle;
 use super::clone::Source;
-use super::fill::Filler;
+use super::fill::CopyMethod;
 use crate::options::{Options, Program, options, tablespace_mapping_option};
 use crate::pgpass;
 use crate::process::child;
@@ -54,7 +54,7 @@ impl Postgres {
             pgpass::pass_to(&mut command, source.passfile.as_deref());
             command
         };
-        let exit = self.run_replica_method(Filler::Tool, &destinations, command, handle).await?;
+        let exit = self.run_replica_method(CopyMethod::Tool, &destinations, command, handle).await?;
         if !exit.is_success() {
             tracing::error!("Error when fetching backup: pg_basebackup exited with code={}", exit.code);
         }

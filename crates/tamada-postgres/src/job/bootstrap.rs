@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use tamada_model::{Role, Secret, State};
 
-use super::fill::Filler;
+use super::fill::CopyMethod;
 use super::remove::immediately;
 use super::start::Start;
 use super::stop::RunCallback;
@@ -92,7 +92,9 @@ impl Postgres {
             command.arg("-D").arg(&targets.data_dir);
             command
         };
-        self.fill_directory("running", Filler::Tool, &destinations, command, |_| Ok(()), handle).await?.into_result()
+        self.fill_directory("running", CopyMethod::Tool, &destinations, command, |_| Ok(()), handle)
+            .await?
+            .into_result()
     }
 
     pub(super) async fn reread_version(&self) -> Result<(), PgError> {

@@ -9,7 +9,7 @@ use tamada_model::document::{boolean, scalar_text, truthy};
 use tamada_model::{Document, JobEnd, MethodStatus, PgMajor, PostgresConfig, Role, State};
 
 use super::bootstrap_recovery::Recovered;
-use super::fill::Filler;
+use super::fill::CopyMethod;
 use super::method_command::MethodCommand;
 use super::remove::immediately;
 use super::start::Start;
@@ -85,7 +85,7 @@ impl Postgres {
         let standard = vec![("scope", config.scope.clone()), ("datadir", config.data_dir.display().to_string())];
         let method = MethodCommand::for_bootstrap(name, section, standard)?;
         let keeps_data = bootstrap_record::keeps_data(section);
-        let filler = if keeps_data { Filler::ScriptKeepingData } else { Filler::Script };
+        let filler = if keeps_data { CopyMethod::ScriptKeepingData } else { CopyMethod::Script };
         let (name, section, major) = (name.to_owned(), section.clone(), self.0.program_version.major());
         let command = |_: &Targets| method.command();
         let finish = move |config: &PostgresConfig| prepare_recovery(config, &name, &section, major);

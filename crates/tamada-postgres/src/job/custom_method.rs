@@ -5,7 +5,7 @@ use tamada_model::document::truthy;
 
 use super::JobHandle;
 use super::clone::Source;
-use super::fill::Filler;
+use super::fill::CopyMethod;
 use super::method_command::MethodCommand;
 use crate::pgpass;
 use crate::storage::staging::Destinations;
@@ -30,7 +30,7 @@ impl Postgres {
         let mut command = method.command();
         pgpass::pass_to(&mut command, source.passfile.as_deref());
         let keep = section.get("keep_data").is_some_and(truthy);
-        let filler = if keep { Filler::ScriptKeepingData } else { Filler::Script };
+        let filler = if keep { CopyMethod::ScriptKeepingData } else { CopyMethod::Script };
         let source_tablespaces = self.source_tablespaces(source).await;
         let destinations = Destinations { source_tablespaces, ..Destinations::default() };
         method.result(self.run_replica_method(filler, &destinations, |_| command, handle).await?)

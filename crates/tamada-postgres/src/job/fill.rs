@@ -29,7 +29,7 @@ const ORPHAN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What the program expects to find in the data directory.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Filler {
+pub(super) enum CopyMethod {
     /// initdb or pg_basebackup: an empty directory, which the agent chooses.
     Tool,
     /// A custom method: the data directory, empty or absent.
@@ -42,7 +42,7 @@ impl Postgres {
     /// Runs a replica method. A failure is cleaned up.
     pub(super) async fn run_replica_method(
         &self,
-        filler: Filler,
+        filler: CopyMethod,
         destinations: &Destinations,
         command: impl FnOnce(&Targets) -> Command,
         handle: &JobHandle,
@@ -60,7 +60,7 @@ impl Postgres {
     pub(super) async fn fill_directory(
         &self,
         label: &str,
-        filler: Filler,
+        filler: CopyMethod,
         destinations: &Destinations,
         command: impl FnOnce(&Targets) -> Command,
         finish: impl FnOnce(&PostgresConfig) -> Result<(), PgError> + Send + 'static,
@@ -70,7 +70,7 @@ impl Postgres {
         if handle.cancel.is_cancelled() {
             return Err(PgError::Cancelled);
         }
-        if filler == Filler::ScriptKeepingData {
+        if filler == CopyMethod::ScriptKeepingData {
             self.remove_stale_pid_file().await?;
         }
         let layout = self.begin_copy(filler, destinations.clone()).await?;
@@ -80,7 +80,7 @@ impl Postgres {
             let exit = tokio::select! {
                 exit = self.with_inner_marker(self.run_tool(label, command(&targets), &handle.cancel, started)) => exit?,
                 // With `keep_data`, the size of the directory says nothing about the progress.
-                never = self.keep_measuring(), if filler == Filler::Script => match never {},
+                never = self.keep_measuring(), if filler == CopyMethod::Script => match never {},
             };
             Ok::<_, PgError>((exit, layout, targets))
         };
@@ -136,7 +136,7 @@ impl Postgres {
     }
 
     /// Records the layout and writes the markers. Nothing is removed yet.
-    async fn begin_copy(&self, filler: Filler, destinations: Destinations) -> Result<Layout, PgError> {
+    async fn begin_copy(&self, filler: CopyMethod, destinations: Destinations) -> Result<Layout, PgError> {
         let (markers, major) = (self.0.markers.clone(), self.0.program_version.major());
         let layout = self.files(move |config| {
             markers.kill_leftover_processes(Marker::Copy);
@@ -144,11 +144,11 @@ impl Postgres {
             let mut layout = Layout::survey(config, &markers)?;
             layout.exclude_shared(major);
             match filler {
-                Filler::Tool => layout.check_destinations(&destinations, major)?,
-                Filler::ScriptKeepingData if data_dir::is_complete(&config.data_dir, &markers) => {
+                CopyMethod::Tool => layout.check_destinations(&destinations, major)?,
+                CopyMethod::ScriptKeepingData if data_dir::is_complete(&config.data_dir, &markers) => {
                     layout.take_fingerprint();
                 }
-                Filler::Script | Filler::ScriptKeepingData => {}
+                CopyMethod::Script | CopyMethod::ScriptKeepingData => {}
             }
             layout.claim(&destinations, major);
             layout.save(&markers);
@@ -164,23 +164,23 @@ impl Postgres {
     async fn make_room(
         &self,
         mut layout: Layout,
-        filler: Filler,
+        filler: CopyMethod,
         destinations: Destinations,
     ) -> Result<(Layout, Targets), PgError> {
         let (markers, major) = (self.0.markers.clone(), self.0.program_version.major());
         self.files(move |config| {
             let in_place = Targets { data_dir: config.data_dir.clone(), wal_dir: None, mapping: Default::default() };
             let targets = match filler {
-                Filler::Tool => {
+                CopyMethod::Tool => {
                     layout.clear(major, &markers)?;
                     layout.targets(&destinations)
                 }
-                Filler::Script => {
+                CopyMethod::Script => {
                     layout.clear(major, &markers)?;
                     preserve::set_aside(&config.data_dir, layout.obstacles(config), &markers)?;
                     in_place
                 }
-                Filler::ScriptKeepingData => {
+                CopyMethod::ScriptKeepingData => {
                     markers::mark_inside(&config.data_dir);
                     in_place
                 }
@@ -192,13 +192,13 @@ impl Postgres {
 
     /// Removes what a failed or cancelled copy wrote. With `keep_data` nothing is removed: data that the method has not
     /// changed is usable again, and changed data waits for the next attempt.
-    pub(super) async fn clean_up_copy(&self, filler: Filler) -> Result<(), PgError> {
+    pub(super) async fn clean_up_copy(&self, filler: CopyMethod) -> Result<(), PgError> {
         let Some(mut layout) = self.shared().copy_layout.take() else { return Ok(()) };
         let (markers, major) = (self.0.markers.clone(), self.0.program_version.major());
         self.files(move |config| {
             // The marker no longer names a process group, whose number may be reused.
             write_marker(&markers);
-            if filler != Filler::ScriptKeepingData {
+            if filler != CopyMethod::ScriptKeepingData {
                 return layout.roll_back(major, &markers);
             }
             tracing::info!("Leaving data directory uncleaned");

@@ -73,8 +73,8 @@ impl Postgres {
             Job::CopySlots { from, slots } => self.copy_slots(&from, &slots, handle).await,
             Job::Promote { wait } => self.promote(wait, handle).await,
             Job::CrashRecovery => self.crash_recovery(handle).await,
-            Job::Rewind { from, timeline, from_agent_can_be_trusted } => {
-                self.rewind(&from, timeline, from_agent_can_be_trusted, handle).await
+            Job::Rewind { from, timeline, source_has_checkpointed } => {
+                self.rewind(&from, timeline, source_has_checkpointed, handle).await
             }
             Job::Stop(stop) => self.stop_job(&stop, handle).await,
             Job::AbandonBootstrap => self.abandon_bootstrap(handle).await,

@@ -20,7 +20,7 @@ use tamada_model::{
 use tamada_net::clock::Deadline;
 use tokio::process::Command;
 
-use super::fill::Filler;
+use super::fill::CopyMethod;
 use super::remove::immediately;
 use super::start::Start;
 use super::stop::RunCallback;
@@ -132,7 +132,7 @@ impl Postgres {
             Ok(fs::read_link(config.data_dir.join("pg_wal")).ok())
         });
         let command = restore_command(tool, plan, &self.data_dir(), wal_dir.await?);
-        let (filler, destinations) = (Filler::ScriptKeepingData, Destinations::default());
+        let (filler, destinations) = (CopyMethod::ScriptKeepingData, Destinations::default());
         self.run_replica_method(filler, &destinations, |_| command, handle).await?.into_result()?;
         self.after_copy().await?;
         self.set_role(Role::Replica);

@@ -48,7 +48,7 @@ impl Postgres {
         &self,
         upstream: &Upstream,
         compared: Option<Timeline>,
-        trusted: bool,
+        source_has_checkpointed: bool,
         handle: &JobHandle,
     ) -> Outcome {
         let Some(from) = source(upstream) else {
@@ -56,7 +56,7 @@ impl Postgres {
         };
         if self.discover().await?.is_some() {
             // Keep the server running for read-only clients until the source is usable.
-            if let Err(why) = self.check_source(&from, upstream, trusted).await {
+            if let Err(why) = self.check_source(&from, upstream, source_has_checkpointed).await {
                 return Ok(JobEnd::Deferred(format!("cannot rewind from {}: {why}", from.name)));
             }
             let fast = Stop {
@@ -72,7 +72,7 @@ impl Postgres {
             }
         }
         self.archive_ready(handle).await;
-        if let Err(why) = self.check_source(&from, upstream, trusted).await {
+        if let Err(why) = self.check_source(&from, upstream, source_has_checkpointed).await {
             tracing::warn!("Can not use {} for rewind: {why}", from.name);
             return Ok(JobEnd::Deferred(why));
         }
@@ -205,7 +205,12 @@ impl Postgres {
     }
 
     /// The source must be a primary that has run a checkpoint since its promotion.
-    async fn check_source(&self, from: &RewindSource, upstream: &Upstream, trusted: bool) -> Result<(), String> {
+    async fn check_source(
+        &self,
+        from: &RewindSource,
+        upstream: &Upstream,
+        source_has_checkpointed: bool,
+    ) -> Result<(), String> {
         let inaccessible = |error: PgError| format!("not accessible or not healthy: {}", error.with_causes());
         let result = async {
             let (host, port) = self.resolve_host(upstream).await.unwrap_or((from.host.clone(), from.port));
@@ -213,7 +218,7 @@ impl Postgres {
             if client.query_row("SELECT pg_is_in_recovery()").await?.boolean(0) {
                 return Ok(Err("is_in_recovery=true".to_owned()));
             }
-            if trusted {
+            if source_has_checkpointed {
                 return Ok(Ok(()));
             }
             self.ensure_checkpoint(&mut client).await

@@ -6,7 +6,7 @@
 
 use postgres_protocol::escape::escape_literal;
 use rustix::process::{Pid, Signal, kill_process};
-use tamada_model::{CopiedSlots, LogicalSlot, Lsn, Slot, SlotPlace, SlotPlan, Timeline, UpstreamMember, WalBytes};
+use tamada_model::{CopiedSlots, LogicalSlot, Lsn, Slot, SlotPlan, SlotServerRole, Timeline, UpstreamMember, WalBytes};
 
 use super::slot_files::{self, has_wal};
 use crate::client::Client;
@@ -28,13 +28,13 @@ impl Postgres {
     /// publish, or a slot to copy.
     pub async fn sync_logical_slots(&self, plan: &SlotPlan) -> Result<bool, PgError> {
         if plan.logical.is_empty() {
-            self.shared().slot_copies.proofs.start_over();
+            self.shared().slot_copies.proofs.discard_proofs();
             return Ok(false);
         }
         let Some(existing) = self.shared().slots.clone() else { return Ok(false) };
         match &plan.place {
-            SlotPlace::Primary => self.create_logical_slots(plan, &existing).await,
-            SlotPlace::Standby { leader, feedback_slot } => {
+            SlotServerRole::Primary => self.create_logical_slots(plan, &existing).await,
+            SlotServerRole::Standby { leader, feedback_slot } => {
                 for (slot, at, known) in behind(plan, &existing) {
                     self.advance_logical_slot(slot, at, known).await?;
                 }
@@ -60,7 +60,7 @@ impl Postgres {
 
     /// Returns whether any was created.
     async fn create_logical_slots(&self, plan: &SlotPlan, existing: &[Slot]) -> Result<bool, PgError> {
-        self.shared().slot_copies.proofs.start_over();
+        self.shared().slot_copies.proofs.discard_proofs();
         let mut created = false;
         for wanted in &plan.logical {
             match existing.iter().find(|slot| slot.name == wanted.name) {

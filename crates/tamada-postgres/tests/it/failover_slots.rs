@@ -57,7 +57,7 @@ async fn failover_slots_are_left_to_postgresql() {
         tokio::time::sleep(std::time::Duration::from_millis(100)).await;
     }
 
-    let place = SlotPlace::Standby { leader: Some(leader.member()), feedback_slot: Some("b".into()) };
+    let place = SlotServerRole::Standby { leader: Some(leader.member()), feedback_slot: Some("b".into()) };
     let plan = SlotPlan {
         place,
         has_leader: true,

@@ -49,7 +49,7 @@ async fn diverged_primary_is_rewound_and_follows() {
     let job = |timeline| Job::Rewind {
         from: b.upstream(),
         timeline: Timeline::new(timeline),
-        from_agent_can_be_trusted: false,
+        source_has_checkpointed: false,
     };
     let end = a.run(job(1)).await;
     assert!(matches!(&end, JobEnd::Deferred(why) if why.contains("on timeline 2 now, and was on 1")), "{end:?}");
@@ -208,7 +208,7 @@ async fn colliding_timelines() -> (Node, Node) {
 }
 
 pub fn rewind_from(leader: &Node) -> Job {
-    Job::Rewind { from: leader.upstream(), timeline: None, from_agent_can_be_trusted: true }
+    Job::Rewind { from: leader.upstream(), timeline: None, source_has_checkpointed: true }
 }
 
 #[tokio::test]
@@ -382,7 +382,7 @@ async fn rewind_is_postponed_while_the_leader_is_down() {
     b.run(Job::Stop(fast_stop())).await;
     let divergence = a.postgres.divergence(&b.upstream(), TIMEOUT).await;
     assert!(matches!(divergence, Divergence::ReadError(ReadError::Leader(_))), "{divergence:?}");
-    let end = a.run(Job::Rewind { from: b.upstream(), timeline: None, from_agent_can_be_trusted: true }).await;
+    let end = a.run(Job::Rewind { from: b.upstream(), timeline: None, source_has_checkpointed: true }).await;
     assert!(matches!(end, JobEnd::Deferred(_)), "{end:?}");
 }
 
@@ -422,7 +422,7 @@ async fn rewind_that_fails_early_leaves_no_marker() {
     // The checks of the source pass, but pg_rewind fails before it starts its work.
     config.rewind_options = serde_json::json!(["no-such-option"]);
     a.postgres.reconfigure(config, false).await;
-    let end = a.run(Job::Rewind { from: b.upstream(), timeline: None, from_agent_can_be_trusted: true }).await;
+    let end = a.run(Job::Rewind { from: b.upstream(), timeline: None, source_has_checkpointed: true }).await;
     assert!(matches!(end, JobEnd::Failed(_)), "{end:?}");
     assert!(!a.dir().join("data.rewind-underway").exists());
 }

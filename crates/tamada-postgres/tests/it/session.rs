@@ -52,7 +52,7 @@ async fn role_and_database_defaults_stop_neither_monitoring_nor_rewind() {
     on_a.batch_execute("CREATE TABLE only_on_a AS SELECT 1").await.unwrap();
     assert!(b.postgres.checkpoint_after_promote().await.unwrap());
     a.run(Job::Stop(fast_stop())).await;
-    let rewind = Job::Rewind { from: b.upstream(), timeline: Timeline::new(2), from_agent_can_be_trusted: false };
+    let rewind = Job::Rewind { from: b.upstream(), timeline: Timeline::new(2), source_has_checkpointed: false };
     assert_eq!(a.run(rewind).await, JobEnd::Done);
 }
 

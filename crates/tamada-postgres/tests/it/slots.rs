@@ -40,7 +40,8 @@ async fn slots_follow_the_plan() {
 async fn member_on_another_history_gets_no_slot() {
     let node = Node::primary("a").await;
     let other = TimelineFingerprint { timeline: Timeline::FIRST.next(), checksum: 1 };
-    let named = |name, came_by| WantedSlot { history: came_by, ..wanted(name, SlotConsumer::Here, None) };
+    let named =
+        |name, consumer_history| WantedSlot { history: consumer_history, ..wanted(name, SlotConsumer::Here, None) };
     let wanted = vec![
         named("ours", ConsumerHistory::Compatible),
         named("other", ConsumerHistory::Fingerprint(other)),
@@ -168,7 +169,7 @@ async fn a_copied_logical_slot_misses_nothing_after_a_promotion() {
     third.batch_execute("CHECKPOINT; INSERT INTO t VALUES (3)").await.unwrap();
     assert_eq!(leader.consume().await, [3]);
 
-    let place = SlotPlace::Standby { leader: Some(leader.member()), feedback_slot: Some("b".into()) };
+    let place = SlotServerRole::Standby { leader: Some(leader.member()), feedback_slot: Some("b".into()) };
     let mut plan = SlotPlan { place, feedback: true, ..SlotPlan::default() };
     let at = leader.position_of("cdc").await;
     plan.logical = vec![LogicalSlot { plugin: "pgoutput".into(), ..cdc(at) }];

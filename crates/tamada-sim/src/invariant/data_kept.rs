@@ -6,7 +6,7 @@ use tamada_model::Job;
 
 use super::{CheckResult, Violation};
 use crate::Host;
-use crate::postgres::{PgEvent, Remover};
+use crate::postgres::{PgEvent, RemovedBy};
 use crate::world::World;
 
 #[derive(Debug, Default)]
@@ -39,8 +39,8 @@ impl DataKept {
             .filter_map(|other| world.pg.data(other))
             .any(|point| wal.is_ancestor(*had, point));
         // The data of a failed bootstrap is renamed, not removed.
-        let aside = *by == Remover::AbandonBootstrap;
-        if elsewhere || aside || *by == Remover::Manual || self.allowed.contains(host) {
+        let aside = *by == RemovedBy::AbandonBootstrap;
+        if elsewhere || aside || *by == RemovedBy::Manual || self.allowed.contains(host) {
             return Ok(());
         }
         let detail = format!("{} removed its data, although no other member has all its WAL", host.name());
@@ -55,14 +55,14 @@ mod tests {
     use super::super::fixtures::{A, B, with_b_behind};
     use super::*;
 
-    fn removed(world: &World, host: Host, by: Remover) -> PgEvent {
+    fn removed(world: &World, host: Host, by: RemovedBy) -> PgEvent {
         PgEvent::Removed { host, by, had: world.pg.data(host).expect("it had data") }
     }
 
     #[test]
     fn data_that_another_member_has_may_be_removed() {
         let world = with_b_behind();
-        let event = removed(&world, B, Remover::Clone);
+        let event = removed(&world, B, RemovedBy::Clone);
         assert_eq!(DataKept::default().on_pg_event(&event, &world), Ok(()));
     }
 
@@ -72,11 +72,11 @@ mod tests {
         // After this, only `a` has its latest writes.
         world.with_pg(|pg, now, _| pg.wipe_data(Host(2), now));
         world.advance(Duration::from_secs(1));
-        for by in [Remover::Clone, Remover::Reinitialize, Remover::RemoveData] {
+        for by in [RemovedBy::Clone, RemovedBy::Reinitialize, RemovedBy::RemoveData] {
             let event = removed(&world, A, by);
             assert!(DataKept::default().on_pg_event(&event, &world).is_err(), "{by:?}");
         }
-        let event = removed(&world, A, Remover::Manual);
+        let event = removed(&world, A, RemovedBy::Manual);
         assert_eq!(DataKept::default().on_pg_event(&event, &world), Ok(()));
     }
 
@@ -85,7 +85,7 @@ mod tests {
         let mut world = with_b_behind();
         world.with_pg(|pg, now, _| pg.wipe_data(Host(2), now));
         world.advance(Duration::from_secs(1));
-        let event = removed(&world, A, Remover::Reinitialize);
+        let event = removed(&world, A, RemovedBy::Reinitialize);
         let mut invariant = DataKept::default();
         invariant.allow_data_removal(A);
         assert_eq!(invariant.on_pg_event(&event, &world), Ok(()));

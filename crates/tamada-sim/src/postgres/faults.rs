@@ -5,7 +5,7 @@ use std::time::Duration;
 use tamada_model::{ControlState, StopMode};
 
 use super::node::{Data, Phase, Signal, Supervisor};
-use super::{PgEvent, PgModel, Remover, StepKind};
+use super::{PgEvent, PgModel, RemovedBy, StepKind};
 use crate::{Host, Moment};
 
 impl PgModel {
@@ -214,14 +214,14 @@ impl PgModel {
     /// An operator runs `rm -rf` on the data directory, which also brings the server down.
     pub fn wipe_data(&mut self, host: Host, now: Moment) {
         self.now = now;
-        self.remove(host, Remover::Manual, Data::None);
+        self.remove(host, RemovedBy::Manual, Data::None);
         if self.node(host).server.is_some() {
             self.kill(host);
         }
     }
 
     /// Removes the data. What remains is reported as an empty directory.
-    pub(super) fn remove(&mut self, host: Host, by: Remover, remains: Data) {
+    pub(super) fn remove(&mut self, host: Host, by: RemovedBy, remains: Data) {
         if let Some(had) = self.node(host).point() {
             self.emit(PgEvent::Removed { host, by, had });
         }

@@ -21,7 +21,7 @@ use tamada_model::{
 };
 
 use super::node::Phase;
-use super::{Incarnation, Net, PgEvent, PgModel, Remover, StepKind};
+use super::{Incarnation, Net, PgEvent, PgModel, RemovedBy, StepKind};
 use crate::wal::BranchId;
 use crate::{Host, Moment};
 
@@ -73,10 +73,10 @@ pub(crate) enum Task {
     /// Takes a base backup. `by` is the job to which a removal of existing data is attributed.
     Copy {
         from: Option<Host>,
-        by: Remover,
+        by: RemovedBy,
         attempt: u8,
     },
-    Remove(Remover),
+    Remove(RemovedBy),
     Promote {
         wait: Duration,
     },
@@ -105,19 +105,19 @@ pub(crate) enum Activity {
     FindingSource(Host),
     Connecting {
         from: Host,
-        by: Remover,
+        by: RemovedBy,
         attempt: u8,
     },
     Copying {
         from: Host,
         incarnation: Incarnation,
-        by: Remover,
+        by: RemovedBy,
         attempt: u8,
     },
     /// The delay before the second attempt to clone.
     WaitingToRetry {
         from: Host,
-        by: Remover,
+        by: RemovedBy,
     },
     SingleUserRecovery,
     ReadingSlots {
@@ -198,13 +198,13 @@ impl PgModel {
             Job::Bootstrap => vec![Task::CheckEmpty, Task::InitDb, Task::Start(Start::primary(None))],
             Job::PostBootstrap => vec![Task::PostBootstrap],
             Job::Clone { source, then_follow } => {
-                vec![Task::CheckEmpty, copy(source, Remover::Clone), follow(then_follow, Role::Replica, None)]
+                vec![Task::CheckEmpty, copy(source, RemovedBy::Clone), follow(then_follow, Role::Replica, None)]
             }
             Job::Reinitialize { source, then_follow, only_basebackup: _ } => {
                 let find = self.source(source).map(Task::FindSource);
                 let remaining = [
                     Task::Stop(immediate_stop(), Callbacks::Fire),
-                    copy(source, Remover::Reinitialize),
+                    copy(source, RemovedBy::Reinitialize),
                     follow(then_follow, Role::Replica, None),
                 ];
                 find.into_iter().chain(remaining).collect()
@@ -221,15 +221,15 @@ impl PgModel {
             }
             Job::Promote { wait } => vec![Task::Promote { wait: *wait }],
             Job::CrashRecovery => vec![Task::SingleUserRecovery],
-            Job::Rewind { from, timeline, from_agent_can_be_trusted } => {
+            Job::Rewind { from, timeline, source_has_checkpointed } => {
                 let from = self.host_of(from);
-                vec![Task::Rewind { from, compared: *timeline, trusted: *from_agent_can_be_trusted }]
+                vec![Task::Rewind { from, compared: *timeline, trusted: *source_has_checkpointed }]
             }
             Job::Stop(stop) => vec![Task::Stop(stop.clone(), Callbacks::Fire)],
             Job::AbandonBootstrap => {
-                vec![Task::Stop(immediate_stop(), Callbacks::Skip), Task::Remove(Remover::AbandonBootstrap)]
+                vec![Task::Stop(immediate_stop(), Callbacks::Skip), Task::Remove(RemovedBy::AbandonBootstrap)]
             }
-            Job::RemoveData => vec![Task::Stop(immediate_stop(), Callbacks::Skip), Task::Remove(Remover::RemoveData)],
+            Job::RemoveData => vec![Task::Stop(immediate_stop(), Callbacks::Skip), Task::Remove(RemovedBy::RemoveData)],
             Job::Pitr(_) => unreachable!("no simulated operator requests a point-in-time recovery"),
         }
     }

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use tamada_model::{CopiedSlots, LogicalSlot, Lsn, Slot, SlotPlace, SlotPlan, UpstreamMember};
+use tamada_model::{CopiedSlots, LogicalSlot, Lsn, Slot, SlotPlan, SlotServerRole, UpstreamMember};
 
 use super::node::Files;
 use super::{ConnectionId, Net, PgEvent, PgModel, StepKind};
@@ -87,9 +87,9 @@ impl PgModel {
         }
         self.node_mut(host).feedback = plan.feedback;
         match &plan.place {
-            _ if plan.logical.is_empty() => self.node_mut(host).supervisor.copies.start_over(),
-            SlotPlace::Primary => self.make_logical_slots(host, &plan.logical),
-            SlotPlace::Standby { leader, feedback_slot } => {
+            _ if plan.logical.is_empty() => self.node_mut(host).supervisor.copies.discard_proofs(),
+            SlotServerRole::Primary => self.make_logical_slots(host, &plan.logical),
+            SlotServerRole::Standby { leader, feedback_slot } => {
                 self.advance_copies(host, &plan.logical);
                 if let Some(leader) = leader {
                     self.compare_copies(host, &plan.logical, leader, feedback_slot.as_deref(), net);
@@ -100,7 +100,7 @@ impl PgModel {
 
     fn make_logical_slots(&mut self, host: Host, wanted: &[LogicalSlot]) {
         let node = self.node_mut(host);
-        node.supervisor.copies.start_over();
+        node.supervisor.copies.discard_proofs();
         let Some(files) = node.files_mut() else { return };
         let (end, before) = (files.end.1, files.slots.len());
         for LogicalSlot { name, database, plugin, .. } in wanted {

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use tamada_model::{Lsn, Role, Slot, SlotConsumer, SlotPlace, StaleHistoryFile, Upstream, WantedSlot};
+use tamada_model::{Lsn, Role, Slot, SlotConsumer, SlotServerRole, StaleHistoryFile, Upstream, WantedSlot};
 
 use super::node::{Connection, Files, Phase, Receiving};
 use super::{ConnectionId, Incarnation, Net, PgEvent, PgModel, StepKind};
@@ -568,7 +568,7 @@ impl PgModel {
         let node = self.node_mut(host);
         node.supervisor.role = role;
         node.supervisor.callback_called = true;
-        node.supervisor.copies.start_over();
+        node.supervisor.copies.discard_proofs();
         let running = node.server.as_ref().is_some_and(|server| server.phase == Phase::Running);
         if let Some(recovery) = node.recovery_mut().filter(|_| running) {
             recovery.refused = None;
@@ -602,13 +602,13 @@ impl PgModel {
         let (end, oldest) = (files.end.1, files.wal_from);
         let reached = replayed.unwrap_or(end);
         // A plan made for a standby must not advance slots after a promotion.
-        let is_late = plan.place != SlotPlace::Primary && replayed.is_none();
+        let is_late = plan.place != SlotServerRole::Primary && replayed.is_none();
         let wanted = |name: &String, slot: &Slot| match slot.logical {
             true => plan.logical.iter().any(|wanted| wanted.name == *name),
             false => plan.wanted.iter().any(|wanted| wanted.name == *name),
         };
         // A lost logical slot stays on a primary, so that its consumer fails instead of skipping changes.
-        let stays = |slot: &Slot| !slot.is_lost() || (slot.logical && plan.place == SlotPlace::Primary);
+        let stays = |slot: &Slot| !slot.is_lost() || (slot.logical && plan.place == SlotServerRole::Primary);
         let of_use = |name: &String, slot: &Slot| plan.keep_unknown || (wanted(name, slot) && stays(slot));
         files.slots.retain(|name, slot| of_use(name, slot) || slot.active);
         let before = files.slots.len();

@@ -259,7 +259,7 @@ fn start_as_primary() -> Job {
 }
 
 fn rewind_from(host: Host) -> Job {
-    Job::Rewind { from: member(host), timeline: None, from_agent_can_be_trusted: true }
+    Job::Rewind { from: member(host), timeline: None, source_has_checkpointed: true }
 }
 
 fn is_live(facts: &PostgresFacts) -> bool {

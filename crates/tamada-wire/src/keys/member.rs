@@ -35,7 +35,7 @@ fn read_field(member: &mut Member, key: &str, value: Value) {
         "timeline" => member.timeline = parse_timeline(&value),
         "scheduled_restart" => member.scheduled_restart = value.as_object().and_then(parse_restart),
         "pause" => member.pause = truthy(&value),
-        "failsafe_quorum" => member.binds_its_vote = truthy(&value),
+        "failsafe_quorum" => member.supports_quorum_failsafe = truthy(&value),
         "discarded" => member.discarded = parse_discarded(&value),
         "stuck" => member.stuck = text(value),
         "origin" => member.fingerprint = parse_fingerprint(&value),
@@ -120,7 +120,7 @@ fn put_member(member: &Member, fields: &mut ObjectWriter) {
     fields.put_some("timeline", member.timeline.map(Timeline::number));
     fields.put_some("scheduled_restart", member.scheduled_restart.as_ref().map(scheduled_restart_object));
     fields.put_flag("pause", member.pause);
-    fields.put_flag("failsafe_quorum", member.binds_its_vote);
+    fields.put_flag("failsafe_quorum", member.supports_quorum_failsafe);
     fields.put_some("discarded", member.discarded.as_ref().map(discarded_object));
     fields.put_some("stuck", member.stuck.as_deref());
     fields.put_some("origin", member.fingerprint.map(fingerprint_object));

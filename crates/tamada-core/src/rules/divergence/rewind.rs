@@ -265,7 +265,7 @@ pub fn remedy_for_divergence(view: &View<'_>, cluster: &Cluster) -> Remedy {
             start.or_else(|| reinitialize_if_allowed(view, cluster)).into()
         }
         Rewindable::Yes(timeline) => Remedy::Now(start_before_rewind(view).unwrap_or_else(|| {
-            let job = Job::Rewind { from: source.at, timeline, from_agent_can_be_trusted: modern };
+            let job = Job::Rewind { from: source.at, timeline, source_has_checkpointed: modern };
             Decision::run(job, Reason::Diverged { from: source.name }).into()
         })),
     }

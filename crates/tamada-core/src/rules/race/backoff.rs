@@ -17,13 +17,13 @@ pub fn pre_promote_backoff(view: &View<'_>) -> Option<u64> {
 /// An agent that has never seen a leader waits briefly for members that it knows only from the slots in `/status`. All
 /// member keys expire during a long DCS outage, and the first member to reconnect would otherwise find no peers and win
 /// with less WAL than they have.
-pub(super) fn waits_for_others(view: &View<'_>, cluster: &Cluster) -> Option<u64> {
+pub(super) fn rejoin_seconds_left(view: &View<'_>, cluster: &Cluster) -> Option<u64> {
     let has_seen_leader =
         view.state.race.cluster_with_leader.as_ref().is_some_and(|before| before.leader_name().is_some());
     let is_there = |slot: &String| cluster.members.keys().any(|name| name.slot_name() == *slot);
-    let is_members =
+    let is_member_slot =
         |slot: &String| *slot != view.me.name.slot_name() && !view.settings.permanent_slots.contains_key(slot);
-    let missing = cluster.status.slots.keys().any(|slot| is_members(slot) && !is_there(slot));
+    let missing = cluster.status.slots.keys().any(|slot| is_member_slot(slot) && !is_there(slot));
     grace_seconds_left(view).filter(|_| missing && !has_seen_leader)
 }
 

@@ -15,7 +15,7 @@ use crate::rules::{failsafe, pitr, switchover};
 use crate::types::decision::{Fact, Ineligible, Note};
 use crate::types::view::View;
 
-use backoff::waits_for_others;
+use backoff::rejoin_seconds_left;
 use eligibility::{is_named, running_primary};
 
 pub use backoff::{backoff, pre_promote_backoff};
@@ -101,7 +101,7 @@ fn standby(view: &View<'_>, cluster: &Cluster) -> Candidacy {
     if let Some(ineligible) = check_lag(view, cluster) {
         return ineligible;
     }
-    if let Some(seconds_left) = waits_for_others(view, cluster) {
+    if let Some(seconds_left) = rejoin_seconds_left(view, cluster) {
         return Candidacy::ineligible(Ineligible::PeersMayReturn { seconds_left });
     }
     health_check(view, cluster, None)

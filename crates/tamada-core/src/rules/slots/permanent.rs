@@ -37,8 +37,8 @@ pub fn physical(view: &View<'_>, cluster: &Cluster, wanted: &mut BTreeMap<String
         let user = if is_here { SlotConsumer::Here } else { SlotConsumer::Elsewhere };
         let lsn = may_advance_to(view, cluster, name).max(cascading.and_then(|member| member.xlog_location));
         // A permanent slot named after a member has the same history requirement as a member slot.
-        let came_by = wanted.get(name).map_or(ConsumerHistory::Compatible, |slot| slot.history);
-        wanted.insert(name.clone(), WantedSlot { name: name.clone(), consumer: user, lsn, history: came_by });
+        let consumer_history = wanted.get(name).map_or(ConsumerHistory::Compatible, |slot| slot.history);
+        wanted.insert(name.clone(), WantedSlot { name: name.clone(), consumer: user, lsn, history: consumer_history });
     }
 }
 
@@ -61,7 +61,7 @@ pub fn logical(view: &View<'_>, cluster: &Cluster, wanted: &BTreeMap<String, Wan
     if !wants_any || !keeps_permanent_slots(view, cluster) || feedback_member(view, cluster).is_none() {
         return Vec::new();
     }
-    let free = |name: &str| !wanted.contains_key(name) && !is_members(view, cluster, name);
+    let free = |name: &str| !wanted.contains_key(name) && !is_member_slot(view, cluster, name);
     configured(view)
         .filter(|(name, ..)| free(name))
         .map(|(name, database, plugin)| LogicalSlot {
@@ -92,7 +92,7 @@ fn configured<'a>(view: &View<'a>) -> impl Iterator<Item = (&'a str, &'a str, &'
     })
 }
 
-fn is_members(view: &View<'_>, cluster: &Cluster, slot: &str) -> bool {
+fn is_member_slot(view: &View<'_>, cluster: &Cluster, slot: &str) -> bool {
     view.me.name.slot_name() == slot || cluster.members.keys().any(|name| name.slot_name() == slot)
 }
 
@@ -142,7 +142,7 @@ pub fn configuration_errors(view: &View<'_>, cluster: &Cluster) -> Vec<Note> {
     if !view.settings.use_slots {
         return Vec::new();
     }
-    let conflicts = configured(view).filter(|(name, ..)| is_members(view, cluster, name));
+    let conflicts = configured(view).filter(|(name, ..)| is_member_slot(view, cluster, name));
     let conflicts = conflicts.map(|(name, database, plugin)| {
         format!(
             "Permanent logical replication slot {{'{name}': {{'database': '{database}', 'plugin': '{plugin}'}}}} is \

@@ -78,7 +78,7 @@ fn retained(view: &View<'_>, cluster: &Cluster) -> Vec<String> {
         .filter(|(_, seen)| view.now.mono.since(**seen) < view.settings.member_slots_ttl)
         .map(|(name, _)| name.clone())
         .collect();
-    names.extend(slots_of_present(view, cluster));
+    names.extend(current_member_slots(view, cluster));
     // A restarted agent remembers no members, so it keeps the list that it had published.
     if view.state.lease.is_none() {
         names.extend(cluster.status.retain_slots.iter().cloned());
@@ -90,7 +90,7 @@ fn retained(view: &View<'_>, cluster: &Cluster) -> Vec<String> {
 
 /// The slots of all current members, streaming or not, including this member's own. Otherwise a member whose PostgreSQL
 /// has been down for longer than `member_slots_ttl` would lose its slot as soon as its key expires in a reboot.
-pub fn slots_of_present(view: &View<'_>, cluster: &Cluster) -> Vec<String> {
+pub fn current_member_slots(view: &View<'_>, cluster: &Cluster) -> Vec<String> {
     let Some(live) = view.live() else {
         return Vec::new();
     };

@@ -5,7 +5,7 @@
 //! loop. Repeated copies therefore back off exponentially, until all slots have stayed valid for the current delay. The
 //! first copy of a slot is not delayed.
 
-use tamada_model::{Cluster, Job, LogicalSlot, Mono, SlotPlace, SlotPlan};
+use tamada_model::{Cluster, Job, LogicalSlot, Mono, SlotPlan, SlotServerRole};
 
 use crate::types::decision::{Decision, Note, Reason};
 use crate::types::state::StateUpdate;
@@ -19,7 +19,7 @@ pub fn copy(view: &View<'_>, cluster: &Cluster, plan: &SlotPlan) -> Option<Decis
     let found = view.postgres().copied_slots.as_ref()?;
     let wanted = |slot: &&LogicalSlot| found.to_copy.contains(&slot.name);
     let slots: Vec<LogicalSlot> = plan.logical.iter().filter(wanted).cloned().collect();
-    let SlotPlace::Standby { leader: Some(from), .. } = plan.place.clone() else { return None };
+    let SlotServerRole::Standby { leader: Some(from), .. } = plan.place.clone() else { return None };
     let has_new = slots.iter().any(|slot| !view.state.slot_copies.names.contains(&slot.name));
     let backs_off = !has_new && view.state.slot_copies.backoff.is_some_and(|copies| view.now.mono < copies.next());
     if slots.is_empty() || backs_off || !may_restart(view, cluster) {

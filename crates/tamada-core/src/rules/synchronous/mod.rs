@@ -161,7 +161,7 @@ pub fn before_promotion(view: &View<'_>, cluster: &Cluster) -> Option<SyncStep> 
         candidates: Vec::new(),
         wanted: 0,
         binds_voters: should_bind(view, cluster),
-        course: course_before(view, key),
+        course: timeline_before_promotion(view, key),
     };
     let so_far = view.state.leader.preparing_since.map_or(Duration::ZERO, |since| view.now.mono.since(since));
     let is_pending = shown.may_change() || !view.state.sync.proof.is_in_force();
@@ -191,7 +191,7 @@ pub fn before_promotion(view: &View<'_>, cluster: &Cluster) -> Option<SyncStep> 
 
 /// The timeline and position to record before the promotion. An earlier position in the key for the same timeline is
 /// kept, because another member may have been promoted from there.
-fn course_before(view: &View<'_>, key: &SyncState) -> Option<LeaderTimeline> {
+fn timeline_before_promotion(view: &View<'_>, key: &SyncState) -> Option<LeaderTimeline> {
     let timeline = view.timeline()?;
     let replayed = view.live()?.standby()?.replayed?;
     let by_quorum = mode(view.settings) == SynchronousMode::Quorum || key.needs_votes();

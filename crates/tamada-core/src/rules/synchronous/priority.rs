@@ -28,14 +28,14 @@ impl SyncView<'_> {
             let note = match picked.is_empty() || names != in_key {
                 true => Note::info(format!(
                     "Updating /sync key temporarily from {} to {}",
-                    braced(&in_key),
-                    braced(&common)
+                    bracketed(&in_key),
+                    bracketed(&common)
                 )),
                 false => Note::warning(format!(
                     "Inconsistent state between synchronous_standby_names = {} and /sync = {} key detected, updating \
                      synchronous replication key...",
-                    braced(&self.parameter.names),
-                    braced(&in_key)
+                    bracketed(&self.parameter.names),
+                    bracketed(&in_key)
                 )),
             };
             return self.key(0, common, note);
@@ -46,13 +46,13 @@ impl SyncView<'_> {
             return self.parameter(parameter);
         }
         if confirmed != in_key {
-            let note = Note::info(format!("Synchronous standby status assigned to {}", braced(&confirmed)));
+            let note = Note::info(format!("Synchronous standby status assigned to {}", bracketed(&confirmed)));
             return self.key(0, confirmed, note);
         }
         SyncStep::default()
     }
 }
 
-fn braced(names: &Names) -> String {
+fn bracketed(names: &Names) -> String {
     format!("[{}]", listed(names))
 }

@@ -73,7 +73,9 @@ pub(super) fn of(reason: &Reason, view: &View<'_>) -> Option<Code> {
         R::ActionInProgress { .. } | R::LockRenewedDuring { .. } => return running_job(view),
         // Demotion and shutdown.
         R::RequestedDemotion { .. } | R::FailingOverAfterCrash | R::Stopping { .. } => stopping(view),
-        R::ShutDownButKept { .. } | R::WaitingForSuccessor | R::WaitingForSuccessorsWal { .. } => stopping(view),
+        R::ShutDownAwaitingStandby { .. } | R::WaitingForSuccessor | R::WaitingForSuccessorsWal { .. } => {
+            stopping(view)
+        }
         R::SwitchoverAbandoned { .. } => Code::SwitchoverAbandoned,
         R::ShuttingDown | R::ShuttingDownPaused => Code::ShuttingDown,
         R::Pitr(status) => pitr(status),
@@ -133,7 +135,7 @@ fn waiting(missing: &Missing, view: &View<'_>) -> Code {
         Missing::EndOfBootstrap if super::data::bootstrap_is_stale(view) => Code::BootstrapAbandoned,
         Missing::EndOfBootstrap => Code::BootstrapElsewhere,
         Missing::Cluster { .. } => Code::MayNotBootstrap,
-        Missing::Identity { .. } | Missing::IdentityOfPublished { .. } => Code::InitializeKeyMissing,
+        Missing::Identity { .. } | Missing::InitializeButStatusRemains { .. } => Code::InitializeKeyMissing,
     }
 }
 

@@ -78,7 +78,7 @@ fn waiting(missing: &Missing, view: &View<'_>) -> Text {
              there is a leader"
         ))
         .hint(format!("start {known_to}, or see why it does not lead: {}", ask(known_to, view))),
-        Missing::IdentityOfPublished { position } => why(format!(
+        Missing::InitializeButStatusRemains { position } => why(format!(
             "the initialize key is missing, but /status shows WAL up to {position}, so this member does not bootstrap; it \
              clones when there is a leader"
         ))

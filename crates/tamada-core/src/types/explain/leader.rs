@@ -34,7 +34,7 @@ pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
             why(format!("only {left:.1?} of the leader lock's ttl is left; renewing it before promoting"))
         }
         Reason::RequestedDemotion { kind, to } => why(requested_demotion(*kind, to.as_ref())),
-        Reason::ShutDownButKept { needed, .. } => why(format!(
+        Reason::ShutDownAwaitingStandby { needed, .. } => why(format!(
             "PostgreSQL has shut down and is still archiving; the leader lock is released when a standby has WAL up to \
              {needed} or the postmaster exits"
         )),

@@ -29,8 +29,8 @@ impl FailsafeMembers {
     ///
     /// Patroni drops it at once. After a long DCS outage all member keys have expired, so the leader would list only
     /// itself, and no member could replace it if it then failed.
-    pub fn learn(&mut self, cluster: &Cluster, me: &MemberName, ttl: Duration, was_unread: bool, now: Mono) {
-        if was_unread {
+    pub fn learn(&mut self, cluster: &Cluster, me: &MemberName, ttl: Duration, after_dcs_outage: bool, now: Mono) {
+        if after_dcs_outage {
             self.known.values_mut().for_each(|entry| entry.seen = now);
         }
         let in_key = cluster.failsafe.iter().flatten();
@@ -89,7 +89,7 @@ impl FailsafeGrant {
     ///
     /// Only the lock holder writes `/status`. The first change may be a write that was delayed since before the outage.
     /// A second change proves that a renewal succeeded after it, and the lock is valid for a full TTL from then.
-    pub fn learn_published(&mut self, cluster: &Cluster, asked_at: Mono) -> bool {
+    pub fn is_ended_by_status(&mut self, cluster: &Cluster, asked_at: Mono) -> bool {
         if asked_at <= self.given_at {
             return false;
         }

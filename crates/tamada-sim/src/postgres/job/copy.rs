@@ -7,12 +7,12 @@ use tamada_model::{JobEnd, Role, State};
 use super::{Activity, Progress, Task};
 use crate::Host;
 use crate::postgres::node::{Data, Files};
-use crate::postgres::{Incarnation, Net, PgModel, Remover};
+use crate::postgres::{Incarnation, Net, PgModel, RemovedBy};
 
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 impl PgModel {
-    pub(super) fn copy(&mut self, host: Host, from: Option<Host>, by: Remover, attempt: u8) -> Progress {
+    pub(super) fn copy(&mut self, host: Host, from: Option<Host>, by: RemovedBy, attempt: u8) -> Progress {
         if attempt == 1 {
             self.set_state(host, State::CreatingReplica);
             self.node_mut(host).supervisor.forget_data();
@@ -40,7 +40,7 @@ impl PgModel {
         &mut self,
         host: Host,
         from: Host,
-        by: Remover,
+        by: RemovedBy,
         attempt: u8,
         net: &mut dyn Net,
     ) -> Progress {
@@ -57,7 +57,7 @@ impl PgModel {
         host: Host,
         from: Host,
         incarnation: Incarnation,
-        by: Remover,
+        by: RemovedBy,
         attempt: u8,
         net: &mut dyn Net,
     ) -> Progress {
@@ -86,7 +86,7 @@ impl PgModel {
         Progress::Next
     }
 
-    fn retry_copy(&mut self, host: Host, from: Host, by: Remover, attempt: u8) -> Progress {
+    fn retry_copy(&mut self, host: Host, from: Host, by: RemovedBy, attempt: u8) -> Progress {
         if attempt == 1 {
             return self.work_for(host, RETRY_DELAY, Activity::WaitingToRetry { from, by });
         }
@@ -97,7 +97,7 @@ impl PgModel {
     /// Removes the partial copy and ends the job.
     pub(super) fn copy_failed(&mut self, host: Host, end: JobEnd) -> Progress {
         self.set_state(host, State::Stopped);
-        self.remove(host, Remover::Clone, Data::None);
+        self.remove(host, RemovedBy::Clone, Data::None);
         self.set_role(host, Role::Uninitialized);
         if let Some(work) = &mut self.node_mut(host).work {
             work.remaining.retain(|task| matches!(task, Task::FireRoleChange));

@@ -5,7 +5,7 @@ use tamada_model::{Role, State};
 use super::Progress;
 use crate::Host;
 use crate::postgres::node::Data;
-use crate::postgres::{PgModel, Remover};
+use crate::postgres::{PgModel, RemovedBy};
 
 impl PgModel {
     pub(super) fn check_empty(&mut self, host: Host) -> Progress {
@@ -15,13 +15,13 @@ impl PgModel {
         }
     }
 
-    pub(super) fn remove_by_job(&mut self, host: Host, by: Remover) -> Progress {
+    pub(super) fn remove_by_job(&mut self, host: Host, by: RemovedBy) -> Progress {
         self.remove(host, by, Data::None);
         self.set_role(host, Role::Uninitialized);
         match by {
-            Remover::AbandonBootstrap => self.node_mut(host).supervisor.bootstrapping = false,
-            Remover::RemoveData => self.set_state(host, State::Stopped),
-            Remover::Clone | Remover::Reinitialize | Remover::Manual => {}
+            RemovedBy::AbandonBootstrap => self.node_mut(host).supervisor.bootstrapping = false,
+            RemovedBy::RemoveData => self.set_state(host, State::Stopped),
+            RemovedBy::Clone | RemovedBy::Reinitialize | RemovedBy::Manual => {}
         }
         Progress::Next
     }

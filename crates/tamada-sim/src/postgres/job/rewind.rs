@@ -9,7 +9,7 @@ use super::{Activity, Callbacks, Progress, Task};
 use crate::Host;
 use crate::mutant::ModelMutant;
 use crate::postgres::node::{Control, Data, Files};
-use crate::postgres::{Incarnation, Net, PgEvent, PgModel, Remover};
+use crate::postgres::{Incarnation, Net, PgEvent, PgModel, RemovedBy};
 use crate::wal::BranchId;
 
 /// After this many failures the agent leaves the member to an operator.
@@ -94,7 +94,7 @@ impl PgModel {
     ) -> Progress {
         if let Err(why) = self.check_source(host, from, trusted, net) {
             if self.config.mutation.has(ModelMutant::RemovedBeforeCopy) {
-                self.remove(host, Remover::Clone, Data::None);
+                self.remove(host, RemovedBy::Clone, Data::None);
             }
             return self.postpone(host, why);
         }

@@ -1,7 +1,7 @@
 //! Logical slots, their copies on standbys, and catalog vacuum.
 
 use super::*;
-use tamada_model::{LogicalSlot, SlotPlace};
+use tamada_model::{LogicalSlot, SlotServerRole};
 
 const SLOT: &str = "cdc";
 
@@ -19,8 +19,8 @@ impl Fixture {
         let others = HOSTS.iter().filter(|other| **other != host);
         let Upstream::Member(leader) = member(A) else { unreachable!("member() returns a member") };
         let place = match host {
-            A => SlotPlace::Primary,
-            _ => SlotPlace::Standby { leader: Some(leader), feedback_slot: Some(host.name().to_owned()) },
+            A => SlotServerRole::Primary,
+            _ => SlotServerRole::Standby { leader: Some(leader), feedback_slot: Some(host.name().to_owned()) },
         };
         let (wanted, logical) = (others.map(slot_of).collect(), vec![logical()]);
         let plan = SlotPlan { wanted, logical, place, feedback: true, ..SlotPlan::default() };
