@@ -186,7 +186,8 @@ fn members_that_are_missing_cut_off_or_not_streaming_are_found() {
     let retained = vec!["b".to_owned(), "d".to_owned()];
     assert_eq!(findings(|case| case.cluster().keys.status.retain_slots = retained), ["warning member-absent"]);
     assert_eq!(findings(|case| case.status(1).body = json!({})), ["warning not-streaming"]);
-    assert_eq!(findings(|case| case.cluster().keys.leader = None), ["critical no-leader", "unknown not-checked"]);
+    let unlocked = findings(|case| case.cluster().keys.leader = None);
+    assert_eq!(unlocked, ["critical no-leader", "critical other-primary", "unknown not-checked"]);
     assert_eq!(findings(|case| case.diagnosed(1).facts.guard = Some("failed".to_owned())), ["warning guard-failed"]);
     let mut case = Case::healthy();
     case.diagnosed(1).facts.peers[2].postgres_error = Some("refused".to_owned());
