@@ -6,14 +6,21 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Child;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::cluster::{TestCluster, pg_bin, signal, wait};
-use crate::dcs::TestDcs;
+use crate::dcs::{DcsKind, TestDcs};
 use crate::testbed::pgbackrest;
 
-over_each_store! {
-    a_cluster_is_upgraded_with_pg_upgrade: 2,
+#[test]
+fn a_cluster_on_etcd_is_upgraded_with_pg_upgrade() {
+    upgrade(TestCluster::new(DcsKind::Etcd, 2));
+}
+
+/// The witness keeps the majority while an agent is exchanged for its voter.
+#[test]
+fn a_cluster_on_the_embedded_store_is_upgraded_with_pg_upgrade() {
+    upgrade(TestCluster::new(DcsKind::Embedded { witnesses: 1 }, 2));
 }
 
 const PRIMARY: usize = 0;
@@ -46,6 +53,10 @@ fn stop_voter(voter: Option<Child>) {
     }
 }
 
+fn dynamic_configuration(cluster: &TestCluster) -> Value {
+    wait("the configuration is read", || serde_json::from_str(&cluster.get(PRIMARY, "/config")?.1).ok())
+}
+
 fn upgrade_data(cluster: &TestCluster, programs: &Path) {
     let (data, new) = (cluster.data_dir(PRIMARY), cluster.base.join("new"));
     let (old_text, new_text) = (data.to_str().unwrap(), new.to_str().unwrap());
@@ -67,7 +78,7 @@ fn upgrade_data(cluster: &TestCluster, programs: &Path) {
     fs::rename(new, data).unwrap();
 }
 
-fn a_cluster_is_upgraded_with_pg_upgrade(mut cluster: TestCluster) {
+fn upgrade(mut cluster: TestCluster) {
     let Some(programs) = new_programs() else {
         return eprintln!("skipped: TAMADA_TEST_PG17_BIN is not set, or PostgreSQL is not older than 17");
     };
@@ -82,7 +93,7 @@ fn a_cluster_is_upgraded_with_pg_upgrade(mut cluster: TestCluster) {
     cluster.sql(PRIMARY, "create table kept as select 42 as answer").unwrap();
     cluster.configure(PRIMARY, &json!({"postgresql": {"parameters": {"work_mem": "7MB"}}}));
     wait("the change is in force", || (cluster.sql(PRIMARY, "show work_mem").ok()? == "7MB").then_some(()));
-    let config = cluster.ctl(PRIMARY, &["show-config"]);
+    let config = dynamic_configuration(&cluster);
 
     cluster.stop(REPLICA);
     let replica_voter = start_voter(&cluster, REPLICA);
@@ -104,5 +115,5 @@ fn a_cluster_is_upgraded_with_pg_upgrade(mut cluster: TestCluster) {
     assert_eq!(cluster.wait_for_cluster(1), PRIMARY);
     let upgraded = "select answer, current_setting('server_version_num')::int / 10000 from kept";
     assert_eq!(cluster.sql(REPLICA, upgraded).unwrap(), "42|17");
-    assert_eq!(cluster.ctl(PRIMARY, &["show-config"]), config);
+    assert_eq!(dynamic_configuration(&cluster), config);
 }
