@@ -5,8 +5,8 @@ use std::sync::Arc;
 use tamada_model::{Code, Diagnosis, Member, Now, Report, Severity, rough_duration};
 
 use crate::rules::catch_up;
+use crate::rules::explain::diagnose;
 use crate::types::decision::Note;
-use crate::types::explain::diagnose;
 
 use super::{Agent, Effect, report};
 

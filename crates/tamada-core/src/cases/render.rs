@@ -6,9 +6,9 @@ use tamada_model::{
 };
 
 use crate::agent::plan::{Action, Plan, Then};
+use crate::rules::explain::diagnose;
 use crate::types::action::{Command, DcsWrite, WriteOutcome};
 use crate::types::decision::{Decision, Fact, Note, NoteLevel, Verdict};
-use crate::types::explain::diagnose;
 use crate::types::view::View;
 
 pub fn decision(decision: &Decision, plan: &Plan, view: &View<'_>) -> Vec<String> {

@@ -3,6 +3,7 @@
 pub mod bootstrap;
 pub mod catch_up;
 pub mod divergence;
+pub mod explain;
 pub mod failsafe;
 pub mod fencing;
 pub mod history;

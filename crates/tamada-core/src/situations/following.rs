@@ -14,10 +14,10 @@ use crate::rules::divergence::follow_check::{
 use crate::rules::divergence::rewind::{
     DivergenceCheck, check_divergence, has_not_diverged, is_on_other_timeline, stale_history_file, with_findings,
 };
+use crate::rules::explain::catch_up_remedy;
 use crate::rules::restart::ScheduledRestartStep;
 use crate::rules::{catch_up, restart, slots, upstream};
 use crate::types::decision::{Decision, Fact, Housekeeping, InStandbyCluster, Note, Reason, Step, Verdict};
-use crate::types::explain::catch_up_remedy;
 use crate::types::state::{DemotionMode, Rewind, StateUpdate};
 use crate::types::view::View;
 

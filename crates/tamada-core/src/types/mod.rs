@@ -2,7 +2,6 @@
 
 pub mod action;
 pub mod decision;
-pub mod explain;
 pub mod failsafe;
 pub mod fencing;
 pub mod lease;
