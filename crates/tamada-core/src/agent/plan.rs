@@ -219,12 +219,15 @@ fn failsafe(view: &View<'_>) -> Option<BTreeMap<MemberName, String>> {
 fn acquire(view: &View<'_>) -> Vec<Action> {
     let request = view.cluster().and_then(|cluster| cluster.failover.as_ref());
     let update = request.and_then(|request| {
-        if !view.settings.pause || request.value.candidate.is_none() {
-            return Some(DcsWrite::ClearFailover(request.version.clone()));
+        let (value, version) = (&request.value, request.version.clone());
+        match &value.candidate {
+            Some(_) if view.settings.pause && value.leader.is_some() => {
+                let request = FailoverRequest { leader: None, ..value.clone() };
+                Some(DcsWrite::SetFailover { request, expected_version: version })
+            }
+            Some(candidate) if view.settings.pause && *candidate == view.me.name => None,
+            Some(_) | None => Some(DcsWrite::ClearFailover(version)),
         }
-        let without_leader = FailoverRequest { leader: None, ..request.value.clone() };
-        let expected_version = request.version.clone();
-        request.value.leader.is_some().then_some(DcsWrite::SetFailover { request: without_leader, expected_version })
     });
     [DcsWrite::Acquire].into_iter().chain(update).map(Action::Dcs).collect()
 }
