@@ -8,9 +8,9 @@ pub(crate) const SERVER_OPTIONS: [&str; 4] =
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum RecoveryEnd {
     /// The server has paused or shut down at the target.
-    TargetReached,
+    AtTarget,
     /// The archive has no more WAL, and the target has not come.
-    TargetBeyondWal,
+    EndOfWal,
     /// The target lies before the point at which the backup is consistent.
     TargetBeforeBackupEnd,
 }
@@ -42,9 +42,9 @@ impl RecoveryLog {
         let fatal = after("FATAL: ").or_else(|| after("PANIC: "));
         self.fatal = self.fatal.take().or(fatal.filter(|message| !message.contains("the database system is ")));
         let ends = [
-            ("shutdown at recovery target", RecoveryEnd::TargetReached),
-            ("pausing at the end of recovery", RecoveryEnd::TargetReached),
-            ("recovery ended before configured recovery target was reached", RecoveryEnd::TargetBeyondWal),
+            ("shutdown at recovery target", RecoveryEnd::AtTarget),
+            ("pausing at the end of recovery", RecoveryEnd::AtTarget),
+            ("recovery ended before configured recovery target was reached", RecoveryEnd::EndOfWal),
             ("requested recovery stop point is before consistent recovery point", RecoveryEnd::TargetBeforeBackupEnd),
         ];
         self.end = ends.into_iter().find(|(message, _)| line.contains(message)).map(|(_, end)| end).or(self.end);
@@ -55,11 +55,11 @@ impl RecoveryLog {
         let target = self.target.as_deref().map_or(String::new(), |target| format!(" {target}"));
         let Some(end) = self.end else { return self.fatal.as_ref().map(|fatal| format!("PostgreSQL: {fatal}")) };
         Some(match end {
-            RecoveryEnd::TargetReached => {
+            RecoveryEnd::AtTarget => {
                 let place = self.stopped_at.as_ref().map_or(String::new(), |at| format!(" (replay stopped {at})"));
                 format!("the recovery target{target} was reached{place}")
             }
-            RecoveryEnd::TargetBeyondWal => {
+            RecoveryEnd::EndOfWal => {
                 let segment = match &self.last_segment {
                     Some(segment) => format!("the last WAL segment found is {segment}"),
                     None => "restore_command delivered no WAL".to_owned(),

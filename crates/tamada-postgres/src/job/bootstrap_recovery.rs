@@ -46,7 +46,7 @@ impl Postgres {
             let Some(end) = ended? else { return Ok(Recovered::Promoted) };
             // More WAL may have reached the archive since the operator accepted its end. The target is given up only if
             // a new attempt misses it too, or the recovery would run past it.
-            if end == RecoveryEnd::TargetBeyondWal && accepted == Some(end) {
+            if end == RecoveryEnd::EndOfWal && accepted == Some(end) {
                 self.configure_promotion(true, handle).await?;
                 accepted = None;
                 continue;
@@ -54,8 +54,8 @@ impl Postgres {
             let cause = watch.log.explain().unwrap_or_default();
             let cause = format!("the restored data is kept, and not promoted: {cause}");
             match end {
-                RecoveryEnd::TargetReached => tracing::warn!("{cause}"),
-                RecoveryEnd::TargetBeyondWal | RecoveryEnd::TargetBeforeBackupEnd => tracing::error!("{cause}"),
+                RecoveryEnd::AtTarget => tracing::warn!("{cause}"),
+                RecoveryEnd::EndOfWal | RecoveryEnd::TargetBeforeBackupEnd => tracing::error!("{cause}"),
             }
             let hint = hint(&self.config(), name, section, end);
             self.shared().stopped_recovery = Some(StoppedRecovery { cause, hint });
@@ -180,10 +180,10 @@ fn hint(config: &PostgresConfig, name: &str, section: &Document, end: RecoveryEn
     let touch = format!("touch {}", pasteable::quote(&bootstrap_record::promote_file(config).to_string_lossy()));
     let other_target = format!("For another target, change bootstrap.{name} and send the agent SIGHUP");
     match end {
-        RecoveryEnd::TargetReached => {
+        RecoveryEnd::AtTarget => {
             format!("to avoid this stop, {}. {other_target}. To promote now: {touch}", promotion_option(name, section))
         }
-        RecoveryEnd::TargetBeyondWal => format!(
+        RecoveryEnd::EndOfWal => format!(
             "a target time needs a later commit in the archive: check its time zone, the timeline, and whether the last \
              WAL was archived (pgbackrest info). {other_target}. To accept the end of the archive and promote: {touch}"
         ),

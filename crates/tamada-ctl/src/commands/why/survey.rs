@@ -9,6 +9,7 @@ use std::time::Duration;
 use serde_json::Value;
 use tamada_api::client::Client;
 use tamada_model::{Cluster, MemberName};
+use tamada_net::clock::Deadline;
 use tamada_wire::rest::{WhyDocument, api_urls};
 use tokio::task::JoinSet;
 
@@ -126,13 +127,13 @@ fn expecting(name: &MemberName, url: &str, response: Response) -> Response {
 
 /// The member at `url`, and the members that it knows. Patroni lists them only in failsafe mode.
 async fn ask_for_members(client: Client, url: String, scope: String) -> Result<BTreeMap<MemberName, String>, String> {
-    let deadline = tokio::time::Instant::now() + ROUND;
+    let deadline = Deadline::after(ROUND);
     let response = ask(&client, &url).await;
     let mut members = match &response {
         Response::Why(document) => document.members.clone(),
         Response::Status(_) => {
-            let listed = tokio::time::timeout_at(deadline, get(&client, &url, "/failsafe")).await;
-            listed.ok().and_then(Result::ok).as_ref().map(api_urls).unwrap_or_default()
+            let listed = deadline.limit(get(&client, &url, "/failsafe")).await;
+            listed.and_then(Result::ok).as_ref().map(api_urls).unwrap_or_default()
         }
         Response::Unreachable(error) => return Err(error.clone()),
         Response::NotQueried => BTreeMap::new(),
