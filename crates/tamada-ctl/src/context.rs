@@ -41,6 +41,8 @@ pub struct Context {
     pub prog: String,
     pub console: Console,
     pub env: Env,
+    /// Replaces `Aborted!` after Ctrl-C, once the command has started something that goes on without it.
+    pub if_interrupted: Option<Failure>,
     setup: Setup,
     child_has_terminal: ChildHasTerminal,
     client: Option<Client>,
@@ -53,6 +55,7 @@ impl Context {
             prog: prog.to_owned(),
             console,
             env,
+            if_interrupted: None,
             setup,
             child_has_terminal,
             client: None,

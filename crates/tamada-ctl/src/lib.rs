@@ -80,6 +80,10 @@ async fn execute(words: &[String], prog: &str, env: Env, mut console: Console) -
         outcome = commands::run(&mut ctx, &command, &args) => outcome,
         () = interrupted(&child_has_terminal) => Err(Failure::Aborted),
     };
+    let outcome = outcome.map_err(|failure| match failure {
+        Failure::Aborted => ctx.if_interrupted.take().unwrap_or(failure),
+        other => other,
+    });
     finish(&mut ctx.console, outcome)
 }
 

@@ -28,6 +28,8 @@ const PHASE_TIMEOUT: Duration = Duration::from_secs(300);
 pub async fn to_the_end(ctx: &mut Context, args: &Args, named: &NamedCluster, id: u64) -> Result<(), Failure> {
     let command = format!("{} pitr {}", ctx.prog, named.scope);
     let choices = format!("continue with: {command} --resume; or go back with: {command} --abort");
+    ctx.if_interrupted =
+        Some(Failure::Command(format!("Interrupted, but the agents go on with the recovery\nHint: {choices}")));
     let mut shown = String::new();
     let (mut deadline, mut next_progress) = (Deadline::after(PHASE_TIMEOUT), Deadline::after(PROGRESS_INTERVAL));
     loop {
@@ -42,6 +44,7 @@ pub async fn to_the_end(ctx: &mut Context, args: &Args, named: &NamedCluster, id
         let error = pitr.error.as_deref();
         match (pitr.phase, named.cluster.member(&pitr.member)) {
             (PitrPhase::Completed, _) => {
+                ctx.if_interrupted = None;
                 until_members_run(ctx, &named).await?;
                 print(ctx, "The recovery is complete. Take a new backup now.");
                 return Ok(());
