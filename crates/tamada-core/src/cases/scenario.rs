@@ -140,10 +140,6 @@ impl Scenario {
         let mut tokens = Tokens::new(tokens);
         match key {
             "notification" => Some(Event::Wake),
-            "show explanations" => {
-                self.shows_explanations = true;
-                None
-            }
             "guard" => Some(Event::Guard(parse::guard(&mut tokens))),
             "watchdog" => Some(Event::Watchdog(parse::watchdog(&mut tokens))),
             "shutdown" => Some(Event::Shutdown),
@@ -177,18 +173,6 @@ impl Scenario {
                 self.reload_is_lost = tokens.eat("do nothing");
                 None
             }
-            "show guard commands" => {
-                self.shows_guard_commands = true;
-                None
-            }
-            "show reports" => {
-                self.reports = Some(None);
-                None
-            }
-            "probes are slow" => {
-                self.delayed_probes = Some(VecDeque::new());
-                None
-            }
             "the probe ends" => {
                 let seen = self.delayed_probes.as_mut().and_then(VecDeque::pop_front);
                 if seen.is_none() {
@@ -196,28 +180,12 @@ impl Scenario {
                 }
                 seen
             }
-            "member writes are slow" => {
-                self.delayed_member_writes = Some(VecDeque::new());
-                None
-            }
             "the member write ends" => self.delayed_member_writes.take().and_then(|mut writes| writes.pop_front()),
-            "the previous agent armed the guard" => {
-                self.guarded = true;
-                None
-            }
             "a peer requests the status" => {
                 let now = self.fixture.now;
                 let mut report = self.agent().report(now);
                 report.update_postgres(Arc::new(self.fixture.postgres()));
                 self.emit(format!("reports the state {}", report.state.text()));
-                None
-            }
-            "show rewind timelines" => {
-                self.shows_rewind_timelines = true;
-                None
-            }
-            "answers are slow" => {
-                self.delayed_answers = Some(VecDeque::new());
                 None
             }
             "the answers come" => {
@@ -234,9 +202,23 @@ impl Scenario {
                 None
             }
             _ => {
-                self.fixture.apply(line);
+                self.change_fixture(line);
                 None
             }
+        }
+    }
+
+    fn change_fixture(&mut self, line: &str) {
+        match line {
+            "show explanations" => self.shows_explanations = true,
+            "show guard commands" => self.shows_guard_commands = true,
+            "show reports" => self.reports = Some(None),
+            "probes are slow" => self.delayed_probes = Some(VecDeque::new()),
+            "member writes are slow" => self.delayed_member_writes = Some(VecDeque::new()),
+            "the previous agent armed the guard" => self.guarded = true,
+            "show rewind timelines" => self.shows_rewind_timelines = true,
+            "answers are slow" => self.delayed_answers = Some(VecDeque::new()),
+            _ => self.fixture.apply(line),
         }
     }
 
