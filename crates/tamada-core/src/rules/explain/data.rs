@@ -69,7 +69,7 @@ fn waiting(missing: &Missing, view: &View<'_>) -> Text {
             ))
             .hint(format!(
                 "(1) start {}; or (2) restore a backup with a create_replica_methods entry that has `no_leader: 1`; or \
-                 (3) give up the old data and begin anew: {remove}",
+                 (3) give up the old data and start a new cluster: {remove}",
                 start()
             ))
         }
