@@ -127,10 +127,12 @@ fn at_the_first_start_only_the_agent_with_the_wrong_password_exits() {
     // A voter stays up when it is refused, unlike an agent.
     fs::write(cluster.config(1), &wrong).expect("the test directory is writable");
     cluster.start_as_voter(1);
-    wait("b is refused", || cluster.log(1).contains("raft.password differs").then_some(()));
+    wait("b is refused", || cluster.log(1).contains("wrong raft.password").then_some(()));
     cluster.start(0);
-    wait("a waits for the store", || cluster.log(0).contains("waiting on").then_some(()));
-    assert!(cluster.log(0).contains("raft.password differs"), "{}", cluster.log(0));
+    wait("a waits for the store, and says why", || {
+        let log = cluster.log(0);
+        (log.contains("waiting on") && log.contains("raft.password differs")).then_some(())
+    });
 
     cluster.stop(1);
     cluster.start(1);

@@ -34,8 +34,10 @@ fn bootstrap_switchover_restart_reinit_and_pause(mut cluster: TestCluster) {
     assert_eq!((code, body.as_str()), (200, "restarted successfully"));
     assert_eq!(cluster.wait_for_cluster(2), candidate);
 
+    let before = wait("the replica runs", || cluster.postmaster(leader));
     let (code, body) = cluster.post(leader, "/reinitialize", "{}").unwrap();
     assert_eq!((code, body.as_str()), (200, "reinitialize started"));
+    wait("the reinitialized replica starts", || cluster.postmaster(leader).filter(|pid| *pid != before));
     wait("the reinitialized replica streams", || {
         (cluster.status(leader)?["replication_state"] == "streaming").then_some(())
     });
@@ -44,9 +46,11 @@ fn bootstrap_switchover_restart_reinit_and_pause(mut cluster: TestCluster) {
 
     let (output, code) = cluster.ctl(0, &["pause", "--wait"]);
     assert_eq!(code, Some(0), "{output}");
-    let (output, code) = cluster.ctl(0, &["failover", "--candidate", &cluster.members[leader].name, "--force"]);
-    assert_eq!(code, Some(0), "{output}");
-    wait("a manual failover promotes in pause", || cluster.sql(leader, "insert into t values (2)").ok());
+    let third = (leader + 2) % 3;
+    let request = format!("{{\"candidate\":\"{}\"}}", cluster.members[third].name);
+    // On a loaded machine the candidate may answer too late for the first request.
+    wait("the failover is accepted", || cluster.post(third, "/failover", &request).filter(|(code, _)| *code != 412));
+    wait("a manual failover promotes in pause", || cluster.sql(third, "insert into t values (3)").ok());
     let (output, code) = cluster.ctl(0, &["resume", "--wait"]);
     assert_eq!(code, Some(0), "{output}");
 }
