@@ -133,6 +133,7 @@ async fn wants_promotion(ctx: &mut Context, args: &Args, pitr: &Pitr, member: &M
     }
     if let Some((host, port)) = member.address() {
         ctx.console.print(format_args!("You can check the data now, read-only: psql -h {host} -p {port}"));
+        ctx.console.print("A table that an unfinished transaction drops or alters stays locked until the promotion.");
     }
     let question = format!("Promote {}, and discard the later transactions on all members?", pitr.member);
     Ok(ctx.console.confirm(&question).await? == Confirmation::Yes)
