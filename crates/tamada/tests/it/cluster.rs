@@ -107,7 +107,7 @@ pub fn clock() -> Instant {
     Instant::now()
 }
 
-/// Polls every 20 ms until `check` returns a value. Panics after [`LIMIT`].
+/// Polls until `check` returns a value. Panics after [`LIMIT`].
 pub fn wait<T>(what: &str, check: impl FnMut() -> Option<T>) -> T {
     poll_for(LIMIT, check).unwrap_or_else(|| panic!("timed out after {LIMIT:?} waiting until: {what}"))
 }
@@ -116,11 +116,14 @@ pub fn wait<T>(what: &str, check: impl FnMut() -> Option<T>) -> T {
 fn poll_for<T>(limit: Duration, mut check: impl FnMut() -> Option<T>) -> Option<T> {
     let start = clock();
     loop {
+        let began = clock();
         let found = check();
         if found.is_some() || start.elapsed() >= limit {
             return found;
         }
-        std::thread::sleep(Duration::from_millis(20));
+        // A check that starts psql would otherwise take most of a core. Short waits and cheap checks stay prompt.
+        let pause = (began.elapsed() * 4).min(start.elapsed() / 8);
+        std::thread::sleep(pause.clamp(Duration::from_millis(20), Duration::from_millis(250)));
     }
 }
 
