@@ -45,7 +45,7 @@ step() { printf '\n== %s\n' "$*"; "$@"; }
 run_tests() {
   if cargo nextest --version >/dev/null 2>&1; then
     # Whole clusters mostly wait; who computes takes two places (.config/nextest.toml).
-    step cargo nextest run --locked --workspace --no-fail-fast --test-threads $((5 * $(nproc) / 2))
+    step cargo nextest run --locked --workspace --no-fail-fast --test-threads $((3 * $(nproc)))
   else
     step cargo_test
   fi
