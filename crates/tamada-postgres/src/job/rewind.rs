@@ -21,11 +21,14 @@ use crate::options::{Program, options};
 use crate::pgpass;
 use crate::process::child::{self, Output};
 use crate::process::pid_file;
-use crate::storage::preserve;
+use crate::storage::{self, preserve};
 use crate::supervisor::{conf_path, is_inside};
 use crate::tools::Tool;
 use crate::wal;
 use crate::{PgError, Postgres};
+
+/// pg_rewind copies the source's WAL since the fork, which is at least a few segments.
+const MIN_FREE_MB: u64 = 64;
 
 /// The server to rewind from.
 struct RewindSource {
@@ -54,6 +57,9 @@ impl Postgres {
         let Some(from) = source(upstream) else {
             return Ok(JobEnd::Deferred("cannot rewind: the upstream has no connection address".to_owned()));
         };
+        if let Some(why) = self.files(|config| Ok(lack_of_space(&config.data_dir))).await? {
+            return Ok(JobEnd::Deferred(format!("cannot rewind from {}: {why}", from.name)));
+        }
         if self.discover().await?.is_some() {
             // Keep the server running for read-only clients until the source is usable.
             if let Err(why) = self.check_source(&from, upstream, source_has_checkpointed).await {
@@ -380,6 +386,17 @@ fn left_untouched(output: &Output) -> bool {
     let printed = |text: &str| output.stderr.contains(text) || output.stdout.contains(text);
     let wal_missing = wal::missing_segment(&output.stderr).or_else(|| wal::missing_segment(&output.stdout)).is_some();
     !printed("rewinding from last common checkpoint") || wal_missing
+}
+
+/// A rewind that fills the disk leaves the data directory unusable, so none is begun on a full one.
+fn lack_of_space(data_dir: &Path) -> Option<String> {
+    [data_dir.to_owned(), data_dir.join("pg_wal")].iter().find_map(|directory| {
+        let free = storage::free_bytes(directory).map(|bytes| bytes >> 20).filter(|free| *free < MIN_FREE_MB)?;
+        Some(format!(
+            "{} has {free} MB free; free at least {MIN_FREE_MB} MB, or reinitialize this member",
+            directory.display()
+        ))
+    })
 }
 
 fn source(upstream: &Upstream) -> Option<RewindSource> {

@@ -13,6 +13,8 @@ pub(crate) mod preserve;
 pub(crate) mod staging;
 mod tree;
 
+use std::path::Path;
+
 use tamada_model::PostgresConfig;
 
 use crate::PgError;
@@ -20,6 +22,12 @@ use crate::inspect::data_dir;
 use crate::markers::{self, Marker, Markers};
 pub(crate) use fingerprint::size_of_cluster;
 pub(crate) use layout::Layout;
+
+/// The free space on the directory's file system; `None` if it reports no size.
+pub(crate) fn free_bytes(directory: &Path) -> Option<u64> {
+    let space = rustix::fs::statvfs(directory).ok().filter(|space| space.f_blocks > 0)?;
+    Some(space.f_bavail.saturating_mul(space.f_frsize))
+}
 
 /// Repairs what an agent that was killed during a copy or a rewind left behind. Runs once, when the agent starts.
 pub(crate) fn recover(config: &PostgresConfig, markers: &Markers) -> Result<(), PgError> {

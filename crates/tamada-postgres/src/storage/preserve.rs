@@ -173,8 +173,7 @@ fn create_directory(data_dir: &Path, markers: &Markers) -> Result<PathBuf, PgErr
 
 /// A copy to another file system may take half of its free space at most.
 fn check_space(entry: &Path, directory: &Path) -> Result<(), PgError> {
-    let free =
-        rustix::fs::statvfs(directory).map_or(u64::MAX, |metadata| metadata.f_bavail.saturating_mul(metadata.f_frsize));
+    let free = super::free_bytes(directory).unwrap_or(u64::MAX);
     let size = tree::size(entry);
     if size <= free / 2 {
         return Ok(());

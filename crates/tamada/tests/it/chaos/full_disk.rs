@@ -28,12 +28,14 @@ fn primary_is_full(context: &ScenarioContext, store: DcsKind) {
     harness.round("disk of the primary full, with its WAL", ASYNC_LOSS, |harness, leader| {
         assert_eq!(leader, SMALL);
         let disk = harness.cluster.data_dir(SMALL);
+        let logged = harness.cluster.log(SMALL).len();
         harness.cluster.testbed.machine(SMALL).fill(&disk);
         wait("PostgreSQL fails on the full disk", || harness.cluster.sql(SMALL, "select pg_switch_wal()").err());
         for _ in 0..20 {
             harness.hold_for_ttls(0.1);
             assert!(harness.cluster.get(SMALL, "/patroni").is_some(), "the agent answers");
         }
+        assert!(!harness.cluster.log(SMALL)[logged..].contains("pg_rewind exit code"), "no rewind runs on a full disk");
         harness.cluster.testbed.machine(SMALL).make_room(&disk);
     });
 }

@@ -128,7 +128,7 @@ impl Machine {
         });
     }
 
-    /// Frees the disk. The file may be gone already, because pg_rewind removes files that its source lacks.
+    /// Frees the disk, if it was filled.
     pub fn make_room(&self, disk: &Path) {
         let ballast = disk.join(BALLAST);
         self.run(move || match std::fs::remove_file(ballast) {
