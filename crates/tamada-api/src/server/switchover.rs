@@ -57,16 +57,15 @@ impl<D: AgentHandle> Server<D> {
         if !immediate {
             return Ok(ApiResponse::text(StatusCode::ACCEPTED, format!("{} scheduled", title(kind))));
         }
-        let (status, text) = match pending.outcome(reports, self.agent.now().mono).await {
-            Outcome::NewLeader(leader) => (StatusCode::OK, pending.success(&leader)),
-            Outcome::Withdrawn => (StatusCode::SERVICE_UNAVAILABLE, self.explain_failure(&request, &cluster).await),
-            Outcome::Pending => (StatusCode::SERVICE_UNAVAILABLE, pending.unknown()),
-        };
-        Ok(ApiResponse::text(status, text))
+        Ok(match pending.outcome(reports, self.agent.now().mono).await {
+            Outcome::NewLeader(leader) => ApiResponse::text(StatusCode::OK, pending.success(&leader)),
+            Outcome::Withdrawn => self.explain_failure(&request, &cluster).await,
+            Outcome::Pending => ApiResponse::text(StatusCode::SERVICE_UNAVAILABLE, pending.unknown()),
+        })
     }
 
     /// The leader does not publish why it dropped a request, so its rule is applied again to new responses.
-    async fn explain_failure(&self, request: &FailoverRequest, cluster: &Cluster) -> String {
+    async fn explain_failure(&self, request: &FailoverRequest, cluster: &Cluster) -> ApiResponse {
         let report = self.agent.report();
         let members = candidates(request.kind(), request, &report, cluster).unwrap_or_default();
         let mut requests = self.agent.client().poll_peers(&members, PEER_TIMEOUT);
@@ -74,7 +73,8 @@ impl<D: AgentHandle> Server<D> {
         while let Some((name, response)) = requests.next().await {
             responses.insert(name, response);
         }
-        with_reasons(&format!("{} failed", title(request.kind())), request, &report, cluster, &responses)
+        let failed = ApiResponse::text(StatusCode::SERVICE_UNAVAILABLE, format!("{} failed", title(request.kind())));
+        ApiResponse::WithWarnings(Box::new(failed), reasons(request, &report, cluster, &responses))
     }
 
     async fn check_feasible(
@@ -97,7 +97,7 @@ impl<D: AgentHandle> Server<D> {
             responses.insert(name, response);
         }
         let refusal = format!("{} is not possible: no good candidates have been found", kind.short_name());
-        Err(impossible(with_reasons(&refusal, request, report, cluster, &responses)))
+        Err(ApiResponse::WithWarnings(Box::new(impossible(refusal)), reasons(request, report, cluster, &responses)))
     }
 
     async fn write(&self, request: FailoverRequest) -> Result<(), ApiResponse> {
@@ -252,16 +252,15 @@ fn leaders_rule<'a>(kind: FailoverKind, report: &Report, cluster: &'a Cluster) -
     }
 }
 
-/// Adds a line for each member that could have been the candidate.
-fn with_reasons(
-    first_line: &str,
+/// A line for each member that could have been the candidate. They go into headers, because clients compare the body.
+fn reasons(
     request: &FailoverRequest,
     report: &Report,
     cluster: &Cluster,
     responses: &BTreeMap<MemberName, PeerResponse>,
-) -> String {
+) -> Vec<String> {
     let rule = leaders_rule(request.kind(), report, cluster);
-    let mut lines = vec![first_line.to_owned()];
+    let mut lines = Vec::new();
     for (name, member) in requested_members(request, cluster) {
         match rule.obstacle(name, member, responses.get(name)) {
             Some(Obstacle::IsLeader) if request.candidate.is_none() => {}
@@ -269,7 +268,7 @@ fn with_reasons(
             None => lines.push(format!("{name} is a candidate now; the leader's log says why it did not take over")),
         }
     }
-    lines.join("\n")
+    lines
 }
 
 /// A request that is in the failover key and has no outcome yet.
@@ -469,11 +468,10 @@ mod tests {
         let request = FailoverRequest { leader: Some("a".into()), ..FailoverRequest::default() };
         let responses = BTreeMap::from([("b".into(), PeerResponse::Answered(Box::default()))]);
         let report = Report { maximum_lag_on_failover: 1 << 20, ..fixture::leader() };
-        let text = with_reasons("Switchover failed", &request, &report, &cluster, &responses);
-        let lines: Vec<&str> = text.lines().collect();
+        let lines = reasons(&request, &report, &cluster, &responses);
         let lags = "b is 1.0 GB behind the leader (0/0 < 0/40000000); maximum_lag_on_failover is 1.0 MB";
-        assert_eq!(lines[..2], ["Switchover failed", lags]);
-        assert!(lines.len() == 3 && lines[2].starts_with("c "), "{text}");
+        assert_eq!(lines[0], lags);
+        assert!(lines.len() == 2 && lines[1].starts_with("c "), "{lines:?}");
     }
 
     fn pending(kind: FailoverKind, candidate: Option<&str>) -> PendingRequest {

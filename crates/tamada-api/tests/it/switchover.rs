@@ -94,7 +94,7 @@ async fn a_request_removed_without_a_new_leader_has_failed() {
     server.publish(report_after_read(cluster(&peer), Some("a"), Some(request), Duration::from_millis(10)));
     server.publish(report_after_read(cluster(&peer), Some("a"), None, Duration::from_secs(2)));
     let response = response_of(pending).await;
-    assert!(response.starts_with("503 Switchover failed\nb is "), "{response}");
+    assert_eq!(response, "503 Switchover failed");
 }
 
 #[tokio::test]
@@ -121,17 +121,17 @@ async fn a_failed_dcs_write_is_reported() {
 async fn a_switchover_without_an_eligible_candidate_is_refused() {
     let none = "412 switchover is not possible: no good candidates have been found";
     let nofailover = Tags(fixture::object(json!({"nofailover": true})));
-    for (peer, reason) in [
-        (start(Report { tags: nofailover, ..fixture::standby() }), "b is tagged nofailover"),
-        (start(Report { watchdog_failed: true, ..fixture::standby() }), "b cannot use its required watchdog"),
-        (start(Report { state: tamada_model::State::Stopped, ..fixture::standby() }), "b reports no WAL position"),
+    for peer in [
+        start(Report { tags: nofailover, ..fixture::standby() }),
+        start(Report { watchdog_failed: true, ..fixture::standby() }),
+        start(Report { state: tamada_model::State::Stopped, ..fixture::standby() }),
     ] {
         let server = start(leader_report(cluster(&peer)));
         let response = server.call("POST", "/switchover", r#"{"leader": "a"}"#).await;
-        assert!(response.starts_with(&format!("{none}\n{reason}")) && response.lines().count() == 3, "{response}");
+        assert_eq!(response, none);
         let unreachable = r#"{"leader": "a", "candidate": "c"}"#;
         let response = server.call("POST", "/switchover", unreachable).await;
-        assert!(response.starts_with(&format!("{none}\nc does not respond on its REST API (")), "{response}");
+        assert_eq!(response, none);
     }
     let peer = start(fixture::standby());
     let server = start(leader_report(cluster(&peer)));

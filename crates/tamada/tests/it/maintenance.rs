@@ -127,7 +127,9 @@ fn failures_are_quoted_to_the_caller() {
 
     let (code, body) = cluster.post(0, "/switchover", r#"{"leader": "a"}"#).unwrap();
     assert_eq!(code, 412);
-    assert_contains(&body, &["no good candidates have been found\nb is tagged nofailover"]);
+    assert_eq!(body, "switchover is not possible: no good candidates have been found");
+    let (output, _) = cluster.ctl(0, &["switchover", "--force"]);
+    assert_contains(&output, &["b is tagged nofailover"]);
 }
 
 /// `b` has no archive. `c` has one, but its `restore_command` waits for a file that the test creates.
