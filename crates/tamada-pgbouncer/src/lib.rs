@@ -1,0 +1,1 @@
+//! Pauses PgBouncer during a planned switchover or restart.

@@ -1,0 +1,1 @@
+//! Routes client connections to the primary or to a replica.

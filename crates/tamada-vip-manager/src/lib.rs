@@ -1,0 +1,1 @@
+//! `tamada vip`: a replacement for vip-manager.
