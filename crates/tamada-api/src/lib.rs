@@ -4,5 +4,6 @@
 //! with the agent. Write requests are validated here and passed to the agent through [`server::AgentHandle`].
 
 pub mod client;
+pub mod metrics;
 pub mod server;
 pub mod tls;

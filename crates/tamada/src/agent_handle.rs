@@ -4,6 +4,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use tamada_api::client::Client;
+use tamada_api::metrics::{self, Page};
 use tamada_api::server::{AgentHandle, CatalogFuture, Inquiry, ReplyFuture};
 use tamada_clock as clock;
 use tamada_model::{CatalogDepth, Now, Progress, Reply, Report, Request, Timeline};
@@ -25,6 +26,8 @@ pub struct ChannelHandle {
     pub diagnostics: Arc<Collector>,
     pub client: Client,
     pub postgres: Postgres,
+    /// What the optional parts add to `GET /metrics`.
+    pub metrics: Arc<[metrics::Source]>,
 }
 
 impl AgentHandle for ChannelHandle {
@@ -70,6 +73,10 @@ impl AgentHandle for ChannelHandle {
 
     fn progress(&self) -> Option<Progress> {
         self.postgres.progress()
+    }
+
+    fn add_metrics(&self, page: &mut Page) {
+        self.metrics.iter().for_each(|source| source(page));
     }
 
     fn now(&self) -> Now {

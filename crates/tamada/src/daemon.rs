@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_api::client::Client;
+use tamada_api::metrics;
 use tamada_api::server::{self, Listener};
 use tamada_clock as clock;
 use tamada_config::CheckedConfig;
@@ -169,8 +170,9 @@ fn assemble(
     let (probes, probe_inbox) = mpsc::channel(CHANNEL_CAPACITY);
     tokio::spawn(gather::probe_on_demand(executor.postgres.clone(), probe_inbox, executor.reports.clone()));
     let diagnostics = Arc::new(Collector::new(executor.postgres.clone(), client.clone(), configuration.layers()));
-    let handle =
-        ChannelHandle { reports: latest, requests, probes, diagnostics, client, postgres: executor.postgres.clone() };
+    let metrics: Vec<metrics::Source> = vec![];
+    let (postgres, metrics) = (executor.postgres.clone(), metrics.into());
+    let handle = ChannelHandle { reports: latest, requests, probes, diagnostics, client, postgres, metrics };
     serve_rest(listener, restapi_config, handle)?;
     init::notify_ready();
     Ok((

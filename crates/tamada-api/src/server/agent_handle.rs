@@ -9,6 +9,7 @@ use tamada_model::{Catalog, CatalogDepth, CatalogError, Now, Progress, Reply, Re
 use tokio::sync::watch;
 
 use crate::client::Client;
+use crate::metrics::Page;
 
 /// The agent's reply to a request.
 pub type ReplyFuture = Pin<Box<dyn Future<Output = Reply> + Send>>;
@@ -60,6 +61,9 @@ pub trait AgentHandle: Clone + Send + Sync + 'static {
     fn progress(&self) -> Option<Progress> {
         None
     }
+
+    /// Adds the metrics that are not part of the report. Never blocks.
+    fn add_metrics(&self, _page: &mut Page) {}
 
     fn now(&self) -> Now;
 

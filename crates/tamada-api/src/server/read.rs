@@ -14,6 +14,7 @@ use super::refresh::Freshness;
 use super::response::{ApiResponse, ContentType, ResponseBody};
 use super::route::{Read, Route};
 use super::{AgentHandle, Inquiry, Server, access, health, probe};
+use crate::metrics::Page;
 
 impl<D: AgentHandle> Server<D> {
     pub(super) async fn respond(&self, peer: access::Peer, request: Request<Incoming>) -> Response<ResponseBody> {
@@ -74,7 +75,10 @@ impl<D: AgentHandle> Server<D> {
             Read::Failsafe => failsafe(&report),
             Read::Why => super::why::respond(&report, self.agent.progress(), now),
             Read::Metrics => {
-                let body = rest::metrics_text(&report, now.mono).into();
+                let labels = [("scope", report.scope.as_str()), ("name", report.name.as_str())];
+                let mut page = Page::new(rest::metrics_text(&report, now.mono), &labels);
+                self.agent.add_metrics(&mut page);
+                let body = page.into_text().into();
                 ApiResponse::Body { status: StatusCode::OK, content_type: ContentType::Metrics, body }
             }
         }
