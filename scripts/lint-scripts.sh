@@ -29,7 +29,10 @@ shellcheck --external-sources "${shell[@]}"
 
 if [ ${#python[@]} -gt 0 ]; then
   linters=${CARGO_TARGET_DIR:-target}/python-linters
-  if ! [ -x "$linters/bin/mypy" ]; then python3 -m pip install --quiet --target "$linters" ruff==0.17.8 mypy==2.5.0; fi
+  if ! [ -x "$linters/bin/mypy" ] || ! [ -d "$linters/psycopg" ]; then
+    # mypy needs the types of psycopg, which the benchmark imports.
+    python3 -m pip install --quiet --upgrade --target "$linters" ruff==0.17.8 mypy==2.5.0 psycopg==3.3.11
+  fi
   "$linters/bin/ruff" check --no-cache "${python[@]}"
   if [ ${#typed[@]} -gt 0 ]; then
     PYTHONPATH=$linters python3 -m mypy --strict --scripts-are-modules --cache-dir "$linters/cache" "${typed[@]}"

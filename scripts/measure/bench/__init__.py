@@ -1,0 +1,1 @@
+"""Tamada's benchmark. docs/performance.md describes the method."""

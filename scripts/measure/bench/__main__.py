@@ -1,0 +1,134 @@
+"""Measures how clients follow the primary, under Tamada and under its peers. Run it as root.
+
+The exit code is 0 if every job ran to its end, whether or not the targets were met.
+"""
+
+import argparse
+import importlib.util
+import os
+import pwd
+import resource
+import shutil
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+if importlib.util.find_spec("psycopg") is None:
+    sys.exit(f"psycopg 3 is missing; install it with: {sys.executable} -m pip install 'psycopg[binary]'")
+
+from . import plan
+from .model import Settings, System
+from .network import PATH
+from .results import Results
+from .runner import Runner
+
+# A proxy needs two descriptors for each connection, and at most this many for everything else.
+SPARE_DESCRIPTORS = 200
+
+
+def positive(text: str) -> int:
+    if int(text) < 1:
+        raise argparse.ArgumentTypeError(f"{text} is less than 1")
+    return int(text)
+
+
+def absolute(text: str) -> Path:
+    return Path(text).absolute()
+
+
+def parser() -> argparse.ArgumentParser:
+    result = argparse.ArgumentParser(prog="python3 -m bench", description=__doc__)
+    add = result.add_argument
+    add("--output", type=absolute, required=True, metavar="DIR", help="a new directory for the results and logs")
+    add("--tamada", type=absolute, metavar="FILE", help="Tamada's binary")
+    add("--patroni", type=absolute, metavar="FILE", help="Patroni's program")
+    add("--vip-manager", type=absolute, metavar="FILE", help="vip-manager's binary")
+    add("--scenario", action="append", choices=plan.SCENARIOS, help="may be repeated (default: all)")
+    add("--system", choices=[system.value for system in System], help="default: both")
+    add("--runs", type=positive, default=5, help="repetitions (default: %(default)s)")
+    add("--switchovers", type=positive, default=20, help="switchovers through PgBouncer (default: %(default)s)")
+    add("--seconds", type=positive, default=4, help="length of pgbench -S and of an idle period (default: %(default)s)")
+    add("--copy-mib", type=positive, default=2048, help="size of the COPY (default: %(default)s)")
+    add("--connections", type=positive, default=10_000, help="idle connections (default: %(default)s)")
+    add("--pg-bin", type=absolute, default="/usr/lib/postgresql/15/bin", metavar="DIR", help="default: %(default)s")
+    add("--user", default="postgres", help="the servers' user (default: %(default)s)")
+    add("--work", type=absolute, default="/var/tmp", metavar="DIR", help="for the data (default: %(default)s)")
+    return result
+
+
+def check_machine(options: argparse.Namespace) -> None:
+    if os.geteuid() != 0:
+        sys.exit("the benchmark creates namespaces; run it as root")
+    if options.output.exists():
+        sys.exit(f"{options.output} exists; name a new directory with --output")
+    if not options.work.is_dir() or options.work.resolve().is_relative_to("/dev/shm"):
+        sys.exit(f"--work {options.work} must be a directory outside /dev/shm")
+    if options.user not in (user.pw_name for user in pwd.getpwall() if user.pw_uid != 0):
+        sys.exit(f"--user {options.user} must be an existing user other than root")
+
+
+def versions(settings: Settings, scenarios: list[str]) -> dict[str, str]:
+    """The version of each program that the run needs. Exits if one is missing."""
+    needed: dict[str, str | Path | None] = {"etcd": "etcd", "postgres": settings.pg_bin / "postgres"}
+    if "pgbouncer" in scenarios:
+        needed["pgbouncer"] = "pgbouncer"
+    if System.TAMADA in settings.systems:
+        needed["tamada"] = settings.tamada
+    if System.PEER in settings.systems:
+        needed |= {"patroni": settings.patroni, "vip-manager": settings.vip_manager, "haproxy": "haproxy"}
+    found = {}
+    for name, program in needed.items():
+        if program is None:
+            sys.exit(f"--{name} is missing; give it, or select the other system with --system")
+        if (path := shutil.which(program, path=PATH)) is None:
+            sys.exit(f"{program} not found or not executable")
+        option = "-v" if name == "haproxy" else "--version"
+        found[name] = subprocess.check_output([path, option], text=True, timeout=60).partition("\n")[0]
+    return found
+
+
+def possible_connections(wanted: int) -> int:
+    _, limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    possible = min(wanted, (limit - SPARE_DESCRIPTORS) // 2)
+    if possible < wanted:
+        print(f"the hard limit of {limit} open files allows {possible} of {wanted} idle connections", file=sys.stderr)
+    return possible
+
+
+def main() -> int:
+    options = parser().parse_args()
+    check_machine(options)
+    scenarios = options.scenario or list(plan.SCENARIOS)
+    settings = Settings(
+        tamada=options.tamada,
+        patroni=options.patroni,
+        vip_manager=options.vip_manager,
+        pg_bin=options.pg_bin,
+        user=options.user,
+        systems=(System(options.system),) if options.system else tuple(System),
+        runs=options.runs,
+        switchovers=options.switchovers,
+        seconds=options.seconds,
+        copy_mib=options.copy_mib,
+        connections=possible_connections(options.connections) if "idle" in scenarios else options.connections,
+    )
+    stages = plan.stages(scenarios, settings.systems)
+    if not stages:
+        sys.exit("the selected scenario has no peer")
+    results = Results(options.output, settings, versions(settings, scenarios))
+    # The data is removed only at the end, because on some disks that takes long and would disturb the next job.
+    with tempfile.TemporaryDirectory(prefix="tamada-bench-", dir=options.work) as work:
+        shutil.chown(work, settings.user)
+        runner = Runner(settings, results, Path(work))
+        try:
+            for stage in stages:
+                runner.run_stage(stage)
+        except KeyboardInterrupt:
+            return 130
+        finally:
+            print(results.markdown(), flush=True)
+    return 1 if results.failures else 0
+
+
+sys.exit(main())

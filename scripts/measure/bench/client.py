@@ -1,0 +1,94 @@
+"""The client that measures the write gap: it commits a row every few milliseconds, and reconnects after any error."""
+
+import select
+import threading
+import time
+from itertools import pairwise
+from typing import Self
+
+from psycopg import pq
+from psycopg.pq.abc import PGconn
+
+from .cluster import conninfo
+from .network import Host
+from .waiting import wait_for
+
+# A connection to a silent host fails after about a second, whether or not data is in flight.
+OPTIONS = "target_session_attrs=read-write tcp_user_timeout=1000 keepalives_idle=1 keepalives_interval=1"
+CONNECT_TIMEOUT = 2.0
+# Linux repeats a lost SYN after a second. A client with this timeout for the TCP handshake tries again sooner.
+SHORT_HANDSHAKE_TIMEOUT = 0.1
+COMMIT_INTERVAL = 0.004
+RETRY_INTERVAL = 0.01
+
+
+class Writer:
+    """Writes from the start of the `with` block, which waits for a first commit, to its end."""
+
+    def __init__(self, host: Host, address: str, port: int, handshake_timeout: float = CONNECT_TIMEOUT) -> None:
+        self._host = host
+        self._conninfo = f"{conninfo(address, port)} {OPTIONS}".encode()
+        self._handshake_timeout = handshake_timeout
+        self._commits: list[float] = []
+        self._stop = threading.Event()
+        self._thread = threading.Thread(target=self._run, daemon=True)
+        self.refused_connections = 0
+        self.failed_transactions = 0
+
+    def __enter__(self) -> Self:
+        self._thread.start()
+        self.wait_for_commits()
+        self._commits = self._commits[-1:]
+        self.refused_connections = self.failed_transactions = 0
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._stop.set()
+        self._thread.join(timeout=5)
+
+    def wait_for_commits(self) -> None:
+        """Waits for several new commits, because the first may have been in flight before the call."""
+        wanted = len(self._commits) + 10
+        wait_for("the client commits", lambda: len(self._commits) >= wanted)
+
+    def longest_gap(self) -> float:
+        return max(later - earlier for earlier, later in pairwise(self._commits))
+
+    def _run(self) -> None:
+        with self._host.entered():
+            while not self._stop.is_set():
+                connection = pq.PGconn.connect_start(self._conninfo)
+                if self._connect(connection):
+                    self._write(connection)
+                else:
+                    self.refused_connections += 1
+                    self._log(connection)
+                connection.finish()
+                time.sleep(RETRY_INTERVAL)
+
+    def _connect(self, connection: PGconn) -> bool:
+        deadline = time.monotonic() + CONNECT_TIMEOUT
+        timeout, reads = self._handshake_timeout, False
+        while connection.status != pq.ConnStatus.BAD:
+            sockets = [connection.socket]
+            if not any(select.select(sockets if reads else [], [] if reads else sockets, [], timeout)):
+                return False
+            state = connection.connect_poll()
+            if state == pq.PollingStatus.OK:
+                return True
+            timeout, reads = max(0, deadline - time.monotonic()), state == pq.PollingStatus.READING
+        return False
+
+    def _write(self, connection: PGconn) -> None:
+        while not self._stop.is_set():
+            if connection.exec_(b"insert into probe default values").status != pq.ExecStatus.COMMAND_OK:
+                self.failed_transactions += 1
+                self._log(connection)
+                return
+            self._commits.append(time.monotonic())
+            time.sleep(COMMIT_INTERVAL)
+
+    def _log(self, connection: PGconn) -> None:
+        error = " ".join(connection.error_message.decode().split()) or "timeout"
+        with self._host.log_file("client").open("a") as log:
+            print(f"{time.time():.3f} {self._thread.name}: {error}", file=log)

@@ -1,0 +1,35 @@
+"""A job: one scenario on one cluster, and the environment that it runs in."""
+
+import json
+import shutil
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from .model import Sample, Settings
+from .network import Network
+
+
+@dataclass(frozen=True)
+class Environment:
+    settings: Settings
+    network: Network
+
+    def write(self, name: str, text: str) -> Path:
+        """Writes a file that belongs to the user of the servers."""
+        path = self.network.directory / name
+        path.write_text(text)
+        shutil.chown(path, self.settings.user)
+        return path
+
+    def write_yaml(self, name: str, content: object) -> Path:
+        # JSON is a subset of YAML.
+        return self.write(name, json.dumps(content, indent=2))
+
+
+@dataclass(frozen=True)
+class Job:
+    name: str
+    measure: Callable[[Environment], Iterator[Sample]]
+    # Keeps the data on a tmpfs, for a job whose figures do not depend on fsync.
+    in_memory: bool = False

@@ -1,0 +1,53 @@
+"""Runs pgbench on the application's host, and reads its results."""
+
+import re
+import signal
+
+from .cluster import Cluster, conninfo
+from .model import BenchError
+from .network import Command
+
+CLIENTS = 16
+
+
+def _command(cluster: Cluster, address: str, port: int, *options: str) -> Command:
+    return [cluster.env.settings.pg_bin / "pgbench", *options, conninfo(address, port)]
+
+
+def _figure(pattern: str, output: str) -> float:
+    found = re.search(pattern, output)
+    if found is None:
+        raise BenchError(f"pgbench printed no result: {output.strip()}")
+    return float(found[1])
+
+
+def initialize(cluster: Cluster, address: str, port: int) -> None:
+    cluster.app.run(_command(cluster, address, port, "--initialize", "--scale=4"))
+
+
+def select_only(cluster: Cluster, address: str, port: int, seconds: int) -> tuple[float, float]:
+    """Returns the transactions per second, and their number."""
+    options = ["--select-only", "--no-vacuum", f"--client={CLIENTS}", f"--time={seconds}"]
+    output = cluster.app.run(_command(cluster, address, port, *options))
+    return _figure(r"tps = ([\d.]+)", output), _figure(r"actually processed: (\d+)", output)
+
+
+class Load:
+    """pgbench's default transaction at full speed, until `finish` is called."""
+
+    def __init__(self, cluster: Cluster, address: str, port: int) -> None:
+        self._log = cluster.app.log_file("pgbench")
+        self._offset = self._log.stat().st_size if self._log.exists() else 0
+        options = ["--no-vacuum", f"--client={CLIENTS}", "--time=600"]
+        self._process = cluster.app.spawn("pgbench", _command(cluster, address, port, *options))
+
+    def finish(self) -> tuple[float, int]:
+        """Returns the numbers of committed and of failed transactions. A client of pgbench ends at its first error."""
+        # pgbench implements --time with SIGALRM, so the signal ends the run early, with the usual summary.
+        self._process.send_signal(signal.SIGALRM)
+        self._process.wait(timeout=60)
+        output = self._log.read_bytes()[self._offset :].decode()
+        failed = len(set(re.findall(r"error: client (\d+) ", output)))
+        if self._process.returncode != 0 and not failed:
+            raise BenchError(f"pgbench exited with code {self._process.returncode}: {output.strip()}")
+        return _figure(r"actually processed: (\d+)", output), failed

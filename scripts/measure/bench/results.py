@@ -1,0 +1,41 @@
+"""Keeps results.json and results.md up to date after every sample, so that an aborted run leaves its results."""
+
+import json
+import os
+import platform
+import threading
+from dataclasses import asdict
+from pathlib import Path
+
+from . import report
+from .model import Sample, Settings
+
+
+class Results:
+    def __init__(self, directory: Path, settings: Settings, versions: dict[str, str]) -> None:
+        self.directory = directory
+        self.failures: dict[str, str] = {}
+        self._settings = settings
+        self._samples: list[Sample] = []
+        self._lock = threading.Lock()
+        machine = {"cpus": os.cpu_count(), "kernel": platform.release(), "load_at_start": os.getloadavg()[0]}
+        self._header = {"machine": machine, "versions": versions, "settings": asdict(settings)}
+
+    def add(self, sample: Sample) -> None:
+        with self._lock:
+            self._samples.append(sample)
+            self._save()
+
+    def add_failure(self, job: str, reason: str) -> None:
+        with self._lock:
+            self.failures[job] = reason
+            self._save()
+
+    def markdown(self) -> str:
+        failures = "".join(f"\nThe job {job} failed: {reason}\n" for job, reason in self.failures.items())
+        return report.table(self._samples, self._settings) + failures
+
+    def _save(self) -> None:
+        content = self._header | {"samples": [asdict(sample) for sample in self._samples], "failures": self.failures}
+        (self.directory / "results.json").write_text(json.dumps(content, indent=2, default=str) + "\n")
+        (self.directory / "results.md").write_text(self.markdown())

@@ -1,0 +1,1 @@
+"""The scenarios. Each builds its hosts, and yields one sample per repetition."""

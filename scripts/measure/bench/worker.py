@@ -1,0 +1,38 @@
+"""Runs one job inside the namespaces that runner.py has created, and prints each sample as a line of JSON."""
+
+import json
+import os
+import pickle
+import resource
+import shutil
+import sys
+from dataclasses import asdict, replace
+from pathlib import Path
+
+from .job import Environment, Job
+from .model import BenchError, Settings
+from .network import Network, run
+
+
+def work(job: Job, settings: Settings, directory: Path, logs: Path) -> None:
+    _, descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (descriptors, descriptors))
+    # Killed servers leave files there.
+    run(["mount", "-t", "tmpfs", "tmpfs", "/dev/shm"])
+    if job.in_memory:
+        run(["mount", "-t", "tmpfs", "tmpfs", directory])
+    shutil.chown(directory, settings.user)
+    if settings.tamada:
+        # The servers' user may have no access to the checkout.
+        settings = replace(settings, tamada=Path(shutil.copy(settings.tamada, directory / "tamada")))
+    for sample in job.measure(Environment(settings, Network(directory, logs))):
+        print(json.dumps(asdict(sample)), flush=True)
+
+
+if __name__ == "__main__":
+    if os.getppid() != 1:
+        sys.exit("the worker must run in namespaces of its own; start the benchmark with: python3 -m bench")
+    try:
+        work(*pickle.load(sys.stdin.buffer))
+    except BenchError as error:
+        sys.exit(str(error))
