@@ -1,0 +1,137 @@
+//! The router's data path: accepts clients, connects each to the server that the [`Routes`] name, and copies bytes.
+//!
+//! It decides nothing about the cluster. It reads a client's first packets and a server's first answer, so that it can
+//! hold, retry and cancel. Everything after that, including TLS and authentication, passes through unread. The reasons
+//! are in `docs/design/decisions/0010-router-data-path.md`.
+
+mod accept;
+mod cancel;
+mod descriptors;
+mod handshake;
+mod hold;
+mod listen;
+mod pipes;
+mod protocol;
+mod relay;
+mod routes;
+mod session;
+mod shared;
+mod socket;
+mod statistics;
+mod table;
+mod worker;
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::sync::{mpsc, watch};
+
+pub use self::listen::Listeners;
+pub use self::routes::{Backend, Port, Routes};
+use self::shared::{Shared, lock};
+pub use self::statistics::{BackendStatistics, Meter, PortStatistics, Statistics};
+use self::worker::Worker;
+
+/// Every option can be changed while the proxy runs.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Options {
+    pub read_write: Option<SocketAddr>,
+    pub read_only: Option<SocketAddr>,
+    /// How long a new client waits for a server before it gets an error.
+    pub hold_timeout: Duration,
+    /// How many clients may wait on each port.
+    pub max_held: usize,
+    /// For both ports together. It is lowered to what the limit on open files allows.
+    pub max_connections: usize,
+    pub connect_timeout: Duration,
+    pub threads: usize,
+    /// Keeps all encrypted read-only connections of a client address on one replica, so that an encrypted cancel
+    /// request always finds its query.
+    pub read_only_affinity: bool,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            read_write: None,
+            read_only: None,
+            hold_timeout: Duration::from_secs(10),
+            max_held: 1000,
+            max_connections: 20_000,
+            connect_timeout: Duration::from_secs(2),
+            threads: 1,
+            read_only_affinity: false,
+        }
+    }
+}
+
+impl Options {
+    fn address(&self, port: Port) -> Option<SocketAddr> {
+        match port {
+            Port::ReadWrite => self.read_write,
+            Port::ReadOnly => self.read_only,
+        }
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum ProxyError {
+    #[error("router.{}: could not listen on {address}: {source}", port.key())]
+    Listen { port: Port, address: SocketAddr, source: io::Error },
+    #[error("router.read_write ({read_write}) and router.read_only ({read_only}) overlap; give each its own port")]
+    SamePort { read_write: SocketAddr, read_only: SocketAddr },
+    #[error("could not start a thread for the router: {0}")]
+    Thread(io::Error),
+}
+
+/// The running data path. Dropping it frees the ports at once, and ends its threads with all connections.
+pub struct Proxy {
+    shared: Arc<Shared>,
+    running: Mutex<Running>,
+}
+
+struct Running {
+    listeners: Listeners,
+    /// Never empty. The first one also accepts clients and follows the routes.
+    workers: Vec<Worker>,
+}
+
+impl Proxy {
+    /// Starts the threads. A backend is sent to `suspects` when it should be checked at once: see
+    /// [`Routes::primary_checked_at`].
+    pub fn start(
+        mut listeners: Listeners,
+        options: Options,
+        routes: watch::Receiver<Routes>,
+        suspects: mpsc::Sender<Backend>,
+    ) -> Result<Self, ProxyError> {
+        let mut workers = Vec::new();
+        worker::grow(&mut workers, options.threads)?;
+        let shared = Arc::new(Shared::new(routes, suspects));
+        shared.configure(options, &workers);
+        workers[0].handle().spawn(Arc::clone(&shared).follow_routes());
+        listeners.serve(workers[0].handle(), &shared);
+        Ok(Self { shared, running: Mutex::new(Running { listeners, workers }) })
+    }
+
+    /// Applies all options or, after an error, none. Open connections stay, also on threads that are no longer used
+    /// for new ones.
+    pub fn reconfigure(&self, options: Options) -> Result<(), ProxyError> {
+        let Running { listeners, workers } = &mut *lock(&self.running);
+        worker::grow(workers, options.threads)?;
+        listeners.rebind(&options)?;
+        self.shared.configure(options, workers);
+        listeners.serve(workers[0].handle(), &self.shared);
+        Ok(())
+    }
+
+    pub fn statistics(&self) -> Statistics {
+        self.meter().statistics()
+    }
+
+    pub fn meter(&self) -> Meter {
+        Meter::new(Arc::clone(&self.shared))
+    }
+}
