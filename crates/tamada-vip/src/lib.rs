@@ -1,1 +1,19 @@
 //! Adds, removes and announces virtual IP addresses.
+//!
+//! The caller decides which addresses this host should have, and passes that to a [`Keeper`]. The keeper makes the
+//! interfaces match, and repairs them when anything else changes them.
+
+mod address;
+mod announce;
+mod error;
+mod keeper;
+mod netlink;
+mod plan;
+mod refuse;
+
+pub use address::{AddressError, VirtualIp};
+pub use announce::Announcements;
+pub use error::{Capability, VipError};
+pub use keeper::{Keeper, Status};
+pub use netlink::{has_carrier, is_present};
+pub use plan::Desired;
