@@ -100,7 +100,8 @@ pub const CHECKS: &[Check] = checks! {
     notify:
         relevant_changes_are_notified
         the_leaders_own_status_is_not_notified
-        an_expired_lock_is_notified;
+        an_expired_lock_is_notified
+        an_auxiliary_key_is_compared_swapped_and_notified;
 };
 
 /// The backend and the scope of one check.

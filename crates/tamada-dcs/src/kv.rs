@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tamada_model::{
     Cluster, DcsTimeouts, Document, FailoverRequest, HistoryEntry, KeyVersion, Member, Pitr, ShutdownPosition, Status,
-    SyncState, SystemId,
+    SyncState, SystemId, Versioned,
 };
 use tamada_net::clock::Deadline;
 use tamada_wire::keys;
@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tracing::{debug, error};
 
 use crate::notify::{ChangeNotifier, ChangeSender};
-use crate::{BoxFuture, Dcs, DcsError, Freshness, Renewal, WriteResult};
+use crate::{AuxiliaryKey, BoxFuture, Dcs, DcsError, Freshness, Renewal, WriteResult};
 
 /// The operations on the leader lock. [`Dcs`] documents their meaning.
 pub trait LockOps {
@@ -31,6 +31,12 @@ pub trait LockOps {
 pub trait KeyOps {
     fn read(&self, freshness: Freshness, deadline: Deadline) -> impl Future<Output = Result<Cluster, DcsError>> + Send;
     fn other_clusters(&self, deadline: Deadline) -> impl Future<Output = Result<Vec<String>, DcsError>> + Send;
+    /// A linearizable read of one key.
+    fn get(
+        &self,
+        key: &'static str,
+        deadline: Deadline,
+    ) -> impl Future<Output = Result<Option<Versioned<String>>, DcsError>> + Send;
     /// Writes the member key under the lease, unless it already has this value.
     fn touch(&self, value: String, deadline: Deadline) -> impl Future<Output = WriteResult> + Send;
     fn delete_member(&self, deadline: Deadline) -> impl Future<Output = WriteResult> + Send;
@@ -234,6 +240,33 @@ impl<T: KvBackend> Dcs for KvDcs<T> {
     ) -> BoxFuture<'_, WriteResult> {
         let value = keys::pitr_json(pitr);
         self.write("set_pitr", self.compare_and_swap(keys::PITR, value, expected_version.cloned(), timeout))
+    }
+
+    fn read_auxiliary(
+        &self,
+        key: AuxiliaryKey,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<Option<Versioned<String>>, DcsError>> {
+        Box::pin(self.backend.get(key.name(), Deadline::after(timeout)))
+    }
+
+    fn set_auxiliary(
+        &self,
+        key: AuxiliaryKey,
+        value: String,
+        expected_version: Option<&KeyVersion>,
+        timeout: Duration,
+    ) -> BoxFuture<'_, WriteResult> {
+        self.write(key.name(), self.compare_and_swap(key.name(), value, expected_version.cloned(), timeout))
+    }
+
+    fn delete_auxiliary(
+        &self,
+        key: AuxiliaryKey,
+        expected_version: &KeyVersion,
+        timeout: Duration,
+    ) -> BoxFuture<'_, WriteResult> {
+        self.write(key.name(), self.backend.delete(key.name(), expected_version.clone(), Deadline::after(timeout)))
     }
 
     fn delete_cluster(&self, timeout: Duration) -> BoxFuture<'_, WriteResult> {

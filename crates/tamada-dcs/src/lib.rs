@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use tamada_model::{DcsConfig, DcsScope};
 
-pub use port::{BoxFuture, Dcs, DcsError, Freshness, Renewal, WriteResult};
+pub use port::{AuxiliaryKey, BoxFuture, Dcs, DcsError, Freshness, Renewal, WriteResult};
 
 /// Opens a client for the configured DCS. It connects on first use, so this fails only for configuration errors such as
 /// an unreadable certificate.

@@ -11,6 +11,7 @@ use tamada_wire::keys::{CONFIG, FAILOVER, INITIALIZE, LEADER, MEMBERS, PITR, STA
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
+use crate::AuxiliaryKey;
 use crate::kv::KvBackend;
 use crate::local_state::LocalState;
 
@@ -85,6 +86,7 @@ impl ChangeSender {
 fn is_relevant(local: &LocalState, key: &[u8], event: KeyEvent) -> bool {
     match local.keys.relative(key) {
         Some(LEADER | CONFIG | FAILOVER | SYNC | INITIALIZE | PITR) => true,
+        Some(key) if key == AuxiliaryKey::PgBouncer.name() => true,
         Some(STATUS) => !local.is_leading(),
         // Only a member that joins or leaves wakes the agent. Updates of a member key are read in the next HA cycle.
         Some(key) => key.starts_with(MEMBERS) && event != KeyEvent::Changed,

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tamada_model::{
     Cluster, DcsTimeouts, Document, FailoverRequest, HistoryEntry, KeyVersion, Member, Pitr, ShutdownPosition, Status,
-    SyncState, SystemId,
+    SyncState, SystemId, Versioned,
 };
 
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -53,6 +53,21 @@ pub enum Freshness {
 pub struct Renewal {
     pub status: Option<Status>,
     pub failsafe: Option<Document>,
+}
+
+/// A key of the cluster that an optional part of the agent keeps for itself. It is not part of [`Cluster`], no decision
+/// depends on it, and Patroni ignores it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum AuxiliaryKey {
+    PgBouncer,
+}
+
+impl AuxiliaryKey {
+    pub const fn name(self) -> &'static str {
+        match self {
+            AuxiliaryKey::PgBouncer => "pgbouncer",
+        }
+    }
 }
 
 /// One member's, or `tamadactl`'s, access to one cluster's keys in the DCS. The timeout of a call covers all its
@@ -127,12 +142,33 @@ pub trait Dcs: Send + Sync {
         timeout: Duration,
     ) -> BoxFuture<'_, WriteResult>;
 
+    /// A linearizable read. `None` if the key is absent.
+    fn read_auxiliary(
+        &self,
+        key: AuxiliaryKey,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<Option<Versioned<String>>, DcsError>>;
+    /// Writes the key if it has `expected_version`. With `None`, the key must be absent.
+    fn set_auxiliary(
+        &self,
+        key: AuxiliaryKey,
+        value: String,
+        expected_version: Option<&KeyVersion>,
+        timeout: Duration,
+    ) -> BoxFuture<'_, WriteResult>;
+    fn delete_auxiliary(
+        &self,
+        key: AuxiliaryKey,
+        expected_version: &KeyVersion,
+        timeout: Duration,
+    ) -> BoxFuture<'_, WriteResult>;
+
     /// Deletes all keys of this cluster (`tamadactl remove`).
     fn delete_cluster(&self, timeout: Duration) -> BoxFuture<'_, WriteResult>;
 
-    /// Notifies when `/leader`, `/config`, `/failover`, `/sync`, `/initialize` or `/pitr` changes, when a member key is
-    /// created or deleted, when `/status` changes (except on the leader), and when the watch is restarted. The
-    /// notification carries no data; the receiver reads the cluster.
+    /// Notifies when `/leader`, `/config`, `/failover`, `/sync`, `/initialize`, `/pitr` or an auxiliary key changes, when
+    /// a member key is created or deleted, when `/status` changes (except on the leader), and when the watch is
+    /// restarted. The notification carries no data; the receiver reads the cluster.
     ///
     /// The first call starts the watch and must be made inside a Tokio runtime. The watch ends when the client is
     /// dropped.

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_model::{Document, FailoverRequest, Lsn, MemberName, Status, SyncState};
+use tamada_model::{Cluster, Document, FailoverRequest, Lsn, MemberName, Status, SyncState, Versioned};
 use tokio::sync::watch::Receiver;
 
-use super::{CheckResult, Fixture, TIMEOUT, done, member_record};
-use crate::{Dcs, Renewal};
+use super::{CheckResult, Fixture, TIMEOUT, conflict, done, expect_eq, member_record, read_cluster};
+use crate::{AuxiliaryKey, Dcs, Renewal};
 
 impl Fixture {
     /// Subscribes, and consumes the notification that is sent when the watch starts.
@@ -70,4 +70,22 @@ pub async fn an_expired_lock_is_notified(fixture: Fixture) -> CheckResult {
     let mut changes = fixture.subscribe(&b).await?;
     drop(a);
     fixture.expect_change("for an expired lock", &mut changes).await
+}
+
+pub async fn an_auxiliary_key_is_compared_swapped_and_notified(fixture: Fixture) -> CheckResult {
+    const KEY: AuxiliaryKey = AuxiliaryKey::PgBouncer;
+    let (a, b) = (fixture.open("a"), fixture.open("b"));
+    let mut changes = fixture.subscribe(&b).await?;
+    let first = done(a.set_auxiliary(KEY, "1".into(), None, TIMEOUT).await)?;
+    fixture.expect_change("for a new auxiliary key", &mut changes).await?;
+    conflict(b.set_auxiliary(KEY, "2".into(), None, TIMEOUT).await)?;
+    let second = done(a.set_auxiliary(KEY, "3".into(), Some(&first), TIMEOUT).await)?;
+    fixture.expect_change("for a changed auxiliary key", &mut changes).await?;
+    conflict(b.delete_auxiliary(KEY, &first, TIMEOUT).await)?;
+    let expected = Versioned { version: second.clone(), value: "3".to_owned() };
+    expect_eq("auxiliary key", b.read_auxiliary(KEY, TIMEOUT).await, Ok(Some(expected)))?;
+    expect_eq("cluster", read_cluster(&b).await?, Cluster::default())?;
+    done(a.delete_auxiliary(KEY, &second, TIMEOUT).await)?;
+    fixture.expect_change("for a deleted auxiliary key", &mut changes).await?;
+    expect_eq("auxiliary key", b.read_auxiliary(KEY, TIMEOUT).await, Ok(None))
 }

@@ -1,13 +1,13 @@
 //! Reads from the embedded store, and writes of all keys except the leader lock.
 
-use tamada_model::{Cluster, KeyVersion};
+use tamada_model::{Cluster, KeyVersion, Versioned};
 use tamada_net::clock::Deadline;
 use tamada_raft::{KeyValue, Keys, Op, Part, Range, Txn};
 use tamada_wire::keys::{Entry, parse_cluster};
 
 use super::backend::Embedded;
 use super::ops::{
-    delete, found, get, has_value, is_absent, is_at, is_under, put, put_under, revision, to_version, txn,
+    delete, found, get, has_value, is_absent, is_at, is_under, put, put_under, range, revision, to_version, txn,
 };
 use super::request::{RequestError, done, write_result};
 use crate::kv::KeyOps;
@@ -30,6 +30,13 @@ impl KeyOps for Embedded {
         let found = self.read_ranges(vec![range], Freshness::Linearizable, deadline).await;
         let kvs = found.map_err(RequestError::into_error)?.pop().unwrap_or_default().kvs;
         Ok(self.local.keys.other_clusters(kvs.iter().map(|kv| &kv.key[..])))
+    }
+
+    async fn get(&self, key: &'static str, deadline: Deadline) -> Result<Option<Versioned<String>>, DcsError> {
+        let found = self.read_ranges(vec![range(self.local.keys.key(key))], Freshness::Linearizable, deadline).await;
+        let kv = found.map_err(RequestError::into_error)?.pop().unwrap_or_default().kvs.pop();
+        Ok(kv
+            .map(|kv| Versioned { version: to_version(kv.modified), value: String::from_utf8_lossy(&kv.value).into() }))
     }
 
     async fn touch(&self, value: String, deadline: Deadline) -> WriteResult {

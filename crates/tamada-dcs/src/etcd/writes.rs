@@ -3,7 +3,7 @@
 use tamada_etcd_proto::{
     Call, Compare, DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, RangeResponse, ResponseHeader, TxnRequest,
 };
-use tamada_model::{Cluster, KeyVersion};
+use tamada_model::{Cluster, KeyVersion, Versioned};
 use tamada_net::clock::Deadline;
 use tamada_wire::keys::{Entry, parse_cluster};
 use tracing::error;
@@ -12,7 +12,7 @@ use super::backend::Etcd;
 use super::classify_error::{describe, is_lease_lost};
 use super::client::{RequestError, Response, locked};
 use super::lease::{KeptAlive, LeaseId};
-use super::ops::{LastOp, delete, get, has_value, is_absent, is_at, last_op, put, revision, to_version, txn};
+use super::ops::{LastOp, delete, get, has_value, is_absent, is_at, last_op, put, range, revision, to_version, txn};
 use crate::kv::KeyOps;
 use crate::local_state::{NAMESPACE_SEARCH_LIMIT, Published};
 use crate::{DcsError, Freshness, WriteResult};
@@ -38,6 +38,15 @@ impl KeyOps for Etcd {
         let request = RangeRequest { key, range_end, limit, keys_only: true, ..RangeRequest::default() };
         let kvs = self.client.call(request, deadline).await.map_err(RequestError::into_error)?.reply.kvs;
         Ok(self.local.keys.other_clusters(kvs.iter().map(|kv| &kv.key[..])))
+    }
+
+    async fn get(&self, key: &'static str, deadline: Deadline) -> Result<Option<Versioned<String>>, DcsError> {
+        let response = self.client.call(range(self.local.keys.key(key)), deadline).await;
+        let kv = response.map_err(RequestError::into_error)?.reply.kvs.pop();
+        Ok(kv.map(|kv| Versioned {
+            version: to_version(kv.mod_revision),
+            value: String::from_utf8_lossy(&kv.value).into(),
+        }))
     }
 
     async fn touch(&self, value: String, deadline: Deadline) -> WriteResult {

@@ -4,10 +4,10 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use tamada_core::{DcsWrite, WriteOutcome};
-use tamada_dcs::{BoxFuture, Dcs, DcsError, Freshness, Renewal, WriteResult};
+use tamada_dcs::{AuxiliaryKey, BoxFuture, Dcs, DcsError, Freshness, Renewal, WriteResult};
 use tamada_model::{
     Cluster, DcsTimeouts, Document, FailoverRequest, HistoryEntry, KeyVersion, MemberName, Mono, ShutdownPosition,
-    Status, SyncState, SystemId,
+    Status, SyncState, SystemId, Versioned,
 };
 use tamada_sim::dcs::{Changes, Client, NextStep, Request};
 use tamada_wire::keys::{CONFIG, STATUS, SYNC, config_json, status_json};
@@ -215,6 +215,28 @@ impl Dcs for Member {
     ) -> BoxFuture<'_, WriteResult> {
         let value = tamada_wire::keys::pitr_json(pitr);
         self.write(|client, now| client.compare_and_swap(tamada_wire::keys::PITR, &value, expected_version, now))
+    }
+
+    fn read_auxiliary(
+        &self,
+        _: AuxiliaryKey,
+        _: Duration,
+    ) -> BoxFuture<'_, Result<Option<Versioned<String>>, DcsError>> {
+        panic!("auxiliary keys are not modelled")
+    }
+
+    fn set_auxiliary(
+        &self,
+        _: AuxiliaryKey,
+        _: String,
+        _: Option<&KeyVersion>,
+        _: Duration,
+    ) -> BoxFuture<'_, WriteResult> {
+        panic!("auxiliary keys are not modelled")
+    }
+
+    fn delete_auxiliary(&self, _: AuxiliaryKey, _: &KeyVersion, _: Duration) -> BoxFuture<'_, WriteResult> {
+        panic!("auxiliary keys are not modelled")
     }
 
     fn delete_cluster(&self, _timeout: Duration) -> BoxFuture<'_, WriteResult> {
