@@ -18,7 +18,7 @@ use crate::{controlled, dynamic, effective, keys, redact};
 const PARAMETERS: &str = "postgresql.parameters";
 
 /// Sections whose defaults mean nothing unless the section exists.
-const OPTIONAL_FEATURES: [&str; 2] = ["backup", "standby_cluster"];
+const OPTIONAL_FEATURES: [&str; 3] = ["backup", "pgbouncer", "standby_cluster"];
 
 /// An agent's inputs, and what it made of them.
 #[derive(Clone)]

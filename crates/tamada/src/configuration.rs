@@ -36,6 +36,8 @@ pub enum ConfigError {
     Invalid(Vec<ValidationError>, Vec<String>),
     #[error("{0}")]
     Tls(#[from] tamada_api::tls::UnusableTls),
+    #[error("{0}")]
+    PgBouncer(#[from] tamada_pgbouncer::InvalidConsole),
 }
 
 /// Whether a reload changed the effective configuration.
@@ -57,7 +59,7 @@ impl Configuration {
     pub fn from_local(local: LocalConfig) -> Result<Self, ConfigError> {
         let checked = tamada_config::check(&local, None)
             .map_err(|errors| ConfigError::Invalid(errors, tamada_config::ignored_keys(&local, &Document::new())))?;
-        tls_files::check(&checked, None)?;
+        check_components(&checked, None)?;
         let mut layers = Layers { local, dynamic: checked.bootstrap_dcs.clone(), checked };
         if let Some(cached) = read_cache(&layers.checked.postgres.data_dir) {
             let cached = resolve(&cached, &layers.dynamic).in_force;
@@ -164,7 +166,7 @@ impl Configuration {
             &self.layers.dynamic,
             &kept(&local, &self.layers.checked.start_values),
         ) {
-            Ok(checked) if let Err(error) = tls_files::check(&checked, Some(&self.layers.checked)) => {
+            Ok(checked) if let Err(error) = check_components(&checked, Some(&self.layers.checked)) => {
                 tracing::error!(
                     "Exception when reloading local configuration: {error}; the previous one stays in force"
                 );
@@ -216,6 +218,12 @@ impl Configuration {
             }
         });
     }
+}
+
+/// The checks that need code of other crates than `tamada-config`.
+fn check_components(checked: &CheckedConfig, running: Option<&CheckedConfig>) -> Result<(), ConfigError> {
+    tls_files::check(checked, running)?;
+    Ok(checked.pgbouncer.iter().try_for_each(tamada_pgbouncer::check)?)
 }
 
 /// The dynamic configuration as the last agent cached it in the data directory.

@@ -18,6 +18,7 @@ use tamada_fence::guard::GuardController;
 use tamada_fence::watchdog::Watchdog;
 use tamada_log as log;
 use tamada_model::{Cluster, LogConfig, Mono, RestApiConfig};
+use tamada_pgbouncer::PgBouncers;
 use tamada_postgres::Postgres;
 use tokio::sync::{mpsc, watch};
 
@@ -31,7 +32,7 @@ use crate::execute::Executor;
 use crate::runtime::{self, FatalError};
 use crate::signals::Signals;
 use crate::unsupervised::{self, StartupExit};
-use crate::{data_dir_lock, execute, gather, init};
+use crate::{data_dir_lock, execute, gather, init, pgbouncer};
 
 /// How long the agent waits for a response from a running member that has the same name.
 const DUPLICATE_NAME_TIMEOUT: Duration = Duration::from_secs(3);
@@ -147,6 +148,13 @@ fn assemble(
         GuardController::new(postgres.clone(), &checked.postgres, obsolete_before(&cluster, checked), events.clone());
     guard.set_mode(checked.settings.guard);
     let watchdog = Watchdog::start(events.clone(), &checked.watchdog, &checked.settings).map_err(FatalError::new)?;
+    let pgbouncers = PgBouncers::start(tamada_pgbouncer::Inputs {
+        name: checked.me.name.clone(),
+        dcs: store.clone(),
+        configuration: configuration.layers(),
+        reports: latest.clone(),
+        has_addresses: watch::channel(true).1,
+    });
     let executor = Executor {
         name: checked.me.name.clone(),
         dcs: store,
@@ -157,9 +165,10 @@ fn assemble(
         reports,
         guard,
         watchdog,
+        pgbouncers: pgbouncers.clone(),
         running: Default::default(),
         replies: Default::default(),
-        leader: None,
+        cluster: Arc::default(),
         dcs_is_readable: false,
         shutdown: watch::Sender::new(false),
         paused: checked.settings.pause,
@@ -170,7 +179,7 @@ fn assemble(
     let (probes, probe_inbox) = mpsc::channel(CHANNEL_CAPACITY);
     tokio::spawn(gather::probe_on_demand(executor.postgres.clone(), probe_inbox, executor.reports.clone()));
     let diagnostics = Arc::new(Collector::new(executor.postgres.clone(), client.clone(), configuration.layers()));
-    let metrics: Vec<metrics::Source> = vec![];
+    let metrics: Vec<metrics::Source> = vec![pgbouncer::metrics(pgbouncers)];
     let (postgres, metrics) = (executor.postgres.clone(), metrics.into());
     let handle = ChannelHandle { reports: latest, requests, probes, diagnostics, client, postgres, metrics };
     serve_rest(listener, restapi_config, handle)?;

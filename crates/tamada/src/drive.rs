@@ -70,6 +70,7 @@ impl Driver {
             if let Some(exit) = left {
                 self.publish_final_state().await;
                 self.executor.watchdog.flush();
+                self.executor.pgbouncers.finish().await;
                 return Ok(exit);
             }
         }
@@ -127,8 +128,8 @@ impl Driver {
     }
 
     /// Applies the dynamic configuration of a cluster that was just read, before the core decides anything.
-    fn update_from_cluster(&mut self, cluster: &Cluster) -> Option<Exit> {
-        self.executor.leader = cluster.leader_name().cloned();
+    fn update_from_cluster(&mut self, cluster: &Arc<Cluster>) -> Option<Exit> {
+        self.executor.cluster = cluster.clone();
         self.executor.postgres.record_members(cluster);
         let config = cluster.config.as_ref()?;
         let change = self.configuration.update_from_dcs(config);
@@ -142,7 +143,7 @@ impl Driver {
     /// If another tool wrote invalid values to `/config`, the leader records the last valid ones there, so that all
     /// members use the same values. A failed write is repeated in the next HA cycle.
     fn record_last_valid_values(&self) {
-        let is_leader = self.executor.leader.as_ref() == Some(&self.executor.name);
+        let is_leader = self.executor.cluster.leader_name() == Some(&self.executor.name);
         let Some(config) = self.configuration.to_store().filter(|_| is_leader).cloned() else { return };
         let (store, timeout) = (self.executor.dcs.clone(), self.agent.settings().retry_timeout);
         tokio::spawn(async move { store.set_config(&config.value, Some(&config.version), timeout).await });

@@ -11,12 +11,13 @@ use tamada_core::{Command, DcsWrite, Effect, Event, Exit, JobId, Note, NoteLevel
 use tamada_dcs::{Dcs, Renewal, WriteResult};
 use tamada_fence::guard::GuardController;
 use tamada_fence::watchdog::Watchdog;
-use tamada_model::{FailoverRequest, Job, MemberName, Mono, Reply, Report, Role, SlotPlan, State};
+use tamada_model::{Cluster, FailoverRequest, Job, MemberName, Mono, Reply, Report, Role, SlotPlan, State};
+use tamada_pgbouncer::{Pause, PgBouncers};
 use tamada_postgres::{Callback, CancelToken, JobHandle, JobProgress, PgError, Postgres};
 use tamada_wire::keys::failsafe_document;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
-use crate::gather;
+use crate::{gather, pgbouncer};
 
 /// How long an HA cycle waits for a change of `synchronous_standby_names` to take effect.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
@@ -32,10 +33,11 @@ pub struct Executor {
     pub reports: watch::Sender<Arc<Report>>,
     pub guard: GuardController,
     pub watchdog: Watchdog,
+    pub pgbouncers: PgBouncers,
     pub running: BTreeMap<JobId, (String, CancelToken)>,
     pub replies: BTreeMap<RequestId, oneshot::Sender<Reply>>,
-    /// The leader at the last read of the DCS, for the `Lock owner` log line.
-    pub leader: Option<MemberName>,
+    /// The cluster at the last successful read of the DCS.
+    pub cluster: Arc<Cluster>,
     pub dcs_is_readable: bool,
     /// Whether shutdown has been requested.
     pub shutdown: watch::Sender<bool>,
@@ -114,7 +116,7 @@ impl Executor {
         }
         self.last_status = Some((status.to_owned(), now));
         if self.dcs_is_readable {
-            let owner = self.leader.as_ref().map_or("None", MemberName::as_str);
+            let owner = self.cluster.leader_name().map_or("None", MemberName::as_str);
             tracing::info!("Lock owner: {owner}; I am {}", self.name);
         }
         let pause = if self.paused { "PAUSE: " } else { "" };
@@ -126,8 +128,20 @@ impl Executor {
         self.running.insert(id, (job.text(), handle.cancel.clone()));
         let ends_postgres = matches!(job, Job::Stop(_) | Job::AbandonBootstrap);
         self.follow_progress(id, handle.progress.subscribe(), ends_postgres);
-        let postgres = self.postgres.clone();
-        self.spawn(async move { Event::JobEnded { id, end: postgres.run(job, handle).await } });
+        let (postgres, pause) = (self.postgres.clone(), self.pgbouncer_pause(&job));
+        self.spawn(async move {
+            let end = match pause {
+                Some(pause) => pgbouncer::run(pause, &postgres, job, handle).await,
+                None => postgres.run(job, handle).await,
+            };
+            Event::JobEnded { id, end }
+        });
+    }
+
+    fn pgbouncer_pause(&self, job: &Job) -> Option<Pause> {
+        let serves_clients = self.postgres.role() == Role::Primary && self.postgres.state() == State::Running;
+        let is_planned = pgbouncer::is_planned(job, &self.name, &self.cluster, *self.shutdown.borrow());
+        (self.pgbouncers.is_configured() && serves_clients && is_planned).then(|| self.pgbouncers.prepare_pause())
     }
 
     fn follow_progress(&self, id: JobId, mut progress: watch::Receiver<JobProgress>, ends_postgres: bool) {

@@ -16,6 +16,7 @@ mod gather;
 mod generate_config;
 mod init;
 mod orphaned_primary;
+mod pgbouncer;
 mod pitr_requests;
 mod runtime;
 mod signals;
@@ -47,8 +48,9 @@ fn main() -> ExitCode {
         (_, Some("ctl")) => tamada_ctl::main(rest(), &format!("{name} ctl")),
         (_, Some("run")) => start(Program::Agent, rest(), &name),
         (_, Some("voter")) => start(Program::Voter, rest(), &name),
-        // Internal: only the agent starts a guard.
+        // Internal: only the agent starts these.
         (_, Some("guard")) => tamada_fence::guard::run(rest()),
+        (_, Some(tamada_pgbouncer::holder::COMMAND)) => tamada_pgbouncer::holder::run(),
         _ => start(Program::Agent, arguments, &name),
     }
 }

@@ -10,6 +10,7 @@ mod dcs;
 mod etcd3;
 mod log;
 mod member;
+mod pgbouncer;
 mod postgres;
 mod raft;
 mod required;
@@ -32,6 +33,7 @@ use crate::restart_only::StartValues;
 use crate::{dynamic, effective, keys, rows, timing};
 
 pub use ctl::{CtlSettings, DcsUrlError, check_for_ctl, dcs_from_url};
+pub use pgbouncer::PgBouncerConfig;
 pub use required::RESERVED_NAME;
 pub use settings::settings;
 pub use slots::permanent as permanent_slots;
@@ -49,6 +51,7 @@ pub struct CheckedConfig {
     pub dcs: DcsConfig,
     pub dcs_scope: DcsScope,
     pub watchdog: WatchdogConfig,
+    pub pgbouncer: Option<PgBouncerConfig>,
     /// Values that were adjusted or ignored, as lines for the log.
     pub warnings: Vec<String>,
     /// The first dynamic configuration of a new cluster: `bootstrap.dcs` as written.
@@ -95,6 +98,7 @@ fn check_with(
     errors.extend(required::missing_or_conflicting(local, &effective));
     errors.extend(restapi::problems(local, &effective));
     errors.extend(authentication::errors(local, &effective));
+    errors.extend(pgbouncer::errors(local, &effective));
     if !errors.is_empty() {
         return Err(errors);
     }
@@ -119,6 +123,7 @@ fn check_with(
         ctl: ctl::ctl(&effective),
         log: log::log(&effective, &mut warnings),
         watchdog: watchdog::watchdog(&effective),
+        pgbouncer: pgbouncer::pgbouncer(&effective, &mut warnings),
         me,
         settings,
         postgres,

@@ -7,6 +7,7 @@
 mod dcs;
 mod dynamic;
 mod local;
+mod pgbouncer;
 mod postgresql;
 
 use std::fmt;
@@ -318,7 +319,7 @@ pub fn all() -> impl Iterator<Item = &'static Row> {
     [local::ROOT, local::LOG, local::CTL, local::RESTAPI, local::BOOTSTRAP, dcs::ROWS, local::CITUS]
         .into_iter()
         .chain([postgresql::ADDRESSES, postgresql::AUTHENTICATION, postgresql::ROWS])
-        .chain([local::BACKUP, local::GUARD, local::WATCHDOG, local::TAGS, dynamic::ROWS])
+        .chain([local::BACKUP, pgbouncer::ROWS, local::GUARD, local::WATCHDOG, local::TAGS, dynamic::ROWS])
         .flatten()
 }
 

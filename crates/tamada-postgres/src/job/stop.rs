@@ -32,6 +32,18 @@ impl Postgres {
         self.stop(stop, RunCallback::Yes, handle).await.map(JobEnd::Stopped)
     }
 
+    /// Prepares a planned stop: runs a checkpoint and then `work`, while the server still accepts clients. Returns at
+    /// once when the server exits, for example because it is fenced.
+    pub async fn prepare_stop(&self, checkpoint_timeout: Option<Duration>, work: impl Future<Output = ()>) {
+        let Some(postmaster) = self.postmaster() else { return };
+        self.checkpoint_before_stop(checkpoint_timeout, &postmaster).await;
+        tokio::select! {
+            biased;
+            () = postmaster.exited() => {}
+            () = work => {}
+        }
+    }
+
     /// Fails only if the server is still running.
     pub(super) async fn stop(
         &self,

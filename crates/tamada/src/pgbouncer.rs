@@ -1,0 +1,117 @@
+//! Connects `tamada-pgbouncer` to the agent: which jobs get a pause, and its metrics.
+
+use std::sync::Arc;
+
+use tamada_api::metrics::{self, Kind, Page};
+use tamada_model::{CheckpointFirst, Cluster, FailoverKind, Job, JobEnd, MemberName, StopMode};
+use tamada_pgbouncer::{Outcome, Pause, PgBouncers};
+use tamada_postgres::{JobHandle, Postgres};
+
+/// Whether the job takes the leader's server away by plan, with a primary to follow soon. A failover, even a manual one,
+/// and a demotion without the lock must not wait for clients.
+pub fn is_planned(job: &Job, me: &MemberName, cluster: &Cluster, is_shutting_down: bool) -> bool {
+    if cluster.leader_name() != Some(me) {
+        return false;
+    }
+    let Job::Stop(stop) = job else { return matches!(job, Job::Restart { .. }) };
+    // Only a stop that hands the lock over reports its shutdown checkpoint.
+    let hands_over = stop.mode == StopMode::Fast && stop.report_shutdown;
+    let is_switchover = cluster.failover.as_ref().is_some_and(|key| key.value.kind() == FailoverKind::Switchover);
+    let mut others = cluster.members.iter().filter(|(name, _)| *name != me);
+    let has_successor = others.any(|(_, member)| member.is_running() && !member.tags.nofailover());
+    match stop.checkpoint {
+        CheckpointFirst::Yes => hands_over && is_switchover,
+        CheckpointFirst::No => hands_over && is_shutting_down && has_successor,
+    }
+}
+
+/// Runs a planned job while PgBouncer is paused. The checkpoint comes before the pause, so that clients do not wait for
+/// it.
+pub async fn run(mut pause: Pause, postgres: &Postgres, mut job: Job, handle: JobHandle) -> JobEnd {
+    let mut timeout = None;
+    if let Job::Stop(stop) = &mut job {
+        (timeout, stop.checkpoint) = (stop.timeout, CheckpointFirst::No);
+    }
+    tokio::select! {
+        () = postgres.prepare_stop(timeout, pause.drain()) => {}
+        () = handle.cancel.cancelled() => {}
+    }
+    let end = postgres.run(job, handle).await;
+    drop(pause);
+    end
+}
+
+pub fn metrics(pgbouncers: PgBouncers) -> metrics::Source {
+    Arc::new(move |page: &mut Page| {
+        let (targets, statistics) = (pgbouncers.targets(), pgbouncers.statistics());
+        if targets.is_empty() {
+            return;
+        }
+        let help = "Value is 1 if a member has paused this PgBouncer and its RESUME is not confirmed, 0 otherwise.";
+        let mut family = page.family("tamada_pgbouncer_paused", Kind::Gauge, help);
+        for target in &targets {
+            family.sample(&[("console", &target.name)], u8::from(target.is_paused));
+        }
+        let help = "Value is 1 if this member's last attempt to resume this PgBouncer failed, 0 otherwise.";
+        let mut family = page.family("tamada_pgbouncer_resume_failing", Kind::Gauge, help);
+        for target in &targets {
+            family.sample(&[("console", &target.name)], u8::from(target.resume_is_failing));
+        }
+        let help = "This agent's attempts to pause a PgBouncer, by result.";
+        let mut family = page.family("tamada_pgbouncer_pauses_total", Kind::Counter, help);
+        for (outcome, label) in
+            [(Outcome::Drained, "drained"), (Outcome::TimedOut, "timed_out"), (Outcome::Skipped, "skipped")]
+        {
+            family.sample(&[("result", label)], statistics.total(outcome));
+        }
+        page.family("tamada_pgbouncer_last_pause_seconds", Kind::Gauge, "The length of this agent's last pause.")
+            .sample(&[], statistics.last_pause.as_secs_f64());
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use tamada_model::{FailoverRequest, KeyVersion, Member, Stop, Versioned};
+
+    use super::*;
+
+    fn stop(mode: StopMode, checkpoint: CheckpointFirst, report_shutdown: bool) -> Job {
+        Job::Stop(Stop { mode, checkpoint, timeout: None, report_shutdown, purpose: String::new() })
+    }
+
+    fn versioned<T>(value: T) -> Option<Versioned<T>> {
+        Some(Versioned { version: KeyVersion::new("1"), value })
+    }
+
+    #[test]
+    fn only_planned_stops_of_the_leader_get_a_pause() {
+        let (a, b) = (MemberName::new("a"), MemberName::new("b"));
+        let alone = Cluster { leader: versioned(a.clone()), ..Cluster::default() };
+        let replica = Arc::new(Member { state: Some("running".into()), ..Member::default() });
+        let pair = Cluster { members: [(b.clone(), replica)].into(), ..alone.clone() };
+        let request = |leader| Cluster {
+            failover: versioned(FailoverRequest { leader, candidate: Some(b.clone()), scheduled_at: None }),
+            ..pair.clone()
+        };
+        let (switchover, failover) = (request(Some(a.clone())), request(None));
+        let graceful = stop(StopMode::Fast, CheckpointFirst::Yes, true);
+        let shutdown = stop(StopMode::Fast, CheckpointFirst::No, true);
+        let offline = stop(StopMode::Fast, CheckpointFirst::No, false);
+        let crashed = stop(StopMode::Immediate, CheckpointFirst::No, true);
+        let restart = Job::Restart { timeout: None };
+        for (case, job, me, cluster, is_shutting_down, expected) in [
+            ("switchover", &graceful, &a, &switchover, false, true),
+            ("restart", &restart, &a, &alone, false, true),
+            ("shutdown", &shutdown, &a, &pair, true, true),
+            ("shutdown of the only member", &shutdown, &a, &alone, true, false),
+            ("restart of a replica", &restart, &b, &pair, false, false),
+            ("manual failover", &graceful, &a, &failover, false, false),
+            ("required guard is missing", &graceful, &a, &pair, false, false),
+            ("point-in-time recovery", &shutdown, &a, &pair, false, false),
+            ("DCS unreachable", &offline, &a, &switchover, true, false),
+            ("failover after a crash", &crashed, &a, &switchover, true, false),
+        ] {
+            assert_eq!(is_planned(job, me, cluster, is_shutting_down), expected, "{case}");
+        }
+    }
+}
