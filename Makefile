@@ -23,7 +23,7 @@ demo: rust-if-missing
 	@scripts/demo.sh
 
 test: rust-if-missing
-	@scripts/need.sh rust compiler cluster etcd3 backup linters patch
+	@scripts/need.sh rust compiler cluster etcd3 routing backup linters patch
 	@scripts/test.sh
 
 docs: rust-if-missing
@@ -35,7 +35,7 @@ upgrade-test: rust-if-missing
 	@scripts/upgrade-test.sh
 
 chaos: rust-if-missing
-	@scripts/need.sh rust compiler cluster etcd3 pip kernel
+	@scripts/need.sh rust compiler cluster etcd3 routing pip kernel
 	@scripts/chaos.sh
 
 # Nothing but Rust and a linker.

@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# Installs what a step needs, and only what is missing: scripts/need.sh make|compiler|rust|cluster|etcd3|backup|linters|patch|pip|kernel …
+# Installs what a step needs, and only what is missing: scripts/need.sh make|compiler|rust|cluster|etcd3|routing|backup|linters|patch|pip|kernel …
 #
 #   make      GNU make
 #   compiler  a C compiler and linker, for the Rust crates that contain C, and OpenSSL with its headers
 #   rust      checks that Rust is there and says how to get it: not from the distribution, which is too old
 #   cluster   PostgreSQL, and the small tools of the demo and the tests
 #   etcd3     etcd, for `make demo DCS=etcd3` and the tests
+#   routing   PgBouncer and HAProxy, for the tests
 #   backup    pgBackRest, for the tests
 #   linters   shellcheck, and what installs Python's linters
 #   patch     GNU patch, for the mutants
@@ -13,14 +14,14 @@
 #   kernel    User-mode Linux, for the test of a kernel's watchdog; only where the distribution has it
 #
 # Packages come from the distribution (Debian, Ubuntu), with sudo where we are not root. Nothing that the packages
-# would start by themselves is started: no PostgreSQL cluster is created, the etcd service stays off. What was there
-# before is left as it was.
+# would start by themselves is started: no PostgreSQL cluster is created, the services of etcd, PgBouncer and
+# HAProxy stay off. What was there before is left as it was.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/lib.sh
 
 missing=()
-installs_etcd=no
+services=()
 
 want() { # PROGRAM PACKAGE
   if ! have "$1"; then missing+=("$2"); fi
@@ -31,8 +32,12 @@ want_postgres() {
   missing+=(postgresql)   # replaced by a version once the lists are fresh
 }
 
+want_server() { # PROGRAM PACKAGE
+  if ! have "$1" && ! [ -x "/usr/sbin/$1" ]; then missing+=("$2"); services+=("$1.service"); fi
+}
+
 want_etcd() {
-  if ! have etcd; then missing+=(etcd-server); installs_etcd=yes; fi
+  want_server etcd etcd-server
   want etcdctl etcd-client
 }
 
@@ -66,6 +71,10 @@ need() {
       ;;
     rust) check_rust ;;
     etcd3) want_etcd ;;
+    routing)
+      want_server pgbouncer pgbouncer
+      want_server haproxy haproxy
+      ;;
     backup) want pgbackrest pgbackrest ;;
     pip) if ! python3 -m pip --version >/dev/null 2>&1; then missing+=(python3-pip); fi ;;
     linters)
@@ -82,7 +91,7 @@ need() {
       want ip iproute2
       if ! [ -e /usr/share/zoneinfo/Europe/Berlin ]; then missing+=(tzdata); fi
       ;;
-    *) fail "need.sh: unknown argument '$1'; expected make, compiler, rust, cluster, etcd3, backup, linters, pip or kernel." ;;
+    *) fail "need.sh: unknown argument '$1'; expected make, compiler, rust, cluster, etcd3, routing, backup, linters, pip or kernel." ;;
   esac
 }
 
@@ -134,9 +143,9 @@ restore_services() {
   if [ -n "$cluster_conf" ]; then as_root sed -i '/# while Tamada installs its packages$/d' "$cluster_conf"; fi
 }
 
-# Debian enables the service at installation; the demo and the tests start servers of their own on other ports.
-leave_etcd_off() {
-  if [ -d /run/systemd/system ]; then as_root systemctl disable --quiet etcd.service || true; fi
+# Debian enables a service at installation; the demo and the tests start servers of their own on other ports.
+leave_services_off() {
+  if [ -d /run/systemd/system ]; then as_root systemctl disable --quiet "${services[@]}" || true; fi
 }
 
 install_missing() {
@@ -158,7 +167,7 @@ install_missing() {
   done
   if [ ${#missing[@]} = 0 ]; then return; fi
   apt_get install --no-install-recommends "${missing[@]}"
-  if [ "$installs_etcd" = yes ]; then leave_etcd_off; fi
+  if [ ${#services[@]} -gt 0 ]; then leave_services_off; fi
 }
 
 for what in "$@"; do need "$what"; done
