@@ -28,6 +28,7 @@ mod backend;
 mod leader;
 mod lease;
 mod ops;
+mod raw_key;
 mod request;
 mod setup;
 #[cfg(test)]
@@ -36,4 +37,5 @@ mod watch;
 mod writes;
 
 pub use backend::Embedded;
+pub use raw_key::EmbeddedKey;
 pub use setup::{security, voter_config};

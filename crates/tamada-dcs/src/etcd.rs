@@ -13,6 +13,7 @@ mod leader;
 mod lease;
 mod login;
 mod ops;
+mod raw_key;
 mod restore;
 pub mod rpc;
 mod stale_response;
@@ -23,3 +24,4 @@ mod watch;
 mod writes;
 
 pub use backend::Etcd;
+pub use raw_key::EtcdKey;

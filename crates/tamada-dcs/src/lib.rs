@@ -10,6 +10,7 @@ pub mod kv;
 mod local_state;
 mod notify;
 pub mod port;
+mod raw_key;
 mod tls;
 
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use std::sync::Arc;
 use tamada_model::{DcsConfig, DcsScope};
 
 pub use port::{AuxiliaryKey, BoxFuture, Dcs, DcsError, Freshness, Renewal, WriteResult};
+pub use raw_key::RawKey;
 
 /// Opens a client for the configured DCS. It connects on first use, so this fails only for configuration errors such as
 /// an unreadable certificate.

@@ -65,7 +65,7 @@ pub fn as_not_sent(error: RequestError) -> RequestError {
     RequestError::Failed(error.into_error())
 }
 
-fn dcs_error(cause: Cause) -> DcsError {
+pub fn dcs_error(cause: Cause) -> DcsError {
     match cause {
         Cause::Unreachable(reason) => DcsError::Unreachable(reason),
         Cause::Refused(reason) => DcsError::Refused(reason),
