@@ -1,5 +1,5 @@
-//! Writes log lines to standard error, or to `patroni.log` in `log.dir` with size-based rotation. `patroni.log.1` is
-//! the newest rotated file.
+//! Writes log lines to standard error, to standard output, or to `patroni.log` in `log.dir` with size-based rotation.
+//! `patroni.log.1` is the newest rotated file.
 //!
 //! A line that cannot be written to the file goes to standard error, because the log matters most when the disk is
 //! full.
@@ -19,6 +19,7 @@ const FILE_NAME: &str = "patroni.log";
 /// The configured destination.
 pub enum Target {
     StandardError,
+    StandardOutput,
     File(FileTarget),
 }
 
@@ -56,6 +57,7 @@ impl Target {
 /// An open destination.
 pub enum Destination {
     StandardError,
+    StandardOutput,
     File(LogFile),
 }
 
@@ -63,6 +65,7 @@ impl Destination {
     pub fn open(target: Target) -> Result<Self, LogError> {
         match target {
             Target::StandardError => Ok(Self::StandardError),
+            Target::StandardOutput => Ok(Self::StandardOutput),
             Target::File(target) => match LogFile::open(&target) {
                 Ok((file, size)) => Ok(Self::File(LogFile { target, file, size })),
                 Err(source) => Err(LogError::File { path: target.path, source }),
@@ -74,6 +77,7 @@ impl Destination {
     pub fn write(&mut self, line: &str) {
         let written = match self {
             Self::StandardError => Err(()),
+            Self::StandardOutput => io::stdout().write_all(line.as_bytes()).map_err(drop),
             Self::File(file) => file.write(line).map_err(drop),
         };
         if written.is_err() {

@@ -1,9 +1,10 @@
-//! Formats a record as a plain or a JSON line.
+//! Formats a record as a plain, a JSON or a console line.
 
 use jiff::tz::TimeZone;
 use tamada_clock as clock;
 use tamada_model::{LogConfig, Wall};
 
+use super::console::Console;
 use super::json::Fields;
 use super::pattern::{Pattern, PatternError};
 use super::record::Record;
@@ -32,6 +33,7 @@ pub struct Layout {
 enum Form {
     Plain(Pattern),
     Json(Fields),
+    Console(Console),
 }
 
 impl Layout {
@@ -42,11 +44,17 @@ impl Layout {
         Ok(Self { form, time_format, started: process.started })
     }
 
+    pub fn console(is_verbose: bool, process: &ProcessInfo) -> Self {
+        let form = Form::Console(Console::new(process.zone.clone(), is_verbose));
+        Self { form, time_format: TimeFormat::new(process.zone.clone(), None), started: process.started }
+    }
+
     /// Appends the line and a newline.
     pub fn write(&self, record: &Record, line: &mut String) {
         match &self.form {
             Form::Plain(pattern) => pattern.fill(record, &self.time_format, self.started, line),
             Form::Json(fields) => fields.fill(record, &self.time_format, self.started, line),
+            Form::Console(console) => console.fill(record, line),
         }
         line.push('\n');
     }

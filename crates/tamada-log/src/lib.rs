@@ -1,4 +1,4 @@
-//! Logging in Patroni's formats, to standard error or to a rotated file.
+//! Logging in Patroni's formats, to standard error or to a rotated file; or in vip-manager's, to standard output.
 //!
 //! Logging never blocks the caller: records go into a bounded queue, and one thread formats and writes them. A full
 //! disk or a stalled reader blocks only that thread. Records that do not fit into the queue are counted, and the count
@@ -11,6 +11,7 @@
 //! `tracing` has no level CRITICAL. It is written as an error with a field: `tracing::error!(critical = true, "…")`.
 
 mod collector;
+mod console;
 mod destination;
 mod heartbeats;
 mod json;
@@ -80,6 +81,14 @@ pub fn install(config: &LogConfig) -> Result<Handle, LogError> {
     Ok(handle)
 }
 
+/// Like [`install`], for vip-manager's format on standard output.
+pub fn install_console(is_verbose: bool) -> Result<Handle, LogError> {
+    let process = ProcessInfo::read();
+    let (collector, handle) = start_with(&console::levels(is_verbose), Setup::console(is_verbose, &process), process)?;
+    tracing::subscriber::set_global_default(collector).map_err(|_| LogError::Installed)?;
+    Ok(handle)
+}
+
 /// Whether [`install`] would succeed. Creates no file.
 pub fn check(config: &LogConfig) -> Result<(), LogError> {
     Setup::new(config, &ProcessInfo::read())?;
@@ -88,8 +97,12 @@ pub fn check(config: &LogConfig) -> Result<(), LogError> {
 
 fn start(config: &LogConfig) -> Result<(Collector, Handle), LogError> {
     let process = ProcessInfo::read();
+    start_with(config, Setup::new(config, &process)?, process)
+}
+
+fn start_with(config: &LogConfig, setup: Setup, process: ProcessInfo) -> Result<(Collector, Handle), LogError> {
     let queue = Arc::new(Queue::new(config.max_queue_size));
-    let writer = Writer::open(Setup::new(config, &process)?, queue.clone())?;
+    let writer = Writer::open(setup, queue.clone())?;
     let thread = std::thread::Builder::new().name("log".into()).stack_size(WRITER_STACK);
     thread.spawn(move || writer.run()).map_err(LogError::Thread)?;
     let collector = Collector::new(config, queue.clone());
@@ -104,6 +117,13 @@ impl Handle {
         self.collector.set_levels(config);
         loggers::log_unknown(config);
         Ok(())
+    }
+
+    /// Like [`apply`](Self::apply), after [`install_console`].
+    pub fn apply_console(&self, is_verbose: bool) {
+        let config = console::levels(is_verbose);
+        self.queue.reconfigure(Setup::console(is_verbose, &self.process), config.max_queue_size);
+        self.collector.set_levels(&config);
     }
 
     /// Waits briefly until all queued records are written.

@@ -26,6 +26,11 @@ impl Setup {
     pub fn new(config: &LogConfig, process: &ProcessInfo) -> Result<Self, LogError> {
         Ok(Self { layout: Layout::new(config, process)?, rule: Rule::of(config), target: Target::of(config) })
     }
+
+    pub fn console(is_verbose: bool, process: &ProcessInfo) -> Self {
+        let layout = Layout::console(is_verbose, process);
+        Self { layout, rule: Rule::of(&LogConfig::default()), target: Target::StandardOutput }
+    }
 }
 
 pub struct Writer {
