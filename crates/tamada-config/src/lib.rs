@@ -39,12 +39,13 @@ pub use check::{
 pub use environment::Environment;
 pub use error::{LoadError, Location, ValidationError, format_errors};
 pub use generate::{Generated, RunningServer, generate};
-pub use keys::in_local as ignored_keys;
+pub use keys::{in_local as ignored_keys, nearest as nearest_key};
 pub use layers::{Layers, Origin, Setting};
 pub use local::{LocalConfig, Source, load};
 pub use private_file::{print_private, write_private};
 pub use probe::ListenPorts;
 pub use python::text as python_text;
+pub use redact::key as printable_key;
 pub use reference::reference_markdown;
 pub use restart_only::StartValues;
 pub use sample::{sample, write_sample};

@@ -11,6 +11,7 @@ pub const USAGE: &str = "\
 Usage: tamada run [CONFIG]        run the agent that manages PostgreSQL on this host
        tamada CONFIG              the same as `tamada run CONFIG`
        tamada voter [CONFIG]      run a voter of the embedded store, without PostgreSQL
+       tamada vip [FLAG …]        keep a virtual IP on the leader (also: vip-manager)
        tamada ctl COMMAND …       inspect and manage clusters (also: tamadactl)
        tamada --validate-config [-i] [-p] [CONFIG]
        tamada --generate-sample-config [FILE]

@@ -1,5 +1,5 @@
 //! The entry point. The name under which the binary is called selects the program: `tamada` and `patroni` (the agent,
-//! with subcommands), `tamadactl` and `patronictl`, or `patroni_raft_controller` (a voter).
+//! with subcommands), `tamadactl` and `patronictl`, `patroni_raft_controller` (a voter), or `vip-manager`.
 
 mod agent_handle;
 mod command_line;
@@ -45,6 +45,8 @@ fn main() -> ExitCode {
     match (name.as_str(), arguments.first().and_then(|argument| argument.to_str())) {
         ("tamadactl" | "patronictl", _) => tamada_ctl::main(arguments, &name),
         ("patroni_raft_controller", _) => start(Program::Voter, arguments, &name),
+        ("vip-manager", _) => tamada_vip_manager::main(&arguments, &name, init::SYSTEMD),
+        (_, Some("vip")) => tamada_vip_manager::main(&rest(), &format!("{name} vip"), init::SYSTEMD),
         (_, Some("ctl")) => tamada_ctl::main(rest(), &format!("{name} ctl")),
         (_, Some("run")) => start(Program::Agent, rest(), &name),
         (_, Some("voter")) => start(Program::Voter, rest(), &name),

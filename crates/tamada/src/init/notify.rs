@@ -9,6 +9,10 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 use tamada_clock as clock;
+use tamada_vip_manager::ServiceManager;
+
+pub const SYSTEMD: ServiceManager =
+    ServiceManager { ready: notify_ready, reloading: notify_reloading, stopping: notify_stopping, alive: notify_alive };
 
 pub fn notify_ready() {
     notify("READY=1");
@@ -21,6 +25,13 @@ pub fn notify_reloading() {
 
 pub fn notify_stopping() {
     notify("STOPPING=1");
+}
+
+/// systemd sets the variable if the unit has `WatchdogSec`.
+fn notify_alive() {
+    if std::env::var_os("WATCHDOG_USEC").is_some() {
+        notify("WATCHDOG=1");
+    }
 }
 
 fn reloading(monotonic_micros: i64) -> String {

@@ -51,6 +51,7 @@ mod synchronous;
 mod testbed;
 mod tls_warnings;
 mod upgrade;
+mod vip_manager;
 mod voters;
 mod watchdog;
 mod why;

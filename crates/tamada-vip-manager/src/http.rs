@@ -1,0 +1,30 @@
+//! Builds HTTP requests and their TLS options.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use hyper::header::{AUTHORIZATION, HeaderValue};
+use hyper::{HeaderMap, Method};
+use tamada_model::TlsFiles;
+use tamada_net::http::Request;
+use tamada_net::tls::{ClientOptions, Identity, Roots};
+
+use crate::settings::Url;
+
+/// A GET request, with basic authentication if the URL has credentials.
+pub fn get(url: &Url) -> Request {
+    let mut headers = HeaderMap::new();
+    let basic = url.credentials.as_ref().map(|secret| format!("Basic {}", STANDARD.encode(secret.expose())));
+    if let Some(Ok(mut value)) = basic.map(HeaderValue::try_from) {
+        value.set_sensitive(true);
+        headers.insert(AUTHORIZATION, value);
+    }
+    Request { method: Method::GET, url: url.to_string(), headers, body: Default::default() }
+}
+
+pub fn tls_options(files: &TlsFiles) -> ClientOptions {
+    ClientOptions {
+        roots: files.ca.clone().map_or(Roots::System, Roots::File),
+        identity: files.cert.clone().map(|cert| Identity { cert, key: files.key.clone(), password: None }),
+        ..ClientOptions::default()
+    }
+}

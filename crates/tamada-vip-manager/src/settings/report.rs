@@ -1,0 +1,40 @@
+//! Collects what is wrong with the settings, so that one start shows all of it.
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Report {
+    /// Defaults that were chosen. They are printed before the settings.
+    pub notes: Vec<String>,
+    pub warnings: Vec<String>,
+    /// Mandatory settings that are absent. vip-manager prints these to standard output.
+    pub missing: Vec<String>,
+    pub errors: Vec<String>,
+}
+
+impl Report {
+    pub fn note(&mut self, text: String) {
+        push_once(&mut self.notes, text);
+    }
+
+    pub fn warn(&mut self, text: String) {
+        push_once(&mut self.warnings, text);
+    }
+
+    pub fn miss(&mut self, text: String) {
+        push_once(&mut self.missing, text);
+    }
+
+    pub fn fail(&mut self, text: String) {
+        push_once(&mut self.errors, text);
+    }
+
+    pub fn is_fatal(&self) -> bool {
+        !self.missing.is_empty() || !self.errors.is_empty()
+    }
+}
+
+/// The entries of `vips` inherit the top-level settings, and with them their faults.
+fn push_once(list: &mut Vec<String>, text: String) {
+    if !list.contains(&text) {
+        list.push(text);
+    }
+}

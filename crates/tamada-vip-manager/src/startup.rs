@@ -1,0 +1,46 @@
+//! Loads the settings, and checks what they need on this host: certificates, credentials and capabilities.
+
+use tamada_vip::{Capability, VipError};
+
+use crate::manager::hetzner;
+use crate::settings::{self, Flags, Host, ManagerSettings, Report, Settings};
+use crate::trigger::check_tls_files;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    Run,
+    /// `--check`, which any user may run.
+    Check,
+}
+
+/// Reads files, and so may block. Without settings, the report says why.
+pub fn load(flags: &Flags, purpose: Purpose) -> (Option<Settings>, Report) {
+    let (settings, mut report) = settings::load(flags, &Host::read());
+    for vip in settings.iter().flat_map(|settings| &settings.vips) {
+        match check_tls_files(vip) {
+            Ok(warning) => warning.into_iter().for_each(|warning| report.warn(warning)),
+            Err(error) => report.fail(format!("{error}; check etcd-ca-file, etcd-cert-file and etcd-key-file")),
+        }
+        match &vip.manager {
+            ManagerSettings::Basic(_) if purpose == Purpose::Run => check_capabilities(&mut report),
+            ManagerSettings::Basic(_) => {}
+            ManagerSettings::Hetzner(settings) => {
+                let path = &settings.credentials_file;
+                if let Err(error) = hetzner::credentials(path, std::fs::read_to_string(path)) {
+                    report.fail(error.to_string());
+                }
+            }
+        }
+    }
+    (settings.filter(|_| !report.is_fatal()), report)
+}
+
+fn check_capabilities(report: &mut Report) {
+    for capability in Capability::missing() {
+        let error = VipError::MissingCapability(capability);
+        match capability {
+            Capability::NetAdmin => report.fail(format!("addresses cannot be changed: {error}")),
+            Capability::NetRaw => report.warn(format!("addresses cannot be announced: {error}")),
+        }
+    }
+}
