@@ -36,6 +36,7 @@ pub use check::{
     CheckedConfig, CtlSettings, DcsUrlError, PgBouncerConfig, VoterSettings, check, check_for_ctl, check_for_voter,
     check_running, dcs_from_url,
 };
+pub use check::{RouterConfig, RouterSettings, check_for_router};
 pub use environment::Environment;
 pub use error::{LoadError, Location, ValidationError, format_errors};
 pub use generate::{Generated, RunningServer, generate};

@@ -15,6 +15,7 @@ mod postgres;
 mod raft;
 mod required;
 mod restapi;
+mod router;
 mod settings;
 mod slots;
 mod voter;
@@ -35,6 +36,7 @@ use crate::{dynamic, effective, keys, rows, timing};
 pub use ctl::{CtlSettings, DcsUrlError, check_for_ctl, dcs_from_url};
 pub use pgbouncer::PgBouncerConfig;
 pub use required::RESERVED_NAME;
+pub use router::{RouterConfig, RouterSettings, check_for_router};
 pub use settings::settings;
 pub use slots::permanent as permanent_slots;
 pub use voter::{VoterSettings, check_for_voter};
@@ -52,6 +54,7 @@ pub struct CheckedConfig {
     pub dcs_scope: DcsScope,
     pub watchdog: WatchdogConfig,
     pub pgbouncer: Option<PgBouncerConfig>,
+    pub router: Option<RouterConfig>,
     /// Values that were adjusted or ignored, as lines for the log.
     pub warnings: Vec<String>,
     /// The first dynamic configuration of a new cluster: `bootstrap.dcs` as written.
@@ -97,6 +100,7 @@ fn check_with(
     warnings.extend(keys::local_overrides(local, &dynamic_in_force));
     errors.extend(required::missing_or_conflicting(local, &effective));
     errors.extend(restapi::problems(local, &effective));
+    errors.extend(router::problems(local, &effective));
     errors.extend(authentication::errors(local, &effective));
     errors.extend(pgbouncer::errors(local, &effective));
     if !errors.is_empty() {
@@ -121,6 +125,7 @@ fn check_with(
         dcs,
         dcs_scope: dcs::scope(&effective, &settings),
         ctl: ctl::ctl(&effective),
+        router: router::router(&effective),
         log: log::log(&effective, &mut warnings),
         watchdog: watchdog::watchdog(&effective),
         pgbouncer: pgbouncer::pgbouncer(&effective, &mut warnings),

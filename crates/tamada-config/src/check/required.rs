@@ -67,7 +67,7 @@ pub fn missing_or_conflicting(local: &LocalConfig, effective: &Document) -> Vec<
     errors
 }
 
-fn empty(local: &LocalConfig) -> ValidationError {
+pub fn empty(local: &LocalConfig) -> ValidationError {
     let problem = match local.missing() {
         Some(file) => format!("configuration file {} not found", file.display()),
         None => "Config is empty.".to_owned(),

@@ -41,5 +41,9 @@ pub fn check_for_voter(local: &LocalConfig) -> Result<VoterSettings, Vec<Validat
     let mut warnings = local.warnings().to_vec();
     warnings.extend(crate::keys::in_sections(local, &["raft", "log"]));
     warnings.extend(raft::warnings(&raft, document));
+    if document.get("router").is_some_and(Value::is_object) {
+        let problem = "is ignored by a voter: to route clients on this host, also run `tamada router` with this file";
+        warnings.push(to_error(("router", problem.to_owned())).to_string());
+    }
     Ok(VoterSettings { log: log::log(document, &mut warnings), raft, voter, warnings })
 }

@@ -9,6 +9,7 @@ mod dynamic;
 mod local;
 mod pgbouncer;
 mod postgresql;
+mod router;
 
 use std::fmt;
 
@@ -319,7 +320,7 @@ pub fn all() -> impl Iterator<Item = &'static Row> {
     [local::ROOT, local::LOG, local::CTL, local::RESTAPI, local::BOOTSTRAP, dcs::ROWS, local::CITUS]
         .into_iter()
         .chain([postgresql::ADDRESSES, postgresql::AUTHENTICATION, postgresql::ROWS])
-        .chain([local::BACKUP, pgbouncer::ROWS, local::GUARD, local::WATCHDOG, local::TAGS, dynamic::ROWS])
+        .chain([local::BACKUP, router::ROWS, pgbouncer::ROWS, local::GUARD, local::WATCHDOG, local::TAGS, dynamic::ROWS])
         .flatten()
 }
 

@@ -71,6 +71,7 @@ fn fixture(path: &str) -> (Document, Document) {
         "etcd3.host" => "{etcd3: {hosts: null}}".to_owned(),
         "etcd3.port" => "{etcd3: {hosts: h}}".to_owned(),
         "etcd3.srv_suffix" => "{etcd3: {srv: d}}".to_owned(),
+        _ if path.starts_with("router.") => "{router: {read_write: 'h:8'}}".to_owned(),
         _ if path.starts_with("backup.") => "{backup: {pgbackrest: {stanza: s}}}".to_owned(),
         _ if path.starts_with("pgbouncer.") => "{pgbouncer: {consoles: [host=h]}}".to_owned(),
         _ if path.starts_with("raft") => "{etcd3: null, raft: {self_addr: 'h:9', data_dir: /r, cert: c}}".to_owned(),

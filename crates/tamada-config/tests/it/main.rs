@@ -18,6 +18,7 @@ mod raft;
 mod redaction;
 mod rest_security;
 mod restart_only;
+mod router;
 mod sections;
 mod settings;
 mod validator;

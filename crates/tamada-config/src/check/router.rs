@@ -1,0 +1,139 @@
+//! The `router` section, and the settings of `tamada router`. That program ignores the sections it does not need, so a
+//! member's complete file works too.
+
+use std::time::Duration;
+
+use tamada_model::{CtlConfig, DcsConfig, DcsScope, Document, LogConfig, WalBytes, units};
+
+use crate::address::hosts_and_port;
+use crate::error::ValidationError;
+use crate::local::LocalConfig;
+use crate::path::{at, flag, integer, text};
+
+use super::ctl::check_for_ctl;
+use super::{log, required};
+
+const LISTENERS: [&str; 3] = ["router.read_write", "router.read_only", "router.http_listen"];
+/// The other addresses that a member listens on, with their default ports.
+const MEMBER_LISTENERS: [(&str, Option<u16>); 5] = [
+    ("postgresql.listen", Some(5432)),
+    ("restapi.listen", None),
+    ("raft.self_addr", None),
+    ("raft.bind_addr", None),
+    ("raft.etcd_addr", None),
+];
+/// Longer times count as this, so that no deadline overflows.
+const MAX_SECONDS: f64 = 86_400.0;
+
+/// The `router` section. An address is `host:port` as written.
+#[derive(Clone, PartialEq, Debug)]
+pub struct RouterConfig {
+    pub read_write: Option<String>,
+    pub read_only: Option<String>,
+    pub http_listen: Option<String>,
+    pub max_lag: WalBytes,
+    pub fallback_to_primary: bool,
+    pub hold_timeout: Duration,
+    pub max_held: usize,
+    pub max_connections: usize,
+    pub connect_timeout: Duration,
+    pub check_interval: Duration,
+    pub check_timeout: Duration,
+    pub threads: usize,
+}
+
+/// The part of the configuration that `tamada router` uses.
+#[derive(Clone, PartialEq, Debug)]
+pub struct RouterSettings {
+    pub scope: String,
+    pub dcs: DcsConfig,
+    pub dcs_scope: DcsScope,
+    pub ctl: CtlConfig,
+    pub router: RouterConfig,
+    pub log: LogConfig,
+    /// Values that were adjusted or ignored, as lines for the log.
+    pub warnings: Vec<String>,
+}
+
+pub fn check_for_router(local: &LocalConfig) -> Result<RouterSettings, Vec<ValidationError>> {
+    let document = local.document();
+    if document.is_empty() {
+        return Err(vec![required::empty(local)]);
+    }
+    let is_used = |path: &str| ["router", "log"].contains(&path.split('.').next().unwrap_or_default());
+    let mut errors = required::invalid_values(local, document, is_used);
+    errors.extend(problems(local, document));
+    let needed = [
+        ("scope", "set the name of the cluster"),
+        ("router", "set the addresses to listen on, for example `router: {read_write: '127.0.0.1:5000'}`"),
+    ];
+    for (path, what) in needed.into_iter().filter(|(path, _)| at(document, path).is_none_or(|value| value == "")) {
+        errors.push(required::error_at(local, path, format!("is missing: {what}")));
+    }
+    let access = check_for_ctl(local, None).map_err(|more| errors.extend(more)).ok();
+    let scope = text(document, "scope");
+    let Some(((access, scope), router)) = access.zip(scope).zip(router(document)).filter(|_| errors.is_empty()) else {
+        return Err(errors);
+    };
+    let mut warnings = local.warnings().to_vec();
+    warnings.extend(crate::keys::in_sections(local, &["router", "log", "ctl", "etcd3", "raft"]));
+    let (dcs_scope, log) = (access.dcs_scope(&scope), log::log(document, &mut warnings));
+    Ok(RouterSettings { scope, dcs: access.dcs, dcs_scope, ctl: access.ctl, router, log, warnings })
+}
+
+/// `None` without the section.
+pub fn router(document: &Document) -> Option<RouterConfig> {
+    at(document, "router")?;
+    let seconds = |path: &str, default: f64| {
+        let seconds = text(document, path).and_then(|text| units::real(&text, None)).filter(|value| !value.is_nan());
+        Duration::from_secs_f64(seconds.unwrap_or(default).clamp(0.0, MAX_SECONDS))
+    };
+    let count = |path: &str, default: i64, min: i64, max: u32| {
+        integer(document, path, None).unwrap_or(default).clamp(min, max.into()) as usize
+    };
+    let max_lag = integer(document, "router.max_lag", Some("B")).unwrap_or(16 << 20);
+    Some(RouterConfig {
+        read_write: text(document, "router.read_write"),
+        read_only: text(document, "router.read_only"),
+        http_listen: text(document, "router.http_listen"),
+        max_lag: WalBytes::new(max_lag.try_into().unwrap_or(0)),
+        fallback_to_primary: flag(document, "router.fallback_to_primary"),
+        hold_timeout: seconds("router.hold_timeout", 10.0),
+        max_held: count("router.max_held", 1000, 0, 1 << 24),
+        max_connections: count("router.max_connections", 20_000, 1, 1 << 24),
+        connect_timeout: seconds("router.connect_timeout", 2.0),
+        check_interval: seconds("router.check_interval", 1.0),
+        check_timeout: seconds("router.check_timeout", 1.5),
+        threads: count("router.threads", 1, 1, 64),
+    })
+}
+
+/// The errors that span several values. A router that took PostgreSQL's port would keep PostgreSQL from starting.
+pub fn problems(local: &LocalConfig, document: &Document) -> Vec<ValidationError> {
+    let error = |path: &str, problem: String| required::error_at(local, path, problem);
+    let mut errors = Vec::new();
+    let is_section = at(document, "router").is_some_and(|section| section.is_object());
+    if is_section && at(document, "router.read_write").or(at(document, "router.read_only")).is_none() {
+        errors.push(error("router", "has no address: set read_write, read_only or both".to_owned()));
+    }
+    let address =
+        |(path, port): (&'static str, Option<u16>)| Some((path, hosts_and_port(&text(document, path)?, port)?));
+    let mut taken: Vec<_> = MEMBER_LISTENERS.into_iter().filter_map(address).collect();
+    for (path, (host, port)) in LISTENERS.into_iter().filter_map(|path| address((path, None))) {
+        let clash = taken.iter().find(|(_, (hosts, other))| *other == port && overlap(&host, hosts));
+        if port == 0 || host.contains(',') {
+            errors.push(error(path, "needs one host and a port other than 0, for example 0.0.0.0:5000".to_owned()));
+        } else if let Some((other, _)) = clash {
+            errors.push(error(path, format!("uses port {port}, as {other} does: choose another port")));
+        }
+        taken.push((path, (host, port)));
+    }
+    errors
+}
+
+fn overlap(host: &str, hosts: &str) -> bool {
+    let is_wildcard = |host: &str| ["", "*", "0.0.0.0", "::"].contains(&host);
+    let canonical = |host: &str| host.to_lowercase().replace("localhost", "127.0.0.1");
+    let is_same = |other: &str| is_wildcard(other) || canonical(other) == canonical(host);
+    is_wildcard(host) || hosts.split(',').map(str::trim).any(is_same)
+}
