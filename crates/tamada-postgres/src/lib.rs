@@ -49,6 +49,7 @@ pub use callbacks::Callback;
 pub use client::{ResultColumn, ResultSet, Session};
 pub use conninfo::{ConnInfo, ConnInfoError};
 pub use error::{PgError, SetupError};
+pub use inspect::hba_rules::HbaRule;
 pub use inspect::upkeep::{SlotUsage, Upkeep};
 pub use job::{CancelToken, Cancellation, JobHandle, JobProgress};
 pub use probe::ProbeOptions;

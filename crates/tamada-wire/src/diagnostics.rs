@@ -27,6 +27,8 @@ records! {
         unapplied: Vec<String>,
         server: Result<Server, String>,
         host: Result<Host, String>,
+        /// `None` from an older agent.
+        routing: Option<Routing>,
         /// Only for callers that may write.
         restricted: Option<Restricted>,
     }
@@ -99,6 +101,38 @@ records! {
         oldest_at: Option<Wall>,
     }
 
+    /// The state of the router, the virtual IP and the pausing of PgBouncer.
+    struct Routing {
+        problems: Vec<Problem>,
+        has_router: bool,
+        router_sources: Vec<RouterSource>,
+    }
+
+    /// Something that the member is configured to do, and fails to do.
+    struct Problem {
+        /// A code of `tamadactl doctor`.
+        code: String,
+        message: String,
+        hint: String,
+    }
+
+    /// The address from which this member's router connects to the PostgreSQL of `member`.
+    struct RouterSource {
+        member: String,
+        address: String,
+    }
+
+    /// A TCP rule of `pg_hba.conf`. Lists are separated by commas.
+    struct HbaRule {
+        line: u64,
+        kind: String,
+        databases: String,
+        users: String,
+        address: String,
+        netmask: Option<String>,
+        method: String,
+    }
+
     /// Facts that would help an attacker.
     struct Restricted {
         /// Write requests need no password, certificate or listed address.
@@ -107,6 +141,8 @@ records! {
         raft_weakness: Option<String>,
         /// The warnings about keys that have no effect.
         ignored_settings: Vec<String>,
+        /// In the order in which they apply. `None` from an older agent.
+        hba_rules: Option<Result<Vec<HbaRule>, String>>,
     }
 
     /// The configuration that a member's agent runs with.

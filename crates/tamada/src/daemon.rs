@@ -26,7 +26,7 @@ use crate::agent_handle::ChannelHandle;
 use crate::configuration::Configuration;
 use crate::dcs::{EmbeddedNode, OpenDcs};
 use crate::dcs_wait::DcsWait;
-use crate::diagnostics::Collector;
+use crate::diagnostics::{Collector, ProblemSource};
 use crate::drive::Driver;
 use crate::execute::Executor;
 use crate::runtime::{self, FatalError};
@@ -178,7 +178,9 @@ fn assemble(
     };
     let (probes, probe_inbox) = mpsc::channel(CHANNEL_CAPACITY);
     tokio::spawn(gather::probe_on_demand(executor.postgres.clone(), probe_inbox, executor.reports.clone()));
-    let diagnostics = Arc::new(Collector::new(executor.postgres.clone(), client.clone(), configuration.layers()));
+    let problems: Vec<ProblemSource> = vec![];
+    let diagnostics =
+        Arc::new(Collector::new(executor.postgres.clone(), client.clone(), configuration.layers(), problems));
     let metrics: Vec<metrics::Source> = vec![pgbouncer::metrics(pgbouncers)];
     let (postgres, metrics) = (executor.postgres.clone(), metrics.into());
     let handle = ChannelHandle { reports: latest, requests, probes, diagnostics, client, postgres, metrics };

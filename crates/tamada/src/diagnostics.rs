@@ -5,6 +5,7 @@
 
 mod exposure;
 mod host;
+mod routing;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +23,8 @@ use tokio::net::TcpStream;
 use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
 
+pub use routing::ProblemSource;
+
 /// For each other member, and for PostgreSQL. With the timeout of the host's files, a response takes at most 4 s.
 const TIMEOUT: Duration = Duration::from_secs(2);
 const TIMED_OUT: &str = "no response within 2 s";
@@ -33,36 +36,53 @@ pub struct Collector {
     client: Client,
     layers: watch::Receiver<Arc<Layers>>,
     host: host::Inspector,
+    problems: Vec<ProblemSource>,
     /// The last collection, and when it ended.
     last: Mutex<Option<(Mono, Diagnostics)>>,
 }
 
 impl Collector {
-    pub fn new(postgres: Postgres, client: Client, layers: watch::Receiver<Arc<Layers>>) -> Self {
-        Self { postgres, client, layers, host: host::Inspector::default(), last: Mutex::default() }
+    pub fn new(
+        postgres: Postgres,
+        client: Client,
+        layers: watch::Receiver<Arc<Layers>>,
+        problems: Vec<ProblemSource>,
+    ) -> Self {
+        Self { postgres, client, layers, host: host::Inspector::default(), problems, last: Mutex::default() }
     }
 
     pub async fn answer(&self, inquiry: Inquiry, report: &Report) -> serde_json::Value {
         let layers = self.layers.borrow().clone();
         let received = clock::now();
-        let restricted = match inquiry {
+        let may_write = match inquiry {
             Inquiry::Settings => return settings(&layers, report).to_json(),
-            Inquiry::Diagnostics => None,
-            Inquiry::FullDiagnostics => Some(exposure::restricted(&layers, report)),
+            Inquiry::Diagnostics => false,
+            Inquiry::FullDiagnostics => true,
         };
-        let mut last = self.last.lock().await;
-        let mut collected = match last.as_ref().filter(|(ended, _)| *ended + REUSE > received.mono) {
-            Some((_, collected)) => collected.clone(),
-            None => {
-                let collected = self.collect(&layers, report).await;
-                *last = Some((clock::now().mono, collected.clone()));
-                collected
+        let restricted = async {
+            match may_write {
+                true => Some(exposure::restricted(&layers, report, routing::hba_rules(&self.postgres).await)),
+                false => None,
             }
         };
+        let (restricted, mut collected) =
+            tokio::join!(restricted, self.collect_or_reuse(&layers, report, received.mono));
         if let (Inquiry::Diagnostics, Ok(host)) = (inquiry, &mut collected.host) {
             exposure::hide_paths(host);
         }
         Diagnostics { received_at: received.wall, sent_at: clock::now().wall, restricted, ..collected }.to_json()
+    }
+
+    async fn collect_or_reuse(&self, layers: &Arc<Layers>, report: &Report, received: Mono) -> Diagnostics {
+        let mut last = self.last.lock().await;
+        match last.as_ref().filter(|(ended, _)| *ended + REUSE > received) {
+            Some((_, collected)) => collected.clone(),
+            None => {
+                let collected = self.collect(layers, report).await;
+                *last = Some((clock::now().mono, collected.clone()));
+                collected
+            }
+        }
     }
 
     async fn collect(&self, layers: &Arc<Layers>, report: &Report) -> Diagnostics {
@@ -77,7 +97,8 @@ impl Collector {
             let tls_files = upkeep.as_ref().map(|upkeep| upkeep.tls_files.clone()).unwrap_or_default();
             (upkeep.map(server), self.host.inspect(layers.clone(), tls_files).await)
         };
-        let (peers, (server, host)) = tokio::join!(join_all(peers), local);
+        let routing = routing::collect(&self.problems, layers.checked.router.is_some(), report);
+        let (peers, (server, host), routing) = tokio::join!(join_all(peers), local, routing);
         let unapplied = report.postgres.iter().flat_map(|facts| &facts.pending_configuration);
         Diagnostics {
             member: report.name.to_string(),
@@ -93,6 +114,7 @@ impl Collector {
             unapplied: unapplied.map(|(name, reason)| format!("{name}: {reason}")).collect(),
             server,
             host,
+            routing: Some(routing),
             restricted: None,
         }
     }

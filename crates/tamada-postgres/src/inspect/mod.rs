@@ -3,6 +3,7 @@
 pub(crate) mod catch_up;
 pub(crate) mod control;
 pub(crate) mod data_dir;
+pub(crate) mod hba_rules;
 pub(crate) mod history;
 pub(crate) mod local_wal;
 pub(crate) mod monitor;

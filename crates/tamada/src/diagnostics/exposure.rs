@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 
 use tamada_config::Layers;
 use tamada_model::{DcsConfig, Document, RaftConfig, Report, RestApiConfig, VerifyClient};
-use tamada_wire::diagnostics::{Host, Restricted};
+use tamada_wire::diagnostics::{HbaRule, Host, Restricted};
 
 /// Without TLS, a recorded handshake lets an attacker test passwords offline.
 const MIN_PASSWORD_LENGTH: usize = 16;
 const MIN_DISTINCT_CHARACTERS: usize = 6;
 const PASSWORDS_IN_THE_MANUAL: [&str; 2] = ["replace this secret", "a-long-random-string"];
 
-pub fn restricted(layers: &Layers, report: &Report) -> Restricted {
+pub fn restricted(layers: &Layers, report: &Report, hba_rules: Result<Vec<HbaRule>, String>) -> Restricted {
     Restricted {
         rest_is_open: is_open(&layers.checked.restapi),
         raft_weakness: match &layers.checked.dcs {
@@ -19,6 +19,7 @@ pub fn restricted(layers: &Layers, report: &Report) -> Restricted {
             DcsConfig::Etcd3(_) => None,
         },
         ignored_settings: layers.ignored(stored_config(report)),
+        hba_rules: Some(hba_rules),
     }
 }
 

@@ -6,6 +6,7 @@ mod dcs;
 mod failover;
 mod hosts;
 mod members;
+mod routing;
 #[cfg(test)]
 mod tests;
 
@@ -48,6 +49,7 @@ const CLUSTER_CHECKS: &[(&str, Check)] = &[
     ("disks", hosts::disks),
     ("certificates", hosts::certificates),
     ("access", configuration::access),
+    ("routing", routing::routing),
 ];
 
 pub fn run(observed: &Observed, limits: Limits) -> Vec<Outcome> {

@@ -100,6 +100,8 @@ codes! {
     CertificateUnreadable = "certificate-unreadable",
     RestApiOpen = "rest-api-open",
     RaftPasswordWeak = "raft-password-weak",
+    RouterTrusted = "router-trusted",
+    RouterFailed = "router-failed",
     NotChecked = "not-checked",
 }
 

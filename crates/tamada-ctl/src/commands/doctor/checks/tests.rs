@@ -48,7 +48,13 @@ fn member(name: &str) -> MemberFacts {
             methods_without_program: Vec::new(),
             archive_backlog: Ok(ArchiveBacklog { files: 0, oldest_at: None }),
         }),
-        restricted: Some(Restricted { rest_is_open: false, raft_weakness: None, ignored_settings: Vec::new() }),
+        routing: None,
+        restricted: Some(Restricted {
+            rest_is_open: false,
+            raft_weakness: None,
+            ignored_settings: Vec::new(),
+            hba_rules: None,
+        }),
     };
     let body = json!({"replication_state": "streaming"});
     let status = PeerStatus { in_recovery: name != "a", position: Lsn::new(POSITION), body, ..PeerStatus::default() };
