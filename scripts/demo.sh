@@ -22,6 +22,7 @@ members=(a b c)
 declare -A pg_port=([a]=5442 [b]=5443 [c]=5444)
 declare -A rest_port=([a]=8008 [b]=8009 [c]=8010)
 declare -A raft_port=([a]=12222 [b]=12223 [c]=12224)
+router_ports=(5440 5441) # read-write, read-only
 etcd_port=12379
 etcd_peer_port=12380
 
@@ -94,6 +95,8 @@ signal() { # SIGNAL PIDS: some may be gone by now
 # Agents first: each stops its PostgreSQL and gives up its keys. Then PostgreSQL left behind by an agent that was
 # killed. etcd last, because the agents say goodbye to it.
 stop_everything() {
+  signal TERM "$(running router)"
+  silent_within 10 running router || signal KILL "$(running router)"
   signal TERM "$(all_members running)"
   if ! silent_within 40 all_members running; then
     say "Some agents did not stop; killing them."
@@ -110,7 +113,7 @@ stop_everything() {
 
 remove_data() { # leaves the logs
   local name
-  for name in "${members[@]}" etcd; do rm -rf "${dir:?}/$name"; done
+  for name in "${members[@]}" etcd router; do rm -rf "${dir:?}/$name"; done
   rm -f "$dir"/*.yml "$dir/pgpass" "$dir/processes" "$dir/demo.pid" "$dir/tamada" "$dir/tamadactl" "$dir/demo"
 }
 
@@ -165,12 +168,12 @@ find_running_demo() {
 
 check_ports() {
   local port busy=''
-  for port in "${pg_port[@]}" "${rest_port[@]}" $(store_ports); do
+  for port in "${pg_port[@]}" "${rest_port[@]}" "${router_ports[@]}" $(store_ports); do
     if (exec 3<>"/dev/tcp/127.0.0.1/$port") 2>/dev/null; then busy+=" $port"; fi
   done
   if [ -n "$busy" ]; then
     fail "Another program listens on port(s)$busy of 127.0.0.1, which the demo needs. \`ss -ltnp\` shows which one;
-stop it and try again. (PostgreSQL: ${pg_port[*]}; REST: ${rest_port[*]}; DCS: $(store_ports).)"
+stop it and try again. (PostgreSQL: ${pg_port[*]}; REST: ${rest_port[*]}; router: ${router_ports[*]}; DCS: $(store_ports).)"
   fi
 }
 
@@ -205,7 +208,7 @@ prepare_directory() {
   chmod 755 "$dir/tamadactl"
   password=$(od -An -N12 -tx1 /dev/urandom | tr -d ' \n')
   ( umask 077; say "127.0.0.1:*:*:postgres:$password" >"$dir/pgpass" )
-  local name names=("${members[@]}")
+  local name names=("${members[@]}" router)
   if [ "$store" = etcd3 ]; then names+=(etcd); fi
   for name in "${names[@]}"; do
     install -d -m 700 -o "$owner" -g "$(id -gn "$owner")" "$dir/$name"
@@ -214,6 +217,21 @@ prepare_directory() {
     ( umask 077; configuration "$name" >"$dir/$name.yml" )
     chown "$owner" "$dir/$name.yml"
   done
+  ( umask 077; router_configuration >"$dir/router.yml" )
+  chown "$owner" "$dir/router.yml"
+}
+
+# The router runs alone, because the demo kills members. It holds a new connection for longer than a failover takes.
+router_configuration() {
+  cat <<YAML
+scope: demo
+$(store_section router | grep -v -e self_addr: -e data_dir:)
+router:
+  read_write: 127.0.0.1:${router_ports[0]}
+  read_only: 127.0.0.1:${router_ports[1]}
+  fallback_to_primary: true
+  hold_timeout: 30
+YAML
 }
 
 # The time-outs are shorter than the defaults (30, 10, 10), so that losing a host is not a test of patience.
@@ -261,12 +279,12 @@ store_section() { # NAME
   case $store in
     raft)
       for name in "${members[@]}"; do
-        if [ "$name" != "$1" ]; then partners+=("127.0.0.1:${raft_port[$name]}"); fi
+        if [ "$name" != "$1" ]; then partners+=("'127.0.0.1:${raft_port[$name]}'"); fi
       done
       cat <<YAML
 raft:
-  self_addr: 127.0.0.1:${raft_port[$1]}
-  partner_addrs: ["${partners[0]}", "${partners[1]}"]
+  self_addr: 127.0.0.1:${raft_port[$1]:-}
+  partner_addrs: [$(IFS=,; say "${partners[*]}")]
   data_dir: $dir/$1/store
   password: "$password"
 YAML
@@ -361,6 +379,10 @@ introduce() {
   cat <<TEXT
 
 Three members are running as user $owner, with all files in $dir. Press Ctrl-C here to stop them.
+This connection string leads to the primary through the router, whatever you try below (port ${router_ports[1]}: to a replica):
+
+  psql 'host=127.0.0.1 port=${router_ports[0]} user=postgres dbname=postgres passfile=$dir/pgpass'
+
 Changes of role and state are printed below. Things to try in another terminal:
 
   cd $dir
@@ -369,7 +391,6 @@ Changes of role and state are printed below. Things to try in another terminal:
 $(introduce_store)
   ./tamadactl switchover --force    make another member the primary, without data loss
   curl -i http://127.0.0.1:${rest_port[$primary]}/primary      200 on the primary, 503 elsewhere: for load balancers
-  psql 'host=127.0.0.1,127.0.0.1,127.0.0.1 port=${pg_port[a]},${pg_port[b]},${pg_port[c]} user=postgres dbname=postgres passfile=$dir/pgpass target_session_attrs=read-write'
 
   ./demo kill-postgres              kill the primary's PostgreSQL. By hand, for $primary:
     kill -9 \$(head -n 1 $dir/$primary/data/postmaster.pid)
@@ -408,7 +429,9 @@ demo() {
   if [ "$store" = etcd3 ]; then start_etcd; fi
   local name
   for name in "${members[@]}"; do start_member "$name"; done
+  spawn router "$dir/tamada" router "$dir/router.yml"
   wait_for_members
+  if [ -z "$(running router)" ]; then give_up router "The router exited"; fi
   printf '\n'
   "$dir/tamadactl" list
   introduce
