@@ -1,4 +1,4 @@
-//! Parses the command lines of the agent and the voter. Options may come in any order, as in Patroni.
+//! Parses the command lines of the agent, the voter and the router. Options may come in any order, as in Patroni.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -12,6 +12,7 @@ Usage: tamada run [CONFIG]        run the agent that manages PostgreSQL on this 
        tamada CONFIG              the same as `tamada run CONFIG`
        tamada voter [CONFIG]      run a voter of the embedded store, without PostgreSQL
        tamada vip [FLAG …]        keep a virtual IP on the leader (also: vip-manager)
+       tamada router [CONFIG]     route clients to the primary and the replicas, without PostgreSQL
        tamada ctl COMMAND …       inspect and manage clusters (also: tamadactl)
        tamada --validate-config [-i] [-p] [CONFIG]
        tamada --generate-sample-config [FILE]
@@ -32,6 +33,7 @@ const MODE: &str = "mode";
 pub enum Program {
     Agent,
     Voter,
+    Router,
 }
 
 #[derive(PartialEq, Eq, Debug)]
@@ -71,7 +73,10 @@ pub fn parse(program: Program, arguments: Vec<OsString>) -> Result<Action, Usage
     if file.as_ref().is_some_and(|file| file.as_os_str() == "-") {
         return Err(UsageError::UnknownOption("-".to_owned()));
     }
-    if program == Program::Voter {
+    if program == Program::Router && matches.get_flag(VALIDATE) {
+        return Ok(Action::Validate { config: file, ports: ListenPorts::MayBeTaken, print: false });
+    }
+    if program != Program::Agent {
         return Ok(Action::Run { config: file });
     }
     let dsn = matches.get_one::<String>(DSN).cloned();
@@ -129,6 +134,7 @@ fn grammar(program: Program) -> Command {
         .arg(Arg::new(FILE).value_parser(value_parser!(OsString)));
     match program {
         Program::Voter => common,
+        Program::Router => common.arg(flag(VALIDATE)),
         Program::Agent => common
             .args([VALIDATE, SAMPLE, GENERATE].map(|mode| flag(mode).group(MODE)))
             .group(ArgGroup::new(MODE))
@@ -176,7 +182,7 @@ mod tests {
             let expected = Action::Generate { file: Some("c.yml".into()), dsn: Some("port=1".to_owned()) };
             assert_eq!(parsed(Program::Agent, line), Ok(expected), "{line}");
         }
-        for program in [Program::Agent, Program::Voter] {
+        for program in [Program::Agent, Program::Voter, Program::Router] {
             assert_eq!(parsed(program, "c.yml --version"), Ok(Action::Version));
             assert_eq!(parsed(program, "-V"), Ok(Action::Version));
             assert_eq!(parsed(program, "c.yml -h"), Ok(Action::Help));

@@ -29,6 +29,7 @@ use crate::dcs_wait::DcsWait;
 use crate::diagnostics::{Collector, ProblemSource};
 use crate::drive::Driver;
 use crate::execute::Executor;
+use crate::router::MemberRouter;
 use crate::runtime::{self, FatalError};
 use crate::signals::Signals;
 use crate::unsupervised::{self, StartupExit};
@@ -178,10 +179,11 @@ fn assemble(
     };
     let (probes, probe_inbox) = mpsc::channel(CHANNEL_CAPACITY);
     tokio::spawn(gather::probe_on_demand(executor.postgres.clone(), probe_inbox, executor.reports.clone()));
-    let problems: Vec<ProblemSource> = vec![];
+    let router = MemberRouter::start(configuration.layers(), latest.borrow().scope.clone(), client.clone());
+    let problems: Vec<ProblemSource> = vec![router.problems()];
     let diagnostics =
         Arc::new(Collector::new(executor.postgres.clone(), client.clone(), configuration.layers(), problems));
-    let metrics: Vec<metrics::Source> = vec![pgbouncer::metrics(pgbouncers)];
+    let metrics: Vec<metrics::Source> = vec![router.metrics(), pgbouncer::metrics(pgbouncers)];
     let (postgres, metrics) = (executor.postgres.clone(), metrics.into());
     let handle = ChannelHandle { reports: latest, requests, probes, diagnostics, client, postgres, metrics };
     serve_rest(listener, restapi_config, handle)?;

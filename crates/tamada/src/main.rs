@@ -18,6 +18,7 @@ mod init;
 mod orphaned_primary;
 mod pgbouncer;
 mod pitr_requests;
+mod router;
 mod runtime;
 mod signals;
 mod timer;
@@ -50,6 +51,7 @@ fn main() -> ExitCode {
         (_, Some("ctl")) => tamada_ctl::main(rest(), &format!("{name} ctl")),
         (_, Some("run")) => start(Program::Agent, rest(), &name),
         (_, Some("voter")) => start(Program::Voter, rest(), &name),
+        (_, Some("router")) => start(Program::Router, rest(), &name),
         // Internal: only the agent starts these.
         (_, Some("guard")) => tamada_fence::guard::run(rest()),
         (_, Some(tamada_pgbouncer::holder::COMMAND)) => tamada_pgbouncer::holder::run(),
@@ -64,8 +66,10 @@ fn start(program: Program, arguments: Vec<OsString>, name: &str) -> ExitCode {
             init::as_pid_1().unwrap_or_else(|| match program {
                 Program::Agent => daemon::run(config),
                 Program::Voter => voter::run(config),
+                Program::Router => router::run(config),
             })
         }
+        Ok(Action::Validate { config, .. }) if program == Program::Router => router::validate(config.as_deref()),
         Ok(Action::Validate { config, ports, print }) => validate_config::run(config.as_deref(), ports, print),
         Ok(Action::GenerateSample { file }) => exit_code(sample(file.as_deref())),
         Ok(Action::Generate { file, dsn }) => exit_code(generate_config::run(dsn.as_deref(), file.as_deref())),

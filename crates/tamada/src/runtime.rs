@@ -1,4 +1,4 @@
-//! Runs a long-lived program (the agent or a voter): sets up logging and the async runtime, and determines the exit
+//! Runs a long-lived program (the agent, a voter or a router): sets up logging and the async runtime, and determines the exit
 //! code.
 
 use std::process::ExitCode;

@@ -320,7 +320,15 @@ pub fn all() -> impl Iterator<Item = &'static Row> {
     [local::ROOT, local::LOG, local::CTL, local::RESTAPI, local::BOOTSTRAP, dcs::ROWS, local::CITUS]
         .into_iter()
         .chain([postgresql::ADDRESSES, postgresql::AUTHENTICATION, postgresql::ROWS])
-        .chain([local::BACKUP, router::ROWS, pgbouncer::ROWS, local::GUARD, local::WATCHDOG, local::TAGS, dynamic::ROWS])
+        .chain([
+            local::BACKUP,
+            router::ROWS,
+            pgbouncer::ROWS,
+            local::GUARD,
+            local::WATCHDOG,
+            local::TAGS,
+            dynamic::ROWS,
+        ])
         .flatten()
 }
 

@@ -26,13 +26,24 @@ pub(super) const ROWS: &[Row] = &[
     )
     .default("false"),
     local(
+        "router.read_only_affinity",
+        Kind::Bool,
+        "Keep the encrypted read-only connections of a client address on one replica, so that an encrypted cancel \
+         request always finds its query.",
+    )
+    .default("false"),
+    local(
         "router.hold_timeout",
         Kind::Real { min: 0.0, above: false },
         "Seconds that a new connection waits for a server, before it gets an error.",
     )
     .default("10"),
-    local("router.max_held", Kind::Integer(Range::from(0)), "Number of connections that may wait for a server.")
-        .default("1000"),
+    local(
+        "router.max_held",
+        Kind::Integer(Range::from(0)),
+        "Number of connections that may wait for a server, on each port.",
+    )
+    .default("1000"),
     local(
         "router.max_connections",
         Kind::Integer(Range::from(1)),

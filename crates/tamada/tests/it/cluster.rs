@@ -539,7 +539,7 @@ impl Drop for TestCluster {
     }
 }
 
-fn http(address: SocketAddr, what: &str, body: &str, timeout: Duration) -> Option<(u16, String)> {
+pub fn http(address: SocketAddr, what: &str, body: &str, timeout: Duration) -> Option<(u16, String)> {
     let mut stream = TcpStream::connect_timeout(&address, REQUEST_TIMEOUT).ok()?;
     stream.set_read_timeout(Some(timeout)).ok()?;
     let head = format!("{what} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len());

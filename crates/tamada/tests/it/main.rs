@@ -43,6 +43,7 @@ mod readme;
 mod recipes;
 mod refusals;
 mod rest_tls;
+mod router;
 mod slots;
 mod standby_cluster;
 mod startup;

@@ -1,0 +1,233 @@
+//! Follows the cluster: reads the DCS when it changes, checks the members, and publishes the routes.
+//!
+//! All requests run concurrently, one per member and one for the DCS, so that a silent host delays nothing else.
+
+mod check;
+mod decide;
+mod log;
+mod pace;
+mod reason;
+mod topology;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tamada_api::client::Client;
+use tamada_clock::mono;
+use tamada_dcs::{Dcs, DcsError, Freshness};
+use tamada_model::{Cluster, Member, MemberName, Mono};
+use tamada_net::resolver::Resolver;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+use tracing::{info, warn};
+
+use self::check::Probe;
+use self::decide::{Decision, decide};
+use self::pace::{MIN_INTERVAL, Pace};
+use self::reason::Reason;
+use self::topology::{Check, Lock, Topology};
+use crate::proxy::{Backend, Routes};
+use crate::settings::{Policy, Settings};
+
+/// After this time the router asks the members who the leader is.
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
+/// For a DCS that has just failed: connecting and logging in may take longer than a read.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(6);
+
+pub struct Follower {
+    dcs: Arc<dyn Dcs>,
+    client: Client,
+    resolver: Resolver,
+    scope: Arc<str>,
+    topology: Topology,
+    decision: Decision,
+    changed_at: Mono,
+    has_dcs_error: bool,
+    read: Schedule,
+    checks: BTreeMap<MemberName, Schedule>,
+    tasks: JoinSet<Done>,
+    log: log::RouteLog,
+}
+
+/// When a recurring request is made next.
+#[derive(Default)]
+struct Schedule {
+    is_running: bool,
+    /// An event asks for a request that begins after it.
+    is_requested: bool,
+    ended_at: Option<Mono>,
+}
+
+impl Schedule {
+    /// `None` while a request runs.
+    fn due(&self, interval: Duration) -> Option<Mono> {
+        let pause = if self.is_requested { MIN_INTERVAL } else { interval };
+        (!self.is_running).then(|| self.ended_at.map_or(Mono::default(), |ended| ended + pause))
+    }
+
+    /// Returns whether the request was asked for.
+    fn begin(&mut self) -> bool {
+        self.is_running = true;
+        std::mem::take(&mut self.is_requested)
+    }
+
+    fn end(&mut self, now: Mono) {
+        (self.is_running, self.ended_at) = (false, Some(now));
+    }
+}
+
+enum Done {
+    Read { began: Mono, cluster: Box<Result<Cluster, DcsError>> },
+    Check { name: MemberName, key: Arc<Member>, check: Check, address: Option<SocketAddr> },
+}
+
+impl Follower {
+    pub fn new(dcs: Arc<dyn Dcs>, client: Client, scope: &str) -> Self {
+        Self {
+            dcs,
+            client,
+            resolver: Resolver::default(),
+            scope: scope.into(),
+            topology: Topology::new(mono()),
+            decision: Decision::default(),
+            changed_at: mono(),
+            has_dcs_error: false,
+            read: Schedule::default(),
+            checks: BTreeMap::new(),
+            tasks: JoinSet::new(),
+            log: log::RouteLog::default(),
+        }
+    }
+
+    /// Never returns.
+    pub async fn run(
+        mut self,
+        mut settings: watch::Receiver<Settings>,
+        mut suspects: mpsc::Receiver<Backend>,
+        routes: &watch::Sender<Routes>,
+    ) {
+        let mut dcs_changed = self.dcs.changed();
+        loop {
+            let policy = settings.borrow_and_update().policy;
+            self.decide(policy, routes);
+            let wake = self.start_due(policy);
+            tokio::select! {
+                Some(done) = self.tasks.join_next() => match done {
+                    Ok(done) => self.record(done),
+                    Err(error) => std::panic::resume_unwind(Box::new(error.to_string())),
+                },
+                Ok(()) = dcs_changed.changed() => self.read.is_requested = true,
+                Some(suspect) = suspects.recv() => self.suspect(&MemberName::new(suspect.name)),
+                Ok(()) = settings.changed() => self.check_all(),
+                () = tokio::time::sleep(wake) => {}
+            }
+        }
+    }
+
+    fn decide(&mut self, policy: Policy, routes: &watch::Sender<Routes>) {
+        let now = mono();
+        let decision = decide(&self.topology, &self.decision, policy, now);
+        if self.decision.read_write.routes() && !decision.read_write.routes() {
+            (self.changed_at, self.read.is_requested) = (now, true);
+        }
+        let new = decision.to_routes(&self.topology, policy);
+        routes.send_if_modified(|old| std::mem::replace(old, new.clone()) != new);
+        if self.read.ended_at.is_some() {
+            self.log.record(&decision, &new, policy);
+        }
+        self.decision = decision;
+    }
+
+    /// Starts the requests that are due, and returns the time until the next one is.
+    fn start_due(&mut self, policy: Policy) -> Duration {
+        let (now, topology) = (mono(), &self.topology);
+        let pace = Pace { topology, decision: &self.decision, policy, changed_at: self.changed_at, now };
+        let mut wake = now + policy.check_interval;
+        let mut is_due = |due: Option<Mono>| {
+            wake = due.filter(|due| *due > now).map_or(wake, |due| wake.min(due));
+            due.is_some_and(|due| due <= now)
+        };
+        if is_due(self.read.due(pace.read_interval())) {
+            self.read.begin();
+            let timeout = if topology.lock == Lock::Unknown { RECONNECT_TIMEOUT } else { READ_TIMEOUT };
+            let dcs = self.dcs.clone();
+            self.tasks.spawn(async move {
+                Done::Read { began: now, cluster: Box::new(dcs.read(Freshness::Linearizable, timeout).await) }
+            });
+        }
+        self.checks.retain(|name, schedule| schedule.is_running || topology.nodes.contains_key(name));
+        for (name, node) in &topology.nodes {
+            let schedule = self.checks.entry(name.clone()).or_default();
+            if !is_due(schedule.due(pace.check_interval(name))) {
+                continue;
+            }
+            let probe = Probe {
+                client: self.client.clone(),
+                resolver: self.resolver.clone(),
+                scope: self.scope.clone(),
+                name: name.clone(),
+                key: node.key.clone(),
+                address: node.address,
+                is_suspect: schedule.begin(),
+                leader_position: topology.leader_position(),
+                timeout: policy.check_timeout,
+            };
+            self.tasks.spawn(async move {
+                let (health, address) = probe.run().await;
+                Done::Check { name: probe.name, key: probe.key, check: Check { began: now, health }, address }
+            });
+        }
+        now.until(wake)
+    }
+
+    fn record(&mut self, done: Done) {
+        let now = mono();
+        match done {
+            Done::Read { began, cluster } => {
+                self.read.end(now);
+                self.record_read(*cluster, began, now);
+            }
+            Done::Check { name, key, check, address } => {
+                self.checks.entry(name.clone()).or_default().end(now);
+                self.topology.record_check(&name, &key, check, address);
+            }
+        }
+    }
+
+    fn record_read(&mut self, cluster: Result<Cluster, DcsError>, began: Mono, now: Mono) {
+        let state = |topology: &Topology| {
+            (
+                topology.lock.clone(),
+                topology.switchover.as_ref().map(|request| request.since),
+                topology.is_standby_cluster,
+            )
+        };
+        let before = state(&self.topology);
+        match (&cluster, std::mem::replace(&mut self.has_dcs_error, cluster.is_err())) {
+            (Err(error), false) => warn!("router: cannot read the DCS ({error}); relying on the members' REST APIs"),
+            (Ok(_), true) => info!("router: the DCS can be read again"),
+            (Err(_), true) | (Ok(_), false) => {}
+        }
+        match cluster {
+            Ok(cluster) => self.topology.record_read(&cluster, began, now),
+            Err(_) => self.topology.record_failed_read(now),
+        }
+        if state(&self.topology) != before {
+            self.changed_at = now;
+            self.check_all();
+        }
+    }
+
+    fn suspect(&mut self, name: &MemberName) {
+        if let Some(schedule) = self.checks.get_mut(name) {
+            schedule.is_requested = true;
+        }
+        self.read.is_requested |= matches!(self.decision.read_write.reason(), Reason::Published(_));
+    }
+
+    fn check_all(&mut self) {
+        self.checks.values_mut().for_each(|schedule| schedule.is_requested = true);
+    }
+}

@@ -1,0 +1,249 @@
+//! Decides where connections go. There is no I/O and no clock here.
+//!
+//! New read-write connections need evidence that a member holds the lease and takes writes. Open connections are closed
+//! only on evidence against it, so a restart of the agent or an outage of the DCS costs clients nothing.
+
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use tamada_model::{MemberName, Mono};
+
+use super::reason::Reason;
+use super::topology::{Check, Health, Lock, Node, Status, Topology};
+use crate::proxy::{Backend, Routes};
+use crate::settings::Policy;
+
+/// New connections are held from the request of a switchover on, because a server that shuts down refuses them inside
+/// TLS, where the router cannot retry. The limit is for a request that the leader is slow to act on.
+const SWITCHOVER_HOLD: Duration = Duration::from_secs(1);
+
+#[derive(Clone, PartialEq, Debug)]
+pub struct Decision {
+    /// The member that is, or is about to be, the primary.
+    pub leader: Option<MemberName>,
+    pub read_write: Verdict,
+    /// When the evidence for `read_write` was requested.
+    pub checked_at: Option<Mono>,
+    /// When the leader was last known to hold the lease and take writes.
+    pub confirmed_at: Option<Mono>,
+    pub read_only: Vec<(MemberName, Verdict)>,
+}
+
+/// What a port does with the connections to one member.
+#[derive(Clone, PartialEq, Debug)]
+pub enum Verdict {
+    /// It gets new connections.
+    Route(Reason),
+    /// It gets no new connections, and keeps the open ones.
+    Keep(Reason),
+    Close(Reason),
+}
+
+impl Verdict {
+    pub fn reason(&self) -> &Reason {
+        match self {
+            Verdict::Route(reason) | Verdict::Keep(reason) | Verdict::Close(reason) => reason,
+        }
+    }
+
+    pub fn routes(&self) -> bool {
+        matches!(self, Verdict::Route(_))
+    }
+
+    fn closes(&self) -> bool {
+        matches!(self, Verdict::Close(_))
+    }
+}
+
+impl Default for Decision {
+    fn default() -> Self {
+        let read_write = Verdict::Close(Reason::DcsUnreadable);
+        Self { leader: None, read_write, checked_at: None, confirmed_at: None, read_only: Vec::new() }
+    }
+}
+
+pub fn decide(topology: &Topology, previous: &Decision, policy: Policy, now: Mono) -> Decision {
+    let (leader, read_write) = match &topology.lock {
+        Lock::Held(holder) => (Some(holder), of_holder(topology, holder, now)),
+        Lock::Free => without_holder(topology, previous, Reason::NoLeader, now),
+        Lock::Unknown => without_holder(topology, previous, Reason::DcsUnreadable, now),
+    };
+    let node = leader.and_then(|name| topology.nodes.get(name));
+    let read_write = with_address(read_write, node);
+    let began = node.and_then(|node| node.check.as_ref()).map(|check| check.began);
+    let checked_at =
+        if matches!(read_write.reason(), Reason::Published(_)) { began.min(topology.read_at) } else { began };
+    let confirmed_at = match read_write.reason() {
+        Reason::HoldsLock | Reason::Published(_) | Reason::ReportsLease => checked_at,
+        reason => previous.confirmed_at.filter(|_| leader == previous.leader.as_ref() && keeps_tenure(reason)),
+    };
+    let mut decision =
+        Decision { leader: leader.cloned(), read_write, checked_at, confirmed_at, read_only: Vec::new() };
+    if policy.uses_replicas {
+        let verdict = |name, node| with_address(of_replica(topology, &decision, name, node, policy), Some(node));
+        decision.read_only = topology.nodes.iter().map(|(name, node)| (name.clone(), verdict(name, node))).collect();
+    }
+    decision
+}
+
+/// A server that was out of reach may have been restarted as a standby meanwhile.
+fn keeps_tenure(reason: &Reason) -> bool {
+    !matches!(reason, Reason::Unreachable(_) | Reason::StandbyCluster)
+}
+
+fn with_address(verdict: Verdict, node: Option<&Node>) -> Verdict {
+    let lacks_address = node.is_none_or(|node| node.address.is_none());
+    if verdict.routes() && lacks_address { Verdict::Close(Reason::NoAddress) } else { verdict }
+}
+
+/// The DCS names the leader, so no other member is considered.
+fn of_holder(topology: &Topology, holder: &MemberName, now: Mono) -> Verdict {
+    let Some(node) = topology.nodes.get(holder) else { return Verdict::Close(Reason::NoAddress) };
+    let (status, reason) = match node.health() {
+        None => return Verdict::Keep(Reason::NotChecked),
+        Some(Health::Unreachable(error)) => return Verdict::Close(Reason::Unreachable(error.clone())),
+        Some(Health::Reported(status)) => (status.clone(), Reason::HoldsLock),
+        Some(Health::AgentUnreachable(error)) => match topology.published(holder) {
+            Some(status) => (status, Reason::Published(error.clone())),
+            None => return Verdict::Keep(Reason::AgentUnreachable(error.clone())),
+        },
+    };
+    if status.is_standby() {
+        Verdict::Close(if topology.is_standby_cluster { Reason::StandbyCluster } else { Reason::not_ready(&status) })
+    } else if !status.takes_writes() {
+        Verdict::Keep(Reason::not_ready(&status))
+    } else if !status.has_lease {
+        Verdict::Keep(Reason::NoLease)
+    } else if topology.switchover.as_ref().is_some_and(|request| now.since(request.since) < SWITCHOVER_HOLD) {
+        Verdict::Keep(Reason::Switchover)
+    } else {
+        Verdict::Route(reason)
+    }
+}
+
+/// The DCS names no leader, or cannot be read. A member may still hold the lease: in failsafe mode, or because only the
+/// router has lost the DCS.
+fn without_holder<'a>(
+    topology: &'a Topology,
+    previous: &'a Decision,
+    no_leader: Reason,
+    now: Mono,
+) -> (Option<&'a MemberName>, Verdict) {
+    let former = previous.leader.as_ref().zip(previous.confirmed_at);
+    let is_former = |name: &MemberName| former.is_some_and(|(former, _)| former == name);
+    // A report from before the lock was released says nothing. A failed read outdates no report of the current leader.
+    let is_current = |name: &MemberName, node: &Node| {
+        node.is_checked_since(topology.lock_since) || topology.lock == Lock::Unknown && is_former(name)
+    };
+    let current = topology.nodes.iter().filter(|(name, node)| is_current(name, node));
+    let reports: Vec<_> = current.filter_map(|(name, node)| Some((name, node.reported()?))).collect();
+    // In a paused cluster without the DCS every primary claims the lease, also one that was promoted by hand.
+    let rank = |(name, status): &&(&MemberName, &Status)| {
+        (topology.is_paused && is_former(name), status.timeline, is_former(name))
+    };
+    let claims = reports.iter().filter(|(_, status)| status.has_lease && status.takes_writes());
+    if let Some((name, _)) = claims.max_by_key(rank) {
+        return (Some(*name), Verdict::Route(Reason::ReportsLease));
+    }
+    let has_rival =
+        reports.iter().any(|(name, status)| !is_former(name) && (status.has_lease || status.takes_writes()));
+    let verdict = former.filter(|_| !has_rival).and_then(|(name, confirmed_at)| {
+        let node = topology.nodes.get(name)?;
+        let verdict = match node.check.as_ref().filter(|_| is_current(name, node)) {
+            Some(check) => of_former_leader(topology, check, confirmed_at, now)?,
+            None => Verdict::Keep(Reason::NotChecked),
+        };
+        Some((Some(name), verdict))
+    });
+    verdict.unwrap_or((None, Verdict::Close(no_leader)))
+}
+
+/// `None` if the member is no longer the primary.
+fn of_former_leader(topology: &Topology, check: &Check, confirmed_at: Mono, now: Mono) -> Option<Verdict> {
+    let outlived_lock = topology.lock == Lock::Unknown || confirmed_at >= topology.lock_since;
+    let lease_may_last = outlived_lock && now.since(confirmed_at) < topology.ttl;
+    match &check.health {
+        Health::Unreachable(_) => None,
+        Health::Reported(status) if status.is_standby() => None,
+        // Operators pause a cluster in order to stop its agents. The lock then expires, and no member is promoted.
+        Health::AgentUnreachable(_) if topology.is_paused => Some(Verdict::Route(Reason::Paused)),
+        Health::Reported(status) if topology.is_paused && status.takes_writes() => Some(Verdict::Route(Reason::Paused)),
+        Health::AgentUnreachable(_) => lease_may_last.then_some(Verdict::Route(Reason::LeaseMayLast)),
+        Health::Reported(_) => (topology.is_paused || lease_may_last).then_some(Verdict::Keep(Reason::NoLease)),
+    }
+}
+
+fn of_replica(topology: &Topology, decision: &Decision, name: &MemberName, node: &Node, policy: Policy) -> Verdict {
+    let (status, reason) = match node.health() {
+        None => return Verdict::Keep(Reason::NotChecked),
+        Some(Health::Unreachable(error)) => return Verdict::Close(Reason::Unreachable(error.clone())),
+        Some(Health::Reported(status)) => (status.clone(), Reason::Replica),
+        Some(Health::AgentUnreachable(error)) => match topology.published(name) {
+            Some(status) => (status, Reason::Published(error.clone())),
+            // A deposed primary must not keep the sessions that fell back to it.
+            None if node.key.role.is_some_and(|role| role.is_primary()) && decision.leader.as_ref() != Some(name) => {
+                return Verdict::Close(Reason::AgentUnreachable(error.clone()));
+            }
+            None => return Verdict::Keep(Reason::AgentUnreachable(error.clone())),
+        },
+    };
+    let is_leader = decision.leader.as_ref() == Some(name);
+    if status.takes_writes() {
+        let reason = if is_leader { Reason::IsLeader } else { Reason::not_ready(&status) };
+        let stays = policy.fallback_to_primary && (is_leader && !decision.read_write.closes() || status.has_lease);
+        if stays { Verdict::Keep(reason) } else { Verdict::Close(reason) }
+    } else if (is_leader || status.has_lease) && !topology.is_standby_cluster {
+        Verdict::Keep(Reason::IsLeader)
+    } else if !status.is_standby() {
+        Verdict::Keep(Reason::not_ready(&status))
+    } else if status.noloadbalance {
+        Verdict::Keep(Reason::NoLoadBalance)
+    } else if status.is_stuck {
+        Verdict::Keep(Reason::Stuck)
+    } else if status.lag > policy.max_lag {
+        Verdict::Keep(Reason::Lags { lag: status.lag, limit: policy.max_lag })
+    } else {
+        Verdict::Route(reason)
+    }
+}
+
+impl Decision {
+    pub fn to_routes(&self, topology: &Topology, policy: Policy) -> Routes {
+        let backend =
+            |name: &MemberName| Some(Backend { name: name.to_string(), address: topology.nodes.get(name)?.address? });
+        let leader = self.leader.as_ref().and_then(backend);
+        let replicas = |wanted: fn(&Verdict) -> bool| -> Vec<Backend> {
+            self.read_only.iter().filter(|(_, verdict)| wanted(verdict)).filter_map(|(name, _)| backend(name)).collect()
+        };
+        let primary = leader.clone().filter(|_| self.read_write.routes());
+        // Until each member has been checked, there may be a replica after all.
+        let knows_replicas = self.read_only.iter().all(|(_, verdict)| *verdict.reason() != Reason::NotChecked);
+        Routes {
+            primary_checked_at: self.checked_at.filter(|_| primary.is_some()),
+            fallback: primary.clone().filter(|_| policy.fallback_to_primary && knows_replicas),
+            primary,
+            replicas: replicas(Verdict::routes),
+            keep_read_write: leader.filter(|_| !self.read_write.closes()).into_iter().collect(),
+            keep_read_only: replicas(|verdict| !verdict.closes()),
+            why_no_primary: format!("Reason: {}.", self.explain_read_write()),
+            why_no_replica: format!("Reason: {}.", self.explain_read_only()),
+        }
+    }
+
+    pub fn explain_read_write(&self) -> String {
+        self.read_write.reason().about(self.leader.as_ref())
+    }
+
+    /// Why each member that gets no read-only connections is left out.
+    pub fn explain_read_only(&self) -> String {
+        let left_out = self.read_only.iter().filter(|(_, verdict)| !verdict.routes());
+        let reasons: Vec<_> = left_out.map(|(name, verdict)| verdict.reason().about(Some(name))).collect();
+        match (self.read_only.is_empty(), reasons.is_empty()) {
+            (true, _) => "no member of the cluster is known".to_owned(),
+            (false, true) => "no member is left out".to_owned(),
+            (false, false) => reasons.join("; "),
+        }
+    }
+}

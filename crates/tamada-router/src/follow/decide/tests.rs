@@ -1,0 +1,248 @@
+//! Each test is a sequence of reads and checks, with the routes that must follow from each step.
+
+use serde_json::{Value, json};
+use tamada_model::{Cluster, FailoverRequest, KeyVersion, Member, Role, Versioned, WalBytes};
+
+use super::*;
+use crate::follow::pace::Pace;
+
+struct Case {
+    cluster: Cluster,
+    topology: Topology,
+    decision: Decision,
+    policy: Policy,
+    now: Mono,
+}
+
+fn versioned<T>(value: T) -> Option<Versioned<T>> {
+    Some(Versioned { version: KeyVersion::new("1"), value })
+}
+
+fn status(role: Role, has_lease: bool) -> Status {
+    Status { has_lease, state: "running".to_owned(), role: Some(role), timeline: 1, ..Status::default() }
+}
+
+fn primary() -> Health {
+    Health::Reported(status(Role::Primary, true))
+}
+
+fn replica() -> Health {
+    Health::Reported(status(Role::Replica, false))
+}
+
+fn agent_down() -> Health {
+    Health::AgentUnreachable("refused".to_owned())
+}
+
+fn silent() -> Health {
+    Health::Unreachable("timed out".to_owned())
+}
+
+fn names<'a>(backends: impl IntoIterator<Item = &'a Backend>) -> String {
+    backends.into_iter().map(|backend| backend.name.as_str()).collect()
+}
+
+impl Case {
+    /// `a` is the primary of `b` and `c`.
+    fn healthy() -> Self {
+        let key = |port: u16, role| Member {
+            conn_url: Some(format!("postgres://127.0.0.1:{port}/postgres")),
+            state: Some("running".to_owned()),
+            role: Some(role),
+            ..Member::default()
+        };
+        let members = [("a", key(1, Role::Primary)), ("b", key(2, Role::Replica)), ("c", key(3, Role::Replica))];
+        let members = members.map(|(name, key)| (name.into(), key.into())).into();
+        let policy = Policy {
+            uses_replicas: true,
+            max_lag: WalBytes::new(100),
+            fallback_to_primary: false,
+            check_interval: Duration::from_secs(1),
+            check_timeout: Duration::from_secs(1),
+        };
+        let (cluster, now) = (Cluster { members, ..Cluster::default() }, Mono::default());
+        let mut case = Self { cluster, topology: Topology::new(now), decision: Decision::default(), policy, now };
+        case.configure(json!({"ttl": 5}));
+        assert_eq!(case.read(Some("a")), "hold, keep a");
+        case.check("b", replica());
+        case.check("c", replica());
+        assert_eq!(case.check("a", primary()), "to a");
+        case
+    }
+
+    fn configure(&mut self, config: Value) {
+        self.cluster.config = versioned(config.as_object().unwrap().clone().into());
+    }
+
+    fn routes(&self) -> Routes {
+        self.decision.to_routes(&self.topology, self.policy)
+    }
+
+    /// Lets time pass, and returns the read-write route.
+    fn after(&mut self, millis: u64) -> String {
+        self.now = self.now + Duration::from_millis(millis);
+        self.decision = decide(&self.topology, &self.decision, self.policy, self.now);
+        let routes = self.routes();
+        match (names(&routes.primary), names(&routes.keep_read_write)) {
+            (primary, _) if !primary.is_empty() => format!("to {primary}"),
+            (_, kept) if !kept.is_empty() => format!("hold, keep {kept}"),
+            _ => "hold".to_owned(),
+        }
+    }
+
+    fn read(&mut self, leader: Option<&str>) -> String {
+        self.cluster.leader = leader.and_then(|name| versioned(name.into()));
+        self.topology.record_read(&self.cluster, self.now, self.now);
+        self.after(1)
+    }
+
+    fn lose_dcs(&mut self) -> String {
+        self.topology.record_failed_read(self.now);
+        self.after(1)
+    }
+
+    fn check(&mut self, name: &str, health: Health) -> String {
+        let name = MemberName::new(name);
+        let key = self.topology.nodes[&name].key.clone();
+        self.topology.record_check(&name, &key, Check { began: self.now, health }, None);
+        self.after(1)
+    }
+
+    /// The members that get new read-only connections, and those that keep theirs.
+    fn read_only(&self) -> (String, String) {
+        let routes = self.routes();
+        (names(&routes.replicas), names(&routes.keep_read_only))
+    }
+
+    fn pace(&self, since_change: u64) -> Pace<'_> {
+        let now = self.now + Duration::from_millis(since_change);
+        Pace { topology: &self.topology, decision: &self.decision, policy: self.policy, changed_at: self.now, now }
+    }
+}
+
+#[test]
+fn a_switchover_holds_connections_until_the_new_leader_takes_writes() {
+    let mut case = Case::healthy();
+    case.cluster.failover = versioned(FailoverRequest { leader: Some("a".into()), ..FailoverRequest::default() });
+    assert_eq!(case.read(Some("a")), "hold, keep a");
+    assert_eq!(case.after(1000), "to a", "a slow leader is used meanwhile");
+    let stopping = Status { state: "stopping".to_owned(), ..status(Role::Primary, true) };
+    assert_eq!(case.check("a", Health::Reported(stopping)), "hold, keep a");
+    assert_eq!(case.read(Some("b")), "hold");
+    assert_eq!(case.check("b", Health::Reported(status(Role::Replica, true))), "hold");
+    assert_eq!(case.read_only().0, "c");
+    assert_eq!(case.pace(200).check_interval(&"b".into()), Duration::from_millis(10));
+    assert_eq!(case.pace(60_000).check_interval(&"b".into()), case.policy.check_interval);
+    assert_eq!(case.check("b", primary()), "to b");
+}
+
+#[test]
+fn a_steady_cluster_is_hardly_polled() {
+    let mut case = Case::healthy();
+    case.policy.uses_replicas = false;
+    let pace = case.pace(0);
+    let intervals = [pace.check_interval(&"a".into()), pace.check_interval(&"b".into()), pace.read_interval()];
+    assert_eq!(intervals.map(|interval| interval.as_secs()), [1, 10, 10]);
+}
+
+#[test]
+fn the_lock_outranks_what_another_member_reports() {
+    let mut case = Case::healthy();
+    assert_eq!(case.check("b", primary()), "to a");
+    assert_eq!(case.check("a", silent()), "hold");
+    assert_eq!(case.read(Some("c")), "hold");
+    assert_eq!(case.check("a", primary()), "hold");
+}
+
+#[test]
+fn a_killed_agent_costs_no_connection_while_its_lock_lasts() {
+    let mut case = Case::healthy();
+    assert_eq!(case.check("a", agent_down()), "to a");
+    assert_eq!(case.routes().primary_checked_at, case.topology.read_at, "the older of the two facts");
+    let restarted = Status { state: "stopped".to_owned(), ..status(Role::Replica, false) };
+    assert_eq!(case.check("a", Health::Reported(restarted)), "hold, keep a");
+    assert_eq!(case.check("a", Health::Reported(status(Role::Primary, false))), "hold, keep a");
+    assert_eq!(case.check("a", agent_down()), "to a");
+    assert_eq!(case.read(None), "hold, keep a");
+    assert_eq!(case.check("a", agent_down()), "hold");
+}
+
+#[test]
+fn without_the_dcs_the_members_say_who_leads() {
+    let mut case = Case::healthy();
+    assert_eq!(case.lose_dcs(), "to a");
+    case.after(60_000);
+    assert_eq!(case.check("a", primary()), "to a");
+    assert_eq!(case.check("a", agent_down()), "to a");
+    assert_eq!(case.after(5000), "hold", "the lease has ended");
+    assert_eq!(case.check("a", primary()), "to a");
+    assert_eq!(case.check("b", Health::Reported(Status { timeline: 2, ..status(Role::Primary, true) })), "to b");
+    assert_eq!(case.check("a", silent()), "to b");
+    assert_eq!(case.check("b", replica()), "hold");
+}
+
+#[test]
+fn a_failsafe_primary_is_used_after_its_keys_have_expired() {
+    let mut case = Case::healthy();
+    case.cluster.members.remove(&"a".into());
+    assert_eq!(case.read(None), "hold, keep a", "the last report is older than the loss of the lock");
+    assert_eq!(case.check("a", primary()), "to a");
+    assert_eq!(case.check("a", agent_down()), "to a");
+    assert_eq!(case.check("b", Health::Reported(status(Role::Replica, true))), "hold");
+}
+
+#[test]
+fn a_paused_cluster_keeps_its_primary_without_agents() {
+    for (name, ending) in [("a", silent()), ("a", replica()), ("b", Health::Reported(status(Role::Primary, false)))] {
+        let mut case = Case::healthy();
+        case.configure(json!({"ttl": 5, "pause": true}));
+        case.cluster.members.clear();
+        case.read(None);
+        assert_eq!(case.check("a", agent_down()), "to a");
+        assert_eq!(case.after(60_000), "to a");
+        assert_eq!(case.check(name, ending), "hold");
+        assert_eq!(case.check("a", agent_down()), "hold", "it may be a standby by now");
+    }
+}
+
+#[test]
+fn a_standby_leader_serves_only_reads() {
+    let mut case = Case::healthy();
+    case.configure(json!({"standby_cluster": {"host": "source"}}));
+    case.read(Some("a"));
+    assert_eq!(case.check("a", Health::Reported(status(Role::StandbyLeader, true))), "hold");
+    assert_eq!(case.routes().why_no_primary, "Reason: a leads a standby cluster, which takes no writes.");
+    assert_eq!(case.read_only().0, "abc");
+}
+
+#[test]
+fn a_replica_that_is_left_out_keeps_its_sessions_unless_it_is_lost_or_promoted() {
+    let standby = status(Role::Replica, false);
+    for (health, routed, kept) in [
+        (Health::Reported(Status { lag: WalBytes::new(100), ..standby.clone() }), "bc", "bc"),
+        (Health::Reported(Status { lag: WalBytes::new(101), ..standby.clone() }), "c", "bc"),
+        (Health::Reported(Status { noloadbalance: true, ..standby.clone() }), "c", "bc"),
+        (Health::Reported(Status { is_stuck: true, ..standby.clone() }), "c", "bc"),
+        (Health::Reported(Status { state: "starting".to_owned(), ..standby.clone() }), "c", "bc"),
+        (agent_down(), "bc", "bc"),
+        (silent(), "c", "c"),
+        (primary(), "c", "c"),
+    ] {
+        let mut case = Case::healthy();
+        case.check("b", health.clone());
+        assert_eq!(case.read_only(), (routed.to_owned(), kept.to_owned()), "{health:?}");
+        assert_eq!(case.routes().fallback, None);
+    }
+}
+
+#[test]
+fn sessions_that_fell_back_end_with_the_primarys_tenure() {
+    let mut case = Case::healthy();
+    case.policy.fallback_to_primary = true;
+    case.after(1);
+    assert_eq!((names(&case.routes().fallback).as_str(), case.read_only().1.as_str()), ("a", "abc"));
+    case.check("a", agent_down());
+    case.cluster.members.remove(&"a".into());
+    case.read(Some("b"));
+    assert_eq!((names(&case.routes().fallback).as_str(), case.read_only().1.as_str()), ("", "bc"));
+}

@@ -1,0 +1,73 @@
+//! Decides how often the DCS is read and each member is checked.
+//!
+//! The DCS announces a new leader, but not the moment at which it takes writes. So while there is no primary, the leader
+//! is checked at a twentieth of the time since the last change: every 10 ms after 0.2 s, and every second after 20 s.
+
+use std::time::Duration;
+
+use tamada_model::{MemberName, Mono};
+
+use super::decide::Decision;
+use super::reason::Reason;
+use super::topology::{Health, Node, Topology};
+use crate::settings::Policy;
+
+/// No request follows the previous one sooner, whatever asks for it.
+pub const MIN_INTERVAL: Duration = Duration::from_millis(5);
+/// Without a lock holder, any member may be the next primary.
+const MIN_SEARCH_INTERVAL: Duration = Duration::from_millis(100);
+/// The watch normally reports a new leader. These reads cover a watch on a DCS node that was lost with the primary.
+const MIN_READ_INTERVAL: Duration = Duration::from_millis(200);
+/// The watch does not report changes within a member key.
+const IDLE_READ_INTERVAL: Duration = Duration::from_secs(10);
+/// A member that no port needs is checked this many times less often.
+const UNUSED_FACTOR: u32 = 10;
+
+pub struct Pace<'a> {
+    pub topology: &'a Topology,
+    pub decision: &'a Decision,
+    pub policy: Policy,
+    /// When the lock, the route to the primary or a switchover request last changed.
+    pub changed_at: Mono,
+    pub now: Mono,
+}
+
+impl Pace<'_> {
+    pub fn check_interval(&self, name: &MemberName) -> Duration {
+        let is_leader = self.decision.leader.as_ref() == Some(name);
+        match self.topology.holder() {
+            Some(_) if self.is_waiting() && is_leader => self.backoff(MIN_INTERVAL),
+            None if self.is_waiting() => self.backoff(MIN_SEARCH_INTERVAL),
+            _ if self.is_steady() && !is_leader && !self.policy.uses_replicas => {
+                self.policy.check_interval * UNUSED_FACTOR
+            }
+            Some(_) | None => self.policy.check_interval,
+        }
+    }
+
+    pub fn read_interval(&self) -> Duration {
+        let relies_on_key = |node: &Node| matches!(node.health(), Some(Health::AgentUnreachable(_)));
+        let holder = self.topology.holder().and_then(|name| self.topology.nodes.get(name));
+        if self.is_waiting() {
+            self.backoff(if holder.is_some_and(relies_on_key) { MIN_INTERVAL * 4 } else { MIN_READ_INTERVAL })
+        } else if self.is_steady() && !self.topology.nodes.values().any(|node| node.has_key && relies_on_key(node)) {
+            IDLE_READ_INTERVAL
+        } else {
+            self.policy.check_interval
+        }
+    }
+
+    /// The DCS and the leader agree.
+    fn is_steady(&self) -> bool {
+        matches!(self.decision.read_write.reason(), Reason::HoldsLock | Reason::StandbyCluster)
+    }
+
+    fn is_waiting(&self) -> bool {
+        let has_route = self.decision.read_write.routes() || self.is_steady();
+        !has_route || self.topology.switchover.is_some()
+    }
+
+    fn backoff(&self, min: Duration) -> Duration {
+        (self.now.since(self.changed_at) / 20).max(min).min(self.policy.check_interval)
+    }
+}

@@ -1,0 +1,78 @@
+//! The router's own HTTP listener: `/metrics`, and health checks for whatever balances over several routers.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper::header::{CONTENT_TYPE, HeaderValue};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Response, StatusCode};
+use hyper_util::rt::TokioIo;
+use tamada_api::metrics::Page;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+
+use crate::proxy::Port;
+use crate::status::Monitor;
+
+/// Further clients wait in the listen queue.
+const MAX_CONNECTIONS: usize = 32;
+/// For a whole connection, which serves one request.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// `accept` fails at once while the process has no file descriptor left.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const HEAD_MAX: usize = 16 * 1024;
+
+pub async fn serve(listener: TcpListener, monitor: Monitor, scope: Arc<str>) {
+    let mut connections = JoinSet::new();
+    loop {
+        tokio::select! {
+            Some(_) = connections.join_next() => {}
+            accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
+                Ok((stream, _)) => drop(connections.spawn(serve_one(stream, monitor.clone(), scope.clone()))),
+                Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
+            },
+        }
+    }
+}
+
+async fn serve_one(stream: TcpStream, monitor: Monitor, scope: Arc<str>) {
+    let service = service_fn(move |request| {
+        let (status, body) = respond(request.uri().path(), &monitor, &scope);
+        let mut response = Response::new(body);
+        *response.status_mut() = status;
+        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; version=0.0.4"));
+        std::future::ready(Ok::<_, Infallible>(response))
+    });
+    let connection = http1::Builder::new()
+        .keep_alive(false)
+        .half_close(true)
+        .max_buf_size(HEAD_MAX)
+        .serve_connection(TokioIo::new(stream), service);
+    // A client that is slow or sends no HTTP only loses its own response.
+    let _ = tokio::time::timeout(TIMEOUT, connection).await;
+}
+
+fn respond(path: &str, monitor: &Monitor, scope: &str) -> (StatusCode, String) {
+    let health = |port: Port| match (monitor.failure(), monitor.backends(port)) {
+        (Some(failure), _) => (StatusCode::SERVICE_UNAVAILABLE, failure + "\n"),
+        (None, names) if !names.is_empty() => (StatusCode::OK, names.join(" ") + "\n"),
+        (None, _) => {
+            let routes = monitor.routes.borrow();
+            let why = if port == Port::ReadWrite { &routes.why_no_primary } else { &routes.why_no_replica };
+            (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n"))
+        }
+    };
+    match path {
+        "/metrics" => {
+            let mut page = Page::new(String::new(), &[("scope", scope)]);
+            monitor.add_metrics(&mut page);
+            (StatusCode::OK, page.into_text())
+        }
+        "/read-write" => health(Port::ReadWrite),
+        "/read-only" => health(Port::ReadOnly),
+        "/liveness" => (StatusCode::OK, String::new()),
+        _ => (StatusCode::NOT_FOUND, "the paths are /metrics, /read-write, /read-only and /liveness\n".to_owned()),
+    }
+}

@@ -1,0 +1,203 @@
+//! Runs the router: inside a member's agent, or alone as `tamada router`.
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use tamada_api::client::Client;
+use tamada_api::metrics::{self, Page};
+use tamada_config::{Environment, Layers, LocalConfig, RouterConfig, RouterSettings, check_for_router, format_errors};
+use tamada_core::Exit;
+use tamada_log as log;
+use tamada_model::{DcsScope, MemberName};
+use tamada_router::proxy::Options;
+use tamada_router::{ClusterAccess, Monitor, Policy, Router, Settings};
+use tamada_wire::diagnostics::Problem;
+use tokio::sync::watch;
+
+use crate::diagnostics::ProblemSource;
+use crate::init;
+use crate::runtime::{self, FatalError};
+use crate::signals::{Signal, Signals};
+
+/// A member's router, if it has one. A router that fails never stops the agent: PostgreSQL must stay managed.
+pub struct MemberRouter(watch::Receiver<Option<Monitor>>);
+
+impl MemberRouter {
+    /// Starts, changes and stops the router as the configuration is reloaded.
+    pub fn start(mut layers: watch::Receiver<Arc<Layers>>, scope: String, client: Client) -> Self {
+        let (monitor, current) = watch::channel(None);
+        tokio::spawn(async move {
+            let mut router: Option<Router> = None;
+            loop {
+                let latest = layers.borrow_and_update().clone();
+                let checked = &latest.checked;
+                match (&router, checked.router.as_ref().map(settings)) {
+                    (Some(running), Some(settings)) => running.configure(settings),
+                    (None, Some(settings)) => {
+                        // Without a name, the DCS client never takes the member's keys for its own.
+                        let dcs_scope = DcsScope { name: MemberName::new(""), ..checked.dcs_scope.clone() };
+                        let (scope, dcs, client) = (scope.clone(), checked.dcs.clone(), client.clone());
+                        let started = Router::start(ClusterAccess { scope, dcs, dcs_scope, client }, settings);
+                        router = started.inspect_err(|error| tracing::error!("router: cannot start: {error}")).ok();
+                    }
+                    (Some(_), None) => {
+                        tracing::info!("router: stopping, because its section was removed");
+                        router = None;
+                    }
+                    (None, None) => {}
+                }
+                monitor.send_replace(router.as_ref().map(Router::monitor));
+                if layers.changed().await.is_err() {
+                    return;
+                }
+            }
+        });
+        Self(current)
+    }
+
+    pub fn metrics(&self) -> metrics::Source {
+        let monitor = self.0.clone();
+        Arc::new(move |page: &mut Page| {
+            let monitor = monitor.borrow().clone();
+            if let Some(monitor) = monitor {
+                monitor.add_metrics(page);
+            }
+        })
+    }
+
+    pub fn problems(&self) -> ProblemSource {
+        let monitor = self.0.clone();
+        Arc::new(move || {
+            let problem = monitor.borrow().as_ref().and_then(Monitor::failure).map(|failure| Problem {
+                code: "router-failed".to_owned(),
+                message: format!("router: {failure}"),
+                hint: "remove the cause, or correct the router section and reload; the router retries every second"
+                    .to_owned(),
+            });
+            std::future::ready(Vec::from_iter(problem)).boxed()
+        })
+    }
+}
+
+fn settings(config: &RouterConfig) -> Settings {
+    Settings {
+        read_write: config.read_write.clone(),
+        read_only: config.read_only.clone(),
+        http_listen: config.http_listen.clone(),
+        proxy: Options {
+            hold_timeout: config.hold_timeout,
+            max_held: config.max_held,
+            max_connections: config.max_connections,
+            connect_timeout: config.connect_timeout,
+            threads: config.threads,
+            read_only_affinity: config.read_only_affinity,
+            ..Options::default()
+        },
+        policy: Policy {
+            uses_replicas: config.read_only.is_some(),
+            max_lag: config.max_lag,
+            fallback_to_primary: config.fallback_to_primary,
+            check_interval: config.check_interval,
+            check_timeout: config.check_timeout,
+        },
+    }
+}
+
+/// The configuration of `tamada router`, as read and as validated.
+struct Standalone {
+    local: LocalConfig,
+    checked: RouterSettings,
+}
+
+/// `tamada router`
+pub fn run(path: Option<PathBuf>) -> ExitCode {
+    match Standalone::load(path.as_deref()) {
+        Ok(standalone) => runtime::run_with_log(&standalone.checked.log.clone(), |log| standalone.serve(log)),
+        Err(errors) => {
+            eprintln!("{errors}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// `tamada router --validate-config`
+pub fn validate(path: Option<&Path>) -> ExitCode {
+    match Standalone::load(path) {
+        Ok(standalone) => {
+            standalone.checked.warnings.iter().for_each(|warning| eprintln!("WARNING: {warning}"));
+            ExitCode::SUCCESS
+        }
+        Err(errors) => {
+            eprintln!("{errors}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+impl Standalone {
+    fn load(path: Option<&Path>) -> Result<Self, String> {
+        let (environment, _) = Environment::take_from_process();
+        Self::of(tamada_config::load(path, environment).map_err(|failure| failure.to_string())?)
+    }
+
+    fn of(local: LocalConfig) -> Result<Self, String> {
+        let checked = check_for_router(&local).map_err(|errors| format_errors(&errors))?;
+        Ok(Self { local, checked })
+    }
+
+    /// The router is all that this process does, so a failure to listen at the start ends it.
+    async fn serve(mut self, log: log::Handle) -> Result<Exit, FatalError> {
+        self.checked.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        let mut signals = Signals::new().map_err(FatalError::new)?;
+        let client = Client::new(&self.checked.ctl);
+        let RouterSettings { scope, dcs, dcs_scope, router, .. } = self.checked.clone();
+        let cluster = ClusterAccess { scope, dcs, dcs_scope, client: client.clone() };
+        let router = Router::start(cluster, settings(&router)).map_err(FatalError::new)?;
+        let mut monitor = router.monitor();
+        if monitor.started().await.is_err() {
+            // The router has logged the reason.
+            return Ok(Exit::Failure);
+        }
+        init::notify_ready();
+        loop {
+            tokio::select! {
+                signal = signals.next() => match signal {
+                    Signal::Stop => break,
+                    Signal::Reload => self.reload(&router, &client, &log),
+                },
+                () = monitor.ended() => return Err(FatalError::new("the router panicked; this is a bug, please report it")),
+            }
+        }
+        init::notify_stopping();
+        Ok(Exit::Requested)
+    }
+
+    /// An invalid file changes nothing.
+    fn reload(&mut self, router: &Router, client: &Client, log: &log::Handle) {
+        init::notify_reloading();
+        let read = self.local.reload().unwrap_or_else(|| Ok(self.local.clone()));
+        match read.map_err(|failure| failure.to_string()).and_then(Self::of) {
+            Ok(Self { local, checked }) => {
+                checked.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+                if (&checked.dcs, &checked.dcs_scope) != (&self.checked.dcs, &self.checked.dcs_scope) {
+                    tracing::warn!(
+                        "scope, namespace or the DCS section has changed; restart the router to use the change"
+                    );
+                }
+                // The log file is reopened even if nothing has changed, for logrotate.
+                if let Err(error) = log.apply(&checked.log) {
+                    tracing::error!("the log configuration could not be applied: {error}");
+                }
+                client.configure(&checked.ctl);
+                router.configure(settings(&checked.router));
+                self.local = local;
+            }
+            Err(reason) => {
+                tracing::error!("the configuration cannot be used, so the previous one stays in force: {reason}")
+            }
+        }
+        init::notify_ready();
+    }
+}
