@@ -18,7 +18,7 @@ use hyper::body::Bytes;
 use hyper::header::{CONNECTION, HOST, USER_AGENT};
 use hyper::{HeaderMap, Method};
 use hyper_util::rt::TokioIo;
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 
 use crate::Stream;
@@ -64,16 +64,38 @@ pub enum RequestError {
     Unanswered(String),
 }
 
+/// Which of a host's addresses may be used.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Family {
+    Any,
+    Ipv4,
+}
+
 /// Sends the request and reads the whole response before `limit` has passed. `tls` is loaded for `https` URLs only.
 pub async fn send(request: Request, tls: &Reloading<TlsClient>, limit: Duration) -> Result<Response, RequestError> {
+    send_over(Family::Any, request, tls, limit).await
+}
+
+/// Like [`send`], to the host's addresses of one family.
+pub async fn send_over(
+    family: Family,
+    request: Request,
+    tls: &Reloading<TlsClient>,
+    limit: Duration,
+) -> Result<Response, RequestError> {
     let mut is_sent = false;
-    timeout(limit, attempt(request, tls, &mut is_sent)).await.unwrap_or_else(|_| {
+    timeout(limit, attempt(family, request, tls, &mut is_sent)).await.unwrap_or_else(|_| {
         let reason = format!("timed out after {:.1} seconds", limit.as_secs_f64());
         Err(if is_sent { RequestError::Unanswered(reason) } else { RequestError::Unreachable(reason) })
     })
 }
 
-async fn attempt(request: Request, tls: &Reloading<TlsClient>, is_sent: &mut bool) -> Result<Response, RequestError> {
+async fn attempt(
+    family: Family,
+    request: Request,
+    tls: &Reloading<TlsClient>,
+    is_sent: &mut bool,
+) -> Result<Response, RequestError> {
     let address = Address::parse(&request.url).map_err(|BadUrl(reason)| RequestError::Impossible(reason))?;
     let mut message = hyper::Request::builder()
         .method(request.method)
@@ -84,7 +106,7 @@ async fn attempt(request: Request, tls: &Reloading<TlsClient>, is_sent: &mut boo
         .body(Full::new(request.body))
         .map_err(impossible)?;
     message.headers_mut().extend(request.headers);
-    let stream = connect(&address, tls).await?;
+    let stream = connect(family, &address, tls).await?;
     *is_sent = true;
     exchange(stream, message).await.map_err(|error| match peer_alert(&*error) {
         Some(alert) => not_sent(alert),
@@ -93,9 +115,15 @@ async fn attempt(request: Request, tls: &Reloading<TlsClient>, is_sent: &mut boo
 }
 
 /// Connects to the first of the host's addresses that accepts. The caller's deadline covers all of them.
-async fn connect(address: &Address, tls: &Reloading<TlsClient>) -> Result<Box<dyn Stream>, RequestError> {
+async fn connect(
+    family: Family,
+    address: &Address,
+    tls: &Reloading<TlsClient>,
+) -> Result<Box<dyn Stream>, RequestError> {
     let tls = if address.https { Some(tls.get().await.map_err(impossible)?) } else { None };
-    let stream = TcpStream::connect((address.host.as_str(), address.port)).await.map_err(not_sent)?;
+    let resolved = lookup_host((address.host.as_str(), address.port)).await.map_err(not_sent)?;
+    let candidates: Vec<_> = resolved.filter(|candidate| family == Family::Any || candidate.is_ipv4()).collect();
+    let stream = TcpStream::connect(&candidates[..]).await.map_err(not_sent)?;
     stream.set_nodelay(true).map_err(not_sent)?;
     match tls {
         Some(tls) => Ok(Box::new(tls.connect(&address.host, stream).await.map_err(not_sent)?)),

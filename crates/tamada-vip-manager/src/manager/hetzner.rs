@@ -15,7 +15,7 @@ use hyper::header::{CONTENT_TYPE, HeaderValue};
 use serde_json::Value;
 use tamada_model::Secret;
 use tamada_net::clock::Deadline;
-use tamada_net::http::{Request, RequestError, Response, send};
+use tamada_net::http::{Family, Request, RequestError, Response, send_over};
 use tamada_net::tls::{ClientOptions, Reloading, TlsClient};
 use tokio::net::{UdpSocket, lookup_host};
 use tokio::sync::watch;
@@ -161,7 +161,8 @@ impl<'a> Robot<'a> {
 
     async fn send(&self, request: Request, timeout: Duration) -> Result<Option<Ipv4Addr>, HetznerError> {
         debug!("{} {}", request.method, request.url);
-        active_server_in(&send(request, &self.tls, timeout).await?)
+        // The API accepts requests over IPv4 only.
+        active_server_in(&send_over(Family::Ipv4, request, &self.tls, timeout).await?)
     }
 }
 

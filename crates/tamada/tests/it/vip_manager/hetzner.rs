@@ -83,6 +83,8 @@ fn the_leader_routes_the_failover_ip_to_itself() {
 
         let expected = "Hetzner routes the address to 127.0.0.1; this server is 192.0.2.1";
         assert_check(&cluster, 0, &format!("{line} --hetzner-server-ip=192.0.2.1"), 0, expected);
+        let over_ipv6 = format!("{line} --hetzner-server-ip=192.0.2.1 --hetzner-url=http://[::1]:8080");
+        assert_check(&cluster, 0, &over_ipv6, 1, "could not resolve to any address");
         write_password("wrong");
         assert_check(&cluster, 0, &line, 1, "status 401, UNAUTHORIZED");
     });
