@@ -82,7 +82,7 @@ impl Daemon {
         }
         let mut result = outcome.map(drop);
         for address in self.addresses {
-            result = result.and(address.release("this program is exiting").await);
+            result = result.and(address.release().await);
         }
         result
     }
@@ -135,7 +135,7 @@ impl Daemon {
         self.keeps_on_exit = settings.keeps_on_exit;
         let is_dropped = |old: &mut Managed| !settings.vips.iter().any(|vip| vip.is_same_address(&old.vip));
         for old in self.addresses.extract_if(.., is_dropped).collect::<Vec<_>>() {
-            if let Err(error) = old.release("it is no longer configured").await {
+            if let Err(error) = old.release().await {
                 error!("{error}; remove it with `ip address delete`");
             }
         }
@@ -165,11 +165,11 @@ impl Managed {
         Self { task: tokio::spawn(manage(vip.clone(), keeper.clone())), vip, keeper }
     }
 
-    async fn release(self, reason: &str) -> Result<(), DaemonError> {
+    async fn release(self) -> Result<(), DaemonError> {
         // The runtime has one thread, so the task is not running now, and will not run again.
         self.task.abort();
         let (ManagerSettings::Basic(settings), Some(keeper)) = (&self.vip.manager, &self.keeper) else { return Ok(()) };
-        let released = basic::release(keeper, &settings.address, reason).await;
+        let released = basic::release(keeper, &settings.address).await;
         released.map_err(|error| DaemonError::NotRemoved(self.vip.cidr(), error))
     }
 }

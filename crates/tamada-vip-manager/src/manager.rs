@@ -33,15 +33,18 @@ impl StateLog {
             return;
         }
         info!("{}", self.line(is_up, must_be_up));
+        if let Some(reason) = decision.reason_in_outage().filter(|_| is_up != must_be_up) {
+            info!("{}: {reason}", self.cidr);
+        }
         match (is_up, must_be_up) {
-            (false, true) => info!("Configuring address {} on {}: {decision}", self.cidr, self.place),
-            (true, false) => self.removing(decision),
+            (false, true) => info!("Configuring address {} on {}", self.cidr, self.place),
+            (true, false) => self.removing(),
             (false, false) | (true, true) => {}
         }
     }
 
-    fn removing(&self, reason: impl std::fmt::Display) {
-        info!("Removing address {} on {}: {reason}", self.cidr, self.place);
+    fn removing(&self) {
+        info!("Removing address {} on {}", self.cidr, self.place);
     }
 
     fn failed(&self, reason: impl std::fmt::Display) {

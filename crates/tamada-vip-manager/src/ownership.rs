@@ -1,6 +1,5 @@
 //! Decides whether this host should have the address, from the trigger's answers. There is no I/O here.
 
-use std::fmt;
 use std::time::Duration;
 
 use tamada_model::Mono;
@@ -48,18 +47,15 @@ impl Decision {
             Self::NoMatch | Self::Unreachable | Self::LocalNotLeader => Some(false),
         }
     }
-}
 
-impl fmt::Display for Decision {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::NoAnswerYet => "the trigger has not answered yet",
-            Self::Match => "the trigger has the trigger-value",
-            Self::NoMatch => "the trigger does not have the trigger-value",
-            Self::Unreachable => "the trigger cannot be read",
-            Self::LocalLeader => "the DCS is unreachable, and local-url reports the leader",
-            Self::LocalNotLeader => "the DCS is unreachable, and local-url does not report the leader",
-        })
+    /// `None` if the decision follows from the trigger's last answer, which is in the log.
+    pub fn reason_in_outage(self) -> Option<&'static str> {
+        match self {
+            Self::NoAnswerYet | Self::Match | Self::NoMatch => None,
+            Self::Unreachable => Some("the trigger cannot be read, and dcs-grace has passed"),
+            Self::LocalLeader => Some("the DCS is unreachable, and local-url reports the leader"),
+            Self::LocalNotLeader => Some("the DCS is unreachable, and local-url does not report the leader"),
+        }
     }
 }
 

@@ -51,9 +51,9 @@ pub async fn manage(keeper: &Keeper, vip: &Vip, basic: &BasicSettings, mut verdi
 }
 
 /// Removes the address. That it is already gone, with or without its interface, is no error.
-pub async fn release(keeper: &Keeper, address: &VirtualIp, reason: &str) -> Result<(), VipError> {
+pub async fn release(keeper: &Keeper, address: &VirtualIp) -> Result<(), VipError> {
     if keeper.status().borrow().iter().any(|status| status.present) {
-        StateLog::new(address.to_string(), address.interface()).removing(reason);
+        StateLog::new(address.to_string(), address.interface()).removing();
     }
     keeper.set(vec![(address.clone(), Desired::Release)]);
     let statuses = match keeper.settled(TIMEOUT).await {

@@ -49,7 +49,7 @@ fn the_address_follows_the_key() {
         for line in ["Setting WATCH on /service/test/leader", "Current value from DCS: db1", "is down, must be up"] {
             packaged.wait_for_log(line);
         }
-        packaged.wait_for_log("Configuring address 10.0.0.100/24 on net");
+        packaged.wait_for_log("\tConfiguring address 10.0.0.100/24 on net\n");
         packaged.wait_for_log("IP address 10.0.0.100/24 is up, must be up");
         let refused = cluster.client_machine().run_blocking(|| TcpStream::connect("10.0.0.100:1"));
         assert_eq!(refused.unwrap_err().kind(), std::io::ErrorKind::ConnectionRefused, "the host answers at the VIP");
@@ -73,7 +73,7 @@ fn the_address_follows_the_key() {
         put(&cluster, KEY, "db2");
         wait_until_down(&cluster, 0, VIP);
         wait_until_down(&cluster, 0, "fd00::100/64");
-        packaged.wait_for_log("Removing address 10.0.0.100/24 on net");
+        packaged.wait_for_log("\tRemoving address 10.0.0.100/24 on net\n");
 
         // The key gets its short lease only after the address is up, so that a slow machine cannot miss it.
         put(&cluster, KEY, "db1");
