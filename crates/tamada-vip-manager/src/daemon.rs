@@ -93,9 +93,11 @@ impl Daemon {
         let mut tick = tokio::time::interval(TICK);
         let keeps = loop {
             tokio::select! {
+                // SIGUSR1 comes first, because `systemctl restart` may follow it at once.
+                biased;
+                _ = signals.hand_over.recv() => break true,
                 _ = signals.terminate.recv() => break self.keeps_on_exit,
                 _ = signals.interrupt.recv() => break self.keeps_on_exit,
-                _ = signals.hand_over.recv() => break true,
                 _ = signals.reload.recv() => self.reload().await?,
                 _ = tick.tick() => match self.addresses.iter().find(|address| address.task.is_finished()) {
                     Some(address) => return Err(DaemonError::TaskFailed(address.vip.cidr())),
