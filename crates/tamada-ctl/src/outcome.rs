@@ -25,6 +25,17 @@ pub fn describe_call_error(error: CallError) -> String {
     }
 }
 
+/// The texts of the `Tamada-Warning` headers. After a failure they give its cause.
+pub fn warnings(response: &Response) -> impl Iterator<Item = &str> {
+    response.headers.get_all("tamada-warning").iter().filter_map(|value| value.to_str().ok())
+}
+
+/// Prints the cause of a failure to standard error, so that standard output stays as patronictl has it.
+pub fn print_causes(console: &mut Console, response: &Response) {
+    console.flush();
+    warnings(response).for_each(|cause| console.print_error(cause));
+}
+
 impl Outcomes {
     pub fn of(action: &'static str) -> Self {
         Self { action, unreachable: Vec::new() }
@@ -50,6 +61,7 @@ impl Outcomes {
     pub fn print_failure(&self, console: &mut Console, name: &MemberName, response: &Response) {
         let (action, status, body) = (self.action, response.status, response.text());
         console.print(format_args!("Failed: {action} for member {name}, status code={status}, ({body})"));
+        print_causes(console, response);
     }
 
     pub fn finish(self) -> Result<(), Failure> {

@@ -40,12 +40,12 @@ pub(super) enum ApiResponse {
 
 /// Clients and proxies limit the number and size of headers.
 const MAX_WARNINGS: usize = 12;
-const MAX_WARNING_LENGTH: usize = 250;
+const MAX_WARNING_BYTES_IN_SUM: usize = 3000;
 
 /// Only printable ASCII is safe in a header.
-fn warning_header(warning: &str) -> Option<HeaderValue> {
+fn warning_header(warning: &str, max_length: usize) -> Option<HeaderValue> {
     let ascii = warning.replace('…', "...").replace(|c: char| c != ' ' && !c.is_ascii_graphic(), "?");
-    HeaderValue::from_str(&ascii[..ascii.len().min(MAX_WARNING_LENGTH)]).ok()
+    HeaderValue::from_str(&ascii[..ascii.len().min(max_length)]).ok()
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -88,7 +88,8 @@ impl ApiResponse {
         let (status, headers, body) = match self {
             ApiResponse::WithWarnings(inner, warnings) => {
                 let mut response = inner.into_response(version, policy, date);
-                for warning in warnings.iter().take(MAX_WARNINGS).filter_map(|warning| warning_header(warning)) {
+                let max_length = MAX_WARNING_BYTES_IN_SUM / warnings.len().clamp(1, MAX_WARNINGS);
+                for warning in warnings.iter().take(MAX_WARNINGS).filter_map(|text| warning_header(text, max_length)) {
                     response.headers_mut().append(HeaderName::from_static("tamada-warning"), warning);
                 }
                 return response;

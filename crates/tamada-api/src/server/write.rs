@@ -67,10 +67,7 @@ impl<D: AgentHandle> Server<D> {
         match timeout(REPLY_TIMEOUT, self.agent.submit(agent_request)).await {
             Ok(reply) => reply.into(),
             Err(_) => {
-                let text = format!(
-                    "the agent did not reply within {} seconds; the request may still take effect",
-                    REPLY_TIMEOUT.as_secs()
-                );
+                let text = format!("no answer within {} seconds; it may still be done", REPLY_TIMEOUT.as_secs());
                 ApiResponse::text(StatusCode::SERVICE_UNAVAILABLE, text)
             }
         }

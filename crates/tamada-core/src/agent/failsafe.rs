@@ -35,7 +35,7 @@ impl Agent {
         } else if self.state.pitr.stopped_for.is_some() {
             Reply::text(500, "stopped for a point-in-time recovery")
         } else if let Some(other) = self.other_lock_holder(&claim.name) {
-            Reply::text(500, format!("{other} holds the leader lock"))
+            Reply::text(500, format!("{other} has the lock"))
         } else {
             self.state.failsafe.last_acked = Some((claim.name.clone(), now.mono));
             let before = self.state.failsafe.grant.take();

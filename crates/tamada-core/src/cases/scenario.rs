@@ -366,7 +366,10 @@ impl Scenario {
                 self.emit(format!("the previous agent's guard deadline is capped at {:?}", lease.ttl));
             }
             Effect::GuardAtMost(_) => {}
-            Effect::Reply(_, reply) => self.emit(format!("replies {}: {}", reply.status, body(reply.body))),
+            Effect::Reply(_, reply) => {
+                self.emit(format!("replies {}: {}", reply.status, body(reply.body)));
+                reply.warnings.iter().for_each(|warning| self.emit(format!("with the warning: {warning}")));
+            }
             Effect::Log(note) => self.emit(render::note(&note)),
             Effect::LogStatus(message) => self.emit(format!("status: {message}")),
             Effect::LogExplanation(lines) if self.shows_explanations => lines.lines().for_each(|line| self.emit(line)),

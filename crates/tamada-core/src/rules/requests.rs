@@ -125,7 +125,7 @@ fn reinitialize(view: &View<'_>, options: Reinitialize, busy: Option<&str>) -> R
         return Response::Reply(Reply::text(503, "Cluster has no leader, can not reinitialize"));
     };
     if !source_is_running(cluster, &source) {
-        return Response::Reply(Reply::text(503, "PostgreSQL is not running on the leader, can not reinitialize"));
+        return Response::Reply(Reply::text(503, "PostgreSQL of the leader does not run, can not reinitialize"));
     }
     match busy {
         Some(_) if options.force => Response::CancelFirst,
@@ -164,7 +164,7 @@ pub fn restart_reply(end: &JobEnd) -> Reply {
     }
 }
 
-/// The first line is Patroni's whole response.
+/// The cause goes into headers, because clients compare the body.
 fn restart_failed(cause: &str) -> Reply {
-    Reply::text(503, format!("restart failed\n{cause}"))
+    Reply { warnings: cause.lines().map(str::to_owned).collect(), ..Reply::text(503, "restart failed") }
 }

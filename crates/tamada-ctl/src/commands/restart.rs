@@ -14,7 +14,7 @@ use crate::clock::{self, When};
 use crate::context::{Context, Request};
 use crate::failure::Failure;
 use crate::members::NamedCluster;
-use crate::outcome::Outcomes;
+use crate::outcome::{self, Outcomes};
 use crate::selection::{self, Selection, choose_by_role, join_names};
 
 /// Cancelling a scheduled restart takes the member no time.
@@ -152,8 +152,8 @@ async fn restart_each(
             match response.status {
                 200 => {
                     ctx.console.print(format_args!("Success: restart on member {name}"));
-                    for warning in response.headers.get_all("tamada-warning") {
-                        ctx.console.print_error(&format!("Warning: {name}: {}", warning.to_str().unwrap_or_default()));
+                    for warning in outcome::warnings(response) {
+                        ctx.console.print_error(&format!("Warning: {name}: {warning}"));
                     }
                 }
                 202 => ctx.console.print(format_args!("Success: restart scheduled on member {name}")),

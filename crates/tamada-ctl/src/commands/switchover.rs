@@ -236,10 +236,7 @@ fn print_refusal(ctx: &mut Context, action: Action, response: &Response) {
     let body = response.text();
     let outcome = if body.contains("status unknown") { "result unknown" } else { "failed" };
     ctx.console.print(format_args!("{} {outcome}, details: {}, {body}", action.title(), response.status));
-    ctx.console.flush();
-    for reason in response.headers.get_all("tamada-warning") {
-        ctx.console.print_error(reason.to_str().unwrap_or_default());
-    }
+    crate::outcome::print_causes(&mut ctx.console, response);
 }
 
 async fn request(ctx: &Context, named: &NamedCluster, plan: &Plan) -> Result<Response, CallError> {

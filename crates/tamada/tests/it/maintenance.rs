@@ -91,9 +91,9 @@ fn a_rolling_restart_raises_and_lowers_limits() {
 fn failures_are_quoted_to_the_caller() {
     let cluster = two_members();
     let restart_fails_with = |quote: &str| {
-        let (code, body) = cluster.post(1, "/restart", "{}").unwrap();
-        assert_eq!((code, body.lines().next()), (503, Some("restart failed")), "{body}");
-        assert_contains(&body, &[quote, "changed since the last successful start: work_mem"]);
+        let output = ctl(&cluster, "restart test b --force", 1);
+        let body = "status code=503, (restart failed)\n";
+        assert_contains(&output, &[body, quote, "changed since the last successful start: work_mem"]);
     };
     let change_work_mem = |value: &str| {
         cluster.configure(0, &json!({"postgresql": {"parameters": {"work_mem": value}}}));

@@ -24,7 +24,7 @@ use crate::context::{Context, Request};
 use crate::failure::Failure;
 use crate::format::Format;
 use crate::members::{self, Columns, NamedCluster};
-use crate::outcome::describe_call_error;
+use crate::outcome::{describe_call_error, warnings};
 use crate::selection::{self, Selection};
 use plan::{Pass, Pending, Step};
 use status::Status;
@@ -93,6 +93,11 @@ async fn statuses(ctx: &Context, named: &NamedCluster) -> Result<Statuses, Strin
         statuses.insert(name.clone(), status.map_err(|problem| format!("{name} {problem}"))?);
     }
     Ok(statuses)
+}
+
+fn refusal(name: &MemberName, response: &Response) -> String {
+    let causes: String = warnings(response).map(|cause| format!("\n{cause}")).collect();
+    format!("{name} responded with status {}: {}{causes}", response.status, response.text())
 }
 
 fn pending(statuses: &Statuses) -> Pending {
@@ -260,7 +265,7 @@ impl Rolling<'_> {
         let body = self.args.text(TIMEOUT).map_or_else(|| json!({}), |timeout| json!({"timeout": timeout}));
         let response = self.post(ctx, name, "/restart", &body, super::request_timeout(self.args, self.named)).await?;
         if response.status != 200 {
-            return Err(format!("{name} responded with status {}: {}", response.status, response.text()));
+            return Err(refusal(name, &response));
         }
         self.wait_for_new_postmaster(ctx, name, &old).await
     }
@@ -338,7 +343,7 @@ impl Rolling<'_> {
         let (body, timeout) = (json!({"leader": self.leader.as_str()}), switchover::request_timeout(self.named));
         let response = self.post(ctx, self.leader, "/switchover", &body, timeout).await?;
         if response.status != 200 {
-            return Err(format!("{} responded with status {}: {}", self.leader, response.status, response.text()));
+            return Err(refusal(self.leader, &response));
         }
         ctx.console.print(response.text());
         ctx.console.flush();
