@@ -1,6 +1,6 @@
 //! Creates or reinitializes a replica: tries the replica methods in order, then starts the server as a standby.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use tamada_model::{CloneSource, Discarded, JobEnd, Role, State, Upstream};
 
@@ -10,6 +10,7 @@ use super::{JobHandle, Outcome};
 use crate::configure::files;
 use crate::dsn::{self, Dsn};
 use crate::inspect::data_dir;
+use crate::markers::Marker;
 use crate::pgpass;
 use crate::{PgError, Postgres};
 
@@ -30,9 +31,32 @@ impl Postgres {
         handle: &JobHandle,
     ) -> Outcome {
         self.check_empty(handle).await?;
-        let methods = self.methods(source);
+        let markers = self.0.markers.clone();
+        let methods = match self.files(move |_| Ok(markers.find(Marker::UnfinishedRestore))).await? {
+            Some(marker) => self.methods_after_restore(source, &marker)?,
+            None => self.methods(source),
+        };
         self.clone_by(&methods, source, handle).await?;
         self.start_copy(source, upstream, handle).await
+    }
+
+    /// A point-in-time restore that was killed or has failed leaves data that counts as none. A replica method would
+    /// restore the latest backup, which may belong to the history that the recovery has abandoned.
+    fn methods_after_restore(&self, source: &CloneSource, marker: &Path) -> Result<Vec<String>, PgError> {
+        let risk = "a point-in-time restore was interrupted, and a replica method may choose a backup of the \
+                    abandoned history";
+        match source {
+            CloneSource::Member { .. } => {
+                tracing::info!("using pg_basebackup: {risk}");
+                Ok(vec!["basebackup".to_owned()])
+            }
+            CloneSource::Remote(_) => Ok(self.methods(source)),
+            CloneSource::WithoutLeader => Err(PgError::Misconfigured(format!(
+                "not restored without a leader: {risk}. Start the primary, or run tamadactl pitr; to use the method \
+                 anyway, delete {}",
+                marker.display()
+            ))),
+        }
     }
 
     /// Replaces the data with a new copy.

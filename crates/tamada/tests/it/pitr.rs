@@ -200,6 +200,10 @@ fn a_recovery_survives_kills_and_an_absent_member() {
     let (mut cluster, primary) =
         cluster_with_backup(DcsKind::Embedded { witnesses: 0 }, 3, &serde_json::json!({"synchronous_mode": "quorum"}));
     let (chosen, absent) = ((primary + 1) % 3, (primary + 2) % 3);
+    let method_ran = cluster.base.join("method-ran");
+    let method =
+        format!("{{command: sh -c 'touch {}; exit 1', no_params: true, no_leader: true}}", method_ran.display());
+    cluster.write_configuration(absent, &format!("  create_replica_methods: [latest, basebackup]\n  latest: {method}"));
     require_password(&cluster);
     insert(&cluster, primary, 1);
     let target = pgbackrest::now(&cluster, primary);
@@ -249,6 +253,7 @@ fn a_recovery_survives_kills_and_an_absent_member() {
     cluster.start(absent);
     assert_eq!(cluster.wait_for_cluster(2), chosen);
     wait_for_rows(&cluster, 0..3, "1,3");
+    assert!(!method_ran.exists(), "a replica method could have restored a backup of the abandoned history");
     watch.finish();
 }
 
@@ -311,5 +316,37 @@ fn failed_recoveries_lose_nothing_and_lost_data_is_restored() {
     }
     expect(pitr(&cluster, &["--target-name", "two", "--member", "a", "--force"], ""), 0, &["on timeline 3"]);
     wait_for_rows(&cluster, 0..2, "1,2");
+
+    abort_at_the_target_after_a_dcs_outage(&mut cluster);
     watch.finish();
+}
+
+/// Member 0 is the primary, and has the rows 1 and 2.
+fn abort_at_the_target_after_a_dcs_outage(cluster: &mut TestCluster) {
+    let target = pgbackrest::now(cluster, 0);
+    insert(cluster, 0, 4);
+    hold_restores(cluster);
+    let command = spawn_pitr(cluster, &["--target-time", &target]);
+    wait_until_held(cluster);
+    kill(command);
+
+    let count = |cluster: &TestCluster, line: &str| cluster.log(0).matches(line).count();
+    let lines = ["recovery is paused at", "entering phase \"at target\""];
+    let [paused, at_target] = lines.map(|line| count(cluster, line));
+    cluster.dcs.kill();
+    for member in 0..2 {
+        wait("the member has lost the DCS", || cluster.get(member, "/tamada/why")?.1.find("dcs-unreachable"));
+    }
+    release_restores(cluster);
+    wait("the restore ends without the DCS", || (count(cluster, lines[0]) > paused).then_some(()));
+    assert_eq!((cluster.leader(), cluster.postmaster(1)), (None, None));
+    cluster.start_dcs();
+    wait("the target is published", || (count(cluster, lines[1]) > at_target).then_some(()));
+    assert_eq!(rows(cluster, 0).as_deref(), Some("1,2"));
+
+    wait("the replica has its key again", || cluster.ctl(0, &["list"]).0.find("| b "));
+    expect(pitr(cluster, &["--abort", "--force"], ""), 0, &[]);
+    assert_eq!(cluster.wait_for_cluster(1), 1);
+    insert(cluster, 1, 5);
+    wait_for_rows(cluster, 0..2, "1,2,4,5");
 }
