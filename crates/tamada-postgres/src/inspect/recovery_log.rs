@@ -1,5 +1,7 @@
 //! Finds in PostgreSQL's log how far a recovery to a target came, and why it ended.
 
+use tamada_model::{SegmentSize, WalBytes};
+
 /// Options for the postmaster that send the messages read here to its stderr, in English.
 pub(crate) const SERVER_OPTIONS: [&str; 4] =
     ["--logging_collector=off", "--log_destination=stderr", "--log_min_messages=warning", "--lc_messages=C"];
@@ -50,6 +52,12 @@ impl RecoveryLog {
         self.end = ends.into_iter().find(|(message, _)| line.contains(message)).map(|(_, end)| end).or(self.end);
     }
 
+    /// The segment after the last one that `restore_command` delivered, on the same timeline.
+    pub fn missing_segment(&self, size: SegmentSize) -> Option<String> {
+        let (timeline, start) = size.parse_file_name(self.last_segment.as_ref()?)?;
+        Some(size.file_name(timeline, start + WalBytes::new(size.bytes())))
+    }
+
     /// One sentence on why the recovery ended; `None` if the log does not say.
     pub fn explain(&self) -> Option<String> {
         let target = self.target.as_deref().map_or(String::new(), |target| format!(" {target}"));
@@ -89,6 +97,14 @@ mod tests {
         let mut log = RecoveryLog::default();
         start.lines().chain(end.lines()).for_each(|line| log.read_line(line));
         log.explain()
+    }
+
+    #[test]
+    fn the_missing_segment_depends_on_the_segment_size() {
+        let log = RecoveryLog { last_segment: Some("00000002000000070000003F".into()), ..RecoveryLog::default() };
+        let missing = |megabytes: u64| log.missing_segment(SegmentSize::new(megabytes << 20).unwrap());
+        assert_eq!(missing(16).as_deref(), Some("000000020000000700000040"));
+        assert_eq!(missing(64).as_deref(), Some("000000020000000800000000"));
     }
 
     #[test]

@@ -51,7 +51,7 @@ impl Postgres {
                 accepted = None;
                 continue;
             }
-            let cause = watch.log.explain().unwrap_or_default();
+            let cause = self.explain_recovery(&watch.log, handle).await.unwrap_or_default();
             let cause = format!("the restored data is kept, and not promoted: {cause}");
             match end {
                 RecoveryEnd::AtTarget => tracing::warn!("{cause}"),

@@ -1,4 +1,4 @@
-//! Follows the file to which a recovering server logs, and repeats its lines in the agent's log.
+//! Follows the file to which a recovering server logs, repeats its lines in the agent's log, and explains its end.
 //!
 //! The postmaster outlives the agent, so its standard error is a file and not a pipe.
 
@@ -9,12 +9,17 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use tamada_model::{CatalogDepth, Lsn, SegmentSize};
+
+use super::JobHandle;
 use crate::configure::files;
-use crate::inspect::recovery_log::RecoveryLog;
+use crate::inspect::control;
+use crate::inspect::recovery_log::{RecoveryEnd, RecoveryLog};
 use crate::process::pasteable;
 use crate::{PgError, Postgres};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const CONTROL_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_READ: u64 = 1 << 20;
 
 pub(super) struct RecoveryWatch {
@@ -30,6 +35,33 @@ impl Postgres {
         let old = path.clone();
         self.files(move |_| files::remove(&old)).await?;
         Ok(RecoveryWatch { postgres: self.clone(), path, offset: 0, log: RecoveryLog::default() })
+    }
+
+    /// Why the recovery ended. At the end of the WAL this adds the missing segment and the repository's newest one: if
+    /// that is later, the archive has a gap or the target is on another timeline.
+    pub(super) async fn explain_recovery(&self, log: &RecoveryLog, handle: &JobHandle) -> Option<String> {
+        let mut text = log.explain()?;
+        if log.end != Some(RecoveryEnd::EndOfWal) {
+            return Some(text);
+        }
+        let data = control::run_pg_controldata(self.tools(), &self.data_dir(), CONTROL_TIMEOUT).await.ok();
+        let size = data.and_then(|data| SegmentSize::new(control::segment_size(&data.control)?));
+        if let Some(missing) = size.and_then(|size| log.missing_segment(size)) {
+            text += &format!("; the next segment, {missing}, was not found");
+        }
+        let newest = tokio::select! {
+            newest = self.newest_archived_segment() => newest,
+            () = handle.cancel.cancelled() => None,
+        };
+        text.extend(newest.map(|newest| format!("; the newest segment in the repository is {newest}")));
+        Some(text)
+    }
+
+    /// `None` without a `backup` section, or if the repository cannot be read.
+    async fn newest_archived_segment(&self) -> Option<String> {
+        let catalog = self.backup_catalog(CatalogDepth::WithArchive).await.ok()?;
+        let run = catalog.wal.last()?;
+        Some(catalog.segment_size.file_name(run.timeline, Lsn::new(run.end.bytes() - 1)))
     }
 }
 

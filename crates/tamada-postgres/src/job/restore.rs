@@ -154,7 +154,7 @@ impl Postgres {
 
         let mut log = RecoveryLog { target: Some(plan.target.to_string()), ..RecoveryLog::default() };
         exit.last_lines.iter().for_each(|line| log.read_line(line));
-        let why = match log.explain() {
+        let why = match self.explain_recovery(&log, handle).await {
             _ if exit.is_success() && log.end == Some(RecoveryEnd::AtTarget) => return Ok(()),
             Some(why) => why,
             None => format!("PostgreSQL exited with code {} before it reached the target {}", exit.code, plan.target),

@@ -178,6 +178,12 @@ fn a_recovery_that_stops_keeps_its_data_and_waits() {
     cluster.start(0);
     let missed = logged(&cluster, 0, "the archive ends before the recovery target");
     assert!(missed.contains("segment found is 00000001") && missed.contains("commit replayed is from 2"), "{missed}");
+    let segment_after = |words: &str| {
+        let (_, rest) = missed.split_once(words).unwrap_or_else(|| panic!("{words:?} is missing in: {missed}"));
+        u128::from_str_radix(&rest[..24], 16).unwrap()
+    };
+    assert_eq!(segment_after("the next segment, "), segment_after("segment found is ") + 1);
+    assert_eq!(segment_after("in the repository is "), segment_after("segment found is "));
     assert!(cluster.data_dir(0).join("global/pg_control").exists());
     let is_waiting = |cluster: &TestCluster| cluster.get(0, "/tamada/why")?.1.find("recovery-stopped");
     wait("why shows it", || is_waiting(&cluster));
