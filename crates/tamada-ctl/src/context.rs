@@ -197,7 +197,7 @@ impl Context {
     async fn read_with_retries(&mut self, dcs: &dyn Dcs) -> Result<Cluster, Failure> {
         let deadline = Deadline::after(DCS_TIMEOUT);
         let mut timeout = DCS_FIRST_READ_TIMEOUT;
-        let mut warned = false;
+        let (mut warned, mut lost_majority) = (false, None);
         loop {
             let reason = match dcs.read(Freshness::Linearizable, timeout).await {
                 Ok(cluster) => return Ok(cluster),
@@ -205,6 +205,9 @@ impl Context {
                 Err(DcsError::Unreachable(reason)) => reason,
             };
             if !warned {
+                // The error names only the last voter that was tried.
+                lost_majority = self.store_statuses().await.ok().and_then(|nodes| nodes.lost_majority());
+                let reason = lost_majority.as_ref().unwrap_or(&reason);
                 let seconds = DCS_TIMEOUT.as_secs();
                 self.console.warn(format_args!("The DCS is unreachable ({reason}), trying for {seconds} s"));
                 warned = true;
@@ -212,7 +215,7 @@ impl Context {
             sleep(DCS_RETRY_DELAY).await;
             timeout = deadline.left();
             if timeout < DCS_RETRY_DELAY {
-                return Err(unreachable(&reason));
+                return Err(unreachable(&lost_majority.unwrap_or(reason)));
             }
         }
     }

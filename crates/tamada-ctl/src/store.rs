@@ -83,6 +83,21 @@ impl NodeStatuses {
             .to_owned()
     }
 
+    /// Why the store cannot be read, for a sentence about the DCS; `None` if there is a majority.
+    pub fn lost_majority(&self) -> Option<String> {
+        if self.of_majority().is_some() {
+            return None;
+        }
+        let state = match self.responses().next() {
+            None => "no node of the embedded store responds",
+            Some(_) if self.responses().all(|status| status.cluster == 0) => {
+                "the embedded store is not bootstrapped yet"
+            }
+            Some(_) => "the embedded store has no Raft majority",
+        };
+        Some([vec![state.to_owned()], self.unreachable()].concat().join("; "))
+    }
+
     /// The error of the first node that is reachable but refused the request.
     pub fn refusal(&self) -> Option<&str> {
         self.by_address.values().find_map(|result| match result {
@@ -285,6 +300,7 @@ mod tests {
  Leader: c:1, term 4, revision 42
  Warning: no answer: b:1: connection refused";
         assert_eq!(shown(&nodes), expected);
+        assert_eq!(nodes.lost_majority(), None);
     }
 
     #[test]
@@ -303,6 +319,7 @@ mod tests {
         assert_eq!(shown(&nodes), expected);
         assert!(nodes.client().is_none());
         assert!(nodes.why_no_majority().starts_with("No majority"));
+        assert_eq!(nodes.lost_majority().unwrap(), "the embedded store has no Raft majority; b:1: connection refused");
     }
 
     #[test]

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use tamada_model::Pitr;
+
 use crate::cli::{Args, CLUSTER, EXTENDED, TIMESTAMP, WATCH, WATCH_TWO};
 use crate::clock;
 use crate::context::Context;
@@ -35,6 +37,11 @@ async fn show_clusters(ctx: &mut Context, args: &Args, format: Format, columns: 
         for scope in &scopes {
             let named = ctx.read(scope, group).await?;
             members::show(&mut ctx.console, &named, format, columns);
+            if let Some(key) = named.cluster.active_pitr().filter(|_| format == Format::Pretty) {
+                let Pitr { member, plan, phase, .. } = &key.value;
+                let (target, phase) = (&plan.target, phase.text());
+                ctx.console.print(format_args!(" Point-in-time recovery of {member} to {target}: {phase}"));
+            }
         }
         ctx.console.flush();
         let Some(interval) = interval(args).filter(|_| !ctx.console.is_broken()) else { return Ok(()) };

@@ -178,7 +178,11 @@ fn two_members_go_back_in_time_and_forward_again() {
     assert_eq!(rows(&cluster, primary).as_deref(), Some("1,2"));
     assert_eq!((cluster.leader(), cluster.postmaster(replica)), (None, None));
     assert_eq!(cluster.listed("/read-only").chain(cluster.listed("/replica")).count(), 0);
+    let footer = format!("+\n Point-in-time recovery of {} to ", cluster.members[primary].name);
+    expect(cluster.ctl(0, &["list"]), 0, &[&footer, ": at target\n"]);
+    assert!(!cluster.ctl(0, &["list", "-f", "tsv"]).0.contains("Point-in-time"));
     expect(pitr(&cluster, &["--resume"], "y\n"), 0, &["is the primary, on timeline 2"]);
+    assert!(!cluster.ctl(0, &["list"]).0.contains("Point-in-time"));
     assert_eq!(cluster.wait_for_cluster(1), primary);
     insert(&cluster, primary, 5);
     wait_for_rows(&cluster, [primary, replica], "1,2,5");
