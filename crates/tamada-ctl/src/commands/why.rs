@@ -18,6 +18,7 @@ use crate::failure::Failure;
 use crate::format::Format;
 
 use survey::Survey;
+pub(super) use survey::ask_for_members;
 
 /// What is wrong with the cluster as a whole.
 struct Problem {

@@ -196,7 +196,8 @@ fn settings_name_their_layer_and_a_silent_etcd_is_critical() {
 
     cluster.freeze_dcs_for(0);
     let (output, code) = cluster.ctl(0, &DOCTOR);
-    cluster.thaw_dcs_for(0);
     assert!(code == Some(2) && output.starts_with("CRITICAL: cluster test: dcs-unreachable"), "{output}");
-    assert!(!output.contains("\nok "), "{output}");
+    assert!(output.contains("unknown   failover: not checked: the DCS cannot be read"), "{output}");
+    wait_for_findings(&cluster, 0, 2, &["dcs-node-down", "dcs-unreachable", "rest-api-open a"]);
+    cluster.thaw_dcs_for(0);
 }

@@ -52,15 +52,21 @@ const CLUSTER_CHECKS: &[(&str, Check)] = &[
     ("routing", routing::routing),
 ];
 
+/// The checks that need only what the members report.
+const WORK_WITHOUT_DCS: [&str; 7] = ["clocks", "fencing", "settings", "backups", "disks", "certificates", "access"];
+
 pub fn run(observed: &Observed, limits: Limits) -> Vec<Outcome> {
     let mut findings = Findings::new("dcs");
     let passed = dcs::dcs(observed, &mut findings);
     let mut outcomes = findings.or_passed(passed);
     for (name, check) in CLUSTER_CHECKS {
         let mut findings = Findings::new(name);
-        let passed = match &observed.cluster {
-            Ok(cluster) => check(&Input { scope: &observed.scope, dcs: &observed.dcs, cluster, limits }, &mut findings),
-            Err(_) => {
+        let without_dcs = observed.without_dcs.as_ref().filter(|_| WORK_WITHOUT_DCS.contains(name));
+        let passed = match observed.cluster.as_ref().ok().or(without_dcs) {
+            Some(cluster) => {
+                check(&Input { scope: &observed.scope, dcs: &observed.dcs, cluster, limits }, &mut findings)
+            }
+            None => {
                 findings.not_checked("the DCS cannot be read");
                 String::new()
             }

@@ -16,6 +16,7 @@ use tamada_wire::record::Json;
 use tamada_wire::rest::parse_peer_status;
 
 use crate::clock;
+use crate::commands::why::ask_for_members;
 use crate::context::{Context, Request};
 use crate::failure::Failure;
 use crate::store::NodeStatuses;
@@ -32,6 +33,8 @@ pub struct Observed {
     pub dcs: DcsNodes,
     /// Or why the DCS could not be read.
     pub cluster: Result<ClusterFacts, String>,
+    /// If it could not be read: the members that the local agent saw last. Keys and settings are defaults.
+    pub without_dcs: Option<ClusterFacts>,
 }
 
 #[derive(Default)]
@@ -93,7 +96,19 @@ pub struct Diagnosed {
 pub async fn observe(ctx: &mut Context, scope: &str, group: Option<i64>) -> Result<Observed, Failure> {
     let config = ctx.dcs_config()?;
     let (dcs, cluster) = tokio::join!(dcs_nodes(&config), cluster(ctx, scope, group, config.name()));
-    Ok(Observed { scope: scope.to_owned(), dcs, cluster: cluster? })
+    let cluster = cluster?;
+    let without_dcs = if cluster.is_err() { members_without_dcs(ctx, scope).await } else { None };
+    Ok(Observed { scope: scope.to_owned(), dcs, cluster, without_dcs })
+}
+
+/// `None` if the configuration file describes no member, or its agent does not respond.
+async fn members_without_dcs(ctx: &mut Context, scope: &str) -> Option<ClusterFacts> {
+    let (_, url) = ctx.local_member(scope)?;
+    let urls = ask_for_members(ctx.rest_client().ok()?, url, scope.to_owned()).await.ok()?;
+    let keys: Vec<_> =
+        urls.into_iter().map(|(name, url)| (name, Member { api_url: Some(url), ..Member::default() })).collect();
+    let members = join_all(keys.iter().map(|(name, key)| member(ctx, name, key))).await;
+    Some(ClusterFacts { keys: Cluster::default(), settings: Settings::default(), adjustments: Vec::new(), members })
 }
 
 async fn dcs_nodes(config: &DcsConfig) -> DcsNodes {

@@ -126,7 +126,11 @@ fn expecting(name: &MemberName, url: &str, response: Response) -> Response {
 }
 
 /// The member at `url`, and the members that it knows. Patroni lists them only in failsafe mode.
-async fn ask_for_members(client: Client, url: String, scope: String) -> Result<BTreeMap<MemberName, String>, String> {
+pub async fn ask_for_members(
+    client: Client,
+    url: String,
+    scope: String,
+) -> Result<BTreeMap<MemberName, String>, String> {
     let deadline = Deadline::after(ROUND);
     let response = ask(&client, &url).await;
     let mut members = match &response {

@@ -82,6 +82,7 @@ impl Case {
             scope: "main".to_owned(),
             dcs: DcsNodes { lists_voters: true, nodes, ..DcsNodes::default() },
             cluster: Ok(ClusterFacts { keys, settings: Settings::default(), adjustments: Vec::new(), members }),
+            without_dcs: None,
         })
     }
 
