@@ -7,8 +7,22 @@ use tamada_wire::rest::WhyDocument;
 use super::response::ApiResponse;
 
 pub(super) fn respond(report: &Report, progress: Option<Progress>, now: Now) -> ApiResponse {
-    let diagnosis = stalled(report, now).unwrap_or_else(|| report.diagnosis.clone());
+    let diagnosis = stalled(report, now).unwrap_or_else(|| with_unapplied_configuration(report));
     ApiResponse::json(StatusCode::OK, &WhyDocument::new(report, &diagnosis, progress, now.mono).to_json())
+}
+
+/// A parameter that is not in force changes no decision, so the agent's diagnosis does not mention it.
+fn with_unapplied_configuration(report: &Report) -> Diagnosis {
+    let mut diagnosis = report.diagnosis.clone();
+    let reasons: Vec<&String> = report.postgres.iter().flat_map(|facts| facts.pending_configuration.values()).collect();
+    if !reasons.is_empty() {
+        let causes: Vec<&str> = diagnosis.cause.iter().chain(reasons).map(String::as_str).collect();
+        diagnosis.cause = Some(causes.join("; "));
+        diagnosis.hint.get_or_insert_with(|| {
+            format!("correct the configuration: tamadactl show-config {} --effective {}", report.scope, report.name)
+        });
+    }
+    diagnosis
 }
 
 /// The REST thread outlives an HA cycle that hangs, and must not present that cycle's last diagnosis as current.

@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::cluster::{TestCluster, clock, wait};
 use crate::dcs::DcsKind;
@@ -91,6 +91,12 @@ fn a_silent_host_and_wiped_data_directories_are_explained() {
     let codes = |of_replica: &'static str| [A, B].map(|index| if index == leader { "leading" } else { of_replica });
     wait_for_codes(&cluster, A, codes("following"));
     wait_for_why(&cluster, A, &["tset"], 1, &["this namespace has: test [no-members]"]);
+
+    let set_time_zone =
+        |zone: Value| cluster.configure(leader, &json!({"postgresql": {"parameters": {"log_timezone": zone}}}));
+    set_time_zone("Nowhere".into());
+    wait_for_why(&cluster, A, &[], 0, &["): leading for", "log_timezone", "Hint:   correct the configuration"]);
+    set_time_zone(Value::Null);
 
     assert_eq!(cluster.ctl(A, &["pause"]).1, Some(0));
     wait_for_why(&cluster, A, &[], 0, &["; paused since 2", "so there is no automatic failover"]);
