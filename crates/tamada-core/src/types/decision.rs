@@ -336,6 +336,11 @@ pub enum Reason {
         leader: MemberName,
         timeline: Timeline,
     },
+    // The leader was recovered to `point`, this member has later WAL, and the data may not be replaced automatically.
+    PastLeadersRecovery {
+        leader: MemberName,
+        point: Lsn,
+    },
     // A `pg_rewind` was started and did not finish.
     RewindInterrupted(RewindResumes),
     WaitingForLeadersCheckpoint {

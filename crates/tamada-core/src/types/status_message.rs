@@ -92,6 +92,9 @@ fn with_leader(reason: &Reason, me: &str) -> Option<String> {
                 "waiting for reinitialize: this member and {leader} have different timelines with the same ID {timeline}"
             )
         }
+        Reason::PastLeadersRecovery { leader, .. } => {
+            format!("waiting for reinitialize: this member has WAL that a point-in-time recovery of {leader} abandoned")
+        }
         Reason::RewindInterrupted(_) => "waiting for pg_rewind or reinitialize".into(),
         Reason::Diverged { from } | Reason::WaitingForLeadersCheckpoint { leader: from } => {
             format!("running pg_rewind from {from}")

@@ -158,6 +158,9 @@ impl<'v> UpstreamCheck<'v> {
                 // The cascading upstream may be the one that has diverged.
                 _ if self.cascades => not_yet("its timeline history differs from this member's".to_owned()),
                 DivergenceResult::Undetermined { reason, meanwhile: Meanwhile::DoNotFollow } => not_yet(reason),
+                DivergenceResult::BeyondRewind(_) if let Some(point) = super::passed_recovery_point(facts) => {
+                    FollowPermission::Never(Reason::PastLeadersRecovery { leader: leader.clone(), point })
+                }
                 DivergenceResult::DivergedWithCollision(timeline) | DivergenceResult::BeyondRewind(timeline) => {
                     FollowPermission::Never(Reason::TimelineIdCollision { leader: leader.clone(), timeline })
                 }

@@ -43,7 +43,7 @@ pub enum DivergenceResult {
     /// repair it.
     DivergedWithCollision(Timeline),
     /// A collision on this timeline ID that pg_rewind would miss too: both servers are on the same ID now, or the two
-    /// timelines have the same switch point.
+    /// timelines have the same switch point. Also WAL of this timeline past the leader's point-in-time recovery.
     BeyondRewind(Timeline),
     /// The leader is not known to be a primary yet, or its history is unavailable.
     Undetermined {
@@ -238,6 +238,17 @@ fn no_history(timeline: Timeline) -> String {
     format!("the leader did not return the history of timeline {timeline}; check that {file} is in its pg_wal")
 }
 
+/// The point to which the leader was recovered, if the local WAL goes beyond it and the history file hides that.
+///
+/// A recovery to a point before an earlier promotion leaves that promotion in the history file, and adds a lower switch
+/// point after it. WAL beyond the lower one is not the leader's, but PostgreSQL and pg_rewind take it to be.
+fn passed_recovery_point(facts: &Comparison) -> Option<Lsn> {
+    let history = facts.leader_history.as_ref()?;
+    let (_, fork) = history.iter().find(|(parent, _)| *parent == facts.local_timeline)?;
+    let later = history.iter().filter(|(parent, _)| *parent > facts.local_timeline);
+    later.map(|(_, switch_point)| *switch_point).filter(|point| point < fork && facts.local_lsn > *point).min()
+}
+
 fn by_fork(facts: &Comparison, history: &[(Timeline, Lsn)]) -> DivergenceResult {
     let fork = history
         .iter()
@@ -246,10 +257,7 @@ fn by_fork(facts: &Comparison, history: &[(Timeline, Lsn)]) -> DivergenceResult 
     let Some((_, fork)) = fork else {
         return DivergenceResult::Diverged;
     };
-    // A recovery to a point before an earlier promotion leaves that promotion in the history file, and adds a lower
-    // switch point after it. WAL beyond the lower one is not the leader's, but PostgreSQL and pg_rewind take it to be.
-    let mut later = history.iter().filter(|(parent, _)| *parent > facts.local_timeline);
-    if later.any(|(_, switch_point)| switch_point < fork && facts.local_lsn > *switch_point) {
+    if passed_recovery_point(facts).is_some() {
         return DivergenceResult::BeyondRewind(facts.local_timeline);
     }
     let diverged = if facts.in_recovery {

@@ -27,7 +27,7 @@ pub(super) fn of(reason: &Reason, view: &View<'_>) -> Option<Code> {
         R::DivergedBeyondRewind => Code::Cloning,
         R::DivergenceUnknown { .. } | R::NotYetFollowing { .. } => Code::DivergenceUnknown,
         R::AheadOfLeadersFork { .. } | R::TimelineAheadOfLeader { .. } => Code::Diverged,
-        R::TimelineIdCollision { .. } => Code::Diverged,
+        R::TimelineIdCollision { .. } | R::PastLeadersRecovery { .. } => Code::Diverged,
         R::RewindInterrupted(_) => Code::RewindInterrupted,
         R::RewindFailed { .. } => Code::RewindFailed,
         R::CannotCatchUp { cause: Stuck::WalRemoved { .. }, .. } => Code::WalRemoved,

@@ -45,6 +45,11 @@ pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
              upstream until it is reinitialized"
         ))
         .hint(reinitialize(view)),
+        Reason::PastLeadersRecovery { leader, point } => why(format!(
+            "{leader} was recovered to {point}, which is before an earlier promotion, so neither PostgreSQL nor \
+             pg_rewind sees the divergence; this member has no upstream until it is reinitialized"
+        ))
+        .hint(reinitialize(view)),
         Reason::RewindInterrupted(resumes) => interrupted_rewind(resumes, view),
         Reason::WaitingForLeadersCheckpoint { leader } => {
             why(format!("pg_rewind starts when {leader} has finished its checkpoint after promotion"))
