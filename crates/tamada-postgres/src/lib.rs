@@ -55,4 +55,5 @@ pub use job::{CancelToken, Cancellation, JobHandle, JobProgress};
 pub use probe::ProbeOptions;
 pub use process::primary::RunningPrimary;
 pub use shell_words::split as split_command;
+pub use storage::DiskSpace;
 pub use supervisor::Postgres;

@@ -23,10 +23,27 @@ use crate::markers::{self, Marker, Markers};
 pub(crate) use fingerprint::size_of_cluster;
 pub(crate) use layout::Layout;
 
+/// The space on a file system. Blocks that are reserved for root count as neither used nor free.
+pub struct DiskSpace {
+    pub used_bytes: u64,
+    pub free_bytes: u64,
+}
+
+impl DiskSpace {
+    /// Blocks while the disk hangs.
+    pub fn of(path: &Path) -> std::io::Result<Self> {
+        let status = rustix::fs::statvfs(path)?;
+        Ok(Self {
+            used_bytes: status.f_blocks.saturating_sub(status.f_bfree).saturating_mul(status.f_frsize),
+            free_bytes: status.f_bavail.saturating_mul(status.f_frsize),
+        })
+    }
+}
+
 /// The free space on the directory's file system; `None` if it reports no size.
 pub(crate) fn free_bytes(directory: &Path) -> Option<u64> {
-    let space = rustix::fs::statvfs(directory).ok().filter(|space| space.f_blocks > 0)?;
-    Some(space.f_bavail.saturating_mul(space.f_frsize))
+    let DiskSpace { used_bytes, free_bytes } = DiskSpace::of(directory).ok()?;
+    (used_bytes > 0 || free_bytes > 0).then_some(free_bytes)
 }
 
 /// Repairs what an agent that was killed during a copy or a rewind left behind. Runs once, when the agent starts.

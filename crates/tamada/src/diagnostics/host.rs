@@ -12,6 +12,7 @@ use rustix::fs::Access;
 use tamada_config::{CheckedConfig, Layers};
 use tamada_model::{DcsConfig, PostgresConfig, Wall, WatchdogConfig, WatchdogMode};
 use tamada_net::tls::expiry_times;
+use tamada_postgres::DiskSpace;
 use tamada_wire::diagnostics::{ArchiveBacklog, Certificate, Host, Space, Volume, Watchdog};
 use tokio::sync::Mutex;
 
@@ -60,10 +61,8 @@ fn volumes(config: &CheckedConfig) -> Vec<Volume> {
             continue;
         }
         devices.push(device);
-        let space = rustix::fs::statvfs(path).map_err(|error| error.to_string()).map(|status| Space {
-            used_bytes: status.f_blocks.saturating_sub(status.f_bfree).saturating_mul(status.f_frsize),
-            free_bytes: status.f_bavail.saturating_mul(status.f_frsize),
-        });
+        let space = DiskSpace::of(path).map_err(|error| error.to_string());
+        let space = space.map(|DiskSpace { used_bytes, free_bytes }| Space { used_bytes, free_bytes });
         volumes.push(Volume { path: path.display().to_string(), space });
     }
     volumes
