@@ -1,6 +1,7 @@
 //! Decides what a message may quote from a configuration, so that no error or warning prints a password.
 
 use serde_json::Value;
+use tamada_model::secret_names::{mentions_secret, names_secret};
 
 use crate::python;
 use crate::rows::Kind;
@@ -44,11 +45,7 @@ pub const MASK: &str = "********";
 
 /// The value of a key that the operator chose, masked if the name suggests a secret.
 pub fn masked_entry(name: &str, value: &Value) -> Value {
-    let name = name.to_lowercase();
-    let endings = ["pass", "pwd", "passwd", "password", "passphrase", "token", "key", "auth", "authorization"];
-    let is_secret =
-        name.contains("secret") || name.contains("credential") || endings.iter().any(|ending| name.ends_with(ending));
-    if is_secret { MASK.into() } else { masked(value) }
+    if names_secret(name) { MASK.into() } else { masked(value) }
 }
 
 /// A value without the secrets that commands, connection strings and URLs may hold.
@@ -65,12 +62,8 @@ pub fn masked(value: &Value) -> Value {
 /// at the first word that may hold one or introduce one.
 fn masked_text(text: &str) -> String {
     let is_suspect = |word: &str| {
-        let word = word.to_lowercase();
-        let names_secret = ["pass", "pwd", "credential", "secret", "token", "key", "authorization"]
-            .iter()
-            .any(|part| word.contains(part));
         let has_credentials = word.rsplit_once('@').is_some_and(|(user, _)| user.contains(':'));
-        has_credentials || names_secret && (word.contains(['=', ':']) || !is_single_word(text))
+        has_credentials || mentions_secret(word) && (word.contains(['=', ':']) || !is_single_word(text))
     };
     let words = text.split_inclusive(char::is_whitespace);
     let kept: String = words.take_while(|word| !is_suspect(word)).collect();

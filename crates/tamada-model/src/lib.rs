@@ -19,6 +19,7 @@ pub mod progress;
 pub mod report;
 pub mod request;
 pub mod restart_parameters;
+pub mod secret_names;
 pub mod settings;
 pub mod slot_copy_proof;
 pub mod slots;

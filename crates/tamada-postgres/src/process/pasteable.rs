@@ -1,5 +1,6 @@
 //! Renders a command so that it can be pasted into a shell, with its secrets masked.
 
+use tamada_model::secret_names::mentions_secret;
 use tokio::process::Command;
 
 const MASK: &str = "********";
@@ -77,7 +78,7 @@ fn is_in_name(c: char) -> bool {
 fn is_secret(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     let is_harmless = ["file", "path", "type", "sslkey"].iter().any(|end| name.ends_with(end));
-    !is_harmless && ["pass", "pwd", "secret", "key", "token", "credential"].iter().any(|part| name.contains(part))
+    !is_harmless && mentions_secret(&name)
 }
 
 /// Quotes a word for a POSIX shell, if it needs that.
