@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::ranges::{Ancestry, Stretch};
 use super::{Backup, Catalog, RecoveryTarget, RestorePlan, RestoreRequest, WalEnd};
-use crate::{SystemId, Timeline, Wall};
+use crate::{Lsn, SystemId, Timeline, Wall};
 
 /// How a target is reached.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -63,6 +63,8 @@ pub enum Uncovered {
         coverage: Box<Coverage>,
         end: Box<WalEnd>,
         is_abandoned: bool,
+        newest_segment: String,
+        missing_segment: String,
     },
 }
 
@@ -101,6 +103,8 @@ impl Catalog {
                 coverage: Box::new(coverage),
                 end: Box::new(end.clone()),
                 is_abandoned: timeline != self.newest_timeline(),
+                newest_segment: self.segment_size.file_name(end.timeline, Lsn::new(end.lsn.bytes().saturating_sub(1))),
+                missing_segment: self.segment_name(&ancestry, end.lsn),
             }),
         }
     }
@@ -266,7 +270,13 @@ impl fmt::Display for Uncovered {
                 "WAL segment {segment} is missing from the archive, between backup {backup} and the target {target}. \
                  {SEE_RANGES}"
             ),
-            Uncovered::BeyondArchive { coverage, end, is_abandoned } => {
+            Uncovered::BeyondArchive { coverage, end, is_abandoned, newest_segment, missing_segment } => {
+                let RestorePlan { target, timeline, .. } = &coverage.plan;
+                write!(
+                    f,
+                    "the target {target} is beyond the archive of timeline {timeline}, which has the segment \
+                     {newest_segment} but not {missing_segment}: "
+                )?;
                 beyond_archive(f, &coverage.plan, end, *is_abandoned)
             }
         }
@@ -287,7 +297,6 @@ fn earliest(backup: &Backup, target: &RecoveryTarget) -> RecoveryTarget {
 
 fn beyond_archive(f: &mut fmt::Formatter<'_>, plan: &RestorePlan, end: &WalEnd, is_abandoned: bool) -> fmt::Result {
     let RestorePlan { target, timeline, .. } = plan;
-    write!(f, "the target {target} is beyond the archive of timeline {timeline}: ")?;
     match (target, end.tail.last_commit) {
         (RecoveryTarget::Time(_), Some((lsn, time))) => {
             let option = if is_abandoned { format!(" --target-timeline {timeline}") } else { String::new() };

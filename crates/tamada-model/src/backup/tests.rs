@@ -185,7 +185,11 @@ fn a_time_means_the_timeline_that_was_written_then() {
 #[test]
 fn an_lsn_or_a_name_means_the_newest_timeline_unless_one_is_given() {
     check(&restored(), at_lsn(6, 0), "C on 3.");
-    check(&restored(), at_lsn(8, 0), "the target…beyond the archive of timeline 3");
+    check(
+        &restored(),
+        at_lsn(8, 0),
+        "the target…of timeline 3, which has the segment 000000030000000000000006 but not 000000030000000000000007",
+    );
     check(&restored(), on(2, at_lsn(6, 0)), "B on 2.");
     check(&restored(), at_name(), "A on 3,");
     let expired = Catalog { backups: restored().backups.split_off(2), ..restored() };
