@@ -3,7 +3,7 @@
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use serde_json::Value;
 use tamada_config::dynamic::{Resolved, resolve};
@@ -25,6 +25,8 @@ pub struct Configuration {
     to_store: Option<Versioned<Document>>,
     /// The version of `/config` that was checked last, so that each version is checked once.
     checked_version: Option<KeyVersion>,
+    /// Whether the data directory was in use, and no job running, in the last HA cycle.
+    data_was_in_use: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -68,7 +70,13 @@ impl Configuration {
             }
         }
         let layers = Arc::new(layers);
-        Ok(Self { published: watch::Sender::new(layers.clone()), layers, to_store: None, checked_version: None })
+        Ok(Self {
+            published: watch::Sender::new(layers.clone()),
+            layers,
+            to_store: None,
+            checked_version: None,
+            data_was_in_use: false,
+        })
     }
 
     pub fn layers(&self) -> watch::Receiver<Arc<Layers>> {
@@ -209,10 +217,22 @@ impl Configuration {
         self.layers.checked.postgres.data_dir.join(CACHE_FILE)
     }
 
-    /// Writes the cache file on another thread, because the disk may hang.
+    /// Writes the cache file when the data directory comes into use. A bootstrap leaves none, and a restore an old one.
+    pub fn keep_cached(&mut self, data_is_in_use: bool) {
+        if data_is_in_use && !self.data_was_in_use {
+            self.save_cache();
+        }
+        self.data_was_in_use = data_is_in_use;
+    }
+
+    /// Writes the cache file on another thread, because the disk may hang. The writers share one temporary file, so
+    /// they take turns, and each writes the configuration that is current then.
     pub fn save_cache(&self) {
-        let (file, text) = (self.cache_file(), Value::Object(self.layers.dynamic.clone()).to_string());
+        static TURN: Mutex<()> = Mutex::new(());
+        let (file, layers) = (self.cache_file(), self.layers());
         tokio::task::spawn_blocking(move || {
+            let _turn = TURN.lock();
+            let text = Value::Object(layers.borrow().dynamic.clone()).to_string();
             if let Err(error) = write_cache(&file, &text) {
                 tracing::warn!("could not write {}: {error}", file.display());
             }

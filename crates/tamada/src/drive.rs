@@ -78,13 +78,14 @@ impl Driver {
 
     fn event(&mut self, event: Event) -> Option<Exit> {
         match &event {
-            Event::Observed { cluster, .. } => {
+            Event::Observed { cluster, postgres, .. } => {
                 self.executor.dcs_is_readable = cluster.is_ok();
                 if let Ok(cluster) = cluster {
                     let cluster = cluster.clone();
                     if let Some(exit) = self.update_from_cluster(&cluster) {
                         return Some(exit);
                     }
+                    self.configuration.keep_cached(postgres.probe.live().is_some() && self.executor.running.is_empty());
                 }
             }
             Event::JobEnded { id, .. } => self.executor.job_ended(*id),

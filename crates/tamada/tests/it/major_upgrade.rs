@@ -86,6 +86,8 @@ fn upgrade(mut cluster: TestCluster) {
     let voter = start_voter(&cluster, REPLICA);
     cluster.start(PRIMARY);
     cluster.wait_for_cluster(0);
+    let cache = cluster.data_dir(PRIMARY).join("patroni.dynamic.json");
+    wait("a configuration that never changed is cached", || cache.exists().then_some(()));
     pgbackrest::create_stanza(&cluster, PRIMARY);
     stop_voter(voter);
     cluster.start(REPLICA);
