@@ -32,7 +32,8 @@ pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
         Reason::ForeignSystemId { theirs, ours } => why(system_ids(*theirs, *ours, view))
             .hint(format!(
             "correct scope or postgresql.data_dir, or move the data directory away to clone the leader. After pg_upgrade, \
-             remove the old cluster from the DCS first: tamadactl remove {}",
+             remove the old cluster from the DCS first (an embedded store needs `tamada voter` in place of each agent \
+             meanwhile): tamadactl remove {}",
             view.me.scope
         )),
         Reason::ForeignSystemIdWhilePausedLeader => return changed_system_id(view),
@@ -173,7 +174,7 @@ pub(super) fn changed_system_id(view: &View<'_>) -> Option<Text> {
 fn system_ids(theirs: SystemId, ours: SystemId, view: &View<'_>) -> String {
     format!(
         "the cluster in the DCS has system ID {}, and the local data directory has {}, so they come from separate runs \
-         of initdb",
+         of initdb or pg_upgrade",
         with_age(theirs, view),
         with_age(ours, view)
     )
