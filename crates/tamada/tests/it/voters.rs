@@ -40,6 +40,11 @@ fn status_lists_the_nodes_while_any_of_them_responds() {
 
     cluster.kill_witness(1);
     wait("the last node has no majority", || cluster.nodes().is_none().then_some(()));
+    let (output, code) = cluster.ctl_with(&cluster.remote_ctl_config(), &["list", "test"], "");
+    assert!(
+        code == Some(1) && output.contains("Error: The DCS is unreachable: the embedded store has no Raft majority"),
+        "{output}"
+    );
     wait("it logs the lost majority", || cluster.witness_log(2).contains("reaches no majority").then_some(()));
     let (output, code) = cluster.store_command(&["status"]);
     assert_eq!(code, Some(1), "{output}");
