@@ -11,7 +11,7 @@ use std::time::Duration;
 use tamada_model::{MemberName, Mono};
 
 use super::reason::Reason;
-use super::topology::{Check, Health, Lock, Node, Status, Topology};
+use super::topology::{Health, Lock, Node, Status, Topology};
 use crate::proxy::{Backend, Routes};
 use crate::settings::Policy;
 
@@ -75,10 +75,10 @@ pub fn decide(topology: &Topology, previous: &Decision, policy: Policy, now: Mon
     let began = node.and_then(|node| node.check.as_ref()).map(|check| check.began);
     let checked_at =
         if matches!(read_write.reason(), Reason::Published(_)) { began.min(topology.read_at) } else { began };
-    let confirmed_at = match read_write.reason() {
-        Reason::HoldsLock | Reason::Published(_) | Reason::ReportsLease => checked_at,
-        reason => previous.confirmed_at.filter(|_| leader == previous.leader.as_ref() && keeps_tenure(reason)),
-    };
+    let is_confirmed = matches!(read_write.reason(), Reason::HoldsLock | Reason::Published(_) | Reason::ReportsLease);
+    // A server whose connections were closed may be a standby by the time it responds again.
+    let stays_leader = leader == previous.leader.as_ref() && !read_write.closes();
+    let confirmed_at = if is_confirmed { checked_at } else { previous.confirmed_at.filter(|_| stays_leader) };
     let mut decision =
         Decision { leader: leader.cloned(), read_write, checked_at, confirmed_at, read_only: Vec::new() };
     if policy.uses_replicas {
@@ -86,11 +86,6 @@ pub fn decide(topology: &Topology, previous: &Decision, policy: Policy, now: Mon
         decision.read_only = topology.nodes.iter().map(|(name, node)| (name.clone(), verdict(name, node))).collect();
     }
     decision
-}
-
-/// A server that was out of reach may have been restarted as a standby meanwhile.
-fn keeps_tenure(reason: &Reason) -> bool {
-    !matches!(reason, Reason::Unreachable(_) | Reason::StandbyCluster)
 }
 
 fn with_address(verdict: Verdict, node: Option<&Node>) -> Verdict {
@@ -151,9 +146,9 @@ fn without_holder<'a>(
         reports.iter().any(|(name, status)| !is_former(name) && (status.has_lease || status.takes_writes()));
     let verdict = former.filter(|_| !has_rival).and_then(|(name, confirmed_at)| {
         let node = topology.nodes.get(name)?;
-        let verdict = match node.check.as_ref().filter(|_| is_current(name, node)) {
-            Some(check) => of_former_leader(topology, check, confirmed_at, now)?,
-            None => Verdict::Keep(Reason::NotChecked),
+        let verdict = match is_current(name, node) {
+            true => of_former_leader(topology, node, confirmed_at, now)?,
+            false => Verdict::Keep(Reason::NotChecked),
         };
         Some((Some(name), verdict))
     });
@@ -161,18 +156,22 @@ fn without_holder<'a>(
 }
 
 /// `None` if the member is no longer the primary.
-fn of_former_leader(topology: &Topology, check: &Check, confirmed_at: Mono, now: Mono) -> Option<Verdict> {
+fn of_former_leader(topology: &Topology, node: &Node, confirmed_at: Mono, now: Mono) -> Option<Verdict> {
     let outlived_lock = topology.lock == Lock::Unknown || confirmed_at >= topology.lock_since;
     let lease_may_last = outlived_lock && now.since(confirmed_at) < topology.ttl;
-    match &check.health {
-        Health::Unreachable(_) => None,
-        Health::Reported(status) if status.is_standby() => None,
+    let reason = match node.health()? {
+        Health::Unreachable(_) => return None,
+        Health::Reported(status) if status.is_standby() => return None,
+        Health::Reported(status) if !status.takes_writes() => Reason::not_ready(status),
+        Health::AgentUnreachable(error) if node.denied_writes => Reason::AgentUnreachable(error.clone()),
         // Operators pause a cluster in order to stop its agents. The lock then expires, and no member is promoted.
-        Health::AgentUnreachable(_) if topology.is_paused => Some(Verdict::Route(Reason::Paused)),
-        Health::Reported(status) if topology.is_paused && status.takes_writes() => Some(Verdict::Route(Reason::Paused)),
-        Health::AgentUnreachable(_) => lease_may_last.then_some(Verdict::Route(Reason::LeaseMayLast)),
-        Health::Reported(_) => (topology.is_paused || lease_may_last).then_some(Verdict::Keep(Reason::NoLease)),
-    }
+        Health::Reported(_) | Health::AgentUnreachable(_) if topology.is_paused => {
+            return Some(Verdict::Route(Reason::Paused));
+        }
+        Health::AgentUnreachable(_) => return lease_may_last.then_some(Verdict::Route(Reason::LeaseMayLast)),
+        Health::Reported(_) => Reason::NoLease,
+    };
+    (topology.is_paused || lease_may_last).then_some(Verdict::Keep(reason))
 }
 
 fn of_replica(topology: &Topology, decision: &Decision, name: &MemberName, node: &Node, policy: Policy) -> Verdict {

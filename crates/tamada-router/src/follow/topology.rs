@@ -49,6 +49,8 @@ pub struct Node {
     /// Where its PostgreSQL listens; `None` until a host name has been resolved.
     pub address: Option<SocketAddr>,
     pub check: Option<Check>,
+    /// Its agent's last report was that it takes no writes. This outlasts checks that get no report.
+    pub denied_writes: bool,
     /// When it last had a key or responded.
     seen_at: Mono,
 }
@@ -164,6 +166,9 @@ impl Topology {
             Health::Reported(_) | Health::AgentUnreachable(_) => node.seen_at = node.seen_at.max(check.began),
             Health::Unreachable(_) => {}
         }
+        if let Health::Reported(status) = &check.health {
+            node.denied_writes = !status.takes_writes();
+        }
         (node.check, node.address) = (Some(check), address.or(node.address));
     }
 
@@ -196,8 +201,10 @@ impl Topology {
         for (name, key) in &cluster.members {
             let known = self.nodes.remove(name).filter(|node| node.key.address() == key.address());
             let literal = key.address().and_then(|(host, port)| Some(SocketAddr::new(host.parse().ok()?, port)));
-            let (address, check) = known.map_or((literal, None), |node| (node.address, node.check));
-            self.nodes.insert(name.clone(), Node { key: key.clone(), has_key: true, address, check, seen_at: now });
+            let (address, check, denied_writes) =
+                known.map_or((literal, None, false), |node| (node.address, node.check, node.denied_writes));
+            let node = Node { key: key.clone(), has_key: true, address, check, denied_writes, seen_at: now };
+            self.nodes.insert(name.clone(), node);
         }
     }
 

@@ -5,6 +5,7 @@ use tamada_model::{Cluster, FailoverRequest, KeyVersion, Member, Role, Versioned
 
 use super::*;
 use crate::follow::pace::Pace;
+use crate::follow::topology::Check;
 
 struct Case {
     cluster: Cluster,
@@ -179,6 +180,15 @@ fn without_the_dcs_the_members_say_who_leads() {
     assert_eq!(case.check("b", Health::Reported(Status { timeline: 2, ..status(Role::Primary, true) })), "to b");
     assert_eq!(case.check("a", silent()), "to b");
     assert_eq!(case.check("b", replica()), "hold");
+}
+
+#[test]
+fn a_primary_that_was_stopping_is_not_trusted_once_its_agent_is_gone() {
+    let mut case = Case::healthy();
+    case.lose_dcs();
+    let stopping = Status { state: "stopping".to_owned(), ..status(Role::Primary, true) };
+    assert_eq!(case.check("a", Health::Reported(stopping)), "hold, keep a");
+    assert_eq!(case.check("a", agent_down()), "hold, keep a");
 }
 
 #[test]
