@@ -37,11 +37,13 @@ pub fn routing(input: &Input<'_>, findings: &mut Findings) -> String {
                 continue;
             }
         };
-        let sources = routers.iter().filter_map(|(router, routing)| {
-            let source = routing.router_sources.iter().find(|source| source.member == *server)?;
-            Some(Source { router, address: source.address.parse().ok()?, is_local: router == server })
-        });
-        report_open_rules(server, rules, &sources.collect::<Vec<_>>(), findings);
+        let mut sources = Vec::new();
+        for (router, routing) in &routers {
+            let to_server = routing.router_sources.iter().filter(|source| source.member == *server);
+            let addresses = to_server.filter_map(|source| source.address.parse().ok());
+            sources.extend(addresses.map(|address| Source { router, address, is_local: router == server }));
+        }
+        report_open_rules(server, rules, &sources, findings);
         if rules.iter().any(|rule| trusts_the_address(rule) && !is_for_this_host(rule)) {
             open_to_other_hosts.push(*server);
         }
