@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use crate::chaos::scenario::is_full_run;
 use crate::cluster::{TestCluster, Timing, clock, wait};
 use crate::dcs::DcsKind;
+use crate::router::{Ports, Standalone};
 use crate::testbed::Testbed;
 
 /// The smallest values that Patroni accepts.
@@ -73,8 +74,12 @@ fn failsafe_and_failover_work_between_patroni_and_tamada() {
     cluster.configure(TAMADA, &json!({"failsafe_mode": true}));
     survives_a_dcs_outage(&mut cluster, TAMADA);
 
+    let ports = Ports::new();
+    let _router = Standalone::start(&cluster, &ports, "", "");
+    ports.wait_for_routes(&cluster, "/read-only", &[PATRONI, 2]);
     switch_over_to_patroni(&cluster);
     survives_a_dcs_outage(&mut cluster, PATRONI);
+    ports.wait_for_routes(&cluster, "/read-write", &[PATRONI]);
 
     cluster.kill_host(PATRONI);
     let next = wait("a Tamada member is promoted", || cluster.leader().filter(|index| *index != PATRONI));

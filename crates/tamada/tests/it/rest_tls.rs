@@ -9,6 +9,7 @@ use tamada_testing::Pki;
 
 use crate::cluster::{TestCluster, signal, wait};
 use crate::dcs::DcsKind;
+use crate::router::{Ports, Standalone};
 
 /// Rewrites the member's file with more `restapi` keys and a `ctl` section.
 fn configure(cluster: &TestCluster, index: usize, restapi: &str, ctl: &str) {
@@ -86,6 +87,11 @@ fn a_cluster_moves_to_mutual_tls_by_reload_and_switches_over() {
             (curl(&cluster, &pki, index, "/failsafe")?.matches("https://").count() == 2).then_some(())
         });
     }
+    let ports = Ports::new();
+    let _router = Standalone::start(&cluster, &ports, &format!("ctl: {{{identity}, insecure: true}}"), "");
+    wait("a router gets the leader's report over TLS", || {
+        fs::read_to_string(cluster.base.join("router.log")).ok()?.contains("holds the leader lock and").then_some(())
+    });
     cluster.dcs.kill();
     wait("failsafe is acknowledged over TLS", || cluster.log(replica).contains("/failsafe: Accepted").then_some(()));
 }

@@ -20,20 +20,20 @@ use crate::testbed::Testbed;
 use crate::testbed::namespaces::with_machines;
 
 /// `tamada router` on the clients' host.
-struct Standalone<'a> {
+pub struct Standalone<'a> {
     process: Child,
     file: PathBuf,
     ports: &'a Ports,
 }
 
-struct Ports {
+pub struct Ports {
     read_write: u16,
     read_only: u16,
     http: u16,
 }
 
 impl Ports {
-    fn new() -> Self {
+    pub fn new() -> Self {
         Self { read_write: free_port(), read_only: free_port(), http: free_port() }
     }
 
@@ -58,7 +58,7 @@ impl Ports {
     }
 
     /// Waits until exactly these members get the port's new connections.
-    fn wait_for_routes(&self, cluster: &TestCluster, path: &str, members: &[usize]) {
+    pub fn wait_for_routes(&self, cluster: &TestCluster, path: &str, members: &[usize]) {
         let mut names: Vec<_> = members.iter().map(|index| cluster.members[*index].name.as_str()).collect();
         names.sort_unstable();
         let expected = (200, names.join(" ") + "\n");
@@ -67,10 +67,11 @@ impl Ports {
 }
 
 impl<'a> Standalone<'a> {
-    fn start(cluster: &TestCluster, ports: &'a Ports, more: &str) -> Self {
+    /// `sections` are further top-level sections, and `more` further keys of `router`.
+    pub fn start(cluster: &TestCluster, ports: &'a Ports, sections: &str, more: &str) -> Self {
         let file = cluster.base.join("router.yml");
         let dcs = cluster.dcs.section(&cluster.base, None);
-        fs::write(&file, format!("scope: test\n{dcs}\n{}", ports.section(more))).unwrap();
+        fs::write(&file, format!("scope: test\n{dcs}\n{sections}\n{}", ports.section(more))).unwrap();
         let mut command = router_command(cluster);
         command.stderr(cluster.log_file("router"));
         in_own_session(&mut command);
@@ -161,7 +162,7 @@ fn clients_follow_the_cluster_through_a_router_of_their_own() {
     let mut cluster = TestCluster::new(DcsKind::Embedded { witnesses: 0 }, 3);
     cluster.set_timing(Timing { ttl: 60, loop_wait: 1, retry_timeout: 5 });
     let ports = Ports::new();
-    let mut router = Standalone::start(&cluster, &ports, "hold_timeout: 0.2");
+    let mut router = Standalone::start(&cluster, &ports, "", "hold_timeout: 0.2");
     let error = Session::open(&cluster, ports.read_write).err().expect("there is no cluster yet");
     assert!(error.starts_with("57P03") && error.contains("the DCS cannot be read"), "{error}");
     a_second_router_on_the_same_ports_exits(&cluster);
@@ -291,6 +292,12 @@ fn a_members_router_waits_for_its_port_and_outlasts_the_dcs() {
     let ports = Ports::new();
     let squatter = TcpListener::bind(("127.0.0.1", ports.read_write)).unwrap();
     cluster.write_configuration(0, &ports.section("hold_timeout: 120"));
+    for index in 0..2 {
+        let text = fs::read_to_string(cluster.config(index)).unwrap();
+        let with_host_name = text.replace("  connect_address: 127.0.0.1:", "  connect_address: localhost:");
+        assert_ne!(text, with_host_name);
+        fs::write(cluster.config(index), with_host_name).unwrap();
+    }
     cluster.start_all();
     let leader = cluster.wait_for_cluster(1);
     assert_eq!(metric(&cluster.get(0, "/metrics").unwrap().1, "tamada_router_up", ""), 0);
@@ -331,7 +338,7 @@ fn connections_to_a_silent_primary_are_closed() {
         let mut cluster = TestCluster::on(Testbed::separate_machines(4), DcsKind::Etcd, 2, timing);
         let ports = Ports::new();
         cluster.start_all();
-        let _router = Standalone::start(&cluster, &ports, "hold_timeout: 120");
+        let _router = Standalone::start(&cluster, &ports, "", "hold_timeout: 120");
         let (first, clients) = (cluster.wait_for_cluster(1), cluster.client_host());
         let isolate = |host: usize, from: usize| {
             cluster.testbed.cut(host, from);
