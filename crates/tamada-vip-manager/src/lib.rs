@@ -1,5 +1,5 @@
 //! `tamada vip`, also called `vip-manager`: keeps a virtual IP address on the host that a DCS key or a REST endpoint
-//! names. It accepts the flags, variables and files of vip-manager's releases, and logs the lines that tools search for.
+//! names. It accepts the flags, variables and files of vip-manager's releases, and logs its well-known lines.
 //!
 //! ```text
 //! settings ──► trigger ──► ownership ──► manager

@@ -1,8 +1,8 @@
 //! Requests a health check of the local member's REST API.
 //!
 //! The status is about the member that answers. If an endpoint of another member could stand in for the first one, two
-//! hosts would follow the same leader and both take the address. So a further endpoint counts only if its response names
-//! the member that the first endpoint named last or, before the first has ever answered, this host.
+//! hosts would follow the same leader and both take the address. So a further endpoint counts only if its response
+//! names the member that the first endpoint named last or, before the first has ever answered, this host.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
