@@ -13,7 +13,7 @@ use tokio::process::{Child, Command};
 use tokio::sync::Notify;
 
 use crate::Postgres;
-use crate::process::{child, secrets, table};
+use crate::process::{child, table};
 use crate::shell_words;
 
 /// An event for which a callback can be configured.
@@ -144,7 +144,7 @@ impl Queue {
 
 fn start(argv: Vec<String>) -> Option<(Child, Vec<String>)> {
     let (program, rest) = argv.split_first()?;
-    match secrets::hide_from(&mut Command::new(program)).args(rest).stdin(Stdio::null()).spawn() {
+    match child::isolate(&mut Command::new(program)).args(rest).stdin(Stdio::null()).spawn() {
         Ok(child) => Some((child, argv)),
         Err(error) => {
             tracing::error!("Failed to execute {argv:?}: {error}");

@@ -53,6 +53,7 @@ pub use inspect::hba_rules::HbaRule;
 pub use inspect::upkeep::{SlotUsage, Upkeep};
 pub use job::{CancelToken, Cancellation, JobHandle, JobProgress};
 pub use probe::ProbeOptions;
+pub use process::file_limit::remember_file_limit;
 pub use process::primary::RunningPrimary;
 pub use shell_words::split as split_command;
 pub use storage::DiskSpace;

@@ -63,6 +63,7 @@ fn start(program: Program, arguments: Vec<OsString>, name: &str) -> ExitCode {
     match command_line::parse(program, arguments) {
         Ok(Action::Run { config }) => {
             signals::defer();
+            tamada_postgres::remember_file_limit();
             init::as_pid_1().unwrap_or_else(|| match program {
                 Program::Agent => daemon::run(config),
                 Program::Voter => voter::run(config),

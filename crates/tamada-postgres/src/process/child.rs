@@ -12,7 +12,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::{Child, Command};
 
-use super::{secrets, table};
+use super::{file_limit, secrets, table};
 use crate::PgError;
 use crate::job::CancelToken;
 
@@ -45,9 +45,15 @@ pub(crate) fn command(program: &Path) -> Command {
     command
 }
 
+/// Keeps the agent's passwords and its raised limit on open files from the program.
+pub(crate) fn isolate(command: &mut Command) -> &mut Command {
+    file_limit::restore_in(command.as_std_mut());
+    secrets::hide_from(command)
+}
+
 /// Runs a short program and collects its output. It is killed at the timeout.
 pub(crate) async fn output(mut command: Command, timeout: Duration) -> Result<Output, PgError> {
-    secrets::hide_from(&mut command).stdout(Stdio::piped()).stderr(Stdio::piped());
+    isolate(&mut command).stdout(Stdio::piped()).stderr(Stdio::piped());
     let name = name(&command);
     match tokio::time::timeout(timeout, command.output()).await {
         Err(_) => Err(PgError::TimedOut(timeout)),
@@ -79,7 +85,7 @@ pub(crate) async fn run_reporting_group(
     if cancel.is_cancelled() {
         return Err(PgError::Cancelled);
     }
-    die_with_agent(secrets::hide_from(&mut command));
+    die_with_agent(isolate(&mut command));
     let tool = name(&command);
     let mut child = command.spawn().map_err(|source| PgError::NotRun { tool: tool.clone(), source })?;
     let group = child.id().and_then(|pid| Pid::from_raw(pid as i32));
@@ -102,7 +108,7 @@ pub(crate) async fn run_collecting(
     if cancel.is_cancelled() {
         return Err(PgError::Cancelled);
     }
-    die_with_agent(secrets::hide_from(&mut command));
+    die_with_agent(isolate(&mut command));
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     let tool = name(&command);
     let mut child = command.spawn().map_err(|source| PgError::NotRun { tool: tool.clone(), source })?;

@@ -20,6 +20,8 @@ use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
+use super::file_limit;
+
 /// The postmaster's command line.
 pub(crate) struct Launch {
     pub program: PathBuf,
@@ -39,6 +41,7 @@ pub(crate) fn launch(launch: &Launch) -> io::Result<i32> {
         command.stderr(file.try_clone()?);
     }
     environment(&mut command, launch.ignore_pid);
+    file_limit::restore_in(&mut command);
     let fd = writer.as_raw_fd();
     // SAFETY: the closure runs between fork and exec and makes only async-signal-safe system calls on its own stack.
     unsafe { command.pre_exec(move || detach(fd)) };

@@ -1,13 +1,14 @@
 //! Processes on this host: finding and launching the postmaster, and running child programs.
 
 pub(crate) mod child;
+pub(crate) mod file_limit;
 pub(crate) mod launch;
 pub(crate) mod orphans;
 pub(crate) mod pasteable;
 pub(crate) mod pid_file;
 pub(crate) mod postmaster;
 pub(crate) mod primary;
-pub(crate) mod secrets;
+mod secrets;
 pub(crate) mod table;
 mod tool_output;
 pub(crate) mod tool_run;

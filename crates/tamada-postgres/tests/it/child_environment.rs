@@ -3,6 +3,7 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
 use tamada_model::*;
 use tamada_postgres::Callback;
@@ -20,22 +21,28 @@ const VARIABLES: [(&str, &str); 8] = [
     ("BACKUP_PASSWORD", "visible"),
 ];
 
+const DUMP: &str = "(env; echo open files: $(ulimit -Sn))";
+
 #[tokio::test]
-async fn scripts_and_postgres_inherit_no_secret_of_the_agent() {
+async fn scripts_and_postgres_inherit_no_secret_and_no_raised_limit() {
     if std::env::var("BACKUP_PASSWORD").as_deref() != Ok("visible") {
         // A process with threads cannot safely change its environment, so the test runs again in a new one.
         let output = std::process::Command::new("/proc/self/exe")
-            .args(["child_environment::scripts_and_postgres_inherit_no_secret_of_the_agent", "--exact"])
+            .args(["child_environment::scripts_and_postgres_inherit_no_secret_and_no_raised_limit", "--exact"])
             .envs(VARIABLES)
             .output()
             .unwrap();
         let report = String::from_utf8_lossy(&output.stdout);
         return assert!(report.contains("1 passed"), "{report}");
     }
+    let limit_files = |soft| setrlimit(Resource::Nofile, Rlimit { current: Some(soft), ..getrlimit(Resource::Nofile) });
+    limit_files(500).unwrap();
+    tamada_postgres::remember_file_limit();
+    limit_files(1000).unwrap();
     let primary = Node::primary("a").await;
     let node = Node::standby_with(&primary, "b", |config, dir| {
         let dump = |name: &str, code: u8| {
-            format!("/bin/sh -c 'cd {} && env > {name}.new && mv {name}.new {name}; exit {code}'", dir.display())
+            format!("/bin/sh -c 'cd {} && {DUMP} > {name}.new && mv {name}.new {name}; exit {code}'", dir.display())
         };
         config.create_replica_methods = vec!["own".into(), "basebackup".into()];
         config.methods.insert("own".into(), document(json!({"command": dump("method", 1)})));
@@ -48,7 +55,7 @@ async fn scripts_and_postgres_inherit_no_secret_of_the_agent() {
     node.postgres.fire(Callback::OnReload, Role::Replica);
     assert_eq!(node.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
     assert_eq!(node.run(Job::PostBootstrap).await, JobEnd::Done);
-    node.sql(&format!("COPY (SELECT WHERE false) TO PROGRAM 'env > {}/postgres'", node.dir().display())).await;
+    node.sql(&format!("COPY (SELECT WHERE false) TO PROGRAM '{DUMP} > {}/postgres'", node.dir().display())).await;
     node.run(Job::Stop(fast_stop())).await;
 
     let started = Instant::now();
@@ -59,6 +66,7 @@ async fn scripts_and_postgres_inherit_no_secret_of_the_agent() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         let environment = fs::read_to_string(file).unwrap();
+        assert_eq!(environment.lines().last(), Some("open files: 500"), "{program}");
         for (name, value) in VARIABLES {
             let expected = value == "visible" && !(program == "postgres" && name.starts_with("PATRONI_"));
             assert_eq!(environment.contains(&format!("{name}=")), expected, "{name} in {program}");
