@@ -6,8 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use socket2::Socket;
-use tokio::io::Interest;
-use tokio::io::unix::AsyncFd;
+use tokio::net::TcpListener;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::shared::{Shared, Throttle};
@@ -49,7 +48,7 @@ pub(super) async fn run(socket: Arc<Socket>, port: Port, shared: Arc<Shared>) {
         tokio::time::sleep(PAUSE_AFTER_ERROR).await;
     };
     let listener = loop {
-        match AsyncFd::with_interest(Arc::clone(&socket), Interest::READABLE) {
+        match socket.try_clone().and_then(|socket| TcpListener::from_std(socket.into())) {
             Ok(listener) => break listener,
             Err(error) => pause(error).await,
         }
@@ -57,11 +56,11 @@ pub(super) async fn run(socket: Arc<Socket>, port: Port, shared: Arc<Shared>) {
     let excess = Arc::new(Semaphore::new(MAX_EXCESS / Port::ALL.len()));
     for nth in 0.. {
         let Ok(spare) = Arc::clone(&excess).acquire_owned().await else { return };
-        let flags = libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC;
-        match listener.async_io(Interest::READABLE, |socket| socket.accept4(flags)).await {
-            Ok((client, _)) => {
+        // The client is registered again with the runtime of the thread that serves it.
+        match listener.accept().await.and_then(|(client, _)| client.into_std()) {
+            Ok(client) => {
                 let admission = Slot::take(&shared).map_or(Admission::Excess(spare), Admission::Admitted);
-                shared.worker(nth).spawn(serve(client.into(), port, admission, Arc::clone(&shared)));
+                shared.worker(nth).spawn(serve(client, port, admission, Arc::clone(&shared)));
             }
             Err(error) if error.kind() == ErrorKind::ConnectionAborted => {}
             // The socket was shut down by a reload.

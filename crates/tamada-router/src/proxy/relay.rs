@@ -101,7 +101,7 @@ pub(super) async fn run(
         Err(Broken::Sender) => true,
         Err(Broken::Receiver) => false,
     };
-    if server_ended_it && target.port == Port::ReadWrite && !requests.is_terminated() {
+    if server_ended_it && target.port == Port::ReadWrite && !requests.is_terminated() && !target.is_removed() {
         shared.suspect(target);
     }
     shut_down(to_client, Shutdown::Write);

@@ -1,6 +1,7 @@
 //! The life of one client connection: its first packet, then a session, a cancel request or an error.
 
 use std::io;
+use std::time::Duration;
 
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
@@ -14,6 +15,9 @@ use super::socket::{self, LINGER};
 use super::statistics::Counter;
 use super::table::Assignment;
 use super::{Port, cancel, relay};
+
+/// How long a client that will be rejected may take to send its packets.
+const REJECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn serve(client: &mut TcpStream, port: Port, shared: &Shared) {
     // The box frees the memory of this step, which would otherwise be part of every idle connection.
@@ -44,7 +48,7 @@ async fn establish(client: &mut TcpStream, port: Port, shared: &Shared) -> Optio
 
 /// Serves a client beyond `max_connections`. A cancel request is still delivered.
 pub(super) async fn serve_excess(client: &mut TcpStream, port: Port, shared: &Shared) {
-    let Ok(Ok(packet)) = timeout(LINGER, protocol::read_packet(client)).await else { return };
+    let Ok(Ok(packet)) = timeout(REJECTION_TIMEOUT, protocol::read_packet(client)).await else { return };
     let (maximum, configured) = (shared.max_connections(), shared.options().max_connections);
     let error = Fatal {
         sqlstate: "53300",
@@ -61,7 +65,7 @@ pub(super) async fn serve_excess(client: &mut TcpStream, port: Port, shared: &Sh
 
 /// Declines encryption first, because libpq does not show an error that answers an encryption request.
 async fn reject(client: &mut TcpStream, packet: Packet, error: &Fatal, count: &Counter, port: Port, shared: &Shared) {
-    let last_packet = timeout(LINGER, skip_encryption(client, packet)).await.ok().and_then(Result::ok);
+    let last_packet = timeout(REJECTION_TIMEOUT, skip_encryption(client, packet)).await.ok().and_then(Result::ok);
     let response = match last_packet {
         Some(Packet { kind: Kind::Cancel, bytes }) => return cancel::forward(&bytes, port, shared).await,
         Some(Packet { kind: Kind::DirectTls, .. }) => TLS_ALERT.to_vec(),

@@ -46,6 +46,10 @@ impl Target {
         self.removed.wait().await;
     }
 
+    pub fn is_removed(&self) -> bool {
+        self.removed.initialized()
+    }
+
     /// How strongly an encrypted connection from this address is drawn to this backend: see [`Request::encrypted_from`].
     fn attraction(&self, address: IpAddr, affinity: bool, now: Mono) -> Option<Duration> {
         let encrypted = lock(&self.encrypted);
