@@ -79,7 +79,6 @@ pub async fn manage(vip: &Vip, settings: &HetznerSettings, mut verdicts: watch::
     }
 }
 
-/// After `retry-num` quick retries, the pause doubles with each failure.
 async fn own(robot: &Robot<'_>, vip: &Vip, decision: Decision, log: &mut StateLog) -> Infallible {
     let (mut failures, mut recheck) = (0_u32, FIRST_RECHECK);
     loop {
@@ -90,11 +89,19 @@ async fn own(robot: &Robot<'_>, vip: &Vip, decision: Decision, log: &mut StateLo
             continue;
         };
         failures = failures.saturating_add(1);
-        let factor = 2_u32.saturating_pow(failures.saturating_sub(vip.retries));
-        let pause = vip.retry_after.saturating_mul(factor).min(LONGEST_PAUSE);
+        let pause = pause_after(&error, failures.saturating_sub(vip.retries), vip.retry_after);
         log.failed(format_args!("{error}; retrying in {} ms", pause.as_millis()));
         sleep(pause).await;
     }
+}
+
+/// The pause doubles with each failure beyond `retry-num`. A quick retry cures neither a rejected login nor an exceeded
+/// rate limit, and counts against that limit.
+fn pause_after(error: &HetznerError, doublings: u32, retry_after: Duration) -> Duration {
+    if let HetznerError::Refused { status: 401 | 403 | 429, .. } | HetznerError::Unexpected(401 | 403 | 429) = error {
+        return LONGEST_PAUSE;
+    }
+    retry_after.saturating_mul(2_u32.saturating_pow(doublings)).min(LONGEST_PAUSE)
 }
 
 async fn route_here(robot: &Robot<'_>, decision: Decision, log: &mut StateLog) -> Result<(), HetznerError> {
@@ -203,6 +210,18 @@ mod tests {
         assert_eq!(read("pass = 'b'\nuser=a").unwrap(), "a:b");
         for text in ["", "user=\"a\"", "user=\"a\"\npass=\"\"", "user=\"a\"\n#pass=\"b\""] {
             assert!(matches!(read(text), Err(HetznerError::CredentialsMissing(_))), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_rejected_login_or_a_rate_limit_gets_the_longest_pause() {
+        let table =
+            [(409, 0, 250), (500, 2, 1000), (500, 99, 60_000), (401, 0, 60_000), (403, 0, 60_000), (429, 0, 60_000)];
+        for (status, doublings, expected) in table {
+            let refused = HetznerError::Refused { status, code: String::new(), message: String::new() };
+            for error in [refused, HetznerError::Unexpected(status)] {
+                assert_eq!(pause_after(&error, doublings, Duration::from_millis(250)).as_millis(), expected, "{error}");
+            }
         }
     }
 
