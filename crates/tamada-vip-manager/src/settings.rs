@@ -162,6 +162,13 @@ fn is_on(layer: &Layer, key: Key, report: &mut Report) -> bool {
     })
 }
 
+impl TriggerSettings {
+    /// For one read on all endpoints. The upper limit keeps a long `interval` from hiding an outage.
+    pub fn read_timeout(&self) -> Duration {
+        self.interval.clamp(Duration::from_secs(1), Duration::from_secs(10))
+    }
+}
+
 impl Vip {
     /// `10.0.0.10/24`.
     pub fn cidr(&self) -> String {

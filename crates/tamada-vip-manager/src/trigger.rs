@@ -5,6 +5,7 @@
 pub mod diagnose;
 pub mod follow;
 pub mod rest;
+mod retry;
 
 use std::time::Duration;
 

@@ -15,15 +15,11 @@ use tokio::time::{sleep, timeout};
 use tracing::{debug, error, info, warn};
 
 use super::rest::Rest;
+use super::retry::{self, REFUSED_PAUSE};
 use super::{Trigger, diagnose};
 use crate::ownership::{Facts, Verdict};
 use crate::settings::{OnUnreachable, Vip};
 
-const SHORTEST_READ_TIMEOUT: Duration = Duration::from_secs(1);
-/// The pause after a failed read.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// A rejected login costs etcd a password hash, so it is not repeated quickly.
-const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 /// A key that is absent for this many intervals is reported. It is also absent for a moment in every failover.
 const MISSING_INTERVALS: u32 = 3;
 
@@ -54,24 +50,25 @@ pub async fn follow(vip: &Vip, verdict: &watch::Sender<Verdict>) -> Infallible {
 
 impl Follower<'_> {
     async fn read_repeatedly(&self) -> Infallible {
-        let interval = self.vip.trigger.interval;
-        let mut last_error = None;
+        let settings = &self.vip.trigger;
         loop {
-            // The timeout is shared among the endpoints. After a failure it must also cover a handshake and a login.
-            let limit = interval.max(SHORTEST_READ_TIMEOUT) * if last_error.is_some() { 2 } else { 1 };
-            let sent_at = mono();
-            let result = self.trigger.read(limit).await;
-            match &result {
-                Ok(value) => self.answered(value, sent_at),
-                Err(error) => self.failed(error, last_error.as_ref()),
-            }
-            last_error = result.err();
-            match &last_error {
-                None => drop(timeout(interval, self.key_changed.notified()).await),
-                Some(DcsError::Unreachable(_)) => sleep(RETRY_PAUSE).await,
-                Some(DcsError::Refused(_)) => sleep(REFUSED_PAUSE).await,
-            }
+            let (value, sent_at) = match self.read(settings.read_timeout()).await {
+                Ok(answer) => answer,
+                Err(error) => {
+                    self.failed(&error, None);
+                    let failed = |error: &DcsError, previous: &DcsError| self.failed(error, Some(previous));
+                    retry::until_answered(error, |limit| self.read(limit), failed).await
+                }
+            };
+            self.answered(&value, sent_at);
+            drop(timeout(settings.interval, self.key_changed.notified()).await);
         }
+    }
+
+    /// The answer, and when its read was sent.
+    async fn read(&self, limit: Duration) -> Result<(Option<String>, Mono), DcsError> {
+        let sent_at = mono();
+        Ok((self.trigger.read(limit).await?, sent_at))
     }
 
     fn answered(&self, value: &Option<String>, sent_at: Mono) {
@@ -124,7 +121,7 @@ impl Follower<'_> {
             drop(facts.wait_for(|facts| facts.is_match.is_some() && facts.failing_since.is_none()).await);
             let started = mono();
             tokio::select! {
-                reason = dcs.watch(&self.key_changed, settings.interval.max(SHORTEST_READ_TIMEOUT)) => {
+                reason = dcs.watch(&self.key_changed, settings.read_timeout()) => {
                     debug!("the watch on {} has ended: {reason}", settings.key);
                     self.key_changed.notify_one();
                 }
