@@ -68,15 +68,19 @@ pub fn main(arguments: &[OsString], program: &str, service: ServiceManager) -> E
 async fn run(flags: Flags, service: ServiceManager) -> Result<ExitCode, Box<dyn Error>> {
     let exit_code = |is_success| if is_success { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     if flags.is_on(keys::CHECK) {
-        let Some((settings, warnings)) = load_and_print(&flags, Purpose::Check) else { return Ok(ExitCode::FAILURE) };
-        warnings.iter().for_each(|warning| print(format_args!("WARNING: {warning}")));
+        let (Some(settings), report) = load_and_print(&flags, Purpose::Check) else { return Ok(ExitCode::FAILURE) };
+        report.warnings.iter().for_each(|warning| print(format_args!("WARNING: {warning}")));
         return Ok(exit_code(check::run(&settings).await));
     }
     // From here on, a signal no longer kills the process and leaves an address behind.
     let signals = Signals::new()?;
-    let Some((settings, warnings)) = load_and_print(&flags, Purpose::Run) else { return Ok(ExitCode::FAILURE) };
+    let (settings, report) = load_and_print(&flags, Purpose::Run);
+    let Some(settings) = settings else {
+        startup::release_leftovers(&report).await;
+        return Ok(ExitCode::FAILURE);
+    };
     let log = tamada_log::install_console(settings.is_verbose)?;
-    warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+    report.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     let outcome = Daemon::new(flags, service, log.clone()).run(settings, signals).await;
     if let Err(error) = &outcome {
         tracing::error!(critical = true, "{error}");
@@ -85,21 +89,21 @@ async fn run(flags: Flags, service: ServiceManager) -> Result<ExitCode, Box<dyn 
     Ok(exit_code(outcome.is_ok()))
 }
 
-/// Prints the settings and returns them with the warnings, or prints why there are none.
-fn load_and_print(flags: &Flags, purpose: Purpose) -> Option<(Settings, Vec<String>)> {
-    let (settings, Report { notes, warnings, missing, errors }) = startup::load(flags, purpose);
-    notes.iter().for_each(print);
+/// Prints the settings, or why there are none. With settings, the warnings are left to the caller.
+fn load_and_print(flags: &Flags, purpose: Purpose) -> (Option<Settings>, Report) {
+    let (settings, report) = startup::load(flags, purpose);
+    report.notes.iter().for_each(print);
     if let Some(settings) = settings {
         print(settings.echo.trim_end());
-        return Some((settings, warnings));
+        return (Some(settings), report);
     }
-    warnings.iter().for_each(|warning| print(format_args!("WARNING: {warning}")));
-    missing.iter().for_each(print);
-    errors.iter().for_each(|error| eprintln!("{error}"));
-    if !missing.is_empty() {
+    report.warnings.iter().for_each(|warning| print(format_args!("WARNING: {warning}")));
+    report.missing.iter().for_each(print);
+    report.errors.iter().for_each(|error| eprintln!("{error}"));
+    if !report.missing.is_empty() {
         eprintln!("one or more mandatory settings were not set");
     }
-    None
+    (None, report)
 }
 
 /// Unlike `println!`, this does not panic if standard output is closed.

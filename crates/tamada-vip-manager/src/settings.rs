@@ -111,7 +111,8 @@ impl Host {
 pub fn load(flags: &Flags, host: &Host) -> (Option<Settings>, Report) {
     let mut report = Report::default();
     let settings = resolve(flags, host, &mut report);
-    (settings.filter(|_| !report.is_fatal()), report)
+    report.are_settings_valid = !report.is_fatal();
+    (settings.filter(|_| report.are_settings_valid), report)
 }
 
 fn resolve(flags: &Flags, host: &Host, report: &mut Report) -> Option<Settings> {

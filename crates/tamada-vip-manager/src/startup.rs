@@ -1,8 +1,8 @@
 //! Loads the settings, and checks what they need on this host: certificates, credentials and capabilities.
 
-use tamada_vip::{Capability, VipError};
+use tamada_vip::{Capability, Keeper, VipError, VirtualIp};
 
-use crate::manager::hetzner;
+use crate::manager::{basic, hetzner};
 use crate::settings::{self, Flags, Host, ManagerSettings, Report, Settings};
 use crate::trigger::check_tls_files;
 
@@ -33,6 +33,34 @@ pub fn load(flags: &Flags, purpose: Purpose) -> (Option<Settings>, Report) {
         }
     }
     (settings.filter(|_| !report.is_fatal()), report)
+}
+
+/// After a failed start, no process manages an address that a predecessor left, and the next failover would put it on
+/// two hosts. Invalid settings may name the wrong address, so with those it is only reported.
+pub async fn release_leftovers(report: &Report) {
+    for address in &report.addresses {
+        if tamada_vip::is_present(address).await != Ok(true) {
+            continue;
+        }
+        let interface = address.interface();
+        let outcome = match report.are_settings_valid {
+            true => release(address).await.map_err(|error| format!("it could not be removed: {error}")),
+            false => Err("invalid settings change nothing".to_owned()),
+        };
+        match outcome {
+            Ok(()) => eprintln!("removed {address} from {interface}, because this process cannot manage it"),
+            Err(reason) => eprintln!(
+                "{address} is still on {interface}; {reason}\n\
+                 Hint: unless another process manages it, a failover puts it on two hosts. Correct the error and start \
+                 again, or run: ip address delete {address} dev {interface}"
+            ),
+        }
+    }
+}
+
+async fn release(address: &VirtualIp) -> Result<(), VipError> {
+    let keeper = Keeper::start().map_err(|error| VipError::System(error.to_string()))?;
+    basic::release(&keeper, address).await
 }
 
 fn check_capabilities(report: &mut Report) {

@@ -54,7 +54,9 @@ pub fn vip(layer: &mut Layer, place: &str, host: &Host, report: &mut Report) -> 
     let (on_unreachable, grace) = checker.outage_policy(trigger.as_ref()?)?;
     let (ip, prefix_length) = address?;
     let (manager, trigger, retries, retry_after) = (manager?, trigger?, retries?, retry_after?);
-    Some(Vip { ip, prefix_length, manager, trigger, on_unreachable, grace, retries, retry_after })
+    let vip = Vip { ip, prefix_length, manager, trigger, on_unreachable, grace, retries, retry_after };
+    checker.check_lifetime(&vip)?;
+    Some(vip)
 }
 
 impl Checker<'_> {
@@ -98,24 +100,30 @@ impl Checker<'_> {
             };
             self.report.fail(format!("{}: {error}", self.layer[&key]));
         });
+        self.report.addresses.extend(address.clone());
         let lifetime = match self.layer.contains_key(&ADDRESS_LIFETIME) {
-            true => Some(self.lifetime()?),
+            true => Some(self.milliseconds(ADDRESS_LIFETIME)?),
             false => None,
         };
         Some(ManagerSettings::Basic(BasicSettings { address: address.ok()?, lifetime }))
     }
 
-    fn lifetime(&mut self) -> Option<Duration> {
-        let shortest = self.milliseconds(INTERVAL)? * 2 + Duration::from_secs(1);
-        let lifetime = self.milliseconds(ADDRESS_LIFETIME)?;
-        if lifetime < shortest {
-            let expected = format!("at least {}: two intervals and a second", shortest.as_millis());
-            return self.invalid(ADDRESS_LIFETIME, &expected);
-        }
-        if self.text(ON_DCS_UNREACHABLE).is_some_and(|policy| policy != "release") {
+    /// The kernel must not remove the address while the outage policy still keeps it.
+    fn check_lifetime(&mut self, vip: &Vip) -> Option<()> {
+        let ManagerSettings::Basic(BasicSettings { lifetime: Some(lifetime), .. }) = vip.manager else {
+            return Some(());
+        };
+        if vip.on_unreachable != OnUnreachable::Release {
             return self.invalid(ON_DCS_UNREACHABLE, "release if address-lifetime is set");
         }
-        Some(lifetime)
+        let parts = [vip.trigger.interval, vip.trigger.read_timeout(), vip.grace];
+        let [interval, timeout, grace] = parts.map(|part| part.as_millis());
+        let shortest = interval + timeout + grace;
+        if lifetime.as_millis() < shortest {
+            let sum = format!("interval {interval} + read timeout {timeout} + dcs-grace {grace}");
+            return self.invalid(ADDRESS_LIFETIME, &format!("at least {shortest}: {sum}"));
+        }
+        Some(())
     }
 
     fn hetzner(&mut self) -> Option<ManagerSettings> {
@@ -183,6 +191,14 @@ impl Checker<'_> {
         let parse = |text| Url::parse(text, has_tls_files, default_port).filter(|url| url.port != 0);
         let urls = items(&list).into_iter().map(parse).collect::<Option<Vec<_>>>().filter(|urls| !urls.is_empty());
         let Some(urls) = urls else { return self.invalid(DCS_ENDPOINTS, expected) };
+        let login_keys = match dcs_type {
+            DcsType::Etcd => Some("etcd-user and etcd-password"),
+            DcsType::Embedded => Some("raft-password"),
+            DcsType::Rest => None,
+        };
+        if let Some(keys) = login_keys.filter(|_| urls.iter().any(|url| url.credentials.is_some())) {
+            self.warn(DCS_ENDPOINTS, &format!("has credentials in a URL, which are ignored; set {keys}"));
+        }
         let secret = |key| self.text(key).map(Secret::new);
         Some(match dcs_type {
             DcsType::Etcd => {

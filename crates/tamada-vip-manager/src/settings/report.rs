@@ -1,5 +1,7 @@
 //! Collects what is wrong with the settings, so that one start shows all of it.
 
+use tamada_vip::VirtualIp;
+
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Report {
     /// Defaults that were chosen. They are printed before the settings.
@@ -8,6 +10,10 @@ pub struct Report {
     /// Mandatory settings that are absent. vip-manager prints these to standard output.
     pub missing: Vec<String>,
     pub errors: Vec<String>,
+    /// The addresses on interfaces that the settings name, even if other settings are invalid.
+    pub addresses: Vec<VirtualIp>,
+    /// If so, any error is about this host, such as a certificate that cannot be read.
+    pub are_settings_valid: bool,
 }
 
 impl Report {

@@ -150,6 +150,18 @@ fn doubtful_settings_are_accepted_with_a_warning() {
             "",
             "--on-dcs-unreachable is ignored with dcs-type patroni; the address is released",
         ),
+        (
+            "--dcs-endpoints=a,http://u:secret@b",
+            "",
+            "--dcs-endpoints has credentials in a URL, which are ignored; set etcd-user and etcd-password",
+        ),
+        (
+            "--dcs-type=raft --dcs-endpoints=u:secret@b:1",
+            "",
+            "--dcs-endpoints has credentials in a URL, which are ignored; set raft-password",
+        ),
+        ("--dcs-type=patroni --dcs-endpoints=http://u:secret@b", "", ""),
+        ("--address-lifetime=7000 --dcs-grace=5000", "", ""),
         ("VIP_TRIGGER_VALUE=a VIP_RETRY_NUM=1", "Retry-After: 5", ""),
     ] {
         let (settings, messages) = with_minimal(line, more);
@@ -179,6 +191,9 @@ fn bad_settings_are_refused_with_their_place() {
         ("", "interval: 1s", "interval (F, line 5) must be a number of milliseconds"),
         ("", "on-dcs-unreachable: keep", "must be release, follow-local or hold"),
         ("", "address-lifetime: 5", "must be at least 3000"),
+        ("--address-lifetime=6999", "dcs-grace: 5000", "7000: interval 1000 + read timeout 1000 + dcs-grace 5000"),
+        ("--address-lifetime=1", "interval: 100", "1200: interval 100 + read timeout 1000 + dcs-grace 100"),
+        ("--address-lifetime=1", "interval: 60000", "interval 60000 + read timeout 10000 +"),
         ("--address-lifetime=5000", "on-dcs-unreachable: hold", "must be release if address-lifetime is set"),
         ("", "verbose: very", "verbose (F, line 5) must be true or false"),
         ("", "etcd-password: secret", "etcd-password is specified. Set it, or remove etcd-password (F, line 5)"),
@@ -249,6 +264,18 @@ fn a_bad_command_line_is_refused() {
     }
     assert!(flags("f.yml --ip=a -version").unwrap().is_on(keys::VERSION));
     assert!(!flags("--verbose false").unwrap().is_on(keys::VERBOSE));
+}
+
+#[test]
+fn the_manuals_files_load_without_a_warning() {
+    let manual = include_str!("../../../../docs/operate/vip-manager.md");
+    let files = manual.split("```yaml\n").skip(1).filter_map(|rest| rest.split("```").next());
+    let counts = files.map(|file| {
+        let (settings, messages) = loaded("", Some((".yml", file)));
+        assert_eq!(messages, "");
+        settings.unwrap().vips.len()
+    });
+    assert_eq!(counts.collect::<Vec<_>>(), [1, 2]);
 }
 
 #[test]

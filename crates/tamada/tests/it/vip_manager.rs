@@ -55,6 +55,7 @@ fn the_command_line_has_the_exit_codes_of_vip_manager() {
     let (code, out, error) = run("-ip=10.0.0.10");
     assert!(code == Some(1) && out.contains("\nSetting netmask is mandatory\n"), "{out}");
     assert_eq!(error, "one or more mandatory settings were not set\n");
-    let (code, _, error) = run("-ip=10.0.0.10 -iface=none -key=k -endpoint=https://127.0.0.1:1 --etcd-ca-file=/absent");
+    let (code, _, error) =
+        run("--check -ip=10.0.0.10 -iface=none -key=k -endpoint=https://127.0.0.1:1 --etcd-ca-file=/absent");
     assert!(code == Some(1) && error.contains("/absent"), "{error}");
 }

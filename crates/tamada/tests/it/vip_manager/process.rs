@@ -41,7 +41,11 @@ pub fn command(cluster: &TestCluster, capabilities: &str, line: &str) -> Command
 
 /// Runs it without any capability, and returns the exit code and all output.
 pub fn run_to_end(cluster: &TestCluster, host: usize, line: &str) -> (Option<i32>, String) {
-    let mut command = command(cluster, "-all", line);
+    run_to_end_with(cluster, host, "-all", line)
+}
+
+pub fn run_to_end_with(cluster: &TestCluster, host: usize, capabilities: &str, line: &str) -> (Option<i32>, String) {
+    let mut command = command(cluster, capabilities, line);
     let output = cluster.testbed.machine(host).run_blocking(move || command.output()).expect("setpriv is installed");
     (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
 }

@@ -6,7 +6,9 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 use rustix::process::Signal;
 
-use super::process::{VipManager, address, assert_check, run_to_end, wait_until_down, wait_until_up};
+use super::process::{
+    BOTH_CAPABILITIES, VipManager, address, assert_check, run_to_end, run_to_end_with, wait_until_down, wait_until_up,
+};
 use super::{KEY, etcd_url, host_and_etcd, put};
 use crate::cluster::{LIMIT, TestCluster};
 use crate::testbed::namespaces::with_machines;
@@ -77,13 +79,26 @@ fn a_restart_or_reload_keeps_the_address_and_a_stop_removes_it() {
         wait_until_up(&cluster, 0, VIP);
         assert_eq!((process.stop_with(Signal::INT), address(&cluster, 0, VIP)), (Some(0), None));
 
-        let mut process = VipManager::start(&cluster, 0, "kill", "vip.yml --address-lifetime=3000");
+        let mut process = VipManager::start(&cluster, 0, "kill", "vip.yml --address-lifetime=3000 --dcs-grace=1000");
         wait_until_up(&cluster, 0, VIP);
         process.stop_with(Signal::KILL);
         wait_until_down(&cluster, 0, VIP);
 
+        // A start that fails finds the address of a predecessor.
+        cluster.testbed.machine(0).ip(format!("address add {VIP} dev net label {LABEL}"));
+        let hint = "ip address delete 10.0.0.100/24 dev net";
         let (code, output) = run_to_end(&cluster, 0, "vip.yml");
-        assert!(code == Some(1) && output.contains("lacks CAP_NET_ADMIN"), "{output}");
+        assert!(code == Some(1) && output.contains("lacks CAP_NET_ADMIN") && output.contains(hint), "{output}");
+        let unreadable = "--dcs-endpoints=https://127.0.0.1:1 --etcd-ca-file=absent";
+        for (flags, expected, stays) in [
+            ("--interval=soon".to_owned(), hint, true),
+            (format!("{unreadable} --check"), "check etcd-ca-file", true),
+            (unreadable.to_owned(), "removed 10.0.0.100/24 from net", false),
+        ] {
+            let (code, output) = run_to_end_with(&cluster, 0, BOTH_CAPABILITIES, &format!("vip.yml {flags}"));
+            assert!(code == Some(1) && output.contains(expected), "{output}");
+            assert_eq!(is_undisturbed(&cluster), stays, "{flags}");
+        }
     });
 }
 
