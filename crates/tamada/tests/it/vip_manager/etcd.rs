@@ -7,11 +7,12 @@ use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 
+use rustix::process::Signal;
 use tamada_testing::Pki;
 
 use super::process::{VipManager, address, assert_check, wait_until_down, wait_until_up};
 use super::{KEY, cluster, etcd_url, host_and_etcd, put, stand_in};
-use crate::cluster::wait;
+use crate::cluster::{signal, wait};
 use crate::dcs::DcsKind;
 use crate::testbed::namespaces::with_machines;
 
@@ -107,17 +108,20 @@ fn each_policy_applies_while_etcd_hangs_or_is_down() {
         let grace = start("grace", "--ip=10.0.0.102 --dcs-grace=600000");
         let local = start("local", "--ip=10.0.0.103 --on-dcs-unreachable=follow-local");
         // Everything but the address has its default.
-        let _rest = VipManager::start(&cluster, 0, "rest", "-ip=10.0.0.104 -mask=24 -iface=net -type=patroni");
+        let rest = VipManager::start(&cluster, 0, "rest", "-ip=10.0.0.104 -mask=24 -iface=net -type=patroni");
         (100..=104).for_each(|host| wait_until_up(&cluster, 0, &format!("10.0.0.{host}/24")));
 
         cluster.freeze_dcs_for(0);
         wait_until_down(&cluster, 0, VIP);
+        release.wait_for_log("the trigger cannot be read, and dcs-grace has passed");
         for process in [&hold, &grace, &local] {
             process.wait_for_log("\tERROR\t/service/test/leader cannot be read");
         }
         status.store(503, Ordering::Relaxed);
         wait_until_down(&cluster, 0, "10.0.0.103/24");
         wait_until_down(&cluster, 0, "10.0.0.104/24");
+        local.wait_for_log("local-url does not report the leader");
+        rest.wait_for_log("GET /leader returns status 503");
         status.store(200, Ordering::Relaxed);
         wait_until_up(&cluster, 0, "10.0.0.103/24");
         cluster.thaw_dcs_for(0);
@@ -130,11 +134,12 @@ fn each_policy_applies_while_etcd_hangs_or_is_down() {
         let line = format!("{common} --ip=10.0.0.105 --dcs-endpoints={}", etcd_url(&cluster));
         let _late = VipManager::start(&cluster, 0, "late", &line);
         wait_until_down(&cluster, 0, "10.0.0.105/24");
+        let recoveries = release.log().matches("can be read again, after").count();
         cluster.start_dcs();
         // The key is not written again.
         wait_until_up(&cluster, 0, VIP);
         wait_until_up(&cluster, 0, "10.0.0.105/24");
-        release.wait_for_count("can be read again, after", 2);
+        release.wait_for_count("can be read again, after", recoveries + 1);
         let log = release.log();
         assert!(log.matches("leader cannot be read").count() <= log.matches("can be read again").count() + 1, "{log}");
         for process in [&hold, &grace] {
@@ -147,7 +152,7 @@ fn each_policy_applies_while_etcd_hangs_or_is_down() {
 }
 
 #[test]
-fn etcd_is_reached_with_certificates_and_a_password() {
+fn three_etcd_nodes_are_reached_with_certificates_and_a_password_and_one_may_hang() {
     with_machines(|| {
         let cluster = cluster(DcsKind::Embedded { witnesses: 0 }, 1);
         let (machine, pki) = (cluster.testbed.machine(0), Pki::default());
@@ -159,13 +164,29 @@ fn etcd_is_reached_with_certificates_and_a_password() {
             command.args(line.split_whitespace()).current_dir(pki.path("")).env("ETCDCTL_API", "3");
             command
         };
-        let mut etcd = in_pki(
-            "etcd",
-            "--listen-client-urls https://127.0.0.1:2379 --advertise-client-urls https://127.0.0.1:2379 \
-             --cert-file etcd.crt --key-file etcd.key --trusted-ca-file ca.crt --client-cert-auth --bcrypt-cost 4",
-        );
-        etcd.stderr(cluster.log_file("etcd"));
-        let mut etcd = machine.spawn(etcd).expect("etcd is installed; see make test");
+        let ports = [2379, 2479, 2579];
+        let peers = ports.map(|port| format!("e{port}=http://127.0.0.1:{}", port + 1)).join(",");
+        let nodes = ports.map(|port| {
+            let (client, peer) = (format!("https://127.0.0.1:{port}"), format!("http://127.0.0.1:{}", port + 1));
+            let line = format!(
+                "--name e{port} --listen-client-urls {client} --advertise-client-urls {client} \
+                 --listen-peer-urls {peer} --initial-advertise-peer-urls {peer} --initial-cluster {peers} \
+                 --cert-file etcd.crt --key-file etcd.key --trusted-ca-file ca.crt --client-cert-auth --bcrypt-cost 4"
+            );
+            let mut etcd = in_pki("etcd", &line);
+            etcd.stderr(cluster.log_file(&format!("etcd-{port}")));
+            machine.spawn(etcd).expect("etcd is installed; see make test")
+        });
+        let etcdctl = |port: u16, line: &str| {
+            let line = format!(
+                "--endpoints https://127.0.0.1:{port} --cacert ca.crt --cert client.crt --key client.key {line}"
+            );
+            wait(&line, || {
+                let mut etcdctl = in_pki("etcdctl", &line);
+                let output = machine.run_blocking(move || etcdctl.output()).expect("etcdctl is installed");
+                (output.status.success() || String::from_utf8_lossy(&output.stderr).contains("exists")).then_some(())
+            });
+        };
         for line in [
             "put /service/test/leader db1",
             "user add root:root-password",
@@ -175,27 +196,37 @@ fn etcd_is_reached_with_certificates_and_a_password() {
             "user grant-role vip reader",
             "auth enable",
         ] {
-            let line =
-                format!("--endpoints https://127.0.0.1:2379 --cacert ca.crt --cert client.crt --key client.key {line}");
-            wait(&line, || {
-                let mut etcdctl = in_pki("etcdctl", &line);
-                let output = machine.run_blocking(move || etcdctl.output()).expect("etcdctl is installed");
-                (output.status.success() || String::from_utf8_lossy(&output.stderr).contains("exists")).then_some(())
-            });
+            etcdctl(ports[0], line);
         }
 
         let line = format!(
             "--ip=10.0.0.100 --netmask=24 --interface=net --trigger-key={KEY} --trigger-value=db1 \
-             --dcs-endpoints=127.0.0.1 --etcd-ca-file={0}ca.crt --etcd-cert-file={0}client.crt \
+             --dcs-endpoints=127.0.0.1,127.0.0.1:2479,127.0.0.1:2579 --dcs-grace=20000 \
+             --etcd-ca-file={0}ca.crt --etcd-cert-file={0}client.crt \
              --etcd-key-file={0}client.key --etcd-user=vip VIP_ETCD_PASSWORD=vip-password",
             pki.path("").display()
         );
-        let _process = VipManager::start(&cluster, 0, "vip", &line);
+        let process = VipManager::start(&cluster, 0, "vip", &format!("{line} --verbose"));
         wait_until_up(&cluster, 0, VIP);
         assert_check(&cluster, 0, &format!("{line} --etcd-password=wrong"), 1, "check etcd-user, etcd-password");
         // This user cannot list the members.
         assert_check(&cluster, 0, &format!("{line} --trigger-value=DB1"), 1, "only in upper and lower case");
-        etcd.kill().expect("the process is a child of the test");
-        etcd.wait().expect("the process is a child of the test");
+
+        // The node in use hangs. The grace period covers an election on a busy machine.
+        process.wait_for_log("is up, must be up");
+        let log = process.log();
+        let (_, selected) = log.rsplit_once("Selected new etcd server https://127.0.0.1:").expect(&log);
+        let in_use = ports.iter().position(|port| selected.starts_with(&port.to_string())).expect(&log);
+        signal(nodes[in_use].id(), Signal::STOP);
+        etcdctl(ports[(in_use + 1) % 3], &format!("--user root:root-password put {KEY} db2"));
+        process.wait_for_log("Current value from DCS: db2");
+        let log = process.log();
+        let (before, _) = log.split_once("Current value from DCS: db2").expect(&log);
+        assert!(!before.contains("must be down") && !before.contains("removed virtual IP"), "{log}");
+        wait_until_down(&cluster, 0, VIP);
+        for mut node in nodes {
+            node.kill().expect("the process is a child of the test");
+            node.wait().expect("the process is a child of the test");
+        }
     });
 }
