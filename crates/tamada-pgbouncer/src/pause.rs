@@ -103,7 +103,12 @@ enum NotPaused {
 }
 
 /// `proceed` is dropped when the job may stop PostgreSQL.
-async fn run(shared: Arc<Shared>, config: PgBouncerConfig, proceed: oneshot::Sender<()>, ended: oneshot::Receiver<()>) {
+async fn run(
+    shared: Arc<Shared>,
+    config: PgBouncerConfig,
+    mut proceed: oneshot::Sender<()>,
+    ended: oneshot::Receiver<()>,
+) {
     let (id, deadline) = (clock::now().wall.micros(), Deadline::after(config.pause_timeout));
     let begun = begin(&shared, &config, id, deadline, &proceed).await;
     let mut holder = match begun {
@@ -112,7 +117,11 @@ async fn run(shared: Arc<Shared>, config: PgBouncerConfig, proceed: oneshot::Sen
         Err(error) => return tracing::warn!("not pausing PgBouncer, so its clients may get errors: {error}"),
     };
     let paused_at = clock::now().mono;
-    holder.await_drained(&shared, deadline).await;
+    tokio::select! {
+        () = holder.await_drained(&shared, deadline) => {}
+        // The job was cancelled, or PostgreSQL has exited.
+        () = proceed.closed() => {}
+    }
     drop(proceed);
     tokio::select! {
         () = pause_is_over(&shared, id, ended) => {}
