@@ -14,6 +14,7 @@ mod ignored_keys;
 mod layers;
 mod limits;
 mod merging;
+mod pgbouncer;
 mod raft;
 mod redaction;
 mod rest_security;

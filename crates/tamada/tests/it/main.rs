@@ -37,6 +37,7 @@ mod losses;
 mod maintenance;
 mod major_upgrade;
 mod mixed;
+mod pgbouncer;
 mod pitr;
 mod processes;
 mod readme;

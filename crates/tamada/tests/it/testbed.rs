@@ -6,6 +6,7 @@ pub mod machine;
 pub mod namespaces;
 pub mod network;
 pub mod pgbackrest;
+pub mod pgbouncer;
 
 use cable::{Cable, Impairment};
 use machine::Machine;

@@ -1,0 +1,111 @@
+//! A PgBouncer in a test cluster's directory, and clients that go through it.
+
+use std::fs;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use rustix::process::Signal;
+use tamada_testing::free_port;
+
+use crate::cluster::{TestCluster, in_own_session, pg_bin, signal, wait};
+
+pub const PASSWORD: &str = "console-s3cret";
+
+pub struct PgBouncer {
+    pub port: u16,
+    process: Child,
+    log: PathBuf,
+}
+
+/// A client that is killed when this is dropped.
+pub struct Client(pub Child);
+
+impl Drop for Client {
+    fn drop(&mut self) {
+        // It may have exited already.
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+impl PgBouncer {
+    /// Serves the databases `app` and `other` from the server on this port. `settings` are lines of `pgbouncer.ini`.
+    pub fn start(cluster: &TestCluster, server: u16, settings: &str) -> Self {
+        let (port, base) = (free_port(), cluster.base.display());
+        let (name, server) = (format!("pgbouncer-{port}"), format!("host=127.0.0.1 port={server} dbname=postgres"));
+        let file = cluster.base.join(format!("{name}.ini"));
+        let text = format!(
+            "[databases]\napp = {server}\nother = {server}\n\
+             [pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir = {base}\n\
+             auth_type = scram-sha-256\nauth_file = {base}/{name}.users\nadmin_users = postgres\nstats_users = viewer\n\
+             pool_mode = transaction\nlog_connections = 0\nlog_disconnections = 0\n{settings}\n"
+        );
+        let users = format!("\"postgres\" \"{PASSWORD}\"\n\"viewer\" \"{PASSWORD}\"\n");
+        fs::write(&file, text).and_then(|()| fs::write(file.with_extension("users"), users)).expect("it is writable");
+        // Debian installs it outside an ordinary user's PATH.
+        let program = Some(Path::new("/usr/sbin/pgbouncer")).filter(|path| path.exists());
+        let mut command = cluster.command(program.unwrap_or(Path::new("pgbouncer")));
+        in_own_session(command.arg(&file).stderr(cluster.log_file(&name)));
+        let process = command.spawn().expect("PgBouncer is installed; see make test");
+        let pgbouncer = Self { port, process, log: file.with_extension("log") };
+        wait("PgBouncer listens", || pgbouncer.admin("SHOW VERSION").contains("PgBouncer").then_some(()));
+        pgbouncer
+    }
+
+    /// An entry for `pgbouncer.consoles`.
+    pub fn console(&self) -> String {
+        format!("'host=127.0.0.1 port={} user=postgres password={PASSWORD}'", self.port)
+    }
+
+    /// One of PostgreSQL's client programs, with the arguments that connect it.
+    pub fn client(&self, program: &str) -> Command {
+        let mut command = Command::new(pg_bin().join(program));
+        command.args(["-h", "127.0.0.1", "-p", &self.port.to_string(), "-U", "postgres"]).env("PGPASSWORD", PASSWORD);
+        command
+    }
+
+    /// The output and the error message.
+    pub fn admin(&self, command: &str) -> String {
+        let out = self.client("psql").args(["-AtXc", command, "pgbouncer"]).output().expect("psql is installed");
+        String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned()
+    }
+
+    pub fn is_paused(&self) -> bool {
+        let reply = self.admin("PAUSE pgbouncer");
+        let is_paused = reply.contains("already suspended/paused");
+        assert!(is_paused || reply.contains("cannot pause admin db"), "{reply}");
+        is_paused
+    }
+
+    pub fn wait_until_resumed(&self) {
+        wait("PgBouncer is resumed", || (!self.is_paused()).then_some(()));
+    }
+
+    /// How often PgBouncer has executed this command.
+    pub fn count(&self, command: &str) -> usize {
+        fs::read_to_string(&self.log).unwrap_or_default().matches(&format!("LOG {command} command issued")).count()
+    }
+
+    /// Opens a transaction that stays open.
+    pub fn begin(&self, database: &str) -> Client {
+        wait("a transaction is open", || {
+            let mut psql = self.client("psql");
+            psql.args(["-AtXq", "-v", "ON_ERROR_STOP=1", database]).stdin(Stdio::piped()).stdout(Stdio::piped());
+            let mut client = Client(psql.spawn().expect("psql is installed"));
+            client.0.stdin.as_mut()?.write_all(b"begin; select 'open';\n").ok()?;
+            let line = BufReader::new(client.0.stdout.as_mut()?).lines().next()?.ok()?;
+            (line == "open").then_some(client)
+        })
+    }
+
+    pub fn signal(&self, which: Signal) {
+        signal(self.process.id(), which);
+    }
+}
+
+impl Drop for PgBouncer {
+    fn drop(&mut self) {
+        // The cluster may have ended it already.
+        let _ = self.process.kill().and_then(|()| self.process.wait());
+    }
+}
