@@ -180,7 +180,7 @@ fn assemble(
     let (probes, probe_inbox) = mpsc::channel(CHANNEL_CAPACITY);
     tokio::spawn(gather::probe_on_demand(executor.postgres.clone(), probe_inbox, executor.reports.clone()));
     let router = MemberRouter::start(configuration.layers(), latest.borrow().scope.clone(), client.clone());
-    let problems: Vec<ProblemSource> = vec![router.problems()];
+    let problems: Vec<ProblemSource> = vec![router.problems(), pgbouncer::problems(pgbouncers.clone())];
     let diagnostics =
         Arc::new(Collector::new(executor.postgres.clone(), client.clone(), configuration.layers(), problems));
     let metrics: Vec<metrics::Source> = vec![router.metrics(), pgbouncer::metrics(pgbouncers)];

@@ -1,11 +1,14 @@
-//! Connects `tamada-pgbouncer` to the agent: which jobs get a pause, and its metrics.
+//! Connects `tamada-pgbouncer` to the agent: which jobs get a pause, its metrics, and its findings for `doctor`.
 
 use std::sync::Arc;
 
 use tamada_api::metrics::{self, Kind, Page};
 use tamada_model::{CheckpointFirst, Cluster, FailoverKind, Job, JobEnd, MemberName, StopMode};
-use tamada_pgbouncer::{Outcome, Pause, PgBouncers};
+use tamada_pgbouncer::{Finding, Outcome, Pause, PgBouncers};
 use tamada_postgres::{JobHandle, Postgres};
+use tamada_wire::diagnostics::Problem;
+
+use crate::diagnostics::ProblemSource;
 
 /// Whether the job takes the leader's server away by plan, with a primary to follow soon. A failover, even a manual one,
 /// and a demotion without the lock must not wait for clients.
@@ -39,6 +42,40 @@ pub async fn run(mut pause: Pause, postgres: &Postgres, mut job: Job, handle: Jo
     let end = postgres.run(job, handle).await;
     drop(pause);
     end
+}
+
+/// What `tamadactl doctor` reports. The consoles are contacted only when it asks.
+pub fn problems(pgbouncers: PgBouncers) -> ProblemSource {
+    Arc::new(move || {
+        let pgbouncers = pgbouncers.clone();
+        Box::pin(async move { pgbouncers.inspect().await.into_iter().map(problem).collect() })
+    })
+}
+
+fn problem((name, finding): (String, Finding)) -> Problem {
+    let (code, message, hint) = match finding {
+        Finding::NotResumed(error) => (
+            "pgbouncer-paused",
+            format!("may still be paused, because RESUME fails: {error}"),
+            "make its console reachable; the members retry until RESUME succeeds",
+        ),
+        Finding::Paused => (
+            "pgbouncer-paused",
+            "is paused, but not by Tamada, so its clients wait".to_owned(),
+            "if that is not intended, run RESUME on its console",
+        ),
+        Finding::Unusable(error) => (
+            "pgbouncer-unusable",
+            format!("cannot be paused for a switchover: {error}"),
+            "check that it runs, its entry in pgbouncer.consoles, and its admin_users",
+        ),
+        Finding::SessionPools(databases) => (
+            "pgbouncer-session-mode",
+            format!("has pool_mode = session for {}, whose clients a switchover disconnects", databases.join(", ")),
+            "use pool_mode = transaction, or list only the other databases in pgbouncer.databases",
+        ),
+    };
+    Problem { code: code.to_owned(), message: format!("PgBouncer {name} {message}"), hint: hint.to_owned() }
 }
 
 pub fn metrics(pgbouncers: PgBouncers) -> metrics::Source {

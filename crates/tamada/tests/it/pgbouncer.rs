@@ -35,6 +35,14 @@ fn wait_for_log(cluster: &TestCluster, index: usize, text: &str) {
     wait(text, || cluster.log(index).contains(text).then_some(()));
 }
 
+fn wait_for_doctor(cluster: &TestCluster, codes: &[&str]) {
+    wait("doctor has the findings", || {
+        let (findings, _) = cluster.ctl(0, &["doctor"]);
+        assert!(!findings.contains(PASSWORD), "{findings}");
+        codes.iter().all(|code| findings.contains(code)).then_some(())
+    });
+}
+
 /// The value of the first sample that has this name and this text among its labels.
 fn metric(cluster: &TestCluster, index: usize, name: &str, label: &str) -> Option<f64> {
     let (page, name) = (cluster.get(index, "/metrics")?.1, format!("tamada_pgbouncer_{name}{{"));
@@ -211,6 +219,7 @@ fn a_frozen_pgbouncer_delays_no_recovery_and_is_resumed_later() {
     cluster.kill_postgres(0);
     wait("the failure is shown", || (metric(&cluster, 0, "resume_failing", "")? == 1.0).then_some(()));
     assert_eq!(cluster.sql(0, "select pg_is_in_recovery()").as_deref(), Ok("f"));
+    wait_for_doctor(&cluster, &["pgbouncer-paused"]);
     wait_for_log(&cluster, 0, "cannot resume PgBouncer");
     pgbouncer.signal(Signal::CONT);
     settle(&cluster);
@@ -229,6 +238,7 @@ fn what_cannot_be_paused_does_not_prevent_a_restart() {
     settle(&cluster);
     assert!(pgbouncer.is_paused());
     wait_for_log(&cluster, 0, "is paused already; leaving it as it is");
+    wait_for_doctor(&cluster, &["pgbouncer-paused"]);
     pgbouncer.admin("RESUME");
     pgbouncer.admin("PAUSE other");
     let socket = format!("'host={} port={} user=postgres password={PASSWORD}'", cluster.base.display(), pgbouncer.port);
@@ -250,6 +260,7 @@ fn what_cannot_be_paused_does_not_prevent_a_restart() {
     reload(&cluster, 0, &consoles, "pause_timeout: 8");
     restart(&cluster, 0);
     settle(&cluster);
+    wait_for_doctor(&cluster, &["pgbouncer-unusable", "pgbouncer-session-mode"]);
     frozen.signal(Signal::CONT);
     assert!(![&pgbouncer, &session, &frozen].iter().any(|pgbouncer| pgbouncer.is_paused()));
     for text in [

@@ -102,6 +102,9 @@ codes! {
     RaftPasswordWeak = "raft-password-weak",
     RouterTrusted = "router-trusted",
     RouterFailed = "router-failed",
+    PgBouncerUnusable = "pgbouncer-unusable",
+    PgBouncerPaused = "pgbouncer-paused",
+    PgBouncerSessionMode = "pgbouncer-session-mode",
     NotChecked = "not-checked",
 }
 
