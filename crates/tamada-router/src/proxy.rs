@@ -48,7 +48,7 @@ pub struct Options {
     pub connect_timeout: Duration,
     pub threads: usize,
     /// Keeps all encrypted read-only connections of a client address on one replica, so that an encrypted cancel
-    /// request always finds its query.
+    /// request finds its query.
     pub read_only_affinity: bool,
 }
 

@@ -17,6 +17,7 @@ use super::{Port, session};
 pub(super) const MAX_EXCESS: usize = 64;
 /// After an error such as `EMFILE` the socket stays readable, and an immediate retry would spin.
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(100);
+const SLOT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 enum Admission {
     Admitted(Slot),
@@ -55,17 +56,28 @@ pub(super) async fn run(socket: Arc<Socket>, port: Port, shared: Arc<Shared>) {
     };
     let excess = Arc::new(Semaphore::new(MAX_EXCESS / Port::ALL.len()));
     for nth in 0.. {
-        let Ok(spare) = Arc::clone(&excess).acquire_owned().await else { return };
         // The client is registered again with the runtime of the thread that serves it.
         match listener.accept().await.and_then(|(client, _)| client.into_std()) {
             Ok(client) => {
-                let admission = Slot::take(&shared).map_or(Admission::Excess(spare), Admission::Admitted);
+                let admission = admit(&shared, &excess).await;
                 shared.worker(nth).spawn(serve(client, port, admission, Arc::clone(&shared)));
             }
             Err(error) if error.kind() == ErrorKind::ConnectionAborted => {}
             // The socket was shut down by a reload.
             Err(error) if error.kind() == ErrorKind::InvalidInput => return,
             Err(error) => pause(error).await,
+        }
+    }
+}
+
+/// Waits for a place within `max_connections` or among the excess clients, whichever is free first.
+async fn admit(shared: &Arc<Shared>, excess: &Arc<Semaphore>) -> Admission {
+    loop {
+        if let Some(slot) = Slot::take(shared) {
+            return Admission::Admitted(slot);
+        }
+        if let Ok(Ok(permit)) = tokio::time::timeout(SLOT_POLL_INTERVAL, Arc::clone(excess).acquire_owned()).await {
+            return Admission::Excess(permit);
         }
     }
 }

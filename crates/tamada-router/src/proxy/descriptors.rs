@@ -10,7 +10,7 @@ const AGENT_RESERVE: usize = 1024;
 const OVERHEAD: usize = accept::MAX_EXCESS + cancel::MAX_SOCKETS + 2 * pipes::MAX_PIPES;
 
 /// Raises the soft limit as far as `wanted` connections need, and returns how many connections fit.
-pub(super) fn make_room(wanted: usize) -> usize {
+pub(super) fn raise_file_limit(wanted: usize) -> usize {
     let needed = wanted.saturating_mul(2).saturating_add(AGENT_RESERVE + OVERHEAD) as u64;
     let limit = getrlimit(Resource::Nofile);
     if limit.current.is_some_and(|soft| soft < needed) {

@@ -10,12 +10,14 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use super::Routes;
 use super::protocol::{self, Kind, NO_ENCRYPTION, Packet};
+use super::shared::Shared;
 use super::socket;
 use super::table::Target;
 
-/// How long a client may take to send a packet, and a server to answer it: the default of `authentication_timeout`.
-pub(super) const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a client may take to send a packet. Until then it occupies one of `max_connections`.
+pub(super) const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// A client may ask for GSSAPI encryption and then for TLS.
 pub(super) const MAX_ENCRYPTION_REQUESTS: usize = 2;
 
@@ -38,8 +40,17 @@ pub(super) enum Failure {
     /// PostgreSQL's own message.
     #[error("{0}")]
     Unavailable(String),
+    /// Before version 17, PostgreSQL always does this, so it says nothing about the server's state.
+    #[error("the server closed the connection on a direct TLS handshake")]
+    DirectTlsRefused,
     #[error("the router stopped using this server")]
-    Removed,
+    Withdrawn,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Timeouts {
+    pub connect: Duration,
+    pub answer: Duration,
 }
 
 /// `packet` is the client's unanswered packet, before and after the call.
@@ -47,18 +58,19 @@ pub(super) async fn attempt(
     client: &mut TcpStream,
     packet: &mut Packet,
     target: &Target,
-    connect_timeout: Duration,
+    timeouts: Timeouts,
+    shared: &Shared,
 ) -> Result<Outcome, Failure> {
-    let connect = async { socket::connect(target.backend.address, connect_timeout).await.map_err(Failure::Connect) };
-    let mut server = unless_removed(target, connect).await?;
+    let connect = async { socket::connect(target.backend.address, timeouts.connect).await.map_err(Failure::Connect) };
+    let mut server = while_eligible(target, shared, connect).await?;
     for _ in 0..=MAX_ENCRYPTION_REQUESTS {
-        let answer = unless_removed(target, exchange(client, packet, &mut server)).await?;
+        let answer = while_eligible(target, shared, exchange(client, packet, &mut server, timeouts.answer)).await?;
         target.counters.bytes_to_server.add(packet.bytes.len());
         if packet.kind != Kind::EncryptionRequest || answer != NO_ENCRYPTION {
             return Ok(Outcome::Accepted { server, answer });
         }
         target.counters.bytes_to_client.add(answer.len());
-        // This is not interrupted if the server is removed, because half a packet would be lost.
+        // This is not interrupted if the server is withdrawn, because half a packet would be lost.
         let Ok(Ok(next)) = timeout(STARTUP_TIMEOUT, decline_encryption(client)).await else { break };
         *packet = next;
         if packet.kind == Kind::Cancel {
@@ -74,17 +86,29 @@ pub(super) async fn decline_encryption(client: &mut TcpStream) -> io::Result<Pac
     protocol::read_packet(client).await
 }
 
-async fn unless_removed<T>(target: &Target, step: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+/// Abandons the step, or discards its result, if the server stops getting new connections: it may have been demoted.
+async fn while_eligible<T>(
+    target: &Target,
+    shared: &Shared,
+    step: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let mut routes = shared.watch_routes();
+    let is_withdrawn = |routes: &Routes| routes.eligible(target.port).all(|backend| *backend != target.backend);
     tokio::select! {
         biased;
-        () = target.removed() => Err(Failure::Removed),
+        true = async { routes.wait_for(is_withdrawn).await.is_ok() } => Err(Failure::Withdrawn),
         result = step => result,
     }
 }
 
-async fn exchange(client: &TcpStream, packet: &Packet, server: &mut TcpStream) -> Result<Vec<u8>, Failure> {
+async fn exchange(
+    client: &TcpStream,
+    packet: &Packet,
+    server: &mut TcpStream,
+    limit: Duration,
+) -> Result<Vec<u8>, Failure> {
     let mut byte = [0];
-    let answer = timeout(STARTUP_TIMEOUT, async {
+    let answer = timeout(limit, async {
         server.write_all(&packet.bytes).await?;
         tokio::select! {
             biased;
@@ -93,6 +117,11 @@ async fn exchange(client: &TcpStream, packet: &Packet, server: &mut TcpStream) -
             _ = client.peek(&mut byte), if packet.kind == Kind::DirectTls => Ok(Vec::new()),
         }
     });
-    let answer = answer.await.unwrap_or_else(|elapsed| Err(elapsed.into())).map_err(Failure::NoAnswer)?;
+    let answer = match answer.await {
+        Ok(Ok(answer)) => answer,
+        Ok(Err(_)) if packet.kind == Kind::DirectTls => return Err(Failure::DirectTlsRefused),
+        Ok(Err(error)) => return Err(Failure::NoAnswer(error)),
+        Err(_) => return Err(Failure::NoAnswer(io::Error::other("the server did not answer"))),
+    };
     protocol::unavailable(&answer).map_or(Ok(answer), |message| Err(Failure::Unavailable(message)))
 }

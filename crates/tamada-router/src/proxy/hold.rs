@@ -6,7 +6,7 @@ use tamada_clock::mono;
 use tamada_model::Mono;
 use tokio::net::TcpStream;
 
-use super::handshake::{self, Failure, Outcome};
+use super::handshake::{self, Failure, Outcome, Timeouts};
 use super::protocol::{Fatal, Kind, Packet};
 use super::shared::{Shared, Throttle};
 use super::statistics::Counted;
@@ -21,7 +21,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// A failed login also makes the primary a suspect. A short wait for the check therefore does not count as being held,
 /// and rejects no client even if holding is turned off.
 const CHECK_GRACE: Duration = Duration::from_secs(1);
-/// Before version 17, PostgreSQL closes the connection on a direct TLS handshake. No wait would change that.
+/// After this many times [`Failure::DirectTlsRefused`], the server is taken to be too old, and the client is closed.
 const MAX_DIRECT_TLS_FAILURES: usize = 3;
 
 pub(super) enum Found {
@@ -121,9 +121,10 @@ impl<'a> Search<'a> {
         mut assignment: Assignment,
     ) -> Option<Found> {
         let target = &assignment.target;
-        let failure = match handshake::attempt(client, packet, target, self.options.connect_timeout).await {
-            // The server may have been demoted during the attempt.
-            Ok(Outcome::Accepted { .. }) if !self.is_eligible(&target.backend) => Failure::Removed,
+        // A busy server may be slow to fork, so its answer gets all the time that the client may still be held.
+        let connect = self.options.connect_timeout;
+        let timeouts = Timeouts { connect, answer: connect.max(self.time_left(mono())) };
+        let failure = match handshake::attempt(client, packet, target, timeouts, self.shared).await {
             Ok(Outcome::Accepted { server, answer }) => {
                 if packet.kind == Kind::Startup {
                     assignment.set_unencrypted();
@@ -134,15 +135,12 @@ impl<'a> Search<'a> {
             Ok(Outcome::ClientGone) => return Some(Found::ClientGone),
             Err(failure) => failure,
         };
-        if packet.kind == Kind::DirectTls && matches!(failure, Failure::NoAnswer(_)) {
-            self.direct_tls_failures += 1;
-        }
         self.record(target, failure);
         (self.direct_tls_failures == MAX_DIRECT_TLS_FAILURES).then_some(Found::ClientGone)
     }
 
-    fn is_eligible(&self, backend: &Backend) -> bool {
-        self.shared.table().routes().eligible(self.port).any(|eligible| eligible == backend)
+    fn time_left(&self, now: Mono) -> Duration {
+        self.options.hold_timeout.saturating_sub(now.since(self.arrived_at))
     }
 
     fn record(&mut self, target: &Target, failure: Failure) {
@@ -151,7 +149,8 @@ impl<'a> Search<'a> {
         self.tried.push(target.backend.clone());
         self.next_round_at = None;
         match failure {
-            Failure::Removed => {}
+            Failure::Withdrawn => {}
+            Failure::DirectTlsRefused => self.direct_tls_failures += 1,
             // The router's own shortage says nothing about the server.
             Failure::Connect(ref error) if matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE)) => {
                 target.counters.failed_connects.add(1);
@@ -178,7 +177,7 @@ impl<'a> Search<'a> {
                 return Ok(now + CHECK_INTERVAL);
             }
         }
-        let time_left = hold_timeout.saturating_sub(now.since(self.arrived_at));
+        let time_left = self.time_left(now);
         if time_left.is_zero() {
             return Err(format!("The router waited for {hold_timeout:?} (router.hold_timeout)."));
         }

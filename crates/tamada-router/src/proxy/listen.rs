@@ -50,9 +50,9 @@ impl Listeners {
             if self.0.iter().any(|listener| listener.port == port && stays(listener)) {
                 continue;
             }
-            let in_the_way = self.0.iter().filter(|old| !stays(old) && overlap(old.configured, address));
-            let in_the_way: Vec<&Socket> = in_the_way.map(|old| &*old.socket).collect();
-            let socket = listen(address, &in_the_way).map_err(|source| ProxyError::Listen { port, address, source })?;
+            let replaced = self.0.iter().filter(|old| !stays(old) && overlap(old.configured, address));
+            let replaced: Vec<&Socket> = replaced.map(|old| &*old.socket).collect();
+            let socket = listen(address, &replaced).map_err(|source| ProxyError::Listen { port, address, source })?;
             added.push(Listener { port, configured: address, socket: Arc::new(socket), task: None });
         }
         self.0.retain(stays);
@@ -84,9 +84,9 @@ fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
     a.port() != 0 && a.port() == b.port() && (a.ip() == b.ip() || covers(a, b) || covers(b, a))
 }
 
-/// `in_the_way` are the router's own sockets that the new one replaces, as `0.0.0.0:5000` replaces `127.0.0.1:5000`.
+/// `replaced` are the router's own sockets that the new one replaces, as `0.0.0.0:5000` replaces `127.0.0.1:5000`.
 /// They share the port with it only for this call: permanent `SO_REUSEPORT` would let a second router start unnoticed.
-fn listen(address: SocketAddr, in_the_way: &[&Socket]) -> io::Result<Socket> {
+fn listen(address: SocketAddr, replaced: &[&Socket]) -> io::Result<Socket> {
     let new = Socket::new(Domain::for_address(address), Type::STREAM.nonblocking(), None)?;
     if address.is_ipv6() {
         new.set_only_v6(false)?;
@@ -94,7 +94,7 @@ fn listen(address: SocketAddr, in_the_way: &[&Socket]) -> io::Result<Socket> {
     new.set_reuse_address(true)?;
     // Accepted sockets inherit these options.
     socket::configure(&new)?;
-    let share = |on| in_the_way.iter().try_for_each(|old| old.set_reuse_port(on).and(new.set_reuse_port(on)));
+    let share = |on| replaced.iter().try_for_each(|old| old.set_reuse_port(on).and(new.set_reuse_port(on)));
     let bound = share(true).and_then(|()| new.bind(&address.into())).and_then(|()| new.listen(BACKLOG));
     bound.and(share(false))?;
     Ok(new)

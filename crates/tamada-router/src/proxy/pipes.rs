@@ -66,3 +66,24 @@ impl Drop for Pipe<'_> {
         pool.idle.extend(reusable);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_pool_is_bounded_and_lends_no_pipe_with_bytes_in_it() {
+        let pipes = Pipes::default();
+        let mut lent: Vec<_> = (0..MAX_PIPES).map(|_| pipes.borrow().unwrap()).collect();
+        assert!(pipes.borrow().is_none());
+
+        let mut abandoned = lent.pop().unwrap();
+        abandoned.filled = rustix::io::write(abandoned.writer(), b"secret").unwrap();
+        drop(abandoned);
+        let next = pipes.borrow().unwrap();
+        assert_eq!(rustix::io::read(next.reader(), &mut [0; 8]), Err(rustix::io::Errno::AGAIN));
+
+        drop(lent);
+        assert_eq!(lock(&pipes.0).idle.len(), MAX_PIPES - 1);
+    }
+}

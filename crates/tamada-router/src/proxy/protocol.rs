@@ -11,6 +11,8 @@ const GSSENC_REQUEST: u32 = 80_877_104;
 const MAX_STARTUP_PACKET: usize = 10_004;
 /// The first byte of a TLS handshake record. No valid packet length begins with it.
 const TLS_HANDSHAKE: u8 = 0x16;
+/// With the header.
+const MAX_TLS_RECORD: usize = 16_384 + 5;
 /// A longer first error is passed on unread.
 const MAX_ERROR: usize = 4096;
 
@@ -52,12 +54,16 @@ pub(super) async fn read_packet(client: &mut (impl AsyncRead + Unpin)) -> io::Re
         };
         (kind, u32::from_be_bytes([a, b, c, d]) as usize)
     };
-    if length < header.len() || (kind != Kind::DirectTls && length > MAX_STARTUP_PACKET) {
+    let maximum = if kind == Kind::DirectTls { MAX_TLS_RECORD } else { MAX_STARTUP_PACKET };
+    if !(header.len()..=maximum).contains(&length) {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "invalid length of startup packet"));
     }
+    // The buffer grows with the bytes that arrive, not with the length that the client announces.
     let mut bytes = header.to_vec();
-    bytes.resize(length, 0);
-    client.read_exact(&mut bytes[header.len()..]).await?;
+    client.take((length - header.len()) as u64).read_to_end(&mut bytes).await?;
+    if bytes.len() < length {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
     Ok(Packet { kind, bytes })
 }
 
@@ -163,7 +169,12 @@ mod tests {
 
     #[tokio::test]
     async fn an_impossible_length_is_refused() {
-        for mut sent in [&b"GET / HTTP/1.1\r\n"[..], &[0, 0, 0, 7, 0, 3, 0, 0], &[0x16, 3, 1, 0, 0, 0, 0, 0]] {
+        for mut sent in [
+            &b"GET / HTTP/1.1\r\n"[..],
+            &[0, 0, 0, 7, 0, 3, 0, 0],
+            &[0x16, 3, 1, 0, 0, 0, 0, 0],
+            &[0x16, 3, 1, 0x40, 1, 0, 0, 0],
+        ] {
             assert_eq!(read_packet(&mut sent).await.err().unwrap().kind(), io::ErrorKind::InvalidData);
         }
     }

@@ -10,6 +10,8 @@ use std::io::{self, ErrorKind};
 use std::net::Shutdown;
 use std::os::fd::AsFd;
 use std::pin::{Pin, pin};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Poll, ready};
 use std::time::Duration;
 
@@ -30,6 +32,8 @@ use super::table::Assignment;
 const BUFFER_SIZE: usize = 32 * 1024;
 /// After this many bytes without a small chunk, the thread's other sessions get their turn.
 const BYTES_PER_TURN: usize = 512 * 1024;
+/// TLS answers a client that disconnects with an alert of at most this size. Any error message is longer.
+const CLOSE_NOTIFY_SIZE: usize = 31;
 
 thread_local! {
     static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; BUFFER_SIZE]);
@@ -44,14 +48,31 @@ enum Broken {
 /// Sends the server's first `answer` to the client, and relays until the session ends.
 pub(super) async fn run(
     client: &mut TcpStream,
+    mut server: TcpStream,
+    answer: Vec<u8>,
+    assignment: &Assignment,
+    shared: &Shared,
+) {
+    let counters = &assignment.target.counters;
+    let _open = counters.open.count();
+    counters.total.add(1);
+    relay(client, &mut server, answer, assignment, shared).await;
+    // Until it is closed, the socket would retransmit to a removed server.
+    drop(server);
+    if assignment.target.is_removed() {
+        let _ = tokio::time::timeout(LINGER, socket::discard(client)).await;
+    }
+}
+
+async fn relay(
+    client: &mut TcpStream,
     server: &mut TcpStream,
     answer: Vec<u8>,
     assignment: &Assignment,
     shared: &Shared,
 ) {
     let Assignment { target, waiting, .. } = assignment;
-    let _open = target.counters.open.count();
-    target.counters.total.add(1);
+    let last_response = AtomicUsize::new(0);
     let ((mut from_client, to_client), (mut from_server, to_server)) = (client.split(), server.split());
     let (to_client, to_server) = (to_client.as_ref(), to_server.as_ref());
 
@@ -71,6 +92,7 @@ pub(super) async fn run(
         let count = |bytes| {
             target.counters.bytes_to_client.add(bytes);
             waiting.end();
+            last_response.store(bytes, Relaxed);
         };
         count(answer.len());
         send_all(to_client, answer).await?;
@@ -89,19 +111,23 @@ pub(super) async fn run(
     let end = loop {
         tokio::select! {
             biased;
+            // First, so that no request is forwarded to a server that has been removed.
+            () = &mut removal => return,
             () = &mut requests => {}
             end = &mut responses => break end,
-            () = &mut removal => return,
         }
     };
-    // A client ends a session with a message of its own. A server that has the last word may be shutting down. This is
-    // recorded before the client sees the end, so that its next connection waits for the check.
+    if target.is_removed() {
+        return shut_down(to_client, Shutdown::Write);
+    }
+    // A server that sends an error and closes may be shutting down. This is recorded before the client sees the end, so
+    // that its next connection waits for the check.
     let server_ended_it = match end {
-        Ok(()) => !waiting.is_waiting(),
+        Ok(()) => !waiting.is_waiting() && last_response.load(Relaxed) > CLOSE_NOTIFY_SIZE,
         Err(Broken::Sender) => true,
         Err(Broken::Receiver) => false,
     };
-    if server_ended_it && target.port == Port::ReadWrite && !requests.is_terminated() && !target.is_removed() {
+    if server_ended_it && target.port == Port::ReadWrite && !requests.is_terminated() {
         shared.suspect(target);
     }
     shut_down(to_client, Shutdown::Write);

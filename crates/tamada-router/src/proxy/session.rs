@@ -21,8 +21,8 @@ const REJECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn serve(client: &mut TcpStream, port: Port, shared: &Shared) {
     // The box frees the memory of this step, which would otherwise be part of every idle connection.
-    if let Some((mut server, answer, assignment)) = Box::pin(establish(client, port, shared)).await {
-        relay::run(client, &mut server, answer, &assignment, shared).await;
+    if let Some((server, answer, assignment)) = Box::pin(establish(client, port, shared)).await {
+        relay::run(client, server, answer, &assignment, shared).await;
     }
 }
 

@@ -58,7 +58,7 @@ impl Shared {
     pub fn configure(&self, options: Options, workers: &[Worker]) {
         let mut settings = lock(&self.settings);
         if settings.workers.is_empty() || settings.options.max_connections != options.max_connections {
-            settings.max_connections = descriptors::make_room(options.max_connections);
+            settings.max_connections = descriptors::raise_file_limit(options.max_connections);
         }
         settings.workers = workers.iter().take(options.threads.max(1)).map(|worker| worker.handle().clone()).collect();
         settings.options = options;

@@ -1,5 +1,6 @@
 //! The live state of each backend in the routes, and the choice of a backend for a new client.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 use std::sync::atomic::AtomicU64;
@@ -19,6 +20,8 @@ use super::{Backend, Port, Routes};
 const PENALTY: Duration = Duration::from_secs(2);
 /// A client that has waited this long for a response may want to cancel its query.
 const SLOW_QUERY: Duration = Duration::from_millis(100);
+/// A slow query gets its replica at most this many connections more than the least used one.
+const MAX_SKEW: u64 = 8;
 /// Beyond this number, the counters of backends that have left the routes are dropped.
 const MAX_COUNTERS: usize = 256;
 
@@ -50,11 +53,9 @@ impl Target {
         self.removed.initialized()
     }
 
-    /// How strongly an encrypted connection from this address is drawn to this backend: see [`Request::encrypted_from`].
-    fn attraction(&self, address: IpAddr, affinity: bool, now: Mono) -> Option<Duration> {
-        let encrypted = lock(&self.encrypted);
-        let longest_wait = encrypted.get(&address)?.values().map(|waiting| waiting.duration(now)).max()?;
-        (affinity || longest_wait >= SLOW_QUERY).then_some(longest_wait)
+    /// How long the encrypted sessions from this address have waited for a response. `None` if there are none.
+    fn longest_wait(&self, address: IpAddr, now: Mono) -> Option<Duration> {
+        lock(&self.encrypted).get(&address)?.values().map(|waiting| waiting.duration(now)).max()
     }
 }
 
@@ -92,7 +93,7 @@ pub(super) struct Assignment {
 }
 
 impl Assignment {
-    /// The session will not draw other connections from its address to this backend.
+    /// The session no longer counts for cancel affinity.
     pub fn set_unencrypted(&mut self) {
         let Some(address) = self.encrypted_from.take() else { return };
         let mut encrypted = lock(&self.target.encrypted);
@@ -120,7 +121,8 @@ pub(super) struct Request<'a> {
     /// Otherwise a stream of failed logins, each of which makes the primary a suspect, would hold it forever.
     pub since: Mono,
     /// The address of a read-only client that asks for encryption. It may be an encrypted cancel request, so it goes to
-    /// the replica where that address has waited longest for a slow query or, with `affinity`, has any session.
+    /// the replica where that address has waited longest for a slow query, within [`MAX_SKEW`]. With `affinity`, it goes
+    /// to the replica where that address has any session.
     pub encrypted_from: Option<IpAddr>,
     pub affinity: bool,
 }
@@ -206,7 +208,9 @@ impl Table {
     pub fn choose(&mut self, request: &Request<'_>, now: Mono) -> Choice {
         let untried = self.routes.eligible(request.port).filter(|backend| !request.tried.contains(backend));
         let candidates = untried.filter_map(|backend| self.target(request.port, backend));
-        let Some(target) = candidates.min_by_key(|target| self.rank(target, request, now)).cloned() else {
+        let replicas = self.routes.replicas.iter().filter_map(|replica| self.target(Port::ReadOnly, replica));
+        let least = replicas.map(|replica| replica.assigned.get()).min().unwrap_or(0);
+        let Some(target) = candidates.min_by_key(|target| self.rank(target, request, least, now)).cloned() else {
             return Choice::None;
         };
         let check_needed_after = lock(&target.suspected_at).map(|suspected_at| suspected_at.min(request.since));
@@ -225,13 +229,16 @@ impl Table {
         Choice::Assigned(Assignment { target, waiting, serial, encrypted_from: request.encrypted_from })
     }
 
-    /// The candidate with the lowest rank is chosen.
-    fn rank(&self, target: &Target, request: &Request<'_>, now: Mono) -> impl Ord + use<> {
+    /// The candidate with the lowest rank is chosen. `least` is the number of connections of the least used replica.
+    fn rank(&self, target: &Target, request: &Request<'_>, least: u64, now: Mono) -> impl Ord + use<> {
         let is_fallback = !self.routes.replicas.contains(&target.backend);
         let has_failed = lock(&target.suspected_at).is_some_and(|at| now.since(at) < PENALTY);
-        let attraction = request.encrypted_from.and_then(|from| target.attraction(from, request.affinity, now));
+        let connections = target.assigned.get();
+        let longest_wait = request.encrypted_from.and_then(|address| target.longest_wait(address, now));
+        let cancel_affinity = longest_wait
+            .filter(|wait| request.affinity || (*wait >= SLOW_QUERY && !has_failed && connections < least + MAX_SKEW));
         // Replicas with equally many connections take turns, or short sessions would all go to the first.
         let turn = target.last_assigned.load(Relaxed);
-        (is_fallback, has_failed, std::cmp::Reverse(attraction), target.assigned.get(), turn)
+        (is_fallback, Reverse(cancel_affinity), has_failed, connections, turn)
     }
 }

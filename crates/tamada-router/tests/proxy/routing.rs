@@ -66,10 +66,15 @@ fn a_primary_that_refused_gets_no_client_before_it_is_checked_again() {
 #[test]
 fn a_primary_that_ended_a_session_gets_no_client_before_it_is_checked_again() {
     let server = FakeServer::start("n1");
-    let router = Router::start(primary(&server.backend));
-    let (mut client, terminated) = router.session(ReadWrite, &server);
-    drop(terminated);
-    assert_eq!(rest(&mut client), "");
+    let mut router = Router::start(primary(&server.backend));
+    // The sizes of TLS's answer to a client that disconnects, and of an error message.
+    for (size, is_suspect) in [(24, false), (110, true)] {
+        let (mut client, mut ending) = router.session(ReadWrite, &server);
+        ending.write_all(&vec![b'x'; size]).unwrap();
+        drop(ending);
+        assert_eq!(rest(&mut client).len(), size);
+        assert_eq!(router.suspects.try_recv().is_ok(), is_suspect);
+    }
 
     let mut client = router.connect(ReadWrite, SSL_REQUEST);
     router.wait_until_held(ReadWrite, 1);
@@ -111,7 +116,7 @@ fn clients_of_an_unresponsive_primary_move_to_the_next_one() {
     let syn_sent = format!(":{:04X} 02 ", old.backend.address.port());
     wait_until("the router is connecting", || std::fs::read_to_string("/proc/net/tcp").unwrap().contains(&syn_sent));
 
-    router.set(primary(&new.backend));
+    router.set(Routes { keep_read_write: vec![old.backend.clone()], ..primary(&new.backend) });
     let _servers = [(); 2].map(|()| new.answer(STARTUP, AUTHENTICATION_OK));
     for mut client in [unanswered, connecting] {
         expect(&mut client, AUTHENTICATION_OK);
@@ -125,7 +130,7 @@ fn an_answer_is_discarded_if_its_server_was_withdrawn_meanwhile() {
     let mut client = router.connect(ReadWrite, SSL_REQUEST);
     let mut late = old.answer(SSL_REQUEST, b"");
     router.set(Routes { keep_read_write: vec![old.backend.clone()], ..primary(&new.backend) });
-    late.write_all(b"S").unwrap();
+    let _ = late.write_all(b"S");
     let server = new.answer(SSL_REQUEST, b"S");
     expect(&mut client, b"S");
     ping(&mut (client, server));
@@ -165,9 +170,9 @@ fn a_cancel_request_reaches_every_server_in_use_before_the_client_is_released() 
     let mut client = router.connect(ReadOnly, CANCEL);
     drop(a.answer(CANCEL, b""));
     let slow = b.answer(CANCEL, b"");
-    client.set_nonblocking(true).unwrap();
+    client.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
     assert_eq!(client.read(&mut [0]).unwrap_err().kind(), ErrorKind::WouldBlock);
-    client.set_nonblocking(false).unwrap();
+    client.set_read_timeout(Some(TIMEOUT)).unwrap();
     drop(slow);
     assert_eq!(rest(&mut client), "");
     assert!(!unused.has_connection());
@@ -194,7 +199,8 @@ fn encrypted_connections_are_balanced_unless_one_may_be_a_cancel_request() {
     let start = Instant::now();
     wait_until("the query is slow", || start.elapsed() > Duration::from_millis(100));
     wait_until("the other session has ended", || router.backend(ReadOnly, "a").open == 0);
-    let _drawn = [&b, &b].map(|server| encrypted(&router, server));
+    let _up_to_the_skew = [&b; 7].map(|server| encrypted(&router, server));
+    drop(encrypted(&router, &a));
     let _plain = router.session(ReadOnly, &a);
 
     ping(&mut on_b);
@@ -212,4 +218,26 @@ fn a_client_hello_may_span_several_records() {
     let mut client = router.connect(ReadWrite, &records);
     let _server = server.answer(&records, b"hello");
     expect(&mut client, b"hello");
+}
+
+#[test]
+fn a_server_without_direct_tls_is_no_suspect() {
+    let server = FakeServer::start("n1");
+    let mut router = Router::start(primary(&server.backend));
+    let record = [0x16, 3, 1, 0, 4, 1, 2, 3, 4];
+    let mut client = router.connect(ReadWrite, &record);
+    for _ in 0..3 {
+        server.answer(&record, b"");
+    }
+    assert_eq!(rest(&mut client), "");
+    assert!(router.suspects.try_recv().is_err());
+}
+
+#[test]
+fn a_frozen_server_does_not_extend_the_hold_timeout() {
+    let server = FakeServer::start("n1");
+    let mut router = Router::start(primary(&server.backend));
+    router.configure(|options| [options.hold_timeout, options.connect_timeout] = [Duration::from_secs(1); 2]);
+    let error = rest(&mut router.connect(ReadWrite, STARTUP));
+    assert!(error.contains("the server did not answer. The router waited for 1s"), "{error}");
 }
