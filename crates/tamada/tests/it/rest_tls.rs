@@ -88,7 +88,8 @@ fn a_cluster_moves_to_mutual_tls_by_reload_and_switches_over() {
         });
     }
     let ports = Ports::new();
-    let _router = Standalone::start(&cluster, &ports, &format!("ctl: {{{identity}, insecure: true}}"), "");
+    let _router =
+        Standalone::start(&cluster, &ports, &format!("ctl: {{{identity}, cacert: {ca}, insecure: true}}"), "");
     wait("a router gets the leader's report over TLS", || {
         fs::read_to_string(cluster.base.join("router.log")).ok()?.contains("holds the leader lock and").then_some(())
     });

@@ -252,7 +252,8 @@ fn replicas_that_lag_or_are_tagged_get_no_new_connections(cluster: &TestCluster,
     let members = sessions.each_ref().map(|session| session.member(cluster));
     assert!(members.contains(&lagging) && members.contains(&tagged), "{members:?}");
 
-    cluster.sql(lagging, "select pg_wal_replay_pause()").unwrap();
+    let wal_receiver = cluster.wal_receiver(lagging);
+    signal(wal_receiver, Signal::STOP);
     cluster.sql(leader, "insert into t select generate_series(1, 50000)").unwrap();
     ports.wait_for_routes(cluster, "/read-only", &[tagged]);
     assert_eq!(Session::open(cluster, ports.read_only).unwrap().member(cluster), tagged);
@@ -263,7 +264,7 @@ fn replicas_that_lag_or_are_tagged_get_no_new_connections(cluster: &TestCluster,
     router.reload("hold_timeout: 120, max_lag: 1MB, fallback_to_primary: true");
     assert_eq!(Session::open(cluster, ports.read_only).unwrap().member(cluster), leader);
     assert_eq!(sessions.each_ref().map(|session| session.member(cluster)), members, "open sessions stay");
-    cluster.sql(lagging, "select pg_wal_replay_resume()").unwrap();
+    signal(wal_receiver, Signal::CONT);
     ports.wait_for_routes(cluster, "/read-only", &[lagging]);
 
     let (_, page) = ports.get(cluster, "/metrics").unwrap();
