@@ -1,6 +1,6 @@
 //! Follows the cluster: reads the DCS when it changes, checks the members, and publishes the routes.
 //!
-//! All requests run concurrently, one per member and one for the DCS, so that a silent host delays nothing else.
+//! All requests run concurrently, one per member and one for the DCS, so that an unreachable host delays nothing else.
 
 mod check;
 mod decide;
@@ -18,7 +18,6 @@ use tamada_api::client::Client;
 use tamada_clock::mono;
 use tamada_dcs::{Dcs, DcsError, Freshness};
 use tamada_model::{Cluster, Member, MemberName, Mono};
-use tamada_net::resolver::Resolver;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tracing::{info, warn};
@@ -27,7 +26,7 @@ use self::check::Probe;
 use self::decide::{Decision, decide};
 use self::pace::{MIN_INTERVAL, Pace};
 use self::reason::Reason;
-use self::topology::{Check, Lock, Topology};
+use self::topology::{Check, Health, Lock, Topology};
 use crate::proxy::{Backend, Routes};
 use crate::settings::{Policy, Settings};
 
@@ -39,7 +38,6 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(6);
 pub struct Follower {
     dcs: Arc<dyn Dcs>,
     client: Client,
-    resolver: Resolver,
     scope: Arc<str>,
     topology: Topology,
     decision: Decision,
@@ -80,7 +78,7 @@ impl Schedule {
 
 enum Done {
     Read { began: Mono, cluster: Box<Result<Cluster, DcsError>> },
-    Check { name: MemberName, key: Arc<Member>, check: Check, address: Option<SocketAddr> },
+    Check { name: MemberName, key: Arc<Member>, began: Mono, outcome: Option<(Health, Option<SocketAddr>)> },
 }
 
 impl Follower {
@@ -88,7 +86,6 @@ impl Follower {
         Self {
             dcs,
             client,
-            resolver: Resolver::default(),
             scope: scope.into(),
             topology: Topology::new(mono()),
             decision: Decision::default(),
@@ -165,7 +162,6 @@ impl Follower {
             }
             let probe = Probe {
                 client: self.client.clone(),
-                resolver: self.resolver.clone(),
                 scope: self.scope.clone(),
                 name: name.clone(),
                 key: node.key.clone(),
@@ -175,8 +171,8 @@ impl Follower {
                 timeout: policy.check_timeout,
             };
             self.tasks.spawn(async move {
-                let (health, address) = probe.run().await;
-                Done::Check { name: probe.name, key: probe.key, check: Check { began: now, health }, address }
+                let outcome = probe.run().await;
+                Done::Check { name: probe.name, key: probe.key, began: now, outcome }
             });
         }
         now.until(wake)
@@ -189,9 +185,11 @@ impl Follower {
                 self.read.end(now);
                 self.record_read(*cluster, began, now);
             }
-            Done::Check { name, key, check, address } => {
+            Done::Check { name, key, began, outcome } => {
                 self.checks.entry(name.clone()).or_default().end(now);
-                self.topology.record_check(&name, &key, check, address);
+                if let Some((health, address)) = outcome {
+                    self.topology.record_check(&name, &key, Check { began, health }, address);
+                }
             }
         }
     }

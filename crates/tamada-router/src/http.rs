@@ -55,10 +55,13 @@ async fn serve_one(stream: TcpStream, monitor: Monitor, scope: Arc<str>) {
 }
 
 fn respond(path: &str, monitor: &Monitor, scope: &str) -> (StatusCode, String) {
-    let health = |port: Port| match (monitor.failure(), monitor.backends(port)) {
-        (Some(failure), _) => (StatusCode::SERVICE_UNAVAILABLE, failure + "\n"),
-        (None, names) if !names.is_empty() => (StatusCode::OK, names.join(" ") + "\n"),
-        (None, _) => {
+    let is_listening = |port: Port| monitor.state.borrow().listening.contains(&port);
+    let health = |port: Port| match monitor.backends(port) {
+        _ if !is_listening(port) => {
+            (StatusCode::SERVICE_UNAVAILABLE, format!("The router does not listen on a {} port.\n", port.key()))
+        }
+        names if !names.is_empty() => (StatusCode::OK, names.join(" ") + "\n"),
+        _ => {
             let routes = monitor.routes.borrow();
             let why = if port == Port::ReadWrite { &routes.why_no_primary } else { &routes.why_no_replica };
             (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n"))

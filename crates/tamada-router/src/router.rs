@@ -15,7 +15,7 @@ use tracing::{error, info};
 
 use crate::follow::Follower;
 use crate::http;
-use crate::proxy::{Backend, Listeners, Options, Proxy, Routes};
+use crate::proxy::{Backend, Listeners, Options, Port, Proxy, Routes};
 use crate::settings::{ClusterAccess, Settings};
 use crate::status::{Monitor, State};
 
@@ -80,7 +80,7 @@ async fn run(
         match tamada_dcs::open(&cluster.dcs, cluster.dcs_scope.clone()) {
             Ok(dcs) => break dcs,
             Err(_) if settings.has_changed().is_err() => return,
-            Err(failure) => ports.publish(Err(format!("cannot use the DCS: {failure}"))),
+            Err(failure) => ports.publish(Err(format!("the router cannot use the DCS: {failure}"))),
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     };
@@ -118,12 +118,14 @@ impl Ports {
     }
 
     fn publish(&self, outcome: Result<(), String>) {
-        let state =
-            State { outcome: Some(outcome.clone()), meter: self.proxy.as_ref().map(|(proxy, _)| proxy.meter()) };
+        let (meter, options) = self.proxy.as_ref().map(|(proxy, options)| (proxy.meter(), options)).unzip();
+        let addresses = options.map_or([None; 2], |options| [options.read_write, options.read_only]);
+        let listening = Port::ALL.into_iter().zip(addresses).filter_map(|(port, address)| address.and(Some(port)));
+        let state = State { outcome: Some(outcome.clone()), meter, listening: listening.collect() };
         if let Err(failure) = &outcome
             && self.state.borrow().outcome != state.outcome
         {
-            error!("router: {failure}");
+            error!("{failure}");
         }
         self.state.send_replace(state);
     }
@@ -179,7 +181,7 @@ impl Ports {
         let Some(address) = &settings.http_listen else { return Ok(()) };
         let listener = TcpListener::bind(resolve("http_listen", Some(address)).await?.as_slice()).await;
         let listener =
-            listener.map_err(|failure| format!("cannot listen on {address} (router.http_listen): {failure}"))?;
+            listener.map_err(|failure| format!("router.http_listen: could not listen on {address}: {failure}"))?;
         let mut task = JoinSet::new();
         task.spawn(http::serve(listener, self.monitor.clone(), self.scope.clone()));
         self.http = Some((address.clone(), task));
@@ -191,5 +193,5 @@ async fn resolve(key: &str, address: Option<&str>) -> Result<Vec<SocketAddr>, St
     let Some(address) = address else { return Ok(Vec::new()) };
     let found = tokio::time::timeout(LOOKUP_TIMEOUT, resolve_listen(address)).await;
     let found = found.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-    found.map_err(|failure| format!("cannot resolve {address} (router.{key}): {failure}"))
+    found.map_err(|failure| format!("router.{key}: could not resolve {address}: {failure}"))
 }

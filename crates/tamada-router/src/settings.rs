@@ -1,4 +1,4 @@
-//! What a router is told: which cluster it serves, and how.
+//! The settings of a router: which cluster it serves, and how.
 
 use std::time::Duration;
 

@@ -17,6 +17,7 @@ pub(crate) struct State {
     /// The outcome of the last attempt to start or to apply the settings.
     pub outcome: Option<Result<(), String>>,
     pub meter: Option<Meter>,
+    pub listening: Vec<Port>,
 }
 
 type PortValue = fn(&PortStatistics) -> u64;
@@ -42,7 +43,7 @@ impl Monitor {
     /// Why the router does not run as configured. It keeps trying.
     pub fn failure(&self) -> Option<String> {
         if self.state.has_changed().is_err() {
-            return Some("its thread has ended; this is a bug, please report it with the log".to_owned());
+            return Some("the router's thread has ended; this is a bug, please report it with the log".to_owned());
         }
         self.state.borrow().outcome.clone()?.err()
     }
@@ -70,11 +71,15 @@ impl Monitor {
         backends.iter().map(|backend| backend.name.clone()).collect()
     }
 
+    pub fn add_up_metric(page: &mut Page, is_up: bool) {
+        page.family("tamada_router_up", Kind::Gauge, "Whether the router listens as configured.")
+            .sample(&[], u8::from(is_up));
+    }
+
     pub fn add_metrics(&self, page: &mut Page) {
         let meter = self.state.borrow().meter.clone();
         let is_up = meter.is_some() && self.failure().is_none();
-        page.family("tamada_router_up", Kind::Gauge, "Whether the router listens as configured.")
-            .sample(&[], u8::from(is_up));
+        Self::add_up_metric(page, is_up);
         let Some(Statistics { ports, backends, max_connections }) = meter.map(|meter| meter.statistics()) else {
             return;
         };

@@ -3,11 +3,14 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use tamada_api::client::Client;
 use tamada_api::metrics::{self, Page};
-use tamada_config::{Environment, Layers, LocalConfig, RouterConfig, RouterSettings, check_for_router, format_errors};
+use tamada_config::{
+    CheckedConfig, Environment, Layers, LocalConfig, RouterConfig, RouterSettings, check_for_router, format_errors,
+};
 use tamada_core::Exit;
 use tamada_log as log;
 use tamada_model::{DcsScope, MemberName};
@@ -21,36 +24,34 @@ use crate::init;
 use crate::runtime::{self, FatalError};
 use crate::signals::{Signal, Signals};
 
-/// A member's router, if it has one. A router that fails never stops the agent: PostgreSQL must stay managed.
-pub struct MemberRouter(watch::Receiver<Option<Monitor>>);
+const RESTART_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A member's router: `None` without the section, and an error if its thread could not be started. A router that fails
+/// never stops the agent: PostgreSQL must stay managed.
+pub struct MemberRouter(watch::Receiver<Option<Result<Monitor, String>>>);
 
 impl MemberRouter {
-    /// Starts, changes and stops the router as the configuration is reloaded.
+    /// Starts, changes and stops the router as the configuration is reloaded, and restarts it if it has ended.
     pub fn start(mut layers: watch::Receiver<Arc<Layers>>, scope: String, client: Client) -> Self {
-        let (monitor, current) = watch::channel(None);
+        let (published, current) = watch::channel(None);
         tokio::spawn(async move {
-            let mut router: Option<Router> = None;
+            let mut router = None;
             loop {
                 let latest = layers.borrow_and_update().clone();
-                let checked = &latest.checked;
-                match (&router, checked.router.as_ref().map(settings)) {
-                    (Some(running), Some(settings)) => running.configure(settings),
-                    (None, Some(settings)) => {
-                        // Without a name, the DCS client never takes the member's keys for its own.
-                        let dcs_scope = DcsScope { name: MemberName::new(""), ..checked.dcs_scope.clone() };
-                        let (scope, dcs, client) = (scope.clone(), checked.dcs.clone(), client.clone());
-                        let started = Router::start(ClusterAccess { scope, dcs, dcs_scope, client }, settings);
-                        router = started.inspect_err(|error| tracing::error!("router: cannot start: {error}")).ok();
+                router = converge(router, &latest.checked, &scope, &client);
+                let state = router.as_ref().map(|router| router.as_ref().map(Router::monitor).map_err(String::clone));
+                published.send_replace(state.clone());
+                let failed = async {
+                    match state {
+                        Some(Ok(mut monitor)) => monitor.ended().await,
+                        Some(Err(_)) => {}
+                        None => std::future::pending().await,
                     }
-                    (Some(_), None) => {
-                        tracing::info!("router: stopping, because its section was removed");
-                        router = None;
-                    }
-                    (None, None) => {}
-                }
-                monitor.send_replace(router.as_ref().map(Router::monitor));
-                if layers.changed().await.is_err() {
-                    return;
+                    tokio::time::sleep(RESTART_INTERVAL).await;
+                };
+                tokio::select! {
+                    changed = layers.changed() => if changed.is_err() { return },
+                    () = failed => router = router.filter(Result::is_err),
                 }
             }
         });
@@ -58,27 +59,57 @@ impl MemberRouter {
     }
 
     pub fn metrics(&self) -> metrics::Source {
-        let monitor = self.0.clone();
+        let current = self.0.clone();
         Arc::new(move |page: &mut Page| {
-            let monitor = monitor.borrow().clone();
-            if let Some(monitor) = monitor {
-                monitor.add_metrics(page);
+            let state = current.borrow().clone();
+            match state {
+                Some(Ok(monitor)) => monitor.add_metrics(page),
+                Some(Err(_)) => Monitor::add_up_metric(page, false),
+                None => {}
             }
         })
     }
 
     pub fn problems(&self) -> ProblemSource {
-        let monitor = self.0.clone();
+        let current = self.0.clone();
         Arc::new(move || {
-            let problem = monitor.borrow().as_ref().and_then(Monitor::failure).map(|failure| Problem {
-                code: "router-failed".to_owned(),
-                message: format!("router: {failure}"),
-                hint: "remove the cause, or correct the router section and reload; the router retries every second"
-                    .to_owned(),
-            });
+            let failure =
+                current.borrow().clone().and_then(|state| state.map_or_else(Some, |monitor| monitor.failure()));
+            let hint = "remove the cause, or correct the router section and reload; the router retries every second";
+            let problem =
+                failure.map(|message| Problem { code: "router-failed".to_owned(), message, hint: hint.to_owned() });
             std::future::ready(Vec::from_iter(problem)).boxed()
         })
     }
+}
+
+/// Returns the router that the configuration asks for.
+fn converge(
+    router: Option<Result<Router, String>>,
+    checked: &CheckedConfig,
+    scope: &str,
+    client: &Client,
+) -> Option<Result<Router, String>> {
+    let Some(settings) = checked.router.as_ref().map(settings) else {
+        if router.is_some() {
+            tracing::info!("router: stopping, because its section was removed");
+        }
+        return None;
+    };
+    if let Some(Ok(running)) = &router {
+        running.configure(settings);
+        return router;
+    }
+    // Without a name, the DCS client never takes the member's keys for its own.
+    let dcs_scope = DcsScope { name: MemberName::new(""), ..checked.dcs_scope.clone() };
+    let cluster =
+        ClusterAccess { scope: scope.to_owned(), dcs: checked.dcs.clone(), dcs_scope, client: client.clone() };
+    let started =
+        Router::start(cluster, settings).map_err(|error| format!("cannot start the router's thread: {error}"));
+    if let (Err(failure), None) = (&started, &router) {
+        tracing::error!("{failure}");
+    }
+    Some(started)
 }
 
 fn settings(config: &RouterConfig) -> Settings {

@@ -29,7 +29,7 @@ pub(super) const ROWS: &[Row] = &[
         "router.read_only_affinity",
         Kind::Bool,
         "Keep the encrypted read-only connections of a client address on one replica, so that an encrypted cancel \
-         request always finds its query.",
+         request reaches that replica.",
     )
     .default("false"),
     local(

@@ -3,6 +3,7 @@
 //! The request is `GET /leader`, whose status code gives the lease and whose body gives the state. The status code of
 //! `GET /primary` would not do: Patroni returns 200 there before the promotion has finished.
 
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
@@ -12,87 +13,111 @@ use serde_json::Value;
 use tamada_api::client::Client;
 use tamada_model::document::truthy;
 use tamada_model::{Lsn, Member, MemberName, Role, Tags};
-use tamada_net::clock::Deadline;
-use tamada_net::resolver::Resolver;
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, lookup_host};
+use tokio::time::timeout;
 
 use super::topology::{Health, Status};
+
+/// How many addresses of a host name are tried.
+const MAX_ADDRESSES: usize = 4;
+/// Errors of `connect` that say nothing about the member: this host is out of descriptors, memory or ports.
+const LOCAL_ERRORS: [i32; 5] = [libc::EMFILE, libc::ENFILE, libc::ENOBUFS, libc::ENOMEM, libc::EADDRNOTAVAIL];
 
 /// One check, with all that it needs.
 pub struct Probe {
     pub client: Client,
-    pub resolver: Resolver,
     pub scope: Arc<str>,
     pub name: MemberName,
     pub key: Arc<Member>,
     pub address: Option<SocketAddr>,
-    /// A client's connection failed, so a host name may have a new address.
+    /// A client's connection failed, so another address of the host name may work better.
     pub is_suspect: bool,
     pub leader_position: Lsn,
     pub timeout: Duration,
 }
 
+enum RestError {
+    NoResponse(String),
+    /// The response came from this other member.
+    OtherMember(String),
+}
+
+enum PortError {
+    Local,
+    Remote(String),
+}
+
 impl Probe {
-    /// Also returns PostgreSQL's address, if the check connected to it.
-    pub async fn run(&self) -> (Health, Option<SocketAddr>) {
-        let mut asking = pin!(self.ask_agent());
-        let (status, connected) = match tokio::time::timeout(self.timeout / 2, &mut asking).await {
-            Ok(Ok(status)) if !self.needs_address(&status) => return (Health::Reported(status), None),
-            Ok(status) => (status, self.connect().await),
-            Err(_) => tokio::join!(asking, self.connect()),
+    /// Also returns PostgreSQL's address. `None` if this host lacked the resources for the check.
+    pub async fn run(&self) -> Option<(Health, Option<SocketAddr>)> {
+        let mut request = pin!(self.request_status());
+        let (early, addresses) = tokio::join!(timeout(self.timeout / 2, &mut request), self.addresses());
+        let known = self.address.filter(|address| addresses.contains(address));
+        let is_settled = known.is_some() && !(self.is_suspect && addresses.len() > 1);
+        let (status, connected) = match early {
+            Ok(Ok(status)) if is_settled => return Some((Health::Reported(status), known)),
+            Ok(status) => (status, self.connect(&addresses).await),
+            Err(_) => tokio::join!(request, self.connect(&addresses)),
         };
-        match (status, connected) {
-            (Ok(status), connected) => (Health::Reported(status), connected.ok()),
-            (Err(error), Ok(address)) => (Health::AgentUnreachable(error), Some(address)),
-            (Err(_), Err(error)) => (Health::Unreachable(error), None),
-        }
+        let address = connected.as_ref().ok().copied().or(known);
+        let health = match (status, connected) {
+            (Ok(status), _) => Health::Reported(status),
+            (Err(RestError::OtherMember(other)), _) => Health::OtherMember(other),
+            (Err(RestError::NoResponse(error)), Ok(_)) => Health::AgentUnreachable(error),
+            (Err(RestError::NoResponse(_)), Err(PortError::Remote(error))) => Health::Unreachable(error),
+            (Err(RestError::NoResponse(_)), Err(PortError::Local)) => return None,
+        };
+        Some((health, address))
     }
 
-    fn host_name(&self) -> Option<(String, u16)> {
-        self.key.address().filter(|(host, _)| host.parse::<IpAddr>().is_err())
+    /// The addresses of `conn_url`. A host name is resolved in every check, because a restarted container may have taken
+    /// over another member's address. The address in use comes first, because a change closes the open connections; it
+    /// also stays while the lookup fails.
+    async fn addresses(&self) -> Vec<SocketAddr> {
+        let host_name = self.key.address().filter(|(host, _)| host.parse::<IpAddr>().is_err());
+        let Some(host_name) = host_name else { return Vec::from_iter(self.address) };
+        let Ok(Ok(found)) = timeout(self.timeout, lookup_host(host_name)).await else {
+            return Vec::from_iter(self.address);
+        };
+        let mut addresses: Vec<_> = found.collect();
+        addresses.sort_by_key(|address| Some(*address) != self.address);
+        addresses.dedup();
+        addresses.truncate(MAX_ADDRESSES);
+        addresses
     }
 
-    fn needs_address(&self, status: &Status) -> bool {
-        let is_up = status.takes_writes() || status.is_standby();
-        is_up && (self.address.is_none() || self.is_suspect) && self.host_name().is_some()
-    }
-
-    async fn ask_agent(&self) -> Result<Status, String> {
-        let api_url = self.key.api_url.as_deref().ok_or("it publishes no api_url")?;
+    async fn request_status(&self) -> Result<Status, RestError> {
+        let api_url = self.key.api_url.as_deref();
+        let api_url = api_url.ok_or_else(|| RestError::NoResponse("it publishes no api_url".to_owned()))?;
         let url = format!("{}/leader", api_url.trim_end_matches('/').trim_end_matches("/patroni"));
-        let response = self.client.get(&url, self.timeout).await.map_err(|error| error.to_string())?;
+        let response = self.client.get(&url, self.timeout).await;
+        let response = response.map_err(|error| RestError::NoResponse(error.to_string()))?;
         let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
-        for (field, expected) in [("scope", &*self.scope), ("name", self.name.as_str())] {
-            if let Some(other) = body["patroni"][field].as_str().filter(|other| *other != expected) {
-                return Err(format!("its api_url leads to a member with the {field} {other}"));
-            }
+        let scope = body["patroni"]["scope"].as_str().unwrap_or(&self.scope);
+        let name = body["patroni"]["name"].as_str().unwrap_or(self.name.as_str());
+        if name != self.name.as_str() || scope.trim_matches('/') != self.scope.trim_matches('/') {
+            return Err(RestError::OtherMember(format!("{name} of the cluster {scope}")));
         }
         let status = parse_status(response.status, &body, self.leader_position);
-        status.ok_or_else(|| format!("the response has status {} and no state", response.status))
+        status.ok_or_else(|| RestError::NoResponse(format!("the response has status {} and no state", response.status)))
     }
 
-    /// The address in use is preferred while it works, because a change of address closes the open connections.
-    async fn connect(&self) -> Result<SocketAddr, String> {
-        let deadline = Deadline::after(self.timeout);
-        let resolving = self.host_name().map(|(host, port)| {
-            let resolver = self.resolver.clone();
-            tokio::spawn(async move {
-                let stream = resolver.connect(&host, port, deadline).await.map_err(|error| error.to_string())?;
-                stream.peer_addr().map_err(|error| error.to_string())
-            })
-        });
-        let error = match self.address {
-            None => "it publishes no conn_url".to_owned(),
-            Some(address) => match deadline.limit(TcpStream::connect(address)).await {
-                Some(Ok(_)) => return Ok(address),
-                Some(Err(error)) => format!("{address}: {error}"),
-                None => format!("{address}: connection timed out"),
-            },
-        };
-        match resolving {
-            Some(task) => task.await.unwrap_or(Err(error)),
-            None => Err(error),
+    /// The first address that accepts a connection, or the error of the first address.
+    async fn connect(&self, addresses: &[SocketAddr]) -> Result<SocketAddr, PortError> {
+        let mut first_error = None;
+        for address in addresses {
+            let error = match timeout(self.timeout, TcpStream::connect(address)).await {
+                Ok(Ok(_)) => return Ok(*address),
+                Ok(Err(error)) => error,
+                Err(_) => io::ErrorKind::TimedOut.into(),
+            };
+            let is_local = error.raw_os_error().is_some_and(|code| LOCAL_ERRORS.contains(&code));
+            if is_local && Some(*address) == self.address {
+                return Err(PortError::Local);
+            }
+            first_error.get_or_insert(format!("{address}: {error}"));
         }
+        Err(PortError::Remote(first_error.unwrap_or_else(|| "its conn_url has no address".to_owned())))
     }
 }
 
@@ -116,6 +141,24 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[tokio::test]
+    async fn an_address_that_the_host_name_no_longer_has_is_given_up_although_it_accepts() {
+        let old = tokio::net::TcpListener::bind("127.0.0.2:0").await.unwrap();
+        let new = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let conn_url = Some(format!("postgres://localhost:{}/postgres", new.local_addr().unwrap().port()));
+        let probe = Probe {
+            client: Client::default(),
+            scope: "main".into(),
+            name: "a".into(),
+            key: Member { conn_url, ..Member::default() }.into(),
+            address: old.local_addr().ok(),
+            is_suspect: false,
+            leader_position: Lsn::ZERO,
+            timeout: Duration::from_secs(60),
+        };
+        assert_eq!(probe.run().await.unwrap().1, new.local_addr().ok());
+    }
 
     #[test]
     fn a_patroni_leader_takes_writes_only_after_its_promotion() {

@@ -99,6 +99,7 @@ fn of_holder(topology: &Topology, holder: &MemberName, now: Mono) -> Verdict {
     let (status, reason) = match node.health() {
         None => return Verdict::Keep(Reason::NotChecked),
         Some(Health::Unreachable(error)) => return Verdict::Close(Reason::Unreachable(error.clone())),
+        Some(Health::OtherMember(other)) => return Verdict::Close(Reason::OtherMember(other.clone())),
         Some(Health::Reported(status)) => (status.clone(), Reason::HoldsLock),
         Some(Health::AgentUnreachable(error)) => match topology.published(holder) {
             Some(status) => (status, Reason::Published(error.clone())),
@@ -142,9 +143,9 @@ fn without_holder<'a>(
     if let Some((name, _)) = claims.max_by_key(rank) {
         return (Some(*name), Verdict::Route(Reason::ReportsLease));
     }
-    let has_rival =
+    let another_is_primary =
         reports.iter().any(|(name, status)| !is_former(name) && (status.has_lease || status.takes_writes()));
-    let verdict = former.filter(|_| !has_rival).and_then(|(name, confirmed_at)| {
+    let verdict = former.filter(|_| !another_is_primary).and_then(|(name, confirmed_at)| {
         let node = topology.nodes.get(name)?;
         let verdict = match is_current(name, node) {
             true => of_former_leader(topology, node, confirmed_at, now)?,
@@ -160,7 +161,7 @@ fn of_former_leader(topology: &Topology, node: &Node, confirmed_at: Mono, now: M
     let outlived_lock = topology.lock == Lock::Unknown || confirmed_at >= topology.lock_since;
     let lease_may_last = outlived_lock && now.since(confirmed_at) < topology.ttl;
     let reason = match node.health()? {
-        Health::Unreachable(_) => return None,
+        Health::Unreachable(_) | Health::OtherMember(_) => return None,
         Health::Reported(status) if status.is_standby() => return None,
         Health::Reported(status) if !status.takes_writes() => Reason::not_ready(status),
         Health::AgentUnreachable(error) if node.denied_writes => Reason::AgentUnreachable(error.clone()),
@@ -178,6 +179,7 @@ fn of_replica(topology: &Topology, decision: &Decision, name: &MemberName, node:
     let (status, reason) = match node.health() {
         None => return Verdict::Keep(Reason::NotChecked),
         Some(Health::Unreachable(error)) => return Verdict::Close(Reason::Unreachable(error.clone())),
+        Some(Health::OtherMember(other)) => return Verdict::Close(Reason::OtherMember(other.clone())),
         Some(Health::Reported(status)) => (status.clone(), Reason::Replica),
         Some(Health::AgentUnreachable(error)) => match topology.published(name) {
             Some(status) => (status, Reason::Published(error.clone())),
@@ -191,7 +193,9 @@ fn of_replica(topology: &Topology, decision: &Decision, name: &MemberName, node:
     let is_leader = decision.leader.as_ref() == Some(name);
     if status.takes_writes() {
         let reason = if is_leader { Reason::IsLeader } else { Reason::not_ready(&status) };
-        let stays = policy.fallback_to_primary && (is_leader && !decision.read_write.closes() || status.has_lease);
+        // A promoted replica may report its lease before the router has read the lock.
+        let may_be_next = status.has_lease && node.is_checked_since(topology.lock_since);
+        let stays = policy.fallback_to_primary && (is_leader && !decision.read_write.closes() || may_be_next);
         if stays { Verdict::Keep(reason) } else { Verdict::Close(reason) }
     } else if (is_leader || status.has_lease) && !topology.is_standby_cluster {
         Verdict::Keep(Reason::IsLeader)

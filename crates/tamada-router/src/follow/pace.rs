@@ -1,7 +1,7 @@
 //! Decides how often the DCS is read and each member is checked.
 //!
 //! The DCS announces a new leader, but not the moment at which it takes writes. So while there is no primary, the leader
-//! is checked at a twentieth of the time since the last change: every 10 ms after 0.2 s, and every second after 20 s.
+//! is checked at a fiftieth of the time since the last change: every 10 ms after 0.5 s, and every second after 50 s.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tamada_model::{MemberName, Mono};
 
 use super::decide::Decision;
 use super::reason::Reason;
-use super::topology::{Health, Node, Topology};
+use super::topology::{Health, Lock, Node, Topology};
 use crate::settings::Policy;
 
 /// No request follows the previous one sooner, whatever asks for it.
@@ -52,6 +52,9 @@ impl Pace<'_> {
             self.backoff(if holder.is_some_and(relies_on_key) { MIN_INTERVAL * 4 } else { MIN_READ_INTERVAL })
         } else if self.is_steady() && !self.topology.nodes.values().any(|node| node.has_key && relies_on_key(node)) {
             IDLE_READ_INTERVAL
+        } else if self.topology.lock == Lock::Unknown && *self.decision.read_write.reason() != Reason::LeaseMayLast {
+            // The route does not depend on the DCS now, and each failed read logs an error.
+            IDLE_READ_INTERVAL
         } else {
             self.policy.check_interval
         }
@@ -68,6 +71,6 @@ impl Pace<'_> {
     }
 
     fn backoff(&self, min: Duration) -> Duration {
-        (self.now.since(self.changed_at) / 20).max(min).min(self.policy.check_interval)
+        (self.now.since(self.changed_at) / 50).max(min).min(self.policy.check_interval)
     }
 }

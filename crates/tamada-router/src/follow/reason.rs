@@ -28,6 +28,7 @@ pub enum Reason {
     NotReady(String, Option<Role>),
     AgentUnreachable(String),
     Unreachable(String),
+    OtherMember(String),
     IsLeader,
     Lags {
         lag: WalBytes,
@@ -61,7 +62,7 @@ impl fmt::Display for Reason {
             Reason::Replica => f.write_str("is a running replica"),
             Reason::NoLeader => f.write_str("no member holds the leader lock"),
             Reason::DcsUnreadable => f.write_str("the DCS cannot be read, and no known member reports a valid lease"),
-            Reason::StandbyCluster => f.write_str("leads a standby cluster, which takes no writes"),
+            Reason::StandbyCluster => f.write_str("is a standby leader, which takes no writes"),
             Reason::Switchover => f.write_str("is about to switch over"),
             Reason::NotChecked => f.write_str("is being checked"),
             Reason::NoAddress => f.write_str("has no conn_url that this host can resolve and reach"),
@@ -73,6 +74,7 @@ impl fmt::Display for Reason {
             Reason::Unreachable(error) => {
                 write!(f, "responds neither on its REST API nor on PostgreSQL's port ({error})")
             }
+            Reason::OtherMember(other) => write!(f, "has an api_url that leads to {other}"),
             Reason::IsLeader => f.write_str("is the leader"),
             Reason::Lags { lag, limit } => write!(f, "is {} behind, and max_lag is {}", lag.pretty(), limit.pretty()),
             Reason::Stuck => f.write_str("cannot catch up with the leader"),

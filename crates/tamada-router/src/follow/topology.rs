@@ -68,6 +68,8 @@ pub enum Health {
     AgentUnreachable(String),
     /// The REST API failed, and PostgreSQL's port failed with this error.
     Unreachable(String),
+    /// Its `api_url` leads to this other member, so its `conn_url` may too.
+    OtherMember(String),
 }
 
 /// A member's state, from its REST API or from its key.
@@ -109,7 +111,7 @@ impl Node {
     pub fn reported(&self) -> Option<&Status> {
         match self.health()? {
             Health::Reported(status) => Some(status),
-            Health::AgentUnreachable(_) | Health::Unreachable(_) => None,
+            Health::AgentUnreachable(_) | Health::Unreachable(_) | Health::OtherMember(_) => None,
         }
     }
 
@@ -164,12 +166,12 @@ impl Topology {
         let Some(node) = self.nodes.get_mut(name).filter(|node| node.key.address() == key.address()) else { return };
         match check.health {
             Health::Reported(_) | Health::AgentUnreachable(_) => node.seen_at = node.seen_at.max(check.began),
-            Health::Unreachable(_) => {}
+            Health::Unreachable(_) | Health::OtherMember(_) => {}
         }
         if let Health::Reported(status) = &check.health {
             node.denied_writes = !status.takes_writes();
         }
-        (node.check, node.address) = (Some(check), address.or(node.address));
+        (node.check, node.address) = (Some(check), address);
     }
 
     fn set_lock(&mut self, lock: Lock, now: Mono) {

@@ -168,10 +168,8 @@ fn clients_follow_the_cluster_through_a_router_of_their_own() {
     a_second_router_on_the_same_ports_exits(&cluster);
 
     // A client that comes before the cluster is held until there is a primary.
-    router.reload("hold_timeout: 120, max_lag: 1MB, no_such_key: 1");
-    wait("the file was reloaded", || {
-        fs::read_to_string(cluster.base.join("router.log")).ok()?.contains("router.no_such_key").then_some(())
-    });
+    router.reload("hold_timeout: 120, max_lag: 1MB, max_connections: 77");
+    ports.wait_for(&cluster, "/metrics", 200, "tamada_router_max_connections{scope=\"test\"} 77\n");
     let early = cluster.client_machine().start({
         let port = ports.read_write;
         async move { drop(query(&connect(port).await.unwrap(), "create table t (n int)").await.unwrap()) }
@@ -218,11 +216,13 @@ fn a_switchover_refuses_no_connection(cluster: &TestCluster, ports: &Ports, from
                 opened => opened.expect("no connection is refused"),
             };
             match session.query(cluster, "insert into t values (1)") {
-                Ok(_) => (longest, last) = (longest.max(last.elapsed()), clock()),
+                Ok(_) => {
+                    (longest, last) = (longest.max(last.elapsed()), clock());
+                    commits.fetch_add(1, Ordering::Relaxed);
+                }
                 // A session that the shutdown ends is lost, but none may reach a standby.
                 Err(error) => assert!(!error.starts_with("25006"), "{error}"),
             }
-            commits.fetch_add(1, Ordering::Relaxed);
         }
         eprintln!("longest gap between commits: {longest:?}");
     };
@@ -306,6 +306,7 @@ fn a_members_router_waits_for_its_port_and_outlasts_the_dcs() {
         let expected = ["router-failed", "router-trusted", "router-trusted", "router-trusted", "router-trusted"];
         (routing_findings(&cluster) == expected).then_some(())
     });
+    ports.wait_for(&cluster, "/read-write", 503, "does not listen");
     drop(squatter);
     let session = wait("the router listens", || Session::open(&cluster, ports.read_write).ok());
     session.query(&cluster, "create table t (n int)").unwrap();

@@ -104,8 +104,8 @@ impl Case {
 
     fn check(&mut self, name: &str, health: Health) -> String {
         let name = MemberName::new(name);
-        let key = self.topology.nodes[&name].key.clone();
-        self.topology.record_check(&name, &key, Check { began: self.now, health }, None);
+        let (key, address) = (self.topology.nodes[&name].key.clone(), self.topology.nodes[&name].address);
+        self.topology.record_check(&name, &key, Check { began: self.now, health }, address);
         self.after(1)
     }
 
@@ -132,7 +132,7 @@ fn a_switchover_holds_connections_until_the_new_leader_takes_writes() {
     assert_eq!(case.read(Some("b")), "hold");
     assert_eq!(case.check("b", Health::Reported(status(Role::Replica, true))), "hold");
     assert_eq!(case.read_only().0, "c");
-    assert_eq!(case.pace(200).check_interval(&"b".into()), Duration::from_millis(10));
+    assert_eq!(case.pace(500).check_interval(&"b".into()), Duration::from_millis(10));
     assert_eq!(case.pace(60_000).check_interval(&"b".into()), case.policy.check_interval);
     assert_eq!(case.check("b", primary()), "to b");
 }
@@ -169,7 +169,7 @@ fn a_killed_agent_costs_no_connection_while_its_lock_lasts() {
 }
 
 #[test]
-fn without_the_dcs_the_members_say_who_leads() {
+fn without_the_dcs_the_members_reports_decide() {
     let mut case = Case::healthy();
     assert_eq!(case.lose_dcs(), "to a");
     case.after(60_000);
@@ -221,7 +221,7 @@ fn a_standby_leader_serves_only_reads() {
     case.configure(json!({"standby_cluster": {"host": "source"}}));
     case.read(Some("a"));
     assert_eq!(case.check("a", Health::Reported(status(Role::StandbyLeader, true))), "hold");
-    assert_eq!(case.routes().why_no_primary, "Reason: a leads a standby cluster, which takes no writes.");
+    assert_eq!(case.routes().why_no_primary, "Reason: a is a standby leader, which takes no writes.");
     assert_eq!(case.read_only().0, "abc");
 }
 
@@ -247,12 +247,21 @@ fn a_replica_that_is_left_out_keeps_its_sessions_unless_it_is_lost_or_promoted()
 
 #[test]
 fn sessions_that_fell_back_end_with_the_primarys_tenure() {
+    for last_check in [primary(), agent_down()] {
+        let mut case = Case::healthy();
+        case.policy.fallback_to_primary = true;
+        case.check("a", last_check);
+        assert_eq!((names(&case.routes().fallback).as_str(), case.read_only().1.as_str()), ("a", "abc"));
+        case.cluster.members.remove(&"a".into());
+        case.read(Some("b"));
+        assert_eq!((names(&case.routes().fallback).as_str(), case.read_only().1.as_str()), ("", "bc"));
+    }
+}
+
+#[test]
+fn a_member_whose_address_leads_to_another_gets_no_connections() {
     let mut case = Case::healthy();
-    case.policy.fallback_to_primary = true;
-    case.after(1);
-    assert_eq!((names(&case.routes().fallback).as_str(), case.read_only().1.as_str()), ("a", "abc"));
-    case.check("a", agent_down());
-    case.cluster.members.remove(&"a".into());
-    case.read(Some("b"));
-    assert_eq!((names(&case.routes().fallback).as_str(), case.read_only().1.as_str()), ("", "bc"));
+    assert_eq!(case.check("a", Health::OtherMember("b".to_owned())), "hold");
+    case.check("c", Health::OtherMember("a".to_owned()));
+    assert_eq!(case.read_only(), ("b".to_owned(), "b".to_owned()));
 }

@@ -40,8 +40,11 @@ pub fn routing(input: &Input<'_>, findings: &mut Findings) -> String {
         let mut sources = Vec::new();
         for (router, routing) in &routers {
             let to_server = routing.router_sources.iter().filter(|source| source.member == *server);
-            let addresses = to_server.filter_map(|source| source.address.parse().ok());
-            sources.extend(addresses.map(|address| Source { router, address, is_local: router == server }));
+            let addresses: Vec<IpAddr> = to_server.filter_map(|source| source.address.parse().ok()).collect();
+            if addresses.is_empty() && rules.iter().any(trusts_the_address) {
+                findings.not_checked_on(server, &format!("{router} does not know its router's address towards it"));
+            }
+            sources.extend(addresses.into_iter().map(|address| Source { router, address, is_local: router == server }));
         }
         report_open_rules(server, rules, &sources, findings);
         if rules.iter().any(|rule| trusts_the_address(rule) && !is_for_this_host(rule)) {
