@@ -316,16 +316,17 @@ fn a_members_router_waits_for_its_port_and_outlasts_the_dcs() {
 
     cluster.configure(leader, &json!({"failsafe_mode": true}));
     cluster.wait_for_failsafe_mode();
+    let logged = cluster.log(0).len();
     cluster.dcs.kill();
     let gone = clock();
     wait("the outage has outlasted a lease, and the router knows of it", || {
         session.query(&cluster, "insert into t values (1)").expect("the session stays");
         assert_eq!(Session::open(&cluster, ports.read_write).unwrap().member(&cluster), leader);
-        let knows = cluster.log(0).contains("reports a valid lease, which the DCS does not confirm");
+        let knows = cluster.log(0)[logged..].contains("reports a valid lease, which the DCS does not confirm");
         (knows && gone.elapsed() > cluster.ttl() * 3 / 2).then_some(())
     });
     cluster.start_dcs();
-    wait("the DCS is back", || cluster.log(0).contains("router: the DCS can be read again").then_some(()));
+    wait("the DCS is back", || cluster.log(0)[logged..].contains("router: the DCS can be read again").then_some(()));
     session.query(&cluster, "insert into t values (2)").expect("the session stays");
 
     reload_member(&cluster, 0, "");
