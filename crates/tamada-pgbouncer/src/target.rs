@@ -31,6 +31,8 @@ pub(crate) enum Problem {
     Syntax(#[from] ConnInfoError),
     #[error("host is missing; set it to PgBouncer's address, or to the directory of its socket")]
     NoHost,
+    #[error("the host or the user seems to hold a part of the password; in a URI, write @ as %40")]
+    UnescapedPassword,
     #[error("port is not a number from 1 to 65535")]
     Port,
     #[error(
@@ -85,6 +87,11 @@ pub(crate) fn conninfo(console: &Secret) -> Result<ConnInfo, Problem> {
     }
     if host(&info).is_empty() {
         Err(Problem::NoHost)
+    } else if host(&info).trim_start_matches('@').contains('@')
+        || info.get("user").is_some_and(|user| user.contains('?'))
+    {
+        // The host becomes a name in logs, metrics and the DCS.
+        Err(Problem::UnescapedPassword)
     } else if info.get("port").and_then(|port| port.parse::<std::num::NonZeroU16>().ok()).is_none() {
         Err(Problem::Port)
     } else if info.get("dbname") != Some(CONSOLE_DATABASE) {
@@ -139,6 +146,8 @@ mod tests {
             ("10.0.0.5:6432", Problem::Syntax(ConnInfoError::Syntax)),
             ("user=admin", Problem::NoHost),
             ("postgresql://admin:se/cret@pool", Problem::Port),
+            ("postgresql://admin:p@ss@pool", Problem::UnescapedPassword),
+            ("postgresql://pool?password=p@ss", Problem::UnescapedPassword),
             ("host=pool dbname=app", Problem::OtherDatabase),
             ("postgresql://first:6432", Problem::Duplicate(1)),
         ] {
