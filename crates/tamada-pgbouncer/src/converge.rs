@@ -22,7 +22,8 @@ const DCS_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the other members leave a pause that is over to the agent that began it.
 const OWNER_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a new primary has to mark the record. One that runs Patroni, or has no `pgbouncer` section, never does.
+/// How long a new primary has to get its addresses and mark the record. One that runs Patroni, or has no `pgbouncer`
+/// section, never marks it.
 const PRIMARY_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) async fn run(shared: Arc<Shared>) -> Infallible {
@@ -34,7 +35,10 @@ pub(crate) async fn run(shared: Arc<Shared>) -> Infallible {
             until(shared.own.subscribe(), |own| !own.is_held()).await;
         };
         tokio::select! {
-            () = removed => drop(shared.record.send_replace(None)),
+            () = removed => {
+                abandon_unlisted(&shared);
+                shared.record.send_replace(None);
+            }
             never = follow_key(&shared) => match never {},
             never = handle_records(&shared) => match never {},
         }
@@ -102,12 +106,11 @@ async fn mark(shared: &Shared, id: i64, settled: &BTreeSet<String>) -> Result<Op
 ///
 /// PgBouncer connects right after `RESUME`, and refuses clients for `server_login_retry` if that fails.
 pub(crate) async fn takes_writes(inputs: &Inputs, since: Mono) {
-    loop {
-        until(inputs.reports.clone(), |report| is_writable(report, since)).await;
-        if *inputs.has_addresses.borrow() {
-            return;
-        }
-        until(inputs.has_addresses.clone(), |has_addresses| *has_addresses).await;
+    until(inputs.reports.clone(), |report| is_writable(report, since)).await;
+    let has_addresses = until(inputs.has_addresses.clone(), |has_addresses| *has_addresses);
+    if Deadline::after(PRIMARY_TIMEOUT).limit(has_addresses).await.is_none() {
+        // PgBouncer may use another address, or the router.
+        tracing::warn!("resuming PgBouncer although a virtual IP address of the primary is still missing");
     }
 }
 
@@ -140,6 +143,7 @@ async fn resume_when_due(shared: &Shared, record: &Record) {
         let marked = mark(shared, record.id, &settled).await;
         let current = marked.clone().unwrap_or_else(|_| shared.record.borrow().clone());
         let Some(current) = current.filter(|current| current.id == record.id) else { return };
+        abandon_unlisted(shared);
         let mut left = shared.targets();
         left.retain(|target| current.paused.contains(&target.name) && !settled.contains(&target.name));
         shared.status().resume_errors.retain(|name, _| left.iter().any(|target| target.name == *name));
@@ -153,6 +157,7 @@ async fn resume_when_due(shared: &Shared, record: &Record) {
             match result {
                 Ok(()) => {
                     tracing::info!("made sure that PgBouncer {name}, which {} paused, is resumed", record.member);
+                    shared.status().resume_errors.remove(&name);
                     settled.insert(name);
                 }
                 Err(error) => {
@@ -166,6 +171,21 @@ async fn resume_when_due(shared: &Shared, record: &Record) {
             sleep(RETRY_INTERVAL).await;
         }
     }
+}
+
+/// Removing a console from the configuration is how an operator ends the retries for a PgBouncer that is retired.
+fn abandon_unlisted(shared: &Shared) {
+    let targets = shared.targets();
+    shared.status().resume_errors.retain(|name, _| {
+        let is_listed = targets.iter().any(|target| target.name == *name);
+        if !is_listed {
+            tracing::warn!(
+                "no longer trying to resume PgBouncer {name}, because pgbouncer.consoles does not list it; if it \
+                 still runs, send RESUME by hand"
+            );
+        }
+        is_listed
+    });
 }
 
 /// Waits until it is up to this member to resume, and returns the targets that are known to need nothing.

@@ -22,8 +22,7 @@ use crate::until;
 /// The subcommand that runs [`run`].
 pub const COMMAND: &str = "pgbouncer-pause";
 
-/// How long a holder whose agent is gone or frozen keeps trying to resume. A running agent ends the holder and retries
-/// by itself.
+/// How long the holder keeps trying to resume. The agent retries too, and without a limit, but it may exit at any time.
 const RETRY_LIMIT: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -12,7 +12,7 @@ use tamada_config::PgBouncerConfig;
 use tamada_dcs::DcsError;
 use tamada_net::clock::Deadline;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
-use tokio::process::{Child, ChildStdin, ChildStdout, Command};
+use tokio::process::{ChildStdin, ChildStdout, Command};
 use tokio::sync::oneshot;
 
 use crate::console::{self, ConsoleError};
@@ -110,7 +110,7 @@ async fn run(
     ended: oneshot::Receiver<()>,
 ) {
     let (id, deadline) = (clock::now().wall.micros(), Deadline::after(config.pause_timeout));
-    let begun = begin(&shared, &config, id, deadline, &proceed).await;
+    let begun = begin(&shared, &config, id, &proceed).await;
     let mut holder = match begun {
         Ok(Some(holder)) => holder,
         Ok(None) => return,
@@ -142,25 +142,26 @@ async fn begin(
     shared: &Shared,
     config: &PgBouncerConfig,
     id: i64,
-    deadline: Deadline,
     proceed: &oneshot::Sender<()>,
 ) -> Result<Option<Holder>, NotPaused> {
-    // Clients are not held yet, and at least half of the time is left for their transactions.
+    // Clients are not held yet, and at least a quarter of the time is left for their transactions.
     let login_timeout = config.pause_timeout / 2;
-    let logged_in_by = Deadline::after(login_timeout);
+    let (logged_in_by, recorded_by) = (Deadline::after(login_timeout), Deadline::after(config.pause_timeout * 3 / 4));
+    let plan = Plan { targets: target::all(config, &shared.inputs.name), max_pause: config.max_pause };
     // A pause that is just ending would be taken for an operator's.
-    Deadline::after(login_timeout / 3).limit(until(shared.record.subscribe(), Option::is_none)).await;
+    let is_recorded = |record: &Record| plan.targets.iter().any(|target| record.paused.contains(&target.name));
+    let is_resumed = until(shared.record.subscribe(), |record| !record.iter().any(is_recorded));
+    Deadline::after(login_timeout / 3).limit(is_resumed).await;
     if shared.own.borrow().is_held() {
         return Err(NotPaused::Busy);
     }
-    let plan = Plan { targets: target::all(config, &shared.inputs.name), max_pause: config.max_pause };
     let mut holder = Holder::start(&plan).await?;
     let ready = holder.await_ready(shared, &plan, (logged_in_by, login_timeout)).await;
     if ready.is_empty() || proceed.is_closed() {
         return Ok(None);
     }
     shared.own.send_replace(OwnPause::Held { id });
-    let recorded = record::update(&*shared.inputs.dcs, deadline, |earlier| {
+    let recorded = record::update(&*shared.inputs.dcs, recorded_by, |earlier| {
         // What an earlier pause could not resume stays recorded.
         let paused = earlier.into_iter().flat_map(|earlier| earlier.paused).chain(ready.clone()).collect();
         Some(Record { id, member: shared.inputs.name.clone(), paused, max_pause: config.max_pause, resume: false })
@@ -194,9 +195,8 @@ async fn pause_is_over(shared: &Shared, id: i64, job_ended: oneshot::Receiver<()
     }
 }
 
-/// The agent's end of the holder process.
+/// The agent's end of the holder process. The process is never killed: it exits when it has nothing left to resume.
 struct Holder {
-    process: Child,
     commands: Option<ChildStdin>,
     replies: Lines<BufReader<ChildStdout>>,
     /// The targets that may be paused, and for which the holder has not reported on `RESUME` yet.
@@ -218,7 +218,7 @@ impl Holder {
         let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
         let replies = BufReader::new(process.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?).lines();
         let commands = process.stdin.take();
-        let mut holder = Self { process, commands, replies, held: BTreeSet::new(), settled: Settled::default() };
+        let mut holder = Self { commands, replies, held: BTreeSet::new(), settled: Settled::default() };
         holder.send(&plan.to_line()).await?;
         Ok(holder)
     }
@@ -308,8 +308,6 @@ impl Holder {
     async fn resume(mut self) -> Settled {
         self.commands = None;
         Deadline::after(RESUME_TIMEOUT).limit(self.await_resumed()).await;
-        // The agent retries from here on. The holder may have exited already.
-        let _ = self.process.start_kill();
         self.settled
     }
 }

@@ -21,6 +21,11 @@ fn section(consoles: &str, more: &str) -> String {
     format!("pgbouncer: {{consoles: [{consoles}], {more}}}")
 }
 
+/// A loopback address counts as each member's own PgBouncer, but this spelling of it counts as a host name.
+fn shared_console(pgbouncer: &PgBouncer) -> String {
+    pgbouncer.console().replace("127.0.0.1", "127.1")
+}
+
 fn reload(cluster: &TestCluster, index: usize, consoles: &str, more: &str) {
     cluster.write_configuration(index, &section(consoles, more));
     assert_eq!(cluster.post(index, "/reload", "").map(|(code, _)| code), Some(202));
@@ -189,10 +194,43 @@ fn no_pgbouncer_stays_paused_when_the_agent_dies_or_freezes() {
 }
 
 #[test]
+fn failovers_do_not_wait_and_any_new_primary_ends_a_pause() {
+    let (mut cluster, pgbouncer) = one_primary(2, NO_LIMITS);
+    let shared = shared_console(&pgbouncer);
+    reload(&cluster, 0, &shared, NO_LIMITS);
+    cluster.write_configuration(1, &section(&shared, NO_LIMITS));
+    cluster.start(1);
+    cluster.wait_for_cluster(1);
+
+    // A failover does not contact PgBouncer.
+    pgbouncer.signal(Signal::STOP);
+    let (code, body) = cluster.post(0, "/failover", r#"{"candidate": "b"}"#).expect("it answers");
+    assert_eq!((code, cluster.wait_for_cluster(1)), (200, 1), "{body}");
+    pgbouncer.signal(Signal::CONT);
+
+    // The new primary has no `pgbouncer` section.
+    cluster.write_configuration(0, "");
+    assert_eq!(cluster.post(0, "/reload", "").map(|(code, _)| code), Some(202));
+    assert_eq!(cluster.start_switchover(1, 0).recv().expect("the request ends").map(|(code, _)| code), Some(200));
+    settle(&cluster);
+    assert_eq!((pgbouncer.count("PAUSE"), pgbouncer.is_paused(), cluster.wait_for_cluster(1)), (1, false, 0));
+
+    // The pausing host is lost. The lock is deleted, so that the test need not wait for it to expire.
+    reload(&cluster, 0, &shared, NO_LIMITS);
+    let _pause = begin_pause(&cluster, &pgbouncer);
+    kill_agent_and_holder(&mut cluster);
+    cluster.kill_postgres(0);
+    assert!(pgbouncer.is_paused());
+    cluster.etcdctl(&["del", "/service/test/leader"]);
+    pgbouncer.wait_until_resumed();
+    assert_eq!(cluster.leader(), Some(1));
+    settle(&cluster);
+}
+
+#[test]
 fn another_member_resumes_when_the_pausing_host_and_the_dcs_are_gone() {
     let (mut cluster, pgbouncer) = one_primary(2, NO_LIMITS);
-    // A loopback address would count as each member's own PgBouncer, but this spelling of it is only a host name.
-    let shared = pgbouncer.console().replace("127.0.0.1", "127.1");
+    let shared = shared_console(&pgbouncer);
     reload(&cluster, 0, &shared, SHORT_LIMITS);
     cluster.write_configuration(1, &section(&shared, SHORT_LIMITS));
     cluster.start(1);
