@@ -87,7 +87,7 @@ fn report_open_rules(server: &str, rules: &[HbaRule], sources: &[Source<'_>], fi
     }
 }
 
-/// With `ident`, the router's host vouches for the user that runs the router, whoever the client is.
+/// With `ident`, the router's host vouches for the user that runs the router, not for the client.
 fn trusts_the_address(rule: &HbaRule) -> bool {
     matches!(rule.method.as_str(), "trust" | "ident")
 }
