@@ -14,6 +14,7 @@ use tamada_postgres::Postgres;
 use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
 
+use super::addresses::AddressDeadlines;
 use super::previous::PreviousGuard;
 use super::process::{Process, boot_id};
 use super::process_handle::ProcessHandle;
@@ -37,6 +38,7 @@ pub struct GuardController {
     /// The core's last command. Until the first one, the previous agent's deadline is in force.
     last_arm: Option<Arm>,
     session: Option<Session>,
+    addresses: AddressDeadlines,
 }
 
 /// The shared memory and its supervisor task. Exists while the guard is switched on.
@@ -76,7 +78,12 @@ impl GuardController {
             mode: GuardMode::Off,
             last_arm: None,
             session: None,
+            addresses: AddressDeadlines::default(),
         }
+    }
+
+    pub fn addresses(&self) -> AddressDeadlines {
+        self.addresses.clone()
     }
 
     /// Starts or stops the guard as the mode requires.
@@ -110,7 +117,7 @@ impl GuardController {
         PreviousGuard::find(&real_path::resolve(&self.data_dir), postmaster)
     }
 
-    /// Shortens the previous agent's deadline to that of `lease`, if it is later.
+    /// Shortens the previous agent's deadlines to that of `lease`, if they are later.
     pub fn cap_inherited_deadline(&mut self, lease: HeldLease) {
         if let Some(session) = self.session.as_ref().filter(|_| self.last_arm.is_none()) {
             session.writer.shorten(lease);
@@ -134,6 +141,7 @@ impl GuardController {
     fn switch_off(&mut self) {
         if let Some(session) = self.session.take_if(|_| self.last_arm.is_some()) {
             session.task.abort();
+            self.addresses.connect(None);
             session.writer.send(Action::Exit, Source::Core);
             tracing::info!("guard stopped, because guard.mode is off");
         }
@@ -206,6 +214,10 @@ impl Session {
             armed: false,
             reported: None,
         };
+        shm.addresses()
+            .filter(|slot| slot.deadline < controller.obsolete_before)
+            .for_each(|slot| shm.free_address(slot));
+        controller.addresses.connect(Some((shm, channel.clone())));
         let writer = CommandWriter { shm, me: Process::current(), channel };
         // A starting guard must find a command, which also identifies its agent.
         writer.send(action, source);
@@ -216,6 +228,10 @@ impl Session {
 
 impl CommandWriter {
     fn shorten(&self, lease: HeldLease) {
+        for slot in self.shm.addresses().filter(|slot| slot.deadline > lease.fence_at()) {
+            self.shm.set_address_deadline(slot.address, Some(lease.fence_at()));
+            self.channel.borrow().guard.as_deref().inspect(|guard| run::wake_guard(guard));
+        }
         let is_longer = |action| matches!(action, Action::Fence { at, .. } if at > lease.fence_at());
         if self.shm.command().is_some_and(|command| is_longer(command.action)) {
             self.send(Action::Fence { at: lease.fence_at(), ends_at: lease.ends_at() }, Source::Predecessor);

@@ -10,6 +10,8 @@
 //! postmaster, and is sent at once if the machine was suspended past the half-way point. Crash recovery follows in
 //! either case.
 //!
+//! A virtual IP is removed after PostgreSQL has been signalled, so that its clients learn that they are disconnected.
+//!
 //! Nothing here allocates or touches a disk.
 
 use std::io::Write;
@@ -107,14 +109,15 @@ impl Fencer {
     fn apply(&mut self, command: &Command) -> Next {
         self.agent.follow(command.agent);
         self.acknowledge(command);
+        // The clock is read once, so that an address with the same deadline is not removed before PostgreSQL is stopped.
+        let now = clock::now().mono;
         let done = match command.action {
             Action::Exit => return Next::Exit,
             Action::Disarm => true,
-            Action::Fence { at, ends_at } => {
-                clock::now().mono >= at && self.fence(command, at, ends_at) == FenceResult::Done
-            }
+            Action::Fence { at, ends_at } => now >= at && self.fence(command, at, ends_at) == FenceResult::Done,
         };
-        if done && self.agent.gone {
+        self.remove_addresses_due(now);
+        if done && self.agent.gone && self.shm.addresses().next().is_none() {
             return Next::Exit;
         }
         self.set_timer(command);
@@ -144,6 +147,8 @@ impl Fencer {
         let mut round = FIRST_KILL_INTERVAL;
         loop {
             let result = self.processes.send_signal(Targets::All, Signal::KILL);
+            // The addresses do not wait for a process that is blocked on a disk.
+            self.remove_addresses_due(clock::now().mono);
             match result.remaining() {
                 Remaining::Nothing => break,
                 Remaining::Possibly => stopped += result.signalled,
@@ -168,30 +173,41 @@ impl Fencer {
         self.shm.write_ack(Ack { received: command.number, fenced: command.number });
     }
 
-    /// Writes to the standard error inherited from the agent, but only if that would not block.
     fn log_fenced(&self) {
-        let mut line = [0; 512];
-        let mut rest = &mut line[..];
-        // A line that is too long is truncated.
-        let _ =
-            rest.write_all(b"tamada guard: the agent did not renew the leader lock in time; stopped PostgreSQL in ");
-        let _ = rest.write_all(self.data_dir.as_os_str().as_encoded_bytes());
-        let _ = rest.write_all(b"\n");
-        let left = rest.len();
-        let output = rustix::stdio::stderr();
-        let mut ready = [PollFd::new(&output, PollFlags::OUT)];
-        if poll(&mut ready, Some(&Timespec::default())).is_ok_and(|ready| ready > 0) {
-            let _ = rustix::io::write(output, &line[..line.len() - left]);
+        let data_dir = self.data_dir.display();
+        log(format_args!("the agent did not renew the leader lock in time; stopped PostgreSQL in {data_dir}"));
+    }
+
+    /// Each address gets one attempt. If that fails, the address is left to its lifetime.
+    fn remove_addresses_due(&self, now: Mono) {
+        for slot in self.shm.addresses().filter(|slot| now >= slot.deadline) {
+            let (ip, interface) = (slot.address.ip, slot.address.interface_name());
+            match slot.address.remove() {
+                Ok(true) => {
+                    log(format_args!("removed virtual IP {ip} from {interface}: its lease was not renewed in time"))
+                }
+                Ok(false) => {}
+                // Printing the error's text would allocate.
+                Err(error) => {
+                    log(format_args!(
+                        "could not remove virtual IP {ip} from {interface}: errno {}",
+                        error.raw_os_error()
+                    ));
+                }
+            }
+            self.shm.free_address(slot);
         }
     }
 
     fn set_timer(&self, command: &Command) {
         let now = clock::now().mono;
-        let at = match command.action {
-            Action::Disarm | Action::Exit => Duration::ZERO,
-            Action::Fence { at, .. } if now < at => at.since_boot(),
-            Action::Fence { .. } => (now + RESCAN_INTERVAL).since_boot(),
+        let fence_at = match command.action {
+            Action::Disarm | Action::Exit => None,
+            Action::Fence { at, .. } if now < at => Some(at),
+            Action::Fence { .. } => Some(now + RESCAN_INTERVAL),
         };
+        // Zero disarms the timer.
+        let at = self.shm.addresses().map(|slot| slot.deadline).chain(fence_at).min().unwrap_or_default().since_boot();
         let nothing = rustix::time::Timespec { tv_sec: 0, tv_nsec: 0 };
         let it_value = rustix::time::Timespec {
             tv_sec: at.as_secs().try_into().unwrap_or(i64::MAX),
@@ -221,6 +237,20 @@ impl Fencer {
         // Both descriptors are non-blocking.
         let _ = rustix::io::read(&self.timer, &mut buffer[..]);
         let _ = rustix::io::read(&self.wake, &mut buffer[..]);
+    }
+}
+
+/// Writes a line to the standard error inherited from the agent, but only if that would not block.
+fn log(message: std::fmt::Arguments<'_>) {
+    let mut line = [0; 512];
+    let mut rest = &mut line[..];
+    // A line that is too long is truncated.
+    let _ = writeln!(rest, "tamada guard: {message}");
+    let left = rest.len();
+    let output = rustix::stdio::stderr();
+    let mut ready = [PollFd::new(&output, PollFlags::OUT)];
+    if poll(&mut ready, Some(&Timespec::default())).is_ok_and(|ready| ready > 0) {
+        let _ = rustix::io::write(output, &line[..line.len() - left]);
     }
 }
 
@@ -344,6 +374,21 @@ mod tests {
         assert_eq!(fixture.fencer.apply(&command), Next::Wait, "though the agent is gone");
         assert!(fixture.fencer.agent.gone);
         assert_eq!(fixture.fencer.shm.ack(), Ack { received: 1, fenced: 0 });
+        fixture.end();
+    }
+
+    #[test]
+    fn the_guard_stays_until_the_last_address_is_due() {
+        let mut fixture = Fixture::new("address");
+        fixture.agent.kill().unwrap();
+        fixture.agent.wait().unwrap();
+        // The interface does not exist, so no request is sent.
+        let address = crate::guard::Address::new([192, 0, 2, 1].into(), 24, "no-such-link");
+        fixture.fencer.shm.set_address_deadline(address, Some(clock::now().mono + Duration::from_secs(600)));
+        assert_eq!(fixture.apply(1, Action::Disarm), Next::Wait);
+        fixture.fencer.shm.set_address_deadline(address, Some(clock::now().mono));
+        assert_eq!(fixture.apply(2, Action::Disarm), Next::Exit);
+        assert!(fixture.server.try_wait().unwrap().is_none());
         fixture.end();
     }
 

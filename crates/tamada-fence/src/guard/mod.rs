@@ -8,9 +8,11 @@
 //!    └───acknowledgements────┘
 //! ```
 //!
-//! The guard knows a data directory, its postmaster and a deadline, and decides nothing. Whatever stalls the agent must
-//! not stall the guard, so it has no connections, allocates nothing, touches no disk, and is not a child of the agent.
+//! The guard knows a data directory, its postmaster, a deadline and any virtual IP addresses, and decides nothing.
+//! Whatever stalls the agent must not stall the guard, so it has no connections, allocates nothing, touches no disk,
+//! and is not a child of the agent.
 
+mod addresses;
 mod controller;
 mod fencer;
 mod mlock;
@@ -27,6 +29,7 @@ mod track;
 #[cfg(test)]
 mod alloc_counter;
 
+pub use addresses::{Address, AddressDeadlines};
 pub use controller::GuardController;
 pub use previous::is_armed_for;
 pub use process::command_lines;

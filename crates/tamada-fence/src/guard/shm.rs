@@ -7,7 +7,8 @@
 //!     16  odd commands      ┘ is intact while the next one is being written
 //!     24  acknowledgement   the last command received, and the last one that led to fencing
 //!     32  postmaster        the process that the agent supervises  ┐ optional: an older guard or
-//!     40  identification    whether the guard can signal it        ┘ agent works without these
+//!     40  identification    whether the guard can signal it        │ agent works without these
+//!     64  addresses         32 virtual IPs, each with a deadline   ┘
 //! ```
 //!
 //! Either process may be killed in the middle of a write. Each record therefore ends with a checksum. A torn record is
@@ -16,12 +17,14 @@
 
 use std::fs::File;
 use std::io;
+use std::net::{IpAddr, Ipv6Addr};
 use std::sync::atomic::{AtomicU64, Ordering, fence};
 use std::time::Duration;
 
 use rustix::mm::{MapFlags, ProtFlags, mmap};
 use tamada_model::Mono;
 
+use super::addresses::Address;
 use super::process::Process;
 
 const MAGIC: u64 = u64::from_le_bytes(*b"tamada-g");
@@ -37,6 +40,10 @@ const COMMANDS: [usize; 2] = [8, 16];
 const ACK: usize = 24;
 const POSTMASTER: usize = 32;
 const IDENTIFICATION: usize = 40;
+const ADDRESSES: std::ops::Range<usize> = 64..64 + 32 * ADDRESS_WORDS;
+/// A record, its checksum, and a deadline. The deadline is a word of its own, so that extending it cannot tear the
+/// record. Zero marks a free slot.
+const ADDRESS_WORDS: usize = 8;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Action {
@@ -73,6 +80,13 @@ pub struct Identification {
     pub postmaster: Process,
     /// The guard found the process running and is permitted to signal it.
     pub can_signal: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct AddressSlot {
+    at: usize,
+    pub address: Address,
+    pub deadline: Mono,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -195,6 +209,48 @@ impl SharedMemory {
         self.write(ACK, [ack.received, ack.fenced, self.boot]);
     }
 
+    /// The addresses that the guard is to remove, each with its deadline.
+    pub fn addresses(&self) -> impl Iterator<Item = AddressSlot> + use<> {
+        let shm = *self;
+        ADDRESSES.step_by(ADDRESS_WORDS).filter_map(move |at| shm.address_at(at))
+    }
+
+    fn address_at(&self, at: usize) -> Option<AddressSlot> {
+        let deadline = Some(self.word(at + ADDRESS_WORDS - 1)).filter(|deadline| *deadline != 0)?;
+        let [ip_high, ip_low, prefix, name_high, name_low, boot] = self.read(at)?;
+        let join = |high: u64, low: u64| u128::from(high) << 64 | u128::from(low);
+        let ip = Ipv6Addr::from_bits(join(ip_high, ip_low)).to_canonical();
+        let address =
+            Address { ip, prefix: prefix.try_into().ok()?, interface: join(name_high, name_low).to_be_bytes() };
+        (boot == self.boot).then_some(AddressSlot { at, address, deadline: instant(deadline) })
+    }
+
+    /// `None` frees the address's slot.
+    pub fn set_address_deadline(&self, address: Address, deadline: Option<Mono>) {
+        let own = self.addresses().find(|slot| slot.address.is_same_as(&address));
+        let free = || ADDRESSES.step_by(ADDRESS_WORDS).find(|at| self.address_at(*at).is_none());
+        // The configuration allows half as many addresses as there are slots.
+        let Some(at) = own.map(|slot| slot.at).or_else(|| deadline.and_then(|_| free())) else { return };
+        let deadline_word = &self.page[at + ADDRESS_WORDS - 1];
+        if own.is_none_or(|slot| slot.address != address) {
+            deadline_word.store(0, Ordering::SeqCst);
+            let ip = match address.ip {
+                IpAddr::V4(ip) => ip.to_ipv6_mapped().to_bits(),
+                IpAddr::V6(ip) => ip.to_bits(),
+            };
+            let name = u128::from_be_bytes(address.interface);
+            let (prefix, high) = (address.prefix.into(), |bits: u128| (bits >> 64) as u64);
+            self.write(at, [high(ip), ip as u64, prefix, high(name), name as u64, self.boot]);
+        }
+        deadline_word.store(deadline.map_or(0, |deadline| nanos(deadline).max(1)), Ordering::SeqCst);
+    }
+
+    /// Frees the slot, unless the agent has extended its deadline since it was read.
+    pub fn free_address(&self, slot: AddressSlot) {
+        let deadline_word = &self.page[slot.at + ADDRESS_WORDS - 1];
+        let _ = deadline_word.compare_exchange(nanos(slot.deadline), 0, Ordering::SeqCst, Ordering::SeqCst);
+    }
+
     fn word(&self, at: usize) -> u64 {
         self.page[at].load(Ordering::Acquire)
     }
@@ -287,6 +343,26 @@ mod tests {
         assert_eq!(shm.command(), Some(Command { number: 100, action, agent: Process { pid: 25, started: 126_190 } }));
         assert_eq!(shm.active_guard(), Some(Process { pid: 89, started: 126_359 }));
         assert_eq!(shm.ack(), Ack { received: 100, fenced: 0 });
+        assert_eq!(shm.addresses().count(), 0);
+    }
+
+    #[test]
+    fn an_address_keeps_its_slot_until_its_last_deadline_is_freed() {
+        let shm = SharedMemory::for_test();
+        let v4 = Address::new("10.0.0.10".parse().unwrap(), 24, "fifteen-letters");
+        let v6 = Address::new("fd00::10".parse().unwrap(), 64, "eth0");
+        let listed = || shm.addresses().map(|slot| (slot.address, nanos(slot.deadline))).collect::<Vec<_>>();
+        shm.set_address_deadline(v4, Some(instant(5)));
+        shm.set_address_deadline(v6, Some(instant(6)));
+        let read_by_guard: Vec<_> = shm.addresses().collect();
+        let narrower = Address { prefix: 32, ..v4 };
+        shm.set_address_deadline(narrower, Some(instant(7)));
+        assert_eq!(listed(), [(narrower, 7), (v6, 6)]);
+        assert_eq!(SharedMemory { boot: 8, ..shm }.addresses().count(), 0);
+        read_by_guard.into_iter().for_each(|slot| shm.free_address(slot));
+        assert_eq!(listed(), [(narrower, 7)]);
+        shm.set_address_deadline(v4, None);
+        assert_eq!(listed(), []);
     }
 
     #[test]
