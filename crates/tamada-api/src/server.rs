@@ -33,6 +33,7 @@ use tokio::sync::watch;
 use tracing::{error, info, warn};
 
 pub use agent_handle::{AgentHandle, CatalogFuture, Inquiry, ReplyFuture};
+pub use health::is_healthy_replica;
 pub use listen::{ListenError, Listener};
 
 use connection::Connections;

@@ -33,8 +33,8 @@ use tamada_model::controlled;
 use tamada_net::address;
 
 pub use check::{
-    CheckedConfig, CtlSettings, DcsUrlError, PgBouncerConfig, VoterSettings, check, check_for_ctl, check_for_voter,
-    check_running, dcs_from_url,
+    CheckedConfig, CtlSettings, DcsUrlError, PgBouncerConfig, VipAddress, VipConfig, VipRole, VoterSettings, check,
+    check_for_ctl, check_for_voter, check_running, dcs_from_url,
 };
 pub use check::{RouterConfig, RouterSettings, check_for_router};
 pub use environment::Environment;

@@ -4,43 +4,35 @@
 //! then reconfigure the host's network and read its traffic.
 
 use rustix::io::Result;
-use rustix::thread::{
-    CapabilitySet, capabilities, capability_is_in_ambient_set, configure_capability_in_ambient_set, set_capabilities,
-};
+use rustix::process::Pid;
+use rustix::thread::{CapabilitySet, capabilities, configure_capability_in_ambient_set, set_capabilities};
 
 const NETWORK: CapabilitySet = CapabilitySet::NET_ADMIN.union(CapabilitySet::NET_RAW);
 
 /// Stops the children of this thread, and of threads that it starts later, from inheriting `CAP_NET_ADMIN` and
-/// `CAP_NET_RAW`. Other capabilities are left as they are. Returns whether earlier children could inherit either.
-pub fn withhold_from_children() -> Result<bool> {
+/// `CAP_NET_RAW`. Other capabilities are left as they are.
+pub fn withhold_from_children() -> Result<()> {
     let mut sets = capabilities(None)?;
-    if !sets.inheritable.intersects(NETWORK) {
-        return Ok(false);
-    }
     // The kernel also lowers an ambient capability that is no longer inheritable.
     sets.inheritable -= NETWORK;
-    set_capabilities(None, sets).map(|()| true)
+    set_capabilities(None, sets)
 }
 
-/// Lets the program that this thread executes next inherit `CAP_NET_ADMIN`, if the thread has it. Only system calls are
+/// Whether the process has either capability.
+pub fn are_held_by(pid: u32) -> bool {
+    let sets = Pid::from_raw(pid.cast_signed()).and_then(|pid| capabilities(Some(pid)).ok());
+    sets.is_some_and(|sets| sets.permitted.intersects(NETWORK))
+}
+
+/// Lets the program that this thread executes next inherit those of the two that the thread has. Only system calls are
 /// made, so this may run between fork and exec.
+///
+/// The guard sends no packets, but needs `CAP_NET_RAW` too. A PostgreSQL that was started earlier may have it, and a
+/// process may inspect another in `/proc` only if it has all of that one's capabilities.
 pub(crate) fn pass_to_guard() -> Result<()> {
     let mut sets = capabilities(None)?;
-    sets.inheritable |= sets.permitted & CapabilitySet::NET_ADMIN;
+    let held = sets.permitted & NETWORK;
+    sets.inheritable |= held;
     set_capabilities(None, sets)?;
-    configure_capability_in_ambient_set(CapabilitySet::NET_ADMIN, true)
-}
-
-/// Drops the `CAP_NET_RAW` that the guard gets from file capabilities on the binary.
-///
-/// An ambient one stays: PostgreSQL then has it too, and a process may inspect another in `/proc` only if it has all of
-/// that one's capabilities.
-pub(crate) fn drop_unneeded_in_guard() -> Result<()> {
-    let mut sets = capabilities(None)?;
-    if rustix::process::geteuid().is_root() || capability_is_in_ambient_set(CapabilitySet::NET_RAW)? {
-        return Ok(());
-    }
-    sets.effective -= CapabilitySet::NET_RAW;
-    sets.permitted -= CapabilitySet::NET_RAW;
-    set_capabilities(None, sets)
+    held.iter().try_for_each(|capability| configure_capability_in_ambient_set(capability, true))
 }

@@ -34,6 +34,14 @@ pub struct Status {
     pub error: Option<VipError>,
 }
 
+impl Status {
+    /// Whether the address was to be removed, and the kernel has confirmed that it is gone.
+    pub fn is_released(&self) -> bool {
+        let is_known = matches!(self.error, None | Some(VipError::NoInterface(_) | VipError::NoCarrier(_)));
+        self.wanted == Some(false) && !self.present && is_known
+    }
+}
+
 #[derive(Clone, Default)]
 struct Request {
     number: u64,
@@ -96,6 +104,17 @@ impl Keeper {
             Ok(_) => Ok(self.status.borrow().clone()),
             Err(_) => Err(VipError::System("the thread that manages the addresses has ended".to_owned())),
         }
+    }
+
+    /// The result of the last attempt, if that was made at the state that was set last.
+    pub fn current_status(&self) -> Option<Vec<Status>> {
+        let is_current = *self.attempted.borrow() >= self.request.borrow().number;
+        is_current.then(|| self.status.borrow().clone())
+    }
+
+    /// Changes after every attempt, of which there is one at least every few seconds.
+    pub fn attempts(&self) -> watch::Receiver<u64> {
+        self.attempted.clone()
     }
 
     /// Changes only when a field of a [`Status`] does. An address that is no longer listed appears until it is removed.

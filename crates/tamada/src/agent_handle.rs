@@ -13,6 +13,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::diagnostics::Collector;
 use crate::gather::ProbeRequest;
+use crate::vip::VipStatus;
 
 /// A request and the channel for its reply.
 pub type PendingRequest = (Request, oneshot::Sender<Reply>);
@@ -26,6 +27,7 @@ pub struct ChannelHandle {
     pub diagnostics: Arc<Collector>,
     pub client: Client,
     pub postgres: Postgres,
+    pub vip: VipStatus,
     /// What the optional parts add to `GET /metrics`.
     pub metrics: Arc<[metrics::Source]>,
 }
@@ -77,6 +79,10 @@ impl AgentHandle for ChannelHandle {
 
     fn add_metrics(&self, page: &mut Page) {
         self.metrics.iter().for_each(|source| source(page));
+    }
+
+    fn virtual_ips(&self) -> Option<serde_json::Value> {
+        self.vip.document()
     }
 
     fn now(&self) -> Now {

@@ -24,7 +24,7 @@ use tokio::sync::{mpsc, watch};
 
 use crate::agent_handle::ChannelHandle;
 use crate::configuration::Configuration;
-use crate::dcs::{EmbeddedNode, OpenDcs};
+use crate::dcs::{EmbeddedNode, OpenDcs, Opener};
 use crate::dcs_wait::DcsWait;
 use crate::diagnostics::{Collector, ProblemSource};
 use crate::drive::Driver;
@@ -33,6 +33,7 @@ use crate::router::MemberRouter;
 use crate::runtime::{self, FatalError};
 use crate::signals::Signals;
 use crate::unsupervised::{self, StartupExit};
+use crate::vip::{self, Vips};
 use crate::{data_dir_lock, execute, gather, init, pgbouncer};
 
 /// How long the agent waits for a response from a running member that has the same name.
@@ -46,6 +47,10 @@ pub fn run(path: Option<PathBuf>) -> ExitCode {
         Ok(configuration) => configuration,
         Err(error) => return fail(error, data_dirs),
     };
+    // Without a `vip` section, callbacks keep these capabilities: they may be what moves an address.
+    if !configuration.checked().vip.addresses.is_empty() {
+        vip::withhold_capabilities();
+    }
     match log::install(&configuration.checked().log) {
         Ok(log) => runtime::run(&log, start(configuration, log.clone())),
         Err(error) => fail(error, vec![configuration.checked().postgres.data_dir.clone()]),
@@ -149,12 +154,13 @@ fn assemble(
         GuardController::new(postgres.clone(), &checked.postgres, obsolete_before(&cluster, checked), events.clone());
     guard.set_mode(checked.settings.guard);
     let watchdog = Watchdog::start(events.clone(), &checked.watchdog, &checked.settings).map_err(FatalError::new)?;
+    let vips = Vips::new(checked, postgres.clone(), guard.addresses(), Opener::new(&checked.dcs, embedded.as_ref()));
     let pgbouncers = PgBouncers::start(tamada_pgbouncer::Inputs {
         name: checked.me.name.clone(),
         dcs: store.clone(),
         configuration: configuration.layers(),
         reports: latest.clone(),
-        has_addresses: watch::channel(true).1,
+        has_addresses: vips.status().has_primary_addresses(),
     });
     let executor = Executor {
         name: checked.me.name.clone(),
@@ -166,6 +172,7 @@ fn assemble(
         reports,
         guard,
         watchdog,
+        vips,
         pgbouncers: pgbouncers.clone(),
         running: Default::default(),
         replies: Default::default(),
@@ -179,13 +186,14 @@ fn assemble(
     };
     let (probes, probe_inbox) = mpsc::channel(CHANNEL_CAPACITY);
     tokio::spawn(gather::probe_on_demand(executor.postgres.clone(), probe_inbox, executor.reports.clone()));
+    let vip = executor.vips.status();
     let router = MemberRouter::start(configuration.layers(), latest.borrow().scope.clone(), client.clone());
-    let problems: Vec<ProblemSource> = vec![router.problems(), pgbouncer::problems(pgbouncers.clone())];
+    let problems: Vec<ProblemSource> = vec![vip.problems(), router.problems(), pgbouncer::problems(pgbouncers.clone())];
     let diagnostics =
         Arc::new(Collector::new(executor.postgres.clone(), client.clone(), configuration.layers(), problems));
-    let metrics: Vec<metrics::Source> = vec![router.metrics(), pgbouncer::metrics(pgbouncers)];
+    let metrics: Vec<metrics::Source> = vec![vip.metrics(), router.metrics(), pgbouncer::metrics(pgbouncers)];
     let (postgres, metrics) = (executor.postgres.clone(), metrics.into());
-    let handle = ChannelHandle { reports: latest, requests, probes, diagnostics, client, postgres, metrics };
+    let handle = ChannelHandle { reports: latest, requests, probes, diagnostics, client, postgres, vip, metrics };
     serve_rest(listener, restapi_config, handle)?;
     init::notify_ready();
     Ok((

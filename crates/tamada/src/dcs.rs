@@ -25,6 +25,25 @@ pub struct OpenDcs {
     pub embedded: Option<EmbeddedNode>,
 }
 
+/// Opens further clients of the same DCS, for keys under another prefix.
+pub enum Opener {
+    Remote(DcsConfig),
+    Embedded(Client),
+}
+
+impl Opener {
+    pub fn new(config: &DcsConfig, embedded: Option<&EmbeddedNode>) -> Self {
+        embedded.map_or_else(|| Self::Remote(config.clone()), |node| Self::Embedded(node.client.clone()))
+    }
+
+    pub fn open(&self, scope: DcsScope) -> Result<Arc<dyn Dcs>, DcsError> {
+        match self {
+            Self::Remote(config) => tamada_dcs::open(config, scope),
+            Self::Embedded(client) => Ok(Arc::new(Embedded::open(client.clone(), scope))),
+        }
+    }
+}
+
 /// This process's share of the embedded store.
 pub struct EmbeddedNode {
     client: Client,

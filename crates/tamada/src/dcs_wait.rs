@@ -17,7 +17,7 @@ use crate::configuration::Configuration;
 use crate::dcs::{self, OpenDcs};
 use crate::runtime::FatalError;
 use crate::signals::{Signal, Signals};
-use crate::{orphaned_primary, unsupervised};
+use crate::{orphaned_primary, unsupervised, vip};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -53,6 +53,7 @@ impl<'a> DcsWait<'a> {
             };
             if signal != Some(Signal::Stop) && self.time_left().is_zero() && self.may_stop_primary() {
                 orphaned_primary::stop(self.postgres, self.lease.fence_at()).await;
+                vip::remove_left_over(&self.checked().vip).await;
             }
             if signal.is_none() {
                 signal = tokio::time::timeout(self.limit(RETRY_INTERVAL), signals.next()).await.ok();

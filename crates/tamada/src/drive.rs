@@ -68,6 +68,7 @@ impl Driver {
                 Wakeup::Panicked => return Err(self.abort_after_panic()),
             };
             if let Some(exit) = left {
+                self.executor.vips.stop(self.executor.paused).await;
                 self.publish_final_state().await;
                 self.executor.watchdog.flush();
                 self.executor.pgbouncers.finish().await;
@@ -121,6 +122,7 @@ impl Driver {
             self.executor.panicked.notify_one();
             return None;
         };
+        self.executor.vips.update(&self.agent);
         let mut exit = None;
         for effect in effects {
             exit = self.executor.execute(effect).or(exit);
@@ -177,6 +179,7 @@ impl Driver {
         self.executor.loop_wait = settings.loop_wait;
         self.executor.guard.set_mode(settings.guard);
         self.executor.watchdog.configure(&checked.watchdog, settings);
+        self.executor.vips.configure(&checked.vip);
         self.executor.dcs.set_times(settings.dcs_timeouts());
         self.executor.client.configure(&checked.ctl);
         let restapi = Arc::new(checked.restapi.clone());

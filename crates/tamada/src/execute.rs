@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use tamada_api::client::Client;
 use tamada_clock as clock;
 use tamada_core::{Command, DcsWrite, Effect, Event, Exit, JobId, Note, NoteLevel, RequestId, WriteOutcome};
@@ -17,6 +18,7 @@ use tamada_postgres::{Callback, CancelToken, JobHandle, JobProgress, PgError, Po
 use tamada_wire::keys::failsafe_document;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
+use crate::vip::Vips;
 use crate::{gather, pgbouncer};
 
 /// How long an HA cycle waits for a change of `synchronous_standby_names` to take effect.
@@ -34,6 +36,7 @@ pub struct Executor {
     pub guard: GuardController,
     pub watchdog: Watchdog,
     pub pgbouncers: PgBouncers,
+    pub vips: Vips,
     pub running: BTreeMap<JobId, (String, CancelToken)>,
     pub replies: BTreeMap<RequestId, oneshot::Sender<Reply>>,
     /// The cluster at the last successful read of the DCS.
@@ -65,7 +68,11 @@ impl Executor {
             }
             Effect::Dcs { write, timeout } => {
                 let dcs = self.dcs.clone();
-                self.spawn(async move { Event::WriteDone(write_to_dcs(&*dcs, write, timeout).await) });
+                let removal = matches!(write, DcsWrite::Release { .. }).then(|| self.vips.before_release());
+                self.spawn(async move {
+                    OptionFuture::from(removal).await;
+                    Event::WriteDone(write_to_dcs(&*dcs, write, timeout).await)
+                });
             }
             Effect::Command(command) => self.command(command),
             Effect::Start(id, job) => self.start(id, job),

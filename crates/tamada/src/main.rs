@@ -25,6 +25,7 @@ mod timer;
 mod tls_files;
 mod unsupervised;
 mod validate_config;
+mod vip;
 mod voter;
 
 use std::ffi::OsString;

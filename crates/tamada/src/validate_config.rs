@@ -13,7 +13,7 @@ use tamada_model::DcsConfig;
 use tamada_postgres::Postgres;
 
 use crate::configuration::Configuration;
-use crate::tls_files;
+use crate::{tls_files, vip};
 
 pub fn run(path: Option<&Path>, ports: ListenPorts, print: bool) -> ExitCode {
     let (environment, _) = Environment::take_from_process();
@@ -62,6 +62,7 @@ fn host_errors(checked: &CheckedConfig, ports: ListenPorts, warnings: &mut Vec<S
     };
     let errors = runtime.block_on(async {
         warnings.extend(Postgres::check_parameters(&checked.postgres).await);
+        warnings.extend(vip::host_warnings(&checked.vip).await);
         [
             log::check(&checked.log).err().map(|error| error.to_string()),
             Postgres::check_setup(&checked.postgres).await.err().map(|error| error.to_string()),

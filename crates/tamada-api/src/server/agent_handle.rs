@@ -65,6 +65,11 @@ pub trait AgentHandle: Clone + Send + Sync + 'static {
     /// Adds the metrics that are not part of the report. Never blocks.
     fn add_metrics(&self, _page: &mut Page) {}
 
+    /// The field `vip` of `GET /patroni`; `None` if no virtual IP is configured. Never blocks.
+    fn virtual_ips(&self) -> Option<Value> {
+        None
+    }
+
     fn now(&self) -> Now;
 
     /// The client for checking whether a switchover candidate is eligible.

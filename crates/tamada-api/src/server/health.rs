@@ -27,6 +27,12 @@ pub(super) fn is_healthy(path: &str, query: &Query, view: &StatusView) -> bool {
     }
 }
 
+/// Whether `GET /replica?lag=MAX_LAG` gets 200.
+pub fn is_healthy_replica(view: &StatusView, max_lag: Option<u64>) -> bool {
+    let query = max_lag.map(|bytes| format!("lag={bytes}"));
+    is_healthy("/replica", &Query::parse(query.as_deref()), view)
+}
+
 /// How old the facts about PostgreSQL may be for a health check. A flood of checks costs about five queries a second.
 const MAX_AGE: Duration = Duration::from_millis(250);
 /// The same for a leader that is about to become writable: load balancers are waiting for it.

@@ -62,6 +62,11 @@ impl<D: AgentHandle> Server<D> {
             }
             Read::Liveness => ApiResponse::StatusOnly(ApiResponse::health_status(probe::is_alive(&report, now.mono))),
             Read::Readiness => ApiResponse::StatusOnly(ApiResponse::health_status(probe::is_ready(&query(), &view))),
+            Read::Status if let Some(addresses) = self.agent.virtual_ips() => {
+                let mut document = rest::status_document(&report, now.mono);
+                document["vip"] = addresses;
+                ApiResponse::json(StatusCode::OK, &document)
+            }
             Read::Status => {
                 let body = self.status.body(&report, now);
                 ApiResponse::Body { status: StatusCode::OK, content_type: ContentType::Json, body }

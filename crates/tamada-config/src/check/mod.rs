@@ -18,6 +18,7 @@ mod restapi;
 mod router;
 mod settings;
 mod slots;
+mod vip;
 mod voter;
 mod watchdog;
 
@@ -39,6 +40,7 @@ pub use required::RESERVED_NAME;
 pub use router::{RouterConfig, RouterSettings, check_for_router};
 pub use settings::settings;
 pub use slots::permanent as permanent_slots;
+pub use vip::{VipAddress, VipConfig, VipRole};
 pub use voter::{VoterSettings, check_for_voter};
 
 /// A member's complete, validated configuration.
@@ -55,6 +57,7 @@ pub struct CheckedConfig {
     pub watchdog: WatchdogConfig,
     pub pgbouncer: Option<PgBouncerConfig>,
     pub router: Option<RouterConfig>,
+    pub vip: VipConfig,
     /// Values that were adjusted or ignored, as lines for the log.
     pub warnings: Vec<String>,
     /// The first dynamic configuration of a new cluster: `bootstrap.dcs` as written.
@@ -103,6 +106,7 @@ fn check_with(
     errors.extend(router::problems(local, &effective));
     errors.extend(authentication::errors(local, &effective));
     errors.extend(pgbouncer::errors(local, &effective));
+    errors.extend(vip::errors(local, &effective));
     if !errors.is_empty() {
         return Err(errors);
     }
@@ -129,6 +133,7 @@ fn check_with(
         log: log::log(&effective, &mut warnings),
         watchdog: watchdog::watchdog(&effective),
         pgbouncer: pgbouncer::pgbouncer(&effective, &mut warnings),
+        vip: vip::vip(&effective, &postgres, &mut warnings),
         me,
         settings,
         postgres,

@@ -10,6 +10,7 @@ mod local;
 mod pgbouncer;
 mod postgresql;
 mod router;
+mod vip;
 
 use std::fmt;
 
@@ -322,6 +323,7 @@ pub fn all() -> impl Iterator<Item = &'static Row> {
         .chain([postgresql::ADDRESSES, postgresql::AUTHENTICATION, postgresql::ROWS])
         .chain([
             local::BACKUP,
+            vip::ROWS,
             router::ROWS,
             pgbouncer::ROWS,
             local::GUARD,

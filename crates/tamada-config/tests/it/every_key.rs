@@ -43,6 +43,9 @@ fn two_values(row: &Row) -> [Value; 2] {
         return values.map(Value::from);
     }
     match row.kind {
+        Kind::Maps if row.path == "vip.addresses" => {
+            ["eth0", "eth1"].map(|interface| json!([{"address": "10.0.0.10/24", "interface": interface}]))
+        }
         Kind::Text | Kind::Secret | Kind::Scalar | Kind::DataDir | Kind::BinDir | Kind::Binary | Kind::LogFormat => {
             [json!("%(one)s"), json!("%(two)s")]
         }
@@ -72,6 +75,7 @@ fn fixture(path: &str) -> (Document, Document) {
         "etcd3.port" => "{etcd3: {hosts: h}}".to_owned(),
         "etcd3.srv_suffix" => "{etcd3: {srv: d}}".to_owned(),
         _ if path.starts_with("router.") => "{router: {read_write: 'h:8'}}".to_owned(),
+        _ if path.starts_with("vip.") => "{vip: {addresses: []}}".to_owned(),
         _ if path.starts_with("backup.") => "{backup: {pgbackrest: {stanza: s}}}".to_owned(),
         _ if path.starts_with("pgbouncer.") => "{pgbouncer: {consoles: [host=h]}}".to_owned(),
         _ if path.starts_with("raft") => "{etcd3: null, raft: {self_addr: 'h:9', data_dir: /r, cert: c}}".to_owned(),

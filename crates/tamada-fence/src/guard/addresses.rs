@@ -103,7 +103,9 @@ impl AddressDeadlines {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         state.deadlines.retain(|(other, _)| !other.is_same_as(&address));
         state.deadlines.extend(deadline.map(|deadline| (address, deadline)));
-        if let Some((shm, channel)) = &state.guard {
+        if let Some((shm, channel)) = &state.guard
+            && (deadline.is_some() || shm.addresses().any(|slot| slot.address.is_same_as(&address)))
+        {
             shm.set_address_deadline(address, deadline);
             channel.borrow().guard.as_deref().inspect(|guard| wake_guard(guard));
         }

@@ -10,7 +10,8 @@
 //! postmaster, and is sent at once if the machine was suspended past the half-way point. Crash recovery follows in
 //! either case.
 //!
-//! A virtual IP is removed after PostgreSQL has been signalled, so that its clients learn that they are disconnected.
+//! While PostgreSQL has a deadline, virtual IPs are removed only after it has been stopped. A removal can block on the
+//! kernel's routing lock, which must not delay fencing, and clients must still learn that they are disconnected.
 //!
 //! Nothing here allocates or touches a disk.
 
@@ -109,14 +110,16 @@ impl Fencer {
     fn apply(&mut self, command: &Command) -> Next {
         self.agent.follow(command.agent);
         self.acknowledge(command);
-        // The clock is read once, so that an address with the same deadline is not removed before PostgreSQL is stopped.
-        let now = clock::now().mono;
         let done = match command.action {
             Action::Exit => return Next::Exit,
             Action::Disarm => true,
-            Action::Fence { at, ends_at } => now >= at && self.fence(command, at, ends_at) == FenceResult::Done,
+            Action::Fence { at, ends_at } => {
+                clock::now().mono >= at && self.fence(command, at, ends_at) == FenceResult::Done
+            }
         };
-        self.remove_addresses_due(now);
+        if done {
+            self.remove_due_addresses();
+        }
         if done && self.agent.gone && self.shm.addresses().next().is_none() {
             return Next::Exit;
         }
@@ -147,8 +150,6 @@ impl Fencer {
         let mut round = FIRST_KILL_INTERVAL;
         loop {
             let result = self.processes.send_signal(Targets::All, Signal::KILL);
-            // The addresses do not wait for a process that is blocked on a disk.
-            self.remove_addresses_due(clock::now().mono);
             match result.remaining() {
                 Remaining::Nothing => break,
                 Remaining::Possibly => stopped += result.signalled,
@@ -158,6 +159,10 @@ impl Fencer {
             }
             if self.shm.command().is_some_and(|newer| newer.number != command.number) {
                 return FenceResult::Superseded;
+            }
+            // What has survived several rounds is blocked on a disk, and the addresses do not wait for it.
+            if round >= FIRST_KILL_INTERVAL * 4 {
+                self.remove_due_addresses();
             }
             sleep(round);
             round = (round * 2).min(RESCAN_INTERVAL);
@@ -179,7 +184,8 @@ impl Fencer {
     }
 
     /// Each address gets one attempt. If that fails, the address is left to its lifetime.
-    fn remove_addresses_due(&self, now: Mono) {
+    fn remove_due_addresses(&self) {
+        let now = clock::now().mono;
         for slot in self.shm.addresses().filter(|slot| now >= slot.deadline) {
             let (ip, interface) = (slot.address.ip, slot.address.interface_name());
             match slot.address.remove() {
@@ -201,13 +207,13 @@ impl Fencer {
 
     fn set_timer(&self, command: &Command) {
         let now = clock::now().mono;
-        let fence_at = match command.action {
-            Action::Disarm | Action::Exit => None,
-            Action::Fence { at, .. } if now < at => Some(at),
-            Action::Fence { .. } => Some(now + RESCAN_INTERVAL),
+        let addresses = self.shm.addresses().map(|slot| slot.deadline);
+        let at = match command.action {
+            // Zero disarms the timer.
+            Action::Disarm | Action::Exit => addresses.min().unwrap_or_default().since_boot(),
+            Action::Fence { at, .. } if now < at => at.since_boot(),
+            Action::Fence { .. } => addresses.fold(now + RESCAN_INTERVAL, Mono::min).since_boot(),
         };
-        // Zero disarms the timer.
-        let at = self.shm.addresses().map(|slot| slot.deadline).chain(fence_at).min().unwrap_or_default().since_boot();
         let nothing = rustix::time::Timespec { tv_sec: 0, tv_nsec: 0 };
         let it_value = rustix::time::Timespec {
             tv_sec: at.as_secs().try_into().unwrap_or(i64::MAX),
@@ -381,13 +387,17 @@ mod tests {
     fn the_guard_stays_until_the_last_address_is_due() {
         let mut fixture = Fixture::new("address");
         fixture.agent.kill().unwrap();
-        fixture.agent.wait().unwrap();
+        while !fixture.fencer.agent.gone {
+            fixture.apply(1, from_now(600));
+        }
         // The interface does not exist, so no request is sent.
         let address = crate::guard::Address::new([192, 0, 2, 1].into(), 24, "no-such-link");
         fixture.fencer.shm.set_address_deadline(address, Some(clock::now().mono + Duration::from_secs(600)));
         assert_eq!(fixture.apply(1, Action::Disarm), Next::Wait);
         fixture.fencer.shm.set_address_deadline(address, Some(clock::now().mono));
-        assert_eq!(fixture.apply(2, Action::Disarm), Next::Exit);
+        assert_eq!(fixture.apply(2, from_now(600)), Next::Wait);
+        assert_eq!(fixture.fencer.shm.addresses().count(), 1, "nothing may block before the fencing");
+        assert_eq!(fixture.apply(3, Action::Disarm), Next::Exit);
         assert!(fixture.server.try_wait().unwrap().is_none());
         fixture.end();
     }

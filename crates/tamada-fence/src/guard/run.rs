@@ -90,8 +90,6 @@ fn prepare(me: Process, path: PathBuf, data_dir: PathBuf, program: OsString) -> 
     rustix::process::setsid()?;
     std::env::set_current_dir("/")?;
     close_inherited_fds();
-    // If this fails, the guard keeps a capability that it does not use.
-    let _ = crate::capabilities::drop_unneeded_in_guard();
     // SAFETY: the name is NUL-terminated, and the kernel copies it.
     unsafe { libc::prctl(libc::PR_SET_NAME, c"tamada-guard".as_ptr()) };
     let wake = wake_signalfd()?;

@@ -226,7 +226,7 @@ impl Supervisor {
         let mut command = Command::new("/proc/self/exe");
         command.arg0("tamada").arg("guard").arg(&self.shm_file.path).arg(data_dir).arg(&self.program);
         command.env_clear().stdin(Stdio::from(self.shm_file.file.try_clone()?)).stdout(Stdio::piped());
-        // Most agents have no CAP_NET_ADMIN to pass on, and their guard has no addresses to remove.
+        // A guard without the capabilities still fences PostgreSQL.
         let pass_capability = || crate::capabilities::pass_to_guard().or(Ok(()));
         // SAFETY: between fork and exec, this makes only system calls.
         unsafe { command.pre_exec(pass_capability) };

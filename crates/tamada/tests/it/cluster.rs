@@ -271,6 +271,22 @@ impl TestCluster {
         self.members[index].agent = Some(self.testbed.machine(index).spawn(command).expect("the binary was copied"));
     }
 
+    /// Starts the agent with these ambient capabilities and no others, as systemd would. They are written as for
+    /// setpriv(1): `+net_admin,+net_raw`.
+    pub fn start_with_capabilities(&mut self, index: usize, capabilities: &str) {
+        let mut command = Command::new("setpriv");
+        if self.user.is_other {
+            let User { uid, gid, .. } = self.user;
+            command.args([format!("--reuid={uid}"), format!("--regid={gid}")]).arg("--clear-groups");
+        }
+        command.args(["--inh-caps", "--ambient-caps"].map(|set| format!("{set}=-all,{capabilities}")));
+        command.arg("--pdeathsig=keep").arg(self.base.join("tamada")).arg("run").arg(self.config(index));
+        command.current_dir(&self.base).env("HOME", &self.base).stdin(Stdio::null()).stdout(Stdio::null());
+        command.stderr(self.log_file(&self.members[index].name));
+        in_own_session(&mut command);
+        self.members[index].agent = Some(self.testbed.machine(index).spawn(command).expect("setpriv is installed"));
+    }
+
     /// Runs only this member's voter, in place of its agent.
     pub fn start_as_voter(&mut self, index: usize) {
         let mut command = self.command(&self.base.join("tamada"));

@@ -37,7 +37,7 @@ pub fn wait_for_guard_state(cluster: &TestCluster, at: usize, state: &str) {
 }
 
 /// The running guards of this member's data directory.
-fn guards(cluster: &TestCluster, at: usize) -> Vec<u32> {
+pub fn guards(cluster: &TestCluster, at: usize) -> Vec<u32> {
     let data_dir = cluster.data_dir(at).canonicalize().expect("it was made");
     let is_guard = |pid: &u32| {
         let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();

@@ -53,6 +53,7 @@ mod synchronous;
 mod testbed;
 mod tls_warnings;
 mod upgrade;
+mod vip;
 mod vip_manager;
 mod voters;
 mod watchdog;

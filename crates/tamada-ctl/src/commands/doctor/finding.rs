@@ -105,6 +105,7 @@ codes! {
     PgBouncerUnusable = "pgbouncer-unusable",
     PgBouncerPaused = "pgbouncer-paused",
     PgBouncerSessionMode = "pgbouncer-session-mode",
+    VipFailed = "vip-failed",
     NotChecked = "not-checked",
 }
 

@@ -1,0 +1,204 @@
+//! The agent's `vip` section: which addresses this member owns, and until when.
+//!
+//! ```text
+//!  the core's lease ──► primary ──┐                 ┌──► keeper: adds, announces, removes
+//!                                 ├──► addresses ───┤
+//!  a lock per address ─► replica ─┘                 └──► guard: removes, if the agent is dead or frozen
+//! ```
+
+mod addresses;
+mod primary;
+mod replica;
+mod status;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::OptionFuture;
+use tamada_clock as clock;
+use tamada_config::{CheckedConfig, VipAddress, VipConfig, VipRole};
+use tamada_core::Agent;
+use tamada_fence::capabilities;
+use tamada_fence::guard::AddressDeadlines;
+use tamada_model::DcsScope;
+use tamada_postgres::Postgres;
+use tamada_vip::{Capability, Desired, Keeper, VipError, VirtualIp};
+use tamada_wire::rest::StatusView;
+use tokio::sync::watch;
+
+use crate::dcs::Opener;
+use addresses::Addresses;
+use primary::{Facts, Ownership};
+use replica::{Candidacy, Contender};
+pub use status::VipStatus;
+
+/// A removal takes a millisecond, unless another process holds the kernel's routing lock.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub struct Vips {
+    config: watch::Sender<VipConfig>,
+    /// `None` until an address is configured.
+    addresses: watch::Sender<Option<Addresses>>,
+    postgres: Postgres,
+    guard: AddressDeadlines,
+    opener: Opener,
+    scope: DcsScope,
+    primary: Ownership,
+    contenders: BTreeMap<IpAddr, Contender>,
+}
+
+impl Vips {
+    pub fn new(checked: &CheckedConfig, postgres: Postgres, guard: AddressDeadlines, opener: Opener) -> Self {
+        let mut vips = Self {
+            config: watch::Sender::default(),
+            addresses: watch::Sender::default(),
+            postgres,
+            guard,
+            opener,
+            scope: checked.dcs_scope.clone(),
+            primary: Ownership::default(),
+            contenders: BTreeMap::new(),
+        };
+        vips.configure(&checked.vip);
+        vips
+    }
+
+    pub fn status(&self) -> VipStatus {
+        VipStatus { config: self.config.subscribe(), addresses: self.addresses.subscribe() }
+    }
+
+    /// Applies a new configuration. [`update`](Self::update) must follow.
+    pub fn configure(&mut self, config: &VipConfig) {
+        let before = self.config.send_replace(config.clone());
+        if !config.addresses.is_empty() && self.addresses.borrow().is_none() {
+            self.start();
+        }
+        let Some(addresses) = self.addresses.borrow().clone() else { return };
+        addresses.keeper().set_announcements(config.announcements);
+        // A new prefix or lag limit is applied in place.
+        let stays = |old: &VipAddress| {
+            let place = |address: &VipAddress| (addresses::key(&address.vip), address.role == VipRole::Primary);
+            config.addresses.iter().any(|new| place(new) == place(old))
+        };
+        for old in before.addresses.iter().filter(|old| !stays(old)) {
+            addresses.forget(&old.vip);
+        }
+        // An address that only changes its interface keeps its lock.
+        let is_contended = |ip| config.addresses.iter().any(|new| new.vip.ip() == ip && new.role != VipRole::Primary);
+        self.contenders.retain(|ip, _| is_contended(*ip));
+    }
+
+    /// A failure is logged, and the next reload tries again.
+    fn start(&self) {
+        withhold_capabilities();
+        if self.postgres.postmaster_pid().is_some_and(capabilities::are_held_by) {
+            tracing::warn!(
+                "PostgreSQL was started before the vip section was added, and keeps CAP_NET_ADMIN and CAP_NET_RAW until \
+                 it is restarted"
+            );
+        }
+        if let Some(missing) = Capability::missing().first() {
+            tracing::error!("virtual IPs cannot be managed: {}", VipError::MissingCapability(*missing));
+        }
+        match Keeper::start() {
+            Ok(keeper) => drop(self.addresses.send_replace(Some(Addresses::start(keeper, self.guard.clone())))),
+            Err(error) => tracing::error!("could not start managing virtual IPs: {error}"),
+        }
+    }
+
+    /// Follows the core's state. Called after every event.
+    pub fn update(&mut self, agent: &Agent) {
+        let config = self.config.borrow();
+        let Some(addresses) = self.addresses.borrow().clone().filter(|_| !config.addresses.is_empty()) else {
+            self.primary.forget();
+            return;
+        };
+        let now = clock::now();
+        let report = agent.report(now);
+        let desired = self.primary.decide(&Facts::of(&report, agent.state().lease), now.mono);
+        let view = StatusView::new(&report, now.mono);
+        for VipAddress { vip, role } in &config.addresses {
+            let VipRole::Replica { max_lag } = *role else {
+                addresses.set(vip, desired);
+                continue;
+            };
+            if report.postgres.is_none() {
+                continue;
+            }
+            let healthy = !view.is_locked() && tamada_api::server::is_healthy_replica(&view, max_lag);
+            let candidacy = Candidacy { vip: vip.clone(), healthy, timeouts: agent.settings().dcs_timeouts() };
+            match self.contenders.get(&vip.ip()) {
+                Some(contender) => contender.update(candidacy),
+                None => {
+                    let contender = Contender::start(candidacy, addresses.clone(), &self.opener, &self.scope);
+                    self.contenders.insert(vip.ip(), contender);
+                }
+            }
+        }
+    }
+
+    /// The leader lock is about to be released. The future ends when the primary's addresses are gone.
+    pub fn before_release(&mut self) -> impl Future<Output = ()> + use<> {
+        self.primary.release();
+        let addresses = self.addresses.borrow().clone();
+        let config = self.config.borrow();
+        let primary = config.addresses.iter().filter(|address| address.role == VipRole::Primary);
+        let vips: Vec<VirtualIp> = primary.map(|address| address.vip.clone()).collect();
+        let removed = addresses.map(|addresses| addresses.remove(vips));
+        OptionFuture::from(removed).map(drop)
+    }
+
+    /// The agent is exiting. In a pause PostgreSQL keeps running, so the primary keeps its addresses.
+    pub async fn stop(&mut self, paused: bool) {
+        for contender in std::mem::take(&mut self.contenders).into_values() {
+            contender.stop().await;
+        }
+        if !paused {
+            self.before_release().await;
+        }
+        let Some(addresses) = self.addresses.borrow().clone() else { return };
+        // The keeper has logged any failure.
+        let _ = addresses.keeper().settled(REMOVAL_TIMEOUT).await;
+        addresses.forget_removed();
+    }
+}
+
+/// Must be called before the first thread starts, because each thread has its own capabilities.
+pub fn withhold_capabilities() {
+    if let Err(error) = capabilities::withhold_from_children() {
+        eprintln!("could not keep CAP_NET_ADMIN and CAP_NET_RAW from PostgreSQL: {error}");
+    }
+}
+
+/// For `--validate-config`: what would keep this host from owning its addresses. None of it prevents a start.
+pub async fn host_warnings(config: &VipConfig) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for VipAddress { vip, .. } in &config.addresses {
+        let problem = match tamada_vip::has_carrier(vip.interface()).await {
+            Ok(true) => continue,
+            Ok(false) => VipError::NoCarrier(vip.interface().to_owned()),
+            Err(error) => error,
+        };
+        warnings.push(format!("virtual IP {vip}: {problem}"));
+    }
+    warnings
+}
+
+/// Removes the addresses that an earlier agent left, for an agent that has no lease and cannot read the DCS.
+pub async fn remove_left_over(config: &VipConfig) {
+    let mut left = Vec::new();
+    for VipAddress { vip, .. } in &config.addresses {
+        if tamada_vip::is_present(vip).await == Ok(true) {
+            left.push((vip.clone(), Desired::Release));
+        }
+    }
+    if !left.is_empty()
+        && let Ok(keeper) = Keeper::start()
+    {
+        keeper.set(left);
+        // The keeper logs the result, and the caller tries again.
+        let _ = keeper.settled(REMOVAL_TIMEOUT).await;
+    }
+}

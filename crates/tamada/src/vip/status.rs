@@ -1,0 +1,112 @@
+//! The state of the addresses, for the REST API, the metrics, `doctor` and PgBouncer. Nothing here blocks.
+
+use std::sync::Arc;
+
+use futures_util::FutureExt as _;
+use futures_util::future::OptionFuture;
+use serde_json::{Value, json};
+use tamada_api::metrics::{Kind, Page, Source};
+use tamada_config::{VipConfig, VipRole};
+use tamada_vip::{Capability, Status, VipError};
+use tamada_wire::diagnostics::Problem;
+use tokio::sync::watch;
+
+use super::addresses::Addresses;
+use crate::diagnostics::ProblemSource;
+
+#[derive(Clone)]
+pub struct VipStatus {
+    pub(super) config: watch::Receiver<VipConfig>,
+    pub(super) addresses: watch::Receiver<Option<Addresses>>,
+}
+
+impl VipStatus {
+    /// Each configured address. One that this host could not take has an error even while another member owns it.
+    fn list(&self) -> Vec<(VipRole, Status)> {
+        let known = self.addresses.borrow().as_ref().map(|addresses| addresses.keeper().status().borrow().clone());
+        let config = self.config.borrow();
+        let statuses = config.addresses.iter().map(|address| {
+            let found = known.iter().flatten().find(|status| status.vip == address.vip).cloned();
+            let mut status =
+                found.unwrap_or(Status { vip: address.vip.clone(), wanted: None, present: false, error: None });
+            status.error =
+                status.error.or_else(|| Capability::missing().first().copied().map(VipError::MissingCapability));
+            (address.role, status)
+        });
+        statuses.collect()
+    }
+
+    /// Whether this host has, and has announced, all of the primary's addresses. True if there are none.
+    pub fn has_primary_addresses(mut self) -> watch::Receiver<bool> {
+        let (sender, receiver) = watch::channel(self.has_all_of_primary());
+        tokio::spawn(async move {
+            loop {
+                let mut keeper = self.addresses.borrow().as_ref().map(|addresses| addresses.keeper().status());
+                // The list that is read below must not be older than the subscription.
+                keeper.iter_mut().for_each(watch::Receiver::mark_unchanged);
+                let has_all = self.has_all_of_primary();
+                sender.send_if_modified(|had_all| std::mem::replace(had_all, has_all) != has_all);
+                // The keeper is started together with a change of the configuration.
+                tokio::select! {
+                    changed = self.config.changed() => if changed.is_err() { return },
+                    Some(Ok(())) = OptionFuture::from(keeper.as_mut().map(watch::Receiver::changed)) => {}
+                }
+            }
+        });
+        receiver
+    }
+
+    fn has_all_of_primary(&self) -> bool {
+        self.list().iter().all(|(role, status)| *role != VipRole::Primary || status.present)
+    }
+
+    /// The field `vip` of `GET /patroni`. `None` if no address is configured.
+    pub fn document(&self) -> Option<Value> {
+        let entry = |(role, Status { vip, present, error, .. }): (VipRole, Status)| {
+            let mut entry =
+                json!({"address": vip.to_string(), "interface": vip.interface(), "role": role.text(), "up": present});
+            error.inspect(|error| entry["error"] = error.to_string().into());
+            entry
+        };
+        let entries: Vec<Value> = self.list().into_iter().map(entry).collect();
+        (!entries.is_empty()).then(|| entries.into())
+    }
+
+    pub fn problems(&self) -> ProblemSource {
+        let problem = |(_, Status { vip, error, .. }): (VipRole, Status)| {
+            Some(Problem {
+                code: "vip-failed".to_owned(),
+                message: format!("virtual IP {vip}: {}", error?),
+                hint: "remove the cause, or correct the vip section and reload; the agent keeps trying".to_owned(),
+            })
+        };
+        let status = self.clone();
+        Arc::new(move || std::future::ready(status.list().into_iter().filter_map(problem).collect()).boxed())
+    }
+
+    pub fn metrics(&self) -> Source {
+        let status = self.clone();
+        Arc::new(move |page| status.add_metrics(page))
+    }
+
+    fn add_metrics(&self, page: &mut Page) {
+        let list = self.list();
+        if list.is_empty() {
+            return;
+        }
+        let mut gauge = |name, help, value: fn(&Status) -> bool| {
+            let mut family = page.family(name, Kind::Gauge, help);
+            for (role, status) in &list {
+                let address = status.vip.to_string();
+                let labels = [("address", &*address), ("interface", status.vip.interface()), ("role", role.text())];
+                family.sample(&labels, u8::from(value(status)));
+            }
+        };
+        gauge("tamada_vip_up", "Value is 1 if this host has the virtual IP, 0 otherwise.", |status| status.present);
+        gauge(
+            "tamada_vip_error",
+            "Value is 1 if this host cannot add, remove or announce the virtual IP, 0 otherwise.",
+            |status| status.error.is_some(),
+        );
+    }
+}

@@ -1,0 +1,79 @@
+//! The keeper against the kernel, without an agent: announcements, repairs, and what it must leave alone.
+
+use std::io::ErrorKind;
+use std::net::{IpAddr, TcpStream};
+use std::time::Duration;
+
+use tamada_vip::{Desired, Keeper, Status, VipError, VirtualIp};
+
+use super::owners::ip_output;
+use crate::cluster::{LIMIT, wait};
+use crate::testbed::Testbed;
+use crate::testbed::machine::Machine;
+use crate::testbed::namespaces::with_machines;
+
+const OWN: Desired = Desired::Own { until: None };
+
+fn apply(machine: &Machine, keeper: &Keeper, address: &str, interface: &str, desired: Desired) -> Status {
+    keeper.set(vec![(VirtualIp::parse(address, interface).unwrap(), desired)]);
+    let keeper = keeper.clone();
+    machine.block_on(async move { keeper.settled(LIMIT).await }).unwrap().pop().unwrap()
+}
+
+#[test]
+fn a_neighbour_is_refused_by_the_former_owner_and_learns_the_new_one() {
+    with_machines(|| {
+        let testbed = Testbed::separate_machines(3);
+        let [old, new, client] = [0, 1, 2].map(|host| testbed.machine(host));
+        client.ip("address add fd00::3/64 dev net nodad");
+        let [old_keeper, new_keeper] = [old, new].map(|machine| machine.run(Keeper::start).unwrap());
+        for address in ["10.0.0.100/24", "fd00::100/64"] {
+            let ip: IpAddr = address.split_once('/').unwrap().0.parse().unwrap();
+            let connect = || client.run_blocking(move || TcpStream::connect_timeout(&(ip, 9).into(), LIMIT).map(drop));
+            let neighbour = || ip_output(client, &format!("neighbour show {ip}"));
+            assert_eq!(apply(old, &old_keeper, address, "net", OWN).error, None);
+            assert_eq!(connect().unwrap_err().kind(), ErrorKind::ConnectionRefused);
+            assert!(neighbour().contains("02:00:00:00:00:00"));
+
+            assert!(!apply(old, &old_keeper, address, "net", Desired::Release).present);
+            // Without the reset, this would end with "no route to host".
+            assert_eq!(connect().unwrap_err().kind(), ErrorKind::ConnectionRefused);
+
+            // An entry that is not in use changes only through an announcement.
+            client.ip(format!("neighbour replace {ip} lladdr 02:00:00:00:00:00 dev net nud stale"));
+            apply(new, &new_keeper, address, "net", OWN);
+            wait("the neighbour has the new MAC address", || neighbour().contains("02:00:00:00:00:01").then_some(()));
+        }
+    });
+}
+
+#[test]
+fn the_keeper_repairs_its_address_and_harms_no_other() {
+    with_machines(|| {
+        let host = Machine::isolated().unwrap();
+        let keeper = host.run(Keeper::start).unwrap();
+        let addresses = || ip_output(&host, "-oneline address show dev net");
+        let until_listed = |what: &str, listed| wait(what, || (addresses().contains(what) == listed).then_some(()));
+        let missing = apply(&host, &keeper, "10.0.0.100/24", "net", OWN).error;
+        assert_eq!(missing, Some(VipError::NoInterface("net".to_owned())));
+        host.ip("link add net type veth peer name peer\n link set net up\n link set peer up");
+        until_listed("10.0.0.100/24", true);
+        host.ip("link set peer down");
+        until_listed("10.0.0.100/24", false);
+        host.ip("link set peer up");
+        until_listed("10.0.0.100/24", true);
+        host.ip("address add 10.0.0.100/16 dev net");
+        until_listed("10.0.0.100/16", false);
+
+        // The host's own address comes second, and would be deleted with the first one of its subnet.
+        host.ip("address add 10.0.0.1/24 dev net\n address add fd00::1/64 dev net nodad");
+        for seconds in [600, 700] {
+            let until = Some(tamada_clock::mono() + Duration::from_secs(seconds));
+            apply(&host, &keeper, "fd00::100/64", "net", Desired::Own { until });
+        }
+        assert!(addresses().contains("10.0.0.1/24") && !addresses().contains("10.0.0.100"), "{}", addresses());
+        let routes = ip_output(&host, "-6 route show fd00::/64");
+        assert!(routes.contains("dev net") && !routes.contains("expires"), "{routes}");
+        assert!(ip_output(&host, "route get fd00::101").contains("src fd00::1 "));
+    });
+}
