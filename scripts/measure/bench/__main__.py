@@ -23,8 +23,8 @@ from .network import PATH
 from .results import Results
 from .runner import Runner
 
-# A proxy needs two descriptors for each connection, and at most this many for everything else.
-SPARE_DESCRIPTORS = 200
+# A proxy needs two descriptors for each connection. The router reserves almost this many for the agent and for pipes.
+SPARE_DESCRIPTORS = 1200
 
 
 def positive(text: str) -> int:
