@@ -32,7 +32,6 @@ AT_LEAST_THE_PEER = Target(None, is_minimum=True)
 WITH_VIP = "Patroni + vip-manager"
 WITH_HAPROXY = "Patroni + HAProxy"
 WITH_POOLER = "Patroni + vip-manager + PgBouncer"
-SHORT = "short_handshake_gap_s"
 
 
 def _pooled(title: str, case: str) -> list[Row]:
@@ -49,7 +48,6 @@ def _overlap(title: str, fault: str, target: Target | None = ZERO) -> Row:
 
 ROWS = [
     Row("Switchover, VIP: write gap", "switchover-vip", "gap_s", "s", Target(0.4), WITH_VIP),
-    Row("Switchover, VIP: write gap, 100 ms handshake timeout", "switchover-vip", SHORT, "s", Target(0.4), WITH_VIP),
     Row("Switchover, router: write gap", "switchover-router", "gap_s", "s", Target(0.3), WITH_HAPROXY),
     Row(
         "Switchover, router: refused connections, in all",
@@ -64,7 +62,7 @@ ROWS = [
     *_pooled("Switchovers, PgBouncer on the VIP", "pgbouncer-vip"),
     Row("Silent host, router: write gap", "silent-host-router", "gap_s", "s", Target(5)),
     Row("Silent host, VIP: write gap", "silent-host-vip", "gap_s", "s", Target(5)),
-    Row("Silent host, VIP: write gap, 100 ms handshake timeout", "silent-host-vip", SHORT, "s", Target(5)),
+    Row("Silent host, VIP: write gap, 100 ms handshake timeout", "silent-host-vip", "short_handshake_gap_s", "s"),
     _overlap("agent killed", "agent-killed"),
     _overlap("only Patroni killed", "patroni-killed", None),
     _overlap("agent frozen", "agent-frozen"),

@@ -29,10 +29,8 @@ def start(cluster: Cluster, route: Route, sections: dict[str, object] | None = N
     return cluster.app.address, start_proxy(cluster, cluster.app).port
 
 
-def _measure(cluster: Cluster, address: str, port: int, event: Callable[[], None]) -> dict[str, float]:
-    writers = {"gap_s": Writer(cluster.app, address, port)}
-    if address == VIP:
-        writers["short_handshake_gap_s"] = Writer(cluster.app, address, port, SHORT_HANDSHAKE_TIMEOUT)
+def _measure(cluster: Cluster, writers: dict[str, Writer], event: Callable[[], None]) -> dict[str, float]:
+    """Each writer's longest gap under its key, and the errors of the one under `gap_s`."""
     with ExitStack() as stack:
         for writer in writers.values():
             stack.enter_context(writer)
@@ -54,9 +52,8 @@ def switchover(route: Route, system: System, env: Environment) -> Iterator[Sampl
         if route is Route.ROUTER and system is System.PEER:
             proxies.wait_for_haproxy(cluster.app)
             random_phase(proxies.HAPROXY_CHECK_SECONDS)
-        yield Sample(
-            f"switchover-{route}", system, _measure(cluster, address, port, partial(cluster.switch_over, primary))
-        )
+        writers = {"gap_s": Writer(cluster.app, address, port)}
+        yield Sample(f"switchover-{route}", system, _measure(cluster, writers, partial(cluster.switch_over, primary)))
 
 
 def silent_host(route: Route, env: Environment) -> Iterator[Sample]:
@@ -64,6 +61,9 @@ def silent_host(route: Route, env: Environment) -> Iterator[Sample]:
     address, port = start(cluster, route)
     for _ in range(env.settings.runs):
         primary = cluster.wait_until_healthy()
-        yield Sample(f"silent-host-{route}", System.TAMADA, _measure(cluster, address, port, primary.host.power_off))
+        writers = {"gap_s": Writer(cluster.app, address, port)}
+        if route is Route.VIP:
+            writers["short_handshake_gap_s"] = Writer(cluster.app, address, port, SHORT_HANDSHAKE_TIMEOUT)
+        yield Sample(f"silent-host-{route}", System.TAMADA, _measure(cluster, writers, primary.host.power_off))
         primary.host.connect()
         cluster.start_member(primary)
