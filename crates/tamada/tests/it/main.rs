@@ -21,6 +21,7 @@ macro_rules! over_each_store {
 
 mod backups;
 mod chaos;
+mod client_routing;
 mod cluster;
 mod command_line;
 mod configuration;

@@ -16,9 +16,13 @@ const README: &str = include_str!("../../../../README.md");
 const CONFIG_FILE: &str = "/etc/tamada.yml";
 const MACHINES: usize = 3;
 
-/// The section's fenced code blocks in this language.
 fn code_blocks(language: &str) -> Vec<&'static str> {
-    let section = README.split("\n## ").find(|section| section.starts_with("Three machines")).unwrap();
+    code_blocks_of(README, "Three machines", language)
+}
+
+/// The fenced code blocks in this language of a page's section.
+pub fn code_blocks_of(page: &'static str, heading: &str, language: &str) -> Vec<&'static str> {
+    let section = page.split("\n## ").find(|section| section.starts_with(heading)).unwrap();
     let blocks = section.split("```").skip(1).step_by(2);
     blocks.filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n')).collect()
 }
