@@ -75,8 +75,8 @@ ROWS = [
     Row("`COPY`: proxy's CPU time per GiB", "throughput", "copy_cpu_s_per_gib", "s", None, "HAProxy"),
     Row("Idle connections: number held", "idle", "connections", "", None, "HAProxy", min),
     Row("Idle connections: PSS, scaled to 10,000", "idle", "pss_mib_per_10000", "MiB", Target(100), "HAProxy"),
-    Row("Idle connections: `/primary` p99 without them", "idle", "check_p99_before_ms", "ms"),
-    Row("Idle connections: `/primary` p99 with them", "idle", "check_p99_ms", "ms", Target(5)),
+    Row("Idle connections: `/primary` p99", "idle", "check_p99_ms", "ms"),
+    Row("Idle connections: what they add to that", "idle", "check_p99_added_ms", "ms", Target(2)),
     Row("Idle connections: failed checks, in all", "idle", "failed_checks", "", ZERO, summarize=sum),
     # The lease lasts 4 s and is renewed after a third at the latest, so etcd reports at least 2 whole seconds.
     Row(

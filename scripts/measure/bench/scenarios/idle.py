@@ -78,7 +78,7 @@ def _open(cluster: Cluster, proxy: proxies.Proxy, stack: ExitStack) -> list[sock
     return connections
 
 
-def _measure(cluster: Cluster, proxy: proxies.Proxy) -> dict[str, float]:
+def _measure(cluster: Cluster, proxy: proxies.Proxy, p99_before_ms: float) -> dict[str, float]:
     seconds, opened = cluster.env.settings.seconds, Event()
     with ExitStack() as stack, ThreadPoolExecutor() as pool:
         polling = pool.submit(_poll_health, cluster, opened, 300)
@@ -96,6 +96,7 @@ def _measure(cluster: Cluster, proxy: proxies.Proxy) -> dict[str, float]:
         "pss_mib": memory,
         "pss_mib_per_10000": memory * 10_000 / len(connections),
         "check_p99_ms": holding.p99_ms(),
+        "check_p99_added_ms": holding.p99_ms() - p99_before_ms,
         "check_max_while_opening_ms": max(opening.latencies_ms),
         "failed_checks": opening.failures + holding.failures,
         "lease_left_s": min(opening.lease_left_s + holding.lease_left_s),
@@ -119,8 +120,8 @@ def idle_connections(env: Environment) -> Iterator[Sample]:
         turns[System.TAMADA] = proxies.Proxy(member.host, proxies.ROUTER_PORT, member.agent)
     if System.PEER in settings.systems:
         turns[System.PEER] = proxies.start_haproxy(cluster, member.host, settings.connections, STAND_IN_PORT)
-    baseline = {"check_p99_before_ms": _poll_health(cluster, Event(), settings.seconds).p99_ms()}
+    p99_before_ms = _poll_health(cluster, Event(), settings.seconds).p99_ms()
     for _ in range(settings.runs):
         for system, proxy in turns.items():
-            yield Sample("idle", system, _measure(cluster, proxy) | baseline)
+            yield Sample("idle", system, _measure(cluster, proxy, p99_before_ms))
             time.sleep(1)
