@@ -111,7 +111,8 @@ fn scenario_36_clients_of_pgbouncer_get_no_error_from_twenty_switchovers() {
 fn switch_under_load(switchovers: usize) {
     let mut cluster = TestCluster::new(DcsKind::Embedded { witnesses: 1 }, 2);
     let router = free_port();
-    let pgbouncer = PgBouncer::start(&cluster, router, "default_pool_size = 16");
+    // After one failed connection to a server, PgBouncer makes its clients wait for longer than the test does.
+    let pgbouncer = PgBouncer::start(&cluster, router, "default_pool_size = 16\nserver_login_retry = 600");
     let section = section(&pgbouncer.console(), NO_LIMITS);
     (0..2).for_each(|index| cluster.write_configuration(index, &section));
     cluster.start_all();
