@@ -69,7 +69,9 @@ pub(super) async fn read_packet(client: &mut (impl AsyncRead + Unpin)) -> io::Re
 
 /// Reads the start of a server's answer: at least one byte, and all of an `ErrorResponse`.
 pub(super) async fn read_answer(server: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
-    let mut answer = Vec::with_capacity(256);
+    // The answer to a login without a password has hundreds of bytes. If it arrives in two pieces, PgBouncer 1.18 drops
+    // the connection, and opens no other for `server_login_retry`.
+    let mut answer = Vec::with_capacity(MAX_ERROR);
     loop {
         if server.read_buf(&mut answer).await? == 0 {
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the server closed the connection"));
@@ -139,6 +141,12 @@ mod tests {
             let answer = read_answer(&mut error[..split].chain(&error[split..])).await.unwrap();
             assert_eq!(unavailable(&answer).as_deref(), Some("not now"), "split at {split}");
         }
+    }
+
+    #[tokio::test]
+    async fn the_answer_to_a_trusted_login_is_not_split() {
+        let sent = [&b"R\0\0\0\x08\0\0\0\0"[..], &[b'S'; 1000]].concat();
+        assert_eq!(read_answer(&mut &sent[..]).await.unwrap(), sent);
     }
 
     #[tokio::test]
