@@ -9,6 +9,7 @@ import os
 import pwd
 import resource
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -99,6 +100,7 @@ def possible_connections(wanted: int) -> int:
 def main() -> int:
     options = parser().parse_args()
     check_machine(options)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     scenarios = options.scenario or list(plan.SCENARIOS)
     settings = Settings(
         tamada=options.tamada,
