@@ -327,8 +327,10 @@ mod tests {
             assert_eq!(alloc_counter::allocations(), before, "a guard allocates nothing");
             next
         }
+    }
 
-        fn end(mut self) {
+    impl Drop for Fixture {
+        fn drop(&mut self) {
             for child in [&mut self.server, &mut self.agent] {
                 let _ = child.kill();
                 child.wait().unwrap();
@@ -354,7 +356,6 @@ mod tests {
         assert_eq!(fixture.apply(3, from_now(0)), Next::Wait);
         assert_eq!(fixture.server.wait().unwrap().signal(), Some(libc::SIGQUIT));
         assert_eq!(fixture.fencer.shm.ack(), Ack { received: 3, fenced: 3 });
-        fixture.end();
     }
 
     #[test]
@@ -363,7 +364,6 @@ mod tests {
         let past = Mono::new(Duration::from_millis(1));
         assert_eq!(fixture.apply(1, Action::Fence { at: past, ends_at: past }), Next::Wait);
         assert_eq!(fixture.server.wait().unwrap().signal(), Some(libc::SIGKILL));
-        fixture.end();
     }
 
     #[test]
@@ -380,7 +380,6 @@ mod tests {
         assert_eq!(fixture.fencer.apply(&command), Next::Wait, "though the agent is gone");
         assert!(fixture.fencer.agent.gone);
         assert_eq!(fixture.fencer.shm.ack(), Ack { received: 1, fenced: 0 });
-        fixture.end();
     }
 
     #[test]
@@ -399,7 +398,6 @@ mod tests {
         assert_eq!(fixture.fencer.shm.addresses().count(), 1, "nothing may block before the fencing");
         assert_eq!(fixture.apply(3, Action::Disarm), Next::Exit);
         assert!(fixture.server.try_wait().unwrap().is_none());
-        fixture.end();
     }
 
     #[test]
@@ -414,6 +412,5 @@ mod tests {
         assert_eq!(fixture.apply(4, from_now(600)), Next::Wait);
         assert_eq!(fixture.apply(5, Action::Disarm), Next::Exit);
         assert!(fixture.server.try_wait().unwrap().is_none());
-        fixture.end();
     }
 }
