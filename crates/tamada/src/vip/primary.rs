@@ -33,10 +33,13 @@ pub struct Facts {
 
 impl Facts {
     pub fn of(report: &Report, lease: Option<HeldLease>) -> Self {
+        // As for `GET /standby-leader`, the lock counts even while the member cannot follow the source yet.
+        let is_standby_leader = report.role == Role::StandbyLeader
+            || (report.role == Role::Replica && report.is_standby_cluster && lease.is_some());
         let server = match report.postgres.as_ref().map(|facts| &facts.probe) {
             None => Server::Unknown,
             Some(Probe::Live(live)) if live.is_primary() => Server::Leading,
-            Some(Probe::Live(_) | Probe::Failed { .. }) if report.role == Role::StandbyLeader => Server::Leading,
+            Some(Probe::Live(_) | Probe::Failed { .. }) if is_standby_leader => Server::Leading,
             Some(Probe::Live(_)) => Server::Standby,
             // A primary that is too busy to answer the agent still serves its clients.
             Some(Probe::Failed { .. }) if report.role.is_primary() => Server::Leading,
