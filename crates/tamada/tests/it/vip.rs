@@ -64,6 +64,7 @@ fn wait_until_served(cluster: &TestCluster, ip: &'static str, member: usize) {
     let data_dir = cluster.data_dir(member).display().to_string();
     wait(&format!("{ip} leads to member {member}"), || {
         let mut psql = Command::new(pg_bin().join("psql"));
+        psql.env("PGPORT", cluster.members[member].postgres.to_string());
         psql.args(["-h", ip, "-U", "postgres", "-AtXc", "show data_directory"]).env("PGCONNECT_TIMEOUT", "2");
         let out = cluster.client_machine().run_blocking(move || psql.output()).unwrap();
         (String::from_utf8_lossy(&out.stdout).trim() == data_dir).then_some(())
