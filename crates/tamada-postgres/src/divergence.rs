@@ -61,8 +61,7 @@ impl Postgres {
         let end = if local.in_recovery || local.timeline >= leader.timeline {
             None
         } else {
-            let (tools, data_dir) = (self.tools(), self.data_dir());
-            let end = waldump::checkpoint_end(tools, &data_dir, local.timeline, local.lsn);
+            let end = waldump::checkpoint_end(self, local.timeline, local.lsn);
             read_local(deadline, async { Ok(end.await) }).await?
         };
         let last_wal = match &local_history {
@@ -310,7 +309,7 @@ impl Postgres {
         if !self.files_quick(is_here).await? {
             return Ok(None);
         }
-        let first = waldump::first_record(self.tools(), &self.data_dir(), common.timeline, common.start).await;
+        let first = waldump::first_record(self, common.timeline, common.start).await;
         Ok(first.map(|record| record.end(page)))
     }
 

@@ -55,7 +55,7 @@ impl Postgres {
     /// Whether no timeline has a record after `end`.
     async fn is_end_of_wal(&self, end: Lsn) -> Result<bool, PgError> {
         for (timeline, until) in self.files_from(end).await? {
-            if waldump::has_record_in(self.tools(), &self.data_dir(), timeline, end..until).await? {
+            if waldump::has_record_in(self, timeline, end..until).await? {
                 return Ok(false);
             }
         }
@@ -79,12 +79,12 @@ impl Postgres {
     /// Whether the local files hold a complete record of that timeline from this position on.
     pub(crate) async fn has_wal_from(&self, timeline: Timeline, from: Lsn) -> Result<bool, PgError> {
         match self.files_from(from).await?.get(&timeline) {
-            Some(until) => waldump::has_record_in(self.tools(), &self.data_dir(), timeline, from..*until).await,
+            Some(until) => waldump::has_record_in(self, timeline, from..*until).await,
             None => Ok(false),
         }
     }
 
-    async fn files_from(&self, from: Lsn) -> Result<BTreeMap<Timeline, Lsn>, PgError> {
+    pub(super) async fn files_from(&self, from: Lsn) -> Result<BTreeMap<Timeline, Lsn>, PgError> {
         let segment_size = self.shared().control.as_ref().and_then(control::segment_size);
         let place = segment_size.and_then(|size| SegmentPosition::at(from, size));
         let place = place.ok_or_else(|| {

@@ -1,16 +1,15 @@
 //! Reads WAL records with pg_waldump.
 
 use std::ops::Range;
-use std::path::Path;
 use std::time::Duration;
 
 use tamada_model::{Control, ControlState, Lsn, ShutdownPosition, Timeline, WalBytes};
 
-use tokio::process::Command;
-
-use crate::PgError;
+use super::control;
+use super::wal_sample::SegmentPosition;
 use crate::process::child::{self, Output};
-use crate::tools::{Tool, Tools};
+use crate::tools::Tool;
+use crate::{PgError, Postgres};
 
 /// pg_waldump reads one or two records. If it takes longer, the disk hangs.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -39,28 +38,28 @@ impl Record {
 
 /// The shutdown checkpoint, and the last position to publish: the segment switch just before it if there is one,
 /// otherwise the checkpoint itself. `None` unless pg_control says "shut down".
-pub(crate) async fn shutdown_position(tools: &Tools, data_dir: &Path, control: &Control) -> Option<ShutdownPosition> {
+pub(crate) async fn shutdown_position(postgres: &Postgres, control: &Control) -> Option<ShutdownPosition> {
     let timeline = control.checkpoint_timeline.filter(|_| control.state == ControlState::ShutDown)?;
     let checkpoint = control.checkpoint;
-    let before = preceding_segment_switch(tools, data_dir, timeline, checkpoint).await;
+    let before = preceding_segment_switch(postgres, timeline, checkpoint).await;
     Some(ShutdownPosition { timeline, checkpoint, publish: before.unwrap_or(checkpoint) })
 }
 
 /// With archiving PostgreSQL switches to a new segment just before the shutdown checkpoint.
-async fn preceding_segment_switch(tools: &Tools, data_dir: &Path, timeline: Timeline, checkpoint: Lsn) -> Option<Lsn> {
-    let record = record(tools, data_dir, timeline, checkpoint).await?;
+async fn preceding_segment_switch(postgres: &Postgres, timeline: Timeline, checkpoint: Lsn) -> Option<Lsn> {
+    let record = record(postgres, timeline, checkpoint).await?;
     let description = record.description.to_lowercase();
     if record.manager != "XLOG" || !description.starts_with("checkpoint") || !description.ends_with("shutdown") {
         return None;
     }
-    let previous = self::record(tools, data_dir, timeline, record.previous?).await?;
+    let previous = self::record(postgres, timeline, record.previous?).await?;
     let is_switch = previous.description == "SWITCH" || previous.description == "xlog switch";
     is_switch.then_some(previous.lsn)
 }
 
 /// The first record of a timeline that starts at `start`, if the local WAL has all of it.
-pub(crate) async fn first_record(tools: &Tools, data_dir: &Path, timeline: Timeline, start: Lsn) -> Option<Record> {
-    let output = dump(tools, data_dir, timeline, start, 1).await.ok()?;
+pub(crate) async fn first_record(postgres: &Postgres, timeline: Timeline, start: Lsn) -> Option<Record> {
+    let output = dump(postgres, timeline, start, 1).await.ok()?;
     // At a page boundary the record follows the page header.
     let nearby = start.bytes()..=start.bytes() + SEGMENT_HEADER;
     output.stdout.lines().find_map(parse).filter(|record| nearby.contains(&record.lsn.bytes()))
@@ -68,27 +67,21 @@ pub(crate) async fn first_record(tools: &Tools, data_dir: &Path, timeline: Timel
 
 /// Whether a complete record exists at the start of `files`. pg_waldump stops at a gap. It is given the end of the
 /// files, or it would wait five seconds for the rest of a partly received record.
-pub(crate) async fn has_record_in(
-    tools: &Tools,
-    data_dir: &Path,
-    timeline: Timeline,
-    files: Range<Lsn>,
-) -> Result<bool, PgError> {
-    let mut command = waldump_command(tools, data_dir, timeline, files.start);
-    command.args(["-e", &files.end.to_string(), "-n", "1"]);
-    Ok(child::output(command, TIMEOUT).await?.stdout.lines().any(|line| parse(line).is_some()))
+pub(crate) async fn has_record_in(postgres: &Postgres, timeline: Timeline, files: Range<Lsn>) -> Result<bool, PgError> {
+    let output = run(postgres, timeline, files.start, &["-e", &files.end.to_string(), "-n", "1"]).await?;
+    Ok(output.stdout.lines().any(|line| parse(line).is_some()))
 }
 
 /// The record that begins exactly at `lsn`.
-async fn record(tools: &Tools, data_dir: &Path, timeline: Timeline, lsn: Lsn) -> Option<Record> {
-    let output = dump(tools, data_dir, timeline, lsn, 1).await.ok()?;
+async fn record(postgres: &Postgres, timeline: Timeline, lsn: Lsn) -> Option<Record> {
+    let output = dump(postgres, timeline, lsn, 1).await.ok()?;
     output.stdout.lines().next().and_then(parse).filter(|record| record.lsn == lsn)
 }
 
 /// The end of the shutdown checkpoint record, which is where a successor's timeline may have forked. pg_waldump names
 /// that position in its error about the next record.
-pub(crate) async fn checkpoint_end(tools: &Tools, data_dir: &Path, timeline: Timeline, lsn: Lsn) -> Option<Lsn> {
-    let output = dump(tools, data_dir, timeline, lsn, 2).await.ok()?;
+pub(crate) async fn checkpoint_end(postgres: &Postgres, timeline: Timeline, lsn: Lsn) -> Option<Lsn> {
+    let output = dump(postgres, timeline, lsn, 2).await.ok()?;
     let records: Vec<Record> = output.stdout.lines().filter_map(parse).collect();
     let end = match records.as_slice() {
         [only] if only.lsn == lsn => end_in(&output.stderr, lsn),
@@ -112,11 +105,9 @@ fn end_in(stderr: &str, lsn: Lsn) -> Option<Lsn> {
 
 /// The number of transactions committed between `from` and the end of the local WAL; `None` if it cannot be read in
 /// time.
-pub(crate) async fn commits(tools: &Tools, data_dir: &Path, timeline: Timeline, from: Lsn) -> Option<u64> {
-    let mut command = waldump_command(tools, data_dir, timeline, from);
-    command.arg("--stats=record");
+pub(crate) async fn commits(postgres: &Postgres, timeline: Timeline, from: Lsn) -> Option<u64> {
     // pg_waldump always fails at the end of the WAL, so its exit code is ignored.
-    let output = child::output(command, TIMEOUT).await.ok()?;
+    let output = run(postgres, timeline, from, &["--stats=record"]).await.ok()?;
     commits_in(&output.stdout)
 }
 
@@ -131,17 +122,26 @@ fn commits_in(stats: &str) -> Option<u64> {
     Some(stats.lines().filter_map(counted).sum())
 }
 
-async fn dump(tools: &Tools, data_dir: &Path, timeline: Timeline, lsn: Lsn, count: u8) -> Result<Output, PgError> {
-    let mut command = waldump_command(tools, data_dir, timeline, lsn);
-    command.args(["-n", &count.to_string()]);
+async fn dump(postgres: &Postgres, timeline: Timeline, lsn: Lsn, count: u8) -> Result<Output, PgError> {
+    run(postgres, timeline, lsn, &["-n", &count.to_string()]).await
+}
+
+async fn run(postgres: &Postgres, timeline: Timeline, from: Lsn, options: &[&str]) -> Result<Output, PgError> {
+    let (mut command, data_dir) = (child::command(&postgres.tools().path(Tool::PgWaldump)), postgres.data_dir());
+    command.env("PGDATA", &data_dir).arg("-p").arg(data_dir.join("pg_wal"));
+    command.args(["-t", &timeline.to_string(), "-s", &from.to_string()]).args(options);
+    command.args(first_and_last_segment(postgres, timeline, from).await.into_iter().flatten());
     child::output(command, TIMEOUT).await
 }
 
-fn waldump_command(tools: &Tools, data_dir: &Path, timeline: Timeline, from: Lsn) -> Command {
-    let mut command = child::command(&tools.path(Tool::PgWaldump));
-    command.env("PGDATA", data_dir).arg("-p").arg(data_dir.join("pg_wal"));
-    command.args(["-t", &timeline.to_string(), "-s", &from.to_string()]);
-    command
+/// The unbroken run of files that starts at `from`.
+///
+/// Unless it is given a file, pg_waldump reads the segment size from whichever segment the directory lists first. It
+/// fails if that one is preallocated and still all zeros, and a cleanly stopped primary would then count as diverged.
+async fn first_and_last_segment(postgres: &Postgres, timeline: Timeline, from: Lsn) -> Option<[String; 2]> {
+    let size = postgres.shared().control.as_ref().and_then(control::segment_size)?;
+    let end = *postgres.files_from(from).await.ok()?.get(&timeline)?;
+    Some([SegmentPosition::at(from, size)?, SegmentPosition::before(end, size)?].map(|place| place.file_name(timeline)))
 }
 
 /// `rmgr: XLOG  len (rec/tot): 114/ 114, tx: 0, lsn: 0/03000060, prev 0/03000028, desc: CHECKPOINT_SHUTDOWN redo …`

@@ -24,7 +24,7 @@ impl Postgres {
         if to <= from {
             return None;
         }
-        let transactions = waldump::commits(self.tools(), &self.data_dir(), timeline, from).await;
+        let transactions = waldump::commits(self, timeline, from).await;
         Some(Discarded { timeline, from, to, transactions })
     }
 

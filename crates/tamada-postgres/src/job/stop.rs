@@ -223,7 +223,7 @@ impl Postgres {
     async fn shutdown_position(&self) -> Option<ShutdownPosition> {
         self.refresh_control(Deadline::after(READ_TIMEOUT)).await;
         let control = self.shared().control.clone()?;
-        waldump::shutdown_position(self.tools(), &self.data_dir(), &control).await
+        waldump::shutdown_position(self, &control).await
     }
 
     /// Kills the postmaster and its descendants. It is suspended first, so that it cannot fork meanwhile.

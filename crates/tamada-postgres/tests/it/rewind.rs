@@ -78,12 +78,32 @@ async fn reinitialize_reports_discarded_wal() {
     assert_eq!((lost.timeline, lost.transactions), (Timeline::FIRST, Some(1)), "{lost}");
 }
 
+/// Adds segments of zeros, as PostgreSQL preallocates them, until the directory lists one before any other segment.
+fn list_a_zeroed_segment_first(node: &Node) {
+    let wal = node.config.data_dir.join("pg_wal");
+    let names = || std::fs::read_dir(&wal).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    let written: Vec<String> = names().filter(|name| name.len() == 24).collect();
+    let is_first = |number: u32| {
+        let name = format!("00000001{number:08X}00000000");
+        std::fs::File::create(wal.join(&name)).unwrap().set_len(16 << 20).unwrap();
+        // Some file systems list the oldest entry first.
+        for name in &written {
+            std::fs::rename(wal.join(name), wal.join("moved")).unwrap();
+            std::fs::rename(wal.join("moved"), wal.join(name)).unwrap();
+        }
+        names().find(|name| name.len() == 24).is_some_and(|first| !written.contains(&first))
+    };
+    // Number 0 comes first on a file system that sorts by name.
+    assert!((0..5000).any(is_first), "no segment of zeros is listed first");
+}
+
 #[tokio::test]
 async fn cleanly_stopped_primary_has_not_diverged() {
     let a = Node::primary("a").await;
     let b = Node::standby_of(&a, "b").await;
     let JobEnd::Stopped(Some(position)) = a.run(Job::Stop(fast_stop())).await else { panic!() };
     assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    list_a_zeroed_segment_first(&a);
     let comparison = compared(&a, &b).await;
     let switchpoint = comparison.leader_history.as_ref().unwrap()[0].1;
     assert_eq!(comparison.local_lsn, position.checkpoint);
