@@ -39,7 +39,7 @@ pub async fn run(mut pause: Pause, postgres: &Postgres, mut job: Job, handle: Jo
         () = postgres.prepare_stop(timeout, pause.drain()) => {}
         () = handle.cancel.cancelled() => {}
     }
-    let end = postgres.run(job, handle).await;
+    let end = postgres.run(job, handle.after_checkpoint()).await;
     drop(pause);
     end
 }

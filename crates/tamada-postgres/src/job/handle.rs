@@ -21,11 +21,18 @@ pub enum JobProgress {
 pub struct JobHandle {
     pub progress: watch::Sender<JobProgress>,
     pub cancel: CancelToken,
+    pub(crate) has_checkpointed: bool,
 }
 
 impl JobHandle {
     pub fn new(state: State) -> Self {
-        Self { progress: watch::Sender::new(JobProgress::Working(state)), cancel: CancelToken::default() }
+        let progress = watch::Sender::new(JobProgress::Working(state));
+        Self { progress, cancel: CancelToken::default(), has_checkpointed: false }
+    }
+
+    /// For a restart that follows [`crate::Postgres::prepare_stop`], and so needs no checkpoint of its own.
+    pub fn after_checkpoint(self) -> Self {
+        Self { has_checkpointed: true, ..self }
     }
 
     pub(crate) fn report(&self, progress: JobProgress) {

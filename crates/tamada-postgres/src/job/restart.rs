@@ -20,6 +20,14 @@ impl Postgres {
             callback: Some(Callback::OnRestart),
             state: State::Starting,
         };
+        // The server still serves its clients during this checkpoint, but not during the shutdown's.
+        if self.state() == State::Running && !handle.has_checkpointed {
+            self.enter_state(State::Restarting, handle);
+            tokio::select! {
+                () = self.prepare_stop(None, std::future::ready(())) => {}
+                () = handle.cancel.cancelled() => {}
+            }
+        }
         self.stop_and_start(start, handle).await.map(Into::into)
     }
 
@@ -37,7 +45,7 @@ impl Postgres {
         self.enter_state(State::Restarting, handle);
         let stop = Stop {
             mode: StopMode::Fast,
-            checkpoint: CheckpointFirst::Yes,
+            checkpoint: CheckpointFirst::No,
             timeout: None,
             report_shutdown: false,
             purpose: "restart".to_owned(),

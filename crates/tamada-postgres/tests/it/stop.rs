@@ -147,3 +147,18 @@ async fn a_restart_does_not_wait_for_the_archive() {
     assert!(!node.log().contains("automatic recovery"), "the shutdown checkpoint was written: {}", node.log());
     assert_eq!(node.sql("SELECT count(*) FROM t").await.as_deref(), Some("0"));
 }
+
+#[tokio::test]
+async fn a_restart_runs_a_checkpoint_first_unless_its_caller_has() {
+    let node = Node::primary_with("a", |config, _| {
+        config.parameters.insert("log_statement".into(), "all".into());
+    })
+    .await;
+    let checkpoints = || node.log().matches("statement: CHECKPOINT").count();
+    let (restart, before) = (Job::Restart { timeout: None }, checkpoints());
+    assert_eq!(node.run(restart.clone()).await, JobEnd::Done);
+    assert_eq!(checkpoints(), before + 1, "{}", node.log());
+    let handle = JobHandle::new(State::Restarting).after_checkpoint();
+    assert_eq!(node.postgres.run(restart, handle).await, JobEnd::Done);
+    assert_eq!(checkpoints(), before + 1);
+}
