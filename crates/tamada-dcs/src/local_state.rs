@@ -8,6 +8,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tamada_model::{DcsScope, KeyVersion, MemberName};
 use tamada_wire::keys::{Entry, FAILSAFE, STATUS, member_key, status_json};
+use tracing::{debug, error};
 
 use crate::Renewal;
 
@@ -63,6 +64,8 @@ pub struct LocalState {
     /// Whether this member held the lock at the last reply. The leader is not notified of changes to `/status`, and
     /// does not warn when its lock is under an earlier lease.
     leading: AtomicBool,
+    /// Whether this client has ever written a member key. The client of a virtual IP's lock never does.
+    is_member: AtomicBool,
     last_written: Mutex<LastWritten>,
 }
 
@@ -112,6 +115,7 @@ impl LocalState {
             keys: Keys::new(&scope.base),
             me: scope.name,
             leading: AtomicBool::new(false),
+            is_member: AtomicBool::new(false),
             last_written: Mutex::default(),
         }
     }
@@ -151,7 +155,20 @@ impl LocalState {
 
     /// `None` makes the next touch write the key again.
     pub fn set_published(&self, member: Option<Published>) {
+        self.is_member.fetch_or(member.is_some(), Ordering::Relaxed);
         self.last_written().member = member;
+    }
+
+    /// A lease without keys is not renewed, so its expiry is no error.
+    pub fn log_expired_lease(&self, message: &str) {
+        match self.lease_has_keys() {
+            true => error!("{message}"),
+            false => debug!("a lease without keys has expired; requesting a new one"),
+        }
+    }
+
+    fn lease_has_keys(&self) -> bool {
+        self.is_leading() || self.is_member.load(Ordering::Relaxed)
     }
 
     /// The parts of the renewal that differ from what was last written.
@@ -199,6 +216,22 @@ impl LocalState {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_lease_has_keys_while_the_lock_is_held_and_once_a_member_key_was_written() {
+        let (keys, me) = (Keys::new("/service/main"), MemberName::new("a"));
+        let local =
+            LocalState { keys, me, leading: false.into(), is_member: false.into(), last_written: Mutex::default() };
+        local.set_leading(true);
+        assert!(local.lease_has_keys());
+        local.set_leading(false);
+        local.set_published(None);
+        assert!(!local.lease_has_keys());
+        local.set_published(Some(Published { lease: 1, value: String::new(), version: KeyVersion::new("1") }));
+        // A read has shown that the key expired with its lease.
+        local.forget_overwritten(&[]);
+        assert!(local.lease_has_keys());
+    }
 
     #[test]
     fn the_key_range_excludes_clusters_with_longer_names() {

@@ -15,7 +15,7 @@ use tamada_model::Mono;
 use tamada_net::clock::{Deadline, mono};
 use tamada_raft::{LeaseId, Op, OpReply, Refusal, Txn, TxnReply};
 use tamada_wire::keys::LEADER;
-use tracing::{debug, error};
+use tracing::debug;
 
 use super::backend::Embedded;
 use super::ops::{has_value, is_under, move_under, txn};
@@ -167,7 +167,8 @@ impl Embedded {
             Err(RequestError::Refused(Refusal::LeaseNotFound, _)) => self.lease.lost(lease),
             other => return other.map(|response| (lease, response)),
         }
-        error!("this member's lease in the embedded store has expired; retrying with a new lease");
+        self.local
+            .log_expired_lease("this member's lease in the embedded store has expired; retrying with a new lease");
         let lease = self.ensure_lease(deadline).await.map_err(as_not_sent)?;
         let response = self.submit_under(lease, &request, deadline).await?;
         Ok((lease, response))

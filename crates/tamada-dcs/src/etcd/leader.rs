@@ -168,7 +168,7 @@ impl Etcd {
         pending: &mut PendingWrites,
         deadline: Deadline,
     ) -> Result<(LeaseId, Result<LockState, RequestError>), RequestError> {
-        let kept = self.lease.ensure(&self.client, KeptAlive::Now, deadline);
+        let kept = self.lease.ensure(&self.client, &self.local, KeptAlive::Now, deadline);
         let Some(known) = self.lease.known(&self.client) else {
             let lease = kept.await?;
             return Ok((lease, self.confirm(lease, pending, deadline).await));
@@ -256,7 +256,7 @@ impl Etcd {
         deadline: Deadline,
     ) -> WriteResult {
         let (WriteResult::Done(_), true) = (&result, self.client.seen().raft_term != term) else { return result };
-        match self.lease.ensure(&self.client, KeptAlive::Now, deadline).await {
+        match self.lease.ensure(&self.client, &self.local, KeptAlive::Now, deadline).await {
             Ok(same) if same == lease => result,
             Ok(_) => WriteResult::Indeterminate("the lease expired during a change of etcd's raft leader".to_owned()),
             Err(error) => WriteResult::Indeterminate(error.into_error().to_string()),

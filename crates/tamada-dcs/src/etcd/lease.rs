@@ -11,10 +11,14 @@ use std::time::Duration;
 use tamada_etcd_proto::{LeaseGrantRequest, LeaseKeepAliveRequest};
 use tamada_model::Mono;
 use tamada_net::clock::{Deadline, mono};
-use tracing::{debug, error};
+use tracing::debug;
 
 use super::classify_error::is_lease_lost;
 use super::client::{Client, RequestError, locked};
+use crate::local_state::LocalState;
+
+/// Patroni's line.
+pub const EXPIRED: &str = "Our lease disappeared from Etcd. Will try to get a new one and retry attempt";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LeaseId(pub i64);
@@ -48,16 +52,18 @@ impl Lease {
     pub async fn ensure(
         &self,
         client: &Client,
+        local: &LocalState,
         kept_alive: KeptAlive,
         deadline: Deadline,
     ) -> Result<LeaseId, RequestError> {
         let seconds = whole_seconds(client.times().lock_ttl);
         let enough = confirmed_since(kept_alive);
         loop {
-            if let Some(held) = self.held(seconds)
-                && (held.confirmed >= enough || self.keep_alive(client, held, deadline).await?)
-            {
-                return Ok(held.id);
+            if let Some(held) = self.held(seconds) {
+                if held.confirmed >= enough || self.keep_alive(client, held, deadline).await? {
+                    return Ok(held.id);
+                }
+                local.log_expired_lease(EXPIRED);
             }
             self.grant(client, seconds, deadline).await?;
         }
@@ -93,7 +99,6 @@ impl Lease {
         if alive {
             self.confirmed(held.id, sent_at);
         } else {
-            error!("Our lease disappeared from Etcd. Will try to get a new one and retry attempt");
             self.lost(held.id);
         }
         Ok(alive)

@@ -11,7 +11,7 @@ use tracing::error;
 use super::backend::Etcd;
 use super::classify_error::{describe, is_lease_lost};
 use super::client::{RequestError, Response, locked};
-use super::lease::{KeptAlive, LeaseId};
+use super::lease::{EXPIRED, KeptAlive, LeaseId};
 use super::ops::{LastOp, delete, get, has_value, is_absent, is_at, last_op, put, range, revision, to_version, txn};
 use crate::kv::KeyOps;
 use crate::local_state::{NAMESPACE_SEARCH_LIMIT, Published};
@@ -52,7 +52,7 @@ impl KeyOps for Etcd {
     async fn touch(&self, value: String, deadline: Deadline) -> WriteResult {
         *locked(&self.member_record) = Some(value.clone());
         let kept_alive = KeptAlive::Within(self.client.times().member_renewal_interval());
-        let lease = match self.lease.ensure(&self.client, kept_alive, deadline).await {
+        let lease = match self.lease.ensure(&self.client, &self.local, kept_alive, deadline).await {
             Ok(lease) => lease,
             Err(error) => return WriteResult::Failed(error.into_error()),
         };
@@ -184,7 +184,7 @@ impl Etcd {
         deadline: Deadline,
         request: impl Fn(LeaseId) -> C,
     ) -> Result<(LeaseId, Response<C::Answer>), RequestError> {
-        let lease = self.lease.ensure(&self.client, kept_alive, deadline).await.map_err(as_not_sent)?;
+        let lease = self.lease.ensure(&self.client, &self.local, kept_alive, deadline).await.map_err(as_not_sent)?;
         let before = match self.client.call(request(lease), deadline).await {
             Err(RequestError::Status(status, before)) if is_lease_lost(&status) => before,
             other => return other.map(|response| (lease, response)),
@@ -194,8 +194,8 @@ impl Etcd {
             error!("Our lease disappeared from Etcd. Deadline exceeded, giving up");
             return Err(RequestError::NotSent("this member's lease in etcd has expired".to_owned()));
         }
-        error!("Our lease disappeared from Etcd. Will try to get a new one and retry attempt");
-        let lease = self.lease.ensure(&self.client, kept_alive, deadline).await.map_err(as_not_sent)?;
+        self.local.log_expired_lease(EXPIRED);
+        let lease = self.lease.ensure(&self.client, &self.local, kept_alive, deadline).await.map_err(as_not_sent)?;
         let mut response = self.client.call(request(lease), deadline).await?;
         response.maybe_applied_earlier |= before;
         Ok((lease, response))
