@@ -105,7 +105,7 @@ pub fn warnings(raft: &RaftConfig, effective: &Document) -> Vec<String> {
 }
 
 /// The other voters' addresses, without duplicates and without `self_addr`.
-fn partners(effective: &Document) -> Vec<String> {
+pub(super) fn partners(effective: &Document) -> Vec<String> {
     let listed = match at(effective, "raft.partner_addrs") {
         Some(Value::Array(items)) => items.iter().map(scalar_text).collect(),
         Some(Value::String(text)) => split_names(text),

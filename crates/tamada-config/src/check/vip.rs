@@ -8,6 +8,8 @@ use tamada_model::{Document, PostgresConfig};
 use tamada_vip::{Announcements, VirtualIp};
 
 use super::required::error_at;
+use super::{etcd3, raft};
+use crate::address::{split, unbracket};
 use crate::error::ValidationError;
 use crate::keys::nearest;
 use crate::local::LocalConfig;
@@ -142,12 +144,18 @@ fn conflict(ip: IpAddr, earlier: &[VipAddress], effective: &Document) -> Option<
     if earlier.iter().any(|other| other.vip.ip() == ip) {
         return Some(format!("{ip} is listed twice"));
     }
-    let names_ip = |path: &&str| {
-        let address = text(effective, path).unwrap_or_default();
-        crate::address::split(&address).0.trim_matches(['[', ']']).parse() == Ok(ip)
+    let is_ip = |host: &str| unbracket(host).parse() == Ok(ip);
+    let names_ip = |path: &&str| is_ip(split(&text(effective, path).unwrap_or_default()).0);
+    let problem = if let Some(path) = OWN_ADDRESSES.into_iter().find(names_ip) {
+        format!("this member's own address ({path}), and would be removed from it")
+    } else if raft::partners(effective).iter().any(|partner| is_ip(split(partner).0)) {
+        "the address of a voter (raft.partner_addrs)".to_owned()
+    } else if etcd3::endpoints(effective).is_ok_and(|etcd| etcd.hosts.iter().any(|(host, _)| is_ip(host))) {
+        "the address of an etcd node (section etcd3)".to_owned()
+    } else {
+        return None;
     };
-    let path = OWN_ADDRESSES.into_iter().find(names_ip)?;
-    Some(format!("{ip} is this member's own address ({path}), and would be removed from it; choose an unused address"))
+    Some(format!("{ip} is {problem}; choose an unused address"))
 }
 
 #[cfg(test)]
@@ -157,7 +165,12 @@ mod tests {
     use super::*;
 
     fn parse(entries: Value) -> (Vec<VipAddress>, Vec<String>) {
-        let document = json!({"vip": {"addresses": entries}, "restapi": {"connect_address": "[fd00::1]:8008"}});
+        let document = json!({
+            "vip": {"addresses": entries},
+            "restapi": {"connect_address": "[fd00::1]:8008"},
+            "raft": {"partner_addrs": ["10.0.0.2:2222", "[fd00::2]:2222"]},
+            "etcd3": {"hosts": "10.0.0.3,10.0.0.4:2379"},
+        });
         addresses(document.as_object().unwrap())
     }
 
@@ -185,6 +198,9 @@ mod tests {
             (with("address", json!("10.0.0.11")), "\"10.0.0.11\" is not an IP address with a prefix length"),
             (with("address", json!("10.0.0.10/32")), "10.0.0.10 is listed twice"),
             (with("address", json!("fd00::1/64")), "fd00::1 is this member's own address (restapi.connect_address)"),
+            (with("address", json!("10.0.0.2/24")), "10.0.0.2 is the address of a voter (raft.partner_addrs)"),
+            (with("address", json!("fd00::2/64")), "fd00::2 is the address of a voter"),
+            (with("address", json!("10.0.0.4/24")), "10.0.0.4 is the address of an etcd node"),
             (with("role", json!("standby")), "`role` must be primary or replica, not \"standby\""),
             (with("max_lag", json!(1024)), "`max_lag` needs `role: replica`"),
             (with("max_lag", json!(-1)), "`max_lag` must be a size"),
