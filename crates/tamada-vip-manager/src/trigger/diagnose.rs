@@ -11,7 +11,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_NAMES: usize = 12;
 
 /// `/service/main/` for `/service/main/leader`.
-fn directory(key: &str) -> &str {
+pub fn directory(key: &str) -> &str {
     key.rfind('/').map_or("", |slash| &key[..=slash])
 }
 
@@ -53,19 +53,29 @@ fn hint_from_all_keys(keys: &[String]) -> String {
     }
 }
 
-/// `optime/leader` holds a WAL position.
+/// `optime/leader` holds a WAL position, and `vip/ADDRESS/leader` the replica that owns a virtual IP.
 fn leader_keys(keys: &[String]) -> Vec<&str> {
-    let is_leader = |key: &&str| key.rsplit('/').next() == Some(LEADER) && !key.ends_with("/optime/leader");
+    let is_leader = |key: &&str| match key.rsplit('/').collect::<Vec<_>>()[..] {
+        [LEADER, "optime", ..] => false,
+        [LEADER, address, "vip", ..] => address.parse::<IpAddr>().is_err(),
+        [name, ..] => name == LEADER,
+        [] => false,
+    };
     keys.iter().map(String::as_str).filter(is_leader).collect()
 }
 
 /// Why `expected` will never be the key's value. `None` if it may well be, on another day.
 pub async fn wrong_value(dcs: &dyn RawKey, key: &str, found: &str, expected: &str) -> Option<String> {
+    let members = members(dcs, key).await;
+    hint_from_members(found, expected, &members.iter().map(String::as_str).collect::<Vec<_>>())
+}
+
+/// The names of the running members. Empty if `key` is no leader key, or they cannot be listed.
+pub async fn members(dcs: &dyn RawKey, key: &str) -> Vec<String> {
     let prefix = format!("{}{MEMBERS}", directory(key));
     let is_leader_key = key.strip_prefix(directory(key)) == Some(LEADER);
     let keys = if is_leader_key { dcs.list(&prefix, TIMEOUT).await.unwrap_or_default() } else { Vec::new() };
-    let members: Vec<&str> = keys.iter().filter_map(|key| key.strip_prefix(&prefix)).collect();
-    hint_from_members(found, expected, &members)
+    keys.iter().filter_map(|key| key.strip_prefix(&prefix)).map(str::to_owned).collect()
 }
 
 fn hint_from_members(found: &str, expected: &str, members: &[&str]) -> Option<String> {
@@ -81,8 +91,8 @@ fn hint_from_members(found: &str, expected: &str, members: &[&str]) -> Option<St
     }
     (!members.is_empty()).then(|| {
         format!(
-            "trigger-value {expected:?} is not the name of a running member ({}). It must be the name in the \
-             configuration of the member on this host",
+            "no member named {expected:?} is running (running: {}). If the member on this host is stopped, start \
+             it; otherwise set trigger-value to its name",
             listed(members)
         )
     })
@@ -126,7 +136,7 @@ mod tests {
             ("db1.example.org", "DB1", &[], Some("set trigger-value: db1.example.org")),
             ("db2", "DB1", &["db1", "db2"], Some("\"db1\" only in upper and lower case")),
             ("db1", "db1 ", &[], Some("only in white space")),
-            ("db2", "3f2a9c", &["db1", "db2"], Some("is not the name of a running member (db1, db2)")),
+            ("db2", "3f2a9c", &["db1", "db2"], Some("is running (running: db1, db2). If the member on")),
         ];
         for (found, expected, members, hint) in table {
             match (hint_from_members(found, expected, members), hint) {
@@ -148,6 +158,9 @@ mod tests {
         assert!(hint("/s/leader", &["leader"]).unwrap().ends_with("Did you mean /s/main/leader?"));
         assert_eq!(hint("/s/other/leader", &[]), None);
         assert!(hint_from_all_keys(&keys(&["config", "leader"])).starts_with("the DCS has /s/main/leader. It must"));
+        let with_locks = keys(&["leader", "vip/10.0.0.11/leader", "vip/fd00::11/leader"]);
+        assert_eq!(leader_keys(&with_locks), ["/s/main/leader"]);
+        assert_eq!(leader_keys(&["/vip/main/leader".to_owned()]), ["/vip/main/leader"]);
         assert!(listed(&["x"; 15]).ends_with("x and 3 more"));
     }
 }

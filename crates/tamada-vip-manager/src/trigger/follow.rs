@@ -132,22 +132,24 @@ impl Follower<'_> {
         }
     }
 
-    /// Warns about a key that stays absent, and once about a trigger value that is no member's name.
+    /// Warns about a key that stays absent, and once about a trigger value that is no member's name. A value that
+    /// has matched is right, even if its member has stopped since.
     async fn diagnose(&self, dcs: &dyn RawKey) -> Infallible {
         let (settings, mut answers) = (&self.vip.trigger, self.answer.subscribe());
-        let mut has_warned_of_value = false;
+        let mut doubts_value = true;
         loop {
             let answer = answers.borrow_and_update().clone();
+            doubts_value &= answer.as_ref().and_then(Option::as_ref) != Some(&settings.value);
             // The member on this host may start a moment after this program.
             if timeout(settings.interval * MISSING_INTERVALS, answers.changed()).await.is_ok() {
                 continue;
             }
             match answer {
                 Some(None) => warn!("{}", diagnose::missing_key(dcs, &settings.key).await),
-                Some(Some(found)) if found != settings.value && !has_warned_of_value => {
+                Some(Some(found)) if doubts_value => {
                     if let Some(hint) = diagnose::wrong_value(dcs, &settings.key, &found, &settings.value).await {
                         warn!("{hint}");
-                        has_warned_of_value = true;
+                        doubts_value = false;
                     }
                 }
                 Some(Some(_)) | None => {}

@@ -64,7 +64,7 @@ fn the_address_follows_the_key() {
             ("", 0, "leader = db1, trigger-value = db1: equal, so this host must have the address"),
             ("--trigger-value=db2", 0, "not equal, so this host must not have the address"),
             ("--trigger-value=DB2", 1, "only in upper and lower case"),
-            ("--trigger-value=3f2a9c", 1, "is not the name of a running member (db1, db2)"),
+            ("--trigger-value=3f2a9c", 1, "no member named \"3f2a9c\" is running (running: db1, db2)"),
             ("--trigger-key=/test/leader", 1, "does not exist; the DCS has /service/test/leader."),
             ("--interface=eth7", 1, "PROBLEM: interface eth7 does not exist"),
         ] {
