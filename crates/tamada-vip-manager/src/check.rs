@@ -5,9 +5,9 @@ use std::time::Duration;
 use tamada_vip::VipError;
 
 use crate::manager::hetzner::{HetznerError, Robot};
-use crate::print;
 use crate::settings::{BasicSettings, ManagerSettings, Settings, Vip};
 use crate::trigger::{Trigger, diagnose};
+use crate::{own_address, print};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -25,7 +25,8 @@ pub async fn run(settings: &Settings) -> bool {
             }
         };
         print(format_args!("{}:", vip.cidr()));
-        for finding in [place].into_iter().chain(trigger(vip).await) {
+        let member = own_address::of_a_member(vip).await.map(Err);
+        for finding in [place].into_iter().chain(member).chain(trigger(vip).await) {
             is_sound &= finding.is_ok();
             match finding {
                 Ok(fact) => print(format_args!("\t{fact}")),

@@ -111,17 +111,15 @@ impl Daemon {
 
     async fn reload(&mut self) -> Result<(), DaemonError> {
         (self.service.reloading)();
-        let flags = self.flags.clone();
-        let loading = tokio::task::spawn_blocking(move || startup::load(&flags, startup::Purpose::Run));
+        let loading = startup::load(&self.flags, startup::Purpose::Run);
         let problems = match tokio::time::timeout(RELOAD_TIMEOUT, loading).await {
-            Ok(Ok((Some(settings), report))) => {
+            Ok((Some(settings), report)) => {
                 report.warnings.iter().for_each(|warning| warn!("{warning}"));
                 self.log.apply_console(settings.is_verbose);
                 self.apply(settings).await?;
                 Vec::new()
             }
-            Ok(Ok((None, report))) => [report.missing, report.errors].concat(),
-            Ok(Err(error)) => vec![error.to_string()],
+            Ok((None, report)) => [report.missing, report.errors].concat(),
             Err(_) => vec!["reading the files timed out".to_owned()],
         };
         match problems.is_empty() {

@@ -11,6 +11,7 @@ mod check;
 mod daemon;
 mod http;
 mod manager;
+mod own_address;
 mod ownership;
 mod settings;
 mod startup;
@@ -68,13 +69,15 @@ pub fn main(arguments: &[OsString], program: &str, service: ServiceManager) -> E
 async fn run(flags: Flags, service: ServiceManager) -> Result<ExitCode, Box<dyn Error>> {
     let exit_code = |is_success| if is_success { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     if flags.is_on(keys::CHECK) {
-        let (Some(settings), report) = load_and_print(&flags, Purpose::Check) else { return Ok(ExitCode::FAILURE) };
+        let (Some(settings), report) = load_and_print(&flags, Purpose::Check).await else {
+            return Ok(ExitCode::FAILURE);
+        };
         report.warnings.iter().for_each(|warning| print(format_args!("WARNING: {warning}")));
         return Ok(exit_code(check::run(&settings).await));
     }
     // From here on, a signal no longer kills the process and leaves an address behind.
     let signals = Signals::new()?;
-    let (settings, report) = load_and_print(&flags, Purpose::Run);
+    let (settings, report) = load_and_print(&flags, Purpose::Run).await;
     let Some(settings) = settings else {
         startup::release_leftovers(&report).await;
         return Ok(ExitCode::FAILURE);
@@ -90,8 +93,8 @@ async fn run(flags: Flags, service: ServiceManager) -> Result<ExitCode, Box<dyn 
 }
 
 /// Prints the settings, or why there are none. With settings, the warnings are left to the caller.
-fn load_and_print(flags: &Flags, purpose: Purpose) -> (Option<Settings>, Report) {
-    let (settings, report) = startup::load(flags, purpose);
+async fn load_and_print(flags: &Flags, purpose: Purpose) -> (Option<Settings>, Report) {
+    let (settings, report) = startup::load(flags, purpose).await;
     report.notes.iter().for_each(print);
     if let Some(settings) = settings {
         print(settings.echo.trim_end());

@@ -163,6 +163,19 @@ fn is_on(layer: &Layer, key: Key, report: &mut Report) -> bool {
     })
 }
 
+impl Source {
+    /// The host of each endpoint.
+    pub fn hosts(&self) -> Vec<String> {
+        match self {
+            Self::Etcd { endpoints, .. } => endpoints.iter().map(|endpoint| endpoint.host.clone()).collect(),
+            Self::Embedded { voters, .. } => {
+                voters.iter().filter_map(|voter| Some(Url::parse(voter, false, None)?.host)).collect()
+            }
+            Self::Rest { endpoints, .. } => endpoints.iter().map(|url| url.host.clone()).collect(),
+        }
+    }
+}
+
 impl TriggerSettings {
     /// For one read on all endpoints. The upper limit keeps a long `interval` from hiding an outage.
     pub fn read_timeout(&self) -> Duration {

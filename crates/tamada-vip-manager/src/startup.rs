@@ -1,8 +1,11 @@
-//! Loads the settings, and checks what they need on this host: certificates, credentials and capabilities.
+//! Loads the settings, and checks what they need on this host: certificates, credentials, capabilities, and an address
+//! that is not the host's own.
 
+use futures_util::future::join_all;
 use tamada_vip::{Capability, Keeper, VipError, VirtualIp};
 
 use crate::manager::{basic, hetzner};
+use crate::own_address;
 use crate::settings::{self, Flags, Host, ManagerSettings, Report, Settings};
 use crate::trigger::check_tls_files;
 
@@ -13,8 +16,24 @@ pub enum Purpose {
     Check,
 }
 
-/// Reads files, and so may block. Without settings, the report says why.
-pub fn load(flags: &Flags, purpose: Purpose) -> (Option<Settings>, Report) {
+/// Without settings, the report says why.
+pub async fn load(flags: &Flags, purpose: Purpose) -> (Option<Settings>, Report) {
+    let flags = flags.clone();
+    let (settings, mut report) = match tokio::task::spawn_blocking(move || read_files(&flags, purpose)).await {
+        Ok(loaded) => loaded,
+        Err(error) => return (None, Report { errors: vec![error.to_string()], ..Report::default() }),
+    };
+    let vips = settings.as_ref().map_or(&[][..], |settings| &settings.vips);
+    for (vip, problem) in vips.iter().zip(join_all(vips.iter().map(own_address::of_this_host)).await) {
+        if let Some(problem) = problem {
+            report.refuse_address(vip.ip, problem);
+        }
+    }
+    (settings.filter(|_| !report.is_fatal()), report)
+}
+
+/// May block. It returns valid settings even if the report has an error about this host.
+fn read_files(flags: &Flags, purpose: Purpose) -> (Option<Settings>, Report) {
     let (settings, mut report) = settings::load(flags, &Host::read());
     for vip in settings.iter().flat_map(|settings| &settings.vips) {
         match check_tls_files(vip) {
@@ -32,7 +51,7 @@ pub fn load(flags: &Flags, purpose: Purpose) -> (Option<Settings>, Report) {
             }
         }
     }
-    (settings.filter(|_| !report.is_fatal()), report)
+    (settings, report)
 }
 
 /// After a failed start, no process manages an address that a predecessor left, and the next failover would put it on
@@ -52,7 +71,7 @@ pub async fn release_leftovers(report: &Report) {
             Err(reason) => eprintln!(
                 "{address} is still on {interface}; {reason}\n\
                  Hint: unless another process manages it, a failover puts it on two hosts. Correct the error and start \
-                 again, or run: ip address delete {address} dev {interface}"
+                 again or, if it is not this host's own address, run: ip address delete {address} dev {interface}"
             ),
         }
     }

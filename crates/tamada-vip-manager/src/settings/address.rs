@@ -55,6 +55,7 @@ pub fn vip(layer: &mut Layer, place: &str, host: &Host, report: &mut Report) -> 
     let (ip, prefix_length) = address?;
     let (manager, trigger, retries, retry_after) = (manager?, trigger?, retries?, retry_after?);
     let vip = Vip { ip, prefix_length, manager, trigger, on_unreachable, grace, retries, retry_after };
+    checker.check_endpoints(&vip)?;
     checker.check_lifetime(&vip)?;
     Some(vip)
 }
@@ -106,6 +107,17 @@ impl Checker<'_> {
             false => None,
         };
         Some(ManagerSettings::Basic(BasicSettings { address: address.ok()?, lifetime }))
+    }
+
+    /// The address of an endpoint belongs to one host, whether or not that host has it yet.
+    fn check_endpoints(&mut self, vip: &Vip) -> Option<()> {
+        let is_basic = matches!(vip.manager, ManagerSettings::Basic(_));
+        if !is_basic || !vip.trigger.source.hosts().iter().any(|host| host.parse() == Ok(vip.ip)) {
+            return Some(());
+        }
+        let text = format!("{} must be an unused address, but {} is in dcs-endpoints", self.layer[&IP], vip.ip);
+        self.report.refuse_address(vip.ip, text);
+        None
     }
 
     /// The kernel must not remove the address while the outage policy still keeps it.

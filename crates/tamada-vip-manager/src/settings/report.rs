@@ -1,5 +1,7 @@
 //! Collects what is wrong with the settings, so that one start shows all of it.
 
+use std::net::IpAddr;
+
 use tamada_vip::VirtualIp;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -31,6 +33,12 @@ impl Report {
 
     pub fn fail(&mut self, text: String) {
         push_once(&mut self.errors, text);
+    }
+
+    /// For an address that is no virtual IP. A failed start neither removes it nor suggests that.
+    pub fn refuse_address(&mut self, ip: IpAddr, text: String) {
+        self.addresses.retain(|address| address.ip() != ip);
+        self.fail(text);
     }
 
     pub fn is_fatal(&self) -> bool {

@@ -3,6 +3,7 @@
 mod etcd;
 mod hetzner;
 mod members;
+mod own_address;
 mod process;
 mod signals;
 mod stand_in;
