@@ -49,8 +49,13 @@ def parser() -> argparse.ArgumentParser:
     add("--system", choices=[system.value for system in System], help="default: both")
     add("--runs", type=positive, default=5, help="repetitions (default: %(default)s)")
     add("--switchovers", type=positive, default=20, help="switchovers through PgBouncer (default: %(default)s)")
-    add("--seconds", type=positive, default=4, help="length of pgbench -S and of an idle period (default: %(default)s)")
-    add("--copy-mib", type=positive, default=2048, help="size of the COPY (default: %(default)s)")
+    add(
+        "--seconds",
+        type=positive,
+        default=4,
+        help="of pgbench -S per run, and of an idle period (default: %(default)s)",
+    )
+    add("--copy-mib", type=positive, default=512, help="size of each COPY (default: %(default)s)")
     add("--connections", type=positive, default=10_000, help="idle connections (default: %(default)s)")
     add("--pg-bin", type=absolute, default="/usr/lib/postgresql/15/bin", metavar="DIR", help="default: %(default)s")
     add("--user", default="postgres", help="the servers' user (default: %(default)s)")

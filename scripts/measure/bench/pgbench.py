@@ -25,9 +25,9 @@ def initialize(cluster: Cluster, address: str, port: int) -> None:
     cluster.app.run(_command(cluster, address, port, "--initialize", "--scale=4"))
 
 
-def select_only(cluster: Cluster, address: str, port: int, seconds: int) -> tuple[float, float]:
-    """Returns the transactions per second, and their number."""
-    options = ["--select-only", "--no-vacuum", f"--client={CLIENTS}", f"--time={seconds}"]
+def select_only(cluster: Cluster, address: str, port: int) -> tuple[float, float]:
+    """Runs for a second. Returns the transactions per second, and their number."""
+    options = ["--select-only", "--no-vacuum", f"--client={CLIENTS}", "--time=1"]
     output = cluster.app.run(_command(cluster, address, port, *options))
     return _figure(r"tps = ([\d.]+)", output), _figure(r"actually processed: (\d+)", output)
 

@@ -18,6 +18,9 @@ def switchovers(route: Route, system: System, env: Environment) -> Iterator[Samp
     app = cluster.app
     address, port = start(cluster, route, proxies.pgbouncer_section(app) if system is System.TAMADA else None)
     pgbench.initialize(cluster, address, port)
+    # The primary first: a standby can only repeat a checkpoint that it has replayed.
+    for member in sorted(cluster.members, key=lambda member: member is not cluster.primary()):
+        cluster.sql(member, "checkpoint")
     pooler = proxies.start_pgbouncer(cluster, app, address, port)
     for _ in range(env.settings.switchovers):
         primary = cluster.wait_until_healthy()

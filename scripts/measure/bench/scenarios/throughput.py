@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Iterator
+from statistics import mean
 
 from .. import pgbench, proxies
 from ..cluster import POSTGRES_PORT, Cluster, conninfo
@@ -14,7 +15,7 @@ ROW_BYTES = 8192
 
 def _select(cluster: Cluster, proxy: proxies.Proxy) -> dict[str, float]:
     before = cpu_seconds(proxy.process.pid)
-    rate, count = pgbench.select_only(cluster, proxy.host.address, proxy.port, cluster.env.settings.seconds)
+    rate, count = pgbench.select_only(cluster, proxy.host.address, proxy.port)
     return {"select_tps": rate, "select_cpu_us": (cpu_seconds(proxy.process.pid) - before) / count * 1e6}
 
 
@@ -39,8 +40,13 @@ def throughput(env: Environment) -> Iterator[Sample]:
     start = {System.TAMADA: proxies.start_router, System.PEER: proxies.start_haproxy}
     turns = [(system, start[system](cluster, host)) for system in systems]
     for _, proxy in turns:
-        pgbench.select_only(cluster, host.address, proxy.port, seconds=1)
+        pgbench.select_only(cluster, host.address, proxy.port)
     for _ in range(env.settings.runs):
-        for system, proxy in turns:
-            yield Sample("throughput", system, _select(cluster, proxy) | _copy(cluster, proxy))
-        turns.reverse()
+        # The machine's speed drifts by more than the proxies differ, so a repetition consists of short turns.
+        measured: dict[System, list[dict[str, float]]] = {system: [] for system in systems}
+        for _ in range(env.settings.seconds):
+            for system, proxy in turns:
+                measured[system].append(_select(cluster, proxy) | _copy(cluster, proxy))
+            turns.reverse()
+        for system, parts in measured.items():
+            yield Sample("throughput", system, {name: mean(part[name] for part in parts) for name in parts[0]})
