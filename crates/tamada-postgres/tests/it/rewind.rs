@@ -83,15 +83,19 @@ fn list_a_zeroed_segment_first(node: &Node) {
     let wal = node.config.data_dir.join("pg_wal");
     let names = || std::fs::read_dir(&wal).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
     let written: Vec<String> = names().filter(|name| name.len() == 24).collect();
+    let starts_with_zeros = || names().find(|name| name.len() == 24).is_some_and(|first| !written.contains(&first));
     let is_first = |number: u32| {
         let name = format!("00000001{number:08X}00000000");
         std::fs::File::create(wal.join(&name)).unwrap().set_len(16 << 20).unwrap();
+        if starts_with_zeros() {
+            return true;
+        }
         // Some file systems list the oldest entry first.
         for name in &written {
             std::fs::rename(wal.join(name), wal.join("moved")).unwrap();
             std::fs::rename(wal.join("moved"), wal.join(name)).unwrap();
         }
-        names().find(|name| name.len() == 24).is_some_and(|first| !written.contains(&first))
+        starts_with_zeros()
     };
     // Number 0 comes first on a file system that sorts by name.
     assert!((0..5000).any(is_first), "no segment of zeros is listed first");
