@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # What `make chaos` runs once everything is installed: all scenarios on whole clusters, one after the other, and the table
-# of what was done; then a cluster with a member of Patroni, and a machine that its watchdog resets. `SCENARIO=14` picks
-# one scenario; docs/chaos.md says what they are and how to read the table.
+# of what was done; then the longer tests of the virtual IP, a cluster with a member of Patroni, and a machine that its
+# watchdog resets. `SCENARIO=14` picks one scenario; docs/testing.md describes them.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/lib.sh
@@ -32,7 +32,7 @@ find_patroni() {
 if [ -n "${SCENARIO:-}" ]; then
   filters=("$(printf 'scenario_%02d_' "$((10#$SCENARIO))")")
 else
-  filters=(scenario_ mixed:: a_kernel_resets_a_machine)
+  filters=(scenario_ vip::chaos:: mixed:: a_kernel_resets_a_machine)
   find_patroni
   if ! have linux.uml; then say "NOT tested, because User-mode Linux is not installed: the kernel watchdog"; fi
 fi

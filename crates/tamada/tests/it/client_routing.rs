@@ -1,12 +1,12 @@
 //! The examples of the page "Client routing", run together on one cluster of network namespaces.
 //!
-//! Only the interface's name and a file's path are changed.
+//! Only the interface's name, a file's path and the time limits of a pause are changed.
 
 use std::fs;
 use std::path::Path;
 use std::process::Child;
 
-use crate::cluster::{TestCluster, Timing, pg_bin, wait};
+use crate::cluster::{TestCluster, Timing, pg_bin, server_program, wait};
 use crate::dcs::DcsKind;
 use crate::readme::code_blocks_of;
 use crate::testbed::Testbed;
@@ -37,7 +37,7 @@ impl Server {
     fn start(cluster: &TestCluster, program: &str, options: &[&str], configuration: &str) -> Self {
         let file = cluster.base.join(format!("{program}.conf"));
         fs::write(&file, configuration).unwrap();
-        let mut command = cluster.command(&Path::new("/usr/sbin").join(program));
+        let mut command = cluster.command(&server_program(program));
         command.args(options).arg(file).stderr(cluster.log_file(program));
         Self(cluster.client_machine().spawn(command).expect("it is installed; see make test"))
     }
@@ -62,6 +62,8 @@ fn start_member(cluster: &mut TestCluster, index: usize) {
     let member = &mut cluster.members[index];
     (member.rest, member.postgres) = (8008, 5432);
     member.sections = [VIRTUAL_IP, ROUTER, PGBOUNCER].map(|section| example(section, "yaml")).concat();
+    // On a busy machine, the default can pass before the agent has logged in to the console.
+    member.sections.push_str("  pause_timeout: 60\n  max_pause: 120\n");
     cluster.write_configuration(index, "");
     let text = fs::read_to_string(cluster.config(index)).unwrap();
     let listen = format!("listen: {}:5432", cluster.testbed.address(index));

@@ -103,6 +103,11 @@ pub fn pg_bin() -> PathBuf {
     std::env::var_os("TAMADA_TEST_PG_BIN").map_or_else(|| "/usr/lib/postgresql/15/bin".into(), PathBuf::from)
 }
 
+/// Debian installs PgBouncer and HAProxy outside an ordinary user's `PATH`.
+pub fn server_program(name: &str) -> PathBuf {
+    Some(Path::new("/usr/sbin").join(name)).filter(|path| path.exists()).unwrap_or_else(|| name.into())
+}
+
 pub fn clock() -> Instant {
     Instant::now()
 }
@@ -274,7 +279,14 @@ impl TestCluster {
     /// Starts the agent with these ambient capabilities and no others, as systemd would. They are written as for
     /// setpriv(1): `+net_admin,+net_raw`.
     pub fn start_with_capabilities(&mut self, index: usize, capabilities: &str) {
-        let mut command = Command::new("setpriv");
+        self.start_wrapped_with_capabilities(index, &[], capabilities);
+    }
+
+    /// The same below a command that runs with the test's own privileges.
+    pub fn start_wrapped_with_capabilities(&mut self, index: usize, wrapper: &[&str], capabilities: &str) {
+        let words = [wrapper, &["setpriv"]].concat();
+        let mut command = Command::new(words[0]);
+        command.args(&words[1..]);
         if self.user.is_other {
             let User { uid, gid, .. } = self.user;
             command.args([format!("--reuid={uid}"), format!("--regid={gid}")]).arg("--clear-groups");

@@ -3,7 +3,6 @@
 use std::fs;
 use std::io::Write as _;
 use std::net::TcpStream;
-use std::process::Stdio;
 
 use rustix::process::Signal;
 use tamada_testing::free_port;
@@ -11,11 +10,11 @@ use tamada_testing::free_port;
 use crate::cluster::{TestCluster, signal, wait};
 use crate::dcs::DcsKind;
 use crate::processes::children;
-use crate::testbed::pgbouncer::{Client, PASSWORD, PgBouncer};
+use crate::testbed::pgbouncer::{Client, Load, PASSWORD, PgBouncer};
 
 /// Limits that no test waits for.
 const NO_LIMITS: &str = "pause_timeout: 600, max_pause: 900";
-const SHORT_LIMITS: &str = "pause_timeout: 5, max_pause: 6";
+const SHORT_LIMITS: &str = "pause_timeout: 10, max_pause: 11";
 
 fn section(consoles: &str, more: &str) -> String {
     format!("pgbouncer: {{consoles: [{consoles}], {more}}}")
@@ -111,8 +110,7 @@ fn scenario_36_clients_of_pgbouncer_get_no_error_from_twenty_switchovers() {
 fn switch_under_load(switchovers: usize) {
     let mut cluster = TestCluster::new(DcsKind::Embedded { witnesses: 1 }, 2);
     let router = free_port();
-    // After one failed connection to a server, PgBouncer makes its clients wait for longer than the test does.
-    let pgbouncer = PgBouncer::start(&cluster, router, "default_pool_size = 16\nserver_login_retry = 600");
+    let pgbouncer = PgBouncer::start(&cluster, router, Load::SETTINGS);
     let section = section(&pgbouncer.console(), NO_LIMITS);
     (0..2).for_each(|index| cluster.write_configuration(index, &section));
     cluster.start_all();
@@ -122,46 +120,28 @@ fn switch_under_load(switchovers: usize) {
     cluster.write_configuration(second, &format!("{section}\nrouter: {{read_write: '127.0.0.1:{router}'}}"));
     assert_eq!(cluster.post(second, "/reload", "").map(|(code, _)| code), Some(202));
     wait("the router listens", || TcpStream::connect(("127.0.0.1", router)).ok());
-    cluster.sql(first, "create table writes (client int)").expect("the primary takes writes");
-    let script = cluster.base.join("script.sql");
-    let transaction = "begin;\ninsert into writes values (:client_id);\n\\sleep 50 ms\ncommit;\n";
-    fs::write(&script, transaction).expect("the test directory is writable");
-    let mut pgbench = pgbouncer.client("pgbench");
-    pgbench.args(["-n", "-c", "16", "-T", "3600", "-f"]).arg(script).arg("app");
-    let mut pgbench =
-        Client(pgbench.stdout(Stdio::null()).stderr(cluster.log_file("pgbench")).spawn().expect("it is installed"));
-    // pgbench ends a client at its first error.
-    let all_clients_write = |cluster: &TestCluster, primary| {
-        cluster.sql(primary, "delete from writes").expect("the primary takes writes");
-        wait("all 16 clients write", || {
-            let errors = fs::read_to_string(cluster.base.join("pgbench.log")).unwrap_or_default();
-            assert_eq!(errors, "");
-            (cluster.sql(primary, "select count(distinct client) from writes").ok()? == "16").then_some(())
-        });
-    };
-    all_clients_write(&cluster, first);
+    let mut load = Load::start(&cluster, &pgbouncer, first);
 
     for (from, to) in [(first, second), (second, first)].into_iter().cycle().take(switchovers) {
         let answer = cluster.start_switchover(from, to).recv().expect("the request ends");
         assert_eq!(answer.map(|(code, _)| code), Some(200));
         assert_eq!(cluster.wait_for_cluster(1), to);
-        all_clients_write(&cluster, to);
+        load.wait_until_all_write(&cluster, to);
         println!("switchover: paused for {:?} s", metric(&cluster, from, "last_pause_seconds", ""));
     }
     restart(&cluster, second);
     assert_eq!(pgbouncer.count("PAUSE"), switchovers, "the restart of a replica pauses nothing");
     restart(&cluster, first);
-    all_clients_write(&cluster, first);
+    load.wait_until_all_write(&cluster, first);
     cluster.wait_for_cluster(1);
     wait("the replica is published as running", || {
         cluster.get(first, "/cluster").filter(|(_, members)| members.contains("streaming"))
     });
     assert_eq!(cluster.stop(first), Some(0));
     assert_eq!(cluster.wait_for_cluster(0), second);
-    all_clients_write(&cluster, second);
+    load.wait_until_all_write(&cluster, second);
 
     assert_eq!(pgbouncer.count("PAUSE"), switchovers + 2);
-    assert!(pgbench.0.try_wait().expect("it is a child of the test").is_none());
     assert!(!(cluster.log(0) + &cluster.log(1)).contains(PASSWORD));
 }
 

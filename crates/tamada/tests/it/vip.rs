@@ -1,5 +1,6 @@
 //! The agent's virtual IPs, on separate machines: an address follows its owner, and is never on two hosts.
 
+mod chaos;
 mod keeper;
 mod owners;
 
@@ -43,8 +44,8 @@ fn start(cluster: &mut TestCluster, member: usize) {
     cluster.start_with_capabilities(member, CAPABILITIES);
 }
 
-/// A running cluster whose members all use one port, and its primary.
-fn cluster_of(kind: DcsKind, members: usize, timing: Timing) -> (TestCluster, Owners, usize) {
+/// A cluster whose members all use one port. None of them is started.
+fn configured_cluster(kind: DcsKind, members: usize, timing: Timing) -> (TestCluster, Owners) {
     let mut cluster = TestCluster::on(Testbed::separate_machines(members + 2), kind, members, timing);
     for host in 0..members + 2 {
         cluster.testbed.machine(host).ip(format!("address add fd00::{}/64 dev net nodad", host + 1));
@@ -53,8 +54,14 @@ fn cluster_of(kind: DcsKind, members: usize, timing: Timing) -> (TestCluster, Ow
     for member in 0..members {
         cluster.members[member].postgres = 5432;
         configure(&cluster, member, SECTION);
-        start(&mut cluster, member);
     }
+    (cluster, owners)
+}
+
+/// The same cluster when it runs, and its primary.
+fn cluster_of(kind: DcsKind, members: usize, timing: Timing) -> (TestCluster, Owners, usize) {
+    let (mut cluster, owners) = configured_cluster(kind, members, timing);
+    (0..members).for_each(|member| start(&mut cluster, member));
     let primary = cluster.wait_for_cluster(members - 1);
     (cluster, owners, primary)
 }
@@ -76,18 +83,28 @@ fn clear_lifetime(cluster: &TestCluster, member: usize, address: &str) {
     cluster.testbed.machine(member).ip(format!("address change {address} dev net valid_lft forever"));
 }
 
+/// Ignores the first `logged` bytes of the member's log.
+fn wait_for_removal_by_guard(cluster: &TestCluster, member: usize, logged: usize, ip: &str) {
+    let line = format!("tamada guard: removed virtual IP {ip}");
+    wait(&line, || cluster.log(member)[logged..].find(&line));
+}
+
 fn capabilities(pid: u32, set: &str) -> u64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     u64::from_str_radix(status.lines().find_map(|line| line.strip_prefix(set)).unwrap().trim(), 16).unwrap()
 }
 
 fn check_capabilities(cluster: &TestCluster, member: usize) {
-    let postmaster = cluster.postmaster(member).unwrap();
+    let agent = cluster.members[member].agent_pid().unwrap();
+    check_capabilities_of(cluster, member, agent, cluster.postmaster(member).unwrap());
+}
+
+fn check_capabilities_of(cluster: &TestCluster, member: usize, agent: u32, postmaster: u32) {
     for set in ["CapPrm:", "CapInh:", "CapAmb:"] {
         assert_eq!(capabilities(postmaster, set), NET_BIND_SERVICE, "{set}");
     }
     // Any thread of the agent may start a child.
-    for thread in fs::read_dir(format!("/proc/{}/task", cluster.members[member].agent_pid().unwrap())).unwrap() {
+    for thread in fs::read_dir(format!("/proc/{agent}/task")).unwrap() {
         // A thread may have ended.
         let Ok(status) = fs::read_to_string(thread.unwrap().path().join("status")) else { continue };
         assert!(status.contains(&format!("CapAmb:\t{NET_BIND_SERVICE:016x}")), "{status}");
@@ -175,7 +192,7 @@ fn a_failed_owner_loses_its_address_before_the_next_one_takes_it() {
         cluster.freeze_agent(last);
         clear_lifetime(&cluster, last, "10.0.0.101/24");
         owners.wait_for(READER, Some(reader));
-        assert!(cluster.log(last).contains("tamada guard: removed virtual IP 10.0.0.101"));
+        wait_for_removal_by_guard(&cluster, last, 0, READER);
         cluster.thaw_agent(last);
 
         let first = cluster.wait_for_cluster(2);
@@ -186,7 +203,7 @@ fn a_failed_owner_loses_its_address_before_the_next_one_takes_it() {
         for ip in [V4, V6] {
             wait_until_served(&cluster, ip, second);
         }
-        assert!(cluster.log(first).contains("tamada guard: removed virtual IP fd00::100"));
+        wait_for_removal_by_guard(&cluster, first, 0, V6);
         start(&mut cluster, first);
         let second = cluster.wait_for_cluster(2);
 
@@ -239,17 +256,15 @@ fn without_the_dcs_the_address_stays_only_in_failsafe_mode() {
 #[test]
 fn a_missing_capability_is_reported_and_file_capabilities_suffice() {
     with_machines(|| {
-        let mut cluster = TestCluster::on(Testbed::separate_machines(3), DcsKind::Etcd, 1, SHORT_TTL);
-        let owners = Owners::watch(&cluster);
-        configure(&cluster, 0, SECTION);
+        let (mut cluster, owners) = configured_cluster(DcsKind::Etcd, 1, SHORT_TTL);
         cluster.start_with_capabilities(0, "+net_raw");
         cluster.wait_for_cluster(0);
         let hint = "lacks CAP_NET_ADMIN; add `AmbientCapabilities=CAP_NET_ADMIN CAP_NET_RAW`";
         let logged = format!("could not add virtual IP 10.0.0.100/24: this process {hint}");
         wait("the error is logged", || cluster.log(0).contains(&logged).then_some(()));
         assert!(cluster.status(0).unwrap()["vip"][0]["error"].as_str().unwrap().contains(hint));
-        let doctor = cluster.ctl(0, &["doctor"]).0;
-        assert!(doctor.contains("virtual IP 10.0.0.101/24: this process lacks CAP_NET_ADMIN"), "{doctor}");
+        let finding = "virtual IP 10.0.0.101/24: this process lacks CAP_NET_ADMIN";
+        wait("doctor reports it", || cluster.ctl(0, &["doctor"]).0.find(finding));
         assert_eq!(cluster.stop(0), Some(0));
 
         // The attribute that `setcap cap_net_admin,cap_net_raw+ep` writes.
@@ -273,6 +288,6 @@ fn a_missing_capability_is_reported_and_file_capabilities_suffice() {
         wait_until_served(&cluster, V4, 0);
         cluster.kill_agent(0);
         clear_lifetime(&cluster, 0, "10.0.0.100/24");
-        wait("the guard acts", || cluster.log(0).contains("guard: removed virtual IP 10.0.0.100").then_some(()));
+        wait_for_removal_by_guard(&cluster, 0, 0, V4);
     });
 }

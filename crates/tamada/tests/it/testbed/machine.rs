@@ -68,6 +68,14 @@ impl Machine {
         self.thread_id
     }
 
+    /// Moves the calling thread, and the processes that it starts afterwards, into this machine's network.
+    pub fn enter_network(&self) {
+        let network = std::fs::File::open(format!("/proc/self/task/{}/ns/net", self.thread_id));
+        let network = network.expect("the machine's thread runs");
+        rustix::thread::move_into_link_name_space(std::os::fd::AsFd::as_fd(&network), None)
+            .expect("this process has created the namespace");
+    }
+
     pub fn run<T: Send + 'static>(&self, what: impl FnOnce() -> T + Send + 'static) -> T {
         self.block_on(async move { what() })
     }
