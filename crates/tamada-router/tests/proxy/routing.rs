@@ -197,7 +197,8 @@ fn encrypted_connections_are_balanced_unless_one_may_be_a_cancel_request() {
     on_b.0.write_all(b"query").unwrap();
     expect(&mut on_b.1, b"query");
     let start = Instant::now();
-    wait_until("the query is slow", || start.elapsed() > Duration::from_millis(100));
+    // The router may note the query later than the server has read it.
+    wait_until("the query is slow", || start.elapsed() > Duration::from_secs(1));
     wait_until("the other session has ended", || router.backend(ReadOnly, "a").open == 0);
     let _up_to_the_skew = [&b; 7].map(|server| encrypted(&router, server));
     drop(encrypted(&router, &a));
