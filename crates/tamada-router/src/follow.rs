@@ -25,7 +25,7 @@ use tracing::{info, warn};
 use self::check::Probe;
 use self::decide::{Decision, decide};
 use self::pace::{MIN_INTERVAL, Pace};
-use self::reason::Reason;
+use self::reason::{NoCluster, Reason};
 use self::topology::{Check, Health, Lock, Topology};
 use crate::proxy::{Backend, Routes};
 use crate::settings::{Policy, Settings};
@@ -34,6 +34,8 @@ use crate::settings::{Policy, Settings};
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// For a DCS that has just failed: connecting and logging in may take longer than a read.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(6);
+/// While the cluster has no keys, the namespace is listed at most this often.
+const LIST_INTERVAL: Duration = Duration::from_secs(10);
 
 pub struct Follower {
     dcs: Arc<dyn Dcs>,
@@ -43,6 +45,8 @@ pub struct Follower {
     decision: Decision,
     changed_at: Mono,
     has_dcs_error: bool,
+    /// When the other clusters were last listed, and their names.
+    listed: Option<(Mono, Vec<String>)>,
     read: Schedule,
     checks: BTreeMap<MemberName, Schedule>,
     tasks: JoinSet<Done>,
@@ -77,7 +81,7 @@ impl Schedule {
 }
 
 enum Done {
-    Read { began: Mono, cluster: Box<Result<Cluster, DcsError>> },
+    Read { began: Mono, cluster: Box<Result<Cluster, DcsError>>, other_clusters: Option<Vec<String>> },
     Check { name: MemberName, key: Arc<Member>, began: Mono, outcome: Option<(Health, Option<SocketAddr>)> },
 }
 
@@ -91,6 +95,7 @@ impl Follower {
             decision: Decision::default(),
             changed_at: mono(),
             has_dcs_error: false,
+            listed: None,
             read: Schedule::default(),
             checks: BTreeMap::new(),
             tasks: JoinSet::new(),
@@ -150,8 +155,14 @@ impl Follower {
             self.read.begin();
             let timeout = if topology.lock == Lock::Unknown { RECONNECT_TIMEOUT } else { READ_TIMEOUT };
             let dcs = self.dcs.clone();
+            let may_list = self.listed.as_ref().is_none_or(|(at, _)| now.since(*at) >= LIST_INTERVAL);
             self.tasks.spawn(async move {
-                Done::Read { began: now, cluster: Box::new(dcs.read(Freshness::Linearizable, timeout).await) }
+                let cluster = dcs.read(Freshness::Linearizable, timeout).await;
+                let other_clusters = match may_list && has_no_keys(&cluster) {
+                    true => Some(dcs.other_clusters(READ_TIMEOUT).await.unwrap_or_default()),
+                    false => None,
+                };
+                Done::Read { began: now, cluster: Box::new(cluster), other_clusters }
             });
         }
         self.checks.retain(|name, schedule| schedule.is_running || topology.nodes.contains_key(name));
@@ -181,7 +192,8 @@ impl Follower {
     fn record(&mut self, done: Done) {
         let now = mono();
         match done {
-            Done::Read { began, cluster } => {
+            Done::Read { began, cluster, other_clusters } => {
+                self.listed = other_clusters.map(|names| (now, names)).or(self.listed.take());
                 self.read.end(now);
                 self.record_read(*cluster, began, now);
             }
@@ -203,6 +215,10 @@ impl Follower {
             )
         };
         let before = state(&self.topology);
+        self.topology.no_cluster = has_no_keys(&cluster).then(|| NoCluster {
+            scope: self.scope.to_string(),
+            others: self.listed.iter().flat_map(|(_, names)| names.clone()).collect(),
+        });
         match (&cluster, std::mem::replace(&mut self.has_dcs_error, cluster.is_err())) {
             (Err(error), false) => warn!("router: cannot read the DCS ({error}); relying on the members' REST APIs"),
             (Ok(_), true) => info!("router: the DCS can be read again"),
@@ -228,4 +244,8 @@ impl Follower {
     fn check_all(&mut self) {
         self.checks.values_mut().for_each(|schedule| schedule.is_requested = true);
     }
+}
+
+fn has_no_keys(cluster: &Result<Cluster, DcsError>) -> bool {
+    cluster.as_ref().is_ok_and(|cluster| *cluster == Cluster::default())
 }

@@ -67,7 +67,10 @@ impl Default for Decision {
 pub fn decide(topology: &Topology, previous: &Decision, policy: Policy, now: Mono) -> Decision {
     let (leader, read_write) = match &topology.lock {
         Lock::Held(holder) => (Some(holder), of_holder(topology, holder, now)),
-        Lock::Free => without_holder(topology, previous, Reason::NoLeader, now),
+        Lock::Free => {
+            let reason = topology.no_cluster.clone().map_or(Reason::NoLeader, Reason::NoCluster);
+            without_holder(topology, previous, reason, now)
+        }
         Lock::Unknown => without_holder(topology, previous, Reason::DcsUnreadable, now),
     };
     let node = leader.and_then(|name| topology.nodes.get(name));
@@ -244,6 +247,7 @@ impl Decision {
         let left_out = self.read_only.iter().filter(|(_, verdict)| !verdict.routes());
         let reasons: Vec<_> = left_out.map(|(name, verdict)| verdict.reason().about(Some(name))).collect();
         match (self.read_only.is_empty(), reasons.is_empty()) {
+            (true, _) if matches!(self.read_write.reason(), Reason::NoCluster(_)) => self.explain_read_write(),
             (true, _) => "no member of the cluster is known".to_owned(),
             (false, true) => "no member is left out".to_owned(),
             (false, false) => reasons.join("; "),

@@ -18,6 +18,7 @@ pub enum Reason {
     Replica,
     // It gets none.
     NoLeader,
+    NoCluster(NoCluster),
     DcsUnreadable,
     StandbyCluster,
     Switchover,
@@ -36,6 +37,14 @@ pub enum Reason {
     },
     Stuck,
     NoLoadBalance,
+}
+
+/// The DCS has no key of the cluster, as with a mistyped `scope`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct NoCluster {
+    pub scope: String,
+    /// The other clusters in the namespace; none if they cannot be listed.
+    pub others: Vec<String>,
 }
 
 impl Reason {
@@ -61,6 +70,12 @@ impl fmt::Display for Reason {
             Reason::Paused => f.write_str("was the last leader of this paused cluster, and is still running"),
             Reason::Replica => f.write_str("is a running replica"),
             Reason::NoLeader => f.write_str("no member holds the leader lock"),
+            Reason::NoCluster(NoCluster { scope, others }) => match others.join(", ") {
+                others if others.is_empty() => {
+                    write!(f, "the DCS has no cluster {scope}; start its agents, or check scope and namespace")
+                }
+                others => write!(f, "the DCS has no cluster {scope}; this namespace has: {others}"),
+            },
             Reason::DcsUnreadable => f.write_str("the DCS cannot be read, and no known member reports a valid lease"),
             Reason::StandbyCluster => f.write_str("is a standby leader, which takes no writes"),
             Reason::Switchover => f.write_str("is about to switch over"),

@@ -8,6 +8,8 @@ use std::time::Duration;
 use tamada_model::document::{boolean, scalar_text, truthy};
 use tamada_model::{Cluster, KeyVersion, Lsn, Member, MemberName, Mono, Role, Settings, State, WalBytes, units};
 
+use super::reason::NoCluster;
+
 /// A member stays known for this long after it has lost its key and stopped responding. A primary in failsafe mode has
 /// no key, and could not be found again after one failed check.
 const FORGET_AFTER: Duration = Duration::from_secs(300);
@@ -18,6 +20,8 @@ pub struct Topology {
     pub lock_since: Mono,
     /// When the last successful read began.
     pub read_at: Option<Mono>,
+    /// Set if that read found no key at all.
+    pub no_cluster: Option<NoCluster>,
     pub nodes: BTreeMap<MemberName, Node>,
     pub switchover: Option<Switchover>,
     pub ttl: Duration,
@@ -126,6 +130,7 @@ impl Topology {
             lock: Lock::Unknown,
             lock_since: now,
             read_at: None,
+            no_cluster: None,
             nodes: BTreeMap::new(),
             switchover: None,
             ttl: Settings::default().ttl,

@@ -158,6 +158,22 @@ fn reload_member(cluster: &TestCluster, index: usize, extra: &str) {
 }
 
 #[test]
+fn a_router_with_a_mistyped_scope_names_the_clusters_of_the_dcs() {
+    let cluster = TestCluster::new(DcsKind::Etcd, 1);
+    cluster.etcdctl(&["put", "/service/tests/initialize", "1"]);
+    let ports = Ports::new();
+    let _router = Standalone::start(&cluster, &ports, "", "hold_timeout: 0.2");
+    let wait_for_error = |port, text: &str| {
+        wait(text, || Session::open(&cluster, port).err().filter(|error| error.contains(text)));
+    };
+    for port in [ports.read_write, ports.read_only] {
+        wait_for_error(port, "the DCS has no cluster test; this namespace has: tests");
+    }
+    cluster.etcdctl(&["put", "/service/test/initialize", "1"]);
+    wait_for_error(ports.read_write, "no member holds the leader lock");
+}
+
+#[test]
 fn clients_follow_the_cluster_through_a_router_of_their_own() {
     let mut cluster = TestCluster::new(DcsKind::Embedded { witnesses: 0 }, 3);
     cluster.set_timing(Timing { ttl: 60, loop_wait: 1, retry_timeout: 5 });
