@@ -32,6 +32,9 @@ pub fn check_value(kind: Kind, value: &Value) -> Result<(), String> {
         Kind::Options => require(value.is_object() || is_list_of_options(value), "is not a list of options"),
         Kind::Maps => require(value.is_array(), "is not a list"),
         Kind::Listen { many: true } => address(value, Some(5432), "is not host:port, for example 127.0.0.1:5432"),
+        Kind::Listen { many: false } if let Ok(port) = scalar_text(value).parse::<u16>() => {
+            Err(format!("is not host:port; add a host, for example 0.0.0.0:{port}"))
+        }
         Kind::Listen { many: false } => address(value, None, "is not host:port, for example 127.0.0.1:8008"),
         Kind::ConnectAddress { port } => address(value, port, "is not host:port, for example 10.0.0.1:8008"),
         Kind::Peer => peers(Some(2379), value),

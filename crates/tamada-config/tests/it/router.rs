@@ -26,7 +26,7 @@ fn mistakes_are_named() {
     for (more, expected) in [
         ("", "router: is missing"),
         ("router: {max_lag: 1MB}", "router: has no address"),
-        ("router: {read_write: 5000}", "router.read_write: is not host:port"),
+        ("router: {read_write: 5000}", "router.read_write: is not host:port; add a host, for example 0.0.0.0:5000"),
         ("router: {read_write: 'a:0'}", "a port other than 0"),
         ("router: {read_write: 'a:1', hold_timeout: -1}", "router.hold_timeout: must not be less than 0"),
         ("router: {read_write: '*:1', read_only: 'a:1'}", "router.read_only: uses port 1, as router.read_write does"),
