@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 
 use crate::PgBouncers;
 use crate::console::{self, Console, ConsoleError};
-use crate::target::Target;
+use crate::target::{self, Target};
 
 #[derive(Default)]
 pub(crate) struct Status {
@@ -54,7 +54,10 @@ pub enum Finding {
     NotResumed(ConsoleError),
     /// It is paused, but not by Tamada.
     Paused,
-    Unusable(ConsoleError),
+    Unusable {
+        user: Option<String>,
+        error: ConsoleError,
+    },
     /// These databases have pools in session mode.
     SessionPools(Vec<String>),
 }
@@ -88,7 +91,8 @@ impl PgBouncers {
             Ok(databases) => (!databases.is_empty()).then_some(Finding::SessionPools(databases)),
             Err(ConsoleError::AlreadyPaused) => (!self.is_recorded(target)).then_some(Finding::Paused),
             Err(error @ (ConsoleError::Unreachable(_) | ConsoleError::Refused(_) | ConsoleError::NotAdmin)) => {
-                Some(Finding::Unusable(error))
+                let user = target::conninfo(&target.console).ok().and_then(|info| info.get("user").map(str::to_owned));
+                Some(Finding::Unusable { user, error })
             }
         }
     }

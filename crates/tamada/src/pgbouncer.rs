@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tamada_api::metrics::{self, Kind, Page};
 use tamada_model::{CheckpointFirst, Cluster, FailoverKind, Job, JobEnd, MemberName, StopMode};
-use tamada_pgbouncer::{Finding, Outcome, Pause, PgBouncers};
+use tamada_pgbouncer::{ConsoleError, Finding, Outcome, Pause, PgBouncers};
 use tamada_postgres::{JobHandle, Postgres};
 use tamada_wire::diagnostics::Problem;
 
@@ -64,11 +64,10 @@ fn problem((name, finding): (String, Finding)) -> Problem {
             "is paused, but not by Tamada, so its clients wait".to_owned(),
             "if that is not intended, run RESUME on its console",
         ),
-        Finding::Unusable(error) => (
-            "pgbouncer-unusable",
-            format!("cannot be paused for a switchover: {error}"),
-            "check that it runs, its entry in pgbouncer.consoles, and its admin_users",
-        ),
+        Finding::Unusable { user, error } => {
+            let user = user.map_or_else(|| "the default user".to_owned(), |user| format!("the user {user}"));
+            ("pgbouncer-unusable", format!("cannot be paused for a switchover by {user}: {error}"), remedy(&error))
+        }
         Finding::SessionPools(databases) => (
             "pgbouncer-session-mode",
             format!("has pool_mode = session for {}, whose clients a switchover disconnects", databases.join(", ")),
@@ -76,6 +75,23 @@ fn problem((name, finding): (String, Finding)) -> Problem {
         ),
     };
     Problem { code: code.to_owned(), message: format!("PgBouncer {name} {message}"), hint: hint.to_owned() }
+}
+
+/// PgBouncer's errors differ only in their text.
+fn remedy(error: &ConsoleError) -> &'static str {
+    const NOT_ADMIN: &str = "add that user to admin_users in pgbouncer.ini, and reload PgBouncer";
+    match error {
+        ConsoleError::Unreachable(_) => "check that it runs, and its host and port in pgbouncer.consoles",
+        ConsoleError::NotAdmin => NOT_ADMIN,
+        ConsoleError::Refused(why) if why.contains("not allowed") => NOT_ADMIN,
+        ConsoleError::Refused(why) if why.contains("no such user") => "add that user to PgBouncer's auth_file",
+        ConsoleError::Refused(why) if why.contains("authentication failed") || why.contains("password") => {
+            "the password in pgbouncer.consoles must be the one that PgBouncer's auth_file has for that user"
+        }
+        ConsoleError::Refused(_) | ConsoleError::AlreadyPaused => {
+            "see PgBouncer's log, and check its entry in pgbouncer.consoles"
+        }
+    }
 }
 
 pub fn metrics(pgbouncers: PgBouncers) -> metrics::Source {
@@ -118,6 +134,20 @@ mod tests {
 
     fn versioned<T>(value: T) -> Option<Versioned<T>> {
         Some(Versioned { version: KeyVersion::new("1"), value })
+    }
+
+    #[test]
+    fn an_unusable_console_is_reported_with_its_user_and_one_remedy() {
+        let refused = |why: &str| ConsoleError::Refused(why.to_owned());
+        for (error, remedy) in [
+            (refused("SASL authentication failed"), "the password"),
+            (refused("not allowed"), "admin_users"),
+            (ConsoleError::NotAdmin, "admin_users"),
+            (ConsoleError::Unreachable("Connection refused".to_owned()), "that it runs"),
+        ] {
+            let found = problem(("pool:6432".to_owned(), Finding::Unusable { user: Some("bob".to_owned()), error }));
+            assert!(found.message.contains("the user bob") && found.hint.contains(remedy), "{found:?}");
+        }
     }
 
     #[test]
