@@ -21,6 +21,7 @@ mod setup;
 mod store;
 mod table;
 mod topology;
+mod vip;
 
 use std::ffi::OsString;
 use std::process::ExitCode;

@@ -15,6 +15,10 @@ use crate::format::{EmptyCells, Format, Sheet};
 /// A node waits up to one second for the Raft leader before it responds.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(4);
 
+/// Ends the hints about an embedded store without a majority.
+pub const IF_VOTERS_ARE_LOST: &str =
+    "if they are lost for good, see \"Recover from a lost majority\" in the manual (docs/operate/embedded-store.md)";
+
 /// Each node's status or error, by the address at which it was queried.
 pub struct NodeStatuses {
     by_address: BTreeMap<String, Result<StoreStatus, StoreError>>,
@@ -24,17 +28,22 @@ pub struct NodeStatuses {
 impl NodeStatuses {
     /// Queries these nodes, and then the other members that they list.
     pub async fn gather(addresses: Vec<String>, security: Security) -> Self {
+        Self::gather_within(addresses, security, STATUS_TIMEOUT).await
+    }
+
+    /// `timeout` is for each of the two rounds.
+    pub async fn gather_within(addresses: Vec<String>, security: Security, timeout: Duration) -> Self {
         let mut nodes = Self { by_address: BTreeMap::new(), security };
-        nodes.query(addresses).await;
-        nodes.query(nodes.not_queried()).await;
+        nodes.query(addresses, timeout).await;
+        nodes.query(nodes.not_queried(), timeout).await;
         nodes
     }
 
-    async fn query(&mut self, addresses: Vec<String>) {
+    async fn query(&mut self, addresses: Vec<String>, timeout: Duration) {
         let mut requests = JoinSet::new();
         for address in addresses {
             let client = Client::remote(vec![address.clone()], self.security.clone());
-            requests.spawn(async move { (address, client.status(STATUS_TIMEOUT).await) });
+            requests.spawn(async move { (address, client.status(timeout).await) });
         }
         self.by_address.extend(requests.join_all().await);
     }
@@ -96,6 +105,12 @@ impl NodeStatuses {
             Some(_) => "the embedded store has no Raft majority",
         };
         Some([vec![state.to_owned()], self.unreachable()].concat().join("; "))
+    }
+
+    /// The cause of a failed read, whose own error names only the last node that was tried. `None` if that error is the
+    /// better one: there is a majority, or a node refuses the credentials.
+    pub fn cause_of_failed_read(&self) -> Option<String> {
+        self.lost_majority().filter(|_| self.refusal().is_none())
     }
 
     /// The error of the first node that is reachable but refused the request.

@@ -105,6 +105,7 @@ records! {
     struct Routing {
         problems: Vec<Problem>,
         has_router: bool,
+        has_pgbouncer: bool,
         router_sources: Vec<RouterSource>,
     }
 
@@ -143,6 +144,8 @@ records! {
         ignored_settings: Vec<String>,
         /// In the order in which they apply. `None` from an older agent.
         hba_rules: Option<Result<Vec<HbaRule>, String>>,
+        /// Why the last reload was rejected, until a valid file is loaded.
+        rejected_reload: Option<String>,
     }
 
     /// The configuration that a member's agent runs with.

@@ -21,6 +21,8 @@ pub struct Configuration {
     layers: Arc<Layers>,
     /// The same for the REST thread.
     published: watch::Sender<Arc<Layers>>,
+    /// Why the last reload was rejected.
+    rejected_reload: watch::Sender<Option<String>>,
     /// `/config` with its record of last valid values brought up to date, if the DCS lacks that.
     to_store: Option<Versioned<Document>>,
     /// The version of `/config` that was checked last, so that each version is checked once.
@@ -73,6 +75,7 @@ impl Configuration {
         Ok(Self {
             published: watch::Sender::new(layers.clone()),
             layers,
+            rejected_reload: watch::Sender::default(),
             to_store: None,
             checked_version: None,
             data_was_in_use: false,
@@ -81,6 +84,10 @@ impl Configuration {
 
     pub fn layers(&self) -> watch::Receiver<Arc<Layers>> {
         self.published.subscribe()
+    }
+
+    pub fn rejected_reload(&self) -> watch::Receiver<Option<String>> {
+        self.rejected_reload.subscribe()
     }
 
     fn replace(&mut self, layers: Layers) {
@@ -155,19 +162,26 @@ impl Configuration {
     }
 
     fn reload_keeping(&mut self, kept: impl FnOnce(&LocalConfig, &StartValues) -> StartValues) -> Change {
+        let result = self.try_reload(kept);
+        self.rejected_reload.send_replace(result.clone().err());
+        result.unwrap_or(Change::Unchanged)
+    }
+
+    /// An error has been logged.
+    fn try_reload(&mut self, kept: impl FnOnce(&LocalConfig, &StartValues) -> StartValues) -> Result<Change, String> {
         let local = match self.layers.local.reload() {
-            None => return Change::Unchanged,
+            None => return Ok(Change::Unchanged),
             Some(Ok(local)) => local,
             Some(Err(failure)) => {
                 let path = self.layers.local.path().map(Path::to_path_buf).unwrap_or_default();
                 tracing::error!("Failed to reload config_file={}: {failure}", path.display());
-                return Change::Unchanged;
+                return Err(failure.to_string());
             }
         };
         if self.layers.local.has_same_content(&local) && self.layers.local.warnings() == local.warnings() {
             tracing::info!("No local configuration items changed.");
             self.log_tls_warnings();
-            return Change::Unchanged;
+            return Ok(Change::Unchanged);
         }
         match tamada_config::check_running(
             &local,
@@ -178,20 +192,18 @@ impl Configuration {
                 tracing::error!(
                     "Exception when reloading local configuration: {error}; the previous one stays in force"
                 );
-                Change::Unchanged
+                Err(error.to_string())
             }
             Ok(checked) => {
                 self.replace(Layers { local, dynamic: self.layers.dynamic.clone(), checked });
                 self.log_adjustments();
                 self.log_outdated_bootstrap();
-                Change::Changed
+                Ok(Change::Changed)
             }
             Err(errors) => {
-                tracing::error!(
-                    "Exception when reloading local configuration: {}",
-                    tamada_config::format_errors(&errors)
-                );
-                Change::Unchanged
+                let errors = tamada_config::format_errors(&errors);
+                tracing::error!("Exception when reloading local configuration: {errors}");
+                Err(errors)
             }
         }
     }

@@ -189,8 +189,13 @@ fn assemble(
     let vip = executor.vips.status();
     let router = MemberRouter::start(configuration.layers(), latest.borrow().scope.clone(), client.clone());
     let problems: Vec<ProblemSource> = vec![vip.problems(), router.problems(), pgbouncer::problems(pgbouncers.clone())];
-    let diagnostics =
-        Arc::new(Collector::new(executor.postgres.clone(), client.clone(), configuration.layers(), problems));
+    let diagnostics = Arc::new(Collector::new(
+        executor.postgres.clone(),
+        client.clone(),
+        configuration.layers(),
+        configuration.rejected_reload(),
+        problems,
+    ));
     let metrics: Vec<metrics::Source> = vec![vip.metrics(), router.metrics(), pgbouncer::metrics(pgbouncers)];
     let (postgres, metrics) = (executor.postgres.clone(), metrics.into());
     let handle = ChannelHandle { reports: latest, requests, probes, diagnostics, client, postgres, vip, metrics };

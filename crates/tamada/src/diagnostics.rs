@@ -35,6 +35,7 @@ pub struct Collector {
     postgres: Postgres,
     client: Client,
     layers: watch::Receiver<Arc<Layers>>,
+    rejected_reload: watch::Receiver<Option<String>>,
     host: host::Inspector,
     problems: Vec<ProblemSource>,
     /// The last collection, and when it ended.
@@ -46,9 +47,18 @@ impl Collector {
         postgres: Postgres,
         client: Client,
         layers: watch::Receiver<Arc<Layers>>,
+        rejected_reload: watch::Receiver<Option<String>>,
         problems: Vec<ProblemSource>,
     ) -> Self {
-        Self { postgres, client, layers, host: host::Inspector::default(), problems, last: Mutex::default() }
+        Self {
+            postgres,
+            client,
+            layers,
+            rejected_reload,
+            host: host::Inspector::default(),
+            problems,
+            last: Mutex::default(),
+        }
     }
 
     pub async fn answer(&self, inquiry: Inquiry, report: &Report) -> serde_json::Value {
@@ -61,7 +71,10 @@ impl Collector {
         };
         let restricted = async {
             match may_write {
-                true => Some(exposure::restricted(&layers, report, routing::hba_rules(&self.postgres).await)),
+                true => {
+                    let hba_rules = routing::hba_rules(&self.postgres).await;
+                    Some(exposure::restricted(&layers, report, hba_rules, self.rejected_reload.borrow().clone()))
+                }
                 false => None,
             }
         };
@@ -97,7 +110,7 @@ impl Collector {
             let tls_files = upkeep.as_ref().map(|upkeep| upkeep.tls_files.clone()).unwrap_or_default();
             (upkeep.map(server), self.host.inspect(layers.clone(), tls_files).await)
         };
-        let routing = routing::collect(&self.problems, layers.checked.router.is_some(), report);
+        let routing = routing::collect(&self.problems, &layers.checked, report);
         let (peers, (server, host), routing) = tokio::join!(join_all(peers), local, routing);
         let unapplied = report.postgres.iter().flat_map(|facts| &facts.pending_configuration);
         Diagnostics {

@@ -40,7 +40,7 @@ pub use required::RESERVED_NAME;
 pub use router::{RouterConfig, RouterSettings, check_for_router};
 pub use settings::settings;
 pub use slots::permanent as permanent_slots;
-pub use vip::{VipAddress, VipConfig, VipRole};
+pub use vip::{VipAddress, VipConfig, VipRole, listen_warning};
 pub use voter::{VoterSettings, check_for_voter};
 
 /// A member's complete, validated configuration.

@@ -76,7 +76,7 @@ pub fn vip(effective: &Document, postgres: &PostgresConfig, warnings: &mut Vec<S
 }
 
 /// PostgreSQL binds its addresses when it starts, usually before this host has the virtual IP.
-fn listen_warning(ip: IpAddr, listen_addresses: &str) -> Option<String> {
+pub fn listen_warning(ip: IpAddr, listen_addresses: &str) -> Option<String> {
     let (wildcard, family) = if ip.is_ipv4() { ("0.0.0.0", "ipv4") } else { ("::", "ipv6") };
     let hosts = || listen_addresses.split(',').map(|host| host.trim().trim_matches(['[', ']']));
     if hosts().any(|host| host == "*" || host == wildcard) {

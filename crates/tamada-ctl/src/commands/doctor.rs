@@ -77,7 +77,19 @@ fn text(scope: &str, verdict: Status, outcomes: &[Outcome]) -> String {
     let summary = if codes.is_empty() { "no problem found".to_owned() } else { codes.join(", ") };
     let mut lines = vec![format!("{}: cluster {scope}: {summary}\n", verdict.text().to_uppercase())];
     for outcome in outcomes {
-        let name = outcome.code.filter(|code| *code != Code::NotChecked).map_or(outcome.check, Code::text);
+        let name = match outcome.code {
+            // Checks that could not be made for the same cause share the line of the first.
+            Some(Code::NotChecked) => {
+                let same: Vec<_> = outcomes.iter().filter(|other| other.message == outcome.message).collect();
+                if !std::ptr::eq(same[0], outcome) {
+                    continue;
+                }
+                let mut checks: Vec<_> = same.iter().map(|other| other.check).collect();
+                checks.dedup();
+                checks.join(", ")
+            }
+            code => code.map_or(outcome.check, Code::text).to_owned(),
+        };
         lines.push(format!("{:8}  {name}: {}", outcome.status.text(), outcome.message));
         let hint = outcome.hint.as_ref().filter(|_| outcome.status != Status::Ignored);
         lines.extend(hint.map(|hint| format!("{:8}  Hint: {hint}", "")));

@@ -20,6 +20,7 @@ use crate::failure::Failure;
 use crate::format::Format;
 use crate::members::{self, Columns, NamedCluster};
 use crate::selection;
+use crate::vip::PrimaryAddresses;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Action {
@@ -135,12 +136,16 @@ async fn choose_candidate(
     };
     if entered.is_empty() {
         return match action {
-            Action::Switchover => Ok(None),
+            Action::Switchover => {
+                warn_about_addresses(ctx, &named.cluster, &candidates).await;
+                Ok(None)
+            }
             Action::Failover => Err(Failure::command("Failover could be performed only to a specific candidate")),
         };
     }
     let candidate = MemberName::new(&entered);
     check_candidate(named, &candidate, &candidates)?;
+    warn_about_addresses(ctx, &named.cluster, std::slice::from_ref(&candidate)).await;
     if action == Action::Failover {
         for line in potential_loss::describe(named, &candidate) {
             ctx.console.print_error(&format!("Warning: {line}"));
@@ -151,6 +156,19 @@ async fn choose_candidate(
         selection::confirm(ctx, args, &question, "Aborting failover").await?;
     }
     Ok(Some(candidate))
+}
+
+/// A member is promoted even if it cannot take the primary's virtual IPs.
+async fn warn_about_addresses(ctx: &mut Context, cluster: &Cluster, candidates: &[MemberName]) {
+    let addresses = PrimaryAddresses::request(ctx, cluster.members.iter().map(|(name, key)| (name, &**key))).await;
+    for name in candidates {
+        for ip in addresses.all() {
+            let Some(cause) = addresses.obstacle(name, ip) else { continue };
+            ctx.console.print_error(&format!(
+                "Warning: if {name} becomes the leader, clients cannot connect to the virtual IP {ip}: {cause}"
+            ));
+        }
+    }
 }
 
 /// Each member, with the reason why it cannot be named. A missing `api_url` is left to the leader to refuse.

@@ -58,7 +58,7 @@ fn check(etcd: &Etcd, file: &Path, recording: Recording) -> Option<String> {
     let name = file.file_stem().expect("a file with a name").to_string_lossy();
     let mut actual = runner::run_case(etcd, &name, &expected);
     if file.parent().is_some_and(|directory| directory.ends_with("patronictl")) {
-        actual = without_usage_text(&without_additions(&actual));
+        actual = without_usage_text(&without_address_requests(&without_additions(&actual)));
         expected = without_usage_text(&expected);
     }
     if actual == expected {
@@ -80,6 +80,18 @@ fn without_usage_text(transcript: &str) -> String {
         lines.push(line);
     }
     lines.concat()
+}
+
+/// Before a switchover or failover, patronictl does not request the members' virtual IPs.
+fn without_address_requests(transcript: &str) -> String {
+    let mut changes_leader = false;
+    let is_kept = |line: &&str| {
+        if line.starts_with("$ ") {
+            changes_leader = line.starts_with("$ switchover") || line.starts_with("$ failover");
+        }
+        !(changes_leader && line.starts_with("> GET /patroni"))
+    };
+    transcript.split_inclusive('\n').filter(is_kept).collect()
 }
 
 /// patronictl prints no warnings or hints, and records no last valid values. The cases in `tamada` cover them.

@@ -11,7 +11,12 @@ const MIN_PASSWORD_LENGTH: usize = 16;
 const MIN_DISTINCT_CHARACTERS: usize = 6;
 const PASSWORDS_IN_THE_MANUAL: [&str; 2] = ["replace this secret", "a-long-random-string"];
 
-pub fn restricted(layers: &Layers, report: &Report, hba_rules: Result<Vec<HbaRule>, String>) -> Restricted {
+pub fn restricted(
+    layers: &Layers,
+    report: &Report,
+    hba_rules: Result<Vec<HbaRule>, String>,
+    rejected_reload: Option<String>,
+) -> Restricted {
     Restricted {
         rest_is_open: is_open(&layers.checked.restapi),
         raft_weakness: match &layers.checked.dcs {
@@ -20,6 +25,7 @@ pub fn restricted(layers: &Layers, report: &Report, hba_rules: Result<Vec<HbaRul
         },
         ignored_settings: layers.ignored(stored_config(report)),
         hba_rules: Some(hba_rules),
+        rejected_reload,
     }
 }
 

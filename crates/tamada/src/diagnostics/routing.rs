@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, join_all};
+use tamada_config::{CheckedConfig, RouterConfig, listen_warning};
 use tamada_model::Report;
 use tamada_postgres::Postgres;
 use tamada_wire::diagnostics::{HbaRule, Problem, RouterSource, Routing};
@@ -16,7 +17,8 @@ use super::{TIMED_OUT, TIMEOUT};
 /// Finds one part's current problems, within 3 s. It runs on the REST thread, so it must not block.
 pub type ProblemSource = Arc<dyn Fn() -> BoxFuture<'static, Vec<Problem>> + Send + Sync>;
 
-pub async fn collect(problems: &[ProblemSource], has_router: bool, report: &Report) -> Routing {
+pub async fn collect(problems: &[ProblemSource], checked: &CheckedConfig, report: &Report) -> Routing {
+    let has_router = checked.router.is_some();
     let members = report.cluster.iter().flat_map(|cluster| &cluster.members).filter(|_| has_router);
     let sources = members.map(|(name, member)| async move {
         let targets = timeout(TIMEOUT, tokio::net::lookup_host(member.address()?)).await.ok()?.ok()?;
@@ -29,10 +31,37 @@ pub async fn collect(problems: &[ProblemSource], has_router: bool, report: &Repo
     });
     let (sources, problems) = tokio::join!(join_all(sources), join_all(problems.iter().map(|source| source())));
     Routing {
-        problems: problems.concat(),
+        problems: problems.into_iter().flatten().chain(unserved_addresses(checked)).collect(),
         has_router,
+        has_pgbouncer: checked.pgbouncer.is_some(),
         router_sources: sources.into_iter().flatten().flatten().collect(),
     }
+}
+
+/// The virtual IPs on which neither PostgreSQL nor this member's router would accept a connection.
+fn unserved_addresses(checked: &CheckedConfig) -> impl Iterator<Item = Problem> {
+    let listen = &checked.postgres.listen_addresses;
+    let router = checked.router.iter().flat_map(|RouterConfig { read_write, read_only, .. }| [read_write, read_only]);
+    let router = router.flatten().filter_map(|address| Some(address.rsplit_once(':')?.0));
+    let hosts: Vec<&str> = listen.split(',').chain(router).collect();
+    let ips = checked.vip.addresses.iter().map(|address| address.vip.ip());
+    ips.filter(move |ip| !is_served(*ip, &hosts, binds_absent_addresses(*ip))).filter_map(move |ip| {
+        let hint = "a new postgresql.listen needs a reload and a restart of PostgreSQL; if another program serves the address, use --ignore vip-not-served";
+        Some(Problem { code: "vip-not-served".to_owned(), message: listen_warning(ip, listen)?, hint: hint.to_owned() })
+    })
+}
+
+fn is_served(ip: IpAddr, hosts: &[&str], binds_absent_addresses: bool) -> bool {
+    hosts.iter().map(|host| host.trim().trim_matches(['[', ']'])).any(|host| match host.parse::<IpAddr>() {
+        Ok(host) if host.is_unspecified() => host.is_ipv4() == ip.is_ipv4(),
+        Ok(host) => host == ip && binds_absent_addresses,
+        Err(_) => host == "*",
+    })
+}
+
+fn binds_absent_addresses(ip: IpAddr) -> bool {
+    let family = if ip.is_ipv4() { "ipv4" } else { "ipv6" };
+    std::fs::read_to_string(format!("/proc/sys/net/{family}/ip_nonlocal_bind")).is_ok_and(|value| value.trim() == "1")
 }
 
 /// Connecting a UDP socket makes the kernel choose a source address, and sends nothing.
@@ -55,4 +84,22 @@ pub async fn hba_rules(postgres: &Postgres) -> Result<Vec<HbaRule>, String> {
         method,
     };
     Ok(rules.map_err(|error| error.to_string())?.into_iter().map(rule).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_is_served_by_a_wildcard_or_by_a_nonlocal_bind() {
+        for (hosts, nonlocal_bind, expected) in [
+            (["10.0.0.1", "0.0.0.0"], false, true),
+            (["10.0.0.1", "*"], false, true),
+            (["10.0.0.1", "[::]"], true, false),
+            (["10.0.0.1", " 10.0.0.10"], false, false),
+            (["10.0.0.1", " 10.0.0.10"], true, true),
+        ] {
+            assert_eq!(is_served("10.0.0.10".parse().unwrap(), &hosts, nonlocal_bind), expected, "{hosts:?}");
+        }
+    }
 }

@@ -156,9 +156,21 @@ fn a_lone_member_with_a_weak_password_and_without_postgresql_is_critical() {
     let accepted = ["raft-password-weak", "dcs-not-redundant", "failover-impossible", "rest-api-open"];
     let arguments = [&DOCTOR[..], accepted.map(|code| ["--ignore", code]).as_flattened()].concat();
     wait("accepted findings do not count", || (cluster.ctl(0, &arguments).1 == Some(0)).then_some(()));
+    a_rejected_reload_is_reported_until_the_file_is_valid(&cluster);
     succeed(&cluster, 0, "pause --wait");
     cluster.kill_postgres(0);
     wait_for_findings(&cluster, 0, 2, &["postgres-not-running a", "not-checked a"]);
+}
+
+fn a_rejected_reload_is_reported_until_the_file_is_valid(cluster: &TestCluster) {
+    let (valid, invalid) = ("scope:", "router: {read_write: 5000}\nscope:");
+    edit_file(cluster, 0, valid, invalid);
+    reload(cluster, 0);
+    let output = wait_for_findings(cluster, 0, 1, &["reload-rejected a"]);
+    assert!(output.contains("router.read_write: is not host:port"), "{output}");
+    edit_file(cluster, 0, invalid, valid);
+    reload(cluster, 0);
+    wait("the finding is gone", || (!cluster.ctl(0, &DOCTOR).0.contains("reload-rejected")).then_some(()));
 }
 
 #[test]
@@ -197,7 +209,7 @@ fn settings_name_their_layer_and_a_silent_etcd_is_critical() {
     cluster.freeze_dcs_for(0);
     let (output, code) = cluster.ctl(0, &DOCTOR);
     assert!(code == Some(2) && output.starts_with("CRITICAL: cluster test: dcs-unreachable"), "{output}");
-    assert!(output.contains("unknown   failover: not checked: the DCS cannot be read"), "{output}");
+    assert!(output.contains("unknown   members, pause, failover, "), "{output}");
     wait_for_findings(&cluster, 0, 2, &["dcs-node-down", "dcs-unreachable", "rest-api-open a"]);
     cluster.thaw_dcs_for(0);
 }

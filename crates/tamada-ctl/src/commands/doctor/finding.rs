@@ -87,6 +87,7 @@ codes! {
     RestartPending = "restart-pending",
     SettingIgnored = "setting-ignored",
     SettingNotApplied = "setting-not-applied",
+    ReloadRejected = "reload-rejected",
     ReplicaMethodMissing = "replica-method-missing",
     ArchivingFails = "archiving-fails",
     ArchivingOff = "archiving-off",
@@ -105,7 +106,12 @@ codes! {
     PgBouncerUnusable = "pgbouncer-unusable",
     PgBouncerPaused = "pgbouncer-paused",
     PgBouncerSessionMode = "pgbouncer-session-mode",
+    PgBouncerNotConfigured = "pgbouncer-not-configured",
     VipFailed = "vip-failed",
+    VipNotConfigured = "vip-not-configured",
+    VipNotServed = "vip-not-served",
+    VipMissing = "vip-missing",
+    VipDuplicate = "vip-duplicate",
     NotChecked = "not-checked",
 }
 

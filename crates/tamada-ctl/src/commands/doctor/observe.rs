@@ -20,6 +20,7 @@ use crate::commands::why::ask_for_members;
 use crate::context::{Context, Request};
 use crate::failure::Failure;
 use crate::store::NodeStatuses;
+use crate::vip;
 
 const DCS_TIMEOUT: Duration = Duration::from_secs(4);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -44,6 +45,8 @@ pub struct DcsNodes {
     pub lists_voters: bool,
     pub nodes: Vec<DcsNode>,
     pub alarms: Vec<String>,
+    /// Why the embedded store cannot be read, if it has no majority.
+    pub lost_majority: Option<String>,
 }
 
 #[derive(Default)]
@@ -51,6 +54,8 @@ pub struct DcsNode {
     pub address: String,
     /// Why the node does not count towards the majority.
     pub problem: Option<String>,
+    /// Whether it returned its status.
+    pub responds: bool,
     /// etcd's version.
     pub version: Option<String>,
     /// The release to upgrade to, if this one can revoke a live lease.
@@ -70,6 +75,8 @@ pub struct MemberFacts {
     pub key: Member,
     /// The response to `GET /patroni`.
     pub status: PeerResponse,
+    /// The primary's virtual IPs in that response.
+    pub addresses: Option<Vec<vip::Address>>,
     pub diagnostics: Result<Diagnosed, String>,
     pub repository: Result<Repository, String>,
 }
@@ -96,7 +103,7 @@ pub struct Diagnosed {
 pub async fn observe(ctx: &mut Context, scope: &str, group: Option<i64>) -> Result<Observed, Failure> {
     let config = ctx.dcs_config()?;
     let (dcs, cluster) = tokio::join!(dcs_nodes(&config), cluster(ctx, scope, group, config.name()));
-    let cluster = cluster?;
+    let cluster = cluster?.map_err(|error| dcs.lost_majority.clone().unwrap_or(error));
     let without_dcs = if cluster.is_err() { members_without_dcs(ctx, scope).await } else { None };
     Ok(Observed { scope: scope.to_owned(), dcs, cluster, without_dcs })
 }
@@ -125,7 +132,13 @@ async fn etcd_nodes(config: &Etcd3Config) -> DcsNodes {
         dcs.nodes.push(match status {
             Ok(status) => {
                 dcs.alarms.extend(status.alarms.iter().map(|alarm| format!("{address}: {}", alarm.trim())));
-                DcsNode { address, problem: None, version: Some(status.version), fixed_in: status.fixed_in }
+                DcsNode {
+                    address,
+                    problem: None,
+                    responds: true,
+                    version: Some(status.version),
+                    fixed_in: status.fixed_in,
+                }
             }
             Err(problem) => DcsNode { address, problem: Some(problem), ..DcsNode::default() },
         });
@@ -137,12 +150,17 @@ fn raft_nodes(statuses: &NodeStatuses, configured: Vec<String>) -> DcsNodes {
     let members = statuses.of_majority().map(|status| status.members.iter().filter(|member| member.voter));
     let voters = members.map(|voters| voters.map(|voter| voter.address.clone()).collect());
     let lists_voters = voters.is_some();
-    let node = |address: String| DcsNode { problem: statuses.problem_of(&address), address, ..DcsNode::default() };
+    let node = |address: String| DcsNode {
+        problem: statuses.problem_of(&address),
+        responds: statuses.responses().any(|status| status.address == address),
+        address,
+        ..DcsNode::default()
+    };
     let nodes = voters.unwrap_or(configured).into_iter().map(node).collect();
     let mut alarms: Vec<String> = statuses.responses().flat_map(|status| status.warnings.clone()).collect();
     alarms.sort();
     alarms.dedup();
-    DcsNodes { is_embedded: true, lists_voters, nodes, alarms }
+    DcsNodes { is_embedded: true, lists_voters, nodes, alarms, lost_majority: statuses.cause_of_failed_read() }
 }
 
 async fn cluster(
@@ -161,15 +179,15 @@ async fn cluster(
 }
 
 async fn member(ctx: &Context, name: &MemberName, key: &Member) -> MemberFacts {
-    let (status, diagnostics) = match send(ctx, key, Method::GET, "/patroni", STATUS_TIMEOUT).await {
-        Ok(response) => (parse_peer_status(&response.body), diagnose(ctx, name, key).await),
-        Err(error) => (PeerResponse::Unreachable { error }, Err("its REST API does not respond".to_owned())),
+    let (status, addresses, diagnostics) = match send(ctx, key, Method::GET, "/patroni", STATUS_TIMEOUT).await {
+        Ok(response) => (parse_peer_status(&response.body), vip::parse(&response.body), diagnose(ctx, name, key).await),
+        Err(error) => (PeerResponse::Unreachable { error }, None, Err("its REST API does not respond".to_owned())),
     };
     let repository = match &diagnostics {
         Ok(diagnosed) => repository(ctx, key, diagnosed.facts.sent_at).await,
         Err(reason) => Err(reason.clone()),
     };
-    MemberFacts { name: name.clone(), key: key.clone(), status, diagnostics, repository }
+    MemberFacts { name: name.clone(), key: key.clone(), status, addresses, diagnostics, repository }
 }
 
 /// `now` is the member's own time.

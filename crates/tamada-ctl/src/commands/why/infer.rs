@@ -5,6 +5,7 @@ use tamada_model::{Cluster, Code, Lsn, Member, MemberName, Severity};
 use tamada_wire::rest::MemberWhy;
 
 use crate::failure::Failure;
+use crate::store::IF_VOTERS_ARE_LOST;
 
 use super::Problem;
 use super::survey::{Response, Survey};
@@ -39,10 +40,24 @@ pub fn problem(survey: &Survey, prog: &str) -> Option<Problem> {
         Ok(named) => &named.cluster,
         Err(error) if survey.members.is_empty() => {
             let first = survey.first_member_error.iter().map(|error| format!("; {error}")).collect::<String>();
+            let recovery = if survey.lost_majority {
+                format!(". A majority of the voters must run; {IF_VOTERS_ARE_LOST}")
+            } else {
+                String::new()
+            };
             return Some(Problem {
                 code: Code::DcsUnreachable,
                 cause: format!("the DCS cannot be read ({error}), and no member listed the others{first}"),
-                hint: format!("start the DCS, or name a running member: {prog} why {scope} --url http://HOST:8008"),
+                hint: format!(
+                    "start the DCS, or name a running member: {prog} why {scope} --url http://HOST:8008{recovery}"
+                ),
+            });
+        }
+        Err(error) if survey.lost_majority && survey.members.iter().find_map(healthy_member).is_none() => {
+            return Some(Problem {
+                code: Code::DcsUnreachable,
+                cause: format!("the DCS cannot be read ({error})"),
+                hint: format!("start the missing voters, or repair the network to them; {IF_VOTERS_ARE_LOST}"),
             });
         }
         Err(error) if let Some(member) = survey.members.iter().find_map(healthy_member) => {
@@ -93,11 +108,26 @@ fn healthy_member<'a>((name, response): (&'a MemberName, &Response)) -> Option<&
 
 fn of_response(name: &MemberName, response: &Response, survey: &Survey) -> Option<MemberWhy> {
     Some(match response {
-        Response::Why(document) => document.member.clone(),
+        Response::Why(document) => completed(document.member.clone(), survey),
         Response::Status(status) => of_status(name, status, survey),
         Response::Unreachable(error) => unreachable(name, error, survey.cluster()),
         Response::NotQueried => return None,
     })
+}
+
+/// Adds what the agent's HA cycle does not know: which kind of DCS there is, and the state of the virtual IPs.
+fn completed(mut why: MemberWhy, survey: &Survey) -> MemberWhy {
+    let other_tool = if survey.is_embedded { " or `etcdctl endpoint status`" } else { "`tamadactl store status` or " };
+    why.hint = why.hint.map(|hint| hint.replace(other_tool, ""));
+    let is_leader = survey.cluster().and_then(Cluster::leader_name).is_some_and(|leader| leader.as_str() == why.name);
+    if is_leader && !survey.missing_addresses.is_empty() {
+        let missing = survey.missing_addresses.iter();
+        let missing = missing.map(|(ip, cause)| format!("the leader does not have the virtual IP {ip}: {cause}"));
+        why.cause = Some(why.cause.take().into_iter().chain(missing).collect::<Vec<_>>().join("; "));
+        let hint = format!("remove the cause on {}, or switch over to a member that can take the address", why.name);
+        why.hint.get_or_insert(hint);
+    }
+    why
 }
 
 fn diagnosis(name: &str, code: Code) -> MemberWhy {
@@ -189,6 +219,9 @@ mod tests {
             members: [(MemberName::new("a"), response)].into(),
             first_member_error: None,
             other_clusters: Vec::new(),
+            is_embedded: false,
+            lost_majority: false,
+            missing_addresses: Vec::new(),
         }
     }
 

@@ -1,4 +1,4 @@
-//! Finds a cluster's members and queries them, within three seconds whatever is down.
+//! Finds a cluster's members and queries them, within a few seconds whatever is down.
 //!
 //! The DCS lists the members. If it does not answer, one member lists those that it saw last: the one at `--url`, or
 //! else the one that the configuration file describes.
@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tamada_api::client::Client;
-use tamada_model::{Cluster, MemberName};
+use tamada_dcs::embedded::security;
+use tamada_model::{Cluster, Code, DcsConfig, MemberName};
 use tamada_net::clock::Deadline;
 use tamada_wire::rest::{WhyDocument, api_urls};
 use tokio::task::JoinSet;
@@ -16,9 +17,13 @@ use tokio::task::JoinSet;
 use crate::context::{Context, endpoint};
 use crate::failure::Failure;
 use crate::members::NamedCluster;
+use crate::store::NodeStatuses;
+use crate::vip::PrimaryAddresses;
 
 /// The time for each of two rounds: the DCS together with the first member, and then all members at once.
 const ROUND: Duration = Duration::from_millis(1300);
+/// A node of the embedded store waits one second for a Raft leader before it reports that there is none.
+const STORE_ROUND: Duration = Duration::from_millis(1600);
 
 pub struct Survey {
     pub scope: String,
@@ -29,6 +34,11 @@ pub struct Survey {
     pub first_member_error: Option<String>,
     /// The other clusters in the namespace. They are read only if this one has no members.
     pub other_clusters: Vec<String>,
+    pub is_embedded: bool,
+    /// Whether `dcs` failed because the embedded store has no majority.
+    pub lost_majority: bool,
+    /// Each virtual IP that the running leader should have and does not, with the cause.
+    pub missing_addresses: Vec<(String, String)>,
 }
 
 #[derive(Clone)]
@@ -68,8 +78,20 @@ impl Survey {
         let first_url = url.map(str::to_owned).or_else(|| local.as_ref().map(|(_, url)| url.clone()));
         let first = first_url.map(|url| tokio::spawn(ask_for_members(client.clone(), url, scope.to_owned())));
         let dcs = ctx.read_once(scope, group, ROUND).await?;
-        let (members, other_clusters) = Default::default();
-        let mut survey = Self { scope: scope.to_owned(), dcs, members, first_member_error: None, other_clusters };
+        let raft = match ctx.dcs_config()? {
+            DcsConfig::Raft(raft) => Some(raft),
+            DcsConfig::Etcd3(_) => None,
+        };
+        let mut survey = Self {
+            scope: scope.to_owned(),
+            dcs,
+            members: BTreeMap::new(),
+            first_member_error: None,
+            other_clusters: Vec::new(),
+            is_embedded: raft.is_some(),
+            lost_majority: false,
+            missing_addresses: Vec::new(),
+        };
 
         let mut urls: BTreeMap<MemberName, Option<String>> = BTreeMap::new();
         let listed = survey.cluster().into_iter().flat_map(|cluster| &cluster.members);
@@ -87,8 +109,30 @@ impl Survey {
         if let Some((name, url)) = local.filter(|_| !urls.is_empty()) {
             urls.entry(name).or_insert(Some(url));
         }
-        survey.ask_all(&client, urls, wanted).await;
+        let raft = raft.filter(|_| survey.dcs.is_err());
+        let cause = async {
+            let raft = raft.as_ref()?;
+            NodeStatuses::gather_within(raft.voters(), security(raft), STORE_ROUND).await.cause_of_failed_read()
+        };
+        if let (Some(cause), ()) = tokio::join!(cause, survey.ask_all(&client, urls, wanted)) {
+            (survey.dcs, survey.lost_majority) = (Err(cause), true);
+        }
+        survey.missing_addresses = survey.find_missing_addresses(ctx).await.unwrap_or_default();
         Ok(survey)
+    }
+
+    /// `None` unless the leader reports that it is healthy, since only then must it have the addresses.
+    async fn find_missing_addresses(&self, ctx: &Context) -> Option<Vec<(String, String)>> {
+        let cluster = self.cluster()?;
+        let leader = cluster.leader_name()?;
+        if !matches!(self.members.get(leader)?, Response::Why(why) if why.member.code == Code::Leading.text()) {
+            return None;
+        }
+        let members = cluster.members.iter().map(|(name, key)| (name, &**key));
+        let members = members.filter(|(name, _)| !matches!(self.members.get(*name), Some(Response::Unreachable(_))));
+        let addresses = PrimaryAddresses::request(ctx, members).await;
+        let missing = |ip: &str| Some((ip.to_owned(), addresses.missing_on(leader, ip)?));
+        Some(addresses.all().into_iter().filter_map(missing).collect())
     }
 
     pub fn cluster(&self) -> Option<&Cluster> {

@@ -59,6 +59,13 @@ pub fn settings(input: &Input<'_>, findings: &mut Findings) -> String {
         if facts.restricted.is_none() {
             findings.not_checked_on(name, "ignored keys are shown only to a caller that may write to its REST API");
         }
+        if let Some(error) = facts.restricted.as_ref().and_then(|restricted| restricted.rejected_reload.as_ref()) {
+            let error = error.lines().collect::<Vec<_>>().join("; ");
+            let message = format!("{name} rejected its last reload, and runs with the previous configuration: {error}");
+            let hint =
+                format!("correct the file before the agent restarts, then: tamadactl reload {} {name}", input.scope);
+            findings.add(Status::Warning, Code::ReloadRejected, message).on(name).hint(hint);
+        }
         for ignored in facts.restricted.iter().flat_map(|restricted| &restricted.ignored_settings) {
             let hint = format!("tamadactl show-config {} --effective {name}", input.scope);
             findings.add(Status::Warning, Code::SettingIgnored, format!("{name}: {ignored}")).on(name).hint(hint);

@@ -4,23 +4,31 @@ use std::collections::BTreeSet;
 
 use crate::commands::doctor::finding::{Code, Findings, Status};
 use crate::commands::doctor::observe::{DcsNodes, Observed};
+use crate::store::IF_VOTERS_ARE_LOST;
 
 pub fn dcs(observed: &Observed, findings: &mut Findings) -> String {
     let dcs = &observed.dcs;
     let inspect = if dcs.is_embedded { "tamadactl store status" } else { "etcdctl endpoint status --cluster" };
     if let Err(error) = &observed.cluster {
+        let recovery = dcs.lost_majority.as_ref().map(|_| format!(". Start the missing voters; {IF_VOTERS_ARE_LOST}"));
+        let recovery = recovery.unwrap_or_default();
         findings.add(Status::Critical, Code::DcsUnreachable, format!("the DCS cannot be read: {error}")).hint(format!(
             "without a majority of the DCS there is no failover, and no primary unless failsafe_mode is on; see \
-             {inspect}"
+             {inspect}{recovery}"
         ));
     }
     let (total, healthy) = (dcs.nodes.len(), dcs.nodes.iter().filter(|node| node.problem.is_none()).count());
-    let count = format!("{healthy} of {total} {} are healthy", if dcs.lists_voters { "voters" } else { "endpoints" });
+    let nodes = if dcs.lists_voters || dcs.is_embedded { "voters" } else { "endpoints" };
+    let count = format!("{healthy} of {total} {nodes} are healthy");
     for node in &dcs.nodes {
         let Some(problem) = &node.problem else { continue };
+        let remedy = match node.responds {
+            true => "this node runs; start the other voters, or repair its network to them",
+            false => "start that node or repair the network to it",
+        };
         findings
             .add(Status::Warning, Code::DcsNodeDown, format!("DCS node {}: {problem}; {count}", node.address))
-            .hint(format!("start that node or repair the network to it; see {inspect}"));
+            .hint(format!("{remedy}; see {inspect}"));
     }
     for alarm in &dcs.alarms {
         match dcs.is_embedded {

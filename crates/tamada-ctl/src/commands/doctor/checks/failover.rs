@@ -56,13 +56,21 @@ fn successors<'a>(input: &Input<'a>, leader: &MemberFacts) -> Result<Vec<&'a str
     }
     let Some(best) = candidates.iter().map(|(rank, _)| *rank).max() else {
         return Err(match reasons.is_empty() {
-            true => Impossible { reason: "there is no replica".into(), hint: "add a second member".into() },
+            true => Impossible { reason: "there is no replica".into(), hint: replica_hint(input) },
             false => Impossible { reason: reasons.join("; "), hint: format!("tamadactl why {scope}") },
         });
     };
     check_votes(input)?;
     check_dcs_majority(input, leader)?;
     Ok(candidates.into_iter().filter(|(rank, _)| *rank == best).map(|(_, name)| name).collect())
+}
+
+/// A member whose key has expired is known only while the leader retains its slot.
+fn replica_hint(input: &Input<'_>) -> String {
+    match input.cluster.keys.absent_members().collect::<Vec<_>>().join(", ") {
+        absent if absent.is_empty() => "start the missing member if there is one, or add a second member".to_owned(),
+        absent => format!("start the agent on {absent}, or add another member"),
+    }
 }
 
 fn answer(member: &MemberFacts) -> Option<&PeerStatus> {

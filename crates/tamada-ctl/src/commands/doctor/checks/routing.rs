@@ -1,6 +1,8 @@
 //! The check of client routing: what the router, the virtual IP and the pausing of PgBouncer fail to do, and whether
 //! `pg_hba.conf` admits the router's clients without a password.
 
+mod across_members;
+
 use std::net::IpAddr;
 
 use tamada_wire::diagnostics::HbaRule;
@@ -22,6 +24,7 @@ pub fn routing(input: &Input<'_>, findings: &mut Findings) -> String {
                 .hint(&problem.hint);
         }
     }
+    across_members::compare(input, findings);
     let routers: Vec<_> = reports.iter().filter(|(_, routing)| routing.has_router).collect();
     let mut open_to_other_hosts = Vec::new();
     for (server, facts) in &members {
@@ -76,7 +79,8 @@ fn report_open_rules(server: &str, rules: &[HbaRule], sources: &[Source<'_>], fi
         if routers.is_empty() {
             continue;
         }
-        let HbaRule { line, kind, databases, users, address, method, .. } = rule;
+        let HbaRule { line, kind, databases, users, method, .. } = rule;
+        let address = address_as_written(rule);
         let message = format!(
             "line {line} of pg_hba.conf on {server} ({kind} {databases} {users} {address} {method}) admits clients of \
              the router on {} without a password",
@@ -84,6 +88,20 @@ fn report_open_rules(server: &str, rules: &[HbaRule], sources: &[Source<'_>], fi
         );
         let hint = "PostgreSQL sees the router's address, not the client's: use scram-sha-256 or cert for that address";
         findings.add(Status::Warning, Code::RouterTrusted, message).on(server).hint(hint);
+    }
+}
+
+/// `pg_hba_file_rules` splits `10.0.0.0/24` into an address and a mask.
+fn address_as_written(HbaRule { address, netmask, .. }: &HbaRule) -> String {
+    let Some(netmask) = netmask else { return address.clone() };
+    let bits = match netmask.parse() {
+        Ok(IpAddr::V4(mask)) => u128::from(mask.to_bits()) << 96,
+        Ok(IpAddr::V6(mask)) => mask.to_bits(),
+        Err(_) => return format!("{address} {netmask}"),
+    };
+    match bits.leading_ones() {
+        length if length == bits.count_ones() => format!("{address}/{length}"),
+        _ => format!("{address} {netmask}"),
     }
 }
 
@@ -140,6 +158,18 @@ mod tests {
         let netmask = address.split_once('/').map(|(_, netmask)| netmask.to_owned());
         let address = address.split('/').next().unwrap().to_owned();
         HbaRule { line: 1, kind, databases, users, address, netmask, method }
+    }
+
+    #[test]
+    fn a_rule_is_quoted_with_its_prefix_length() {
+        for (address, quoted) in [
+            ("10.0.0.0/255.255.255.0", "10.0.0.0/24"),
+            ("fd00::/ffff:ffff::", "fd00::/32"),
+            ("10.0.0.0/255.0.255.0", "10.0.0.0 255.0.255.0"),
+            ("samenet", "samenet"),
+        ] {
+            assert_eq!(address_as_written(&rule(&format!("host all all {address} trust"))), quoted);
+        }
     }
 
     #[test]

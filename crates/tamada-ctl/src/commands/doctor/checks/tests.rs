@@ -5,7 +5,7 @@ use tamada_model::{
     Cluster, FailsafeMode, Initialize, KeyVersion, Lsn, Member, PeerResponse, PeerStatus, Settings, SyncState,
     SynchronousMode, SystemId, Tags, Versioned, Wall,
 };
-use tamada_wire::diagnostics::{ArchiveBacklog, Certificate, Peer, Slot, Space, Volume};
+use tamada_wire::diagnostics::{ArchiveBacklog, Certificate, Peer, Routing, Slot, Space, Volume};
 
 use super::*;
 use crate::commands::doctor::finding::{Code, Status};
@@ -54,6 +54,7 @@ fn member(name: &str) -> MemberFacts {
             raft_weakness: None,
             ignored_settings: Vec::new(),
             hba_rules: None,
+            rejected_reload: None,
         }),
     };
     let body = json!({"replication_state": "streaming"});
@@ -62,6 +63,7 @@ fn member(name: &str) -> MemberFacts {
         name: name.into(),
         key: Member { api_url: Some(format!("http://{name}:8008/patroni")), ..Member::default() },
         status: PeerResponse::Answered(Box::new(status)),
+        addresses: Some(Vec::new()),
         diagnostics: Ok(Diagnosed { facts, requested_at: at(0), answered_at: at(0) }),
         repository: repository("7000000001", Some(1)),
     }
@@ -105,6 +107,15 @@ impl Case {
     fn status(&mut self, index: usize) -> &mut PeerStatus {
         let PeerResponse::Answered(status) = &mut self.cluster().members[index].status else { panic!("no status") };
         status
+    }
+
+    fn set_vip(&mut self, index: usize, is_up: bool) {
+        let status = json!({"state": "running", "vip": [{"address": "10.0.0.10/24", "role": "primary", "up": is_up}]});
+        self.cluster().members[index].addresses = crate::vip::parse(status.to_string().as_bytes());
+    }
+
+    fn text(&self) -> String {
+        crate::commands::doctor::text("main", Status::Warning, &self.outcomes())
     }
 
     fn outcomes(&self) -> Vec<Outcome> {
@@ -278,6 +289,55 @@ fn the_slot_of_a_member_is_not_to_be_dropped() {
     assert!(hints[0] == "tamadactl why main b" && hints[1].contains("pg_drop_replication_slot('etl')"), "{hints:?}");
     case.cluster().keys.status.retain_slots = vec!["etl".to_owned()];
     assert!(!format!("{:?}", case.outcomes()).contains("pg_drop_replication_slot"));
+}
+
+#[test]
+fn every_possible_leader_needs_the_sections_that_the_others_have() {
+    let mut case = Case::healthy();
+    case.set_vip(0, true);
+    case.diagnosed(0).facts.routing =
+        Some(Routing { problems: Vec::new(), has_router: false, has_pgbouncer: true, router_sources: Vec::new() });
+    case.cluster().members[2].key.tags = Tags([("nofailover".to_owned(), json!(true))].into_iter().collect());
+    assert_eq!(case.findings(), ["warning vip-not-configured", "warning pgbouncer-not-configured"]);
+    assert!(case.message("routing").ends_with("10.0.0.10 as the leader: it is in vip.addresses on a, but not on b"));
+}
+
+#[test]
+fn the_primarys_address_must_be_on_the_running_leader_alone() {
+    let with = |up: [bool; 3]| findings(|case| (0..3).for_each(|index| case.set_vip(index, up[index])));
+    assert_eq!(with([true, false, false]), NONE);
+    assert_eq!(with([false, false, false]), ["critical vip-missing"]);
+    assert_eq!(with([false, true, false]), ["critical vip-missing"]);
+    assert_eq!(with([true, true, false]), ["critical vip-duplicate"]);
+    let mut case = Case::healthy();
+    (1..3).for_each(|index| case.set_vip(index, false));
+    assert_eq!(case.findings(), ["warning vip-not-configured", "critical vip-missing"]);
+    case.status(0).in_recovery = true;
+    assert_eq!(case.findings(), ["critical leader-in-recovery", "warning vip-not-configured"]);
+}
+
+#[test]
+fn a_lost_majority_is_explained_once() {
+    let mut case = Case::healthy();
+    let cause = "the embedded store has no Raft majority".to_owned();
+    let node = |responds| DcsNode { problem: Some("no majority".to_owned()), responds, ..DcsNode::default() };
+    let nodes = [true, false, false].map(node).into();
+    case.0.dcs = DcsNodes { is_embedded: true, nodes, lost_majority: Some(cause.clone()), ..DcsNodes::default() };
+    case.0.cluster = Err(cause);
+    let text = case.text();
+    let counts = ["Recover from a lost majority", "this node runs", "start that node", "0 of 3 voters", "\nunknown "];
+    assert_eq!(counts.map(|part| text.matches(part).count()), [1, 1, 2, 3, 1], "{text}");
+    assert!(text.contains("unknown   members, pause, failover, "), "{text}");
+}
+
+#[test]
+fn an_absent_replica_is_to_be_started() {
+    let mut case = Case::healthy();
+    case.cluster().members.truncate(1);
+    case.cluster().keys.members.retain(|name, _| name.as_str() == "a");
+    assert!(case.text().contains("Hint: start the missing member if there is one"));
+    case.cluster().keys.status.retain_slots = vec!["b".to_owned()];
+    assert!(case.text().contains("Hint: start the agent on b, or add"));
 }
 
 #[test]

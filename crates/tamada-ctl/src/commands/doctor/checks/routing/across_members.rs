@@ -1,0 +1,64 @@
+//! What only a comparison of the members shows: a section that a possible leader lacks, and where the primary's virtual
+//! IPs are.
+
+use tamada_model::PeerResponse;
+
+use crate::commands::doctor::checks::Input;
+use crate::commands::doctor::finding::{Code, Findings, Status};
+use crate::commands::doctor::observe::MemberFacts;
+use crate::vip::PrimaryAddresses;
+
+pub fn compare(input: &Input<'_>, findings: &mut Findings) {
+    // A member without diagnostics is reported as not checked. It may run Patroni with a vip-manager.
+    let members: Vec<_> = input.cluster.members.iter().filter(|member| member.diagnostics.is_ok()).collect();
+    let addresses = members.iter().filter_map(|member| Some((member.name.clone(), member.addresses.clone()?)));
+    let addresses = PrimaryAddresses(addresses.collect());
+    let with_pgbouncer: Vec<_> =
+        members.iter().filter(|member| has_pgbouncer(member)).map(|member| member.name.as_str()).collect();
+    let is_leader = |member: &MemberFacts| input.cluster.keys.leader_name() == Some(&member.name);
+    for member in members.iter().filter(|member| is_leader(member) || !member.key.tags.nofailover()) {
+        let name = member.name.as_str();
+        for ip in addresses.all() {
+            let Some(cause) = addresses.not_configured(&member.name, ip) else { continue };
+            let message = format!("{name} does not take the virtual IP {ip} as the leader: {cause}");
+            let hint = format!("add it to vip.addresses on {name} and reload, or tag {name} nofailover");
+            findings.add(Status::Warning, Code::VipNotConfigured, message).on(name).hint(hint);
+        }
+        if !with_pgbouncer.is_empty() && !has_pgbouncer(member) {
+            let others = with_pgbouncer.join(", ");
+            let message = format!(
+                "{name} does not pause PgBouncer as the leader: there is a pgbouncer section on {others}, but not on {name}"
+            );
+            let hint = format!("copy the section to {name}, and reload");
+            findings.add(Status::Warning, Code::PgBouncerNotConfigured, message).on(name).hint(hint);
+        }
+    }
+    locate(input, &addresses, findings);
+}
+
+fn has_pgbouncer(member: &MemberFacts) -> bool {
+    let routing = member.diagnostics.as_ref().ok().and_then(|diagnosed| diagnosed.facts.routing.as_ref());
+    routing.is_some_and(|routing| routing.has_pgbouncer)
+}
+
+fn locate(input: &Input<'_>, addresses: &PrimaryAddresses, findings: &mut Findings) {
+    let is_standby_cluster = input.cluster.settings.standby_cluster.is_some();
+    let running_leader = input.leader().filter(
+        |leader| matches!(&leader.status, PeerResponse::Answered(peer) if !peer.in_recovery || is_standby_cluster),
+    );
+    let Some(MemberFacts { name: leader, .. }) = running_leader else { return };
+    for ip in addresses.all() {
+        let holders = addresses.holders(ip);
+        let hosts = holders.join(" and ");
+        if holders.len() > 1 {
+            let message = format!("the virtual IP {ip} is on {hosts} at once; the leader is {leader}");
+            let hint = "clients may reach the wrong server; the agents' logs say why the address is not removed";
+            findings.add(Status::Critical, Code::VipDuplicate, message).hint(hint);
+        } else if let Some(cause) = addresses.missing_on(leader, ip) {
+            let elsewhere = if holders.is_empty() { String::new() } else { format!(" (it is on {hosts})") };
+            let message = format!("the leader {leader} does not have the virtual IP {ip}{elsewhere}: {cause}");
+            let hint = format!("remove the cause on {leader}, or switch over to a member that can take the address");
+            findings.add(Status::Critical, Code::VipMissing, message).on(leader.as_str()).hint(hint);
+        }
+    }
+}
