@@ -73,7 +73,7 @@ pub async fn dial<S: AsyncRead + AsyncWrite + Unpin>(
     let plain = decryptor.decrypt(ciphertext).ok_or_else(|| wrong_password(address))?;
     match Admission::decode(plain).ok_or_else(|| refused(Refusal::Malformed))? {
         Admission::Accepted(peer) => Ok(Session { peer, encryptor, decryptor }),
-        Admission::Rejected(reason) => Err(CallError::Refused(format!("{address} refused us: {reason}"))),
+        Admission::Rejected(reason) => Err(CallError::Refused(format!("{address} rejected this node: {reason}"))),
     }
 }
 
@@ -182,7 +182,7 @@ fn wrong_password(address: &str) -> CallError {
 fn read_failed(address: &str, error: ReadError) -> CallError {
     match error {
         ReadError::Closed(reason) => CallError::NotSent(format!("{address}: handshake failed: {reason}")),
-        ReadError::Alert(reason) => CallError::Refused(format!("{address} refused us: TLS: {reason}")),
+        ReadError::Alert(reason) => CallError::Refused(format!("{address} rejected this node: TLS: {reason}")),
         ReadError::Malformed | ReadError::Tls => refused(address, Refusal::Malformed),
     }
 }
@@ -190,14 +190,16 @@ fn read_failed(address: &str, error: ReadError) -> CallError {
 /// The dialer's error for a refusal.
 fn refused(address: &str, refusal: Refusal) -> CallError {
     CallError::Refused(match refusal {
-        Refusal::Version => format!("{address} refused us: its protocol has another version"),
-        Refusal::PasswordMissing => format!("{address} refused us: it has a raft.password, this node has none"),
-        Refusal::PasswordUnknown => format!("{address} refused us: it has no raft.password, this node has one"),
-        Refusal::PasswordDiffers => format!("{address} refused us: raft.password differs"),
-        Refusal::TlsMissing => format!("{address} refused us: it speaks TLS, this node does not"),
-        Refusal::Full => format!("{address} refused us: it has too many connections"),
+        Refusal::Version => format!("{address} rejected this node: its protocol has another version"),
+        Refusal::PasswordMissing => format!("{address} rejected this node: it has a raft.password, this node has none"),
+        Refusal::PasswordUnknown => format!("{address} rejected this node: it has no raft.password, this node has one"),
+        Refusal::PasswordDiffers => format!("{address} rejected this node: raft.password differs"),
+        Refusal::TlsMissing => format!("{address} rejected this node: it speaks TLS, this node does not"),
+        Refusal::Full => format!("{address} rejected this node: it has too many connections"),
         Refusal::Malformed => format!("{address} does not speak the store's protocol"),
-        Refusal::Other(number) => format!("{address} refused us: reason {number}, which this version does not know"),
+        Refusal::Other(number) => {
+            format!("{address} rejected this node: reason {number}, which this version does not know")
+        }
     })
 }
 

@@ -39,7 +39,7 @@ fn dial_error(address: &str, error: &io::Error) -> CallError {
     match error.get_ref().and_then(|cause| cause.downcast_ref()) {
         Some(rustls::Error::InvalidMessage(_)) => CallError::Refused(format!("{address} does not speak TLS")),
         Some(rustls::Error::AlertReceived(alert)) => {
-            CallError::Refused(format!("{address} refused us: TLS: {alert:?}"))
+            CallError::Refused(format!("{address} rejected this node: TLS: {alert:?}"))
         }
         Some(cause) => CallError::Refused(format!("{address}: TLS: {cause}")),
         None => CallError::NotSent(format!("{address}: TLS: {error}")),

@@ -34,7 +34,7 @@ async fn passwords_that_differ_are_refused_on_both_sides() {
     ] {
         let log = Log::of_this_thread();
         let node = Node::start(&theirs).await;
-        assert_eq!(refusal(&node, &ours).await, format!(" refused us: {reported}"));
+        assert_eq!(refusal(&node, &ours).await, format!(" rejected this node: {reported}"));
         log.wait_for(logged).await;
         assert!(log.text().contains("message=refused 127.0.0.1:"), "{}", log.text());
         assert_eq!(node.peer(&theirs).call(ECHO, hello(), TIMEOUT).await, Ok(hello()));
@@ -67,7 +67,10 @@ async fn node_of_another_cluster_gets_the_reason() {
     let foreign = || Identity { cluster: Some(FOREIGN), ..identity(Role::Voter, "b:1") };
     let peer = Peer::new(node.address.to_string(), &open(), Arc::new(foreign));
     let reason = peer.call(ECHO, hello(), TIMEOUT).await.unwrap_err();
-    assert_eq!(reason, CallError::Refused(format!("{} refused us: it belongs to another cluster", node.address)));
+    assert_eq!(
+        reason,
+        CallError::Refused(format!("{} rejected this node: it belongs to another cluster", node.address))
+    );
     log.wait_for("it belongs to another cluster (voter b:1, node 1)").await;
 }
 

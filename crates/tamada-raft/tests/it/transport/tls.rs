@@ -97,10 +97,10 @@ async fn mutual_tls_requires_the_same_ca() {
     let untrusted = refusal(&node, &certs.security("foreign", Some("x"))).await;
     assert!(untrusted.contains("UnknownIssuer"), "{untrusted}");
     let foreigner = refusal(&node, &certs.security("ca", Some("x"))).await;
-    assert!(foreigner.contains("refused us: TLS: UnknownCA"), "{foreigner}");
+    assert!(foreigner.contains("rejected this node: TLS: UnknownCA"), "{foreigner}");
     log.wait_for("UnknownIssuer").await;
     let unnamed = refusal(&node, &certs.security("ca", None)).await;
-    assert!(unnamed.contains("refused us: TLS: CertificateRequired"), "{unnamed}");
+    assert!(unnamed.contains("rejected this node: TLS: CertificateRequired"), "{unnamed}");
     log.wait_for("peer sent no certificates").await;
 }
 
@@ -121,7 +121,7 @@ async fn self_signed_ca_certificate_is_trusted_if_configured() {
     let node = Node::start(&certs.security("all", Some("all"))).await;
     assert_connects(&node, &certs.security("all", Some("all"))).await;
     let lookalike = refusal(&node, &certs.security("all", Some("twin"))).await;
-    assert!(lookalike.contains("refused us: TLS"), "{lookalike}");
+    assert!(lookalike.contains("rejected this node: TLS"), "{lookalike}");
 }
 
 #[tokio::test]
@@ -132,7 +132,7 @@ async fn tls_on_one_side_only_is_explained() {
 
     let log = Log::of_this_thread();
     let node = Node::start(&secure).await;
-    assert!(refusal(&node, &open()).await.ends_with("refused us: it speaks TLS, this node does not"));
+    assert!(refusal(&node, &open()).await.ends_with("rejected this node: it speaks TLS, this node does not"));
     log.wait_for("it speaks without TLS").await;
 
     let node = Node::start(&open()).await;
@@ -193,6 +193,6 @@ async fn self_signed_ca_certificate_is_rejected_outside_its_validity_period() {
         assert!(as_server.contains(expected), "{as_server}");
         let node = Node::start(&certs.security(name, Some("valid"))).await;
         let as_client = refusal(&node, &certs.security("valid", Some(name))).await;
-        assert!(as_client.contains("refused us: TLS: CertificateExpired"), "{as_client}");
+        assert!(as_client.contains("rejected this node: TLS: CertificateExpired"), "{as_client}");
     }
 }
