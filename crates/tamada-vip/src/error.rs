@@ -43,7 +43,7 @@ pub enum VipError {
     Ipv6Disabled(String),
     #[error(
         "this process lacks {0}; add `AmbientCapabilities=CAP_NET_ADMIN CAP_NET_RAW` to the [Service] section of its \
-         systemd unit, and restart it"
+         systemd unit, or run `setcap cap_net_admin,cap_net_raw+ep` on the binary, and restart it"
     )]
     MissingCapability(Capability),
     #[error("the kernel did not respond in time")]
