@@ -20,9 +20,9 @@ impl Postgres {
             callback: Some(Callback::OnRestart),
             state: State::Starting,
         };
-        // The server still serves its clients during this checkpoint, but not during the shutdown's.
+        // The server still serves its clients during this checkpoint, but not during the shutdown's. It stays
+        // `running` meanwhile, because routers hold new connections to a member that is restarting.
         if self.state() == State::Running && !handle.has_checkpointed {
-            self.enter_state(State::Restarting, handle);
             tokio::select! {
                 () = self.prepare_stop(None, std::future::ready(())) => {}
                 () = handle.cancel.cancelled() => {}
