@@ -65,14 +65,15 @@ pub async fn of_a_member(vip: &Vip) -> Option<String> {
     Some(format!("ip {} is the connect_address of member {name}. {ADVICE}", vip.ip))
 }
 
-/// Whether an interface has `ip`, and no older address of a subnet that contains it.
+/// Whether an interface has `ip`, and no older address of an overlapping subnet.
 ///
 /// The kernel lists IPv4 addresses oldest first. Its IPv6 order says nothing about which is the host's own, so there
 /// `ip` must be the only one that is not deprecated, as Tamada's virtual IPs are.
 fn is_first_of_subnet(ip: IpAddr, addresses: &[Assigned]) -> bool {
     addresses.iter().filter(|own| own.net.addr() == ip && !own.is_deprecated).any(|own| {
+        let overlaps = |net: &IpNet| net.contains(&ip) || own.net.contains(&net.addr());
         let is_rival =
-            |other: &&Assigned| other.interface == own.interface && other.net.contains(&ip) && !other.is_deprecated;
+            |other: &&Assigned| other.interface == own.interface && overlaps(&other.net) && !other.is_deprecated;
         let mut rivals = addresses.iter().filter(is_rival).map(|rival| rival.net.addr());
         if ip.is_ipv4() { rivals.next() == Some(ip) } else { rivals.all(|rival| rival == ip) }
     })
@@ -169,6 +170,7 @@ mod tests {
             ("10.0.0.10", "10.0.0.1/24", false),
             ("10.0.0.10", "10.0.0.1/24 10.0.0.10/24", false),
             ("10.0.0.10", "10.0.0.1/24 10.0.0.10/25", false),
+            ("10.0.0.10", "10.0.0.1/32 10.0.0.10/24", false),
             ("fd00::1", "~fd00::10/64 fd00::1/64", true),
             ("fd00::10", "fd00::10/64 fd00::1/64", false),
             ("fd00::10", "~fd00::10/64", false),
