@@ -43,7 +43,8 @@ pub enum VipError {
     Ipv6Disabled(String),
     #[error(
         "this process lacks {0}; add `AmbientCapabilities=CAP_NET_ADMIN CAP_NET_RAW` to the [Service] section of its \
-         systemd unit, or run `setcap cap_net_admin,cap_net_raw+ep` on the binary, and restart it"
+         systemd unit (or run `setcap cap_net_admin,cap_net_raw+ep` on a binary that only its user may execute), \
+         and restart it"
     )]
     MissingCapability(Capability),
     #[error("the kernel did not respond in time")]
