@@ -314,6 +314,8 @@ fn the_primarys_address_must_be_on_the_running_leader_alone() {
     assert_eq!(case.findings(), ["warning vip-not-configured", "critical vip-missing"]);
     case.status(0).in_recovery = true;
     assert_eq!(case.findings(), ["critical leader-in-recovery", "warning vip-not-configured"]);
+    (0..3).for_each(|index| case.set_vip(index, index > 0));
+    assert_eq!(case.findings(), ["critical leader-in-recovery", "critical vip-duplicate"]);
 }
 
 #[test]

@@ -46,15 +46,18 @@ fn locate(input: &Input<'_>, addresses: &PrimaryAddresses, findings: &mut Findin
     let running_leader = input.leader().filter(
         |leader| matches!(&leader.status, PeerResponse::Answered(peer) if !peer.in_recovery || is_standby_cluster),
     );
-    let Some(MemberFacts { name: leader, .. }) = running_leader else { return };
+    let leader = running_leader.map(|leader| &leader.name);
     for ip in addresses.all() {
         let holders = addresses.holders(ip);
         let hosts = holders.join(" and ");
         if holders.len() > 1 {
-            let message = format!("the virtual IP {ip} is on {hosts} at once; the leader is {leader}");
+            let leadership = leader.map_or("no leader is running".to_owned(), |name| format!("the leader is {name}"));
+            let message = format!("the virtual IP {ip} is on {hosts} at once; {leadership}");
             let hint = "clients may reach the wrong server; the agents' logs say why the address is not removed";
             findings.add(Status::Critical, Code::VipDuplicate, message).hint(hint);
-        } else if let Some(cause) = addresses.missing_on(leader, ip) {
+        } else if let Some(leader) = leader
+            && let Some(cause) = addresses.missing_on(leader, ip)
+        {
             let elsewhere = if holders.is_empty() { String::new() } else { format!(" (it is on {hosts})") };
             let message = format!("the leader {leader} does not have the virtual IP {ip}{elsewhere}: {cause}");
             let hint = format!("remove the cause on {leader}, or switch over to a member that can take the address");
