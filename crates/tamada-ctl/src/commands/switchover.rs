@@ -137,7 +137,7 @@ async fn choose_candidate(
     if entered.is_empty() {
         return match action {
             Action::Switchover => {
-                warn_about_addresses(ctx, &named.cluster, &candidates).await;
+                warn_about_addresses(ctx, &named.cluster, action, &candidates).await;
                 Ok(None)
             }
             Action::Failover => Err(Failure::command("Failover could be performed only to a specific candidate")),
@@ -145,7 +145,7 @@ async fn choose_candidate(
     }
     let candidate = MemberName::new(&entered);
     check_candidate(named, &candidate, &candidates)?;
-    warn_about_addresses(ctx, &named.cluster, std::slice::from_ref(&candidate)).await;
+    warn_about_addresses(ctx, &named.cluster, action, std::slice::from_ref(&candidate)).await;
     if action == Action::Failover {
         for line in potential_loss::describe(named, &candidate) {
             ctx.console.print_error(&format!("Warning: {line}"));
@@ -159,8 +159,11 @@ async fn choose_candidate(
 }
 
 /// A member is promoted even if it cannot take the primary's virtual IPs.
-async fn warn_about_addresses(ctx: &mut Context, cluster: &Cluster, candidates: &[MemberName]) {
-    let addresses = PrimaryAddresses::request(ctx, cluster.members.iter().map(|(name, key)| (name, &**key))).await;
+async fn warn_about_addresses(ctx: &mut Context, cluster: &Cluster, action: Action, candidates: &[MemberName]) {
+    // A failover must not wait for a leader that may be unreachable.
+    let skipped = cluster.leader_name().filter(|_| action == Action::Failover);
+    let members = cluster.members.iter().filter(|(name, _)| Some(*name) != skipped);
+    let addresses = PrimaryAddresses::request(ctx, members.map(|(name, key)| (name, &**key))).await;
     for name in candidates {
         for ip in addresses.all() {
             let Some(cause) = addresses.obstacle(name, ip) else { continue };
