@@ -352,6 +352,9 @@ impl TestCluster {
         }
         self.kill_postgres(index);
         self.kill_agent(index);
+        // A reboot empties the socket directory, if the member has one. PostgreSQL would take the killed postmaster for
+        // a running one until it has been reaped.
+        let _ = fs::remove_file(self.base.join(format!(".s.PGSQL.{}.lock", self.members[index].postgres)));
     }
 
     /// Puts the member's data directory on a tmpfs of this size.
