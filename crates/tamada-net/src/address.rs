@@ -1,7 +1,7 @@
-//! `host:port`, as configuration files and URLs write it.
+//! `host:port`, as configuration files and URLs write it, and this host's address towards a peer.
 
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 
 /// Splits at the last colon that is not inside brackets. The host keeps its brackets, and the port is not checked.
 pub fn split(address: &str) -> (&str, Option<&str>) {
@@ -50,6 +50,14 @@ pub async fn resolve_listen(address: &str) -> io::Result<Vec<SocketAddr>> {
 /// `host:port`, with brackets where an IPv6 address needs them.
 pub fn authority(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
+
+/// The source address of the route to `peer`. Connecting a UDP socket sends no packet, and does not block.
+pub fn source_towards(peer: SocketAddr) -> io::Result<IpAddr> {
+    let any: IpAddr = if peer.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0))?;
+    socket.connect(peer)?;
+    Ok(socket.local_addr()?.ip())
 }
 
 #[cfg(test)]

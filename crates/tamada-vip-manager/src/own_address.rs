@@ -13,8 +13,9 @@ use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, Add
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute};
 use rtnetlink::{Handle, RouteMessageBuilder};
 use serde_json::Value;
+use tamada_net::address::source_towards;
 use tamada_wire::keys::MEMBERS;
-use tokio::net::{UdpSocket, lookup_host};
+use tokio::net::lookup_host;
 use tokio::time::timeout;
 
 use crate::settings::{ManagerSettings, TriggerSettings, Url, Vip};
@@ -125,20 +126,12 @@ async fn first_reached_from(ip: IpAddr, hosts: Vec<String>) -> Option<String> {
     let addresses = join_all(hosts.iter().map(|host| resolve(host))).await;
     for (host, addresses) in hosts.into_iter().zip(addresses) {
         for address in addresses {
-            if source_towards(address).await == Some(ip) {
+            if source_towards((address, PORT).into()).ok() == Some(ip) {
                 return Some(host);
             }
         }
     }
     None
-}
-
-/// Connecting a UDP socket sends no packet.
-async fn source_towards(peer: IpAddr) -> Option<IpAddr> {
-    let any: IpAddr = if peer.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((any, 0)).await.ok()?;
-    socket.connect((peer, PORT)).await.ok()?;
-    socket.local_addr().ok().map(|local| local.ip())
 }
 
 async fn resolve(host: &str) -> Vec<IpAddr> {

@@ -14,10 +14,11 @@ use hyper::Method;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use serde_json::Value;
 use tamada_model::Secret;
+use tamada_net::address::source_towards;
 use tamada_net::clock::Deadline;
 use tamada_net::http::{Family, Request, RequestError, Response, send_over};
 use tamada_net::tls::{ClientOptions, Reloading, TlsClient};
-use tokio::net::{UdpSocket, lookup_host};
+use tokio::net::lookup_host;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::debug;
@@ -119,7 +120,7 @@ impl<'a> Robot<'a> {
         Self { settings, ip, tls: Reloading::lazy(ClientOptions::default()) }
     }
 
-    /// The source address of the route to the API. Connecting a UDP socket sends no packet.
+    /// The source address of the route to the API.
     pub async fn own_address(&self) -> Result<Ipv4Addr, HetznerError> {
         let Url { host, port, .. } = &self.settings.url;
         if let Some(configured) = self.settings.server_ip {
@@ -128,9 +129,7 @@ impl<'a> Robot<'a> {
         let no_ipv4 = || io::Error::other("it has no IPv4 address");
         let from_route = async {
             let api = lookup_host((host.as_str(), *port)).await?.find(SocketAddr::is_ipv4).ok_or_else(no_ipv4)?;
-            let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?;
-            socket.connect(api).await?;
-            match socket.local_addr()?.ip() {
+            match source_towards(api)? {
                 own if own == self.ip => Err(io::Error::other("its source is the failover IP itself")),
                 IpAddr::V4(own) => Ok(own),
                 IpAddr::V6(_) => Err(no_ipv4()),

@@ -2,12 +2,13 @@
 //! router reaches each PostgreSQL.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, join_all};
 use tamada_config::{CheckedConfig, RouterConfig, listen_warning};
 use tamada_model::Report;
+use tamada_net::address::source_towards;
 use tamada_postgres::Postgres;
 use tamada_wire::diagnostics::{HbaRule, Problem, RouterSource, Routing};
 use tokio::time::timeout;
@@ -22,7 +23,7 @@ pub async fn collect(problems: &[ProblemSource], checked: &CheckedConfig, report
     let members = report.cluster.iter().flat_map(|cluster| &cluster.members).filter(|_| has_router);
     let sources = members.map(|(name, member)| async move {
         let targets = timeout(TIMEOUT, tokio::net::lookup_host(member.address()?)).await.ok()?.ok()?;
-        let addresses: BTreeSet<_> = targets.filter_map(source_address).collect();
+        let addresses: BTreeSet<_> = targets.filter_map(|target| source_towards(target).ok()).collect();
         Some(
             addresses
                 .into_iter()
@@ -62,14 +63,6 @@ fn is_served(ip: IpAddr, hosts: &[&str], binds_absent_addresses: bool) -> bool {
 fn binds_absent_addresses(ip: IpAddr) -> bool {
     let family = if ip.is_ipv4() { "ipv4" } else { "ipv6" };
     std::fs::read_to_string(format!("/proc/sys/net/{family}/ip_nonlocal_bind")).is_ok_and(|value| value.trim() == "1")
-}
-
-/// Connecting a UDP socket makes the kernel choose a source address, and sends nothing.
-fn source_address(target: SocketAddr) -> Option<IpAddr> {
-    let any: IpAddr = if target.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((any, 0)).ok()?;
-    socket.connect(target).ok()?;
-    Some(socket.local_addr().ok()?.ip())
 }
 
 pub async fn hba_rules(postgres: &Postgres) -> Result<Vec<HbaRule>, String> {
