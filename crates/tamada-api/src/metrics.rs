@@ -3,6 +3,8 @@
 use std::fmt::{Display, Write};
 use std::sync::Arc;
 
+use tamada_wire::rest::escape_label;
+
 /// Adds one part's metrics to a page. It runs on the REST thread, so it must not block.
 pub type Source = Arc<dyn Fn(&mut Page) + Send + Sync>;
 
@@ -55,7 +57,7 @@ impl Family<'_> {
 }
 
 fn label((name, value): &(&str, &str)) -> String {
-    format!("{name}=\"{}\"", value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n"))
+    format!("{name}=\"{}\"", escape_label(value))
 }
 
 #[cfg(test)]

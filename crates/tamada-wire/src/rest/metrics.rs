@@ -121,7 +121,8 @@ struct Page {
 
 impl Page {
     fn new(report: &Report) -> Self {
-        let labels = format!("{{scope=\"{}\",name=\"{}\"}}", escaped(&report.scope), escaped(report.name.as_str()));
+        let labels =
+            format!("{{scope=\"{}\",name=\"{}\"}}", escape_label(&report.scope), escape_label(report.name.as_str()));
         Self { text: String::with_capacity(6 * 1024), labels }
     }
 
@@ -146,6 +147,6 @@ impl Page {
 }
 
 /// Escapes a label value for the Prometheus text format.
-fn escaped(label: &str) -> String {
+pub fn escape_label(label: &str) -> String {
     label.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }
