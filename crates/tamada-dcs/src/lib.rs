@@ -1,24 +1,16 @@
-//! The [`Dcs`] interface and its backends: etcd v3 and the embedded store.
+//! Opens the configured DCS. The backends for etcd v3 and the embedded store are here; the others have their own crates.
 //!
 //! This crate handles keys and leases. It knows nothing about PostgreSQL or about which member should be the leader.
 
-#[cfg(feature = "conformance")]
-pub mod conformance;
 pub mod embedded;
 pub mod etcd;
-pub mod kv;
-mod local_state;
-mod notify;
-pub mod port;
-mod raw_key;
 mod tls;
 
 use std::sync::Arc;
 
 use tamada_model::{DcsConfig, DcsScope};
 
-pub use port::{AuxiliaryKey, BoxFuture, Dcs, DcsError, Freshness, Renewal, WriteResult};
-pub use raw_key::RawKey;
+pub use tamada_dcs_port::{AuxiliaryKey, BoxFuture, Dcs, DcsError, Freshness, RawKey, Renewal, WriteResult};
 
 /// Opens a client for the configured DCS. It connects on first use, so this fails only for configuration errors such as
 /// an unreadable certificate.

@@ -7,8 +7,8 @@ use tamada_model::{DcsScope, DcsTimeouts};
 use tamada_raft::{Client, Revision};
 
 use super::lease::Lease;
-use crate::kv::{KvBackend, KvDcs};
-use crate::local_state::LocalState;
+use tamada_dcs_port::kv::{KvBackend, KvDcs};
+use tamada_dcs_port::local_state::LocalState;
 
 /// One member's access to one cluster's keys in the embedded store.
 pub struct Embedded {

@@ -15,9 +15,9 @@ use super::ops::{
     delete, found, get, has_value, is_absent, is_at, is_created_at, is_under, put, put_under, range, to_version, txn,
 };
 use super::request::{RequestError, as_not_sent, done, write_result};
-use crate::kv::LockOps;
-use crate::local_state::PendingWrites;
 use crate::{DcsError, Freshness, Renewal, WriteResult};
+use tamada_dcs_port::kv::LockOps;
+use tamada_dcs_port::local_state::PendingWrites;
 
 /// The limit on attempts when the key keeps changing between the read and the write.
 const MAX_ATTEMPTS: u32 = 5;

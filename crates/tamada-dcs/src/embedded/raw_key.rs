@@ -9,8 +9,8 @@ use tokio::sync::Notify;
 
 use super::request::dcs_error;
 use super::setup::security;
-use crate::raw_key::{LIST_LIMIT, RawKey};
 use crate::{BoxFuture, DcsError};
+use tamada_dcs_port::raw_key::{LIST_LIMIT, RawKey};
 
 /// The pause after every voter has failed. The store may only be electing a Raft leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);

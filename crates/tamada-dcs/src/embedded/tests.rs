@@ -12,10 +12,10 @@ use tamada_testing::free_port;
 
 use super::backend::Embedded;
 use super::ops::{put, range, txn};
-use crate::conformance::times;
-use crate::kv::{KeyOps, KvBackend, LockOps};
-use crate::local_state::PendingWrites;
 use crate::{Renewal, WriteResult};
+use tamada_dcs_port::conformance::times;
+use tamada_dcs_port::kv::{KeyOps, KvBackend, LockOps};
+use tamada_dcs_port::local_state::PendingWrites;
 
 /// Only prevents a test from hanging.
 const LIMIT: Duration = Duration::from_secs(60);
@@ -199,7 +199,7 @@ async fn the_watch_starts_over_when_the_revision_goes_back() {
     let member = std::sync::Arc::new(fixture.member("a"));
     // As after a restore: the member has seen a revision that the store has not reached.
     member.observe_revision(1_000_000);
-    let watch = crate::notify::ChangeNotifier::start(member.clone());
+    let watch = tamada_dcs_port::notify::ChangeNotifier::start(member.clone());
     let mut changed = watch.subscribe();
     deadline().limit(changed.changed()).await.expect("the watch begins").expect("it runs");
     member.read(crate::Freshness::Linearizable, deadline()).await.expect("the store answers");

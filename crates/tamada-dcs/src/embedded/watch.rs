@@ -9,8 +9,8 @@ use tamada_raft::{Change, ChangeKind, StoreError, Watch, WatchEnd};
 use tracing::debug;
 
 use super::backend::Embedded;
-use crate::kv::WatchOps;
-use crate::notify::{ChangeSender, KeyEvent};
+use tamada_dcs_port::kv::WatchOps;
+use tamada_dcs_port::notify::{ChangeSender, KeyEvent};
 
 impl WatchOps for Embedded {
     async fn watch(&self, sender: &ChangeSender) {

@@ -10,9 +10,9 @@ use super::ops::{
     delete, found, get, has_value, is_absent, is_at, is_under, put, put_under, range, revision, to_version, txn,
 };
 use super::request::{RequestError, done, write_result};
-use crate::kv::KeyOps;
-use crate::local_state::{NAMESPACE_SEARCH_LIMIT, Published};
 use crate::{DcsError, Freshness, WriteResult};
+use tamada_dcs_port::kv::KeyOps;
+use tamada_dcs_port::local_state::{NAMESPACE_SEARCH_LIMIT, Published};
 
 impl KeyOps for Embedded {
     /// Reads all keys of the cluster in one range.

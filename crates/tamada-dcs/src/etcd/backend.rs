@@ -11,9 +11,9 @@ use super::lease::Lease;
 use super::restore::KnownLock;
 use super::rpc::HTTP2;
 use crate::DcsError;
-use crate::kv::{KvBackend, KvDcs};
-use crate::local_state::LocalState;
 use crate::tls;
+use tamada_dcs_port::kv::{KvBackend, KvDcs};
+use tamada_dcs_port::local_state::LocalState;
 
 /// One member's access to one cluster's keys in etcd.
 pub struct Etcd {

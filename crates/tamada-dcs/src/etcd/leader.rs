@@ -17,9 +17,9 @@ use super::ops::{
     LastOp, delete, get, has_value, is_absent, is_at, is_created_at, last_op, put, put_under, range, to_version, txn,
 };
 use super::writes::{as_not_sent, done, is_ours, write_result};
-use crate::kv::LockOps;
-use crate::local_state::PendingWrites;
 use crate::{Renewal, WriteResult};
+use tamada_dcs_port::kv::LockOps;
+use tamada_dcs_port::local_state::PendingWrites;
 
 impl LockOps for Etcd {
     async fn acquire(&self, deadline: Deadline) -> WriteResult {

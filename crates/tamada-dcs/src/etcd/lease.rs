@@ -15,7 +15,7 @@ use tracing::debug;
 
 use super::classify_error::is_lease_lost;
 use super::client::{Client, RequestError, locked};
-use crate::local_state::LocalState;
+use tamada_dcs_port::local_state::LocalState;
 
 /// Patroni's line.
 pub const EXPIRED: &str = "Our lease disappeared from Etcd. Will try to get a new one and retry attempt";

@@ -15,8 +15,8 @@ use tokio::sync::Notify;
 use super::client::{ActiveConnection, Client, RequestError, locked};
 use super::endpoints::{Endpoint, Endpoints};
 use super::rpc::ResponseStream;
-use crate::raw_key::{LIST_LIMIT, RawKey};
 use crate::{BoxFuture, DcsError};
+use tamada_dcs_port::raw_key::{LIST_LIMIT, RawKey};
 
 /// Patroni's defaults. A reader holds no lease; the ttl only decides when a restored minority of etcd is accepted.
 const TIMES: DcsTimeouts = DcsTimeouts {

@@ -22,7 +22,7 @@ use super::ops::{delete, is_at, put_under, range, txn};
 use super::stale_response::Reset;
 use super::writes::{as_not_sent, write_result};
 use crate::WriteResult;
-use crate::kv::KeyOps;
+use tamada_dcs_port::kv::KeyOps;
 
 /// What this member knew about the leader lock before a reset.
 #[derive(Default)]

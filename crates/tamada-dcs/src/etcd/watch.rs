@@ -13,8 +13,8 @@ use super::backend::Etcd;
 use super::client::ActiveConnection;
 use super::rpc::ResponseStream;
 use super::stale_response::Consistency;
-use crate::kv::WatchOps;
-use crate::notify::{ChangeSender, KeyEvent};
+use tamada_dcs_port::kv::WatchOps;
+use tamada_dcs_port::notify::{ChangeSender, KeyEvent};
 
 impl WatchOps for Etcd {
     async fn watch(&self, sender: &ChangeSender) {

@@ -13,9 +13,9 @@ use super::classify_error::{describe, is_lease_lost};
 use super::client::{RequestError, Response, locked};
 use super::lease::{EXPIRED, KeptAlive, LeaseId};
 use super::ops::{LastOp, delete, get, has_value, is_absent, is_at, last_op, put, range, revision, to_version, txn};
-use crate::kv::KeyOps;
-use crate::local_state::{NAMESPACE_SEARCH_LIMIT, Published};
 use crate::{DcsError, Freshness, WriteResult};
+use tamada_dcs_port::kv::KeyOps;
+use tamada_dcs_port::local_state::{NAMESPACE_SEARCH_LIMIT, Published};
 
 impl KeyOps for Etcd {
     /// Reads all keys of the cluster in one range.

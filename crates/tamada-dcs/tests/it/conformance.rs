@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_dcs::conformance::{Backend, CHECKS};
 use tamada_dcs::{BoxFuture, Dcs};
+use tamada_dcs_port::conformance::{Backend, CHECKS};
 use tamada_net::clock::mono;
 
 use crate::admin::{self, Revoke};

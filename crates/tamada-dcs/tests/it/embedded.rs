@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_dcs::conformance::Backend;
 use tamada_dcs::embedded::Embedded;
 use tamada_dcs::{BoxFuture, Dcs};
+use tamada_dcs_port::conformance::Backend;
 use tamada_net::clock::mono;
 use tamada_raft::{Client, Op, Txn};
 

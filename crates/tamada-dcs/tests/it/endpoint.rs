@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use tamada_dcs::conformance::Backend;
 use tamada_dcs::{BoxFuture, Dcs, DcsError, Freshness, Renewal};
+use tamada_dcs_port::conformance::Backend;
 use tamada_etcd::{EtcdEndpoint, EtcdEndpointConfig};
 use tamada_model::{Etcd3Config, Secret};
 use tamada_net::clock::mono;

@@ -7,7 +7,7 @@ use tokio::sync::Notify;
 use crate::{BoxFuture, DcsError};
 
 /// The most key names that [`RawKey::list`] returns.
-pub(crate) const LIST_LIMIT: u16 = 5000;
+pub const LIST_LIMIT: u16 = 5000;
 
 /// Read-only access to one key. The timeout of a call covers all its attempts on all endpoints.
 pub trait RawKey: Send + Sync {

@@ -1,0 +1,1 @@
+//! The HTTP client of the DCS backends: several endpoints under one deadline.

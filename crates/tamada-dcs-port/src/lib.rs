@@ -1,0 +1,14 @@
+//! The [`Dcs`] interface, what its backends share, and the conformance suite that each must pass.
+//!
+//! This crate depends on no backend. It knows nothing about PostgreSQL or about which member should be the leader.
+
+#[cfg(feature = "conformance")]
+pub mod conformance;
+pub mod kv;
+pub mod local_state;
+pub mod notify;
+pub mod port;
+pub mod raw_key;
+
+pub use port::{AuxiliaryKey, BoxFuture, Dcs, DcsError, Freshness, Renewal, WriteResult};
+pub use raw_key::RawKey;

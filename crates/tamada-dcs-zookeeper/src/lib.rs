@@ -1,0 +1,1 @@
+//! The DCS backend for ZooKeeper, and host discovery through Exhibitor.

@@ -1,0 +1,1 @@
+//! Real DCS servers for tests, on free ports and in temporary directories.
