@@ -86,7 +86,12 @@ impl Setup {
     pub fn embedded_store(&mut self) -> Result<(RaftConfig, Security), Failure> {
         match &self.checked()?.dcs {
             DcsConfig::Raft(raft) => Ok((raft.clone(), security(raft))),
-            DcsConfig::Etcd3(_) => Err(Failure::command(
+            DcsConfig::Consul(_)
+            | DcsConfig::Etcd2(_)
+            | DcsConfig::Etcd3(_)
+            | DcsConfig::Exhibitor(_)
+            | DcsConfig::Kubernetes(_)
+            | DcsConfig::ZooKeeper(_) => Err(Failure::command(
                 "The configured DCS is etcd; `store` manages only the embedded store. Use etcdctl instead",
             )),
         }

@@ -20,6 +20,17 @@ pub use tamada_dcs_port::{AuxiliaryKey, BoxFuture, Dcs, DcsError, Freshness, Raw
 pub fn open(config: &DcsConfig, scope: DcsScope) -> Result<Arc<dyn Dcs>, DcsError> {
     match config {
         DcsConfig::Etcd3(config) => Ok(Arc::new(etcd::Etcd::open(config, scope)?)),
+
+        DcsConfig::Etcd2(_) => Err(DcsError::Refused("etcd2: the backend is missing".into())),
+
+        DcsConfig::Consul(_) => Err(DcsError::Refused("consul: the backend is missing".into())),
+
+        DcsConfig::ZooKeeper(_) => Err(DcsError::Refused("zookeeper: the backend is missing".into())),
+
+        DcsConfig::Exhibitor(_) => Err(DcsError::Refused("exhibitor: the backend is missing".into())),
+
+        DcsConfig::Kubernetes(_) => Err(DcsError::Refused("kubernetes: the backend is missing".into())),
+
         DcsConfig::Raft(config) => {
             let client = tamada_raft::Client::remote(config.voters(), embedded::security(config));
             Ok(Arc::new(embedded::Embedded::open(client, scope)))

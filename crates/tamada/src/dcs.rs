@@ -33,7 +33,8 @@ pub enum Opener {
 
 impl Opener {
     pub fn new(config: &DcsConfig, embedded: Option<&EmbeddedNode>) -> Self {
-        embedded.map_or_else(|| Self::Remote(config.clone()), |node| Self::Embedded(node.client.clone()))
+        embedded
+            .map_or_else(|| Self::Remote(config.clone().without_service()), |node| Self::Embedded(node.client.clone()))
     }
 
     pub fn open(&self, scope: DcsScope) -> Result<Arc<dyn Dcs>, DcsError> {
@@ -60,7 +61,12 @@ struct Endpoint {
 
 pub async fn open(config: &DcsConfig, scope: DcsScope) -> Result<OpenDcs, String> {
     match config {
-        DcsConfig::Etcd3(_) => {
+        DcsConfig::Consul(_)
+        | DcsConfig::Etcd2(_)
+        | DcsConfig::Etcd3(_)
+        | DcsConfig::Exhibitor(_)
+        | DcsConfig::Kubernetes(_)
+        | DcsConfig::ZooKeeper(_) => {
             let store = tamada_dcs::open(config, scope).map_err(|error: DcsError| error.to_string())?;
             Ok(OpenDcs { store, embedded: None })
         }

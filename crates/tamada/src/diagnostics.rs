@@ -120,7 +120,12 @@ impl Collector {
             reads_dcs: report.is_fresh(now.mono),
             voter: match &layers.checked.dcs {
                 DcsConfig::Raft(raft) => raft.voter.as_ref().map(|voter| voter.self_addr.clone()),
-                DcsConfig::Etcd3(_) => None,
+                DcsConfig::Consul(_)
+                | DcsConfig::Etcd2(_)
+                | DcsConfig::Etcd3(_)
+                | DcsConfig::Exhibitor(_)
+                | DcsConfig::Kubernetes(_)
+                | DcsConfig::ZooKeeper(_) => None,
             },
             peers,
             guard: report.guard.map(|guard| guard.text().to_owned()),

@@ -76,7 +76,12 @@ fn host_errors(checked: &CheckedConfig, ports: ListenPorts, warnings: &mut Vec<S
 
 fn dcs_error(checked: &CheckedConfig) -> Option<String> {
     match &checked.dcs {
-        DcsConfig::Etcd3(_) => {
+        DcsConfig::Consul(_)
+        | DcsConfig::Etcd2(_)
+        | DcsConfig::Etcd3(_)
+        | DcsConfig::Exhibitor(_)
+        | DcsConfig::Kubernetes(_)
+        | DcsConfig::ZooKeeper(_) => {
             tamada_dcs::open(&checked.dcs, checked.dcs_scope.clone()).err().map(|error| error.to_string())
         }
         // Opening the embedded store would write to its directory.

@@ -17,10 +17,7 @@ pub fn dcs_config(effective: &Document) -> DcsConfig {
 
 /// Warnings about settings that work but are probably mistakes.
 pub fn warnings(dcs: &DcsConfig, effective: &Document) -> Vec<String> {
-    match dcs {
-        DcsConfig::Etcd3(_) => Vec::new(),
-        DcsConfig::Raft(raft) => raft::warnings(raft, effective),
-    }
+    dcs.raft().map(|raft| raft::warnings(raft, effective)).unwrap_or_default()
 }
 
 pub fn scope(effective: &Document, settings: &Settings) -> DcsScope {

@@ -9,7 +9,7 @@ fn etcd(section: &str) -> Etcd3Config {
     let text = with("").replace("{hosts: 'e1:2379,e2:2379'}", section);
     match checked(&text).dcs {
         DcsConfig::Etcd3(etcd) => etcd,
-        other @ DcsConfig::Raft(_) => panic!("{other:?}"),
+        other => panic!("{other:?}"),
     }
 }
 

@@ -18,7 +18,7 @@ fn with_raft(section: &str) -> String {
 fn raft(section: &str) -> RaftConfig {
     match checked(&with_raft(section)).dcs {
         DcsConfig::Raft(raft) => raft,
-        other @ DcsConfig::Etcd3(_) => panic!("{other:?}"),
+        other => panic!("{other:?}"),
     }
 }
 
@@ -153,7 +153,7 @@ fn tamadactl_uses_every_voter() {
     let tool = |section: &str| check_for_ctl(&TempDir::new().load(&format!("raft: {{{section}}}\n")), None);
     match tool(THREE).expect("enough for tamadactl").dcs {
         DcsConfig::Raft(raft) => assert_eq!(raft.voters().len(), 3),
-        other @ DcsConfig::Etcd3(_) => panic!("{other:?}"),
+        other => panic!("{other:?}"),
     }
     assert_eq!(tool("self_addr: here").expect_err("no port").len(), 1);
 }

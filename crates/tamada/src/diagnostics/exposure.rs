@@ -21,7 +21,12 @@ pub fn restricted(
         rest_is_open: is_open(&layers.checked.restapi),
         raft_weakness: match &layers.checked.dcs {
             DcsConfig::Raft(raft) => weakness(raft),
-            DcsConfig::Etcd3(_) => None,
+            DcsConfig::Consul(_)
+            | DcsConfig::Etcd2(_)
+            | DcsConfig::Etcd3(_)
+            | DcsConfig::Exhibitor(_)
+            | DcsConfig::Kubernetes(_)
+            | DcsConfig::ZooKeeper(_) => None,
         },
         ignored_settings: layers.ignored(stored_config(report)),
         hba_rules: Some(hba_rules),

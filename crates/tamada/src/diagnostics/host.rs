@@ -69,14 +69,12 @@ fn volumes(config: &CheckedConfig) -> Vec<Volume> {
 }
 
 fn certificates(config: &CheckedConfig, postgres_files: Vec<(String, PathBuf)>) -> Vec<Certificate> {
-    let (dcs_keys, dcs_files) = match &config.dcs {
-        DcsConfig::Etcd3(etcd) => (["etcd3.cert", "etcd3.cacert"], &etcd.tls),
-        DcsConfig::Raft(raft) => (["raft.cert", "raft.cacert"], &raft.tls),
-    };
+    let [dcs_cert, dcs_ca] = ["cert", "cacert"].map(|key| format!("{}.{key}", config.dcs.section()));
+    let dcs_files = config.dcs.tls_files();
     let sections = [
         (["restapi.certfile", "restapi.cafile"], &config.restapi.tls),
         (["ctl.certfile", "ctl.cacert"], &config.ctl.tls),
-        (dcs_keys, dcs_files),
+        ([dcs_cert.as_str(), dcs_ca.as_str()], &dcs_files),
     ];
     let own = sections.into_iter().flat_map(|([cert, ca], files)| [(cert, &files.cert, false), (ca, &files.ca, true)]);
     let own = own.filter_map(|(setting, file, is_ca)| Some((setting, file.as_ref()?, is_ca)));

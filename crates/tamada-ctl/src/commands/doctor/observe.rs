@@ -122,6 +122,11 @@ async fn dcs_nodes(config: &DcsConfig) -> DcsNodes {
     match config {
         DcsConfig::Etcd3(etcd) => etcd_nodes(etcd).await,
         DcsConfig::Raft(raft) => raft_nodes(&NodeStatuses::gather(raft.voters(), security(raft)).await, raft.voters()),
+        DcsConfig::Consul(_)
+        | DcsConfig::Etcd2(_)
+        | DcsConfig::Exhibitor(_)
+        | DcsConfig::Kubernetes(_)
+        | DcsConfig::ZooKeeper(_) => DcsNodes::default(),
     }
 }
 

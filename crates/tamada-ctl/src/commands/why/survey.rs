@@ -80,7 +80,12 @@ impl Survey {
         let dcs = ctx.read_once(scope, group, ROUND).await?;
         let raft = match ctx.dcs_config()? {
             DcsConfig::Raft(raft) => Some(raft),
-            DcsConfig::Etcd3(_) => None,
+            DcsConfig::Consul(_)
+            | DcsConfig::Etcd2(_)
+            | DcsConfig::Etcd3(_)
+            | DcsConfig::Exhibitor(_)
+            | DcsConfig::Kubernetes(_)
+            | DcsConfig::ZooKeeper(_) => None,
         };
         let mut survey = Self {
             scope: scope.to_owned(),
