@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::{Document, MemberName, RemoteMember, Secret, Tags, WalBytes};
+use crate::{DcsTimeouts, Document, MemberName, RemoteMember, Secret, Tags, WalBytes};
 
 /// This member's identity. Tags and addresses follow a reload; the rest is fixed for the life of the process.
 #[derive(Clone, PartialEq, Debug)]
