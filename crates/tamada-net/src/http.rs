@@ -10,7 +10,6 @@ mod url;
 
 use std::borrow::Cow;
 use std::error::Error;
-use std::io;
 use std::time::Duration;
 
 use http_body_util::{BodyExt, Full, Limited};
@@ -108,7 +107,7 @@ async fn attempt(
     message.headers_mut().extend(request.headers);
     let stream = connect(family, &address, tls).await?;
     *is_sent = true;
-    exchange(stream, message).await.map_err(|error| match peer_alert(&*error) {
+    exchange(stream, message).await.map_err(|error| match PeerAlert::find(&*error) {
         Some(alert) => not_sent(alert),
         None => RequestError::Unanswered(chain(&*error)),
     })
@@ -148,11 +147,6 @@ async fn exchange(stream: Box<dyn Stream>, message: hyper::Request<Full<Bytes>>)
         // Data that arrived before the server closed is still to be read.
         _ = connection => response.await,
     }
-}
-
-fn peer_alert<'e>(error: &'e (dyn Error + 'static)) -> Option<&'e PeerAlert> {
-    let mut causes = std::iter::successors(Some(error), |&error| error.source());
-    causes.find_map(|cause| cause.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref())
 }
 
 fn impossible(error: impl ToString) -> RequestError {

@@ -11,7 +11,7 @@ use openssl::x509::verify::X509VerifyFlags;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::cert_reload::FromFiles;
-use super::context::{self, Identity, TlsVersion};
+use super::context::{self, Identity, PemIdentity, TlsVersion};
 use super::error::{HandshakeError, LoadError};
 use super::stream::TlsStream;
 use super::{host_name, own_certificate};
@@ -35,6 +35,8 @@ pub enum Roots {
     #[default]
     System,
     File(PathBuf),
+    /// One or more certificates, as a kubeconfig file embeds them.
+    Pem(Vec<u8>),
 }
 
 impl fmt::Display for Roots {
@@ -42,6 +44,7 @@ impl fmt::Display for Roots {
         match self {
             Self::System => f.write_str("the system's CA certificates"),
             Self::File(path) => write!(f, "CA file \"{}\"", path.display()),
+            Self::Pem(_) => f.write_str("the embedded CA certificates"),
         }
     }
 }
@@ -52,6 +55,8 @@ pub struct ClientOptions {
     pub verify: Verify,
     pub roots: Roots,
     pub identity: Option<Identity>,
+    /// Used if there is no `identity`.
+    pub identity_pem: Option<PemIdentity>,
     /// With a CRL file or directory, every CA in the server's chain must have a CRL there, as in libpq.
     pub crl_file: Option<PathBuf>,
     /// A directory prepared with `openssl rehash`.
@@ -87,6 +92,8 @@ impl TlsClient {
         }
         if let Some(identity) = &options.identity {
             context::set_identity(&mut builder, identity)?;
+        } else if let Some(identity) = &options.identity_pem {
+            context::set_pem_identity(&mut builder, identity)?;
         }
         if let Some(protocol) = options.alpn {
             builder.set_alpn_protos(&[&[protocol.len() as u8], protocol.as_bytes()].concat())?;
@@ -120,6 +127,7 @@ fn set_verification(builder: &mut SslContextBuilder, options: &ClientOptions) ->
     match &options.roots {
         Roots::System => builder.set_default_verify_paths()?,
         Roots::File(path) => context::set_ca_file(builder, path)?,
+        Roots::Pem(pem) => context::set_ca_pem(builder, pem)?,
     }
     let store = builder.cert_store_mut();
     if let Some(path) = &options.crl_file {
@@ -145,7 +153,7 @@ impl FromFiles for TlsClient {
 
     fn files(options: &ClientOptions) -> Vec<&Path> {
         let ca = match &options.roots {
-            Roots::System => None,
+            Roots::System | Roots::Pem(_) => None,
             Roots::File(path) => Some(path.as_path()),
         };
         let crls = [&options.crl_file, &options.crl_dir].into_iter().filter_map(|path| path.as_deref());

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use openssl::error::ErrorStack;
 use openssl::pkey::{PKey, Private};
 use openssl::ssl::{SslContextBuilder, SslMethod, SslMode, SslOptions, SslSessionCacheMode, SslVersion};
+use openssl::x509::X509;
 
 use super::error::{LoadError, reason};
 
@@ -30,6 +31,19 @@ impl Identity {
 impl fmt::Debug for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Identity").field("cert", &self.cert).field("key", &self.key).finish_non_exhaustive()
+    }
+}
+
+/// Like [`Identity`], but in memory, as a kubeconfig file embeds it. The key is not encrypted.
+#[derive(Clone, PartialEq, Eq)]
+pub struct PemIdentity {
+    pub cert: Vec<u8>,
+    pub key: Vec<u8>,
+}
+
+impl fmt::Debug for PemIdentity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PemIdentity").finish_non_exhaustive()
     }
 }
 
@@ -87,6 +101,35 @@ pub(super) fn with_path(
 
 pub(super) fn set_ca_file(builder: &mut SslContextBuilder, path: &Path) -> Result<(), LoadError> {
     with_path("CA file", path, |path| builder.set_ca_file(path))
+}
+
+pub(super) fn set_ca_pem(builder: &mut SslContextBuilder, pem: &[u8]) -> Result<(), LoadError> {
+    for certificate in certificates("CA certificate", pem)? {
+        builder.cert_store_mut().add_cert(certificate)?;
+    }
+    Ok(())
+}
+
+pub(super) fn set_pem_identity(builder: &mut SslContextBuilder, identity: &PemIdentity) -> Result<(), LoadError> {
+    let mut chain = certificates("client certificate", &identity.cert)?;
+    builder.set_certificate(&chain.remove(0))?;
+    for intermediate in chain {
+        builder.add_extra_chain_cert(intermediate)?;
+    }
+    // Without a callback OpenSSL would prompt on the terminal.
+    PKey::private_key_from_pem_callback(&identity.key, |_| Ok(0))
+        .and_then(|key| builder.set_private_key(&key))
+        .and_then(|()| builder.check_private_key())
+        .map_err(|stack| LoadError::Embedded { what: "private key", reason: reason(&stack) })
+}
+
+/// At least one certificate.
+fn certificates(what: &'static str, pem: &[u8]) -> Result<Vec<X509>, LoadError> {
+    match X509::stack_from_pem(pem) {
+        Ok(found) if !found.is_empty() => Ok(found),
+        Ok(_) => Err(LoadError::Embedded { what, reason: "it is not in PEM format".to_owned() }),
+        Err(stack) => Err(LoadError::Embedded { what, reason: reason(&stack) }),
+    }
 }
 
 const KEY_FILE: &str = "private key file";

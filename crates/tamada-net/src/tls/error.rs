@@ -10,6 +10,8 @@ use openssl::error::ErrorStack;
 pub enum LoadError {
     #[error("could not load {what} \"{}\": {reason}", path.display())]
     File { what: &'static str, path: PathBuf, reason: String },
+    #[error("could not load the embedded {what}: {reason}")]
+    Embedded { what: &'static str, reason: String },
     #[error("could not use the cipher list \"{list}\": {reason}")]
     Ciphers { list: String, reason: String },
     #[error("could not set up TLS: {0}")]
@@ -64,6 +66,14 @@ fn quoted(names: &[String]) -> String {
 #[derive(Debug, thiserror::Error)]
 #[error("the server rejected the TLS handshake: {0} (check the client certificate)")]
 pub struct PeerAlert(String);
+
+impl PeerAlert {
+    /// The alert among an error's causes.
+    pub fn find<'e>(error: &'e (dyn std::error::Error + 'static)) -> Option<&'e Self> {
+        let mut causes = std::iter::successors(Some(error), |&error| error.source());
+        causes.find_map(|cause| cause.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref())
+    }
+}
 
 /// OpenSSL reports an alert from the peer as this number plus the alert's.
 const ALERT_REASON_OFFSET: i32 = 1000;

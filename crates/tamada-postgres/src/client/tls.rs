@@ -45,6 +45,7 @@ pub(super) fn load(options: &SslOptions, mode: SslMode) -> Result<TlsClient, Tls
         verify,
         roots: roots.unwrap_or_default(),
         identity: identity(options)?,
+        identity_pem: None,
         crl_file,
         crl_dir,
         alpn: Some(ALPN),
