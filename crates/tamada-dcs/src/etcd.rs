@@ -3,12 +3,10 @@
 //! [`rpc`] is one connection, [`client`] chooses the node and retries, `lease` manages this process's lease, `leader`
 //! and `writes` express the operations as transactions, and `watch` produces change notifications.
 
-mod attempts;
 mod backend;
 mod classify_error;
 pub mod client;
 pub mod discovery;
-pub mod endpoints;
 mod leader;
 mod lease;
 mod login;
@@ -25,3 +23,4 @@ mod writes;
 
 pub use backend::Etcd;
 pub use raw_key::EtcdKey;
+pub use tamada_dcs_http::Endpoint;

@@ -11,6 +11,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use tamada_dcs_http::{Attempts, Endpoint, Endpoints};
 use tamada_etcd_proto::{Call, HasHeader, RangeRequest, ResponseHeader, StatusRequest};
 use tamada_model::{DcsTimeouts, Etcd3Config, Mono};
 use tamada_net::clock::{Deadline, mono};
@@ -20,9 +21,7 @@ use tamada_net::tls::{Reloading, TlsClient};
 use tonic::Status;
 use tracing::{debug, info, warn};
 
-use super::attempts::Attempts;
 use super::classify_error::{ErrorClass, classify, describe};
-use super::endpoints::{Endpoint, Endpoints};
 use super::login::Login;
 use super::rpc::{Connection, HTTP2, ResponseStream, Token};
 use super::stale_response::{Consistency, EndpointSource, Reset, ResponseContext, ResponseFilter, Seen, Verdict};
@@ -60,6 +59,17 @@ pub enum RequestError {
 }
 
 impl RequestError {
+    /// Adds to the final error whether an earlier attempt may have been applied.
+    fn after(self, attempts: &Attempts) -> Self {
+        match self {
+            RequestError::Status(status, before) => RequestError::Status(status, before || attempts.maybe_done()),
+            RequestError::Refused(reason) | RequestError::NotSent(reason) if attempts.maybe_done() => {
+                RequestError::Indeterminate(reason)
+            }
+            other @ (RequestError::Refused(_) | RequestError::NotSent(_) | RequestError::Indeterminate(_)) => other,
+        }
+    }
+
     /// For reads and leases, where it makes no difference whether the request arrived.
     pub fn into_error(self) -> DcsError {
         match self {
@@ -191,7 +201,7 @@ impl Client {
             let conflicts = locked(&self.response_filter).unconfirmed_conflicts();
             let Some(timeout) = attempts.next(locked(&self.endpoints).count()) else {
                 self.abandon_if_unresponsive(pending);
-                return Err(attempts.end());
+                return Err(RequestError::NotSent(attempts.reason("etcd")).after(&attempts));
             };
             match self.attempt(&request, consistency, epoch, &mut pending, timeout).await {
                 Ok(Attempt::Answered(reply)) => {
@@ -205,20 +215,20 @@ impl Client {
                 }
                 Err(AttemptError::Final(error)) => {
                     self.abandon_pending(pending);
-                    return Err(attempts.after(error));
+                    return Err(error.after(&attempts));
                 }
                 Err(AttemptError::NextEndpoint { reason, maybe_done }) => {
                     attempts.failed(reason, maybe_done);
                     // Skip the pause if the response suggests that etcd was restored. The next attempt must confirm
                     // that quickly, because the leader's lease is running out.
                     if locked(&self.response_filter).unconfirmed_conflicts() <= conflicts {
-                        attempts.pause().await;
+                        tokio::time::sleep(attempts.next_pause()).await;
                     }
                 }
                 Err(AttemptError::NeedsLogin(reason)) => {
                     logins += 1;
                     if logins > MAX_LOGINS {
-                        return Err(attempts.after(RequestError::Refused(self.login.refusal(&reason))));
+                        return Err(RequestError::Refused(self.login.refusal(&reason)).after(&attempts));
                     }
                 }
             }

@@ -1,13 +1,13 @@
 //! Finds etcd nodes through DNS SRV records.
 
 use serde_json::Value;
+use tamada_dcs_http::Endpoint;
 use tamada_net::clock::Deadline;
 use tamada_net::dns::{Dns, SrvTarget};
 use tamada_net::resolver::Resolver;
 use tamada_net::tls::TlsClient;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::endpoints::Endpoint;
 use super::rpc::connect_stream;
 
 /// The SRV services, in the order in which they are tried. A peer address is queried for the members' client URLs.

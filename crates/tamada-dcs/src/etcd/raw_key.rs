@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tamada_dcs_http::{Endpoint, Endpoints};
 use tamada_etcd_proto::{
     KeyValue, RangeRequest, WATCH_PATH, WatchCreateRequest, WatchRequest, WatchRequestKind, WatchResponse,
 };
@@ -13,7 +14,6 @@ use tamada_raft::Keys;
 use tokio::sync::Notify;
 
 use super::client::{ActiveConnection, Client, RequestError, locked};
-use super::endpoints::{Endpoint, Endpoints};
 use super::rpc::ResponseStream;
 use crate::{BoxFuture, DcsError};
 use tamada_dcs_port::raw_key::{LIST_LIMIT, RawKey};

@@ -18,6 +18,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use prost::Message;
+use tamada_dcs_http::Endpoint;
 use tamada_etcd_proto::{Call, LeaseKeepAliveRequest};
 use tamada_model::Mono;
 use tamada_net::Stream;
@@ -31,8 +32,6 @@ use tonic::body::Body;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Code, Status, Streaming};
 use tonic_prost::ProstCodec;
-
-use super::endpoints::Endpoint;
 
 /// The ALPN protocol name.
 pub const HTTP2: &str = "h2";

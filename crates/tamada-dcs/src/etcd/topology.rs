@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use tamada_dcs_http::Endpoint;
 use tamada_etcd_proto::MemberListRequest;
 use tamada_model::{Mono, TlsFiles};
 use tamada_net::clock::{Deadline, mono};
@@ -10,7 +11,6 @@ use tracing::debug;
 
 use super::client::{Client, configured, locked};
 use super::discovery::Search;
-use super::endpoints::Endpoint;
 use crate::tls;
 
 /// The member list is refreshed after this many ttl periods.

@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use tracing::warn;
 
 use super::client::locked;
-use super::endpoints::Endpoint;
+use tamada_dcs_http::Endpoint;
 
 #[derive(Default)]
 pub struct VersionCheck {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use prost::Message;
-use tamada_dcs::etcd::endpoints::Endpoint;
+use tamada_dcs::etcd::Endpoint;
 use tamada_dcs::etcd::rpc::Connection;
 pub use tamada_etcd_proto::LeaseRevokeRequest as Revoke;
 use tamada_etcd_proto::{Call, HasHeader, ResponseHeader};

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-use tamada_dcs::etcd::endpoints::Endpoint;
+use tamada_dcs::etcd::Endpoint;
 use tamada_model::{Secret, TlsFiles};
 use tamada_vip::{AddressError, VirtualIp};
 

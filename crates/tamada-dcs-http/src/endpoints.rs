@@ -1,8 +1,8 @@
-//! The list of etcd endpoints, and which one is in use.
+//! The list of a DCS's endpoints, and which one is in use.
 //!
-//! The client stays with an endpoint until it fails, then moves it to the end of the list. The list holds the client
-//! URLs from etcd's member list, followed by the configured endpoints, which still work if the members advertise
-//! unreachable addresses.
+//! The client stays with an endpoint until it fails, then moves it to the end of the list. The list holds the members
+//! that the DCS advertises, followed by the configured endpoints, which still work if the members' addresses are
+//! unreachable.
 
 use std::fmt;
 
@@ -17,7 +17,7 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    /// `http://10.0.0.1:2379`, as etcd's members advertise it.
+    /// Parses `http://10.0.0.1:2379`. The port defaults to the scheme's, and a path is ignored.
     pub fn parse(url: &str) -> Option<Self> {
         let (scheme, rest) = url.split_once("://")?;
         let https = match scheme {
@@ -27,7 +27,7 @@ impl Endpoint {
         };
         let uri: http::Uri = format!("{scheme}://{rest}").parse().ok()?;
         let host = unbracket(uri.host()?).to_owned();
-        Some(Self { https, host, port: uri.port_u16().unwrap_or(2379) })
+        Some(Self { https, host, port: uri.port_u16().unwrap_or(if https { 443 } else { 80 }) })
     }
 }
 
@@ -43,7 +43,7 @@ impl fmt::Display for Endpoint {
 pub struct Endpoints {
     configured: Vec<Endpoint>,
     rotation: Vec<Endpoint>,
-    /// The number of voting members in etcd's member list, once that was read.
+    /// The number of voting members in the member list, once that was read.
     voters: Option<usize>,
 }
 
@@ -60,7 +60,7 @@ impl Endpoints {
         self.rotation.len()
     }
 
-    /// The size of the etcd cluster. Without a member list, each configured endpoint counts as a member.
+    /// The size of the DCS cluster. Without a member list, each configured endpoint counts as a member.
     pub fn voters(&self) -> usize {
         self.voters.unwrap_or(self.configured.len())
     }
@@ -87,7 +87,7 @@ impl Endpoints {
         self.set_members(members);
     }
 
-    /// Applies etcd's member list. An empty list is ignored.
+    /// Applies the member list. An empty list is ignored.
     pub fn set_members(&mut self, mut members: Vec<Endpoint>) {
         if members.is_empty() && !self.rotation.is_empty() {
             return;
@@ -140,7 +140,7 @@ mod tests {
         for url in ["http://10.0.0.1:2379", "https://[fe80::1]:23790", "http://node-1:1"] {
             assert_eq!(Endpoint::parse(url).unwrap().to_string(), url);
         }
-        assert_eq!(Endpoint::parse("http://h").unwrap().port, 2379);
+        assert_eq!(Endpoint::parse("https://h/path").unwrap().port, 443);
         assert!(Endpoint::parse("unix://x").is_none());
         assert!(Endpoint::parse("h:2379").is_none());
     }

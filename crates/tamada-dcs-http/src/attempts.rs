@@ -2,23 +2,42 @@
 //!
 //! With n nodes there are n + 1 shares: one for each node and a spare, so that even a single node is retried over a new
 //! connection. An attempt that fails early leaves its time to the others. After all nodes have failed, attempts
-//! continue with pauses until the deadline, because etcd may only be restarting.
+//! continue with pauses until the deadline, because the server may only be restarting.
 
 use std::time::Duration;
 
 use tamada_net::clock::Deadline;
 
-use super::client::RequestError;
-
 /// The pause after the first round of failures. It doubles with each round.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+
+/// Growing pauses between failures, with jitter.
+#[derive(Default)]
+pub struct Backoff {
+    last: Duration,
+}
+
+impl Backoff {
+    fn next_pause(&mut self) -> Duration {
+        self.last = (self.last * 2).clamp(FIRST_PAUSE, LONGEST_PAUSE);
+        self.last + Duration::from_millis(fastrand::u64(0..100))
+    }
+
+    pub async fn wait(&mut self) {
+        tokio::time::sleep(self.next_pause()).await;
+    }
+
+    pub fn reset(&mut self) {
+        *self = Self::default();
+    }
+}
 
 pub struct Attempts {
     deadline: Deadline,
     nodes: usize,
     done: usize,
-    pause: Duration,
+    backoff: Backoff,
     maybe_done: bool,
     /// The most recent errors, at most as many as there are nodes.
     errors: Vec<String>,
@@ -26,7 +45,7 @@ pub struct Attempts {
 
 impl Attempts {
     pub fn new(deadline: Deadline) -> Self {
-        Self { deadline, nodes: 1, done: 0, pause: FIRST_PAUSE, maybe_done: false, errors: Vec::new() }
+        Self { deadline, nodes: 1, done: 0, backoff: Backoff::default(), maybe_done: false, errors: Vec::new() }
     }
 
     /// The deadline of the next attempt; `None` if no time is left.
@@ -49,12 +68,12 @@ impl Attempts {
         self.errors.push(reason);
     }
 
-    /// Sleeps after each full round of failures, so that an unreachable etcd causes no busy loop.
-    pub async fn pause(&mut self) {
-        if self.done.is_multiple_of(self.nodes) {
-            let jitter = Duration::from_millis(fastrand::u64(0..100));
-            tokio::time::sleep((self.pause + jitter).min(self.deadline.left())).await;
-            self.pause = (self.pause * 2).min(LONGEST_PAUSE);
+    /// How long to wait before the next attempt: some time after each full round of failures, so that an unreachable
+    /// DCS causes no busy loop.
+    pub fn next_pause(&mut self) -> Duration {
+        match self.done.is_multiple_of(self.nodes) {
+            true => self.backoff.next_pause().min(self.deadline.left()),
+            false => Duration::ZERO,
         }
     }
 
@@ -62,24 +81,11 @@ impl Attempts {
         self.maybe_done
     }
 
-    /// The error to return once the deadline has passed.
-    pub fn end(self) -> RequestError {
-        let reason = if self.errors.is_empty() {
-            "the timeout expired before a request was sent to etcd".to_owned()
-        } else {
-            self.errors.join("; ")
-        };
-        if self.maybe_done { RequestError::Indeterminate(reason) } else { RequestError::NotSent(reason) }
-    }
-
-    /// Adds to the final error whether an earlier attempt may have been applied.
-    pub fn after(self, last: RequestError) -> RequestError {
-        match last {
-            RequestError::Status(status, before) => RequestError::Status(status, before || self.maybe_done),
-            RequestError::Refused(reason) | RequestError::NotSent(reason) if self.maybe_done => {
-                RequestError::Indeterminate(reason)
-            }
-            other @ (RequestError::Refused(_) | RequestError::NotSent(_) | RequestError::Indeterminate(_)) => other,
+    /// Why the call has failed. `server` is the name of the DCS.
+    pub fn reason(&self, server: &str) -> String {
+        match self.errors.is_empty() {
+            true => format!("the timeout expired before a request was sent to {server}"),
+            false => self.errors.join("; "),
         }
     }
 }
@@ -101,6 +107,7 @@ mod tests {
         tokio::time::advance(Duration::from_secs(6)).await;
         attempts.failed("c".into(), false);
         assert!(attempts.next(3).is_none());
-        assert!(matches!(attempts.end(), RequestError::Indeterminate(reason) if reason == "a; b; c"));
+        assert!(attempts.maybe_done());
+        assert_eq!(attempts.reason("etcd"), "a; b; c");
     }
 }

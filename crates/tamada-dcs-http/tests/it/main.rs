@@ -1,0 +1,6 @@
+//! The client against scripted servers on loopback.
+
+mod calls;
+mod server;
+mod tls;
+mod watches;
