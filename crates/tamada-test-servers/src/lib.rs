@@ -2,6 +2,8 @@
 
 mod process;
 mod server;
+mod zookeeper;
 
 pub use process::{Process, TempDir, program, wait_until};
 pub use server::{ClientSetup, DcsServer};
+pub use zookeeper::{Exhibitor, ExhibitorServer, ZooKeeperOperator, ZooKeeperServer};
