@@ -14,6 +14,7 @@ Usage: tamada run [CONFIG]        run the agent that manages PostgreSQL on this 
        tamada vip [FLAG …]        keep a virtual IP on the leader (also: vip-manager)
        tamada router [CONFIG]     route clients to the primary and the replicas, without PostgreSQL
        tamada ctl COMMAND …       inspect and manage clusters (also: tamadactl)
+       tamada demo                run a cluster to try out on this machine
        tamada --validate-config [-i] [-p] [CONFIG]
        tamada --generate-sample-config [FILE]
        tamada --generate-config [--dsn DSN] [FILE]

@@ -51,6 +51,7 @@ fn main() -> ExitCode {
         (_, Some("vip")) => tamada_vip_manager::main(&rest(), &format!("{name} vip"), init::SYSTEMD),
         (_, Some("ctl")) => tamada_ctl::main(rest(), &format!("{name} ctl")),
         (_, Some("run")) => start(Program::Agent, rest(), &name),
+        (_, Some("demo")) => tamada_demo::main(rest()),
         (_, Some("voter")) => start(Program::Voter, rest(), &name),
         (_, Some("router")) => start(Program::Router, rest(), &name),
         // Internal: only the agent starts these.

@@ -9,7 +9,7 @@ pub(crate) mod pid_file;
 pub(crate) mod postmaster;
 pub(crate) mod primary;
 mod secrets;
-pub(crate) mod table;
+pub mod table;
 mod tool_output;
 pub(crate) mod tool_run;
 pub(crate) mod watched;

@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 
 /// The fields of `/proc/<pid>/stat` that the agent uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Stat {
+pub struct Stat {
     pub pid: i32,
     pub parent: i32,
     pub group: i32,
@@ -31,7 +31,7 @@ fn parse(pid: i32, text: &str) -> Option<Stat> {
     Some(Stat { pid, parent, group, zombie, start_ticks })
 }
 
-pub(crate) fn all() -> Vec<Stat> {
+pub fn all() -> Vec<Stat> {
     let Ok(entries) = fs::read_dir("/proc") else { return Vec::new() };
     entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()).filter_map(stat).collect()
 }
@@ -46,7 +46,7 @@ pub(crate) fn children(pid: i32) -> Vec<i32> {
 }
 
 /// `pid`'s children, their children, and so on; not itself.
-pub(crate) fn descendants(pid: i32) -> Vec<i32> {
+pub fn descendants(pid: i32) -> Vec<i32> {
     let processes = all();
     let mut family = vec![pid];
     let mut at = 0;
@@ -58,7 +58,7 @@ pub(crate) fn descendants(pid: i32) -> Vec<i32> {
 }
 
 /// The command line; PostgreSQL's children write their title there.
-pub(crate) fn title(pid: i32) -> String {
+pub fn title(pid: i32) -> String {
     let bytes = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     String::from_utf8_lossy(&bytes).replace('\0', " ").trim().to_owned()
 }

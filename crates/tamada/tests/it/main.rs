@@ -27,6 +27,7 @@ mod command_line;
 mod configuration;
 mod dcs;
 mod dcs_outage;
+mod demo;
 mod doctor;
 mod embedded;
 mod everyday;

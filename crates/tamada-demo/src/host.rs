@@ -1,0 +1,68 @@
+//! What the demo needs from this machine: PostgreSQL's programs, a user to run them, and ports.
+
+use std::net::{Ipv4Addr, TcpListener};
+use std::path::{Path, PathBuf};
+
+use crate::DemoError;
+
+pub fn bin_dir(given: Option<&Path>) -> Result<PathBuf, DemoError> {
+    match given {
+        Some(given) => {
+            let found = given.canonicalize().ok().filter(|directory| directory.join("initdb").is_file());
+            found.ok_or_else(|| DemoError::WrongBinDir(given.to_owned()))
+        }
+        None => newest_bin_dir().ok_or(DemoError::NoPostgres),
+    }
+}
+
+fn newest_bin_dir() -> Option<PathBuf> {
+    let packaged = (13..40).rev().flat_map(|v| [format!("/usr/lib/postgresql/{v}/bin"), format!("/usr/pgsql-{v}/bin")]);
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    packaged.map(PathBuf::from).chain(std::env::split_paths(&path)).find(|directory| directory.join("initdb").is_file())
+}
+
+/// The user that the members run as, if it is not the current one.
+#[derive(Clone, Copy, Debug)]
+pub struct Owner {
+    pub uid: u32,
+    pub gid: u32,
+}
+
+/// PostgreSQL refuses to run as root, so root's demo runs as `postgres`.
+pub fn owner() -> Result<Option<Owner>, DemoError> {
+    if !rustix::process::geteuid().is_root() {
+        return Ok(None);
+    }
+    // SAFETY: the name ends with NUL. The result is null or valid until the next call, and no other thread makes one.
+    let user = unsafe { libc::getpwnam(c"postgres".as_ptr()).as_ref() }.ok_or(DemoError::NoUser)?;
+    Ok(Some(Owner { uid: user.pw_uid, gid: user.pw_gid }))
+}
+
+/// Picks loopback ports, and holds them until it is dropped so that none is picked twice.
+#[derive(Default)]
+pub struct PortPicker(Vec<TcpListener>);
+
+impl PortPicker {
+    /// The first free port from `preferred` on.
+    fn pick(&mut self, preferred: u16) -> Result<u16, DemoError> {
+        let mut port = preferred;
+        loop {
+            match TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {
+                Ok(listener) => {
+                    self.0.push(listener);
+                    return Ok(port);
+                }
+                Err(error) if error.kind() == std::io::ErrorKind::AddrInUse && port < preferred + 100 => port += 1,
+                Err(error) => return Err(DemoError::io(format!("cannot listen on 127.0.0.1:{port}"))(error)),
+            }
+        }
+    }
+
+    pub fn pick_from<const N: usize>(&mut self, preferred: u16) -> Result<[u16; N], DemoError> {
+        let mut ports = [0; N];
+        for port in &mut ports {
+            *port = self.pick(preferred)?;
+        }
+        Ok(ports)
+    }
+}
